@@ -22,7 +22,7 @@ CONTRACT = HERE.parent / "README.md"
 PACKAGE = HERE / "src/trine"
 
 # Enums whose cases have content. On the wire and here such a case is a map of one entry; the page describes the content in prose.
-WITH_CONTENT = {"About", "AckWhich", "AttemptEnd", "BackOff", "Cause", "LockStep", "Mode", "OnlyIf", "Reshaping"}
+WITH_CONTENT = {"About", "AckWhich", "AttemptEnd", "BackOff", "CacheWrite", "Cause", "LockStep", "Mode", "OnlyIf", "Reshaping"}
 # Answers that have grown: from this field on, older nodes leave out what they do not know.
 GROWN = {"GroupStatus": "voters", "NodeAddresses": "peer", "NodeStatus": "nodes_version"}
 SCALARS = {"u16": "int", "u32": "int", "u64": "int", "i64": "int", "text": "str", "bytes": "bytes", "bool": "bool"}

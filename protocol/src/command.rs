@@ -26,7 +26,8 @@ pub struct RequestHeader {
 }
 
 impl Request {
-    /// The lock grant that must be active for the write to take effect, if the request names one.
+    /// The lock grant that must be active for the write to take effect, if the request names one. A transaction may name two: see its
+    /// steps.
     pub fn demands(&self) -> Option<&lock::IfToken> {
         match self {
             Self::Enqueue(enqueue) => enqueue.if_token.as_ref(),
@@ -42,19 +43,22 @@ impl Request {
     }
 
     /// Where the request is answered. That depends on its command, except for a dequeue that waits: it stays with the leader until there is a
-    /// message for it.
+    /// message for it. A transaction with a cache write goes the way of that write.
     pub fn answered_by(&self) -> AnsweredBy {
         match self {
             Self::Dequeue(dequeue) if dequeue.wait_ms > 0 => AnsweredBy::Leader,
+            Self::Transact(transact) if transact.write.is_some() => AnsweredBy::Cache,
             other => other.command().answered_by(),
         }
     }
 
     /// Whether the request may be repeated if its outcome is unknown. That depends on its command, except for a dequeue that waits: it has
     /// no session, because it would hold up the session's window. Messages in a lost answer return after their visibility timeout.
+    /// A transaction with a cache write has no session either, like that write.
     pub fn repeat(&self) -> Repeat {
         match self {
             Self::Dequeue(dequeue) if dequeue.wait_ms > 0 => Repeat::Freely,
+            Self::Transact(transact) if transact.write.is_some() => Repeat::Never,
             other => other.command().repeat(),
         }
     }
@@ -209,6 +213,7 @@ commands! {
     0x0212 Credit: queue -> Credited, Never, Connection;
     0x0213 Unsubscribe: queue -> Unsubscribed, Never, Connection;
     0x0214 GiveBack: queue -> GivenBack, InSession, Log;
+    0x0215 Transact: queue -> Transacted, InSession, Log;
     0x0301 Acquire: lock -> Granted, InSession, Log;
     0x0302 Release: lock -> Released, InSession, Log;
     0x0303 Renew: lock -> Granted, InSession, Log;

@@ -47,6 +47,8 @@ limits! {
     PRIORITY_MAX: u8 = 31, "Highest priority of a message; above it `InvalidArgument`.";
     ORDER_KEY_BYTES_MAX: usize = 128, "Bytes of the key that keeps messages in order; above it `TooLarge`.";
     TENANT_BYTES_MAX: usize = 64, "Bytes of a tenant's name; above it `TooLarge`.";
+    HEADERS_MAX: usize = 64, "Headers of a message; above it `InvalidArgument`.";
+    HEADERS_BYTES_MAX: usize = 4096, "Bytes of all names and values of a message's headers; above it `TooLarge`. The headers of a full batch fit into a frame beside its bodies.";
     DEDUP_ID_BYTES_MAX: usize = 128, "Bytes of a message's deduplication id; above it `TooLarge`.";
     CONSUMER_BYTES_MAX: usize = 64, "Bytes of a consumer's name; above it `TooLarge`. Sixty-four of them share a record on disk.";
     REASON_BYTES_MAX: usize = 256, "Bytes of the reason for returning a message; above it `TooLarge`.";

@@ -242,14 +242,46 @@ impl Needs for queue::HandOff {
         if let Some(enqueue) = enqueue {
             enqueue.add_to(needs);
         }
-        match lock {
-            Some(LockStep::Release(release)) => release.add_to(needs),
-            Some(LockStep::Renew(renew)) => renew.add_to(needs),
-            None => {}
+        if let Some(step) = lock {
+            step.add_to(needs);
         }
         if needs.is_empty() {
             // It does nothing, but stands in the log.
             needs.push(Session);
+        }
+    }
+}
+
+impl Needs for LockStep {
+    fn add_to<'a>(&'a self, needs: &mut Vec<Need<'a>>) {
+        match self {
+            Self::Release(release) => release.add_to(needs),
+            Self::Renew(renew) => renew.add_to(needs),
+        }
+    }
+}
+
+impl Needs for queue::Transact {
+    fn add_to<'a>(&'a self, needs: &mut Vec<Need<'a>>) {
+        let Self { if_delivery, ack, enqueue, headers: _, lock, fence, write } = self;
+        for QueueReceipt { queue, receipt: _ } in if_delivery.iter().chain(ack) {
+            needs.push(On(QueueTake, queue));
+        }
+        if let Some(enqueue) = enqueue {
+            enqueue.add_to(needs);
+        }
+        if let Some(step) = lock {
+            step.add_to(needs);
+        }
+        if let Some(fence) = fence {
+            fence.add_to(needs);
+        }
+        match write.as_deref() {
+            Some(queue::CacheWrite::Put(put)) => put.add_to(needs),
+            Some(queue::CacheWrite::Delete(delete)) => delete.add_to(needs),
+            Some(queue::CacheWrite::Add(add)) => add.add_to(needs),
+            None if needs.is_empty() => needs.push(Session),
+            None => {}
         }
     }
 }

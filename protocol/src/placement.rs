@@ -23,7 +23,7 @@ use xxhash_rust::xxh64::xxh64;
 use crate::command::Request;
 use crate::error::{Error, ErrorCode};
 use crate::limits::{GROUPS_MAX, PARTITIONS_MAX};
-use crate::queue::{HandOff, LockStep};
+use crate::queue::{Enqueue, HandOff, LockStep, QueueReceipt, Transact};
 
 /// Points of each group on the ring.
 pub const POINTS_PER_GROUP: u32 = 256;
@@ -119,10 +119,33 @@ impl Ring {
 
     /// The names in a hand-off, each with its group.
     fn groups_of_hand_off<'a>(&self, hand_off: &'a HandOff) -> Vec<(&'a str, u32)> {
-        let ack = hand_off.ack.as_ref().map(|ack| (ack.queue.as_str(), self.group_of_queue(&ack.queue)));
-        let next = hand_off.enqueue.as_ref().map(|next| (next.queue.as_str(), self.group_of_queue(&next.queue)));
-        let demanded = hand_off.enqueue.as_ref().and_then(|next| next.if_token.as_ref()).map(|of| &of.lock);
-        let (lock, also) = match &hand_off.lock {
+        self.groups_of_steps(hand_off.ack.as_ref(), hand_off.enqueue.as_ref(), hand_off.lock.as_ref())
+    }
+
+    /// The names in a transaction, each with its group.
+    fn groups_of_transact<'a>(&self, transact: &'a Transact) -> Vec<(&'a str, u32)> {
+        let Transact { if_delivery, ack, enqueue, headers: _, lock, fence, write } = transact;
+        let mut names =
+            Vec::from_iter(if_delivery.iter().map(|of| (of.queue.as_str(), self.group_of_queue(&of.queue))));
+        names.extend(self.groups_of_steps(ack.as_ref(), enqueue.as_deref(), lock.as_deref()));
+        names.extend(fence.iter().map(|fence| (fence.resource.as_str(), self.group_of_lock(&fence.resource))));
+        if let Some(write) = write {
+            names.push((write.key(), self.group_of_key(write.key())));
+            names.extend(write.if_token().map(|of| (of.lock.as_str(), self.group_of_lock(&of.lock))));
+        }
+        names
+    }
+
+    fn groups_of_steps<'a>(
+        &self,
+        ack: Option<&'a QueueReceipt>,
+        enqueue: Option<&'a Enqueue>,
+        lock: Option<&'a LockStep>,
+    ) -> Vec<(&'a str, u32)> {
+        let ack = ack.map(|ack| (ack.queue.as_str(), self.group_of_queue(&ack.queue)));
+        let next = enqueue.map(|next| (next.queue.as_str(), self.group_of_queue(&next.queue)));
+        let demanded = enqueue.and_then(|next| next.if_token.as_ref()).map(|of| &of.lock);
+        let (lock, also) = match lock {
             None => (None, &[][..]),
             Some(LockStep::Release(release)) => (Some(&release.lock), &release.also[..]),
             Some(LockStep::Renew(renew)) => (Some(&renew.lock), &renew.also[..]),
@@ -132,8 +155,7 @@ impl Ring {
         ack.into_iter().chain(next).chain(locks).collect()
     }
 
-    fn check_hand_off(&self, hand_off: &HandOff) -> Result<(), Error> {
-        let names = self.groups_of_hand_off(hand_off);
+    fn check_one_group(names: &[(&str, u32)]) -> Result<(), Error> {
         let first = names.first().copied();
         let other = first.and_then(|(_, group)| names.iter().copied().find(|(_, other)| *other != group));
         let (Some((name, group)), Some((elsewhere, other))) = (first, other) else { return Ok(()) };
@@ -184,6 +206,7 @@ impl Ring {
             Request::ShowQueue(show) => Some(self.group_of_queue(&show.queue)),
             Request::ExplainQueue(explain) => Some(self.group_of_queue(&explain.queue)),
             Request::HandOff(hand_off) => self.groups_of_hand_off(hand_off).first().map(|(_, group)| *group),
+            Request::Transact(transact) => self.groups_of_transact(transact).first().map(|(_, group)| *group),
             Request::Subscribe(subscribe) => Some(self.group_of_queue(&subscribe.queue)),
             // These belong to the connection.
             Request::Credit(_) | Request::Unsubscribe(_) => None,
@@ -219,10 +242,9 @@ impl Ring {
     /// `NotColocated`, with the first name that belongs to another group.
     pub fn check_colocated(&self, request: &Request) -> Result<(), Error> {
         let Some(group) = self.group_of_request(request) else { return Ok(()) };
-        if let Request::HandOff(hand_off) = request {
-            return self.check_hand_off(hand_off);
-        }
         let locks: Vec<&String> = match request {
+            Request::HandOff(hand_off) => return Self::check_one_group(&self.groups_of_hand_off(hand_off)),
+            Request::Transact(transact) => return Self::check_one_group(&self.groups_of_transact(transact)),
             Request::Acquire(acquire) => acquire.also.iter().collect(),
             Request::Release(release) => release.also.iter().collect(),
             Request::Renew(renew) => renew.also.iter().collect(),

@@ -2,7 +2,7 @@
 //!
 //! This file has the three commands that every user needs. The others are grouped by subject: a queue's [`Policy`], one delivery
 //! ([`Extend`], [`Nack`]), many deliveries ([`AckMany`], [`GiveBack`]), a whole queue ([`SetFlow`], [`Purge`], [`Redrive`]), inspection
-//! ([`Peek`], [`ShowQueue`], [`ExplainQueue`]), subscriptions ([`Subscribe`]), and several steps in one log entry ([`HandOff`]).
+//! ([`Peek`], [`ShowQueue`], [`ExplainQueue`]), subscriptions ([`Subscribe`]), and several steps in one log entry ([`HandOff`], [`Transact`]).
 
 mod admin;
 mod delivery;
@@ -10,6 +10,7 @@ mod hand_off;
 mod policy;
 mod push;
 mod queries;
+mod transact;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -30,6 +31,7 @@ pub use queries::{
     About, Attempt, AttemptEnd, Cause, DeadLetter, ExplainQueue, ExplainedQueue, ListQueues, Peek, Peeked,
     PeekedMessage, QueueLine, QueueShown, Queues, ShowQueue,
 };
+pub use transact::{CacheWrite, Header, Transact, Transacted};
 
 /// Appends a message to a queue. Answered by [`Enqueued`] once a majority has it on disk.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -166,6 +168,9 @@ pub struct Attributes {
     /// [`EnqueueOptions::tenant`].
     #[serde(default)]
     pub tenant: String,
+    /// [`Transact::headers`].
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub headers: Vec<Header>,
 }
 
 /// Removes a message that is in flight.
@@ -198,6 +203,16 @@ impl Delivery {
     /// The receipt, which acknowledges exactly this delivery.
     pub fn receipt(&self) -> Receipt {
         Receipt { id: self.id, token: self.token }
+    }
+
+    /// The headers, as they were enqueued.
+    pub fn headers(&self) -> &[Header] {
+        self.attributes.as_ref().map_or(&[], |attributes| &attributes.headers)
+    }
+
+    /// The value of a header, such as `traceparent`.
+    pub fn header(&self, name: &str) -> Option<&str> {
+        self.headers().iter().find(|header| header.name == name).map(|header| header.value.as_str())
     }
 }
 

@@ -52,6 +52,7 @@ impl Request {
             Self::ShowQueue(show) => name("queue", &show.queue),
             Self::ExplainQueue(explain) => queue::explain(explain),
             Self::HandOff(hand_off) => queue::hand_off(hand_off),
+            Self::Transact(transact) => queue::transact(transact),
             Self::Subscribe(subscribe) => queue::subscribe(subscribe),
             Self::Credit(_) | Self::Unsubscribe(_) => Ok(()),
             Self::Acquire(acquire) => acquire.check(),

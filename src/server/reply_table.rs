@@ -164,6 +164,8 @@ impl Drop for ReplyHandle {
 fn payload_bytes(request: &Request) -> usize {
     match request {
         Request::Enqueue(enqueue) => enqueue.body.len(),
+        Request::HandOff(hand_off) => hand_off.enqueue.as_ref().map_or(0, |enqueue| enqueue.body.len()),
+        Request::Transact(transact) => transact.payload_bytes(),
         Request::Put(put) => put.value.len(),
         Request::MultiPut(multi) => multi.puts.iter().map(|put| put.value.len()).sum(),
         Request::Ack(trine_protocol::queue::Ack { which: trine_protocol::queue::AckWhich::Body(body), .. }) => {

@@ -49,6 +49,7 @@ use trine_protocol::command::{Repeat, RequestHeader};
 use trine_protocol::frame::{Frame, FrameError, Kind};
 use trine_protocol::handshake::{Hello, Role, Welcome};
 use trine_protocol::limits::{DEADLINE_MS_DEFAULT, DEADLINE_MS_MAX, IN_FLIGHT_MAX};
+use trine_protocol::queue::Receipt;
 use trine_protocol::{Command, Error, ErrorCode, Push, Request, Response};
 
 use crate::clock;
@@ -130,6 +131,8 @@ struct Answer {
     waited: bool,
     /// What the client gets by it, if that is taken from all others.
     won: Option<Won>,
+    /// The deliveries of subscriptions that have ended, if the request has succeeded.
+    settles: Vec<Receipt>,
 }
 
 struct Session<G, S> {
@@ -356,13 +359,22 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> Session<G, S> {
             Err(error) => return self.put(&Frame::error(id, command, &error)),
         };
         if let Some(result) = self.subscriptions.take(id, &request) {
-            return self.put_answer(Answer { id, command, request_bytes: 0, result, waited: false, won: None });
+            return self.put_answer(Answer {
+                id,
+                command,
+                request_bytes: 0,
+                result,
+                waited: false,
+                won: None,
+                settles: Vec::new(),
+            });
         }
         if let Err(error) = self.take_pushes(&request) {
             return self.put(&Frame::error(id, command, &error));
         }
         let call = self.gateway.clone();
         let waited = waits(&request);
+        let settles = self.subscriptions.settled_by(&request);
         let gone = self.gone.clone();
         let mut answer: Pin<Box<dyn Future<Output = Answer> + Send>> = Box::pin(async move {
             let options = options(&header);
@@ -378,7 +390,7 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> Session<G, S> {
                 },
             };
             let won = claim.and_then(|claim| claim.won(result.as_ref().ok()?));
-            Answer { id, command, request_bytes, result, waited, won }
+            Answer { id, command, request_bytes, result, waited, won, settles }
         });
         // Polling the future now gives the request its place in the order; see the top of this file.
         match (&mut answer).now_or_never() {
@@ -453,6 +465,9 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> Session<G, S> {
 
     /// Writes an answer, or keeps it until the client has read others.
     fn put_answer(&mut self, mut answer: Answer) {
+        if answer.result.is_ok() && !answer.settles.is_empty() {
+            self.subscriptions.note_settled(&answer.settles);
+        }
         let mut frame = match &answer.result {
             Ok(response) => Frame::response(answer.id, response),
             Err(error) => Frame::error(answer.id, answer.command, error),

@@ -32,7 +32,8 @@ use trine_core::node::claim::Claim;
 use trine_protocol::error::Outcome;
 use trine_protocol::limits::{BATCH_MAX, CREDIT_MAX, SUBSCRIPTIONS_MAX};
 use trine_protocol::queue::{
-    AckWhich, Credited, Delivery, Dequeue, Nack, Pushed, Receipt, Subscribe, Subscribed, Unsubscribed,
+    Ack, AckWhich, Credited, Delivery, Dequeue, HandOff, Header, Nack, Pushed, Receipt, Subscribe, Subscribed,
+    Transact, Unsubscribed,
 };
 use trine_protocol::{Error, ErrorCode, Request, Response};
 
@@ -62,7 +63,11 @@ impl Polled {
     /// Bytes of the messages in it, about.
     pub(super) fn bytes(&self) -> usize {
         let Ok(Response::Dequeue(dequeued)) = &self.result else { return 0 };
-        dequeued.deliveries.iter().map(|delivery| DELIVERY_BYTES + delivery.body.len()).sum()
+        dequeued
+            .deliveries
+            .iter()
+            .map(|delivery| DELIVERY_BYTES + delivery.body.len() + Header::bytes(delivery.headers()))
+            .sum()
     }
 }
 
@@ -89,39 +94,28 @@ impl<G: Gateway> Subscriptions<G> {
         Self { gateway, open: BTreeMap::new(), polls: FuturesUnordered::new(), stalled: VecDeque::new() }
     }
 
-    /// Handles a request about subscriptions; returns None for any other. Notes the deliveries that a request
-    /// acknowledges.
+    /// Handles a request about subscriptions; returns None for any other.
     pub(super) fn take(&mut self, id: u64, request: &Request) -> Option<Result<Response, Error>> {
         match request {
             Request::Subscribe(subscribe) => Some(self.subscribe(id, subscribe)),
             Request::Credit(credit) => Some(self.give_credit(credit.subscription, credit.more)),
             Request::Unsubscribe(end) => Some(self.unsubscribe(end.subscription)),
-            _ if self.open.is_empty() => None,
-            Request::Ack(ack) => {
-                if let AckWhich::Receipt { id, token } = ack.which {
-                    self.note_settled(&[Receipt { id, token }]);
-                }
-                None
-            }
-            Request::Nack(nack) => {
-                self.note_settled(&[nack.receipt]);
-                None
-            }
-            Request::AckMany(ack) => {
-                self.note_settled(&ack.receipts);
-                None
-            }
-            Request::GiveBack(back) => {
-                self.note_settled(&back.receipts);
-                None
-            }
-            Request::HandOff(hand_off) => {
-                if let Some(ack) = &hand_off.ack {
-                    self.note_settled(&[ack.receipt]);
-                }
-                None
-            }
             _ => None,
+        }
+    }
+
+    /// The deliveries that end if this request succeeds, for [`Self::note_settled`].
+    pub(super) fn settled_by(&self, request: &Request) -> Vec<Receipt> {
+        match request {
+            _ if self.open.is_empty() => Vec::new(),
+            &Request::Ack(Ack { which: AckWhich::Receipt { id, token }, .. }) => vec![Receipt { id, token }],
+            Request::Nack(nack) => vec![nack.receipt],
+            Request::AckMany(ack) => ack.receipts.clone(),
+            Request::GiveBack(back) => back.receipts.clone(),
+            Request::HandOff(HandOff { ack: Some(ack), .. }) | Request::Transact(Transact { ack: Some(ack), .. }) => {
+                vec![ack.receipt]
+            }
+            _ => Vec::new(),
         }
     }
 
@@ -276,7 +270,8 @@ impl<G: Gateway> Subscriptions<G> {
         }
     }
 
-    fn note_settled(&mut self, receipts: &[Receipt]) {
+    /// Forgets deliveries that need not be returned any more.
+    pub(super) fn note_settled(&mut self, receipts: &[Receipt]) {
         for subscription in self.open.values_mut() {
             subscription.outstanding.retain(|outstanding| !receipts.contains(outstanding));
         }

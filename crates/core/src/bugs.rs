@@ -111,6 +111,10 @@ bugs! {
         DedupLeftOutOfSnapshots,
         /// A hand-off acknowledges and enqueues although its lock is not held.
         HandOffHalfDone,
+        /// A write that depends on a delivery is executed without a look at the queue.
+        DeliveryNotDemanded,
+        /// The cache write of a transaction is executed although its other steps are refused.
+        WriteWithoutItsSteps,
         /// A message is delivered although its time to live is over.
         ExpiredDelivered,
         /// A paused queue delivers messages.

@@ -39,6 +39,8 @@ pub const OWNED_SESSIONS: u32 = 2;
 pub const COUNTS_GAPS: u32 = 2;
 /// From here on, a snapshot is sent in pieces.
 pub const PIECES: u32 = 2;
+/// From here on, there are transactions, and with them headers and writes that depend on a delivery.
+pub const TRANSACTS: u32 = 2;
 /// The level after the highest. Tests and the simulator rehearse an upgrade to it.
 pub const REHEARSAL: u32 = HIGHEST + 1;
 
@@ -62,6 +64,7 @@ pub fn of_request(request: &Request) -> u32 {
     use Request::*;
     match request {
         GiveBack(_) => GIVES_BACK,
+        Transact(_) => TRANSACTS,
         Status(_) | OpenSession(_) | KeepAlive(_) | Reshape(_) | Transfer(_) | Backup(_) | BackupRead(_)
         | ListRefusals(_) | Enqueue(_) | Dequeue(_) | Ack(_) | Extend(_) | Nack(_) | AckMany(_) | Declare(_)
         | Undeclare(_) | SetFlow(_) | Purge(_) | Redrive(_) | Peek(_) | ListQueues(_) | ShowQueue(_)

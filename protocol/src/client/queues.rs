@@ -11,7 +11,7 @@ use crate::queue::{
     About, AckMany, AckedMany, Declare, Declared, Dequeue, Dequeued, Enqueue, EnqueueOptions, Enqueued, ExplainQueue,
     ExplainedQueue, Extend, Extended, Flow, FlowSet, GiveBack, GivenBack, HandOff, HandedOff, ListQueues, MessageState,
     Nack, Nacked, Peek, Peeked, Policy, Purge, Purged, QueueShown, Queues, Receipt, Redrive, Redriven, SetFlow,
-    ShowQueue, Undeclare, Undeclared,
+    ShowQueue, Transact, Transacted, Undeclare, Undeclared,
 };
 
 answers! {
@@ -82,6 +82,10 @@ answers! {
     /// Acknowledges, enqueues and releases or renews a lock in one step.
     hand_off(hand_off: HandOff) -> HandedOff {
         HandOff hand_off
+    }
+    /// A hand-off that may also write to the cache, present a token, give its message headers, and depend on a delivery.
+    transact(transact: Transact) -> Transacted {
+        Transact transact
     }
 }
 

@@ -32,7 +32,9 @@ use super::{Client, clock, mismatch};
 use crate::command::{Request, RequestHeader, Response};
 use crate::error::{Error, ErrorCode, Outcome};
 use crate::limits::{BATCH_MAX, CREDIT_MAX, VISIBILITY_MS_DEFAULT};
-use crate::queue::{Credit, Delivery, Receipt, RefusedReceipt, ShowQueue, Subscribe, Unsubscribe};
+use crate::queue::{
+    Credit, Delivery, QueueReceipt, Receipt, RefusedReceipt, ShowQueue, Subscribe, Transact, Transacted, Unsubscribe,
+};
 
 /// How long an acknowledgement waits for others to share its command.
 const COALESCE: Duration = Duration::from_millis(2);
@@ -67,6 +69,7 @@ pub struct Subscription {
 enum Done {
     Ack(Receipt, oneshot::Sender<Result<(), Error>>),
     Nack(Receipt, Option<u32>, String, oneshot::Sender<Result<(), Error>>),
+    Transact(Receipt, Box<Transact>, oneshot::Sender<Result<Transacted, Error>>),
     Close(oneshot::Sender<()>),
 }
 
@@ -118,7 +121,16 @@ impl Subscription {
         self.tell(|reply| Done::Nack(delivery.receipt(), delay_ms, reason.to_owned(), reply)).await
     }
 
-    async fn tell(&self, what: impl FnOnce(oneshot::Sender<Result<(), Error>>) -> Done) -> Result<(), Error> {
+    /// Acknowledges a delivery together with the other steps of a transaction, whose `ack` it sets. If that fails, the delivery is not
+    /// extended any more, and its message returns after its visibility timeout.
+    ///
+    /// # Errors
+    /// Those of [`Client::transact`].
+    pub async fn ack_with(&self, delivery: &Delivery, steps: Transact) -> Result<Transacted, Error> {
+        self.tell(|reply| Done::Transact(delivery.receipt(), Box::new(steps), reply)).await
+    }
+
+    async fn tell<T>(&self, what: impl FnOnce(oneshot::Sender<Result<T, Error>>) -> Done) -> Result<T, Error> {
         let ended = || Error::new(ErrorCode::OutcomeUnknown, "the subscription has ended");
         let (reply, answer) = oneshot::channel();
         self.done.send(what(reply)).map_err(|_| ended())?;
@@ -304,6 +316,13 @@ impl Worker {
             }
             Some(Done::Nack(receipt, delay_ms, reason, reply)) => {
                 self.give_back(stream, receipt, delay_ms, reason, reply);
+                false
+            }
+            Some(Done::Transact(receipt, steps, reply)) => {
+                give_credit(stream, self.settle(receipt).into());
+                let client = self.client.clone();
+                let transact = Transact { ack: Some(QueueReceipt { queue: self.queue.clone(), receipt }), ..*steps };
+                self.settling.spawn(async move { drop(reply.send(client.transact(transact).await)) });
                 false
             }
             Some(Done::Close(reply)) => {

@@ -4,13 +4,13 @@ use super::locks::{self, if_token};
 use super::{as_u32, at_most, in_range, name, not_empty};
 use crate::error::{Error, ErrorCode};
 use crate::limits::{
-    BATCH_MAX, CONSUMER_BYTES_MAX, CREDIT_MAX, DEDUP_ID_BYTES_MAX, DEDUP_WINDOW_MS_MAX, KEY_IN_FLIGHT_MAX,
-    NAME_BYTES_MAX, ORDER_KEY_BYTES_MAX, PARTITIONS_MAX, PRIORITY_MAX, REASON_BYTES_MAX, REDRIVE_MAX, TENANT_BYTES_MAX,
-    VALUE_BYTES_MAX, VISIBILITY_MS_MAX, WAIT_MS_MAX, WEIGHT_MAX, WEIGHTS_MAX,
+    BATCH_MAX, CONSUMER_BYTES_MAX, CREDIT_MAX, DEDUP_ID_BYTES_MAX, DEDUP_WINDOW_MS_MAX, HEADERS_BYTES_MAX, HEADERS_MAX,
+    KEY_IN_FLIGHT_MAX, NAME_BYTES_MAX, ORDER_KEY_BYTES_MAX, PARTITIONS_MAX, PRIORITY_MAX, REASON_BYTES_MAX,
+    REDRIVE_MAX, TENANT_BYTES_MAX, VALUE_BYTES_MAX, VISIBILITY_MS_MAX, WAIT_MS_MAX, WEIGHT_MAX, WEIGHTS_MAX,
 };
 use crate::queue::{
-    About, Ack, AckMany, AckWhich, BackOff, Declare, Dequeue, Enqueue, EnqueueOptions, ExplainQueue, Extend, GiveBack,
-    HandOff, ListQueues, LockStep, Nack, Peek, Policy, Redrive, Subscribe,
+    About, Ack, AckMany, AckWhich, BackOff, CacheWrite, Declare, Dequeue, Enqueue, EnqueueOptions, ExplainQueue,
+    Extend, GiveBack, HandOff, Header, ListQueues, LockStep, Nack, Peek, Policy, Redrive, Subscribe, Transact,
 };
 
 pub(super) fn enqueue(enqueue: &Enqueue) -> Result<(), Error> {
@@ -144,11 +144,49 @@ pub(super) fn hand_off(hand_off: &HandOff) -> Result<(), Error> {
     }
     ack.as_ref().map_or(Ok(()), |ack| name("queue", &ack.queue))?;
     next.as_ref().map_or(Ok(()), enqueue)?;
-    match lock {
-        Some(LockStep::Release(release)) => locks::release(release),
-        Some(LockStep::Renew(renew)) => locks::renew(renew),
+    lock.as_ref().map_or(Ok(()), lock_step)
+}
+
+fn lock_step(step: &LockStep) -> Result<(), Error> {
+    match step {
+        LockStep::Release(release) => locks::release(release),
+        LockStep::Renew(renew) => locks::renew(renew),
+    }
+}
+
+pub(super) fn transact(transact: &Transact) -> Result<(), Error> {
+    let Transact { if_delivery, ack, enqueue: next, headers: of_next, lock, fence, write } = transact;
+    if next.is_none() && !of_next.is_empty() {
+        return Err(Error::new(ErrorCode::InvalidArgument, "headers belong to a message: add an enqueue"));
+    }
+    if ack.is_none() && next.is_none() && lock.is_none() && fence.is_none() && write.is_none() {
+        let message = "the transaction has no step: add an ack, an enqueue, a lock, a fence or a write";
+        return Err(Error::new(ErrorCode::InvalidArgument, message));
+    }
+    if_delivery.as_ref().map_or(Ok(()), |of| name("if_delivery.queue", &of.queue))?;
+    ack.as_ref().map_or(Ok(()), |ack| name("ack.queue", &ack.queue))?;
+    next.as_deref().map_or(Ok(()), enqueue)?;
+    headers(of_next)?;
+    lock.as_deref().map_or(Ok(()), lock_step)?;
+    fence.as_ref().map_or(Ok(()), locks::fence)?;
+    match write.as_deref() {
+        Some(CacheWrite::Put(put)) => super::put(put),
+        Some(other) => super::key(other.key()).and_then(|()| if_token(&other.if_token().cloned())),
         None => Ok(()),
     }
+}
+
+fn headers(headers: &[Header]) -> Result<(), Error> {
+    in_range("the number of headers", as_u32(headers.len()), 0, as_u32(HEADERS_MAX))?;
+    at_most("the list of headers", Header::bytes(headers), HEADERS_BYTES_MAX)?;
+    for (place, Header { name, .. }) in headers.iter().enumerate() {
+        not_empty("the name of a header", name)?;
+        if headers[..place].iter().any(|earlier| earlier.name == *name) {
+            let message = format!("header {name:?} is given twice: each name may have one value");
+            return Err(Error::new(ErrorCode::InvalidArgument, message));
+        }
+    }
+    Ok(())
 }
 
 pub(super) fn subscribe(subscribe: &Subscribe) -> Result<(), Error> {

@@ -34,7 +34,7 @@ fn defaults(frame: &Frame) -> usize {
         (Kind::Request, Some(Command::OpenSession)) => 1,
         (Kind::Request, Some(Command::Delete | Command::Release)) => 3,
         (Kind::Request, Some(Command::Put)) => 6,
-        (Kind::Request, Some(Command::Acquire)) => 7,
+        (Kind::Request, Some(Command::Acquire | Command::Transact)) => 7,
         (Kind::Response, Some(Command::Enqueue)) => 2,
         (Kind::Response, Some(Command::Acquire | Command::Renew)) => 2,
         (Kind::Response, Some(Command::Release)) => 1,

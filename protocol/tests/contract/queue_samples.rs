@@ -1,14 +1,16 @@
 //! Samples of the queue's commands beside the plain enqueue, dequeue and ack.
 
 use bytes::Bytes;
-use trine_protocol::lock::{IfToken, Release, Renew};
+use trine_protocol::cache::{Add, Put, Version};
+use trine_protocol::lock::{Fence, Fenced, IfToken, Release, Renew};
 use trine_protocol::queue::{
-    About, AckMany, AckedMany, Attempt, AttemptEnd, Attributes, BackOff, Cause, Credit, Credited, DeadLetter,
-    DeadReason, Declare, Declared, Delivery, Dequeue, Dequeued, Durability, Enqueue, EnqueueOptions, Enqueued, Expired,
-    ExplainQueue, ExplainedQueue, Extend, Extended, Flow, FlowSet, GiveBack, GivenBack, HandOff, HandedOff, ListQueues,
-    LockStep, MessageState, Nack, Nacked, Overflow, Peek, Peeked, PeekedMessage, Policy, Purge, Purged, Pushed,
-    QueueLine, QueueReceipt, QueueShown, Queues, Receipt, Redrive, RedriveFilter, Redriven, RefusedReceipt, SetFlow,
-    ShowQueue, Subscribe, Subscribed, TenantWeight, Undeclare, Undeclared, Unsubscribe, Unsubscribed,
+    About, AckMany, AckedMany, Attempt, AttemptEnd, Attributes, BackOff, CacheWrite, Cause, Credit, Credited,
+    DeadLetter, DeadReason, Declare, Declared, Delivery, Dequeue, Dequeued, Durability, Enqueue, EnqueueOptions,
+    Enqueued, Expired, ExplainQueue, ExplainedQueue, Extend, Extended, Flow, FlowSet, GiveBack, GivenBack, HandOff,
+    HandedOff, Header, ListQueues, LockStep, MessageState, Nack, Nacked, Overflow, Peek, Peeked, PeekedMessage, Policy,
+    Purge, Purged, Pushed, QueueLine, QueueReceipt, QueueShown, Queues, Receipt, Redrive, RedriveFilter, Redriven,
+    RefusedReceipt, SetFlow, ShowQueue, Subscribe, Subscribed, TenantWeight, Transact, Transacted, Undeclare,
+    Undeclared, Unsubscribe, Unsubscribed,
 };
 use trine_protocol::{Error, ErrorCode, Request, Response};
 
@@ -57,6 +59,36 @@ fn policy() -> Policy {
         weights: vec![TenantWeight { tenant: "eu".into(), weight: 3 }],
         partitions: 3,
     }
+}
+
+fn headers() -> Vec<Header> {
+    vec![Header::new("content-type", "text/plain")]
+}
+
+fn transact() -> Transact {
+    let put = Put { key: "{a}result".into(), value: Bytes::from_static(b"done"), ..Put::default() };
+    Transact {
+        if_delivery: Some(QueueReceipt { queue: "{a}jobs".into(), receipt: RECEIPT }),
+        headers: headers(),
+        fence: Some(Fence { resource: "{a}disk".into(), token: 45 }),
+        write: Some(Box::new(CacheWrite::Put(put))),
+        ..hand_off().into()
+    }
+}
+
+fn transacted() -> Transacted {
+    let version = Some(Version { epoch: 46, count: 0 });
+    Transacted {
+        acked: Some(41),
+        enqueued: Some(enqueued()),
+        fenced: Some(Fenced { before: 44 }),
+        version,
+        sum: Some(-2),
+    }
+}
+
+fn with_headers() -> Delivery {
+    Delivery { attributes: Some(Box::new(Attributes { headers: headers(), ..Attributes::default() })), ..delivery() }
 }
 
 fn hand_off() -> HandOff {
@@ -134,6 +166,8 @@ pub(crate) fn requests() -> Vec<(&'static str, Request)> {
         ),
         ("credit", Credit { subscription: 7, more: 4 }.into()),
         ("unsubscribe", Unsubscribe { subscription: 7 }.into()),
+        ("transact", transact().into()),
+        ("transact: add", Transact::write(CacheWrite::Add(Add { key: "n".into(), by: -2, ..Add::default() })).into()),
     ]
 }
 
@@ -169,7 +203,7 @@ fn peeked() -> PeekedMessage {
         token: 45,
         consumer: "worker1".into(),
         due_in_ms: 0,
-        attributes: Attributes { priority: 7, key: "customer:9".into(), tenant: "eu".into() },
+        attributes: Attributes { priority: 7, key: "customer:9".into(), tenant: "eu".into(), headers: vec![] },
         dead: Some(DeadLetter {
             reason: DeadReason::MaxDeliveries,
             note: "no JSON".into(),
@@ -211,7 +245,8 @@ fn causes() -> Vec<Cause> {
 }
 
 fn delivery() -> Delivery {
-    let attributes = Some(Box::new(Attributes { priority: 7, key: "customer:9".into(), tenant: "eu".into() }));
+    let attributes =
+        Some(Box::new(Attributes { priority: 7, key: "customer:9".into(), tenant: "eu".into(), headers: vec![] }));
     Delivery { id: 41, token: 45, deliveries: 2, body: Bytes::from_static(b"hello"), attributes }
 }
 
@@ -254,5 +289,7 @@ pub(crate) fn responses() -> Vec<(&'static str, Response)> {
         ("answer to subscribe", Response::Subscribe(Subscribed { subscription: 7 })),
         ("answer to credit", Response::Credit(Credited { credit: 12 })),
         ("answer to unsubscribe", Response::Unsubscribe(Unsubscribed {})),
+        ("answer to transact", Response::Transact(transacted())),
+        ("answer to dequeue, with headers", Response::Dequeue(Dequeued { deliveries: vec![with_headers()] })),
     ]
 }

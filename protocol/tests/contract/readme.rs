@@ -265,7 +265,7 @@ fn every_struct_and_enum_is_described_as_it_is() {
         queue::Attempt queue::ListQueues queue::Queues queue::QueueLine queue::ShowQueue queue::QueueShown
         queue::ExplainQueue queue::ExplainedQueue queue::HandOff queue::QueueReceipt queue::HandedOff queue::Subscribe
         queue::Subscribed queue::Pushed queue::Credit queue::Credited queue::Unsubscribe queue::Unsubscribed
-        queue::GiveBack queue::GivenBack
+        queue::GiveBack queue::GivenBack queue::Transact queue::Header queue::Transacted
         lock::Acquire lock::Granted lock::Previous lock::Release lock::Released lock::Renew lock::Inspect lock::Inspected
         lock::Cancel lock::Cancelled lock::ForceRelease lock::ForceReleased lock::Fence lock::Fenced
         lock::ExplainLock lock::LockExplained lock::HolderView lock::WaiterView lock::ExplainClient lock::ClientExplained
@@ -290,6 +290,7 @@ fn every_struct_and_enum_is_described_as_it_is() {
     check_cases::<cluster::NodeStanding>(&text, "");
     check_cases::<cluster::Reshaping>(&text, "");
     check_cases::<queue::AckWhich>(&text, "");
+    check_cases::<queue::CacheWrite>(&text, "");
     check_cases::<lock::Mode>(&text, "");
     check_cases::<lock::Ending>(&text, "");
     check_cases::<queue::MessageState>(&text, "");

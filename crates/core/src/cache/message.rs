@@ -11,6 +11,7 @@ use trine_protocol::cache::{LineState, Version};
 use crate::ids::{Incarnation, Index, NodeId, Term};
 
 use super::mutation::Mutation;
+use super::steps::StepsDone;
 
 /// Identifies one bus lease. A line is valid only under the tag that it came with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
@@ -137,7 +138,16 @@ pub enum ToNode {
     Filled { request: u64, key: String, tag: LeaseTag, state: LineState, value: Versioned, writer: Option<NodeId> },
     /// Answers `BusRdX`: the write is done, and its version is (`epoch`, 0). `sum`: the result of an addition. `owns`: the
     /// node owns the line under `tag`; otherwise it was a write-through, or another write has followed already.
-    Owned { write: WriteId, key: String, tag: LeaseTag, epoch: Index, owns: bool, sum: Option<i64> },
+    Owned {
+        write: WriteId,
+        key: String,
+        tag: LeaseTag,
+        epoch: Index,
+        owns: bool,
+        sum: Option<i64>,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        steps: Option<StepsDone>,
+    },
     /// The read of that number failed.
     ReadFailed { request: u64, key: String, error: Error },
     /// The write was not done, or its outcome is unknown. `request` is the newest duplicate that this answers.

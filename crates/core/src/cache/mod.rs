@@ -104,6 +104,7 @@ mod line;
 mod memory;
 mod message;
 mod mutation;
+mod steps;
 
 pub use agent::{Agent, AgentOut, AgentTurn, CacheOperation, Counts, Stats};
 pub use client_copies::{ClientCopies, ClientCopiesOut};
@@ -115,9 +116,10 @@ pub use home::{
 };
 pub use journal::JournalRecord;
 pub use line::{ByState, Found, Line, LineChange, Lines};
-pub use memory::{Applied, Cell, Command, Lacking, Memory, Own, Owner, WriteBack};
+pub use memory::{Applied, Cell, Command, Lacking, Memory, Own, Owner, WriteBack, WriteDone};
 pub use message::{BusMessage, LeaseTag, OwnerMark, Snooped, ToHome, ToNode, Versioned, WriteId};
 pub use mutation::{Expires, Mutation, MutationKind};
+pub use steps::{Steps, StepsDone};
 
 #[cfg(test)]
 mod tests;

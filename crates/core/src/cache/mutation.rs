@@ -11,6 +11,7 @@ use trine_protocol::lock::IfToken;
 use trine_protocol::{Error, ErrorCode};
 
 use super::message::Versioned;
+use super::steps::Steps;
 
 /// A client's write of a key.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -26,6 +27,9 @@ pub struct Mutation {
     pub fill: u64,
     /// The grant of a lock that the write depends on.
     pub if_token: Option<IfToken>,
+    /// What happens in the same entry as the write. If it is refused, so is the write.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub steps: Option<Steps>,
 }
 
 /// What a mutation writes.
@@ -84,7 +88,7 @@ impl Mutation {
 
     /// An unconditional mutation of that kind.
     pub fn of(kind: MutationKind) -> Self {
-        Self { kind, only_if: OnlyIf::Anything, through: false, fill: 0, if_token: None }
+        Self { kind, only_if: OnlyIf::Anything, through: false, fill: 0, if_token: None, steps: None }
     }
 
     /// Whether its result depends on the key's current value.
@@ -97,15 +101,17 @@ impl Mutation {
         self.through
             || self.fill > 0
             || self.if_token.is_some()
+            || self.steps.is_some()
             || matches!(self.kind, MutationKind::Put { ttl_ms: 1.., .. })
     }
 
     /// Bytes that it carries.
     pub fn bytes(&self) -> usize {
-        match &self.kind {
+        let own = match &self.kind {
             MutationKind::Put { value, content_type, .. } => value.len() + content_type.len(),
             MutationKind::Delete | MutationKind::Add(_) => 0,
-        }
+        };
+        own + self.steps.as_ref().map_or(0, |steps| steps.0.payload_bytes())
     }
 
     /// Evaluates it against the key's current value.

@@ -23,7 +23,11 @@ use super::stored::Record;
 use crate::ids::At;
 
 impl State {
-    pub(super) fn fence(&mut self, at: At, fence: &Fence) -> Result<Fenced, Error> {
+    /// Checks whether a token would be accepted. Returns the highest one so far, or 0.
+    ///
+    /// # Errors
+    /// Those of the command.
+    pub fn check_fence(&self, at: At, fence: &Fence) -> Result<u64, Error> {
         let Fence { resource, token } = fence;
         check_name("resource", resource)?;
         if *token == 0 || *token > at.token() {
@@ -41,6 +45,12 @@ impl State {
             let message = format!("the group already keeps tokens for {fences_max} resources, the maximum");
             return Err(Error::new(ErrorCode::Overloaded, message));
         }
+        Ok(before)
+    }
+
+    pub(super) fn fence(&mut self, at: At, fence: &Fence) -> Result<Fenced, Error> {
+        let before = self.check_fence(at, fence)?;
+        let Fence { resource, token } = fence;
         if *token > before {
             let resource: Arc<str> = resource.as_str().into();
             self.touch(Record::Fence(Arc::clone(&resource)));

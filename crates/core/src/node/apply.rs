@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use trine_protocol::queue::{
     Acked, AckedMany, Declared, Delivery, Dequeued, Durability, Enqueued, Extended, FlowSet, GivenBack, HandedOff,
-    Nacked, PeekedMessage, Purged, Redriven, Undeclared,
+    Nacked, PeekedMessage, Purged, Redriven, Transacted, Undeclared,
 };
 use trine_protocol::{Error, ErrorCode, Request, Response};
 
@@ -15,7 +15,7 @@ use crate::marks::{Rare, mark};
 use crate::raft::Entry;
 use crate::{lock, queue, record};
 
-use super::body::{body_key, body_of};
+use super::body::{Content, Contents, body_key};
 use super::command::{Answer, Command, Outcome, Stored};
 use super::effect::Fetch;
 use super::leader_requests::session_opened;
@@ -46,9 +46,9 @@ pub(super) struct Read {
 pub(super) enum FetchFor {
     /// The bodies for a dequeue. `found` has those that were still in the log, because compaction may remove them before the others
     /// arrive.
-    Delivery { node: Option<NodeId>, id: u64, messages: Vec<queue::DeliveredMessage>, found: BTreeMap<Index, Bytes> },
+    Delivery { node: Option<NodeId>, id: u64, messages: Vec<queue::DeliveredMessage>, found: Contents },
     /// The same for a peek.
-    Peek { node: Option<NodeId>, id: u64, messages: Vec<PeekedMessage>, more: bool, found: BTreeMap<Index, Bytes> },
+    Peek { node: Option<NodeId>, id: u64, messages: Vec<PeekedMessage>, more: bool, found: Contents },
 }
 
 impl Replica {
@@ -128,10 +128,10 @@ impl Replica {
         node: Option<NodeId>,
         id: u64,
         messages: Vec<queue::DeliveredMessage>,
-        fetched: &BTreeMap<Index, Bytes>,
+        fetched: &Contents,
     ) {
         let raft = &self.member.raft;
-        let body = |id: Index| fetched.get(&id).cloned().or_else(|| raft.entry(id).and_then(body_of));
+        let body = |id: Index| fetched.get(&id).cloned().or_else(|| raft.entry(id).and_then(Content::of));
         let is_missing = |id: &Index| *id <= raft.base().index && !fetched.contains_key(id);
         let missing: Vec<Index> = messages.iter().map(|message| message.id).filter(is_missing).collect();
         if !missing.is_empty() && fetched.is_empty() {
@@ -141,8 +141,12 @@ impl Replica {
         }
         // A body that is in neither belongs to a message that was acknowledged meanwhile, which a repeated dequeue may deliver.
         let deliveries = messages.into_iter().filter_map(|message| {
-            let queue::DeliveredMessage { id, token, deliveries, attributes } = message;
-            Some(Delivery { id, token, deliveries, body: body(id)?, attributes })
+            let queue::DeliveredMessage { id, token, deliveries, mut attributes } = message;
+            let Content { body, headers } = body(id)?;
+            if !headers.is_empty() {
+                attributes.get_or_insert_default().headers = headers;
+            }
+            Some(Delivery { id, token, deliveries, body, attributes })
         });
         let deliveries = deliveries.collect();
         self.answer(step, node, id, Ok(Response::Dequeue(Dequeued { deliveries })));
@@ -162,11 +166,14 @@ impl Replica {
     pub(super) fn fetched(&mut self, step: &mut Step, ticket: u64, records: &[(Vec<u8>, Option<Bytes>)]) {
         let member = &mut self.member;
         let index = |key: &[u8]| key.get(1..).and_then(|index| index.try_into().ok()).map(u64::from_be_bytes);
-        let bodies: BTreeMap<Index, Bytes> =
-            records.iter().filter_map(|(key, value)| Some((index(key)?, value.clone()?))).collect();
+        let content = |(key, stored): &(Vec<u8>, Option<Bytes>)| {
+            let id = index(key)?;
+            Some((id, Content::from_stored(stored.as_ref()?, member.machine.queue().body_bytes(id)?)?))
+        };
+        let bodies: Contents = records.iter().filter_map(content).collect();
         match member.fetches.remove(&ticket) {
             Some(FetchFor::Delivery { node, id, messages, found }) => {
-                let bodies: BTreeMap<Index, Bytes> = found.into_iter().chain(bodies).collect();
+                let bodies: Contents = found.into_iter().chain(bodies).collect();
                 if bodies.is_empty() {
                     let message = "the message's body is gone: it was acknowledged while it was looked up";
                     return self.answer(step, node, id, Err(Error::new(ErrorCode::OutcomeUnknown, message)));
@@ -174,7 +181,7 @@ impl Replica {
                 self.deliver(step, node, id, messages, &bodies);
             }
             Some(FetchFor::Peek { node, id, messages, more, found }) => {
-                let bodies: BTreeMap<Index, Bytes> = found.into_iter().chain(bodies).collect();
+                let bodies: Contents = found.into_iter().chain(bodies).collect();
                 if bodies.is_empty() {
                     let message = "the messages' bodies are gone: they were acknowledged while they were looked up";
                     return self.answer(step, node, id, Err(Error::new(ErrorCode::Overloaded, message)));
@@ -219,6 +226,10 @@ impl Replica {
             Answer::HandedOff { acked, enqueued } => {
                 let enqueued = enqueued.map(|(id, duplicate)| self.enqueued(id, duplicate));
                 Response::HandOff(HandedOff { acked, enqueued })
+            }
+            Answer::Transacted(done) => {
+                let enqueued = done.enqueued.map(|(id, duplicate)| self.enqueued(id, duplicate));
+                Response::Transact(Transacted { enqueued, ..done.into() })
             }
             Answer::Lock(answer) => lock_response(answer)?,
             Answer::Reshaped(version) => Response::Reshape(trine_protocol::cluster::Reshaped { version }),

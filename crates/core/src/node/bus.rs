@@ -1,11 +1,12 @@
 //! The cache's snoop bus within one replica: messages between this node's agent, the home (if this node leads) and other nodes.
 
-use trine_protocol::cache::{Delete, Evacuated, Explained, Put};
+use trine_protocol::cache::{Add, Delete, Evacuated, Explained, Put};
+use trine_protocol::queue::CacheWrite;
 use trine_protocol::{Error, ErrorCode, Request, Response};
 
 use crate::cache::{
     self, Agent, AgentOut, AgentTurn, BusMessage, Committed, Home, HomeOut, HomeTurn, LineChange, Mutation,
-    MutationKind, Proposal, ToHome, ToNode,
+    MutationKind, Proposal, Steps, ToHome, ToNode,
 };
 use crate::ids::NodeId;
 use crate::marks::{Rare, mark};
@@ -157,7 +158,10 @@ impl Replica {
     /// Proposes the home's commands.
     pub(super) fn propose_for_home(&mut self, step: &mut Step) {
         while let Some(proposal) = step.propose.pop_front() {
-            let command = log_command(&proposal);
+            let command = match log_command(&proposal) {
+                Command::Once(once) => self.with_times(step.now, once),
+                other => other,
+            };
             let member = &mut self.member;
             match (member.raft.propose(step.now, record::encode(&command).into()), &mut member.leadership) {
                 (Ok(index), Some(leadership)) => {
@@ -180,24 +184,33 @@ pub(super) fn operation_of(request: &Request) -> Option<(String, cache::CacheOpe
         Request::Get(get) => (&get.key, cache::CacheOperation::Get),
         Request::GetCopy(get) => (&get.key, cache::CacheOperation::Get),
         Request::GetOrFill(get) => (&get.key, cache::CacheOperation::GetOrFill(get.lease_ms)),
-        Request::Put(put) => {
-            let Put { value, only_if, ttl_ms, through, content_type, fill, if_token, .. } = put.clone();
-            let kind = MutationKind::Put { value, content_type, ttl_ms };
-            (&put.key, cache::CacheOperation::Write(Mutation { kind, only_if, through, fill, if_token }))
-        }
-        Request::Delete(delete) => {
-            let Delete { only_if, through, if_token, .. } = delete.clone();
-            (&delete.key, cache::CacheOperation::Write(Mutation { only_if, through, if_token, ..Mutation::delete() }))
-        }
-        Request::Add(add) => {
-            let if_token = add.if_token.clone();
-            let mutation = Mutation { through: add.through, if_token, ..Mutation::of(MutationKind::Add(add.by)) };
-            (&add.key, cache::CacheOperation::Write(mutation))
+        Request::Put(put) => return Some(write(CacheWrite::Put(put.clone()), None)),
+        Request::Delete(delete) => return Some(write(CacheWrite::Delete(delete.clone()), None)),
+        Request::Add(add) => return Some(write(CacheWrite::Add(add.clone()), None)),
+        Request::Transact(transact) => {
+            let mut steps = Box::new(transact.clone());
+            return Some(write(*steps.write.take()?, Some(Steps(steps))));
         }
         Request::WriteBack(write_back) => (&write_back.key, cache::CacheOperation::WriteBack),
         _ => return None,
     };
     Some((key.clone(), operation))
+}
+
+fn write(write: CacheWrite, steps: Option<Steps>) -> (String, cache::CacheOperation) {
+    let (key, mutation) = match write {
+        CacheWrite::Put(Put { key, value, only_if, ttl_ms, through, content_type, fill, if_token }) => {
+            let kind = MutationKind::Put { value, content_type, ttl_ms };
+            (key, Mutation { kind, only_if, through, fill, if_token, steps })
+        }
+        CacheWrite::Delete(Delete { key, only_if, through, if_token }) => {
+            (key, Mutation { only_if, through, if_token, steps, ..Mutation::delete() })
+        }
+        CacheWrite::Add(Add { key, by, through, if_token }) => {
+            (key, Mutation { through, if_token, steps, ..Mutation::of(MutationKind::Add(by)) })
+        }
+    };
+    (key, cache::CacheOperation::Write(mutation))
 }
 
 /// The log entry for a command of the home. A write that takes ownership runs in its writer's session, so that it is executed once.

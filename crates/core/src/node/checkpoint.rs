@@ -25,7 +25,7 @@ use crate::queue;
 use crate::raft::{Entry, Raft, Snapshot};
 use crate::record::{self, Change};
 
-use super::body::{body_key, body_of};
+use super::body::{Content, body_key};
 use super::effect::{Checkpoint, Piecework, Write};
 use super::{Replica, Step};
 
@@ -115,7 +115,7 @@ impl Replica {
         let applied = member.machine.applied().clone();
         let compact_to = compact_to(&member.raft, applied.index, timing.retain_bytes, timing.checkpoint_entries);
         let mut changes = member.machine.take_changes();
-        let body = |index: Index| member.raft.entry(index).and_then(body_of).map(|body| body.to_vec());
+        let body = |index: Index| member.raft.entry(index).and_then(Content::of).map(Content::into_stored);
         let bodies_to = if whole { applied.index } else { compact_to };
         let overtaken = member.machine.queue().live_bodies(member.checkpoints.bodies_through, bodies_to);
         changes.extend(overtaken.into_iter().map(|index| Change { key: body_key(index), value: body(index) }));

@@ -41,7 +41,7 @@ impl Claim {
             | Inspect(_) | Cancel(_) | ForceRelease(_) | Fence(_) | ExplainLock(_) | ExplainClient(_)
             | ListLocks(_) | Observe(_) | Get(_) | Put(_) | Delete(_) | WriteBack(_) | WriteBackAll(_) | Add(_)
             | MultiGet(_) | MultiPut(_) | ListKeys(_) | DeletePrefix(_) | Explain(_) | Evacuate(_) | GetCopy(_)
-            | KeepCopies(_) | DropCopies(_) => return None,
+            | KeepCopies(_) | DropCopies(_) | Transact(_) => return None,
         })
     }
 

@@ -5,7 +5,7 @@
 use serde::{Deserialize, Serialize};
 use trine_protocol::cluster::{Reshape, Reshaping};
 use trine_protocol::lock::IfToken;
-use trine_protocol::queue::{Dequeue, HandOff};
+use trine_protocol::queue::{Dequeue, Enqueue, HandOff, Transact};
 use trine_protocol::{Error, Request};
 
 use crate::ids::Index;
@@ -77,6 +77,8 @@ pub enum Operation {
     Reshape(Reshape),
     /// Several steps on queues and locks: all of them, or none.
     HandOff(HandOff),
+    /// A transaction without a cache write. One with a cache write is part of [`Operation::Own`].
+    Transact(Transact),
 }
 
 /// The result of a session's command. The session stores it, and returns it again if the command is repeated.
@@ -99,6 +101,8 @@ pub enum Answer {
         /// The message that was enqueued, and whether it was a duplicate.
         enqueued: Option<(Index, bool)>,
     },
+    /// All steps of a transaction were done.
+    Transacted(cache::StepsDone),
 }
 
 /// The result of applying an entry.
@@ -161,6 +165,7 @@ impl Once {
             _ if self.rehearsed => level::REHEARSAL,
             Operation::Queue(queue::Command::GiveBack(_)) => level::GIVES_BACK,
             Operation::Queue(queue::Command::DeclareGradual(_)) => level::GRADUAL,
+            operation if operation.transact().is_some() => level::TRANSACTS,
             Operation::Reshape(reshape) => match reshape.change {
                 Reshaping::Upgrade(level) => level,
                 _ => level::FIRST,
@@ -187,6 +192,7 @@ impl Operation {
             Request::Purge(purge) => Self::Queue(queue::Command::Purge(purge)),
             Request::Redrive(redrive) => Self::Queue(queue::Command::Redrive(redrive)),
             Request::HandOff(hand_off) => Self::HandOff(hand_off),
+            Request::Transact(transact) if transact.write.is_none() => Self::Transact(transact),
             Request::Acquire(acquire) => Self::Lock(lock::Command::Acquire(acquire)),
             Request::Release(release) => Self::Lock(lock::Command::Release(release)),
             Request::Renew(renew) => Self::Lock(lock::Command::Renew(renew)),
@@ -218,6 +224,27 @@ impl Operation {
             Self::KeepAlive => matches!(answer, Answer::Kept),
             Self::Reshape(_) => matches!(answer, Answer::Reshaped(_)),
             Self::HandOff(_) => matches!(answer, Answer::HandedOff { .. }),
+            Self::Transact(_) => matches!(answer, Answer::Transacted(_)),
+        }
+    }
+
+    /// The steps of its transaction, if it is one.
+    pub(super) fn transact(&self) -> Option<&Transact> {
+        match self {
+            Self::Transact(transact) => Some(transact),
+            Self::Own(own) => own.steps.as_ref().map(|steps| &*steps.0),
+            _ => None,
+        }
+    }
+
+    /// The message that it enqueues.
+    pub(super) fn enqueue_mut(&mut self) -> Option<&mut Enqueue> {
+        match self {
+            Self::Queue(queue::Command::Enqueue(enqueue)) => Some(enqueue),
+            Self::HandOff(hand_off) => hand_off.enqueue.as_mut(),
+            Self::Transact(transact) => transact.enqueue.as_deref_mut(),
+            Self::Own(own) => own.steps.as_mut()?.0.enqueue.as_deref_mut(),
+            _ => None,
         }
     }
 

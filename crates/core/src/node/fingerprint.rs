@@ -4,7 +4,7 @@
 //! Nothing of that counts here.
 
 use serde::Serialize;
-use trine_protocol::queue::{Enqueue, HandOff};
+use trine_protocol::queue::{Enqueue, HandOff, Transact};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::command::Operation;
@@ -20,6 +20,10 @@ impl Operation {
             Self::HandOff(HandOff { ack, enqueue, lock }) => {
                 let print = Print::of("hand off").all(ack).all(lock);
                 enqueue.iter().fold(print, Print::enqueue)
+            }
+            Self::Transact(Transact { if_delivery, ack, enqueue, headers, lock, fence, write: _ }) => {
+                let print = Print::of("transact").all(&(if_delivery, ack, headers, lock, fence));
+                enqueue.as_deref().into_iter().fold(print, Print::enqueue)
             }
             Self::Queue(command) => of_queue(command),
             Self::Lock(command) => of_lock(command),

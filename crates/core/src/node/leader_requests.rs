@@ -19,7 +19,7 @@ use crate::ids::{NodeId, Now};
 use crate::level;
 use crate::marks::{Rare, mark};
 use crate::raft::ProposeError;
-use crate::record;
+use crate::{queue, record};
 
 use super::apply::Read;
 use super::command::{Command, Once, Operation};
@@ -43,12 +43,6 @@ impl Replica {
         let sequence = number.as_ref().map_or(sequence, |number| number.unwrap_or_default());
         let rehearsed = self.rehearses();
         let level = self.roster.level();
-        let gap_ms = self.member.raft.awaits_gap().then(|| self.member.raft.uncounted_ms(step.now));
-        let knows = level >= level::COUNTS_GAPS && !bugs::has(Bug::OutageGuessed);
-        let gap_ms = gap_ms.filter(|_| knows && has_spans(&mut request));
-        if let Some(options) = options_of(&mut request) {
-            self.convert_times(step.now, options, gap_ms.is_some());
-        }
         let command = match request {
             Request::OpenSession(open) if session != 0 && level >= level::OWNED_SESSIONS => {
                 Some(Command::OpenSessionAs(session, open.timeout_ms))
@@ -58,10 +52,7 @@ impl Replica {
             request => Operation::of(request)
                 .map(|operation| operation.at_level(level))
                 .map(|operation| Once { session, sequence, acked_below, operation, rehearsed })
-                .map(|once| match gap_ms {
-                    None => Command::Once(once),
-                    Some(gap_ms) => Command::OnceBeforeGap(once, gap_ms),
-                }),
+                .map(|once| self.with_times(step.now, once)),
         };
         let Some(command) = command else {
             let error = Error::new(ErrorCode::InvalidArgument, "this command does not go through the log");
@@ -114,6 +105,20 @@ impl Replica {
                 let what = format!("the leader of {} has too many bytes that are not committed", self.setup.group);
                 self.answer(step, from, id, Err(Error::new(ErrorCode::Overloaded, what).retry_after(50)));
             }
+        }
+    }
+
+    /// The entry for a session's command, with its times as the log counts them now.
+    pub(super) fn with_times(&self, now: Now, mut once: Once) -> Command {
+        let gap_ms = self.member.raft.awaits_gap().then(|| self.member.raft.uncounted_ms(now));
+        let knows = self.roster.level() >= level::COUNTS_GAPS && !bugs::has(Bug::OutageGuessed);
+        let gap_ms = gap_ms.filter(|_| knows && has_spans(&mut once.operation));
+        if let Some(options) = options_of(&mut once.operation) {
+            self.convert_times(now, options, gap_ms.is_some());
+        }
+        match gap_ms {
+            None => Command::Once(once),
+            Some(gap_ms) => Command::OnceBeforeGap(once, gap_ms),
         }
     }
 
@@ -245,22 +250,17 @@ impl Replica {
     }
 }
 
-/// The options of the message that a request enqueues.
-fn options_of(request: &mut Request) -> Option<&mut EnqueueOptions> {
-    let enqueue = match request {
-        Request::Enqueue(enqueue) => Some(enqueue),
-        Request::HandOff(hand_off) => hand_off.enqueue.as_mut(),
-        _ => None,
-    };
-    enqueue?.options.as_deref_mut()
+/// The options of the message that an operation enqueues.
+fn options_of(operation: &mut Operation) -> Option<&mut EnqueueOptions> {
+    operation.enqueue_mut()?.options.as_deref_mut()
 }
 
-/// Whether something in the request lasts for a span: a delay, a time to live, a deduplication window, the pauses of a redrive.
-fn has_spans(request: &mut Request) -> bool {
-    if let Request::Redrive(redrive) = request {
+/// Whether something in the operation lasts for a span: a delay, a time to live, a deduplication window, the pauses of a redrive.
+fn has_spans(operation: &mut Operation) -> bool {
+    if let Operation::Queue(queue::Command::Redrive(redrive)) = operation {
         return redrive.per_second > 0;
     }
-    options_of(request).is_some_and(|it| it.delay_ms > 0 || it.ttl_ms > 0 || it.at_ms > 0 || !it.dedup_id.is_empty())
+    options_of(operation).is_some_and(|it| it.delay_ms > 0 || it.ttl_ms > 0 || it.at_ms > 0 || !it.dedup_id.is_empty())
 }
 
 /// The answer to a request that opened a session.

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use trine_protocol::cluster::{Reshape, Reshaping};
+use trine_protocol::lock::IfToken;
 use trine_protocol::{Error, ErrorCode};
 
 use crate::bugs::{self, Bug};
@@ -31,7 +32,7 @@ pub struct Machine {
     sessions: Sessions,
     pub(super) queue: queue::State,
     pub(super) lock: lock::State,
-    memory: cache::Memory,
+    pub(super) memory: cache::Memory,
     roster: Roster,
     roster_changed: bool,
     finished_waits: Vec<(u64, u64, Stored)>,
@@ -197,19 +198,22 @@ impl Machine {
         outcome
     }
 
+    /// Refuses a write whose lock grant is not active.
+    pub(super) fn check_demand(&self, demanded: Option<&IfToken>) -> Result<(), Error> {
+        let demanded = demanded.filter(|_| !bugs::has(Bug::TokenNotDemanded));
+        demanded.map_or(Ok(()), |grant| self.lock.check_token(&grant.lock, grant.token))
+    }
+
     fn execute(&mut self, at: At, by: lock::Caller, operation: &Operation) -> Stored {
-        if let Some(demanded) = operation.demands()
-            && !bugs::has(Bug::TokenNotDemanded)
-        {
-            self.lock.check_token(&demanded.lock, demanded.token)?;
-        }
+        self.check_demand(operation.demands())?;
         match operation {
             Operation::Queue(command) => self.queue.apply(at, command).map(Answer::Queue),
             Operation::Lock(command) => self.execute_lock(at, by, command).map(Answer::Lock),
-            Operation::Own(own) => Ok(Answer::Own(self.memory.apply(at, &cache::Command::Own(own.clone())))),
+            Operation::Own(own) => self.write(at, by, own).map(Answer::Own),
             Operation::KeepAlive => Ok(Answer::Kept),
             Operation::Reshape(reshape) => self.reshape(at, reshape).map(Answer::Reshaped),
             Operation::HandOff(hand_off) => self.hand_off(at, by, hand_off),
+            Operation::Transact(transact) => self.transact(at, by, transact).map(Answer::Transacted),
         }
     }
 

@@ -77,7 +77,7 @@ use crate::raft::{self, InitialState, PieceWanted, Raft};
 use crate::record::BadRecord;
 
 use apply::{FetchFor, Waiter};
-pub use body::{body_key, body_of};
+pub use body::body_key;
 use checkpoint::Checkpoints;
 use client_requests::ClientRequests;
 pub use command::{Answer, Command, Once, Operation, Outcome, Stored};

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
 use trine_protocol::limits::QUEUES_LISTED_MAX;
 use trine_protocol::queue::{About, Cause, ExplainedQueue, Peeked, PeekedMessage, QueueLine, Queues};
 use trine_protocol::{Error, ErrorCode, Request, Response};
@@ -11,7 +10,7 @@ use crate::ids::{GroupId, Index, NodeId};
 use crate::queue::Instants;
 
 use super::apply::{FetchFor, Read};
-use super::body::body_of;
+use super::body::{Content, Contents};
 use super::{Replica, Step};
 
 /// The explanation of a queue whose group does not answer.
@@ -93,10 +92,10 @@ impl Replica {
         id: u64,
         messages: Vec<PeekedMessage>,
         more: bool,
-        fetched: &BTreeMap<Index, Bytes>,
+        fetched: &Contents,
     ) {
         let raft = &self.member.raft;
-        let body = |id: Index| fetched.get(&id).cloned().or_else(|| raft.entry(id).and_then(body_of));
+        let body = |id: Index| fetched.get(&id).cloned().or_else(|| raft.entry(id).and_then(Content::of));
         let base = raft.base().index;
         let missing: Vec<Index> = messages.iter().map(|message| message.id).filter(|id| *id <= base).collect();
         if fetched.is_empty() && !missing.is_empty() {
@@ -104,7 +103,11 @@ impl Replica {
             return self.fetch_bodies(step, missing, FetchFor::Peek { node, id, messages, more, found });
         }
         // A message whose body is in neither was acknowledged meanwhile.
-        let with_body = |message: PeekedMessage| Some(PeekedMessage { body: body(message.id)?, ..message });
+        let with_body = |mut message: PeekedMessage| {
+            let Content { body, headers } = body(message.id)?;
+            message.attributes.headers = headers;
+            Some(PeekedMessage { body, ..message })
+        };
         let messages = messages.into_iter().filter_map(with_body).collect();
         self.answer(step, node, id, Ok::<_, Error>(Response::Peek(Peeked { messages, more })));
     }

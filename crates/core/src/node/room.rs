@@ -16,7 +16,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use trine_protocol::queue::{About, Cause, ExplainedQueue};
+use trine_protocol::queue::{About, CacheWrite, Cause, ExplainedQueue};
 use trine_protocol::{Error, ErrorCode, Request};
 
 use crate::ids::NodeId;
@@ -50,6 +50,12 @@ impl Replica {
         let code = match request {
             Enqueue(_) => ErrorCode::QueueFull,
             HandOff(hand_off) if hand_off.enqueue.is_some() => ErrorCode::QueueFull,
+            Transact(transact) if transact.enqueue.is_some() => ErrorCode::QueueFull,
+            Transact(transact)
+                if matches!(transact.write.as_deref(), Some(CacheWrite::Put(_) | CacheWrite::Add(_))) =>
+            {
+                ErrorCode::Overloaded
+            }
             Declare(_) | Put(_) | Add(_) => ErrorCode::Overloaded,
             Status(_) | OpenSession(_) | KeepAlive(_) | Reshape(_) | Transfer(_) | Backup(_) | BackupRead(_)
             | ListRefusals(_) | Dequeue(_) | Ack(_) | Extend(_) | Nack(_) | AckMany(_) | Undeclare(_) | SetFlow(_)
@@ -58,7 +64,7 @@ impl Replica {
             | Inspect(_) | Cancel(_) | ForceRelease(_) | Fence(_) | ExplainLock(_) | ExplainClient(_)
             | ListLocks(_) | Observe(_) | Get(_) | Delete(_) | WriteBack(_) | WriteBackAll(_) | GetOrFill(_)
             | MultiGet(_) | MultiPut(_) | ListKeys(_) | DeletePrefix(_) | Explain(_) | Evacuate(_) | GetCopy(_)
-            | KeepCopies(_) | DropCopies(_) => return Ok(()),
+            | KeepCopies(_) | DropCopies(_) | Transact(_) => return Ok(()),
         };
         let Some(why) = self.why_full() else { return Ok(()) };
         let what = format!("{why}. Acknowledge, delete or purge something, or make more room there");

@@ -312,13 +312,18 @@ impl Sessions {
 }
 
 /// The record of a session as a new cluster of the first feature level has it: without the results of commands that came later. If such a
-/// command is repeated, it finds nothing to undo any more.
+/// command is repeated, it finds nothing to undo any more. A transaction must not run twice, so an error keeps its place.
 ///
 /// # Errors
 /// If this module would not write such a record.
 pub fn session_of_first_level(key: &[u8], value: &[u8]) -> Result<Vec<u8>, BadRecord> {
     let mut session: Session = record::decode(key, value)?;
     session.results.retain(|_, result| !matches!(result, Ok(Answer::Queue(queue::Answer::GivenBack { .. }))));
+    for result in session.results.values_mut() {
+        if matches!(result, Ok(Answer::Transacted(_) | Answer::Own(crate::cache::Applied::Transacted(_)))) {
+            *result = Err(Error::new(ErrorCode::OutcomeUnknown, "the transaction was executed before the backup"));
+        }
+    }
     session.prints = None;
     Ok(record::encode(&session))
 }

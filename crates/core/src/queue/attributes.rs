@@ -116,7 +116,12 @@ impl Attributes {
     /// The attributes that consumers see; None if there are none.
     pub(super) fn to_wire(&self) -> Option<wire::Attributes> {
         let Self { priority, key, tenant, .. } = self;
-        self.affects_order().then(|| wire::Attributes { priority: *priority, key: key.clone(), tenant: tenant.clone() })
+        self.affects_order().then(|| wire::Attributes {
+            priority: *priority,
+            key: key.clone(),
+            tenant: tenant.clone(),
+            headers: Vec::new(),
+        })
     }
 }
 

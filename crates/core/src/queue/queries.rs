@@ -110,6 +110,11 @@ impl State {
         self.messages.get(id).is_some()
     }
 
+    /// The length of a message's body; None if the message is gone.
+    pub fn body_bytes(&self, id: Index) -> Option<usize> {
+        self.messages.get(id).map(|message| message.bytes as usize)
+    }
+
     /// Number of messages in all queues.
     pub fn len(&self) -> usize {
         self.messages.len()

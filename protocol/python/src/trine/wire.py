@@ -85,6 +85,11 @@ PRIORITY_MAX = 31
 ORDER_KEY_BYTES_MAX = 128
 # Bytes of a tenant's name; above it TooLarge.
 TENANT_BYTES_MAX = 64
+# Headers of a message; above it InvalidArgument.
+HEADERS_MAX = 64
+# Bytes of all names and values of a message's headers; above it TooLarge. The headers of a full batch fit into a frame
+# beside its bodies.
+HEADERS_BYTES_MAX = 4_096
 # Bytes of a message's deduplication id; above it TooLarge.
 DEDUP_ID_BYTES_MAX = 128
 # Bytes of a consumer's name; above it TooLarge. Sixty-four of them share a record on disk.
@@ -164,6 +169,7 @@ About: TypeAlias = str | Mapping[str, Any]
 AckWhich: TypeAlias = str | Mapping[str, Any]
 AttemptEnd: TypeAlias = str | Mapping[str, Any]
 BackOff: TypeAlias = str | Mapping[str, Any]
+CacheWrite: TypeAlias = str | Mapping[str, Any]
 Cause: TypeAlias = str | Mapping[str, Any]
 DeadReason: TypeAlias = Literal["MaxDeliveries", "Rejected", "Expired", "TooOld"]
 Ending: TypeAlias = Literal["Released", "Expired", "Forced"]
@@ -220,8 +226,8 @@ class CopiesDropped(NamedTuple):
 class RequestHeader(NamedTuple):
     """A part of other messages.
 
-    remaining_ms: Milliseconds from the request's arrival to its deadline. 0 means DEADLINE_MS_DEFAULT; larger values
-        are capped at DEADLINE_MS_MAX.
+    remaining_ms: Milliseconds from the request's arrival to its deadline. 0 means DEADLINE_MS_DEFAULT, so a client
+        with less than a millisecond left sends 1 or gives up; larger values are capped at DEADLINE_MS_MAX.
     session: The session in the request's group, or 0.
     sequence: The request's number in the session, from 1; 0 without a session.
     acked_below: All answers of the session below this number have arrived.
@@ -721,17 +727,30 @@ class Dequeue(NamedTuple):
         return answer
 
 
+class Header(NamedTuple):
+    """A part of other messages.
+
+    name: Not empty, and different from the message's other names. Case matters.
+    value: Any text.
+    """
+
+    name: str
+    value: str
+
+
 class Attributes(NamedTuple):
     """A part of other messages.
 
     priority: As it was enqueued.
     key: As it was enqueued.
     tenant: As it was enqueued.
+    headers: As they were enqueued. Left out if there are none.
     """
 
     priority: int = 0
     key: str = ""
     tenant: str = ""
+    headers: Sequence[Header] = ()
 
 
 class Delivery(NamedTuple):
@@ -1436,6 +1455,92 @@ class GivenBack(NamedTuple):
     refused: Sequence[RefusedReceipt]
 
 
+class Fence(NamedTuple):
+    """Presents a token for a resource that cannot store tokens itself. The cluster stores the highest one for it and
+    rejects lower ones. Repeating the request is harmless. The check and the write that follows it are two separate
+    steps, so a resource that can check the token itself is safer.
+
+    resource: Name of the resource: 1 to NAME_BYTES_MAX bytes. It is mapped to a group like a lock name. Tokens are
+        comparable only within one group, so it should have the namespace of the lock that protects it.
+    token: The token of the grant, at least 1.
+    """
+
+    resource: str
+    token: int
+
+    def answer(self, raw: object) -> Fenced:
+        """Reads the answer to this command."""
+        answer: Fenced = READERS[Fenced](raw)
+        return answer
+
+
+class Transact(NamedTuple):
+    """A HandOff that may also write one cache key, present a token, give its message headers, and depend on a delivery.
+    All steps take effect in one log entry, or none does. It needs at least one step, and feature level 2. All names
+    must belong to one group.
+
+    if_delivery: The condition: this delivery could still be acknowledged. That ends when the message is delivered
+        again, returned or removed; a visibility timeout alone does not end it.
+    ack: The delivery to acknowledge.
+    enqueue: The message to enqueue. It must fit its queue before the acknowledged message has made room.
+    headers: The headers of that message: at most HEADERS_MAX, with HEADERS_BYTES_MAX bytes of names and values.
+    lock: The lock to release or renew.
+    fence: The token to present for a resource.
+    write: The write to the cache. It is always written through.
+    """
+
+    if_delivery: QueueReceipt | None = None
+    ack: QueueReceipt | None = None
+    enqueue: Enqueue | None = None
+    headers: Sequence[Header] = ()
+    lock: LockStep | None = None
+    fence: Fence | None = None
+    write: CacheWrite | None = None
+
+    def answer(self, raw: object) -> Transacted:
+        """Reads the answer to this command."""
+        answer: Transacted = READERS[Transacted](raw)
+        return answer
+
+
+class Fenced(NamedTuple):
+    """The answer to Fence.
+
+    before: The highest token presented before; 0 if there was none.
+    """
+
+    before: int
+
+
+class Version(NamedTuple):
+    """A part of other messages.
+
+    epoch: Index of the log entry that made the writer the owner of the line.
+    count: Number of its writes since; 0 for the value that the entry itself wrote. Versions of a key are ordered by
+        epoch, then count.
+    """
+
+    epoch: int
+    count: int  # type: ignore[assignment]
+
+
+class Transacted(NamedTuple):
+    """The answer to Transact.
+
+    acked: Id of the acknowledged message.
+    enqueued: The enqueued message.
+    fenced: The answer of the fence.
+    version: The version of the cache write.
+    sum: The new number, if the cache write is an addition.
+    """
+
+    acked: int | None
+    enqueued: Enqueued | None
+    fenced: Fenced | None
+    version: Version | None
+    sum: int | None
+
+
 class Acquire(NamedTuple):
     """Acquires one lock or several at once, exclusively or shared, or permits of a semaphore. If the lock is not
     available and wait_ms is 0, the answer is LockHeld. Otherwise the acquire waits in line, and is answered when
@@ -1648,34 +1753,6 @@ class ForceReleased(NamedTuple):
 
     holders: Sequence[str]
     token: int
-
-
-class Fence(NamedTuple):
-    """Presents a token for a resource that cannot store tokens itself. The cluster stores the highest one for it and
-    rejects lower ones. Repeating the request is harmless. The check and the write that follows it are two separate
-    steps, so a resource that can check the token itself is safer.
-
-    resource: Name of the resource: 1 to NAME_BYTES_MAX bytes. It is mapped to a group like a lock name. Tokens are
-        comparable only within one group, so it should have the namespace of the lock that protects it.
-    token: The token of the grant, at least 1.
-    """
-
-    resource: str
-    token: int
-
-    def answer(self, raw: object) -> Fenced:
-        """Reads the answer to this command."""
-        answer: Fenced = READERS[Fenced](raw)
-        return answer
-
-
-class Fenced(NamedTuple):
-    """The answer to Fence.
-
-    before: The highest token presented before; 0 if there was none.
-    """
-
-    before: int
 
 
 class ExplainLock(NamedTuple):
@@ -1901,18 +1978,6 @@ class Get(NamedTuple):
         """Reads the answer to this command."""
         answer: Got = READERS[Got](raw)
         return answer
-
-
-class Version(NamedTuple):
-    """A part of other messages.
-
-    epoch: Index of the log entry that made the writer the owner of the line.
-    count: Number of its writes since; 0 for the value that the entry itself wrote. Versions of a key are ordered by
-        epoch, then count.
-    """
-
-    epoch: int
-    count: int  # type: ignore[assignment]
 
 
 class Got(NamedTuple):
@@ -2486,7 +2551,8 @@ READERS[Enqueue] = struct(Enqueue, text, data, optional(READERS[IfToken]), optio
 READERS[Durability] = struct(Durability, integer, integer, integer, integer, boolean)
 READERS[Enqueued] = struct(Enqueued, integer, boolean, optional(READERS[Durability]))
 READERS[Dequeue] = struct(Dequeue, text, integer, integer, integer, text)
-READERS[Attributes] = struct(Attributes, integer, text, text)
+READERS[Header] = struct(Header, text, text)
+READERS[Attributes] = struct(Attributes, integer, text, text, listed(READERS[Header]))
 READERS[Delivery] = struct(Delivery, integer, integer, integer, data, optional(READERS[Attributes]))
 READERS[Dequeued] = struct(Dequeued, listed(READERS[Delivery]))
 READERS[Ack] = struct(Ack, text, case, optional(READERS[IfToken]))
@@ -2534,6 +2600,11 @@ READERS[Credited] = struct(Credited, integer)
 READERS[Unsubscribe] = struct(Unsubscribe, integer)
 READERS[GiveBack] = struct(GiveBack, text, listed(READERS[Receipt]))
 READERS[GivenBack] = struct(GivenBack, listed(READERS[RefusedReceipt]))
+READERS[Fence] = struct(Fence, text, integer)
+READERS[Transact] = struct(Transact, optional(READERS[QueueReceipt]), optional(READERS[QueueReceipt]), optional(READERS[Enqueue]), listed(READERS[Header]), optional(case), optional(READERS[Fence]), optional(case))
+READERS[Fenced] = struct(Fenced, integer)
+READERS[Version] = struct(Version, integer, integer)
+READERS[Transacted] = struct(Transacted, optional(integer), optional(READERS[Enqueued]), optional(READERS[Fenced]), optional(READERS[Version]), optional(integer))
 READERS[Acquire] = struct(Acquire, text, text, integer, case, integer, listed(text), integer, boolean, integer, data)
 READERS[Previous] = struct(Previous, text, case, text, integer, data)
 READERS[Granted] = struct(Granted, integer, integer, integer, listed(READERS[Previous]))
@@ -2546,8 +2617,6 @@ READERS[Cancel] = struct(Cancel, text, integer, text, boolean, listed(text))
 READERS[Cancelled] = struct(Cancelled, boolean, integer)
 READERS[ForceRelease] = struct(ForceRelease, text)
 READERS[ForceReleased] = struct(ForceReleased, listed(text), integer)
-READERS[Fence] = struct(Fence, text, integer)
-READERS[Fenced] = struct(Fenced, integer)
 READERS[ExplainLock] = struct(ExplainLock, text)
 READERS[HolderView] = struct(HolderView, text, integer, case, integer, integer, integer, integer, data)
 READERS[WaiterView] = struct(WaiterView, text, case, integer, integer, listed(text))
@@ -2562,7 +2631,6 @@ READERS[LockPage] = struct(LockPage, listed(READERS[LockView]), boolean)
 READERS[Observe] = struct(Observe, text, integer)
 READERS[Observed] = struct(Observed, text, integer, data)
 READERS[Get] = struct(Get, text)
-READERS[Version] = struct(Version, integer, integer)
 READERS[Got] = struct(Got, optional(data), READERS[Version], case, case, text)
 READERS[Put] = struct(Put, text, data, case, integer, boolean, text, integer, optional(READERS[IfToken]))
 READERS[Written] = struct(Written, READERS[Version])
@@ -2638,6 +2706,7 @@ COMMANDS: dict[type, Command] = {
     Credit: Command(0x0212, "Credit", "queue", "Never"),
     Unsubscribe: Command(0x0213, "Unsubscribe", "queue", "Never"),
     GiveBack: Command(0x0214, "GiveBack", "queue", "InSession"),
+    Transact: Command(0x0215, "Transact", "queue", "InSession"),
     Acquire: Command(0x0301, "Acquire", "lock", "InSession"),
     Release: Command(0x0302, "Release", "lock", "InSession"),
     Renew: Command(0x0303, "Renew", "lock", "InSession"),

@@ -2,12 +2,14 @@
 
 use trine_protocol::cache::{LineState, Source, Version};
 use trine_protocol::error::Outcome;
+use trine_protocol::queue::Transacted;
 use trine_protocol::{Error, ErrorCode, Response};
 
 use crate::bugs::{self, Bug};
 use crate::cache::journal::JournalRecord;
 use crate::cache::message::{LeaseTag, ToNode, Versioned, WriteId};
 use crate::cache::mutation::{MutationKind, decimal};
+use crate::cache::steps::StepsDone;
 use crate::ids::{Index, NodeId};
 use crate::marks::{Rare, mark};
 
@@ -33,6 +35,7 @@ struct Grant {
     epoch: Index,
     owns: bool,
     sum: Option<i64>,
+    steps: Option<StepsDone>,
 }
 
 /// The fields of a [`ToNode::WrittenBack`] that ends an ownership.
@@ -61,8 +64,8 @@ impl Agent {
             ToNode::Filled { request, key, tag, state, value, writer } => {
                 self.filled(turn, Fill { request, key, tag, state, value, writer });
             }
-            ToNode::Owned { write, key, tag, epoch, owns, sum } => {
-                self.granted(turn, &Grant { write, key, tag, epoch, owns, sum });
+            ToNode::Owned { write, key, tag, epoch, owns, sum, steps } => {
+                self.granted(turn, &Grant { write, key, tag, epoch, owns, sum, steps });
             }
             ToNode::FillAnswered { request, key, answer } => self.fill_answered(turn, request, &key, answer),
             ToNode::ReadFailed { request, key, error } => self.read_failed(turn, request, &key, &error),
@@ -138,7 +141,11 @@ impl Agent {
         }
         let version = Version { epoch: grant.epoch, count: 0 };
         let kind = writing.mutation.kind.clone();
-        self.answer_write(turn, key, Ok(written(version, grant.sum)));
+        let response = match grant.steps {
+            None => written(version, grant.sum),
+            Some(steps) => Response::Transact(Transacted { version: Some(version), sum: grant.sum, ..steps.into() }),
+        };
+        self.answer_write(turn, key, Ok(response));
         // If the lease has changed, the write is done all the same; the home will end the ownership.
         if grant.owns && self.lease.tag() == Some(grant.tag) {
             let (value, content_type) = match kind {
@@ -284,7 +291,7 @@ mod tests {
 
     fn is_done(scene: &mut Scene, write: WriteId) {
         let tag = LeaseTag { term: 1, number: 1 };
-        let owned = ToNode::Owned { write, key: "k".into(), tag, epoch: 9, owns: true, sum: None };
+        let owned = ToNode::Owned { write, key: "k".into(), tag, epoch: 9, owns: true, sum: None, steps: None };
         let out = scene.act(|agent, turn| agent.handle(turn, owned));
         assert!(matches!(&out.reply[..], [(7, Ok(trine_protocol::Response::Put(_)))]), "{:?}", out.reply);
     }

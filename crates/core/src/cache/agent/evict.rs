@@ -111,7 +111,8 @@ mod tests {
         fn own(&mut self, key: &str, bytes: usize) -> AgentOut {
             let asked = self.ask(key, put(bytes));
             let [ToHome::BusRdX { write, .. }] = asked.to_home[..] else { panic!("{asked:?}") };
-            let owned = ToNode::Owned { write, key: key.into(), tag: TAG, epoch: EPOCH, owns: true, sum: None };
+            let owned =
+                ToNode::Owned { write, key: key.into(), tag: TAG, epoch: EPOCH, owns: true, sum: None, steps: None };
             self.act(|agent, turn| agent.handle(turn, owned))
         }
 

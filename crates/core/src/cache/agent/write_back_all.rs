@@ -101,7 +101,8 @@ mod tests {
         let out =
             scene.act(|agent, turn| agent.operation(turn, 1, "k", CacheOperation::Write(Mutation::put("old".into()))));
         let Some(ToHome::BusRdX { write, .. }) = out.to_home.first() else { panic!("{out:?}") };
-        let owned = ToNode::Owned { write: *write, key: "k".into(), tag: TAG, epoch: 9, owns: true, sum: None };
+        let owned =
+            ToNode::Owned { write: *write, key: "k".into(), tag: TAG, epoch: 9, owns: true, sum: None, steps: None };
         scene.act(|agent, turn| agent.handle(turn, owned));
         writes(&mut scene, 2);
         scene

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use trine_protocol::Error;
 use trine_protocol::cache::Version;
 
-use crate::cache::memory::Owner;
+use crate::cache::memory::{Owner, WriteDone};
 use crate::cache::message::{LeaseTag, Versioned, WriteId};
 use crate::cache::mutation::Mutation;
 use crate::ids::{Index, NodeId};
@@ -120,8 +120,8 @@ pub(super) struct EndingOwnership {
 /// The result of a transaction's command.
 #[derive(Clone, Copy, Debug, Hash)]
 pub(super) enum Done {
-    /// The write is in the log. `owns`: its node owns the key with it. `sum`: what an addition came to.
-    Wrote { epoch: Index, owns: bool, sum: Option<i64> },
+    /// The write is in the log. `owns`: its node owns the key with it.
+    Wrote { write: WriteDone, owns: bool },
     /// The expired value is removed.
     Removed,
     /// There was no command: the copies go, and nothing else.

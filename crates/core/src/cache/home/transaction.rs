@@ -16,9 +16,8 @@ use std::collections::BTreeMap;
 use trine_protocol::{Error, ErrorCode};
 
 use crate::bugs::{self, Bug};
-use crate::cache::memory::{Applied, Command, Owner};
+use crate::cache::memory::{Applied, Command, Owner, WriteDone};
 use crate::cache::message::ToNode;
-use crate::ids::Index;
 use crate::marks::{Rare, mark};
 
 use super::directory::{BusRequest, Done, EndingOwnership, Phase, RequestKind, Sharer, Transaction};
@@ -32,7 +31,7 @@ enum Verdict {
     /// Main memory has the owner's value.
     WrittenBack,
     /// The write was done before, and another one came after it: its node gets the answer, and not the line.
-    Overwritten { epoch: Index, sum: Option<i64> },
+    Overwritten(WriteDone),
     /// The request is refused.
     Refused(Error),
     /// The state that the command depended on had changed: the request starts again.
@@ -49,9 +48,9 @@ impl Verdict {
         match &transaction.phase {
             Phase::Commit { .. } => Self::of_command(key, &transaction.request, applied, repeated),
             Phase::Refusal(error) => match applied.write() {
-                Some((epoch, sum)) if repeated => {
+                Some(write) if repeated => {
                     mark(Rare::WriteRepeated);
-                    Self::Overwritten { epoch, sum }
+                    Self::Overwritten(write)
                 }
                 None if applied == Applied::Refused => Self::Refused(error.clone()),
                 _ => Self::Void,
@@ -71,12 +70,12 @@ impl Verdict {
                 Self::Refused(was_refused(key, mutation))
             }
             _ => {
-                let Some((epoch, sum)) = applied.write() else { return Self::Void };
+                let Some(write) = applied.write() else { return Self::Void };
                 if repeated {
                     // It was done under an ownership that is over.
                     mark(Rare::WriteRepeated);
                 }
-                Self::Done(Done::Wrote { epoch, owns: !repeated, sum })
+                Self::Done(Done::Wrote { write, owns: !repeated })
             }
         }
     }
@@ -176,7 +175,8 @@ impl Home {
             }
             // The write is done, and its answer was lost.
             RequestKind::Write { write, .. } if owner.write == *write => {
-                answer_write(turn, key, &request, owner.epoch, owner.node == request.node, owner.sum);
+                let done = WriteDone { epoch: owner.epoch, sum: owner.sum, steps: None };
+                answer_write(turn, key, &request, done, owner.node == request.node);
             }
             // A key that has an owner was written, which ended the right to fill it.
             RequestKind::Write { mutation, .. } if mutation.fill > 0 => {
@@ -255,9 +255,9 @@ impl Home {
                 self.finish(turn, key);
             }
             Verdict::WrittenBack => self.written_back(turn, key),
-            Verdict::Overwritten { epoch, sum } => {
+            Verdict::Overwritten(write) => {
                 if let Some(request) = entry.abort() {
-                    answer_write(turn, key, &request, epoch, false, sum);
+                    answer_write(turn, key, &request, write, false);
                 }
             }
             Verdict::Refused(error) => {
@@ -312,9 +312,9 @@ impl Home {
         if !copies.is_empty() && !bugs::has(Bug::WriteBeforeCopiesAreGone) {
             return;
         }
-        if let Done::Wrote { epoch, owns, sum } = *done {
-            let owns = owns && turn.memory.owner(key).is_some_and(|owner| owner.epoch == epoch);
-            answer_write(turn, key, request, epoch, owns, sum);
+        if let Done::Wrote { write, owns } = *done {
+            let owns = owns && turn.memory.owner(key).is_some_and(|owner| owner.epoch == write.epoch);
+            answer_write(turn, key, request, write, owns);
         }
         entry.transaction = None;
         entry.copied = None;
@@ -364,8 +364,9 @@ impl Home {
 }
 
 /// Tells a node that its write is done, and whether the node owns the key with it.
-fn answer_write(turn: &mut HomeTurn<'_>, key: &str, request: &BusRequest, epoch: Index, owns: bool, sum: Option<i64>) {
+fn answer_write(turn: &mut HomeTurn<'_>, key: &str, request: &BusRequest, done: WriteDone, owns: bool) {
+    let WriteDone { epoch, sum, steps } = done;
     let RequestKind::Write { write, .. } = request.kind else { return };
     let key = key.to_owned();
-    turn.send(request.node, ToNode::Owned { write, key, tag: request.tag, epoch, owns, sum });
+    turn.send(request.node, ToNode::Owned { write, key, tag: request.tag, epoch, owns, sum, steps });
 }

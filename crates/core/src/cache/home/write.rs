@@ -118,6 +118,7 @@ impl Home {
             sum: new.sum,
             refused: false,
             if_token: mutation.if_token.clone(),
+            steps: mutation.steps.clone(),
         };
         let transaction = self.invalidate(turn, key, request, ending);
         turn.propose_write(transaction, own, acked_below);

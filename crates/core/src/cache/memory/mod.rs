@@ -25,6 +25,7 @@ use redis::{REDIS_KEY, RedisBacking};
 
 use super::message::{OwnerMark, Versioned, WriteId};
 use super::mutation::Expires;
+use super::steps::{Steps, StepsDone};
 
 /// A command of the cache in the log.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -100,6 +101,9 @@ pub struct Own {
     /// The grant of a lock that the write depends on, checked in the same entry before this is applied.
     #[serde(default)]
     pub if_token: Option<IfToken>,
+    /// What happens in the same entry as the write. If it is refused, so is the write.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub steps: Option<Steps>,
 }
 
 /// See [`Command::WriteBack`].
@@ -160,6 +164,7 @@ impl Own {
             sum: None,
             refused: true,
             if_token: None,
+            steps: None,
         }
     }
 }
@@ -213,14 +218,28 @@ pub enum Applied {
     Removed,
     /// A command about Redis was applied.
     Noted,
+    /// The value is stored, nobody owns the key, and the write's steps are done.
+    Transacted(WriteDone),
+}
+
+/// A write that is in the log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct WriteDone {
+    /// Index of the entry: the value's epoch.
+    pub epoch: Index,
+    /// The sum, if the write was an addition.
+    pub sum: Option<i64>,
+    /// The result of its steps, if it had any.
+    pub steps: Option<StepsDone>,
 }
 
 impl Applied {
-    /// The epoch and the sum of a write that was done.
-    pub fn write(self) -> Option<(Index, Option<i64>)> {
+    /// The write, if one was done.
+    pub fn write(self) -> Option<WriteDone> {
         match self {
-            Self::Owned(index) => Some((index, None)),
-            Self::Wrote { index, sum } => Some((index, sum)),
+            Self::Owned(epoch) => Some(WriteDone { epoch, sum: None, steps: None }),
+            Self::Wrote { index, sum } => Some(WriteDone { epoch: index, sum, steps: None }),
+            Self::Transacted(done) => Some(done),
             _ => None,
         }
     }
@@ -272,12 +291,17 @@ impl Memory {
         self.applied = index;
     }
 
+    /// Whether the key's ownership has changed since the write was proposed.
+    pub fn is_void(&self, own: &Own) -> bool {
+        self.owner(&own.key).map(|owner| owner.epoch) != own.replaces
+    }
+
     fn own(&mut self, at: At, own: &Own) -> Applied {
         let index = at.index;
         if own.refused {
             return Applied::Refused;
         }
-        if self.owner(&own.key).map(|owner| owner.epoch) != own.replaces {
+        if self.is_void(own) {
             return Applied::Void;
         }
         let expires_ms = match own.expires {

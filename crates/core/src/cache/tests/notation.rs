@@ -226,6 +226,7 @@ pub(super) fn applied(applied: Applied) -> String {
         Applied::WrittenBack => "written back".into(),
         Applied::Released => "released".into(),
         Applied::Void => "void".into(),
+        Applied::Transacted(done) => format!("wrote {} with its steps", done.epoch),
         Applied::Wrote { index, sum } => {
             format!("wrote {index}{}", sum.map(|sum| format!(", sum {sum}")).unwrap_or_default())
         }

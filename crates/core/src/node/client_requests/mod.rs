@@ -126,8 +126,9 @@ impl Replica {
         step: &mut Step,
         client: RequestId,
         deadline_us: u64,
-        request: Request,
+        mut request: Request,
     ) -> Result<(), Error> {
+        self.check_level_of(&mut request)?;
         let answer = match &request {
             Request::KeepCopies(keep) => self.keep_copies(step, keep),
             Request::DropCopies(drop) => self.drop_copies(step, drop),

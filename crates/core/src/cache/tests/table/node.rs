@@ -124,7 +124,7 @@ impl Bench {
     }
 
     pub(super) fn owned(&mut self, write: WriteId, tag: LeaseTag, owns: bool) -> AgentOut {
-        self.hears(ToNode::Owned { write, key: KEY.into(), tag, epoch: EPOCH, owns, sum: None })
+        self.hears(ToNode::Owned { write, key: KEY.into(), tag, epoch: EPOCH, owns, sum: None, steps: None })
     }
 
     pub(super) fn read_failed(&mut self, request: u64) -> AgentOut {

@@ -1,0 +1,130 @@
+//! Steps on a queue, a lock and the cache in one log entry, under the token of a delivery if the client names one.
+//!
+//! This is a command of its own, and not more fields of the others: a node of an older version skips fields that it does not know, and would
+//! write without the condition.
+
+use serde::{Deserialize, Serialize};
+
+use super::{Enqueue, Enqueued, HandOff, LockStep, QueueReceipt};
+use crate::cache::{Add, Delete, Put, Version};
+use crate::lock::{Fence, Fenced, IfToken};
+
+/// Executes all of its steps or none. It needs at least one step, and feature level 2 of the cluster. All names must belong to one group,
+/// which a common `{tag}` ensures; otherwise the error is `NotColocated`.
+///
+/// With `write` it travels like a [`Put`]: the asked node's cache answers, and the client does not repeat it if its outcome is unknown.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Transact {
+    /// The condition: this delivery could still be acknowledged. Otherwise the error is `StaleReceipt`.
+    #[serde(default)]
+    pub if_delivery: Option<QueueReceipt>,
+    /// The delivery to acknowledge.
+    #[serde(default)]
+    pub ack: Option<QueueReceipt>,
+    /// The message to enqueue.
+    #[serde(default)]
+    pub enqueue: Option<Box<Enqueue>>,
+    /// The headers of that message: at most [`crate::limits::HEADERS_MAX`], with [`crate::limits::HEADERS_BYTES_MAX`] bytes together.
+    #[serde(default)]
+    pub headers: Vec<Header>,
+    /// The lock to release or renew.
+    #[serde(default)]
+    pub lock: Option<Box<LockStep>>,
+    /// The token to present for a resource.
+    #[serde(default)]
+    pub fence: Option<Fence>,
+    /// The write to the cache. It is always written through.
+    #[serde(default)]
+    pub write: Option<Box<CacheWrite>>,
+}
+
+/// A header of a message. Consumers get it as it was enqueued.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Header {
+    /// Not empty, and different from the message's other names. Case matters.
+    pub name: String,
+    /// Any text.
+    pub value: String,
+}
+
+/// What a [`Transact`] does with a cache key.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum CacheWrite {
+    /// Writes it.
+    Put(Put),
+    /// Deletes it.
+    Delete(Delete),
+    /// Adds to its number.
+    Add(Add),
+}
+
+/// Answer to [`Transact`]. A field is None if the request lacks its step.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Transacted {
+    /// Id of the acknowledged message.
+    pub acked: Option<u64>,
+    /// The enqueued message.
+    pub enqueued: Option<Enqueued>,
+    /// The answer of the fence.
+    pub fenced: Option<Fenced>,
+    /// The version of the cache write.
+    pub version: Option<Version>,
+    /// The new number, if the cache write is an addition.
+    pub sum: Option<i64>,
+}
+
+impl Transact {
+    /// Enqueues a message with headers.
+    pub fn enqueue(enqueue: Enqueue, headers: Vec<Header>) -> Self {
+        Self { enqueue: Some(Box::new(enqueue)), headers, ..Self::default() }
+    }
+
+    /// Writes to the cache.
+    pub fn write(write: CacheWrite) -> Self {
+        Self { write: Some(Box::new(write)), ..Self::default() }
+    }
+
+    /// Bytes of the body, the headers and the value that it carries.
+    pub fn payload_bytes(&self) -> usize {
+        let value = match self.write.as_deref() {
+            Some(CacheWrite::Put(put)) => put.value.len(),
+            _ => 0,
+        };
+        value + self.enqueue.as_ref().map_or(0, |enqueue| enqueue.body.len()) + Header::bytes(&self.headers)
+    }
+}
+
+impl From<HandOff> for Transact {
+    fn from(HandOff { ack, enqueue, lock }: HandOff) -> Self {
+        Self { ack, enqueue: enqueue.map(Box::new), lock: lock.map(Box::new), ..Self::default() }
+    }
+}
+
+impl Header {
+    /// A header with this name and value.
+    pub fn new(name: impl Into<String>, value: impl Into<String>) -> Self {
+        Self { name: name.into(), value: value.into() }
+    }
+
+    /// Bytes of all names and values.
+    pub fn bytes(headers: &[Self]) -> usize {
+        headers.iter().map(|header| header.name.len() + header.value.len()).sum()
+    }
+}
+
+impl CacheWrite {
+    /// The key that it writes.
+    pub fn key(&self) -> &str {
+        let (Self::Put(Put { key, .. }) | Self::Delete(Delete { key, .. }) | Self::Add(Add { key, .. })) = self;
+        key
+    }
+
+    /// The lock grant that must be active, if it names one.
+    pub fn if_token(&self) -> Option<&IfToken> {
+        match self {
+            Self::Put(put) => put.if_token.as_ref(),
+            Self::Delete(delete) => delete.if_token.as_ref(),
+            Self::Add(add) => add.if_token.as_ref(),
+        }
+    }
+}
