@@ -165,7 +165,10 @@ impl Cluster {
         swarm.choose_managed(seed);
         match options.adjust {
             Some(adjust) => adjust(&mut swarm),
-            None => swarm.choose_old_copies(seed),
+            None => {
+                swarm.choose_old_copies(seed);
+                swarm.choose_transactions(seed);
+            }
         }
         let versions = Versions::new(seed, &swarm, options.adjust.is_none());
         let node = |place: usize, random: &mut Random| {

@@ -19,6 +19,8 @@ pub(crate) const WALL_ERROR_MS_KEPT: u64 = 100;
 const MANAGED_STREAM: u64 = 2_226_479 << 20;
 /// Mixed into the seed that decides about old copies of disks.
 const OLD_COPIES_STREAM: u64 = 0x01d_c0b1e5;
+/// The same for transactions.
+const TRANSACTIONS_STREAM: u64 = 7_310_017 << 20;
 
 /// What a caller may change about a run.
 #[derive(Clone, Debug)]
@@ -88,6 +90,8 @@ pub struct Swarm {
     pub wall_error_ms: u64,
     /// Forces nodes to run two versions. One seed in four does so anyway.
     pub two_versions: bool,
+    /// Whether workers write bookmarks under their deliveries, and hand off with headers and cache writes.
+    pub transactions: bool,
 }
 
 /// Limits of the replicas, small enough to be reached within seconds.
@@ -218,6 +222,7 @@ impl Swarm {
             managed: false,
             wall_error_ms: WALL_ERROR_MS_MAX,
             two_versions: false,
+            transactions: false,
         };
         swarm.draw_churn(random);
         swarm.redis = random.chance(250).then(|| RedisFaults::draw(random));
@@ -232,6 +237,11 @@ impl Swarm {
             self.managed = true;
             self.wall_error_ms = if drawn % 2 == 0 { WALL_ERROR_MS_KEPT } else { WALL_ERROR_MS_MAX };
         }
+    }
+
+    /// Gives two seeds in three transactions. A random stream of its own decides, as for managed queues.
+    pub fn choose_transactions(&mut self, seed: u64) {
+        self.transactions = split_mix(&mut (seed ^ TRANSACTIONS_STREAM)) % 3 != 0;
     }
 
     /// Lets nodes come back on old copies of their disks, in half of the seeds with an operator. A random stream of its own

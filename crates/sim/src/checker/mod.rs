@@ -18,6 +18,7 @@ pub(crate) mod managed;
 pub(crate) mod order;
 pub(crate) mod queue;
 pub(crate) mod raft;
+mod transactions;
 
 use trine_protocol::{ErrorCode, Request, Response};
 
@@ -85,6 +86,7 @@ pub(crate) struct Services {
     pub(crate) order: order::OrderChecker,
     pub(crate) lock: lock::LockChecker,
     pub(crate) cache: cache::CacheChecker,
+    transactions: transactions::TransactionChecker,
 }
 
 impl Services {
@@ -110,6 +112,12 @@ impl Services {
 
     /// A client sends an operation for the first time.
     pub(crate) fn sent(&mut self, operation: &Operation) {
+        if let Request::Transact(transact) = &operation.request {
+            self.transactions.sent(transact);
+            return transactions::parts(operation, transact, &Verdict::Unknown)
+                .iter()
+                .for_each(|(part, _)| self.sent(part));
+        }
         match managed::queue_of(&operation.request) {
             Some(queue) => self.managed.sent(operation, queue),
             None if jobs::is_about_jobs(&operation.request) => self.jobs.sent(operation),
@@ -128,6 +136,11 @@ impl Services {
             && response.command() != operation.request.command()
         {
             return Err(format!("{:?} was answered by {response:?}", operation.request));
+        }
+        self.transactions.ended(operation, verdict)?;
+        if let Request::Transact(transact) = &operation.request {
+            let parts = transactions::parts(operation, transact, verdict);
+            return parts.iter().try_for_each(|(part, verdict)| self.ended(now_us, part, verdict));
         }
         match managed::queue_of(&operation.request) {
             Some(queue) => {

@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use trine_protocol::cache::{Add, Delete, Filling, Get, GetOrFill, OnlyIf, Put, Version, WriteBack};
 use trine_protocol::cluster::{KeepAlive, OpenSession};
+use trine_protocol::command::AnsweredBy;
 use trine_protocol::queue::{Ack, AckWhich, Delivery, Dequeue, Enqueue};
 use trine_protocol::{ErrorCode, Request, Response};
 
@@ -48,6 +49,7 @@ pub(crate) struct Workload {
     values: u64,
     /// What clients know of managed queues, if the seed has any.
     managed: Option<managed::Known>,
+    transactions: bool,
 }
 
 #[derive(Debug)]
@@ -103,6 +105,7 @@ impl Workload {
             weights: swarm.weights,
             values: 0,
             managed: swarm.managed.then(managed::Known::default),
+            transactions: swarm.transactions,
         }
     }
 
@@ -151,7 +154,7 @@ impl Workload {
     /// The session for a request. Cache requests have none, because the node asked is the cache itself.
     fn session(&mut self, client: usize, group: GroupId, request: &Request) -> Option<SessionRef> {
         let waits = matches!(request, Request::Dequeue(dequeue) if dequeue.wait_ms > 0);
-        if request.command().module() == "cache" || waits {
+        if request.answered_by() == AnsweredBy::Cache || waits {
             return None;
         }
         let session = self.clients[client].sessions.as_mut()?.get_mut(&group)?;

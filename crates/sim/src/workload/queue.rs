@@ -1,13 +1,14 @@
-//! How clients use job queues: keys, tenants, delays, deduplication and hand-offs.
+//! How clients use job queues: keys, tenants, delays, deduplication, hand-offs and transactions.
 //!
 //! Job queues have names of their own, so that the checks for plain queues stay simple. Queues with an odd number use
 //! keys; in those with an even number, tenants take turns. Every job dies after [`DELIVERIES_MAX`] deliveries, and some
 //! jobs are scheduled for long after the run.
 
 use trine_protocol::Request;
+use trine_protocol::cache::{OnlyIf, Put};
 use trine_protocol::queue::{
-    About, AckMany, BackOff, Declare, Delivery, Dequeue, Enqueue, EnqueueOptions, ExplainQueue, Extend, HandOff,
-    ListQueues, MessageState, Nack, Peek, Policy, QueueReceipt, Receipt, Redrive, ShowQueue,
+    About, AckMany, BackOff, CacheWrite, Declare, Delivery, Dequeue, Enqueue, EnqueueOptions, ExplainQueue, Extend,
+    HandOff, Header, ListQueues, MessageState, Nack, Peek, Policy, QueueReceipt, Receipt, Redrive, ShowQueue, Transact,
 };
 
 use super::{Workload, name};
@@ -95,6 +96,9 @@ impl Workload {
             _ => Some(random.between(50, 900) as u32),
         };
         let request = match random.below(100) {
+            _ if self.transactions && random.chance(400) => {
+                self.transact(random, client, group, queue, delivery).into()
+            }
             0..35 => AckMany { receipts: vec![receipt], queue, if_token: None }.into(),
             35..50 => {
                 AckMany { receipts: self.other_receipts(client, group, &queue, receipt), queue, if_token: None }.into()
@@ -129,6 +133,32 @@ impl Workload {
             !taken
         });
         receipts
+    }
+
+    /// A bookmark under the job's delivery, or a hand-off with headers that mostly leaves a result. The keys are those that all clients
+    /// read and write.
+    fn transact(
+        &mut self,
+        random: &mut Random,
+        client: usize,
+        group: GroupId,
+        queue: String,
+        delivery: Delivery,
+    ) -> Transact {
+        let if_delivery = Some(QueueReceipt { queue: queue.clone(), receipt: delivery.receipt() });
+        let only_if = if random.chance(150) { OnlyIf::Absent } else { OnlyIf::Anything };
+        let put = Put { key: self.name(random, 'k', group), value: self.value(random), only_if, ..Put::default() };
+        let write = Some(Box::new(CacheWrite::Put(put)));
+        if random.chance(550) {
+            self.clients[client].jobs.push((group, queue, delivery));
+            return Transact { if_delivery, write, ..Transact::default() };
+        }
+        Transact {
+            if_delivery: if_delivery.filter(|_| random.chance(500)),
+            headers: vec![Header::new("number", self.values.to_string())],
+            write: write.filter(|_| random.chance(750)),
+            ..self.hand_off(random, client, group, queue, delivery).into()
+        }
     }
 
     /// A hand-off acknowledges a job, enqueues the next one, and may release or renew a lock, sometimes with a wrong
