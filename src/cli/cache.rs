@@ -2,11 +2,12 @@
 
 use clap::Subcommand;
 use serde_json::{Map, Value, json};
-use trine_protocol::Response;
-use trine_protocol::cache::{OnlyIf, Put, Source, Version};
+use trine_protocol::cache::{Add, Delete, OnlyIf, Put, Source, Version};
 use trine_protocol::lock::IfToken;
+use trine_protocol::queue::{CacheWrite, Transact, Transacted};
 
 use super::client::{ClientArgs, text_member, value_or_input};
+use super::delivery::IfDelivery;
 use super::{Exit, Failure, duration, explain, shown};
 
 #[derive(Debug, Subcommand)]
@@ -44,11 +45,15 @@ pub(super) enum CacheCommand {
         #[arg(long, value_name = "LOCK:TOKEN", value_parser = super::lock::if_token)]
         if_token: Option<IfToken>,
         #[command(flatten)]
+        if_delivery: IfDelivery,
+        #[command(flatten)]
         client: ClientArgs,
     },
     /// Deletes a key.
     Delete {
         key: String,
+        #[command(flatten)]
+        if_delivery: IfDelivery,
         #[command(flatten)]
         client: ClientArgs,
     },
@@ -58,6 +63,8 @@ pub(super) enum CacheCommand {
         /// What to add; may be negative.
         #[arg(default_value_t = 1, allow_negative_numbers = true)]
         by: i64,
+        #[command(flatten)]
+        if_delivery: IfDelivery,
         #[command(flatten)]
         client: ClientArgs,
     },
@@ -93,11 +100,27 @@ pub(super) enum CacheCommand {
     },
 }
 
+async fn write(client: &ClientArgs, if_delivery: &IfDelivery, write: CacheWrite) -> Result<Transacted, Failure> {
+    Ok(if_delivery.run(&client.connect().await?, Transact::write(write)).await?)
+}
+
 impl CacheCommand {
     pub(super) async fn run(self) -> Result<Exit, Failure> {
         match self {
             Self::Get { key, client } => get(key, client).await,
-            Self::Put { key, value, if_absent, if_version, ttl_ms, ttl, through, content_type, if_token, client } => {
+            Self::Put {
+                key,
+                value,
+                if_absent,
+                if_version,
+                ttl_ms,
+                ttl,
+                through,
+                content_type,
+                if_token,
+                if_delivery,
+                client,
+            } => {
                 let only_if = match if_version {
                     Some(version) => OnlyIf::Version(version),
                     None if if_absent => OnlyIf::Absent,
@@ -106,19 +129,20 @@ impl CacheCommand {
                 let value = value_or_input(value)?;
                 let ttl_ms = ttl.unwrap_or(ttl_ms);
                 let put = Put { key: key.clone(), value, only_if, ttl_ms, through, content_type, fill: 0, if_token };
-                let Response::Put(written) = client.connect().await?.call(put).await? else {
-                    return Err(Failure::new(Exit::Failed, "the answer is none to a put"));
-                };
-                done(&client, "written", &key, written.version)
+                let written = write(&client, &if_delivery, CacheWrite::Put(put)).await?;
+                done(&client, "written", &key, written.version.unwrap_or_default())
             }
-            Self::Delete { key, client } => {
-                let written = client.connect().await?.delete(key.as_str()).await?;
-                done(&client, "deleted", &key, written.version)
+            Self::Delete { key, if_delivery, client } => {
+                let delete = Delete { key: key.clone(), ..Delete::default() };
+                let written = write(&client, &if_delivery, CacheWrite::Delete(delete)).await?;
+                done(&client, "deleted", &key, written.version.unwrap_or_default())
             }
-            Self::Add { key, by, client } => {
-                let added = client.connect().await?.add(key.as_str(), by).await?;
-                let version = added.version.to_string();
-                client.answer(added.sum.to_string(), &json!({ "key": key, "sum": added.sum, "version": version }))
+            Self::Add { key, by, if_delivery, client } => {
+                let add = Add { key: key.clone(), by, ..Add::default() };
+                let added = write(&client, &if_delivery, CacheWrite::Add(add)).await?;
+                let sum = added.sum.unwrap_or_default();
+                let version = added.version.unwrap_or_default().to_string();
+                client.answer(sum.to_string(), &json!({ "key": key, "sum": sum, "version": version }))
             }
             Self::Ls { prefix, client } => {
                 let keys = list(&client, &prefix).await?;

@@ -15,6 +15,7 @@ mod cache;
 mod cert;
 mod client;
 mod cluster;
+mod delivery;
 mod duration;
 mod explain;
 mod former;

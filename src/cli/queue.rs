@@ -13,11 +13,12 @@ use clap::Subcommand;
 use serde_json::json;
 use trine_protocol::limits::{BATCH_MAX, PRIORITY_MAX, WAIT_MS_MAX};
 use trine_protocol::lock::IfToken;
-use trine_protocol::queue::{AckWhich, Dequeue, Enqueue, EnqueueOptions, MessageState, Receipt};
+use trine_protocol::queue::{AckWhich, Dequeue, Enqueue, EnqueueOptions, Header, MessageState, Receipt};
 
 use super::client::{ClientArgs, value_or_input};
+use super::delivery::{self, IfDelivery};
 use super::{Exit, Failure, duration};
-use messages::Named;
+pub(super) use messages::Named;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum QueueCommand {
@@ -29,6 +30,11 @@ pub(super) enum QueueCommand {
         /// Send only if this grant of a lock is still valid.
         #[arg(long, value_name = "LOCK:TOKEN", value_parser = super::lock::if_token)]
         if_token: Option<IfToken>,
+        #[command(flatten)]
+        if_delivery: IfDelivery,
+        /// A header, which `pull --json` and `peek --json` show; may be repeated.
+        #[arg(long = "header", value_name = "NAME=VALUE", value_parser = delivery::header)]
+        headers: Vec<Header>,
         #[command(flatten)]
         options: PushOptions,
         #[command(flatten)]
@@ -280,11 +286,11 @@ impl State {
 impl QueueCommand {
     pub(super) async fn run(self) -> Result<Exit, Failure> {
         match self {
-            Self::Push { queue, message, if_token, options, client } => {
+            Self::Push { queue, message, if_token, if_delivery, headers, options, client } => {
                 let body = value_or_input(message)?;
                 let options = options.into_wire();
                 let options = (options != EnqueueOptions::default()).then(|| Box::new(options));
-                messages::push(Enqueue { queue, body, if_token, options }, &client).await
+                messages::push(Enqueue { queue, body, if_token, options }, &headers, &if_delivery, &client).await
             }
             Self::Pull { queue, count, visibility, wait, consumer, ack, client } => {
                 let (visibility_ms, wait_ms) = (visibility.ms(), wait.ms());

@@ -59,6 +59,7 @@ mod shutdown;
 mod spread;
 mod strangers;
 mod tls;
+mod transactions;
 mod walkthrough;
 
 /// The binary under test.

@@ -7,9 +7,9 @@
 use std::error::Error;
 
 use bytes::Bytes;
-use trine_protocol::cache::OnlyIf;
+use trine_protocol::cache::{OnlyIf, Put};
 use trine_protocol::client::{Client, ClientConfig, SubscriptionConfig};
-use trine_protocol::queue::{Delivery, Enqueue, HandOff, QueueReceipt};
+use trine_protocol::queue::{CacheWrite, Delivery, Enqueue, HandOff, QueueReceipt, Transact};
 
 use crate::page::Page;
 
@@ -56,6 +56,18 @@ async fn hand_off(client: Client, delivery: Delivery) -> Done {
             lock: None,
         })
         .await?;
+    Ok(())
+}
+
+async fn transact(client: Client, delivery: Delivery) -> Done {
+    let result = Put { key: "{flow}result:17".into(), value: "done".into(), ..Put::default() };
+    let next = Enqueue { queue: "{flow}out".into(), body: "17".into(), ..Enqueue::default() };
+    let steps = Transact {
+        ack: Some(QueueReceipt { queue: "{flow}in".into(), receipt: delivery.receipt() }),
+        write: Some(Box::new(CacheWrite::Put(result))),
+        ..Transact::enqueue(next, delivery.headers().to_vec())
+    };
+    client.transact(steps).await?;
     Ok(())
 }
 

@@ -16,10 +16,11 @@ use rustix::io::ioctl_fionread;
 use serde_json::{Map, Value, json};
 use trine_protocol::client::{Client, Partitioned};
 use trine_protocol::placement::{partition, partition_name, partition_of};
-use trine_protocol::queue::{AckWhich, Acked, Delivery, Dequeue, Enqueue, Receipt};
-use trine_protocol::{Error, ErrorCode, Response};
+use trine_protocol::queue::{AckWhich, Acked, Delivery, Dequeue, Enqueue, Header, Receipt, Transact};
+use trine_protocol::{Error, ErrorCode};
 
 use crate::cli::client::{ClientArgs, text_member};
+use crate::cli::delivery::{IfDelivery, headers_json};
 use crate::cli::{Exit, Failure, has_reader, print_to_reader, shown_body};
 use crate::printable::escaped;
 use crate::rest::receipt;
@@ -29,15 +30,15 @@ use crate::rest::receipt;
 const READ_MS_MAX: u64 = 100;
 
 /// A delivery that a person or a script names.
-pub(super) struct Named {
+pub(in crate::cli) struct Named {
     /// The queue, or the partition of it.
-    pub(super) queue: String,
-    pub(super) receipt: Receipt,
+    pub(in crate::cli) queue: String,
+    pub(in crate::cli) receipt: Receipt,
 }
 
 impl Named {
     /// Reads the receipt that `pull` printed for a message of a queue.
-    pub(super) fn read(queue: &str, text: &str) -> Result<Self, Failure> {
+    pub(in crate::cli) fn read(queue: &str, text: &str) -> Result<Self, Failure> {
         let wrong = || Failure::new(Exit::Usage, format!("'{text}' is not a receipt"));
         let (receipt, queue) = match text.split_once('#') {
             Some((receipt, number)) => {
@@ -65,9 +66,15 @@ fn is_partitioned<T>(answer: &Result<T, Error>) -> bool {
     answer.as_ref().is_err_and(|error| error.code == ErrorCode::QueuePartitioned)
 }
 
-pub(super) async fn push(mut enqueue: Enqueue, client: &ClientArgs) -> Result<Exit, Failure> {
+pub(super) async fn push(
+    mut enqueue: Enqueue,
+    headers: &[Header],
+    if_delivery: &IfDelivery,
+    client: &ClientArgs,
+) -> Result<Exit, Failure> {
     let connected = client.connect().await?;
-    let mut answer = connected.call(enqueue.clone()).await;
+    let send = |enqueue: &Enqueue| if_delivery.run(&connected, Transact::enqueue(enqueue.clone(), headers.to_vec()));
+    let mut answer = send(&enqueue).await;
     if is_partitioned(&answer) {
         let names = partitions(&connected, &enqueue.queue).await?;
         // The key chooses the partition, so that the messages of a key stay in order; otherwise the deduplication id,
@@ -80,9 +87,9 @@ pub(super) async fn push(mut enqueue: Enqueue, client: &ClientArgs) -> Result<Ex
             (Some(by), Ok(count)) if !by.is_empty() => partition_name(&enqueue.queue, partition_of(by, count)),
             _ => names.into_iter().next().unwrap_or_default(),
         };
-        answer = connected.call(enqueue.clone()).await;
+        answer = send(&enqueue).await;
     }
-    let Response::Enqueue(enqueued) = answer? else {
+    let Some(enqueued) = answer?.enqueued else {
         return Err(Failure::new(Exit::Failed, "the node answered a different request"));
     };
     let status = if enqueued.duplicate { "duplicate" } else { "enqueued" };
@@ -196,6 +203,9 @@ fn line(delivery: &Delivery, partition: Option<u32>, json: bool, ack: bool) -> V
         object.insert("id".into(), delivery.id.into());
         object.insert("receipt".into(), receipt.into());
         object.insert("deliveries".into(), delivery.deliveries.into());
+        if !delivery.headers().is_empty() {
+            object.insert("headers".into(), headers_json(delivery.headers()));
+        }
         return format!("{}\n", Value::Object(object)).into_bytes();
     }
     let receipt = if ack { String::new() } else { format!("{receipt}\t") };

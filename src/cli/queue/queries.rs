@@ -6,6 +6,7 @@ use trine_protocol::queue::{
 };
 
 use crate::cli::client::{ClientArgs, text_member};
+use crate::cli::delivery::headers_json;
 use crate::cli::{Exit, Failure, print, shown_body};
 use crate::printable::escaped;
 
@@ -130,6 +131,7 @@ fn message_json(message: &PeekedMessage) -> Value {
         "priority": message.attributes.priority,
         "key": message.attributes.key,
         "tenant": message.attributes.tenant,
+        "headers": headers_json(&message.attributes.headers),
         "dead": message.dead.as_ref().map(|dead| reason_name(dead.reason)),
         "note": message.dead.as_ref().map(|dead| dead.note.clone()),
         "history": attempts,
