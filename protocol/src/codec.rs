@@ -39,7 +39,16 @@ use malformed::Malformed;
 /// # Panics
 /// Never for the messages of this crate: MessagePack has a form for all of their values.
 pub fn encode<T: Serialize>(message: &T) -> Bytes {
-    Bytes::from(rmp_serde::to_vec(message).expect("our own messages have a MessagePack form"))
+    Bytes::from(encode_to_vec(message))
+}
+
+/// The same as a vector, for what a node stores.
+#[doc(hidden)]
+pub fn encode_to_vec<T: Serialize>(message: &T) -> Vec<u8> {
+    // Most messages fit. `rmp_serde::to_vec` starts empty, and grows four times to get there.
+    let mut bytes = Vec::with_capacity(64);
+    rmp_serde::encode::write(&mut bytes, message).expect("our own messages have a MessagePack form");
+    bytes
 }
 
 /// Decodes what [`encode`] returned. `what` is the name of the message in errors.

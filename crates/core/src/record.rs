@@ -49,7 +49,7 @@ pub struct BadRecord {
 /// # Panics
 /// Never for the types of this crate: MessagePack has a form for all of their values.
 pub fn encode<T: serde::Serialize>(value: &T) -> Vec<u8> {
-    rmp_serde::to_vec(value).expect("our own types have a MessagePack form")
+    trine_protocol::codec::encode_to_vec(value)
 }
 
 /// Reads back what [`encode`] made.
