@@ -96,8 +96,8 @@ bank! {
     TurnsNotTaken 0 30 busy_queues "nats-server 7340: one tenant gets everything";
     DedupLeftOutOfSnapshots 10 30 busy_queues "copycat 14, for ids: what a snapshot forgets is done twice";
     HandOffHalfDone 2 10 busy_queues "transactional outbox: one of two writes";
-    DeliveryNotDemanded 0 10 bookmarks "bullmq 3183: the stalled worker overwrites the result of its replacement";
-    WriteWithoutItsSteps 0 10 bookmarks "transactional outbox: a result without its acknowledgement";
+    DeliveryNotDemanded 13 10 bookmarks "bullmq 3183: the stalled worker overwrites the result of its replacement";
+    WriteWithoutItsSteps 2 10 bookmarks "transactional outbox: a result without its acknowledgement";
     ExpiredDelivered 2 10 managed_queues "rabbitmq-server 10718: messages outlive their time to live";
     PausedDelivers 0 10 managed_queues "bull 447: jobs are processed during a pause";
     PriorityIgnored 2 10 managed_queues "bull 1775: priorities are ignored";

@@ -25,6 +25,10 @@ use indicatif::{ProgressBar, ProgressStyle};
 use trine_core::marks::Rare;
 use trine_sim::{BANK, Case, KINDS, Options, Report, fault_names};
 
+/// A run spends much of its time on small allocations.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// One seed in so many runs twice, and both runs must leave the same trace.
 const RERUN_EVERY: u64 = 100;
 /// Time between two updates of the bar, or between two lines if there is no bar.
