@@ -54,7 +54,7 @@ impl State {
             };
             return refuse(message, first);
         }
-        if lock.delayed_until_ms > at.stamp_ms {
+        if lock.delayed_until_ms != 0 {
             return refuse(format!("lock '{name}' is delayed because its last holder did not release it"), "");
         }
         if !bugs::has(Bug::QueueJumped) && !lock.wait_queue.is_empty() {
@@ -207,7 +207,11 @@ impl State {
 
     /// Whether this waiter is first in all its wait queues and can have all its locks.
     pub(super) fn can_be_granted(&mut self, at: At, ticket: u64) -> bool {
-        let acquire = self.waiters.get(ticket).acquire.clone();
+        let waiter = self.waiters.get(ticket);
+        if self.has_lapsed(waiter) {
+            return false;
+        }
+        let acquire = waiter.acquire.clone();
         let first = |name: &str| self.locks.get(name).is_some_and(|lock| lock.wait_queue.first() == Some(&ticket));
         let available =
             acquire.locks().all(|name| first(name) && self.is_available(at, name, acquire.mode, &acquire.client));
@@ -220,6 +224,6 @@ impl State {
     pub(super) fn retry_with_next_entry(&mut self, at: At, acquire: &Acquire) {
         let used = |name: &&str| self.is_token_used(at, name, &acquire.client);
         let names: Vec<Arc<str>> = acquire.locks().filter(used).map(Arc::from).collect();
-        self.deadlines.extend(names.into_iter().map(|name| (at.stamp_ms, Due::WaitQueue(name))));
+        self.retries.extend(names.into_iter().map(|name| (at.stamp_ms, name)));
     }
 }

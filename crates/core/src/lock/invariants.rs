@@ -46,7 +46,7 @@ impl State {
             }
             if lock.delayed_until_ms != 0 {
                 assert!(
-                    self.deadlines.contains(&(lock.delayed_until_ms, Due::WaitQueue(Arc::clone(name)))),
+                    self.deadlines.contains(&(lock.delayed_until_ms, Due::Delay(Arc::clone(name)))),
                     "the delay of lock {name} never ends"
                 );
             }
@@ -77,15 +77,14 @@ impl State {
             }
         }
         for (ticket, waiter) in self.waiters.iter() {
-            let is_scheduled =
-                |name: &str| self.deadlines.iter().any(|(_, due)| *due == Due::WaitQueue(Arc::from(name)));
+            let is_scheduled = |name: &str| self.retries.iter().any(|(_, lock)| **lock == *name);
             let free = |name: &str| {
                 let lock = &self.locks[name];
                 let first = lock.wait_queue.first() == Some(ticket);
                 first && lock.delayed_until_ms == 0 && lock.admits(waiter.acquire.mode, &waiter.acquire.client)
             };
             let needless = waiter.acquire.locks().all(free) && !waiter.acquire.locks().any(is_scheduled);
-            assert!(!needless, "waiter {ticket} could already have its locks: {waiter:?}");
+            assert!(!needless || self.has_lapsed(waiter), "waiter {ticket} could already have its locks: {waiter:?}");
         }
         let in_queues: usize = self.locks.values().map(|lock| lock.wait_queue.len()).sum();
         let waiting: usize = self.waiters.iter().map(|(_, waiter)| 1 + waiter.acquire.also.len()).sum();

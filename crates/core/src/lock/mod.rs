@@ -70,9 +70,9 @@
 //! it sent the request, so it stops before the cluster does. Stored answers contain no remaining
 //! time, because it would be wrong when the answer is repeated.
 //!
-//! For a client that waited, the lease begins with the grant. Everything that is due at an entry's
-//! time expires before any lock is passed on, so a grant never goes to a waiter whose own time or
-//! session has ended.
+//! For a client that waited, the lease begins with the grant. A grant never goes to a waiter whose
+//! own time or session has ended. If more is due at once than [`ENDINGS_MAX`], the next entries end
+//! the rest (`expiry`).
 //!
 //! # Storage
 //!
@@ -100,6 +100,7 @@
 
 mod acquire;
 mod deadlock;
+mod expiry;
 mod explain;
 mod fence;
 mod grant;
@@ -143,6 +144,10 @@ pub const ALIVE_MS_MIN: u32 = 5_000;
 /// The longest time that a waiter is kept without its acquire being sent again, however long a
 /// lease it asks for.
 pub const ALIVE_MS_MAX: u32 = 20_000;
+
+/// About how many leases, waits and delays one entry ends from feature level 2 on, and how many
+/// sessions. More would hold up the group. Replicas must agree on it: another number needs a new level.
+pub const ENDINGS_MAX: usize = 128;
 
 /// Maximum number of measurements of grants and waits that are kept until the server collects them,
 /// which it does many times per second. Further ones are lost.

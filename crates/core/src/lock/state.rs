@@ -1,6 +1,6 @@
 //! The locks of one group, and how a log entry changes them.
 //!
-//! Each entry first ends everything that is due at its time ([`State::expire`]) and then executes
+//! Each entry first ends what is due at its time ([`State::expire_part`]) and then executes
 //! its command ([`State::apply`]). Both finish in the same way: the first waiter of each changed
 //! lock gets it, if nothing prevents that any more.
 
@@ -15,7 +15,6 @@ use super::previous::{PreviousGrant, PreviousGrants};
 use super::stored::Record;
 use super::wait::Waiters;
 use super::{Answer, Bounds, Caller, Command, Counts, EndedGrant, EndedWait, MEASUREMENTS_MAX, Stats};
-use crate::bugs::{self, Bug};
 use crate::ids::At;
 
 /// Something that happens at a deadline.
@@ -25,8 +24,8 @@ pub(super) enum Due {
     Lease(Arc<str>, u64),
     /// The waiter with this ticket reaches its time limit or has been silent for too long.
     Wait(u64),
-    /// The wait queue of this lock needs another look.
-    WaitQueue(Arc<str>),
+    /// The delay of this lock ends.
+    Delay(Arc<str>),
 }
 
 /// All locks of one group. Every replica applies the same commands and produces the same answers.
@@ -42,6 +41,12 @@ pub struct State {
     /// The grants that end with a session: session, lock and token.
     pub(super) by_session: BTreeSet<(u64, Arc<str>, u64)>,
     pub(super) deadlines: BTreeSet<(u64, Due)>,
+    /// The locks whose wait queues need another look by the next entry, and since which log time.
+    pub(super) retries: BTreeSet<(u64, Arc<str>)>,
+    /// Log time of the current entry.
+    pub(super) now_ms: u64,
+    /// The session of whose grants and waits the current entry could not end all.
+    pub(super) ending_session: Option<u64>,
     pub(super) waiters: Waiters,
     pub(super) previous_grants: PreviousGrants,
     pub(super) fences: BTreeMap<Arc<str>, u64>,
@@ -74,42 +79,6 @@ impl State {
             Command::ForceRelease(force) => self.force_release(at, force).map(Answer::Forced),
             Command::Fence(fence) => self.fence(at, fence).map(Answer::Fenced),
         }
-    }
-
-    /// Ends every lease, wait and delay that is due at this entry's time, and everything that
-    /// belongs to the `sessions` that have ended. Then grants the freed locks to their first
-    /// waiters. Returns the number of expired grants.
-    pub fn expire(&mut self, at: At, sessions: &[u64]) -> usize {
-        let mut changed = BTreeSet::new();
-        let mut expired = 0;
-        for session in sessions {
-            expired += self.end_session(at, *session, &mut changed);
-        }
-        while let Some((due_ms, _)) = self.deadlines.first() {
-            if *due_ms > at.stamp_ms {
-                break;
-            }
-            let (_, due) = self.deadlines.pop_first().expect("looked at above");
-            match due {
-                Due::Lease(lock, token) => {
-                    expired += self.end_leases(at, &lock, token);
-                    changed.insert(lock);
-                }
-                Due::Wait(ticket) => self.expire_wait(at, ticket, &mut changed),
-                Due::WaitQueue(lock) => drop(changed.insert(lock)),
-            }
-            if bugs::has(Bug::LapsedWaiterGranted) {
-                self.serve_waiters(at, std::mem::take(&mut changed));
-            }
-        }
-        self.counts.expired += expired as u64;
-        self.serve_waiters(at, changed);
-        expired
-    }
-
-    /// The log time in milliseconds at which [`State::expire`] next has something to do.
-    pub fn next_deadline_ms(&self) -> Option<u64> {
-        self.deadlines.first().map(|(deadline_ms, _)| *deadline_ms)
     }
 
     /// The holder of a lock as of the last entry. If there are several, the one with the oldest
@@ -276,7 +245,8 @@ impl State {
         if grant.delay_ms() > 0 {
             let lock = self.locks.get_mut(name).expect("the caller looked it up");
             let delayed_until_ms = lock.delayed_until_ms.max(ended_ms.saturating_add(grant.delay_ms()));
-            self.deadlines.insert((delayed_until_ms, Due::WaitQueue(Arc::clone(name))));
+            self.deadlines.remove(&(lock.delayed_until_ms, Due::Delay(Arc::clone(name))));
+            self.deadlines.insert((delayed_until_ms, Due::Delay(Arc::clone(name))));
             lock.delayed_until_ms = delayed_until_ms;
         }
     }
@@ -288,41 +258,10 @@ impl State {
         }
     }
 
-    /// Ends the grants with this token whose lease has expired.
-    fn end_leases(&mut self, at: At, lock: &Arc<str>, token: u64) -> usize {
-        let over = |grant: &Grant| grant.token == token && grant.deadline_ms <= at.stamp_ms;
-        self.end_grants(at, lock, Ending::Expired, over).len()
-    }
-
-    fn end_session(&mut self, at: At, session: u64, changed: &mut BTreeSet<Arc<str>>) -> usize {
-        let from = (session, Arc::from(""), 0);
-        let of_session: Vec<_> = self.by_session.range(from..).take_while(|(of, ..)| *of == session).cloned().collect();
-        let mut ended = 0;
-        for (_, lock, token) in of_session {
-            let of = |grant: &Grant| grant.token == token && grant.session() == session;
-            ended += self.end_grants(at, &lock, Ending::Expired, of).len();
-            changed.insert(lock);
-        }
-        for ticket in self.waiters.tickets_of_session(session) {
-            let waiter = self.remove_waiter(ticket, changed);
-            self.end_wait(&waiter, Err(Error::new(ErrorCode::SessionExpired, "the session ended while it waited")));
-            self.counts.abandoned += 1;
-        }
-        ended
-    }
-
     /// Grants each changed lock to its first waiters, and continues with the locks that change as a
     /// result.
     pub(super) fn serve_waiters(&mut self, at: At, mut changed: BTreeSet<Arc<str>>) {
         while let Some(name) = changed.pop_first() {
-            if self
-                .locks
-                .get(&name)
-                .is_some_and(|lock| lock.delayed_until_ms != 0 && lock.delayed_until_ms <= at.stamp_ms)
-            {
-                self.touch(Record::Lock(Arc::clone(&name)));
-                self.locks.entry(Arc::clone(&name)).or_default().delayed_until_ms = 0;
-            }
             while let Some(ticket) = self.locks.get(&name).and_then(|lock| lock.wait_queue.first().copied()) {
                 if !self.can_be_granted(at, ticket) {
                     break;
@@ -335,7 +274,7 @@ impl State {
 
     /// Whether a client could be granted a lock now, if nobody else were waiting.
     pub(super) fn is_available(&self, at: At, name: &str, mode: Mode, client: &str) -> bool {
-        let free = |lock: &Lock| lock.delayed_until_ms <= at.stamp_ms && lock.admits(mode, client);
+        let free = |lock: &Lock| lock.delayed_until_ms == 0 && lock.admits(mode, client);
         !self.is_token_used(at, name, client) && self.locks.get(name).is_none_or(free)
     }
 

@@ -153,7 +153,7 @@ impl State {
                 // The last entry may have left the next grant to this one, so look at the wait
                 // queue again.
                 for name in waiter.acquire.locks() {
-                    self.deadlines.insert((0, Due::WaitQueue(Arc::from(name))));
+                    self.retries.insert((0, Arc::from(name)));
                 }
                 self.add_waiter(ticket, waiter);
                 self.dirty.clear();
@@ -171,7 +171,7 @@ impl State {
             return Err("nobody holds the lock".into());
         }
         if stored.delayed_until_ms != 0 {
-            self.deadlines.insert((stored.delayed_until_ms, Due::WaitQueue(Arc::clone(&name))));
+            self.deadlines.insert((stored.delayed_until_ms, Due::Delay(Arc::clone(&name))));
         }
         let mut lock = Lock { delayed_until_ms: stored.delayed_until_ms, ..Lock::default() };
         for stored in stored.grants {

@@ -43,7 +43,7 @@ pub(super) struct Waiter {
 }
 
 impl Waiter {
-    fn due_ms(&self) -> u64 {
+    pub(super) fn due_ms(&self) -> u64 {
         self.time_limit_ms.min(self.silence_limit_ms)
     }
 }
@@ -92,9 +92,9 @@ impl Waiters {
         self.by_client.range(from..).take_while(move |(of, _)| *of == client).map(|(_, ticket)| *ticket)
     }
 
-    /// The tickets of a session.
-    pub(super) fn tickets_of_session(&self, session: u64) -> Vec<u64> {
-        self.by_command.range((session, 0)..=(session, u64::MAX)).map(|(_, ticket)| *ticket).collect()
+    /// The ticket of a session's first command that waits.
+    pub(super) fn first_of_session(&self, session: u64) -> Option<u64> {
+        self.by_command.range((session, 0)..=(session, u64::MAX)).next().map(|(_, ticket)| *ticket)
     }
 
     pub(super) fn insert(&mut self, ticket: u64, waiter: Waiter) {
@@ -221,6 +221,9 @@ impl State {
     /// Keeps a waiter alive because its acquire was sent again.
     pub fn keep_alive(&mut self, at: At, by: Caller) {
         let Some(ticket) = self.waiters.find_by_command(by.session, by.sequence) else { return };
+        if self.has_lapsed(self.waiters.get(ticket)) {
+            return;
+        }
         self.touch(Record::Waiter(ticket));
         let Some(waiter) = self.waiters.table.get_mut(&ticket) else { return };
         self.deadlines.remove(&(waiter.due_ms(), Due::Wait(ticket)));

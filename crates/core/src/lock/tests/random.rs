@@ -59,15 +59,18 @@ struct Bench {
     disk: Disk,
     at: At,
     ended: Vec<u64>,
+    /// The budget of an entry.
+    steps_max: usize,
     /// The acquires that wait, each with the index of its entry and the locks that it asks for.
     waits: BTreeMap<(u64, u64), (u64, Vec<String>)>,
 }
 
 impl Bench {
-    fn new() -> Self {
+    fn new(steps_max: usize) -> Self {
         let at = At { index: 0, stamp_ms: 0, wall_ms: 0, generation: 0 };
         let state = || Disk::default().restore(bounds());
-        Self { state: state(), twin: state(), disk: Disk::default(), at, ended: Vec::new(), waits: BTreeMap::new() }
+        let (disk, ended, waits) = Default::default();
+        Self { state: state(), twin: state(), disk, at, ended, steps_max, waits }
     }
 
     /// Identifies the command `back` entries ago.
@@ -79,9 +82,10 @@ impl Bench {
     fn both<T: PartialEq + std::fmt::Debug>(&mut self, act: impl Fn(&mut State, At) -> T) -> T {
         self.at.index += 1;
         let ended = std::mem::take(&mut self.ended);
-        let at = self.at;
+        let Self { at, steps_max, .. } = *self;
         let run = |state: &mut State| {
-            let expired = state.expire(at, &ended);
+            let before = state.counts().expired;
+            let expired = (state.expire_part(at, &ended, steps_max), state.counts().expired - before);
             let mut ended_waits = state.take_ended_waits();
             let answer = act(state, at);
             ended_waits.extend(state.take_ended_waits());
@@ -99,7 +103,11 @@ impl Bench {
         let of_one = (one.0, sorted(&one.1), &one.2);
         let of_other = (other.0, sorted(&other.1), &other.2);
         assert_eq!(of_one, of_other, "two replicas, one of which has restarted");
-        self.check_order(&one.1, &ended);
+        let (sessions_done, _) = one.0;
+        self.ended = ended[sessions_done..].to_vec();
+        let mut granted = one.1.iter().filter(|wait| wait.result.is_ok());
+        assert!(granted.all(|wait| Some(&wait.session) != self.ended.first()), "a grant to a session that ends");
+        self.check_order(&one.1, &ended[..sessions_done]);
         one.2
     }
 
@@ -197,15 +205,19 @@ impl Bench {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 300, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 900, ..ProptestConfig::default() })]
 
     #[test]
-    fn random_histories_keep_invariants_and_never_overtake_a_waiter(ops in prop::collection::vec(op(), 1..120)) {
-        let mut bench = Bench::new();
+    fn random_histories_keep_invariants_and_never_overtake_a_waiter(
+        ops in prop::collection::vec(op(), 1..120),
+        steps_max in prop::sample::select(vec![1, 2, usize::MAX]),
+    ) {
+        let mut bench = Bench::new(steps_max);
         for op in &ops {
             bench.step(op);
         }
         // After everyone has left, only the previous grants remain.
+        bench.steps_max = usize::MAX;
         bench.ended = vec![1, 2, 3];
         bench.at.stamp_ms += 100_000;
         bench.both(|_, _| ());
