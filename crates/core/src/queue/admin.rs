@@ -1,65 +1,143 @@
 //! Operations on many messages of one queue: purge, and redrive of dead messages.
+//!
+//! Both go through the queue by id. If the budget of an entry ends first, the caller keeps the [`Progress`], and a later entry with the
+//! same command goes on from there. No message is taken twice, nor one that came after the first entry.
 
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
 use trine_protocol::Error;
 use trine_protocol::limits::{PURGE_MAX, REDRIVE_MAX};
 use trine_protocol::queue::{MessageState, Purge, Redrive, RedriveFilter};
 
-use super::Answer;
 use super::attributes::Attributes;
 use super::delivery::BodyKey;
-use super::queues::STATES;
 use super::state::{State, check_name, check_unpartitioned};
 use super::table::Slot;
+use super::{Answer, Command};
 use crate::bugs::{self, Bug};
 use crate::ids::{At, Index};
 
+/// How far a purge or a redrive has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Progress {
+    /// Its first entry.
+    began: Index,
+    /// The last message that it looked at.
+    through: Index,
+    /// How many messages it has taken.
+    messages: u32,
+}
+
+impl Progress {
+    pub(super) fn new(at: At) -> Self {
+        Self { began: at.index, through: 0, messages: 0 }
+    }
+}
+
+/// The messages that one entry takes.
+struct Part {
+    ids: Vec<Index>,
+    /// Whether others match, or may match.
+    more: bool,
+    /// Where the budget ended, if it did.
+    unfinished: Option<Progress>,
+}
+
 impl State {
+    /// How far the last command came, if it has to be [resumed](State::resume). Its answer counts what is done so far.
+    pub fn take_unfinished(&mut self) -> Option<Progress> {
+        self.unfinished.take()
+    }
+
+    /// Goes on with a command. Returns None if that is not possible: the last answer then stands.
+    pub fn resume(&mut self, at: At, command: &Command, progress: Progress) -> Option<Answer> {
+        match command {
+            Command::Purge(purge) => self.purge(purge, progress).ok(),
+            Command::Redrive(redrive) => self.redrive(at, redrive, progress).ok(),
+            _ => None,
+        }
+    }
+
     /// Removes the oldest messages, of one state or of all, up to [`PURGE_MAX`].
-    pub(super) fn purge(&mut self, purge: &Purge) -> Result<Answer, Error> {
+    pub(super) fn purge(&mut self, purge: &Purge, from: Progress) -> Result<Answer, Error> {
         check_name(&purge.queue)?;
         let Some(slot) = self.queues.find(&purge.queue) else {
-            return Ok(Answer::Purged { messages: 0, more: false });
+            return Ok(Answer::Purged { messages: from.messages, more: false });
         };
         let queue = &self.queues[slot];
         check_unpartitioned(queue)?;
-        let spared = bugs::has(Bug::PurgeSparesFlights).then_some(MessageState::InFlight);
-        let wanted = |state: &MessageState| purge.state.is_none_or(|only| only == *state) && spared != Some(*state);
-        let states = STATES.iter().copied().filter(wanted);
-        let total: u64 = states.clone().map(|state| queue.count(state)).sum();
-        let mut ids: Vec<Index> = states.flat_map(|state| queue.in_state(state, 0).take(PURGE_MAX as usize)).collect();
-        ids.sort_unstable();
-        ids.truncate(PURGE_MAX as usize);
-        let messages = ids.len() as u32;
-        ids.into_iter().for_each(|id| self.remove_message(id));
-        self.counts.purged += u64::from(messages);
-        Ok(Answer::Purged { messages, more: u64::from(messages) < total })
+        let candidates: Box<dyn Iterator<Item = Index>> = match purge.state {
+            None => Box::new(std::iter::successors(queue.after(from.through), |id| queue.after(*id))),
+            // Not `in_state`, which would skip the deliveries that have ended without counting them.
+            Some(MessageState::InFlight) => Box::new(queue.deliveries.range(from.through + 1..).map(|(id, _)| *id)),
+            Some(state) => queue.in_state(state, from.through),
+        };
+        let spared = |id| bugs::has(Bug::PurgeSparesFlights) && queue.has(MessageState::InFlight, id);
+        let wanted = |id| purge.state.is_none_or(|state| queue.has(state, id)) && !spared(id);
+        let Part { ids, more, unfinished } = self.next_part(candidates, wanted, from, PURGE_MAX);
+        ids.iter().for_each(|id| self.remove_message(*id));
+        self.counts.purged += ids.len() as u64;
+        self.unfinished = unfinished;
+        Ok(Answer::Purged { messages: from.messages + ids.len() as u32, more })
     }
 
     /// Makes the oldest dead messages that match the filter ready again: at once, or spread over time if the request limits the rate.
-    pub(super) fn redrive(&mut self, at: At, redrive: &Redrive) -> Result<Answer, Error> {
+    pub(super) fn redrive(&mut self, at: At, redrive: &Redrive, from: Progress) -> Result<Answer, Error> {
         redrive.check()?;
         let Some(slot) = self.queues.find(&redrive.queue) else {
-            return Ok(Answer::Redriven { messages: 0, more: false });
+            return Ok(Answer::Redriven { messages: from.messages, more: false });
         };
-        check_unpartitioned(&self.queues[slot])?;
-        let count_max = if redrive.count_max == 0 { REDRIVE_MAX } else { redrive.count_max } as usize;
-        let wanted = |id: &Index| {
-            let attributes = self.attributes.get(id).expect("a dead message has attributes");
-            redrive.filter.as_ref().is_none_or(|filter| matches(filter, *id, attributes))
+        let queue = &self.queues[slot];
+        check_unpartitioned(queue)?;
+        let count_max = if redrive.count_max == 0 { REDRIVE_MAX } else { redrive.count_max };
+        let named: BTreeSet<Index> = redrive.filter.iter().flat_map(|filter| &filter.ids).copied().collect();
+        let candidates: Box<dyn Iterator<Item = Index>> = match named.is_empty() {
+            true => queue.in_state(MessageState::Dead, from.through),
+            false => Box::new(named.into_iter().filter(|id| *id > from.through && queue.dead.contains(id))),
         };
-        let mut ids: Vec<Index> = self.queues[slot].dead.iter().copied().filter(wanted).take(count_max + 1).collect();
-        let more = ids.len() > count_max;
-        ids.truncate(count_max);
-        for (position, id) in ids.iter().enumerate() {
+        let wanted = |id| {
+            let attributes = self.attributes.get(&id).expect("a dead message has attributes");
+            redrive.filter.as_ref().is_none_or(|filter| matches(filter, attributes))
+        };
+        let Part { ids, more, unfinished } = self.next_part(candidates, wanted, from, count_max);
+        for (position, id) in (u64::from(from.messages)..).zip(&ids) {
             let wait_ms = match redrive.per_second {
                 0 => 0,
-                per_second => position as u64 * 1_000 / u64::from(per_second),
+                per_second => position * 1_000 / u64::from(per_second),
             };
             self.revive(slot, *id, (wait_ms > 0).then(|| self.span_now_ms(at).saturating_add(wait_ms)));
         }
-        let messages = ids.len() as u32;
-        self.counts.redriven += u64::from(messages);
-        Ok(Answer::Redriven { messages, more })
+        self.counts.redriven += ids.len() as u64;
+        self.unfinished = unfinished;
+        Ok(Answer::Redriven { messages: from.messages + ids.len() as u32, more })
+    }
+
+    /// Chooses wanted messages until the command has `count_max` and knows whether there are more, or until the budget ends.
+    fn next_part(
+        &self,
+        candidates: impl Iterator<Item = Index>,
+        wanted: impl Fn(Index) -> bool,
+        mut progress: Progress,
+        count_max: u32,
+    ) -> Part {
+        let budget = self.budget();
+        let began = progress.began;
+        let mut ids = Vec::new();
+        for (looks, id) in candidates.take_while(|id| *id < began).enumerate() {
+            if looks == budget.looks_max || ids.len() == budget.changes_max {
+                return Part { ids, more: true, unfinished: Some(progress) };
+            }
+            if wanted(id) {
+                if progress.messages >= count_max {
+                    return Part { ids, more: true, unfinished: None };
+                }
+                progress.messages += 1;
+                ids.push(id);
+            }
+            progress.through = id;
+        }
+        Part { ids, more: false, unfinished: None }
     }
 
     /// Makes a dead message ready, now or at a time by the clock of [`State::span_now_ms`].
@@ -83,11 +161,11 @@ impl State {
     }
 }
 
-fn matches(filter: &RedriveFilter, id: Index, attributes: &Attributes) -> bool {
-    let RedriveFilter { reason, key, tenant, ids } = filter;
+/// Whether a dead message meets the filter's criteria other than its ids.
+fn matches(filter: &RedriveFilter, attributes: &Attributes) -> bool {
+    let RedriveFilter { reason, key, tenant, ids: _ } = filter;
     let dead = attributes.dead.as_ref().expect("a dead message has its reason");
     reason.is_none_or(|reason| reason == dead.reason)
         && (key.is_empty() || *key == attributes.key)
         && (tenant.is_empty() || *tenant == attributes.tenant)
-        && (ids.is_empty() || ids.contains(&id))
 }

@@ -132,3 +132,23 @@ impl Dedup {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_id_that_is_forgotten_makes_room_for_another() {
+        let mut dedup = Dedup::default();
+        let remembered = Remembered { queue: String::new(), id: String::new(), until_ms: 5, by_log: false };
+        dedup.remember(0, remembered.clone());
+        // The others only take room, so they need no index.
+        for message in 1..DEDUP_IDS_MAX as u64 {
+            dedup.by_message.restore(message, remembered.clone());
+        }
+        assert_eq!(dedup.check_room("id").unwrap_err().code, ErrorCode::Overloaded);
+        assert_eq!(dedup.check_room(""), Ok(()), "a message without an id needs no room");
+        dedup.forget(Instants { stamp_ms: 0, wall_ms: 5 }, 1);
+        assert_eq!(dedup.check_room("id"), Ok(()));
+    }
+}

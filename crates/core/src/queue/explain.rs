@@ -117,8 +117,7 @@ impl State {
     fn ready_cause(&self, now: Instants, queue: &Queue, id: Index) -> Cause {
         let Some(features) = queue.features.as_deref() else { return behind(queue.ready.below(id)) };
         let attributes = self.attributes.get(&id).cloned().unwrap_or_default();
-        let tenant = if features.policy.fair { attributes.tenant.as_str() } else { "" };
-        if features.lanes.contains(attributes.priority, tenant, id) {
+        if features.lanes.contains(attributes.priority, id) {
             return behind(features.lanes.before(attributes.priority, id));
         }
         let key = &features.keys[&attributes.key];

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::attributes::Clock;
 use super::delivery::{BodyKey, Delivery};
-use super::order::KeyMessages;
+use super::order::{KeyMessages, tenant_of};
 use super::queues::{Features, Queue};
 use super::state::{State, Timers};
 use super::table::Slot;
@@ -119,7 +119,7 @@ impl State {
 
     fn check_queue(&self, slot: Slot, queue: &Queue, sums: QueueSums) {
         let name = &queue.name;
-        assert!(queue.len() > 0 || queue.is_declared(), "queue {name} is empty and still here");
+        assert!(!queue.is_unused(), "queue {name} is empty and still here");
         let kept = QueueSums { bytes: queue.bytes, in_flight: queue.in_flight, in_flight_bytes: queue.in_flight_bytes };
         assert_eq!(kept, sums, "sums of queue {name}");
         assert_eq!(queue.ready.iter().count() as u64, queue.ready.len(), "ready messages of queue {name}");
@@ -175,14 +175,21 @@ impl State {
         for (id, _) in holders.filter(|(id, _)| !key_of(id).is_empty()) {
             keys.entry(key_of(id)).or_default().holders.insert(*id);
         }
-        for key in keys.values_mut() {
-            let free = key.holders.len() < features.policy.key_in_flight_max.max(1) as usize;
+        for (text, key) in &mut keys {
+            let free = key.holders.len() < features.holders_max(text);
             key.candidate = key.waiting.first().copied().filter(|_| free);
             if let Some(id) = key.candidate {
                 assert!(self.is_in_lane(features, id), "message {id} of queue {name} is in no lane");
                 in_lanes += 1;
             }
         }
+        let mut tenants: BTreeMap<String, u64> = BTreeMap::new();
+        for id in std::iter::successors(queue.oldest(), |id| queue.after(*id)).take_while(|id| features.is_fair_to(*id))
+        {
+            *tenants.entry(tenant_of(self.attributes.get(&id)).to_owned()).or_default() += 1;
+        }
+        assert_eq!(features.tenants, tenants, "tenants of queue {name}");
+        assert_eq!(features.transition.as_ref(), self.transitions.get(name), "transition of queue {name}");
         assert_eq!(features.keys, keys, "keys of queue {name}");
         assert_eq!(features.lanes.len(), in_lanes, "lanes of queue {name}");
         let oldest = queue.ready.first().filter(|_| features.policy.age_ms_max > 0);
@@ -193,7 +200,7 @@ impl State {
 
     fn is_in_lane(&self, features: &Features, id: Index) -> bool {
         let attributes = self.attributes.get(&id).cloned().unwrap_or_default();
-        let tenant = if features.policy.fair { attributes.tenant.as_str() } else { "" };
-        features.lanes.contains(attributes.priority, tenant, id)
+        let with_tenant = features.lanes.is_of_tenant(attributes.priority, &attributes.tenant, id);
+        features.lanes.contains(attributes.priority, id) && with_tenant == features.is_fair_to(id)
     }
 }

@@ -8,13 +8,14 @@
 //! A *lane* holds the messages of one priority, by tenant. Each tenant has a *pass*, which measures how much of its share it has used. The
 //! tenant with the lowest pass is served, and its pass grows by [`STRIDE`] divided by its weight (stride scheduling: Waldspurger and
 //! Weihl, 1995). A tenant that returns after a pause starts at the lowest pass of the others, so a pause saves nothing up. Without a
-//! fair-share policy, all messages belong to a tenant without a name.
+//! fair-share policy, messages have no tenant. While a queue changes between the two (`transition`), those with a tenant
+//! are the older ones, and go first.
 //!
 //! With **ageing**, the priority of a lane rises by one each time its oldest message has waited for another ageing interval. Between
 //! lanes of equal priority, the one with the older message is served. So messages of a low priority are delayed, but not for ever.
 //!
 //! # Invariants
-//! - Every lane has a tenant, and every tenant in a lane has a message there.
+//! - Every lane has a message, and every tenant in a lane has a message there.
 //! - The tenants of a lane are ordered by their passes.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,6 +29,8 @@ pub(super) const STRIDE: u64 = 2_520_000;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Lane {
+    /// With or without a tenant.
+    messages: Bitmap,
     tenants: BTreeMap<String, Bitmap>,
     order: BTreeSet<(u64, String)>,
 }
@@ -44,8 +47,7 @@ impl Lanes {
     pub(super) fn plain(messages: &Bitmap) -> Self {
         let mut lanes = Self::default();
         if messages.len() > 0 {
-            let tenants = BTreeMap::from([(String::new(), messages.clone())]);
-            lanes.lanes.insert(0, Lane { tenants, order: BTreeSet::from([(0, String::new())]) });
+            lanes.lanes.insert(0, Lane { messages: messages.clone(), ..Lane::default() });
         }
         lanes
     }
@@ -61,33 +63,46 @@ impl Lanes {
 
     /// Number of messages.
     pub(super) fn len(&self) -> u64 {
-        self.lanes.values().flat_map(|lane| lane.tenants.values()).map(Bitmap::len).sum()
+        self.lanes.values().map(|lane| lane.messages.len()).sum()
     }
 
-    pub(super) fn contains(&self, priority: u8, tenant: &str, id: Index) -> bool {
+    pub(super) fn contains(&self, priority: u8, id: Index) -> bool {
+        self.lanes.get(&priority).is_some_and(|lane| lane.messages.contains(id))
+    }
+
+    /// Whether a message stands with this tenant.
+    pub(super) fn is_of_tenant(&self, priority: u8, tenant: &str, id: Index) -> bool {
         let bits = self.lanes.get(&priority).and_then(|lane| lane.tenants.get(tenant));
         bits.is_some_and(|bits| bits.contains(id))
     }
 
-    pub(super) fn insert(&mut self, priority: u8, tenant: &str, pass: u64, id: Index) {
+    /// Adds a message. `share` is its tenant and that tenant's pass.
+    pub(super) fn insert(&mut self, priority: u8, share: Option<(&str, u64)>, id: Index) {
         let lane = self.lanes.entry(priority).or_default();
+        assert!(lane.messages.insert(id), "message {id} is in its lane twice");
+        let Some((tenant, pass)) = share else { return };
         if !lane.tenants.contains_key(tenant) {
             lane.order.insert((pass, tenant.to_owned()));
             lane.tenants.insert(tenant.to_owned(), Bitmap::default());
         }
-        let bits = lane.tenants.get_mut(tenant).expect("put in above");
-        assert!(bits.insert(id), "message {id} is in its lane twice");
+        lane.tenants.get_mut(tenant).expect("put in above").insert(id);
     }
 
-    pub(super) fn remove(&mut self, priority: u8, tenant: &str, pass: u64, id: Index) {
+    pub(super) fn remove(&mut self, priority: u8, share: Option<(&str, u64)>, id: Index) {
         let lane = self.lanes.get_mut(&priority).expect("a message that may be handed out has a lane");
-        let bits = lane.tenants.get_mut(tenant).expect("a message that may be handed out has a tenant");
-        assert!(bits.remove(id), "message {id} is not in its lane");
-        if bits.len() == 0 {
-            lane.tenants.remove(tenant);
-            assert!(lane.order.remove(&(pass, tenant.to_owned())), "tenant '{tenant}' has another pass than {pass}");
+        assert!(lane.messages.remove(id), "message {id} is not in its lane");
+        if let Some((tenant, pass)) = share {
+            let bits = lane.tenants.get_mut(tenant).expect("a message with a fair share has a tenant");
+            assert!(bits.remove(id), "message {id} is not with its tenant");
+            if bits.len() == 0 {
+                lane.tenants.remove(tenant);
+                assert!(
+                    lane.order.remove(&(pass, tenant.to_owned())),
+                    "tenant '{tenant}' has another pass than {pass}"
+                );
+            }
         }
-        if lane.tenants.is_empty() {
+        if lane.messages.len() == 0 {
             self.lanes.remove(&priority);
         }
     }
@@ -107,8 +122,7 @@ impl Lanes {
             return self.lanes.last_key_value().map(|(_, lane)| lane.next());
         }
         let rank = |(priority, lane): (&u8, &Lane)| {
-            let oldest =
-                lane.tenants.values().filter_map(Bitmap::first).min().expect("a lane that is there has messages");
+            let oldest = lane.messages.first().expect("a lane that is there has messages");
             let risen = waited_ms(oldest) / u64::from(ageing_ms);
             (u64::from(*priority).saturating_add(risen), std::cmp::Reverse(oldest), lane.next())
         };
@@ -118,21 +132,15 @@ impl Lanes {
     /// How many messages are delivered before this one if none arrive or leave: those of higher priorities, and those of its own with
     /// lower ids. Only an estimate if tenants share the queue.
     pub(super) fn before(&self, priority: u8, id: Index) -> u64 {
-        let higher: u64 = self
-            .lanes
-            .range(priority.saturating_add(1)..)
-            .flat_map(|(_, lane)| lane.tenants.values())
-            .map(Bitmap::len)
-            .sum();
-        let own = self.lanes.get(&priority).into_iter().flat_map(|lane| lane.tenants.values());
-        higher + own.map(|bits| bits.below(id)).sum::<u64>()
+        let higher: u64 = self.lanes.range(priority.saturating_add(1)..).map(|(_, lane)| lane.messages.len()).sum();
+        higher + self.lanes.get(&priority).map_or(0, |lane| lane.messages.below(id))
     }
 }
 
 impl Lane {
     fn next(&self) -> Index {
-        let (_, tenant) = self.order.first().expect("a lane that is there has a tenant");
-        self.tenants[tenant].first().expect("a tenant in a lane has a message")
+        let messages = self.order.first().map_or(&self.messages, |(_, tenant)| &self.tenants[tenant]);
+        messages.first().expect("a lane and each of its tenants have a message")
     }
 }
 
@@ -144,14 +152,14 @@ mod tests {
     fn a_higher_priority_goes_first_and_equals_go_by_age() {
         let mut lanes = Lanes::default();
         for (priority, id) in [(0, 1), (5, 9), (5, 4), (31, 20)] {
-            lanes.insert(priority, "", 0, id);
+            lanes.insert(priority, None, id);
         }
         assert_eq!(lanes.before(0, 1), 3);
         assert_eq!(lanes.before(5, 9), 2);
         let mut order = Vec::new();
         while let Some(id) = lanes.next(0, |_| 0) {
-            let priority = [0, 5, 31].into_iter().find(|priority| lanes.contains(*priority, "", id)).unwrap();
-            lanes.remove(priority, "", 0, id);
+            let priority = [0, 5, 31].into_iter().find(|priority| lanes.contains(*priority, id)).unwrap();
+            lanes.remove(priority, None, id);
             order.push(id);
         }
         assert_eq!(order, [20, 4, 9, 1]);
@@ -161,8 +169,8 @@ mod tests {
     #[test]
     fn waiting_raises_a_lane() {
         let mut lanes = Lanes::default();
-        lanes.insert(0, "", 0, 1);
-        lanes.insert(3, "", 0, 50);
+        lanes.insert(0, None, 1);
+        lanes.insert(3, None, 50);
         let waited = |old_ms: u64| move |id: Index| if id == 1 { old_ms } else { 0 };
         assert_eq!(lanes.next(100, waited(299)), Some(50));
         assert_eq!(lanes.next(100, waited(300)), Some(1), "of equal lanes the older message");
@@ -172,12 +180,12 @@ mod tests {
     #[test]
     fn the_tenant_with_the_lowest_pass_is_served() {
         let mut lanes = Lanes::default();
-        lanes.insert(0, "a", 0, 1);
-        lanes.insert(0, "b", 10, 2);
+        lanes.insert(0, Some(("a", 0)), 1);
+        lanes.insert(0, Some(("b", 10)), 2);
         assert_eq!((lanes.next(0, |_| 0), lanes.least_pass()), (Some(1), Some(0)));
         lanes.move_tenant("a", 0, 20);
         assert_eq!((lanes.next(0, |_| 0), lanes.least_pass()), (Some(2), Some(10)));
-        lanes.remove(0, "b", 10, 2);
+        lanes.remove(0, Some(("b", 10)), 2);
         assert!(!lanes.has_tenant("b") && lanes.has_tenant("a"));
         assert_eq!(lanes.len(), 1);
     }

@@ -65,7 +65,8 @@
 //! * Bodies are compared by length and 128 bits of XXH3, which is not a cryptographic hash. Someone who may enqueue could construct two
 //!   bodies that an acknowledgement by body confuses. A receipt is exact.
 //! * Dead messages count towards the limits of their queue. A queue full of them accepts nothing until they are redriven or purged.
-//! * Within one entry, a filtered redrive reads every dead message of its queue, and a change of `fair` or `key_in_flight_max` every message.
+//! * At feature level 1, one entry does all of a purge, a redrive, a change of `fair` or `key_in_flight_max`, and the timeouts that are
+//!   due. Later levels spread them over entries (`admin`, `transition`, `timers`), and other commands can come in between.
 
 mod ack;
 mod admin;
@@ -92,6 +93,7 @@ mod table;
 mod tests;
 mod timers;
 mod tracked;
+mod transition;
 
 use serde::{Deserialize, Serialize};
 use trine_protocol::limits::DEQUEUE_BYTES_MAX;
@@ -102,11 +104,13 @@ use trine_protocol::queue::{
 
 use crate::ids::Index;
 
+pub use admin::Progress;
 pub use dedup::DEDUP_IDS_MAX;
 pub use explain::Demand;
 pub use queries::{Counts, Instants, Stats, Totals};
 pub use records::{Finishing, NewTimes, is_dedup, of_first_level};
 pub use state::State;
+pub use stored::TRANSITION_PREFIX;
 
 /// Messages in all queues of one group; one more gets `QueueFull`. Bounds the memory that a backlog takes.
 pub const MESSAGES_MAX: usize = 10_000_000;

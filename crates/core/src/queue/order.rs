@@ -43,20 +43,25 @@ pub(super) struct KeyMessages {
 /// Where a message stands in the lanes.
 struct Position<'a> {
     priority: u8,
-    /// Empty unless the queue's policy is fair.
-    tenant: &'a str,
+    /// None unless the message has a fair share.
+    tenant: Option<&'a str>,
 }
 
 impl<'a> Position<'a> {
     fn of(attributes: Option<&'a Attributes>, fair: bool) -> Self {
-        let Some(attributes) = attributes else { return Self { priority: 0, tenant: "" } };
-        Self { priority: attributes.priority, tenant: if fair { &attributes.tenant } else { "" } }
+        let (priority, tenant) = attributes.map_or((0, ""), |it| (it.priority, it.tenant.as_str()));
+        Self { priority, tenant: fair.then_some(tenant) }
     }
+}
+
+/// Messages that name no tenant share the one without a name.
+pub(super) fn tenant_of(attributes: Option<&Attributes>) -> &str {
+    attributes.map_or("", |attributes| &attributes.tenant)
 }
 
 /// What happens to the pass of a tenant whose first message enters the lanes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Pass {
+pub(super) enum Pass {
     /// It catches up with the other tenants, so that a pause saves nothing up.
     CatchesUp,
     /// It stays as it was read from the records.
@@ -134,7 +139,7 @@ impl State {
             return queue.ready.first();
         }
         let waited_ms = |id| stamp_ms.saturating_sub(self.messages[id].enqueued_ms);
-        features.lanes.next(features.policy.ageing_ms, waited_ms)
+        features.lanes.next(features.policy.ageing_ms, waited_ms).filter(|id| !self.exceeds_new_key_max(features, *id))
     }
 
     /// Turns a plain queue into one with features.
@@ -144,7 +149,7 @@ impl State {
         queue.features.get_or_insert_with(|| Box::new(Features { lanes: Lanes::plain(ready), ..Features::default() }))
     }
 
-    /// Builds the lanes, keys and tenants of a queue again after a change of its policy.
+    /// Builds the lanes, keys and tenants of a queue again after a change of its policy, all at once, as feature level 1 does.
     pub(super) fn reorder(&mut self, slot: Slot) {
         let mut rebuild = self.begin_rebuild(slot, Pass::CatchesUp);
         self.continue_rebuild(&mut rebuild, usize::MAX);
@@ -161,7 +166,7 @@ impl State {
         features.lanes = Lanes::default();
         features.keys.clear();
         features.tenants.clear();
-        let fair = features.policy.fair;
+        let fair = features.policy.fair || features.transition.is_some();
         let ready: Vec<Index> = queue.ready.iter().collect();
         let mut steps: Vec<Step> = Vec::new();
         if fair {
@@ -240,12 +245,12 @@ impl State {
     }
 
     /// Puts the first waiting message of a key into the lanes if the key is free, and takes any other one out.
-    fn update_candidate(&mut self, slot: Slot, key: &str, pass: Pass) {
+    pub(super) fn update_candidate(&mut self, slot: Slot, key: &str, pass: Pass) {
         if bugs::has(Bug::KeyOrderIgnored) {
             return;
         }
         let features = self.features(slot);
-        let in_flight_max = features.policy.key_in_flight_max.max(1) as usize;
+        let in_flight_max = features.holders_max(key);
         let Some(of_key) = features.keys.get_mut(key) else { return };
         let free = of_key.holders.len() < in_flight_max;
         let next = of_key.waiting.first().copied().filter(|_| free);
@@ -265,46 +270,44 @@ impl State {
         }
     }
 
-    fn add_to_lane(&mut self, slot: Slot, id: Index, pass: Pass) {
+    pub(super) fn add_to_lane(&mut self, slot: Slot, id: Index, pass: Pass) {
         let queue = &mut self.queues[slot];
         let name = Arc::clone(&queue.name);
         let features = queue.features.as_deref_mut().expect("only a queue with features has lanes");
-        let position = Position::of(self.attributes.get(&id), features.policy.fair);
+        let position = Position::of(self.attributes.get(&id), features.is_fair_to(id));
         let mut tenant_pass = 0;
-        if features.policy.fair {
-            let entry = (name, position.tenant.to_owned());
+        if let Some(tenant) = position.tenant {
+            let entry = (name, tenant.to_owned());
             tenant_pass = self.passes.get(&entry);
             // If no tenant has a ready message, compare with all that have messages in other states: otherwise a new tenant would start
             // ahead of them when they come back.
             let floor = features.lanes.least_pass().unwrap_or_else(|| self.passes.highest(&entry.0));
-            let returns = pass == Pass::CatchesUp && !features.lanes.has_tenant(position.tenant);
+            let returns = pass == Pass::CatchesUp && !features.lanes.has_tenant(tenant);
             if returns && floor > tenant_pass {
                 tenant_pass = floor;
                 self.passes.insert(entry, tenant_pass);
             }
         }
-        features.lanes.insert(position.priority, position.tenant, tenant_pass, id);
+        features.lanes.insert(position.priority, position.tenant.map(|tenant| (tenant, tenant_pass)), id);
     }
 
-    fn remove_from_lane(&mut self, slot: Slot, id: Index) {
+    pub(super) fn remove_from_lane(&mut self, slot: Slot, id: Index) {
         let queue = &mut self.queues[slot];
         let name = Arc::clone(&queue.name);
         let features = queue.features.as_deref_mut().expect("only a queue with features has lanes");
-        let fair = features.policy.fair;
-        let position = Position::of(self.attributes.get(&id), fair);
-        let entry = || (name, position.tenant.to_owned());
-        let pass = if fair { self.passes.get(&entry()) } else { 0 };
-        features.lanes.remove(position.priority, position.tenant, pass, id);
+        let position = Position::of(self.attributes.get(&id), features.is_fair_to(id));
+        let share = position.tenant.map(|tenant| (tenant, self.passes.get(&(name, tenant.to_owned()))));
+        features.lanes.remove(position.priority, share, id);
     }
 
     /// Charges a message that is about to be delivered to its tenant's fair share.
     pub(super) fn charge_tenant(&mut self, slot: Slot, id: Index) {
         let queue = &mut self.queues[slot];
-        let Some(features) = queue.features.as_deref_mut().filter(|features| features.policy.fair) else { return };
+        let Some(features) = queue.features.as_deref_mut().filter(|features| features.is_fair_to(id)) else { return };
         if bugs::has(Bug::TurnsNotTaken) {
             return;
         }
-        let tenant = Position::of(self.attributes.get(&id), true).tenant.to_owned();
+        let tenant = tenant_of(self.attributes.get(&id)).to_owned();
         let weight = features.policy.weights.iter().find(|weight| weight.tenant == tenant);
         let step = STRIDE / u64::from(weight.map_or(1, |weight| weight.weight.max(1)));
         let entry = (Arc::clone(&queue.name), tenant);
@@ -317,16 +320,16 @@ impl State {
     /// Counts a new message of a tenant.
     pub(super) fn count_tenant(&mut self, slot: Slot, id: Index) {
         let features = self.queues[slot].features.as_deref_mut();
-        let Some(features) = features.filter(|features| features.policy.fair) else { return };
-        let tenant = Position::of(self.attributes.get(&id), true).tenant;
+        let Some(features) = features.filter(|features| features.is_fair_to(id)) else { return };
+        let tenant = tenant_of(self.attributes.get(&id));
         *features.tenants.entry(tenant.to_owned()).or_default() += 1;
     }
 
     /// Counts a message of a tenant as removed. The tenant's pass goes with its last message.
-    pub(super) fn uncount_tenant(&mut self, slot: Slot, attributes: Option<&Attributes>) {
+    pub(super) fn uncount_tenant(&mut self, slot: Slot, id: Index) {
         let queue = &mut self.queues[slot];
-        let Some(features) = queue.features.as_deref_mut().filter(|features| features.policy.fair) else { return };
-        let tenant = Position::of(attributes, true).tenant;
+        let Some(features) = queue.features.as_deref_mut().filter(|features| features.is_fair_to(id)) else { return };
+        let tenant = tenant_of(self.attributes.get(&id));
         let left = features.tenants.get_mut(tenant).expect("a message's tenant is counted");
         *left -= 1;
         if *left == 0 {
@@ -393,7 +396,7 @@ impl State {
     }
 
     /// The features of a queue that has them.
-    fn features(&mut self, slot: Slot) -> &mut Features {
+    pub(super) fn features(&mut self, slot: Slot) -> &mut Features {
         self.queues[slot].features.as_deref_mut().expect("the queue has features")
     }
 }

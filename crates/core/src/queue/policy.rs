@@ -102,7 +102,7 @@ impl State {
     fn policy_changed(&mut self, slot: Slot, previous: &Policy) {
         let policy = self.queues[slot].policy();
         if policy.fair != previous.fair || policy.key_in_flight_max != previous.key_in_flight_max {
-            self.reorder(slot);
+            if self.budgeted { self.begin_transition(slot, previous) } else { self.reorder(slot) }
         }
         self.update_age_timer(slot);
         self.note_refilled(slot);

@@ -13,9 +13,10 @@ use super::delivery::Delivery;
 use super::lanes::Lanes;
 use super::order::KeyMessages;
 use super::table::{Bitmap, Slot};
+use super::transition::Transition;
 use crate::ids;
 
-/// All message states, in the order in which a purge collects them.
+/// All message states.
 pub(super) const STATES: [MessageState; 4] =
     [MessageState::Ready, MessageState::Delayed, MessageState::InFlight, MessageState::Dead];
 
@@ -55,8 +56,10 @@ pub(super) struct Features {
     pub(super) lanes: Lanes,
     /// The keys of messages that are ready, in flight or backing off.
     pub(super) keys: BTreeMap<String, KeyMessages>,
-    /// Number of messages of each tenant, in all states. Kept only under a fair-share policy.
+    /// Number of messages of each tenant, in all states. Only those count that have a fair share.
     pub(super) tenants: BTreeMap<String, u64>,
+    /// None if lanes, keys and tenants follow the policy throughout.
+    pub(super) transition: Option<Transition>,
     /// This queue's entry in [`Timers::ages`](super::state::Timers::ages).
     pub(super) age_due: Option<(u64, ids::Index)>,
 }
@@ -84,19 +87,29 @@ impl Queue {
         [self.ready.first(), delivered, delayed, dead].into_iter().flatten().min()
     }
 
+    /// The message with the lowest id above this one, in any state.
+    pub(super) fn after(&self, id: ids::Index) -> Option<ids::Index> {
+        let above = (Bound::Excluded(id), Bound::Unbounded);
+        let delivered = self.deliveries.range(above).next().map(|(id, _)| id);
+        let others = [delivered, self.delayed.range(above).next(), self.dead.range(above).next()];
+        others.into_iter().flatten().copied().chain(self.ready.after(id)).min()
+    }
+
+    /// The message with the highest id below this one, in any state.
+    pub(super) fn before(&self, id: ids::Index) -> Option<ids::Index> {
+        let delivered = self.deliveries.range(..id).next_back().map(|(id, _)| id);
+        let others = [delivered, self.delayed.range(..id).next_back(), self.dead.range(..id).next_back()];
+        others.into_iter().flatten().copied().chain(self.ready.before(id)).max()
+    }
+
+    /// Whether the queue has no messages, no declaration and no transition.
+    pub(super) fn is_unused(&self) -> bool {
+        self.len() == 0 && self.features.as_ref().is_none_or(|it| !it.declared && it.transition.is_none())
+    }
+
     /// Number of messages, in all states.
     pub(super) fn len(&self) -> u64 {
         self.ready.len() + self.in_flight + self.delayed.len() as u64 + self.dead.len() as u64
-    }
-
-    /// Number of messages in one state.
-    pub(super) fn count(&self, state: MessageState) -> u64 {
-        match state {
-            MessageState::Ready => self.ready.len(),
-            MessageState::Delayed => self.delayed.len() as u64,
-            MessageState::Dead => self.dead.len() as u64,
-            MessageState::InFlight => self.in_flight,
-        }
     }
 
     /// Whether a message is in this state.
@@ -191,10 +204,10 @@ impl Queues {
         slot
     }
 
-    /// Frees the slot of a queue that has no messages and was not declared.
+    /// Frees the slot of a queue that is unused.
     pub(super) fn remove_if_unused(&mut self, slot: Slot) {
         let queue = &self[slot];
-        if queue.len() == 0 && !queue.is_declared() {
+        if queue.is_unused() {
             let name = Arc::clone(&queue.name);
             self.by_name.remove(&name);
             self.slots[slot as usize] = None;

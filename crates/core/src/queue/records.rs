@@ -118,13 +118,14 @@ impl State {
 
     /// The records that changed since the last call, in key order. A message that was added and removed in between leaves no trace.
     pub fn take_changes(&mut self) -> Vec<Change> {
+        let mut changes = self.transitions.take_changes(|name| stored::transition_key(name), record::encode);
         let dirty = std::mem::take(&mut self.dirty_buckets);
         let changed = dirty.into_iter().filter_map(|(bucket, DirtyBucket { stored, touched })| {
             let live = self.messages.live_bits(bucket);
             let value = (live != 0).then(|| self.encode(bucket));
             (touched & (stored | live) != 0).then(|| Change { key: stored::bucket_key(bucket), value })
         });
-        let mut changes: Vec<Change> = changed.collect();
+        changes.extend(changed);
         changes.extend(self.attributes.take_changes(|id| stored::message_key(Kind::Attributes, *id), record::encode));
         changes.extend(self.dedup.take_changes());
         let mut passes = self.passes.take_changes(|(queue, tenant)| stored::pass_key(queue, tenant), record::encode);
@@ -138,7 +139,8 @@ impl State {
     /// All records, in key order.
     pub fn records(&self) -> Vec<(Vec<u8>, Vec<u8>)> {
         let buckets = self.messages.buckets().map(|bucket| (stored::bucket_key(bucket), self.encode(bucket)));
-        let mut records: Vec<(Vec<u8>, Vec<u8>)> = buckets.collect();
+        let transitions = self.transitions.records(|name| stored::transition_key(name), record::encode);
+        let mut records: Vec<(Vec<u8>, Vec<u8>)> = transitions.chain(buckets).collect();
         records.extend(self.attributes.records(|id| stored::message_key(Kind::Attributes, *id), record::encode));
         records.extend(self.dedup.records());
         let passes = self.passes.records(|(queue, tenant)| stored::pass_key(queue, tenant), record::encode);
@@ -181,6 +183,10 @@ impl State {
     /// If this module would not write such a record. The state is then unusable.
     pub fn restore(&mut self, key: &[u8], value: &[u8]) -> Result<(), BadRecord> {
         let duplicate = || BadRecord { key: key.to_vec(), why: "the record is there twice".into() };
+        if key.starts_with(stored::TRANSITION_PREFIX) {
+            let name = stored::queue_name(key)?.into();
+            return self.transitions.restore(name, record::decode(key, value)?).then_some(()).ok_or_else(duplicate);
+        }
         match stored::kind_of(key)? {
             Kind::Bucket => self.restore_bucket(key, value),
             Kind::Attributes => {
@@ -300,7 +306,7 @@ impl State {
         Ok(true)
     }
 
-    /// Gives the declared queues their policies. Returns these queues.
+    /// Gives the queues their policies and transitions. Returns those that have any.
     fn restore_declarations(&mut self) -> Vec<Slot> {
         let declarations: Vec<(Arc<str>, StoredQueue)> =
             self.declarations.iter().map(|(name, stored)| (Arc::clone(name), stored.clone())).collect();
@@ -312,6 +318,11 @@ impl State {
             let slot = self.queues.find_or_create(&name);
             let features = Features { declared: true, policy, flow, ..Features::default() };
             self.queues[slot].features = Some(Box::new(features));
+            declared.push(slot);
+        }
+        for (name, transition) in self.transitions.iter() {
+            let slot = self.queues.find_or_create(name);
+            self.queues[slot].features.get_or_insert_default().transition = Some(transition.clone());
             declared.push(slot);
         }
         declared

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use trine_protocol::limits::NAME_BYTES_MAX;
 use trine_protocol::{Error, ErrorCode};
 
+use super::admin::Progress;
 use super::attributes::Attributes;
 use super::dedup::Dedup;
 use super::delivery::BodyKey;
@@ -19,6 +20,7 @@ use super::queues::{Queue, Queues};
 use super::records::DirtyBucket;
 use super::table::{Bitmap, Slot, Table};
 use super::tracked::Tracked;
+use super::transition::Transition;
 use super::{Answer, BATCH_BYTES_MAX, Command, MESSAGES_MAX, QUEUES_MAX};
 use crate::ids::{At, Index};
 
@@ -26,6 +28,8 @@ use crate::ids::{At, Index};
 #[derive(Clone, Debug, Default)]
 pub struct State {
     pub(super) limits: Limits,
+    /// Whether the current entry keeps to [`Limits::budget`].
+    pub(super) budgeted: bool,
 
     // The queues and their messages.
     pub(super) messages: Table,
@@ -34,6 +38,8 @@ pub struct State {
     pub(super) attributes: Tracked<Index, Attributes>,
     /// The declarations, by queue name.
     pub(super) declarations: Tracked<Arc<str>, StoredQueue>,
+    /// The queues whose order does not follow their policy yet.
+    pub(super) transitions: Tracked<Arc<str>, Transition>,
     /// How much of its fair share each tenant of a queue has used; see `lanes`.
     pub(super) passes: Passes,
     pub(super) dedup: Dedup,
@@ -57,6 +63,8 @@ pub struct State {
     pub(super) removed: Vec<Index>,
     /// Queues that got deliverable messages since the last [`State::take_refilled`].
     pub(super) refilled: Vec<Slot>,
+    /// See [`State::take_unfinished`].
+    pub(super) unfinished: Option<Progress>,
 }
 
 /// What comes due, each set in the order of its time. `timers` says which clock counts for what, and why.
@@ -99,11 +107,24 @@ pub(super) struct Limits {
     pub messages_max: usize,
     pub queues_max: usize,
     pub batch_bytes_max: usize,
+    pub budget: Budget,
 }
+
+/// What one entry may do of a purge, of a redrive, of a transition, and of the timeouts that are due.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Budget {
+    /// Messages or keys that it changes.
+    pub changes_max: usize,
+    /// Messages or keys that it looks at.
+    pub looks_max: usize,
+}
+
+/// About the work of the largest dequeue. Replicas must agree on it: other numbers need a new feature level.
+const BUDGET: Budget = Budget { changes_max: 256, looks_max: 4_096 };
 
 impl Default for Limits {
     fn default() -> Self {
-        Self { messages_max: MESSAGES_MAX, queues_max: QUEUES_MAX, batch_bytes_max: BATCH_BYTES_MAX }
+        Self { messages_max: MESSAGES_MAX, queues_max: QUEUES_MAX, batch_bytes_max: BATCH_BYTES_MAX, budget: BUDGET }
     }
 }
 
@@ -125,10 +146,20 @@ impl State {
             Command::DeclareGradual(declare) => self.declare(declare, true),
             Command::Undeclare(undeclare) => self.undeclare(undeclare),
             Command::SetFlow(set) => self.set_flow(set),
-            Command::Purge(purge) => self.purge(purge),
-            Command::Redrive(redrive) => self.redrive(at, redrive),
+            Command::Purge(purge) => self.purge(purge, Progress::new(at)),
+            Command::Redrive(redrive) => self.redrive(at, redrive, Progress::new(at)),
             Command::GiveBack(back) => self.give_back_unseen(at, back),
         }
+    }
+
+    /// Says whether the entries from now on keep to a budget, and leave the rest of their work to the next ones. Those of feature level 1
+    /// do not.
+    pub fn set_budgeted(&mut self, budgeted: bool) {
+        self.budgeted = budgeted;
+    }
+
+    pub(super) fn budget(&self) -> Budget {
+        if self.budgeted { self.limits.budget } else { Budget { changes_max: usize::MAX, looks_max: usize::MAX } }
     }
 
     /// Ends the flight of a message. The caller puts it into its next state.
@@ -195,11 +226,11 @@ impl State {
         queue.bytes -= u64::from(message.bytes);
         self.gauges.bytes -= u64::from(message.bytes);
         self.removed.push(id);
+        self.uncount_tenant(slot, id);
         let attributes = if self.attributes.len() > 0 { self.attributes.remove(&id) } else { None };
         if let Some((by_log, expires_ms)) = attributes.as_ref().and_then(|it| Some((it.by_log, it.expires_ms?))) {
             self.timers.expiries(by_log).remove(&(expires_ms, id));
         }
-        self.uncount_tenant(slot, attributes.as_ref());
         self.queues.remove_if_unused(slot);
     }
 }

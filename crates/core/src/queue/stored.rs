@@ -23,6 +23,8 @@
 //! 'q' 'p'  name                                               a declaration: policy and flow
 //! ```
 //!
+//! The key of a `transition` is [`TRANSITION_PREFIX`] and the name of its queue.
+//!
 //! A bucket names its queues itself. So no record depends on another, they can be restored in any order, and no queue is left behind
 //! without messages. With 64 names of 512 bytes a record takes 36 KiB; sled writes values from 64 KiB on to separate files that it does
 //! not sync.
@@ -37,6 +39,10 @@ use crate::record::{self, BadRecord};
 
 /// Length of a bucket's key: the prefix and the number of the bucket.
 const KEY_BYTES: usize = 9;
+
+/// How the keys of transitions begin. They are among the group's metadata, which a cluster that is restored from a backup leaves out: it
+/// builds each order from the policy.
+pub const TRANSITION_PREFIX: &[u8] = &[record::prefix::META, b't', b'r', b'a', b'n', b's'];
 
 /// What a record contains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -93,9 +99,15 @@ pub(super) fn queue_key(name: &str) -> Vec<u8> {
     [&[record::prefix::QUEUE, Kind::Queue.letter()], name.as_bytes()].concat()
 }
 
-/// The queue that a declaration's key names.
+/// The key of a transition.
+pub(super) fn transition_key(name: &str) -> Vec<u8> {
+    [TRANSITION_PREFIX, name.as_bytes()].concat()
+}
+
+/// The queue that the key of a declaration or of a transition names.
 pub(super) fn queue_name(key: &[u8]) -> Result<&str, BadRecord> {
-    let name = std::str::from_utf8(&key[2..]).ok().filter(|name| (1..=NAME_BYTES_MAX).contains(&name.len()));
+    let name = key.strip_prefix(TRANSITION_PREFIX).unwrap_or(&key[2..]);
+    let name = std::str::from_utf8(name).ok().filter(|name| (1..=NAME_BYTES_MAX).contains(&name.len()));
     name.ok_or_else(|| BadRecord { key: key.to_vec(), why: "no queue's name".into() })
 }
 

@@ -212,8 +212,18 @@ impl Bitmap {
 
     /// The lowest index above this one.
     pub(super) fn after(&self, id: Index) -> Option<Index> {
-        let mut words = self.words.range(bucket_of(id)..);
-        words.find_map(|(bucket, word)| ids_of(*bucket, *word).find(|other| *other > id))
+        self.words.range(bucket_of(id)..).find_map(|(bucket, word)| {
+            let word = if *bucket == bucket_of(id) { word & !(bit_of(id) | (bit_of(id) - 1)) } else { *word };
+            (word != 0).then(|| bucket * BUCKET_INDICES + u64::from(word.trailing_zeros()))
+        })
+    }
+
+    /// The highest index below this one.
+    pub(super) fn before(&self, id: Index) -> Option<Index> {
+        self.words.range(..=bucket_of(id)).rev().find_map(|(bucket, word)| {
+            let word = if *bucket == bucket_of(id) { word & (bit_of(id) - 1) } else { *word };
+            word.checked_ilog2().map(|offset| bucket * BUCKET_INDICES + u64::from(offset))
+        })
     }
 
     /// The indices, in order.
@@ -268,6 +278,8 @@ mod tests {
                 prop_assert_eq!(bitmap.len(), set.len() as u64);
                 prop_assert_eq!(bitmap.first(), set.first().copied());
                 prop_assert_eq!(table.get(id).map(|message| message.bytes), set.contains(&id).then_some(id as u32));
+                prop_assert_eq!(bitmap.after(id), set.range(id + 1..).next().copied());
+                prop_assert_eq!(bitmap.before(id), set.range(..id).next_back().copied());
                 prop_assert_eq!(bitmap.contains(id), set.contains(&id));
             }
             prop_assert!(bitmap.iter().eq(set.iter().copied()));

@@ -10,8 +10,8 @@
 //!
 //! Span time is `wall_ms` here, as in the log. The date is that, plus what the leader told the log last ([`State::set_date_ahead`]).
 //!
-//! The entry that reaches a timeout handles all timeouts that are due. Of everything else, one entry handles at most [`DUE_MAX`] of each
-//! kind; the leader then proposes another entry at once, which continues.
+//! One entry handles as many timeouts as its budget allows, and at most [`DUE_MAX`] of each other kind; the leader then proposes another
+//! entry at once, which continues. A delivery stays in flight until its turn comes.
 
 use std::collections::BTreeSet;
 
@@ -69,7 +69,8 @@ impl State {
     pub fn expire(&mut self, stamp_ms: u64, wall_ms: u64) -> usize {
         let now = Instants { stamp_ms, wall_ms };
         let mut timed_out = 0;
-        while let Some((_, id)) = first_due(&self.timers.deadlines, stamp_ms) {
+        for _ in 0..self.budget().changes_max {
+            let Some((_, id)) = first_due(&self.timers.deadlines, stamp_ms) else { break };
             timed_out += usize::from(self.deadline_reached(id, now));
         }
         self.counts.timed_out += timed_out as u64;
@@ -89,11 +90,15 @@ impl State {
         }
         self.dedup.forget(now, DUE_MAX);
         self.drop_overfull();
+        self.continue_transitions();
         timed_out
     }
 
     /// The log time at which [`State::expire`] has something to do.
     pub fn next_deadline_ms(&self) -> Option<u64> {
+        if self.transitions.len() > 0 {
+            return Some(0);
+        }
         self.timers.next_log_ms().into_iter().chain(self.dedup.next_due_ms(true)).min()
     }
 

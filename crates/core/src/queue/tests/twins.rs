@@ -5,13 +5,13 @@ use bytes::Bytes;
 use proptest::prelude::*;
 use trine_protocol::queue::{
     AckMany, BackOff, Declare, Dequeue, Enqueue, EnqueueOptions, Expired, Extend, Flow, GiveBack, MessageState, Nack,
-    Overflow, Policy, Purge, Receipt, Redrive, SetFlow, TenantWeight, Undeclare,
+    Overflow, Policy, Purge, Receipt, Redrive, RedriveFilter, SetFlow, TenantWeight, Undeclare,
 };
 
 use super::disk::Disk;
 use crate::ids::At;
-use crate::queue::state::Limits;
-use crate::queue::{Answer, Command, State};
+use crate::queue::state::{Budget, Limits};
+use crate::queue::{Answer, Command, Progress, State};
 
 #[derive(Clone, Debug)]
 enum Op {
@@ -21,6 +21,8 @@ enum Op {
     Advance(u64, u64),
     /// The spans of the next commands count in log time, or no longer.
     BeforeGap(bool),
+    /// Goes on with the last command that is unfinished.
+    Resume,
     Checkpoint,
     Restart,
 }
@@ -108,7 +110,8 @@ fn command() -> impl Strategy<Value = Command> {
         1 => (queue(), flow).prop_map(|(queue, flow)| Command::SetFlow(SetFlow { queue, flow })),
         1 => (queue(), state).prop_map(|(queue, state)| Command::Purge(Purge { queue, state })),
         2 => (queue(), 0..3_u32, 0..40_u32).prop_map(|(queue, count_max, per_second)| {
-            Command::Redrive(Redrive { queue, filter: None, count_max, per_second })
+            let filter = (per_second % 2 == 1).then(|| RedriveFilter { tenant: "t".into(), ..RedriveFilter::default() });
+            Command::Redrive(Redrive { queue, filter, count_max, per_second })
         }),
     ]
 }
@@ -125,6 +128,7 @@ fn op() -> impl Strategy<Value = Op> {
         8 => (any::<prop::sample::Index>(), what).prop_map(|(which, what)| Op::Receipt(which, what)),
         8 => (0..60_u64, 0..60_u64).prop_map(|(stamp_ms, wall_ms)| Op::Advance(stamp_ms, wall_ms)),
         2 => any::<bool>().prop_map(Op::BeforeGap),
+        2 => Just(Op::Resume),
         6 => Just(Op::Checkpoint),
         2 => Just(Op::Restart),
     ]
@@ -139,17 +143,35 @@ struct Twins {
     stride: u64,
     receipts: Vec<(String, Receipt)>,
     before_gap: bool,
+    /// So many entries are left before the budget holds.
+    unbudgeted: usize,
+    unfinished: Vec<(Command, Progress)>,
 }
 
 impl Twins {
     fn command(&mut self, command: &Command) {
+        self.entry(command, None);
+    }
+
+    fn entry(&mut self, command: &Command, from: Option<Progress>) {
+        self.unbudgeted = self.unbudgeted.saturating_sub(1);
+        self.state.set_budgeted(self.unbudgeted == 0);
+        self.twin.set_budgeted(self.unbudgeted == 0);
         self.at.index += self.stride;
         let At { stamp_ms, wall_ms, .. } = self.at;
         assert_eq!(self.state.expire(stamp_ms, wall_ms), self.twin.expire(stamp_ms, wall_ms), "timeouts");
         self.state.expect_gap(self.before_gap);
         self.twin.expect_gap(self.before_gap);
-        let answer = self.state.apply(self.at, command);
-        assert_eq!(answer, self.twin.apply(self.at, command), "two replicas answer {command:?}");
+        let [one, other] = [&mut self.state, &mut self.twin].map(|state| {
+            let answer = match from {
+                None => state.apply(self.at, command),
+                Some(progress) => Ok(state.resume(self.at, command, progress).expect("no queue has partitions")),
+            };
+            (answer, state.take_unfinished())
+        });
+        assert_eq!(one, other, "two replicas answer {command:?}");
+        let (answer, unfinished) = one;
+        self.unfinished.extend(unfinished.map(|progress| (command.clone(), progress)));
         if let (Ok(Answer::Delivered(handed)), Command::Dequeue(dequeue)) = (answer, command) {
             let receipt = |one: &crate::queue::DeliveredMessage| Receipt { id: one.id, token: one.token };
             self.receipts.extend(handed.iter().map(|one| (dequeue.queue.clone(), receipt(one))));
@@ -188,6 +210,11 @@ impl Twins {
                 self.at.wall_ms += wall_ms;
             }
             Op::BeforeGap(before_gap) => self.before_gap = *before_gap,
+            Op::Resume => {
+                if let Some((command, progress)) = self.unfinished.pop() {
+                    self.entry(&command, Some(progress));
+                }
+            }
             Op::Checkpoint => drop(self.disk.checkpoint(&mut self.state)),
             Op::Restart => {
                 self.disk.checkpoint(&mut self.state);
@@ -205,11 +232,15 @@ proptest! {
     fn a_replica_that_restarts_is_as_one_that_never_does(
         ops in prop::collection::vec(op(), 1..150),
         stride in prop::sample::select(vec![1_u64, 64]),
+        unbudgeted in prop::sample::select(vec![0, 30, usize::MAX]),
+        (changes_max, looks_max) in (1..3_usize, 1..3_usize),
     ) {
         let at = At { index: 0, stamp_ms: 0, wall_ms: 0, generation: 0 };
-        let state = Disk::default().restore(Limits::default());
-        let twin = Disk::default().restore(Limits::default());
-        let mut twins = Twins { state, twin, disk: Disk::default(), at, stride, receipts: Vec::new(), before_gap: false };
+        let limits = Limits { budget: Budget { changes_max, looks_max }, ..Limits::default() };
+        let state = Disk::default().restore(limits);
+        let twin = Disk::default().restore(limits);
+        let (disk, receipts, unfinished) = Default::default();
+        let mut twins = Twins { state, twin, disk, at, stride, receipts, before_gap: false, unbudgeted, unfinished };
         for op in &ops {
             twins.step(op);
         }
