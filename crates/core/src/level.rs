@@ -27,7 +27,7 @@ use trine_protocol::build::Build;
 pub const FIRST: u32 = 1;
 /// The highest level that this build reads.
 pub const HIGHEST: u32 = 2;
-/// The level from which on a queue's limits drop a bounded number of messages in each entry.
+/// From here on, an entry leaves to the next ones what exceeds its budget: drops, purges, redrives, changes of policy, things that are due.
 pub const GRADUAL: u32 = 2;
 /// The lowest level that this build reads.
 pub const LOWEST: u32 = FIRST;

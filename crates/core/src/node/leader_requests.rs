@@ -18,11 +18,11 @@ use crate::bugs::{self, Bug};
 use crate::ids::{NodeId, Now};
 use crate::level;
 use crate::marks::{Rare, mark};
-use crate::raft::ProposeError;
+use crate::raft::{Entry, ProposeError};
 use crate::{queue, record};
 
-use super::apply::Read;
-use super::command::{Command, Once, Operation};
+use super::apply::{Read, Waiter};
+use super::command::{Command, Once, Operation, Outcome};
 use super::message::{Answer, Forward, GroupMessage};
 use super::{Replica, Step};
 
@@ -119,6 +119,24 @@ impl Replica {
         match gap_ms {
             None => Command::Once(once),
             Some(gap_ms) => Command::OnceBeforeGap(once, gap_ms),
+        }
+    }
+
+    /// Proposes the next entry at once if this one has left work. The client of an unfinished command then waits for that entry.
+    pub(super) fn go_on(&mut self, step: &mut Step, entry: &Entry, command: Option<&Command>, outcome: &Outcome) {
+        let member = &mut self.member;
+        if let Some(leadership) = &mut member.leadership
+            && let Some(Command::Once(once) | Command::OnceBeforeGap(once, _)) = command
+            && matches!(outcome, Outcome::Once { result: Ok(_), .. })
+            && member.machine.sessions().unfinished(once.session, once.sequence).is_some()
+            && let Some(Waiter::Client { node, id }) = leadership.take_waiter(entry.index)
+        {
+            // If the log takes nothing now, the node gets no answer and repeats the command, which goes on as well.
+            if let Ok(index) = member.raft.propose(step.now, entry.data.clone()) {
+                leadership.proposed(index, node, id, (once.session, once.sequence));
+            }
+        } else if member.leadership.is_some() && member.machine.is_behind() {
+            self.tick_log_time(step);
         }
     }
 

@@ -1,7 +1,8 @@
 //! The state machine of a group: sessions, queues, locks and the cache's main memory, changed by one log entry at a time.
 //!
-//! Deterministic: replicas that applied the same entries have the same records, byte for byte. Everything that is due by log time
-//! (leases, visibility timeouts, sessions) ends before the entry that carries the time is applied.
+//! Deterministic: replicas that applied the same entries have the same records, byte for byte. What is due by log time
+//! (leases, visibility timeouts, sessions) ends before the entry that carries the time is applied. From feature level 2 on, an entry
+//! ends a bounded number of them, and the next ones go on.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -79,6 +80,7 @@ impl Machine {
             }
             _ if key == dates::KEY => self.dates = Dates::restore(key, value)?,
             _ if key == rehearsal::KEY => self.rehearsals = Rehearsals::restore(key, value)?,
+            _ if key.starts_with(queue::TRANSITION_PREFIX) => self.queue.restore(key, value)?,
             Some(&prefix::SESSION) => self.sessions.restore(key, value)?,
             Some(&prefix::QUEUE) => self.queue.restore(key, value)?,
             Some(&prefix::LOCK) => self.lock.restore(key, value)?,
@@ -115,10 +117,7 @@ impl Machine {
         let stamp_ms = if bugs::has(Bug::LeasesByWallClock) { wall_ms } else { stamp_ms };
         let at = At { index, stamp_ms, wall_ms, generation: self.generation };
         self.memory.advance(index);
-        let ended = self.sessions.expire(stamp_ms);
-        self.queue.expire(stamp_ms, wall_ms);
-        self.lock.expire(at, &ended);
-        self.store_finished_waits();
+        self.expire(at);
         let Some(command) = command else { return Outcome::Nothing };
         match command {
             Command::Tick => Outcome::Nothing,
@@ -161,6 +160,34 @@ impl Machine {
         }
     }
 
+    /// Ends what is due. The level of the state decides about the budget, so all replicas begin to keep it with the same entry.
+    fn expire(&mut self, at: At) {
+        let budgeted = self.level() >= level::GRADUAL;
+        self.queue.set_budgeted(budgeted);
+        self.queue.expire(at.stamp_ms, at.wall_ms);
+        let steps_max = if budgeted { lock::ENDINGS_MAX } else { usize::MAX };
+        let due = self.sessions.due(at.stamp_ms, steps_max);
+        let ended = self.lock.expire_part(at, &due, steps_max);
+        self.sessions.end(&due[..ended]);
+        self.store_finished_waits();
+    }
+
+    /// Whether the last entry left work that was due by log time.
+    pub(super) fn is_behind(&self) -> bool {
+        let deadlines = [self.sessions.next_deadline_ms(), self.queue.next_deadline_ms()];
+        self.lock.is_behind() || deadlines.into_iter().flatten().any(|due_ms| due_ms <= self.applied.stamp_ms)
+    }
+
+    /// Goes on with a repeated command if it is unfinished, and returns its new result.
+    fn resume(&mut self, at: At, once: &Once) -> Option<Stored> {
+        let Once { session, sequence, operation: Operation::Queue(command), .. } = once else { return None };
+        let answer = self.queue.resume(at, command, self.sessions.unfinished(*session, *sequence)?);
+        self.sessions.set_unfinished(*session, *sequence, self.queue.take_unfinished());
+        let result = Ok(Answer::Queue(answer?));
+        self.sessions.replace_result(*session, *sequence, result.clone());
+        Some(result)
+    }
+
     fn once(&mut self, at: At, once: &Once) -> Outcome {
         if once.rehearsed {
             self.rehearsals.count();
@@ -177,11 +204,11 @@ impl Machine {
                 if result == Ok(Answer::Lock(lock::Answer::Waiting)) {
                     self.lock.keep_alive(at, by);
                 }
-                // Only the answer differs, and not the state: a version that does not look may apply the same entry.
+                // A refusal changes the answer, and not the state: a version that does not look may apply the same entry.
                 let result = match result {
                     _ if self.sessions.is_of_another(once.session, once.sequence, print) => Err(another_has_it(once)),
                     Ok(answer) if !once.operation.can_have(&answer) => Err(another_has_it(once)),
-                    result => result,
+                    result => self.resume(at, once).unwrap_or(result),
                 };
                 Outcome::Once { result, repeated: true }
             }
@@ -190,6 +217,9 @@ impl Machine {
                 // Void means that the line had changed, so nothing happened. The writer may retry under the same number.
                 if result != Ok(Answer::Own(cache::Applied::Void)) {
                     self.sessions.store_result(once.session, once.sequence, result.clone(), print);
+                }
+                if let Some(progress) = self.queue.take_unfinished() {
+                    self.sessions.set_unfinished(once.session, once.sequence, Some(progress));
                 }
                 Outcome::Once { result, repeated: false }
             }
@@ -401,6 +431,8 @@ impl Machine {
         }
         records.extend(self.queue.records());
         records.extend(self.sessions.records());
+        // The queues have some among the metadata.
+        records.sort_by_key(|(key, _)| key[0]);
         records
     }
 }

@@ -4,7 +4,10 @@
 //! client confirms by `acked_below` that the result has arrived, and a repeated command gets that result again. A late copy of a command
 //! below `acked_below` is rejected, because its sender has abandoned it. Sessions end by log time, at the same entry on every replica.
 //!
+//! A purge or a redrive can take several entries. The table keeps how far it has come, and each repetition goes on from there.
+//!
 //! # Caveats
+//! - If many sessions are due at once, they end one after the other, and a command keeps alive one whose turn has not come.
 //! - If a client uses a number for two commands, the second is refused: the table keeps a fingerprint of the first. A session from before
 //!   feature level 2 has none, and refuses the second only if the result cannot be its own (`Operation::can_have`).
 
@@ -37,6 +40,8 @@ pub const WINDOW_MAX: usize = 65_536;
 const KEPT_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// What a result costs beyond what it names.
 const RESULT_BYTES: usize = 64;
+/// To drop so many results costs about as much as to end a lease.
+const RESULTS_PER_STEP: usize = 64;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Session {
@@ -49,6 +54,9 @@ struct Session {
     /// What the commands were that have these results, by `Operation::fingerprint`. None in a session from before feature level 2.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     prints: Option<BTreeMap<u64, u32>>,
+    /// The commands whose results are not final. See [`Session::encode`].
+    #[serde(default, skip_serializing)]
+    unfinished: BTreeMap<u64, queue::Progress>,
     /// The sum of the results' bytes.
     #[serde(skip)]
     bytes: usize,
@@ -59,6 +67,15 @@ fn usual_timeout_ms() -> u32 {
 }
 
 impl Session {
+    /// A record knows its fields by their positions, so `prints` cannot be left out if `unfinished` follows.
+    fn encode(&self) -> Vec<u8> {
+        let Self { used_ms, acked_below, results, timeout_ms, prints, unfinished, bytes: _ } = self;
+        match unfinished.is_empty() {
+            true => record::encode(self),
+            false => record::encode(&(used_ms, acked_below, results, timeout_ms, prints, unfinished)),
+        }
+    }
+
     fn ends_ms(&self) -> u64 {
         self.used_ms.saturating_add(u64::from(self.timeout_ms))
     }
@@ -140,7 +157,9 @@ impl Sessions {
 
     /// Decides whether a command is executed, and keeps its session alive.
     pub fn admit(&mut self, at: At, id: u64, sequence: u64, acked_below: u64) -> Admission {
-        let Some(session) = self.table.get_mut(&id) else {
+        // The first of those that are due may have lost some of its locks already.
+        let is_ending = self.by_end.first().is_some_and(|(ends_ms, first)| *first == id && *ends_ms <= at.stamp_ms);
+        let Some(session) = self.table.get_mut(&id).filter(|_| !is_ending) else {
             return Admission::Refused(session_id::expired(id));
         };
         self.by_end.remove(&(session.ends_ms(), id));
@@ -149,6 +168,7 @@ impl Sessions {
         self.changed.insert(id);
         if acked_below > session.acked_below {
             session.acked_below = acked_below;
+            session.unfinished.retain(|sequence, _| *sequence >= acked_below);
             let kept = session.results.split_off(&acked_below);
             let mut gone = std::mem::replace(&mut session.results, kept);
             if let Some(prints) = &mut session.prints {
@@ -189,6 +209,20 @@ impl Sessions {
         }
     }
 
+    /// How far a command has come whose result is not final.
+    pub fn unfinished(&self, id: u64, sequence: u64) -> Option<queue::Progress> {
+        self.table.get(&id)?.unfinished.get(&sequence).copied()
+    }
+
+    /// Notes how far a command has come that this entry has admitted; None if its result is final.
+    pub fn set_unfinished(&mut self, id: u64, sequence: u64, progress: Option<queue::Progress>) {
+        let Some(session) = self.table.get_mut(&id) else { return };
+        match progress {
+            Some(progress) => session.unfinished.insert(sequence, progress),
+            None => session.unfinished.remove(&sequence),
+        };
+    }
+
     /// Whether a number is known to belong to another command than the one with this fingerprint.
     pub fn is_of_another(&self, id: u64, sequence: u64, print: impl FnOnce() -> Option<u32>) -> bool {
         let stored = self.table.get(&id).and_then(|session| session.prints.as_ref()?.get(&sequence));
@@ -212,7 +246,7 @@ impl Sessions {
         Err(Error::new(ErrorCode::Overloaded, what).retry_after(100))
     }
 
-    /// Replaces the stored result of a command that waited, unless the client has abandoned it.
+    /// Replaces the stored result of a command that waited or went on, unless the client has abandoned it.
     pub fn replace_result(&mut self, id: u64, sequence: u64, result: Stored) {
         let session = self.table.get_mut(&id).filter(|session| session.results.contains_key(&sequence));
         if let Some(session) = session {
@@ -240,20 +274,28 @@ impl Sessions {
         std::mem::take(&mut self.abandoned)
     }
 
-    /// Ends the sessions whose time is over, and returns their ids.
-    pub fn expire(&mut self, stamp_ms: u64) -> Vec<u64> {
-        let mut ended = Vec::new();
-        while let Some((ends_ms, id)) = self.by_end.first().copied() {
-            if ends_ms > stamp_ms {
+    /// The sessions whose time is over, oldest first: as many as can be dropped in about `steps_max` steps.
+    pub fn due(&self, stamp_ms: u64, steps_max: usize) -> Vec<u64> {
+        let mut due = Vec::new();
+        let mut steps = 0;
+        for (ends_ms, id) in &self.by_end {
+            if *ends_ms > stamp_ms || steps >= steps_max {
                 break;
             }
-            mark(Rare::SessionExpired);
-            self.by_end.pop_first();
-            self.table.remove(&id);
-            self.changed.insert(id);
-            ended.push(id);
+            steps += 1 + self.table[id].results.len() / RESULTS_PER_STEP;
+            due.push(*id);
         }
-        ended
+        due
+    }
+
+    /// Ends these sessions.
+    pub fn end(&mut self, ids: &[u64]) {
+        for id in ids {
+            let Some(session) = self.table.remove(id) else { continue };
+            mark(Rare::SessionExpired);
+            self.by_end.remove(&(session.ends_ms(), *id));
+            self.changed.insert(*id);
+        }
     }
 
     /// The log time at which the next session ends.
@@ -288,12 +330,12 @@ impl Sessions {
     /// The records that changed since the last call.
     pub fn take_changes(&mut self) -> Vec<Change> {
         let changed = std::mem::take(&mut self.changed);
-        changed.into_iter().map(|id| Change { key: key(id), value: self.table.get(&id).map(record::encode) }).collect()
+        changed.into_iter().map(|id| Change { key: key(id), value: self.table.get(&id).map(Session::encode) }).collect()
     }
 
     /// All records.
     pub fn records(&self) -> Vec<(Vec<u8>, Vec<u8>)> {
-        self.table.iter().map(|(id, session)| (key(*id), record::encode(session))).collect()
+        self.table.iter().map(|(id, session)| (key(*id), session.encode())).collect()
     }
 
     /// Restores one record.
@@ -325,7 +367,8 @@ pub fn session_of_first_level(key: &[u8], value: &[u8]) -> Result<Vec<u8>, BadRe
         }
     }
     session.prints = None;
-    Ok(record::encode(&session))
+    session.unfinished.clear();
+    Ok(session.encode())
 }
 
 fn key(id: u64) -> Vec<u8> {
@@ -369,10 +412,10 @@ mod tests {
     #[test]
     fn a_session_ends_by_log_time_and_not_before() {
         let (mut sessions, id) = open();
-        sessions.expire(1_000 + u64::from(SESSION_TIMEOUT_MS) - 1);
+        assert!(sessions.due(1_000 + u64::from(SESSION_TIMEOUT_MS) - 1, 1).is_empty());
         assert_eq!(sessions.admit(at(6, 2_000), id, 1, 1), Admission::New);
         assert_eq!(sessions.next_deadline_ms(), Some(2_000 + u64::from(SESSION_TIMEOUT_MS)));
-        sessions.expire(2_000 + u64::from(SESSION_TIMEOUT_MS));
+        sessions.end(&sessions.due(2_000 + u64::from(SESSION_TIMEOUT_MS), 1));
         assert!(
             matches!(sessions.admit(at(7, 0), id, 2, 1), Admission::Refused(e) if e.code == ErrorCode::SessionExpired)
         );

@@ -4,9 +4,11 @@
 //! The time is what the thread gets from the processor, and the median of some runs, so other work on the machine does not count.
 //!
 //! # Caveats
-//! - Left out is what a constant bounds far above the others: to remove or revive 10,000 messages in one entry (a purge, a redrive, the
-//!   limits of a queue), and to search a line of 10,000 waiters for a deadlock, which an acquire does if its client holds another lock.
-//! - So is what grows with the group: a change of `fair` or `key_in_flight_max`, a filtered redrive, and many leases that end at once.
+//! - Left out is what `docs/limits.md` lists under "Much work at once takes several entries".
+
+mod bounds;
+mod parts;
+mod spread;
 
 use std::time::Duration;
 
@@ -16,8 +18,8 @@ use trine_protocol::lock::{Cancel, ForceRelease, Renew};
 use trine_protocol::queue::{AckMany, Declare, Extend, GiveBack, Nack, Policy, Receipt};
 
 use super::*;
-use crate::lock;
 use crate::node::command;
+use crate::{level, lock};
 
 const MESSAGES: u64 = 1_000_000;
 const LOCKS: u64 = 100_000;
@@ -44,6 +46,7 @@ struct Numbers {
 struct Full {
     machine: Machine,
     index: u64,
+    now_ms: u64,
     /// For commands whose results are acknowledged at once.
     short: Numbers,
     /// For those who wait, whose results are kept.
@@ -64,11 +67,18 @@ fn message(number: u64) -> queue::Command {
 }
 
 impl Full {
-    fn new() -> Self {
+    /// A group of this feature level with nothing in it yet.
+    fn empty(level: u32) -> Self {
         let (short, long) = (Numbers::default(), Numbers::default());
-        let mut full = Self { machine: Machine::new(0), index: 0, short, long, times: BTreeMap::new() };
+        let mut full = Self { machine: Machine::new(0), index: 0, now_ms: 1, short, long, times: BTreeMap::new() };
+        full.apply(if level == level::FIRST { &Command::Tick } else { &Command::Date(0) });
         full.short.session = full.open();
         full.long.session = full.open();
+        full
+    }
+
+    fn new() -> Self {
+        let mut full = Self::empty(level::HIGHEST);
         let policy = Policy { fair: true, ..Policy::default() };
         let declare = Declare { queue: "fair".into(), policy };
         full.execute(Operation::Queue(queue::Command::Declare(declare)));
@@ -90,7 +100,8 @@ impl Full {
     fn apply(&mut self, command: &Command) -> (Outcome, Duration) {
         self.index += 1;
         let data = Bytes::new();
-        let entry = raft::Entry { index: self.index, term: 1, stamp_ms: 1, wall_ms: 1, data, membership: None };
+        let entry =
+            raft::Entry { index: self.index, term: 1, stamp_ms: self.now_ms, wall_ms: 1, data, membership: None };
         let before = processor_time();
         let outcome = self.machine.apply(&entry, Some(command));
         let took = processor_time() - before;
@@ -214,6 +225,7 @@ fn no_command_holds_up_a_full_group() {
             full.run_queues(MESSAGES + 10 * run);
             full.run_locks();
         }
+        full.run_spread();
         let median = |mut times: Vec<Duration>| {
             times.sort();
             times[times.len() / 2]
