@@ -75,6 +75,7 @@ impl Replica {
             self.note_new_cluster(step);
         }
         self.report_lock_changes(step);
+        self.go_on(step, entry, command.as_ref(), &outcome);
         match self.member.take_waiter(entry.index) {
             Some(Waiter::Client { node, id }) => match (command, &outcome) {
                 (Some(Command::Once(once)), Outcome::Once { result: Ok(Answer::Lock(lock::Answer::Waiting)), .. }) => {
