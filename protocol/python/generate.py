@@ -280,23 +280,26 @@ SYNC = """\"\"\"The names of `trine` without `await`. Written by generate.py fro
     with t.lock("invoice/7", wait=5) as lock:
         ...
 
-Nobody can cancel the body of a `with`, so a long one asks `lock.check()` before it writes. If a lock or job was lost, its `with` ends with `Lost`.
+Nobody can cancel the body of a `with`, so a long one asks `lock.check()` before it writes to another system. If a lock or job was lost,
+the next write to Trine and the end of its `with` raise `Lost`.
 \"\"\"
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Protocol, TypeVar, overload
 
-from . import app, cache, jobs, locks, tasks, wire
+from . import app, cache, cached, jobs, locks, near, tasks, wire
 from .cache import Fill
 from .connection import Request
 from .hold import Duration
-from .jobs import Options
+from .jobs import Options, Sent
 from .locks import Leader
+from .near import NearStats
 from .portal import TWINS, Twin, bare, in_thread
+from .writes import Write
 
 if TYPE_CHECKING:
     from typing_extensions import Self, Unpack
@@ -306,7 +309,21 @@ C = ParamSpec("C")
 P = ParamSpec("P")
 R = TypeVar("R")
 """
-TWINS = {"cache": ["Cache"], "locks": ["Held", "Lock", "Election"], "jobs": ["Job", "Queue"], "tasks": ["Task", "Sender"], "app": ["Trine"]}
+TWINS = {
+    "cache": ["Cache"],
+    "near": ["Near"],
+    "cached": ["Cached"],
+    "locks": ["Held", "Lock", "Election"],
+    "jobs": ["Job", "Queue"],
+    "tasks": ["Task", "Sender"],
+    "app": ["Trine"],
+}
+# These stay in the caller's thread: the way to the event loop takes a hundred times as long as the hit of a near copy.
+DIRECT = {
+    "Near.get": "(self._it._hit(key) or self._wait(self._it._fetch(key))).value",
+    "Near.read": "self._it._hit(key) or self._wait(self._it._fetch(key))",
+    "Cached.__call__": "self._it(*args, **kwargs)",
+}
 SPECIAL = {"__aenter__": "__enter__", "__aexit__": "__exit__", "__aiter__": "__iter__", "__call__": "__call__"}
 
 
@@ -314,8 +331,9 @@ def sync() -> str:
     """The module `trine.sync`: for each class one that waits in place of its caller."""
     lines = [SYNC]
     for module, names in TWINS.items():
-        tree = ast.parse((PACKAGE / f"{module}.py").read_text(encoding="utf-8"))
-        found = {node.name: node for node in tree.body if isinstance(node, (ast.ClassDef, ast.FunctionDef))}
+        files = sorted((PACKAGE / module).glob("*.py")) or [PACKAGE / f"{module}.py"]
+        nodes = [node for file in files for node in ast.parse(file.read_text(encoding="utf-8")).body]
+        found = {node.name: node for node in nodes if isinstance(node, (ast.ClassDef, ast.FunctionDef))}
         for name in names:
             if name == "Trine":
                 lines += ["", ast.unparse(found["Decorator"]).replace("...\n\n\n", "...\n\n").replace("SyncJob", "jobs.Job"), ""]
@@ -344,16 +362,22 @@ def twin(node: ast.ClassDef | ast.FunctionDef) -> list[str]:
         name = SPECIAL.get(method.name, method.name)
         if name.startswith("_") and method.name not in SPECIAL:
             continue
-        is_property = any(isinstance(mark, ast.Name) and mark.id == "property" for mark in method.decorator_list)
+        marks = [ast.unparse(mark) for mark in method.decorator_list]
+        if "overload" in marks:
+            lines += ["", "    @overload", *("    " + line for line in signature(method, name)), "        ..."]
+            continue
+        is_property = "property" in marks
         yields = any(isinstance(part, ast.Yield) for part in ast.walk(method))
         call = f"self._it.{method.name}" + ("" if is_property else f"({passed(method)})")
         wait = "_iterate" if yields else "_wait" if isinstance(method, ast.AsyncFunctionDef) else "_wrap"
+        wait = "_scope" if name in ("__enter__", "__exit__") else wait
+        call = DIRECT.get(f"{node.name}.{name}", f"self.{wait}({call})")
         lines += ["", *(["    @property"] if is_property else []), *("    " + line for line in signature(method, name)), *text(method, "        ")]
         answer = ast.unparse(method.returns) if method.returns else "None"
         if answer in ("None", "Self"):
-            lines += [f"        self.{wait}({call})", *(["        return self"] if answer == "Self" else [])]
+            lines += [f"        {call}", *(["        return self"] if answer == "Self" else [])]
         else:
-            lines += [f"        answer: {answer} = self.{wait}({call})", "        return answer"]
+            lines += [f"        answer: {answer} = {call}", "        return answer"]
     return lines
 
 

@@ -2,15 +2,31 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
+import time
 import unittest
 import uuid
+from collections.abc import Callable
 
 import trine
 import trine.testing
 
 ADDRESSES = os.environ.get("TRINE_ADDRESSES", "")
 needs_nodes = unittest.skipUnless(ADDRESSES, "TRINE_ADDRESSES is not set: HOST:PORT of the nodes to test with, with commas")
+
+
+async def taken(queue: trine.Queue, visibility: float | None = None) -> trine.Job:
+    job = await queue.get(wait=30, visibility=visibility)
+    assert job, f"no job in {queue.name}"
+    return job
+
+
+async def until(condition: Callable[[], object]) -> None:
+    end = time.monotonic() + 30
+    while not condition():
+        assert time.monotonic() < end, "it did not happen within 30 s"
+        await asyncio.sleep(0.002)
 
 
 class OnMemory(unittest.IsolatedAsyncioTestCase):

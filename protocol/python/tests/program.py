@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import contextvars
+import logging
 import os
 import threading
 from dataclasses import dataclass
@@ -71,3 +73,28 @@ async def stuck() -> None:
     """Says in the cache that it has begun, and never ends."""
     await t.cache.add(f"{QUEUE}:begun")
     await asyncio.Event().wait()
+
+
+@t.task(queue=QUEUE, keep=60)
+async def due(day: int) -> date:
+    return date(2026, 2, day)
+
+
+@t.task(queue=QUEUE, keep=60)
+async def pages(job: trine.Job) -> list[int]:
+    """Counts five pages, and returns those of this attempt. The first attempt pauses after two, and ignores that it is cancelled."""
+    log, key, left = logging.getLogger("pages"), f"{QUEUE}:pages", range(await job.bookmark(0) + 1, 6)
+    for page in left:
+        await t.cache.add(key, if_delivery=job)
+        await job.save(page)
+        if page == 2:
+            log.info("pausing", extra={"fields": {"token": job.token}})
+            try:
+                await asyncio.Event().wait()
+            except asyncio.CancelledError:
+                # In an empty context the client does not stop the write, so it reaches the cluster.
+                unguarded = contextvars.Context().run(asyncio.create_task, t.cache.add(key, if_delivery=job))
+                for error in await asyncio.gather(job.save(99), t.cache.add(key), unguarded, return_exceptions=True):
+                    log.info("refused", extra={"fields": {"error": type(error).__name__}})
+                return []
+    return list(left)

@@ -21,7 +21,7 @@ import trine.sync
 from trine import errors
 
 from .cluster import ADDRESSES
-from .test_tasks import PACKAGE
+from .test_processes import PACKAGE
 
 BINARY, CLIENT = os.environ.get("TRINE", ""), Path(os.environ.get("TRINE_TLS_DIR", "")).resolve()
 AUTHORITY = CLIENT.with_name("authority.pem")

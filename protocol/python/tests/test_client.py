@@ -11,7 +11,8 @@ from unittest.mock import patch
 
 from trine import errors, wire
 from trine.cache import Cache
-from trine.client import Client, Settings, judge
+from trine.call import judge
+from trine.client import Client, Settings
 from trine.codec import pack
 from trine.connection import Failure
 from trine.jobs import Queue
@@ -25,7 +26,7 @@ DONE = wire.Enqueued(41)
 
 
 class Judgement(unittest.TestCase):
-    """The picture in `trine.client`, for every error."""
+    """The picture in `trine.call`, for every error."""
 
     def test_what_was_not_done_is_done_again_and_what_was_refused_is_not(self) -> None:
         for repeat in ("Freely", "InSession", "Never"):
@@ -194,6 +195,16 @@ class Calls(unittest.IsolatedAsyncioTestCase):
         client.deadline_s = 0.05
         with self.assertRaises(errors.DeadlineExceeded):
             await client.call(wire.Get("k"))
+
+    async def test_each_request_has_its_own_deadline_and_a_frame_may_come_in_pieces(self) -> None:
+        connection = await self.client([await self.node(Hang())]).cache.connection(5)
+        long, *short = (asyncio.create_task(connection.request(wire.RequestHeader(), ENQUEUE, within_s)) for within_s in (60, 0.04, 0.02))
+        for request in short:
+            with self.assertRaisesRegex(Failure, "DeadlineExceeded"):
+                await within(request, 20)
+        for byte in pack(wire.RESPONSE, 2, 0x0201, wire.Enqueued(2**40)) + pack(wire.RESPONSE, 1, 0x0201, DONE):
+            connection.data_received(bytes([byte]))
+        self.assertEqual(await within(long, 20), DONE)
 
     async def test_pings_are_answered_and_unknown_pushes_skipped(self) -> None:
         node = await self.node(DONE)

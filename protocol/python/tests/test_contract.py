@@ -17,6 +17,13 @@ PACKAGE = Path(__file__).resolve().parents[1]
 CONTRACT = PACKAGE.parent / "README.md"
 
 
+def as_sent(value: Any) -> Any:
+    """The value as nodes send it: they leave out the headers of a message that has none."""
+    if isinstance(value, wire.Attributes) and not value.headers:
+        return value[:-1]
+    return tuple.__new__(type(value), map(as_sent, value)) if isinstance(value, tuple) else value
+
+
 def is_said(value: Any, said: Any) -> bool:
     """Whether a value of this package is what the golden file says."""
     if isinstance(said, Named):
@@ -66,6 +73,7 @@ class Golden(unittest.TestCase):
             with self.subTest(sample.name):
                 count += 1
                 kind, values, said = self.read(sample)
+                values = [as_sent(value) for value in values]
                 self.assertTrue(is_said(tuple(values), tuple(said)), f"{values}\n{said}")
                 if sample.name == "answer to status":
                     continue  # nodes leave out a field of it

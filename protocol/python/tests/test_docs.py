@@ -7,6 +7,7 @@ import contextlib
 import inspect
 import io
 import re
+import runpy
 import types
 import unittest
 from pathlib import Path
@@ -14,6 +15,8 @@ from unittest.mock import patch
 
 import trine.sync
 import trine.testing
+from trine.worker.command import make_parser
+from trine.worker.metrics import FAMILIES, PREFIX
 
 ROOT = Path(__file__).resolve().parents[3]
 PAGE = ROOT / "docs/python.md"
@@ -36,6 +39,19 @@ class Examples(unittest.IsolatedAsyncioTestCase):
                     if inspect.isawaitable(ended):
                         await ended
         self.assertIn('{"order":18}\norder 17\n', printed.getvalue())
+
+    def test_the_reference_is_that_of_the_docstrings(self) -> None:
+        reference = runpy.run_path(str(ROOT / "protocol/python/reference.py"))
+        page = reference["PAGE"].read_text(encoding="utf-8")
+        self.assertEqual(page, reference["page"](), "run reference.py")
+        for name in trine.__all__:
+            if inspect.isclass(kind := getattr(trine, name)) and not issubclass(kind, Exception):
+                self.assertIn(f"## {name}\n", page)
+
+    def test_the_page_has_each_flag_and_metric_of_the_worker(self) -> None:
+        page = PAGE.read_text(encoding="utf-8")
+        names = [*re.findall(r"--[a-z-]+", make_parser().format_usage()), *(PREFIX + family for family in FAMILIES)]
+        self.assertEqual([name for name in names if f"`{name}" not in page], [])
 
     def test_the_version_is_that_of_the_nodes(self) -> None:
         version = re.compile(r'^version = "(.*)"$', re.MULTILINE)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import threading
+import time
 import unittest
 import uuid
 from concurrent.futures import ThreadPoolExecutor
@@ -72,6 +73,38 @@ class OnMemory(unittest.TestCase):
             leader = next(iter(self.t.election(f"{self.tag}e").follow()))
             assert leader
             self.assertEqual((leader.name, leader.note), ("ann", b"here"))
+
+    def test_a_lost_lock_is_told_before_the_next_write(self) -> None:
+        with self.assertRaises(trine.Lost), self.t.lock(self.tag, lease=0.3) as lock:
+            self.t.call(wire.ForceRelease(self.tag))
+            while not lock.is_lost:
+                time.sleep(0.01)
+            self.t.cache.add(self.tag)
+        self.assertEqual(self.t.cache.add(self.tag), 1)
+
+    def test_headers_bookmarks_and_results(self) -> None:
+        queue = self.t.queue(self.tag)
+        sent = queue.send("x", headers={"a": "b"})
+        with queue.get(wait=20) or self.fail("no job") as job:
+            job.save(self.t.cache.add(f"{job.tag()}n", 7, if_delivery=job))
+            self.assertEqual((job.headers, job.bookmark(0), queue.progress(sent)), ({"a": "b"}, 7, 7))
+            job.ack(result=[1])
+        self.assertEqual(queue.result(sent), [1])
+
+    def test_a_cached_function_runs_in_the_thread_of_its_caller(self) -> None:
+        threads = []
+
+        @self.t.cached("{key}")
+        def count(key: str) -> int:
+            threads.append(threading.current_thread())
+            return 6 // (len(threads) - 1)
+
+        with self.assertRaises(ZeroDivisionError):
+            count(self.tag)
+        self.assertEqual([count(self.tag) for _ in range(3)], [6] * 3)
+        count.invalidate(self.tag)
+        self.assertEqual((self.t.near.get(self.tag), count(self.tag), self.t.near.read(self.tag).value), (None, 3, b"3"))
+        self.assertEqual(threads, [threading.current_thread()] * 3)
 
     def test_tasks(self) -> None:
         @self.t.task(queue=f"{self.tag}t")

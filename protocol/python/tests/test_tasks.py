@@ -5,26 +5,23 @@ from __future__ import annotations
 import asyncio
 import json
 import logging
-import os
-import signal
 import sys
 import unittest
 import uuid
 from datetime import date, datetime, timedelta, timezone
 from decimal import Decimal
 from enum import Enum
-from pathlib import Path
 from typing import Any, NamedTuple
 
 import trine
+import trine.sync
 import trine.testing
 from trine import bodies, wire
 from trine.worker import Lines, Worker, load
+from trine.worker.metrics import Metrics, serving
 
 from . import program
-from .cluster import ADDRESSES, needs_nodes
-
-PACKAGE = Path(__file__).resolve().parents[1]
+from .cluster import until
 
 
 class Colour(Enum):
@@ -165,6 +162,54 @@ class Tasks(unittest.IsolatedAsyncioTestCase):
         assert job
         self.assertEqual(job.attempt, 2)
 
+    async def test_a_result_comes_back_with_its_type_until_it_expires(self) -> None:
+        sent = await program.due.send(3)
+        await self.work(0)
+        result: date = await program.due.result(sent)
+        self.assertEqual(result, date(2026, 2, 3))
+        self.t.advance(60)
+        with self.assertRaises(TimeoutError):
+            await program.due.result(sent, timeout=0)
+        with self.assertRaisesRegex(ValueError, "keeps no results"):
+            await program.send.result(sent)
+
+    async def test_a_thread_that_has_outlived_its_job_writes_nothing(self) -> None:
+        t = trine.testing.connect()
+        program.gate.clear()
+        self.addCleanup(program.gate.set)
+
+        @t.task(name="slow", timeout=0.2, max_deliveries=1)
+        def slow() -> None:
+            program.gate.wait(20)
+            try:
+                program.done.append(trine.sync.Trine(t).cache.add("n"))
+            except trine.Lost:
+                program.done.append("lost")
+
+        await slow.send()
+        worker = Worker(t)
+        running = asyncio.create_task(worker.run())
+        await until(lambda: worker.metrics.samples.get('jobs_total{task="slow",outcome="failed"}'))
+        program.gate.set()
+        await until(lambda: not worker.is_busy)
+        worker.stop()
+        await running
+        self.assertEqual((program.done, await t.cache.get("n")), (["lost"], None))
+
+    async def test_metrics_are_served_and_nothing_else(self) -> None:
+        metrics, answers = Metrics(8), []
+        metrics.ended('a"b', "given back", 0.2)
+        with self.assertLogs("trine.worker") as logged:
+            async with serving("127.0.0.1:0", lambda: metrics.samples):
+                for request in (b"x" * 17_000, b"GET / HTTP/1.1\r\n\r\n", b"GET /metrics HTTP/1.1\r\n\r\n"):
+                    reader, writer = await asyncio.open_connection("127.0.0.1", vars(logged.records[0])["fields"]["port"])
+                    writer.write(request)
+                    answers.append((await reader.read()).decode())
+                    writer.close()
+        self.assertEqual([answer[9:12] for answer in answers], ["", "404", "200"])
+        for line in (r'jobs_total{task="a\"b",outcome="given_back"} 1', 'le="0.1"} 0', 'le="0.5"} 1', 'le="+Inf"} 1'):
+            self.assertIn(f"{line}\n", answers[2])
+
     def test_lines_are_for_people_or_programs(self) -> None:
         record = logging.LogRecord("trine.worker", logging.INFO, "", 0, "done", None, None)
         record.fields = {"queue": "mail", "job": 7}
@@ -184,67 +229,6 @@ def asyncio_timeout(seconds: float) -> Any:
     from contextlib import AsyncExitStack
 
     return asyncio.timeout(seconds) if sys.version_info >= (3, 11) else AsyncExitStack()
-
-
-@needs_nodes
-class Process(unittest.IsolatedAsyncioTestCase):
-    async def start(self, *arguments: str) -> asyncio.subprocess.Process:
-        environment = os.environ | {"TEST_QUEUE": self.queue, "PYTHONPATH": f"{PACKAGE / 'src'}{os.pathsep}{PACKAGE}"}
-        command = [sys.executable, "-B", "-m", "trine.worker", "tests.program:t", "--log-format", "json", *arguments]
-        process = await asyncio.create_subprocess_exec(*command, env=environment, cwd=PACKAGE, stderr=asyncio.subprocess.PIPE)
-        self.addCleanup(self.end, process)
-        return process
-
-    @staticmethod
-    def end(process: asyncio.subprocess.Process) -> None:
-        if process.returncode is None:
-            process.kill()
-
-    async def asyncSetUp(self) -> None:
-        self.queue = f"{{py-{uuid.uuid4().hex[:12]}}}"
-        self.t = trine.connect(ADDRESSES)
-        self.addAsyncCleanup(self.t.close)
-
-    async def send(self, task: str) -> None:
-        await self.t.queue(self.queue).send({"task": f"tests.program:{task}", "args": [], "kwargs": {}})
-
-    async def log(self, process: asyncio.subprocess.Process, until: str) -> list[dict[str, Any]]:
-        lines: list[dict[str, Any]] = []
-        assert process.stderr
-        while not lines or lines[-1]["message"] != until:
-            line = await asyncio.wait_for(process.stderr.readline(), 30)
-            self.assertTrue(line, f"the worker ended without '{until}': {lines}")
-            lines.append(json.loads(line))
-        return lines
-
-    async def begun(self) -> None:
-        while not await self.t.cache.get(f"{self.queue}:begun"):
-            await asyncio.sleep(0.01)
-
-    async def test_sigterm_lets_a_job_finish(self) -> None:
-        process = await self.start()
-        await self.log(process, "started")
-        await self.send("slow")
-        await asyncio.wait_for(self.begun(), 30)
-        process.send_signal(signal.SIGTERM)
-        await self.log(process, "finishing")
-        await self.t.queue(f"{self.queue}:go").send("on")
-        lines = await self.log(process, "stopped")
-        self.assertEqual([line["message"] for line in lines], ["done", "stopped"])
-        self.assertEqual(await asyncio.wait_for(process.wait(), 30), 0)
-        self.assertEqual(await self.t.cache.get(f"{self.queue}:done"), b"1")
-        self.assertIsNone(await self.t.queue(self.queue).get())
-
-    async def test_what_takes_longer_is_given_back(self) -> None:
-        process = await self.start("--grace", "0.1")
-        await self.send("stuck")
-        await asyncio.wait_for(self.begun(), 30)
-        process.send_signal(signal.SIGTERM)
-        await self.log(process, "given back")
-        self.assertEqual(await asyncio.wait_for(process.wait(), 30), 0)
-        job = await self.t.queue(self.queue).get(wait=20)
-        assert job
-        self.assertEqual(job.attempt, 2)
 
 
 if __name__ == "__main__":

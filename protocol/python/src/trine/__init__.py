@@ -8,14 +8,21 @@
 
 from . import errors, wire
 from .app import Trine, connect
-from .errors import ConditionFailed, Deadlock, LockHeld, LockTimeout, Lost, NotDone, Refused, StaleToken, TrineError, Unknown
-from .jobs import Job, Options, Queue
+from .cached import Cached
+from .errors import ConditionFailed, Deadlock, LockHeld, LockTimeout, Lost, NotDone, Refused, StaleReceipt, StaleToken, TrineError, Unknown
+from .jobs import Dead, Job, Options, Queue, Sent
 from .locks import Election, Held, Leader, Lock
+from .near import Near, NearStats
 from .tasks import Task
+from .writes import Add, Delete, Set
 
 __all__ = [
+    "Add",
+    "Cached",
     "ConditionFailed",
+    "Dead",
     "Deadlock",
+    "Delete",
     "Election",
     "Held",
     "Job",
@@ -24,10 +31,15 @@ __all__ = [
     "LockHeld",
     "LockTimeout",
     "Lost",
+    "Near",
+    "NearStats",
     "NotDone",
     "Options",
     "Queue",
     "Refused",
+    "Sent",
+    "Set",
+    "StaleReceipt",
     "StaleToken",
     "Task",
     "Trine",

@@ -13,11 +13,16 @@ from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeVar
 from . import wire
 from .bodies import to_bytes
 from .cache import Cache
-from .client import Caller, Client, Settings, Waited
+from .cached import Cached
+from .call import Waited
+from .client import Caller, Client, Settings
 from .connection import Request
+from .guards import before_write
 from .hold import Duration, ms
 from .jobs import Job, Options, Queue, checked
 from .locks import Election, Lock
+from .near import Near
+from .near.link import Link
 from .tasks import Settings as TaskSettings
 from .tasks import Task, name_of
 from .tls import Tls
@@ -34,24 +39,36 @@ R = TypeVar("R")
 PORT = 4101
 # The addresses that `trine up` uses.
 ENDPOINTS = "127.0.0.1:4101,127.0.0.1:4102,127.0.0.1:4103"
+# The commands that `call` does not send for the body of a lost lock or job.
+WRITES: set[type] = {
+    wire.Enqueue, wire.Ack, wire.AckMany, wire.HandOff, wire.Transact, wire.Put, wire.Add, wire.Delete, wire.MultiPut, wire.DeletePrefix,
+}
 
 
 class PerLoop:
-    """A client for the running event loop, which connects when it is first used. So programs can make objects before there is a loop."""
+    """A client for each event loop, which connects when it is first used. So programs can make objects before there is a loop."""
 
     def __init__(self, settings: Settings) -> None:
         self.settings, self.name, self.deadline_s = settings, settings.name, settings.deadline_s
-        self._client: Client | None = None
-        self._loop: asyncio.AbstractEventLoop | None = None
+        self._clients: dict[asyncio.AbstractEventLoop, Client] = {}
 
     def _current(self) -> Client:
         loop = asyncio.get_running_loop()
-        if self._client is None or self._loop is not loop:
-            self._client, self._loop = Client(self.settings), loop
-        return self._client
+        client = self._clients.get(loop)
+        if client is None:
+            for other in list(self._clients):
+                if other.is_closed():
+                    self._clients.pop(other, None)
+            client = self._clients[loop] = Client(self.settings)
+        return client
 
-    async def call(self, request: Request[A], wait_s: float = 0, late: Callable[[A], None] | None = None) -> A:
-        return await self._current().call(request, wait_s, late)
+    def call(
+        self, request: Request[A], wait_s: float = 0, late: Callable[[A], None] | None = None, anywhere: bool = False
+    ) -> Coroutine[Any, Any, A]:
+        return self._current().call(request, wait_s, late, anywhere)
+
+    async def link(self) -> Link | None:
+        return await self._current().link()
 
     async def wait(self, request: Request[Any], slice_s: float, total_s: float | None) -> Waited:
         return await self._current().wait(request, slice_s, total_s)
@@ -66,8 +83,12 @@ class PerLoop:
         await self._current().settle()
 
     async def close(self) -> None:
-        client, self._client = self._client, None
-        if client and self._loop is asyncio.get_running_loop():
+        loop = asyncio.get_running_loop()
+        if client := self._clients.get(loop):
+            try:
+                await client.settle()  # What runs in the background would otherwise make a new client.
+            finally:
+                self._clients.pop(loop, None)
             await client.close()
 
 
@@ -89,11 +110,29 @@ class Trine:
 
     def __init__(self, caller: Caller) -> None:
         self._caller = caller
+        self._near = Near(caller)
         self.tasks: dict[str, Task[Any, Any, Any]] = {}
 
     @property
     def cache(self) -> Cache:
+        """The cache of the first node."""
         return Cache(self._caller)
+
+    @property
+    def near(self) -> Near:
+        """The same cache, read from copies in this process."""
+        return self._near
+
+    def cached(self, key: str, *, ttl: Duration = 0, lease: Duration = 30.0) -> Callable[[Callable[P, R]], Cached[P, R]]:
+        """Keeps the results of a function, async or not, in the cache. One caller in the cluster computes each; all read near copies.
+
+        key: A format with the parameters that the result depends on, such as `"user:{user}"`. A tag has double braces.
+        ttl: Time to live; 0 for no expiry.
+        lease: Time for the function. After it, the next caller runs it too.
+        """
+        if not isinstance(key, str):
+            raise TypeError('`cached` needs a key, as in @t.cached("user:{user}")')
+        return lambda function: Cached(self.cache, self._near, function, key, ttl, lease)
 
     def queue(self, name: str) -> Queue:
         """A queue. It exists as soon as there is a message in it."""
@@ -132,20 +171,38 @@ class Trine:
         """An election, which is a lock whose holder publishes a note."""
         return Election(self._caller, name)
 
+    async def fence(self, resource: str, token: int, *, if_delivery: Job | None = None) -> int:
+        """Presents a token for a resource that cannot store tokens itself. Returns the highest one so far; `StaleToken` if that is higher.
+
+        resource: A name in the group of the lock or job.
+        token: The `token` of a lock or job.
+        if_delivery: A job that has to be this worker's at that time. Otherwise the error is `StaleReceipt`.
+        """
+        before_write()
+        fence = wire.Fence(resource, token)
+        if if_delivery:
+            fenced = (await self._caller.call(wire.Transact(if_delivery._named, fence=fence))).fenced
+            assert fenced
+            return fenced.before
+        return (await self._caller.call(fence)).before
+
     def task(
-        self, *, queue: str = "tasks", name: str = "", timeout: Duration | None = None, **options: Unpack[Options]
+        self, *, queue: str = "tasks", name: str = "", timeout: Duration | None = None, keep: Duration | None = None, **options: Unpack[Options]
     ) -> Decorator:
         """Makes a task of a function: `send` sends it to a queue, and a worker runs it.
 
         queue: The queue.
         name: A name that stays when the function moves; by default its module and name.
         timeout: An async function is cancelled after this time, which counts as a failure.
+        keep: Stores what the function returns for this time, in one step with the acknowledgement; 0 for no limit.
         options: How it is sent. By default it is tried 10 times, after waits that double from a second to ten minutes.
         """
+        if keep is not None and ms(keep) > wire.TTL_MS_MAX:
+            raise ValueError(f"keep is {keep}, up to {wire.TTL_MS_MAX // 1000} seconds are allowed")
         defaults: Options = {"max_deliveries": 10, "back_off": (1.0, 600.0)}
 
         def decorate(function: Callable[..., Any]) -> Task[Any, Any, Any]:
-            settings = TaskSettings(queue, name or name_of(function), timeout, {**defaults, **checked(options)})
+            settings = TaskSettings(queue, name or name_of(function), timeout, {**defaults, **checked(options)}, keep)
             if settings.name in self.tasks:
                 raise ValueError(f"there are two tasks with the name {settings.name}")
             task: Task[Any, Any, Any] = Task(self.queue(queue), function, settings)
@@ -156,6 +213,8 @@ class Trine:
 
     async def call(self, request: Request[A]) -> A:
         """Sends any command of `trine.wire`."""
+        if type(request) in WRITES:
+            before_write()
         return await self._caller.call(request)
 
     async def status(self) -> wire.NodeStatus:
@@ -167,6 +226,7 @@ class Trine:
         await self._caller.close()
 
     async def __aenter__(self) -> Self:
+        """Calls `close` at the end of the body."""
         return self
 
     async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
@@ -208,6 +268,7 @@ def connect(
     deadline: Duration = 5.0,
     session_timeout: Duration = 60.0,
     cache_any: bool = False,
+    near_bytes: int = 64 * 1024 * 1024,
 ) -> Trine:
     """A cluster. It connects when it is first used, so this needs no event loop.
 
@@ -221,7 +282,10 @@ def connect(
     deadline: The longest time for a call, with all its retries.
     session_timeout: The cluster forgets a client that has died after this time.
     cache_any: Whether a cache request may go to another node if the first does not answer.
+    near_bytes: The most memory for near copies; 0 to keep none.
     """
+    if near_bytes < 0:
+        raise ValueError(f"near_bytes is {near_bytes}, at least 0 is needed")
     certificates = tls_dir or os.environ.get("TRINE_TLS_DIR")
     settings = Settings(
         addresses(endpoints or os.environ.get("TRINE_ENDPOINTS") or ENDPOINTS),
@@ -231,6 +295,7 @@ def connect(
         ms(session_timeout) / 1000,
         cache_any,
         Tls(certificates) if certificates else None,
+        near_bytes,
     )
     if not 1 <= ms(deadline) <= wire.DEADLINE_MS_MAX:
         raise ValueError(f"the deadline is {deadline}, up to {wire.DEADLINE_MS_MAX // 1000} seconds are allowed")

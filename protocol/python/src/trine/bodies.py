@@ -9,17 +9,23 @@ from __future__ import annotations
 import base64
 import dataclasses
 import enum
+import functools
 import json
 import types
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from typing import Any, Literal, Union, get_args, get_origin, get_type_hints
 from uuid import UUID
 
+# Evaluating the annotations of a class takes far longer than a hit of `cached`.
+_fields_of: Callable[[Any], dict[str, Any]] = functools.lru_cache(maxsize=1024)(get_type_hints)
+
 
 def to_bytes(value: object) -> bytes:
     """Bytes and texts as they are, everything else as JSON."""
+    if type(value) is bytes:
+        return value
     if isinstance(value, (bytes, bytearray, memoryview)):
         return bytes(value)
     return value.encode() if isinstance(value, str) else dump(value)
@@ -48,8 +54,17 @@ def _plain(value: object) -> object:
     raise TypeError(f"{type(value).__name__} cannot be sent: {value!r:.100}")
 
 
+def hints_of(function: Callable[..., object]) -> dict[str, Any]:
+    try:
+        return get_type_hints(function)
+    except NameError:  # a type that is imported for the type checker alone
+        return {}
+
+
 def load(value: Any, kind: Any) -> Any:
     """The value as the type that an annotation names. What is not known here stays as JSON gives it."""
+    if kind is Any or type(value) is kind:
+        return value
     origin, inner = get_origin(kind), get_args(kind)
     if origin in (Union, types.UnionType):
         return _union(value, inner)
@@ -62,7 +77,7 @@ def load(value: Any, kind: Any) -> Any:
         return value
     if issubclass(what, tuple) and isinstance(value, list):
         if hasattr(what, "_fields"):
-            hints = get_type_hints(what)
+            hints = _fields_of(what)
             return what(*[load(part, hints.get(name, Any)) for name, part in zip(what._fields, value)])
         kinds = inner[:1] * len(value) if len(inner) == 2 and inner[1] is ... else inner or (Any,) * len(value)
         return tuple(load(part, of) for part, of in zip(value, kinds))
@@ -92,7 +107,7 @@ def _union(value: Any, kinds: tuple[Any, ...]) -> Any:
 
 def _scalar(value: Any, kind: type) -> Any:
     if dataclasses.is_dataclass(kind) and isinstance(value, dict):
-        hints = get_type_hints(kind)
+        hints = _fields_of(kind)
         return kind(**{name: load(part, hints.get(name, Any)) for name, part in value.items()})
     if issubclass(kind, enum.Enum):
         return kind(value)

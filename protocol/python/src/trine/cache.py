@@ -5,14 +5,20 @@ from __future__ import annotations
 import inspect
 import time
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
-from typing import TypeAlias
+from contextlib import suppress
+from typing import TYPE_CHECKING, TypeAlias
 
 from . import wire
 from .bodies import to_bytes
 from .client import Caller
-from .errors import DeadlineExceeded, NotDone, StaleFill, error_of
+from .errors import DeadlineExceeded, NotDone, StaleFill, TrineError, error_of
+from .guards import before_write
 from .hold import Duration, ms
 from .locks import Held
+from .writes import condition
+
+if TYPE_CHECKING:
+    from .jobs import Job
 
 # May return an awaitable, too.
 Fill: TypeAlias = Callable[[], object]
@@ -59,6 +65,7 @@ class Cache:
         through: bool = False,
         content_type: str = "",
         if_token: Held | None = None,
+        if_delivery: Job | None = None,
     ) -> wire.Version:
         """Writes a key. When this returns, nobody reads the old value any more.
 
@@ -66,13 +73,19 @@ class Cache:
         only_if: "Absent", "Present", or the version that the key has to have. Otherwise the error is `ConditionFailed`.
         through: Waits until a majority has the value, and not only the disk of one node.
         if_token: A lock that has to be held when the value is written.
+        if_delivery: A job that has to be this worker's then. Otherwise the error is `StaleReceipt`. The key needs the job's `{tag}`.
         """
-        condition: wire.OnlyIf = {"Version": only_if} if isinstance(only_if, wire.Version) else only_if
-        put = wire.Put(key, to_bytes(value), condition, ms(ttl), through, content_type, 0, if_token_of(if_token))
+        before_write()
+        put = wire.Put(key, to_bytes(value), condition(only_if), ms(ttl), through, content_type, 0, if_token_of(if_token))
+        if if_delivery:
+            version = (await self._caller.call(wire.Transact(if_delivery._named, write={"Put": put}))).version
+            assert version
+            return version
         return (await self._caller.call(put)).version
 
     async def set_many(self, values: Mapping[str, object], *, ttl: Duration = 0) -> None:
         """Writes several keys, each for itself. Raises the first error; the others may be written all the same."""
+        before_write()
         errors = []
         for part in _parts([wire.Put(key, to_bytes(value), ttl_ms=ms(ttl)) for key, value in values.items()]):
             for put, result in zip(part, (await self._caller.call(wire.MultiPut(part))).results):
@@ -84,17 +97,30 @@ class Cache:
         if errors:
             raise errors[0]
 
-    async def add(self, key: str, by: int = 1, *, if_token: Held | None = None) -> int:
+    async def add(self, key: str, by: int = 1, *, if_token: Held | None = None, if_delivery: Job | None = None) -> int:
         """Adds to the number in a key, which is 0 if the key does not exist. Returns the sum."""
-        return (await self._caller.call(wire.Add(key, by, False, if_token_of(if_token)))).sum
+        before_write()
+        add = wire.Add(key, by, False, if_token_of(if_token))
+        if if_delivery:
+            total = (await self._caller.call(wire.Transact(if_delivery._named, write={"Add": add}))).sum
+            assert total is not None
+            return total
+        return (await self._caller.call(add)).sum
 
-    async def delete(self, key: str, *, only_if: wire.Version | wire.OnlyIf = "Anything", if_token: Held | None = None) -> None:
+    async def delete(
+        self, key: str, *, only_if: wire.Version | wire.OnlyIf = "Anything", if_token: Held | None = None, if_delivery: Job | None = None
+    ) -> None:
         """Deletes a key. When this returns, nobody reads the old value any more."""
-        condition: wire.OnlyIf = {"Version": only_if} if isinstance(only_if, wire.Version) else only_if
-        await self._caller.call(wire.Delete(key, condition, False, if_token_of(if_token)))
+        before_write()
+        delete = wire.Delete(key, condition(only_if), False, if_token_of(if_token))
+        if if_delivery:
+            await self._caller.call(wire.Transact(if_delivery._named, write={"Delete": delete}))
+        else:
+            await self._caller.call(delete)
 
     async def delete_prefix(self, prefix: str) -> int:
         """Deletes all keys that begin so. Returns their number."""
+        before_write()
         return (await self._caller.call(wire.DeletePrefix(prefix))).deleted
 
     async def keys(self, prefix: str = "") -> AsyncIterator[str]:
@@ -110,26 +136,45 @@ class Cache:
     async def get_or_fill(self, key: str, fill: Fill, *, ttl: Duration = 0, lease: Duration = 30.0) -> bytes:
         """The value, or what `fill` returns, which is then stored. One caller in the cluster fills; the others wait for it.
 
-        lease: Time for `fill`. After it, the next caller may fill.
+        lease: Time for `fill`. After it, or if `fill` raises an exception, the next caller may fill.
         """
-        until = time.monotonic() + ms(lease) / 1000 + self._caller.deadline_s
+        value, token = await self._claim(key, ms(lease))
+        if value is None:
+            try:
+                made = fill()
+                value = to_bytes(await made if inspect.isawaitable(made) else made)
+                await self._fill(key, value, ms(ttl), token)
+            except BaseException:
+                self._caller.spawn(self._abandon(key))
+                raise
+        return value
+
+    async def _claim(self, key: str, lease_ms: int) -> tuple[bytes | None, int]:
+        """The value, or the token of the right to fill the key."""
+        until = time.monotonic() + lease_ms / 1000 + self._caller.deadline_s
+
+        def late(filling: wire.Filling) -> None:
+            if filling.token:
+                self._caller.spawn(self._abandon(key))
+
         while True:
             try:
-                filling = await self._caller.call(wire.GetOrFill(key, ms(lease)), ms(lease) / 1000)
-                break
+                found, token = await self._caller.call(wire.GetOrFill(key, lease_ms), lease_ms / 1000, late)
+                return found.value if found else None, token
             except DeadlineExceeded:
                 # A single request waits for a minute at most.
                 if time.monotonic() >= until:
                     raise
-        if filling.found and filling.found.value is not None:
-            return filling.found.value
-        made = fill()
-        value = to_bytes(await made if inspect.isawaitable(made) else made)
-        try:
-            await self._caller.call(wire.Put(key, value, ttl_ms=ms(ttl), fill=filling.token))
-        except StaleFill:
-            pass  # Somebody has written the key, or `fill` took too long. Its value is as good as it was.
-        return value
+
+    async def _fill(self, key: str, value: bytes, ttl_ms: int, token: int) -> None:
+        before_write()
+        with suppress(StaleFill):  # Somebody has written the key, or `fill` took too long. Its value is as good as it was.
+            await self._caller.call(wire.Put(key, value, ttl_ms=ttl_ms, fill=token))
+
+    async def _abandon(self, key: str) -> None:
+        """Passes the right to fill on. Any write ends that right, and this one changes nothing."""
+        with suppress(TrineError):
+            await self._caller.call(wire.Delete(key, "Absent", through=True))
 
 
 def _parts(puts: Iterable[wire.Put]) -> Iterator[list[wire.Put]]:

@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
+import functools
 import time
+from collections.abc import Callable
 
 # Part of a lease that the holder does not rely on: two clocks drift apart by less than that.
 DRIFT = 0.01
 
 _BOOT = getattr(time, "CLOCK_BOOTTIME", None)
 
-
-def lease_time() -> float:
-    """Seconds on the clock of leases. Only Linux has one that counts the time asleep."""
-    return time.monotonic() if _BOOT is None else time.clock_gettime(_BOOT)
+lease_time: Callable[[], float] = time.monotonic if _BOOT is None else functools.partial(time.clock_gettime, _BOOT)
+"""Seconds on the clock of leases. Only Linux has one that counts the time asleep."""
 
 
 def certain_until(after: float, lease_ms: int) -> float:

@@ -28,6 +28,12 @@ def pack(kind: int, identity: int, command: int = 0, body: object = ...) -> byte
     return HEAD.pack(HEAD_BYTES + len(packed), kind, identity, command) + packed
 
 
+def packer() -> Callable[[object], bytes]:
+    """Packs bodies with one buffer, where `pack` allocates one each time. For one thread."""
+    packing: Callable[[object], bytes] = msgpack.Packer().pack
+    return packing
+
+
 def unpack(body: bytes) -> object:
     """The value in a body, with tuples for arrays."""
     try:
@@ -88,10 +94,21 @@ def result(done: Reader, error: Reader) -> Reader:
 
 def struct(kind: Any, *fields: Reader) -> Reader:
     needed = len(fields) - len(kind._field_defaults)
+    defaults = tuple(kind._field_defaults.values())
+    # The types of the elements of arrays that were read, if no element had to be converted; and the defaults that such an array lacks.
+    # Most answers are of that kind, and need no call for each field.
+    shapes: dict[tuple[type, ...], tuple[object, ...]] = {}
 
     def read(raw: object) -> object:
         if type(raw) is not tuple or len(raw) < needed:
             raise Malformed(f"{kind.__name__} was due, not {raw!r:.100}")
-        return kind(*[field(value) for field, value in zip(fields, raw)])
+        shape = tuple(map(type, raw))
+        missing = shapes.get(shape)
+        if missing is not None:
+            return tuple.__new__(kind, raw + missing)
+        checked = kind(*[field(value) for field, value in zip(fields, raw)])
+        if tuple not in shape and dict not in shape and len(raw) <= len(fields):
+            shapes[shape] = defaults[len(raw) - needed :]
+        return checked
 
     return read

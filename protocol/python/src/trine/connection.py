@@ -1,17 +1,21 @@
 """One connection to a node. It matches answers to requests by their ids, answers pings, and notices when the node is gone.
 
-Any number of requests are in flight at once, up to the node's limit. Frames that are made in one turn of the event loop are written together.
+Any number of requests are in flight at once, up to the node's limit. Frames that are made in one turn of the event loop are written together,
+but a request that is alone is written at once. One timer serves the deadlines of all requests.
 """
 
 from __future__ import annotations
 
 import asyncio
+import math
 import ssl
+import time
 from collections.abc import Callable
-from typing import Any, Literal, NamedTuple, Protocol, TypeVar
+from dataclasses import dataclass
+from typing import Any, Literal, Protocol, TypeVar, cast
 
 from . import wire
-from .codec import HEAD, HEAD_BYTES, Malformed, pack, unpack
+from .codec import HEAD, HEAD_BYTES, Malformed, pack, packer, unpack
 from .errors import (
     BadFrame,
     DeadlineExceeded,
@@ -37,6 +41,8 @@ SILENCES_MAX = 3
 GRACE_S = 0.5
 # Longest wait for a node that is to end its side of TLS, too.
 CLOSE_S = 0.5
+# The size of one read. Without a buffer of ours, asyncio allocates 256 KiB for each.
+READ_BYTES = 65_536
 
 
 class Request(Protocol[A_co]):
@@ -53,10 +59,12 @@ class Failure(Exception):
         self.how, self.error = how, error
 
 
-class _Waiting(NamedTuple):
+@dataclass(slots=True)
+class _Waiting:
     request: Request[Any]
     answer: asyncio.Future[Any]
     late: Callable[[Any], None] | None
+    until: float
 
 
 def host_and_port(address: str) -> tuple[str, int]:
@@ -66,7 +74,7 @@ def host_and_port(address: str) -> tuple[str, int]:
     return host.strip("[]"), int(port)
 
 
-class Connection(asyncio.Protocol):
+class Connection(asyncio.BufferedProtocol):
     """Made by `open`."""
 
     def __init__(self, address: str) -> None:
@@ -74,11 +82,19 @@ class Connection(asyncio.Protocol):
         self.lost: TrineError | None = None
         self.welcome: asyncio.Future[wire.Welcome] = asyncio.get_running_loop().create_future()
         self.ended = asyncio.Event()
+        # Both are called before any later frame is handled.
+        self.on_push: Callable[[int, bytes], None] | None = None
+        self.on_end: Callable[[], None] | None = None
         self._loop = asyncio.get_running_loop()
         self._transport: asyncio.Transport | None = None
         self._waiting: dict[int, _Waiting] = {}
         self._next = 1
+        self._pack = packer()
+        self._buffer = memoryview(bytearray(READ_BYTES))
         self._read = bytearray()
+        self._read_bytes_due = 0
+        self._timer: asyncio.TimerHandle | None = None
+        self._timer_at = math.inf
         self._frame_bytes_max = wire.HANDSHAKE_BYTES_MAX
         self._unsent: list[bytes] = []
         self._room = asyncio.Semaphore(1)
@@ -132,23 +148,32 @@ class Connection(asyncio.Protocol):
             raise Unauthenticated(f"{self.address}: {error.message}") from error
 
     async def request(
-        self, header: wire.RequestHeader, request: Request[A], within_s: float, late: Callable[[A], None] | None = None
+        self, header: tuple[int, int, int, int], request: Request[A], within_s: float, late: Callable[[A], None] | None = None
     ) -> A:
         """Sends a request and returns its answer. `late` gets the answer if the caller is cancelled meanwhile. Raises `Failure`."""
         command = wire.COMMANDS[type(request)]
-        async with self._room:
-            await self._writable.wait()
+        await self._room.acquire()
+        try:
+            if not self._writable.is_set():
+                await self._writable.wait()
             if self.lost:
                 raise Failure("not sent", Unreachable(self.lost.message))
             identity, self._next = self._next, self._next + 1
-            frame = pack(wire.REQUEST, identity, command.code, (header, request))
+            body = self._pack((header, request))
+            frame = HEAD.pack(HEAD_BYTES + len(body), wire.REQUEST, identity, command.code) + body
             if len(frame) > self._frame_bytes_max:
+                self._pack = packer()  # it would keep its grown buffer
                 raise Failure("not sent", TooLarge(f"{command.name} has {len(frame)} bytes, {self._frame_bytes_max} are allowed"))
+            if self._waiting or self._unsent:
+                self._write(frame)
+            else:
+                self._send(frame)
             answer: asyncio.Future[A] = self._loop.create_future()
-            self._waiting[identity] = _Waiting(request, answer, late)
-            self._write(frame)
+            until = time.monotonic() + within_s
+            self._waiting[identity] = _Waiting(request, answer, late, until)
             self._watch = self._watch or self._loop.call_later(SILENCE_S, self._look)
-            timer = self._loop.call_later(within_s, self._time_out, identity, command.name)
+            if until < self._timer_at:
+                self._set_timer(until)
             try:
                 return await answer
             except asyncio.CancelledError:
@@ -157,16 +182,31 @@ class Connection(asyncio.Protocol):
                     late(answer.result())
                 raise
             finally:
-                timer.cancel()
                 # A request that was given up is still to be answered: `late` may want to know, and the node to be told.
                 if not answer.cancelled():
                     self._waiting.pop(identity, None)
+        finally:
+            self._room.release()
 
-    def _time_out(self, identity: int, name: str) -> None:
-        waiting = self._waiting.get(identity)
-        if waiting and not waiting.answer.done():
-            error = DeadlineExceeded(f"{self.address} did not answer {name} in its time")
-            waiting.answer.set_exception(Failure("cut off", error))
+    def tell(self, request: Request[Any]) -> None:
+        """Sends a request whose answer nobody needs, unless the node does not read."""
+        if self._writable.is_set():
+            identity, self._next = self._next, self._next + 1
+            self._write(pack(wire.REQUEST, identity, wire.COMMANDS[type(request)].code, (wire.RequestHeader(), request)))
+
+    def _set_timer(self, at: float) -> None:
+        if self._timer:
+            self._timer.cancel()
+        self._timer_at = at
+        self._timer = None if at == math.inf else self._loop.call_later(at - time.monotonic(), self._time_out)
+
+    def _time_out(self) -> None:
+        now = time.monotonic()
+        for waiting in self._waiting.values():
+            if waiting.until <= now and not waiting.answer.done():
+                error = DeadlineExceeded(f"{self.address} did not answer {type(waiting.request).__name__} in its time")
+                waiting.answer.set_exception(Failure("cut off", error))
+        self._set_timer(min((waiting.until for waiting in self._waiting.values() if not waiting.answer.done()), default=math.inf))
 
     def _write(self, frame: bytes) -> None:
         if not self._unsent:
@@ -175,6 +215,9 @@ class Connection(asyncio.Protocol):
 
     def _flush(self) -> None:
         frames, self._unsent = b"".join(self._unsent), []
+        self._send(frames)
+
+    def _send(self, frames: bytes) -> None:
         if self._transport and not self._transport.is_closing() and not self._is_half_closed:
             self._transport.write(frames)
 
@@ -195,8 +238,7 @@ class Connection(asyncio.Protocol):
     # What asyncio calls.
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        assert isinstance(transport, asyncio.Transport)
-        self._transport = transport
+        self._transport = cast("asyncio.Transport", transport)  # those of uvloop are no subclass
 
     def connection_lost(self, error: Exception | None) -> None:
         self._closed.set()
@@ -208,28 +250,43 @@ class Connection(asyncio.Protocol):
     def resume_writing(self) -> None:
         self._writable.set()
 
+    def get_buffer(self, sizehint: int) -> memoryview:
+        return self._buffer
+
+    def buffer_updated(self, nbytes: int) -> None:
+        self.data_received(self._buffer[:nbytes].tobytes())
+
     def data_received(self, data: bytes) -> None:
         self._silences = 0
-        self._read += data
-        at, end = 0, len(self._read)
+        if self._read:
+            self._read += data
+            if len(self._read) < self._read_bytes_due:
+                return
+            data, self._read, self._read_bytes_due = bytes(self._read), bytearray(), 0
+        at, end = 0, len(data)
         while end - at >= HEAD.size and not self.lost:
-            length, kind, identity, _ = HEAD.unpack_from(self._read, at)
+            length, kind, identity, code = HEAD.unpack_from(data, at)
             if not HEAD_BYTES <= length <= self._frame_bytes_max:
                 self._end(f"a frame of {length} bytes")
                 return
             if end - at < length + 4:
+                self._read_bytes_due = length + 4
                 break
-            body = bytes(self._read[at + HEAD.size : at + length + 4])
+            body = data[at + HEAD.size : at + length + 4]
             at += length + 4
             try:
-                self._frame(kind, identity, body)
+                if kind in (wire.RESPONSE, wire.ERROR):
+                    self._answer(kind, identity, body)
+                else:
+                    self._frame(kind, identity, code, body)
             except Malformed as error:
                 self._end(f"the node sent a malformed frame: {error}")
-        del self._read[:at]
+        if at < end:
+            self._read += data[at:]
 
-    def _frame(self, kind: int, identity: int, body: bytes) -> None:
-        if kind in (wire.RESPONSE, wire.ERROR):
-            self._answer(kind, identity, body)
+    def _frame(self, kind: int, identity: int, code: int, body: bytes) -> None:
+        if kind == wire.PUSH and self.on_push:
+            self.on_push(code, body)
         elif kind == wire.PING:
             self._write(pack(wire.PONG, identity))
         elif kind == wire.WELCOME and not self.welcome.done():
@@ -274,6 +331,9 @@ class Connection(asyncio.Protocol):
         self._waiting = {key: waiting for key, waiting in self._waiting.items() if not waiting.answer.cancelled()}
         self._writable.set()
         self.ended.set()
+        self._set_timer(math.inf)
+        if self.on_end:
+            self.on_end()
         if self._watch:
             self._watch.cancel()
         if self._transport:

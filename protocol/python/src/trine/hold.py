@@ -13,7 +13,8 @@ import asyncio
 import itertools
 import os
 import secrets
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
 from contextvars import ContextVar
 from datetime import timedelta
 from types import TracebackType
@@ -43,10 +44,10 @@ class Hold:
         self._what, self._renew, self._lease_ms = what, renew, lease_ms
         self._until = certain_until(after, lease_ms)
         self._why: str | None = None
-        self._renewal: asyncio.Task[None] | None = None
+        self._renewal: asyncio.Task[None] | asyncio.TimerHandle | None = None
         self._body: asyncio.Task[Any] | None = None
         self._cancelling = 0
-        self._has_cancelled = False
+        self._has_cancelled = self._is_ending = False
 
     @property
     def remaining_s(self) -> float:
@@ -59,6 +60,21 @@ class Hold:
 
     def lost(self) -> Lost:
         return Lost(f"{self._what} is lost: {self.why_lost}")
+
+    def lose(self, why: str) -> None:
+        """The cluster has said that it is another's."""
+        self._why = why
+
+    @contextmanager
+    def ending(self) -> Iterator[None]:
+        """Surrounds a request that gives it up. The body is not cancelled meanwhile: the answer says whether it was still held."""
+        self._is_ending = True
+        try:
+            yield
+        finally:
+            self._is_ending = False
+            if isinstance(self._renewal, asyncio.Task) and self._renewal.done() and not self._has_cancelled:
+                self._begin()
 
     async def renew(self) -> None:
         """Renews it once. A refusal means that it is lost."""
@@ -77,6 +93,11 @@ class Hold:
         self.stop()
         self._body = body
         self._cancelling = _cancelling(body)
+        # Most bodies end before the first renewal, and a timer costs less than a task.
+        due_s = self.remaining_s - self._lease_ms / 1500
+        self._renewal = asyncio.get_running_loop().call_later(min(due_s, 1.0), self._begin)
+
+    def _begin(self) -> None:
         self._renewal = asyncio.get_running_loop().create_task(self._keep())
 
     async def _keep(self) -> None:
@@ -96,7 +117,7 @@ class Hold:
             except TrineError:
                 pass  # While there is time, it is tried again.
         self._why = self.why_lost
-        if self._body and not self._body.done():
+        if self._body and not self._body.done() and not self._is_ending:
             self._has_cancelled = True
             self._body.cancel()
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from types import TracebackType
 from typing import Any, NamedTuple
 
@@ -15,6 +16,7 @@ from . import wire
 from .bodies import to_bytes
 from .client import Caller
 from .errors import LockHeldByOther, LockNotHeld, Lost, Refused, StaleToken, TrineError, Unknown
+from .guards import Guard
 from .hold import Duration, Hold, ms, owner
 
 # How long one request for the next leader waits.
@@ -28,10 +30,12 @@ class Held:
     def __init__(self, caller: Caller, acquire: wire.Acquire, granted: wire.Granted, hold: Hold | None) -> None:
         self._caller, self._acquire, self._granted, self._hold = caller, acquire, granted, hold
         self._is_over = False
+        self._guard: Guard | None = None
         self._is_released = self._may_be_released = False
 
     @property
     def name(self) -> str:
+        """The name of the lock."""
         return self._acquire.lock
 
     @property
@@ -85,9 +89,14 @@ class Held:
 
     def _stop(self) -> None:
         """Nothing relies on the lock any more."""
+        if self._guard:
+            self._guard.end()
         self._is_over = True
         if self._hold:
             self._hold.stop()
+
+    def _ending(self) -> AbstractContextManager[None]:
+        return self._hold.ending() if self._hold else nullcontext()
 
     def _finish(self) -> None:
         """A hand-off has released the lock."""
@@ -95,6 +104,8 @@ class Held:
         self._is_released = True
 
     def _leave(self, kind: type[BaseException] | None, error: BaseException | None) -> None:
+        if self._guard:
+            self._guard.end()
         if self._hold and not self._is_over:
             self._hold.leave(kind, error)
 
@@ -128,7 +139,9 @@ class Lock:
         return Held(self._caller, acquire, granted, hold)
 
     async def __aenter__(self) -> Held:
+        """Holds the lock while the body runs. If it is lost, the body's next write and its end raise `Lost`."""
         held = await self._take(asyncio.current_task())
+        held._guard = Guard(held.check)
         self._held.append((owner(), held))
         return held
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import re
 import struct
 from bisect import bisect_left
@@ -95,3 +96,14 @@ class Ring:
         number = partition(name)[1] if kind == "queue" else 0
         at = bisect_left(self._points, (hashed(placement_key(kind, name)), 0))
         return (self._points[at % len(self._points)][1] + number) % self.groups
+
+
+@lru_cache(maxsize=1024)
+def tag_of(queue: str, groups: int) -> str:
+    """A tag, with its braces, of the group of a queue. Programs find each other's bookmarks and results by it, so it must never change."""
+    key, number = placement_key("queue", queue), partition(queue)[1]
+    if number == 0 and "}" not in key:
+        return f"{{{key}}}"
+    ring, stem = Ring(groups), key.replace("}", ")")
+    tags = (f"{{{stem}#{number}.{attempt}}}" for attempt in itertools.count())
+    return next(tag for tag in tags if ring.group("key", tag) == ring.group("queue", queue))

@@ -6,6 +6,7 @@ One thread runs the event loop for all clients of the process. Locks and jobs ar
 from __future__ import annotations
 
 import asyncio
+import contextvars
 import os
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
@@ -39,8 +40,10 @@ class Portal:
         loop = self._running()
         if asyncio._get_running_loop() is loop:
             raise RuntimeError("this is the thread of the event loop: use the names of `trine`, with `await`")
-        THREAD.set(f"thread-{threading.get_native_id()}")
+        # Tasks that this thread starts later must not inherit its name as a holder.
+        token = THREAD.set(f"thread-{threading.get_native_id()}")
         result = asyncio.run_coroutine_threadsafe(run(), loop)
+        THREAD.reset(token)
         try:
             return result.result()
         except BaseException:
@@ -71,6 +74,23 @@ class Twin:
 
     def _wait(self, awaitable: Awaitable[Any]) -> Any:
         return self._wrap(self._portal.wait(awaitable))
+
+    def _scope(self, awaitable: Awaitable[Any]) -> Any:
+        """Waits for the begin or end of a `with`. What that sets in its context, such as a guard or a span, counts for this thread."""
+        contexts: list[contextvars.Context] = []
+
+        async def run() -> Any:
+            try:
+                return await awaitable
+            finally:
+                contexts.append(contextvars.copy_context())
+
+        try:
+            return self._wait(run())
+        finally:
+            for variable, value in contexts[0].items() if contexts else ():
+                if variable is not THREAD:
+                    variable.set(value)
 
     def _iterate(self, iterator: AsyncIterator[Any]) -> Iterator[Any]:
         try:

@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 import random
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from typing import Any
 
 from . import wire
@@ -44,7 +44,7 @@ class Endpoint:
         host_and_port(address)
         self.address = address
         self._open = opening
-        self._connection: Connection | None = None
+        self.latest: Connection | None = None
         self._connecting = asyncio.Lock()
         self._backoff = Backoff()
         self._failed: tuple[float, float, TrineError] | None = None
@@ -55,29 +55,29 @@ class Endpoint:
 
     async def connection(self, within_s: float) -> Connection:
         """The connection, opened if necessary. After a failure its error is repeated for a moment, so that callers go on elsewhere."""
-        if self._connection and not self._connection.lost:
-            return self._connection
+        if self.latest and not self.latest.lost:
+            return self.latest
         async with self._connecting:
-            if self._connection and not self._connection.lost:
-                return self._connection
+            if self.latest and not self.latest.lost:
+                return self.latest
             if self._failed and time.monotonic() < self._failed[1]:
                 raise self._failed[2].with_traceback(None)
             try:
-                self._connection = await self._open(self.address, within_s)
+                self.latest = await self._open(self.address, within_s)
             except TrineError as error:
                 now = time.monotonic()
                 self._failed = (now, now + self._backoff.next(), error)
                 raise
             self._failed, self._backoff = None, Backoff()
-            return self._connection
+            return self.latest
 
     async def leave(self, within_s: float) -> None:
         """Ends the connection if nobody waits for its answers any more, so that the node gives nothing to those who have gone."""
-        if self._connection and self._connection.is_abandoned:
+        if self.latest and self.latest.is_abandoned:
             await self.close(within_s)
 
     async def close(self, within_s: float) -> None:
-        connection, self._connection = self._connection, None
+        connection, self.latest = self.latest, None
         if connection:
             await connection.drain(within_s)
 
@@ -88,7 +88,7 @@ class Routes:
         self.configured = [Endpoint(address, opening) for address in addresses]
         self._all = {endpoint.address: endpoint for endpoint in self.configured}
         self._waits: dict[str, Endpoint] = {}
-        self._leaders: dict[int, Endpoint] = {}
+        self.leaders: dict[int | None, Endpoint] = {}
         self._preferred = 0
         self._asked = 0.0
 
@@ -112,18 +112,18 @@ class Routes:
         return self.configured[self._preferred % len(self.configured)]
 
     def leader_or_preferred(self, group: int | None) -> Endpoint:
-        return self.preferred if group is None else self._leaders.get(group, self.preferred)
+        return self.preferred if group is None else self.leaders.get(group, self.preferred)
 
     def forget(self, group: int | None, failed: Endpoint) -> None:
         """An endpoint failed for a group: it counts as its leader no longer, nor as the preferred one."""
-        if group is not None and self._leaders.get(group) is failed:
-            del self._leaders[group]
+        if group is not None and self.leaders.get(group) is failed:
+            del self.leaders[group]
         if self.preferred is failed:
             self._preferred += 1
 
     def learn(self, group: int, address: str) -> None:
         try:
-            self._leaders[group] = self.endpoint(address)
+            self.leaders[group] = self.endpoint(address)
         except ValueError:
             pass  # the hint is no address
 
@@ -132,13 +132,13 @@ class Routes:
         addresses = {node.node: node.client for node in status.nodes}
         for group in status.groups:
             address = addresses.get(group.leader or "")
-            if address and group.group not in self._leaders and not self.endpoint(address).failed_recently:
-                self._leaders[group.group] = self.endpoint(address)
+            if address and group.group not in self.leaders and not self.endpoint(address).failed_recently:
+                self.leaders[group.group] = self.endpoint(address)
 
     def wants_refresh(self, group: int | None) -> bool:
         """Whether to ask a node for the leaders now: this group's is unknown, and nobody has asked for a second."""
         now = time.monotonic()
-        if group is None or group in self._leaders or now < self._asked + 1:
+        if group is None or group in self.leaders or now < self._asked + 1:
             return False
         self._asked = now
         return True
@@ -151,7 +151,7 @@ class Routes:
 
 def _place(message: Any) -> tuple[str, int] | None:
     """Where the name or number is that a command's group follows from."""
-    if message in (wire.Credit, wire.Unsubscribe, wire.BackupRead):
+    if message in (wire.Credit, wire.Unsubscribe, wire.BackupRead, wire.HandOff, wire.Transact, wire.Reshape):
         return None
     for field, kind in (("queue", "queue"), ("lock", "lock"), ("resource", "lock"), ("key", "key"), ("group", "group")):
         if field in message._fields:
@@ -162,18 +162,21 @@ def _place(message: Any) -> tuple[str, int] | None:
 PLACES = {message: _place(message) for message in wire.COMMANDS}
 
 
+def steps_of(request: wire.HandOff | wire.Transact) -> Iterator[Any]:
+    """The parts of a request that name something."""
+    for field in ("if_delivery", "ack", "enqueue", "lock", "fence", "write"):
+        if step := getattr(request, field, None):
+            yield from step.values() if isinstance(step, Mapping) else [step]
+
+
 def group_of(ring: Ring, request: Any) -> int | None:
     """The group of a request; None if it concerns one node or several groups."""
-    if isinstance(request, wire.HandOff):
-        first = request.ack or request.enqueue
-        if first:
-            return ring.group("queue", first.queue)
-        return ring.group("lock", next(iter(request.lock.values())).lock) if isinstance(request.lock, dict) else None
-    if isinstance(request, wire.Reshape):
-        return 0
     place = PLACES[type(request)]
     if place is None:
-        return None
+        if isinstance(request, (wire.HandOff, wire.Transact)):
+            first = next(steps_of(request), None)
+            return ring.group("queue", first.queue) if isinstance(first, wire.QueueReceipt) else group_of(ring, first) if first else None
+        return 0 if isinstance(request, wire.Reshape) else None
     kind, name = place[0], request[place[1]]
     if kind == "group":
         return name if name < ring.groups else None

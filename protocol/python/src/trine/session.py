@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import asyncio
 
-from .wire import SESSION_WINDOW_MAX, RequestHeader
+from .wire import SESSION_WINDOW_MAX
 
 
 class Session:
@@ -25,15 +25,9 @@ class Session:
         self.alive = sent
         self.ended = False
         self.keeping: asyncio.Task[None] | None = None
-        self._next = self._lowest = 1
+        self._next = self.acked_below = 1
         self._in_use: set[int] = set()
         self._freed = asyncio.Event()
-
-    @property
-    def acked_below(self) -> int:
-        while self._lowest < self._next and self._lowest not in self._in_use:
-            self._lowest += 1
-        return self._lowest
 
     def renew(self, sent: float) -> None:
         """Notes that a command sent then was executed, which restarted the timeout."""
@@ -57,14 +51,15 @@ class Session:
     def free(self, sequence: int) -> None:
         """The answer to this sequence has arrived, or nobody needs it any more."""
         self._in_use.discard(sequence)
+        while self.acked_below < self._next and self.acked_below not in self._in_use:
+            self.acked_below += 1
         self._freed.set()
 
-    def header(self, sequence: int, remaining_ms: int) -> RequestHeader:
-        return RequestHeader(remaining_ms, self.identity, sequence, self.acked_below)
+    def header(self, sequence: int, remaining_ms: int) -> tuple[int, int, int, int]:
+        """The fields of a `RequestHeader`."""
+        return remaining_ms, self.identity, sequence, self.acked_below
 
     def end(self) -> None:
         self.ended = True
         if self.keeping and self.keeping is not asyncio.current_task():
             self.keeping.cancel()
-
-

@@ -4,23 +4,26 @@
     with t.lock("invoice/7", wait=5) as lock:
         ...
 
-Nobody can cancel the body of a `with`, so a long one asks `lock.check()` before it writes. If a lock or job was lost, its `with` ends with `Lost`.
+Nobody can cancel the body of a `with`, so a long one asks `lock.check()` before it writes to another system. If a lock or job was lost,
+the next write to Trine and the end of its `with` raise `Lost`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Protocol, TypeVar, overload
 
-from . import app, cache, jobs, locks, tasks, wire
+from . import app, cache, cached, jobs, locks, near, tasks, wire
 from .cache import Fill
 from .connection import Request
 from .hold import Duration
-from .jobs import Options
+from .jobs import Options, Sent
 from .locks import Leader
+from .near import NearStats
 from .portal import TWINS, Twin, bare, in_thread
+from .writes import Write
 
 if TYPE_CHECKING:
     from typing_extensions import Self, Unpack
@@ -50,7 +53,7 @@ class Cache(Twin):
         return answer
 
     def set(
-        self, key: str, value: object, *, ttl: Duration=0, only_if: wire.Version | wire.OnlyIf='Anything', through: bool=False, content_type: str='', if_token: Held | None=None
+        self, key: str, value: object, *, ttl: Duration=0, only_if: wire.Version | wire.OnlyIf='Anything', through: bool=False, content_type: str='', if_token: Held | None=None, if_delivery: Job | None=None
     ) -> wire.Version:
         """Writes a key. When this returns, nobody reads the old value any more.
 
@@ -58,22 +61,25 @@ class Cache(Twin):
         only_if: "Absent", "Present", or the version that the key has to have. Otherwise the error is `ConditionFailed`.
         through: Waits until a majority has the value, and not only the disk of one node.
         if_token: A lock that has to be held when the value is written.
+        if_delivery: A job that has to be this worker's then. Otherwise the error is `StaleReceipt`. The key needs the job's `{tag}`.
         """
-        answer: wire.Version = self._wait(self._it.set(key, value, ttl=ttl, only_if=only_if, through=through, content_type=content_type, if_token=bare(if_token)))
+        answer: wire.Version = self._wait(self._it.set(key, value, ttl=ttl, only_if=only_if, through=through, content_type=content_type, if_token=bare(if_token), if_delivery=bare(if_delivery)))
         return answer
 
     def set_many(self, values: Mapping[str, object], *, ttl: Duration=0) -> None:
         """Writes several keys, each for itself. Raises the first error; the others may be written all the same."""
         self._wait(self._it.set_many(values, ttl=ttl))
 
-    def add(self, key: str, by: int=1, *, if_token: Held | None=None) -> int:
+    def add(self, key: str, by: int=1, *, if_token: Held | None=None, if_delivery: Job | None=None) -> int:
         """Adds to the number in a key, which is 0 if the key does not exist. Returns the sum."""
-        answer: int = self._wait(self._it.add(key, by, if_token=bare(if_token)))
+        answer: int = self._wait(self._it.add(key, by, if_token=bare(if_token), if_delivery=bare(if_delivery)))
         return answer
 
-    def delete(self, key: str, *, only_if: wire.Version | wire.OnlyIf='Anything', if_token: Held | None=None) -> None:
+    def delete(
+        self, key: str, *, only_if: wire.Version | wire.OnlyIf='Anything', if_token: Held | None=None, if_delivery: Job | None=None
+    ) -> None:
         """Deletes a key. When this returns, nobody reads the old value any more."""
-        self._wait(self._it.delete(key, only_if=only_if, if_token=bare(if_token)))
+        self._wait(self._it.delete(key, only_if=only_if, if_token=bare(if_token), if_delivery=bare(if_delivery)))
 
     def delete_prefix(self, prefix: str) -> int:
         """Deletes all keys that begin so. Returns their number."""
@@ -88,10 +94,48 @@ class Cache(Twin):
     def get_or_fill(self, key: str, fill: Fill, *, ttl: Duration=0, lease: Duration=30.0) -> bytes:
         """The value, or what `fill` returns, which is then stored. One caller in the cluster fills; the others wait for it.
 
-        lease: Time for `fill`. After it, the next caller may fill.
+        lease: Time for `fill`. After it, or if `fill` raises an exception, the next caller may fill.
         """
         answer: bytes = self._wait(self._it.get_or_fill(key, in_thread(fill), ttl=ttl, lease=lease))
         return answer
+
+
+class Near(Twin):
+    """Reads the cache from copies in this process. A read sees every write that was answered before it began."""
+
+    def get(self, key: str) -> bytes | None:
+        """The value, or None. The absence of a key is kept like a value."""
+        answer: bytes | None = (self._it._hit(key) or self._wait(self._it._fetch(key))).value
+        return answer
+
+    def read(self, key: str) -> wire.Got:
+        """The value with its version and content type."""
+        answer: wire.Got = self._it._hit(key) or self._wait(self._it._fetch(key))
+        return answer
+
+    @property
+    def stats(self) -> NearStats:
+        """Hits, misses, and the number and size of the copies."""
+        answer: NearStats = self._wrap(self._it.stats)
+        return answer
+
+
+class Cached(Twin, Generic[P, R]):
+    """A function whose results are in the cache. Made by `t.cached`."""
+
+    def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R:
+        """The stored result, or a new one. Each caller gets an object of its own."""
+        answer: R = self._it(*args, **kwargs)
+        return answer
+
+    def key(self, *args: P.args, **kwargs: P.kwargs) -> str:
+        """The cache key for these arguments."""
+        answer: str = self._wrap(self._it.key(*args, **kwargs))
+        return answer
+
+    def invalidate(self, *args: P.args, **kwargs: P.kwargs) -> None:
+        """Deletes the result for these arguments. No call that begins afterwards gets the old one, in any process."""
+        self._wait(self._it.invalidate(*args, **kwargs))
 
 
 class Held(Twin):
@@ -99,6 +143,7 @@ class Held(Twin):
 
     @property
     def name(self) -> str:
+        """The name of the lock."""
         answer: str = self._wrap(self._it.name)
         return answer
 
@@ -147,11 +192,12 @@ class Lock(Twin):
         return answer
 
     def __enter__(self) -> Held:
-        answer: Held = self._wait(self._it.__aenter__())
+        """Holds the lock while the body runs. If it is lost, the body's next write and its end raise `Lost`."""
+        answer: Held = self._scope(self._it.__aenter__())
         return answer
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
-        self._wait(self._it.__aexit__(kind, error, trace))
+        self._scope(self._it.__aexit__(kind, error, trace))
 
 
 class Election(Twin):
@@ -184,6 +230,7 @@ class Job(Twin):
 
     @property
     def id(self) -> int:
+        """The number of the message, the same in each delivery."""
         answer: int = self._wrap(self._it.id)
         return answer
 
@@ -201,16 +248,25 @@ class Job(Twin):
 
     @property
     def body(self) -> bytes:
+        """The message."""
         answer: bytes = self._wrap(self._it.body)
         return answer
 
     @property
     def text(self) -> str:
+        """The message, read as UTF-8."""
         answer: str = self._wrap(self._it.text)
         return answer
 
     def json(self) -> Any:
+        """The message, read as JSON."""
         answer: Any = self._wrap(self._it.json())
+        return answer
+
+    @property
+    def headers(self) -> dict[str, str]:
+        """The headers, as they were sent."""
+        answer: dict[str, str] = self._wrap(self._it.headers)
         return answer
 
     @property
@@ -229,13 +285,37 @@ class Job(Twin):
         """Raises `Lost` if the job may be another's by now."""
         self._wrap(self._it.check())
 
-    def ack(self, *, if_token: Held | None=None, release: Held | None=None) -> None:
-        """The work is done: removes the message.
+    def tag(self) -> str:
+        """A `{tag}` that puts a key, a queue or a lock into the group of this job, also if its queue is a partition."""
+        answer: str = self._wait(self._it.tag())
+        return answer
 
-        if_token: A lock that has to be held at that time. Otherwise the message stays.
-        release: A lock to release in the same step. The names of queue and lock need a common `{tag}`.
+    def bookmark(self, default: Any=None) -> Any:
+        """What this or an earlier worker of the message saved last, as the type of `default`; `default` if nobody has saved anything."""
+        answer: Any = self._wait(self._it.bookmark(default))
+        return answer
+
+    def save(self, bookmark: object, *, keep: Duration=604800) -> None:
+        """Stores how far the work has come, on a majority of the nodes. Raises `Lost`, and stores nothing, if the job is another's by now.
+
+        keep: The bookmark is deleted after the acknowledgement, or after this time, by default a week; 0 for no limit.
         """
-        self._wait(self._it.ack(if_token=bare(if_token), release=bare(release)))
+        self._wait(self._it.save(bookmark, keep=keep))
+
+    def ack(
+        self, *, if_token: Held | None=None, if_delivery: Job | None=None, release: Held | None=None, write: Write | None=None, result: object=..., keep: Duration=3600
+    ) -> None:
+        """The work is done: removes the message. Everything that is named here happens in the same step, and needs the queue's `{tag}`.
+
+        if_token: A lock that has to be held at that time. Otherwise the message stays. Beside `release` or `if_delivery`, and without a
+            write or a result, only this process checks it.
+        if_delivery: Another job that has to be this worker's at that time.
+        release: A lock to release.
+        write: A `Set`, `Add` or `Delete` of one key.
+        result: A value for `Queue.result`, in place of `write`.
+        keep: The result expires after this time; 0 for no limit.
+        """
+        self._wait(self._it.ack(if_token=bare(if_token), if_delivery=bare(if_delivery), release=bare(release), write=write, result=result, keep=keep))
 
     def nack(self, reason: str='', *, delay: Duration | None=None) -> None:
         """Returns the message to the queue, for another attempt after `delay`, or after the back-off of the message or the queue."""
@@ -250,21 +330,22 @@ class Job(Twin):
         self._wait(self._it.extend())
 
     def hand_off(
-        self, queue: str, body: object, *, if_token: Held | None=None, release: Held | None=None, **options: Unpack[Options]
+        self, queue: str, body: object, *, if_token: Held | None=None, if_delivery: Job | None=None, release: Held | None=None, write: Write | None=None, **options: Unpack[Options]
     ) -> wire.Enqueued:
-        """Acknowledges this job, sends the one that follows from it, and releases a lock, in one step: all of it or nothing.
+        """Acknowledges this job, sends the one that follows from it, releases a lock and writes a key, in one step: all of it or nothing.
 
-        The names of both queues and the lock need a common `{tag}`, such as `{order}paid` and `{order}ship`.
+        All names need a common `{tag}`, such as `{order}paid` and `{order}ship`. The arguments are those of `ack` and `Queue.send`.
         """
-        answer: wire.Enqueued = self._wait(self._it.hand_off(queue, body, if_token=bare(if_token), release=bare(release), **options))
+        answer: wire.Enqueued = self._wait(self._it.hand_off(queue, body, if_token=bare(if_token), if_delivery=bare(if_delivery), release=bare(release), write=write, **options))
         return answer
 
     def __enter__(self) -> Self:
-        self._wait(self._it.__aenter__())
+        """Hides the message while the body runs, and acknowledges it at the end. An exception returns it to the queue, with the reason."""
+        self._scope(self._it.__aenter__())
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
-        self._wait(self._it.__aexit__(kind, error, trace))
+        self._scope(self._it.__aexit__(kind, error, trace))
 
 
 class Queue(Twin):
@@ -272,15 +353,31 @@ class Queue(Twin):
 
     @property
     def name(self) -> str:
+        """The name of the queue."""
         answer: str = self._wrap(self._it.name)
         return answer
 
-    def send(self, body: object, *, if_token: Held | None=None, **options: Unpack[Options]) -> wire.Enqueued:
+    def send(self, body: object, *, if_token: Held | None=None, if_delivery: Job | None=None, **options: Unpack[Options]) -> Sent:
         """Sends a message: bytes and texts as they are, everything else as JSON. When this returns, a majority has it on disk.
 
         if_token: A lock that has to be held at that time. Otherwise nothing is sent.
+        if_delivery: A job that has to be this worker's at that time. Otherwise the error is `StaleReceipt`.
         """
-        answer: wire.Enqueued = self._wait(self._it.send(body, if_token=bare(if_token), **options))
+        answer: Sent = self._wait(self._it.send(body, if_token=bare(if_token), if_delivery=bare(if_delivery), **options))
+        return answer
+
+    def result(self, sent: wire.Enqueued | int, *, timeout: Duration | None=30.0) -> Any:
+        """Waits for what a worker gives to `ack(result=...)`. Raises `TimeoutError`, or `Dead` if the message is dead.
+
+        sent: What `send` returned, or its `id`. An id counts within one partition: ask `t.queue(sent.queue)` for it.
+        timeout: The longest wait; 0 to look once, None for no limit.
+        """
+        answer: Any = self._wait(self._it.result(sent, timeout=timeout))
+        return answer
+
+    def progress(self, sent: wire.Enqueued | int) -> Any:
+        """The bookmark of a message; None before the first `save`, and when the job is done."""
+        answer: Any = self._wait(self._it.progress(sent))
         return answer
 
     def get(self, *, wait: Duration=0, visibility: Duration | None=None) -> Job | None:
@@ -301,6 +398,7 @@ class Queue(Twin):
         return answer
 
     def __iter__(self) -> Iterator[Job]:
+        """Takes one job after the other, and waits while there is none."""
         answer: Iterator[Job] = self._iterate(self._it.__aiter__())
         return answer
 
@@ -325,35 +423,56 @@ class Task(Twin, Generic[C, P, R]):
 
     @property
     def name(self) -> str:
+        """The name by which a worker finds the function."""
         answer: str = self._wrap(self._it.name)
         return answer
 
     @property
     def is_async(self) -> bool:
+        """Whether the function runs in the event loop, and not in a thread."""
         answer: bool = self._wrap(self._it.is_async)
         return answer
 
     def __call__(self, *args: C.args, **kwargs: C.kwargs) -> R:
+        """Calls the function here and now."""
         answer: R = self._wrap(self._it.__call__(*args, **kwargs))
         return answer
 
-    def send(self, *args: P.args, **kwargs: P.kwargs) -> wire.Enqueued:
+    def send(self, *args: P.args, **kwargs: P.kwargs) -> Sent:
         """Sends the task to its queue. When this returns, a majority has it on disk."""
-        answer: wire.Enqueued = self._wait(self._it.send(*args, **kwargs))
+        answer: Sent = self._wait(self._it.send(*args, **kwargs))
         return answer
 
-    def options(self, **options: Unpack[Options]) -> Sender[P]:
-        """The same task, sent in another way."""
-        answer: Sender[P] = self._wrap(self._it.options(**options))
+    def options(self, *, if_token: Held | None=None, if_delivery: Job | None=None, **options: Unpack[Options]) -> Sender[P]:
+        """The same task, sent in another way. The arguments are those of `Queue.send`."""
+        answer: Sender[P] = self._wrap(self._it.options(if_token=bare(if_token), if_delivery=bare(if_delivery), **options))
+        return answer
+
+    @overload
+    def result(self: Task[C, P, Coroutine[Any, Any, A]], sent: wire.Enqueued | int, *, timeout: Duration | None=30.0) -> A:
+        ...
+
+    @overload
+    def result(self, sent: wire.Enqueued | int, *, timeout: Duration | None=30.0) -> R:
+        ...
+
+    def result(self, sent: wire.Enqueued | int, *, timeout: Duration | None=30.0) -> Any:
+        """Waits for what the function returns in a worker, like `Queue.result`. The task needs `keep`."""
+        answer: Any = self._wait(self._it.result(sent, timeout=timeout))
+        return answer
+
+    def progress(self, sent: wire.Enqueued | int) -> Any:
+        """The bookmark of a job; None before the first `save`, and when the job is done."""
+        answer: Any = self._wait(self._it.progress(sent))
         return answer
 
 
 class Sender(Twin, Generic[P]):
     """Sends a task with options."""
 
-    def send(self, *args: P.args, **kwargs: P.kwargs) -> wire.Enqueued:
+    def send(self, *args: P.args, **kwargs: P.kwargs) -> Sent:
         """Sends the task to its queue. When this returns, a majority has it on disk."""
-        answer: wire.Enqueued = self._wait(self._it.send(*args, **kwargs))
+        answer: Sent = self._wait(self._it.send(*args, **kwargs))
         return answer
 
 
@@ -378,7 +497,24 @@ class Trine(Twin):
 
     @property
     def cache(self) -> Cache:
+        """The cache of the first node."""
         answer: Cache = self._wrap(self._it.cache)
+        return answer
+
+    @property
+    def near(self) -> Near:
+        """The same cache, read from copies in this process."""
+        answer: Near = self._wrap(self._it.near)
+        return answer
+
+    def cached(self, key: str, *, ttl: Duration=0, lease: Duration=30.0) -> Callable[[Callable[P, R]], Cached[P, R]]:
+        """Keeps the results of a function, async or not, in the cache. One caller in the cluster computes each; all read near copies.
+
+        key: A format with the parameters that the result depends on, such as `"user:{user}"`. A tag has double braces.
+        ttl: Time to live; 0 for no expiry.
+        lease: Time for the function. After it, the next caller runs it too.
+        """
+        answer: Callable[[Callable[P, R]], Cached[P, R]] = self._wrap(self._it.cached(key, ttl=ttl, lease=lease))
         return answer
 
     def queue(self, name: str) -> Queue:
@@ -408,15 +544,28 @@ class Trine(Twin):
         answer: Election = self._wrap(self._it.election(name))
         return answer
 
-    def task(self, *, queue: str='tasks', name: str='', timeout: Duration | None=None, **options: Unpack[Options]) -> Decorator:
+    def fence(self, resource: str, token: int, *, if_delivery: Job | None=None) -> int:
+        """Presents a token for a resource that cannot store tokens itself. Returns the highest one so far; `StaleToken` if that is higher.
+
+        resource: A name in the group of the lock or job.
+        token: The `token` of a lock or job.
+        if_delivery: A job that has to be this worker's at that time. Otherwise the error is `StaleReceipt`.
+        """
+        answer: int = self._wait(self._it.fence(resource, token, if_delivery=bare(if_delivery)))
+        return answer
+
+    def task(
+        self, *, queue: str='tasks', name: str='', timeout: Duration | None=None, keep: Duration | None=None, **options: Unpack[Options]
+    ) -> Decorator:
         """Makes a task of a function: `send` sends it to a queue, and a worker runs it.
 
         queue: The queue.
         name: A name that stays when the function moves; by default its module and name.
         timeout: An async function is cancelled after this time, which counts as a failure.
+        keep: Stores what the function returns for this time, in one step with the acknowledgement; 0 for no limit.
         options: How it is sent. By default it is tried 10 times, after waits that double from a second to ten minutes.
         """
-        answer: Decorator = self._wrap(self._it.task(queue=queue, name=name, timeout=timeout, **options))
+        answer: Decorator = self._wrap(self._it.task(queue=queue, name=name, timeout=timeout, keep=keep, **options))
         return answer
 
     def call(self, request: Request[A]) -> A:
@@ -434,15 +583,16 @@ class Trine(Twin):
         self._wait(self._it.close())
 
     def __enter__(self) -> Self:
-        self._wait(self._it.__aenter__())
+        """Calls `close` at the end of the body."""
+        self._scope(self._it.__aenter__())
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
-        self._wait(self._it.__aexit__(kind, error, trace))
+        self._scope(self._it.__aexit__(kind, error, trace))
 
 
 def connect(
-    endpoints: str | Iterable[str]='', *, credentials: str | bytes='', credentials_file: str | Path='', tls_dir: str | Path='', name: str='', deadline: Duration=5.0, session_timeout: Duration=60.0, cache_any: bool=False
+    endpoints: str | Iterable[str]='', *, credentials: str | bytes='', credentials_file: str | Path='', tls_dir: str | Path='', name: str='', deadline: Duration=5.0, session_timeout: Duration=60.0, cache_any: bool=False, near_bytes: int=64 * 1024 * 1024
 ) -> Trine:
     """A cluster. It connects when it is first used, so this needs no event loop.
 
@@ -456,12 +606,15 @@ def connect(
     deadline: The longest time for a call, with all its retries.
     session_timeout: The cluster forgets a client that has died after this time.
     cache_any: Whether a cache request may go to another node if the first does not answer.
+    near_bytes: The most memory for near copies; 0 to keep none.
     """
-    return Trine(app.connect(endpoints, credentials=credentials, credentials_file=credentials_file, tls_dir=tls_dir, name=name, deadline=deadline, session_timeout=session_timeout, cache_any=cache_any))
+    return Trine(app.connect(endpoints, credentials=credentials, credentials_file=credentials_file, tls_dir=tls_dir, name=name, deadline=deadline, session_timeout=session_timeout, cache_any=cache_any, near_bytes=near_bytes))
 
 
 TWINS.update({
     cache.Cache: Cache,
+    near.Near: Near,
+    cached.Cached: Cached,
     locks.Held: Held,
     locks.Lock: Lock,
     locks.Election: Election,

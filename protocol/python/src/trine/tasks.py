@@ -15,18 +15,20 @@ from __future__ import annotations
 import functools
 import inspect
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Generic, NamedTuple, ParamSpec, TypeVar, get_type_hints
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple, ParamSpec, TypeVar, overload
 
 from . import wire
-from .bodies import dump, load
+from .bodies import dump, hints_of, load
 from .hold import Duration
-from .jobs import Job, Options, Queue
+from .jobs import Job, Options, Queue, Sent
+from .locks import Held
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
 
+A = TypeVar("A")
 C = ParamSpec("C")
 """The parameters of the function."""
 P = ParamSpec("P")
@@ -41,6 +43,7 @@ class Settings(NamedTuple):
     name: str
     timeout: Duration | None
     options: Options
+    keep: Duration | None = None
 
 
 def name_of(function: Callable[..., object]) -> str:
@@ -51,13 +54,6 @@ def name_of(function: Callable[..., object]) -> str:
         spec, file = getattr(main, "__spec__", None), getattr(main, "__file__", None)
         module = spec.name if spec else Path(file).stem if file else module
     return f"{module}:{function.__qualname__}"
-
-
-def hints_of(function: Callable[..., object]) -> dict[str, Any]:
-    try:
-        return get_type_hints(function)
-    except NameError:  # a type that is imported for the type checker alone
-        return {}
 
 
 class Task(Generic[C, P, R]):
@@ -75,22 +71,45 @@ class Task(Generic[C, P, R]):
 
     @property
     def name(self) -> str:
+        """The name by which a worker finds the function."""
         return self.settings.name
 
     @property
     def is_async(self) -> bool:
+        """Whether the function runs in the event loop, and not in a thread."""
         return inspect.iscoroutinefunction(self.function)
 
     def __call__(self, *args: C.args, **kwargs: C.kwargs) -> R:
+        """Calls the function here and now."""
         return self.function(*args, **kwargs)
 
-    async def send(self, *args: P.args, **kwargs: P.kwargs) -> wire.Enqueued:
+    async def send(self, *args: P.args, **kwargs: P.kwargs) -> Sent:
         """Sends the task to its queue. When this returns, a majority has it on disk."""
         return await Sender(self).send(*args, **kwargs)
 
-    def options(self, **options: Unpack[Options]) -> Sender[P]:
-        """The same task, sent in another way."""
-        return Sender(self, options)
+    def options(self, *, if_token: Held | None = None, if_delivery: Job | None = None, **options: Unpack[Options]) -> Sender[P]:
+        """The same task, sent in another way. The arguments are those of `Queue.send`."""
+        return Sender(self, options, if_token, if_delivery)
+
+    @overload
+    async def result(self: Task[C, P, Coroutine[Any, Any, A]], sent: wire.Enqueued | int, *, timeout: Duration | None = 30.0) -> A: ...
+
+    @overload
+    async def result(self, sent: wire.Enqueued | int, *, timeout: Duration | None = 30.0) -> R: ...
+
+    async def result(self, sent: wire.Enqueued | int, *, timeout: Duration | None = 30.0) -> Any:
+        """Waits for what the function returns in a worker, like `Queue.result`. The task needs `keep`."""
+        if self.settings.keep is None:
+            raise ValueError(f"task {self.name} keeps no results: give it a time, as in @t.task(keep=3600)")
+        return load(await self._queue.result(sent, timeout=timeout), self._hints.get("return", Any))
+
+    async def progress(self, sent: wire.Enqueued | int) -> Any:
+        """The bookmark of a job; None before the first `save`, and when the job is done."""
+        return await self._queue.progress(sent)
+
+    @functools.cached_property
+    def _hints(self) -> dict[str, Any]:
+        return hints_of(self.function)
 
     def _pack(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> bytes:
         self._signature.bind(*args, **kwargs)  # a wrong call fails here, and not in a worker
@@ -98,7 +117,7 @@ class Task(Generic[C, P, R]):
 
     def _unpack(self, args: list[Any], kwargs: dict[str, Any]) -> inspect.BoundArguments:
         """The arguments, with the types that the function asks for."""
-        hints = hints_of(self.function)
+        hints = self._hints
         bound = self._signature.bind(*args, **kwargs)
         for name, value in bound.arguments.items():
             kind, hint = self._signature.parameters[name].kind, hints.get(name, Any)
@@ -120,10 +139,13 @@ def _is_job(function: Callable[..., object], parameter: inspect.Parameter) -> bo
 class Sender(Generic[P]):
     """Sends a task with options."""
 
-    def __init__(self, task: Task[Any, P, Any], options: Options | None = None) -> None:
-        self._task = task
+    def __init__(
+        self, task: Task[Any, P, Any], options: Options | None = None, if_token: Held | None = None, if_delivery: Job | None = None
+    ) -> None:
+        self._task, self._if_token, self._if_delivery = task, if_token, if_delivery
         self._options: Options = {**task.settings.options, **(options or {})}
 
-    async def send(self, *args: P.args, **kwargs: P.kwargs) -> wire.Enqueued:
+    async def send(self, *args: P.args, **kwargs: P.kwargs) -> Sent:
         """Sends the task to its queue. When this returns, a majority has it on disk."""
-        return await self._task._queue.send(self._task._pack(args, kwargs), **self._options)
+        body = self._task._pack(args, kwargs)
+        return await self._task._queue.send(body, if_token=self._if_token, if_delivery=self._if_delivery, **self._options)

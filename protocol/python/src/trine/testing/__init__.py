@@ -12,27 +12,33 @@ A program whose tasks belong to another `Trine` is tested with `use`, or by call
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine, Iterator
+import threading
+from collections.abc import Callable, Coroutine, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any, TypeVar
 
 from .. import wire
 from ..app import Trine
-from ..bodies import to_bytes
-from ..client import Waited
+from ..bodies import dump, to_bytes
+from ..call import Waited
 from ..clock import lease_time
 from ..connection import Request
 from ..errors import InvalidArgument, NotColocated, UnknownCommand
 from ..jobs import VISIBILITY, Job
-from ..placement import placement_key
+from ..jobs.options import headers_to_wire
+from ..jobs.record import BOOKMARK, key_of
+from ..placement import placement_key, tag_of
+from ..routes import steps_of
 from .cache import Keys
 from .locks import Locks
 from .queues import Queues
 from .state import Clock, Wait
+from .transact import transact
 
 A = TypeVar("A")
 
 __all__ = ["Memory", "Testing", "connect", "job", "use"]
+
 
 class Memory:
     """Answers the commands of the wire contract from the memory of this process."""
@@ -43,12 +49,17 @@ class Memory:
         self.locks = Locks(self.clock)
         self.queues = Queues(self.clock, self.locks)
         self.keys = Keys(self.clock, self.locks)
+        # Sync functions reach this cluster through an event loop in another thread.
+        self._mutex = threading.RLock()
         self._changed: set[asyncio.Future[None]] = set()
         self._background: set[asyncio.Task[Any]] = set()
 
-    async def call(self, request: Request[A], wait_s: float = 0, late: Callable[[A], None] | None = None) -> A:
+    async def call(self, request: Request[A], wait_s: float = 0, late: Callable[[A], None] | None = None, anywhere: bool = False) -> A:
         answer: A = await self._repeat(request, self.clock.now() + round(wait_s * 1000))
         return answer
+
+    async def link(self) -> None:
+        """All values are in this process already, so there are no near copies."""
 
     async def wait(self, request: Request[Any], slice_s: float, total_s: float | None) -> Waited:
         wait_ms = request.wait_ms if isinstance(request, wire.Acquire) else wire.WAIT_MS_FOREVER
@@ -63,37 +74,39 @@ class Memory:
         """Answers as soon as there is an answer, or with what is left to say at the end."""
         await asyncio.sleep(0)  # others have their turn, as during a round trip
         while True:
-            try:
-                answer = self.answer(request)
-            except Wait as wait:
-                now = self.clock.now()
-                if until is not None and now >= until:
-                    return wait.outcome()
+            with self._mutex:
+                try:
+                    answer = self.answer(request)
+                except Wait as wait:
+                    now = self.clock.now()
+                    if until is not None and now >= until:
+                        return wait.outcome()
+                else:
+                    self.notify()
+                    return answer
                 due = [at for at in (until, self.queues.next_due(), self.locks.next_due(), self.keys.next_due()) if at is not None]
-                await self._change((min(due) - now) / 1000 if due else None)
-            else:
-                self.notify()
-                return answer
-
-    async def _change(self, within_s: float | None) -> None:
-        changed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._changed.add(changed)
-        try:
-            await asyncio.wait([changed], timeout=None if within_s is None else max(within_s, 0.001))
-        finally:
-            self._changed.discard(changed)
+                changed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+                self._changed.add(changed)
+            try:
+                await asyncio.wait([changed], timeout=max((min(due) - now) / 1000, 0.001) if due else None)
+            finally:
+                with self._mutex:
+                    self._changed.discard(changed)
 
     def notify(self) -> None:
         """Something has changed, which somebody may wait for."""
-        for changed in self._changed:
-            if not changed.done():
-                changed.set_result(None)
+        with self._mutex:
+            while self._changed:
+                changed = self._changed.pop()
+                changed.get_loop().call_soon_threadsafe(changed.set_result, None)
 
     def answer(self, request: Any) -> Any:
         name = type(request).__name__
         self._check_colocated(request)
         if isinstance(request, wire.Status):
             return wire.NodeStatus("test", 1, 1, "test", self.clock.now(), (), ())
+        if isinstance(request, wire.Transact):
+            return transact(self.queues, self.locks, self.keys, request)
         for part in (self.queues, self.locks, self.keys):
             command = getattr(part, name, None)
             if command:
@@ -106,7 +119,7 @@ class Memory:
             raise InvalidArgument("a hand-off does something")
         # Names without a common tag may still share a group of a real cluster, by chance. Here a missing tag is found in any case.
         for kind, name in names[1:]:
-            if placement_key(kind, name) != placement_key(*names[0]):
+            if not _tags(kind, name) & _tags(*names[0]):
                 what = f"{names[0][0]} '{names[0][1]}' and {kind} '{name}'"
                 raise NotColocated(f"{what} belong to different groups; give them a common {{tag}}", 0, name)
 
@@ -119,24 +132,24 @@ class Memory:
         task.add_done_callback(self._background.discard)
 
     async def settle(self) -> None:
-        if self._background:
-            await asyncio.wait(self._background, timeout=1)
+        if own := [task for task in list(self._background) if task.get_loop() is asyncio.get_running_loop()]:
+            await asyncio.wait(own, timeout=1)
 
     async def close(self) -> None:
         await self.settle()
 
 
+def _tags(kind: str, name: str) -> set[str]:
+    return {placement_key(kind, name), *([tag_of(name, 1)[1:-1]] if kind == "queue" else [])}
+
+
 def _names(request: Any) -> Iterator[tuple[str, str]]:
     """The names that have to belong to one group."""
-    if isinstance(request, wire.HandOff):
-        if request.ack:
-            yield "queue", request.ack.queue
-        if request.enqueue:
-            yield from _names(request.enqueue)
-        if isinstance(request.lock, dict):
-            yield from _names(next(iter(request.lock.values())))
+    if isinstance(request, (wire.HandOff, wire.Transact)):
+        for step in steps_of(request):
+            yield from _names(step)
         return
-    for field, kind in (("queue", "queue"), ("lock", "lock"), ("key", "key")):
+    for field, kind in (("queue", "queue"), ("lock", "lock"), ("resource", "lock"), ("key", "key")):
         if hasattr(request, field):
             yield kind, getattr(request, field)
     for name in getattr(request, "also", ()):
@@ -165,13 +178,16 @@ def connect() -> Testing:
     return Testing()
 
 
-def job(body: object = b"", *, queue: str = "test", attempt: int = 1) -> Job:
-    """A job to call a task's function with. It may be acknowledged, returned or extended once, as any other."""
+def job(body: object = b"", *, queue: str = "test", attempt: int = 1, headers: Mapping[str, str] | None = None, bookmark: object = ...) -> Job:
+    """A job to call a task's function with, in a cluster of its own. It may be acknowledged, returned or extended, as any other.
+
+    bookmark: What an earlier worker has saved.
+    """
     memory = Memory()
-    packed = to_bytes(body)
-    sent = memory.queues.Enqueue(wire.Enqueue(queue, packed))
+    memory.queues.Enqueue(wire.Enqueue(queue, to_bytes(body)), headers_to_wire(headers or {}))
     (delivery,) = memory.queues.Dequeue(wire.Dequeue(queue)).deliveries
-    assert delivery.id == sent.id
+    if bookmark is not ...:
+        memory.keys.Put(wire.Put(key_of(queue, delivery.id, 1), dump(bookmark), content_type=BOOKMARK))
     return Job(memory, queue, delivery._replace(deliveries=attempt), lease_time(), wire.VISIBILITY_MS_DEFAULT)
 
 
@@ -180,16 +196,15 @@ def use(t: Trine) -> Iterator[Testing]:
     """Lets a `Trine` of the program work without a server for a while: also the queues, locks and tasks that were made from it before."""
     testing = connect()
     real = t._caller
-    swapped = {name: getattr(real, name) for name in ("call", "wait", "groups", "spawn", "settle", "close")}
+    swapped = {name: getattr(real, name) for name in ("call", "link", "wait", "groups", "spawn", "settle", "close")}
     for name in swapped:
         setattr(real, name, getattr(testing.memory, name))
     testing.tasks = t.tasks
     VISIBILITY.pop(real, None)
+    t.near._forget()
     try:
         yield testing
     finally:
         VISIBILITY.pop(real, None)
         for name in swapped:
             delattr(real, name)
-
-

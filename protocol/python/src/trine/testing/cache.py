@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 
 from .. import wire
@@ -56,6 +58,19 @@ class Keys:
         self._values[key] = Value(value, version, expires, content_type)
         self._fills.pop(key, None)
         return version
+
+    @contextmanager
+    def undone_if_refused(self, key: str) -> Iterator[None]:
+        value, fill = self._values.get(key), self._fills.get(key)
+        try:
+            yield
+        except TrineError:
+            self._values.pop(key, None)
+            if value:
+                self._values[key] = value
+            if fill:
+                self._fills[key] = fill
+            raise
 
     def Get(self, request: wire.Get) -> wire.Got:
         value = self._value(request.key)

@@ -36,6 +36,7 @@ class Locks:
         self._line: list[wire.Acquire] = []
         self._previous: dict[str, wire.Previous] = {}
         self._delayed: dict[str, int] = {}
+        self._fences: dict[str, int] = {}
 
     def next_due(self) -> int | None:
         """When something happens by itself."""
@@ -152,6 +153,19 @@ class Locks:
         for grant in active:
             self._end(grant, "Forced", b"")
         return wire.ForceReleased([grant.client for grant in active], self._clock.index())
+
+    def check_fence(self, request: wire.Fence) -> int:
+        if request.token < 1:
+            raise InvalidArgument("a token is at least 1")
+        before = self._fences.get(request.resource, 0)
+        if before > request.token:
+            raise StaleToken(f"resource '{request.resource}' has seen the later token {before}", 0, str(before))
+        return before
+
+    def Fence(self, request: wire.Fence) -> wire.Fenced:
+        before = self.check_fence(request)
+        self._fences[request.resource] = request.token
+        return wire.Fenced(before)
 
     def Inspect(self, request: wire.Inspect) -> wire.Inspected:
         active = self._active(request.lock)

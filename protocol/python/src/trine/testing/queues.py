@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 from collections import defaultdict
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 from .. import wire
@@ -20,12 +21,14 @@ class Message:
     since: int
     due: int
     expires: int | None
+    headers: Sequence[wire.Header]
     token: int = 0
     deliveries: int = 0
     consumer: str = ""
     hidden_until: int | None = None
     dead: wire.DeadReason | None = None
     note: str = ""
+    has_timed_out: bool = False
 
     def state(self, now: int) -> wire.MessageState:
         if self.dead:
@@ -74,6 +77,7 @@ class Queues:
         for message in list(line.messages.values()):
             if message.hidden_until is not None and message.hidden_until <= now:
                 self._fail(line, message, None, "")
+                message.has_timed_out = True
             if message.expires is not None and message.expires <= now and message.state(now) in ("Ready", "Delayed"):
                 if line.policy and line.policy.expired == "Bury":
                     message.dead = "Expired"
@@ -95,7 +99,7 @@ class Queues:
             raise QueuePartitioned(f"queue '{queue}' has {line.policy.partitions} partitions")
         return line
 
-    def Enqueue(self, request: wire.Enqueue) -> wire.Enqueued:
+    def Enqueue(self, request: wire.Enqueue, headers: Sequence[wire.Header] = ()) -> wire.Enqueued:
         line, now, options = self._whole(request.queue), self._clock.now(), request.options or wire.EnqueueOptions()
         self._locks.check(request.if_token)
         if options.priority > wire.PRIORITY_MAX:
@@ -112,7 +116,7 @@ class Queues:
         index = self._clock.index()
         expires = now + options.ttl_ms if options.ttl_ms else None
         due = max(now + options.delay_ms, options.at_ms) if options.delay_ms or options.at_ms else now
-        line.messages[index] = Message(index, request.body, options, now, due, expires)
+        line.messages[index] = Message(index, request.body, options, now, due, expires, tuple(headers))
         if options.dedup_id:
             line.known[options.dedup_id] = (index, now + (policy.dedup_window_ms or wire.DEDUP_WINDOW_MS_DEFAULT))
         return wire.Enqueued(index)
@@ -133,10 +137,9 @@ class Queues:
                 busy.add(key)
             if message.due <= now:
                 message.token, message.deliveries = self._clock.index(), message.deliveries + 1
-                message.hidden_until, message.consumer = now + visibility_ms, request.consumer
-                has_attributes = message.options.priority or key or message.options.tenant
-                attributes = wire.Attributes(message.options.priority, key, message.options.tenant) if has_attributes else None
-                taken.append(wire.Delivery(message.id, message.token, message.deliveries, message.body, attributes))
+                message.hidden_until, message.consumer, message.has_timed_out = now + visibility_ms, request.consumer, False
+                attributes = wire.Attributes(message.options.priority, key, message.options.tenant, message.headers)
+                taken.append(wire.Delivery(message.id, message.token, message.deliveries, message.body, attributes if any(attributes) else None))
         if not taken and request.wait_ms:
             raise Wait(lambda: wire.Dequeued(()))
         return wire.Dequeued(taken)
@@ -149,11 +152,18 @@ class Queues:
             raise NotInFlight(f"message {identity} of queue '{queue}' is not in flight")
         return message
 
+    def acknowledgeable(self, queue: str, identity: int, token: int) -> Message:
+        """A delivery counts after its timeout too, until somebody else gets the message."""
+        message = self._line(queue).messages.get(identity)
+        if message and message.token == token and message.has_timed_out and not message.dead:
+            return message
+        return self._held(queue, identity, token)
+
     def Ack(self, request: wire.Ack) -> wire.Acked:
         self._locks.check(request.if_token)
         if not isinstance(request.which, dict) or "Receipt" not in request.which:
             raise InvalidArgument("without a server, a job is acknowledged by its receipt")
-        message = self._held(request.queue, *request.which["Receipt"])
+        message = self.acknowledgeable(request.queue, *request.which["Receipt"])
         del self._lines[request.queue].messages[message.id]
         return wire.Acked(message.id)
 
@@ -186,14 +196,14 @@ class Queues:
             message.hidden_until, message.deliveries = None, message.deliveries - 1
         return wire.GivenBack(())
 
-    def HandOff(self, request: wire.HandOff) -> wire.HandedOff:
+    def HandOff(self, request: wire.HandOff, headers: Sequence[wire.Header] = ()) -> wire.HandedOff:
         # Whatever may be refused comes first, so that either all of it happens or nothing.
         if request.ack:
-            self._held(request.ack.queue, *request.ack.receipt)
+            self.acknowledgeable(request.ack.queue, *request.ack.receipt)
         if isinstance(request.lock, dict):
             step = next(iter(request.lock.values()))
             self._locks.check(wire.IfToken(step.lock, step.token))
-        enqueued = self.Enqueue(request.enqueue) if request.enqueue else None
+        enqueued = self.Enqueue(request.enqueue, headers) if request.enqueue else None
         if request.ack:
             del self._lines[request.ack.queue].messages[request.ack.receipt.id]
         if isinstance(request.lock, dict):
@@ -226,7 +236,7 @@ class Queues:
     def _peeked(self, message: Message, now: int) -> wire.PeekedMessage:
         options, until = message.options, message.hidden_until if message.hidden_until is not None else message.due
         dead = wire.DeadLetter(message.dead, message.note, now) if message.dead else None
-        attributes = wire.Attributes(options.priority, options.key, options.tenant)
+        attributes = wire.Attributes(options.priority, options.key, options.tenant, message.headers)
         times = (now - message.since, message.deliveries, message.token, message.consumer, max(0, until - now))
         return wire.PeekedMessage(message.id, message.body, message.state(now), *times, attributes, dead, ())
 

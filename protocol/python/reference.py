@@ -1,0 +1,76 @@
+#!/usr/bin/env python3
+"""Writes docs/python-reference.md from the docstrings of the package. A test fails if the page is not up to date."""
+
+from __future__ import annotations
+
+import ast
+import re
+from pathlib import Path
+
+HERE = Path(__file__).resolve().parent
+PAGE = HERE.parent.parent / "docs/python-reference.md"
+NAMES = {
+    "app": ["connect", "Trine"],
+    "tasks": ["Task", "Sender"],
+    "jobs/queue": ["Queue", "Sent"],
+    "jobs/options": ["Options"],
+    "jobs/job": ["Job"],
+    "writes": ["Set", "Add", "Delete"],
+    "locks": ["Lock", "Held", "Election", "Leader"],
+    "cache": ["Cache"],
+    "near/__init__": ["Near", "NearStats"],
+    "cached": ["Cached"],
+    "testing/__init__": ["connect", "Testing", "job", "use"],
+}
+SPECIAL = {"__aenter__": "async with {}", "__aiter__": "async for job in {}", "__call__": "{}(...)"}
+HEAD = """# Python reference
+
+`protocol/python/reference.py` writes this page from the docstrings. [Python](python.md) is the introduction, and has the [errors](python.md#errors).
+`trine.sync` has the same names without `await`. A `Duration` is seconds or a `timedelta`."""
+
+Function = ast.FunctionDef | ast.AsyncFunctionDef
+
+
+def prose(node: ast.ClassDef | Function) -> list[str]:
+    """The paragraphs of a docstring. Lines such as `name: Meaning.` become a list."""
+    text = ast.get_docstring(node)
+    if not text:
+        raise ValueError(f"{node.name} has no docstring")
+    return [re.sub(r"^(\w+): ", r"- `\1`: ", re.sub(r"\n +", " ", part), flags=re.MULTILINE) for part in text.split("\n\n")]
+
+
+def function(node: Function, owner: str) -> list[str]:
+    marks = [ast.unparse(mark) for mark in node.decorator_list]
+    if node.name in SPECIAL:
+        return [f"**`{SPECIAL[node.name].format(owner)}`**", *prose(node)]
+    if node.name.startswith("_") or "overload" in marks:
+        return []
+    returns = ast.unparse(node.returns) if node.returns else "None"
+    arguments = re.sub(r"^self(, )?", "", ast.unparse(node.args)).replace("=", " = ")
+    awaited = "await " if isinstance(node, ast.AsyncFunctionDef) and not returns.startswith("AsyncIterator") else ""
+    rest = f"-> {returns}" if "property" in marks else f"({arguments}) -> {returns}"
+    return [f"**`{awaited}{owner}.{node.name}`** `{rest}`", *prose(node)]
+
+
+def members(node: ast.ClassDef) -> list[str]:
+    fields = [f"`{ast.unparse(field)}`" for field in node.body if isinstance(field, ast.AnnAssign)]
+    parts = [*prose(node), *([f"Types: {', '.join(fields)}."] if fields else [])]
+    owner = "t" if node.name == "Trine" else node.name.lower()
+    return parts + [part for method in node.body if isinstance(method, Function) for part in function(method, owner)]
+
+
+def page() -> str:
+    links, parts = [], []
+    for module, names in NAMES.items():
+        tree = ast.parse((HERE / f"src/trine/{module}.py").read_text(encoding="utf-8"))
+        found = {node.name: node for node in tree.body if isinstance(node, (ast.ClassDef, ast.FunctionDef))}
+        package = "trine.testing" if module.startswith("testing") else "trine"
+        for node in (found[name] for name in names):
+            title = f"{package}.{node.name}".removeprefix("trine.")
+            links.append(f"[{title}](#{title.lower().replace('.', '')})")
+            parts += [f"## {title}", *(members(node) if isinstance(node, ast.ClassDef) else function(node, package))]
+    return "\n\n".join([HEAD, " ·\n".join(links), *parts]) + "\n"
+
+
+if __name__ == "__main__":
+    PAGE.write_text(page(), encoding="utf-8")

@@ -1,0 +1,313 @@
+"""One call: chooses the node for a command, and repeats the command while that is safe.
+
+             +------------------- wait a little, choose an endpoint -----------------+
+             v                                                                       |
+    --> [attempt] -- answer ------------------------------------------> done         |
+             |                                                                       |
+             +-- not sent, or an error with the outcome NotDone ---------------------+
+             +-- an error with the outcome Refused -------------------> that error   |
+             +-- connection lost, or OutcomeUnknown                                  |
+             |      idempotent, or in a session --------------------- same number ---+
+             |      otherwise ------------------------------------> OutcomeUnknown   |
+             +-- SessionExpired                                                      |
+                    first attempt --------------- new session, new number -----------+
+                    an earlier attempt has an unknown outcome -----> SessionExpired
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple
+
+from . import wire
+from .clock import lease_time
+from .connection import GRACE_S, Connection, Failure, Request
+from .errors import (
+    DeadlineExceeded,
+    InvalidArgument,
+    LockTimeout,
+    NoLeader,
+    NotDone,
+    NotLeader,
+    NotReady,
+    OutcomeUnknown,
+    Refused,
+    SessionExpired,
+    ShuttingDown,
+    StillWaiting,
+    TooManyInFlight,
+    TrineError,
+    Unknown,
+    WaitCancelled,
+)
+from .routes import Backoff, Endpoint, group_of
+from .session import Session
+from .within import within
+
+if TYPE_CHECKING:
+    from .client import Client
+
+# Cache commands that concern a group and not the cache of the asked node.
+OF_GROUP = (wire.ListKeys, wire.Evacuate)
+# These are answered from the disk or the connection of one node.
+OF_NODE = (wire.Backup, wire.BackupRead, wire.Subscribe, wire.Credit, wire.Unsubscribe)
+STAY_AT_NODE = {kind for kind, command in wire.COMMANDS.items() if kind in OF_NODE or (command.about == "cache" and kind not in OF_GROUP)}
+# How long to try to cancel a wait. After that, the cluster has given up the waiter by itself.
+CANCEL_S = 20.0
+# One request waits no longer than this. It is how long a node of version 0.1.0 may keep what nobody waits for.
+WAIT_S_MAX = 5.0
+
+Verdict = Literal["give up", "again", "in a new session"]
+
+
+class Waited(NamedTuple):
+    """The answer to a command that waited, an instant before it took effect, and the session it belongs to."""
+
+    answer: Any
+    after: float
+    session: Session | None
+
+
+def judge(repeat: str, in_session: bool, maybe_done: bool, failure: Failure) -> Verdict:
+    """What to do after a failure. `maybe_done`: an earlier attempt may have been executed."""
+    if_repeatable: Verdict = "again" if repeat == "Freely" or (repeat == "InSession" and in_session) else "give up"
+    error = failure.error
+    if failure.how == "cut off":
+        return "give up" if isinstance(error, DeadlineExceeded) else if_repeatable
+    if isinstance(error, NotDone):
+        return "again"
+    if isinstance(error, OutcomeUnknown):
+        return if_repeatable
+    if isinstance(error, SessionExpired) and in_session and not maybe_done:
+        return "in a new session"
+    return "give up"
+
+
+def may_be_done(failure: Failure) -> bool:
+    """Whether the request may have been executed despite the failure."""
+    return failure.how == "cut off" or (failure.how == "answered" and isinstance(failure.error, OutcomeUnknown))
+
+
+def is_of_endpoint(failure: Failure) -> bool:
+    """Whether the failure concerns the endpoint and not the request."""
+    if failure.how == "answered":
+        return isinstance(failure.error, (NotLeader, NoLeader, NotReady, ShuttingDown))
+    return not isinstance(failure.error, TooManyInFlight)
+
+
+class Call:
+    """A request and the state of its attempts."""
+
+    def __init__(self, client: Client, request: Request[Any], late: Callable[[Any], None] | None = None) -> None:
+        self.client, self.request, self.late = client, request, late
+        self.repeat = wire.COMMANDS[type(request)].repeat
+        self.cache = client.cache if type(request) in STAY_AT_NODE else None
+        if type(request) is wire.Transact and request.write:
+            self.repeat, self.cache = "Never", client.cache
+        self.waits = type(request) is wire.Acquire and request.wait_ms > 0
+        # A dequeue that waits has no session. It may be repeated: messages in a lost answer return by themselves.
+        self.is_poll = (type(request) is wire.Dequeue and request.wait_ms > 0) or type(request) is wire.GetOrFill
+        self.group: int | None = None
+        self.until = 0.0
+        self.session: Session | None = None
+        self.sequence = self.hops = 0
+        self.maybe_done = False
+        self.backoff: Backoff | None = None
+
+    async def run(self, within_s: float, anywhere: bool) -> Any:
+        ring = self.client.ring or await self.client.start()
+        if anywhere:
+            self.cache = None
+        # A request that stays at its node needs no group, and hashing a new key takes longer than the rest of the call.
+        if self.cache is None:
+            self.group = group_of(ring, self.request)
+        self.until = time.monotonic() + within_s
+        try:
+            while True:
+                target = self.target()
+                try:
+                    return await self.attempt(target, within_s)
+                except Failure as failure:
+                    verdict = judge(self.repeat, self.session is not None, self.maybe_done, failure)
+                    self.maybe_done = self.maybe_done or may_be_done(failure)
+                    await self.prepare(verdict, target, failure)
+                within_s = max(self.until - time.monotonic(), 0.001)
+        finally:
+            self.free()
+
+    async def prepare(self, verdict: Verdict, target: Endpoint, failure: Failure) -> None:
+        """Waits until the next attempt, or raises the error for the caller."""
+        if verdict == "give up":
+            raise self.last_word(failure) from None
+        if verdict == "in a new session" and self.session and self.group is not None:
+            self.client.leave(self.group, self.waits, self.session, ended=True)
+            self.free()
+        wait_s = self.reroute(target, failure)
+        if time.monotonic() + wait_s >= self.until:
+            raise self.last_word(failure) from None
+        if wait_s:
+            await asyncio.sleep(wait_s)
+
+    def target(self) -> Endpoint:
+        known = self.cache or self.client.routes.leaders.get(self.group)
+        if known:
+            return known
+        self.client.refresh(self.group)
+        return self.client.routes.preferred
+
+    async def attempt(self, target: Endpoint, within_s: float, grace_s: float = GRACE_S) -> Any:
+        endpoint = self.client.routes.for_waits(target) if self.is_poll else target
+        connection = endpoint.latest
+        if connection is None or connection.lost:
+            try:
+                connection = await endpoint.connection(within_s)
+            except TrineError as error:
+                raise Failure("not sent", error) from error
+        if self.repeat == "InSession" and self.group is not None and self.session is None and not self.is_poll:
+            session = self.client.sessions.get((self.group, self.waits))
+            if session and session.has_room():
+                self.sequence, self.session = session.take(), session
+            else:
+                await self.begin(connection, within_s)
+        remaining_ms = min(int(within_s * 1000), wire.DEADLINE_MS_MAX) or 1
+        session, sent = self.session, lease_time()
+        header = session.header(self.sequence, remaining_ms) if session else (remaining_ms, 0, 0, 0)
+        try:
+            answer = await connection.request(header, self.request, remaining_ms / 1000 + grace_s, self.late)
+        except asyncio.CancelledError:
+            if self.is_poll:
+                self.client.spawn(endpoint.leave(WAIT_S_MAX + 1))
+            raise
+        if session and not self.waits:
+            session.renew(sent)
+        return answer
+
+    async def begin(self, connection: Connection, within_s: float) -> None:
+        """Takes a sequence for the command, which every attempt has."""
+        assert self.group is not None
+        while self.session is None:
+            session = await self.client.session(self.group, self.waits, connection, min(within_s, self.client.deadline_s))
+            if self.waits and not session.has_room():
+                # An acquire that waits for long fills the window, so the others go on in another session.
+                self.client.leave(self.group, self.waits, session, ended=False)
+                continue
+            while not session.has_room():
+                try:
+                    await within(session.room(), within_s)
+                except asyncio.TimeoutError:
+                    raise Failure("not sent", TooManyInFlight("the session's window is full")) from None
+            self.sequence, self.session = session.take(), session
+
+    def free(self) -> None:
+        if self.session:
+            self.session.free(self.sequence)
+            self.session = None
+
+    def reroute(self, target: Endpoint, failure: Failure) -> float:
+        """Chooses the endpoint of the next attempt. Returns how long to wait before it, which is zero for one not yet tried in this round."""
+        routes, error = self.client.routes, failure.error
+        if is_of_endpoint(failure):
+            routes.forget(self.group, target)
+            if self.cache:
+                if self.client.settings.cache_any:
+                    self.cache = routes.after(self.cache)
+            elif isinstance(error, NotLeader) and error.hint and self.group is not None:
+                routes.learn(self.group, error.hint)
+        if self.target() is not target and self.hops < len(routes.configured):
+            self.hops += 1
+            return 0.0
+        self.hops = 0
+        self.backoff = self.backoff or Backoff()
+        return max(self.backoff.next(), error.retry_after_ms / 1000)
+
+    def last_word(self, failure: Failure) -> TrineError:
+        """The error for the caller. If an earlier attempt may have been executed, the failure of the last one does not settle the outcome."""
+        error = failure.error
+        answered = failure.how == "answered" and isinstance(error, Refused)
+        if not self.maybe_done or answered or self.repeat == "Freely" or isinstance(error, Unknown):
+            return error
+        return OutcomeUnknown(f"an attempt was cut off, and the last one ended so: {error}")
+
+    # Waiting for a lock.
+
+    async def run_waiting(self, slice_s: float, total_s: float) -> Waited:
+        assert self.client.ring
+        self.group, self.until = group_of(self.client.ring, self.request), time.monotonic() + total_s
+        after = lease_time()
+        try:
+            while True:
+                target, sent = self.target(), lease_time()
+                within_s = min(slice_s, max(self.until - time.monotonic(), 0.001))
+                try:
+                    answer = await self.attempt(target, within_s, grace_s=1.0)
+                    session = self.session
+                    if session:
+                        session.renew(after)
+                    self.free()
+                    return Waited(answer, after, session)
+                except Failure as failure:
+                    if isinstance(failure.error, StillWaiting):
+                        # The grant happens after this, so the lease counts from here.
+                        after, self.maybe_done, self.backoff = sent, True, Backoff()
+                        if self.session:
+                            self.session.renew(sent)
+                        if time.monotonic() >= self.until:
+                            raise LockTimeout("the lock did not become free in time") from None
+                        continue
+                    if isinstance(failure.error, WaitCancelled):
+                        # Nobody else can cancel this wait, so the cluster gave it up because it did not hear from us for a moment.
+                        self.free()
+                        after, self.maybe_done = lease_time(), False
+                        verdict: Verdict = "again"
+                    else:
+                        verdict = self.judge_slice(failure)
+                    if isinstance(failure.error, Refused) and verdict == "give up":
+                        self.free()  # there is nothing to cancel
+                    await self.prepare(verdict, target, failure)
+        finally:
+            self.take_back()
+
+    def judge_slice(self, failure: Failure) -> Verdict:
+        in_session = self.session is not None
+        if isinstance(failure.error, DeadlineExceeded):
+            # The slice ended without an answer.
+            self.maybe_done = True
+            return "again" if in_session or self.repeat == "Freely" else "give up"
+        verdict = judge(self.repeat, in_session, self.maybe_done, failure)
+        self.maybe_done = self.maybe_done or may_be_done(failure)
+        return verdict
+
+    def take_back(self) -> None:
+        """Cancels a wait without a result, and releases what was granted meanwhile."""
+        session, self.session = self.session, None
+        if session is None:
+            return
+        if isinstance(self.request, wire.Acquire):
+            self.client.spawn(self._cancel(self.request, session))
+        else:
+            session.free(self.sequence)
+
+    async def _cancel(self, acquire: wire.Acquire, session: Session) -> None:
+        cancel = wire.Cancel(acquire.lock, self.sequence, acquire.client, True, acquire.also)
+        sequence, until = session.take(), time.monotonic() + CANCEL_S
+        try:
+            while time.monotonic() < until:
+                endpoint = self.client.routes.leader_or_preferred(self.group)
+                try:
+                    connection = await endpoint.connection(2.0)
+                    await connection.request(session.header(sequence, 2000), cancel, 2.0)
+                    return
+                except TrineError:
+                    self.client.routes.forget(self.group, endpoint)
+                except Failure as failure:
+                    if isinstance(failure.error, (SessionExpired, InvalidArgument)):
+                        return
+                    if is_of_endpoint(failure):
+                        self.client.routes.forget(self.group, endpoint)
+                await asyncio.sleep(0.1)
+        finally:
+            # Its sequence stays in use until here, so that the cluster still remembers the wait.
+            session.free(sequence)
+            session.free(self.sequence)

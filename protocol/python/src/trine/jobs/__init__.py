@@ -1,0 +1,15 @@
+"""Queues and their jobs.
+
+    await t.queue("mail").send({"to": "ann"}, delay=60)
+
+    async for job in t.queue("mail"):
+        async with job:                # hides it for as long as the body runs, then acknowledges it; gives it back after an exception
+            await deliver(job.json())
+"""
+
+from .job import Job, give_back
+from .options import Options, checked, options_to_wire
+from .queue import POLL_S, VISIBILITY, Queue, Sent
+from .record import Dead
+
+__all__ = ["POLL_S", "VISIBILITY", "Dead", "Job", "Options", "Queue", "Sent", "checked", "give_back", "options_to_wire"]

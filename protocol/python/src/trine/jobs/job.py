@@ -1,0 +1,319 @@
+"""A delivery, and what its worker can do with it."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import Sequence
+from contextlib import nullcontext
+from functools import cached_property
+from types import TracebackType
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from .. import wire
+from ..bodies import dump, load, to_bytes
+from ..cache import if_token_of
+from ..client import Caller
+from ..connection import Request
+from ..errors import InvalidArgument, Lost, OutcomeUnknown, Refused, StaleReceipt, TrineError, UnknownCommand
+from ..guards import Guard, before_write
+from ..hold import Duration, Hold, ms
+from ..locks import Held
+from ..placement import tag_of
+from ..tracing import Processing
+from ..writes import Set, Write, write_to_wire
+from .options import Options, options_to_wire, with_headers
+from .record import BOOKMARK, RESULT, Record
+
+if TYPE_CHECKING:
+    from typing_extensions import Self, Unpack
+
+A = TypeVar("A")
+
+
+async def give_back(caller: Caller, queue: str, deliveries: Sequence[wire.Delivery]) -> None:
+    """Returns deliveries that nobody has seen. Nodes that cannot do that count them as failed."""
+    if not deliveries:
+        return
+    receipts = [wire.Receipt(delivery.id, delivery.token) for delivery in deliveries]
+    try:
+        await caller.call(wire.GiveBack(queue, receipts))
+    except (UnknownCommand, InvalidArgument):
+        for receipt in receipts:
+            try:
+                await caller.call(wire.Nack(queue, receipt, 0, "nobody has seen it"))
+            except TrineError:
+                pass
+    except TrineError:
+        pass  # They return after their visibility timeout.
+
+
+class Job:
+    """A message that was delivered to this program, and is hidden from others for a while."""
+
+    def __init__(self, caller: Caller, queue: str, delivery: wire.Delivery, taken: float, visibility_ms: int) -> None:
+        self._caller, self._queue, self._delivery = caller, queue, delivery
+        self._taken, self._visibility_ms = taken, visibility_ms
+        self._is_settled = False
+        self._bodies: tuple[tuple[Guard, Processing], ...] = ()
+
+    # Many jobs are acknowledged at once and need neither of these two.
+
+    @cached_property
+    def _hold(self) -> Hold:
+        return Hold(f"job {self.id} of '{self.queue}'", self._extend, self._taken, self._visibility_ms)
+
+    @cached_property
+    def _record(self) -> Record:
+        return Record(self._caller, self.queue, self.id)
+
+    @property
+    def queue(self) -> str:
+        """The queue, or the partition of it."""
+        return self._queue
+
+    @property
+    def id(self) -> int:
+        """The number of the message, the same in each delivery."""
+        return self._delivery.id
+
+    @property
+    def token(self) -> int:
+        """The fencing token of this delivery, above that of every earlier one of this message."""
+        return self._delivery.token
+
+    @property
+    def attempt(self) -> int:
+        """Number of deliveries of the message, including this one."""
+        return self._delivery.deliveries
+
+    @property
+    def body(self) -> bytes:
+        """The message."""
+        return self._delivery.body
+
+    @property
+    def text(self) -> str:
+        """The message, read as UTF-8."""
+        return self.body.decode()
+
+    def json(self) -> Any:
+        """The message, read as JSON."""
+        return json.loads(self.body)
+
+    @property
+    def headers(self) -> dict[str, str]:
+        """The headers, as they were sent."""
+        return dict(self.attributes.headers)
+
+    @property
+    def attributes(self) -> wire.Attributes:
+        """Its priority, key and tenant."""
+        return self._delivery.attributes or wire.Attributes()
+
+    @property
+    def is_lost(self) -> bool:
+        """Whether the job may be another's by now."""
+        return self._hold.why_lost is not None
+
+    def check(self) -> None:
+        """Raises `Lost` if the job may be another's by now."""
+        if self._hold.why_lost:
+            raise self._hold.lost()
+
+    async def tag(self) -> str:
+        """A `{tag}` that puts a key, a queue or a lock into the group of this job, also if its queue is a partition."""
+        return tag_of(self.queue, await self._caller.groups())
+
+    async def bookmark(self, default: Any = None) -> Any:
+        """What this or an earlier worker of the message saved last, as the type of `default`; `default` if nobody has saved anything."""
+        saved = await self._record.read(BOOKMARK)
+        if saved is None:
+            # If another worker has finished the job, this one must not begin it again.
+            self.check()
+            return default
+        return load(json.loads(saved), type(default))
+
+    async def save(self, bookmark: object, *, keep: Duration = 604_800) -> None:
+        """Stores how far the work has come, on a majority of the nodes. Raises `Lost`, and stores nothing, if the job is another's by now.
+
+        keep: The bookmark is deleted after the acknowledgement, or after this time, by default a week; 0 for no limit.
+        """
+        self.check()
+        before_write()
+        try:
+            await self._record.save(self._named, dump(bookmark), keep)
+        except StaleReceipt as refused:
+            self._hold.lose(str(refused))
+            raise self._hold.lost() from refused
+
+    async def ack(
+        self,
+        *,
+        if_token: Held | None = None,
+        if_delivery: Job | None = None,
+        release: Held | None = None,
+        write: Write | None = None,
+        result: object = ...,
+        keep: Duration = 3600,
+    ) -> None:
+        """The work is done: removes the message. Everything that is named here happens in the same step, and needs the queue's `{tag}`.
+
+        if_token: A lock that has to be held at that time. Otherwise the message stays. Beside `release` or `if_delivery`, and without a
+            write or a result, only this process checks it.
+        if_delivery: Another job that has to be this worker's at that time.
+        release: A lock to release.
+        write: A `Set`, `Add` or `Delete` of one key.
+        result: A value for `Queue.result`, in place of `write`.
+        keep: The result expires after this time; 0 for no limit.
+        """
+        before_write()
+        if result is not ...:
+            if write:
+                raise ValueError("one step writes one key: give `write` or `result`, not both")
+            write = Set(await self._record.key(), dump(result), keep, content_type=RESULT)
+        if release or write or if_delivery:
+            if if_token and if_token is not release and not write:
+                if_token.check()
+            try:
+                await self._hand_off(None, (), write_to_wire(write, if_token_of(if_token)) if write else None, release, if_delivery)
+            except OutcomeUnknown:
+                # There is a result exactly if the message is acknowledged.
+                if result is ... or release or not await self._record.has_result(dump(result)):
+                    raise
+                self._end()
+        else:
+            await self._settle(wire.Ack(self._queue, {"Receipt": self._delivery[:2]}, if_token_of(if_token)))
+        if result is ...:
+            self._drop_bookmark()
+
+    async def nack(self, reason: str = "", *, delay: Duration | None = None) -> None:
+        """Returns the message to the queue, for another attempt after `delay`, or after the back-off of the message or the queue."""
+        await self._settle(wire.Nack(self.queue, self._receipt, None if delay is None else ms(delay), _reason(reason)))
+
+    async def reject(self, reason: str = "") -> None:
+        """Marks the message dead, because nobody can process it."""
+        await self._settle(wire.Nack(self.queue, self._receipt, None, _reason(reason), True))
+
+    async def extend(self) -> None:
+        """Hides the message for another visibility timeout. `async with job` does so by itself."""
+        await self._hold.renew()
+
+    async def hand_off(
+        self,
+        queue: str,
+        body: object,
+        *,
+        if_token: Held | None = None,
+        if_delivery: Job | None = None,
+        release: Held | None = None,
+        write: Write | None = None,
+        **options: Unpack[Options],
+    ) -> wire.Enqueued:
+        """Acknowledges this job, sends the one that follows from it, releases a lock and writes a key, in one step: all of it or nothing.
+
+        All names need a common `{tag}`, such as `{order}paid` and `{order}ship`. The arguments are those of `ack` and `Queue.send`.
+        """
+        before_write()
+        enqueue = wire.Enqueue(queue, to_bytes(body), if_token_of(if_token), options_to_wire(options))
+        written = write_to_wire(write) if write else None
+        enqueued = await with_headers(queue, options, lambda headers: self._hand_off(enqueue, headers, written, release, if_delivery))
+        assert enqueued
+        self._drop_bookmark()
+        return enqueued
+
+    @property
+    def _named(self) -> wire.QueueReceipt:
+        return wire.QueueReceipt(self._queue, self._receipt)
+
+    @property
+    def _receipt(self) -> wire.Receipt:
+        return wire.Receipt(self._delivery.id, self._delivery.token)
+
+    async def _extend(self) -> None:
+        await self._caller.call(wire.Extend(self.queue, self._receipt, self._visibility_ms))
+
+    async def _hand_off(
+        self, enqueue: wire.Enqueue | None, headers: Sequence[wire.Header], write: wire.CacheWrite | None, release: Held | None, other: Job | None
+    ) -> wire.Enqueued | None:
+        step = {"Release": wire.Release(release.name, release.holder, release.token, b"", release._acquire.also)} if release else None
+        # A renewal may be refused because of this very step, before its answer is here. That is no loss.
+        with self._hold.ending(), release._ending() if release else nullcontext():
+            if headers or write or other:
+                transact = wire.Transact(other._named if other else None, self._named, enqueue, headers, step, None, write)
+                enqueued = (await self._transact(transact)).enqueued
+            else:
+                enqueued = (await self._caller.call(wire.HandOff(self._named, enqueue, step))).enqueued
+            self._end()
+            if release:
+                release._finish()
+        return enqueued
+
+    async def _transact(self, transact: wire.Transact) -> wire.Transacted:
+        try:
+            return await self._caller.call(transact, anywhere=True)
+        except OutcomeUnknown as unknown:
+            if not transact.write:
+                raise
+            # A step with a write has no session. But a message is acknowledged only once, so a second attempt does nothing twice.
+            try:
+                return await self._caller.call(transact, anywhere=True)
+            except TrineError as error:
+                raise unknown from error
+
+    async def _settle(self, request: Request[A]) -> A:
+        answer = await self._caller.call(request)
+        self._end()
+        return answer
+
+    def _end(self) -> None:
+        """The cluster has what became of this job."""
+        self._is_settled = True
+        if "_hold" in self.__dict__:
+            self._hold.stop()
+
+    def _drop_bookmark(self) -> None:
+        if "_record" in self.__dict__ and self._record.version:
+            self._caller.spawn(self._record.remove())
+
+    def _check_unless_settled(self) -> None:
+        if not self._is_settled:
+            self.check()
+
+    async def __aenter__(self) -> Self:
+        """Hides the message while the body runs, and acknowledges it at the end. An exception returns it to the queue, with the reason."""
+        self._hold.start(asyncio.current_task())
+        self._bodies += ((Guard(self._check_unless_settled), Processing(self.queue, self.id, self.attempt, self.headers)),)
+        return self
+
+    async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
+        (guard, processing), self._bodies = self._bodies[-1], self._bodies[:-1]
+        guard.end()
+        try:
+            await self._leave(kind, error, trace)
+        except BaseException as raised:
+            processing.end(raised)
+            raise
+        processing.end(error)
+
+    async def _leave(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
+        if self._is_settled:
+            return
+        self._hold.leave(kind, error, trace)
+        if kind is None:
+            try:
+                await self.ack()
+            except Refused as refused:
+                raise Lost(f"job {self.id} of '{self.queue}' was lost before it was acknowledged: {refused}") from refused
+        else:
+            is_failure = issubclass(kind, Exception)
+            try:
+                # A job that was interrupted is not to blame.
+                await self.nack(f"{kind.__name__}: {error}" if is_failure else "the worker stops", delay=None if is_failure else 0)
+            except TrineError:
+                pass  # It returns after its visibility timeout.
+
+
+def _reason(text: str) -> str:
+    """The start of a text that is not too long for the history of a message."""
+    return text.encode()[: wire.REASON_BYTES_MAX].decode(errors="ignore")

@@ -1,0 +1,87 @@
+"""The options and headers of a message."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from datetime import datetime
+from typing import TypedDict, TypeVar
+
+from .. import tracing, wire
+from ..errors import InvalidArgument, TooLarge, UnknownCommand
+from ..hold import Duration, ms
+
+A = TypeVar("A")
+
+
+class Options(TypedDict, total=False):
+    """How a message is sent.
+
+    priority: 0 to 31; higher priorities are delivered first.
+    key: Messages with the same key are delivered in order, one at a time.
+    delay: The earliest delivery, from now.
+    at: The earliest delivery, as an instant.
+    ttl: The message expires if it is not delivered within this time.
+    dedup_id: Another message with this id within the queue's window is not stored.
+    tenant: The tenant that the message counts for, if the queue is fair.
+    max_deliveries: The message is dead after this many deliveries; 0 for the maximum of the queue.
+    back_off: How long it waits after a failed delivery: one time, or the first and the longest of times that double.
+    headers: Texts by name, 4 KiB in all, which every delivery has as they were sent.
+    """
+
+    priority: int
+    key: str
+    delay: Duration
+    at: datetime
+    ttl: Duration
+    dedup_id: str
+    tenant: str
+    max_deliveries: int
+    back_off: Duration | tuple[Duration, Duration]
+    headers: Mapping[str, str]
+
+
+def checked(options: Options) -> Options:
+    unknown = options.keys() - Options.__annotations__.keys()
+    if unknown:
+        raise TypeError(f"unknown options: {', '.join(sorted(unknown))}; there are {', '.join(Options.__annotations__)}")
+    return options
+
+
+def options_to_wire(options: Options) -> wire.EnqueueOptions | None:
+    if not options or checked(options).keys() == {"headers"}:
+        return None
+    back_off: wire.BackOff | None = None
+    if "back_off" in options:
+        asked = options["back_off"]
+        # A fifth of each wait is random, so that what failed together does not come back together.
+        back_off = {"Exponential": (ms(asked[0]), ms(asked[1]), 20)} if isinstance(asked, tuple) else {"Fixed": (ms(asked),)}
+    return wire.EnqueueOptions(
+        options.get("priority", 0),
+        options.get("key", ""),
+        options.get("tenant", ""),
+        ms(options.get("delay", 0)),
+        round(options["at"].timestamp() * 1000) if "at" in options else 0,
+        ms(options.get("ttl", 0)),
+        options.get("dedup_id", ""),
+        options.get("max_deliveries", 0),
+        back_off,
+    )
+
+
+def headers_to_wire(headers: Mapping[str, str]) -> list[wire.Header]:
+    for name, value in headers.items():
+        if not isinstance(name, str) or not isinstance(value, str):
+            raise TypeError(f"the name and the value of a header are texts, not {name!r:.100} and {value!r:.100}")
+    return [wire.Header(name, value) for name, value in headers.items()]
+
+
+async def with_headers(queue: str, options: Options, send: Callable[[Sequence[wire.Header]], Awaitable[A]]) -> A:
+    """Sends a message with its own headers and those of the current trace."""
+    own = options.get("headers") or {}
+    with tracing.sending(queue) as of_trace:
+        if of_trace and "traceparent" not in own:
+            try:
+                return await send(headers_to_wire({**of_trace, **own}))
+            except (UnknownCommand, InvalidArgument, TooLarge):
+                pass  # The cluster is too old for headers, or there is no room. The message matters more than its trace.
+        return await send(headers_to_wire(own))

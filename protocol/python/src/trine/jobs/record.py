@@ -1,0 +1,102 @@
+"""The record of a job: one cache key in the group of its queue, such as `{mail}:job:41`.
+
+    absent -- save --> bookmark -- ack with a result --> result -- its time is over --> absent
+                          '------- ack without one, or its time is over --------------> absent
+
+Only the present delivery may write it. Bookmark and result share the key, so that the one write of an acknowledgement replaces the one with
+the other. Any node serves it: a job must not depend on the node whose cache the program has chosen.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import time
+from contextlib import suppress
+from typing import Any
+
+from .. import wire
+from ..client import Caller
+from ..errors import ConditionFailed, Forbidden, Refused, TrineError, Unknown
+from ..hold import Duration, ms
+from ..placement import tag_of
+from ..routes import Backoff
+from ..writes import Set, write_to_wire
+
+BOOKMARK = "application/vnd.trine.bookmark+json"
+RESULT = "application/vnd.trine.result+json"
+# The pauses between two looks for a result double within these bounds.
+LOOK_S_MIN, LOOK_S_MAX = 0.005, 0.25
+
+
+class Dead(Refused):
+    """The message is dead, so it has no result. The hint is the reason that its last worker gave."""
+
+
+def key_of(queue: str, identity: int, groups: int) -> str:
+    return f"{tag_of(queue, groups)}:job:{identity}"
+
+
+class Record:
+    def __init__(self, caller: Caller, queue: str, identity: int) -> None:
+        self._caller, self._queue, self._identity = caller, queue, identity
+        self._saving = asyncio.Lock()
+        # As last seen; None if the key was absent.
+        self.version: wire.Version | None = None
+
+    async def key(self) -> str:
+        return key_of(self._queue, self._identity, await self._caller.groups())
+
+    async def read(self, content_type: str) -> bytes | None:
+        """The value, if it is of that kind."""
+        got = await self._caller.call(wire.Get(await self.key()), anywhere=True)
+        self.version = None if got.value is None else got.version
+        return got.value if got.content_type == content_type else None
+
+    async def save(self, delivery: wire.QueueReceipt, value: bytes, keep: Duration) -> None:
+        """Each write names the version that it replaces. So it may be repeated: an attempt that arrives late cannot undo a later bookmark."""
+        async with self._saving:
+            key, until, backoff = await self.key(), time.monotonic() + self._caller.deadline_s, Backoff()
+            while True:
+                write = write_to_wire(Set(key, value, keep, self.version or "Absent", BOOKMARK))
+                try:
+                    self.version = (await self._caller.call(wire.Transact(if_delivery=delivery, write=write), anywhere=True)).version
+                    return
+                except (ConditionFailed, Unknown):
+                    if time.monotonic() >= until:
+                        raise
+                await asyncio.sleep(backoff.next())
+                await self.read(BOOKMARK)
+
+    async def has_result(self, value: bytes) -> bool:
+        """Whether this result is certainly stored."""
+        try:
+            return await self.read(RESULT) == value
+        except TrineError:
+            return False
+
+    async def remove(self) -> None:
+        with suppress(TrineError):  # It expires by itself.
+            await self._caller.call(wire.Delete(await self.key(), through=True), anywhere=True)
+
+    async def result(self, timeout: Duration | None) -> Any:
+        until = float("inf") if timeout is None else time.monotonic() + ms(timeout) / 1000
+        pause_s, may_peek = LOOK_S_MIN, True
+        while (value := await self.read(RESULT)) is None:
+            left_s = until - time.monotonic()
+            if may_peek and (pause_s == LOOK_S_MAX or left_s <= 0):
+                try:
+                    await self._check_alive()
+                except Forbidden:
+                    may_peek = False
+            if left_s <= 0:
+                raise TimeoutError(f"job {self._identity} of '{self._queue}' has no result yet, or none any more")
+            await asyncio.sleep(min(pause_s, left_s))
+            pause_s = min(2 * pause_s, LOOK_S_MAX)
+        return json.loads(value)
+
+    async def _check_alive(self) -> None:
+        peek = wire.Peek(self._queue, "Dead", after=max(0, self._identity - 1), count_max=1)
+        for message in (await self._caller.call(peek)).messages:
+            if message.id == self._identity and message.dead:
+                raise Dead(f"job {message.id} of '{self._queue}' is dead: {message.dead.note or message.dead.reason}", 0, message.dead.note)

@@ -1,0 +1,85 @@
+"""Near copies: values in the memory of this process, which are read without a request and are never stale.
+
+A write of the key on any node waits until this process has dropped its copy, or until the lease of its copies has expired. So a process
+that is suspended, or blocks its event loop, delays a writer by up to one lease, and does not use its copies afterwards.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, NamedTuple
+
+from .. import wire
+from .kept import NOTHING
+
+if TYPE_CHECKING:
+    from ..client import Caller
+
+# A hit awaits nothing. After this many the event loop gets a turn, so that a loop of reads does not hold up notices and renewals.
+HITS_PER_TURN = 256
+
+
+class NearStats(NamedTuple):
+    """What near copies have saved and what they take.
+
+    hits: Reads from the memory of this process.
+    misses: Reads that needed a node.
+    copies: Number of copies.
+    bytes: Their size.
+    """
+
+    hits: int
+    misses: int
+    copies: int
+    bytes: int
+
+
+class Near:
+    """Reads the cache from copies in this process. A read sees every write that was answered before it began."""
+
+    def __init__(self, caller: Caller) -> None:
+        self._caller, self._kept = caller, NOTHING
+        self._hits = self._misses = 0
+
+    async def get(self, key: str) -> bytes | None:
+        """The value, or None. The absence of a key is kept like a value."""
+        got = self._kept.read(key)
+        if got is None:
+            return (await self._fetch(key)).value
+        self._hits += 1
+        if not self._hits % HITS_PER_TURN:
+            await asyncio.sleep(0)
+        return got.value
+
+    async def read(self, key: str) -> wire.Got:
+        """The value with its version and content type."""
+        got = self._hit(key)
+        if got is None:
+            return await self._fetch(key)
+        if not self._hits % HITS_PER_TURN:
+            await asyncio.sleep(0)
+        return got
+
+    @property
+    def stats(self) -> NearStats:
+        """Hits, misses, and the number and size of the copies."""
+        return NearStats(self._hits, self._misses, len(self._kept.copies), self._kept.bytes)
+
+    def _hit(self, key: str) -> wire.Got | None:
+        """The valid copy of a key. Any thread may ask."""
+        got = self._kept.read(key)
+        if got is not None:
+            self._hits += 1
+        return got
+
+    async def _fetch(self, key: str) -> wire.Got:
+        self._misses += 1
+        if link := await self._caller.link():
+            self._kept = link.kept
+            if got := await link.fetch(key, self._caller.deadline_s):
+                return got
+        # An ordinary read recovers from whatever went wrong, or reports it.
+        return await self._caller.call(wire.Get(key))
+
+    def _forget(self) -> None:
+        self._kept = NOTHING

@@ -1,0 +1,161 @@
+"""Which copies a connection has, and whether they are valid. The rules are those of `GetCopy` in the wire contract.
+
+- A copy is valid only until its group's lease expires, counted from before the request for the lease was sent.
+- A lease that has ended stays ended. Only a value that was requested afterwards begins another one.
+- A value is stored only if no notice about its key or a whole group has arrived since it was requested.
+- The copies stay within the given size.
+
+Only the event loop changes this state, but any thread may `read`. So a read does not reorder the copies: it marks one, and a marked copy
+gets a second chance when room is needed.
+"""
+
+from __future__ import annotations
+
+import os
+from collections import OrderedDict
+from dataclasses import dataclass
+from weakref import WeakSet
+
+from .. import wire
+from ..clock import certain_until, lease_time
+
+# What Python needs for a copy beyond its key and value.
+COPY_BYTES = 500
+
+
+@dataclass(slots=True)
+class Lease:
+    number: int
+    until: float = 0.0
+    is_used: bool = True
+
+    def prolong(self, sent: float, given: wire.CopyLease) -> None:
+        self.until = max(self.until, certain_until(sent, given.lease_ms))
+
+
+@dataclass(slots=True)
+class Copy:
+    got: wire.Got
+    lease: Lease
+    size: int
+    is_used: bool = False
+
+
+@dataclass(slots=True, eq=False)
+class Fetch:
+    """A read in progress."""
+
+    key: str
+    sent: float
+
+
+class Kept:
+    """The copies from one connection."""
+
+    def __init__(self, bytes_max: int) -> None:
+        self._bytes_max = bytes_max
+        self.bytes = 0
+        self.copies: OrderedDict[str, Copy] = OrderedDict()
+        self._leases: dict[int, Lease] = {}
+        self._to_store: set[Fetch] = set()
+        _ALL.add(self)
+
+    def read(self, key: str) -> wire.Got | None:
+        """The copy of a key, if it is valid. The clock is read after the lookup, because the process may be suspended in between."""
+        copy = self.copies.get(key)
+        if copy is None:
+            return None
+        lease = copy.lease
+        copy.is_used = lease.is_used = True
+        return copy.got if lease_time() < lease.until else None
+
+    def ask(self, key: str) -> Fetch:
+        """Begins a read from the node. `finish` ends it."""
+        fetch = Fetch(key, lease_time())
+        self._to_store.add(fetch)
+        return fetch
+
+    def finish(self, fetch: Fetch, answer: wire.CopyGot | None) -> None:
+        if fetch not in self._to_store:
+            return
+        self._to_store.remove(fetch)
+        if answer is None or answer.lease is None:
+            return
+        given = answer.lease
+        lease = self._leases.get(given.group)
+        if lease is None or lease.number < given.number:
+            self._end(given.group)
+            lease = self._leases[given.group] = Lease(given.number)
+        if lease.number == given.number:
+            lease.prolong(fetch.sent, given)
+            self._store(fetch.key, Copy(answer.got, lease, len(fetch.key) + len(answer.got.value or b"") + COPY_BYTES))
+
+    def _store(self, key: str, copy: Copy) -> None:
+        self._remove(key)
+        if copy.size > self._bytes_max:
+            return
+        chances = len(self.copies)  # other threads may go on marking
+        while self.bytes + copy.size > self._bytes_max:
+            name, oldest = next(iter(self.copies.items()))
+            if oldest.is_used and oldest.lease.until and chances:
+                oldest.is_used, chances = False, chances - 1
+                self.copies.move_to_end(name)
+            else:
+                self._remove(name)
+        self.copies[key] = copy
+        self.bytes += copy.size
+
+    def to_renew(self) -> list[tuple[int, Lease]]:
+        """The leases that were used since the last call, with their groups."""
+        used = [(group, lease) for group, lease in self._leases.items() if lease.is_used]
+        for _, lease in used:
+            lease.is_used = False
+        return used
+
+    def renewed(self, group: int, lease: Lease, sent: float, given: wire.CopyLease | None) -> None:
+        """An answer prolongs only the lease that it was asked for: a notice may have ended that meanwhile."""
+        if self._leases.get(group) is not lease:
+            return
+        if given and given.number == lease.number:
+            lease.prolong(sent, given)
+        else:
+            self._end(group)
+
+    def gone(self, notice: wire.CopiesGone) -> None:
+        """Drops the copies in a notice. Only after this may `DropCopies` be sent."""
+        if not notice.keys:
+            self._end(notice.group)
+            self._to_store.clear()
+        keys = set(notice.keys)
+        self._to_store = {fetch for fetch in self._to_store if fetch.key not in keys}
+        for key in keys:
+            self._remove(key)
+
+    def clear(self) -> None:
+        for group in list(self._leases):
+            self._end(group)
+        self._to_store.clear()
+        self.copies.clear()
+        self.bytes = 0
+
+    def _end(self, group: int) -> None:
+        if lease := self._leases.pop(group, None):
+            lease.until = 0.0
+
+    def _remove(self, key: str) -> None:
+        if copy := self.copies.pop(key, None):
+            self.bytes -= copy.size
+
+
+_ALL: WeakSet[Kept] = WeakSet()
+NOTHING = Kept(0)
+
+
+def _after_fork() -> None:
+    """The parent answers the notices, so a write would not wait for the child's copies."""
+    for kept in _ALL:
+        kept.clear()
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_after_fork)

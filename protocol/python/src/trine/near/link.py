@@ -1,0 +1,107 @@
+"""The connection that carries copies, their leases and the notices. If it is lost, so are its copies."""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+import time
+from collections.abc import Awaitable, Callable
+
+from .. import wire
+from ..clock import lease_time
+from ..codec import unpack
+from ..connection import Connection, Failure
+from ..errors import Forbidden, TrineError
+from ..routes import Backoff
+from .kept import Kept, Lease
+
+# A lease survives the loss of one renewal.
+RENEW_S = wire.COPY_LEASE_MS / 3000
+# The node notes each refusal, so the client remembers this many keys that it may not copy.
+FORBIDDEN_MAX = 4096
+
+
+class Link:
+    """A connection and its copies."""
+
+    def __init__(self, connection: Connection, bytes_max: int) -> None:
+        self.connection, self.kept = connection, Kept(bytes_max)
+        self._identity = secrets.randbits(64) | 1
+        self._forbidden: set[str] = set()
+        self._keeping = asyncio.get_running_loop().create_task(self._keep())
+        connection.on_push, connection.on_end = self._pushed, self._ended
+
+    async def fetch(self, key: str, within_s: float) -> wire.Got | None:
+        """Requests a value to keep. None if there is no usable answer."""
+        if key in self._forbidden:
+            return None
+        fetch, answer = self.kept.ask(key), None
+        try:
+            answer = await self.connection.request(wire.RequestHeader(), wire.GetCopy(key, self._identity), within_s)
+        except Failure as failure:
+            if isinstance(failure.error, Forbidden):
+                if len(self._forbidden) >= FORBIDDEN_MAX:
+                    self._forbidden.clear()
+                self._forbidden.add(key)
+        finally:
+            self.kept.finish(fetch, answer)
+        return answer.got if answer else None
+
+    def _pushed(self, code: int, body: bytes) -> None:
+        if code == wire.COPIES_GONE:
+            notice: wire.CopiesGone = wire.READERS[wire.CopiesGone](unpack(body))
+            self.kept.gone(notice)
+            # If this is lost, the writer waits until the lease expires.
+            self.connection.tell(wire.DropCopies(notice.group, self._identity, notice.notice))
+
+    def _ended(self) -> None:
+        self.kept.clear()
+        self._keeping.cancel()
+
+    async def _keep(self) -> None:
+        while not self.connection.lost:
+            await asyncio.gather(asyncio.sleep(RENEW_S), *(self._renew(group, lease) for group, lease in self.kept.to_renew()))
+
+    async def _renew(self, group: int, lease: Lease) -> None:
+        sent = lease_time()
+        try:
+            answer = await self.connection.request(wire.RequestHeader(), wire.KeepCopies(group, self._identity, lease.number), RENEW_S)
+        except Failure:
+            return  # The lease expires by itself.
+        self.kept.renewed(group, lease, sent, answer.lease)
+
+
+class Linker:
+    """Opens the link on demand. After a failed attempt, reads do not wait for the next one."""
+
+    def __init__(self, opening: Callable[[], Awaitable[Connection]], bytes_max: int) -> None:
+        self._open, self._bytes_max = opening, bytes_max
+        self._link: Link | None = None
+        self._opening: asyncio.Task[None] | None = None
+        self._retry_at = 0.0
+        self._backoff = Backoff()
+
+    async def link(self) -> Link | None:
+        if self._link and not self._link.connection.lost:
+            return self._link
+        self._link = None
+        if self._bytes_max and (self._opening is None or self._opening.done()) and time.monotonic() >= self._retry_at:
+            self._opening = asyncio.get_running_loop().create_task(self._attempt())
+        if self._opening and not self._retry_at:
+            await asyncio.wait([self._opening])
+        return self._link
+
+    async def _attempt(self) -> None:
+        try:
+            self._link = Link(await self._open(), self._bytes_max)
+        except TrineError:
+            self._retry_at = time.monotonic() + self._backoff.next()
+        else:
+            self._retry_at, self._backoff = 0.0, Backoff()
+
+    async def close(self) -> None:
+        if self._opening:
+            self._opening.cancel()
+            await asyncio.wait([self._opening])
+        if self._link:
+            await self._link.connection.drain(0)

@@ -1,0 +1,48 @@
+"""The spans of OpenTelemetry. These tests need opentelemetry-sdk, so they run only by name: `python3 -m unittest tests.telemetry`."""
+
+from __future__ import annotations
+
+import importlib
+from unittest.mock import patch
+
+import trine.sync
+
+from .cluster import OnMemory, taken
+
+
+class OpenTelemetry(OnMemory):
+    def setUp(self) -> None:
+        modules = ("trace", "trace.export", "trace.export.in_memory_span_exporter")
+        sdk, export, memory = (importlib.import_module(f"opentelemetry.sdk.{name}") for name in modules)
+        provider, self.exporter = sdk.TracerProvider(), memory.InMemorySpanExporter()
+        provider.add_span_processor(export.SimpleSpanProcessor(self.exporter))
+        self.tracer = provider.get_tracer("test")
+        # A provider that is set cannot be taken back.
+        provided = patch("opentelemetry.trace.get_tracer_provider", lambda: provider)
+        provided.start()
+        self.addCleanup(provided.stop)
+
+    async def test_the_first_attempt_is_a_child_and_the_second_has_a_link(self) -> None:
+        queue = self.t.queue("a")
+        with self.tracer.start_as_current_span("request"):
+            await queue.send("x")
+        with self.assertRaises(ZeroDivisionError):
+            async with await taken(queue):
+                _ = 1 / 0
+        async with await taken(queue):
+            self.tracer.start_span("query").end()
+        send, request, first, query, second = self.exporter.get_finished_spans()
+        self.assertEqual((send.name, send.kind.name, first.name, first.kind.name), ("send a", "PRODUCER", "process a", "CONSUMER"))
+        self.assertEqual([span.parent.span_id for span in (send, first, query)], [span.context.span_id for span in (request, send, second)])
+        self.assertEqual((first.status.is_ok, second.status.is_ok, second.parent), (False, True, None))
+        self.assertEqual([link.context.span_id for link in second.links], [send.context.span_id])
+
+    def test_a_thread_has_the_span_of_its_job(self) -> None:
+        queue = trine.sync.Trine(self.t).queue("a")
+        with self.tracer.start_as_current_span("request"):
+            queue.send("x")
+        with queue.get() or self.fail("no job"):
+            self.tracer.start_span("inside").end()
+        self.tracer.start_span("outside").end()
+        send, request, inside, process, outside = self.exporter.get_finished_spans()
+        self.assertEqual((send.parent, inside.parent, outside.parent), (request.context, process.context, None))
