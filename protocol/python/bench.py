@@ -1,0 +1,177 @@
+#!/usr/bin/env python3
+"""Measures this package beside redis-py and nats-py, in under a minute.
+
+    pip install . redis hiredis nats-py
+    python3 bench.py --trine HOST:PORT,... --redis HOST:PORT --nats HOST:PORT,...
+
+The clients take turns, and each figure is the median of its turns. Processor time is that of this process, so it shows what the client
+costs. Values have 256 bytes. NATS has a work queue in files on three nodes, and its client is connected to the stream's leader. Both queues
+confirm enqueues and acknowledgements. Trine syncs its disks before that, and NATS does not. The exit code is 1 if a goal is missed.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import importlib
+import statistics
+import sys
+import time
+import uuid
+from collections import defaultdict
+from collections.abc import Awaitable, Callable
+from functools import partial
+
+import trine
+import trine.sync
+
+VALUE = b"x" * 256
+NAME = f"bench-{uuid.uuid4().hex[:8]}"
+KEYS = [f"{NAME}:{number}" for number in range(20)]
+TURN_S, ROUNDS_MAX, TOTAL_S = 0.25, 9, 40.0
+IN_FLIGHT = BATCH = 64
+
+Step = Callable[[], Awaitable[int]]
+"""Does some work, and returns the number of operations."""
+
+
+class Figures:
+    def __init__(self) -> None:
+        self.turns: defaultdict[str, defaultdict[str, list[tuple[float, float]]]] = defaultdict(lambda: defaultdict(list))
+
+    async def time(self, work: str, client: str, running: Awaitable[int]) -> int:
+        wall, processor = time.perf_counter(), time.process_time()
+        count = await running
+        self.turns[work][client].append(((time.perf_counter() - wall) / count * 1e6, (time.process_time() - processor) / count * 1e6))
+        return count
+
+    def report(self) -> bool:
+        print("| work | trine, µs: wall / processor | peer | peer, µs: wall / processor | times as fast: wall / processor | goal |")
+        print("| --- " * 6 + "|")
+        met = []
+        for work, clients in self.turns.items():
+            (peer,) = clients.keys() - {"trine"}
+            ours, theirs = ([statistics.median(times) for times in zip(*clients[name])] for name in ("trine", peer))
+            ratios, goal = [their / our for our, their in zip(ours, theirs)], 20 if peer == "redis-py" else 1
+            met.append(ratios[0] >= goal)
+            cells = [f"{wall:.2f} / {processor:.2f}" for wall, processor in (ours, theirs, ratios)]
+            print(f"| {work} | {cells[0]} | {peer} | {cells[1]} | {cells[2]} | {goal}: {'met' if met[-1] else 'MISSED'} |")
+        return all(met)
+
+
+async def for_a_turn(step: Step, callers: int = 1) -> int:
+    end = time.perf_counter() + TURN_S
+
+    async def repeat() -> int:
+        count = await step()
+        while time.perf_counter() < end:
+            count += await step()
+        return count
+
+    return sum(await asyncio.gather(*(repeat() for _ in range(callers))))
+
+
+async def read(get: Callable[[str], Awaitable[object]]) -> int:
+    for key in KEYS:
+        assert await get(key) == VALUE
+    return len(KEYS)
+
+
+async def read_sync(get: Callable[[str], object]) -> int:
+    for key in KEYS:
+        assert get(key) == VALUE
+    return len(KEYS)
+
+
+class OfTrine:
+    name = "trine"
+
+    def __init__(self, queue: trine.Queue) -> None:
+        self._queue = queue
+
+    async def send(self) -> int:
+        await self._queue.send(VALUE)
+        return 1
+
+    async def take(self, count: int) -> int:
+        jobs = await self._queue.get_many(count, wait=5)
+        assert jobs[-1].body == VALUE
+        await (jobs[0].ack() if count == 1 else self._queue.ack_many(jobs))
+        return len(jobs)
+
+
+class OfNats:
+    name = "nats-py"
+
+    async def open(self, addresses: list[str]) -> None:
+        self._connections = [await importlib.import_module("nats").connect(f"nats://{address}") for address in addresses]
+        made = await self._connections[0].jetstream().add_stream(name=NAME, subjects=[NAME], num_replicas=3, retention="workqueue", storage="file")
+        self._stream = next(one for one in self._connections if one._server_info["server_name"] == made.cluster.leader).jetstream()
+        self._consumer = await self._stream.pull_subscribe(NAME, "bench")
+
+    async def send(self) -> int:
+        await self._stream.publish(NAME, VALUE)
+        return 1
+
+    async def take(self, count: int) -> int:
+        *others, last = await self._consumer.fetch(count, timeout=5)
+        assert last.data == VALUE
+        for message in others:
+            await message.ack()
+        await last.ack_sync(5)
+        return len(others) + 1
+
+    async def close(self) -> None:
+        await self._stream.delete_stream(NAME)
+        for connection in self._connections:
+            await connection.close()
+
+
+async def drain(queue: OfTrine | OfNats, count: int, batch: int) -> int:
+    left = count
+    while left:
+        left -= await queue.take(min(batch, left))
+    return count
+
+
+async def one_round(figures: Figures, reads: list[tuple[str, str, Step]], queues: list[OfTrine | OfNats]) -> None:
+    for work, client, step in reads:
+        await step()  # The copies have expired since the last turn.
+        await figures.time(work, client, for_a_turn(step))
+    for callers, batch in ((1, 1), (IN_FLIGHT, BATCH)):
+        for queue in queues:
+            count = await figures.time(f"enqueue, {callers} in flight", queue.name, for_a_turn(queue.send, callers))
+            await figures.time(f"dequeue and acknowledge, {batch} at a time", queue.name, drain(queue, count, batch))
+
+
+async def measure(asked: argparse.Namespace) -> bool:
+    end = time.monotonic() + TOTAL_S
+    t, blocking, nats = trine.connect(asked.trine), trine.sync.connect(asked.trine), OfNats()
+    redis, redis_async = (importlib.import_module(name).from_url(f"redis://{asked.redis}") for name in ("redis", "redis.asyncio"))
+    await nats.open(asked.nats.split(","))
+    for key in KEYS:
+        await t.cache.set(key, VALUE, ttl=600)
+        redis.set(key, VALUE, ex=600)
+    reads: list[tuple[str, str, Step]] = [
+        ("near copy or GET, asyncio", "trine", partial(read, t.near.get)),
+        ("near copy or GET, asyncio", "redis-py", partial(read, redis_async.get)),
+        ("near copy or GET, sync", "trine", partial(read_sync, blocking.near.get)),
+        ("near copy or GET, sync", "redis-py", partial(read_sync, redis.get)),
+    ]
+    queues: list[OfTrine | OfNats] = [OfTrine(t.queue(NAME)), nats]
+    await one_round(Figures(), reads, queues)  # warms up
+    figures, rounds = Figures(), 0
+    while not rounds or (rounds < ROUNDS_MAX and time.monotonic() < end):
+        await one_round(figures, reads, queues)
+        reads, queues, rounds = reads[::-1], queues[::-1], rounds + 1
+    blocking.close()
+    await asyncio.gather(t.close(), nats.close(), redis_async.aclose())
+    print(f"Python {sys.version.split()[0]}, medians of {rounds} turns, for one operation\n")
+    return figures.report()
+
+
+if __name__ == "__main__":
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    for system in ("trine", "redis", "nats"):
+        parser.add_argument(f"--{system}", required=True, metavar="ADDRESSES")
+    sys.exit(0 if asyncio.run(measure(parser.parse_args())) else 1)
