@@ -208,6 +208,11 @@ class WithoutCluster(unittest.IsolatedAsyncioTestCase):
         await job.save(1)
         self.assertEqual([asked.message.write["Put"][2] for asked in node.of(wire.Transact)], ["Absent", {"Version": (7, 0)}])
 
+    async def test_a_bookmark_that_may_be_stored_is_not_reported_as_refused(self) -> None:
+        _, _, job = await self.scripted(Cut(), errors.Forbidden("it may not read"))
+        with self.assertRaises(errors.OutcomeUnknown):
+            await job.save(1)
+
     async def test_only_the_result_tells_whether_an_acknowledgement_without_an_answer_was_done(self) -> None:
         answers = Cut(), errors.NotInFlight("gone"), wire.Got(b"1", wire.Version(7, 0), "E", "LocalCache", RESULT)
         _, _, job = await self.scripted(*answers, *answers)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
 import threading
 import time
 import unittest
@@ -14,6 +16,20 @@ import trine.testing
 from trine import wire
 
 from .cluster import ADDRESSES, needs_nodes
+
+
+class Fork(unittest.TestCase):
+    def test_a_child_works_although_its_parent_was_in_the_middle_of_a_call(self) -> None:
+        program = """if True:
+            import os, signal, trine.portal, trine.sync, trine.testing
+            trine.portal.PORTAL._starting.acquire()
+            if os.fork():
+                os.wait()
+            else:
+                signal.alarm(10)
+                print(trine.sync.Trine(trine.testing.connect()).cache.add("n"))
+        """
+        self.assertEqual(subprocess.check_output([sys.executable, "-B", "-c", program]), b"1\n")
 
 
 class OnMemory(unittest.TestCase):

@@ -19,9 +19,10 @@ from .hold import THREAD
 class Portal:
     """Runs coroutines in an event loop, for other threads."""
 
+    _starting = threading.Lock()
+
     def __init__(self, loop: asyncio.AbstractEventLoop | None = None) -> None:
         self._loop, self._process = loop, os.getpid()
-        self._starting = threading.Lock()
 
     def _running(self) -> asyncio.AbstractEventLoop:
         with self._starting:
@@ -50,6 +51,14 @@ class Portal:
             result.cancel()
             raise
 
+
+def _after_fork() -> None:
+    """The thread that held the lock is not there in the child."""
+    Portal._starting = threading.Lock()
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_after_fork)
 
 PORTAL = Portal()
 TWINS: dict[type, Callable[[Any, Portal], Any]] = {}

@@ -135,7 +135,8 @@ class Job:
         return load(json.loads(saved), type(default))
 
     async def save(self, bookmark: object, *, keep: Duration = 604_800) -> None:
-        """Stores how far the work has come, on a majority of the nodes. Raises `Lost`, and stores nothing, if the job is another's by now.
+        """Stores how far the work has come, on a majority of the nodes. Raises `Lost` if the job is another's by now.
+        Nothing is stored after another worker has got the job.
 
         keep: The bookmark is deleted after the acknowledgement, or after this time, by default a week; 0 for no limit.
         """

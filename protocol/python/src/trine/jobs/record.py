@@ -10,6 +10,7 @@ the other. Any node serves it: a job must not depend on the node whose cache the
 from __future__ import annotations
 
 import asyncio
+import itertools
 import json
 import time
 from contextlib import suppress
@@ -17,7 +18,7 @@ from typing import Any
 
 from .. import wire
 from ..client import Caller
-from ..errors import ConditionFailed, Forbidden, Refused, TrineError, Unknown
+from ..errors import ConditionFailed, Forbidden, Refused, StaleReceipt, TrineError, Unknown
 from ..hold import Duration, ms
 from ..placement import tag_of
 from ..routes import Backoff
@@ -57,16 +58,21 @@ class Record:
         """Each write names the version that it replaces. So it may be repeated: an attempt that arrives late cannot undo a later bookmark."""
         async with self._saving:
             key, until, backoff = await self.key(), time.monotonic() + self._caller.deadline_s, Backoff()
-            while True:
-                write = write_to_wire(Set(key, value, keep, self.version or "Absent", BOOKMARK))
+            unknown: Unknown | None = None
+            for attempt in itertools.count():
                 try:
+                    if attempt:
+                        await self.read(BOOKMARK)
+                    write = write_to_wire(Set(key, value, keep, self.version or "Absent", BOOKMARK))
                     self.version = (await self._caller.call(wire.Transact(if_delivery=delivery, write=write), anywhere=True)).version
                     return
-                except (ConditionFailed, Unknown):
-                    if time.monotonic() >= until:
-                        raise
+                except StaleReceipt:
+                    raise
+                except TrineError as error:
+                    unknown = error if isinstance(error, Unknown) else unknown
+                    if not isinstance(error, (ConditionFailed, Unknown)) or time.monotonic() >= until:
+                        raise unknown or error from None
                 await asyncio.sleep(backoff.next())
-                await self.read(BOOKMARK)
 
     async def has_result(self, value: bytes) -> bool:
         """Whether this result is certainly stored."""
