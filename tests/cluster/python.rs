@@ -111,6 +111,12 @@ async fn the_python_package_passes_its_tests_over_tls() {
     let up = sandbox.up(&["--secure"]);
     wait::until("the addresses", READY_WITHIN, async || up.printed().contains("TRINE_TLS_DIR").then_some(())).await;
     let certificates = sandbox.folder().join("trine-data/tls/client.pem");
-    let tests = ["tests.secure", "tests.test_objects", "tests.test_tasks"];
+    let tests = [
+        "tests.secure",
+        "tests.test_objects",
+        "tests.test_tasks",
+        "tests.test_processes.Process.test_sigterm_lets_a_job_finish",
+        "tests.test_processes.Process.test_what_takes_longer_is_given_back",
+    ];
     test_package(python, &sandbox.endpoints(&[1, 2, 3]), Some(&certificates), &tests);
 }

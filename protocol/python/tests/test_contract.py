@@ -73,10 +73,10 @@ class Golden(unittest.TestCase):
             with self.subTest(sample.name):
                 count += 1
                 kind, values, said = self.read(sample)
-                values = [as_sent(value) for value in values]
                 self.assertTrue(is_said(tuple(values), tuple(said)), f"{values}\n{said}")
                 if sample.name == "answer to status":
                     continue  # nodes leave out a field of it
+                values = [as_sent(value) for value in values]
                 _, _, identity, command = codec.HEAD.unpack_from(sample.frame)
                 body = ... if not values else values if kind == wire.REQUEST else values[0]
                 self.assertEqual(codec.pack(kind, identity, command, body), sample.frame)
