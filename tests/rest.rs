@@ -1,4 +1,4 @@
-//! The REST contract, row by row, against a node that is not there.
+//! The REST contract, row by row, against a node that is not there, and the complete API against real ones.
 
 #[path = "rest/clients.rs"]
 mod clients;
@@ -14,9 +14,13 @@ mod http;
 mod input;
 #[path = "rest/limits.rs"]
 mod limits;
+#[path = "rest/memory.rs"]
+mod memory;
 #[path = "rest/queues.rs"]
 mod queues;
 #[path = "rest/tls.rs"]
 mod tls;
 #[path = "rest/unknown.rs"]
 mod unknown;
+#[path = "rest/v1/mod.rs"]
+mod v1;

@@ -8,23 +8,16 @@ use http_body_util::BodyExt;
 use hyper::body::{Body, Incoming};
 use serde_json::value::RawValue;
 
-use crate::gateway::request_memory::Share;
 use crate::metrics::{self, Refused};
 
 use super::BODY_BYTES_MAX;
 use super::problem::{Part, Problem};
 use super::reply::Failure;
+use super::room::Room;
 
 /// Bytes of an oversized body that are received and discarded, so that a client which sends everything before it reads
 /// gets its 413 instead of a broken connection. Beyond this it does not.
 const DISCARDED_BYTES_MAX: usize = 16 * 1024 * 1024;
-
-/// A body, and its share of the memory for requests.
-#[derive(Debug)]
-pub(crate) struct Received {
-    pub(crate) bytes: Bytes,
-    _share: Share,
-}
 
 /// Receives a whole body.
 ///
@@ -34,17 +27,17 @@ pub(crate) async fn receive(
     mut body: Incoming,
     expects_continue: bool,
     time: Duration,
-    share: Share,
-) -> Result<Received, Failure> {
+    room: &mut Room,
+) -> Result<Bytes, Failure> {
     if body.is_end_stream() {
-        return Ok(Received { bytes: Bytes::new(), _share: share });
+        return Ok(Bytes::new());
     }
     let too_large = body.size_hint().lower() > BODY_BYTES_MAX as u64;
     if too_large && expects_continue {
         // The client asked before sending the body, so it can be refused without reading it.
         return Err(Failure::TooLarge { bytes_max: BODY_BYTES_MAX });
     }
-    match tokio::time::timeout(time, collect(&mut body, share)).await {
+    match tokio::time::timeout(time, collect(&mut body, room)).await {
         Ok(received) => received,
         Err(_) => {
             metrics::node().refuse(Refused::TooSlow);
@@ -53,7 +46,7 @@ pub(crate) async fn receive(
     }
 }
 
-async fn collect(body: &mut Incoming, mut share: Share) -> Result<Received, Failure> {
+async fn collect(body: &mut Incoming, room: &mut Room) -> Result<Bytes, Failure> {
     let mut bytes = BytesMut::new();
     let mut total = 0;
     let mut failure = None;
@@ -66,22 +59,18 @@ async fn collect(body: &mut Incoming, mut share: Share) -> Result<Received, Fail
         if total > DISCARDED_BYTES_MAX {
             break;
         }
+        failure = failure.or_else(|| room.hold(total).err().map(Failure::Node));
         if failure.is_some() {
-            continue;
-        }
-        if let Err(error) = share.resize(bytes.len() + data.len()) {
-            metrics::node().refuse(Refused::TooManyBytes);
-            failure = Some(Failure::Node(error));
             // The rest still comes, and others need the memory meanwhile.
             bytes = BytesMut::new();
-            share.resize(0)?;
+            room.hold(0)?;
             continue;
         }
         bytes.extend_from_slice(&data);
     }
     match failure {
         Some(failure) => Err(failure),
-        None => Ok(Received { bytes: bytes.freeze(), _share: share }),
+        None => Ok(bytes.freeze()),
     }
 }
 
@@ -101,11 +90,17 @@ pub(crate) fn members(text: &str) -> Result<BTreeMap<String, Box<RawValue>>, Pro
 }
 
 fn invalid(text: &str, error: &serde_json::Error) -> Problem {
+    let (byte, why) = stopped_at(text, error);
+    Problem::json_invalid(byte, &why)
+}
+
+/// The byte at which the parser stopped, and why.
+pub(super) fn stopped_at(text: &str, error: &serde_json::Error) -> (usize, String) {
     let before: usize = text.split_inclusive('\n').take(error.line().saturating_sub(1)).map(str::len).sum();
     // serde_json's message ends with the line and column; the byte position replaces them.
     let sentence = error.to_string();
     let why = sentence.split(" at line ").next().unwrap_or_default();
-    Problem::json_invalid((before + error.column().saturating_sub(1)).min(text.len()), why)
+    ((before + error.column().saturating_sub(1)).min(text.len()), why.to_owned())
 }
 
 #[cfg(test)]

@@ -18,6 +18,7 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
+use trine_protocol::ErrorCode;
 
 use crate::gateway::places::{Full, Place, Places};
 use crate::gateway::{Gateway, log_limit, sign_of_life};
@@ -26,6 +27,7 @@ use crate::tls::{First, PLAIN_REFUSED, Proof, Stream};
 
 use super::dispatch::Arrival;
 use super::io::WriteTimeout;
+use super::reply::outcome_of;
 use super::service::RestService;
 use super::socket::{self, ClientSocket, Watch};
 use super::{HEAD_BYTES_MAX, RestOptions, dispatch};
@@ -121,9 +123,13 @@ fn reason(full: Full) -> &'static str {
 
 /// The answer to a connection that is not let in, sent without reading its request.
 fn refusal(status: &str, why: &str) -> String {
-    let body = serde_json::json!({ "detail": why }).to_string();
+    let (code, retry) = match status.starts_with("503") {
+        true => (ErrorCode::TooManyConnections, "retry-after: 1\r\n"),
+        false => (ErrorCode::Unauthenticated, ""),
+    };
+    // The route is not known, and those of `v1` promise all three members.
+    let body = serde_json::json!({ "detail": why, "code": code.name(), "outcome": outcome_of(code) }).to_string();
     let length = body.len();
-    let retry = if status.starts_with("503") { "retry-after: 1\r\n" } else { "" };
     format!(
         "HTTP/1.1 {status}\r\ncontent-type: application/json; charset=utf-8\r\n{retry}connection: close\r\n\
          content-length: {length}\r\n\r\n{body}"

@@ -19,7 +19,6 @@ pub(super) const DESCRIBE_ROUTES: &[Route] = &[Route {
     body: None,
     body_example: "",
     answers: &[answer(200, "The node.", Form::Object(DESCRIPTION))],
-    refuses_unknown: false,
 }];
 
 pub(super) const QUEUE_ROUTES: &[Route] = &[
@@ -47,7 +46,6 @@ pub(super) const QUEUE_ROUTES: &[Route] = &[
             ),
             FOREIGN,
         ],
-        refuses_unknown: false,
     },
     Route {
         verb: Verb::Get,
@@ -67,7 +65,6 @@ pub(super) const QUEUE_ROUTES: &[Route] = &[
         body: None,
         body_example: "",
         answers: &[answer(200, "A message, or `empty`.", Form::Object(DELIVERY)), FOREIGN],
-        refuses_unknown: false,
     },
     Route {
         verb: Verb::Post,
@@ -96,7 +93,6 @@ pub(super) const QUEUE_ROUTES: &[Route] = &[
             answer(404, "No such message is in flight.", Form::Detail),
             FOREIGN,
         ],
-        refuses_unknown: false,
     },
 ];
 
@@ -114,7 +110,11 @@ pub(super) const LOCK_ROUTES: &[Route] = &[
             CLIENT_ID,
             field("timeout_sec", LEASE_SEC, LEASE_SEC_DEFAULT, "The lease in seconds; after it the lock is free."),
             optional("wait_ms", WAIT_MS, "Milliseconds to wait in line for the lock; by default 0."),
-            optional("mode", Kind::Text, "`exclusive` (the default), or `shared` with other holders in this mode."),
+            optional(
+                "mode",
+                Kind::Choice(&["exclusive", "shared"]),
+                "`exclusive` (the default), or `shared` with other holders in this mode.",
+            ),
         ]),
         body_example: r#"{"lock_name": "demo", "client_id": "c1", "timeout_sec": 5}"#,
         answers: &[
@@ -131,7 +131,6 @@ pub(super) const LOCK_ROUTES: &[Route] = &[
                 Form::Detail,
             ),
         ],
-        refuses_unknown: false,
     },
     Route {
         verb: Verb::Post,
@@ -162,7 +161,6 @@ pub(super) const LOCK_ROUTES: &[Route] = &[
             answer(403, "Another client holds it.", Form::Detail),
             answer(409, "There is a later grant than the one with this fencing token.", Form::Detail),
         ],
-        refuses_unknown: false,
     },
 ];
 
@@ -181,7 +179,6 @@ pub(super) const CACHE_ROUTES: &[Route] = &[
             answer(200, "The value.", Form::Object(LINE)),
             answer(404, "Main memory has no such key.", Form::Detail),
         ],
-        refuses_unknown: false,
     },
     Route {
         verb: Verb::Post,
@@ -209,7 +206,6 @@ pub(super) const CACHE_ROUTES: &[Route] = &[
             ),
             FOREIGN,
         ],
-        refuses_unknown: false,
     },
     Route {
         verb: Verb::Post,
@@ -238,7 +234,6 @@ pub(super) const CACHE_ROUTES: &[Route] = &[
             answer(400, "This node was not the last to write the line.", Form::Detail),
             FOREIGN,
         ],
-        refuses_unknown: false,
     },
 ];
 
@@ -254,7 +249,6 @@ pub(super) const DOCUMENTATION_ROUTES: &[Route] = &[
         body: None,
         body_example: "",
         answers: &[answer(200, "A page.", Form::Html)],
-        refuses_unknown: false,
     },
     Route {
         verb: Verb::Get,
@@ -267,7 +261,6 @@ pub(super) const DOCUMENTATION_ROUTES: &[Route] = &[
         body: None,
         body_example: "",
         answers: &[answer(200, "A page.", Form::Html)],
-        refuses_unknown: false,
     },
     Route {
         verb: Verb::Get,
@@ -280,7 +273,6 @@ pub(super) const DOCUMENTATION_ROUTES: &[Route] = &[
         body: None,
         body_example: "",
         answers: &[answer(200, "The description.", Form::OpenApi)],
-        refuses_unknown: false,
     },
 ];
 
@@ -296,7 +288,6 @@ pub(super) const HEALTH_ROUTES: &[Route] = &[
         body: None,
         body_example: "",
         answers: &[answer(200, "It is alive.", Form::Object(&[status(&["ok"]), NODE]))],
-        refuses_unknown: false,
     },
     Route {
         verb: Verb::Get,
@@ -320,7 +311,6 @@ pub(super) const HEALTH_ROUTES: &[Route] = &[
             ),
             answer(503, "It is not ready; `detail` says why.", Form::Detail),
         ],
-        refuses_unknown: false,
     },
     Route {
         verb: Verb::Get,
@@ -333,7 +323,6 @@ pub(super) const HEALTH_ROUTES: &[Route] = &[
         body: None,
         body_example: "",
         answers: &[answer(200, "The Prometheus text format.", Form::Text)],
-        refuses_unknown: false,
     },
 ];
 

@@ -20,16 +20,20 @@ use crate::gateway::{Credentials, Gateway, log_limit};
 use crate::metrics::{self, Refused};
 use crate::tls::Proof;
 
-use super::body::Received;
 use super::field::{Arguments, Checked, check_body, check_query};
 use super::problem::{Part, Problem};
 use super::reply::{Failure, Reply};
+use super::room::Room;
 use super::route::{Operation, Rights, Route};
 use super::service::RestService;
 use super::unknown::Unknown;
 use super::{
-    RestOptions, authorization, body, cache, docs, encoding, host, lock, node, openapi, origin, queue, table, v1,
+    RestOptions, authorization, body, cache, docs, encoding, extras, host, lock, node, openapi, origin, queue, table,
+    v1,
 };
+
+/// More than the names and numbers in the answers of `/enqueue` and `/ack` take.
+const ECHO_FRAME_BYTES: usize = 1_024;
 
 /// What is known of a request from its connection.
 #[derive(Debug)]
@@ -55,13 +59,9 @@ pub(super) async fn answer<G: Gateway>(
         head.extensions.insert(Scheme::HTTPS);
     }
     let (reply, whole) = match admit(service, came, &head) {
-        Ok(admitted) => {
-            let service = admitted.as_ref().unwrap_or(service);
-            let (reply, whole) = receive(service, &head, incoming).await;
-            (reply.within(service.share()), whole)
-        }
+        Ok(admitted) => receive(admitted.as_ref().unwrap_or(service), &head, incoming).await,
         // Strangers get no memory for a body. Whoever is still sending one may miss this answer.
-        Err(failure) => (failure.into_reply(), incoming.is_end_stream()),
+        Err(failure) => (refusal(&head, failure), incoming.is_end_stream()),
     };
     tracing::debug!(method = %head.method, path = head.uri.path(), status = reply.status().as_u16(), "REST");
     let mut response = reply.into_response();
@@ -118,42 +118,73 @@ async fn receive<G: Gateway>(service: &RestService<G>, head: &Parts, incoming: I
     // Receive the body before judging what it is for: a client that is still sending would not read the answer.
     let expects_continue = head.headers.contains_key(EXPECT);
     let time = Duration::from_millis(service.options().body_ms_max);
-    let received = body::receive(incoming, expects_continue, time, service.share()).await;
+    let mut room = service.share();
+    let received = body::receive(incoming, expects_continue, time, &mut room).await;
     let whole = received.is_ok();
-    (reply(service, head, received).await.unwrap_or_else(Failure::into_reply), whole)
+    let reply = reply(service, head, received, &mut room).await.unwrap_or_else(|failure| refusal(head, failure));
+    let reply = reply.within(room, &|won| service.gateway().take_back(won));
+    (reply.unwrap_or_else(|error| refusal(head, error.into())), whole)
+}
+
+/// An error in the form of the request's route.
+fn refusal(head: &Parts, failure: Failure) -> Reply {
+    if v1::find(head.uri.path()).is_some() { v1::error::reply(failure) } else { failure.into_reply() }
 }
 
 async fn reply<G: Gateway>(
     service: &RestService<G>,
     head: &Parts,
-    received: Result<Received, Failure>,
+    received: Result<Bytes, Failure>,
+    room: &mut Room,
 ) -> Result<Reply, Failure> {
+    let query = head.uri.query().unwrap_or_default();
     let route = match find_route(head, service.options().only_health)? {
         Routed::Found(route) => route,
+        Routed::V1(route) => {
+            if route.changes {
+                origin::check(&head.headers, &service.options().origins)?;
+            }
+            let input = v1::check(route, query, &encoding::text(&received?, &head.headers)?)?;
+            return Ok(route.perform(service, &head.headers, input).await?.changing(route.changes));
+        }
         Routed::Answered(reply) => return Ok(reply),
     };
     if route.operation.changes() {
         origin::check(&head.headers, &service.options().origins)?;
     }
     let received = received?;
-    let text = match encoding::text(&received.bytes, &head.headers) {
+    let text = match encoding::text(&received, &head.headers) {
         // A route without a body ignores any that it gets.
         Err(_) if route.body.is_none() => Cow::Borrowed(""),
         text => text?,
     };
-    let (arguments, unknown) = check(route, head.uri.query().unwrap_or_default(), &text);
+    let (arguments, unknown) = check(route, query, &text);
+    if matches!(route.operation, Operation::Enqueue | Operation::Ack) {
+        // The answer repeats the message, and afterwards it is too late to refuse. `%01` in the query becomes `\u0001`.
+        let listed = unknown.members().map_or(0, |members| members.len());
+        room.hold(text.len() + 2 * query.len() + listed + ECHO_FRAME_BYTES)?;
+    }
     // The request may wait for long.
     drop(text);
+    drop(received);
     let reply = match arguments {
         Ok(arguments) => perform(service, route.operation, arguments, head).await,
         Err(problems) => Err(Failure::Invalid(problems)),
     };
-    Ok(reply.unwrap_or_else(Failure::into_reply).listing(&unknown))
+    Ok(reply.map_or_else(Failure::into_reply, |reply| reply.changing(route.operation.changes())).listing(&unknown))
 }
 
 fn find_route(head: &Parts, only_health: bool) -> Result<Routed, Failure> {
     if head.method == Method::OPTIONS && head.uri.path() == "*" {
         return Ok(Routed::Answered(allowed("GET, HEAD, POST, OPTIONS")));
+    }
+    if let Some(route) = v1::find(head.uri.path()).filter(|_| !only_health) {
+        let allow = "POST, OPTIONS";
+        return match head.method {
+            Method::POST => Ok(Routed::V1(route)),
+            Method::OPTIONS => Ok(Routed::Answered(allowed(allow))),
+            _ => Err(Failure::MethodNotAllowed { allow: allow.to_owned() }),
+        };
     }
     let route = table::find(head.uri.path()).filter(|route| !only_health || route.operation.is_health());
     let route = route.ok_or(Failure::NotFound)?;
@@ -178,16 +209,16 @@ async fn perform<G: Gateway>(
         Operation::Enqueue => queue::enqueue(service, arguments).await,
         Operation::Dequeue => queue::dequeue(service, arguments).await,
         Operation::Ack => queue::ack(service, arguments).await,
-        Operation::Nack => v1::queues::nack(service, arguments).await,
-        Operation::Extend => v1::queues::extend(service, arguments).await,
-        Operation::ShowQueue => v1::queues::show(service, arguments).await,
-        Operation::ExplainQueue => v1::queues::explain(service, arguments).await,
+        Operation::Nack => extras::queues::nack(service, arguments).await,
+        Operation::Extend => extras::queues::extend(service, arguments).await,
+        Operation::ShowQueue => extras::queues::show(service, arguments).await,
+        Operation::ExplainQueue => extras::queues::explain(service, arguments).await,
         Operation::LockAcquire => lock::acquire(service, arguments, head).await,
         Operation::LockRelease => lock::release(service, arguments, head).await,
-        Operation::LockExplain => v1::locks::explain(service, arguments).await,
-        Operation::LockRenew => v1::locks::renew(service, arguments).await,
-        Operation::LockForce => v1::locks::force(service, arguments).await,
-        Operation::LockFence => v1::locks::fence(service, arguments).await,
+        Operation::LockExplain => extras::locks::explain(service, arguments).await,
+        Operation::LockRenew => extras::locks::renew(service, arguments).await,
+        Operation::LockForce => extras::locks::force(service, arguments).await,
+        Operation::LockFence => extras::locks::fence(service, arguments).await,
         Operation::CacheRead => cache::read(service, arguments).await,
         Operation::CacheWrite => cache::write(service, arguments).await,
         Operation::CacheWriteBack => cache::write_back(service, arguments).await,
@@ -202,6 +233,7 @@ async fn perform<G: Gateway>(
 
 enum Routed {
     Found(&'static Route),
+    V1(&'static v1::Route),
     Answered(Reply),
 }
 
@@ -229,9 +261,6 @@ fn check(route: &Route, query: &str, body: &str) -> (Result<Arguments, Vec<Probl
         Err(problem) if route.body.is_some() => checked.problems.push(problem),
         // A route without a body ignores any that it gets.
         Err(_) => {}
-    }
-    if route.refuses_unknown {
-        checked.problems.extend(unknown.refuse());
     }
     (checked.done(), unknown)
 }
@@ -263,34 +292,22 @@ pub(super) fn read(bytes: &[u8]) {
     let Ok((head, ())) = request.body(()).map(Request::into_parts) else { return };
     drop(authorization::read(&head.headers));
     drop((host::check(&head.headers, &[]), origin::check(&head.headers, &[])));
-    let Ok(Routed::Found(route)) = find_route(&head, false) else { return };
-    if let Ok(text) = encoding::text(body, &head.headers) {
-        let (arguments, unknown) = check(route, head.uri.query().unwrap_or_default(), &text);
-        let reply = arguments.map_or_else(|problems| Failure::Invalid(problems).into_reply(), |_| Reply::ok(&()));
-        drop(reply.listing(&unknown).into_response());
+    let Ok(text) = encoding::text(body, &head.headers) else { return };
+    let query = head.uri.query().unwrap_or_default();
+    match find_route(&head, false) {
+        Ok(Routed::Found(route)) => {
+            let (arguments, unknown) = check(route, query, &text);
+            let reply = arguments.map_or_else(|problems| Failure::Invalid(problems).into_reply(), |_| Reply::ok(&()));
+            drop(reply.listing(&unknown).into_response());
+        }
+        Ok(Routed::V1(route)) => drop(v1::check(route, query, &text).map_err(v1::error::reply)),
+        Ok(Routed::Answered(_)) | Err(_) => {}
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_route_may_refuse_unknown_names() {
-        let route = Route { refuses_unknown: true, ..*table::find("/dequeue").unwrap() };
-        assert!(check(&route, "queue=q", "").0.is_ok());
-        let (arguments, unknown) = check(&route, "que=q", r#"{"other":1}"#);
-        let problems = serde_json::to_value(arguments.unwrap_err()).unwrap();
-        let want = serde_json::json!([
-            {
-                "loc": ["query", "que"], "msg": "Extra inputs are not permitted; did you mean 'queue'?",
-                "type": "extra_forbidden",
-            },
-            { "loc": ["body", "other"], "msg": "Extra inputs are not permitted", "type": "extra_forbidden" },
-        ]);
-        assert_eq!(problems, want);
-        assert!(unknown.members().is_none(), "what is refused is not ignored");
-    }
 
     #[test]
     fn queries_are_taken_apart() {

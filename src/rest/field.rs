@@ -16,10 +16,12 @@ pub(crate) enum Kind {
     Text,
     /// An integer from `min` to `max`.
     Integer { min: u64, max: u64 },
-    /// One of these strings; only in answers.
+    /// One of these strings. In a request, the handler refuses any other.
     Choice(&'static [&'static str]),
     /// Any JSON value, kept as it was written.
     Any,
+    /// True or false; only in answers.
+    Flag,
     /// A list of objects; only in answers.
     List,
 }

@@ -1,4 +1,4 @@
-//! The REST endpoints for compatibility, their documentation and the metrics, served by hyper.
+//! The REST endpoints, their documentation and the metrics, served by hyper.
 //!
 //! REST is a second way into the same node: a request becomes the command that a native client would send, goes through
 //! [`Gateway::call`], and the answer becomes JSON. So a lock taken here fences against one taken over the native
@@ -6,14 +6,16 @@
 //! because the system that this one replaces had three services.
 //!
 //! ```text
-//!   connection ──> body ──> table ──> field ──> queue │ lock │ cache │ node │ v1 ──> Gateway
+//!   connection ──> body ──> table ──> field ──> queue │ lock │ cache │ extras ─────> Gateway
 //!   (timeouts,    (size,    (the      (422, as                                         │
 //!    limit)        time)     routes)   FastAPI)      reply <── status of each error <──┘
 //! ```
 //!
+//! That is the way of the routes for compatibility. The complete API in `v1` has its own table, validator and errors.
+//!
 //! # Invariants
-//! * `table` lists all routes with their fields and answers. The dispatcher, the validator, `/openapi.json`, both
-//!   documentation pages and the tests read it; no other place describes a route.
+//! * `table` and `v1` list all routes with their fields and answers. The dispatcher, the validator, `/openapi.json`, both
+//!   documentation pages and the tests read them; no other place describes a route.
 //! * Every request is answered: its head, its body and the node each have a time limit ([`RestOptions`]). A client that
 //!   stops reading is disconnected.
 //! * Every answer except the documentation and the metrics is JSON, and every error has `detail`. Errors of the node
@@ -35,8 +37,7 @@
 //! * **Browsers**: requests of pages of other sites are refused if they would change anything; see `origin`. So are all
 //!   requests of pages that reach the node through DNS rebinding; see `host`.
 //! * **Unknown names** in a query or a body are ignored, as callers of the replaced system expect. If the answer is a
-//!   JSON object, it lists them in its last members, `ignored` and `did_you_mean`. A route that is added later may
-//!   refuse them with 422: `refuses_unknown` in its row.
+//!   JSON object, it lists them in its last members, `ignored` and `did_you_mean`. The routes of `v1` refuse them.
 //! * **`HEAD`** works wherever `GET` changes nothing, so not for `/dequeue`. `OPTIONS` lists the allowed methods.
 //! * **An invalid receipt** gets 404 like a used one: receipts are opaque to their callers.
 //!
@@ -53,6 +54,7 @@ mod contract;
 mod dispatch;
 mod docs;
 mod encoding;
+mod extras;
 mod field;
 mod host;
 mod io;
@@ -64,6 +66,7 @@ mod problem;
 mod queue;
 pub mod receipt;
 mod reply;
+mod room;
 mod route;
 mod service;
 mod shown;

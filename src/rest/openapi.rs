@@ -8,12 +8,13 @@ use serde_json::{Map, Value, json};
 
 use super::field::{Field, Kind, Presence};
 use super::reply::{JSON, Reply};
-use super::route::{Answer, Form, Route};
-use super::table;
+use super::route::{Answer, Form, Operation, Route};
 use super::unknown::{NAME_CHARS_MAX, NAMES_MAX};
+use super::{table, v1};
 
 /// Answers that every route may give: status, name among the components, meaning.
 const COMMON: &[(u16, &str, &str)] = &[
+    (400, "BadRequest", "The body was cut off, or the queue is partitioned and the request names no partition."),
     (401, "Unauthenticated", "The token in `Authorization` is wrong."),
     (403, "Forbidden", "The client's grants do not allow the request."),
     (405, "MethodNotAllowed", "The path exists, but not with this method; `Allow` lists the methods."),
@@ -52,17 +53,22 @@ fn describe() -> Value {
             )
         })
         .collect();
-    json!({
+    let mut api = json!({
         "openapi": "3.1.0",
         "info": {
             "title": "Trine",
             "summary": "A durable queue, a fenced lock and a coherent cache on a cluster of nodes.",
-            "description": "Every HTTP address of every node serves every route. These are endpoints for compatibility; the \
-                native protocol is faster and offers more.",
+            "description": "Every HTTP address of every node serves every route. Those with a tag `v1` are the \
+                complete API; the others are for compatibility. The limit of a string also holds for its bytes in UTF-8.",
             "version": env!("CARGO_PKG_VERSION"),
             "license": { "name": "MIT", "identifier": "MIT" },
         },
+        "security": [{}, { "token": [] }],
         "tags": [
+            { "name": "v1 queue", "description": "Durable queues. A partitioned one works by its own name." },
+            { "name": "v1 lock", "description": "Locks and semaphores with a lease and a fencing token." },
+            { "name": "v1 cache", "description": "A coherent cache." },
+            { "name": "v1 transact", "description": "Steps on queues, a lock and the cache as one." },
             { "name": "queue", "description": "Durable queues. Without `queue`, a request means the queue of the node that receives it." },
             { "name": "lock", "description": "Locks with a lease and a fencing token." },
             { "name": "cache", "description": "A coherent cache, read and written through the node that receives the request." },
@@ -70,11 +76,19 @@ fn describe() -> Value {
             { "name": "documentation", "description": "This documentation." },
         ],
         "paths": paths,
-        "components": { "schemas": { "Error": error_schema(), "ValidationError": validation_schema() }, "responses": responses },
-    })
+        "components": {
+            "schemas": { "Error": error_schema(), "ValidationError": validation_schema() },
+            "responses": responses,
+            "securitySchemes": {
+                "token": { "type": "http", "scheme": "bearer", "description": "Only nodes with an access file ask for one." },
+            },
+        },
+    });
+    v1::describe::add_to(&mut api);
+    api
 }
 
-fn reference(schema: &str) -> Value {
+pub(super) fn reference(schema: &str) -> Value {
     json!({ "$ref": format!("#/components/schemas/{schema}") })
 }
 
@@ -91,7 +105,7 @@ fn operation(route: &Route) -> Value {
     }
     let mut responses = Map::new();
     for answer in route.answers {
-        responses.insert(answer.status.to_string(), response(route, answer));
+        responses.insert(answer.status.to_string(), response(answer));
     }
     for (status, name, _) in COMMON {
         let reference = json!({ "$ref": format!("#/components/responses/{name}") });
@@ -113,15 +127,24 @@ fn parameter(field: &Field) -> Value {
 
 fn request(route: &Route, fields: &[Field]) -> Value {
     let mut schema = object(fields);
-    if route.refuses_unknown {
-        schema["additionalProperties"] = false.into();
+    for field in fields.iter().filter(|field| field.presence == Presence::Optional) {
+        let property = &mut schema["properties"][field.name];
+        property["type"] = json!([property["type"], "null"]);
+        if let Some(Value::Array(choices)) = property.get_mut("enum") {
+            choices.push(Value::Null);
+        }
+    }
+    if route.operation == Operation::Ack {
+        let given =
+            |field: &Field| json!({ "required": [field.name], "properties": { field.name: { "type": "string" } } });
+        schema["if"] = json!({ "not": given(&fields[0]) });
+        schema["then"] = given(&fields[1]);
     }
     schema
 }
 
-fn response(route: &Route, answer: &Answer) -> Value {
+fn response(answer: &Answer) -> Value {
     let content = match answer.form {
-        Form::Object(fields) if route.refuses_unknown => json!({ "application/json": { "schema": object(fields) } }),
         Form::Object(fields) => json!({ "application/json": { "schema": listing(object(fields)) } }),
         Form::Detail => json!({ "application/json": { "schema": reference("Error") } }),
         Form::Html => json!({ "text/html": { "schema": { "type": "string" } } }),
@@ -170,6 +193,7 @@ fn schema(field: &Field) -> Value {
         Kind::Integer { min, max: u64::MAX } => json!({ "type": "integer", "format": "int64", "minimum": min }),
         Kind::Integer { min, max } => json!({ "type": "integer", "minimum": min, "maximum": max }),
         Kind::Choice(choices) => json!({ "type": "string", "enum": choices }),
+        Kind::Flag => json!({ "type": "boolean" }),
         Kind::Any => json!({}),
         Kind::List => json!({ "type": "array", "items": { "type": "object" } }),
     };

@@ -8,8 +8,6 @@ use serde::Serialize;
 pub(crate) enum Part {
     /// `body`, `query`, or a field's name.
     Name(&'static str),
-    /// A name from the request that the route does not know.
-    Unknown(String),
     /// The byte of the body at which the parser stopped.
     Byte(usize),
 }
@@ -71,12 +69,6 @@ impl Problem {
 
     pub(crate) fn too_great(max: u64, loc: &[Part]) -> Self {
         Self::new(loc, "less_than_equal", format!("Input should be less than or equal to {max}"))
-    }
-
-    /// The route refuses names that it does not know; `near` is the known one that was probably meant.
-    pub(crate) fn extra_forbidden(loc: &[Part], near: Option<&str>) -> Self {
-        let guess = near.map(|near| format!("; did you mean '{near}'?")).unwrap_or_default();
-        Self::new(loc, "extra_forbidden", format!("Extra inputs are not permitted{guess}"))
     }
 
     /// The body is not JSON; `byte` is where the parser noticed.

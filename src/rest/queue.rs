@@ -11,7 +11,6 @@ use trine_protocol::queue::{Ack, AckWhich, Delivery, Dequeue, Enqueue};
 use trine_protocol::{Error, ErrorCode, Response};
 
 use crate::gateway::Gateway;
-use crate::gateway::request_memory::FREE_BYTES;
 
 use super::field::Arguments;
 use super::problem::{Part, Problem};
@@ -88,12 +87,7 @@ pub(crate) async fn dequeue<G: Gateway>(service: &RestService<G>, mut arguments:
         },
         other => return Err(unexpected(other)),
     };
-    if let Err(error) = service.share().resize(reply.bytes().saturating_sub(FREE_BYTES)) {
-        // Otherwise the message would be away until its visibility timeout.
-        (Claim::Messages { queue }).won(&response).into_iter().for_each(|won| service.gateway().take_back(won));
-        return Err(error.into());
-    }
-    Ok(reply.no_store())
+    Ok(reply.no_store().winning((Claim::Messages { queue }).won(&response)))
 }
 
 fn delivered(node: &str, queue: &str, delivery: &Delivery) -> Reply {

@@ -7,16 +7,16 @@ use hyper::header::{
 };
 use hyper::{Response, StatusCode};
 use serde::Serialize;
+use trine_core::node::claim::Won;
 use trine_protocol::error::Outcome;
 use trine_protocol::{Error, ErrorCode};
-
-use crate::gateway::request_memory::{FREE_BYTES, Share};
-use crate::metrics::{self, Refused};
 
 use super::host::ForeignHost;
 use super::origin::ForeignPage;
 use super::problem::Problem;
+use super::room::Room;
 use super::unknown::Unknown;
+use super::v1;
 
 /// The content type of every JSON answer. It states the charset because Windows PowerShell 5 otherwise assumes Latin-1.
 pub(crate) const JSON: &str = "application/json; charset=utf-8";
@@ -31,6 +31,16 @@ pub(crate) struct Reply {
     body: Bytes,
     /// Whether the body is a JSON object that may get more members.
     extensible: bool,
+    effect: Effect,
+}
+
+/// What the request has done, which matters if its answer cannot be sent.
+#[derive(Debug)]
+enum Effect {
+    None,
+    /// Only this, which can be given back.
+    Won(Option<Box<Won>>),
+    Lasting,
 }
 
 impl Reply {
@@ -51,19 +61,30 @@ impl Reply {
     /// Any text of a content type.
     pub(crate) fn text(status: StatusCode, content_type: &'static str, body: impl Into<Bytes>) -> Self {
         let headers = vec![(CONTENT_TYPE, HeaderValue::from_static(content_type))];
-        Self { status, headers, body: body.into(), extensible: false }
+        Self { status, headers, body: body.into(), extensible: false, effect: Effect::None }
     }
 
     /// No body.
     pub(crate) fn empty(status: StatusCode) -> Self {
-        Self { status, headers: Vec::new(), body: Bytes::new(), extensible: false }
+        Self { status, headers: Vec::new(), body: Bytes::new(), extensible: false, effect: Effect::None }
     }
 
     /// Lists the names that were ignored at the end of a JSON object. Every other answer stays as it is.
     #[must_use]
-    pub(crate) fn listing(mut self, unknown: &Unknown) -> Self {
-        let Some(members) = unknown.members().filter(|_| self.extensible) else { return self };
-        let members = serde_json::to_vec(&members).expect("names and strings have a JSON form");
+    pub(crate) fn listing(self, unknown: &Unknown) -> Self {
+        match unknown.members() {
+            Some(members) if self.extensible => self.extended(&members),
+            _ => self,
+        }
+    }
+
+    /// Adds `code` and `outcome` to an error that has only `detail`.
+    #[must_use]
+    pub(crate) fn coded(self, code: ErrorCode) -> Self {
+        self.extended(format!(r#"{{"code":"{}","outcome":"{}"}}"#, code.name(), outcome_of(code)).as_bytes())
+    }
+
+    fn extended(mut self, members: &[u8]) -> Self {
         // Both are objects with members, so the comma and the rest of the second one continue the first.
         let end = self.body.len() - 1;
         self.body = [&self.body[..end], b",", &members[1..]].concat().into();
@@ -87,28 +108,49 @@ impl Reply {
         self.header(RETRY_AFTER, HeaderValue::from(seconds.max(1)))
     }
 
-    /// The same, which takes memory until the client has read it. If there is none, the answer is an error instead. A short one always
-    /// finds room.
+    /// Adds the header that tells a client what to do about an error.
     #[must_use]
-    pub(crate) fn within(mut self, mut share: Share) -> Self {
-        if self.body.len() <= FREE_BYTES {
-            return self;
-        }
-        match share.resize(self.body.len()) {
-            Ok(()) => {
-                self.body = share.keep(self.body);
-                self
-            }
-            Err(error) => {
-                metrics::node().refuse(Refused::TooManyBytes);
-                node_error(&error)
-            }
+    pub(crate) fn advising(self, error: &Error) -> Self {
+        match self.status {
+            // Not Basic: a browser would ask for a password, and send it for the pages of other sites too.
+            StatusCode::UNAUTHORIZED => self.header(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer")),
+            StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS => match error.retry_after_ms {
+                0 => self.retry_after_seconds(RETRY_AFTER_SECONDS_DEFAULT),
+                retry_after_ms => self.retry_after_seconds(retry_after_ms.div_ceil(1000)),
+            },
+            _ => self,
         }
     }
 
-    /// Bytes of the body.
-    pub(crate) fn bytes(&self) -> usize {
-        self.body.len()
+    /// Notes that the request has done nothing but win this for its client.
+    #[must_use]
+    pub(crate) fn winning(self, won: Option<Won>) -> Self {
+        Self { effect: Effect::Won(won.map(Box::new)), ..self }
+    }
+
+    /// Notes whether the request has changed something, unless [`Reply::winning`] has said what.
+    #[must_use]
+    pub(crate) fn changing(self, changes: bool) -> Self {
+        if changes && matches!(self.effect, Effect::None) { Self { effect: Effect::Lasting, ..self } } else { self }
+    }
+
+    /// The same, which takes memory until the client has read it. If there is none, what it brings goes back.
+    ///
+    /// # Errors
+    /// `Overloaded`, or `OutcomeUnknown` if the request has changed something for good.
+    pub(crate) fn within(self, room: Room, take_back: &dyn Fn(Won)) -> Result<Self, Error> {
+        match (room.keep(self.body), self.effect) {
+            (Ok(body), effect) => Ok(Self { body, effect, ..self }),
+            (Err(error), Effect::None | Effect::Won(None)) => Err(error),
+            (Err(error), Effect::Won(Some(won))) => {
+                take_back(*won);
+                Err(error)
+            }
+            (Err(_), Effect::Lasting) => {
+                let what = "the request was executed, but there is no memory for its answer";
+                Err(Error::new(ErrorCode::OutcomeUnknown, what))
+            }
+        }
     }
 
     pub(crate) fn status(&self) -> StatusCode {
@@ -130,6 +172,8 @@ impl Reply {
 pub(crate) enum Failure {
     /// The body or the query does not validate.
     Invalid(Vec<Problem>),
+    /// The request to a route of `v1` breaks its schema: each place, and what is expected there.
+    Faults(Vec<(String, String)>),
     /// The node's error.
     Node(Error),
     /// No route has this path.
@@ -194,6 +238,7 @@ impl Failure {
             Self::Invalid(problems) => {
                 Reply::json(StatusCode::UNPROCESSABLE_ENTITY, &InvalidBody { detail: &problems })
             }
+            Self::Faults(faults) => v1::error::invalid(&faults),
             Self::Node(error) => node_error(&error),
             Self::NotFound => plain(StatusCode::NOT_FOUND, "Not Found"),
             Self::NoSuchKey { key } => plain(StatusCode::NOT_FOUND, &format!("no key '{key}'")),
@@ -224,30 +269,23 @@ fn node_error(error: &Error) -> Reply {
     if status == StatusCode::UNPROCESSABLE_ENTITY {
         return Failure::Invalid(vec![Problem::refused(error.message.as_str())]).into_reply();
     }
-    let outcome = match error.code.outcome() {
-        Outcome::Refused => "refused",
-        Outcome::NotDone => "not_done",
-        Outcome::Unknown => "unknown",
-    };
     let reply = Reply::json(
         status,
         &ErrorBody {
             detail: if error.message.is_empty() { error.code.meaning() } else { &error.message },
             code: Some(error.code.name()),
-            outcome: Some(outcome),
+            outcome: Some(outcome_of(error.code)),
             hint: Some(error.hint.as_str()).filter(|hint| !hint.is_empty()),
         },
     );
-    if status == StatusCode::UNAUTHORIZED {
-        // Not Basic: a browser would ask for a password, and send it for the pages of other sites too.
-        return reply.header(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
-    }
-    if status != StatusCode::SERVICE_UNAVAILABLE {
-        return reply;
-    }
-    match error.retry_after_ms {
-        0 => reply.retry_after_seconds(RETRY_AFTER_SECONDS_DEFAULT),
-        retry_after_ms => reply.retry_after_seconds(retry_after_ms.div_ceil(1000)),
+    reply.advising(error)
+}
+
+pub(crate) const fn outcome_of(code: ErrorCode) -> &'static str {
+    match code.outcome() {
+        Outcome::Refused => "refused",
+        Outcome::NotDone => "not_done",
+        Outcome::Unknown => "unknown",
     }
 }
 

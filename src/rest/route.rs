@@ -156,9 +156,6 @@ pub(crate) struct Route {
     /// A valid body as JSON. The documentation offers it and a test sends it.
     pub(crate) body_example: &'static str,
     pub(crate) answers: &'static [Answer],
-    /// Whether names that are not in `query` or `body` get 422. Otherwise they are ignored and listed in the answer: a
-    /// route that was ever released so must stay so, because programs may send such names.
-    pub(crate) refuses_unknown: bool,
 }
 
 impl Route {
@@ -199,7 +196,8 @@ pub(super) const KEY: Kind = Kind::Name { bytes_max: KEY_BYTES_MAX };
 pub(super) const NUMBER: Kind = Kind::Integer { min: 0, max: u64::MAX };
 pub(super) const LEASE_SEC: Kind = Kind::Integer { min: 1, max: LEASE_MS_MAX as u64 / 1000 };
 /// Shorter than the longest deadline of a request, so that the answer still arrives in time.
-pub(super) const WAIT_MS: Kind = Kind::Integer { min: 0, max: 55_000 };
+pub(super) const WAIT_MS_MAX: u32 = 55_000;
+pub(super) const WAIT_MS: Kind = Kind::Integer { min: 0, max: WAIT_MS_MAX as u64 };
 pub(super) const LEASE_SEC_DEFAULT: Presence = Presence::Default(10);
 
 pub(super) const QUEUE: Field = optional(

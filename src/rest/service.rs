@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use trine_protocol::{Error, ErrorCode, Request, Response};
 
-use crate::gateway::request_memory::Share;
 use crate::gateway::{CallOptions, Credentials, Gateway};
 
 use super::RestOptions;
 use super::reply::Failure;
+use super::room::Room;
 
 /// How long past the deadline the service waits for the node to report `DeadlineExceeded` itself.
 const DEADLINE_GRACE_MS: u64 = 500;
@@ -59,12 +59,12 @@ impl<G: Gateway> RestService<G> {
     }
 
     /// A share of the memory for requests and answers, without any bytes yet.
-    pub(crate) fn share(&self) -> Share {
+    pub(crate) fn share(&self) -> Room {
         let mut share = self.options().memory.share();
         if let Some(own) = self.gateway.memory() {
             share.belongs_to(own);
         }
-        share
+        Room(share)
     }
 
     /// Sends a request to the node, and waits a little longer than the deadline that the node has.
@@ -76,11 +76,11 @@ impl<G: Gateway> RestService<G> {
     }
 
     /// Calls the node. A client with too many requests in flight waits for some of them: most would send it again at once.
-    async fn answer(&self, request: Request, options: CallOptions) -> Result<Response, Error> {
+    async fn answer(&self, request: Request, options: CallOptions, retries: u32) -> Result<Response, Error> {
         // Only whoever has memory of their own has such a limit.
         let again = self.gateway.memory().map(|_| request.clone());
         let mut answer = self.gateway.call(request, options).await;
-        for _ in 0..ATTEMPTS_MAX {
+        for _ in 0..retries {
             let (Err(error), Some(request)) = (&answer, &again) else { break };
             if error.code != ErrorCode::TooManyInFlight {
                 break;
@@ -96,8 +96,17 @@ impl<G: Gateway> RestService<G> {
     /// # Errors
     /// As [`RestService::call`].
     pub(crate) async fn call_waiting(&self, request: impl Into<Request>, wait_ms: u32) -> Result<Response, Error> {
+        self.call_with_retries(request.into(), wait_ms, ATTEMPTS_MAX).await
+    }
+
+    pub(super) async fn call_with_retries(
+        &self,
+        request: Request,
+        wait_ms: u32,
+        retries: u32,
+    ) -> Result<Response, Error> {
         let deadline = Duration::from_millis(self.options().deadline_ms + u64::from(wait_ms));
-        let answer = self.answer(request.into(), CallOptions { session: None, deadline });
+        let answer = self.answer(request, CallOptions { session: None, deadline }, retries);
         match tokio::time::timeout(deadline + Duration::from_millis(DEADLINE_GRACE_MS), answer).await {
             Ok(result) => result,
             Err(_) => Err(Error::new(ErrorCode::DeadlineExceeded, ErrorCode::DeadlineExceeded.meaning())),
@@ -106,7 +115,11 @@ impl<G: Gateway> RestService<G> {
 }
 
 /// The error for an answer that does not match the command: a bug of Trine that a client can do nothing about.
-pub(crate) fn unexpected(response: &Response) -> Failure {
+pub(crate) fn mismatch(response: &Response) -> Error {
     let message = format!("the node answered with {}", response.command().name());
-    Failure::Node(Error::new(ErrorCode::Internal, message))
+    Error::new(ErrorCode::Internal, message)
+}
+
+pub(crate) fn unexpected(response: &Response) -> Failure {
+    mismatch(response).into()
 }

@@ -1,19 +1,19 @@
-//! The table of all routes. The dispatcher, the validator, the OpenAPI description, the documentation pages and the tests
+//! The table of the routes for compatibility. The dispatcher, the validator, the OpenAPI description, the documentation pages and the tests
 //! all read it, so they cannot disagree.
 
 use super::route::Route;
-use super::{contract, v1};
+use super::{contract, extras};
 
 /// Every route, in the order of the documentation.
 const TABLE: &[&[Route]] = &[
     contract::DESCRIBE_ROUTES,
     contract::QUEUE_ROUTES,
     contract::LOCK_ROUTES,
-    v1::locks::ROUTES,
+    extras::locks::ROUTES,
     contract::CACHE_ROUTES,
     contract::DOCUMENTATION_ROUTES,
     contract::HEALTH_ROUTES,
-    v1::queues::ROUTES,
+    extras::queues::ROUTES,
 ];
 
 pub(super) fn all() -> impl Iterator<Item = &'static Route> {

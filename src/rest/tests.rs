@@ -21,7 +21,7 @@ use crate::tls::{Door, Port, Tls};
 
 use super::field::Presence;
 use super::route::{Operation, Route};
-use super::{RestOptions, serve, table};
+use super::{RestOptions, serve, table, v1};
 
 /// A node that has nothing.
 #[derive(Clone)]
@@ -161,6 +161,9 @@ async fn an_address_for_health_has_no_other_route() {
     for route in table::all() {
         let is_there = ask_route(address, route, "").await.status != 404;
         assert_eq!(is_there, ["/healthz", "/readyz", "/metrics"].contains(&route.path), "{}", route.path);
+    }
+    for route in v1::all() {
+        assert_eq!(ask(address, "POST", route.path, "", route.example).await.status, 404, "{}", route.path);
     }
     shutdown.cancel();
 }

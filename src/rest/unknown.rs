@@ -1,12 +1,11 @@
 //! Names in a request that its route does not know. Programs may rely on being answered all the same, so the routes
-//! ignore such names and list them at the end of the answer. A route whose row says so refuses them instead.
+//! ignore such names and list them at the end of the answer. Those of `v1` refuse them instead.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
 use super::field::Field;
-use super::problem::{Part, Problem};
 use super::route::Route;
 
 /// The most names that an answer lists.
@@ -22,8 +21,6 @@ pub(crate) struct Unknown(Vec<Name>);
 
 #[derive(Debug)]
 struct Name {
-    /// `query` or `body`.
-    part: &'static str,
     name: String,
     /// The known name that was probably meant.
     near: Option<String>,
@@ -40,44 +37,41 @@ struct Members<'a> {
 impl Unknown {
     /// Adds the parameters of a query that the route does not know.
     pub(crate) fn add_query(&mut self, route: &Route, names: impl Iterator<Item = String>) {
-        self.add("query", names, |name| nearest(name, route.query).map(str::to_owned));
+        self.add(names, |name| nearest(name, route.query).map(str::to_owned));
     }
 
     /// Adds the members of a body that the route does not know. One that belongs in the query is shown with a `?`.
     pub(crate) fn add_body(&mut self, route: &Route, names: impl Iterator<Item = String>) {
-        self.add("body", names, |name| {
+        self.add(names, |name| {
             let in_body = nearest(name, route.body.unwrap_or_default()).map(str::to_owned);
             in_body.or_else(|| nearest(name, route.query).map(|known| format!("?{known}")))
         });
     }
 
-    fn add(&mut self, part: &'static str, names: impl Iterator<Item = String>, near: impl Fn(&str) -> Option<String>) {
+    fn add(&mut self, names: impl Iterator<Item = String>, near: impl Fn(&str) -> Option<String>) {
         for name in names.take(NAMES_MAX - self.0.len()) {
             let name: String = name.chars().take(NAME_CHARS_MAX).collect();
             let near = near(&name);
-            self.0.push(Name { part, name, near });
+            self.0.push(Name { name, near });
         }
     }
 
-    /// Turns the names into problems, for a route that refuses them.
-    pub(crate) fn refuse(&mut self) -> impl Iterator<Item = Problem> {
-        self.0.drain(..).map(|unknown| {
-            let place = [Part::Name(unknown.part), Part::Unknown(unknown.name)];
-            Problem::extra_forbidden(&place, unknown.near.as_deref())
-        })
-    }
-
     /// A JSON object with the members for the answer, or nothing if no name was ignored.
-    pub(crate) fn members(&self) -> Option<impl Serialize> {
-        (!self.0.is_empty()).then(|| Members {
+    pub(crate) fn members(&self) -> Option<Vec<u8>> {
+        let members = (!self.0.is_empty()).then(|| Members {
             ignored: self.0.iter().map(|unknown| unknown.name.as_str()).collect(),
             did_you_mean: self.0.iter().filter_map(|one| Some((one.name.as_str(), one.near.as_deref()?))).collect(),
-        })
+        })?;
+        Some(serde_json::to_vec(&members).expect("names and strings have a JSON form"))
     }
 }
 
-/// Finds the field that a misspelt or shortened name probably means.
 fn nearest(name: &str, fields: &[Field]) -> Option<&'static str> {
+    nearest_of(name, &mut fields.iter().map(|field| field.name))
+}
+
+/// Finds the name that a misspelt or shortened one probably means.
+pub(super) fn nearest_of(name: &str, names: &mut dyn Iterator<Item = &'static str>) -> Option<&'static str> {
     if name.is_empty() {
         return None;
     }
@@ -85,7 +79,7 @@ fn nearest(name: &str, fields: &[Field]) -> Option<&'static str> {
         let edits = edits(name, known);
         (edits <= EDITS_MAX || known.starts_with(name) || name.starts_with(known)).then_some(edits)
     };
-    let found = fields.iter().filter_map(|field| Some((near(field.name)?, field.name)));
+    let found = names.filter_map(|known| Some((near(known)?, known)));
     found.min_by_key(|(edits, _)| *edits).map(|(_, known)| known)
 }
 

@@ -192,7 +192,7 @@ async fn each_command_is_done_with_exactly_the_grants_that_it_needs() {
 }
 
 /// The grants that each route needs with the example of its description.
-const ROUTES: [(&str, &[&str]); 23] = [
+const ROUTES: [(&str, &[&str]); 55] = [
     ("/", &[]),
     ("/enqueue", &["queue:send queue:node1"]),
     ("/dequeue", &["queue:take queue:node1"]),
@@ -216,6 +216,38 @@ const ROUTES: [(&str, &[&str]); 23] = [
     ("/healthz", &[]),
     ("/readyz", &[]),
     ("/metrics", &["node:metrics"]),
+    ("/v1/queue/send", &["queue:send jobs"]),
+    ("/v1/queue/send-batch", &["queue:send jobs"]),
+    ("/v1/queue/receive", &["queue:take jobs"]),
+    ("/v1/queue/ack", &["queue:take jobs"]),
+    ("/v1/queue/ack-batch", &["queue:take jobs"]),
+    ("/v1/queue/nack", &["queue:take jobs"]),
+    ("/v1/queue/extend", &["queue:take jobs"]),
+    ("/v1/queue/peek", &["queue:take jobs"]),
+    ("/v1/queue/show", &["queue:look jobs"]),
+    ("/v1/queue/explain", &["queue:look jobs"]),
+    ("/v1/queue/list", &["queue:look *"]),
+    ("/v1/queue/declare", &["queue:manage jobs", "queue:look jobs"]),
+    ("/v1/queue/set-flow", &["queue:manage jobs", "queue:look jobs"]),
+    ("/v1/queue/redrive", &["queue:manage jobs"]),
+    ("/v1/queue/purge", &["queue:manage jobs"]),
+    ("/v1/queue/delete", &["queue:manage jobs"]),
+    ("/v1/lock/acquire", &["lock:hold report"]),
+    ("/v1/lock/renew", &["lock:hold report"]),
+    ("/v1/lock/release", &["lock:hold report"]),
+    ("/v1/lock/force-release", &["lock:force report"]),
+    ("/v1/lock/fence", &["lock:hold disk"]),
+    ("/v1/lock/explain", &["lock:look report"]),
+    ("/v1/lock/list", &["lock:look rep*"]),
+    ("/v1/cache/get", &["cache:read user:1"]),
+    ("/v1/cache/get-batch", &["cache:read user:1", "cache:read user:2"]),
+    ("/v1/cache/put", &["cache:write user:1"]),
+    ("/v1/cache/delete", &["cache:write user:1"]),
+    ("/v1/cache/add", &["cache:read visits", "cache:write visits"]),
+    ("/v1/cache/fill", &["cache:read user:1", "cache:write user:1"]),
+    ("/v1/cache/delete-prefix", &["cache:write user:*"]),
+    ("/v1/cache/list", &["cache:look user:*"]),
+    ("/v1/transact", &["queue:send jobs", "cache:write {jobs}result"]),
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -223,6 +255,9 @@ async fn each_route_is_served_with_exactly_the_grant_that_it_needs() {
     let mut file = AccessFile::default();
     for (number, (_, grants)) in ROUTES.iter().enumerate() {
         file.add(&format!("r{number}"), grants, "");
+        for left_out in 0..grants.len() {
+            file.add(&format!("r{number}-{left_out}"), &[&grants[..left_out], &grants[left_out + 1..]].concat(), "");
+        }
         // Everything but that.
         let needed = |action: &&Action| grants.iter().any(|grant| grant.starts_with(&action.to_string()));
         let others = Action::ALL.iter().filter(|action| !needed(action));
@@ -249,7 +284,8 @@ async fn each_route_is_served_with_exactly_the_grant_that_it_needs() {
         let target = format!("{path}?{}", query.join("&"));
         let example = &route["requestBody"]["content"]["application/json"]["example"];
         let body = if *example == Value::Null { String::new() } else { example.to_string() };
-        for identity in [String::new(), format!("o{number}")] {
+        let poorer = (0..grants.len()).map(|left_out| format!("r{number}-{left_out}"));
+        for identity in poorer.chain([String::new(), format!("o{number}")]) {
             let answer = ask(&method, &target, &identity, &body).await;
             assert_eq!(answer.status == 403, !grants.is_empty(), "{path} as '{identity}': {answer:?}");
         }

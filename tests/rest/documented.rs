@@ -23,6 +23,7 @@ fn check(api: &Value, schema: &Value, value: &Value, place: &str) {
         "array" => value.is_array(),
         "string" => value.is_string(),
         "integer" => value.is_u64() || value.is_i64(),
+        "boolean" => value.is_boolean(),
         "null" => value.is_null(),
         other => panic!("{place}: this test does not know the type {other}"),
     };
@@ -33,6 +34,9 @@ fn check(api: &Value, schema: &Value, value: &Value, place: &str) {
     }
     if let Some(choices) = schema["enum"].as_array() {
         assert!(choices.contains(value), "{place}: {value}");
+    }
+    for item in value.as_array().into_iter().flatten() {
+        check(api, &schema["items"], item, &format!("{place}[]"));
     }
     for name in schema["required"].as_array().into_iter().flatten() {
         assert!(value.get(name.as_str().unwrap()).is_some(), "{place}: no {name} in {value}");
@@ -49,7 +53,7 @@ fn check(api: &Value, schema: &Value, value: &Value, place: &str) {
 }
 
 /// The status of the answer is documented, and its body matches the schema of that status.
-fn compare(api: &Value, operation: &Value, answer: &Answer, place: &str) {
+pub(crate) fn compare(api: &Value, operation: &Value, answer: &Answer, place: &str) {
     let response = resolve(api, &operation["responses"][answer.status.to_string()]);
     assert!(response.is_object(), "{place}: {} is not documented", answer.status);
     let content = response["content"].as_object().expect("every answer has content");
@@ -59,6 +63,11 @@ fn compare(api: &Value, operation: &Value, answer: &Answer, place: &str) {
     if kind == "application/json" && media["schema"].get("properties").or(media["schema"].get("$ref")).is_some() {
         check(api, &media["schema"], &answer.json(), place);
     }
+}
+
+/// Whether an operation belongs to the complete API, whose tests have real nodes.
+pub(crate) fn is_v1(operation: &Value) -> bool {
+    operation["operationId"].as_str().is_some_and(|id| id.starts_with("v1_"))
 }
 
 fn target(path: &str, operation: &Value) -> String {
@@ -101,7 +110,7 @@ async fn every_documented_operation_does_what_it_says() {
     // Two rounds: whatever is empty, missing or free in the first one is full, present or held in the second.
     for round in 0..2 {
         for (path, verbs) in api["paths"].as_object().unwrap() {
-            for (verb, operation) in verbs.as_object().unwrap() {
+            for (verb, operation) in verbs.as_object().unwrap().iter().filter(|(_, operation)| !is_v1(operation)) {
                 let place = format!("{} {path}", verb.to_uppercase());
                 let example = &operation["requestBody"]["content"]["application/json"]["example"];
                 let body = if example.is_null() { String::new() } else { example.to_string() };

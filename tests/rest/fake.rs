@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use trine::gateway::{CallOptions, Gateway, Pushes};
+use trine_core::node::claim::Won;
 use trine_protocol::cache::{Got, LineState, Source, Version, Written, WrittenBack};
 use trine_protocol::cluster::{GroupStatus, Kept, NodeAddresses, NodeStanding, NodeStatus, Role, SessionOpened};
 use trine_protocol::lock::{Fenced, ForceReleased, Granted, HolderView, LockExplained, Observed, Released};
@@ -32,6 +33,8 @@ pub(crate) struct World {
     waiting: Arc<()>,
     /// Every request so far, in order.
     pub(crate) asked: Vec<Request>,
+    /// What did not reach its client.
+    pub(crate) taken_back: Vec<Won>,
     /// Ids and bodies of the waiting messages of each queue.
     pub(crate) queues: BTreeMap<String, VecDeque<(u64, Bytes)>>,
     /// Policy of each declared queue.
@@ -99,6 +102,7 @@ impl Fake {
             silent: false,
             waiting: Arc::default(),
             asked: Vec::new(),
+            taken_back: Vec::new(),
             queues: BTreeMap::new(),
             policies: BTreeMap::new(),
             in_flight: Vec::new(),
@@ -140,6 +144,10 @@ impl Gateway for Fake {
             std::future::pending::<()>().await;
         }
         answer
+    }
+
+    fn take_back(&self, won: Won) {
+        self.0.lock().unwrap().taken_back.push(won);
     }
 
     fn listen(&self, _: u64) -> Option<Pushes> {

@@ -226,7 +226,7 @@ async fn one_address_cannot_take_all_places() {
 async fn a_body_for_which_there_is_no_memory_is_told_so() {
     let service = Service::start(RestOptions { memory: RequestMemory::new(1_000), ..Default::default() }).await;
     let body = |length: usize| json!({ "message": "x".repeat(length) }).to_string();
-    let answer = service.post("/enqueue", &body(2_000)).await;
+    let answer = service.post("/enqueue", &body(20_000)).await;
     answer.detail(503);
     assert_eq!(answer.json()["code"], "Overloaded");
     assert_eq!(service.post("/enqueue", &body(500)).await.status, 200);

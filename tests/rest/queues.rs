@@ -54,3 +54,11 @@ async fn a_queue_is_shown_and_explained() {
     let Some(Request::ExplainQueue(explain)) = service.node.last_asked() else { panic!("no explain") };
     assert_eq!((explain.queue.as_str(), explain.about), ("queue:node1", About::Consumer("c1".into())));
 }
+
+#[tokio::test]
+async fn no_proxy_may_keep_what_a_queue_or_a_lock_showed() {
+    let service = Service::start(RestOptions::default()).await;
+    for target in ["/v1/queues/show", "/v1/queues/explain", "/v1/locks/explain?lock_name=l"] {
+        assert_eq!(service.get(target).await.header("cache-control"), Some("no-store"), "{target}");
+    }
+}

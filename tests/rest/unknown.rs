@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 use trine::rest::RestOptions;
 use trine_testkit::http::Answer;
 
+use super::documented::is_v1;
 use super::http::Service;
 
 async fn service() -> Service {
@@ -85,7 +86,7 @@ async fn every_route_does_the_same_and_lists_what_it_ignored() {
     let api = plain.get("/openapi.json").await.json();
     let mut objects = 0;
     for (path, verbs) in api["paths"].as_object().unwrap() {
-        for (verb, operation) in verbs.as_object().unwrap() {
+        for (verb, operation) in verbs.as_object().unwrap().iter().filter(|(_, operation)| !is_v1(operation)) {
             let method = verb.to_uppercase();
             let mut body = operation["requestBody"]["content"]["application/json"]["example"].clone();
             let target = if operation["parameters"][0]["required"] == true {

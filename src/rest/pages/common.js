@@ -41,22 +41,38 @@ function words(schema) {
   if (!schema.type) return "any JSON";
   let text = [].concat(schema.type).join(" or ");
   if (schema.enum) text = schema.enum.map((choice) => JSON.stringify(choice)).join(", ");
-  if (schema.minimum !== undefined && schema.maximum !== undefined) text += `, ${schema.minimum} to ${schema.maximum}`;
+  // Larger bounds have been rounded when they were read.
+  if (Number.isSafeInteger(schema.maximum)) text += `, ${schema.minimum} to ${schema.maximum}`;
   if (schema.maxLength !== undefined) text += `, ${schema.minLength} to ${schema.maxLength} bytes`;
+  if (schema.maxItems !== undefined) text += `, ${schema.minItems || 0} to ${schema.maxItems} items`;
+  if (schema.minProperties) text += schema.maxProperties ? " with exactly one member" : " with at least one member";
   if (schema.default !== undefined) text += `, default ${schema.default}`;
   return text;
+}
+
+// A row for each field of an object, and for those inside of it under names such as `messages[].body.text`.
+function rows(api, schema, outer) {
+  schema = resolve(api, schema);
+  if (schema.items) return rows(api, schema.items, `${outer}[]`);
+  return Object.entries(schema.properties || {}).flatMap(([name, property]) => {
+    const path = outer ? `${outer}.${name}` : name;
+    const needed = (schema.required || []).includes(name) ? "" : " (optional)";
+    const row = element("tr", {}, element("td", {}, element("code", {}, path), needed),
+      element("td", {}, words(resolve(api, property))), element("td", {}, property.description || ""));
+    return [row, ...rows(api, property, path)];
+  });
 }
 
 // The fields of an object schema as a table.
 function fields(api, schema) {
   schema = resolve(api, schema);
   if (!schema.properties) return element("p.quiet", {}, words(schema));
-  const rows = Object.entries(schema.properties).map(([name, property]) => {
-    const needed = (schema.required || []).includes(name) ? "" : " (optional)";
-    return element("tr", {}, element("td", {}, element("code", {}, name), needed), element("td", {}, words(property)),
-      element("td", {}, property.description || ""));
-  });
-  return element("table", {}, element("tbody", {}, ...rows));
+  return element("table", {}, element("tbody", {}, ...rows(api, schema, "")));
+}
+
+// The same for the body of a request or an answer.
+function bodyFields(api, body) {
+  return fields(api, Object.values(resolve(api, body).content)[0].schema);
 }
 
 function heading(api, other, text) {

@@ -55,14 +55,18 @@ function command(target, verb, body) {
   return `curl${verb === "get" ? "" : " -X POST"} ${quote(location.origin + target)}${rest}`;
 }
 
-function answers(api, operation) {
-  return Object.entries(operation.responses).map(([status, response]) =>
-    element("tr", {}, element("td", {}, element("code", {}, status)), element("td", {}, resolve(api, response).description)));
+// What an operation takes and answers. The fields of an error appear when it is opened.
+function schemas(api, operation) {
+  const request = operation.requestBody ? [element("h3", {}, "Body"), bodyFields(api, operation.requestBody)] : [];
+  const answers = Object.entries(operation.responses).map(([status, response]) =>
+    element("details", status === "200" ? { open: "" } : {},
+      element("summary", {}, element("code", {}, status), ` ${resolve(api, response).description}`),
+      element("div", {}, bodyFields(api, response))));
+  return [...request, element("h3", {}, "Answers"), ...answers];
 }
 
 render((api) => [heading(api, "/redoc", "All of it to read"), ...operations(api).flatMap(({ tag, operations }) => [
   element("h2", {}, tag.name), element("p", {}, tag.description),
   ...operations.map(({ path, verb, operation }) => element("details", { id: operation.operationId },
     element("summary", {}, element(`span.verb.${verb}`, {}, verb.toUpperCase()), element("span.path", {}, path), operation.summary),
-    element("div", {}, form(path, verb, operation), element("h3", {}, "Answers"),
-      element("table", {}, element("tbody", {}, ...answers(api, operation))))))])]);
+    element("div", {}, form(path, verb, operation), ...schemas(api, operation))))])]);

@@ -20,7 +20,7 @@ function section(api, { path, verb, operation }) {
     if (reference.$ref) continue;
     const [type, content] = Object.entries(reference.content)[0];
     parts.push(element("p.quiet", {}, "Answer ", element("code", {}, status), `, ${type}. ${reference.description}`));
-    if (!content.schema.$ref) parts.push(fields(api, content.schema));
+    if (status === "200") parts.push(fields(api, content.schema));
   }
   return parts;
 }
@@ -29,7 +29,8 @@ function section(api, { path, verb, operation }) {
 function common(api) {
   const rows = Object.entries(api.components.responses).map(([name, response]) =>
     element("tr", {}, element("td", {}, name), element("td", {}, response.description)));
-  return [element("h2", {}, "Errors"), element("p", {}, "Any operation may answer these; their body is:"),
+  return [element("h2", {}, "Errors"), element("p", {}, "The body of an error under a tag v1:"),
+    fields(api, { $ref: "#/components/schemas/Failure" }), element("p", {}, "That of the other operations:"),
     fields(api, { $ref: "#/components/schemas/Error" }), element("p.quiet", {}, "Which they are"),
     element("table", {}, element("tbody", {}, ...rows)),
     element("p.quiet", {}, "Each problem of a body or a query that does not validate (422)"),

@@ -1,213 +1,284 @@
-//! `/v1/locks/...`: the features of the lock manager that the contract does not have.
+//! Locks, semaphores and fences.
 
-use serde_json::{Value, json};
-use trine_protocol::Response;
-use trine_protocol::lock::{Ending, ExplainLock, Fence, ForceRelease, HolderView, Mode, Previous, Renew, WaiterView};
-
-use crate::gateway::Gateway;
-use crate::rest::field::{Arguments, Field, Kind};
-use crate::rest::lock::GrantBody;
-use crate::rest::reply::{Failure, Reply};
-use crate::rest::route::{
-    CLIENT_ID, FOREIGN, Form, GRANT, LEASE_SEC, LEASE_SEC_DEFAULT, LOCK_NAME, NAME, NUMBER, Operation, Route, Verb,
-    answer, field, required, status,
+use trine_core::node::claim::Claim;
+use trine_protocol::Request;
+use trine_protocol::limits::{
+    LEASE_MS_MAX, LEFT_BYTES_MAX, LOCK_DELAY_MS_MAX, LOCKS_TOGETHER_MAX, NOTE_BYTES_MAX, PERMITS_MAX,
 };
-use crate::rest::service::{RestService, unexpected};
+use trine_protocol::lock::{
+    Acquire, Ending, ExplainLock, Fence, ForceRelease, Granted, HolderView, Mode, Previous, Release, Renew, WaiterView,
+};
+use trine_protocol::queue::Transact;
 
-pub(in crate::rest) const ROUTES: &[Route] = &[
+use crate::rest::route::WAIT_MS_MAX;
+
+use super::common::{IF_DELIVERY, LOCK, NAME, TOKEN};
+use super::input::Input;
+use super::json::Json;
+use super::node::{Caller, answer};
+use super::shape::{Kind, Member, NUMBER, Rule, Shape, Words, list, optional, range, required, text, words};
+use super::transact::guarded;
+use super::{Answer, Route};
+
+const ENDINGS: Words<Ending> =
+    words!("Ending": Ending::Released => "released", Ending::Expired => "expired", Ending::Forced => "forced");
+const CLIENT: Member = required("client", NAME, "Name of the client.");
+const LEASE_MS: Member = required("lease_ms", range(1, LEASE_MS_MAX), "Count it from before you sent the request.");
+const ALSO: Member = optional(
+    "also",
+    Kind::List { of: &NAME, min: 0, max: LOCKS_TOGETHER_MAX - 1 },
+    "Further locks of the same grant, all in one group and each named once.",
+);
+const PERMITS: Shape = Shape::new(
+    "Permits",
+    &[&[
+        required("count", range(1, PERMITS_MAX), "The permits of this holder; at most `of`."),
+        required("of", range(1, PERMITS_MAX), "The permits of all holders."),
+    ]],
+);
+const MODE: &[Member] = &[
+    optional("mode", Kind::Choice { name: "LockMode", words: &["exclusive", "shared"] }, "By default `exclusive`."),
+    optional("permits", Kind::Object(&PERMITS), "Instead of `mode`: the lock is a semaphore."),
+];
+const NOTE: Member = optional("note", text(NOTE_BYTES_MAX), "What the holder tells those who look at the lock.");
+const LEFT: Member = optional("left", text(LEFT_BYTES_MAX), "What the holder leaves for the next one.");
+const PREVIOUS: Kind = Kind::Object(&Shape::new(
+    "PreviousGrant",
+    &[&[
+        LOCK,
+        CLIENT,
+        TOKEN,
+        required("ending", ENDINGS.kind, "Unless it is `released`, the holder may have stopped half-way."),
+        LEFT,
+    ]],
+));
+const GRANT: Shape = Shape::new(
+    "Grant",
+    &[&[
+        TOKEN,
+        LEASE_MS,
+        required("previous", list(&PREVIOUS), "How the grants before ended, if there is something to tell."),
+    ]],
+);
+pub(super) const HOLDER: Kind = Kind::Object(&Shape::new(
+    "Holder",
+    &[
+        &[CLIENT],
+        MODE,
+        &[
+            TOKEN,
+            required("held_ms", NUMBER, "The age of the grant."),
+            required("lease_left_ms", NUMBER, "0 if the grant lasts as long as a native client's session."),
+            NOTE,
+        ],
+    ],
+));
+const WAITER: Kind = Kind::Object(&Shape::new(
+    "Waiter",
+    &[
+        &[CLIENT],
+        MODE,
+        &[
+            required("waited_ms", NUMBER, "How long it has waited."),
+            optional("gives_up_in_ms", NUMBER, "Absent if it never does."),
+            required("locks", list(&Kind::Text), "All locks that it wants at once."),
+        ],
+    ],
+));
+pub(super) const TOTALS: &[Member] = &[
+    required("holders_total", NUMBER, "The number of holders."),
+    required("waiters_total", NUMBER, "The number of clients that wait."),
+];
+const OF_LOCK: Shape = Shape::new("LockRequest", &[&[LOCK]]);
+pub(super) const RENEW: Shape = Shape::new("RenewRequest", &[&[LOCK, CLIENT, TOKEN, LEASE_MS, ALSO]]);
+pub(super) const RELEASE: Shape = Shape::new("ReleaseRequest", &[&[LOCK, CLIENT, TOKEN, LEFT, ALSO]]);
+pub(super) const FENCE: &[Member] =
+    &[required("resource", NAME, "Name of the resource, in the group that gave the token."), TOKEN];
+
+pub(super) const ROUTES: &[Route] = &[
     Route {
-        verb: Verb::Get,
-        path: "/v1/locks/explain",
-        operation: Operation::LockExplain,
-        tag: "lock",
-        id: "lock_explain",
-        summary: "Explains the state of a lock: its holders, the waiting line, and how the last grant ended.",
-        query: &[LOCK_NAME],
-        body: None,
-        body_example: "",
-        answers: &[answer(200, "The lock's state at the leader of its group.", Form::Object(EXPLAINED))],
-        refuses_unknown: false,
+        path: "/v1/lock/acquire",
+        summary: "Acquires a lock, several locks at once, or permits of a semaphore.",
+        changes: true,
+        request: &Shape::new(
+            "AcquireRequest",
+            &[
+                &[LOCK, CLIENT, LEASE_MS, ALSO],
+                MODE,
+                &[
+                    optional("wait_ms", range(0, WAIT_MS_MAX), "How long to wait in line; by default 0."),
+                    optional("delay_ms", range(0, LOCK_DELAY_MS_MAX), "If the lease expires, nobody gets it so long."),
+                    NOTE,
+                ],
+            ],
+        )
+        .with(Rule::NotBoth("mode", "permits")),
+        example: r#"{"lock": "report", "client": "c1", "lease_ms": 10000}"#,
+        response: &GRANT,
+        handler: |caller, input| Box::pin(acquire(caller, input)),
     },
     Route {
-        verb: Verb::Post,
-        path: "/v1/locks/renew",
-        operation: Operation::LockRenew,
-        tag: "lock",
-        id: "lock_renew",
-        summary: "Renews the lease of a held lock.",
-        query: &[],
-        body: Some(&[
-            LOCK_NAME,
-            CLIENT_ID,
-            required("fencing_token", NUMBER, "The token of the grant."),
-            field("timeout_sec", LEASE_SEC, LEASE_SEC_DEFAULT, "The new lease in seconds."),
-        ]),
-        body_example: r#"{"lock_name": "demo", "client_id": "c1", "fencing_token": 17, "timeout_sec": 5}"#,
-        answers: &[
-            answer(200, "The lease is renewed; the token stays the same.", Form::Object(GRANT)),
-            FOREIGN,
-            answer(409, "The lease has expired, or there is a later grant.", Form::Detail),
-        ],
-        refuses_unknown: false,
+        path: "/v1/lock/renew",
+        summary: "Restarts the lease of a grant. The token stays the same.",
+        changes: true,
+        request: &RENEW,
+        example: r#"{"lock": "report", "client": "c1", "token": 17, "lease_ms": 10000}"#,
+        response: &GRANT,
+        handler: |caller, input| Box::pin(renew(caller, input)),
     },
     Route {
-        verb: Verb::Post,
-        path: "/v1/locks/force-release",
-        operation: Operation::LockForce,
-        tag: "lock",
-        id: "lock_force_release",
-        summary: "Releases a lock, whoever holds it.",
-        query: &[],
-        body: Some(&[LOCK_NAME]),
-        body_example: r#"{"lock_name": "demo"}"#,
-        answers: &[
-            answer(
-                200,
-                "The former holders have lost the lock. If somebody waited for it, they hold it now.",
-                Form::Object(&[
-                    status(&["released", "not_held"]),
-                    required("lock", Kind::Text, "The lock."),
-                    required("holders", Kind::List, "The former holders."),
-                    required(
-                        "fencing_token",
-                        NUMBER,
-                        "Greater than all their tokens. Present it to the protected resource to lock them out.",
-                    ),
-                ]),
-            ),
-            FOREIGN,
-        ],
-        refuses_unknown: false,
+        path: "/v1/lock/release",
+        summary: "Ends a grant.",
+        changes: true,
+        request: &RELEASE,
+        example: r#"{"lock": "report", "client": "c1", "token": 17}"#,
+        response: &Shape::new("Released", &[&[required("was_held", Kind::Flag, "False if nobody held the lock.")]]),
+        handler: |caller, input| Box::pin(release(caller, input)),
     },
     Route {
-        verb: Verb::Post,
-        path: "/v1/locks/fence",
-        operation: Operation::LockFence,
-        tag: "lock",
-        id: "lock_fence",
-        summary: "Checks a fencing token for a resource that cannot check tokens itself: the cluster remembers the highest token and rejects lower ones.",
-        query: &[],
-        body: Some(&[
-            required("resource", NAME, "Name of the resource, in the namespace of the lock that protects it."),
-            required("fencing_token", NUMBER, "The token of the grant."),
-        ]),
-        body_example: r#"{"resource": "disk", "fencing_token": 1}"#,
-        answers: &[
-            answer(
-                200,
-                "The token is accepted; lower ones will be rejected.",
-                Form::Object(&[
-                    status(&["passed"]),
-                    required("resource", Kind::Text, "The resource."),
-                    required("before", NUMBER, "The highest token before this one; 0 if there was none."),
-                ]),
-            ),
-            FOREIGN,
-            answer(409, "A higher token was presented before.", Form::Detail),
-        ],
-        refuses_unknown: false,
+        path: "/v1/lock/force-release",
+        summary: "Ends all grants of a lock, whoever holds it.",
+        changes: true,
+        request: &OF_LOCK,
+        example: r#"{"lock": "report"}"#,
+        response: &Shape::new(
+            "ForceReleased",
+            &[&[
+                required("clients", list(&Kind::Text), "The former holders."),
+                required("token", NUMBER, "Above all their tokens. Present it to a fence to lock them out."),
+            ]],
+        ),
+        handler: |caller, input| Box::pin(force_release(caller, input)),
+    },
+    Route {
+        path: "/v1/lock/fence",
+        summary: "Presents a token for a resource. It gets `StaleToken` if a higher one was presented before.",
+        changes: true,
+        request: &Shape::new("FenceRequest", &[FENCE, &[IF_DELIVERY]]),
+        example: r#"{"resource": "disk", "token": 1}"#,
+        response: &Shape::new("Fenced", &[&[required("before", NUMBER, "The highest token before; 0 for none.")]]),
+        handler: |caller, input| {
+            Box::pin(guarded(caller, Transact { fence: Some(read_fence(input)), ..Transact::default() }, input))
+        },
+    },
+    Route {
+        path: "/v1/lock/explain",
+        summary: "Tells who holds a lock, who waits, and how the last grant ended.",
+        changes: false,
+        request: &OF_LOCK,
+        example: r#"{"lock": "report"}"#,
+        response: &Shape::new(
+            "LockExplained",
+            &[
+                TOTALS,
+                &[
+                    required("holders", list(&HOLDER), "The first 64, the oldest grant first."),
+                    required("waiters", list(&WAITER), "The first 64 in line."),
+                    required("delayed_ms", NUMBER, "How long the last holder's `delay_ms` still lasts."),
+                    optional("previous", PREVIOUS, "How the last grant ended, if that is known."),
+                ],
+            ],
+        ),
+        handler: |caller, input| Box::pin(explain(caller, input)),
     },
 ];
 
-const EXPLAINED: &[Field] = &[
-    required("lock", Kind::Text, "The lock."),
-    required("group", NUMBER, "The lock's group."),
-    required("holders", Kind::List, "The holders, the oldest grant first: client, token, times in milliseconds."),
-    required("holders_total", NUMBER, "The number of holders; if there are many, only the first are listed."),
-    required("waiters", Kind::List, "The clients that wait for the lock, in their order."),
-    required("waiters_total", NUMBER, "The number of waiting clients."),
-    required(
-        "delayed_ms",
-        NUMBER,
-        "Milliseconds for which nobody can acquire the lock, because its last holder asked for that.",
-    ),
-    required("previous", Kind::List, "How the last grant ended, if that is known: one entry or none."),
-];
-
-pub(crate) async fn explain<G: Gateway>(service: &RestService<G>, mut arguments: Arguments) -> Result<Reply, Failure> {
-    let lock = arguments.text("lock_name");
-    match service.call(ExplainLock { lock: lock.clone() }).await? {
-        Response::ExplainLock(explained) => Ok(Reply::ok(&json!({
-            "lock": lock,
-            "group": explained.group,
-            "holders": explained.holders.iter().map(holder).collect::<Vec<_>>(),
-            "holders_total": explained.holders_total,
-            "waiters": explained.waiters.iter().map(waiter).collect::<Vec<_>>(),
-            "waiters_total": explained.waiters_total,
-            "delayed_ms": explained.delayed_ms,
-            "previous": explained.previous.iter().map(previous).collect::<Vec<_>>(),
-        }))),
-        other => Err(unexpected(&other)),
-    }
-}
-
-fn mode(mode: Mode) -> Value {
-    match mode {
-        Mode::Exclusive => json!("exclusive"),
-        Mode::Shared => json!("shared"),
-        Mode::Permits { count, of } => json!({ "permits": count, "of": of }),
-    }
-}
-
-fn holder(holder: &HolderView) -> Value {
-    json!({
-        "client_id": holder.client, "fencing_token": holder.token, "mode": mode(holder.mode), "held_ms": holder.held_ms,
-        "lease_left_ms": holder.lease_left_ms, "session": holder.session, "depth": holder.depth,
-    })
-}
-
-fn waiter(waiter: &WaiterView) -> Value {
-    json!({
-        "client_id": waiter.client, "mode": mode(waiter.mode), "waited_ms": waiter.waited_ms,
-        "gives_up_in_ms": waiter.gives_up_in_ms, "locks": waiter.locks,
-    })
-}
-
-fn previous(previous: &Previous) -> Value {
-    let ending = match previous.ending {
-        Ending::Released => "released",
-        Ending::Expired => "expired",
-        Ending::Forced => "forced",
+async fn acquire(caller: Caller<'_>, input: &mut Input) -> Answer {
+    let is_shared = input.text("mode") == "shared";
+    let mode = match input.part("permits") {
+        Some(permits) => Mode::Permits { count: permits.number("count"), of: permits.number("of") },
+        None if is_shared => Mode::Shared,
+        None => Mode::Exclusive,
     };
-    json!({
-        "ending": ending, "client_id": previous.client, "fencing_token": previous.token,
-        "left": String::from_utf8_lossy(&previous.left),
-    })
+    let wait_ms = input.number("wait_ms");
+    let request = Request::from(Acquire {
+        mode,
+        wait_ms,
+        also: input.texts("also"),
+        delay_ms: input.number("delay_ms"),
+        note: input.text("note").into(),
+        ..Acquire::new(input.text("lock"), input.text("client"), input.number("lease_ms"))
+    });
+    let claim = Claim::of(&request, None);
+    let response = caller.node.call_waiting(request, wait_ms).await?;
+    let won = claim.and_then(|claim| claim.won(&response));
+    Ok(grant(&answer!(Acquire, response)).reply().winning(won))
 }
 
-pub(crate) async fn renew<G: Gateway>(service: &RestService<G>, mut arguments: Arguments) -> Result<Reply, Failure> {
-    let lock = arguments.text("lock_name");
-    let client = arguments.text("client_id");
-    let token = arguments.integer("fencing_token");
-    let lease_ms = u32::try_from(arguments.integer("timeout_sec") * 1000).expect("the route's table bounds it");
-    let renew = Renew { lock: lock.clone(), client: client.clone(), token, lease_ms, ..Renew::default() };
-    match service.call(renew).await? {
-        Response::Renew(granted) => Ok(Reply::ok(&GrantBody::new(&lock, &client, &granted))),
-        other => Err(unexpected(&other)),
+pub(super) fn read_renew(input: &mut Input) -> Renew {
+    let (lock, client, also) = (input.text("lock"), input.text("client"), input.texts("also"));
+    Renew { lock, client, also, token: input.number("token"), lease_ms: input.number("lease_ms") }
+}
+
+pub(super) fn read_release(input: &mut Input) -> Release {
+    let (lock, client, also) = (input.text("lock"), input.text("client"), input.texts("also"));
+    Release { lock, client, also, token: input.number("token"), left: input.text("left").into() }
+}
+
+pub(super) fn read_fence(input: &mut Input) -> Fence {
+    Fence { resource: input.text("resource"), token: input.number("token") }
+}
+
+async fn renew(caller: Caller<'_>, input: &mut Input) -> Answer {
+    Ok(grant(&answer!(Renew, caller.call(read_renew(input).into()).await?)).reply())
+}
+
+async fn release(caller: Caller<'_>, input: &mut Input) -> Answer {
+    let released = answer!(Release, caller.call(read_release(input).into()).await?);
+    Ok(Json::new().flag("was_held", released.was_held).reply())
+}
+
+async fn force_release(caller: Caller<'_>, input: &mut Input) -> Answer {
+    let forced = answer!(ForceRelease, caller.call(ForceRelease { lock: input.text("lock") }.into()).await?);
+    Ok(Json::new().texts("clients", &forced.holders).number("token", forced.token).reply())
+}
+
+async fn explain(caller: Caller<'_>, input: &mut Input) -> Answer {
+    let explained = answer!(ExplainLock, caller.call(ExplainLock { lock: input.text("lock") }.into()).await?);
+    Ok(Json::new()
+        .number("holders_total", explained.holders_total)
+        .number("waiters_total", explained.waiters_total)
+        .list("holders", &mut explained.holders.iter().map(holder))
+        .list("waiters", &mut explained.waiters.iter().map(waiter))
+        .number("delayed_ms", explained.delayed_ms)
+        .object("previous", explained.previous.as_ref().map(previous))
+        .reply())
+}
+
+fn grant(granted: &Granted) -> Json {
+    let grant = Json::new().number("token", granted.token).number("lease_ms", granted.lease_ms);
+    grant.list("previous", &mut granted.previous.iter().map(previous))
+}
+
+fn previous(previous: &Previous) -> Json {
+    Json::new()
+        .text("lock", &previous.lock)
+        .text("client", &previous.client)
+        .number("token", previous.token)
+        .text("ending", ENDINGS.of(previous.ending))
+        .text_if("left", &String::from_utf8_lossy(&previous.left))
+}
+
+fn client(name: &str, mode: Mode) -> Json {
+    let client = Json::new().text("client", name);
+    match mode {
+        Mode::Exclusive => client.text("mode", "exclusive"),
+        Mode::Shared => client.text("mode", "shared"),
+        Mode::Permits { count, of } => client.object("permits", Json::new().number("count", count).number("of", of)),
     }
 }
 
-pub(crate) async fn force<G: Gateway>(service: &RestService<G>, mut arguments: Arguments) -> Result<Reply, Failure> {
-    let lock = arguments.text("lock_name");
-    match service.call(ForceRelease { lock: lock.clone() }).await? {
-        Response::ForceRelease(forced) => {
-            let status = if forced.holders.is_empty() { "not_held" } else { "released" };
-            let holders: Vec<Value> = forced.holders.iter().map(|holder| json!({ "client_id": holder })).collect();
-            Ok(Reply::ok(&json!({
-                "status": status, "lock": lock, "holders": holders, "fencing_token": forced.token,
-            })))
-        }
-        other => Err(unexpected(&other)),
-    }
+pub(super) fn holder(holder: &HolderView) -> Json {
+    client(&holder.client, holder.mode)
+        .number("token", holder.token)
+        .number("held_ms", holder.held_ms)
+        .number("lease_left_ms", holder.lease_left_ms)
+        .text_if("note", &String::from_utf8_lossy(&holder.note))
 }
 
-pub(crate) async fn fence<G: Gateway>(service: &RestService<G>, mut arguments: Arguments) -> Result<Reply, Failure> {
-    let resource = arguments.text("resource");
-    let token = arguments.integer("fencing_token");
-    match service.call(Fence { resource: resource.clone(), token }).await? {
-        Response::Fence(fenced) => {
-            Ok(Reply::ok(&json!({ "status": "passed", "resource": resource, "before": fenced.before })))
-        }
-        other => Err(unexpected(&other)),
-    }
+fn waiter(waiter: &WaiterView) -> Json {
+    client(&waiter.client, waiter.mode)
+        .number("waited_ms", waiter.waited_ms)
+        .number_if("gives_up_in_ms", waiter.gives_up_in_ms)
+        .texts("locks", &waiter.locks)
 }

@@ -1,11 +1,88 @@
-//! The routes under `/v1`, which the contract with existing programs does not have.
+//! The complete API: `/v1/queue/...`, `/v1/lock/...`, `/v1/cache/...` and `/v1/transact`.
 //!
-//! Each module has the table rows of its routes and their handlers. To add a route:
+//! Every route is a `POST` of one JSON object, and is answered with one. A [`Route`] has the [`Shape`] of both: `check` validates a
+//! request against it, and `describe` writes it as JSON Schema. To add a route, add its row and its handler to the module of its service.
 //!
-//! 1. add an [`Operation`](super::route::Operation), and list it in `changes` if it changes anything;
-//! 2. add its row to `ROUTES`, from which the validator and the documentation follow, with `refuses_unknown: true`: no
-//!    program relies on the route yet, so a misspelt name can get 422;
-//! 3. write its handler, and call it in `dispatch`.
+//! # Invariants
+//! * A request gets 422 if and only if it breaks its schema. What the cluster refuses is 409: see `error`.
+//! * Nothing in a request is ignored. Unknown, repeated and null members are refused, and so is a query. A handler takes every value out
+//!   of its [`Input`], which builds with debug assertions check.
+//! * An answer that brings messages, locks or the right to fill says so ([`Reply::winning`]), so that they go back if it cannot be sent.
+//! * Nothing here is generic over the gateway, so it is compiled once.
+//!
+//! # Caveats
+//! * JSON Schema counts characters, and the cluster counts bytes. A name that is too long in bytes only gets 409 with `TooLarge`.
+//! * A route that takes several requests to the node is not atomic. Its summary says what to do if it fails half-way.
 
-pub(super) mod locks;
-pub(super) mod queues;
+mod cache;
+mod check;
+mod common;
+mod deliveries;
+pub(super) mod describe;
+pub(super) mod error;
+mod input;
+mod json;
+mod lists;
+mod locks;
+mod manage;
+mod node;
+mod partitions;
+mod policy;
+mod queries;
+mod send;
+mod shape;
+mod transact;
+
+use futures_util::future::BoxFuture;
+use hyper::HeaderMap;
+
+use super::reply::{Failure, Reply};
+
+pub(super) use check::check;
+use input::Input;
+use node::{Caller, Node};
+use shape::Shape;
+
+type Answer = Result<Reply, Failure>;
+
+/// One route.
+pub(super) struct Route {
+    pub(super) path: &'static str,
+    summary: &'static str,
+    /// Whether it changes anything.
+    pub(super) changes: bool,
+    request: &'static Shape,
+    /// A valid body. The documentation offers it and tests send it.
+    pub(super) example: &'static str,
+    response: &'static Shape,
+    handler: for<'a> fn(Caller<'a>, &'a mut Input) -> BoxFuture<'a, Answer>,
+}
+
+/// Every route, in the order of the documentation.
+const TABLE: &[&[Route]] = &[
+    send::ROUTES,
+    deliveries::ROUTES,
+    queries::ROUTES,
+    manage::ROUTES,
+    locks::ROUTES,
+    cache::ROUTES,
+    lists::ROUTES,
+    transact::ROUTES,
+];
+
+pub(super) fn all() -> impl Iterator<Item = &'static Route> {
+    TABLE.iter().copied().flatten()
+}
+
+pub(super) fn find(path: &str) -> Option<&'static Route> {
+    all().find(|route| route.path == path)
+}
+
+impl Route {
+    /// Executes a request that [`check()`] has accepted.
+    pub(super) async fn perform(&self, node: &dyn Node, headers: &HeaderMap, mut input: Input) -> Answer {
+        let reply = (self.handler)(Caller { node, headers }, &mut input).await?;
+        debug_assert!(input.is_taken(), "{} ignores a part of its request: {input:?}", self.path);
+        Ok(reply)
+    }
+}

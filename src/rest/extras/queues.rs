@@ -49,7 +49,6 @@ pub(in crate::rest) const ROUTES: &[Route] = &[
             NOT_IN_FLIGHT,
             FOREIGN,
         ],
-        refuses_unknown: false,
     },
     Route {
         verb: Verb::Post,
@@ -77,7 +76,6 @@ pub(in crate::rest) const ROUTES: &[Route] = &[
             NOT_IN_FLIGHT,
             FOREIGN,
         ],
-        refuses_unknown: false,
     },
     Route {
         verb: Verb::Get,
@@ -96,7 +94,7 @@ pub(in crate::rest) const ROUTES: &[Route] = &[
                 NODE,
                 required("queue", Kind::Text, "The queue."),
                 required("group", NUMBER, "The queue's group."),
-                required("declared", Kind::Any, "Whether the queue was declared."),
+                required("declared", Kind::Flag, "Whether the queue was declared."),
                 required("flow", Kind::Choice(FLOWS), "Whether the queue accepts and delivers messages."),
                 required("ready", NUMBER, "Messages that are ready."),
                 required("held_by_key", NUMBER, "Ready messages that wait for an earlier one with the same key."),
@@ -107,7 +105,6 @@ pub(in crate::rest) const ROUTES: &[Route] = &[
                 required("waiting", NUMBER, "Dequeues that wait at the leader."),
             ]),
         )],
-        refuses_unknown: false,
     },
     Route {
         verb: Verb::Get,
@@ -133,7 +130,6 @@ pub(in crate::rest) const ROUTES: &[Route] = &[
                 field("causes", Kind::List, Presence::Required, "Each with a `name` and a `sentence`."),
             ]),
         )],
-        refuses_unknown: false,
     },
 ];
 
@@ -258,7 +254,7 @@ pub(crate) async fn explain<G: Gateway>(service: &RestService<G>, mut arguments:
     match service.call(ExplainQueue { queue: queue.clone(), about }).await? {
         Response::ExplainQueue(explained) => {
             let causes =
-                explained.causes.iter().map(|cause| CauseBody { name: name(cause), sentence: cause.to_string() });
+                explained.causes.iter().map(|cause| CauseBody { name: cause_name(cause), sentence: cause.to_string() });
             let body =
                 ExplainedBody { node: &node, queue: &queue, summary: &explained.summary, causes: causes.collect() };
             Ok(Reply::ok(&body).no_store())
@@ -268,7 +264,7 @@ pub(crate) async fn explain<G: Gateway>(service: &RestService<G>, mut arguments:
 }
 
 /// The name of a cause, without its fields.
-fn name(cause: &Cause) -> String {
+pub(in crate::rest) fn cause_name(cause: &Cause) -> String {
     let debug = format!("{cause:?}");
     debug.split([' ', '{', '(']).next().unwrap_or_default().to_owned()
 }

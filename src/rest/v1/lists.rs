@@ -1,0 +1,119 @@
+//! Lists queues, locks and keys. Each group has a part of them, and a page is the first names of all parts.
+
+use std::collections::BTreeMap;
+
+use trine_protocol::cache::ListKeys;
+use trine_protocol::limits::{KEY_BYTES_MAX, KEYS_MAX, LOCKS_SHOWN_MAX, NAME_BYTES_MAX, QUEUES_LISTED_MAX};
+use trine_protocol::lock::ListLocks;
+use trine_protocol::queue::ListQueues;
+use trine_protocol::{Error, Request, Response};
+
+use crate::rest::service::mismatch;
+
+use super::cache::KEY;
+use super::common::LOCK;
+use super::input::Input;
+use super::json::Json;
+use super::locks::{HOLDER, TOTALS, holder};
+use super::node::Caller;
+use super::queries::{SUMMARY, summary};
+use super::shape::{Kind, Member, Shape, list, optional, range, required, text};
+use super::{Answer, Route};
+
+/// Names on a page. With more than a group lists at once, some would be skipped.
+const PAGE_MAX: usize = 1_000;
+const _: () = assert!(PAGE_MAX <= KEYS_MAX && PAGE_MAX <= LOCKS_SHOWN_MAX && PAGE_MAX <= QUEUES_LISTED_MAX);
+
+const COUNT_MAX: Member = optional("count_max", range(1, PAGE_MAX as u32), "The most names; by default 1,000.");
+const NEXT: Member = optional("next", Kind::Text, "Present if more follow.");
+const LOCK_SUMMARY: Shape =
+    Shape::new("LockSummary", &[&[LOCK, optional("holder", HOLDER, "The oldest grant.")], TOTALS]);
+
+const fn prefix(bytes_max: usize) -> Member {
+    optional("prefix", text(bytes_max), "The start of the names.")
+}
+
+const fn after(bytes_max: usize) -> Member {
+    optional("after", text(bytes_max), "`next` of the page before.")
+}
+
+const fn items(of: &'static Kind) -> Member {
+    required("items", list(of), "Ordered by name.")
+}
+
+pub(super) const ROUTES: &[Route] = &[
+    Route {
+        path: "/v1/queue/list",
+        summary: "Lists the queues. Each partition is an item of its own.",
+        changes: false,
+        request: &Shape::new("ListQueuesRequest", &[&[after(NAME_BYTES_MAX), COUNT_MAX]]),
+        example: r#"{"count_max": 100}"#,
+        response: &Shape::new("QueuePage", &[&[items(&Kind::Object(&Shape::new("QueueSummary", &[SUMMARY]))), NEXT]]),
+        handler: |caller, input| Box::pin(page(caller, input, |group, _, after| ListQueues { group, after }.into())),
+    },
+    Route {
+        path: "/v1/lock/list",
+        summary: "Lists the locks that are held, waited for or delayed.",
+        changes: false,
+        request: &Shape::new("ListLocksRequest", &[&[prefix(NAME_BYTES_MAX), after(NAME_BYTES_MAX), COUNT_MAX]]),
+        example: r#"{"prefix": "rep"}"#,
+        response: &Shape::new("LockPage", &[&[items(&Kind::Object(&LOCK_SUMMARY)), NEXT]]),
+        handler: |caller, input| {
+            Box::pin(page(caller, input, |group, prefix, after| ListLocks { group, prefix, after }.into()))
+        },
+    },
+    Route {
+        path: "/v1/cache/list",
+        summary: "Lists keys. Those that were deleted a moment ago may be among them.",
+        changes: false,
+        request: &Shape::new("ListKeysRequest", &[&[prefix(KEY_BYTES_MAX), after(KEY_BYTES_MAX), COUNT_MAX]]),
+        example: r#"{"prefix": "user:"}"#,
+        response: &Shape::new("KeyPage", &[&[items(&Kind::Object(&Shape::new("KeySummary", &[&[KEY]]))), NEXT]]),
+        handler: |caller, input| {
+            Box::pin(page(caller, input, |group, prefix, after| ListKeys { group, prefix, after }.into()))
+        },
+    },
+];
+
+async fn page(caller: Caller<'_>, input: &mut Input, request: fn(u32, String, String) -> Request) -> Answer {
+    let (prefix, after) = (input.text("prefix"), input.text("after"));
+    let count_max = input.number_if("count_max").unwrap_or(PAGE_MAX);
+    let (mut items, mut more) = (BTreeMap::new(), false);
+    let mut share = caller.node.share();
+    // One group at a time, so that only one page is kept while the request waits.
+    for group in 0..caller.node.status().groups.len() as u32 {
+        share.hold(items.iter().map(|(name, item): (&String, &Json)| name.len() + item.bytes()).sum())?;
+        more |= add(&mut items, caller.call(request(group, prefix.clone(), after.clone())).await?)?;
+        while items.len() > count_max {
+            items.pop_last();
+            more = true;
+        }
+    }
+    let next = items.keys().next_back().filter(|_| more).cloned().unwrap_or_default();
+    Ok(Json::new().list("items", &mut items.into_values()).text_if("next", &next).reply())
+}
+
+/// Adds the page of one group, and tells whether it has more.
+fn add(items: &mut BTreeMap<String, Json>, response: Response) -> Result<bool, Error> {
+    match response {
+        Response::ListQueues(page) => {
+            items.extend(page.queues.iter().map(|line| (line.queue.clone(), summary(line))));
+            Ok(page.more)
+        }
+        Response::ListLocks(page) => {
+            for view in page.locks {
+                let lock = Json::new().text("lock", &view.lock).object("holder", view.holder.as_ref().map(holder));
+                items.insert(
+                    view.lock,
+                    lock.number("holders_total", view.holders).number("waiters_total", view.waiters),
+                );
+            }
+            Ok(page.more)
+        }
+        Response::ListKeys(page) => {
+            items.extend(page.keys.iter().map(|key| (key.clone(), Json::new().text("key", key))));
+            Ok(page.more)
+        }
+        other => Err(mismatch(&other)),
+    }
+}

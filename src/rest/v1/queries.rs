@@ -1,0 +1,255 @@
+//! Looks into a queue without changing it.
+
+use trine_protocol::limits::BATCH_MAX;
+use trine_protocol::placement::partition_name;
+use trine_protocol::queue::{
+    About, AttemptEnd, DeadReason, ExplainQueue, Flow, MessageState, Peek, Peeked, PeekedMessage, QueueLine, ShowQueue,
+};
+use trine_protocol::{Error, ErrorCode};
+
+use crate::rest::extras::queues::cause_name;
+
+use super::common::{ENCODING, Encoding, ID, OF_QUEUE, PAIR, QUEUE, pair};
+use super::deliveries::{CONSUMER, CONTENT, content};
+use super::input::Input;
+use super::json::Json;
+use super::node::{Caller, answer};
+use super::partitions::{self, PARTITION};
+use super::policy::{self, POLICY};
+use super::shape::{Kind, Member, NUMBER, Rule, Shape, Words, list, optional, range, required, words};
+use super::{Answer, Route};
+
+const PEEKED_DEFAULT: u32 = 10;
+
+pub(super) const STATES: Words<MessageState> = words!("MessageState":
+    MessageState::Ready => "ready",
+    MessageState::Delayed => "delayed",
+    MessageState::InFlight => "in_flight",
+    MessageState::Dead => "dead",
+);
+pub(super) const REASONS: Words<DeadReason> = words!("DeadReason":
+    DeadReason::MaxDeliveries => "max_deliveries",
+    DeadReason::Rejected => "rejected",
+    DeadReason::Expired => "expired",
+    DeadReason::TooOld => "too_old",
+);
+pub(super) const FLOWS: Words<Flow> =
+    words!("Flow": Flow::Open => "open", Flow::Paused => "paused", Flow::Draining => "draining");
+
+/// What [`summary`] writes.
+pub(super) const SUMMARY: &[Member] = &[
+    QUEUE,
+    required("declared", Kind::Flag, "Whether it was declared."),
+    required("flow", FLOWS.kind, "Whether it accepts and delivers messages."),
+    required("ready", NUMBER, "Messages that are ready."),
+    required("held_by_key", NUMBER, "Those of them that wait for an earlier one with the same key."),
+    required("delayed", NUMBER, "Messages that are not due yet."),
+    required("in_flight", NUMBER, "Messages that are delivered and not acknowledged."),
+    required("dead", NUMBER, "Dead letters."),
+    required("bytes", NUMBER, "Bytes of all bodies."),
+    required("oldest_ready_ms", NUMBER, "Age of the oldest ready message."),
+    required("waiting", NUMBER, "Consumers that wait; 0 for an empty queue that is not declared."),
+];
+const DEATH: Shape = Shape::new(
+    "DeadLetter",
+    &[&[
+        required("reason", REASONS.kind, "Why it is dead."),
+        optional("note", Kind::Text, "The reason that the last consumer gave."),
+        required("since_ms", NUMBER, "Milliseconds since 1970."),
+    ]],
+);
+const ATTEMPT: Shape = Shape::new(
+    "Attempt",
+    &[&[
+        required("end", Kind::Choice { name: "AttemptEnd", words: &["timed_out", "nacked"] }, "How it ended."),
+        optional("reason", Kind::Text, "The reason that the consumer gave."),
+        optional("consumer", Kind::Text, "The consumer, if it gave its name."),
+        required("ended_ms", NUMBER, "Milliseconds since 1970."),
+    ]],
+);
+const MESSAGE: Shape = Shape::new(
+    "PeekedMessage",
+    &[
+        &[ID],
+        CONTENT,
+        &[
+            required("deliveries", NUMBER, "How often it has been delivered."),
+            required("age_ms", NUMBER, "Its time in the queue."),
+            optional("due_in_ms", NUMBER, "Until it is ready, if it is delayed or in flight."),
+            optional("consumer", Kind::Text, "Who has it, or had it last."),
+            optional("dead", Kind::Object(&DEATH), "Present if it is a dead letter."),
+            required("history", list(&Kind::Object(&ATTEMPT)), "Its last failed deliveries, if it can die of them."),
+        ],
+    ],
+);
+const CAUSE: Shape = Shape::new(
+    "Cause",
+    &[&[
+        QUEUE,
+        required("name", Kind::Text, "Its name in the native protocol, such as `Paused`."),
+        required("sentence", Kind::Text, "The same for a person."),
+    ]],
+);
+
+pub(super) const ROUTES: &[Route] = &[
+    Route {
+        path: "/v1/queue/peek",
+        summary: "Reads a page of the messages in one state, such as the dead letters, without taking them.",
+        changes: false,
+        request: &Shape::new(
+            "PeekRequest",
+            &[&[
+                QUEUE,
+                optional("state", STATES.kind, "By default `ready`."),
+                optional("after", PAIR, "`next` of the page before."),
+                optional("count_max", range(1, BATCH_MAX), "The most messages; by default 10."),
+                ENCODING,
+            ]],
+        ),
+        example: r#"{"queue": "jobs", "state": "dead"}"#,
+        response: &Shape::new(
+            "Peeked",
+            &[&[
+                required("messages", list(&Kind::Object(&MESSAGE)), "Ordered by id."),
+                PARTITION,
+                optional("next", PAIR, "Present if more may follow."),
+            ]],
+        ),
+        handler: |caller, input| Box::pin(peek(caller, input)),
+    },
+    Route {
+        path: "/v1/queue/show",
+        summary: "Counts the messages of a queue in all its partitions, and shows its policy.",
+        changes: false,
+        request: &OF_QUEUE,
+        example: r#"{"queue": "jobs"}"#,
+        response: &Shape::new("QueueShown", &[SUMMARY, &[optional("policy", POLICY, "Present if it is declared.")]]),
+        handler: |caller, input| Box::pin(show(caller, input)),
+    },
+    Route {
+        path: "/v1/queue/explain",
+        summary: "Explains why a queue, a message or a consumer makes no progress.",
+        changes: false,
+        request: &Shape::new(
+            "ExplainQueueRequest",
+            &[&[
+                QUEUE,
+                optional("id", NUMBER, "Explains this message."),
+                optional("consumer", CONSUMER, "Explains this consumer."),
+            ]],
+        )
+        .with(Rule::NotBoth("id", "consumer")),
+        example: r#"{"queue": "jobs"}"#,
+        response: &Shape::new(
+            "QueueExplained",
+            &[&[required("causes", list(&Kind::Object(&CAUSE)), "For each partition, the most important one first.")]],
+        ),
+        handler: |caller, input| Box::pin(explain(caller, input)),
+    },
+];
+
+async fn peek(caller: Caller<'_>, input: &mut Input) -> Answer {
+    let (queue, encoding) = (input.text("queue"), Encoding::read(input));
+    let state = input.choice("state", &STATES).unwrap_or(MessageState::Ready);
+    let count_max = input.number_if("count_max").unwrap_or(PEEKED_DEFAULT);
+    let (first, mut after) = pair(&input.text("after")).unwrap_or_default();
+    let ask = |queue, after| caller.call(Peek { queue, state, after, count_max }.into());
+    let shown = |page: &Peeked| Json::new().list("messages", &mut page.messages.iter().map(|it| message(it, encoding)));
+    let next = |page: &Peeked, partition: u32, after| {
+        page.more.then(|| format!("{partition}.{}", page.messages.last().map_or(after, |last| last.id)))
+    };
+    let result = ask(queue.clone(), after).await;
+    let Some(count) = partitions::refused(&result) else {
+        let page = answer!(Peek, result?);
+        return Ok(shown(&page).text_if("next", &next(&page, 0, after).unwrap_or_default()).reply());
+    };
+    for number in u32::try_from(first).unwrap_or(count)..count {
+        let page = answer!(Peek, ask(partition_name(&queue, number), after).await?);
+        if page.more || !page.messages.is_empty() {
+            let next = next(&page, number, after).or_else(|| (number + 1 < count).then(|| format!("{}.0", number + 1)));
+            return Ok(shown(&page).number("partition", number).text_if("next", &next.unwrap_or_default()).reply());
+        }
+        after = 0;
+    }
+    Ok(shown(&Peeked { messages: Vec::new(), more: false }).reply())
+}
+
+fn message(message: &PeekedMessage, encoding: Encoding) -> Json {
+    let dead = message.dead.as_ref().map(|dead| {
+        let reason = Json::new().text("reason", REASONS.of(dead.reason));
+        reason.text_if("note", &dead.note).number("since_ms", dead.since_ms)
+    });
+    let mut history = message.history.iter().map(|attempt| {
+        let end = match &attempt.end {
+            AttemptEnd::TimedOut => Json::new().text("end", "timed_out"),
+            AttemptEnd::GivenBack(reason) => Json::new().text("end", "nacked").text_if("reason", reason),
+        };
+        end.text_if("consumer", &attempt.consumer).number("ended_ms", attempt.ended_ms)
+    });
+    content(Json::new().number("id", message.id), encoding.show(&message.body), &message.attributes)
+        .number("deliveries", message.deliveries)
+        .number("age_ms", message.age_ms)
+        .number_if("due_in_ms", message.due_in_ms)
+        .text_if("consumer", &message.consumer)
+        .object("dead", dead)
+        .list("history", &mut history)
+}
+
+pub(super) fn summary(line: &QueueLine) -> Json {
+    Json::new()
+        .text("queue", &line.queue)
+        .flag("declared", line.declared)
+        .text("flow", FLOWS.of(line.flow))
+        .number("ready", line.ready)
+        .number("held_by_key", line.held_by_key)
+        .number("delayed", line.delayed)
+        .number("in_flight", line.in_flight)
+        .number("dead", line.dead)
+        .number("bytes", line.bytes)
+        .number("oldest_ready_ms", line.oldest_ready_ms)
+        .number("waiting", line.waiting)
+}
+
+async fn show(caller: Caller<'_>, input: &mut Input) -> Answer {
+    let queue = input.text("queue");
+    let (shown, parts) = partitions::show(caller, &queue).await?;
+    let mut all = QueueLine { queue, ..shown.line };
+    for response in caller.call_each(parts.into_iter().map(|queue| ShowQueue { queue }.into()).collect()).await? {
+        let part = answer!(ShowQueue, response).line;
+        all.ready += part.ready;
+        all.held_by_key += part.held_by_key;
+        all.delayed += part.delayed;
+        all.in_flight += part.in_flight;
+        all.dead += part.dead;
+        all.bytes += part.bytes;
+        all.oldest_ready_ms = all.oldest_ready_ms.max(part.oldest_ready_ms);
+        // A consumer waits at every partition.
+        all.waiting = all.waiting.max(part.waiting);
+    }
+    Ok(summary(&all).object("policy", shown.policy.as_deref().map(policy::show)).reply())
+}
+
+async fn explain(caller: Caller<'_>, input: &mut Input) -> Answer {
+    let queue = input.text("queue");
+    let about = match (input.number_if("id"), input.text("consumer")) {
+        (Some(id), _) => About::Message(id),
+        (None, consumer) if consumer.is_empty() => About::Queue,
+        (None, consumer) => About::Consumer(consumer),
+    };
+    let queues = match partitions::show(caller, &queue).await {
+        Ok((_, parts)) if !parts.is_empty() => parts,
+        // A group without a quorum shows nothing, but the node still explains that.
+        Ok(_) | Err(Error { code: ErrorCode::NoLeader | ErrorCode::DeadlineExceeded, .. }) => vec![queue],
+        Err(error) => return Err(error.into()),
+    };
+    let requests =
+        queues.iter().map(|queue| ExplainQueue { queue: queue.clone(), about: about.clone() }.into()).collect();
+    let mut causes = Vec::new();
+    for (response, queue) in caller.call_each(requests).await?.into_iter().zip(&queues) {
+        for cause in answer!(ExplainQueue, response).causes {
+            let named = Json::new().text("queue", queue).text("name", &cause_name(&cause));
+            causes.push(named.text("sentence", &cause.to_string()));
+        }
+    }
+    Ok(Json::new().list("causes", &mut causes.into_iter()).reply())
+}

@@ -1,0 +1,70 @@
+//! The cache: conditions, expiry, encodings, prefixes and fills.
+
+use serde_json::{Value, json};
+
+use super::{Api, each, with};
+
+fn put(key: &str, text: &str, more: Value) -> Value {
+    with(&json!({ "key": key, "value": { "text": text } }), more)
+}
+
+#[test]
+fn a_write_obeys_its_condition_on_every_node() {
+    let api = Api::start(3);
+    api.refused("cache/put", put("k", "1", json!({ "if_exists": true })), "ConditionFailed");
+    let version = api.ok("cache/put", put("k", "1", json!({ "if_exists": false })))["version"].take();
+    api.refused("cache/put", put("k", "2", json!({ "if_exists": false })), "ConditionFailed");
+    api.ok("cache/put", put("k", "3", json!({ "if_version": version, "through": true })));
+    api.refused("cache/delete", json!({ "key": "k", "if_version": version }), "ConditionFailed");
+    assert_eq!(api.ok("cache/add", json!({ "key": "k", "by": -3 }))["sum"], 0);
+    api.ok("cache/delete", json!({ "key": "k" }));
+    assert_eq!(api.ok("cache/get", json!({ "key": "k" })), json!({}));
+    api.ok("cache/put", put("k", "brief", json!({ "ttl_ms": 50 })));
+    api.until("cache/get", json!({ "key": "k" }), "entry", json!(null));
+}
+
+#[test]
+fn data_comes_back_in_the_form_that_is_asked_for_if_it_has_one() {
+    let api = Api::start(1);
+    let exact = r#"{"json":{"b": 1.50, "a": 12345678901234567890123}}"#;
+    for (given, encoding, shown) in [
+        (exact, "json", exact),
+        (r#"{"json":null}"#, "text", r#"{"text":"null"}"#),
+        (r#"{"text":"ö\n"}"#, "json", r#"{"text":"ö\n"}"#),
+        (r#"{"text":""}"#, "text", r#"{"text":""}"#),
+        (r#"{"text":"a"}"#, "base64", r#"{"base64":"YQ=="}"#),
+        (r#"{"base64":"/wA="}"#, "text", r#"{"base64":"/wA="}"#),
+    ] {
+        api.ask("cache/put", &format!(r#"{{"key":"k","value":{given},"content_type":"a/b"}}"#));
+        let got = api.ask("cache/get", &json!({ "key": "k", "encoding": encoding }));
+        assert!(got.text().contains(shown) && got.json()["entry"]["content_type"] == "a/b", "{}", got.text());
+    }
+}
+
+#[test]
+fn keys_of_all_groups_are_listed_in_pages_and_deleted_by_prefix() {
+    let api = Api::start(1);
+    for key in ["a", "p1", "p2", "p3", "p4", "p5", "p6", "z"] {
+        api.ok("cache/put", put(key, key, json!({})));
+    }
+    let first = api.ok("cache/list", json!({ "prefix": "p", "count_max": 4 }));
+    assert_eq!(each(&first["items"], "/key"), json!(["p1", "p2", "p3", "p4"]));
+    let second = api.ok("cache/list", json!({ "prefix": "p", "count_max": 2, "after": first["next"] }));
+    assert_eq!(second, json!({ "items": [{ "key": "p5" }, { "key": "p6" }] }));
+    assert_eq!(api.ok("cache/delete-prefix", json!({ "prefix": "p" }))["deleted"], 6);
+    let got = api.ok("cache/get-batch", json!({ "keys": ["z", "p1", "a"] }));
+    assert_eq!(each(&got["results"], "/entry/value/text"), json!(["z", null, "a"]));
+}
+
+#[test]
+fn one_caller_fills_a_key_and_the_others_get_its_value() {
+    let api = Api::start(3);
+    let fill = json!({ "key": "k", "lease_ms": 60_000 });
+    let right = json!({ "fill": api.ok("cache/fill", fill.clone())["fill"] });
+    let waiting = api.begin("cache/fill", "", &fill);
+    assert_eq!(api.ok("cache/fill", with(&fill, json!({ "wait_ms": 100 }))), json!({ "status": "timed_out" }));
+    api.ok("cache/put", put("k", "computed", right.clone()));
+    let found = api.finish(waiting).json();
+    assert_eq!(json!([found["status"], found["entry"]["value"]["text"]]), json!(["found", "computed"]));
+    api.refused("cache/put", put("k", "late", right), "StaleFill");
+}
