@@ -98,7 +98,11 @@ impl Checker {
             }
         };
         input.unwrap_or_else(|| {
-            let advice = if json == "null" { "; leave out what has no value" } else { "" };
+            let advice = match kind {
+                _ if json == "null" => "; leave out what has no value",
+                Kind::Flag | Kind::Integer { .. } if json.starts_with('"') => ", without quotes",
+                _ => "",
+            };
             self.fault(format!("must be {}{advice}", expected(kind)))
         })
     }

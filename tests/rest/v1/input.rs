@@ -42,7 +42,7 @@ async fn a_fault_is_told_with_its_place_and_nothing_is_done() {
         (put(r#""if_token":{"lock":"l","token":9007199254740993.0}"#), "/if_token/token must be an integer"),
         (put(r#""if_exists":true,"if_exists":false"#), "/if_exists is given twice"),
         (put(r#""if_exists":true,"if_version":"1.0""#), "exclude each other"),
-        (put(r#""if_exists":"true""#), "/if_exists must be true or false"),
+        (put(r#""if_exists":"true""#), "/if_exists must be true or false, without quotes"),
         (put(r#""if_version":"""#), "/if_version must be a string from an earlier answer"),
         (put(r#""if_delivery":{"queue":"q","receipt":"a-c#64"}"#), "/if_delivery/receipt must be the receipt"),
         (put(r#""fill":"0""#), "/fill must be"),
