@@ -5,6 +5,7 @@
 //! message is lost, and ends with exit code 1 if one was broken.
 //!
 //! `compare` runs the same work on Trine and on other systems in turn. `backlog` starts a cluster of its own and measures a deep queue.
+//! `judge` applies the checks to what other programs have recorded.
 
 mod arguments;
 mod backlog;
@@ -13,6 +14,7 @@ mod clock;
 mod compare;
 mod failure;
 mod gauge;
+mod history;
 mod measurements;
 mod native;
 mod plan;
@@ -69,6 +71,8 @@ enum Command {
     Compare(compare::Arguments),
     /// A deep queue: fill it, restart the cluster, drain it.
     Backlog(backlog::Arguments),
+    /// Apply the checks of --verify to what other programs have recorded.
+    Judge(history::Arguments),
 }
 
 #[derive(Debug, Args)]
@@ -167,6 +171,7 @@ async fn run(command: &Command) -> Result<ExitCode, Failure> {
                 Ok(()) = tokio::signal::ctrl_c() => Ok(ExitCode::from(INTERRUPTED)),
             };
         }
+        Command::Judge(arguments) => history::main(arguments)?,
         Command::Backlog(arguments) => return backlog::main(arguments).await,
     };
     Ok(if succeeded { ExitCode::SUCCESS } else { ExitCode::FAILURE })

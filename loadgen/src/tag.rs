@@ -4,6 +4,7 @@
 //! A REST message is text and has the same numbers as hexadecimal digits.
 
 use bytes::Bytes;
+use serde::Deserialize;
 
 /// Bytes of a tag, and so the minimum for a body or value of a run with `--verify`.
 pub(crate) const TAG_BYTES: usize = 24;
@@ -11,7 +12,7 @@ pub(crate) const TAG_BYTES: usize = 24;
 const PADDING: u8 = b'.';
 
 /// The worker that wrote a message or value, and the worker's count.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Deserialize)]
 pub(crate) struct Tag {
     /// The worker's number.
     pub(crate) writer: u64,

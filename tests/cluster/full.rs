@@ -3,21 +3,19 @@
 //! Each node is on a small file system of its own. Mounting them takes root; without that, the test is left out, which
 //! `TRINE_REQUIRE_MOUNT=1` forbids.
 
-use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::Duration;
 
-use rustix::fs::statvfs;
 use rustix::process::Signal;
 use trine_protocol::client::Client;
 use trine_protocol::queue::{About, Cause};
 use trine_protocol::{Error, ErrorCode};
 use trine_testkit::clients::drain;
 use trine_testkit::cluster::NODES;
+use trine_testkit::disk::SmallDisk;
 use trine_testkit::ports::QUEUE_HTTP;
 use trine_testkit::process::Process;
 use trine_testkit::sandbox::Sandbox;
-use trine_testkit::{http, tool, wait};
+use trine_testkit::{http, wait};
 
 use crate::TRINE;
 
@@ -31,76 +29,9 @@ const MESSAGE_BYTES: usize = 200_000;
 const MESSAGES: usize = 100;
 /// From a change of the room until every node acts on it.
 const NOTICED_WITHIN: Duration = Duration::from_secs(10);
-/// From the last message until a node has moved it to where it stays.
-const SETTLED_WITHIN: Duration = Duration::from_secs(30);
-/// A disk that has not changed for so long does not change by itself.
-const SETTLED_AFTER: Duration = Duration::from_secs(1);
 
 /// A node stops within 14 s, after which `trine up` waits for one more before it kills it.
 const STOPPED_WITHIN: Duration = Duration::from_secs(15);
-
-/// A file system in memory that is gone at the end.
-struct SmallDisk(PathBuf);
-
-impl SmallDisk {
-    /// Mounts it, if this process may.
-    fn mount(at: &Path) -> Option<Self> {
-        std::fs::create_dir(at).expect("a new folder");
-        match mount(at, &format!("size={DISK_BYTES}")) {
-            Ok(()) => Some(Self(at.to_owned())),
-            Err(why) => {
-                tool::skip("a small file system", &why, "TRINE_REQUIRE_MOUNT");
-                None
-            }
-        }
-    }
-
-    fn used_bytes(&self) -> u64 {
-        let disk = statvfs(&self.0).expect("a mounted file system");
-        (disk.f_blocks - disk.f_bfree) * disk.f_frsize
-    }
-
-    /// Waits until the node holds its reserve and has nothing more to move. Then the reserve is all that it can give up.
-    async fn settles(&self) {
-        let mut before = 0;
-        wait::until("a disk on which nothing happens", SETTLED_WITHIN, async || {
-            let used = self.used_bytes();
-            let is_settled = used == before && self.0.join("state/bodies/reserve").exists();
-            before = used;
-            tokio::time::sleep(SETTLED_AFTER).await;
-            is_settled.then_some(())
-        })
-        .await;
-    }
-
-    /// Leaves the node so many bytes, as if another program had taken the rest.
-    fn leave(&self, bytes: u64) {
-        // The node may take some of them between the look and the change, which is refused then.
-        wait::until_blocking("a full disk", NOTICED_WITHIN, || {
-            mount(&self.0, &format!("remount,size={}", self.used_bytes() + bytes)).ok()
-        });
-    }
-
-    fn make_room(&self) {
-        mount(&self.0, &format!("remount,size={DISK_BYTES}")).expect("a larger disk");
-    }
-}
-
-impl Drop for SmallDisk {
-    fn drop(&mut self) {
-        // Lazily: the node may still end.
-        let _ = Command::new("umount").arg("--lazy").arg(&self.0).status();
-    }
-}
-
-fn mount(at: &Path, options: &str) -> Result<(), String> {
-    let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", options, "trine-test"]).arg(at).output();
-    match mounted {
-        Ok(output) if output.status.success() => Ok(()),
-        Ok(output) => Err(String::from_utf8_lossy(&output.stderr).trim().to_owned()),
-        Err(error) => Err(error.to_string()),
-    }
-}
 
 async fn refusal(client: &Client, code: ErrorCode, put: bool) -> Error {
     wait::until("a refusal for lack of room", NOTICED_WITHIN, async || {
@@ -116,7 +47,8 @@ async fn refusal(client: &Client, code: ErrorCode, put: bool) -> Error {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_full_disk_refuses_what_grows_and_a_drained_queue_makes_room() {
     let sandbox = Sandbox::new(TRINE);
-    let disks: Option<Vec<SmallDisk>> = (1..=NODES).map(|node| SmallDisk::mount(&sandbox.data(node))).collect();
+    let disks: Option<Vec<SmallDisk>> =
+        (1..=NODES).map(|node| SmallDisk::mount(&sandbox.data(node), DISK_BYTES)).collect();
     let Some(disks) = disks else { return };
     let mut nodes: Vec<Process> = (1..=NODES).map(|node| sandbox.serve(node, &["--log", "warn"])).collect();
     sandbox.ready(&[1, 2, 3]).await;

@@ -13,6 +13,8 @@
 //! | [`wait`] | waits for something that can be observed, with a deadline |
 //! | [`http`] | sends one request and reads the answer |
 //! | [`redis`] | a `redis-server` on a socket of its own |
+//! | [`disk`] | a small file system that can fill up |
+//! | [`python`] | finds a Python with the modules that a test needs |
 //! | [`long`] | leaves out a test that takes long, unless it is asked for |
 //! | [`tool`] | leaves a test out if a program that it needs is not installed |
 //!
@@ -24,10 +26,12 @@
 pub mod certificates;
 pub mod clients;
 pub mod cluster;
+pub mod disk;
 pub mod http;
 pub mod long;
 pub mod ports;
 pub mod process;
+pub mod python;
 pub mod redis;
 pub mod samples;
 pub mod sandbox;

@@ -8,9 +8,14 @@ const ASKED_BY: &str = "TRINE_LONG_TESTS";
 
 /// Whether long tests run. If not, prints that `test` is left out, and how to run it.
 pub fn runs(test: &str, takes: Duration) -> bool {
-    let is_asked = std::env::var(ASKED_BY).is_ok_and(|value| value == "1");
+    runs_with(ASKED_BY, test, takes)
+}
+
+/// The same for a test with a variable of its own.
+pub fn runs_with(variable: &str, test: &str, takes: Duration) -> bool {
+    let is_asked = std::env::var(variable).is_ok_and(|value| value == "1");
     if !is_asked {
-        say(&format!("left out, as it takes {} s: {test}; {ASKED_BY}=1 runs it", takes.as_secs()));
+        say(&format!("left out, as it takes {} s: {test}; {variable}=1 runs it", takes.as_secs()));
     }
     is_asked
 }

@@ -35,10 +35,14 @@ impl Process {
         name: &str,
         arguments: impl IntoIterator<Item = impl AsRef<OsStr>>,
     ) -> Self {
+        Self::spawn(command(program).args(arguments), folder, name)
+    }
+
+    /// The same for a command that has more than arguments.
+    pub fn spawn(command: &mut Command, folder: &Path, name: &str) -> Self {
         let log = folder.join(format!("{name}.log"));
         let file = File::options().create(true).append(true).open(&log).expect("a log file");
-        let child = command(program)
-            .args(arguments)
+        let child = command
             .current_dir(folder)
             .stdin(Stdio::null())
             .stdout(file.try_clone().expect("a second descriptor"))

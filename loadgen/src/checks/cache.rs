@@ -15,12 +15,13 @@
 //! ```
 //!
 //! The same rules, applied to a last read of each key through every node, find **lost writes**. A value that nobody wrote to the
-//! key, or whose write was rejected, is **out of nothing**. A write of unknown outcome has no end, so it is never stale by time; once a
-//! read has returned it, the version of that read counts like any other.
+//! key, or whose write was rejected, is **out of nothing**. A write ends with its confirmation or with the first read that returns
+//! it. So one of unknown outcome may take effect at any time, but only once.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard};
+use std::time::Instant;
 
 use trine_protocol::cache::{Got, Version};
 
@@ -33,7 +34,7 @@ use crate::tag::Tag;
 struct Write {
     fate: Fate,
     began_us: u64,
-    /// When its answer was read. Only set if the write is confirmed.
+    /// When it was first known to have taken effect; until then `u64::MAX`.
     ended_us: u64,
     /// The version in its answer. Only set if the write is confirmed.
     version: Version,
@@ -82,26 +83,27 @@ impl CacheLedger {
     }
 
     /// Enters a write. To be called before it is sent.
-    pub(crate) fn writing(&self, key: usize, tag: Tag) {
+    pub(crate) fn writing(&self, key: usize, tag: Tag, now: Instant) {
         if self.entries.fetch_add(1, Ordering::Relaxed) >= ENTRIES_MAX {
             self.unchecked.fetch_add(1, Ordering::Relaxed);
             return;
         }
-        let began_us = self.origin.us(clock::now());
-        let write = Write { fate: Fate::Pending, began_us, ended_us: 0, version: Version::default(), was_read: false };
+        let began_us = self.origin.us(now);
+        let write =
+            Write { fate: Fate::Pending, began_us, ended_us: u64::MAX, version: Version::default(), was_read: false };
         let before = self.key(key).writes.insert(tag, write);
         assert!(before.is_none(), "a worker counts: {tag:?} is written once");
     }
 
     /// Enters the result of a write.
-    pub(crate) fn wrote(&self, key: usize, tag: Tag, result: Result<Version, &Failure>) {
-        let ended_us = self.origin.us(clock::now());
+    pub(crate) fn wrote(&self, key: usize, tag: Tag, result: Result<Version, &Failure>, now: Instant) {
+        let ended_us = self.origin.us(now);
         let mut state = self.key(key);
         let Key { newest, writes, .. } = &mut *state;
         let Some(write) = writes.get_mut(&tag) else { return };
         write.fate = Fate::of(&result);
         if let Ok(version) = result {
-            write.ended_us = ended_us;
+            write.ended_us = write.ended_us.min(ended_us);
             write.version = version;
             newest.version = version.max(newest.version);
             newest.began_us = write.began_us.max(newest.began_us);
@@ -114,21 +116,20 @@ impl CacheLedger {
     }
 
     /// Judges the answer of a read. `newest` is what was known before it was sent. `tag` is None if there is no value or it is not of this run.
-    pub(crate) fn read(&self, key: usize, newest: Newest, got: &Got, tag: Option<Tag>) {
-        self.judge("stale_reads", key, newest, got, tag);
+    pub(crate) fn read(&self, key: usize, newest: Newest, got: &Got, tag: Option<Tag>, now: Instant) {
+        self.judge("stale_reads", key, newest, got, tag, now);
     }
 
     /// Judges the answer of a read that was sent after all writes had ended.
-    pub(crate) fn last_read(&self, key: usize, newest: Newest, got: &Got, tag: Option<Tag>) {
-        self.judge("lost_writes", key, newest, got, tag);
+    pub(crate) fn last_read(&self, key: usize, newest: Newest, got: &Got, tag: Option<Tag>, now: Instant) {
+        self.judge("lost_writes", key, newest, got, tag, now);
     }
 
-    fn judge(&self, violation: &'static str, key: usize, known: Newest, got: &Got, tag: Option<Tag>) {
+    fn judge(&self, violation: &'static str, key: usize, known: Newest, got: &Got, tag: Option<Tag>, now: Instant) {
         let mut state = self.key(key);
         let Key { newest, writes, reads, findings } = &mut *state;
         let version = got.version;
         *reads += 1;
-        newest.version = version.max(newest.version);
         if got.value.is_none() {
             // If the cluster gives every write version 0, the times still show that there was one.
             if known.version > Version::default() || known.began_us > 0 {
@@ -136,6 +137,8 @@ impl CacheLedger {
             }
             return;
         }
+        // An absent key has a version too, which is no sign of a write.
+        newest.version = version.max(newest.version);
         let Some((tag, write)) = tag.and_then(|tag| Some((tag, writes.get_mut(&tag)?))) else {
             if self.unchecked.load(Ordering::Relaxed) == 0 {
                 let describe = || format!("key {key}: a value that nobody wrote, {tag:?} with {version:?}");
@@ -144,10 +147,11 @@ impl CacheLedger {
             return;
         };
         write.was_read = true;
-        let has_ended = write.fate == Fate::Confirmed;
+        write.ended_us = write.ended_us.min(self.origin.us(now));
+        newest.began_us = newest.began_us.max(write.began_us);
         let stale_by_version = version < known.version;
-        let stale_by_value = has_ended && write.version < known.version;
-        let stale_by_time = has_ended && write.ended_us < known.began_us;
+        let stale_by_value = write.fate == Fate::Confirmed && write.version < known.version;
+        let stale_by_time = write.ended_us < known.began_us;
         if stale_by_version || stale_by_value || stale_by_time {
             let describe = || format!("key {key}: {tag:?} with {version:?}, {write:?}, but {known:?}");
             findings.violation(violation, describe);
@@ -216,9 +220,9 @@ mod tests {
         for number in 1..=3 {
             // The ledger counts microseconds: without a pause, two writes would be concurrent.
             std::thread::sleep(Duration::from_millis(1));
-            ledger.writing(0, tag(number));
+            ledger.writing(0, tag(number), clock::now());
             std::thread::sleep(Duration::from_millis(1));
-            ledger.wrote(0, tag(number), Ok(version(number)));
+            ledger.wrote(0, tag(number), Ok(version(number)), clock::now());
         }
         ledger
     }
@@ -232,8 +236,8 @@ mod tests {
     fn a_read_of_the_newest_write_is_fresh() {
         let ledger = three_writes();
         let newest = ledger.newest(0);
-        ledger.read(0, newest, &got(3), Some(tag(3)));
-        ledger.last_read(0, newest, &got(3), Some(tag(3)));
+        ledger.read(0, newest, &got(3), Some(tag(3)), clock::now());
+        ledger.last_read(0, newest, &got(3), Some(tag(3)), clock::now());
         assert_eq!(found(&ledger), [0, 0, 0]);
     }
 
@@ -241,28 +245,28 @@ mod tests {
     fn a_read_sent_before_a_write_ended_may_miss_it() {
         let ledger = three_writes();
         let newest = ledger.newest(0);
-        ledger.writing(0, tag(4));
-        ledger.wrote(0, tag(4), Ok(version(4)));
-        ledger.read(0, newest, &got(3), Some(tag(3)));
+        ledger.writing(0, tag(4), clock::now());
+        ledger.wrote(0, tag(4), Ok(version(4)), clock::now());
+        ledger.read(0, newest, &got(3), Some(tag(3)), clock::now());
         assert_eq!(found(&ledger), [0, 0, 0]);
-        ledger.read(0, ledger.newest(0), &got(3), Some(tag(3)));
+        ledger.read(0, ledger.newest(0), &got(3), Some(tag(3)), clock::now());
         assert_eq!(found(&ledger), [1, 0, 0]);
     }
 
     #[test]
     fn a_wrong_version_does_not_hide_an_old_value() {
         let ledger = three_writes();
-        ledger.read(0, ledger.newest(0), &got(3), Some(tag(2)));
+        ledger.read(0, ledger.newest(0), &got(3), Some(tag(2)), clock::now());
         assert_eq!(found(&ledger), [1, 0, 0]);
         // If all versions are equal, the times still tell.
         let flat = CacheLedger::new(1);
         for number in 1..=2 {
-            flat.writing(0, tag(number));
+            flat.writing(0, tag(number), clock::now());
             std::thread::sleep(Duration::from_millis(1));
-            flat.wrote(0, tag(number), Ok(version(1)));
+            flat.wrote(0, tag(number), Ok(version(1)), clock::now());
             std::thread::sleep(Duration::from_millis(1));
         }
-        flat.read(0, flat.newest(0), &got(1), Some(tag(1)));
+        flat.read(0, flat.newest(0), &got(1), Some(tag(1)), clock::now());
         assert_eq!(found(&flat), [1, 0, 0]);
     }
 
@@ -270,51 +274,74 @@ mod tests {
     fn a_missing_value_is_found_although_no_write_has_a_version() {
         let ledger = CacheLedger::new(1);
         std::thread::sleep(Duration::from_millis(1));
-        ledger.writing(0, tag(1));
-        ledger.wrote(0, tag(1), Ok(Version::default()));
+        ledger.writing(0, tag(1), clock::now());
+        ledger.wrote(0, tag(1), Ok(Version::default()), clock::now());
         let nothing = Got { value: None, version: Version::default(), ..got(0) };
-        ledger.read(0, ledger.newest(0), &nothing, None);
-        ledger.last_read(0, ledger.newest(0), &nothing, None);
+        ledger.read(0, ledger.newest(0), &nothing, None, clock::now());
+        ledger.last_read(0, ledger.newest(0), &nothing, None, clock::now());
         assert_eq!(found(&ledger), [1, 1, 0]);
+    }
+
+    #[test]
+    fn a_key_may_be_absent_until_its_first_write() {
+        let ledger = CacheLedger::new(1);
+        for _ in 0..2 {
+            ledger.read(0, ledger.newest(0), &Got { value: None, ..got(0) }, None, clock::now());
+        }
+        assert_eq!(found(&ledger), [0, 0, 0]);
     }
 
     #[test]
     fn reads_never_return_to_an_older_write() {
         let ledger = three_writes();
-        ledger.writing(0, tag(4));
-        ledger.read(0, ledger.newest(0), &got(4), Some(tag(4)));
-        ledger.read(0, ledger.newest(0), &got(3), Some(tag(3)));
+        ledger.writing(0, tag(4), clock::now());
+        ledger.read(0, ledger.newest(0), &got(4), Some(tag(4)), clock::now());
+        ledger.read(0, ledger.newest(0), &got(3), Some(tag(3)), clock::now());
         assert_eq!(found(&ledger), [1, 0, 0], "although the write has no answer yet");
     }
 
     #[test]
     fn a_write_of_unknown_outcome_may_take_effect_at_any_later_time_or_never() {
         let ledger = three_writes();
-        ledger.writing(0, tag(4));
-        ledger.wrote(0, tag(4), Err(&failure(true)));
-        ledger.read(0, ledger.newest(0), &got(3), Some(tag(3)));
-        ledger.writing(0, tag(5));
-        ledger.wrote(0, tag(5), Ok(version(5)));
-        ledger.read(0, ledger.newest(0), &got(6), Some(tag(4)));
+        ledger.writing(0, tag(4), clock::now());
+        ledger.wrote(0, tag(4), Err(&failure(true)), clock::now());
+        ledger.read(0, ledger.newest(0), &got(3), Some(tag(3)), clock::now());
+        ledger.writing(0, tag(5), clock::now());
+        ledger.wrote(0, tag(5), Ok(version(5)), clock::now());
+        ledger.read(0, ledger.newest(0), &got(6), Some(tag(4)), clock::now());
         assert_eq!(found(&ledger), [0, 0, 0]);
     }
 
     #[test]
     fn a_value_that_nobody_wrote_is_found() {
         let ledger = three_writes();
-        ledger.read(0, ledger.newest(0), &got(3), None);
-        ledger.read(0, ledger.newest(0), &got(3), Some(tag(99)));
-        ledger.writing(0, tag(4));
-        ledger.read(0, ledger.newest(0), &got(4), Some(tag(4)));
-        ledger.wrote(0, tag(4), Err(&failure(false)));
+        ledger.read(0, ledger.newest(0), &got(3), None, clock::now());
+        ledger.read(0, ledger.newest(0), &got(3), Some(tag(99)), clock::now());
+        ledger.writing(0, tag(4), clock::now());
+        ledger.read(0, ledger.newest(0), &got(4), Some(tag(4)), clock::now());
+        ledger.wrote(0, tag(4), Err(&failure(false)), clock::now());
         assert_eq!(found(&ledger), [0, 0, 3]);
     }
 
     #[test]
     fn a_last_read_that_is_old_or_empty_is_a_lost_write() {
         let ledger = three_writes();
-        ledger.last_read(0, ledger.newest(0), &got(2), Some(tag(2)));
-        ledger.last_read(0, ledger.newest(0), &Got { value: None, ..got(0) }, None);
+        ledger.last_read(0, ledger.newest(0), &got(2), Some(tag(2)), clock::now());
+        ledger.last_read(0, ledger.newest(0), &Got { value: None, ..got(0) }, None, clock::now());
         assert_eq!(found(&ledger), [0, 2, 0]);
+    }
+
+    #[test]
+    fn a_write_of_unknown_outcome_takes_effect_only_once() {
+        let ledger = CacheLedger::new(1);
+        let at = |second| ledger.origin.0 + Duration::from_secs(second);
+        for number in 1..=2 {
+            ledger.writing(0, tag(number), at(10 * number));
+            ledger.wrote(0, tag(number), Err(&failure(true)), at(10 * number + 1));
+            ledger.read(0, ledger.newest(0), &got(number), Some(tag(number)), at(10 * number + 2));
+        }
+        assert_eq!(found(&ledger), [0, 0, 0]);
+        ledger.read(0, ledger.newest(0), &got(3), Some(tag(1)), at(30));
+        assert_eq!(found(&ledger), [1, 0, 0]);
     }
 }

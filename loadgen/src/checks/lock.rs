@@ -4,8 +4,9 @@
 //! acquire was first sent. The cluster's own record of the hold begins earlier and ends later, so two holds that overlap here
 //! overlapped in the cluster too.
 //!
-//! - **two holders**: a client read a grant while another hold of the same lock lasted.
-//! - **token inversion**: the token of a grant is not above every token of the lock that was known before the acquire was sent.
+//! - **two holders**: a client read a grant, within its lease, while another hold of the same lock lasted.
+//! - **token inversion**: the token of a grant is not above every token of the lock that was known before the acquire was sent. If
+//!   the grant is read within its lease, there is no later one yet, so the same goes for every token that is known by then.
 //! - **forgotten grant**: the answer to a release says within the lease that its grant is gone. If another client has the lock instead,
 //!   there are two holders.
 
@@ -66,14 +67,19 @@ impl LockLedger {
     /// Enters a grant whose answer was read at `now`.
     pub(crate) fn granted(&self, lock: usize, grant: Grant, now: Instant) {
         let mut state = self.lock(lock);
-        let Lock { highest_token, holds, grants, findings, .. } = &mut *state;
+        let Lock { highest_token, holds, grants, findings, unsure } = &mut *state;
         *grants += 1;
         let Grant { worker, token, known_token, asked, lease } = grant;
+        let lasts = now < asked + lease;
+        let known_token = if lasts && !unsure.contains(&worker) { *highest_token } else { known_token };
         if token <= known_token {
             let describe = || format!("lock {lock}: worker {worker} got token {token} after {known_token} was known");
             findings.violation("token_inversions", describe);
         }
         *highest_token = token.max(*highest_token);
+        if !lasts {
+            return;
+        }
         holds.retain(|hold| hold.until > now);
         if let Some(other) = holds.first() {
             let left = other.until - now;
@@ -228,9 +234,18 @@ mod tests {
             case.ledger.releasing(0, worker, token);
         }
         assert_eq!(case.found(), [0, 2]);
-        // The answers of two concurrent acquires may arrive in any order.
-        let grant = Grant { worker: 1, token: 3, known_token: 2, asked: case.start, lease: LEASE };
-        case.ledger.granted(0, grant, case.start);
+        // Both had asked before either was answered.
+        let grant = Grant { worker: 1, token: 5, known_token: 2, asked: case.start, lease: LEASE };
+        case.ledger.granted(0, grant, case.start + LEASE / 2);
+        assert_eq!(case.found(), [0, 1]);
+    }
+
+    #[test]
+    fn a_grant_that_is_read_after_its_lease_is_no_hold() {
+        let case = Case::new();
+        case.grant(0, 2, 6, 11);
+        let grant = Grant { worker: 1, token: 5, known_token: 0, asked: case.start, lease: LEASE };
+        case.ledger.granted(0, grant, case.start + Duration::from_secs(12));
         assert_eq!(case.found(), [0, 0]);
     }
 }

@@ -31,7 +31,7 @@ use crate::failure::Failure;
 pub(crate) use findings::Findings;
 
 /// Messages or writes that one run follows: at most about 2 GiB of memory, and enough for hours of load.
-const ENTRIES_MAX: u64 = 20_000_000;
+pub(crate) const ENTRIES_MAX: u64 = 20_000_000;
 
 /// The outcome of an enqueue, an acknowledgement or a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -4,8 +4,8 @@
 //!   sending --> confirmed / unknown / rejected          delivered --> acknowledged / perhaps / not
 //! ```
 //!
-//! - **lost**: a message was confirmed, and after the drain it is neither acknowledged nor perhaps acknowledged. This includes
-//!   a message that was delivered, not acknowledged, and never delivered again.
+//! - **lost**: a message was confirmed or delivered, and after the drain it is neither acknowledged nor perhaps acknowledged. An
+//!   acknowledgement of unknown outcome counts only if no newer delivery shows that it had no effect.
 //! - **duplicated**: a message was delivered after its confirmed acknowledgement (with a later token, or to a later dequeue), delivered
 //!   twice within one visibility timeout, delivered twice with the same token, or acknowledged twice with success.
 //! - **out of nothing**: a body was never sent to that queue, or its enqueue was rejected.
@@ -58,16 +58,19 @@ struct Message {
     queue: u32,
     enqueue: Fate,
     delivered: u32,
-    perhaps_acknowledged: bool,
+    /// The highest token of an acknowledgement of unknown outcome.
+    perhaps_acknowledged: Option<u64>,
     acknowledged: Option<Acknowledged>,
     /// Deliveries that are not acknowledged, at most [`DELIVERIES_MAX`].
     deliveries: Vec<Delivery>,
 }
 
 impl Message {
-    /// Whether it was confirmed, but neither acknowledged nor perhaps acknowledged.
+    /// Whether it was in the queue, but is neither acknowledged nor perhaps acknowledged.
     fn is_missing(&self) -> bool {
-        self.enqueue == Fate::Confirmed && self.acknowledged.is_none() && !self.perhaps_acknowledged
+        let was_there = self.enqueue == Fate::Confirmed || (self.enqueue != Fate::Rejected && self.delivered > 0);
+        let is_newest = |token| self.deliveries.iter().all(|delivery| delivery.token <= token);
+        was_there && self.acknowledged.is_none() && !self.perhaps_acknowledged.is_some_and(is_newest)
     }
 }
 
@@ -118,7 +121,7 @@ impl QueueLedger {
             queue,
             enqueue: Fate::Pending,
             delivered: 0,
-            perhaps_acknowledged: false,
+            perhaps_acknowledged: None,
             acknowledged: None,
             deliveries: Vec::new(),
         };
@@ -163,7 +166,9 @@ impl QueueLedger {
             received_us: self.origin.us(receipt.received),
         };
         if let Some(acknowledged) = message.acknowledged {
-            if delivery.token >= acknowledged.token || delivery.asked_us > acknowledged.at_us {
+            // An older delivery may be read late, but its timeout was over before the newer one was acknowledged.
+            let hidden_until_us = delivery.asked_us.saturating_add(self.visibility_us);
+            if delivery.token >= acknowledged.token || hidden_until_us > acknowledged.at_us {
                 let describe = || format!("queue {queue}: {tag:?} by {delivery:?} after {acknowledged:?}");
                 findings.violation("duplicated", describe);
             }
@@ -183,9 +188,9 @@ impl QueueLedger {
         first.token == second.token || second.received_us < first.asked_us.saturating_add(self.visibility_us)
     }
 
-    /// Enters the result of acknowledging a delivery.
-    pub(crate) fn acknowledged<T>(&self, tag: Tag, token: u64, result: Result<T, &Failure>) {
-        let at_us = self.origin.us(clock::now());
+    /// Enters the result of acknowledging a delivery, which was read at `now`.
+    pub(crate) fn acknowledged<T>(&self, tag: Tag, token: u64, result: Result<T, &Failure>, now: Instant) {
+        let at_us = self.origin.us(now);
         let mut shard = self.shard(tag);
         let Shard { messages, findings } = &mut *shard;
         let Some(message) = messages.get_mut(&tag) else { return };
@@ -203,7 +208,7 @@ impl QueueLedger {
                 message.acknowledged = Some(Acknowledged { token, at_us });
                 message.deliveries = Vec::new();
             }
-            Fate::Unknown => message.perhaps_acknowledged = true,
+            Fate::Unknown => message.perhaps_acknowledged = message.perhaps_acknowledged.max(Some(token)),
             Fate::Pending | Fate::Rejected => {}
         }
     }
@@ -222,7 +227,7 @@ impl QueueLedger {
             for (tag, message) in &shard.messages {
                 confirmed += u64::from(message.enqueue == Fate::Confirmed);
                 unknown += u64::from(message.enqueue == Fate::Unknown);
-                acknowledgements_unknown += u64::from(message.perhaps_acknowledged);
+                acknowledgements_unknown += u64::from(message.perhaps_acknowledged.is_some());
                 redelivered += u64::from(message.delivered.saturating_sub(1));
                 if message.is_missing() {
                     findings.violation("lost", || format!("{tag:?}: {message:?}"));
@@ -276,6 +281,11 @@ mod tests {
             self.ledger.delivered(0, Some(tag(number)), Receipt { token, asked: at(asked), received: at(received) });
         }
 
+        /// An acknowledgement that is answered at second 20.
+        fn acknowledge(&self, number: u64, token: u64, result: Result<(), &Failure>) {
+            self.ledger.acknowledged(tag(number), token, result, self.start + Duration::from_secs(20));
+        }
+
         fn found(&self) -> [u64; 3] {
             let findings = self.ledger.findings();
             ["lost", "duplicated", "out_of_nothing"].map(|name| findings.violations[name])
@@ -288,9 +298,9 @@ mod tests {
         for number in 0..4 {
             case.deliver(number, number + 1, 0, 0);
         }
-        case.ledger.acknowledged(tag(0), 1, Ok(()));
-        case.ledger.acknowledged::<()>(tag(1), 2, Err(&failure(true)));
-        case.ledger.acknowledged::<()>(tag(2), 3, Err(&failure(false)));
+        case.acknowledge(0, 1, Ok(()));
+        case.acknowledge(1, 2, Err(&failure(true)));
+        case.acknowledge(2, 3, Err(&failure(false)));
         // Message 3 was delivered and never acknowledged, and message 4 was never delivered.
         assert_eq!(case.found(), [3, 0, 0]);
     }
@@ -304,6 +314,8 @@ mod tests {
         case.ledger.sent::<()>(tag(0), Err(&failure(true)));
         case.ledger.sent::<()>(tag(1), Err(&failure(true)));
         case.deliver(1, 1, 0, 0);
+        assert_eq!(case.found(), [1, 0, 0], "once it has appeared, it may not vanish");
+        case.acknowledge(1, 1, Ok(()));
         assert_eq!(case.found(), [0, 0, 0]);
         case.deliver(2, 2, 0, 0);
         case.ledger.sent::<()>(tag(2), Err(&failure(false)));
@@ -336,15 +348,17 @@ mod tests {
     fn an_acknowledged_message_does_not_come_back() {
         let case = Case::new(4);
         for number in 0..4 {
-            case.deliver(number, 5, 0, 0);
-            case.ledger.acknowledged(tag(number), 5, Ok(()));
+            case.deliver(number, 5, 20, 20);
+            case.acknowledge(number, 5, Ok(()));
         }
         case.deliver(0, 4, 0, 60);
         assert_eq!(case.found(), [0, 0, 0], "an older delivery, read late");
         case.deliver(1, 6, 0, 60);
         case.deliver(2, 4, 60, 60);
-        case.ledger.acknowledged(tag(3), 5, Ok(()));
+        case.acknowledge(3, 5, Ok(()));
         assert_eq!(case.found(), [0, 3, 0]);
+        case.deliver(0, 3, 15, 60);
+        assert_eq!(case.found(), [0, 1, 0], "an older delivery that still hid the message");
     }
 
     #[test]
@@ -352,7 +366,7 @@ mod tests {
         let case = Case::new(1);
         case.deliver(0, 1, 0, 0);
         case.deliver(0, 2, 20, 20);
-        case.ledger.acknowledged(tag(0), 1, Ok(()));
+        case.acknowledge(0, 1, Ok(()));
         assert_eq!(case.found(), [0, 1, 0]);
     }
 
@@ -363,7 +377,18 @@ mod tests {
         case.ledger.delivered(0, None, receipt);
         case.ledger.delivered(0, Some(tag(99)), receipt);
         case.ledger.delivered(1, Some(tag(0)), receipt);
-        case.ledger.acknowledged(tag(0), 1, Ok(()));
+        case.acknowledge(0, 1, Ok(()));
         assert_eq!(case.found(), [0, 0, 3]);
+    }
+
+    #[test]
+    fn an_acknowledgement_that_had_no_effect_does_not_excuse_a_loss() {
+        let case = Case::new(1);
+        case.deliver(0, 1, 0, 0);
+        case.acknowledge(0, 1, Err(&failure(true)));
+        case.deliver(0, 2, 20, 20);
+        assert_eq!(case.found(), [1, 0, 0]);
+        case.acknowledge(0, 2, Err(&failure(true)));
+        assert_eq!(case.found(), [0, 0, 0]);
     }
 }

@@ -72,14 +72,14 @@ impl CacheWorkload {
             return worker.request("put", Put { key, value: self.value.clone(), ..Put::default() }).await.map(|_| ());
         };
         let tag = Tag { writer: worker.number, number: worker.rounds };
-        ledger.writing(index, tag);
+        ledger.writing(index, tag, clock::now());
         let value = tag.bytes(self.run, self.value_bytes);
         let result = match worker.request("put", Put { key, value, ..Put::default() }).await {
             Ok(Response::Put(written)) => Ok(written.version),
             Ok(other) => Err(super::mismatch(&other)),
             Err(failure) => Err(failure),
         };
-        ledger.wrote(index, tag, result.as_ref().copied());
+        ledger.wrote(index, tag, result.as_ref().copied(), clock::now());
         result.map(|_| ())
     }
 
@@ -90,7 +90,7 @@ impl CacheWorkload {
         let answer = worker.measured_as(name_of_read, client.call(get)).await?;
         let Response::Get(got) = answer else { return Err(super::mismatch(&answer)) };
         if let (Some(ledger), Some(known)) = (&self.ledger, known) {
-            ledger.read(index, known, &got, self.tag_of(&got));
+            ledger.read(index, known, &got, self.tag_of(&got), clock::now());
         }
         Ok(())
     }
@@ -110,7 +110,7 @@ impl CacheWorkload {
             let known = ledger.newest(index);
             let failure = match client.call(Get { key: self.names[index].clone() }).await {
                 Ok(Response::Get(got)) => {
-                    ledger.last_read(index, known, &got, self.tag_of(&got));
+                    ledger.last_read(index, known, &got, self.tag_of(&got), clock::now());
                     return Ok(());
                 }
                 Ok(other) => super::mismatch(&other),
@@ -145,12 +145,12 @@ impl Workload for CacheWorkload {
             let tag = Tag { writer: worker.number, number: index as u64 };
             let value = if self.ledger.is_some() { tag.bytes(self.run, self.value_bytes) } else { self.value.clone() };
             if let Some(ledger) = &self.ledger {
-                ledger.writing(index, tag);
+                ledger.writing(index, tag, clock::now());
             }
             let answer = worker.call(Put { key: key.clone(), value, ..Put::default() }).await?;
             let Response::Put(written) = answer else { return Err(super::mismatch(&answer)) };
             if let Some(ledger) = &self.ledger {
-                ledger.wrote(index, tag, Ok(written.version));
+                ledger.wrote(index, tag, Ok(written.version), clock::now());
             }
         }
         Ok(())

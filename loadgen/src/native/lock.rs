@@ -125,7 +125,8 @@ impl Workload for LockWorkload {
             }
         };
         let token = granted.token;
-        let lease = Duration::from_millis(granted.lease_ms.into());
+        // Not the lease of the answer: a cluster that says 0 would escape the checks.
+        let lease = Duration::from_millis(LEASE_MS.into());
         let grant = Grant { worker: worker.number, token, known_token, asked, lease };
         if let Some(ledger) = &self.ledger {
             ledger.granted(index, grant, clock::now());

@@ -92,7 +92,7 @@ impl QueueWorkload {
 
     fn note_acknowledgement(&self, tag: Option<Tag>, delivery: &Delivery, result: &Result<Response, Failure>) {
         if let (Some(ledger), Some(tag)) = (&self.ledger, tag) {
-            ledger.acknowledged(tag, delivery.token, result.as_ref());
+            ledger.acknowledged(tag, delivery.token, result.as_ref(), clock::now());
         }
     }
 
@@ -112,7 +112,7 @@ impl QueueWorkload {
             acknowledgements.spawn(async move {
                 let result = client.call(request).await.map_err(Failure::from);
                 if let (Some(ledger), Some(tag)) = (ledger, tag) {
-                    ledger.acknowledged(tag, token, result.as_ref());
+                    ledger.acknowledged(tag, token, result.as_ref(), clock::now());
                 }
             });
         }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use rustix::process::Signal;
 use serde_json::Value;
 use trine_testkit::process::Process;
 use trine_testkit::sandbox::Sandbox;
@@ -19,7 +20,8 @@ const CHECKS: [&str; 8] = [
     "stale_reads",
     "lost_writes",
 ];
-const NOTES: [&str; 4] = ["enqueues_confirmed", "grants", "reads_checked", "writes_confirmed"];
+/// Counts that show how much was checked.
+pub(crate) const NOTES: [&str; 4] = ["enqueues_confirmed", "grants", "reads_checked", "writes_confirmed"];
 
 /// A running `trine-loadgen mixed --verify`.
 #[derive(Debug)]
@@ -56,6 +58,18 @@ impl Generator {
     /// Whether its load still runs.
     pub(crate) fn is_running(&mut self) -> bool {
         self.process.exit_status().is_none()
+    }
+
+    /// Operations that have failed, as of its last line of progress.
+    pub(crate) fn failed(&self) -> u64 {
+        let printed = self.process.printed();
+        printed.rsplit(", ").find_map(|part| part.strip_suffix(" failed")?.parse().ok()).unwrap_or(0)
+    }
+
+    /// Ends the load before its time. The checks follow.
+    pub(crate) fn end_load(&mut self) {
+        assert!(self.is_running(), "the load has ended too early");
+        self.process.signal(Signal::INT);
     }
 
     /// Waits for its end, and asserts that it checked much and found nothing.

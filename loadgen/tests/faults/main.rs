@@ -6,11 +6,14 @@
 //! `cargo test -p trine-loadgen` alone may therefore find one that is older than the sources of the nodes.
 
 mod closing;
+mod cluster;
 mod coherence;
+mod full;
 mod generator;
 mod kill;
 mod links;
 mod moves;
+mod python;
 mod replicas;
 mod stored;
 mod upgrade;

@@ -213,7 +213,8 @@ impl Model {
             let holder = Holder { client: acquire.client.clone(), token, since: now, until };
             self.locks.insert(acquire.lock.clone(), holder);
         }
-        Ok(Response::Acquire(Granted { token, lease_ms: acquire.lease_ms, ..Granted::default() }))
+        // The checks must not depend on what the server says about the lease.
+        Ok(Response::Acquire(Granted { token, lease_ms: 0, ..Granted::default() }))
     }
 
     fn release(&mut self, release: &Release) -> Result<Response, Error> {

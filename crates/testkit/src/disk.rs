@@ -1,0 +1,84 @@
+//! A small file system for the data directory of a node.
+//!
+//! Mounting it takes root; without that, the test is left out, which `TRINE_REQUIRE_MOUNT=1` forbids.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use rustix::fs::statvfs;
+
+use crate::{tool, wait};
+
+/// From the last message until a node has moved it to where it stays.
+const SETTLED_WITHIN: Duration = Duration::from_secs(30);
+/// A disk that has not changed for so long does not change by itself.
+const SETTLED_AFTER: Duration = Duration::from_secs(1);
+
+/// A file system in memory that is gone at the end.
+#[derive(Debug)]
+pub struct SmallDisk {
+    at: PathBuf,
+    bytes: u64,
+}
+
+impl SmallDisk {
+    /// Mounts it, if this process may.
+    pub fn mount(at: &Path, bytes: u64) -> Option<Self> {
+        std::fs::create_dir(at).expect("a new folder");
+        match mount(at, &format!("size={bytes}")) {
+            Ok(()) => Some(Self { at: at.to_owned(), bytes }),
+            Err(why) => {
+                tool::skip("a small file system", &why, "TRINE_REQUIRE_MOUNT");
+                None
+            }
+        }
+    }
+
+    fn used_bytes(&self) -> u64 {
+        let disk = statvfs(&self.at).expect("a mounted file system");
+        (disk.f_blocks - disk.f_bfree) * disk.f_frsize
+    }
+
+    /// Waits until the node holds its reserve and has nothing more to move. Then the reserve is all that it can give up.
+    pub async fn settles(&self) {
+        let mut before = 0;
+        wait::until("a disk on which nothing happens", SETTLED_WITHIN, async || {
+            let used = self.used_bytes();
+            let is_settled = used == before && self.at.join("state/bodies/reserve").exists();
+            before = used;
+            tokio::time::sleep(SETTLED_AFTER).await;
+            is_settled.then_some(())
+        })
+        .await;
+    }
+
+    /// Leaves the node so many bytes, as if another program had taken the rest.
+    pub fn leave(&self, bytes: u64) {
+        // The node may take some of them between the look and the change, which is refused then.
+        wait::until_blocking("a full disk", SETTLED_WITHIN, || {
+            mount(&self.at, &format!("remount,size={}", self.used_bytes() + bytes)).ok()
+        });
+    }
+
+    /// Gives it its first size again.
+    pub fn make_room(&self) {
+        mount(&self.at, &format!("remount,size={}", self.bytes)).expect("a larger disk");
+    }
+}
+
+impl Drop for SmallDisk {
+    fn drop(&mut self) {
+        // Lazily: the node may still end.
+        let _ = Command::new("umount").arg("--lazy").arg(&self.at).status();
+    }
+}
+
+fn mount(at: &Path, options: &str) -> Result<(), String> {
+    let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", options, "trine-test"]).arg(at).output();
+    match mounted {
+        Ok(output) if output.status.success() => Ok(()),
+        Ok(output) => Err(String::from_utf8_lossy(&output.stderr).trim().to_owned()),
+        Err(error) => Err(error.to_string()),
+    }
+}
