@@ -8,36 +8,18 @@ use std::time::Duration;
 use trine_testkit::cluster::Cluster;
 use trine_testkit::ports::{CLIENT, QUEUE_HTTP};
 use trine_testkit::sandbox::Sandbox;
-use trine_testkit::{tool, wait};
+use trine_testkit::{python, wait};
 
 use crate::TRINE;
 
 const READY_WITHIN: Duration = Duration::from_secs(60);
-/// The developer's own Python may come first in the path; only Debian's has Debian's modules.
-const PYTHONS: [&str; 2] = ["python3", "/usr/bin/python3"];
-const CHECK: &str = "import sys; assert sys.version_info >= (3, 11), 'it is older than 3.11'; import msgpack";
-
-/// The first Python that has what the script needs.
-fn python() -> Option<&'static str> {
-    let complaint = |python: &str| match Command::new(python).args(["-c", CHECK]).output() {
-        Ok(output) if output.status.success() => None,
-        Ok(output) => Some(String::from_utf8_lossy(&output.stderr).lines().last().unwrap_or_default().to_owned()),
-        Err(why) => Some(why.to_string()),
-    };
-    if let Some(python) = PYTHONS.into_iter().find(|python| complaint(python).is_none()) {
-        return Some(python);
-    }
-    let why = complaint(PYTHONS[0]).unwrap_or_default();
-    tool::skip("python3, 3.11 or newer, with its module msgpack,", &why, "TRINE_REQUIRE_PYTHON");
-    None
-}
 
 fn script() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("protocol/examples/client.py")
 }
 
 /// Runs the script against the node at this address. Returns its exit code and what it prints.
-fn run(python: &str, address: &str) -> (Option<i32>, String) {
+fn run(python: &Path, address: &str) -> (Option<i32>, String) {
     let ended = Command::new(python).arg("-B").arg(script()).arg(address).output();
     let Output { status, stdout, stderr } = ended.expect("python3 starts");
     let printed = format!("{}{}", String::from_utf8_lossy(&stdout), String::from_utf8_lossy(&stderr));
@@ -47,10 +29,10 @@ fn run(python: &str, address: &str) -> (Option<i32>, String) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_written_from_the_contract_alone_works() {
-    let Some(python) = python() else { return };
+    let Some(python) = python::with(&["msgpack"]) else { return };
     let mut cluster = Cluster::start(TRINE).await;
     for node in 1..=3 {
-        let (code, printed) = run(python, &cluster.sandbox.address(CLIENT, node).to_string());
+        let (code, printed) = run(&python, &cluster.sandbox.address(CLIENT, node).to_string());
         assert_eq!(code, Some(0), "{printed}");
         let subjects =
             ["placement", "connected", "hint", "lock", "queue", "session", "push", "cache", "all as promised"];
@@ -63,21 +45,21 @@ async fn a_client_written_from_the_contract_alone_works() {
     let leader = cluster.sandbox.leader(0).await;
     cluster.node(leader).kill();
     let asked = leader % 3 + 1;
-    let (code, printed) = run(python, &cluster.sandbox.address(CLIENT, asked).to_string());
+    let (code, printed) = run(&python, &cluster.sandbox.address(CLIENT, asked).to_string());
     assert_eq!(code, Some(0), "{printed}");
 
     // If something is wrong, the script ends with 1 and says why.
-    let (code, printed) = run(python, &cluster.sandbox.address(CLIENT, leader).to_string());
+    let (code, printed) = run(&python, &cluster.sandbox.address(CLIENT, leader).to_string());
     assert_eq!(code, Some(1), "{printed}");
     assert!(printed.contains("not as promised: no connection to"), "{printed}");
-    let (code, printed) = run(python, &cluster.sandbox.address(QUEUE_HTTP, asked).to_string());
+    let (code, printed) = run(&python, &cluster.sandbox.address(QUEUE_HTTP, asked).to_string());
     assert_eq!(code, Some(1), "{printed}");
     assert!(printed.contains("not as promised: "), "{printed}");
 }
 
 /// Runs tests of the package against these nodes, over TLS if there is a file with certificates.
-fn test_package(python: &str, endpoints: &str, certificates: Option<&Path>, tests: &[&str]) {
-    let package = Path::new(env!("CARGO_MANIFEST_DIR")).join("protocol/python");
+fn test_package(python: &Path, endpoints: &str, certificates: Option<&Path>, tests: &[&str]) {
+    let package = python::package();
     let ended = Command::new(python)
         .args(["-B", "-m", "unittest"])
         .args(tests)
@@ -90,23 +72,23 @@ fn test_package(python: &str, endpoints: &str, certificates: Option<&Path>, test
         .expect("python3 starts");
     let printed = String::from_utf8_lossy(&ended.stderr);
     assert!(ended.status.success(), "{printed}");
-    assert!(!printed.contains("skipped"), "{printed}");
+    assert!(!printed.contains("skipped") && !printed.contains("Ran 0 tests"), "{printed}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_python_package_passes_its_tests_on_a_cluster() {
-    let Some(python) = python() else { return };
+    let Some(python) = python::with(&["msgpack"]) else { return };
     let mut cluster = Cluster::start(TRINE).await;
-    test_package(python, &cluster.sandbox.endpoints(&[1, 2, 3]), None, &["discover", "-t", ".", "-s", "tests"]);
+    test_package(&python, &cluster.sandbox.endpoints(&[1, 2, 3]), None, &["discover", "-t", ".", "-s", "tests"]);
 
     // The first node is the one whose cache is used, so it stays. Of the others, one is gone for good.
     cluster.node(3).kill();
-    test_package(python, &cluster.sandbox.endpoints(&[1, 3, 2]), None, &["tests.test_objects"]);
+    test_package(&python, &cluster.sandbox.endpoints(&[1, 3, 2]), None, &["tests.test_objects"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_python_package_passes_its_tests_over_tls() {
-    let Some(python) = python() else { return };
+    let Some(python) = python::with(&["msgpack"]) else { return };
     let sandbox = Sandbox::new(TRINE);
     let up = sandbox.up(&["--secure"]);
     wait::until("the addresses", READY_WITHIN, async || up.printed().contains("TRINE_TLS_DIR").then_some(())).await;
@@ -118,5 +100,14 @@ async fn the_python_package_passes_its_tests_over_tls() {
         "tests.test_processes.Process.test_sigterm_lets_a_job_finish",
         "tests.test_processes.Process.test_what_takes_longer_is_given_back",
     ];
-    test_package(python, &sandbox.endpoints(&[1, 2, 3]), Some(&certificates), &tests);
+    test_package(&python, &sandbox.endpoints(&[1, 2, 3]), Some(&certificates), &tests);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_python_package_works_in_its_frameworks() {
+    let modules = ["msgpack", "django", "fastapi", "opentelemetry.sdk", "taskiq", "uvicorn"];
+    let Some(python) = python::with(&modules) else { return };
+    let cluster = Cluster::start(TRINE).await;
+    let tests = ["discover", "-t", ".", "-s", "tests", "-p", "with_*.py"];
+    test_package(&python, &cluster.sandbox.endpoints(&[1, 2, 3]), None, &tests);
 }

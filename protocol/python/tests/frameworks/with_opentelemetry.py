@@ -1,4 +1,4 @@
-"""The spans of OpenTelemetry. These tests need opentelemetry-sdk, so they run only by name: `python3 -m unittest tests.telemetry`."""
+"""The spans of OpenTelemetry."""
 
 from __future__ import annotations
 
@@ -7,10 +7,11 @@ from unittest.mock import patch
 
 import trine.sync
 
-from .cluster import OnMemory, taken
+from ..cluster import OnNodes, needs_nodes, taken
 
 
-class OpenTelemetry(OnMemory):
+@needs_nodes
+class OpenTelemetry(OnNodes):
     def setUp(self) -> None:
         modules = ("trace", "trace.export", "trace.export.in_memory_span_exporter")
         sdk, export, memory = (importlib.import_module(f"opentelemetry.sdk.{name}") for name in modules)
@@ -23,7 +24,7 @@ class OpenTelemetry(OnMemory):
         self.addCleanup(provided.stop)
 
     async def test_the_first_attempt_is_a_child_and_the_second_has_a_link(self) -> None:
-        queue = self.t.queue("a")
+        queue = self.t.queue(self.tag)
         with self.tracer.start_as_current_span("request"):
             await queue.send("x")
         with self.assertRaises(ZeroDivisionError):
@@ -32,13 +33,15 @@ class OpenTelemetry(OnMemory):
         async with await taken(queue):
             self.tracer.start_span("query").end()
         send, request, first, query, second = self.exporter.get_finished_spans()
-        self.assertEqual((send.name, send.kind.name, first.name, first.kind.name), ("send a", "PRODUCER", "process a", "CONSUMER"))
+        self.assertEqual((send.name, send.kind.name, first.name, first.kind.name), (f"send {self.tag}", "PRODUCER", f"process {self.tag}", "CONSUMER"))
         self.assertEqual([span.parent.span_id for span in (send, first, query)], [span.context.span_id for span in (request, send, second)])
         self.assertEqual((first.status.is_ok, second.status.is_ok, second.parent), (False, True, None))
         self.assertEqual([link.context.span_id for link in second.links], [send.context.span_id])
 
     def test_a_thread_has_the_span_of_its_job(self) -> None:
-        queue = trine.sync.Trine(self.t).queue("a")
+        blocking = trine.sync.Trine(self.t)
+        self.addCleanup(blocking.close)
+        queue = blocking.queue(self.tag)
         with self.tracer.start_as_current_span("request"):
             queue.send("x")
         with queue.get() or self.fail("no job"):

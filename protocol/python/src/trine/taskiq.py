@@ -1,0 +1,189 @@
+"""A broker and a result backend for taskiq.
+
+    t = trine.connect(cache_any=True)
+    broker = TrineBroker(t).with_result_backend(TrineResultBackend(t))
+
+A message is hidden from other workers until taskiq acknowledges it, however long its task takes. taskiq has no way to give a message back:
+if a middleware raises an exception, it drops the message. So the renewal also ends when nothing refers to the acknowledgement any more.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import weakref
+from collections.abc import AsyncGenerator, Callable, Mapping
+from contextlib import suppress
+from typing import Any, TypeVar, cast
+
+from pydantic import BaseModel
+from taskiq import AckableMessage, AsyncBroker, AsyncResultBackend, BrokerMessage, TaskiqResult
+from taskiq.abc.serializer import TaskiqSerializer
+from taskiq.depends.progress_tracker import TaskProgress
+from taskiq.exceptions import ResultGetError
+from taskiq.serializers import JSONSerializer
+
+from . import wire
+from .app import Trine
+from .errors import NotDone, NotInFlight, StaleReceipt, Unknown
+from .hold import Duration, ms
+from .jobs import POLL_S, Job, Options
+from .routes import Backoff
+
+R = TypeVar("R")
+
+log = logging.getLogger("trine.taskiq")
+
+# Labels are texts. For each: the option of the message, and its type. Labels that other brokers do not know have a prefix.
+LABELS: dict[str, tuple[str, Callable[[Any], object]]] = {
+    "priority": ("priority", int),
+    "delay": ("delay", float),
+    "trine_ttl": ("ttl", float),
+    "trine_key": ("key", str),
+    "trine_tenant": ("tenant", str),
+}
+# Attempts to store a result. taskiq acknowledges the message even if that fails.
+STORES_MAX = 3
+
+
+def _options(labels: Mapping[str, Any]) -> Options:
+    options = {}
+    for label, (option, kind) in LABELS.items():
+        if label in labels:
+            try:
+                options[option] = kind(labels[label])
+            except (TypeError, ValueError):
+                raise ValueError(f"the label '{label}' has to be of the type {kind.__name__}, not {labels[label]!r}") from None
+    return cast("Options", options)
+
+
+class TrineBroker(AsyncBroker):
+    """Sends and takes the messages of taskiq.
+
+    t: The cluster. `shutdown` closes its connections.
+    queue: The queue that workers take from, and that tasks without the label `queue_name` go to.
+    visibility: Another worker gets a message this long after its worker has died; by default the visibility timeout of the queue.
+    """
+
+    def __init__(self, t: Trine, queue: str = "taskiq", *, visibility: Duration | None = None) -> None:
+        super().__init__()
+        self._t, self._queue, self._visibility = t, t.queue(queue), visibility
+        self._held: set[Job] = set()
+
+    async def kick(self, message: BrokerMessage) -> None:
+        """Sends a message. When this returns, a majority has it on disk."""
+        name = message.labels.get("queue_name") or self._queue.name
+        queue = self._queue if name == self._queue.name else self._t.queue(name)
+        await queue.send(message.message, **_options(message.labels))
+
+    async def listen(self) -> AsyncGenerator[AckableMessage, None]:
+        """Takes a message each time that taskiq asks for one, so that none waits in a busy worker. Outlasts a cluster that is away."""
+        backoff = Backoff()
+        while True:
+            try:
+                jobs = await self._queue.get_many(1, wait=POLL_S, visibility=self._visibility)
+            except (NotDone, Unknown) as error:
+                log.warning("cannot take messages from '%s': %s", self._queue.name, error)
+                await asyncio.sleep(backoff.next())
+                continue
+            backoff = Backoff()
+            for job in jobs:
+                yield self._hold(job)
+
+    async def shutdown(self) -> None:
+        """Returns the messages that are not acknowledged to the queue, and ends the connections."""
+        try:
+            await super().shutdown()
+        finally:
+            # The node has to know that we take no more. Otherwise a message that is returned could come to us again.
+            await self._t._caller.settle()
+            jobs = list(self._held)
+            for job in jobs:
+                self._let_go(job)
+            # After an error, a message returns with its visibility timeout.
+            await asyncio.gather(*(job.nack("the worker stops", delay=0) for job in jobs), return_exceptions=True)
+            await self._t.close()
+
+    def _hold(self, job: Job) -> AckableMessage:
+        loop = asyncio.get_running_loop()
+
+        async def ack() -> None:
+            try:
+                await job.ack()
+            except (StaleReceipt, NotInFlight) as error:
+                log.warning("message %d of '%s' is another worker's by now: %s", job.id, job.queue, error)
+            finally:
+                self._let_go(job)
+
+        def dropped() -> None:
+            """The garbage collector calls this in any thread, and perhaps after the end of the loop."""
+            if job in self._held:
+                with suppress(RuntimeError):
+                    loop.call_soon_threadsafe(self._let_go, job)
+
+        self._held.add(job)
+        job._hold.start(None)
+        weakref.finalize(ack, dropped)
+        return AckableMessage(data=job.body, ack=ack)
+
+    def _let_go(self, job: Job) -> None:
+        self._held.discard(job)
+        job._hold.stop()
+
+
+class NoResult(ResultGetError):
+    """The task has no result yet, or none any more."""
+
+    __template__ = "task {task_id} has no result yet, or none any more"
+    task_id: str
+
+
+class TrineResultBackend(AsyncResultBackend[R]):
+    """Keeps the results and the progress of tasks in the cache, on a majority of the nodes.
+
+    t: The cluster. `shutdown` closes its connections.
+    keep: They expire after this time; 0 for no limit.
+    prefix: The begin of their keys.
+    serializer: One of taskiq's; by default JSON.
+    """
+
+    def __init__(self, t: Trine, *, keep: Duration = 86_400, prefix: str = "taskiq:", serializer: TaskiqSerializer | None = None) -> None:
+        if ms(keep) > wire.TTL_MS_MAX:
+            raise ValueError(f"keep is {keep}, up to {wire.TTL_MS_MAX // 1000} seconds are allowed")
+        self._t, self._keep, self._prefix = t, keep, prefix
+        self._serializer = serializer or JSONSerializer()
+
+    async def set_result(self, task_id: str, result: TaskiqResult[R]) -> None:
+        for _ in range(STORES_MAX - 1):
+            with suppress(NotDone, Unknown):
+                return await self._store("result", task_id, result)
+        return await self._store("result", task_id, result)
+
+    async def is_result_ready(self, task_id: str) -> bool:
+        return await self._read("result", task_id) is not None
+
+    async def get_result(self, task_id: str, with_logs: bool = False) -> TaskiqResult[R]:
+        stored = await self._read("result", task_id)
+        if stored is None:
+            raise NoResult(task_id=task_id)
+        result: TaskiqResult[R] = TaskiqResult.model_validate(self._serializer.loadb(stored))
+        if not with_logs:
+            result.log = None
+        return result
+
+    async def set_progress(self, task_id: str, progress: TaskProgress[Any]) -> None:
+        await self._store("progress", task_id, progress)
+
+    async def get_progress(self, task_id: str) -> TaskProgress[Any] | None:
+        stored = await self._read("progress", task_id)
+        return None if stored is None else TaskProgress.model_validate(self._serializer.loadb(stored))
+
+    async def shutdown(self) -> None:
+        await self._t.close()
+
+    async def _store(self, kind: str, task_id: str, value: BaseModel) -> None:
+        stored = self._serializer.dumpb(value.model_dump(mode="json"))
+        await self._t.cache.set(f"{self._prefix}{kind}:{task_id}", stored, ttl=self._keep, through=True)
+
+    async def _read(self, kind: str, task_id: str) -> bytes | None:
+        return await self._t.cache.get(f"{self._prefix}{kind}:{task_id}")

@@ -1,0 +1,96 @@
+"""The cache backend of Django, above all where several processes meet, which Django's own suite does not try."""
+
+from __future__ import annotations
+
+import asyncio
+import warnings
+from concurrent.futures import ThreadPoolExecutor
+from datetime import date
+from typing import Any
+from unittest.mock import patch
+
+from django.core.cache import CacheHandler  # type: ignore[import-untyped]
+from django.core.exceptions import ImproperlyConfigured  # type: ignore[import-untyped]
+
+from trine import errors, wire
+from trine.django import COUNTER_MAX, TrineCache
+
+from ..cluster import ADDRESSES, OnNodes, needs_nodes, until
+
+
+@needs_nodes
+class Django(OnNodes):
+    def backend(self, location: str | list[str] = ADDRESSES, **options: Any) -> TrineCache:
+        settings = {"BACKEND": "trine.django.TrineCache", "LOCATION": location, "OPTIONS": {"prefix": self.tag, **options}}
+        backend: TrineCache = CacheHandler({"default": settings})["default"]
+        return backend
+
+    async def asyncSetUp(self) -> None:
+        await super().asyncSetUp()
+        self.cache, self.other = self.backend(), self.backend(ADDRESSES.split(",")[::-1])
+
+    async def test_values_keep_their_types(self) -> None:
+        values = dict(zip("abcdefghij", [None, True, 0, -COUNTER_MAX, 2**70, 1.5, "7", b"7", "", {"due": date(2026, 1, 2)}]))
+        await self.cache.aset_many(values)
+        self.assertEqual(repr(await self.other.aget_many([*values, "absent"])), repr(values))
+        await self.other.adelete_many("abc")
+        self.assertEqual([self.cache.delete(key) for key in "cdd"], [False, True, False])
+
+    async def test_backends_share_their_copies_which_are_never_stale(self) -> None:
+        stats = self.cache._t.near
+        for number in range(3):
+            self.other.set("a", number)
+            self.assertEqual(self.cache.get("a"), number)
+        hits = stats.stats.hits
+        await until(lambda: self.backend().get("a") == 2 and stats.stats.hits > hits)
+
+    def test_one_adds_and_each_increment_counts(self) -> None:
+        with ThreadPoolExecutor(8) as pool:
+            self.assertEqual(sum(pool.map(lambda cache: cache.add("n", 0), [self.cache, self.other] * 4)), 1)
+            totals = pool.map(lambda cache: asyncio.run(cache.aincr("n")), [self.cache, self.other] * 8)
+            self.assertEqual(sorted(totals), list(range(1, 17)))
+            totals = pool.map(lambda cache: cache.decr("n"), [self.cache, self.other] * 10)
+            self.assertEqual(sorted(totals), list(range(-4, 16)))
+        self.assertEqual([self.cache.incr("n", by) for by in (2**64, -(2**64), 0.5)], [2**64 - 4, -4, -3.5])
+
+    async def test_a_counter_keeps_its_expiry_and_touch_changes_it(self) -> None:
+        self.cache.set_many({"touched": 1, "counter": 1, "now": 1}, timeout=1.5)
+        self.assertTrue(self.cache.touch("touched", None))
+        self.assertEqual(self.cache.incr("counter"), 2)
+        self.cache.set("now", 2, timeout=0)
+        self.assertFalse(self.cache.touch("now"))
+        await until(lambda: "counter" not in self.other)
+        self.assertEqual(self.other.get("touched"), 1)
+
+    async def test_an_increment_does_not_revive_a_key_that_has_just_gone(self) -> None:
+        self.cache.set("n", 0)
+        name, call = f"{self.tag}:1:n", self.cache._t.call
+
+        async def too_late(request: Any) -> Any:
+            if isinstance(request, wire.Add):
+                await call(wire.Delete(name))
+            return await call(request)
+
+        with patch.object(self.cache._t, "call", too_late), self.assertRaises(ValueError):
+            self.cache.incr("n")
+        self.assertIsNone(await self.t.cache.get(name))
+        await self.t.cache.add(name)  # what a process leaves that dies before it has cleaned up
+        self.assertEqual((self.cache.get("n"), self.cache.add("n", 5), self.cache.get("n")), (None, True, 5))
+
+    async def test_clear_takes_long_keys_and_leaves_those_of_others(self) -> None:
+        await self.t.cache.set(f"other{self.tag}", "x")
+        values = {"k" * 2000 + end: end for end in "ab"}
+        with warnings.catch_warnings():
+            warnings.simplefilter("ignore")
+            self.cache.set_many(values)
+            self.assertEqual(self.other.get_many(values), values)
+            self.other.clear()
+            self.assertEqual(self.cache.get_many(values), {})
+        self.assertEqual(await self.t.cache.get(f"other{self.tag}"), b"x")
+
+    def test_errors_say_what_is_wrong(self) -> None:
+        for option in ("prefix", "MAX_ENTRIES"):
+            with self.assertRaisesRegex(ImproperlyConfigured, option):
+                self.backend(**{option: ""})
+        with self.assertRaises(errors.TooLarge):
+            self.cache.set_many({"a": b"x" * wire.VALUE_BYTES_MAX})

@@ -1,0 +1,82 @@
+"""The broker and the result backend of taskiq."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+from unittest.mock import patch
+
+from taskiq import SmartRetryMiddleware, TaskiqResult
+from taskiq.depends.progress_tracker import TaskProgress
+from taskiq.exceptions import SendTaskError
+from taskiq.receiver import Receiver
+
+from trine import errors, wire
+from trine.taskiq import NoResult, TrineBroker, TrineResultBackend
+
+from ..cluster import OnNodes, needs_nodes, taken
+
+
+async def divide(a: int, b: int) -> float:
+    return a / b
+
+
+@needs_nodes
+class Taskiq(OnNodes):
+    async def asyncSetUp(self) -> None:
+        await super().asyncSetUp()
+        self.results: TrineResultBackend[Any] = TrineResultBackend(self.t, prefix=self.tag)
+        self.broker = TrineBroker(self.t, self.tag, visibility=self.lease_s).with_result_backend(self.results)
+        self.divide = self.broker.register_task(divide, "divide")
+        self.queue = self.new().queue(self.tag)
+
+    async def test_a_worker_stores_results_and_errors_and_acknowledges(self) -> None:
+        self.broker.add_middlewares(SmartRetryMiddleware(default_retry_count=2, default_retry_label=True, default_delay=0.05))
+        good, bad = await self.divide.kiq(6, 4), await self.divide.kiq(1, 0)
+        self.assertFalse(await good.is_ready())
+        with self.assertLogs("taskiq"):
+            await asyncio.wait_for(Receiver(self.broker, max_async_tasks=2, max_tasks_to_execute=3).listen(asyncio.Event()), 30)
+        self.assertEqual((await good.wait_result(timeout=5)).return_value, 1.5)
+        self.assertIsInstance((await bad.get_result()).error, ZeroDivisionError)
+        self.assertEqual((await self.t.call(wire.ShowQueue(self.tag))).line.bytes, 0)
+
+    async def test_labels_become_options(self) -> None:
+        await self.divide.kicker().with_labels(delay=60).kiq(1, 1)
+        await self.divide.kicker().with_labels(queue_name=f"{self.tag}b", priority=7, trine_key="k", trine_tenant="eu").kiq(1, 1)
+        self.assertEqual((await taken(self.t.queue(f"{self.tag}b"))).attributes, wire.Attributes(7, "k", "eu"))
+        self.assertEqual((await self.t.call(wire.ShowQueue(self.tag))).line.delayed, 1)
+        with self.assertRaises(SendTaskError) as raised:
+            await self.divide.kicker().with_labels(priority="high").kiq(1, 1)
+        self.assertIn("'priority' has to be of the type int", str(raised.exception.__cause__))
+
+    async def test_a_message_is_hidden_until_it_is_dropped_or_the_worker_stops(self) -> None:
+        await self.queue.send("kept")
+        await self.queue.send("dropped")
+        messages = self.broker.listen()
+        kept = await anext(messages)
+        await anext(messages)
+        self.assertEqual([job.text for job in await self.queue.get_many(2, wait=30)], ["dropped"])
+        await self.broker.shutdown()
+        self.assertEqual([job.text for job in await self.queue.get_many(2)], ["kept"])
+        with self.assertLogs("trine.taskiq"):
+            await (kept.ack() or self.fail("nothing to await"))
+
+    async def test_a_worker_outlasts_an_outage_but_not_a_refusal(self) -> None:
+        await self.queue.send("x")
+        answers = [errors.Unreachable("away"), [await taken(self.queue)], errors.Forbidden("no grant")]
+        messages = self.broker.listen()
+        with patch("trine.Queue.get_many", side_effect=answers), self.assertLogs("trine.taskiq"):
+            self.assertEqual((await anext(messages)).data, b"x")
+            with self.assertRaises(errors.Forbidden):
+                await anext(messages)
+
+    async def test_progress_is_no_result_and_a_result_expires(self) -> None:
+        progress = TaskProgress(state="STARTED", meta={"page": 2})
+        self.assertIsNone(await self.results.get_progress("a"))
+        await self.results.set_progress("a", progress)
+        self.assertEqual(await self.results.get_progress("a"), progress)
+        await TrineResultBackend[int](self.t, prefix=self.tag, keep=0.05).set_result("a", TaskiqResult(is_err=False, return_value=1, execution_time=0))
+        with self.assertRaisesRegex(NoResult, "task a has no result"):
+            for _ in range(1000):
+                await self.results.get_result("a")
+                await asyncio.sleep(0.02)
