@@ -38,7 +38,7 @@ impl Replica {
     /// Proposes a client's command.
     fn propose(&mut self, step: &mut Step, forward: Forward, from: Option<NodeId>) {
         let Forward { id, session, sequence, acked_below, mut request, at } = forward;
-        let checked = self.check_level_of(&mut request);
+        let checked = self.check_level_of_forwarded(&mut request);
         let number = self.number_in_log(step, from, (session, sequence), &request);
         let sequence = number.as_ref().map_or(sequence, |number| number.unwrap_or_default());
         let rehearsed = self.rehearses();

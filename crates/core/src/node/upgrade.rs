@@ -8,6 +8,8 @@
 //! # Caveats
 //! - A leader only knows the builds of nodes that have connected since it started. It raises the level when it knows all of them.
 //! - A new leader does not know for how long all nodes have been able to read the next level, so that time starts again.
+//! - A follower that has missed both the new level and a command's entry, and hears its leader all the same, refuses a repetition of that
+//!   command as if it was never executed. It gets the list of nodes within half a second.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +23,8 @@ use crate::raft::Entry;
 use crate::{level, record};
 
 use super::command::Command;
-use super::{Replica, Roster, Step};
+use super::effect::SessionRef;
+use super::{LogState, Replica, Roster, Step};
 
 /// The builds of the other nodes, in group 0 only.
 #[derive(Debug, Default)]
@@ -78,6 +81,42 @@ impl Replica {
             request.command().name(),
             level::version_of(needed)
         )))
+    }
+
+    /// The same for a command that may have been executed through another node, which knows of a higher level. A final refusal would tell
+    /// the client that it was not, so only a node that is up to date gives one.
+    ///
+    /// # Errors
+    /// Those of [`Self::check_level_of`], and `NotReady` if this node may be behind.
+    pub(super) fn check_level_in(&self, session: SessionRef, request: &mut Request) -> Result<(), Error> {
+        if level::of_request(request) > self.roster.level() {
+            let LogState { raft, machine, .. } = &self.member;
+            let has_applied = machine.applied().term == raft.term() && machine.applied().index >= raft.commit();
+            let is_current = self.roster.version > 0 && self.leader().is_some() && (has_applied || !self.takes_part());
+            if !is_current || machine.sessions().result(session.session, session.sequence).is_some() {
+                return Err(self.level_unknown());
+            }
+        }
+        self.check_level_of(request)
+    }
+
+    /// The same at the leader. The node that forwarded the request has checked it, and levels never fall.
+    ///
+    /// # Errors
+    /// Those of [`Self::check_level_of`], and `NotReady` if this node is behind that one.
+    pub(super) fn check_level_of_forwarded(&self, request: &mut Request) -> Result<(), Error> {
+        if level::of_request(request) > self.roster.level() {
+            return Err(self.level_unknown());
+        }
+        self.check_level_of(request)
+    }
+
+    fn level_unknown(&self) -> Error {
+        let what = format!(
+            "{} does not know the cluster's feature level yet: try again, or ask another node",
+            self.setup.node
+        );
+        Error::new(ErrorCode::NotReady, what).retry_after(100)
     }
 
     fn check_upgrade(&self, level: &mut u32) -> Result<(), Error> {

@@ -159,7 +159,10 @@ impl Replica {
         deadline_us: u64,
         mut request: Request,
     ) -> Result<(), Error> {
-        self.check_level_of(&mut request)?;
+        match session {
+            Some(session) => self.check_level_in(session, &mut request)?,
+            None => self.check_level_of(&mut request)?,
+        }
         if matches!(request, Request::Backup(_)) && !self.leads() {
             return Err(self.not_leader());
         }

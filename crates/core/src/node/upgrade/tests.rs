@@ -98,6 +98,23 @@ fn a_node_that_hears_of_a_level_above_its_own_stops() {
     assert!(effects.fatal.expect("it stops").contains("install Trine 7.0.0 or later"));
 }
 
+#[test]
+fn only_a_node_that_is_up_to_date_refuses_a_command_of_a_higher_level_for_good() {
+    let transact = || Request::from(trine_protocol::queue::Transact::default());
+    let refusal = |replica: &mut Replica| {
+        let session = Some(SessionRef { session: 3, sequence: 1, acked_below: 1 });
+        let input = Input::Request { id: RequestId(1), session, deadline_us: 2 * NOW.mono_us, request: transact() };
+        replica.handle(NOW, input).reply.remove(0).1.unwrap_err().code
+    };
+    let mut replica = follower(level::this_build(false));
+    assert_eq!(refusal(&mut replica), ErrorCode::NotReady, "it has no list of nodes");
+    replica.handle(NOW, Input::Roster(Roster { version: 1, ..replica.roster.clone() }));
+    assert_eq!(refusal(&mut replica), ErrorCode::NotReady, "it hears no leader");
+    commit(&mut replica, b"\xa4Tick");
+    assert_eq!(refusal(&mut replica), ErrorCode::InvalidArgument);
+    assert_eq!(replica.check_level_of_forwarded(&mut transact()).unwrap_err().code, ErrorCode::NotReady);
+}
+
 /// The feature level of a cluster of one node, ten seconds after the node was created or has started again.
 fn level_after_ten_seconds(lived_before: bool) -> u32 {
     let sole = NodeId::numbered(1);
