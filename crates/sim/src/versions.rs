@@ -13,6 +13,7 @@
 
 use trine_core::ids::GroupId;
 use trine_core::level;
+use trine_core::node::Command;
 use trine_core::node::effect::Input;
 use trine_core::random::Random;
 
@@ -108,8 +109,7 @@ impl Cluster {
     ///
     /// If the node had any other reason.
     pub(crate) fn refuses_to_go_on(&mut self, place: NodeIndex, why: &str) -> Check {
-        let risen = self.nodes.iter().any(|node| node.roster.level() >= level::REHEARSAL);
-        if !risen || self.nodes[place].next_version || !why.contains("install") {
+        if !self.has_level_risen() || self.nodes[place].next_version || !why.contains("install") {
             return Err(format!("node {place} cannot go on: {why}"));
         }
         self.note(|| format!("n{place} is too old: {why}"));
@@ -119,6 +119,16 @@ impl Cluster {
         }
         self.start_later(place);
         Ok(())
+    }
+
+    /// The level has risen once its entry is committed. No list of nodes shows that yet if the first node to apply the entry went back
+    /// to the old version after it was proposed.
+    fn has_level_risen(&self) -> bool {
+        let raises = |entry| matches!(Command::read(entry, u32::MAX), Ok(Some(Command::Upgrade(level::REHEARSAL))));
+        let logs = self.nodes.iter().filter_map(|node| node.replicas.get(&GroupId(0))?.raft());
+        let mut committed =
+            logs.flat_map(|raft| (raft.base().index + 1..=raft.commit()).filter_map(|index| raft.entry(index)));
+        self.nodes.iter().any(|node| node.roster.level() >= level::REHEARSAL) || committed.any(raises)
     }
 
     /// Whether node `to` refuses `from` because that one is too old for the cluster.

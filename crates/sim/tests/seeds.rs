@@ -197,3 +197,33 @@ fn every_bug_is_in_the_bank() {
     let of_the_model: Vec<Bug> = MODELLED.iter().map(|(bug, _)| *bug).collect();
     assert_eq!((by_seed, by_model), (of_the_bank, of_the_model));
 }
+
+/// Runs a seed that has to pass, with the old disks and transactions that it draws, and returns its trace.
+fn trace_of<const SEED: u64, const TWO_VERSIONS: bool>() -> String {
+    let adjust = |swarm: &mut trine_sim::Swarm| {
+        swarm.choose_old_copies(SEED);
+        swarm.choose_transactions(SEED);
+        swarm.two_versions = TWO_VERSIONS;
+    };
+    let report = trine_sim::run(SEED, &Options { adjust: Some(adjust), trace: true, ..Options::default() });
+    assert_eq!(report.violation, None, "seed {SEED}");
+    report.trace.join("\n")
+}
+
+#[test]
+fn a_node_that_goes_back_while_the_level_rises_stops_and_the_cluster_recovers() {
+    for trace in [
+        trace_of::<10_782, true>(),
+        trace_of::<11_867, true>(),
+        trace_of::<18_748, true>(),
+        trace_of::<39_410, true>(),
+        trace_of::<39_697, true>(),
+    ] {
+        assert!(trace.lines().any(|line| line.contains("is too old") && line.contains("cannot read entry")));
+    }
+}
+
+#[test]
+fn a_new_node_does_not_deny_a_transaction_that_was_executed() {
+    assert!(trace_of::<38_153, false>().contains("does not know the cluster's feature level yet"));
+}
