@@ -202,6 +202,52 @@ bugs! {
         /// The lease of a client's copies may outlive the bus lease of its node.
         CopyOutlivesBusLease,
     }
+
+    /// Bugs that show only under load, over distance, or where clients, machines, Redis or the state store misbehave.
+    SURROUNDINGS {
+        /// An acquire that waits shares the session of its node with short commands.
+        WaitHoldsTheWindow,
+        /// A leader encodes its whole state between two heartbeats.
+        SnapshotMadeInOneTurn,
+        /// A follower restores a whole snapshot between two heartbeats.
+        SnapshotRestoredInOneTurn,
+        /// A leader proposes each duplicate of a command whose entry is not applied yet.
+        ProposedWhileUnderWay,
+        /// A sole voter that restarts ignores the lease of the leader that made it the only one.
+        SoleVoterCampaignsAtOnce,
+        /// A node gives up a cancellation or a release at the first `Overloaded`.
+        UndoSentOnce,
+        /// What a client has won stays with it although it hung up before the answer.
+        GrantLeftToWhoIsGone,
+        /// A reentry whose client hung up is both cancelled and released, which ends the grant that it had entered.
+        ReentryUndoneTwice,
+        /// The ids of forwarded requests begin at the monotonic clock, which falls at a reboot.
+        RequestIdsFromTheClock,
+        /// A node keeps its leases after its machine and its clocks stood still.
+        MachinePauseIgnored,
+        /// In a client, the late answer to a renewal restores a lease that a notice has ended.
+        LateRenewalRevivesCopies,
+        /// A full directory takes no copies back, so no new key is cached.
+        DirectoryNeverEmptied,
+        /// Each repetition of a registration has a new number, which voids the answer to the last one.
+        RegistrationRenumbered,
+        /// Only the answer to the newest duplicate of a read counts.
+        OnlyNewestReadAnswered,
+        /// The connection to Redis goes on after it has dropped a notice.
+        DroppedNoticeSwallowed,
+        /// The log keeps the last word on a key with a time to live after Redis has it.
+        ExpiringKeyIgnoresRedis,
+        /// Copies that were made while a value was on its way to Redis are never compared with Redis.
+        NoRefreshAfterFlush,
+        /// A read that fetches an outside write before its notice is handled makes the older copies pass for new.
+        ReadHidesOutsideWrite,
+        /// Values that others set in Redis get the applied index as their version.
+        OutsideVersionRepeats,
+        /// Deletions do not reach a full Redis, because refused values take all places.
+        DeletionsWaitBehindValues,
+        /// A checkpoint that the state store has refused counts as written.
+        CheckpointErrorSwallowed,
+    }
 }
 
 /// Whether this bug is planted on this thread.

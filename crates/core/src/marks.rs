@@ -137,6 +137,23 @@ fn count(branch: Rare) {
     });
 }
 
+thread_local! {
+    static RECORDS: Cell<u64> = const { Cell::new(0) };
+}
+
+/// Notes work that grows with the state: so many records were encoded or restored.
+#[inline]
+pub(crate) fn handled_records(records: usize) {
+    if COUNTING.load(Ordering::Relaxed) {
+        RECORDS.set(RECORDS.get() + records as u64);
+    }
+}
+
+/// How many records of whole states this thread has encoded or restored while counting. The simulator charges time for them.
+pub fn records_handled() -> u64 {
+    RECORDS.get()
+}
+
 /// Runs something on this thread, and returns how often it took each rare branch.
 pub fn counting<T>(run: impl FnOnce() -> T) -> (T, BTreeMap<&'static str, u64>) {
     COUNTING.store(true, Ordering::Relaxed);

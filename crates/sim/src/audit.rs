@@ -5,12 +5,13 @@
 //! time: that is the check of liveness.
 
 use trine_protocol::Response;
-use trine_protocol::cache::Get;
+use trine_protocol::cache::{Get, LineState};
 use trine_protocol::lock::{Acquire, Release};
 use trine_protocol::queue::{AckMany, Delivery, Dequeue, Flow, Receipt, SetFlow};
 
 use super::checker::{Operation, Services, Verdict};
 use super::network::NodeIndex;
+use super::outsider;
 use super::swarm::Swarm;
 use super::workload::queue::revive;
 use super::workload::{PlannedRequest, name};
@@ -23,6 +24,10 @@ const DRAIN_VISIBILITY_MS: u32 = 3_000;
 #[derive(Clone, Debug)]
 enum Question {
     Read {
+        key: String,
+    },
+    /// Reads a new key until the node may keep it.
+    Cache {
         key: String,
     },
     Drain {
@@ -86,7 +91,15 @@ impl Audit {
                 questions.chain(jobs).chain(managed).chain(locks.map(|lock| Question::Take { lock })).collect();
             Task { place: up[group.0 as usize % up.len()], group, questions }
         });
-        Self { tasks: reads.chain(drains).collect(), begun_us }
+        let shared = up.iter().filter(|_| swarm.hazards.outside_keys > 0).map(|place| {
+            let keys = (0..swarm.hazards.outside_keys).map(|number| name(outsider::KIND, outsider::GROUP, number));
+            Task { place: *place, group: outsider::GROUP, questions: keys.map(|key| Question::Read { key }).collect() }
+        });
+        let probes = groups().filter(|_| swarm.hazards.probes_directory).map(|group| {
+            let key = name('k', group, swarm.names_per_group);
+            Task { place: up[0], group, questions: vec![Question::Cache { key }] }
+        });
+        Self { tasks: reads.chain(drains).chain(shared).chain(probes).collect(), begun_us }
     }
 
     pub(crate) fn tasks(&self) -> usize {
@@ -114,7 +127,7 @@ impl Audit {
         let Task { group, questions, .. } = &self.tasks[task];
         let client = format!("audit-{task}");
         let request = match questions.last()?.clone() {
-            Question::Read { key } => Get { key }.into(),
+            Question::Read { key } | Question::Cache { key } => Get { key }.into(),
             Question::Drain { queue } => {
                 Dequeue { queue, visibility_ms: DRAIN_VISIBILITY_MS, count_max: 64, ..Dequeue::default() }.into()
             }
@@ -145,6 +158,11 @@ impl Audit {
         match (questions.last().cloned(), response) {
             (Some(Question::Read { .. }), Response::Get(_)) | (Some(Question::Free { .. }), Response::Release(_)) => {
                 questions.pop();
+            }
+            (Some(Question::Cache { .. }), Response::Get(got)) => {
+                if got.state != LineState::I {
+                    questions.pop();
+                }
             }
             (Some(Question::Drain { queue }), Response::Dequeue(dequeued)) => {
                 let kind = queue.chars().next();

@@ -11,7 +11,7 @@
 //! - Any change of what a run does may change which seeds find which bugs. Find new seeds with `trine-sim --bugs`.
 
 use super::swarm::WALL_ERROR_MS_KEPT;
-use super::{DiskFaults, Options, ProcessFaults, RedisFaults, Report, Swarm};
+use super::{DiskFaults, Hazards, Options, ProcessFaults, RedisFaults, Report, Swarm};
 use trine_core::bugs::{self, Bug};
 
 /// A bug that the simulator has to find.
@@ -85,7 +85,7 @@ bank! {
     RepeatedUnderANewNumber 2 10 as_drawn "iggy 3959: no client keeps its number, so no retry is recognised";
     SessionsLeftOutOfSnapshots 6 10 as_drawn "copycat 14: sessions missing from the snapshot";
     WaitersKeptAcrossTerms 38 10 as_drawn "Raft, section 8: an index answered with another leader's entry";
-    LeasesByWallClock 5 10 as_drawn "Redlock: leases that end when a clock jumps";
+    LeasesByWallClock 7 10 as_drawn "Redlock: leases that end when a clock jumps";
     SpansByWallClock 0 10 leaping_clocks "rabbitmq-delayed-message-exchange 167: a delay is longer by the leap of a clock";
     OutageGuessed 3 10 leaping_outages "rabbitmq-delayed-message-exchange 167, after an outage: a delay keeps the leap";
     NewLevelWrittenEarly 1 10 two_versions "Trine 0.1.0: a replica that skips an entry of a newer version differs from then on";
@@ -132,6 +132,27 @@ bank! {
     FillForAnyRequest 126 10 as_drawn "Redis' client-side caching: a late answer to an older read";
     ClientCopiesNotWaitedFor 1 10 copies_in_clients "Hazelcast 25304: near caches that a lost invalidation leaves stale";
     CopiesOfAnEarlierLife 196 10 copies_and_restarts "Gray and Cheriton, 1989: leases that a server forgot";
+    WaitHoldsTheWindow 0 10 busy_waits "Trine 0.1.0: one waiting acquire stops every command of its node";
+    SnapshotMadeInOneTurn 0 10 large_states "Trine 0.1.0: a large snapshot costs one leader after the other its term";
+    SnapshotRestoredInOneTurn 0 10 large_states "Trine 0.1.0: a follower that restores counts as gone";
+    ProposedWhileUnderWay 0 10 stalling_disks "Trine 0.1.0: overload that feeds itself";
+    SoleVoterCampaignsAtOnce 0 10 moving_sole_voters "Trine 0.1.0: a special case for groups of one";
+    UndoSentOnce 1 10 overloaded_hang_ups "Trine 0.1.0: a lock stays with a client that gave up";
+    GrantLeftToWhoIsGone 0 10 hang_ups "Trine 0.1.0: a lease of an hour for a closed connection";
+    ReentryUndoneTwice 0 10 hang_ups "Trine itself: two holders after a reentry was given up";
+    RequestIdsFromTheClock 14 10 reboots "Trine 0.1.0: an answer to an earlier life matches a new request";
+    MachinePauseIgnored 1 10 paused_machines "Gray and Cheriton, 1989: a lease on a clock that stops";
+    LateRenewalRevivesCopies 124 10 late_tasks "Trine 0.1.0: copies are read after they were given up";
+    DirectoryNeverEmptied 2 10 small_directory "Trine 0.1.0: a bound without a way back";
+    RegistrationRenumbered 0 10 distant_nodes "Trine 0.1.0: no bus lease above 120 ms of round trip";
+    OnlyNewestReadAnswered 0 10 distant_nodes "Trine 0.1.0: no miss is answered above 120 ms of round trip";
+    DroppedNoticeSwallowed 8 10 failing_redis "redis-rs 1.2: the error of a full channel of pushes is discarded";
+    ExpiringKeyIgnoresRedis 2 10 shared_redis "Trine 0.1.0: a key that expires hides outside writes";
+    NoRefreshAfterFlush 44 10 shared_redis "Trine 0.1.0: an outside write right after a store is never seen";
+    ReadHidesOutsideWrite 0 10 shared_redis "Trine itself: a copy stays stale after another node has read the new value";
+    OutsideVersionRepeats 0 10 shared_redis "Trine 0.1.0: a compare-and-swap overwrites what its caller never saw";
+    DeletionsWaitBehindValues 0 10 full_redis "Trine 0.1.0: the head of a line blocks it";
+    CheckpointErrorSwallowed 0 10 full_disks "PostgreSQL, 2018: a failed fsync, and a checkpoint that succeeds";
 }
 
 /// Bugs that hardly any seed finds, or none. Random runs of Raft alone find the first two, the model of the cache the
@@ -331,4 +352,133 @@ fn short_reigns_read(swarm: &mut Swarm) {
     swarm.process.crash = Some(800_000);
     swarm.process.down_us = (20_000, 600_000);
     swarm.process.new_leader_dies_per_mille = 500;
+}
+
+/// Three nodes and one group without any fault, and busy clients without sessions.
+fn steady(swarm: &mut Swarm) {
+    one_lock(swarm);
+    swarm.make_steady();
+    swarm.spares = 0;
+    swarm.sessions = false;
+    swarm.redis = None;
+}
+
+/// Many commands for queues while acquires wait.
+fn busy_waits(swarm: &mut Swarm) {
+    steady(swarm);
+    swarm.weights = [20, 1, 1];
+    swarm.think_us_max = 50_000;
+}
+
+/// States that take longer than an election timeout to encode, and followers that need them.
+fn large_states(swarm: &mut Swarm) {
+    steady(swarm);
+    swarm.weights = [1, 1, 8];
+    swarm.names_per_group = 100;
+    swarm.think_us_max = 100_000;
+    swarm.bounds.checkpoint_entries = 20;
+    swarm.bounds.snapshot_chunk_bytes = 100;
+    swarm.process.crash = Some(3_000_000);
+    swarm.hazards = Hazards { record_us: 6_000, ..Hazards::default() };
+}
+
+/// Commits that take longer than a node waits before it repeats a command.
+fn stalling_disks(swarm: &mut Swarm) {
+    busy_queues(swarm);
+    swarm.sessions = false;
+    swarm.disk.stall = Some(1_000_000);
+}
+
+/// Groups of one voter, which the operator moves from node to node.
+fn moving_sole_voters(swarm: &mut Swarm) {
+    steady(swarm);
+    swarm.replicas = 1;
+    swarm.groups = 3;
+    swarm.clients = 2;
+    swarm.process.churn = Some(150_000);
+    swarm.hazards = Hazards { sole_voters: true, ..Hazards::default() };
+}
+
+/// Clients that hang up while they ask for locks.
+fn hang_ups(swarm: &mut Swarm) {
+    steady(swarm);
+    swarm.names_per_group = 3;
+    swarm.hazards.hang_up_per_mille = 400;
+}
+
+/// As [`hang_ups`], with a leader that refuses many commands.
+fn overloaded_hang_ups(swarm: &mut Swarm) {
+    hang_ups(swarm);
+    swarm.disk.sync_us = (1_000, 20_000);
+    swarm.bounds.uncommitted_bytes_max = 500;
+}
+
+/// Followers that reboot again and again, while the leader still has requests of their last life.
+fn reboots(swarm: &mut Swarm) {
+    steady(swarm);
+    swarm.weights = [4, 4, 1];
+    swarm.leaders_first = 0;
+    swarm.process.crash = Some(400_000);
+    swarm.process.down_us = (1_000, 20_000);
+    swarm.hazards = Hazards { reboots: true, ..Hazards::default() };
+}
+
+/// Machines that stand still with their clocks, and no other fault of a process.
+fn paused_machines(swarm: &mut Swarm) {
+    swarm.process = ProcessFaults { machine_pause: Some(1_500_000), ..ProcessFaults::none() };
+}
+
+/// Homes that move without a pause, so that clients are told to drop all copies while their renewals are late.
+fn late_tasks(swarm: &mut Swarm) {
+    steady(swarm);
+    swarm.weights = [0, 0, 1];
+    swarm.names_per_group = 3;
+    swarm.leaders_first = 9;
+    swarm.process.drain = Some(1_000_000);
+    swarm.process.down_us = (1_000, 20_000);
+    swarm.hazards = Hazards { late_task_per_mille: 600, ..Hazards::default() };
+}
+
+/// More keys than the directory has room for.
+fn small_directory(swarm: &mut Swarm) {
+    steady(swarm);
+    swarm.names_per_group = 3;
+    swarm.bounds.directory_max = 1;
+    swarm.hazards.probes_directory = true;
+}
+
+/// Round trips of 170 ms, and no fault.
+fn distant_nodes(swarm: &mut Swarm) {
+    steady(swarm);
+    swarm.make_distant();
+}
+
+/// Another program writes to Redis.
+fn shared_redis(swarm: &mut Swarm) {
+    steady(swarm);
+    swarm.weights = [0, 0, 1];
+    swarm.think_us_max = 100_000;
+    swarm.redis = Some(RedisFaults { late_per_mille: 0, late_us_max: 0, outage: None, reset: None });
+    swarm.hazards.outside_keys = 25;
+}
+
+/// As [`shared_redis`], and notices find no room.
+fn failing_redis(swarm: &mut Swarm) {
+    shared_redis(swarm);
+    swarm.hazards.redis_error_per_mille = 200;
+}
+
+/// Redis refuses more keys than a home stores at once.
+fn full_redis(swarm: &mut Swarm) {
+    shared_redis(swarm);
+    swarm.think_us_max = 20_000;
+    swarm.hazards.outside_keys = 300;
+    swarm.hazards.redis_full_us = Some(0);
+}
+
+/// State stores that refuse checkpoints, and restarts that need them.
+fn full_disks(swarm: &mut Swarm) {
+    swarm.disk = DiskFaults { full: Some(2_000_000), ..DiskFaults::none() };
+    swarm.bounds.checkpoint_entries = 20;
+    swarm.process.crash = Some(1_000_000);
 }

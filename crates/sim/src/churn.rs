@@ -99,9 +99,11 @@ impl Cluster {
         let all = 0..self.nodes.len();
         let absent: Vec<NodeIndex> = all.clone().filter(|place| self.nodes[*place].absent && !listed(place)).collect();
         let here: Vec<NodeIndex> = all.filter(listed).filter(|place| !self.nodes[*place].absent).collect();
-        let spare = here.len() > roster.replicas as usize;
+        let sole_voters = self.swarm.hazards.sole_voters;
+        let spare = here.len() > if sole_voters { 1 } else { roster.replicas as usize };
         let job = match self.random.below(3) {
             0 if !absent.is_empty() => Job::Add(*self.random.pick(&absent)),
+            2 if spare && sole_voters => Job::Remove(*self.random.pick(&here)),
             1 if spare => Job::Remove(*self.random.pick(&here)),
             2 if here.len() >= 3 && roster.replicas >= 3 => Job::Replace(*self.random.pick(&here)),
             _ => return Ok(()),
@@ -174,7 +176,7 @@ impl Cluster {
                 Some(Reshaping::Forget(node.to_string()))
             }
             (Job::Remove(_), Some(NodeStanding::Voter | NodeStanding::Learner)) => {
-                Some(Reshaping::Remove { node: node.to_string(), force: false })
+                Some(Reshaping::Remove { node: node.to_string(), force: self.swarm.hazards.sole_voters })
             }
             (Job::Replace(_), _) if !same_life => {
                 Some(Reshaping::Replace { node: node.to_string(), by: self.new_node(place) })

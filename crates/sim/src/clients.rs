@@ -6,11 +6,14 @@ use trine_protocol::{Error, ErrorCode, Request, Response};
 use super::checker::{Check, Verdict, jobs};
 use super::cluster::{CLIENT_US, Cluster, Event, Phase, debug_short};
 use super::flights::{Sending, Step};
+use super::hazards::LATE_TASK;
 use trine_core::cache::Found;
 use trine_core::node::effect::{Input, RequestId};
 
 /// How long a client waits beyond the deadline: a tick, the clock drift, and the way back.
 const PATIENCE_US: u64 = 300_000;
+/// The longest time that an answer waits for its task in the client. It fits into the client's patience.
+const LATE_TASK_US_MAX: u64 = 200_000;
 
 impl Cluster {
     pub(crate) fn request(&mut self, boot: u64, sending: Sending) -> Check {
@@ -68,7 +71,20 @@ impl Cluster {
         Ok(())
     }
 
+    /// Sends a replica's answer to its client.
+    pub(crate) fn answer_client(&mut self, id: RequestId, result: Result<Response, Error>) {
+        if self.is_undelivered(id, &result) {
+            return;
+        }
+        let mut delay_us = self.random.between(CLIENT_US.0, CLIENT_US.1);
+        if self.strikes(LATE_TASK, self.swarm.hazards.late_task_per_mille) {
+            delay_us += self.hazard_random.below(LATE_TASK_US_MAX);
+        }
+        self.schedule.after(delay_us, Event::Reply { id, result });
+    }
+
     fn miss(&mut self, sending: Sending) -> Check {
+        self.schedule_hang_up(&sending);
         let Sending { id, number, place, group, session, request } = sending;
         if let Request::Enqueue(enqueue) = &request
             && !jobs::is_about_jobs(&request)
@@ -107,8 +123,10 @@ impl Cluster {
 
     /// A client, or a task of the audit, begins its next operation.
     pub(crate) fn wake(&mut self, client: usize) {
-        let planned = match client.checked_sub(self.workload.clients()) {
-            None if self.phase == Phase::Faulty => self.workload.next(&mut self.random, client),
+        let mut planned = match client.checked_sub(self.workload.clients()) {
+            None if self.phase == Phase::Faulty => {
+                self.next_shared_request().unwrap_or_else(|| self.workload.next(&mut self.random, client))
+            }
             None => return,
             Some(task) => match self.audit.as_ref().and_then(|audit| audit.next(task)) {
                 Some(planned) => planned,
@@ -116,10 +134,12 @@ impl Cluster {
             },
         };
         let now_us = self.schedule.now_us();
+        let hangs_up = self.plans_hang_up(&mut planned);
         let request = self.near_request(client, planned.request);
         let operation = self.flights.begin(now_us, client, planned.group, request, planned.session);
         self.note(|| format!("c{client} begins o{} {}", operation.number, debug_short(&operation.request)));
         self.services.sent(&operation);
+        self.hang_ups.planned.extend(hangs_up.then_some(operation.number));
         if let Request::GetCopy(get) = &operation.request
             && let Some(copy) = self.near_read(client, get)
         {
@@ -168,6 +188,7 @@ impl Cluster {
                 let now_us = self.schedule.now_us();
                 self.count(&verdict);
                 self.services.ended(now_us, &operation, &verdict)?;
+                self.outsider.ended(&operation, &verdict)?;
                 for (group, key) in self.services.cache.take_risen() {
                     self.check_key(group, &key)?;
                 }

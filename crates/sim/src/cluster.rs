@@ -9,17 +9,21 @@ use std::sync::Arc;
 use trine_protocol::{Error, Response};
 
 use super::audit::Audit;
-use super::checker::raft::{NewLeader, RaftChecker};
+use super::checker::load::LoadChecker;
+use super::checker::raft::RaftChecker;
 use super::checker::{Check, Services};
 use super::counts::Counts;
 use super::disk::{Finished, NodeDisk, Thread};
 use super::faults::Fault;
 use super::flights::{Flights, Sending};
+use super::hang_ups::HangUps;
+use super::hazards;
 use super::kinds;
 use super::near::{Near, NearEvent};
 use super::network::{Network, NodeIndex, Passage};
 use super::node::{Clock, Node};
 use super::old_copies::OldCopies;
+use super::outsider::Outsider;
 use super::redis::{Redis, RedisEvent};
 use super::swarm::{Options, Swarm};
 use super::trace::Trace;
@@ -27,18 +31,20 @@ use super::turns::Turns;
 use super::versions::Versions;
 use super::workload::Workload;
 use trine_core::cache::Found;
-use trine_core::ids::{GroupId, NodeId, Now};
+use trine_core::ids::{GroupId, NodeId};
 use trine_core::level;
 use trine_core::node::effect::{Effects, Input, RequestId};
 use trine_core::node::message::GroupMessage;
 use trine_core::node::{Replica, Setup, Timing};
-use trine_core::raft::{Body, Raft, Role};
+use trine_core::raft::Body;
 use trine_core::random::{Random, split_mix};
 
 /// The shortest and longest time between two ticks of a node.
 const TICK_US: (u64, u64) = (20_000, 50_000);
 /// The shortest and longest time that a message takes between a client and its node.
 pub(crate) const CLIENT_US: (u64, u64) = (50, 500);
+/// The monotonic clock when a node starts after a reboot. The range is narrow, so that two lives read the same times.
+const UPTIME_US: (u64, u64) = (5_000_000, 5_000_010);
 
 /// Everything that can happen in a run.
 #[derive(Debug)]
@@ -61,6 +67,10 @@ pub(crate) enum Event {
     Reply { id: RequestId, result: Result<Response, Error> },
     /// A client stops waiting: its time is up, or its connection is gone.
     GiveUp { id: RequestId, sent_us: u64 },
+    /// The connection of a request ends.
+    HangUp { id: RequestId },
+    /// A process dies and starts again at once.
+    Restart { place: NodeIndex, boot: u64 },
     /// An operation is resent.
     Resend { number: u64 },
     /// A client begins its next operation.
@@ -155,6 +165,11 @@ pub(crate) struct Cluster {
     pub(crate) turns: Turns,
     pub(crate) versions: Versions,
     pub(crate) old_copies: OldCopies,
+    /// Decides when hazards strike.
+    pub(crate) hazard_random: Random,
+    pub(crate) hang_ups: HangUps,
+    pub(crate) outsider: Outsider,
+    pub(crate) load: LoadChecker,
     seed: u64,
 }
 
@@ -168,9 +183,10 @@ impl Cluster {
             None => {
                 swarm.choose_old_copies(seed);
                 swarm.choose_transactions(seed);
+                swarm.choose_hazards(seed);
             }
         }
-        let versions = Versions::new(seed, &swarm, options.adjust.is_none());
+        let versions = Versions::new(seed, &swarm, options.adjust.is_none() && !swarm.hazards.steady);
         let node = |place: usize, random: &mut Random| {
             let rate_ppm = swarm.rates_ppm.get(place).copied().unwrap_or(0);
             let clock = Clock::new(random, rate_ppm, swarm.wall_error_ms);
@@ -184,6 +200,7 @@ impl Cluster {
         Self {
             network: Network::new(places, swarm.network.clone()),
             workload: Workload::new(&swarm),
+            load: LoadChecker::new(swarm.sessions),
             services: Services::new(swarm.wall_error_ms * 1_000),
             swarm,
             options: options.clone(),
@@ -202,6 +219,9 @@ impl Cluster {
             turns: Turns::new(seed),
             versions,
             old_copies: OldCopies::default(),
+            hazard_random: Random::new(seed ^ hazards::STRIKE_STREAM),
+            hang_ups: HangUps::default(),
+            outsider: Outsider::default(),
             seed,
         }
     }
@@ -267,6 +287,11 @@ impl Cluster {
             Event::Reader { boot, pauses, sending, found } => self.reader(boot, pauses, sending, &found),
             Event::Reply { id, result } => self.replied(id, result),
             Event::GiveUp { id, sent_us } => self.give_up(id, sent_us),
+            Event::HangUp { id } => self.hang_up(id),
+            Event::Restart { place, boot } => {
+                self.restart_at_once(place, boot);
+                Ok(())
+            }
             Event::Resend { number } => {
                 self.send(number);
                 Ok(())
@@ -313,6 +338,10 @@ impl Cluster {
     /// Starts a node's process on its disk.
     pub(crate) fn start(&mut self, place: NodeIndex) -> Check {
         self.nodes[place].boots += 1;
+        if std::mem::take(&mut self.nodes[place].reboots) {
+            let uptime_us = self.hazard_random.between(UPTIME_US.0, UPTIME_US.1);
+            self.nodes[place].clock.reboot(self.schedule.now_us(), uptime_us);
+        }
         self.old_copies.begin_life(place, self.nodes[place].boots);
         self.choose_version(place);
         self.turns.forget(place);
@@ -442,122 +471,6 @@ impl Cluster {
         Ok(())
     }
 
-    /// Gives an input to a replica, at once or at its task's next turn. If the process is paused or the task gets no
-    /// processor, the input waits.
-    pub(crate) fn handle(&mut self, place: NodeIndex, group: GroupId, input: Input) -> Check {
-        let now_us = self.schedule.now_us();
-        let node = &mut self.nodes[place];
-        if let Some(halt) = &mut node.paused {
-            halt.arrived.push_back(Event::Input { place, boot: node.boots, group, input });
-            return Ok(());
-        }
-        if let Some(halt) = node.starved.get_mut(&group) {
-            // Only messages of peers are dropped when the inbox is full. Other inputs have room of their own.
-            let room = halt.arrived.len() < self.swarm.network.inbox_messages_max;
-            if room || !matches!(input, Input::Peer { .. }) {
-                halt.arrived.push_back(input);
-            }
-            return Ok(());
-        }
-        let now = node.clock.at(now_us);
-        let boot = node.boots;
-        if !self.turns.are_shared() {
-            return self.handle_all(place, group, &mut std::iter::once((now, input)));
-        }
-        if let Some(after_us) = self.turns.wait(place, group, input) {
-            self.schedule.after(after_us, Event::Turn { place, boot, group });
-        }
-        Ok(())
-    }
-
-    /// Gives a replica as many of the inputs as it takes in one step, then checks it and performs its effects.
-    pub(crate) fn handle_all(
-        &mut self,
-        place: NodeIndex,
-        group: GroupId,
-        inputs: &mut dyn Iterator<Item = (Now, Input)>,
-    ) -> Check {
-        let now = self.nodes[place].clock.at(self.schedule.now_us());
-        let node = &mut self.nodes[place];
-        let Some(replica) = node.replicas.get_mut(&group) else {
-            inputs.for_each(drop);
-            return Ok(());
-        };
-        let was_changing = replica.raft().is_some_and(Raft::change_in_progress);
-        let applied = replica.machine().map_or(0, |machine| machine.applied().index);
-        let effects = replica.handle_all(inputs);
-        let begins_a_change = !was_changing && replica.raft().is_some_and(Raft::change_in_progress);
-        replica.agent().check_stats();
-        if let Some(machine) = replica.machine().filter(|machine| machine.applied().index != applied) {
-            machine.check_invariants();
-        }
-        if let Some(raft) = replica.raft() {
-            raft.check_invariants();
-            let new_leader = self.consensus.observe(group, place, raft)?;
-            let deposed = raft.role() == Role::Leader && self.consensus.newest_term(group) > raft.term();
-            if deposed && raft.lease_until_us().is_some_and(|until_us| now.mono_us < until_us) {
-                return Err(format!(
-                    "{group}: node {place} holds the lease of term {} after a later election",
-                    raft.term()
-                ));
-            }
-            if raft.role() == Role::Leader
-                && raft.uncounted_ms(now) > 0
-                && replica.roster().level() < level::COUNTS_GAPS
-            {
-                // Until the leader counts the time in which no replica ran, new messages live longer by what it takes for it.
-                self.services.managed.leader_changed(group, self.schedule.now_us());
-            }
-            if let Some(leader) = new_leader {
-                self.no_other_lease(group, leader)?;
-                self.services.managed.leader_changed(group, self.schedule.now_us());
-                self.on_new_leader(group, leader);
-            }
-        }
-        if let Some(why) = &effects.fatal {
-            return self.refuses_to_go_on(place, why);
-        }
-        if begins_a_change {
-            self.cut_change(place, group);
-        }
-        if std::mem::take(&mut self.nodes[place].pause_armed) {
-            self.pause(place, vec![(group, effects)]);
-            return Ok(());
-        }
-        self.perform(place, group, effects)
-    }
-
-    /// While a leader's lease lasts, nobody is elected in a later term, even if that leader is cut off. (Late votes may
-    /// still elect a leader of an earlier term, which commits nothing and gets no lease.)
-    fn no_other_lease(&self, group: GroupId, leader: NewLeader) -> Check {
-        for (place, node) in self.nodes.iter().enumerate().filter(|(place, _)| *place != leader.place) {
-            let raft = node.replicas.get(&group).and_then(Replica::raft).filter(|raft| raft.term() < leader.term);
-            let until_us = raft.and_then(Raft::lease_until_us);
-            let now_us = node.clock.at(self.schedule.now_us()).mono_us;
-            if node.is_up() && until_us.is_some_and(|until_us| now_us < until_us) {
-                let NewLeader { place: elected, term, .. } = leader;
-                return Err(format!(
-                    "{group}: node {elected} leads term {term} while node {place} holds the leader lease"
-                ));
-            }
-        }
-        Ok(())
-    }
-
-    fn on_new_leader(&mut self, group: GroupId, leader: NewLeader) {
-        let place = leader.place;
-        let boot = self.nodes[place].boots;
-        self.note(|| format!("n{place} leads {group} in term {}", leader.term));
-        if self.phase != Phase::Faulty {
-            return;
-        }
-        self.counts.leader_changes_under_load += u64::from(leader.changed && !self.flights.is_empty());
-        if self.random.chance(self.swarm.process.new_leader_dies_per_mille) {
-            let delay_us = self.random.below(30_000);
-            self.schedule.after(delay_us, Event::KillNewLeader { place, boot });
-        }
-    }
-
     /// Performs a replica's effects in the order of the fields.
     pub(crate) fn perform(&mut self, place: NodeIndex, group: GroupId, effects: Effects) -> Check {
         if !self.nodes[place].is_up() {
@@ -598,8 +511,7 @@ impl Cluster {
             if !self.nodes[place].unanswered.remove(&id) {
                 return Err(format!("node {place} {group} answered {id:?} twice, or without a request: {result:?}"));
             }
-            let delay_us = self.random.between(CLIENT_US.0, CLIENT_US.1);
-            self.schedule.after(delay_us, Event::Reply { id, result });
+            self.answer_client(id, result);
         }
         for checkpoint in checkpoint {
             self.nodes[place].disk.checkpoint(checkpoint);

@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 
 use super::swarm::DiskFaults;
+use trine_core::bugs::{self, Bug};
 use trine_core::ids::GroupId;
 use trine_core::node::effect::{Checkpoint, Fetch, Input, Piecework, Write};
 use trine_core::raft::{HardState, Snapshot};
@@ -190,7 +191,7 @@ impl NodeDisk {
         match self.state_work.front() {
             None => return Ok(None),
             Some(StateWork::Checkpoint(checkpoint)) => {
-                self.disk.checkpoint(checkpoint)?;
+                unless_swallowed(self.disk.checkpoint(checkpoint))?;
                 self.pieces.checkpointed(checkpoint);
             }
             Some(StateWork::Install { group, snapshot, .. }) => {
@@ -231,9 +232,9 @@ impl NodeDisk {
         let mut finished = Finished::default();
         match self.state_work.pop_front().expect("the state thread is busy") {
             StateWork::Checkpoint(checkpoint) => {
-                self.disk.sync_state()?;
+                unless_swallowed(self.disk.sync_state())?;
                 // One piece at a time, so that a crash can strike in between.
-                self.disk.reclaim()?;
+                unless_swallowed(self.disk.reclaim().map(drop))?;
                 if let Some(bytes_max) = checkpoint.snapshot_bytes_max {
                     let snapshot = self.disk.snapshot(checkpoint.group, bytes_max)?;
                     finished.inputs.push((checkpoint.group, Input::StateRead { snapshot }));
@@ -293,6 +294,11 @@ impl NodeDisk {
     pub(crate) fn is_idle(&self) -> bool {
         self.waiting.is_empty() && self.round.is_none() && self.state_work.is_empty()
     }
+}
+
+/// The result of a checkpoint's step, as the state thread hears it.
+fn unless_swallowed(result: Result<(), StorageError>) -> Result<(), StorageError> {
+    if bugs::has(Bug::CheckpointErrorSwallowed) { Ok(()) } else { result }
 }
 
 #[cfg(test)]

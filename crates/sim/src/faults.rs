@@ -2,6 +2,7 @@
 
 use super::checker::Check;
 use super::cluster::{Cluster, Event, Phase, Repair};
+use super::hazards;
 use super::network::NodeIndex;
 use super::node::Halted;
 use super::partitions::{SHAPES, Shape};
@@ -85,10 +86,26 @@ impl Fault {
 pub fn fault_names() -> Vec<&'static str> {
     let shapes = SHAPES.into_iter().map(Shape::name);
     let jobs = super::churn::JOBS;
-    FAULTS.into_iter().map(Fault::name).chain(shapes).chain([NEW_LEADER_DIES]).chain(jobs).collect()
+    FAULTS
+        .into_iter()
+        .map(Fault::name)
+        .chain(shapes)
+        .chain([NEW_LEADER_DIES])
+        .chain(jobs)
+        .chain(hazards::NAMES)
+        .collect()
 }
 
 impl Cluster {
+    /// Whether a hazard strikes now, as it does so many times out of 1,000 until everything heals.
+    pub(crate) fn strikes(&mut self, name: &'static str, per_mille: u64) -> bool {
+        let strikes = per_mille > 0 && self.phase == Phase::Faulty && self.hazard_random.chance(per_mille);
+        if strikes {
+            *self.counts.faults.entry(name).or_default() += 1;
+        }
+        strikes
+    }
+
     fn every_us(&self, fault: Fault) -> Option<u64> {
         let process = &self.swarm.process;
         match fault {
@@ -270,6 +287,14 @@ impl Cluster {
         }
     }
 
+    /// The process dies, and is back before any lease has expired.
+    pub(crate) fn restart_at_once(&mut self, place: NodeIndex, boot: u64) {
+        if self.phase == Phase::Faulty && self.is_up(place, boot) {
+            self.stop(place, false);
+            self.schedule.after(1_000, Event::Repair(Repair::Start { place }));
+        }
+    }
+
     /// The process ends. Its connections break, and its clients notice.
     pub(crate) fn stop(&mut self, place: NodeIndex, power: bool) {
         self.note(|| format!("n{place} stops, its power is {}", if power { "cut" } else { "on" }));
@@ -282,6 +307,9 @@ impl Cluster {
         let (now_us, node) = (self.schedule.now_us(), &mut self.nodes[place]);
         node.stop(&mut self.random, power);
         node.disturbed_us = node.disturbed_us.max(now_us);
+        if power && self.swarm.hazards.reboots && self.strikes(hazards::REBOOT, 1_000) {
+            self.nodes[place].reboots = true;
+        }
         self.network.break_connections(place);
         self.near_node_stopped(place);
         for id in self.flights.waiting_for(place) {
@@ -419,7 +447,7 @@ impl Cluster {
         self.redis.heal();
         self.record(&[9], || "everything heals".to_owned());
         self.phase = Phase::Healing;
-        self.network.heal_all();
+        self.network.heal_all(self.swarm.hazards.distant);
         for place in 0..self.nodes.len() {
             let node = &mut self.nodes[place];
             node.disk.heal();

@@ -96,6 +96,13 @@ impl Flights {
         Sending { id, number, place, group: *group, session: flight.session, request: request.clone() }
     }
 
+    /// The client abandons the operation of this request: it is not sent again.
+    pub(crate) fn send_no_more(&mut self, id: RequestId) {
+        if let Some(flight) = self.sends.get(&id).and_then(|(number, ..)| self.flights.get_mut(number)) {
+            flight.sends = SENDS_MAX;
+        }
+    }
+
     /// The node that has a request, if the client still waits for the answer.
     pub(crate) fn place(&self, id: RequestId) -> Option<NodeIndex> {
         self.sends.get(&id).map(|(_, place, _)| *place)

@@ -6,12 +6,13 @@
 //!
 //! ```text
 //!   cargo run --release -p trine-sim -- --seeds 50000               many seeds, every promise checked in each
+//!   cargo run --release -p trine-sim -- --keep-going                goes on past failing seeds, and lists them
 //!   cargo run --release -p trine-sim -- --seed 109 --trace          one seed, one line per event
 //!   cargo run --release -p trine-sim -- --bugs                      plants each known bug: a seed has to find it
 //!   cargo run --release -p trine-sim -- --world-of JointLeftEarly   no bug, in the worlds in which that one is looked for
 //! ```
 //!
-//! To find your way in: `cluster` has the event loop, `swarm` everything that a seed decides, `faults` what breaks,
+//! To find your way in: `cluster` has the event loop, `swarm` and `hazards` what a seed decides, `faults` what breaks,
 //! `workload` what the clients do, and `checker` what must hold.
 //!
 //! # What a seed decides
@@ -21,7 +22,8 @@
 //!   small limits. Some limits are so small that a replica needs a snapshot after missing a few entries.
 //! - Network faults: messages are lost, duplicated, delayed, reordered, or dropped by a full inbox. Connections break.
 //!   Links are cut one way or both ways, in the shapes that have stopped real clusters (`partitions`).
-//! - Process faults: a process pauses or crashes, with or without a power cut.
+//! - Process faults: a process pauses or crashes, with or without a power cut. A machine pauses with its clocks. Wall
+//!   clocks jump and leap. A node comes back on an old copy of its disk (`old_copies`).
 //! - Disk faults: a disk is slow, stalls, is full, or fails a write or a sync. Half of the seeds run the real log over
 //!   bytes in memory ([`ByteDisk`](trine_storage::simulated::ByteDisk)): a power cut loses any of the blocks that no sync covered
 //!   and tears one, and bits flip in durable data. A node that finds such damage stays down for good.
@@ -30,6 +32,16 @@
 //! - In three of ten seeds an operator adds, removes and replaces nodes (`churn`).
 //! - In one seed of four Redis is the cache's main memory. It answers late, loses connections and goes away (`redis`).
 //! - One seed in four runs two versions of Trine in one cluster, and installs them node by node (`versions`).
+//! - In two seeds of three, workers use transactions: bookmarks under a delivery, hand-offs with headers and a cache write.
+//!
+//! It also draws [`Hazards`], the faults around the replicas:
+//!
+//! - Clients hang up at any step of a request, and then ask again or abandon it (`hang_ups`). Answers wait for their task
+//!   in the client while notices pass them.
+//! - Work takes time: a replica is busy for each entry that it applies and each record that it restores (`steps`).
+//! - A machine reboots, and its monotonic clock begins anew. Groups shrink to one voter, who restarts at that moment.
+//! - Another program writes to Redis (`outsider`). Redis is full or fails reads, and its connection drops notices.
+//! - A few seeds have nodes that are 170 ms of round trip apart, and a few have no fault of a node, link or disk.
 //!
 //! A phase with faults is followed by a healthy one, in which every group must have a leader and every client must get
 //! its answer.
@@ -44,6 +56,12 @@
 //! - For locks: one holder at a time, and growing tokens.
 //! - For the cache: no read, hit or miss, is older than the newest version that was complete when the read began.
 //! - For all: a refused command never takes effect.
+//! - For transactions: all steps happen in one entry or none does, a write depends on the newest delivery, and headers
+//!   stay with their message.
+//! - For load: no step is busy with the state for an election timeout, no command is proposed while it is under way, and
+//!   no wait holds back the results of short commands.
+//! - At the end: every node reads what Redis has, a new key can be cached, and, in seeds without faults, no lock is left
+//!   with a client that hung up.
 //!
 //! `docs/guarantees.md` has the longest run and what it has not reached.
 //!
@@ -63,7 +81,18 @@
 //! - Seeds in which bits flip have no operator, so a node with a damaged disk is never replaced.
 //! - If all nodes that a node knows are replaced while it is away, it hears nobody when it returns. The audit asks
 //!   nothing of it: such a node has to be replaced as well.
-//! - The code around the replicas (sockets, threads, HTTP) is tested with real processes instead.
+//!
+//! # What it cannot see
+//! - The code around the replicas: sockets, threads, HTTP, the command line, backups, and requests that span groups.
+//!   Tests with real processes cover it.
+//! - The client, apart from the state of its near cache: its windows, subscriptions, partitioned queues and clock. There
+//!   are no futures here; `tests/cluster/dropped.rs` of the server drops the real ones at each await.
+//! - The libraries for Redis and sled, and our code that calls them. `DroppedNoticeSwallowed` and
+//!   `CheckpointErrorSwallowed` are planted in their models: they show that the checks notice a swallowed error, not that
+//!   the real code has none.
+//! - Size. No run has gigabytes of state or thousands of waiters, memory and bandwidth are free, and every entry costs
+//!   the same. So limits in bytes and the budgets of an entry are not reached.
+//! - A message that a process sent before it died and that arrives after its restart.
 
 mod audit;
 mod bank;
@@ -75,16 +104,20 @@ mod counts;
 mod disk;
 mod faults;
 mod flights;
+mod hang_ups;
+mod hazards;
 mod kinds;
 mod near;
 mod network;
 mod node;
 mod old_copies;
+mod outsider;
 mod partitions;
 mod phases;
 mod readers;
 mod redis;
 mod schedule;
+mod steps;
 mod storage;
 mod swarm;
 mod trace;
@@ -98,6 +131,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 pub use bank::{BANK, Case, MODELLED};
 use cluster::Cluster;
 pub use faults::fault_names;
+pub use hazards::Hazards;
 pub use kinds::KINDS;
 pub use redis::RedisFaults;
 pub use swarm::{Bounds, DiskFaults, Every, NetworkFaults, Options, ProcessFaults, RATE_PPM_MAX, Swarm};

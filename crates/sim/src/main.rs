@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!   trine-sim --seeds 50000 --start 0      checks every promise in each seed; exits with 1 at the first broken one
+//!   trine-sim --seeds 50000 --keep-going   goes on past failing seeds, and lists them
 //!   trine-sim --seed 4711 --trace          runs one seed, one line per event
 //!   trine-sim --bugs                       plants each known bug and counts the seeds until one finds it
 //! ```
@@ -13,7 +14,7 @@
 //! prints how often each rare branch of the code ran ([`trine_core::marks`]), and which branches, kinds of messages and
 //! faults no seed reached.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::IsTerminal as _;
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -62,6 +63,9 @@ struct Arguments {
     /// Plant no bug, but run in the worlds in which the one of this name is looked for.
     #[arg(long, conflicts_with_all = ["bugs", "bug"])]
     world_of: Option<String>,
+    /// Go on past failing seeds: print a line for each, and list them at the end.
+    #[arg(long, conflicts_with_all = ["seed", "bugs", "bug"])]
+    keep_going: bool,
     /// Number of threads; 0 means one per processor.
     #[arg(long, default_value_t = 0)]
     threads: usize,
@@ -75,6 +79,8 @@ fn now() -> Instant {
 /// The totals of many runs.
 #[derive(Default)]
 struct Totals {
+    /// The seeds that `--keep-going` went past.
+    failing: BTreeSet<u64>,
     runs: u64,
     events: u64,
     checked: u64,
@@ -212,14 +218,18 @@ fn check(arguments: &Arguments, options: &Options) -> ExitCode {
     let sum = Mutex::new(Totals::default());
     let failed = sweep(arguments, |seed| {
         let report = trine_sim::run(seed, options);
-        if seed % RERUN_EVERY == 0 && trine_sim::run(seed, options).trace_hash != report.trace_hash {
-            return Some((report, "two runs of this seed differ".to_owned()));
-        }
+        let differs = seed % RERUN_EVERY == 0 && trine_sim::run(seed, options).trace_hash != report.trace_hash;
         let mut sum = locked(&sum);
         sum.add(&report);
         progress.update(sum.runs, |took| sum.line(took));
         let what = report.violation.as_ref().map(|violation| violation.what.clone());
-        what.map(|what| (report, what))
+        let what = differs.then(|| "two runs of this seed differ".to_owned()).or(what)?;
+        if !arguments.keep_going {
+            return Some((report, what));
+        }
+        println!("seed {seed}: {}", what.lines().take(2).collect::<String>());
+        sum.failing.insert(seed);
+        None
     });
     let took = progress.end();
     let sum = &*locked(&sum);
@@ -233,6 +243,10 @@ fn check(arguments: &Arguments, options: &Options) -> ExitCode {
     sum.print("messages", KINDS);
     sum.print("faults", fault_names());
     sum.print("rare branches", Rare::ALL.iter().map(|branch| branch.text()));
+    if !sum.failing.is_empty() {
+        println!("{}; {} failed: {:?}", sum.line(took), sum.failing.len(), sum.failing);
+        return ExitCode::FAILURE;
+    }
     println!("{}; every promise kept", sum.line(took));
     ExitCode::SUCCESS
 }

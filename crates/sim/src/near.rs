@@ -7,7 +7,9 @@
 
 use std::collections::BTreeMap;
 
-use trine_protocol::cache::{CopiesGone, CopyGot, CopyLease, DropCopies, GetCopy, Got, KeepCopies, Version};
+use trine_protocol::cache::{
+    CopiesGone, CopyGot, CopyLease, DropCopies, GetCopy, Got, KeepCopies, LineState, Source, Version,
+};
 use trine_protocol::client::near::{Kept, Ticket};
 use trine_protocol::limits::COPY_LEASE_MS;
 use trine_protocol::{Error, Push, Request, Response};
@@ -17,6 +19,7 @@ use super::cluster::{CLIENT_US, Cluster, Event, Phase};
 use super::network::NodeIndex;
 use super::node::{Clock, WALL_ERROR_MS_MAX};
 use super::swarm::RATE_PPM_MAX;
+use trine_core::bugs::{self, Bug};
 use trine_core::ids::GroupId;
 use trine_core::node::effect::{Input, RequestId};
 use trine_core::random::{Random, split_mix};
@@ -227,6 +230,8 @@ impl Cluster {
                 if holder.halted_until_us > now_us {
                     let at_us = holder.halted_until_us;
                     self.schedule.at(at_us, Event::Near(NearEvent::Renewed { renewal, lease }));
+                } else if bugs::has(Bug::LateRenewalRevivesCopies) && lease.is_some() {
+                    take_as_new(&mut holder.kept, renewal.sent_us, lease);
                 } else {
                     holder.kept.kept(renewal.group, renewal.lease, renewal.sent_us, lease);
                 }
@@ -330,4 +335,17 @@ impl Cluster {
         let got = self.near.read(self.schedule.now_us(), client, &get.key)?;
         Some(CopyGot { got, lease: None })
     }
+}
+
+/// Takes a lease as if it had come with a value. The client's crate has no planted bugs, so this one is planted from outside.
+fn take_as_new(kept: &mut Kept, sent_us: u64, lease: Option<CopyLease>) {
+    let got = Got {
+        value: None,
+        version: Version::default(),
+        state: LineState::S,
+        source: Source::LocalCache,
+        content_type: String::new(),
+    };
+    let ticket = kept.ask("");
+    kept.got(ticket, sent_us, &CopyGot { got, lease });
 }

@@ -133,22 +133,12 @@ impl Network {
         }
     }
 
-    /// Ends every fault for good. Messages then take up to 2 ms, and none overtakes another.
-    pub(crate) fn heal_all(&mut self) {
+    /// Ends every fault for good. Messages then take up to 2 ms unless the nodes are `distant`, and none overtakes another.
+    pub(crate) fn heal_all(&mut self, distant: bool) {
         for partition in self.partitions.keys().copied().collect::<Vec<_>>() {
             self.heal(partition);
         }
-        self.faults = NetworkFaults {
-            delay_us: (50, 2_000),
-            tail_per_mille: 0,
-            loss_per_mille: 0,
-            duplicate_per_mille: 0,
-            in_order: true,
-            partition: None,
-            reset: None,
-            inbox_messages_max: usize::MAX,
-            ..self.faults
-        };
+        self.faults = NetworkFaults::none(if distant { self.faults.delay_us } else { (50, 2_000) });
     }
 }
 
@@ -214,7 +204,7 @@ mod tests {
         let mut random = Random::new(4);
         let mut network = Network::new(3, NetworkFaults { loss_per_mille: 1_000, ..calm() });
         network.cut(vec![(0, 1), (2, 1)]);
-        network.heal_all();
+        network.heal_all(false);
         for from in [0, 2] {
             let sent: Vec<_> = (0..100).map(|_| network.send(&mut random, 0, from, 1)[0].unwrap().at_us).collect();
             assert!(sent.is_sorted(), "{sent:?}");

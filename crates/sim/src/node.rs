@@ -19,7 +19,7 @@ use trine_core::random::Random;
 pub(crate) struct Clock {
     rate_ppm: i64,
     offset_us: u64,
-    /// For how long the machine was paused.
+    /// The time that the monotonic clock has not counted: pauses of the machine, and all before its last boot.
     paused_us: u64,
     wall_offset_ms: u64,
     wall_error_ms: u64,
@@ -60,6 +60,12 @@ impl Clock {
     fn passed_us(&self, true_us: u64) -> u64 {
         let drift_us = i128::from(true_us) * i128::from(self.rate_ppm) / 1_000_000;
         u64::try_from(i128::from(true_us) + drift_us).expect("no clock runs backwards")
+    }
+
+    /// The machine has booted, and its monotonic clock shows `uptime_us` at that true time.
+    pub(crate) fn reboot(&mut self, true_us: u64, uptime_us: u64) {
+        self.offset_us = uptime_us;
+        self.paused_us = self.passed_us(true_us);
     }
 
     /// The machine was paused between these times.
@@ -125,6 +131,8 @@ pub(crate) struct Node<E> {
     pub(crate) absent: bool,
     /// How often the process has started.
     pub(crate) boots: u64,
+    /// Its monotonic clock begins anew before the next start.
+    pub(crate) reboots: bool,
     /// Set while the process is paused.
     pub(crate) paused: Option<Halted<E>>,
     /// Since when the whole machine is paused, and its clocks with it.
@@ -174,6 +182,7 @@ impl<E> Node<E> {
             lost: false,
             absent: false,
             boots: 0,
+            reboots: false,
             paused: None,
             machine_paused_us: None,
             machine_pauses: 0,

@@ -30,7 +30,8 @@ impl Cluster {
 
     /// Moves on to the next phase if this one is complete. Fails if that takes too long.
     pub(crate) fn check_progress(&mut self) -> Check {
-        let late = self.now_us() > self.options.faulty_us + self.options.healing_us_max;
+        let late = self.now_us() > self.options.faulty_us + self.healing_us_max();
+        self.make_room_in_redis();
         match self.phase {
             Phase::Healing if self.flights.is_empty() && self.operator.is_idle() => self.begin_audit(),
             Phase::Auditing if self.audit.as_ref().is_some_and(Audit::is_done) && self.are_replicas_caught_up()? => {
@@ -41,6 +42,11 @@ impl Cluster {
         }
         self.schedule.after(CHECK_PROGRESS_US, Event::CheckProgress);
         Ok(())
+    }
+
+    /// The audit asks one question after the other, so it takes longer between distant nodes.
+    fn healing_us_max(&self) -> u64 {
+        self.options.healing_us_max * if self.swarm.hazards.distant { 4 } else { 1 }
     }
 
     fn begin_audit(&mut self) {
@@ -58,6 +64,8 @@ impl Cluster {
     /// An audit task has an answer.
     pub(crate) fn audited(&mut self, client: usize, operation: &Operation, verdict: &Verdict) -> Check {
         let in_vain = *verdict == Verdict::NotExecuted(ErrorCode::OwnerAway) && self.owner_is_lost(operation);
+        // A write or a notice may still be on its way, so the question is asked again.
+        let verdict = if self.differs_from_redis(operation, verdict)? { &Verdict::Unknown } else { verdict };
         let now_us = self.now_us();
         let audit = self.audit.as_mut().expect("only an audit asks as one");
         audit.ended(now_us, client - self.workload.clients(), operation, verdict, in_vain, &self.services);
@@ -88,6 +96,6 @@ impl Cluster {
             let now = node.clock.at(self.now_us());
             open.extend(node.replicas.values().map(|replica| format!("n{place}: {:?}", replica.status(now))));
         }
-        format!("not complete {} us after everything healed: {open:#?}", self.options.healing_us_max)
+        format!("not complete {} us after everything healed: {open:#?}", self.healing_us_max())
     }
 }

@@ -3,15 +3,21 @@
 //! Each call takes a while, sometimes very long. Redis loses connections, goes away and returns, and keeps its values.
 //! A late call is executed when it arrives, even over a newer connection: only the fence decides whether it counts.
 //! Like the real one, Redis reports every write, including our own.
+//!
+//! With [`Hazards`](super::Hazards) it also fails reads, is full, and has a connection without room for a notice, which then ends.
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
+use trine_protocol::cache::Version;
+
 use super::checker::Check;
 use super::cluster::{Cluster, Event, Phase};
+use super::hazards::{NOTICE_DROPPED, REDIS_ERROR, REDIS_FULL};
 use super::network::NodeIndex;
 use super::swarm::Every;
 use trine_core::bugs::{self, Bug};
-use trine_core::cache::{Fetched, RedisAnswer, RedisCall, Versioned};
+use trine_core::cache::{Fetched, Lacking, RedisAnswer, RedisCall, StoreRefusal, Versioned};
 use trine_core::ids::{GroupId, Term};
 use trine_core::node::effect::Input;
 use trine_core::node::redis::{MainMemory, MainMemoryEvent};
@@ -55,6 +61,9 @@ type Fence = (Term, u64);
 #[derive(Debug, Default)]
 pub(crate) struct Redis {
     values: BTreeMap<(GroupId, String), Versioned>,
+    /// Values that another program has set, and that have no version yet.
+    foreign: BTreeMap<(GroupId, String), Bytes>,
+    full: bool,
     fences: BTreeMap<GroupId, Fence>,
     /// The connection that each replica has or tries to make.
     connections: BTreeMap<(NodeIndex, GroupId), Fence>,
@@ -63,6 +72,33 @@ pub(crate) struct Redis {
 }
 
 impl Redis {
+    pub(crate) fn value(&self, group: GroupId, key: &str) -> Option<&Bytes> {
+        let place = (group, key.to_owned());
+        self.foreign.get(&place).or_else(|| self.values.get(&place)?.value.as_ref())
+    }
+
+    pub(crate) fn set_from_outside(&mut self, group: GroupId, key: &str, value: Option<Bytes>) {
+        let place = (group, key.to_owned());
+        self.values.remove(&place);
+        self.foreign.remove(&place);
+        self.foreign.extend(value.map(|value| (place, value)));
+    }
+
+    /// Reads a key. A value without a version gets this one, and keeps it if there is room.
+    fn fetch(&mut self, group: GroupId, key: &str, version: Version) -> Fetched {
+        let place = (group, key.to_owned());
+        if !self.full
+            && let Some(value) = self.foreign.remove(&place)
+        {
+            self.values.insert(place.clone(), Versioned::new(version, Some(value)));
+        }
+        match self.values.get(&place) {
+            // Redis does not know when a value expires.
+            Some(value) => Fetched { value: Versioned { expires_ms: 0, ..value.clone() }, has_version: true },
+            None => Fetched { value: Versioned::new(version, self.foreign.get(&place).cloned()), has_version: false },
+        }
+    }
+
     /// Ends an outage for good.
     pub(crate) fn heal(&mut self) {
         self.away = false;
@@ -82,12 +118,17 @@ pub(crate) enum RedisEvent {
     Outage,
     /// The outage ends.
     Back,
+    /// Redis has no room for values any more.
+    Full,
 }
 
 impl Cluster {
     /// Schedules the faults of Redis.
     pub(crate) fn schedule_redis(&mut self) {
         let Some(faults) = self.swarm.redis.clone() else { return };
+        if let Some(at_us) = self.swarm.hazards.redis_full_us {
+            self.schedule.at(at_us, Event::Redis(RedisEvent::Full));
+        }
         for (every, make) in [(faults.outage, true), (faults.reset, false)] {
             let Some(every_us) = every else { continue };
             let mut at_us = self.random.below(every_us);
@@ -97,6 +138,16 @@ impl Cluster {
                 at_us += self.random.between(every_us / 2, every_us * 3 / 2).max(1);
             }
         }
+    }
+
+    /// A full Redis has room again once the deletions of every group have reached it.
+    pub(crate) fn make_room_in_redis(&mut self) {
+        let lacks_deletions = |group| {
+            let machines = self.nodes.iter().filter_map(|node| node.replicas.get(&group)?.machine());
+            let newest = machines.max_by_key(|machine| machine.applied().index);
+            newest.is_some_and(|machine| machine.memory().unflushed(Lacking::Deletion, None).next().is_some())
+        };
+        self.redis.full = self.redis.full && (0..self.swarm.groups).map(GroupId).any(lacks_deletions);
     }
 
     /// Performs what a replica asks of Redis.
@@ -154,6 +205,7 @@ impl Cluster {
                 self.schedule.after(away_us, Event::Redis(RedisEvent::Back));
             }
             RedisEvent::Reset | RedisEvent::Outage => {}
+            RedisEvent::Full => self.redis.full = self.strikes(REDIS_FULL, 1_000),
             RedisEvent::Back => self.redis.away = false,
         }
         Ok(())
@@ -185,11 +237,12 @@ impl Cluster {
         }
         let answer = match call {
             RedisCall::Fetch { ticket, key, version } => {
-                let value = self.redis.values.get(&(group, key.clone())).cloned();
-                let has_version = value.is_some();
-                // Redis does not know when a value expires.
-                let value = value.map_or(Versioned::new(version, None), |value| Versioned { expires_ms: 0, ..value });
-                RedisAnswer::Fetched { ticket, key, result: Ok(Fetched { value, has_version }) }
+                let fails = self.strikes(REDIS_ERROR, self.swarm.hazards.redis_error_per_mille);
+                let result = if fails { Err("BUSY".to_owned()) } else { Ok(self.redis.fetch(group, &key, version)) };
+                RedisAnswer::Fetched { ticket, key, result }
+            }
+            RedisCall::Store { key, value } if self.redis.full && value.value.is_some() => {
+                RedisAnswer::Stored { key, version: value.version, result: Err(StoreRefusal::Full) }
             }
             RedisCall::Expire { ticket, key, version } => {
                 let place = (group, key.clone());
@@ -201,12 +254,14 @@ impl Cluster {
             }
             RedisCall::Store { key, value } => {
                 let version = value.version;
+                self.redis.foreign.remove(&(group, key.clone()));
                 match value.value {
                     Some(_) => drop(self.redis.values.insert((group, key.clone()), value)),
                     None => drop(self.redis.values.remove(&(group, key.clone()))),
                 }
                 self.note(|| format!("redis {group} {key} is {version:?}, by n{place}"));
                 self.report_write(group, &key);
+                self.maybe_write_outside(&key);
                 RedisAnswer::Stored { key, version, result: Ok(()) }
             }
         };
@@ -216,11 +271,17 @@ impl Cluster {
     }
 
     /// Reports a write to the replica that has the fence.
-    fn report_write(&mut self, group: GroupId, key: &str) {
+    pub(crate) fn report_write(&mut self, group: GroupId, key: &str) {
         let Some(fence) = self.redis.fences.get(&group).copied() else { return };
         let holder = self.redis.connections.iter().find(|((_, of), its)| *of == group && **its == fence);
         if let Some(((place, _), _)) = holder {
             let place = *place;
+            if self.strikes(NOTICE_DROPPED, self.swarm.hazards.redis_error_per_mille) {
+                if !bugs::has(Bug::DroppedNoticeSwallowed) {
+                    self.lose_redis(place, group);
+                }
+                return;
+            }
             let boot = self.nodes[place].boots;
             let said = MainMemoryEvent::Said(RedisAnswer::Outside(vec![key.to_owned()]));
             self.notify_replica(place, group, boot, fence.0, said);

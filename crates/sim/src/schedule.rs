@@ -16,7 +16,8 @@ pub(crate) struct Schedule<E> {
 struct Due<E> {
     at_us: u64,
     number: u64,
-    event: E,
+    /// Events are large, and the heap moves its elements often.
+    event: Box<E>,
 }
 
 impl<E> Due<E> {
@@ -58,7 +59,7 @@ impl<E> Schedule<E> {
     /// Schedules an event for that instant, or for now if the instant has passed.
     pub(crate) fn at(&mut self, at_us: u64, event: E) {
         self.made += 1;
-        self.heap.push(Reverse(Due { at_us: at_us.max(self.now_us), number: self.made, event }));
+        self.heap.push(Reverse(Due { at_us: at_us.max(self.now_us), number: self.made, event: Box::new(event) }));
     }
 
     /// Schedules an event after a delay.
@@ -70,7 +71,7 @@ impl<E> Schedule<E> {
     pub(crate) fn next(&mut self) -> Option<E> {
         let Reverse(due) = self.heap.pop()?;
         self.now_us = due.at_us;
-        Some(due.event)
+        Some(*due.event)
     }
 }
 

@@ -3,6 +3,7 @@
 //! Every seed draws its own configuration and leaves out most faults (swarm testing, Groce et al., 2012). A run in
 //! which everything fails at once rarely gets far enough to find a bug that first needs a calm minute.
 
+use super::hazards::Hazards;
 use super::node::WALL_ERROR_MS_MAX;
 use super::redis::RedisFaults;
 use trine_core::node::Timing;
@@ -92,6 +93,8 @@ pub struct Swarm {
     pub two_versions: bool,
     /// Whether workers write bookmarks under their deliveries, and hand off with headers and cache writes.
     pub transactions: bool,
+    /// Faults around the replicas.
+    pub hazards: Hazards,
 }
 
 /// Limits of the replicas, small enough to be reached within seconds.
@@ -223,6 +226,7 @@ impl Swarm {
             wall_error_ms: WALL_ERROR_MS_MAX,
             two_versions: false,
             transactions: false,
+            hazards: Hazards::default(),
         };
         swarm.draw_churn(random);
         swarm.redis = random.chance(250).then(|| RedisFaults::draw(random));
@@ -331,6 +335,21 @@ impl Bounds {
 }
 
 impl NetworkFaults {
+    /// A network with this delay that loses nothing and keeps the order.
+    pub(crate) fn none(delay_us: (u64, u64)) -> Self {
+        Self {
+            delay_us,
+            tail_per_mille: 0,
+            tail_us_max: 0,
+            loss_per_mille: 0,
+            duplicate_per_mille: 0,
+            in_order: true,
+            partition: None,
+            reset: None,
+            inbox_messages_max: usize::MAX,
+        }
+    }
+
     fn draw(random: &mut Random) -> Self {
         let in_order = random.chance(400);
         let slow = random.chance(150);

@@ -133,6 +133,9 @@ impl Replica {
             body_bytes,
             whole_wanted: false,
         };
+        if bugs::has(Bug::SnapshotMadeInOneTurn) && (member.wants_snapshot || member.first_piece.is_some()) {
+            drop(member.machine.records());
+        }
         let snapshot_bytes_max = member.wants_snapshot.then_some(timing.snapshot_bytes_max);
         member.wants_snapshot = false;
         let group = self.setup.group;

@@ -59,7 +59,7 @@ impl Leadership {
 
     /// Whether this very request is in the log and not applied yet. A duplicate would only add to the load that delays it.
     pub(super) fn is_under_way(&self, node: Option<NodeId>, id: u64, command: (u64, u64)) -> bool {
-        self.under_way.get(&(node, id)) == Some(&command)
+        self.under_way.get(&(node, id)) == Some(&command) && !bugs::has(Bug::ProposedWhileUnderWay)
     }
 
     /// Takes what waits for this entry.

@@ -73,6 +73,8 @@ impl Machine {
     }
 
     pub(super) fn restore_record(&mut self, key: &[u8], value: &[u8]) -> Result<(), BadRecord> {
+        // A body stays on the disk.
+        crate::marks::handled_records(usize::from(key.first() != Some(&prefix::BODY)));
         match key.first() {
             _ if key == GENERATION_KEY => {
                 self.generation = record::decode(key, value)?;
@@ -433,6 +435,7 @@ impl Machine {
         records.extend(self.sessions.records());
         // The queues have some among the metadata.
         records.sort_by_key(|(key, _)| key[0]);
+        crate::marks::handled_records(records.len());
         records
     }
 }

@@ -220,7 +220,7 @@ impl Replica {
         let member = LogState::restore(&setup, recovered, now)?;
         let copies = ClientCopies::new(setup.group, setup.timing.drift_ppm, now.mono_us, setup.lived_before);
         // Room to count up from there.
-        let first_request = setup.seed >> 1;
+        let first_request = if bugs::has(Bug::RequestIdsFromTheClock) { now.mono_us } else { setup.seed >> 1 };
         let mut replica = Self {
             roster: setup.roster.clone(),
             setup,
@@ -291,6 +291,7 @@ impl Replica {
                 self.with_agent(step, |agent, turn| agent.limit_lines(turn, bytes_max));
             }
             Input::MainMemory { term, event } => self.main_memory(step, term, event),
+            Input::Paused if bugs::has(Bug::MachinePauseIgnored) => {}
             Input::Paused => self.doubt_leases(step),
             Input::Drain => self.drain(step),
         }

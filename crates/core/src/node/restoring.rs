@@ -23,6 +23,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
+use crate::bugs::{self, Bug};
 use crate::marks::{Rare, mark};
 use crate::queue;
 use crate::raft::{Persist, Snapshot};
@@ -168,7 +169,8 @@ impl Replica {
     /// Takes over the next part of a snapshot, if there is one.
     pub(super) fn continue_restore(&mut self, step: &mut Step) {
         let Some(restoring) = &mut self.member.restoring else { return };
-        let bytes_max = self.setup.timing.restore_bytes_max;
+        let at_once = bugs::has(Bug::SnapshotRestoredInOneTurn);
+        let bytes_max = if at_once { usize::MAX } else { self.setup.timing.restore_bytes_max };
         let advanced = restoring.advance(bytes_max);
         step.effects.piecework.extend(restoring.load(bytes_max).map(|load| (self.setup.group, load)));
         match advanced {

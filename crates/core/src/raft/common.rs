@@ -143,7 +143,7 @@ impl RaftCore {
         }
         if core.log.membership().all_voters().len() > 1 {
             core.start_election_timer();
-        } else if core.log.membership_has_changed() {
+        } else if core.log.membership_has_changed() && !bugs::has(Bug::SoleVoterCampaignsAtOnce) {
             // The leader that removed the other voters may be one of them, and still have its lease.
             core.election_deadline_us = core.refuse_votes_until_us;
         }

@@ -13,6 +13,7 @@
 pub(crate) mod bus;
 pub(crate) mod cache;
 pub(crate) mod jobs;
+pub(crate) mod load;
 pub(crate) mod lock;
 pub(crate) mod managed;
 pub(crate) mod order;

@@ -81,7 +81,7 @@ impl Agent {
                 turn.out.to_home.push(ToHome::Renew { tag: held.tag, round });
             }
             None if turn.now_us.saturating_sub(self.lease.sent_us) >= self.config.retry_us => {
-                if since_us >= self.config.lease_us / 2 {
+                if since_us >= self.config.lease_us / 2 || bugs::has(Bug::RegistrationRenumbered) {
                     self.register(turn);
                 } else {
                     self.lease.sent_us = turn.now_us;

@@ -5,6 +5,7 @@ use std::hash::{Hash, Hasher};
 
 use trine_protocol::cache::{LineState, Version};
 
+use crate::bugs::{self, Bug};
 use crate::cache::eviction::Place;
 use crate::cache::message::{Versioned, WriteId};
 use crate::cache::mutation::Mutation;
@@ -95,7 +96,8 @@ pub(super) struct Reading {
 impl Reading {
     /// Whether a fill or a refusal answers this read.
     pub(super) fn is_answered_by(&self, request: u64) -> bool {
-        (self.first_request..=self.request).contains(&request)
+        let first = if bugs::has(Bug::OnlyNewestReadAnswered) { self.request } else { self.first_request };
+        (first..=self.request).contains(&request)
     }
 }
 

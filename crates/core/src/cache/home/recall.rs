@@ -8,6 +8,7 @@ use std::ops::Bound;
 
 use super::directory::{BusRequest, DirectoryEntry, RequestKind};
 use super::{Home, HomeTurn};
+use crate::bugs::{self, Bug};
 use crate::cache::message::LeaseTag;
 use crate::marks::{Rare, mark};
 
@@ -32,7 +33,9 @@ impl Home {
         if others + directory_max / FREE_PART < directory_max {
             return true;
         }
-        self.recall(turn, key);
+        if !bugs::has(Bug::DirectoryNeverEmptied) {
+            self.recall(turn, key);
+        }
         self.directory.len() - usize::from(self.directory.contains_key(key)) < directory_max
     }
 

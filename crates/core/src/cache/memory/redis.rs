@@ -12,6 +12,7 @@ use std::ops::Bound;
 
 use trine_protocol::cache::Version;
 
+use crate::bugs::{self, Bug};
 use crate::record::{self, Change, prefix};
 
 use super::{Applied, Cell, Memory, Remove, overdue};
@@ -106,7 +107,8 @@ impl Memory {
 
     /// Whether main memory has the last word on a key; otherwise Redis has.
     pub fn is_authoritative(&self, key: &str) -> bool {
-        !self.redis.enabled || self.cells.get(key).is_some_and(|cell| !cell.flushed)
+        !self.redis.enabled
+            || self.cells.get(key).is_some_and(|cell| !cell.flushed || bugs::has(Bug::ExpiringKeyIgnoresRedis))
     }
 
     /// The keys whose value has expired at this instant of log time and is in Redis, the longest overdue first.

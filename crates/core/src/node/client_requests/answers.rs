@@ -3,6 +3,7 @@
 use trine_protocol::error::Outcome;
 use trine_protocol::{Error, ErrorCode, Request, Response};
 
+use crate::bugs::{self, Bug};
 use crate::marks::{Rare, mark};
 use crate::node::{Replica, Step, lock_waits};
 
@@ -49,7 +50,7 @@ impl Replica {
         {
             return;
         }
-        let must_succeed = self.requests.must_succeed(id);
+        let must_succeed = self.requests.must_succeed(id) && !bugs::has(Bug::UndoSentOnce);
         let Some(sent) = self.requests.table.for_leader_mut(id) else { return };
         let own_session = sent.slot.map(|slot| slot.session).filter(|_| sent.own_session);
         let sent_once = sent.sends <= 1 && !must_succeed;

@@ -25,6 +25,7 @@
 use trine_protocol::queue::GiveBack;
 use trine_protocol::{Error, ErrorCode, Request, Response};
 
+use crate::bugs::{self, Bug};
 use crate::level;
 use crate::node::abandoned_acquires::Acquired;
 use crate::node::claim::{self, Claim, Won};
@@ -99,7 +100,8 @@ impl Replica {
         self.end_wait(step, id);
     }
 
-    /// Asks the leader to end the wait of an abandoned request.
+    /// Asks the leader to end the wait of an abandoned request. A reentry never waits, and is not cancelled: together with the release
+    /// that follows its answer, that would end the grant which its client still holds.
     fn end_wait(&mut self, step: &mut Step, id: u64) {
         let Some(sent) = self.requests.table.for_leader_mut(id) else { return };
         if sent.sends == 0 {
@@ -113,6 +115,7 @@ impl Replica {
             self.dispatch(step, id);
         } else if let Some(slot) = sent.slot
             && let Request::Acquire(acquire) = &sent.request
+            && (acquire.reenter == 0 || bugs::has(Bug::ReentryUndoneTwice))
         {
             let cancel = claim::cancellation(acquire, slot.sequence);
             self.cancel_wait(step, slot.session, cancel.into());
@@ -151,6 +154,7 @@ impl Replica {
     /// Returns to the cluster what an answer brought to a client that is gone.
     pub(in crate::node) fn take_back(&mut self, step: &mut Step, won: Won) {
         match won {
+            _ if bugs::has(Bug::GrantLeftToWhoIsGone) => {}
             Won::Messages { queue, receipts } if self.roster.level() >= level::GIVES_BACK => {
                 self.ask_for_itself(step, GiveBack { queue, receipts }.into());
             }

@@ -11,6 +11,7 @@
 use trine_protocol::Request;
 use trine_protocol::cluster::{KeepAlive, OpenSession};
 
+use crate::bugs::{self, Bug};
 use crate::level;
 use crate::node::session_id::{self, Owner};
 use crate::node::{Replica, Step};
@@ -42,7 +43,7 @@ pub(super) struct SessionSlot {
 impl OwnSessions {
     /// The next slot for a command, or for an acquire that waits. None if a session has to be opened for it.
     pub(super) fn take(&mut self, waits_for_lock: bool, now_us: u64) -> Option<SessionSlot> {
-        if waits_for_lock {
+        if waits_for_lock && !bugs::has(Bug::WaitHoldsTheWindow) {
             return self.waits.take(now_us);
         }
         self.commands.take().map(|(session, sequence)| SessionSlot { session, sequence, acked_below: 0 })

@@ -13,6 +13,7 @@ use trine_protocol::cache::{Filling, Got, OnlyIf, Put, Version};
 use trine_protocol::{Request, Response};
 
 use super::{Check, Operation, Verdict};
+use crate::outsider;
 use trine_core::ids::GroupId;
 
 use counter::Counter;
@@ -98,7 +99,7 @@ impl CacheChecker {
 
     /// A node's cache lines show a value. It counts as seen even if no client has read it.
     pub(crate) fn shown(&mut self, group: GroupId, name: &str, version: Version, value: Option<&Bytes>) -> Check {
-        if is_counter(name) {
+        if is_counter(name) || name.starts_with(outsider::KIND) {
             return Ok(());
         }
         let key = self.keys.entry((group, name.to_string())).or_default();
@@ -116,8 +117,9 @@ impl CacheChecker {
     }
 }
 
+/// The key of a request, unless another program writes it too.
 fn key_name(request: &Request) -> Option<&String> {
-    match request {
+    let name = match request {
         Request::Get(get) => Some(&get.key),
         Request::GetCopy(get) => Some(&get.key),
         Request::Put(put) => Some(&put.key),
@@ -125,7 +127,8 @@ fn key_name(request: &Request) -> Option<&String> {
         Request::Add(add) => Some(&add.key),
         Request::GetOrFill(get) => Some(&get.key),
         _ => None,
-    }
+    };
+    name.filter(|name| !name.starts_with(outsider::KIND))
 }
 
 /// Whether clients only read this key and add to it.

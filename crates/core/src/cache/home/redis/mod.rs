@@ -32,9 +32,11 @@ mod stores;
 use trine_protocol::cache::Version;
 use trine_protocol::{Error, ErrorCode};
 
+use crate::bugs::{self, Bug};
 use crate::cache::agent::checksum;
 use crate::cache::memory::{Cell, Command, Memory};
 use crate::cache::message::{LeaseTag, Versioned};
+use crate::ids::NodeId;
 use crate::marks::{Rare, mark};
 
 use super::directory::{BusRequest, Done, Phase, RequestKind, Transaction};
@@ -230,7 +232,7 @@ impl Home {
     /// Has the copies of a key compared with what Redis has.
     pub(super) fn queue_refresh(&mut self, key: &str) {
         let Some(entry) = self.directory.get_mut(key).filter(|entry| !entry.sharers.is_empty()) else { return };
-        let request = BusRequest { node: self.node, number: 0, tag: LeaseTag::default(), kind: RequestKind::Refresh };
+        let request = refresh(self.node);
         if !entry.waiting.iter().any(|other| other.repeats(&request)) {
             entry.waiting.push_back(request);
             self.busy.insert(key.to_owned());
@@ -261,7 +263,8 @@ impl Home {
         }
         self.redis.fetches += 1;
         let ticket = self.begin(turn, key, request, Phase::Redis { poisoned: false });
-        let version = Version { epoch: turn.memory.applied(), count: ticket };
+        let count = if bugs::has(Bug::OutsideVersionRepeats) { 0 } else { ticket };
+        let version = Version { epoch: turn.memory.applied(), count };
         turn.out.redis.push(RedisCall::Fetch { ticket, key: key.to_owned(), version });
     }
 
@@ -277,9 +280,16 @@ impl Home {
                 self.fetch_failed(turn, key, request, away(format!("Redis does not give key '{key}': {why}")));
             }
             Ok(fetched) => {
-                entry.fetched = Some(newest_of(fetched, entry.copied, turn.memory.cell(key)));
+                let newest = newest_of(fetched, entry.copied, turn.memory.cell(key));
+                let is_news = !entry.sharers.is_empty() && entry.copied != Some(CopiedValue::of(&newest));
+                let reads = matches!(request.kind, RequestKind::Read | RequestKind::FillRight { .. });
+                entry.fetched = Some(newest);
                 if let RequestKind::Refresh = request.kind {
                     self.compare_copies(turn, key, request);
+                } else if reads && is_news && !bugs::has(Bug::ReadHidesOutsideWrite) {
+                    // The home remembers one value for all copies. Beside a new copy, the old ones would pass every later comparison.
+                    entry.waiting.push_front(request);
+                    self.compare_copies(turn, key, refresh(self.node));
                 } else {
                     self.start(turn, key, request);
                 }
@@ -324,6 +334,10 @@ impl Home {
         let fetched = self.directory.get(key).and_then(|entry| entry.fetched.as_ref());
         fetched.filter(|_| !memory.is_authoritative(key)).cloned().unwrap_or_else(|| memory.stored(key))
     }
+}
+
+fn refresh(node: NodeId) -> BusRequest {
+    BusRequest { node, number: 0, tag: LeaseTag::default(), kind: RequestKind::Refresh }
 }
 
 fn away(what: String) -> Error {

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use trine_protocol::cache::Version;
 
+use crate::bugs::{self, Bug};
 use crate::cache::memory::{Command, Lacking, Memory, Remove};
 
 use super::super::directory::{BusRequest, Phase, RequestKind, Transaction};
@@ -92,6 +93,12 @@ impl Home {
     }
 
     fn walk_on(&mut self, turn: &mut HomeTurn<'_>, lacking: Lacking) {
+        if bugs::has(Bug::DeletionsWaitBehindValues)
+            && lacking == Lacking::Deletion
+            && turn.memory.unflushed(Lacking::Value, None).count() >= STORES_MAX
+        {
+            return;
+        }
         let after = self.redis.walk(lacking).after.clone();
         for (key, cell) in turn.memory.unflushed(lacking, after.as_ref()) {
             if !self.redis.has_room() {
@@ -145,7 +152,9 @@ impl Home {
     /// in Redis since, and nobody has looked.
     pub(in crate::cache::home) fn flushed(&mut self, key: &str) {
         self.redis.flushing.remove(key);
-        self.queue_refresh(key);
+        if !bugs::has(Bug::NoRefreshAfterFlush) {
+            self.queue_refresh(key);
+        }
     }
 
     /// Begins to remove a value that has expired and is in Redis.

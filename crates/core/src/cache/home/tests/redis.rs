@@ -108,6 +108,16 @@ fn an_outside_write_before_the_log_forgets_the_key_reaches_the_copies_made_meanw
 }
 
 #[test]
+fn a_read_that_finds_an_outside_write_drops_the_older_copies_first() {
+    let (mut scene, tag) = with_redis();
+    let (ticket, version) = reads_redis(&mut scene, 2, tag);
+    fetched(&mut scene, ticket, "old", version);
+    let (ticket, version) = reads_redis(&mut scene, 3, tag);
+    let said = fetched(&mut scene, ticket, "new", version);
+    assert!(matches!(&said[..], [ToNode::SnoopInv { .. }]), "{said:?}");
+}
+
+#[test]
 fn each_value_from_outside_gets_a_version_of_its_own_and_a_swap_over_another_one_is_refused() {
     let (mut scene, tag) = with_redis();
     let (ticket, first) = reads_redis(&mut scene, 2, tag);

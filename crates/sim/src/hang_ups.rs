@@ -1,0 +1,102 @@
+//! Clients that hang up at any step of a request: as it arrives, while it waits, or with the answer on its way.
+//!
+//! The node is told as the server tells it: with [`Input::Gone`], and with [`Input::Undelivered`] if the answer has won something. A
+//! client with a session then asks again, or abandons the operation.
+//!
+//! In a steady world, an acquire that will hang up asks for a lease of an hour. If its node does not take the grant back, the audit
+//! cannot get the lock. Nobody releases a lock by force there, which would hide that.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use trine_core::ids::GroupId;
+use trine_core::node::claim::Claim;
+use trine_core::node::effect::{Input, RequestId};
+use trine_protocol::lock::Inspect;
+use trine_protocol::{Error, ErrorCode, Request, Response};
+
+use super::checker::Check;
+use super::cluster::{Cluster, Event};
+use super::flights::Sending;
+use super::hazards::HANG_UP;
+use super::network::NodeIndex;
+use super::workload::PlannedRequest;
+
+const HOUR_MS: u32 = 3_600_000;
+
+/// The connections that are going to end.
+#[derive(Debug, Default)]
+pub(crate) struct HangUps {
+    /// Operations that have not reached a replica yet.
+    pub(crate) planned: BTreeSet<u64>,
+    /// Requests that a replica has not answered yet.
+    asked: BTreeMap<RequestId, Asked>,
+}
+
+#[derive(Clone, Debug)]
+struct Asked {
+    place: NodeIndex,
+    boot: u64,
+    group: GroupId,
+    /// The replica hears of the end only if the request can win something.
+    wins: bool,
+    claim: Option<Claim>,
+}
+
+impl Cluster {
+    /// Decides whether the client hangs up during this operation.
+    pub(crate) fn plans_hang_up(&mut self, planned: &mut PlannedRequest) -> bool {
+        let hangs_up = self.strikes(HANG_UP, self.swarm.hazards.hang_up_per_mille);
+        if let Request::Acquire(acquire) = &mut planned.request
+            && hangs_up
+            && self.swarm.hazards.steady
+            && planned.session.is_none()
+            && acquire.reenter == 0
+        {
+            acquire.lease_ms = HOUR_MS;
+        }
+        if let Request::ForceRelease(force) = &planned.request
+            && self.swarm.hazards.steady
+        {
+            planned.request = Inspect { lock: force.lock.clone() }.into();
+        }
+        hangs_up
+    }
+
+    /// A request reaches its replica. If its client is to hang up, that is from microseconds to a second later.
+    pub(crate) fn schedule_hang_up(&mut self, sending: &Sending) {
+        let Sending { id, number, place, group, session, ref request } = *sending;
+        if !self.hang_ups.planned.remove(&number) {
+            return;
+        }
+        let claim = Claim::of(request, session);
+        let wins = claim.is_some() || matches!(request, Request::Acquire(_));
+        self.hang_ups.asked.insert(id, Asked { place, boot: self.nodes[place].boots, group, wins, claim });
+        let delay_us = self.hazard_random.below(1_000_000) >> self.hazard_random.below(16);
+        self.schedule.after(delay_us, Event::HangUp { id });
+    }
+
+    /// The connection of a request ends.
+    pub(crate) fn hang_up(&mut self, id: RequestId) -> Check {
+        if self.flights.client(id).is_none() {
+            return Ok(());
+        }
+        if let Some(&Asked { place, boot, group, wins: true, .. }) = self.hang_ups.asked.get(&id) {
+            self.schedule.after(0, Event::Input { place, boot, group, input: Input::Gone { id } });
+        }
+        if self.hazard_random.chance(500) {
+            self.flights.send_no_more(id);
+        }
+        self.replied(id, Err(Error::new(ErrorCode::OutcomeUnknown, "the client has hung up")))
+    }
+
+    /// Whether nobody takes this answer. What it has won then goes back to its replica.
+    pub(crate) fn is_undelivered(&mut self, id: RequestId, result: &Result<Response, Error>) -> bool {
+        let Some(Asked { place, boot, group, wins, claim }) = self.hang_ups.asked.remove(&id) else { return false };
+        if let (Ok(response), true) = (result, wins) {
+            let input = claim.and_then(|claim| claim.won(response)).map_or(Input::Gone { id }, Input::Undelivered);
+            self.schedule.after(0, Event::Input { place, boot, group, input });
+        }
+        self.schedule.after(0, Event::HangUp { id });
+        true
+    }
+}
