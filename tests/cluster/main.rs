@@ -10,7 +10,7 @@
 //! | `backlog` | a backlog larger than the memory limit lies on disk, survives a kill, and its space is reclaimed |
 //! | `backup` | a backup under load has everything acknowledged before it, and can be restored; damage is found |
 //! | `behind` | a node that was away while a group grew comes back under load, and nobody's memory grows with the group |
-//! | `dropped` | a future of the client may be dropped at any await: no lock stays held, no message is lost, no copy is stale |
+//! | `dropped` | acquires, releases, enqueues, subscriptions and near reads may be dropped at any await |
 //! | `explain` | each node tells the state of a key and why; only a person gives up what a dead node owns |
 //! | `failover` | a leader that dies or freezes under load costs less than three seconds and nothing acknowledged |
 //! | `fresh` | callers read a value that is due for a refresh while one of them makes the next one |
