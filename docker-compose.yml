@@ -45,6 +45,8 @@ x-environment: &environment
     node3,node3:4103,node3:4203,localhost:9002
   TRINE_CLUSTER_ID: "7472696e65000001"
   TRINE_DATA_DIR: /var/lib/trine
+  # Only this network and this machine reach the nodes. Remove it if you publish a port to others.
+  TRINE_INSECURE: "true"
   TRINE_MAIN_MEMORY: redis://redis:6379/0
 
 services:

@@ -94,6 +94,20 @@ groups:
         annotations:
           summary: "{{ $labels.node }} needs a new certificate within 7 days"
           description: "When the old one has ended, other nodes and clients refuse to connect. Connections that are open stay."
+      - alert: TrineExposed
+        expr: 'trine_exposed == 1'
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.node }} can be reached without TLS"
+          description: "A port off loopback does not demand TLS. Demand it, or start the node with --insecure if this is meant."
+      - alert: TrineFileUnusable
+        expr: 'trine_file_unusable == 1'
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.node }} cannot use a changed file: {{ $labels.file }}"
+          description: "The node keeps the one before it, and cannot start again with this one. Its log says why."
       - alert: TrineClocksDiffer
         expr: 'abs(trine_peer_clock_ahead_seconds) > 1'
         for: 1m

@@ -315,6 +315,50 @@ tests:
       - eval_time: 20m
         alertname: TrineCertificateEndsSoon
         exp_alerts: []
+  - name: TrineExposed fires
+    interval: 15s
+    input_series:
+      - series: 'trine_exposed{node="node1"}'
+        values: "1x80"
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: TrineExposed
+        exp_alerts:
+          - exp_labels: { node: "node1", severity: "warning" }
+            exp_annotations:
+              summary: "node1 can be reached without TLS"
+              description: "A port off loopback does not demand TLS. Demand it, or start the node with --insecure if this is meant."
+  - name: TrineExposed is quiet next to its threshold
+    interval: 15s
+    input_series:
+      - series: 'trine_exposed{node="node1"}'
+        values: "0x62 1x18"
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: TrineExposed
+        exp_alerts: []
+  - name: TrineFileUnusable fires
+    interval: 15s
+    input_series:
+      - series: 'trine_file_unusable{node="node1",file="access"}'
+        values: "1x80"
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: TrineFileUnusable
+        exp_alerts:
+          - exp_labels: { node: "node1", file: "access", severity: "warning" }
+            exp_annotations:
+              summary: "node1 cannot use a changed file: access"
+              description: "The node keeps the one before it, and cannot start again with this one. Its log says why."
+  - name: TrineFileUnusable is quiet next to its threshold
+    interval: 15s
+    input_series:
+      - series: 'trine_file_unusable{node="node1",file="access"}'
+        values: "0x62 1x18"
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: TrineFileUnusable
+        exp_alerts: []
   - name: TrineClocksDiffer fires
     interval: 15s
     input_series:

@@ -154,6 +154,9 @@ pub struct ServeArgs {
     /// where TLS is demanded: there, only who has a certificate.
     #[arg(long, env = "TRINE_ACCESS", value_name = "FILE")]
     pub access: Option<PathBuf>,
+    /// Do not warn that other machines can reach this node without TLS: it is meant.
+    #[arg(long, env = "TRINE_INSECURE")]
+    pub insecure: bool,
     /// What to log, in the syntax of RUST_LOG.
     #[arg(long = "log", env = "TRINE_LOG", default_value = "info", value_name = "FILTER")]
     pub log_filter: String,
@@ -392,6 +395,8 @@ pub struct ServeConfig {
     pub tls_http: TlsMode,
     /// File that says who may do what; None if everybody may do everything.
     pub access: Option<PathBuf>,
+    /// Whether it is meant that other machines can reach the node without TLS.
+    pub insecure: bool,
     /// Times that replace the defaults.
     pub timing: TimingArgs,
 }
@@ -441,6 +446,7 @@ impl ServeConfig {
             tls_client: args.tls_client.unwrap_or(tls_default),
             tls_http: args.tls_http.unwrap_or(tls_default),
             access: args.access,
+            insecure: args.insecure,
             timing: args.timing,
             members,
         };

@@ -147,6 +147,8 @@ async fn every_metric_is_there_and_what_is_worked_with_is_counted() {
     // Metrics that stay at zero in a few seconds of a healthy cluster.
     let quiet = [
         "trine_clock_pauses_total",
+        "trine_exposed",
+        "trine_file_unusable",
         "trine_peer_clock_ahead_seconds",
         "trine_refused_total",
         "trine_room_short",

@@ -220,6 +220,22 @@ pub struct NodeStatus {
     /// What the node's program can read.
     #[serde(default)]
     pub build: Build,
+    /// How the node is protected. In a box, as every answer takes as much memory as the largest.
+    #[serde(default)]
+    pub security: Box<Security>,
+}
+
+/// How a node is protected.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Security {
+    /// What other machines can do on ports that do not demand TLS; empty if there is none, or with `--insecure`.
+    pub warning: String,
+    /// SHA-256 of the access file that counts; empty if the node has none.
+    pub access_digest: String,
+    /// Whether the node has a certificate.
+    pub has_certificate: bool,
+    /// Nodes to which it is connected without TLS.
+    pub plain_peers: u32,
 }
 
 /// The addresses a node advertises.

@@ -15,7 +15,7 @@ use trine_protocol::{Error, ErrorCode};
 use crate::config::Secret;
 use crate::gateway::Credentials;
 use crate::metrics::{self, Refused};
-use crate::tls::Proof;
+use crate::tls::{Listed, Proof};
 
 use super::account::{Account, Accounts, Counted, What};
 use super::file::{ANYONE, Mode, missing, refusal};
@@ -75,6 +75,7 @@ pub(crate) struct Access {
     /// What `--credentials` demands; empty for nothing.
     secret: Secret,
     rules: watch::Sender<Arc<Rules>>,
+    listed: Listed,
     accounts: Accounts,
     refusals: Refusals,
 }
@@ -99,10 +100,13 @@ impl Access {
     }
 
     fn without_file(secret: Secret, rules: Rules) -> Self {
+        let listed = Listed::default();
+        listed.replace(rules.lists.clone());
         Self {
             path: None,
             secret,
             rules: watch::Sender::new(Arc::new(rules)),
+            listed,
             accounts: Accounts::default(),
             refusals: Refusals::default(),
         }
@@ -111,6 +115,16 @@ impl Access {
     /// Whether there is an access file.
     pub(crate) fn has_file(&self) -> bool {
         self.path.is_some()
+    }
+
+    /// The digest of the access file that counts now.
+    pub(crate) fn digest(&self) -> Option<String> {
+        self.has_file().then(|| self.rules().digest.to_string())
+    }
+
+    /// What the file says about certificates, now and after each change.
+    pub(crate) fn listed(&self) -> Listed {
+        self.listed.clone()
     }
 
     /// The rules as they are now.
@@ -124,6 +138,7 @@ impl Access {
     }
 
     pub(super) fn replace(&self, rules: Rules) {
+        self.listed.replace(rules.lists.clone());
         self.accounts.change(|identity| rules.limits(identity));
         self.rules.send_replace(Arc::new(rules));
     }
@@ -286,6 +301,7 @@ pub(crate) async fn follow(access: Arc<Access>, close: CancellationToken) {
         // This fails only if the runtime shuts down.
         let Ok((looked, found)) = tokio::task::spawn_blocking(look).await else { break };
         seen = found;
+        metrics::node().access_file_unusable.set(u8::from(looked.is_err()));
         match looked {
             Ok(changed) => {
                 complaint.clear();

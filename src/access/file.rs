@@ -1,4 +1,4 @@
-//! The access file: its identities, their tokens and their grants.
+//! The access file: its identities, their tokens and their grants, and the keys that are revoked.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -8,6 +8,9 @@ use std::path::Path;
 use serde::Deserialize;
 use toml::Spanned;
 use trine_protocol::needs::Need;
+use trine_protocol::tls::DOMAIN;
+
+use crate::tls::Lists;
 
 use super::account::Limits;
 use super::{Digest, Grant, token};
@@ -36,6 +39,8 @@ struct Written {
     #[serde(default)]
     mode: Mode,
     #[serde(default)]
+    revoked: Vec<Spanned<String>>,
+    #[serde(default)]
     identity: BTreeMap<String, WrittenIdentity>,
 }
 
@@ -45,10 +50,46 @@ struct WrittenIdentity {
     #[serde(default)]
     tokens: Vec<Spanned<String>>,
     #[serde(default)]
+    certificates: Vec<Spanned<String>>,
+    #[serde(default)]
     may: Vec<Spanned<String>>,
     connections_max: Option<Spanned<usize>>,
     requests_max: Option<Spanned<usize>>,
     bytes_max: Option<Spanned<usize>>,
+}
+
+impl Written {
+    /// What the file says about certificates. An error has the offset of the mistake, and does not repeat what may be a token.
+    fn lists(&self) -> Result<Lists, (usize, String)> {
+        let mut lists = Lists::default();
+        for key in &self.revoked {
+            let expected = "expected the digest of a key, as `trine cert show` prints it";
+            let digest: Digest = key.get_ref().parse().map_err(|_| (key.span().start, expected.to_owned()))?;
+            let digest = digest.to_string();
+            let mut tokens = self.identity.values().flat_map(|identity| &identity.tokens);
+            if tokens.any(|token| token.get_ref().eq_ignore_ascii_case(&digest)) {
+                return Err((key.span().start, "this is a token: take it out of `tokens` to revoke it".to_owned()));
+            }
+            lists.revoked.insert(digest);
+        }
+        for (client, identity) in &self.identity {
+            for written in &identity.certificates {
+                let wrong = |why: String| Err((written.span().start, why));
+                let name = written.get_ref().to_ascii_lowercase();
+                let fits = |byte: u8| byte.is_ascii_alphanumeric() || b".-".contains(&byte);
+                if name.is_empty() || !name.bytes().all(fits) || name.ends_with(&format!(".{DOMAIN}")) {
+                    return wrong(format!("expected an exact DNS name outside {DOMAIN}, such as billing.example"));
+                }
+                if client == ANYONE {
+                    return wrong(format!("'{ANYONE}' are those who have no certificate"));
+                }
+                if let Some(owner) = lists.clients.insert(name, client.clone()) {
+                    return wrong(format!("'{owner}' has this name already"));
+                }
+            }
+        }
+        Ok(lists)
+    }
 }
 
 /// A valid access file. By default an empty one.
@@ -56,6 +97,8 @@ struct WrittenIdentity {
 pub(crate) struct Rules {
     pub(crate) mode: Mode,
     pub(crate) identities: BTreeMap<String, Identity>,
+    /// What it says about certificates.
+    pub(crate) lists: Lists,
     /// Of the whole file.
     pub(crate) digest: Digest,
 }
@@ -70,7 +113,7 @@ pub(crate) struct Identity {
 
 impl Default for Rules {
     fn default() -> Self {
-        Self { mode: Mode::default(), identities: BTreeMap::new(), digest: Digest::of(b"") }
+        Self { mode: Mode::default(), identities: BTreeMap::new(), lists: Lists::default(), digest: Digest::of(b"") }
     }
 }
 
@@ -105,6 +148,7 @@ impl Rules {
             let at = error.span().map_or(0, |span| span.start);
             format!("line {}: {}", line(at), without_values(error.message()))
         })?;
+        let lists = written.lists().map_err(|(at, why)| format!("line {}: {why}", line(at)))?;
         let mut identities = BTreeMap::new();
         let mut owners: Vec<(Digest, String)> = Vec::new();
         for (name, identity) in written.identity {
@@ -144,7 +188,7 @@ impl Rules {
             limit(identity.bytes_max, &mut known.limits.bytes_max)?;
             identities.insert(name, known);
         }
-        Ok(Self { mode: written.mode, identities, digest: Digest::of(text.as_bytes()) })
+        Ok(Self { mode: written.mode, identities, lists, digest: Digest::of(text.as_bytes()) })
     }
 
     /// The identity that has this token.
@@ -281,6 +325,12 @@ mod tests {
             ("[identity.a]\ntokens = [\"sesame\"]\n", "line 2: ", "trine access token"),
             ("[identity.a]\ntokens = \"sesame\"\n", "line 2: ", "expected"),
             (format!("[identity.anyone]\ntokens = [\"{TOKEN}\"]\n").as_str(), "line 2: ", "no token"),
+            ("\nrevoked = [\"sesame\"]\n", "line 2: ", "trine cert show"),
+            (&format!("revoked = [\"{TOKEN}\"]\n[identity.a]\ntokens = [\"{TOKEN}\"]\n"), "line 1: ", "a token"),
+            ("[identity.a]\ncertificates = [\"*.example\"]\n", "line 2: ", "exact DNS name"),
+            ("[identity.a]\ncertificates = [\"b.main.trine.internal\"]\n", "line 2: ", "outside"),
+            ("[identity.anyone]\ncertificates = [\"a\"]\n", "line 2: ", "no certificate"),
+            ("[identity.a]\ncertificates = [\"x\"]\n[identity.b]\ncertificates = [\"X\"]\n", "line 4: ", "'a' has"),
             (twice.as_str(), "line 5: ", "'a' has this token"),
             ("[identity.a]\nconnections_max = 0\n", "line 2: ", "1 or more"),
             ("[identity.a]\nrequests_max = -1\n", "line 2: ", "expected"),

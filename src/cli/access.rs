@@ -107,7 +107,8 @@ async fn refusals(args: &ClientArgs) -> Result<Exit, Failure> {
             Err(error) => Err(error),
         };
         let listed = listed.unwrap_or_else(|error| {
-            print_error(&format!("{} did not answer: {error}", node.node));
+            let what = if error.code == ErrorCode::Forbidden { "refused" } else { "did not answer" };
+            print_error(&format!("{} {what}: {error}", node.node));
             exit = Exit::Incomplete;
             Vec::new()
         });

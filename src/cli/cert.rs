@@ -18,19 +18,21 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use rcgen::{
-    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose,
-};
+use rcgen::{CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, KeyPair, KeyUsagePurpose};
+use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
-use tokio_rustls::rustls::pki_types::pem::PemObject;
-use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use trine_core::ids::NodeId;
-use trine_protocol::tls::{Certificate, DOMAIN, Files, Identity, Name, Side, Tls, date};
+use trine_protocol::tls::{DOMAIN, Files, Name, Side, Tls, date};
 
+use crate::access::Rules;
 use crate::clock;
+use crate::tls::{Lists, Owner, key_digest};
 
 use super::{Exit, Failure, print};
+
+use authority::Authority;
+
+mod authority;
 
 /// How long before now a certificate begins, for machines whose clocks are behind.
 const BEGINS_EARLIER: Duration = Duration::from_secs(3_600);
@@ -47,9 +49,13 @@ pub(super) enum CertCommand {
         /// Name of the cluster: letters, digits and '-'.
         #[arg(long, default_value = "main", value_name = "NAME", value_parser = label)]
         cluster: String,
-        /// File to write. Keep it off the nodes: whoever has it can make certificates.
-        #[arg(long, default_value = "authority.pem", value_name = "FILE")]
-        out: PathBuf,
+        /// Make the successor of the authority in this file. Certificates of both accept each other [default: authority.pem]
+        #[arg(long, value_name = "FILE", num_args = 0..=1, default_missing_value = "authority.pem", conflicts_with = "cluster")]
+        next: Option<PathBuf>,
+        /// File to write. Keep it off the nodes: whoever has it can make certificates [default: authority.pem, or next.pem
+        /// with --next]
+        #[arg(long, value_name = "FILE")]
+        out: Option<PathBuf>,
         /// Days until it ends.
         #[arg(long, default_value_t = AUTHORITY_DAYS, value_parser = clap::value_parser!(u32).range(1..=36_500))]
         days: u32,
@@ -79,6 +85,9 @@ pub(super) enum CertCommand {
         /// Certificates of the cluster that judges; by default, those in the file itself.
         #[arg(long, env = "TRINE_TLS_DIR", value_name = "PATH")]
         tls_dir: Option<PathBuf>,
+        /// Access file of the cluster, for the keys that it revokes and the names that it lists.
+        #[arg(long, env = "TRINE_ACCESS", value_name = "FILE")]
+        access: Option<PathBuf>,
     },
 }
 
@@ -88,6 +97,9 @@ pub(super) struct SigningArgs {
     /// File of the authority, as `trine cert authority` writes it.
     #[arg(long, default_value = "authority.pem", value_name = "FILE")]
     authority: PathBuf,
+    /// With an authority of --next: do not trust the one before it any more.
+    #[arg(long)]
+    drop_previous: bool,
     /// File to write; by default, NAME.pem.
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
@@ -99,16 +111,21 @@ pub(super) struct SigningArgs {
 impl CertCommand {
     pub(super) async fn run(self) -> Result<Exit, Failure> {
         match self {
-            Self::Authority { cluster, out, days } => {
-                let text = authority(&cluster, days).map_err(failed("cannot make the authority"))?;
-                write(&out, &text)?;
+            Self::Authority { cluster, next, out, days } => {
+                let (text, cluster, file) = match next.as_deref().map(Authority::read).transpose()? {
+                    Some(previous) => (previous.next(days), previous.cluster, "next.pem"),
+                    None => (Authority::first(&cluster, days), cluster, "authority.pem"),
+                };
+                let out = out.unwrap_or_else(|| file.into());
+                write(&out, &text.map_err(failed("cannot make the authority"))?)?;
                 print(format!("{}: the authority of cluster {cluster}\n", out.display()).as_bytes())?;
             }
             Self::Node { name, hosts, signing } => print(signing.node(name.as_str(), hosts)?.as_bytes())?,
             Self::Client { name, signing } => print(signing.client(&name)?.as_bytes())?,
-            Self::Show { what, tls_dir } => {
-                let identity = show(&what, tls_dir.as_deref()).await?;
-                print(format!("{identity}, until {}\n", date(identity.ends)).as_bytes())?;
+            Self::Show { what, tls_dir, access } => {
+                let rules = access.as_deref().map(Rules::read).transpose().map_err(failed("--access"))?;
+                let owner = show(&what, tls_dir.as_deref(), &rules.unwrap_or_default().lists).await?;
+                print(format!("{}, until {}\nkey {}\n", owner.title, date(owner.ends), owner.key).as_bytes())?;
             }
         }
         Ok(Exit::Done)
@@ -123,9 +140,14 @@ impl CertCommand {
 pub(super) fn make_missing<'a>(directory: &Path, nodes: impl Iterator<Item = &'a str>) -> Result<(), Failure> {
     let signer = directory.join("authority.pem");
     if !signer.exists() {
-        write(&signer, &authority("main", AUTHORITY_DAYS).map_err(failed("cannot make the authority"))?)?;
+        write(&signer, &Authority::first("main", AUTHORITY_DAYS).map_err(failed("cannot make the authority"))?)?;
     }
-    let signing = |out: &Path| SigningArgs { authority: signer.clone(), out: Some(out.into()), days: AUTHORITY_DAYS };
+    let signing = |out: &Path| SigningArgs {
+        authority: signer.clone(),
+        drop_previous: false,
+        out: Some(out.into()),
+        days: AUTHORITY_DAYS,
+    };
     let client = directory.join("client.pem");
     if !client.exists() {
         signing(&client).client("client")?;
@@ -164,18 +186,10 @@ impl SigningArgs {
         names: impl FnOnce(&str) -> Vec<String>,
         usages: Vec<ExtendedKeyUsagePurpose>,
     ) -> Result<String, Failure> {
-        let wrong = |why: &dyn Display| Failure::new(Exit::Failed, format!("{}: {why}", self.authority.display()));
-        let text = fs::read(&self.authority).map_err(|error| wrong(&error))?;
-        let signer = CertificateDer::from_pem_slice(&text).map_err(|error| wrong(&error))?;
-        let key = PrivateKeyDer::from_pem_slice(&text).map_err(|error| wrong(&error))?;
-        let about = Certificate::read(&signer).map_err(|why| wrong(&why))?;
-        let cluster = about.subject.strip_suffix(DOMAIN).and_then(|name| name.strip_suffix('.'));
-        let foreign = || wrong(&"this is not an authority that `trine cert authority` has made");
-        let cluster = cluster.ok_or_else(foreign)?;
-        let ends = (clock::wall_seconds() + u64::from(self.days) * DAY_SECONDS).min(about.ends);
-
+        let authority = Authority::read(&self.authority)?;
+        let cluster = &authority.cluster;
+        let ends = in_days(self.days).min(authority.ends);
         let signed = || {
-            let issuer = Issuer::new(authority_of(cluster)?, KeyPair::try_from(&key)?);
             let own = KeyPair::generate()?;
             let mut params = CertificateParams::new(names(cluster))?;
             params.distinguished_name = common_name(subject);
@@ -183,39 +197,20 @@ impl SigningArgs {
             params.extended_key_usages = usages;
             params.use_authority_key_identifier_extension = true;
             set_dates(&mut params, ends);
-            Ok::<_, rcgen::Error>((params.signed_by(&own, &issuer)?, own.serialize_pem()))
+            Ok::<_, rcgen::Error>((params.signed_by(&own, &authority.issuer)?, own.serialize_pem()))
         };
         let (certificate, own_key) = signed().map_err(failed("cannot make the certificate"))?;
-        if !Certificate::names_as_issuer(certificate.der(), &signer) {
-            return Err(foreign());
-        }
-        let made = certificate.pem() + &own_key;
-        let authority = String::from_utf8_lossy(&text);
-        let end = "-----END CERTIFICATE-----";
-        // The authority's key stays where it is.
-        let begin = authority.find("-----BEGIN CERTIFICATE-----").unwrap_or(0);
-        let authority = authority.find(end).map_or("", |found| &authority[begin..found + end.len()]);
+        let key = key_digest(certificate.der()).map_err(failed("cannot make the certificate"))?;
+        let previous = if self.drop_previous { "" } else { &authority.previous };
         let out = self.out.unwrap_or_else(|| format!("{subject}.pem").into());
-        write(&out, &format!("{made}{authority}\n"))?;
-        Ok(format!("{}: {subject} of cluster {cluster}, until {}\n", out.display(), date(ends)))
+        write(&out, &(certificate.pem() + &own_key + previous + &authority.certificate))?;
+        Ok(format!("{}: {subject} of cluster {cluster}, until {}\nkey {key}\n", out.display(), date(ends)))
     }
 }
 
-/// The certificate and the key of a new authority.
-fn authority(cluster: &str, days: u32) -> Result<String, rcgen::Error> {
-    let key = KeyPair::generate()?;
-    let mut params = authority_of(cluster)?;
-    set_dates(&mut params, clock::wall_seconds() + u64::from(days) * DAY_SECONDS);
-    Ok(params.self_signed(&key)?.pem() + &key.serialize_pem())
-}
-
-/// What is the same for all authorities of a cluster. The certificates that they sign name it as their issuer.
-fn authority_of(cluster: &str) -> Result<CertificateParams, rcgen::Error> {
-    let mut params = CertificateParams::new(Vec::new())?;
-    params.distinguished_name = common_name(&format!("{cluster}.{DOMAIN}"));
-    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    Ok(params)
+/// The time so many days from now, in seconds since 1970.
+fn in_days(days: u32) -> u64 {
+    clock::wall_seconds() + u64::from(days) * DAY_SECONDS
 }
 
 fn common_name(name: &str) -> DistinguishedName {
@@ -242,7 +237,7 @@ fn write(path: &Path, text: &str) -> Result<(), Failure> {
     })
 }
 
-async fn show(what: &str, judging: Option<&Path>) -> Result<Identity, Failure> {
+async fn show(what: &str, judging: Option<&Path>, lists: &Lists) -> Result<Owner, Failure> {
     let unreadable = |why: String| Failure::new(Exit::Failed, why);
     let refused = |why: String| Failure::new(Exit::Refused, why);
     let judge = judging.map(Tls::read).transpose().map_err(unreadable)?;
@@ -257,9 +252,9 @@ async fn show(what: &str, judging: Option<&Path>) -> Result<Identity, Failure> {
         let judge = judge.as_ref().map_or(&shown, Tls::certificates);
         let of_node = shown.own().is_some_and(|own| matches!(own.name, Name::Node(_)));
         if of_node {
-            judge.judge(shown.chain(), Side::Listens, clock::wall_seconds()).map_err(refused)?;
+            lists.judge(judge, shown.chain(), Side::Listens).map_err(refused)?;
         }
-        return judge.judge(shown.chain(), Side::Connects, clock::wall_seconds()).map_err(refused);
+        return lists.judge(judge, shown.chain(), Side::Connects).map_err(refused);
     }
     let Some(judge) = judge else {
         let line =
@@ -269,7 +264,12 @@ async fn show(what: &str, judging: Option<&Path>) -> Result<Identity, Failure> {
     let unreachable = |why: &dyn Display| Failure::new(Exit::NotDone, format!("{what}: {why}"));
     let asked = async { judge.handshake(TcpStream::connect(what).await?).await };
     let stream = tokio::time::timeout(ANSWER_MAX, asked).await.map_err(|_| unreachable(&"no answer in time"))?;
-    judge.judge(&stream.map_err(|error| unreachable(&error))?, clock::wall_seconds()).map_err(refused)
+    let mut stream = stream.map_err(|error| unreachable(&error))?;
+    // Otherwise the node warns of a broken connection.
+    drop(stream.shutdown().await);
+    judge.judge(&stream, clock::wall_seconds()).map_err(refused)?;
+    let shown = stream.get_ref().1.peer_certificates().unwrap_or_default();
+    lists.judge(judge.certificates(), shown, Side::Listens).map_err(refused)
 }
 
 fn failed<E: Display>(what: &str) -> impl Fn(E) -> Failure {

@@ -17,6 +17,8 @@ use crate::printable::escaped;
 use super::client::ClientArgs;
 use super::{Exit, Failure, print};
 
+mod security;
+
 /// Days before the end of a node's certificate from which on the table mentions it.
 const CERTIFICATE_DAYS_MIN: u64 = 30;
 /// Milliseconds to wait for each node, so that a dead one does not hold up the answers of the others.
@@ -147,6 +149,12 @@ fn text(first: &NodeStatus, answers: &Answers, over_tls: bool) -> String {
                 .expect("writing to a string does not fail");
         }
     }
+    let protected: Vec<_> =
+        answers.values().flatten().map(|status| (status.node.as_str(), &*status.security)).collect();
+    let lines = security::lines(&protected);
+    if !lines.is_empty() {
+        writeln!(out, "\n{}", lines.join("\n")).expect("writing to a string does not fail");
+    }
     out
 }
 
@@ -227,6 +235,7 @@ fn object(first: &NodeStatus, answers: &Answers, ends: &Ends) -> Value {
                 members.insert("uptime_ms".into(), status.uptime_ms.into());
                 members.insert("level_max".into(), status.build.level_max.into());
                 members.insert("ready".into(), why_not_ready(status).is_none().into());
+                members.insert("security".into(), json!(status.security));
                 members.insert("groups".into(), status.groups.iter().map(group).collect());
             }
             Err(error) => {

@@ -128,6 +128,12 @@ pub struct NodeMetrics {
     pub ready: Gauge,
     /// Seconds until its certificate ends.
     pub certificate_left_seconds: Gauge,
+    /// Whether other machines reach it without TLS, although nobody has said that this is meant.
+    pub exposed: Gauge,
+    /// Whether the certificates on disk cannot be used.
+    pub certificates_unusable: Gauge,
+    /// The same for the access file.
+    pub access_file_unusable: Gauge,
 }
 
 impl NodeMetrics {
@@ -163,6 +169,9 @@ impl NodeMetrics {
             uptime_seconds: gauge("trine_uptime_seconds", &[]),
             ready: gauge("trine_ready", &[]),
             certificate_left_seconds,
+            exposed: gauge("trine_exposed", &[]),
+            certificates_unusable: gauge("trine_file_unusable", &["certificates"]),
+            access_file_unusable: gauge("trine_file_unusable", &["access"]),
         }
     }
 

@@ -49,6 +49,7 @@ impl Gateway for Bare {
             outside: String::new(),
             level: 1,
             build: Build::default(),
+            security: Box::default(),
         }
     }
 

@@ -34,6 +34,7 @@ mod reply_table;
 mod room;
 mod roster_task;
 mod run;
+mod security;
 mod systemd;
 
 pub use error::ServeError;

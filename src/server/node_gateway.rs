@@ -42,6 +42,7 @@ use super::lines::SharedLines;
 use super::replicas::GroupHandle;
 use super::reply_table::{RETRY_AFTER_MS, ReplyHandle, ReplyTable};
 use super::roster_task;
+use super::security::Protection;
 
 use multi::Batch;
 
@@ -58,6 +59,7 @@ pub(super) struct NodeInfo {
     /// Whether the node takes part only once the cluster has admitted it.
     pub(super) joins: bool,
     pub(super) roster: watch::Receiver<Roster>,
+    pub(super) protection: Protection,
 }
 
 #[derive(Debug)]
@@ -308,7 +310,7 @@ impl Gateway for NodeGateway {
 
     fn status(&self) -> NodeStatus {
         let Shared { node: info, started_us, .. } = &*self.shared;
-        let NodeInfo { identity, joins, roster } = info;
+        let NodeInfo { identity, joins, roster, protection } = info;
         let roster = roster.borrow();
         NodeStatus {
             node: identity.node.to_string(),
@@ -322,6 +324,7 @@ impl Gateway for NodeGateway {
             outside: roster_task::outside(&roster, identity.node, *joins, identity.incarnation),
             level: roster.level(),
             build: identity.build.clone(),
+            security: Box::new(protection.status()),
         }
     }
 
@@ -329,7 +332,7 @@ impl Gateway for NodeGateway {
         if self.shared.shutting_down.load(Ordering::Relaxed) {
             return Err("the node is shutting down".to_owned());
         }
-        let NodeInfo { identity, joins, roster } = &self.shared.node;
+        let NodeInfo { identity, joins, roster, .. } = &self.shared.node;
         let outside = roster_task::outside(&roster.borrow(), identity.node, *joins, identity.incarnation);
         if !outside.is_empty() {
             return Err(outside);

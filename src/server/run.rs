@@ -50,6 +50,7 @@ use super::ports::{Connections, Ports, raise_open_files};
 use super::replicas::{self, GroupHandle, SharedResources};
 use super::room::{self, Rooms};
 use super::roster_task::RosterTask;
+use super::security::Protection;
 use super::{probe, process, systemd};
 
 /// Longest shutdown. Whoever stops a node waits longer before it kills it: `trine up`, `docker-compose.yml`, `trine.service`.
@@ -76,8 +77,8 @@ pub async fn run(config: ServeConfig, shutdown: CancellationToken) -> Result<(),
     let open = |path: &PathBuf| Access::open(path.clone(), config.credentials.clone());
     let access = config.access.as_ref().map(open).transpose().map_err(ServeError::Access)?;
     let access = access.unwrap_or_else(|| Access::of_proof(config.credentials.clone()));
+    let tls = tls.heeding(access.listed());
     let ports = Ports::bind(&config).await?;
-    warn_of_open_ports(&config);
     let opened = open_data(&config, &Dialer::new(&tls, config.tls_peer)).await?;
     let cluster_id = opened.cluster_id;
     let mut node = Node::start(&config, &tls, (ports, connections), opened, Arc::new(access))?;
@@ -159,16 +160,6 @@ fn identity(config: &ServeConfig, cluster_id: u64, incarnation: Incarnation) -> 
         groups: config.groups,
         credentials: config.credentials.to_bytes(),
         build: level::this_build(config.rehearse_next_level),
-    }
-}
-
-fn warn_of_open_ports(config: &ServeConfig) {
-    let is_open = config.credentials.reveal().is_empty() && config.tls_peer != TlsMode::Demand;
-    if is_open && !config.listen_peer.is_loopback() {
-        tracing::warn!(
-            address = %config.listen_peer,
-            "anybody who can reach this address can join the cluster: set --tls-peer demand or --credentials, or listen on loopback only"
-        );
     }
 }
 
@@ -256,7 +247,9 @@ impl Node {
         let stages = Stages::default();
         let (replica_tasks, groups) = shared.start(replicas, &inboxes, &stages.stop_replicas);
 
-        let info = NodeInfo { identity: Arc::clone(&identity), joins, roster: stored_roster.subscribe() };
+        let protection = Protection::new(config, &ports, &access, &shared.outbox);
+        let warning = protection.clone().warn(stages.close_peers.clone());
+        let info = NodeInfo { identity: Arc::clone(&identity), joins, roster: stored_roster.subscribe(), protection };
         let ring = Ring::new(config.groups).expect("the number of groups was checked");
         let backups = Some(writers.backups());
         let node = Self {
@@ -272,6 +265,7 @@ impl Node {
             left: CancellationToken::new(),
         };
         let close = || node.stages.close_peers.clone();
+        node.peers.spawn(warning);
         node.peers.spawn(tls.clone().watch(close()));
         node.peers.spawn(update_metrics(node.gateway.clone(), config.data_dir.clone(), close()));
 

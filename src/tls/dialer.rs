@@ -3,9 +3,8 @@
 use std::io;
 
 use tokio::net::TcpStream;
-use trine_protocol::tls::Name;
+use trine_protocol::tls::{Name, Side};
 
-use crate::clock;
 use crate::config::TlsMode;
 
 use super::{Socket, Stream, Tls};
@@ -42,13 +41,16 @@ impl Dialer {
             Err(_) => return Ok(Ok(Stream::Plain(dial(address).await?))),
         };
         *had_tls = true;
-        let judged = loaded.client.judge(&stream, clock::wall_seconds());
-        let stream = Stream::Tls(Box::new(stream.into()));
-        match judged {
-            Ok(identity) if identity.name == Name::Node(node.to_owned()) => Ok(Ok(stream)),
-            Ok(identity) => Ok(Err((stream, format!("{identity} answers at {address}, not {node}")))),
-            Err(why) => Ok(Err((stream, why))),
-        }
+        let shown = stream.get_ref().1.peer_certificates().unwrap_or_default();
+        let why = match self.tls.listed.admit(loaded.client.certificates(), shown, Side::Listens) {
+            Ok(pass) => match &pass.owner().name {
+                Name::Node(name) if name == node => return Ok(Ok(Stream::secured(stream, Some(pass)))),
+                Name::Node(_) => format!("{} answers at {address}, not {node}", pass.owner().title),
+                Name::Client(_) => format!("{} is no node", pass.owner().title),
+            },
+            Err(why) => why,
+        };
+        Ok(Err((Stream::secured(stream, None), why)))
     }
 }
 

@@ -8,9 +8,9 @@ use tokio::net::TcpStream;
 use tokio_rustls::rustls::pki_types::CertificateDer;
 use trine_protocol::tls::{Name, Side};
 
-use crate::clock;
 use crate::config::TlsMode;
 
+use super::listed::Pass;
 use super::{Loaded, Proof, Stream, Tls};
 
 /// The first byte of every TLS connection, and of nothing else that comes here: as the first byte of a frame it would
@@ -100,24 +100,27 @@ impl Door {
         let acceptor = if self.port == Port::Http { &loaded.http } else { &loaded.native };
         // On the heap, so that a connection without TLS has no room for it.
         let stream = Box::pin(acceptor.accept(stream)).await?;
-        let proof = self.judge(&loaded, stream.get_ref().1.peer_certificates().unwrap_or_default());
-        Ok((Stream::Tls(Box::new(stream.into())), proof))
+        Ok(match self.judge(&loaded, stream.get_ref().1.peer_certificates().unwrap_or_default()) {
+            Ok((proof, pass)) => (Stream::secured(stream, pass), Ok(proof)),
+            Err(why) => (Stream::secured(stream, None), Err(why)),
+        })
     }
 
-    fn judge(&self, loaded: &Loaded, shown: &[CertificateDer<'_>]) -> Result<Proof, String> {
+    fn judge(&self, loaded: &Loaded, shown: &[CertificateDer<'_>]) -> Result<(Proof, Option<Pass>), String> {
         if shown.is_empty() {
             return match (self.port, self.mode) {
                 (Port::Peer, TlsMode::Demand) => Err("this port demands the certificate of a node".to_owned()),
-                _ => Ok(Proof::Nothing),
+                _ => Ok((Proof::Nothing, None)),
             };
         }
-        let identity = loaded.client.certificates().judge(shown, Side::Connects, clock::wall_seconds())?;
-        match &identity.name {
-            Name::Node(name) => Ok(Proof::Node(name.as_str().into())),
+        let pass = self.tls.listed.admit(loaded.client.certificates(), shown, Side::Connects)?;
+        let proof = match &pass.owner().name {
+            Name::Node(name) => Proof::Node(name.as_str().into()),
             Name::Client(_) if self.port == Port::Peer => {
-                Err(format!("{identity} is no node, and this port is for nodes"))
+                return Err(format!("{} is no node, and this port is for nodes", pass.owner().title));
             }
-            Name::Client(name) => Ok(Proof::Client(name.as_str().into())),
-        }
+            Name::Client(name) => Proof::Client(name.as_str().into()),
+        };
+        Ok((proof, Some(pass)))
     }
 }

@@ -17,10 +17,11 @@
 //! # Caveats
 //! - With [`TlsMode::Accept`](crate::config::TlsMode), somebody on the path can make two nodes speak without TLS that have
 //!   not spoken with it since the start of the one that connects.
-//! - Whoever has a node's key may do everything that a node may do.
+//! - Whoever has a node's key may do everything that a node may do, until the access file revokes it.
 
 mod dialer;
 mod door;
+mod listed;
 mod proof;
 mod stream;
 
@@ -38,9 +39,10 @@ use crate::{clock, metrics};
 
 pub use dialer::Dialer;
 pub use door::{Door, Port};
-pub use stream::{Socket, Stream};
+pub use stream::{Secured, Socket, Stream};
 
 pub(crate) use door::{First, PLAIN_REFUSED};
+pub(crate) use listed::{Listed, Lists, Owner, key_digest};
 pub(crate) use proof::Proof;
 
 /// Time between two looks at the files. Their contents are compared, because their times may lie.
@@ -50,6 +52,7 @@ const LOOK_EVERY: Duration = Duration::from_secs(10);
 #[derive(Clone, Default)]
 pub struct Tls {
     shared: Option<Arc<Shared>>,
+    listed: Listed,
 }
 
 struct Shared {
@@ -79,7 +82,12 @@ impl Tls {
         let loaded = Files::read(path)
             .and_then(|files| Loaded::new(files, node).map_err(|why| format!("{}: {why}", path.display())))?;
         let shared = Shared { path: path.to_owned(), node, loaded: RwLock::new(Arc::new(loaded)) };
-        Ok(Self { shared: Some(Arc::new(shared)) })
+        Ok(Self { shared: Some(Arc::new(shared)), listed: Listed::default() })
+    }
+
+    /// The same certificates, on a node whose access file has these lists.
+    pub(crate) fn heeding(self, listed: Listed) -> Self {
+        Self { listed, ..self }
     }
 
     fn loaded(&self) -> Option<Arc<Loaded>> {
@@ -100,6 +108,7 @@ impl Tls {
             let looking = Arc::clone(&shared);
             // This fails only if the runtime shuts down.
             let Ok(looked) = tokio::task::spawn_blocking(move || looking.look()).await else { return };
+            metrics::node().certificates_unusable.set(u8::from(looked.is_err()));
             match looked {
                 Ok(changed) => {
                     complaint.clear();

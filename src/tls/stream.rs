@@ -8,6 +8,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsStream;
 
+use super::listed::Pass;
+
 /// A socket with or without TLS.
 pub type Socket = Stream<TcpStream>;
 
@@ -17,14 +19,35 @@ pub enum Stream<S> {
     /// As it is.
     Plain(S),
     /// Encrypted. The other side has the key of the certificate that it showed, if it showed one.
-    Tls(Box<TlsStream<S>>),
+    Tls(Box<Secured<S>>),
+}
+
+/// A stream with TLS, which fails once the other side's certificate is revoked.
+#[derive(Debug)]
+pub struct Secured<S> {
+    stream: TlsStream<S>,
+    /// None if the other side has shown no certificate, or is only told why it is refused.
+    pass: Option<Pass>,
+}
+
+impl<S> Stream<S> {
+    pub(super) fn secured(stream: impl Into<TlsStream<S>>, pass: Option<Pass>) -> Self {
+        Self::Tls(Box::new(Secured { stream: stream.into(), pass }))
+    }
+}
+
+impl<S: Unpin> Secured<S> {
+    fn checked(&mut self, cx: &Context<'_>) -> io::Result<Pin<&mut TlsStream<S>>> {
+        self.pass.as_ref().map_or(Ok(()), |pass| pass.check(cx))?;
+        Ok(Pin::new(&mut self.stream))
+    }
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Stream<S> {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Self::Plain(stream) => Pin::new(stream).poll_read(cx, buf),
-            Self::Tls(stream) => Pin::new(stream).poll_read(cx, buf),
+            Self::Tls(secured) => secured.checked(cx)?.poll_read(cx, buf),
         }
     }
 }
@@ -33,7 +56,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Stream<S> {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         match self.get_mut() {
             Self::Plain(stream) => Pin::new(stream).poll_write(cx, bytes),
-            Self::Tls(stream) => Pin::new(stream).poll_write(cx, bytes),
+            Self::Tls(secured) => secured.checked(cx)?.poll_write(cx, bytes),
         }
     }
 
@@ -44,28 +67,28 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Stream<S> {
     ) -> Poll<io::Result<usize>> {
         match self.get_mut() {
             Self::Plain(stream) => Pin::new(stream).poll_write_vectored(cx, slices),
-            Self::Tls(stream) => Pin::new(stream).poll_write_vectored(cx, slices),
+            Self::Tls(secured) => secured.checked(cx)?.poll_write_vectored(cx, slices),
         }
     }
 
     fn is_write_vectored(&self) -> bool {
         match self {
             Self::Plain(stream) => stream.is_write_vectored(),
-            Self::Tls(stream) => stream.is_write_vectored(),
+            Self::Tls(secured) => secured.stream.is_write_vectored(),
         }
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Self::Plain(stream) => Pin::new(stream).poll_flush(cx),
-            Self::Tls(stream) => Pin::new(stream).poll_flush(cx),
+            Self::Tls(secured) => secured.checked(cx)?.poll_flush(cx),
         }
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Self::Plain(stream) => Pin::new(stream).poll_shutdown(cx),
-            Self::Tls(stream) => Pin::new(stream).poll_shutdown(cx),
+            Self::Tls(secured) => secured.checked(cx)?.poll_shutdown(cx),
         }
     }
 }

@@ -80,3 +80,32 @@ fn a_new_authority_can_be_trusted_beside_the_old_one() {
         assert!(certificates(old.node(NODE)).judge(newer.chain(), side, clock::wall_seconds()).is_err());
     }
 }
+
+#[test]
+fn a_listed_name_makes_a_client_of_a_valid_certificate_as_long_as_it_is_listed() {
+    let authority = Authority::new("main");
+    let certificates = |text: String| Files::in_one(text).certificates().unwrap();
+    let own = certificates(authority.node(NODE));
+    let listed = Listed::default();
+    let name = "billing.example";
+    let list =
+        |client: &str| listed.replace(Lists { clients: [(name.into(), client.into())].into(), ..Lists::default() });
+    let admit = |text| listed.admit(&own, certificates(text).chain(), Side::Connects);
+    list("billing");
+    for (text, word) in [
+        (authority.issue("eu.billing.example", [-1, 1]), "names nobody"),
+        (authority.issue("*.example", [-1, 1]), "names nobody"),
+        (authority.issue(name, [-3, -2]), "ended on"),
+        (Authority::new("main").issue(name, [-1, 1]), "not signed by"),
+    ] {
+        let why = admit(text).unwrap_err();
+        assert!(why.contains(word), "{word}: {why}");
+    }
+    let pass = admit(authority.issue(name, [-1, 1])).unwrap();
+    assert_eq!(pass.owner().name, Name::Client("billing".into()));
+    let cx = std::task::Context::from_waker(std::task::Waker::noop());
+    list("billing");
+    assert!(pass.check(&cx).is_ok());
+    list("sales");
+    assert!(pass.check(&cx).is_err());
+}

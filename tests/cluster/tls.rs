@@ -4,14 +4,14 @@ use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use trine::transport::Connection;
 use trine_protocol::frame::Kind;
 use trine_protocol::handshake::Hello;
 use trine_protocol::tls::{Files, Tls};
 use trine_testkit::http;
-use trine_testkit::ports::{CACHE_HTTP, CLIENT, PEER};
+use trine_testkit::ports::{CACHE_HTTP, CLIENT, PEER, QUEUE_HTTP};
 use trine_testkit::process::Process;
 use trine_testkit::sandbox::{Ended, Sandbox};
 use trine_testkit::wait;
@@ -167,4 +167,97 @@ async fn whoever_poses_as_a_node_is_refused_on_each_port_and_by_whoever_it_answe
         assert!(frame.kind == Kind::Goodbye && why.contains(word), "{file}: {why}");
     }
     drop(nodes);
+}
+
+#[test]
+fn certificates_of_an_authority_and_of_the_next_accept_each_other_until_the_previous_is_dropped() {
+    let sandbox = Sandbox::new(TRINE);
+    for line in [
+        "authority --cluster shop",
+        "authority --next",
+        "authority --next next.pem --out third.pem",
+        "node node1 --out old",
+        "node node1 --authority next.pem --out both",
+        "node node1 --authority next.pem --drop-previous --out new",
+        "node node1 --authority third.pem --out newest",
+    ] {
+        done(&sandbox, &format!("cert {line}"));
+    }
+    for (one, other, code) in
+        [("old", "both", 0), ("both", "new", 0), ("new", "newest", 0), ("old", "new", 4), ("old", "newest", 4)]
+    {
+        for (shown, judge) in [(one, other), (other, one)] {
+            assert_eq!(sandbox.run(["cert", "show", shown, "--tls-dir", judge]).code, code, "{shown} to {judge}");
+        }
+    }
+    let both = std::fs::read_to_string(sandbox.folder().join("both")).unwrap();
+    assert_eq!(both.matches("BEGIN PRIVATE KEY").count(), 1, "no key of an authority");
+    assert!(Tls::read(&sandbox.folder().join("next.pem")).unwrap().certificates().chain().is_empty());
+}
+
+/// Waits until the other side ends the connection, which it would keep for much longer by itself.
+async fn rest_of(mut stream: impl AsyncRead + Unpin) -> Vec<u8> {
+    let mut rest = Vec::new();
+    drop(tokio::time::timeout(Duration::from_secs(5), stream.read_to_end(&mut rest)).await.expect("it is closed"));
+    rest
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_revoked_key_loses_its_connections_and_gets_no_new_one() {
+    let sandbox = Sandbox::new(TRINE);
+    done(&sandbox, "cert authority");
+    let make =
+        |what: &str| done(&sandbox, &format!("cert {what}")).printed.split_once("\nkey ").unwrap().1.trim().to_owned();
+    let keys =
+        ["client billing --out stolen.pem", "node node3", "node node2", "node node1", "client billing"].map(make);
+    let revoke = |file: &str, keys: &[String]| {
+        let text = format!("revoked = {keys:?}\n[identity.billing]\nmay = [\"queue:* *\", \"node:metrics\"]\n");
+        std::fs::write(sandbox.folder().join(file), text).unwrap();
+    };
+    let nodes = [(1, "access.toml"), (2, "access.toml"), (3, "own.toml")].map(|(node, file)| {
+        revoke(file, &[]);
+        sandbox.serve(node, &["--tls-dir", &format!("node{node}.pem"), "--tls-peer", "demand", "--access", file])
+    });
+    let first = sandbox.endpoints(&[1]);
+    let status = |file: &str| sandbox.run(["status", "--endpoints", &first, "--tls-dir", file]);
+    let ready = async || Some(status("stolen.pem")).filter(|ended| ended.code == 0);
+    let printed = wait::until("three nodes that are ready", READY_WITHIN, ready).await.printed;
+    assert!(printed.contains("without TLS: none") && printed.contains("of node1, node2, node3: sha256:"), "{printed}");
+
+    let [stolen, own] = ["stolen.pem", "billing.pem"].map(|file| Tls::read(&sandbox.folder().join(file)).unwrap());
+    let open = async |tls: &Tls, port, bytes: &[u8]| {
+        let mut stream = tls.handshake(TcpStream::connect(sandbox.address(port, 1)).await.unwrap()).await.unwrap();
+        stream.write_all(bytes).await.unwrap();
+        stream.read_u8().await.unwrap();
+        stream
+    };
+    let native = open(&stolen, CLIENT, &Hello::client("thief", Bytes::new()).to_frame().to_bytes().unwrap()).await;
+    let probe = b"GET /healthz HTTP/1.1\r\nhost: localhost\r\n\r\n";
+    let (web, mut kept) = (open(&stolen, QUEUE_HTTP, probe).await, open(&own, QUEUE_HTTP, probe).await);
+    revoke("access.toml", &keys[..2]);
+    let is_told = |node: &Process| node.printed().contains("node3 of cluster main is revoked");
+    let has_changed = |node: &Process| node.printed().contains("access file changed");
+    wait::until("the new file", READY_WITHIN, async || nodes[..2].iter().all(has_changed).then_some(())).await;
+    rest_of(native).await;
+    rest_of(web).await;
+    kept.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").await.unwrap();
+    assert!(
+        String::from_utf8_lossy(&rest_of(kept).await).contains("trine_exposed 0"),
+        "another key of billing goes on"
+    );
+    wait::until("node3 to be refused", READY_WITHIN, async || nodes.iter().all(is_told).then_some(())).await;
+    assert!(status("stolen.pem").printed.contains("is revoked"));
+    let asked = sandbox.run(["access", "refusals", "--endpoints", &first, "--tls-dir", "billing.pem"]);
+    assert!(asked.printed.contains("node1 refused: Forbidden"), "{}", asked.printed);
+    assert!(status("billing.pem").printed.contains("the access files differ"));
+    assert_eq!(sandbox.run(["cert", "show", "stolen.pem", "--access", "access.toml"]).code, 4);
+
+    revoke("access.toml", &["a typo".to_owned()]);
+    let metrics =
+        async |tls| http::over_tls(tls, sandbox.address(QUEUE_HTTP, 1), "GET", "/metrics", "", "").await.unwrap();
+    wait::until("the metric of a wrong file", READY_WITHIN, async || {
+        metrics(&own).await.text().contains("trine_file_unusable{file=\"access\"} 1").then_some(())
+    })
+    .await;
+    assert!(metrics(&stolen).await.detail(403).contains("is revoked"));
 }

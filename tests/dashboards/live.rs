@@ -44,6 +44,8 @@ const QUIET: &[(&str, &str)] = &[
     ("Writes that wait for the log", "a scrape seldom sees a write that waits"),
     ("Short of room", "the nodes of the run have room"),
     ("Clock ahead of other nodes", "the nodes of the run share one clock"),
+    ("Open to other machines", "the nodes listen on loopback"),
+    ("Unusable files", "no file changes"),
     ("Clock jumps", "nobody sets that clock or pauses the machine"),
 ];
 

@@ -94,6 +94,7 @@ impl Fake {
             outside: String::new(),
             level: 1,
             build: trine_protocol::build::Build::default(),
+            security: Box::default(),
         };
         Self(Arc::new(Mutex::new(World {
             status,

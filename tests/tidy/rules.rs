@@ -55,7 +55,7 @@ pub(super) const LAYERS: &[Layers] = &[
             ("rest", &["gateway", "tls", "metrics", "clock"]),
             ("server", &["access", "transport", "rest", "gateway", "tls", "metrics", "clock", "config"]),
             ("inputs", &["access", "transport", "rest"]),
-            ("cli", &["access", "config", "server", "rest", "metrics", "clock", "printable"]),
+            ("cli", &["access", "config", "server", "rest", "tls", "metrics", "clock", "printable"]),
         ],
     },
 ];

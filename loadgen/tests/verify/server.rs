@@ -176,5 +176,6 @@ fn status(inner: &Inner) -> NodeStatus {
         outside: String::new(),
         level: 1,
         build: trine_protocol::build::Build::default(),
+        security: Box::default(),
     }
 }

@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
+use super::fields::Fields;
 use super::{Certificate, Certificates};
 
 /// Most bytes of a file: far more than any chain has, so that a wrong path is noticed.
@@ -71,7 +72,8 @@ impl Files {
         if let Some(trusted) = &self.authorities {
             authorities = parse(trusted)?;
         }
-        if chain.is_empty() {
+        // The file of an authority may have a link to the one before it, which is nobody's own certificate.
+        if chain.iter().all(|certificate| Fields::read(certificate).is_ok_and(|fields| fields.is_authority)) {
             return Certificates::new(authorities, None);
         }
         let key = PrivateKeyDer::from_pem_slice(&self.key)

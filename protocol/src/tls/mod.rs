@@ -22,7 +22,7 @@
 //!
 //! # Caveats
 //! - A connection outlives the certificates with which it was made.
-//! - No certificate can be revoked. It ends by itself, or with its authority.
+//! - Only nodes know which keys are revoked. For a client, a certificate ends by itself or with its authority.
 
 mod certificate;
 mod client;
@@ -124,23 +124,31 @@ impl Certificates {
     /// # Errors
     /// A sentence that says what is wrong.
     pub fn judge(&self, shown: &[CertificateDer<'_>], side: Side, now: u64) -> Result<Identity, String> {
+        let identity = Certificate::read(shown.first().ok_or("no certificate was shown")?)?.identity()?;
+        self.verify(&identity.to_string(), shown, side, now)?;
+        match self.own() {
+            Some(own) if own.cluster != identity.cluster => {
+                Err(format!("the certificate of {identity} is not of this cluster, {}", own.cluster))
+            }
+            _ => Ok(identity),
+        }
+    }
+
+    /// Checks dates, purpose and signatures, and no name. `owner` is what the error calls the other side.
+    ///
+    /// # Errors
+    /// A sentence that says what is wrong.
+    pub fn verify(&self, owner: &str, shown: &[CertificateDer<'_>], side: Side, now: u64) -> Result<(), String> {
         let (leaf, others) = shown.split_first().ok_or("no certificate was shown")?;
         let certificate = Certificate::read(leaf)?;
-        let identity = certificate.identity()?;
-        let wrong = |why: &str| Err(format!("the certificate of {identity} {why}"));
+        let wrong = |why: &str| Err(format!("the certificate of {owner} {why}"));
         if now >= certificate.ends {
             return wrong(&format!("ended on {}", date(certificate.ends)));
         }
         if now < certificate.begins {
             return wrong(&format!("begins on {}: is a clock wrong?", date(certificate.begins)));
         }
-        if let Err(error) = self.check_signatures(leaf, others, side, now) {
-            return wrong(&explained(&error, side));
-        }
-        match self.own() {
-            Some(own) if own.cluster != identity.cluster => wrong(&format!("is not of this cluster, {}", own.cluster)),
-            _ => Ok(identity),
-        }
+        self.check_signatures(leaf, others, side, now).or_else(|error| wrong(&explained(&error, side)))
     }
 
     fn check_signatures(

@@ -39,7 +39,7 @@ fn defaults(frame: &Frame) -> usize {
         (Kind::Response, Some(Command::Acquire | Command::Renew)) => 2,
         (Kind::Response, Some(Command::Release)) => 1,
         (Kind::Response, Some(Command::Get)) => 1,
-        (Kind::Response, Some(Command::Status)) => 4,
+        (Kind::Response, Some(Command::Status)) => 5,
         (Kind::Error | Kind::Goodbye, _) => 2,
         (Kind::Hello, _) => 1,
         (Kind::Push, _) if matches!(Push::decode(frame.command, &frame.body), Ok(Some(Push::Pushed(_)))) => 1,

@@ -253,7 +253,7 @@ fn every_struct_and_enum_is_described_as_it_is() {
     }
     fields! {
         RequestHeader Hello Welcome Limits Error
-        cluster::Status cluster::NodeStatus cluster::NodeAddresses cluster::GroupStatus cluster::OpenSession
+        cluster::Status cluster::NodeStatus cluster::Security cluster::NodeAddresses cluster::GroupStatus cluster::OpenSession
         cluster::SessionOpened cluster::KeepAlive cluster::Kept cluster::Reshape cluster::Reshaped cluster::NewNode
         cluster::Transfer cluster::Transferring cluster::Backup cluster::BackupBegun cluster::BackupRead cluster::BackupPart
         cluster::BackupStands cluster::ListRefusals cluster::RefusalsListed cluster::RefusalView build::Build
@@ -328,7 +328,7 @@ fn fits(documented: &str, found: Type) -> bool {
             matches!(found, Type::Array(_))
         }
         "`IfToken`" | "`Previous`" | "`HolderView`" | "`WaiterView`" | "`Got`" | "`CopyLease`" | "`HomeView`"
-        | "`Limits`" | "`Version`" | "`NewNode`" | "`BackupStands`" | "`Build`" => {
+        | "`Limits`" | "`Version`" | "`NewNode`" | "`BackupStands`" | "`Build`" | "`Security`" => {
             matches!(found, Type::Array(_))
         }
         list if list.starts_with("list of ") => matches!(found, Type::Array(_)),

@@ -405,5 +405,11 @@ fn status() -> NodeStatus {
         outside: String::new(),
         level: 2,
         build: Build { level_min: 1, level_max: 2, version: "0.1.1".into() },
+        security: Box::new(trine_protocol::cluster::Security {
+            warning: String::new(),
+            access_digest: "sha256:9f".into(),
+            has_certificate: true,
+            plain_peers: 1,
+        }),
     }
 }

@@ -121,7 +121,7 @@ impl Plan {
                 [&node.queue_http, &node.lock_http, &node.cache_http].map(|at| format!("{scheme}://{at}"));
             out += &row([&node.name, &queue, &lock, &cache, &node.client, &node.peer]);
         }
-        if self.all_interfaces {
+        if self.all_interfaces && !self.secure {
             out += "\nThe nodes listen on all interfaces: whoever reaches one of these ports can use the cluster.\n";
         }
         let http = &self.nodes[0].queue_http;
@@ -190,6 +190,10 @@ fn arguments(node: &Node, members: &[String], args: &UpArgs, cluster_id: u64) ->
         flag("--access", &access.to_string_lossy());
     }
     flag("--log-format", "text");
+    if args.all_interfaces {
+        // The announcement says it once for all nodes.
+        out.push("--insecure".into());
+    }
     if args.redirect_locks {
         out.push("--redirect-locks".into());
     }

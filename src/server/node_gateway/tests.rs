@@ -42,7 +42,12 @@ fn bench() -> Bench {
         credentials: Bytes::new(),
         build: Build::default(),
     };
-    let node = NodeInfo { identity: Arc::new(identity), joins: false, roster: watch::channel(Roster::default()).1 };
+    let node = NodeInfo {
+        identity: Arc::new(identity),
+        joins: false,
+        roster: watch::channel(Roster::default()).1,
+        protection: Protection::default(),
+    };
     let gateway =
         NodeGateway::new(node, ring.clone(), groups, Arc::clone(&lines), Arc::clone(&replies), Arc::default(), None);
     Bench { gateway, inboxes, health, lines, replies, ring }

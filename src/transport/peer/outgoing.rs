@@ -15,6 +15,7 @@
 //!   [`Silence::ping_every`], and the other side must answer it. Its number is the sender's wall clock.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
@@ -89,6 +90,8 @@ pub struct Outbox {
 struct PeerQueue {
     address: String,
     sender: mpsc::Sender<Queued>,
+    /// Whether the peer is connected without TLS.
+    is_plain: Arc<AtomicBool>,
 }
 
 impl Outbox {
@@ -115,13 +118,20 @@ impl Outbox {
                 continue;
             }
             let (sender, queue) = mpsc::channel(QUEUE_MESSAGES_MAX);
-            queues.insert(node, PeerQueue { address: address.clone(), sender });
+            let is_plain = Arc::default();
+            queues.insert(node, PeerQueue { address: address.clone(), sender, is_plain: Arc::clone(&is_plain) });
             let connected = metrics::peer_connected(node.as_str());
             let dialer = self.dialer.clone();
             let silence = Silence::default();
-            senders.push(PeerSender { node, address, queue, connected, silence, dialer, had_tls: false });
+            senders.push(PeerSender { node, address, queue, connected, silence, dialer, had_tls: false, is_plain });
         }
         senders
+    }
+
+    /// The number of peers that are connected without TLS.
+    pub(crate) fn plain_peers(&self) -> usize {
+        let queues = self.queues.read().unwrap_or_else(PoisonError::into_inner);
+        queues.values().filter(|queue| queue.is_plain.load(Ordering::Relaxed)).count()
     }
 
     /// Queues a message, or drops it.
@@ -150,6 +160,7 @@ pub struct PeerSender {
     dialer: Dialer,
     /// Whether the peer has spoken TLS since this node started.
     had_tls: bool,
+    is_plain: Arc<AtomicBool>,
 }
 
 /// Why a connection to a peer ended or failed.
@@ -191,9 +202,11 @@ impl PeerSender {
                     tracing::info!(peer = %self.node, address = self.address, "connected to peer");
                     pause = PAUSE_MIN;
                     self.connected.set(1.0);
+                    self.is_plain.store(!self.had_tls, Ordering::Relaxed);
                     let news = (build.level_max >= NEWS_LEVEL).then(|| handler.news());
                     let end = self.converse(connection, &handler, news, &close).await;
                     self.connected.set(0.0);
+                    self.is_plain.store(false, Ordering::Relaxed);
                     match end {
                         Ok(()) => return,
                         Err(broken) => broken,

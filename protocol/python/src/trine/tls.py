@@ -143,7 +143,7 @@ def _load(path: Path) -> Loaded:
         # In a file for everything, the authority is the one that has signed itself.
         apart = files[0].name == "ca.crt"
         authorities = [pem for certificate, pem in first if apart or certificate.is_root]
-        chain = [certificate for certificate, _ in (others[0] if others else [] if apart else first) if not certificate.is_root]
+        chain = [certificate for certificate, _ in (others[0] if others else [] if apart else first) if not certificate.is_authority]
         if not authorities:
             raise ValueError("there is no certificate of an authority")
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -173,6 +173,7 @@ class _Certificate(NamedTuple):
     """What `ssl` does not tell about a certificate of one's own."""
 
     names: list[str]
+    is_authority: bool
     is_root: bool
 
     @classmethod
@@ -188,7 +189,7 @@ class _Certificate(NamedTuple):
                 names = [content.decode("ascii") for tag, content in inside if tag == _DNS_NAME]
             if parts[0][1] == _BASIC_CONSTRAINTS:
                 is_authority = bool(inside) and inside[0][0] == _BOOLEAN and inside[0][1] != b"\0"
-        return cls(names, is_authority and fields[2] == fields[4])
+        return cls(names, is_authority, is_authority and fields[2] == fields[4])
 
 
 def _parts(der: bytes) -> list[tuple[int, bytes]]:

@@ -370,6 +370,21 @@ class Build(NamedTuple):
     version: str
 
 
+class Security(NamedTuple):
+    """A part of other messages.
+
+    warning: What other machines can do on ports that do not demand TLS; empty if there is none, or with --insecure.
+    access_digest: SHA-256 of the access file that counts; empty if the node has none.
+    has_certificate: Whether the node has a certificate.
+    plain_peers: Nodes to which it is connected without TLS.
+    """
+
+    warning: str
+    access_digest: str
+    has_certificate: bool
+    plain_peers: int
+
+
 class NodeStatus(NamedTuple):
     """The answer to Status.
 
@@ -385,6 +400,7 @@ class NodeStatus(NamedTuple):
     outside: Why the node is not part of the cluster; empty if it is.
     level: The cluster's feature level, as this node knows it; 0 if the node does not report it.
     build: What the node's program can read.
+    security: How the node is protected.
     """
 
     node: str
@@ -398,6 +414,7 @@ class NodeStatus(NamedTuple):
     outside: str = ""
     level: int = 0
     build: Build = Build(0, 0, "")
+    security: Security = Security("", "", False, 0)
 
 
 class OpenSession(NamedTuple):
@@ -2530,7 +2547,8 @@ READERS[Welcome] = struct(Welcome, integer, text, integer, integer, integer, REA
 READERS[NodeAddresses] = struct(NodeAddresses, text, text, text, text, case)
 READERS[GroupStatus] = struct(GroupStatus, integer, case, integer, optional(text), optional(text), integer, integer, integer, boolean, boolean, text, listed(text), listed(text), text, text)
 READERS[Build] = struct(Build, integer, integer, text)
-READERS[NodeStatus] = struct(NodeStatus, text, integer, integer, text, integer, listed(READERS[NodeAddresses]), listed(READERS[GroupStatus]), integer, text, integer, READERS[Build])
+READERS[Security] = struct(Security, text, text, boolean, integer)
+READERS[NodeStatus] = struct(NodeStatus, text, integer, integer, text, integer, listed(READERS[NodeAddresses]), listed(READERS[GroupStatus]), integer, text, integer, READERS[Build], READERS[Security])
 READERS[OpenSession] = struct(OpenSession, integer, integer)
 READERS[SessionOpened] = struct(SessionOpened, integer, integer)
 READERS[KeepAlive] = struct(KeepAlive, integer)

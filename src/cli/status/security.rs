@@ -1,0 +1,60 @@
+//! What `trine status` says about the protection of the nodes. Of a plain cluster on loopback it says nothing.
+
+use std::collections::BTreeMap;
+
+use trine_protocol::cluster::Security;
+
+use crate::printable::escaped;
+
+/// The lines for these nodes.
+pub(super) fn lines(nodes: &[(&str, &Security)]) -> Vec<String> {
+    let open = nodes.iter().filter(|(_, security)| !security.warning.is_empty());
+    let open = open.map(|(node, security)| format!("{node} is open: {}", security.warning));
+    open.chain(plain_peers(nodes)).chain(access_files(nodes)).map(|line| escaped(&line).to_string()).collect()
+}
+
+fn plain_peers(nodes: &[(&str, &Security)]) -> Option<String> {
+    let plain = nodes.iter().filter(|(_, security)| security.plain_peers > 0);
+    let plain: Vec<_> = plain.map(|(node, security)| format!("{} from {node}", security.plain_peers)).collect();
+    let count = if plain.is_empty() { "none".to_owned() } else { plain.join(", ") };
+    let matters = nodes.iter().any(|(_, security)| security.has_certificate);
+    matters.then(|| format!("connections between nodes without TLS: {count}"))
+}
+
+fn access_files(nodes: &[(&str, &Security)]) -> Vec<String> {
+    let mut files: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for (node, security) in nodes {
+        files.entry(&security.access_digest).or_default().push(node);
+    }
+    if files.keys().all(|digest| digest.is_empty()) {
+        return Vec::new();
+    }
+    let differ = (files.len() > 1).then(|| "the access files differ: put the same one on every node".to_owned());
+    let lines = files.into_iter().map(|(digest, nodes)| {
+        format!("access file of {}: {}", nodes.join(", "), if digest.is_empty() { "none" } else { digest })
+    });
+    lines.chain(differ).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_what_matters_is_said() {
+        let plain = Security { plain_peers: 1, ..Security::default() };
+        assert_eq!(lines(&[("a", &plain), ("b", &plain)]), [""; 0]);
+        let closed = Security { has_certificate: true, access_digest: "sha256:1".into(), ..Security::default() };
+        let same = ["connections between nodes without TLS: none", "access file of a, b: sha256:1"];
+        assert_eq!(lines(&[("a", &closed), ("b", &closed)]), same);
+        let open = Security { warning: "any\nbody".into(), ..plain };
+        let mixed = [
+            "b is open: any\\nbody",
+            "connections between nodes without TLS: 1 from b",
+            "access file of b: none",
+            "access file of a: sha256:1",
+            "the access files differ: put the same one on every node",
+        ];
+        assert_eq!(lines(&[("a", &closed), ("b", &open)]), mixed);
+    }
+}

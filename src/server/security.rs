@@ -1,0 +1,155 @@
+//! What a node says about its own protection: in its log, in its metrics and in its status.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio_util::sync::CancellationToken;
+use trine_protocol::cluster::Security;
+
+use crate::access::Access;
+use crate::config::{ServeConfig, TlsMode};
+use crate::metrics;
+use crate::tls::Port;
+use crate::transport::Outbox;
+
+use super::ports::Ports;
+
+/// Time between two warnings, so that a log that has lost its beginning has one too.
+const WARN_EVERY: Duration = Duration::from_secs(3_600);
+
+/// Knows how a node is protected.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Protection {
+    warning: Option<String>,
+    has_certificate: bool,
+    access: Option<Arc<Access>>,
+    outbox: Outbox,
+}
+
+impl Protection {
+    pub(super) fn new(config: &ServeConfig, ports: &Ports, access: &Arc<Access>, outbox: &Outbox) -> Self {
+        // The addresses as they are bound, as the name of a host may stand for loopback.
+        let http = ports.http.iter().map(|listener| (Port::Http, listener));
+        let all = [(Port::Peer, &ports.peer), (Port::Client, &ports.client)].into_iter().chain(http);
+        let bound: Vec<_> = all.filter_map(|(port, listener)| Some((port, listener.local_addr().ok()?))).collect();
+        Self {
+            warning: warning(config, &bound),
+            has_certificate: config.tls_dir.is_some(),
+            access: Some(Arc::clone(access)),
+            outbox: outbox.clone(),
+        }
+    }
+
+    pub(super) fn status(&self) -> Security {
+        Security {
+            warning: self.warning.clone().unwrap_or_default(),
+            access_digest: self.access.as_ref().and_then(|access| access.digest()).unwrap_or_default(),
+            has_certificate: self.has_certificate,
+            plain_peers: u32::try_from(self.outbox.plain_peers()).unwrap_or(u32::MAX),
+        }
+    }
+
+    /// Warns of open ports now and each hour, until `close`.
+    pub(super) async fn warn(self, close: CancellationToken) {
+        let Some(warning) = self.warning else { return };
+        metrics::node().exposed.set(1.0);
+        close.run_until_cancelled(every(WARN_EVERY, || tracing::warn!("{warning}"))).await;
+    }
+}
+
+async fn every(period: Duration, mut act: impl FnMut()) {
+    loop {
+        act();
+        tokio::time::sleep(period).await;
+    }
+}
+
+/// The worst that other machines can do on the ports that do not demand TLS, and what closes them.
+fn warning(config: &ServeConfig, bound: &[(Port, SocketAddr)]) -> Option<String> {
+    let has_secret = !config.credentials.reveal().is_empty();
+    let (mut flags, mut harms) = (Vec::new(), Vec::new());
+    for (port, address) in bound {
+        let (flag, mode) = match port {
+            Port::Peer => ("--tls-peer demand", config.tls_peer),
+            Port::Client => ("--tls-client demand", config.tls_client),
+            Port::Http => ("--tls-http demand", config.tls_http),
+        };
+        if config.insecure || mode == TlsMode::Demand || address.ip().to_canonical().is_loopback() {
+            continue;
+        }
+        flags.push(flag);
+        harms.push(match port {
+            Port::Peer | Port::Client if has_secret => {
+                (3, format!("anybody on the way to {address} can read and change what is sent, the secret too"))
+            }
+            Port::Peer => {
+                (0, format!("anybody who reaches {address} can pose as a node, and read, change and delete all data"))
+            }
+            _ if config.access.is_some() => {
+                (2, format!("anybody who reaches {address} can do what the access file does not refuse, in clear"))
+            }
+            _ => (1, format!("anybody who reaches {address} can read, change and delete all data")),
+        });
+    }
+    let (_, worst) = harms.into_iter().min()?;
+    flags.dedup();
+    let certificates = if config.tls_dir.is_some() { "" } else { "--tls-dir and " };
+    Some(format!("{worst}: set {certificates}{}, or --insecure if this is meant", flags.join(" ")))
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    #[derive(Parser)]
+    struct Line {
+        #[command(flatten)]
+        serve: crate::config::ServeArgs,
+    }
+
+    fn warned(flags: &str, ports: &[Port], address: &str) -> Option<String> {
+        let line = format!("serve --node node1 --member node1,a:1,a:2,a:3 --data-dir d {flags}");
+        let config = ServeConfig::new(Line::parse_from(line.split_whitespace()).serve).unwrap();
+        warning(&config, &ports.iter().map(|port| (*port, address.parse().unwrap())).collect::<Vec<_>>())
+    }
+
+    #[test]
+    fn a_port_off_loopback_is_warned_of_until_it_demands_tls() {
+        let all = &[Port::Peer, Port::Client, Port::Http][..];
+        for (flags, ports, words) in [
+            ("", all, "pose as a node"),
+            ("--tls-dir d", all, "set --tls-peer demand --tls-client demand --tls-http demand, or"),
+            ("--credentials s", all, "can read, change and delete all data: set --tls-dir and"),
+            ("--credentials s", &all[..2], "the secret too"),
+            ("--access f", &all[1..], "access file"),
+            ("--tls-dir d --tls-peer demand --tls-client demand", all, "set --tls-http demand, or"),
+        ] {
+            let warning = warned(flags, ports, "0.0.0.0:1").unwrap();
+            assert!(warning.contains(words), "{flags}: {warning}");
+        }
+        let closed = "--tls-dir d --tls-peer demand --tls-client demand --tls-http demand";
+        for (flags, address) in [("", "127.0.0.1:1"), ("", "[::1]:1"), ("--insecure", "[::]:1"), (closed, "[::]:1")] {
+            assert_eq!(warned(flags, all, address), None, "{flags} on {address}");
+        }
+    }
+
+    #[tokio::test]
+    async fn the_warning_comes_at_once_and_again() {
+        let mut times = 0;
+        every(WARN_EVERY, || times += 1).now_or_never();
+        assert_eq!(times, 1);
+        let enough = CancellationToken::new();
+        let count = || {
+            times += 1;
+            if times == 4 {
+                enough.cancel();
+            }
+        };
+        enough.run_until_cancelled(every(Duration::from_millis(1), count)).await;
+        assert!(times >= 4);
+    }
+}
