@@ -15,8 +15,6 @@
 //! - The generator shares the machine with the nodes, so compare the rates only with each other.
 //! - Memory is resident memory: it includes pages that the allocator keeps, but not the page cache.
 
-mod cluster;
-mod memory;
 mod report;
 mod work;
 
@@ -27,10 +25,10 @@ use std::time::Duration;
 use clap::Args;
 
 use crate::clock;
+use crate::cluster::{Cluster, Setup};
 use crate::failure::Failure;
 use crate::measurements::per_second;
 
-use cluster::Cluster;
 use report::{Report, Step};
 use work::Work;
 
@@ -78,7 +76,8 @@ pub(crate) struct Arguments {
 
 /// Runs all steps and prints the report. The exit code is 1 if a message is missing.
 pub(crate) async fn main(arguments: &Arguments) -> Result<ExitCode, Failure> {
-    let mut cluster = Cluster::start(arguments).await?;
+    let Arguments { trine, data_dir, port_offset, memory_mb, .. } = arguments.clone();
+    let mut cluster = Cluster::start(&Setup { trine, data_dir, port_offset, memory_mb, secure: false }).await?;
     let mut report = Report::new(arguments, &cluster);
     let work = Work::connect(arguments, &cluster).await?;
     report.shallow = work.shallow(SHALLOW_MESSAGES.min(arguments.messages), SHALLOW_ROUNDS).await?;
@@ -92,7 +91,7 @@ pub(crate) async fn main(arguments: &Arguments) -> Result<ExitCode, Failure> {
     let started = clock::now();
     drop(work);
     cluster.stop().await?;
-    cluster.restart(arguments).await?;
+    cluster.restart().await?;
     let took = started.elapsed();
     let work = Work::connect(arguments, &cluster).await?;
     report.record(Step::Restart, &cluster, took, 0.0);

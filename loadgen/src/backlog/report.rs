@@ -7,8 +7,8 @@ use std::time::Duration;
 use serde_json::json;
 
 use super::Arguments;
-use super::cluster::{Cluster, Footprint};
 use super::work::Rates;
+use crate::cluster::{Cluster, Footprint};
 
 const MIB: f64 = 1024.0 * 1024.0;
 /// The disk space has shrunk when it is at most this multiple of what it was at the start.

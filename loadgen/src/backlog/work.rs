@@ -15,7 +15,7 @@ use crate::native;
 use crate::tag::Tag;
 
 use super::Arguments;
-use super::cluster::Cluster;
+use crate::cluster::Cluster;
 
 /// Messages that one dequeue asks for.
 const BATCH: u32 = 16;

@@ -1,12 +1,16 @@
 //! The systems of each row: Trine and its peers, each with the work that it runs.
 
 use std::future::Future;
+use std::io;
 use std::pin::Pin;
+use std::time::Duration;
 
 use crate::failure::Failure;
 
 use super::Arguments;
+use super::clusters::Clusters;
 use super::figures::Sample;
+use super::limit;
 use super::meter::Meter;
 use super::peers::copies::TrineCopies;
 use super::peers::etcd::Etcd;
@@ -27,8 +31,8 @@ pub(super) struct Contender {
     pub(super) name: &'static str,
     /// What its answer means: where the data is, and whether it was flushed to disk.
     pub(super) durability: &'static str,
-    /// Runs the row once. The run number makes the names of the run unique.
-    pub(super) trial: Box<dyn Fn(Meter, u64) -> Trial + Send>,
+    /// Runs the row once, for so long. The run number makes the names of the run unique.
+    pub(super) trial: Box<dyn Fn(Duration, u64) -> Trial + Send>,
 }
 
 /// The name of a system, and what its answer means.
@@ -37,6 +41,10 @@ type Title = (&'static str, &'static str);
 const TRINE: Title = ("Trine x3", "majority, flushed");
 const COPIES: Title = ("Trine x3, copies", "majority, flushed");
 const NO_COPIES: Title = ("Trine x3, no copies", "the same");
+const BASELINE: Title = ("Trine x3, baseline", "the same");
+const SECURE: Title = ("Trine x3, TLS", "the same");
+const SYNC: Title = ("one fdatasync", "one file, flushed");
+const ROUND_TRIP: Title = ("one round trip", "loopback, not on disk");
 const ETCD: Title = ("etcd x3", "majority, flushed");
 const NATS: Title = ("NATS JetStream x3", "majority, not flushed");
 const RABBIT: Title = ("RabbitMQ quorum x3", "majority, flushed");
@@ -44,19 +52,40 @@ const REDIS: Title = ("Redis x1, in memory", "one process, not on disk");
 const REDIS_ALWAYS: Title = ("Redis x1, fsync always", "one process, flushed");
 
 impl Contender {
-    fn new(title: Title, trial: impl Fn(Meter, u64) -> Trial + Send + 'static) -> Self {
+    fn new(title: Title, trial: impl Fn(Duration, u64) -> Trial + Send + 'static) -> Self {
         Self { name: title.0, durability: title.1, trial: Box::new(trial) }
+    }
+
+    fn limit(title: Title, measure: impl Fn(Duration) -> io::Result<Sample> + Send + 'static) -> Self {
+        // Blocking is harmless: nothing else runs in this process meanwhile.
+        Self::new(title, move |seconds, _| {
+            let failed = |error: io::Error| Failure { name: "limit", unknown: false, text: error.to_string() };
+            Box::pin(std::future::ready(measure(seconds).map_err(failed)))
+        })
+    }
+
+    fn trine(title: Title, trine: Trine, row: &'static Row) -> Self {
+        match row.kind {
+            Kind::OwnLock | Kind::HotLock => Self::locks(title, trine, row),
+            Kind::Queue { .. } | Kind::Pipeline | Kind::Commit | Kind::Limit => Self::queues(title, trine, row),
+            Kind::Hit | Kind::OwnedWrite | Kind::SharedWrite => Self::store(title, trine, row),
+            Kind::CopyHit | Kind::OneCopyWrite | Kind::TwoCopiesWrite => {
+                Self::store(title, TrineCopies::new(trine), row)
+            }
+        }
     }
 
     fn locks<S: Locks + Clone>(title: Title, system: S, row: &'static Row) -> Self {
         let is_shared = row.kind == Kind::HotLock;
-        Self::new(title, move |meter, run| {
+        Self::new(title, move |seconds, run| {
+            let meter = Meter::new(seconds).of_servers(system.addresses());
             Box::pin(work::run(LockWork::new(system.clone(), meter, run, is_shared), row))
         })
     }
 
     fn queues<S: Queues + Clone>(title: Title, system: S, row: &'static Row) -> Self {
-        Self::new(title, move |meter, run| {
+        Self::new(title, move |seconds, run| {
+            let meter = Meter::new(seconds).of_servers(system.addresses());
             let system = system.clone();
             match row.kind {
                 Kind::Queue { batch } => Box::pin(work::run(BatchWork::new(system, meter, run, batch), row)),
@@ -67,7 +96,8 @@ impl Contender {
     }
 
     pub(super) fn store<S: Store + Clone>(title: Title, system: S, row: &'static Row) -> Self {
-        Self::new(title, move |meter, run| {
+        Self::new(title, move |seconds, run| {
+            let meter = Meter::new(seconds).of_servers(system.addresses());
             let system = system.clone();
             match row.kind {
                 Kind::Hit | Kind::CopyHit => Box::pin(work::run(HitWork::new(system, meter, run), row)),
@@ -82,47 +112,52 @@ impl Contender {
 }
 
 /// Trine and its peers in a row.
-pub(super) fn of(row: &'static Row, arguments: &Arguments) -> (Contender, Vec<Contender>) {
-    let trine = Trine::new(&arguments.endpoints);
+pub(super) fn of(row: &'static Row, arguments: &Arguments, clusters: &Clusters) -> (Contender, Vec<Contender>) {
+    let directory = arguments.data_dir.clone();
+    let (title, mut peers) = match row.kind {
+        Kind::CopyHit | Kind::OneCopyWrite | Kind::TwoCopiesWrite => {
+            (COPIES, vec![Contender::store(NO_COPIES, clusters.ours.clone(), row)])
+        }
+        Kind::Limit => {
+            let sync = Contender::limit(SYNC, move |seconds| limit::sync(&directory, seconds));
+            (TRINE, vec![sync, Contender::limit(ROUND_TRIP, limit::round_trip)])
+        }
+        _ if arguments.alone => (TRINE, Vec::new()),
+        _ => (TRINE, other_systems(row, arguments)),
+    };
+    for (title, cluster) in [(BASELINE, &clusters.baseline), (SECURE, &clusters.secure)] {
+        peers.extend(cluster.clone().map(|trine| Contender::trine(title, trine, row)));
+    }
+    (Contender::trine(title, clusters.ours.clone(), row), peers)
+}
+
+fn other_systems(row: &'static Row, arguments: &Arguments) -> Vec<Contender> {
     let etcd = Etcd::new(&arguments.etcd);
     let redis = Redis::new(&arguments.redis, Persistence::None);
     let always = Redis::new(&arguments.redis_aof, Persistence::Always);
     let pull = if matches!(row.kind, Kind::Queue { batch } if batch > 1) { Pull::Batch } else { Pull::Stream };
     let nats = Nats::new(&arguments.nats, pull);
     match row.kind {
-        Kind::OwnLock | Kind::HotLock => (
-            Contender::locks(TRINE, trine, row),
-            vec![
-                Contender::locks(ETCD, etcd, row),
-                Contender::locks(REDIS, redis, row),
-                Contender::locks(REDIS_ALWAYS, always, row),
-            ],
-        ),
-        Kind::Queue { .. } | Kind::Pipeline => (
-            Contender::queues(TRINE, trine, row),
-            vec![
-                Contender::queues(NATS, nats, row),
-                Contender::queues(RABBIT, Rabbit::new(&arguments.rabbit), row),
-                Contender::queues(REDIS, redis, row),
-                Contender::queues(REDIS_ALWAYS, always, row),
-            ],
-        ),
-        Kind::Hit => (Contender::store(TRINE, trine, row), vec![Contender::store(REDIS, redis, row)]),
-        Kind::OwnedWrite | Kind::SharedWrite => (
-            Contender::store(TRINE, trine, row),
-            vec![Contender::store(REDIS, redis, row), Contender::store(REDIS_ALWAYS, always, row)],
-        ),
-        Kind::CopyHit | Kind::OneCopyWrite | Kind::TwoCopiesWrite => (
-            Contender::store(COPIES, TrineCopies::new(&arguments.endpoints), row),
-            vec![Contender::store(NO_COPIES, trine, row)],
-        ),
-        Kind::Commit => (
-            Contender::queues(TRINE, trine, row),
-            vec![
-                Contender::store(ETCD, etcd, row),
-                Contender::store(REDIS_ALWAYS, always, row),
-                Contender::queues(NATS, nats, row),
-            ],
-        ),
+        Kind::OwnLock | Kind::HotLock => vec![
+            Contender::locks(ETCD, etcd, row),
+            Contender::locks(REDIS, redis, row),
+            Contender::locks(REDIS_ALWAYS, always, row),
+        ],
+        Kind::Queue { .. } | Kind::Pipeline => vec![
+            Contender::queues(NATS, nats, row),
+            Contender::queues(RABBIT, Rabbit::new(&arguments.rabbit), row),
+            Contender::queues(REDIS, redis, row),
+            Contender::queues(REDIS_ALWAYS, always, row),
+        ],
+        Kind::Hit => vec![Contender::store(REDIS, redis, row)],
+        Kind::OwnedWrite | Kind::SharedWrite => {
+            vec![Contender::store(REDIS, redis, row), Contender::store(REDIS_ALWAYS, always, row)]
+        }
+        Kind::CopyHit | Kind::OneCopyWrite | Kind::TwoCopiesWrite | Kind::Limit => Vec::new(),
+        Kind::Commit => vec![
+            Contender::store(ETCD, etcd, row),
+            Contender::store(REDIS_ALWAYS, always, row),
+            Contender::queues(NATS, nats, row),
+        ],
     }
 }

@@ -6,7 +6,7 @@ use super::rows::Row;
 pub(super) const FAILED_SHARE_MAX: f64 = 0.01;
 
 /// One run of one row on one system.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Sample {
     /// Units of the row per second.
     pub(super) rate: f64,
@@ -14,6 +14,10 @@ pub(super) struct Sample {
     pub(super) p50_ms: Option<f64>,
     /// 99th percentile of the latency in milliseconds.
     pub(super) p99_ms: Option<f64>,
+    /// Processor time of all servers for one unit, in microseconds. None if their processes cannot be read.
+    pub(super) server_us: Option<f64>,
+    /// The same for the generator with the system's client.
+    pub(super) client_us: Option<f64>,
     /// Failed operations as a share of all.
     pub(super) failed_share: f64,
     /// Messages of failed operations, one of each kind.
@@ -54,6 +58,16 @@ impl Trials {
     /// Median of the runs' 99th percentiles.
     pub(super) fn p99_ms(&self) -> Option<f64> {
         self.figure(|sample| sample.p99_ms)
+    }
+
+    /// Median of the servers' processor time for one unit.
+    pub(super) fn server_us(&self) -> Option<f64> {
+        self.figure(|sample| sample.server_us)
+    }
+
+    /// Median of the generator's processor time for one unit.
+    pub(super) fn client_us(&self) -> Option<f64> {
+        self.figure(|sample| sample.client_us)
     }
 
     /// Median of a figure. None if the system was absent or a run lacks the figure.
@@ -148,6 +162,8 @@ pub(super) mod tests {
                 rate: *rate,
                 p50_ms: Some(*p50_ms),
                 p99_ms: Some(4.0 * *p50_ms),
+                server_us: Some((3_000.0 / *rate).round()),
+                client_us: Some(5.0),
                 failed_share: *failed_share,
                 errors,
             }));
@@ -216,7 +232,7 @@ pub(super) mod tests {
     #[test]
     fn without_any_success_there_is_no_ratio() {
         let mut nothing = Trials::default();
-        nothing.add(Ok(Sample { rate: 0.0, p50_ms: None, p99_ms: None, failed_share: 0.0, errors: Vec::new() }));
+        nothing.add(Ok(Sample::default()));
         let good = trials(&[(300.0, 2.0, 0.0)]);
         assert_eq!(comparison("queue-32", good.clone(), nothing.clone()).ratio(), None);
         assert_eq!(comparison("commit-1", good.clone(), nothing.clone()).ratio(), None);

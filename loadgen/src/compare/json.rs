@@ -16,6 +16,10 @@ struct Object<'a> {
     peer_p50_ms: Option<f64>,
     peer_p99_ms: Option<f64>,
     ratio: Option<f64>,
+    ours_server_us: Option<f64>,
+    ours_client_us: Option<f64>,
+    peer_server_us: Option<f64>,
+    peer_client_us: Option<f64>,
 }
 
 /// Rounds a figure to a multiple of 1 / `unit`: further digits would differ between two runs anyway.
@@ -37,6 +41,10 @@ pub(super) fn json(comparisons: &[Comparison]) -> String {
             peer_p50_ms: rounded(comparison.theirs.p50_ms(), 1000.0),
             peer_p99_ms: rounded(comparison.theirs.p99_ms(), 1000.0),
             ratio: rounded(comparison.ratio(), 1000.0),
+            ours_server_us: rounded(comparison.ours.server_us(), 100.0),
+            ours_client_us: rounded(comparison.ours.client_us(), 100.0),
+            peer_server_us: rounded(comparison.theirs.server_us(), 100.0),
+            peer_client_us: rounded(comparison.theirs.client_us(), 100.0),
         })
         .collect();
     serde_json::to_string_pretty(&objects).expect("names and finite numbers have a JSON form")
@@ -56,8 +64,10 @@ mod tests {
         ]);
         let parsed: serde_json::Value = serde_json::from_str(&text).unwrap();
         let expected = serde_json::json!([
-            {"work": "queue-32", "ours": 300.0, "ours_p50_ms": 2.0, "ours_p99_ms": 8.002, "peer": "etcd x3", "peer_rate": 100.0, "peer_p50_ms": 8.0, "peer_p99_ms": 32.0, "ratio": 3.0},
-            {"work": "commit-1", "ours": 300.0, "ours_p50_ms": 2.0, "ours_p99_ms": 8.002, "peer": "etcd x3", "peer_rate": null, "peer_p50_ms": null, "peer_p99_ms": null, "ratio": null},
+            {"work": "queue-32", "ours": 300.0, "ours_p50_ms": 2.0, "ours_p99_ms": 8.002, "peer": "etcd x3", "peer_rate": 100.0, "peer_p50_ms": 8.0, "peer_p99_ms": 32.0, "ratio": 3.0,
+             "ours_server_us": 10.0, "ours_client_us": 5.0, "peer_server_us": 30.0, "peer_client_us": 5.0},
+            {"work": "commit-1", "ours": 300.0, "ours_p50_ms": 2.0, "ours_p99_ms": 8.002, "peer": "etcd x3", "peer_rate": null, "peer_p50_ms": null, "peer_p99_ms": null, "ratio": null,
+             "ours_server_us": 10.0, "ours_client_us": 5.0, "peer_server_us": null, "peer_client_us": null},
         ]);
         assert_eq!(parsed, expected);
     }

@@ -16,12 +16,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
+use tokio::sync::Notify;
+
 use crate::clock;
 use crate::failure::Failure;
 use crate::measurements::{Measurements, per_second};
 use crate::plan::{Pace, Plan};
 
 use super::figures::Sample;
+use super::processes::Processes;
 use super::rows::Row;
 
 /// Time for clients to create consumers, find leaders and load scripts.
@@ -45,6 +48,10 @@ const MESSAGES_MAX: usize = 8;
 pub(super) struct Meter {
     seconds: Duration,
     started: OnceLock<Instant>,
+    has_started: Notify,
+    servers: Option<Processes>,
+    /// Processor time of the servers and of the generator in the measured seconds.
+    used: OnceLock<(Option<Duration>, Duration)>,
     units: AtomicU64,
     untimed: AtomicU64,
     failed: AtomicU64,
@@ -57,12 +64,31 @@ impl Meter {
         Self {
             seconds,
             started: OnceLock::new(),
+            has_started: Notify::new(),
+            servers: None,
+            used: OnceLock::new(),
             units: AtomicU64::new(0),
             untimed: AtomicU64::new(0),
             failed: AtomicU64::new(0),
             measurements: Default::default(),
             messages: Mutex::default(),
         }
+    }
+
+    /// The same meter, which reads the processor time of the servers at these addresses.
+    pub(super) fn of_servers(self, addresses: &[String]) -> Self {
+        Self { servers: Processes::serving(addresses), ..self }
+    }
+
+    /// Reads the processor times at the start and at the end of the measured seconds.
+    pub(super) async fn watch_processors(&self) {
+        let servers = || self.servers.as_ref().and_then(Processes::processor_time);
+        self.has_started.notified().await;
+        tokio::time::sleep(self.left().saturating_sub(self.seconds)).await;
+        let (servers_before, own_before) = (servers(), clock::processor_time());
+        tokio::time::sleep(self.left()).await;
+        let of_servers = servers().zip(servers_before).map(|(after, before)| after.saturating_sub(before));
+        self.used.get_or_init(|| (of_servers, clock::processor_time().saturating_sub(own_before)));
     }
 
     /// The generator's plan for a row.
@@ -82,8 +108,15 @@ impl Meter {
 
     /// Time until the end of the measured seconds. The first call starts the warm-up.
     pub(super) fn left(&self) -> Duration {
-        let started = self.started.get_or_init(clock::now);
-        (WARM_UP + self.seconds).saturating_sub(started.elapsed())
+        self.left_at(clock::now())
+    }
+
+    fn left_at(&self, now: Instant) -> Duration {
+        let started = self.started.get_or_init(|| {
+            self.has_started.notify_one();
+            now
+        });
+        (WARM_UP + self.seconds).saturating_sub(now - *started)
     }
 
     /// Whether the measured seconds are over.
@@ -98,14 +131,15 @@ impl Meter {
         units: u64,
         operation: impl Future<Output = Result<(), Failure>>,
     ) -> bool {
-        let left = self.left();
         let started = clock::now();
+        let left = self.left_at(started);
         let result = in_time(operation).await;
+        let ended = clock::now();
         match &result {
-            Ok(()) if self.is_measured() => {
+            Ok(()) if self.is_measured(ended) => {
                 self.units.fetch_add(units, Ordering::Relaxed);
                 let shard = &self.measurements[usize::try_from(worker).unwrap_or(0) % SHARDS];
-                shard.lock().expect("nobody panics with it held").record(MEASURED, started.elapsed(), Ok(()));
+                shard.lock().expect("nobody panics with it held").record(MEASURED, ended - started, Ok(()));
             }
             Ok(()) => {}
             Err(failure) => self.fail(failure, left),
@@ -115,7 +149,7 @@ impl Meter {
 
     /// Counts units of an operation whose time is not measured.
     pub(super) fn count(&self, units: u64) {
-        if self.is_measured() {
+        if self.is_measured(clock::now()) {
             self.units.fetch_add(units, Ordering::Relaxed);
             self.untimed.fetch_add(1, Ordering::Relaxed);
         }
@@ -125,7 +159,7 @@ impl Meter {
     /// if the operation was stuck. Otherwise a system that stops answering would only look slow.
     pub(super) fn fail(&self, failure: &Failure, left: Duration) {
         let was_stuck = self.is_over() && left >= STALLED;
-        if !self.is_measured() && !was_stuck {
+        if !self.is_measured(clock::now()) && !was_stuck {
             return;
         }
         self.failed.fetch_add(1, Ordering::Relaxed);
@@ -135,8 +169,8 @@ impl Meter {
         }
     }
 
-    fn is_measured(&self) -> bool {
-        let left = self.left();
+    fn is_measured(&self, now: Instant) -> bool {
+        let left = self.left_at(now);
         !left.is_zero() && left <= self.seconds
     }
 
@@ -153,8 +187,12 @@ impl Meter {
         };
         let done = measurements.done() + load(&self.untimed);
         let failed = load(&self.failed);
+        let units = load(&self.units);
+        let per_unit_us = |used: Duration| (units > 0).then(|| used.as_secs_f64() * 1e6 / units as f64);
         Sample {
-            rate: per_second(load(&self.units), self.seconds),
+            rate: per_second(units, self.seconds),
+            server_us: self.used.get().and_then(|(servers, _)| per_unit_us((*servers)?)),
+            client_us: self.used.get().and_then(|(_, own)| per_unit_us(*own)),
             p50_ms: latency_ms(0.5),
             p99_ms: latency_ms(0.99),
             failed_share: failed as f64 / (done + failed).max(1) as f64,

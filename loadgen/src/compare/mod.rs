@@ -29,6 +29,8 @@
 //!   start only those that are compared.
 //! - If a system needs less time for an operation than the generator does (cache hits, Redis in memory), the generator is most of what is
 //!   measured, and the ratio is closer to 1 than that of the servers. A generator in C with explicit pipelines gets more out of Redis.
+//! - Processor time is that of the processes that listen on a system's addresses, if these are on loopback and may be read. What
+//!   threads of the kernel do for the disk is not in it.
 //! - A closed loop slows down with the server. Compare rates and latencies only at the same number of clients.
 //! - Trine's client connects to the leader, a peer's stays with the node it was given, so Trine's may have an idle connection too.
 //!   RabbitMQ's client (lapin) has a thread for each connection; the others share the runtime's.
@@ -36,15 +38,21 @@
 //! - Redis is one process and replicates nothing, whatever it is compared with.
 
 #[cfg(feature = "peers")]
+mod clusters;
+#[cfg(feature = "peers")]
 mod contenders;
 #[cfg(any(feature = "peers", test))]
 mod figures;
 #[cfg(any(feature = "peers", test))]
 mod json;
+#[cfg(any(feature = "peers", test))]
+mod limit;
 #[cfg(feature = "peers")]
 mod meter;
 #[cfg(feature = "peers")]
 mod peers;
+#[cfg(any(feature = "peers", test))]
+mod processes;
 mod rows;
 #[cfg(feature = "peers")]
 mod run;
@@ -55,6 +63,7 @@ mod table;
 #[cfg(feature = "peers")]
 mod work;
 
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Args;
@@ -72,6 +81,24 @@ pub(crate) struct Arguments {
     /// Client addresses of Trine's nodes, separated by commas.
     #[arg(long, env = "TRINE_ENDPOINTS", value_delimiter = ',', default_value = ENDPOINTS_DEFAULT)]
     endpoints: Vec<String>,
+    /// Start a cluster with this `trine` binary, in place of the one at --endpoints.
+    #[arg(long, value_name = "FILE")]
+    trine: Option<PathBuf>,
+    /// Compare with a cluster of this earlier `trine` binary, too.
+    #[arg(long, value_name = "FILE")]
+    baseline: Option<PathBuf>,
+    /// Compare with a cluster that demands TLS from nodes and clients, too.
+    #[arg(long, requires = "trine")]
+    tls: bool,
+    /// Leave out etcd, NATS, RabbitMQ and Redis.
+    #[arg(long)]
+    alone: bool,
+    /// Directory on the disk to measure: for the row `limit`, and for the data of the clusters that are started.
+    #[arg(long, default_value = ".", value_name = "DIR")]
+    data_dir: PathBuf,
+    /// Add this to every port of the first cluster that is started; the next ones have 10 and 20 more.
+    #[arg(long, default_value_t = 700, value_parser = clap::value_parser!(u16).range(..=50_000))]
+    port_offset: u16,
     /// Client addresses of etcd's nodes, separated by commas.
     #[arg(
         long,

@@ -30,6 +30,8 @@ pub(crate) enum Kind {
     TwoCopiesWrite,
     /// Send one durable command after the other.
     Commit,
+    /// The same, beside what the disk and the loopback allow.
+    Limit,
 }
 
 /// One row of work.
@@ -135,6 +137,15 @@ pub(crate) const ROWS: &[Row] = &[
             "the write of write-two-sharers, on Trine alone; with copies, both readers must drop their copies first",
         )
     },
+    Row {
+        is_latency: true,
+        ..row(
+            "limit",
+            Kind::Limit,
+            1,
+            "the command of commit-1, beside what it cannot do without: it needs one fdatasync and two round trips",
+        )
+    },
 ];
 
 /// The row with this name.
@@ -179,6 +190,6 @@ mod tests {
         // 8 connections publish with 16 in flight on each, and as many take.
         assert_eq!(shape("queue-8x16"), (2 * 8, 16));
         let latency: Vec<_> = ROWS.iter().filter(|row| row.is_latency).map(|row| row.name).collect();
-        assert_eq!(latency, ["write-two-sharers", "commit-1", "write-one-copy", "write-two-copies"]);
+        assert_eq!(latency, ["write-two-sharers", "commit-1", "write-one-copy", "write-two-copies", "limit"]);
     }
 }

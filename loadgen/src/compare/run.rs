@@ -7,9 +7,9 @@ use crate::clock;
 use crate::failure::Failure;
 
 use super::Arguments;
+use super::clusters::Clusters;
 use super::contenders::{self, Contender};
 use super::figures::{Comparison, Sample, Trials, exit_code};
-use super::meter::Meter;
 use super::rows::{ROWS, Row};
 use super::{json, table};
 
@@ -22,11 +22,23 @@ struct Repetitions {
 
 /// Runs the chosen rows and prints the table or the JSON array.
 pub(super) async fn main(arguments: &Arguments) -> ExitCode {
+    let compared = async {
+        let clusters = Clusters::start(arguments).await?;
+        let code = compare_all(arguments, &clusters).await;
+        clusters.stop().await.map(|()| code)
+    };
+    compared.await.unwrap_or_else(|failure| {
+        eprintln!("trine-loadgen: {failure}");
+        ExitCode::FAILURE
+    })
+}
+
+async fn compare_all(arguments: &Arguments, clusters: &Clusters) -> ExitCode {
     let rows = if arguments.rows.is_empty() { ROWS.iter().collect() } else { arguments.rows.clone() };
     let repetitions = Repetitions { runs: arguments.runs, seconds: Duration::from_secs(arguments.seconds.into()) };
     let mut comparisons = Vec::new();
     for row in rows {
-        let (ours, peers) = contenders::of(row, arguments);
+        let (ours, peers) = contenders::of(row, arguments, clusters);
         match compare(row, &ours, &peers, repetitions).await {
             Ok(compared) => comparisons.extend(compared),
             Err(failure) => {
@@ -80,7 +92,7 @@ async fn compare(
 }
 
 async fn trial(contender: &Contender, seconds: Duration) -> Result<Sample, Failure> {
-    (contender.trial)(Meter::new(seconds), clock::run_number()).await
+    (contender.trial)(seconds, clock::run_number()).await
 }
 
 /// Shows the figures of a run on stderr as progress: all rows together take a quarter of an hour.
@@ -93,9 +105,10 @@ fn show(row: &Row, run: u32, repetitions: Repetitions, contender: &Contender, sa
             let shown = |ms: Option<f64>| ms.map_or_else(|| "-".into(), |ms| format!("{ms:.3}"));
             let p50 = shown(sample.p50_ms);
             let p99 = shown(sample.p99_ms);
+            let (servers, client) = (shown(sample.server_us), shown(sample.client_us));
             let failed = sample.failed_share * 100.0;
             eprintln!(
-                "{work} {run}/{runs} {name}: {:.0}/s, p50 {p50} ms, p99 {p99} ms, {failed:.2} % failed",
+                "{work} {run}/{runs} {name}: {:.0}/s, p50 {p50} ms, p99 {p99} ms, {servers} + {client} µs, {failed:.2} % failed",
                 sample.rate
             );
             for error in &sample.errors {
@@ -132,6 +145,10 @@ mod tests {
 
     impl System for Memory {
         type Connection = ();
+
+        fn addresses(&self) -> &[String] {
+            &[]
+        }
 
         async fn connect(&self, number: usize) -> Result<(), Failure> {
             self.trials.fetch_add(u64::from(number == 0), std::sync::atomic::Ordering::Relaxed);

@@ -13,6 +13,8 @@ pub(super) trait System: Send + Sync + 'static {
     /// One TCP connection, shared by the workers on it.
     type Connection: Clone + Send + Sync + 'static;
 
+    /// The addresses of its nodes.
+    fn addresses(&self) -> &[String];
     /// Opens the `number`th connection, to the nodes in turn.
     fn connect(&self, number: usize) -> impl Future<Output = Result<Self::Connection, Failure>> + Send;
 }

@@ -7,13 +7,13 @@ use super::figures::{Comparison, Trials};
 /// The table, then a note on each row, then the problems.
 pub(super) fn table(comparisons: &[Comparison]) -> String {
     let mut out = format!(
-        "{:<18} {:>11} {:>9}   {:<24} {:<26} {:>11} {:>9} {:>8}\n",
-        "work", "Trine /s", "p50 ms", "peer", "its answer means", "peer /s", "p50 ms", "ratio"
+        "{:<18} {:>11} {:>9}   {:<24} {:<26} {:>11} {:>9} {:>8} {:>15} {:>15}\n",
+        "work", "Trine /s", "p50 ms", "peer", "its answer means", "peer /s", "p50 ms", "ratio", "Trine µs", "peer µs"
     );
     for comparison in comparisons {
         let _ = writeln!(
             out,
-            "{:<18} {:>11} {:>9}   {:<24} {:<26} {:>11} {:>9} {:>8}",
+            "{:<18} {:>11} {:>9}   {:<24} {:<26} {:>11} {:>9} {:>8} {:>15} {:>15}",
             comparison.row.name,
             marked(&comparison.ours, comparison.ours.rate(), 0),
             marked(&comparison.ours, comparison.ours.p50_ms(), 3),
@@ -22,9 +22,11 @@ pub(super) fn table(comparisons: &[Comparison]) -> String {
             marked(&comparison.theirs, comparison.theirs.rate(), 0),
             marked(&comparison.theirs, comparison.theirs.p50_ms(), 3),
             ratio(comparison),
+            processor(&comparison.ours),
+            processor(&comparison.theirs),
         );
     }
-    out.push('\n');
+    out += "\nµs: processor time for one unit, of all servers + of the generator\n";
     let mut noted = "";
     for comparison in comparisons {
         if comparison.row.name != noted {
@@ -72,6 +74,11 @@ fn marked(trials: &Trials, figure: Option<f64>, digits: usize) -> String {
     figure.map_or_else(|| "-".into(), |figure| format!("{mark}{figure:.digits$}"))
 }
 
+/// Processor time for one unit: that of the servers, and that of the generator.
+fn processor(trials: &Trials) -> String {
+    [trials.server_us(), trials.client_us()].map(|figure| marked(trials, figure, 1)).join("+")
+}
+
 /// The ratio, with `p50` in front if it is one of latencies.
 fn ratio(comparison: &Comparison) -> String {
     let by = if comparison.row.is_latency { "p50" } else { "" };
@@ -93,10 +100,10 @@ mod tests {
             comparison("commit-1", ours(), trials(&[(100.0, 8.0, 0.0)])),
         ]);
         let lines: Vec<_> = text.lines().map(|line| line.split_whitespace().collect::<Vec<_>>().join(" ")).collect();
-        assert_eq!(lines[1], "queue-32 300 2.000 etcd x3 majority, flushed 100 8.000 3.00");
-        assert_eq!(lines[2], "queue-32 300 2.000 etcd x3 majority, flushed - - -");
-        assert_eq!(lines[3], "commit-1 300 2.000 etcd x3 majority, flushed !100 !8.000 -");
-        assert_eq!(lines[4], "commit-1 300 2.000 etcd x3 majority, flushed 100 8.000 p50 4.00");
+        assert_eq!(lines[1], "queue-32 300 2.000 etcd x3 majority, flushed 100 8.000 3.00 10.0+5.0 30.0+5.0");
+        assert_eq!(lines[2], "queue-32 300 2.000 etcd x3 majority, flushed - - - 10.0+5.0 -+-");
+        assert_eq!(lines[3], "commit-1 300 2.000 etcd x3 majority, flushed !100 !8.000 - 10.0+5.0 !30.0+!5.0");
+        assert_eq!(lines[4], "commit-1 300 2.000 etcd x3 majority, flushed 100 8.000 p50 4.00 10.0+5.0 30.0+5.0");
         let below = &lines[5..];
         let has = |line: &str| below.iter().filter(|other| other.as_str() == line).count() == 1;
         assert!(has("queue-32, etcd x3: not there: connection refused"), "{text}");

@@ -36,8 +36,8 @@ pub(in super::super) struct Connection {
 }
 
 impl TrineCopies {
-    pub(in super::super) fn new(endpoints: &[String]) -> Self {
-        Self { trine: Trine::new(endpoints) }
+    pub(in super::super) fn new(trine: Trine) -> Self {
+        Self { trine }
     }
 }
 
@@ -52,6 +52,10 @@ async fn read(near: &NearCache, key: &str) -> (Result<Got, Error>, bool) {
 
 impl System for TrineCopies {
     type Connection = Connection;
+
+    fn addresses(&self) -> &[String] {
+        self.trine.addresses()
+    }
 
     async fn connect(&self, number: usize) -> Result<Connection, Failure> {
         let client = self.trine.connect(number).await?;

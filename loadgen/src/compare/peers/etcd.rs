@@ -38,6 +38,10 @@ pub(in super::super) struct Session {
 impl System for Etcd {
     type Connection = Session;
 
+    fn addresses(&self) -> &[String] {
+        &self.addresses
+    }
+
     async fn connect(&self, number: usize) -> Result<Session, Failure> {
         let address = address_of(&self.addresses, number)?;
         connected(address, async {

@@ -84,6 +84,10 @@ impl Nats {
 impl System for Nats {
     type Connection = Connection;
 
+    fn addresses(&self) -> &[String] {
+        &self.addresses
+    }
+
     async fn connect(&self, number: usize) -> Result<Connection, Failure> {
         let address = address_of(&self.addresses, number)?;
         connected(address, async {

@@ -59,6 +59,10 @@ async fn consume(channel: &Channel, queue: &str, prefetch: usize) -> Result<Cons
 impl System for Rabbit {
     type Connection = Connection;
 
+    fn addresses(&self) -> &[String] {
+        &self.addresses
+    }
+
     async fn connect(&self, number: usize) -> Result<Connection, Failure> {
         let address = address_of(&self.addresses, number)?;
         connected(address, async {

@@ -110,6 +110,10 @@ fn taken_by(queue: &str, number: usize) -> String {
 impl System for Redis {
     type Connection = Connection;
 
+    fn addresses(&self) -> &[String] {
+        std::slice::from_ref(&self.address)
+    }
+
     async fn connect(&self, number: usize) -> Result<Connection, Failure> {
         connected(&self.address, async {
             let multiplexed = self.open().await.map_err(failed("Connect"))?;

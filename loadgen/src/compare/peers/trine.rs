@@ -11,6 +11,7 @@ use trine_protocol::ErrorCode;
 use trine_protocol::cache::{Got, Source};
 use trine_protocol::client::Client;
 use trine_protocol::queue::Delivery;
+use trine_protocol::tls::Tls;
 
 use crate::failure::Failure;
 use crate::native;
@@ -24,11 +25,12 @@ const LEASE_MS: u32 = 10_000;
 #[derive(Clone, Debug)]
 pub(in super::super) struct Trine {
     endpoints: Vec<String>,
+    tls: Option<Tls>,
 }
 
 impl Trine {
-    pub(in super::super) fn new(endpoints: &[String]) -> Self {
-        Self { endpoints: endpoints.to_vec() }
+    pub(in super::super) fn new(endpoints: &[String], tls: Option<Tls>) -> Self {
+        Self { endpoints: endpoints.to_vec(), tls }
     }
 }
 
@@ -43,8 +45,12 @@ pub(super) fn has_value(got: &Got, key: &str) -> Result<(), Failure> {
 impl System for Trine {
     type Connection = Client;
 
+    fn addresses(&self) -> &[String] {
+        &self.endpoints
+    }
+
     async fn connect(&self, number: usize) -> Result<Client, Failure> {
-        native::connect(&self.endpoints, None, number).await
+        native::connect(&self.endpoints, self.tls.as_ref(), number).await
     }
 }
 

@@ -16,6 +16,7 @@ pub(super) use queue::{BatchWork, CommitQueueWork, PipelineWork};
 pub(super) use store::{HitWork, SharedWriteWork, WriteWork};
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -31,6 +32,9 @@ use super::rows::Row;
 /// Bytes of every body and value.
 const VALUE_BYTES: usize = 256;
 
+/// How long after the last round the measured seconds may end.
+const WATCH_LATE_MAX: Duration = Duration::from_millis(100);
+
 /// A body or value that no other round has: an acknowledgement on Redis removes the list entry that equals it.
 fn value(worker: u64, round: u64) -> Bytes {
     let mut value = vec![b'v'; VALUE_BYTES];
@@ -43,7 +47,13 @@ fn value(worker: u64, round: u64) -> Bytes {
 pub(super) async fn run<W: Workload + Metered>(work: W, row: &Row) -> Result<Sample, Failure> {
     let work = Arc::new(work);
     let plan = work.meter().plan(row);
-    let outcome = schedule::run(Arc::clone(&work), &plan).await?;
+    let watched = Arc::clone(&work);
+    let mut watch = tokio::spawn(async move { watched.meter().watch_processors().await });
+    let outcome = schedule::run(Arc::clone(&work), &plan).await;
+    // It has nothing to wait for if the run failed or was interrupted.
+    drop(tokio::time::timeout(WATCH_LATE_MAX, &mut watch).await);
+    watch.abort();
+    let outcome = outcome?;
     let mut sample = work.meter().sample();
     sample.errors.extend(outcome.findings.into_iter().flat_map(|findings| findings.evidence));
     Ok(sample)

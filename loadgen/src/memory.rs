@@ -4,15 +4,15 @@ use std::fs;
 
 /// Resident memory of a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Memory {
+pub(crate) struct Memory {
     /// Bytes now.
-    pub(super) resident_bytes: u64,
+    pub(crate) resident_bytes: u64,
     /// Most bytes since the peak was last reset.
-    pub(super) peak_bytes: u64,
+    pub(crate) peak_bytes: u64,
 }
 
 /// Reads the memory of a process and resets its peak. None if the process has ended.
-pub(super) fn read(pid: &str) -> Option<Memory> {
+pub(crate) fn read(pid: &str) -> Option<Memory> {
     let memory = parse(&fs::read_to_string(format!("/proc/{pid}/status")).ok()?);
     // Without permission to reset it, the peak stays that of the whole life of the process.
     let _ = fs::write(format!("/proc/{pid}/clear_refs"), "5");

@@ -11,11 +11,10 @@ use tokio::process::{Child, Command};
 
 use crate::clock;
 use crate::failure::Failure;
-
-use super::{Arguments, memory};
+use crate::memory;
 
 /// Nodes of the cluster.
-pub(super) const NODES: u16 = 3;
+pub(crate) const NODES: u16 = 3;
 /// Longest wait for the cluster to be ready.
 const READY_MAX: Duration = Duration::from_secs(300);
 /// Longest wait for the cluster to end. After it, the program fails and kills the cluster.
@@ -27,66 +26,88 @@ const BLOCK_BYTES: u64 = 512;
 
 /// Memory and disk space of a node.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Footprint {
+pub(crate) struct Footprint {
     /// Resident memory now.
-    pub(super) resident_bytes: u64,
+    pub(crate) resident_bytes: u64,
     /// Peak of the resident memory since the last look.
-    pub(super) peak_bytes: u64,
+    pub(crate) peak_bytes: u64,
     /// Disk space of its directory.
-    pub(super) disk_bytes: u64,
+    pub(crate) disk_bytes: u64,
+}
+
+/// How a cluster is started.
+#[derive(Clone, Debug)]
+pub(crate) struct Setup {
+    /// The `trine` binary.
+    pub(crate) trine: PathBuf,
+    /// Directory for the nodes' data.
+    pub(crate) data_dir: PathBuf,
+    /// What is added to every port.
+    pub(crate) port_offset: u16,
+    /// `--memory-mb` of the nodes.
+    pub(crate) memory_mb: Option<u32>,
+    /// Whether the nodes demand TLS.
+    pub(crate) secure: bool,
+}
+
+impl Setup {
+    /// The file with a client's certificate, if the nodes demand one.
+    pub(crate) fn certificate(&self) -> Option<PathBuf> {
+        self.secure.then(|| self.data_dir.join("tls/client.pem"))
+    }
 }
 
 /// A running cluster.
 #[derive(Debug)]
-pub(super) struct Cluster {
+pub(crate) struct Cluster {
     child: Child,
-    data_dir: PathBuf,
-    port_offset: u16,
+    setup: Setup,
 }
 
 fn failure(text: String) -> Failure {
     Failure { name: "cluster", unknown: false, text }
 }
 
-fn spawn(arguments: &Arguments) -> Result<Child, Failure> {
-    let mut command = Command::new(&arguments.trine);
-    command.arg("up").arg("--data-dir").arg(&arguments.data_dir).arg("--log").arg("warn");
-    command.arg("--nodes").arg(NODES.to_string()).arg("--port-offset").arg(arguments.port_offset.to_string());
-    if let Some(memory_mb) = arguments.memory_mb {
+fn spawn(setup: &Setup) -> Result<Child, Failure> {
+    let mut command = Command::new(&setup.trine);
+    command.arg("up").arg("--data-dir").arg(&setup.data_dir).arg("--log").arg("warn");
+    command.arg("--nodes").arg(NODES.to_string()).arg("--port-offset").arg(setup.port_offset.to_string());
+    if let Some(memory_mb) = setup.memory_mb {
         command.arg("--memory-mb").arg(memory_mb.to_string());
     }
+    command.args(setup.secure.then_some("--secure"));
     command.stdin(Stdio::null()).stdout(Stdio::null()).kill_on_drop(true);
-    command.spawn().map_err(|error| failure(format!("{} cannot be started: {error}", arguments.trine.display())))
+    command.spawn().map_err(|error| failure(format!("{} cannot be started: {error}", setup.trine.display())))
 }
 
 impl Cluster {
     /// Starts the cluster in an empty directory and waits until it is ready.
-    pub(super) async fn start(arguments: &Arguments) -> Result<Self, Failure> {
-        if fs::read_dir(&arguments.data_dir).is_ok_and(|mut names| names.next().is_some()) {
-            let text = format!("{} is not empty: the backlog needs a new directory", arguments.data_dir.display());
+    pub(crate) async fn start(setup: &Setup) -> Result<Self, Failure> {
+        if fs::read_dir(&setup.data_dir).is_ok_and(|mut names| names.next().is_some()) {
+            let text = format!("{} is not empty: the cluster needs a new directory", setup.data_dir.display());
             return Err(failure(text));
         }
-        let mut cluster =
-            Self { child: spawn(arguments)?, data_dir: arguments.data_dir.clone(), port_offset: arguments.port_offset };
-        cluster.ready(arguments).await?;
+        let mut cluster = Self { child: spawn(setup)?, setup: setup.clone() };
+        cluster.ready().await?;
         Ok(cluster)
     }
 
     /// Starts the cluster again with its data.
-    pub(super) async fn restart(&mut self, arguments: &Arguments) -> Result<(), Failure> {
-        self.child = spawn(arguments)?;
-        self.ready(arguments).await
+    pub(crate) async fn restart(&mut self) -> Result<(), Failure> {
+        self.child = spawn(&self.setup)?;
+        self.ready().await
     }
 
     /// Waits until `trine status` succeeds: every node answers, and every group has a leader.
-    async fn ready(&mut self, arguments: &Arguments) -> Result<(), Failure> {
+    async fn ready(&mut self) -> Result<(), Failure> {
         let started = clock::now();
         loop {
             if let Ok(Some(status)) = self.child.try_wait() {
                 return Err(failure(format!("the cluster has ended: {status}")));
             }
-            let mut command = Command::new(&arguments.trine);
+            let mut command = Command::new(&self.setup.trine);
             command.args(["status", "--endpoints", &self.endpoints().join(",")]);
+            command.envs(self.setup.certificate().map(|file| ("TRINE_TLS_DIR", file)));
             let status = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).status().await;
             if status.is_ok_and(|status| status.success()) {
                 return Ok(());
@@ -99,7 +120,7 @@ impl Cluster {
     }
 
     /// Tells the cluster to stop and waits until it has ended.
-    pub(super) async fn stop(&mut self) -> Result<(), Failure> {
+    pub(crate) async fn stop(&mut self) -> Result<(), Failure> {
         let pid = self.child.id().and_then(|pid| i32::try_from(pid).ok()).and_then(rustix::process::Pid::from_raw);
         if let Some(pid) = pid {
             rustix::process::kill_process(pid, rustix::process::Signal::TERM)
@@ -113,12 +134,12 @@ impl Cluster {
     }
 
     /// Client addresses of the nodes.
-    pub(super) fn endpoints(&self) -> Vec<String> {
-        (0..NODES).map(|number| format!("127.0.0.1:{}", CLIENT_PORT + number + self.port_offset)).collect()
+    pub(crate) fn endpoints(&self) -> Vec<String> {
+        (0..NODES).map(|number| format!("127.0.0.1:{}", CLIENT_PORT + number + self.setup.port_offset)).collect()
     }
 
     /// Memory and disk space of each node, by its name. Resets the peaks of the memory.
-    pub(super) fn footprints(&self) -> BTreeMap<String, Footprint> {
+    pub(crate) fn footprints(&self) -> BTreeMap<String, Footprint> {
         let Some(parent) = self.child.id() else { return BTreeMap::new() };
         let children = fs::read_to_string(format!("/proc/{parent}/task/{parent}/children")).unwrap_or_default();
         children.split_whitespace().filter_map(|pid| self.footprint(pid)).collect()
@@ -130,13 +151,13 @@ impl Cluster {
         words.find(|word| word == "--node")?;
         let name = words.next()?.into_owned();
         let memory::Memory { resident_bytes, peak_bytes } = memory::read(pid)?;
-        let disk_bytes = disk_bytes(&self.data_dir.join(&name).join("data"));
+        let disk_bytes = disk_bytes(&self.setup.data_dir.join(&name).join("data"));
         Some((name, Footprint { resident_bytes, peak_bytes, disk_bytes }))
     }
 
     /// Disk space of the node that takes the most.
-    pub(super) fn disk_bytes_max(&self) -> u64 {
-        let nodes = (1..=NODES).map(|number| self.data_dir.join(format!("node{number}")).join("data"));
+    pub(crate) fn disk_bytes_max(&self) -> u64 {
+        let nodes = (1..=NODES).map(|number| self.setup.data_dir.join(format!("node{number}")).join("data"));
         nodes.map(|path| disk_bytes(&path)).max().unwrap_or(0)
     }
 }

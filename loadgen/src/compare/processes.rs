@@ -1,0 +1,75 @@
+//! The processor time of the processes that serve some addresses, from Linux's `/proc`.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::net::ToSocketAddrs as _;
+use std::time::Duration;
+
+/// The unit of times in `/proc`, which is the same on every Linux.
+const TICK_MS: u64 = 10;
+/// The state of a listening socket in `/proc/net/tcp`.
+const LISTENS: &str = "0A";
+
+/// The processes of one system.
+#[derive(Clone, Debug)]
+pub(super) struct Processes(BTreeSet<u32>);
+
+impl Processes {
+    /// Finds who listens on these addresses. None if one of them is not on loopback, or its process may not be read.
+    pub(super) fn serving(addresses: &[String]) -> Option<Self> {
+        let found: BTreeSet<u32> = addresses.iter().map(|address| listener(address)).collect::<Option<_>>()?;
+        (!found.is_empty()).then_some(Self(found))
+    }
+
+    /// User and system time that they have used so far. None if one has ended.
+    pub(super) fn processor_time(&self) -> Option<Duration> {
+        self.0.iter().map(|pid| used(&fs::read_to_string(format!("/proc/{pid}/stat")).ok()?)).sum()
+    }
+}
+
+fn listener(address: &str) -> Option<u32> {
+    let port = address.to_socket_addrs().ok()?.find(|address| address.ip().is_loopback())?.port();
+    let tables = ["/proc/net/tcp", "/proc/net/tcp6"].map(|path| fs::read_to_string(path).unwrap_or_default()).concat();
+    let ending = format!(":{port:04X}");
+    let socket = tables.lines().find_map(|line| match line.split_whitespace().collect::<Vec<_>>()[..] {
+        [_, local, _, LISTENS, _, _, _, _, _, inode, ..] if local.ends_with(&ending) => {
+            Some(format!("socket:[{inode}]"))
+        }
+        _ => None,
+    })?;
+    fs::read_dir("/proc").ok()?.flatten().find_map(|process| {
+        let pid = process.file_name().to_str()?.parse().ok()?;
+        let mut files = fs::read_dir(process.path().join("fd")).ok()?.flatten();
+        let has_socket = files.any(|file| fs::read_link(file.path()).is_ok_and(|to| to.as_os_str() == socket.as_str()));
+        // Docker's proxy only forwards: its time says nothing about the server behind it.
+        (has_socket && fs::read_to_string(process.path().join("comm")).ok()?.trim() != "docker-proxy").then_some(pid)
+    })
+}
+
+fn used(stat: &str) -> Option<Duration> {
+    // The program's name may contain spaces and brackets.
+    let mut ticks = stat.rsplit_once(')')?.1.split_whitespace().skip(11).map(|field| field.parse::<u64>().ok());
+    Some(Duration::from_millis((ticks.next()?? + ticks.next()??) * TICK_MS))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn user_and_system_time_add_up_whatever_the_program_is_called() {
+        assert_eq!(used("7 (a) b 1) S 1 7 7 0 -1 4194304 90 0 0 0 120 35 9 9 20"), Some(Duration::from_millis(1_550)));
+        assert_eq!(used("7 (a) S 1"), None);
+    }
+
+    #[test]
+    fn a_process_is_found_by_its_ports_and_counts_once() {
+        let listeners = [(); 2].map(|()| std::net::TcpListener::bind("127.0.0.1:0").unwrap());
+        let mut addresses: Vec<_> = listeners.iter().map(|it| it.local_addr().unwrap().to_string()).collect();
+        let found = Processes::serving(&addresses).unwrap();
+        assert_eq!(found.0, [std::process::id()].into());
+        assert!(found.processor_time().unwrap() <= crate::clock::processor_time() + Duration::from_millis(TICK_MS));
+        addresses.push(addresses[0].replace("127.0.0.1", "192.0.2.1"));
+        assert!(Processes::serving(&addresses).is_none(), "the same port on another machine");
+    }
+}
