@@ -47,8 +47,13 @@ pub fn encode<T: Serialize>(message: &T) -> Bytes {
 pub fn encode_to_vec<T: Serialize>(message: &T) -> Vec<u8> {
     // Most messages fit. `rmp_serde::to_vec` starts empty, and grows four times to get there.
     let mut bytes = Vec::with_capacity(64);
-    rmp_serde::encode::write(&mut bytes, message).expect("our own messages have a MessagePack form");
+    encode_into(message, &mut bytes);
     bytes
+}
+
+/// Appends a message to `bytes`.
+pub(crate) fn encode_into<T: Serialize>(message: &T, bytes: &mut Vec<u8>) {
+    rmp_serde::encode::write(bytes, message).expect("our own messages have a MessagePack form");
 }
 
 /// Decodes what [`encode`] returned. `what` is the name of the message in errors.

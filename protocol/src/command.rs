@@ -141,7 +141,13 @@ macro_rules! commands {
 
             /// The body of the frame: `[header, message]`.
             pub fn encode_body(&self, header: &RequestHeader) -> Bytes {
-                match self { $(Self::$name(message) => codec::encode(&(header, message))),* }
+                let mut body = Vec::new();
+                self.encode_into(header, &mut body);
+                body.into()
+            }
+
+            pub(crate) fn encode_into(&self, header: &RequestHeader, bytes: &mut Vec<u8>) {
+                match self { $(Self::$name(message) => codec::encode_into(&(header, message), bytes)),* }
             }
 
             /// Reads back what [`Request::encode_body`] made.
@@ -166,7 +172,13 @@ macro_rules! commands {
 
             /// The body of the frame.
             pub fn encode_body(&self) -> Bytes {
-                match self { $(Self::$name(message) => codec::encode(message)),* }
+                let mut body = Vec::new();
+                self.encode_into(&mut body);
+                body.into()
+            }
+
+            pub(crate) fn encode_into(&self, bytes: &mut Vec<u8>) {
+                match self { $(Self::$name(message) => codec::encode_into(message, bytes)),* }
             }
 
             /// Reads back what [`Response::encode_body`] made.

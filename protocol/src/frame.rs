@@ -152,6 +152,35 @@ impl Frame {
         write(self, &mut bytes)?;
         Ok(bytes.freeze())
     }
+
+    /// Appends the whole frame to a buffer.
+    ///
+    /// # Errors
+    /// [`FrameError::TooLarge`]; the buffer is unchanged then.
+    pub fn append_to(&self, buffer: &mut Vec<u8>) -> Result<(), FrameError> {
+        append(buffer, self.kind, self.id, self.command, |buffer| buffer.extend_from_slice(&self.body))
+    }
+
+    /// Appends the bytes of [`Frame::request`] to a buffer, without a copy in between.
+    ///
+    /// # Errors
+    /// As [`Frame::append_to`].
+    pub fn append_request(
+        buffer: &mut Vec<u8>,
+        id: u64,
+        header: &RequestHeader,
+        request: &Request,
+    ) -> Result<(), FrameError> {
+        append(buffer, Kind::Request, id, request.command().code(), |buffer| request.encode_into(header, buffer))
+    }
+
+    /// Appends the bytes of [`Frame::response`] to a buffer, without a copy in between.
+    ///
+    /// # Errors
+    /// As [`Frame::append_to`].
+    pub fn append_response(buffer: &mut Vec<u8>, id: u64, response: &Response) -> Result<(), FrameError> {
+        append(buffer, Kind::Response, id, response.command().code(), |buffer| response.encode_into(buffer))
+    }
 }
 
 /// Why bytes are not a frame. The connection cannot be used after it.
@@ -294,17 +323,42 @@ impl Encoder<&Frame> for FrameCodec {
 }
 
 fn write(frame: &Frame, target: &mut BytesMut) -> Result<(), FrameError> {
-    let length = HEADER_BYTES + frame.body.len();
+    let head = head(frame.kind, frame.id, frame.command, frame.body.len())?;
+    target.reserve(frame.wire_bytes());
+    target.put_slice(&head);
+    target.put_slice(&frame.body);
+    Ok(())
+}
+
+fn append(
+    buffer: &mut Vec<u8>,
+    kind: Kind,
+    id: u64,
+    command: u16,
+    body: impl FnOnce(&mut Vec<u8>),
+) -> Result<(), FrameError> {
+    let start = buffer.len();
+    let body_start = start + LENGTH_BYTES + HEADER_BYTES;
+    buffer.resize(body_start, 0);
+    body(buffer);
+    let head = head(kind, id, command, buffer.len() - body_start).inspect_err(|_| buffer.truncate(start))?;
+    buffer[start..body_start].copy_from_slice(&head);
+    Ok(())
+}
+
+/// The bytes before the body.
+fn head(kind: Kind, id: u64, command: u16, body_bytes: usize) -> Result<[u8; LENGTH_BYTES + HEADER_BYTES], FrameError> {
+    let length = HEADER_BYTES + body_bytes;
     if length > FRAME_BYTES_MAX {
         return Err(FrameError::TooLarge { bytes: length, bytes_max: FRAME_BYTES_MAX });
     }
-    target.reserve(LENGTH_BYTES + length);
-    target.put_u32(u32::try_from(length).expect("a frame's limit fits its length field"));
-    target.put_u8(frame.kind as u8);
-    target.put_u64(frame.id);
-    target.put_u16(frame.command);
-    target.put_slice(&frame.body);
-    Ok(())
+    let mut head = [0; LENGTH_BYTES + HEADER_BYTES];
+    let mut rest = &mut head[..];
+    rest.put_u32(u32::try_from(length).expect("a frame's limit fits its length field"));
+    rest.put_u8(kind as u8);
+    rest.put_u64(id);
+    rest.put_u16(command);
+    Ok(head)
 }
 
 /// Recognises other protocols by their first bytes. Read as a length, each of these is far over the limit of a

@@ -241,7 +241,6 @@ impl Ring {
     /// # Errors
     /// `NotColocated`, with the first name that belongs to another group.
     pub fn check_colocated(&self, request: &Request) -> Result<(), Error> {
-        let Some(group) = self.group_of_request(request) else { return Ok(()) };
         let locks: Vec<&String> = match request {
             Request::HandOff(hand_off) => return Self::check_one_group(&self.groups_of_hand_off(hand_off)),
             Request::Transact(transact) => return Self::check_one_group(&self.groups_of_transact(transact)),
@@ -251,6 +250,8 @@ impl Ring {
             Request::Cancel(cancel) => cancel.also.iter().collect(),
             other => other.demands().map(|of| &of.lock).into_iter().collect(),
         };
+        // Most requests have one name, which need not be hashed for this.
+        let Some(group) = locks.first().and_then(|_| self.group_of_request(request)) else { return Ok(()) };
         match locks.into_iter().find(|lock| self.group_of_lock(lock) != group) {
             None => Ok(()),
             Some(lock) => {

@@ -14,6 +14,8 @@
 //!                   first attempt --------------- new session, new sequence ---------+
 //!                   an earlier attempt has an unknown outcome -----> SessionExpired
 //! ```
+//!
+//! The futures of rare steps are boxed. Every call would otherwise carry and copy the kilobytes that a TLS handshake needs.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -136,7 +138,9 @@ impl<'a> Call<'a> {
     pub(super) async fn run(mut self) -> Result<Response, Error> {
         loop {
             let target = self.target();
-            self.shared.refresh_leaders(self.group);
+            if self.cache.is_none() {
+                self.shared.refresh_leaders(self.group);
+            }
             let failure = match self.attempt(&target).await {
                 Ok(response) => return Ok(response),
                 Err(failure) => failure,
@@ -152,14 +156,14 @@ impl<'a> Call<'a> {
                 return Err(self.last_word(failure));
             }
             if verdict == Verdict::AgainInNewSession {
-                self.leave_session().await;
+                Box::pin(self.leave_session()).await;
             }
             let wait = self.reroute(&target, &failure);
             let resume = clock::now() + wait;
             if resume >= self.until {
                 return Err(self.last_word(failure));
             }
-            sleep_until(resume).await;
+            Box::pin(sleep_until(resume)).await;
         }
     }
 
@@ -183,7 +187,10 @@ impl<'a> Call<'a> {
             _ => return Ok(RequestHeader::default()),
         };
         if self.sequenced.is_none() {
-            self.sequenced = Some(self.begin(group, connection).await?);
+            self.sequenced = self.shared.sessions.try_begin(group, Purpose::of(self.request));
+        }
+        if self.sequenced.is_none() {
+            self.sequenced = Some(Box::pin(self.begin(group, connection)).await?);
         }
         Ok(self.sequenced.as_ref().map(Sequenced::header).unwrap_or_default())
     }

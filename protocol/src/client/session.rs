@@ -206,6 +206,11 @@ impl Sessions {
         self.slots.lock().unwrap_or_else(PoisonError::into_inner).entry((group, purpose)).or_default().clone()
     }
 
+    /// The sequence for a new command, if a session is open and has room.
+    pub(super) fn try_begin(&self, group: u32, purpose: Purpose) -> Option<Sequenced> {
+        self.slot(group, purpose).try_lock().ok()?.as_ref()?.try_begin()
+    }
+
     /// Removes a session that has expired or has no room, unless a new one has replaced it.
     pub(super) async fn leave(&self, group: u32, purpose: Purpose, session: &Arc<Session>) {
         let slot = self.slot(group, purpose);

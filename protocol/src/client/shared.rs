@@ -66,7 +66,10 @@ impl Shared {
 
     /// Returns the connection to an endpoint, and opens one if necessary.
     pub(super) async fn connection(&self, endpoint: &Endpoint, until: Instant) -> Result<Arc<Connection>, Error> {
-        let connection = endpoint.connection(&self.hello(), self.tls.as_ref(), until).await?;
+        let connection = match endpoint.open_connection() {
+            Some(connection) => connection,
+            None => Box::pin(async { endpoint.connection(&self.hello(), self.tls.as_ref(), until).await }).await?,
+        };
         if self.cluster.get().is_none() {
             let welcome = connection.welcome();
             let _ = self.cluster.set(Cluster { id: welcome.cluster_id, ring: Ring::new(welcome.groups)? });

@@ -140,3 +140,20 @@ proptest! {
         prop_assert_eq!(decode_all(&mut FrameCodec::after_handshake(), &bytes).unwrap(), vec![frame]);
     }
 }
+
+#[test]
+fn appending_gives_the_same_bytes_and_too_large_a_frame_leaves_the_buffer_as_it_was() {
+    let put = |bytes| {
+        Request::from(crate::cache::Put { key: "k".into(), value: vec![7; bytes].into(), ..Default::default() })
+    };
+    let header = RequestHeader::default();
+    let mut buffer = Vec::new();
+    Frame::ping(3).append_to(&mut buffer).unwrap();
+    let refused = Frame::append_request(&mut buffer, 8, &header, &put(FRAME_BYTES_MAX));
+    assert!(matches!(refused, Err(FrameError::TooLarge { .. })));
+    Frame::append_request(&mut buffer, 9, &header, &put(5)).unwrap();
+    assert_eq!(
+        buffer,
+        [Frame::ping(3), Frame::request(9, &header, &put(5))].map(|frame| frame.to_bytes().unwrap()).concat()
+    );
+}
