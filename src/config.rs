@@ -126,6 +126,9 @@ pub struct ServeArgs {
         help = "MiB of memory for caches and buffers, 64 or more. Queues, locks and the values of the cache need more, and have no such limit [default: 1024, or a quarter of what the machine or the container has, if that is less]"
     )]
     pub memory_mb: Option<u32>,
+    /// Threads for connections and replicas; the disk has its own. By default one fewer than there are cores, and at least 1.
+    #[arg(long, env = "TRINE_THREADS", value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
+    pub threads: Option<u16>,
     /// MiB of memory that must stay free: below it, requests that need more memory are refused. By default a tenth of
     /// what the machine or the container has; 0 refuses nothing.
     #[arg(long = "memory-reserve", env = "TRINE_MEMORY_RESERVE", value_name = "MIB")]

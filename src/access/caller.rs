@@ -255,6 +255,11 @@ impl Access {
         Err(Error::new(ErrorCode::Forbidden, why))
     }
 
+    /// Whether its grants cover all of this. Notes nothing.
+    pub(super) fn allows(&self, caller: &Caller, needs: &[Need<'_>]) -> bool {
+        self.may_do_everything(caller) || missing(grants(&self.rules(), caller), needs).is_none()
+    }
+
     fn may_do_everything(&self, caller: &Caller) -> bool {
         match caller {
             Caller::Cluster => true,

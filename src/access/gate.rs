@@ -117,6 +117,19 @@ impl<G: Gateway> Gateway for Gate<G> {
         }
     }
 
+    fn hit(&self, request: &Request) -> Option<Response> {
+        if let Some(client) = &self.client {
+            let has_room = || client.account.as_ref().is_none_or(|(account, _)| account.add(What::Request).1.is_ok());
+            if request.command() != Command::Get
+                || !client.access.allows(&client.caller, &request.needs())
+                || !has_room()
+            {
+                return None;
+            }
+        }
+        self.gateway.hit(request)
+    }
+
     fn take_back(&self, won: Won) {
         self.gateway.take_back(won);
     }

@@ -163,7 +163,9 @@ fn run(arguments: Vec<OsString>) -> ExitCode {
     };
     let outcome = match arguments.command.unwrap_or(Command::Up(arguments.up)) {
         Command::Up(args) => in_one_thread(Box::pin(up::run(args))),
-        Command::Serve(args) => in_threads(Box::pin(serve::run(*args))),
+        Command::Serve(args) => {
+            in_threads(args.threads.map_or_else(|| default_threads(1), usize::from), Box::pin(serve::run(*args)))
+        }
         Command::Cache(command) => in_one_thread(Box::pin(command.run())),
         Command::Queue(command) => in_one_thread(Box::pin(command.run())),
         Command::Lock(command) => in_one_thread(Box::pin(command.run())),
@@ -191,8 +193,20 @@ fn in_one_thread(subcommand: Running) -> Result<Exit, Failure> {
     block_on(runtime::Builder::new_current_thread(), subcommand)
 }
 
-fn in_threads(subcommand: Running) -> Result<Exit, Failure> {
-    block_on(runtime::Builder::new_multi_thread(), subcommand)
+fn in_threads(threads: usize, subcommand: Running) -> Result<Exit, Failure> {
+    if threads == 1 {
+        return in_one_thread(subcommand);
+    }
+    let mut builder = runtime::Builder::new_multi_thread();
+    builder.worker_threads(threads);
+    block_on(builder, subcommand)
+}
+
+/// The default of `--threads` for each of so many nodes that share this machine. One core of each is left to its log: threads without a
+/// core of their own spend their time waking each other.
+fn default_threads(nodes: usize) -> usize {
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    (cores / nodes).saturating_sub(1).max(1)
 }
 
 fn block_on(mut builder: runtime::Builder, subcommand: Running) -> Result<Exit, Failure> {

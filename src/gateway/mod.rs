@@ -76,6 +76,11 @@ pub trait Gateway: Clone + Send + Sync + 'static {
     /// The request takes its place in the order when the future is polled for the first time: two requests for the same
     /// group that are first polled in turn are executed in turn.
     fn call(&self, request: Request, options: CallOptions) -> impl Future<Output = Result<Response, Error>> + Send;
+    /// Answers a read from the node's own cache, without the cost of a future. None if that takes [`Gateway::call`], which then also
+    /// has the error for a request that is refused.
+    fn hit(&self, _request: &Request) -> Option<Response> {
+        None
+    }
     /// Gives back what an answer brought that did not reach the client.
     fn take_back(&self, _won: Won) {}
     /// Decides who a client is. Returns the same node with the rights of this client, or None if every client has all rights.

@@ -162,11 +162,11 @@ impl Shared {
         })?;
         match &request {
             Request::Get(get) => match self.hit(GroupId(group), &get.key) {
-                Some(got) => return Ok(Submitted::Answered(Ok(Response::Get(got)))),
+                Some((got, _)) => return Ok(Submitted::Answered(Ok(Response::Get(got)))),
                 None => metrics::node().cache_misses.increment(1),
             },
             Request::GetOrFill(get) => match self.hit(GroupId(group), &get.key) {
-                Some(got) if got.value.is_some() => {
+                Some((got, _)) if got.value.is_some() => {
                     return Ok(Submitted::Answered(Ok(Response::GetOrFill(Filling::found(got)))));
                 }
                 _ => metrics::node().cache_misses.increment(1),
@@ -191,8 +191,8 @@ impl Shared {
         Ok(Submitted::Waiting(reply))
     }
 
-    /// Reads a key from this node's own cache.
-    fn hit(&self, group: GroupId, key: &str) -> Option<Got> {
+    /// Reads a key from this node's own cache. Also returns the time at which the line was valid.
+    fn hit(&self, group: GroupId, key: &str) -> Option<(Got, u64)> {
         let found = self.lines.find(group, key)?;
         // The clock after the line, never before it: a reader that is paused in between must not serve an expired line.
         let clock::Reading { now, pauses } = clock::read();
@@ -208,7 +208,7 @@ impl Shared {
         };
         metrics::node().cache_hits[counter].increment(1);
         let Versioned { value, version, content_type, .. } = found.line.value;
-        Some(Got { value, version, state, source: Source::LocalCache, content_type })
+        Some((Got { value, version, state, source: Source::LocalCache, content_type }, now.mono_us))
     }
 
     /// Waits for the answer to a submitted request.
@@ -286,17 +286,32 @@ impl Gateway for NodeGateway {
         };
         let shared = Arc::clone(&self.shared);
         async move {
+            // The rare ones are boxed, so that the future of every other request is small.
             let result = match call {
                 Call::One(submitted) => shared.answer(submitted, options.deadline).await,
-                Call::Backup(group, submitted) => shared.begin_backup(group, submitted, options.deadline).await,
-                Call::BackupRead(read) => Arc::clone(&shared).read_backup(read).await,
-                Call::Batch(batch) => batch.join(&shared, options.deadline).await,
-                Call::DeletePrefix(delete) => shared.delete_prefix(delete, options).await,
+                Call::Backup(group, submitted) => {
+                    Box::pin(shared.begin_backup(group, submitted, options.deadline)).await
+                }
+                Call::BackupRead(read) => Box::pin(Arc::clone(&shared).read_backup(read)).await,
+                Call::Batch(batch) => Box::pin(batch.join(&shared, options.deadline)).await,
+                Call::DeletePrefix(delete) => Box::pin(shared.delete_prefix(delete, options)).await,
             };
             let took_us = clock::mono_us().saturating_sub(started_us);
             metrics::node().answered(command, &result, Duration::from_micros(took_us));
             result
         }
+    }
+
+    fn hit(&self, request: &Request) -> Option<Response> {
+        let Request::Get(get) = request else { return None };
+        if self.shared.shutting_down.load(Ordering::Relaxed) {
+            return None;
+        }
+        let started_us = clock::mono_us();
+        // An invalid key has no line, so it needs no check.
+        let (got, now_us) = self.shared.hit(GroupId(self.shared.ring.group_of_request(request)?), &get.key)?;
+        metrics::node().answered(request.command(), &Ok(()), Duration::from_micros(now_us.saturating_sub(started_us)));
+        Some(Response::Get(got))
     }
 
     fn take_back(&self, won: Won) {

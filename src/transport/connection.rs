@@ -17,10 +17,10 @@ use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio_util::codec::{Decoder, Encoder};
-use tokio_util::io::{poll_read_buf, poll_write_buf};
-use trine_protocol::Error;
+use tokio_util::codec::Decoder;
+use tokio_util::io::poll_read_buf;
 use trine_protocol::frame::{Frame, FrameCodec, FrameError, HEADER_BYTES, LENGTH_BYTES};
+use trine_protocol::{Error, Response};
 
 use crate::gateway::request_memory::{self, FREE_BYTES, RequestMemory};
 use crate::tls::Proof;
@@ -55,7 +55,9 @@ pub struct Connection<S> {
     stream: S,
     codec: FrameCodec,
     incoming: BytesMut,
-    outgoing: BytesMut,
+    outgoing: Vec<u8>,
+    /// Bytes at the start of `outgoing` that have left.
+    sent: usize,
     /// The memory that the buffers and the requests without an answer take.
     share: request_memory::Share,
     /// Bytes that are still to come of a frame that was refused, and those that came since.
@@ -76,7 +78,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             stream,
             codec: FrameCodec::new(),
             incoming: BytesMut::new(),
-            outgoing: BytesMut::new(),
+            outgoing: Vec::new(),
+            sent: 0,
             share: RequestMemory::default().share(),
             to_skip: 0,
             skipped: 0,
@@ -122,7 +125,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// # Errors
     /// `Overloaded` if the node or the client has none.
     pub fn make_room(&mut self, waiting_bytes: usize) -> Result<(), Error> {
-        let bytes = self.incoming.len() + self.outgoing.len() + waiting_bytes;
+        let bytes = self.incoming.len() + self.outgoing.len() - self.sent + waiting_bytes;
         self.share.resize(bytes.saturating_sub(FREE_BYTES).next_multiple_of(STEP_BYTES))
     }
 
@@ -169,12 +172,33 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// # Errors
     /// `TooLarge`; the buffer is unchanged then.
     pub fn put_frame(&mut self, frame: &Frame) -> Result<(), FrameError> {
-        self.codec.encode(frame, &mut self.outgoing)
+        frame.append_to(&mut self.outgoing)
+    }
+
+    /// Encodes an answer into the write buffer. Returns false, with the buffer unchanged, if it is too large for a frame, or if there is
+    /// no memory for it beside so many bytes that wait elsewhere.
+    pub(super) fn put_response(&mut self, id: u64, response: &Response, waiting_bytes: usize) -> bool {
+        let before = self.outgoing.len();
+        let fits =
+            Frame::append_response(&mut self.outgoing, id, response).is_ok() && self.make_room(waiting_bytes).is_ok();
+        if !fits {
+            self.outgoing.truncate(before);
+            self.outgoing.shrink_to(before.max(FREE_BYTES));
+        }
+        fits
+    }
+
+    /// Notes that bytes have left. The rest moves to the front once it is the smaller part, so no byte is moved often.
+    fn note_sent(&mut self, bytes: usize) {
+        self.sent += bytes;
+        if self.sent * 2 >= self.outgoing.len() {
+            self.outgoing.drain(..std::mem::take(&mut self.sent));
+        }
     }
 
     /// Bytes in the write buffer. Not 0 before the socket has taken them all.
     pub fn waiting_bytes(&self) -> usize {
-        self.outgoing.len().max(self.unflushed.into())
+        (self.outgoing.len() - self.sent).max(self.unflushed.into())
     }
 
     /// Writes buffered bytes and, if `read` is set, reads new ones. Returns as soon as either made progress. Dropping
@@ -189,15 +213,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     fn poll_progress(&mut self, read: bool, context: &mut Context<'_>) -> Poll<io::Result<Progress>> {
         let mut progress = Progress::default();
         while !self.outgoing.is_empty() {
-            match poll_write_buf(Pin::new(&mut self.stream), context, &mut self.outgoing) {
+            match Pin::new(&mut self.stream).poll_write(context, &self.outgoing[self.sent..]) {
                 Poll::Ready(Ok(0)) => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
-                Poll::Ready(Ok(bytes)) => progress.written += bytes,
+                Poll::Ready(Ok(bytes)) => {
+                    progress.written += bytes;
+                    self.note_sent(bytes);
+                }
                 Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
                 Poll::Pending => break,
             }
         }
         if self.outgoing.is_empty() && self.outgoing.capacity() > KEPT_BYTES_MAX {
-            self.outgoing = BytesMut::new();
+            self.outgoing = Vec::new();
         }
         let was_unflushed = self.unflushed;
         if self.outgoing.is_empty() {

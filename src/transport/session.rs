@@ -33,7 +33,7 @@
 //! - If a client ends its sending half, its requests in flight that do not wait are still executed and answered.
 
 use std::io;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -198,12 +198,24 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> Session<G, S> {
         let mut look = tokio::time::interval(LOOK_EVERY);
         look.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut was_idle = false;
+        let mut closing = pin!(close.cancelled());
         loop {
             self.fill_buffer();
             if let Err(error) = self.take_frames() {
                 return Ok(End::Bad(error));
             }
             self.check_memory();
+            if self.connection.waiting_bytes() > 0 && self.waiting == 0 {
+                // Nearly always the socket takes everything, which saves a turn of this loop.
+                let was_held_up = !self.may_take() || self.connection.arrived_bytes() > 0;
+                if let Some(progress) = self.connection.progress(false).now_or_never() {
+                    self.note(progress?);
+                    if was_held_up {
+                        continue;
+                    }
+                    self.check_memory();
+                }
+            }
             if self.ended.is_some() && self.in_flight.is_empty() && self.connection.waiting_bytes() == 0 {
                 return Ok(self.ended.take().expect("it was just checked"));
             }
@@ -235,7 +247,7 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> Session<G, S> {
                         look.reset_after(LOOK_AT_IDLE_EVERY);
                     }
                 }
-                () = close.cancelled(), if self.ended.is_none() => self.ended = Some(End::ShuttingDown),
+                () = &mut closing, if self.ended.is_none() => self.ended = Some(End::ShuttingDown),
             }
         }
     }
@@ -305,10 +317,14 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> Session<G, S> {
     /// Takes memory for everything that this connection makes the node keep, and for so many bytes more. If there is none, the client
     /// has to read first.
     fn make_room(&mut self, more_bytes: usize) -> Result<(), Error> {
-        let waiting = self.answers.waiting_bytes() + self.subscriptions.stalled_bytes();
-        let made = self.connection.make_room(self.in_flight_bytes + waiting + more_bytes);
+        let made = self.connection.make_room(self.kept_bytes() + more_bytes);
         self.is_full = made.is_err() && self.connection.waiting_bytes() > 0;
         made
+    }
+
+    /// Bytes that this connection makes the node keep outside its buffers.
+    fn kept_bytes(&self) -> usize {
+        self.in_flight_bytes + self.answers.waiting_bytes() + self.subscriptions.stalled_bytes()
     }
 
     /// Refuses the request that is arriving if there is no memory for it.
@@ -358,7 +374,9 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> Session<G, S> {
             Ok(decoded) => decoded,
             Err(error) => return self.put(&Frame::error(id, command, &error)),
         };
-        if let Some(result) = self.subscriptions.take(id, &request) {
+        let hit = if header.session == 0 { self.gateway.hit(&request) } else { None };
+        if let Some(result) = hit.map(Ok).or_else(|| self.subscriptions.take(id, &request)) {
+            self.pauses = 0;
             return self.put_answer(Answer {
                 id,
                 command,
@@ -375,14 +393,14 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> Session<G, S> {
         let call = self.gateway.clone();
         let waited = waits(&request);
         let settles = self.subscriptions.settled_by(&request);
-        let gone = self.gone.clone();
+        let gone = waited.then(|| self.gone.clone());
         let mut answer: Pin<Box<dyn Future<Output = Answer> + Send>> = Box::pin(async move {
             let options = options(&header);
             let claim = Claim::of(&request, options.session);
-            let called = call.call(request, options);
-            let result = match waited {
-                false => called.await,
-                true => tokio::select! {
+            let called = pin!(call.call(request, options));
+            let result = match gone {
+                None => called.await,
+                Some(gone) => tokio::select! {
                     // An answer that is ready as well goes back when the call is dropped.
                     biased;
                     () = gone.cancelled() => Err(closed()),
@@ -467,6 +485,17 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> Session<G, S> {
     fn put_answer(&mut self, mut answer: Answer) {
         if answer.result.is_ok() && !answer.settles.is_empty() {
             self.subscriptions.note_settled(&answer.settles);
+        }
+        if let Ok(response) = &answer.result
+            && self.answers.waiting_bytes() == 0
+            && self.may_put()
+            && self.connection.put_response(answer.id, response, self.kept_bytes())
+        {
+            metrics::node().client_frames_sent.increment(1);
+            if let Some(won) = answer.won {
+                self.answers.buffered(self.connection.waiting_bytes(), won);
+            }
+            return;
         }
         let mut frame = match &answer.result {
             Ok(response) => Frame::response(answer.id, response),

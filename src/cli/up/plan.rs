@@ -167,6 +167,7 @@ fn arguments(node: &Node, members: &[String], args: &UpArgs, cluster_id: u64) ->
     flag("--log", &args.log_filter);
     let memory_mb = args.memory_mb.unwrap_or_else(|| server::default_memory_mb(args.nodes.into()));
     flag("--memory-mb", &memory_mb.to_string());
+    flag("--threads", &crate::cli::default_threads(args.nodes.into()).to_string());
     if let Some(reserve_mb) = args.memory_reserve_mb {
         flag("--memory-reserve", &reserve_mb.to_string());
     }

@@ -147,7 +147,7 @@ impl<M: Medium> Segment<M> {
 
     /// Hands the buffer to the operating system.
     pub(super) fn write(&mut self) -> Result<(), StorageError> {
-        self.file.write_at(&self.buffer, self.written).map_err(failed("write", &self.path))?;
+        self.file.write_at(&self.buffer, self.written).map_err(|error| failed("write", &self.path)(error))?;
         self.written += self.buffer.len() as u64;
         self.buffer.clear();
         Ok(())
@@ -156,6 +156,6 @@ impl<M: Medium> Segment<M> {
     /// Makes all records durable.
     pub(super) fn sync(&mut self) -> Result<(), StorageError> {
         self.write()?;
-        self.file.sync_bytes().map_err(failed("sync", &self.path))
+        self.file.sync_bytes().map_err(|error| failed("sync", &self.path)(error))
     }
 }

@@ -28,11 +28,13 @@ struct State<T> {
     stopping: bool,
     /// Nothing will be taken out any more.
     ended: bool,
+    /// The thread waits, and nobody has woken it yet.
+    asleep: bool,
 }
 
 impl<T: Default> Inbox<T> {
     pub(super) fn new(room: usize) -> Arc<Self> {
-        let state = Mutex::new(State { queue: T::default(), stopping: false, ended: false });
+        let state = Mutex::new(State { queue: T::default(), stopping: false, ended: false, asleep: false });
         Arc::new(Self { state, changed: Condvar::new(), room: Semaphore::new(room) })
     }
 
@@ -57,7 +59,12 @@ impl<T: Default> Inbox<T> {
             return Err(Stopped);
         }
         put(&mut state.queue);
-        self.changed.notify_one();
+        let asleep = std::mem::take(&mut state.asleep);
+        // Released first, or the thread would wake only to wait for the lock.
+        drop(state);
+        if asleep {
+            self.changed.notify_one();
+        }
         Ok(())
     }
 
@@ -109,6 +116,7 @@ impl<T: Default> Inbox<T> {
             if state.stopping && is_empty(&state.queue) {
                 return None;
             }
+            state.asleep = true;
             state = self.changed.wait(state).unwrap_or_else(PoisonError::into_inner);
         }
     }
