@@ -201,6 +201,9 @@ fn print(name: &str, json: bool, plan: &Plan, outcome: &Outcome) {
     }
 }
 
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 // One thread: the generator shares the machine with the cluster, and a single thread has no hand-over between threads.
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {

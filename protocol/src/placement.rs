@@ -77,6 +77,9 @@ pub struct Ring {
     groups: u32,
     /// Position and group, ordered by position; each position occurs once.
     points: Vec<(u64, u32)>,
+    /// For each value of a position's first byte, the number of points before it. A search over all points would miss the processor's cache at
+    /// every step.
+    starts: Vec<usize>,
 }
 
 impl Ring {
@@ -94,7 +97,8 @@ impl Ring {
             every.map(|(group, point)| (hash(format!("{group}/{point}").as_bytes()), group)).collect();
         points.sort_unstable();
         points.dedup_by_key(|(position, _)| *position);
-        Ok(Self { groups, points })
+        let starts = (0..=256).map(|byte| points.partition_point(|(point, _)| point >> 56 < byte)).collect();
+        Ok(Self { groups, points, starts })
     }
 
     /// The number of groups.
@@ -105,7 +109,9 @@ impl Ring {
     /// The group of a placement key.
     pub fn group_of(&self, placement_key: &str) -> u32 {
         let position = hash(placement_key.as_bytes());
-        let next = self.points.partition_point(|(point, _)| *point < position);
+        let byte = (position >> 56) as usize;
+        let near = &self.points[self.starts[byte]..self.starts[byte + 1]];
+        let next = self.starts[byte] + near.partition_point(|(point, _)| *point < position);
         self.points[next % self.points.len()].1
     }
 

@@ -450,10 +450,14 @@ async fn update_metrics(gateway: NodeGateway, data_dir: PathBuf, close: Cancella
             () = close.cancelled() => return,
         }
         gateway.update_metrics();
-        metrics::upkeep();
         let data_dir = data_dir.clone();
         // This fails only if the runtime shuts down, and then nobody reads the metrics.
-        let _ = tokio::task::spawn_blocking(move || process::update_metrics(&data_dir)).await;
+        let _ = tokio::task::spawn_blocking(move || {
+            // Millions of samples may wait to be summed up.
+            metrics::upkeep();
+            process::update_metrics(&data_dir);
+        })
+        .await;
     }
 }
 

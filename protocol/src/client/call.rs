@@ -135,7 +135,7 @@ impl<'a> Call<'a> {
     }
 
     /// Repeats the request until there is an answer, a final error, or no time left.
-    pub(super) async fn run(mut self) -> Result<Response, Error> {
+    pub(super) async fn run(&mut self) -> Result<Response, Error> {
         loop {
             let target = self.target();
             if self.cache.is_none() {

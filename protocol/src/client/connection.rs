@@ -179,7 +179,7 @@ impl Connection {
         request: &Request,
         until: Instant,
     ) -> Result<Response, Failure> {
-        self.call_with_grace(header, request, until, GRACE).await
+        self.call_with_id(self.next_id(), header, request, until, GRACE).await
     }
 
     /// Like [`Connection::call`], but waits `grace` longer than `until` for the node's answer.

@@ -45,7 +45,9 @@ pub struct MessageTooLarge {
 
 impl Default for Batch {
     fn default() -> Self {
-        Self { body: vec![ARRAY_OF_ONE, ARRAY_32, 0, 0, 0, 0], count: 0 }
+        let mut body = Vec::with_capacity(1024);
+        body.extend([ARRAY_OF_ONE, ARRAY_32, 0, 0, 0, 0]);
+        Self { body, count: 0 }
     }
 }
 

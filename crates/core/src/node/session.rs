@@ -169,18 +169,24 @@ impl Sessions {
         if acked_below > session.acked_below {
             session.acked_below = acked_below;
             session.unfinished.retain(|sequence, _| *sequence >= acked_below);
-            let kept = session.results.split_off(&acked_below);
-            let mut gone = std::mem::replace(&mut session.results, kept);
+            // One by one: usually a single result goes, and splitting the maps would allocate for every command.
+            let mut forget = |sequences: std::ops::Range<u64>| {
+                while let Some((&sequence, stored)) = session.results.range(sequences.clone()).next() {
+                    session.bytes -= bytes_of(stored);
+                    if matches!(stored, Ok(Answer::Lock(lock::Answer::Waiting))) {
+                        self.abandoned.extend([(id, sequence)]);
+                    }
+                    session.results.remove(&sequence);
+                }
+            };
+            forget(0..acked_below);
             if let Some(prints) = &mut session.prints {
-                *prints = prints.split_off(&acked_below);
+                while let Some(first) = prints.first_entry().filter(|first| *first.key() < acked_below) {
+                    first.remove();
+                }
                 // The commands that nodes added go with those of the client to which they belong.
-                let mut by_nodes = session.results.split_off(&BY_NODE);
-                session.results.append(&mut by_nodes.split_off(&(BY_NODE | acked_below)));
-                gone.append(&mut by_nodes);
+                forget(BY_NODE..BY_NODE | acked_below);
             }
-            session.bytes -= gone.values().map(bytes_of).sum::<usize>();
-            let waits = |stored: &Stored| matches!(stored, Ok(Answer::Lock(lock::Answer::Waiting)));
-            self.abandoned.extend(gone.iter().filter(|(_, stored)| waits(stored)).map(|(gone, _)| (id, *gone)));
         }
         if let Some(result) = session.results.get(&sequence) {
             mark(Rare::CommandRepeated);

@@ -59,7 +59,9 @@ impl<S: Store> Workload for HitWork<S> {
 
     async fn round(&self, worker: &mut Worker<S::Connection>) -> bool {
         let key = &self.keys[usize::try_from(worker.chance(HIT_KEYS)).unwrap_or(0)];
-        let is_hit = self.meter.measure(worker.number, 1, self.hit(&worker.connection, key)).await;
+        // Pinned here, or each layer of the meter would copy the future.
+        let hit = std::pin::pin!(self.hit(&worker.connection, key));
+        let is_hit = self.meter.measure(worker.number, 1, hit).await;
         // A hit in this process's own memory never waits, so without this the worker would never yield to the others.
         tokio::task::consume_budget().await;
         is_hit
