@@ -9,10 +9,12 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use trine::config::{ServeArgs, ServeConfig};
 use trine::server::{self, ServeError};
-use trine_protocol::ErrorCode;
-use trine_protocol::cache::{LineState, Source};
+use trine_protocol::cache::{Get, LineState, Source};
 use trine_protocol::client::Client;
 use trine_protocol::cluster::Role;
+use trine_protocol::lock::Acquire;
+use trine_protocol::queue::Enqueue;
+use trine_protocol::{ErrorCode, Request};
 use trine_testkit::ports::PEER;
 use trine_testkit::sandbox::Sandbox;
 
@@ -165,4 +167,29 @@ async fn a_node_that_cannot_start_says_why_in_one_line() {
     let running = Running::start(plan.config(1, ""));
     plan.ready(1).await;
     running.stop().await;
+}
+
+/// A node of one and its client share this thread, so the numbers are their sum, without the threads of the disk.
+#[test]
+fn a_request_allocates_no_more_than_is_stated() {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let plan = Plan::new(1);
+    let (node, client) = runtime.block_on(async { (plan.start(1), plan.ready(1).await) });
+    runtime.block_on(client.put("key", "value")).unwrap();
+    // The median leaves out what ticks and the first request of a session allocate.
+    let median = |request: &dyn Fn(usize) -> Request| {
+        let count =
+            |request| allocation_counter::measure(|| drop(runtime.block_on(client.call(request)).unwrap())).count_total;
+        let mut counts: Vec<u64> = (0..201).map(request).map(count).collect();
+        counts.sort_unstable();
+        counts[counts.len() / 2]
+    };
+    let hit = median(&|_| Get { key: "key".into() }.into());
+    let enqueue = median(&|_| Enqueue { queue: "orders".into(), body: "one".into(), ..Enqueue::default() }.into());
+    let acquire = median(&|n| {
+        Acquire { lock: format!("door{n}"), client: "me".into(), lease_ms: 60_000, ..Acquire::default() }.into()
+    });
+    println!("allocations: hit {hit}, enqueue {enqueue}, acquire {acquire}");
+    assert!((1..=4).contains(&hit) && enqueue <= 40 && acquire <= 40);
+    runtime.block_on(node.stop());
 }

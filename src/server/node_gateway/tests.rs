@@ -89,6 +89,18 @@ fn a_hit_is_answered_on_the_spot_and_no_replica_hears_of_it() {
 }
 
 #[test]
+fn a_hit_without_a_future_needs_a_lease_and_a_node_that_serves() {
+    let bench = bench();
+    bench.line("key", clock::mono_us());
+    assert_eq!(bench.gateway.hit(&get("key")), None);
+    bench.line("key", clock::mono_us() + 60_000_000);
+    let called = bench.gateway.call(get("key"), CallOptions::default()).now_or_never().unwrap().unwrap();
+    assert_eq!(bench.gateway.hit(&get("key")), Some(called));
+    bench.gateway.shut_down();
+    assert_eq!(bench.gateway.hit(&get("key")), None);
+}
+
+#[test]
 fn a_line_whose_lease_has_run_out_is_no_hit() {
     let bench = bench();
     bench.line("key", clock::mono_us());
