@@ -8,6 +8,9 @@ RUN find . -type f ! -name Cargo.toml ! -name Cargo.lock ! -name lib.rs ! -name 
  && for file in $(find . -name '*.rs'); do echo 'fn main() {}' >"$file"; done
 
 FROM rust:1-bookworm AS build
+# 0 gives a slow program soon, for tests of the containers themselves.
+ARG OPT_LEVEL=3
+ENV CARGO_PROFILE_RELEASE_OPT_LEVEL=$OPT_LEVEL
 WORKDIR /src
 COPY --from=manifests /src .
 RUN cargo build --release --locked --package trine --package trine-loadgen

@@ -14,7 +14,9 @@ x-logging: &logging
   options: { max-size: 10m, max-file: "3" }
 
 x-node: &node
-  build: .
+  build: &build
+    context: .
+    args: {OPT_LEVEL: "${TRINE_OPT_LEVEL:-3}"}
   image: trine:0.1.1
   command: ["serve"]
   # A node that was removed from the cluster ends with code 0, and stays ended.
@@ -104,7 +106,7 @@ services:
     logging: *logging
 
   load:
-    build: .
+    build: *build
     image: trine:0.1.1
     profiles: ["load"]
     entrypoint: ["trine-loadgen"]
