@@ -13,8 +13,8 @@ use trine_protocol::cache::{Get, LineState, Source};
 use trine_protocol::client::Client;
 use trine_protocol::cluster::Role;
 use trine_protocol::lock::Acquire;
-use trine_protocol::queue::Enqueue;
-use trine_protocol::{ErrorCode, Request};
+use trine_protocol::queue::{Dequeue, Enqueue, ShowQueue};
+use trine_protocol::{ErrorCode, Request, Response};
 use trine_testkit::ports::PEER;
 use trine_testkit::sandbox::Sandbox;
 
@@ -192,4 +192,17 @@ fn a_request_allocates_no_more_than_is_stated() {
     println!("allocations: hit {hit}, enqueue {enqueue}, acquire {acquire}");
     assert!((1..=4).contains(&hit) && enqueue <= 40 && acquire <= 40);
     runtime.block_on(node.stop());
+}
+
+#[tokio::test]
+async fn a_queue_that_does_not_exist_yet_shows_who_waits_for_it() {
+    let plan = Plan::new(1);
+    let (node, client) = (plan.start(1), plan.ready(1).await);
+    let has_waiter = |shown| matches!(shown, Ok(Response::ShowQueue(shown)) if shown.line.waiting == 1);
+    tokio::select! {
+        ended = client.call(Dequeue { queue: "new".into(), wait_ms: 10_000, ..Dequeue::default() }) => panic!("never shown: {ended:?}"),
+        () = async { while !has_waiter(client.call(ShowQueue { queue: "new".into() }).await) {} } => {}
+    }
+    drop(client);
+    node.stop().await;
 }

@@ -46,10 +46,8 @@ impl Replica {
         let Some(leadership) = &self.member.leadership else { return };
         let dequeues = &leadership.dequeues;
         let now_us = step.now.mono_us;
-        let with_demand = |line: QueueLine| {
-            let waiting = dequeues.demand(&line.queue, "", now_us).waiting;
-            QueueLine { waiting: u32::try_from(waiting).unwrap_or(u32::MAX), ..line }
-        };
+        let waiting = |queue: &str| u32::try_from(dequeues.demand(queue, "", now_us).waiting).unwrap_or(u32::MAX);
+        let with_demand = |line: QueueLine| QueueLine { waiting: waiting(&line.queue), ..line };
         let result = match &request {
             Request::ListQueues(list) => {
                 let mut lines = queues.list(now, &list.after, QUEUES_LISTED_MAX + 1);
@@ -59,7 +57,8 @@ impl Replica {
             }
             Request::ShowQueue(show) => {
                 let mut shown = queues.show(now, &show.queue);
-                shown.line = with_demand(shown.line);
+                // The line of a queue that does not exist has no name.
+                shown.line.waiting = waiting(&show.queue);
                 shown.group = self.setup.group.0;
                 Ok(Response::ShowQueue(shown))
             }
