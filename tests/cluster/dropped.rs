@@ -69,6 +69,19 @@ async fn a_dropped_future_leaves_no_lock_held() {
         done
     })
     .await;
+    at_each_step(&cluster, "reenter", async |client, lock, steps| {
+        let guard = client.lock(lock).lease(HOUR).acquire().await.unwrap();
+        let work = async {
+            guard.reenter().await.unwrap();
+            guard.leave().await.unwrap();
+        };
+        let done = drop_after(steps, work).await.is_some();
+        assert_eq!(client.inspect(lock).await.unwrap().token, guard.token());
+        drop(guard);
+        assert_free(client, lock).await;
+        done
+    })
+    .await;
     at_each_step(&cluster, "wait", async |client, lock, steps| {
         other.acquire(lock, "first", 200).await.unwrap();
         let work = async {

@@ -14,7 +14,7 @@ use super::DRIFT_PER_MILLE;
 use crate::client::clock::LeaseTime;
 use crate::client::session::Session;
 use crate::client::{Client, clock, mismatch};
-use crate::command::Response;
+use crate::command::{Request, Response};
 use crate::error::{Error, ErrorCode, Outcome};
 use crate::lock::{Acquire, Granted, IfToken, Previous, Release, Released, Renew};
 
@@ -35,6 +35,12 @@ pub struct Lost {
 pub struct Guard {
     held: Arc<Held>,
     renewal: Mutex<Option<AbortHandle>>,
+    entries: Arc<Entries>,
+}
+
+/// Releases what is left when the guard is dropped and its last reentry or release has been answered.
+struct Entries {
+    held: Arc<Held>,
     /// How often the lock was entered through this guard and not left. Others may have entered the same grant by its token.
     inside: AtomicI32,
 }
@@ -145,7 +151,8 @@ impl Guard {
         let session = session.filter(|_| by_session);
         let held = Arc::new(Held { client, acquire, granted, session, state });
         let renewal = (renew && !by_session).then(|| tokio::spawn(keep_renewed(held.clone())).abort_handle());
-        Self { held, renewal: Mutex::new(renewal), inside: AtomicI32::new(1) }
+        let entries = Arc::new(Entries { held: held.clone(), inside: AtomicI32::new(1) });
+        Self { held, renewal: Mutex::new(renewal), entries }
     }
 
     /// The fencing token. Send it along with every write that the lock protects.
@@ -215,11 +222,8 @@ impl Guard {
     pub async fn reenter(&self) -> Result<u32, Error> {
         let also = Vec::new();
         let acquire = Acquire { reenter: self.token(), wait_ms: 0, also, ..self.held.acquire.clone() };
-        match self.held.client.call(acquire).await? {
-            Response::Acquire(granted) => {
-                self.inside.fetch_add(1, Ordering::Relaxed);
-                Ok(granted.depth)
-            }
+        match self.call_counted(acquire.into(), 1).await? {
+            Response::Acquire(granted) => Ok(granted.depth),
             other => Err(mismatch(&other)),
         }
     }
@@ -235,7 +239,7 @@ impl Guard {
     /// Keeps the grant without the guard: it is neither renewed nor released any more, and ends when its lease expires.
     pub fn keep(self) -> Granted {
         self.stop_renewal();
-        self.inside.store(0, Ordering::Relaxed);
+        self.entries.inside.store(0, Ordering::Relaxed);
         self.held.granted.clone()
     }
 
@@ -258,13 +262,21 @@ impl Guard {
 
     async fn send_release(&self, left: Bytes) -> Result<Released, Error> {
         let Acquire { lock, client, also, .. } = self.held.acquire.clone();
-        match self.held.client.call(Release { lock, client, token: self.token(), left, also }).await? {
-            Response::Release(released) => {
-                self.inside.fetch_sub(1, Ordering::Relaxed);
-                Ok(released)
-            }
+        match self.call_counted(Release { lock, client, token: self.token(), left, also }.into(), -1).await? {
+            Response::Release(released) => Ok(released),
             other => Err(mismatch(&other)),
         }
+    }
+
+    /// Enters or leaves the lock in a task of its own, so that the count is right even if the caller drops this future.
+    async fn call_counted(&self, request: Request, change: i32) -> Result<Response, Error> {
+        let entries = self.entries.clone();
+        let call = tokio::spawn(async move {
+            let response = entries.held.client.call(request).await?;
+            entries.inside.fetch_add(change, Ordering::Relaxed);
+            Ok(response)
+        });
+        call.await.unwrap_or_else(|_| Err(Error::new(ErrorCode::OutcomeUnknown, "the runtime has ended")))
     }
 
     fn stop_renewal(&self) {
@@ -277,6 +289,11 @@ impl Guard {
 impl Drop for Guard {
     fn drop(&mut self) {
         self.stop_renewal();
+    }
+}
+
+impl Drop for Entries {
+    fn drop(&mut self) {
         let inside = *self.inside.get_mut();
         if inside <= 0 || self.held.why_lost().is_some() {
             return;
