@@ -151,9 +151,10 @@ class Calls(unittest.IsolatedAsyncioTestCase):
         self.assertEqual(second.header.sequence, 1)
 
     async def test_an_error_after_a_lost_answer_does_not_settle_the_outcome(self) -> None:
-        node = await self.node(Cut(), errors.QueueFull("full"))
-        with self.assertRaises(errors.OutcomeUnknown):
-            await self.client([node], deadline_s=0.2).call(ENQUEUE)
+        for error in (errors.QueueFull, errors.UnknownCommand, errors.Forbidden, errors.InvalidArgument):
+            node = await self.node(Cut(), error("no"))
+            with self.assertRaises(errors.OutcomeUnknown):
+                await self.client([node], deadline_s=0.2).call(ENQUEUE)
 
     async def test_a_refusal_is_final(self) -> None:
         node = await self.node(errors.StaleReceipt("late"))

@@ -255,6 +255,10 @@ impl<'a> Call<'a> {
     fn last_word(&self, failure: Failure) -> Error {
         let answered = matches!(&failure, Failure::Node(error) if error.code.outcome() == Outcome::Refused);
         let error = failure.into_error();
+        // A node may give these before it looks into the session. A wait that ends so is cancelled.
+        let is_early =
+            matches!(error.code, ErrorCode::UnknownCommand | ErrorCode::Forbidden | ErrorCode::InvalidArgument);
+        let answered = answered && (!is_early || Purpose::of(self.request) == Purpose::Waits);
         let harmless = self.request.repeat() == Repeat::Freely;
         if !self.maybe_done || answered || harmless || error.code.outcome() == Outcome::Unknown {
             return error;

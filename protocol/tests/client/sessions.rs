@@ -141,6 +141,22 @@ async fn what_was_repeated_under_an_expired_session_is_of_unknown_outcome() {
 }
 
 #[tokio::test]
+async fn a_refusal_that_may_not_come_from_the_session_does_not_hide_an_earlier_attempt() {
+    for code in [ErrorCode::UnknownCommand, ErrorCode::Forbidden, ErrorCode::InvalidArgument, ErrorCode::StaleToken] {
+        let mut server = Server::start(Manner::default()).await;
+        let client = Client::connect(config(&[&server])).await.unwrap();
+        let (result, ()) = tokio::join!(enqueue(&client), async {
+            server.next().await.cut();
+            server.next().await.fail(code);
+        });
+        assert_eq!(
+            result.unwrap_err().code,
+            if code == ErrorCode::StaleToken { code } else { ErrorCode::OutcomeUnknown }
+        );
+    }
+}
+
+#[tokio::test]
 async fn an_attempt_that_was_not_sent_does_not_hide_one_that_was() {
     let mut server = Server::start(Manner::default()).await;
     let deadline = Duration::from_millis(500);

@@ -9,7 +9,7 @@
 //! - A leader only knows the builds of nodes that have connected since it started. It raises the level when it knows all of them.
 //! - A new leader does not know for how long all nodes have been able to read the next level, so that time starts again.
 //! - A follower that has missed both the new level and a command's entry, and hears its leader all the same, refuses a repetition of that
-//!   command as if it was never executed. It gets the list of nodes within half a second.
+//!   command as if it was never executed. Our clients report an unknown outcome then.
 
 use std::collections::BTreeMap;
 

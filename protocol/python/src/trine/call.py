@@ -26,6 +26,7 @@ from .clock import lease_time
 from .connection import GRACE_S, Connection, Failure, Request
 from .errors import (
     DeadlineExceeded,
+    Forbidden,
     InvalidArgument,
     LockTimeout,
     NoLeader,
@@ -40,6 +41,7 @@ from .errors import (
     TooManyInFlight,
     TrineError,
     Unknown,
+    UnknownCommand,
     WaitCancelled,
 )
 from .routes import Backoff, Endpoint, group_of
@@ -225,7 +227,9 @@ class Call:
     def last_word(self, failure: Failure) -> TrineError:
         """The error for the caller. If an earlier attempt may have been executed, the failure of the last one does not settle the outcome."""
         error = failure.error
-        answered = failure.how == "answered" and isinstance(error, Refused)
+        # A node may give these before it looks into the session. A wait that ends so is cancelled.
+        is_early = isinstance(error, (UnknownCommand, Forbidden, InvalidArgument)) and not self.waits
+        answered = failure.how == "answered" and isinstance(error, Refused) and not is_early
         if not self.maybe_done or answered or self.repeat == "Freely" or isinstance(error, Unknown):
             return error
         return OutcomeUnknown(f"an attempt was cut off, and the last one ended so: {error}")
