@@ -37,6 +37,11 @@ impl Gateway for Behind {
         Err(Error::new(ErrorCode::NotReady, "the request came through"))
     }
 
+    fn hit(&self, request: &Request) -> Option<Response> {
+        self.came.lock().unwrap().push(request.command());
+        None
+    }
+
     fn listen(&self, _: u64) -> Option<Pushes> {
         None
     }
@@ -92,6 +97,16 @@ fn each_command_passes_with_exactly_what_it_needs() {
             assert_eq!(call(&gate, request.clone()), ErrorCode::Forbidden, "{request:?} without {missing}");
         }
         assert!(behind.came.lock().unwrap().is_empty(), "{request:?} reached the node");
+    }
+}
+
+#[test]
+fn a_hit_needs_the_grant_for_its_key() {
+    for (key, reaches) in [("own", 1), ("foreign", 0)] {
+        let behind = Behind::default();
+        let gate = Gate::new(behind.clone(), Some(access("enforce", &["cache:read own".to_owned()])));
+        gate.hit(&trine_protocol::cache::Get { key: key.into() }.into());
+        assert_eq!(behind.came.lock().unwrap().len(), reaches, "{key}");
     }
 }
 
