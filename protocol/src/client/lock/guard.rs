@@ -300,7 +300,7 @@ impl Drop for Entries {
         }
         let Acquire { lock, client: holder, also, .. } = self.held.acquire.clone();
         let client = self.held.client.clone();
-        let token = self.token();
+        let token = self.held.granted.token;
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             let release = Release { lock, client: holder, token, also, left: Bytes::new() };
             runtime.spawn(async move {
