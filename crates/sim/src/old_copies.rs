@@ -10,6 +10,7 @@
 //! # Caveats
 //! - A copy comes back only when every other node has met a later life than the copy has. Who was away since the copy was made cannot
 //!   know better, and a majority of such nodes loses what the others have acknowledged.
+//! - No copy comes back in which the node is the only voter of a group: it is a majority by itself, and leads before anybody can refuse it.
 //! - Lives have no age here: a copy is always from before a restart.
 //! - Only disks that are lists of writes are copied.
 
@@ -31,6 +32,8 @@ struct Image {
     disk: NodeDisk,
     incarnation: Incarnation,
     lives: Vec<Life>,
+    /// Whether it needs no other node to lead some group.
+    leads_alone: bool,
 }
 
 /// The lives of all nodes, and the copies of their disks.
@@ -108,13 +111,18 @@ impl Cluster {
         };
         let incarnation = self.nodes[place].incarnation;
         match self.old_copies.images.get(&place) {
+            Some(image) if image.leads_alone => return Ok(()),
             Some(image) if image.incarnation == incarnation && is_older(image) && self.may_replace(place) => {}
             Some(_) => return Ok(()),
             None => {
+                let node = &self.nodes[place];
+                let mut groups = node.replicas.values().filter_map(|replica| replica.raft());
+                let leads_alone =
+                    node.roster.nodes.len() == 1 || groups.any(|raft| raft.membership().all_voters().len() == 1);
                 self.stop(place, true);
                 if let Some(disk) = self.nodes[place].disk.copy() {
                     let lives = self.old_copies.lives.get(&place).cloned().unwrap_or_default();
-                    self.old_copies.images.insert(place, Image { disk, incarnation, lives });
+                    self.old_copies.images.insert(place, Image { disk, incarnation, lives, leads_alone });
                 }
                 self.start_later(place);
                 return Ok(());
