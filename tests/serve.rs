@@ -70,6 +70,14 @@ impl Plan {
         Running::start(self.config(node, "--cluster-id 5eed"))
     }
 
+    /// Starts the first node, and waits until it takes a write. [`Self::ready`] blocks, so a node on the same thread could not answer it.
+    async fn start_on_this_thread(&self) -> (Running, Client) {
+        let node = self.start(1);
+        let client = self.sandbox.patient_client(&[1]).await;
+        client.put("key", "value").await.unwrap();
+        (node, client)
+    }
+
     /// A client of a node, once the node is ready.
     async fn ready(&self, node: usize) -> Client {
         self.sandbox.ready(&[node]).await;
@@ -174,8 +182,7 @@ async fn a_node_that_cannot_start_says_why_in_one_line() {
 fn a_request_allocates_no_more_than_is_stated() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let plan = Plan::new(1);
-    let (node, client) = runtime.block_on(async { (plan.start(1), plan.ready(1).await) });
-    runtime.block_on(client.put("key", "value")).unwrap();
+    let (node, client) = runtime.block_on(plan.start_on_this_thread());
     // The median leaves out what ticks and the first request of a session allocate.
     let median = |request: &dyn Fn(usize) -> Request| {
         let count =
@@ -190,14 +197,14 @@ fn a_request_allocates_no_more_than_is_stated() {
         Acquire { lock: format!("door{n}"), client: "me".into(), lease_ms: 60_000, ..Acquire::default() }.into()
     });
     println!("allocations: hit {hit}, enqueue {enqueue}, acquire {acquire}");
-    assert!((1..=4).contains(&hit) && enqueue <= 40 && acquire <= 40);
+    assert!((1..=3).contains(&hit) && enqueue <= 19 && acquire <= 28);
     runtime.block_on(node.stop());
 }
 
 #[tokio::test]
 async fn a_queue_that_does_not_exist_yet_shows_who_waits_for_it() {
     let plan = Plan::new(1);
-    let (node, client) = (plan.start(1), plan.ready(1).await);
+    let (node, client) = plan.start_on_this_thread().await;
     let has_waiter = |shown| matches!(shown, Ok(Response::ShowQueue(shown)) if shown.line.waiting == 1);
     tokio::select! {
         ended = client.call(Dequeue { queue: "new".into(), wait_ms: 10_000, ..Dequeue::default() }) => panic!("never shown: {ended:?}"),

@@ -253,7 +253,13 @@ async fn a_command_that_does_not_wait_says_how_far_the_change_is() {
 
     let address = sandbox.address(CLIENT, 4).to_string();
     let ended = operate(sandbox, &[1, 2, 3], &["add", &address, "--promote", "--wait", "0", "--json"]);
-    assert!(ended.code == 0 && ended.printed.contains(r#""status":"promoting""#), "{ended:?}");
+    assert_eq!(ended.code, 0, "{ended:?}");
+    if !ended.printed.contains(r#""status":"promoting""#) {
+        // On a busy machine the change can be done before the command looks. Then that has to be true.
+        assert!(ended.printed.contains(r#""status":"promoted""#), "{ended:?}");
+        let groups = sandbox.status(4).await.expect("it answers").groups;
+        assert!(groups.iter().any(|group| group.voters.iter().any(|voter| voter == "node4")), "{groups:?}");
+    }
     operate_well(sandbox, &[1, 2, 3], &["promote", "node4"]);
 
     let ended = operate(sandbox, &[1, 2, 3], &["remove", "node4", "--wait", "0", "--json"]);
