@@ -221,10 +221,8 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> Session<G, S> {
             if self.ended.is_some() && self.in_flight.is_empty() && self.connection.waiting_bytes() == 0 {
                 return Ok(self.ended.take().expect("it was just checked"));
             }
-            if self.waiting > 0 {
-                // Before any answer is taken: a client that has gone must not be granted anything.
-                self.look()?;
-            }
+            // Before any answer is taken: a client that has gone must not be granted anything.
+            let has_news = self.waiting > 0 && self.look()?;
             let is_idle = self.connection.arrived_bytes() == 0 && self.connection.waiting_bytes() == 0;
             if was_idle && !is_idle {
                 look.reset_after(LOOK_EVERY);
@@ -233,6 +231,8 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> Session<G, S> {
             let read = self.ended.is_none() && self.may_take();
             let pushes = self.subscriptions.is_polling() && self.ended.is_none();
             tokio::select! {
+                // A frame may be complete now, or the write buffer may have room, and the socket will not say so again.
+                () = std::future::ready(()), if has_news => {}
                 polled = self.subscriptions.polled(), if pushes => self.take_polled(polled)?,
                 Some(answer) = self.in_flight.next(), if !self.in_flight.is_empty() => self.answer_with_others(answer)?,
                 () = ended(&mut self.pause), if self.pause.is_some() => self.pause = None,
@@ -254,13 +254,12 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> Session<G, S> {
         }
     }
 
-    /// Takes note of what has happened to the connection by now.
-    fn look(&mut self) -> io::Result<()> {
+    /// Takes note of what has happened to the connection by now. Returns whether anything has.
+    fn look(&mut self) -> io::Result<bool> {
         let read = self.ended.is_none() && self.may_take();
-        match self.connection.progress(read).now_or_never() {
-            Some(progress) => progress.map(|progress| self.note(progress)),
-            None => Ok(()),
-        }
+        let Some(progress) = self.connection.progress(read).now_or_never() else { return Ok(false) };
+        self.note(progress?);
+        Ok(true)
     }
 
     fn note(&mut self, progress: Progress) {

@@ -8,7 +8,7 @@ use trine_protocol::cache::Get;
 use trine_protocol::command::RequestHeader;
 use trine_protocol::frame::{Frame, Kind};
 use trine_protocol::limits::IN_FLIGHT_MAX;
-use trine_protocol::queue::Enqueue;
+use trine_protocol::queue::{Dequeue, Enqueue};
 use trine_protocol::{Command, ErrorCode, Request, Response};
 
 use crate::bench::{Bench, Client, PATIENCE};
@@ -280,4 +280,26 @@ async fn a_client_that_goes_takes_its_requests_along() {
     assert_eq!(answer(&mut client).await, (1, None));
     let end = tokio::time::timeout(PATIENCE, client.receive()).await.unwrap();
     assert_eq!(end, None, "the node closes after the last answer");
+}
+
+#[tokio::test]
+async fn a_request_that_arrives_while_an_answer_leaves_is_not_left_in_the_buffer() {
+    let bench = Bench::start().await;
+    let mut client = bench.client().await;
+    client.put(1, Dequeue { queue: "q".into(), wait_ms: 60_000, ..Dequeue::default() });
+    // The connection chooses by chance which of the two it takes first. A request that is left costs a second or more.
+    let rounds = async {
+        for round in 1..=100 {
+            client.put(2, get("hold"));
+            client.flush().await;
+            bench.gateway.seen(2 * round).await;
+            client.put(3, get("now1"));
+            client.flush().await;
+            // The runtime notices the bytes, and lets this test go on before the connection's task.
+            tokio::task::yield_now().await;
+            bench.gateway.release("hold");
+            assert_eq!(answer(&mut client).await.0 + answer(&mut client).await.0, 2 + 3);
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(10), rounds).await.expect("no request waits for a timer");
 }

@@ -113,7 +113,7 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> Session<G, S> {
         } else {
             self.subscriptions.stall(polled);
         }
-        looked
+        looked.map(drop)
     }
 
     fn push(&mut self, polled: Polled) {
