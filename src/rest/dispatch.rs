@@ -227,7 +227,14 @@ async fn perform<G: Gateway>(
         Operation::OpenApi => Ok(openapi::reply()),
         Operation::Healthz => Ok(node::healthz(service.node())),
         Operation::Readyz => Ok(node::readyz(&service.gateway().status(), service.gateway().readiness())),
-        Operation::Metrics => Ok(node::metrics(service.gateway().metrics())),
+        Operation::Metrics => {
+            // It sums up the samples since the last time, which would hold up the replicas on this thread.
+            let gateway = service.gateway().clone();
+            let text = tokio::task::spawn_blocking(move || gateway.metrics()).await;
+            Ok(node::metrics(text.map_err(|error| {
+                trine_protocol::Error::new(trine_protocol::ErrorCode::Internal, format!("no metrics: {error}"))
+            })?))
+        }
     }
 }
 
