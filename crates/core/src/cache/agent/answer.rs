@@ -166,7 +166,9 @@ impl Agent {
         // The home refuses the first request without asking the log, so a duplicate may still be executed. It refuses duplicates
         // through the log, unless it has no room for them.
         let is_first = request == writing.first_request && !bugs::has(Bug::FirstRefusalCounts);
-        if writing.sends > 1 && (is_first || error.code.outcome() == Outcome::NotDone) {
+        // Only the log knows of queues, so these are the stored results of transactions.
+        let is_from_log = matches!(error.code, ErrorCode::QueueFull | ErrorCode::QueueDraining);
+        if writing.sends > 1 && !is_from_log && (is_first || error.code.outcome() == Outcome::NotDone) {
             // A duplicate may be in the log, or get there. Only the log can tell, so the write is sent again.
             mark(Rare::RefusalInDoubt);
             return;
@@ -313,6 +315,15 @@ mod tests {
         assert_eq!(is_refused(&mut scene, sent[1], ErrorCode::Overloaded).reply, []);
         assert_eq!(sent_again(&mut scene).1, sent[0].1);
         is_done(&mut scene, sent[0].1);
+    }
+
+    #[test]
+    fn the_refusal_by_a_queue_is_final_however_often_the_write_was_sent() {
+        for code in [ErrorCode::QueueFull, ErrorCode::QueueDraining] {
+            let mut scene = Scene::new(Config::default());
+            let sent = sent_twice(&mut scene);
+            is_told(&is_refused(&mut scene, sent[1], code), code);
+        }
     }
 
     #[test]
