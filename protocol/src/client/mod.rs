@@ -26,6 +26,7 @@
 //!   only with `cache_any`.
 //!
 //! # Caveats
+//! - A connection runs on the runtime that opened it, and so do the deadlines of its calls. If nobody drives that runtime, they wait.
 //! - Dropping the future of a call does not cancel its request.
 //! - Calls keep their order only while they go to the same node: a change of the group's leader may reorder them.
 //! - A client trusts the cluster: it follows the hint of a `NotLeader` to any address, and sends its credentials there.

@@ -485,3 +485,25 @@ async fn a_guard_releases_the_lock_as_often_as_it_has_entered_it() {
     });
     result.unwrap();
 }
+
+#[tokio::test]
+async fn a_guard_does_not_repeat_a_release_of_unknown_outcome() {
+    let mut server = Server::start(Manner::default()).await;
+    let client = Client::connect(config(&[&server])).await.unwrap();
+    let granted = trine_protocol::lock::Granted { token: 7, lease_ms: 3_600_000, ..Default::default() };
+    let (guard, ()) = tokio::join!(client.lock("door").try_acquire(), async {
+        server.next().await.answer(trine_protocol::Response::Acquire(granted))
+    });
+    let (released, ()) =
+        tokio::join!(guard.unwrap().release(), async { server.next().await.fail(ErrorCode::DeadlineExceeded) });
+    assert_eq!(released.unwrap_err().code, ErrorCode::DeadlineExceeded);
+    // A second release would be sent before the second of these.
+    for id in [1, 2] {
+        let (result, ()) = tokio::join!(enqueue(&client), async {
+            let next = server.next().await;
+            assert_eq!(next.request.command(), trine_protocol::Command::Enqueue);
+            next.answer(enqueued(id));
+        });
+        assert_eq!(result.unwrap(), id);
+    }
+}

@@ -272,9 +272,12 @@ impl Guard {
     async fn call_counted(&self, request: Request, change: i32) -> Result<Response, Error> {
         let entries = self.entries.clone();
         let call = tokio::spawn(async move {
-            let response = entries.held.client.call(request).await?;
-            entries.inside.fetch_add(change, Ordering::Relaxed);
-            Ok(response)
+            let result = entries.held.client.call(request).await;
+            // A release that may have been executed is not repeated: the second one would end the entry of somebody else.
+            if result.as_ref().err().is_none_or(|error| change < 0 && error.code.outcome() == Outcome::Unknown) {
+                entries.inside.fetch_add(change, Ordering::Relaxed);
+            }
+            result
         });
         call.await.unwrap_or_else(|_| Err(Error::new(ErrorCode::OutcomeUnknown, "the runtime has ended")))
     }
