@@ -287,19 +287,15 @@ async fn a_request_that_arrives_while_an_answer_leaves_is_not_left_in_the_buffer
     let bench = Bench::start().await;
     let mut client = bench.client().await;
     client.put(1, Dequeue { queue: "q".into(), wait_ms: 60_000, ..Dequeue::default() });
-    // The connection chooses by chance which of the two it takes first. A request that is left costs a second or more.
+    // Bursts of one to several reads. Each request that is left in the buffer costs a second or more.
     let rounds = async {
-        for round in 1..=100 {
-            client.put(2, get("hold"));
+        for count in (100..2_000).step_by(100) {
+            (0..count).for_each(|id| client.put(2 + id, get("now1")));
             client.flush().await;
-            bench.gateway.seen(2 * round).await;
-            client.put(3, get("now1"));
-            client.flush().await;
-            // The runtime notices the bytes, and lets this test go on before the connection's task.
-            tokio::task::yield_now().await;
-            bench.gateway.release("hold");
-            assert_eq!(answer(&mut client).await.0 + answer(&mut client).await.0, 2 + 3);
+            for id in 0..count {
+                assert_eq!(answer(&mut client).await, (2 + id, None));
+            }
         }
     };
-    tokio::time::timeout(Duration::from_secs(10), rounds).await.expect("no request waits for a timer");
+    tokio::time::timeout(Duration::from_secs(5), rounds).await.expect("no request waits for a timer");
 }
