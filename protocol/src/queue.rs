@@ -91,7 +91,8 @@ pub struct Enqueued {
     /// A message with the same `dedup_id` exists, so this one was not stored.
     #[serde(default)]
     pub duplicate: bool,
-    /// How durable the message was at the time of the answer. Nil if the node no longer knows, after a repeated request.
+    /// How durable the message was at the time of the answer. Nil if the node no longer knows, after a repeated request or a
+    /// transaction with a cache write.
     #[serde(default)]
     pub reached: Option<Durability>,
 }

@@ -115,6 +115,8 @@ bugs! {
         DeliveryNotDemanded,
         /// The cache write of a transaction is executed although its other steps are refused.
         WriteWithoutItsSteps,
+        /// The steps of a transaction are executed while other nodes may still have copies of the key that it writes.
+        StepsBeforeCopiesAreGone,
         /// A message is delivered although its time to live is over.
         ExpiredDelivered,
         /// A paused queue delivers messages.

@@ -151,7 +151,16 @@ pub enum ToNode {
     /// The read of that number failed.
     ReadFailed { request: u64, key: String, error: Error },
     /// The write was not done, or its outcome is unknown. `request` is the newest duplicate that this answers.
-    WriteFailed { request: u64, write: WriteId, key: String, error: Error },
+    WriteFailed {
+        request: u64,
+        write: WriteId,
+        key: String,
+        error: Error,
+        /// The log has stored this result, so every duplicate gets it. Set only for writes with steps, which nodes of the first feature
+        /// level never see.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        stored: bool,
+    },
     /// Main memory has the line up to `version`. `ended`: the ownership of `epoch` is over, and the node may keep the line
     /// as `state` (I, S or E) under `tag`.
     WrittenBack { key: String, epoch: Index, version: Version, ended: bool, state: LineState, tag: LeaseTag },

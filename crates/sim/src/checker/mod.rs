@@ -139,6 +139,11 @@ impl Services {
             return Err(format!("{:?} was answered by {response:?}", operation.request));
         }
         self.transactions.ended(operation, verdict)?;
+        if let Verdict::Answered(Response::Dequeue(got)) = verdict {
+            for (key, version) in got.deliveries.iter().filter_map(|one| self.transactions.take_write_of(one)) {
+                self.cache.completed(operation.group, key, version);
+            }
+        }
         if let Request::Transact(transact) = &operation.request {
             let parts = transactions::parts(operation, transact, verdict);
             return parts.iter().try_for_each(|(part, verdict)| self.ended(now_us, part, verdict));

@@ -4,7 +4,8 @@
 //! alone. This one checks what joins the parts, also if only a read shows that the transaction was executed:
 //! - the delivery that a write depends on is the newest one before the write's entry;
 //! - a message that is acknowledged with a write is not delivered after that entry;
-//! - each delivery has the headers of its message.
+//! - each delivery has the headers of its message;
+//! - once a message is delivered, the write that came with it is complete: no read that begins then returns an older value.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,6 +24,8 @@ pub(super) struct TransactionChecker {
     /// The writes whose entry is not known yet, by their value: the delivery, and whether they acknowledge it.
     writes: BTreeMap<Bytes, (Receipt, bool)>,
     messages: BTreeMap<(GroupId, Index), Message>,
+    /// The keys that were written with messages that nobody has received yet, by the body of the message.
+    keys: BTreeMap<Bytes, String>,
 }
 
 #[derive(Debug, Default)]
@@ -50,6 +53,9 @@ impl TransactionChecker {
     pub(super) fn sent(&mut self, transact: &Transact) {
         if let Some(enqueue) = &transact.enqueue {
             self.headers.insert(enqueue.body.clone(), transact.headers.clone());
+            if let Some(CacheWrite::Put(put)) = transact.write.as_deref() {
+                self.keys.insert(enqueue.body.clone(), put.key.clone());
+            }
         }
         if let Some(CacheWrite::Put(put)) = transact.write.as_deref()
             && let Some(delivery) = transact.ack.as_ref().or(transact.if_delivery.as_ref())
@@ -78,6 +84,11 @@ impl TransactionChecker {
             }
             _ => Ok(()),
         }
+    }
+
+    /// The write that came with a delivered message: its key and its version.
+    pub(super) fn take_write_of(&mut self, delivery: &Delivery) -> Option<(String, Version)> {
+        Some((self.keys.remove(&delivery.body)?, Version { epoch: delivery.id, count: 0 }))
     }
 
     fn delivered(&mut self, group: GroupId, delivery: &Delivery) -> Check {

@@ -38,6 +38,14 @@ struct Grant {
     steps: Option<StepsDone>,
 }
 
+/// The fields of a [`ToNode::WriteFailed`].
+struct Refusal {
+    request: u64,
+    write: WriteId,
+    error: Error,
+    stored: bool,
+}
+
 /// The fields of a [`ToNode::WrittenBack`] that ends an ownership.
 struct EndedOwnership {
     key: String,
@@ -69,7 +77,9 @@ impl Agent {
             }
             ToNode::FillAnswered { request, key, answer } => self.fill_answered(turn, request, &key, answer),
             ToNode::ReadFailed { request, key, error } => self.read_failed(turn, request, &key, &error),
-            ToNode::WriteFailed { request, write, key, error } => self.write_failed(turn, request, write, &key, error),
+            ToNode::WriteFailed { request, write, key, error, stored } => {
+                self.write_failed(turn, &key, Refusal { request, write, error, stored });
+            }
             ToNode::WrittenBack { key, epoch, version, ended: true, state, tag } => {
                 self.ownership_ended(turn, &EndedOwnership { key, epoch, version, state, tag });
             }
@@ -158,7 +168,8 @@ impl Agent {
         self.serve_waiting(turn, key);
     }
 
-    fn write_failed(&mut self, turn: &mut AgentTurn<'_>, request: u64, write: WriteId, key: &str, error: Error) {
+    fn write_failed(&mut self, turn: &mut AgentTurn<'_>, key: &str, refusal: Refusal) {
+        let Refusal { request, write, error, stored } = refusal;
         let Some(State::Writing(writing)) = self.slots.get(key).map(|slot| &slot.state) else { return };
         if writing.write != write {
             return;
@@ -166,9 +177,7 @@ impl Agent {
         // The home refuses the first request without asking the log, so a duplicate may still be executed. It refuses duplicates
         // through the log, unless it has no room for them.
         let is_first = request == writing.first_request && !bugs::has(Bug::FirstRefusalCounts);
-        // Only the log knows of queues, so these are the stored results of transactions.
-        let is_from_log = matches!(error.code, ErrorCode::QueueFull | ErrorCode::QueueDraining);
-        if writing.sends > 1 && !is_from_log && (is_first || error.code.outcome() == Outcome::NotDone) {
+        if writing.sends > 1 && !stored && (is_first || error.code.outcome() == Outcome::NotDone) {
             // A duplicate may be in the log, or get there. Only the log can tell, so the write is sent again.
             mark(Rare::RefusalInDoubt);
             return;
@@ -261,7 +270,8 @@ mod tests {
 
     fn is_refused(scene: &mut Scene, (request, write): (u64, WriteId), code: ErrorCode) -> AgentOut {
         let error = Error::new(code, "");
-        scene.act(|agent, turn| agent.handle(turn, ToNode::WriteFailed { request, write, key: "k".into(), error }))
+        let failed = ToNode::WriteFailed { request, write, key: "k".into(), error, stored: false };
+        scene.act(|agent, turn| agent.handle(turn, failed))
     }
 
     /// The writes among what is sent, with their requests.
@@ -318,11 +328,13 @@ mod tests {
     }
 
     #[test]
-    fn the_refusal_by_a_queue_is_final_however_often_the_write_was_sent() {
-        for code in [ErrorCode::QueueFull, ErrorCode::QueueDraining] {
+    fn a_stored_refusal_is_final_however_often_the_write_was_sent() {
+        for code in [ErrorCode::QueueFull, ErrorCode::QueueDraining, ErrorCode::Overloaded] {
             let mut scene = Scene::new(Config::default());
-            let sent = sent_twice(&mut scene);
-            is_told(&is_refused(&mut scene, sent[1], code), code);
+            let [_, (request, write)] = sent_twice(&mut scene);
+            let error = Error::new(code, "");
+            let failed = ToNode::WriteFailed { request, write, key: "k".into(), error, stored: true };
+            is_told(&scene.act(|agent, turn| agent.handle(turn, failed)), code);
         }
     }
 

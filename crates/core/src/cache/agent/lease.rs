@@ -407,7 +407,7 @@ mod tests {
         assert_eq!(requests.len(), 2, "{sent:?}");
         let (request, write) = requests[place];
         let error = trine_protocol::Error::new(ErrorCode::ConditionFailed, "");
-        let failed = ToNode::WriteFailed { request, write, key: "k".into(), error };
+        let failed = ToNode::WriteFailed { request, write, key: "k".into(), error, stored: false };
         scene.act(|agent, turn| agent.handle(turn, failed)).reply.len()
     }
 

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use trine_protocol::Error;
 use trine_protocol::cache::Version;
 
-use crate::cache::memory::{Owner, WriteDone};
+use crate::cache::memory::{Own, Owner, WriteDone};
 use crate::cache::message::{LeaseTag, Versioned, WriteId};
 use crate::cache::mutation::Mutation;
 use crate::ids::{Index, NodeId};
@@ -102,6 +102,8 @@ pub(super) enum Phase {
         copies: BTreeMap<NodeId, Sharer>,
         /// The command's result, once it is applied.
         done: Option<Done>,
+        /// A write with steps and its `acked_below`, until the copies are gone and it is proposed.
+        held: Option<Box<(Own, u64)>>,
     },
     /// Redis' answer; `poisoned` if somebody has written the key there since it was asked.
     Redis { poisoned: bool },
@@ -176,6 +178,6 @@ impl BusRequest {
 impl Phase {
     /// A command is on its way into the log.
     pub(super) fn commit(ending: Option<EndingOwnership>, copies: BTreeMap<NodeId, Sharer>) -> Self {
-        Self::Commit { ending, copies, done: None }
+        Self::Commit { ending, copies, done: None, held: None }
     }
 }

@@ -161,6 +161,8 @@ pub enum Committed {
     Repeated(Applied),
     /// The write's session no longer accepts it.
     Refused(Error),
+    /// The same write was refused before, and its session has stored this error.
+    RefusedBefore(Error),
 }
 
 /// The home of a group for one term.

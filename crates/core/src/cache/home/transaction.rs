@@ -34,6 +34,8 @@ enum Verdict {
     Overwritten(WriteDone),
     /// The request is refused.
     Refused(Error),
+    /// The write is refused, and so is each of its duplicates.
+    RefusedBefore(Error),
     /// The state that the command depended on had changed: the request starts again.
     Void,
 }
@@ -44,6 +46,7 @@ impl Verdict {
             Committed::Applied(applied) => (applied, false),
             Committed::Repeated(applied) => (applied, true),
             Committed::Refused(error) => return Self::Refused(error),
+            Committed::RefusedBefore(error) => return Self::RefusedBefore(error),
         };
         match &transaction.phase {
             Phase::Commit { .. } => Self::of_command(key, &transaction.request, applied, repeated),
@@ -265,6 +268,11 @@ impl Home {
                     self.refuse(turn, key, &request, error);
                 }
             }
+            Verdict::RefusedBefore(error) => {
+                if let Some(request) = entry.abort() {
+                    self.send_refusal(turn, key, &request, error, true);
+                }
+            }
             Verdict::Void => {
                 mark(Rare::CommandVoid);
                 if let Some(request) = entry.abort() {
@@ -301,9 +309,16 @@ impl Home {
         true
     }
 
-    /// Ends the transaction once its command is applied and no copy is left, and answers a write.
+    /// Ends the transaction once its command is applied and no copy is left, and answers a write. Proposes a write that waited
+    /// for the copies.
     pub(super) fn finish(&mut self, turn: &mut HomeTurn<'_>, key: &str) {
         let Some(entry) = self.directory.get_mut(key) else { return };
+        if let Some(Transaction { id, phase: Phase::Commit { copies, held, .. }, .. }) = &mut entry.transaction
+            && let Some(write) = held.take_if(|_| copies.is_empty())
+        {
+            let (own, acked_below) = *write;
+            return turn.propose_write(*id, own, acked_below);
+        }
         let Some(Transaction { request, phase: Phase::Commit { copies, done: Some(done), .. }, .. }) =
             &entry.transaction
         else {

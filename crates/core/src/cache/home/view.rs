@@ -124,7 +124,7 @@ impl Transaction {
         match &self.phase {
             Phase::Owner(owner) => format!("{what} of {node} waits for the value that {} has", owner.node),
             Phase::Redis { .. } => format!("{what} of {node} waits for Redis"),
-            Phase::Commit { copies, done: Some(_), .. } => {
+            Phase::Commit { copies, done: Some(_), .. } | Phase::Commit { copies, held: Some(_), .. } => {
                 let copies: Vec<String> = copies.keys().map(ToString::to_string).collect();
                 format!("{what} of {node} waits for the copies of {} to be dropped", copies.join(", "))
             }

@@ -6,6 +6,8 @@
 //! # Invariants
 //! - A write's condition is checked against the newest value there is: the log's, or that of Redis if the log has none.
 //! - A transaction ends when no node may serve a copy any more and its command is applied, whichever comes later.
+//! - A write with steps enters the log only after the copies are gone. Its steps show at once, so the next holder of a lock that it
+//!   releases would otherwise read the old value.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +21,7 @@ use crate::cache::mutation::{Mutation, MutationKind, NewValue};
 use crate::ids::NodeId;
 use crate::marks::{Rare, mark};
 
-use super::directory::{BusRequest, EndingOwnership, Phase, RequestKind, Sharer};
+use super::directory::{BusRequest, EndingOwnership, Phase, RequestKind, Sharer, Transaction};
 use super::{Home, HomeTurn, fill_rights};
 
 /// The error of a write that the log knows as refused. What the key was then is no longer known, but what the write demanded is.
@@ -64,11 +66,26 @@ impl Home {
 
     /// Tells a node that its request was not done. From then on no late duplicate is executed either.
     pub(super) fn refuse(&mut self, turn: &mut HomeTurn<'_>, key: &str, request: &BusRequest, error: Error) {
+        self.send_refusal(turn, key, request, error, false);
+    }
+
+    /// `stored`: the error is the result that the log has for the request.
+    pub(super) fn send_refusal(
+        &mut self,
+        turn: &mut HomeTurn<'_>,
+        key: &str,
+        request: &BusRequest,
+        error: Error,
+        stored: bool,
+    ) {
         let number = request.number;
         let key = key.to_owned();
         let message = match &request.kind {
             RequestKind::Read => ToNode::ReadFailed { request: number, key, error },
-            RequestKind::Write { write, .. } => ToNode::WriteFailed { request: number, write: *write, key, error },
+            RequestKind::Write { write, mutation, .. } => {
+                let stored = stored && mutation.steps.is_some();
+                ToNode::WriteFailed { request: number, write: *write, key, error, stored }
+            }
             RequestKind::FillRight { .. } => {
                 return turn.send(request.node, fill_rights::refusal(key, number, error));
             }
@@ -121,7 +138,13 @@ impl Home {
             steps: mutation.steps.clone(),
         };
         let transaction = self.invalidate(turn, key, request, ending);
-        turn.propose_write(transaction, own, acked_below);
+        let waits = own.steps.is_some() && !bugs::has(Bug::StepsBeforeCopiesAreGone);
+        match self.directory.get_mut(key).and_then(|entry| entry.transaction.as_mut()) {
+            Some(Transaction { phase: Phase::Commit { copies, held, .. }, .. }) if waits && !copies.is_empty() => {
+                *held = Some(Box::new((own, acked_below)));
+            }
+            _ => turn.propose_write(transaction, own, acked_below),
+        }
     }
 
     /// Whether main memory has room for a key's new value. One that is no larger than the old value always fits.

@@ -140,7 +140,7 @@ pub(super) fn to_node(message: &ToNode) -> String {
             format!("Owned{} {} {epoch} {owns}", of(key), write(*id))
         }
         ToNode::ReadFailed { request, key, error } => format!("ReadFailed{} r{request} {}", of(key), error.code.name()),
-        ToNode::WriteFailed { request, write: id, key, error } => {
+        ToNode::WriteFailed { request, write: id, key, error, .. } => {
             format!("WriteFailed{} r{request} {} {}", of(key), write(*id), error.code.name())
         }
         ToNode::WrittenBack { key, epoch, version: upto, ended, state: kept, .. } => {

@@ -97,6 +97,16 @@ impl CacheChecker {
         checked.map_err(|what| format!("key {name} of {}: {what}", operation.group))
     }
 
+    /// A client has seen something that shows that this write is complete.
+    pub(crate) fn completed(&mut self, group: GroupId, name: String, version: Version) {
+        let id = (group, name);
+        let key = self.keys.entry(id.clone()).or_default();
+        if version > key.floor {
+            key.floor = version;
+            self.risen.push(id);
+        }
+    }
+
     /// A node's cache lines show a value. It counts as seen even if no client has read it.
     pub(crate) fn shown(&mut self, group: GroupId, name: &str, version: Version, value: Option<&Bytes>) -> Check {
         if is_counter(name) || name.starts_with(outsider::KIND) {

@@ -254,3 +254,40 @@ fn main_memory_takes_what_it_has_room_for_and_refuses_the_rest() {
     }
     assert_eq!(scene.memory.bytes(), 2);
 }
+
+/// Node 1's request to write with steps, as a transaction does.
+fn write_with_steps(request: u64, tag: LeaseTag) -> ToHome {
+    let mutation = Mutation { steps: Some(crate::cache::Steps(Box::default())), ..Mutation::put("new".into()) };
+    let write = WriteId { session: 1, sequence: 1 };
+    let held = LineState::I;
+    ToHome::BusRdX { request, write, acked_below: 0, key: "k".into(), mutation, held, tag, again: false }
+}
+
+#[test]
+fn the_steps_of_a_write_wait_until_its_copies_are_gone() {
+    let mut scene = Scene::new();
+    let tag = scene.registers(1).expect("a lease");
+    // A copy for a later request of the writer must be invalidated like that of another node.
+    reads(&mut scene, 5, tag);
+    let (said, proposed) = scene.says(write_with_steps(2, tag), false);
+    assert!(matches!(said[..], [ToNode::SnoopInv { .. }]), "{said:?}");
+    assert!(proposed.is_empty(), "its steps would show while the old value is served");
+    scene.now_us += Config::default().home_lease_us();
+    let (_, proposed) = scene.ticks(0);
+    assert!(proposed.iter().any(|proposal| matches!(proposal.command, Command::Own(_))), "{proposed:?}");
+}
+
+#[test]
+fn a_refusal_that_the_log_has_stored_is_final_only_for_a_write_with_steps() {
+    for has_steps in [true, false] {
+        let mut scene = Scene::new();
+        let tag = scene.registers(1).expect("a lease");
+        let mut asked = write_with_steps(2, tag);
+        if let ToHome::BusRdX { mutation, .. } = &mut asked {
+            mutation.steps.take_if(|_| !has_steps);
+        }
+        let (_, proposed) = scene.says(asked, false);
+        let said = scene.hears(&proposed[0], Committed::RefusedBefore(Error::new(ErrorCode::Overloaded, "")));
+        assert!(matches!(said[..], [ToNode::WriteFailed { stored, .. }] if stored == has_steps), "{said:?}");
+    }
+}

@@ -267,7 +267,7 @@ impl Cluster {
             let text = match &committed {
                 Committed::Applied(applied) => notation::applied(*applied),
                 Committed::Repeated(applied) => format!("{} before", notation::applied(*applied)),
-                Committed::Refused(error) => error.code.name().into(),
+                Committed::Refused(error) | Committed::RefusedBefore(error) => error.code.name().into(),
             };
             self.say(format!("log {}: {} ⇨ {text}", self.index, notation::command(&proposal.command)));
             self.home(term, |home, turn| home.committed(turn, &proposal, committed));

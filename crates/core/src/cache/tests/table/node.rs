@@ -132,7 +132,7 @@ impl Bench {
     }
 
     pub(super) fn write_failed(&mut self, request: u64, write: WriteId, code: ErrorCode) -> AgentOut {
-        self.hears(ToNode::WriteFailed { request, write, key: KEY.into(), error: Error::new(code, "") })
+        self.hears(ToNode::WriteFailed { request, write, key: KEY.into(), error: Error::new(code, ""), stored: false })
     }
 
     /// Ends an ownership, with the state of the copy that may be kept; None: the ownership continues.
