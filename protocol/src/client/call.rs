@@ -134,6 +134,11 @@ impl<'a> Call<'a> {
         }
     }
 
+    /// Gives the call as much time again as it had at first.
+    pub(super) fn extend(&mut self) {
+        self.until = clock::now() + self.shared.config.deadline;
+    }
+
     /// Repeats the request until there is an answer, a final error, or no time left.
     pub(super) async fn run(&mut self) -> Result<Response, Error> {
         loop {

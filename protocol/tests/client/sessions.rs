@@ -507,3 +507,34 @@ async fn a_guard_does_not_repeat_a_release_of_unknown_outcome() {
         assert_eq!(result.unwrap(), id);
     }
 }
+
+#[tokio::test]
+async fn the_release_of_a_lock_without_a_lease_is_repeated_under_its_sequence() {
+    for is_dropped in [false, true] {
+        let mut server = Server::start(Manner::default()).await;
+        let client = Client::connect(config(&[&server])).await.unwrap();
+        let granted = trine_protocol::lock::Granted { token: 7, ..Default::default() };
+        let (guard, ()) = tokio::join!(client.lock("door").through_session().try_acquire(), async {
+            server.next().await.answer(trine_protocol::Response::Acquire(granted))
+        });
+        let releases = async {
+            if !is_dropped {
+                assert_eq!(guard.unwrap().release().await.unwrap_err().code, ErrorCode::DeadlineExceeded);
+            } else {
+                drop(guard);
+            }
+        };
+        let (first, ()) = tokio::join!(
+            async {
+                let first = server.next().await;
+                let header = first.header;
+                first.fail(ErrorCode::DeadlineExceeded);
+                header
+            },
+            releases
+        );
+        let again = server.next().await;
+        assert_eq!(again.request.command(), trine_protocol::Command::Release);
+        assert_eq!((again.header.session, again.header.sequence), (first.session, first.sequence));
+    }
+}

@@ -6,17 +6,21 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 use tokio::task::AbortHandle;
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::DRIFT_PER_MILLE;
+use crate::client::call::Call;
 use crate::client::clock::LeaseTime;
 use crate::client::session::Session;
 use crate::client::{Client, clock, mismatch};
 use crate::command::{Request, Response};
 use crate::error::{Error, ErrorCode, Outcome};
 use crate::lock::{Acquire, Granted, IfToken, Previous, Release, Released, Renew};
+
+/// Time between two rounds of a release that has to succeed.
+const REPEAT_PAUSE: Duration = Duration::from_millis(100);
 
 /// The lock is lost, or its holder can no longer be sure of it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -92,6 +96,29 @@ impl Held {
 
     fn lost(&self, why: String) -> Lost {
         Lost { lock: self.acquire.lock.clone(), token: self.granted.token, why }
+    }
+
+    fn call<'a>(&'a self, request: &'a Request) -> Call<'a> {
+        Call::new(&self.client.shared, request, &self.client.cache)
+    }
+
+    /// Whether a release has to be repeated: its result settles nothing, and no lease will end the grant.
+    fn must_repeat(&self, result: &Result<Response, Error>) -> bool {
+        let is_open =
+            |error: &Error| error.code.outcome() != Outcome::Refused && error.code != ErrorCode::SessionExpired;
+        self.session.as_ref().is_some_and(|session| session.alive().is_some()) && result.as_ref().is_err_and(is_open)
+    }
+
+    /// Repeats a release under its sequence, so that it is executed once, until it is settled or the lock's session has ended.
+    async fn repeat_release(&self, mut call: Call<'_>) -> Result<Response, Error> {
+        loop {
+            sleep(REPEAT_PAUSE).await;
+            call.extend();
+            let result = call.run().await;
+            if !self.must_repeat(&result) {
+                return result;
+            }
+        }
     }
 
     async fn renew(&self) -> Result<(), Error> {
@@ -246,7 +273,8 @@ impl Guard {
     /// Releases the lock. What this guard has reentered and not left is released in the background.
     ///
     /// # Errors
-    /// Those of `Release` and [`Client::call`]. If the outcome is unknown, the lock is free when its lease expires.
+    /// Those of `Release` and [`Client::call`]. If the outcome is unknown, the lock is free when its lease expires. A lock that is held
+    /// through a session has no lease, so its release is repeated in the background.
     pub async fn release(self) -> Result<Released, Error> {
         self.release_leaving(Bytes::new()).await
     }
@@ -271,15 +299,24 @@ impl Guard {
     /// Enters or leaves the lock in a task of its own, so that the count is right even if the caller drops this future.
     async fn call_counted(&self, request: Request, change: i32) -> Result<Response, Error> {
         let entries = self.entries.clone();
-        let call = tokio::spawn(async move {
-            let result = entries.held.client.call(request).await;
-            // A release that may have been executed is not repeated: the second one would end the entry of somebody else.
-            if result.as_ref().err().is_none_or(|error| change < 0 && error.code.outcome() == Outcome::Unknown) {
+        request.check()?;
+        let (tell, told) = oneshot::channel();
+        tokio::spawn(async move {
+            let held = &entries.held;
+            let mut call = held.call(&request);
+            let result = call.run().await;
+            let goes_on = change < 0 && held.must_repeat(&result);
+            // A release that may have been executed is not sent as a new command: that would end the entry of somebody else.
+            let counts = |error: &Error| goes_on || change < 0 && error.code.outcome() == Outcome::Unknown;
+            if result.as_ref().err().is_none_or(counts) {
                 entries.inside.fetch_add(change, Ordering::Relaxed);
             }
-            result
+            drop(tell.send(result));
+            if goes_on {
+                drop(held.repeat_release(call).await);
+            }
         });
-        call.await.unwrap_or_else(|_| Err(Error::new(ErrorCode::OutcomeUnknown, "the runtime has ended")))
+        told.await.unwrap_or_else(|_| Err(Error::new(ErrorCode::OutcomeUnknown, "the runtime has ended")))
     }
 
     fn stop_renewal(&self) {
@@ -298,17 +335,23 @@ impl Drop for Guard {
 impl Drop for Entries {
     fn drop(&mut self) {
         let inside = *self.inside.get_mut();
-        if inside <= 0 || self.held.why_lost().is_some() {
+        // A session that is only late goes on, and keeps its locks.
+        let is_over = if self.held.session.is_some() { self.held.state().lost } else { self.held.why_lost() }.is_some();
+        if inside <= 0 || is_over {
             return;
         }
-        let Acquire { lock, client: holder, also, .. } = self.held.acquire.clone();
-        let client = self.held.client.clone();
-        let token = self.held.granted.token;
+        let held = self.held.clone();
+        let Acquire { lock, client, also, .. } = held.acquire.clone();
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-            let release = Release { lock, client: holder, token, also, left: Bytes::new() };
+            let release = Release { lock, client, token: held.granted.token, also, left: Bytes::new() }.into();
             runtime.spawn(async move {
                 for _ in 0..inside {
-                    if client.call(release.clone()).await.is_err() {
+                    let mut call = held.call(&release);
+                    let mut result = call.run().await;
+                    if held.must_repeat(&result) {
+                        result = held.repeat_release(call).await;
+                    }
+                    if result.is_err() {
                         return;
                     }
                 }
