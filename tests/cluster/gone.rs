@@ -1,7 +1,7 @@
 //! Clients that are killed, or that hang up, while they wait: what comes then is for the next living client.
 
 use std::io::Write;
-use std::net::TcpStream;
+use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -50,6 +50,27 @@ async fn polls(cluster: &Cluster, count: usize) {
     .await;
 }
 
+/// Waits until so many clients wait for a lock.
+async fn waiters(client: &Client, lock: &str, count: usize) {
+    wait::until("all wait", LONG, async || {
+        let explained = client.explain_lock(lock).await.ok()?;
+        (explained.waiters_total as usize == count).then_some(())
+    })
+    .await;
+}
+
+/// Asks for the lock `gone` with a lease of an hour, and does not read the answer.
+fn wait_over_rest(address: SocketAddr, number: usize) -> TcpStream {
+    let body = json!({
+        "lock_name": "gone", "client_id": format!("rest{number}"), "timeout_sec": 3600, "wait_ms": 50_000,
+    })
+    .to_string();
+    let mut stream = TcpStream::connect(address).unwrap();
+    let length = body.len();
+    write!(stream, "POST /lock/acquire HTTP/1.1\r\nHost: {address}\r\nContent-Length: {length}\r\n\r\n{body}").unwrap();
+    stream
+}
+
 async fn pull(client: &Client, queue: &str) -> Dequeued {
     client.dequeue_with(Dequeue { queue: queue.into(), wait_ms: 10_000, ..Dequeue::default() }).await.unwrap()
 }
@@ -83,24 +104,9 @@ async fn a_lock_is_for_the_next_client_that_is_alive() {
         &["lock", "acquire", "gone", "--client", "cli{n}", "--wait-ms", "50000", "--lease-ms", "3600000"],
     );
     // As many again over REST, which hang up after they have asked.
-    let mut connections = Vec::new();
-    for number in 0..CLIENTS {
-        let address = cluster.sandbox.address(LOCK_HTTP, number % NODES + 1);
-        let body = json!({
-            "lock_name": "gone", "client_id": format!("rest{number}"), "timeout_sec": 3600, "wait_ms": 50_000,
-        })
-        .to_string();
-        let mut stream = TcpStream::connect(address).unwrap();
-        let length = body.len();
-        write!(stream, "POST /lock/acquire HTTP/1.1\r\nHost: {address}\r\nContent-Length: {length}\r\n\r\n{body}")
-            .unwrap();
-        connections.push(stream);
-    }
-    wait::until("all wait", LONG, async || {
-        let explained = client.explain_lock("gone").await.ok()?;
-        (explained.waiters_total as usize == 2 * CLIENTS).then_some(())
-    })
-    .await;
+    let over_rest = |number| wait_over_rest(cluster.sandbox.address(LOCK_HTTP, number % NODES + 1), number);
+    let connections: Vec<_> = (0..CLIENTS).map(over_rest).collect();
+    waiters(&client, "gone", 2 * CLIENTS).await;
     waiting.iter_mut().for_each(trine_testkit::process::Process::kill);
     drop(connections);
     let gone = wait::now();
@@ -128,6 +134,25 @@ async fn a_message_is_for_the_next_consumer_when_a_node_dies_with_those_that_wai
     let began = wait::now();
     client.enqueue("gone", "body").await.unwrap();
     assert_eq!(pull(&client, "gone").await.deliveries[0].deliveries, 1);
+    assert!(began.elapsed() < SOON, "{:?}", began.elapsed());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lock_is_for_the_next_client_when_a_node_dies_with_those_that_wait() {
+    let mut cluster = Cluster::start(TRINE).await;
+    let client = cluster.sandbox.patient_client(&[1, 2, 3]).await;
+    let leader = cluster.sandbox.leader(client.ring().group_of_lock("gone")).await;
+    let other = (1..=NODES).find(|node| *node != leader).unwrap();
+    let held = client.lock("gone").holder("holder").lease(LONG).acquire().await.unwrap();
+    let address = cluster.sandbox.address(LOCK_HTTP, other);
+    let _connections: Vec<_> = (0..CLIENTS).map(|number| wait_over_rest(address, number)).collect();
+    waiters(&client, "gone", CLIENTS).await;
+    cluster.node(other).kill();
+    // A grant that comes at once may still go to the dead node.
+    tokio::time::sleep(SOON).await;
+    let began = wait::now();
+    held.release().await.unwrap();
+    client.lock("gone").holder("next").wait(LONG).acquire().await.unwrap();
     assert!(began.elapsed() < SOON, "{:?}", began.elapsed());
 }
 
@@ -166,11 +191,7 @@ async fn clients_are_killed_by_the_hundred_and_the_living_are_served_at_once() {
             &["lock", "acquire", &lock, "--client", "cli{n}", "--wait-ms", "50000", "--lease-ms", "3600000"],
         ));
         polls(&cluster, CLIENTS).await;
-        wait::until("all wait", LONG, async || {
-            let explained = client.explain_lock(lock.as_str()).await.ok()?;
-            (explained.waiters_total as usize == CLIENTS).then_some(())
-        })
-        .await;
+        waiters(&client, &lock, CLIENTS).await;
         crowd.iter_mut().for_each(trine_testkit::process::Process::kill);
         let killed = wait::now();
         let (sent, released) = tokio::join!(client.enqueue(queue.as_str(), "body"), held.release());

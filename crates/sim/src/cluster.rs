@@ -390,7 +390,9 @@ impl Cluster {
     fn timing(&self) -> Timing {
         let commit_notice_delay_us = if self.turns.are_shared() { Timing::default().commit_notice_delay_us } else { 0 };
         let auto_upgrade_us = self.versions.rises_after_us();
-        Timing { commit_notice_delay_us, auto_upgrade_us, new_us: 0, ..self.swarm.bounds.timing() }
+        // The seeds of the bank find their bugs in worlds in which no waiter is passed over.
+        let silent_us = if self.options.adjust.is_some() { u64::MAX } else { Timing::default().silent_us };
+        Timing { commit_notice_delay_us, auto_upgrade_us, silent_us, new_us: 0, ..self.swarm.bounds.timing() }
     }
 
     fn deliver(

@@ -11,12 +11,16 @@
 //!
 //! In the log it is a usual `Cancel`, under a number that the client never uses: that of the acquire with the highest bit set.
 //!
+//! A node that dies cancels nothing. So the leader itself takes a grant back, in place of answering, if the waiter's node is silent.
+//!
 //! # Invariants
 //! - A client that has received a grant keeps it. Only an answer that did not reach its connection counts as undelivered.
 //! - A client that asks again after its grant was taken back gets `WaitCancelled`, and not the stored grant.
 //!
 //! # Caveats
 //! - A new leader does not know who asked for what was granted before, and leaves it: it then lasts for its lease.
+//! - A grant is sent to a node that died less than [`Timing::silent_us`](super::Timing::silent_us) before. Nobody can tell whether its
+//!   client has it, so it lasts for its lease.
 //! - If a client goes from one node to another and is killed within [`ELSEWHERE_US`], its wait ends only by its silence.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -25,9 +29,10 @@ use trine_protocol::lock::Cancel;
 use trine_protocol::{Error, ErrorCode, Request};
 
 use crate::ids::NodeId;
-use crate::lock;
+use crate::marks::{Rare, mark};
+use crate::{level, lock, record};
 
-use super::command::{Answer, Command, Operation};
+use super::command::{Answer, Command, Once, Operation};
 use super::effect::RequestId;
 use super::{Replica, Step};
 
@@ -185,6 +190,31 @@ impl Replica {
             None => self.member.machine.lock().is_waiting(session, cancel.sequence),
         };
         Ok(is_gone.then_some(cancel.sequence | BY_NODE))
+    }
+
+    /// Proposes to release what a waiter was just granted, if its node is silent. Returns whether it did; nobody may hear of the grant then.
+    pub(super) fn take_back_from_silent_node(
+        &mut self,
+        step: &Step,
+        node: Option<NodeId>,
+        session: u64,
+        cancel: Cancel,
+    ) -> bool {
+        let (Some(node), Some(leadership)) = (node, &self.member.leadership) else { return false };
+        let heard_us = leadership.heard_us.get(&node).copied().unwrap_or_default();
+        if step.now.mono_us.saturating_sub(heard_us) < self.setup.timing.silent_us
+            // A leader of the first release would answer a repeated acquire with the stored grant.
+            || self.roster.level() < level::GIVES_BACK
+            // So does this one, if the repetition is in the log before the cancellation.
+            || leadership.is_asked_again((session, cancel.sequence))
+        {
+            return false;
+        }
+        mark(Rare::SilentWaiterPassedOver);
+        let sequence = cancel.sequence | BY_NODE;
+        let operation = Operation::Lock(lock::Command::Cancel(cancel));
+        let command = Command::Once(Once { session, sequence, acked_below: 0, operation, rehearsed: false });
+        self.member.raft.propose(step.now, record::encode(&command).into()).is_ok()
     }
 
     /// The error for a client that asks again for a grant that was taken back.

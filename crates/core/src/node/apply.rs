@@ -79,7 +79,7 @@ impl Replica {
         match self.member.take_waiter(entry.index) {
             Some(Waiter::Client { node, id }) => match (command, &outcome) {
                 (Some(Command::Once(once)), Outcome::Once { result: Ok(Answer::Lock(lock::Answer::Waiting)), .. }) => {
-                    self.wait_for_lock(step, (node, id), once.session, once.sequence);
+                    self.wait_for_lock(step, (node, id), &once);
                 }
                 (command, Outcome::Once { result: Ok(Answer::Lock(lock::Answer::Granted(_))), .. }) => {
                     match self.taken_back(command.as_ref()) {
@@ -214,7 +214,8 @@ fn home_result(outcome: Outcome) -> Committed {
         Outcome::Bus(applied) => Committed::Applied(applied),
         Outcome::Once { result: Ok(Answer::Own(applied)), repeated: false } => Committed::Applied(applied),
         Outcome::Once { result: Ok(Answer::Own(applied)), repeated: true } => Committed::Repeated(applied),
-        Outcome::Once { result: Err(error), .. } => Committed::Refused(error),
+        Outcome::Once { result: Err(error), repeated: false } => Committed::Refused(error),
+        Outcome::Once { result: Err(error), repeated: true } => Committed::RefusedBefore(error),
         _ => Committed::Applied(cache::Applied::Void),
     }
 }

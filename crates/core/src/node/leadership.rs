@@ -31,6 +31,8 @@ pub(super) struct Leadership {
     pub(super) lock_waits: LockWaits,
     /// How far it has accepted the commands of each node.
     pub(super) streams: Incoming,
+    /// When the last message of each other node arrived.
+    pub(super) heard_us: BTreeMap<NodeId, u64>,
     /// The last `Tick` that it proposed, until its entry is applied.
     pub(super) tick_index: Option<Index>,
 }
@@ -45,6 +47,7 @@ impl Leadership {
             dequeues: WaitingDequeues::default(),
             lock_waits: LockWaits::default(),
             streams: Incoming::default(),
+            heard_us: BTreeMap::new(),
             tick_index: None,
         }
     }
@@ -60,6 +63,11 @@ impl Leadership {
     /// Whether this very request is in the log and not applied yet. A duplicate would only add to the load that delays it.
     pub(super) fn is_under_way(&self, node: Option<NodeId>, id: u64, command: (u64, u64)) -> bool {
         self.under_way.get(&(node, id)) == Some(&command) && !bugs::has(Bug::ProposedWhileUnderWay)
+    }
+
+    /// Whether any node's request for this command is in the log and not applied yet.
+    pub(super) fn is_asked_again(&self, command: (u64, u64)) -> bool {
+        self.under_way.values().any(|other| *other == command)
     }
 
     /// Takes what waits for this entry.

@@ -22,16 +22,17 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use trine_protocol::lock::{Acquire, Inspected};
+use trine_protocol::lock::{Acquire, Cancel, Inspected};
 use trine_protocol::{Error, ErrorCode, Request, Response};
 
 use crate::ids::NodeId;
-use crate::lock::{ALIVE_MS_MAX, ALIVE_MS_MIN};
+use crate::lock::{self, ALIVE_MS_MAX, ALIVE_MS_MIN};
 
 use super::abandoned_acquires::Asked;
 use super::apply::Read;
+use super::command::{Answer, Once, Operation};
 use super::queue_reads::unknown_read;
-use super::{Replica, Step};
+use super::{Replica, Step, claim};
 
 /// Requests that one leader remembers. Further ones get no answer by themselves, and find out when they are repeated.
 const PARKED_MAX: usize = 200_000;
@@ -46,8 +47,8 @@ pub(super) type ReplyTo = (Option<NodeId>, u64);
 /// The waiting requests that a leader remembers.
 #[derive(Debug, Default)]
 pub(super) struct LockWaits {
-    /// Waiting acquires, by (session, sequence).
-    acquires: BTreeMap<(u64, u64), ReplyTo>,
+    /// Waiting acquires, by (session, sequence), each with what cancels it.
+    acquires: BTreeMap<(u64, u64), (ReplyTo, Cancel)>,
     /// Who asked for the newest acquires, waiting or not.
     pub(super) asked: Asked,
     /// Observers, by lock: the token that each has seen, and when it asked.
@@ -102,11 +103,14 @@ pub(super) fn check_without_session(request: &mut Request, remaining_us: u64) ->
 
 impl Replica {
     /// Remembers a waiting acquire, and tells its node that it waits.
-    pub(super) fn wait_for_lock(&mut self, step: &mut Step, reply_to: ReplyTo, session: u64, sequence: u64) {
-        if let Some(leadership) = &mut self.member.leadership {
+    pub(super) fn wait_for_lock(&mut self, step: &mut Step, reply_to: ReplyTo, once: &Once) {
+        let Once { session, sequence, .. } = *once;
+        if let Some(leadership) = &mut self.member.leadership
+            && let Operation::Lock(lock::Command::Acquire(acquire)) = &once.operation
+        {
             let acquires = &mut leadership.lock_waits.acquires;
             if acquires.len() < PARKED_MAX || acquires.contains_key(&(session, sequence)) {
-                acquires.insert((session, sequence), reply_to);
+                acquires.insert((session, sequence), (reply_to, claim::cancellation(acquire, sequence)));
             }
         }
         let standing = self.member.machine.lock().describe_wait(session, sequence);
@@ -119,10 +123,16 @@ impl Replica {
         let changed = self.member.machine.take_changed_locks();
         for (session, sequence, result) in settled {
             let Some(leadership) = &mut self.member.leadership else { return };
-            if let Some((node, id)) = leadership.lock_waits.acquires.remove(&(session, sequence)) {
-                let result = self.response(result);
-                self.answer(step, node, id, result);
+            let Some(((node, id), cancel)) = leadership.lock_waits.acquires.remove(&(session, sequence)) else {
+                continue;
+            };
+            let is_new_grant =
+                matches!(&result, Ok(Answer::Lock(lock::Answer::Granted(granted))) if granted.depth <= 1);
+            if is_new_grant && self.take_back_from_silent_node(step, node, session, cancel) {
+                continue;
             }
+            let result = self.response(result);
+            self.answer(step, node, id, result);
         }
         for lock in changed {
             let Some(leadership) =

@@ -323,6 +323,9 @@ impl Replica {
         if !self.roster.nodes.contains_key(&from) && !matches!(message, GroupMessage::Roster(_)) {
             return;
         }
+        if let Some(leadership) = &mut self.member.leadership {
+            leadership.heard_us.insert(from, step.now.mono_us);
+        }
         match message {
             GroupMessage::Raft(message) => {
                 self.member.raft.step(step.now, from, message);

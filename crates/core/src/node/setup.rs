@@ -51,6 +51,8 @@ pub struct Timing {
     pub leader_lease_us: u64,
     /// A request without an answer is sent to the leader again after this time.
     pub resend_us: u64,
+    /// A lock is not handed to a waiter whose node has been silent for so long. Nodes renew their bus leases more than twice as often.
+    pub silent_us: u64,
     /// A node keeps its own session alive after this much idle time.
     pub keep_alive_us: u64,
     /// Whether the first voter of a group should win its first election.
@@ -101,6 +103,7 @@ impl Default for Timing {
             commit_notice_delay_us: 10_000,
             leader_lease_us: 500_000,
             resend_us: 500_000,
+            silent_us: 700_000,
             keep_alive_us: 15_000_000,
             first_leads: true,
             calm_us: 30_000_000,

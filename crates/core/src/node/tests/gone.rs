@@ -297,3 +297,46 @@ fn whoever_waits_gets_what_did_not_fit_into_the_answer_before() {
     alone.answer_fetches();
     assert_eq!((alone.delivered(5).len(), alone.delivered(6).len()), (2, 1));
 }
+
+impl Alone {
+    /// A waiter with a session of its own, whose acquire another node forwards. Returns that session.
+    fn waiter_of_another_node(&mut self, id: u64) -> u64 {
+        let (session, other) = (self.session(id), NodeId::numbered(2));
+        let request = acquire("c", LONG_MS).into();
+        let forward = Forward { id, session, sequence: 1, acked_below: 1, request, at: Default::default() };
+        self.replica.handle_forward(&mut Step::new(self.now), forward, Some(other));
+        self.replica.member.leadership.as_mut().expect("it leads").heard_us.insert(other, self.now.mono_us);
+        self.wait();
+        assert!(self.replica.member.machine.lock().is_waiting(session, 1));
+        session
+    }
+}
+
+#[test]
+fn a_lock_passes_by_the_waiters_of_a_silent_node() {
+    let mut alone = Alone::new();
+    alone.request(1, acquire("holder", 0));
+    let session = alone.waiter_of_another_node(2);
+    alone.request(3, acquire("next", LONG_MS));
+    alone.now.mono_us += Timing::default().silent_us;
+    alone.release(4);
+    assert!(alone.token(3) > 0);
+    // Its client was alive after all, and must not believe the stored answer.
+    alone.acquire_in(5, session);
+    assert_eq!(code(&[(RequestId(5), alone.replies[&RequestId(5)].clone())]), ErrorCode::WaitCancelled);
+}
+
+#[test]
+fn a_waiter_gets_the_lock_if_its_node_is_heard_or_it_has_moved_to_another() {
+    for moves in [false, true] {
+        let mut alone = Alone::new();
+        alone.request(1, acquire("holder", 0));
+        let session = alone.waiter_of_another_node(2);
+        if moves {
+            alone.now.mono_us += Timing::default().silent_us;
+            alone.acquire_in(3, session);
+        }
+        alone.release(4);
+        assert_eq!(alone.replica.member.machine.lock().holder("l").map(|grant| &*grant.client), Some("c"));
+    }
+}
