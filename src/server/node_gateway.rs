@@ -279,8 +279,10 @@ impl Gateway for NodeGateway {
                 let none = RefusalsListed { refusals: Vec::new() };
                 Call::One(Submitted::Answered(Ok(Response::ListRefusals(none))))
             }
-            Request::MultiGet(get) => Call::Batch(self.shared.submit_reads(get, options)),
-            Request::MultiPut(put) => Call::Batch(self.shared.submit_writes(put, options)),
+            whole @ (Request::MultiGet(_) | Request::MultiPut(_)) => match self.shared.submit_batch(whole, options) {
+                Ok(batch) => Call::Batch(batch),
+                Err(error) => Call::One(Submitted::Answered(Err(error))),
+            },
             Request::DeletePrefix(delete) => Call::DeletePrefix(delete),
             request => Call::One(self.shared.submit(request, options)),
         };

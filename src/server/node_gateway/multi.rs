@@ -4,9 +4,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use trine_protocol::cache::{
-    Delete, DeletePrefix, DeletedPrefix, Get, ListKeys, MultiGet, MultiGot, MultiPut, MultiWritten, OnlyIf,
-};
+use trine_protocol::cache::{Delete, DeletePrefix, DeletedPrefix, Get, ListKeys, MultiGot, MultiWritten, OnlyIf};
 use trine_protocol::limits::{MULTI_BYTES_MAX, MULTI_MAX};
 use trine_protocol::{Error, ErrorCode, Request, Response};
 
@@ -22,24 +20,20 @@ pub(super) struct Batch {
 }
 
 impl Shared {
-    pub(super) fn submit_reads(&self, get: MultiGet, options: CallOptions) -> Batch {
-        let parts = get.keys.iter().map(|key| Get { key: key.clone() }.into()).collect();
-        Batch { reads: true, parts: self.submit_all(&get.into(), parts, options) }
-    }
-
-    pub(super) fn submit_writes(&self, put: MultiPut, options: CallOptions) -> Batch {
-        let parts = put.puts.iter().cloned().map(Request::from).collect();
-        Batch { reads: false, parts: self.submit_all(&put.into(), parts, options) }
-    }
-
-    /// Submits every part, or none if the whole request is out of range.
-    fn submit_all(&self, whole: &Request, parts: Vec<Request>, options: CallOptions) -> Vec<Submitted> {
-        let checked = super::check(whole, &options);
-        let submit = |part| match &checked {
-            Ok(()) => self.submit(part, options),
-            Err(error) => Submitted::Answered(Err(error.clone())),
-        };
-        parts.into_iter().map(submit).collect()
+    /// Submits every part of a `MultiGet` or a `MultiPut`, or none if the whole request is out of range.
+    pub(super) fn submit_batch(&self, whole: Request, options: CallOptions) -> Result<Batch, Error> {
+        // The check comes first: a frame has room for millions of keys, and a part costs far more than its key.
+        super::check(&whole, &options)?;
+        let submit = |part: Request| self.submit(part, options);
+        Ok(match whole {
+            Request::MultiGet(get) => {
+                Batch { reads: true, parts: get.keys.into_iter().map(|key| submit(Get { key }.into())).collect() }
+            }
+            Request::MultiPut(put) => {
+                Batch { reads: false, parts: put.puts.into_iter().map(Request::from).map(submit).collect() }
+            }
+            other => unreachable!("the command {:?} has no parts", other.command()),
+        })
     }
 
     /// Deletes the keys, in all groups at the same time. A failure in one group stops no other.

@@ -4,9 +4,9 @@ use trine_core::cache::{LeaseTag, Line, LineChange, Versioned, Visits};
 use trine_core::ids::{Incarnation, NodeId};
 use trine_core::node::effect::{Input, SessionRef};
 use trine_protocol::build::Build;
-use trine_protocol::cache::{Get, Keys, OnlyIf, Put, Version, Written};
+use trine_protocol::cache::{Get, Keys, MultiGet, MultiPut, OnlyIf, Put, Version, Written};
 use trine_protocol::cluster::{KeepAlive, OpenSession, Status};
-use trine_protocol::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use trine_protocol::limits::{KEY_BYTES_MAX, MULTI_MAX, VALUE_BYTES_MAX};
 use trine_protocol::queue::Enqueue;
 
 use crate::server::inbox::{Inbox, REQUESTS_MAX};
@@ -168,6 +168,23 @@ async fn what_no_group_needs_to_see_is_refused_at_the_door() {
     assert_eq!(bench.code_now(get("k"), CallOptions { session, ..plain }), Some(ErrorCode::InvalidArgument));
     assert!((0..GROUPS).all(|group| bench.inputs(group).is_empty()));
     assert_eq!(bench.code_now(get(&"k".repeat(KEY_BYTES_MAX)), plain), None, "the longest key is allowed");
+}
+
+#[tokio::test]
+async fn an_invalid_batch_gets_one_error_and_not_one_for_each_key() {
+    let bench = bench();
+    let plain = CallOptions::default();
+    for (keys, code) in [
+        (vec!["k".to_owned(); MULTI_MAX + 1], ErrorCode::InvalidArgument),
+        (Vec::new(), ErrorCode::InvalidArgument),
+        (vec!["k".to_owned(), String::new()], ErrorCode::InvalidArgument),
+        (vec!["k".to_owned(), "k".repeat(KEY_BYTES_MAX + 1)], ErrorCode::TooLarge),
+    ] {
+        let puts = keys.iter().map(|key| Put { key: key.clone(), ..Put::default() }).collect();
+        assert_eq!(bench.code_now(MultiPut { puts }, plain), Some(code));
+        assert_eq!(bench.code_now(MultiGet { keys }, plain), Some(code));
+    }
+    assert!((0..GROUPS).all(|group| bench.inputs(group).is_empty()));
 }
 
 #[test]
