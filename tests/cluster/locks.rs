@@ -365,3 +365,33 @@ async fn a_command_under_a_lock_is_ended_before_the_lease_can_be() {
     }
     println!("the command was ended {took:?} after the cluster froze");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn two_runs_of_one_user_take_turns_and_a_nested_run_does_not_wait_for_itself() {
+    let cluster = Cluster::start(TRINE).await;
+    let client = cluster.sandbox.patient_client(&[1, 2, 3]).await;
+    let folder = cluster.sandbox.folder();
+    let start = |name: &str, verb: &str, script: &str| {
+        let mut command = process::command(TRINE);
+        command.args(["lock", verb, "job", "--", "sh", "-c", script]).env("USER", "ada").env("TRINE", TRINE);
+        command.env("TRINE_ENDPOINTS", cluster.sandbox.endpoints(&[1, 2, 3]));
+        process::Process::spawn(&mut command, folder, name)
+    };
+    let first = start("first", "run", "touch begun; while ! test -e go; do sleep 0.05; done");
+    wait::until_blocking("the command", LONG, || folder.join("begun").exists().then_some(()));
+    let holder = client.inspect("job").await.unwrap().client;
+    assert!(holder.starts_with("ada@"), "{holder}");
+    let second = start("second", "run", "true");
+    let third = start("third", "elect", "true");
+    waiters(&client, "job", 2).await;
+    std::fs::write(folder.join("go"), "").unwrap();
+    for mut run in [first, second, third] {
+        assert_eq!(run.exit_within(LONG).code(), Some(0), "{}", run.printed());
+    }
+
+    let mut nested = start("nested", "run", r#""$TRINE" lock run job -- true"#);
+    assert_eq!(nested.exit_within(LONG).code(), Some(4), "{}", nested.printed());
+    assert!(nested.printed().contains("Deadlock"), "{}", nested.printed());
+    let mut renews = start("renews", "run", r#""$TRINE" lock renew job --token "$TRINE_FENCING_TOKEN""#);
+    assert_eq!(renews.exit_within(LONG).code(), Some(0), "{}", renews.printed());
+}

@@ -40,6 +40,9 @@ use crate::cli::{Exit, Failure, print_error, program};
 
 /// The variable that has the process id of the front.
 pub(super) const FRONT_VARIABLE: &str = "TRINE_LOCK_FRONT";
+/// The variables that tell the command its lock, and the name under which that is held.
+pub(super) const LOCK_VARIABLE: &str = "TRINE_LOCK";
+pub(super) const HOLDER_VARIABLE: &str = "TRINE_LOCK_HOLDER";
 /// How long before the end of the lease the command is killed: enough time to do that.
 const KILL_BEFORE: Duration = Duration::from_millis(100);
 /// Pause before processes that were killed are counted again.
@@ -90,10 +93,11 @@ impl Keeper {
         self,
         guard: Guard,
         lock: &str,
+        holder: &str,
         command: &[OsString],
         notice: Duration,
     ) -> Result<Exit, Failure> {
-        let mut running = match Running::start(self.front, lock, guard.token(), command) {
+        let mut running = match Running::start(self.front, lock, holder, guard.token(), command) {
             Ok(running) => running,
             Err(error) => {
                 drop(guard.release().await);
@@ -157,7 +161,7 @@ struct Running {
 }
 
 impl Running {
-    fn start(front: Pid, lock: &str, token: u64, command: &[OsString]) -> std::io::Result<Self> {
+    fn start(front: Pid, lock: &str, holder: &str, token: u64, command: &[OsString]) -> std::io::Result<Self> {
         let signals = Senders::listen(&SIGNALS)?.into_channel()?;
         // Processes whose parent has ended become our children, so we find them and can end them.
         set_child_subreaper(Some(getpid()))?;
@@ -166,7 +170,8 @@ impl Running {
             .args(["lock", "launch", &getpid().to_string(), "--"])
             .args(command)
             .env_remove(FRONT_VARIABLE)
-            .env("TRINE_LOCK", lock)
+            .env(LOCK_VARIABLE, lock)
+            .env(HOLDER_VARIABLE, holder)
             .env("TRINE_FENCING_TOKEN", token.to_string())
             .spawn()?;
         let command = Pid::from_child(&command);

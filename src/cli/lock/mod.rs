@@ -99,8 +99,9 @@ pub(super) enum LockCommand {
     },
     /// Runs a command while holding a lock, and ends the command before another client can get the lock.
     ///
-    /// The command gets TRINE_LOCK and TRINE_FENCING_TOKEN in its environment. `trine lock run` exits with the exit
-    /// code of the command: 128 plus the signal that ended it, 127 if it does not exist, 126 if it cannot be run.
+    /// The command gets TRINE_LOCK, TRINE_LOCK_HOLDER and TRINE_FENCING_TOKEN in its environment.
+    /// `trine lock run` exits with the exit code of the command: 128 plus the signal that ended it, 127 if it does not
+    /// exist, 126 if it cannot be run.
     /// Signals go to the command, and Ctrl-Z stops it without giving up the lock.
     Run(run::RunArgs),
     /// Replaces itself with a command that ends with its parent. `run` uses this.
@@ -132,16 +133,40 @@ pub(super) enum LockCommand {
 pub(super) struct Holder {
     /// Name of the lock. The part before the first `/` is its namespace.
     lock: String,
-    /// Name of the holder; by default, the name of the user.
+    /// Name of the holder; by default, the name of the user, and for `run` and `elect` a name that no other process has.
     #[arg(long = "client", env = "TRINE_CLIENT", value_name = "NAME")]
     name: Option<String>,
 }
 
 impl Holder {
+    /// The name for a grant that outlives this process, which a later command has to find again.
     fn name(&self) -> String {
-        let user = || std::env::var("USER").ok().filter(|user| !user.is_empty());
-        self.name.clone().or_else(user).unwrap_or_else(|| "cli".into())
+        // A command under a lock may renew or release that lock, and must not wait for it.
+        let is_under_it = variable(keeper::LOCK_VARIABLE).is_some_and(|lock| lock == self.lock);
+        let enclosing = variable(keeper::HOLDER_VARIABLE).filter(|_| is_under_it);
+        self.name.clone().or(enclosing).unwrap_or_else(user)
     }
+
+    /// The name for a grant that ends with this process. Each call may make another one.
+    ///
+    /// The user's name would not do: a second run would seem to wait for itself, and get `Deadlock`. A run under another
+    /// run does keep that one's name, because a cycle of locks that are renewed for ever has to be refused.
+    fn name_of_process(&self) -> String {
+        self.name.clone().or_else(|| variable(keeper::HOLDER_VARIABLE)).unwrap_or_else(|| {
+            let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+            // Containers may have the same host name and the same process ids.
+            let random = getrandom::u32().unwrap_or_default();
+            format!("{}@{}:{}:{random:08x}", user(), host.trim(), std::process::id())
+        })
+    }
+}
+
+fn variable(name: &str) -> Option<String> {
+    std::env::var(name).ok().filter(|value| !value.is_empty())
+}
+
+fn user() -> String {
+    variable("USER").unwrap_or_else(|| "cli".into())
 }
 
 #[derive(Debug, Args)]

@@ -70,8 +70,9 @@ pub(super) async fn run(args: RunArgs) -> Result<Exit, Failure> {
     let RunArgs { holder, ask, now, lease, notice_ms, notice, client, command } = args;
     let now = now || ask.wait_ms() == Some(0);
     let connected = client.connect().await?;
+    let name = holder.name_of_process();
     let guard = loop {
-        let request = ask.request(&connected, &holder.lock, &holder.name(), lease.ms());
+        let request = ask.request(&connected, &holder.lock, &name, lease.ms());
         let guard = match now {
             true => request.try_acquire().await?,
             false => request.acquire().await?,
@@ -84,7 +85,7 @@ pub(super) async fn run(args: RunArgs) -> Result<Exit, Failure> {
     // The lease is renewed when two thirds of it are left. With a longer notice it would seem lost before that.
     let notice_ms = notice.or(notice_ms).unwrap_or(lease.ms() / 3).min(lease.ms() / 2);
     let notice = Duration::from_millis(notice_ms.into());
-    keeper.run(guard, &holder.lock, &command, notice).await
+    keeper.run(guard, &holder.lock, &name, &command, notice).await
 }
 
 /// Takes part in an election, or shows its leaders.
@@ -108,11 +109,12 @@ pub(super) async fn elect(args: ElectArgs) -> Result<Exit, Failure> {
         }
     }
     let lease_for = Duration::from_millis(lease.ms().into());
-    let guard = election.campaign(holder.name(), note.clone()).lease(lease_for).acquire().await?;
-    let leader = Observed { client: holder.name(), token: guard.token(), note: note.into() };
+    let name = holder.name_of_process();
+    let guard = election.campaign(name.clone(), note.clone()).lease(lease_for).acquire().await?;
+    let leader = Observed { client: name.clone(), token: guard.token(), note: note.into() };
     print_leader(&client, &holder.lock, &leader)?;
     if let Some(keeper) = keeper {
-        return keeper.run(guard, &holder.lock, &command, lease_for / 3).await;
+        return keeper.run(guard, &holder.lock, &name, &command, lease_for / 3).await;
     }
     let mut signals =
         StopSignals::new().map_err(|error| Failure::new(Exit::Failed, format!("cannot wait for signals: {error}")))?;
