@@ -166,3 +166,14 @@ async fn a_hangup_that_is_ignored_stays_ignored() {
     std::fs::write(folder.path().join("go"), "").unwrap();
     assert_eq!(run.wait().unwrap().code(), Some(5));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn work_left_in_another_process_group_ends_with_the_command() {
+    let node = Node::start().await;
+    let folder = tempfile::tempdir().unwrap();
+    // `timeout` makes a process group of its own.
+    let script = "timeout 60 sh -c 'echo $$ $PPID >pids.new; mv pids.new pids; exec sleep 60' & \
+                  while ! test -e pids; do sleep 0.05; done";
+    assert_eq!(node.under_lock(folder.path(), script).status().unwrap().code(), Some(0));
+    node.is_free_after(&pids(folder.path()));
+}

@@ -1,7 +1,7 @@
 //! The process that has the lock while a command runs, and the command itself.
 //!
 //! ```text
-//!   granted ──▶ the command runs ──▶ it ends ──▶ end what it left in its group, release the lock, exit with its code
+//!   granted ──▶ the command runs ──▶ it ends ──▶ end what it left running, release the lock, exit with its code
 //!                  │
 //!                  │ the lease cannot be renewed and ends within the notice, or the front (see `front`) is gone
 //!                  ▼
@@ -108,8 +108,8 @@ impl Keeper {
         let lost = tokio::select! {
             end = running.end() => {
                 match end {
-                    // What it has left running in its group must not go on without the lock.
-                    End::Code(_) => running.kill(|process, front| process.group == front).await,
+                    // What it has left running must not go on without the lock.
+                    End::Code(_) => running.kill(in_own_session()).await,
                     End::FrontIsGone => {
                         let until = sleep_until(last_moment(&guard));
                         running.terminate(async { drop(timeout(notice, until).await) }).await;
@@ -235,8 +235,7 @@ impl Running {
 
     /// Asks the command and all that it started to end, and kills what is left when `limit` completes.
     async fn terminate(&mut self, limit: impl Future<Output = ()>) {
-        let session = family::look_up(getpid()).map(|own| own.session);
-        let ours = move |process: &Process, _: Option<Pid>| Some(process.session) == session;
+        let ours = in_own_session();
         self.signal(Signal::TERM, ours);
         // A stopped process ends only when it continues.
         self.signal(Signal::CONT, ours);
@@ -261,6 +260,13 @@ impl Running {
         }
         reap_all();
     }
+}
+
+/// Chooses the processes that end with the command: all but daemons. The process group would miss some, because `timeout`
+/// and shells with job control make groups of their own.
+fn in_own_session() -> impl Fn(&Process, Option<Pid>) -> bool + Copy {
+    let session = family::look_up(getpid()).map(|own| own.session);
+    move |process: &Process, _: Option<Pid>| Some(process.session) == session
 }
 
 /// Reaps every child that has ended. Before that, `kill -0` takes a process for a living one.
