@@ -1,5 +1,8 @@
 //! `trine lock run` as scripts use it: exit codes, signals, and that no command outlives its lock.
 
+use std::io::Write;
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
 use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -176,4 +179,20 @@ async fn work_left_in_another_process_group_ends_with_the_command() {
                   while ! test -e pids; do sleep 0.05; done";
     assert_eq!(node.under_lock(folder.path(), script).status().unwrap().code(), Some(0));
     node.is_free_after(&pids(folder.path()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_command_ends_with_its_lock_although_nobody_reads_standard_error() {
+    let node = Node::start().await;
+    let folder = tempfile::tempdir().unwrap();
+    let (mut full, unread) = UnixStream::pair().unwrap();
+    full.set_nonblocking(true).unwrap();
+    while full.write_all(&[0; 1024]).is_ok() {}
+    full.set_nonblocking(false).unwrap();
+    let mut run = node.under_lock(folder.path(), FAMILY).stderr(OwnedFd::from(full)).spawn().unwrap();
+    let family = pids(folder.path());
+    node.fake.change(|world| world.locks.clear());
+    wait::until_blocking("the end of the command", LONG, || (!family.iter().any(|pid| lives(*pid))).then_some(()));
+    drop(unread);
+    assert_eq!(run.wait().unwrap().code(), Some(REFUSED));
 }

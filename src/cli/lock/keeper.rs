@@ -120,12 +120,15 @@ impl Keeper {
             }
             lost = guard.lost_within(notice) => lost,
         };
-        if may_write_in_background() {
-            print_error(&format!("{lost}; ending '{name}'"));
-        }
+        // A write to standard error may block for ever, and the command has to end meanwhile.
+        let line = format!("{lost}; ending '{name}'");
+        let printing = may_write_in_background().then(|| std::thread::Builder::new().spawn(move || print_error(&line)));
         running.terminate(sleep_until(last_moment(&guard))).await;
         // The lease may have a moment left, and another client may be waiting for the lock.
         drop(timeout_at(guard.deadline(), guard.release()).await);
+        if let Some(Ok(printing)) = printing {
+            drop(printing.join());
+        }
         // Back in the group of the front, this process may write to the terminal.
         let _ = setpgid(None, running.group);
         Err(Failure::new(Exit::Refused, format!("lock '{lock}' was lost; the command was ended before that")))
