@@ -196,3 +196,21 @@ async fn a_command_ends_with_its_lock_although_nobody_reads_standard_error() {
     drop(unread);
     assert_eq!(run.wait().unwrap().code(), Some(REFUSED));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn after_a_release_by_force_a_command_has_the_notice_and_not_the_rest_of_the_lease() {
+    let node = Node::start().await;
+    let folder = tempfile::tempdir().unwrap();
+    let script = format!("trap '' TERM; {FAMILY}");
+    let mut command = process::command(env!("CARGO_BIN_EXE_trine"));
+    command.args(["lock", "run", "job", "--lease", "12s", "--notice-ms", "100", "--", "sh", "-c", &script]);
+    command.env("TRINE_ENDPOINTS", node.address.to_string()).env("TRINE_CREDENTIALS", "secret");
+    let mut run = process::Process::spawn(&mut command, folder.path(), "run");
+    let family = pids(folder.path());
+    node.fake.change(|world| world.locks.clear());
+    wait::until_blocking("the refused renewal", LONG, || run.printed().contains("ending 'sh'").then_some(()));
+    // The lease has 8 s left.
+    assert_eq!(run.exit_within(Duration::from_secs(5)).code(), Some(REFUSED));
+    assert!(!family.iter().any(|pid| lives(*pid)), "the command still runs");
+    assert!(run.printed().contains("may have run without it"), "{}", run.printed());
+}

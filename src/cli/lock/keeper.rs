@@ -3,7 +3,7 @@
 //! ```text
 //!   granted ──▶ the command runs ──▶ it ends ──▶ end what it left running, release the lock, exit with its code
 //!                  │
-//!                  │ the lease cannot be renewed and ends within the notice, or the front (see `front`) is gone
+//!                  │ a renewal is refused, the lease ends within the notice, or the front (see `front`) is gone
 //!                  ▼
 //!               SIGTERM to the command and all that it started ──▶ it still runs when the notice is over ──▶ SIGKILL
 //! ```
@@ -31,7 +31,7 @@ use rustix::process::{
 };
 use rustix::termios::{LocalModes, tcgetattr};
 use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep_until, timeout, timeout_at};
+use tokio::time::{sleep_until, timeout, timeout_at};
 use trine_protocol::client::lock::Guard;
 
 use super::family::{self, Process};
@@ -110,10 +110,7 @@ impl Keeper {
                 match end {
                     // What it has left running must not go on without the lock.
                     End::Code(_) => running.kill(in_own_session()).await,
-                    End::FrontIsGone => {
-                        let until = sleep_until(last_moment(&guard));
-                        running.terminate(async { drop(timeout(notice, until).await) }).await;
-                    }
+                    End::FrontIsGone => running.terminate(end_of_notice(&guard, notice)).await,
                 }
                 drop(guard.release().await);
                 std::process::exit(if let End::Code(code) = end { code } else { Exit::Failed as i32 })
@@ -123,7 +120,9 @@ impl Keeper {
         // A write to standard error may block for ever, and the command has to end meanwhile.
         let line = format!("{lost}; ending '{name}'");
         let printing = may_write_in_background().then(|| std::thread::Builder::new().spawn(move || print_error(&line)));
-        running.terminate(sleep_until(last_moment(&guard))).await;
+        running.terminate(end_of_notice(&guard, notice)).await;
+        // A release by force shows only at the next renewal, when another client may have the lock already.
+        let when = if guard.check().is_ok() { " before that" } else { ", but may have run without it" };
         // The lease may have a moment left, and another client may be waiting for the lock.
         drop(timeout_at(guard.deadline(), guard.release()).await);
         if let Some(Ok(printing)) = printing {
@@ -131,13 +130,14 @@ impl Keeper {
         }
         // Back in the group of the front, this process may write to the terminal.
         let _ = setpgid(None, running.group);
-        Err(Failure::new(Exit::Refused, format!("lock '{lock}' was lost; the command was ended before that")))
+        Err(Failure::new(Exit::Refused, format!("lock '{lock}' was lost; the command was ended{when}")))
     }
 }
 
-/// When the command has to be killed if the lease is not renewed.
-fn last_moment(guard: &Guard) -> Instant {
-    guard.deadline().checked_sub(KILL_BEFORE).unwrap_or_else(|| guard.deadline())
+/// Completes when the command has to be killed: after the notice, or just before the lease ends if that is earlier.
+async fn end_of_notice(guard: &Guard, notice: Duration) {
+    let last_moment = guard.deadline().checked_sub(KILL_BEFORE).unwrap_or_else(|| guard.deadline());
+    drop(timeout(notice, sleep_until(last_moment)).await);
 }
 
 /// Whether a process that is not in the foreground may write to this terminal. `stty tostop` has the kernel stop it.
