@@ -18,6 +18,16 @@ pub(super) fn refused(result: &Result<Response, Error>) -> Option<u32> {
     error.hint.parse().ok().filter(|count| *count > 1)
 }
 
+/// The number of partitions of the queue to which these steps send, if that may be why they were refused.
+pub(super) async fn of_refused(caller: Caller<'_>, steps: &Transact, result: &Result<Response, Error>) -> Option<u32> {
+    if !result.as_ref().is_err_and(|error| error.code == ErrorCode::NotColocated) {
+        return refused(result);
+    }
+    // The node compares the groups before the queue is asked, and the partition may be in the right one.
+    let (shown, _) = show(caller, &steps.enqueue.as_ref()?.queue).await.ok()?;
+    shown.policy.map(|policy| policy.partitions).filter(|count| *count > 1)
+}
+
 pub(super) fn names(queue: &str, count: u32) -> Vec<String> {
     (0..count).map(|number| partition_name(queue, number)).collect()
 }

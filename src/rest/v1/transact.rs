@@ -123,7 +123,7 @@ pub(super) async fn execute(
     request: fn(Transact) -> Request,
 ) -> Result<Done, Error> {
     let mut result = caller.call(request(steps.clone())).await;
-    let partitions = partitions::refused(&result);
+    let partitions = partitions::of_refused(caller, &steps, &result).await;
     let partition = partitions.and_then(|count| partitions::place(&mut steps, count));
     if partition.is_some() {
         result = caller.call(request(steps)).await;

@@ -144,3 +144,23 @@ fn a_partitioned_queue_works_by_its_own_name() {
     assert_eq!(api.ok("queue/delete", queue), json!({ "messages": 3, "more": false }));
     assert_eq!(api.ok("queue/list", json!({}))["items"], json!([]));
 }
+
+#[test]
+fn a_delivery_of_a_partition_goes_together_with_a_message_for_the_same_partition() {
+    let api = Api::start(1);
+    api.ok("queue/declare", json!({ "queue": "q", "policy": { "partitions": 3 } }));
+    let key_of = |partition: u32| {
+        (0..100).map(|number| format!("k{number}")).find(|key| partition_of(key, 3) == partition).unwrap()
+    };
+    api.send("q", "first", json!({ "key": key_of(1) }));
+    let delivery = json!({ "queue": "q", "receipt": api.receive("q")[0]["receipt"] });
+    assert_eq!(api.send("q", "second", json!({ "key": key_of(1), "if_delivery": delivery }))["partition"], 1);
+    let steps = |partition: u32| {
+        let send = json!({ "queue": "q", "key": key_of(partition), "body": { "text": "third" } });
+        json!({ "steps": { "ack": delivery, "send": send } })
+    };
+    api.refused("transact", steps(2), "NotColocated");
+    assert_eq!(api.ok("transact", steps(1))["sent"]["partition"], 1);
+    let shown = api.show("q#1");
+    assert_eq!(json!([shown["ready"], shown["in_flight"]]), json!([2, 0]));
+}
