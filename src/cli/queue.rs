@@ -6,6 +6,7 @@
 
 mod admin;
 mod messages;
+mod partitions;
 mod policy;
 mod queries;
 
@@ -135,7 +136,7 @@ pub(super) enum QueueCommand {
     /// The command reads the policy and declares it again. If somebody else changes the policy in between, that change
     /// is lost.
     Set(Box<policy::SetArgs>),
-    /// Removes the policy of a queue. Its messages stay.
+    /// Removes the policy of a queue. Its messages stay; a queue with partitions has to be empty.
     Undeclare {
         queue: String,
         #[command(flatten)]

@@ -14,6 +14,7 @@ use trine_protocol::queue::{
 
 use trine_testkit::clients::{bodies, drain, name_where};
 use trine_testkit::cluster::{Cluster, GROUPS, NODES, others};
+use trine_testkit::sandbox::Sandbox;
 use trine_testkit::wait;
 
 use crate::TRINE;
@@ -277,4 +278,69 @@ async fn partitions_lie_in_all_groups_and_keep_the_order_of_keys_and_no_majority
     })
     .await;
     assert!(matches!(explained.causes[0], Cause::NoQuorum { .. }), "{explained:?}");
+}
+
+/// Runs `trine queue` with the words of a line, asserts its exit code, and returns what it printed.
+#[track_caller]
+fn queue_command(sandbox: &Sandbox, line: &str, code: i32) -> String {
+    let ended = sandbox.run(format!("queue {line} --endpoints {}", sandbox.endpoints(&[1])).split(' '));
+    assert_eq!(ended.code, code, "{line}: {}", ended.printed);
+    ended.printed
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_command_line_manages_all_partitions_and_strands_no_message() {
+    let cluster = Cluster::start(TRINE).await;
+    let client = cluster.sandbox.patient_client(&[1, 2, 3]).await;
+    let run = |line: &str, code: i32| queue_command(&cluster.sandbox, line, code);
+    run("declare clicks --partitions 3", 0);
+    for part in ["clicks#1", "clicks#2"] {
+        client.enqueue(part, "home").await.unwrap();
+    }
+    assert!(run("show clicks", 0).starts_with("clicks\t2 ready"));
+    assert_eq!(run("peek clicks", 0).lines().count(), 2);
+    assert_eq!(run("peek clicks --count 1 --json", 0).matches(r#""partition":"#).count(), 1);
+    run("pause clicks", 0);
+    run("pull clicks", 3);
+    assert!(run("explain clicks", 0).contains("clicks#2: the queue is paused"));
+    run("drain clicks", 0);
+    assert_eq!(client.enqueue("clicks#1", "late").await.unwrap_err().code, ErrorCode::QueueDraining);
+    run("drain clicks --off", 0);
+    for part in ["clicks#1", "clicks#2"] {
+        let taken = client.dequeue(part, 60_000, 1).await.unwrap().deliveries;
+        client.reject(part, taken[0].receipt(), "broken").await.unwrap();
+    }
+    for line in ["declare clicks", "set clicks --partitions 2", "set clicks --partitions 4", "undeclare clicks"] {
+        assert!(run(line, 4).contains("'clicks#1' has 1 messages"), "{line}");
+    }
+    run("set clicks --max-deliveries 5", 0);
+    run("redrive clicks --id 1", 4);
+    assert_eq!(run("redrive clicks", 0), "redriven 2\n");
+    assert_eq!(run("purge clicks --accept-loss", 0), "purged 2\n");
+
+    run("set clicks --partitions 2", 0);
+    assert!(client.show_queue("clicks#2").await.unwrap().policy.is_none(), "a dropped partition stays declared");
+    run("pause clicks", 0);
+    run("set clicks --partitions 3", 0);
+    assert_eq!(client.show_queue("clicks#2").await.unwrap().line.flow, Flow::Paused);
+    run("undeclare clicks", 0);
+    assert_eq!(run("ls", 0), "");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn partitions_are_managed_without_the_grant_to_look() {
+    let sandbox = Sandbox::new(TRINE);
+    let access = sandbox.folder().join("access.toml");
+    std::fs::write(&access, "[identity.anyone]\nmay = [\"queue:manage *\", \"queue:send *\"]\n").unwrap();
+    let _up = sandbox.up(&["--nodes", "1", "--access", access.to_str().unwrap()]);
+    wait::until_blocking("the node", 12 * SOON, || sandbox.is_ready(1).then_some(()));
+    let client = sandbox.patient_client(&[1]).await;
+    client.declare("clicks", Policy { partitions: 2, ..Policy::default() }).await.unwrap();
+    queue_command(&sandbox, "drain clicks", 0);
+    assert_eq!(client.enqueue("clicks#1", "late").await.unwrap_err().code, ErrorCode::QueueDraining);
+    // This client cannot see whether the partitions are empty.
+    queue_command(&sandbox, "undeclare clicks", 4);
+    for line in ["declare plain", "pause plain", "undeclare plain"] {
+        queue_command(&sandbox, line, 0);
+    }
 }

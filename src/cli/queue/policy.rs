@@ -5,11 +5,15 @@ use std::num::ParseIntError;
 
 use clap::Args;
 use serde_json::{Map, Value, json};
-use trine_protocol::queue::{BackOff, Expired, Overflow, Policy, TenantWeight};
+use trine_protocol::client::Client;
+use trine_protocol::queue::{BackOff, Declare, Expired, Flow, Overflow, Policy, QueueShown, TenantWeight};
+use trine_protocol::{Error, Request};
 
 use crate::cli::client::ClientArgs;
 use crate::cli::{Exit, Failure, duration, print_error};
 use crate::printable::escaped;
+
+use super::partitions;
 
 /// The settings that a command line names.
 #[derive(Debug, Args)]
@@ -138,11 +142,11 @@ impl DeclareArgs {
         let policy = settings.change(Policy::default());
         let connected = client.connect().await?;
         let before = connected.show_queue(queue.as_str()).await;
+        let made = replace(&connected, &queue, &before, &policy).await?;
         let (text, json) = if policy.partitions > 1 {
-            let names = connected.declare_partitioned(queue.as_str(), policy.clone()).await?.names();
+            let names = partitions::names(&queue, policy.partitions);
             (names.join("\n"), json!({ "status": "declared", "queue": queue, "partitions": names }))
         } else {
-            let made = connected.declare(queue.as_str(), policy.clone()).await?.made;
             ("declared".to_owned(), json!({ "status": "declared", "queue": queue, "made": made }))
         };
         match before {
@@ -172,13 +176,42 @@ impl SetArgs {
         if shown.line.queue.is_empty() {
             return Err(Failure::new(Exit::Nothing, format!("there is no queue '{queue}'")));
         }
-        let before = shown.policy.map(|policy| *policy).unwrap_or_default();
+        let before = shown.policy.as_deref().cloned().unwrap_or_default();
         let after = settings.change(before.clone());
-        // Partitions have the policy of their queue, so they change with it.
-        connected.declare_partitioned(queue.as_str(), after.clone()).await?;
+        replace(&connected, &queue, &Ok(shown), &after).await?;
         print_changes(&before, &after);
         client.answer("set", &json!({ "status": "set", "queue": queue }))
     }
+}
+
+/// Gives a queue and its partitions this policy. Returns whether the queue was not declared before.
+async fn replace(
+    client: &Client,
+    queue: &str,
+    before: &Result<QueueShown, Error>,
+    policy: &Policy,
+) -> Result<bool, Failure> {
+    // A policy that only the queue itself would refuse must not leave partitions behind.
+    Request::from(Declare { queue: queue.to_owned(), policy: policy.clone() }).check()?;
+    let old = partitions::of_managed(client, queue, before).await?;
+    let new = partitions::names(queue, policy.partitions);
+    if old != new {
+        let itself = [queue.to_owned()];
+        partitions::check_empty(client, if old.is_empty() { &itself[..] } else { &old[..] }).await?;
+    }
+    let flow = before.as_ref().map_or(Flow::Open, |shown| shown.line.flow);
+    // The partitions come first, so that nobody finds the queue without them.
+    for part in &new {
+        client.declare(part.as_str(), Policy { partitions: 0, ..policy.clone() }).await?;
+        if flow != Flow::Open && !old.contains(part) {
+            client.set_flow(part.as_str(), flow).await?;
+        }
+    }
+    let made = client.declare(queue, policy.clone()).await?.made;
+    for part in old.iter().skip(new.len()) {
+        client.undeclare(part.as_str()).await?;
+    }
+    Ok(made)
 }
 
 /// The settings of a policy, each under the name of its option with `_` for `-`.

@@ -10,6 +10,7 @@ use crate::cli::delivery::headers_json;
 use crate::cli::{Exit, Failure, print, shown_body};
 use crate::printable::escaped;
 
+use super::partitions;
 use super::policy::settings_json;
 
 pub(super) fn state_name(state: MessageState) -> &'static str {
@@ -86,9 +87,13 @@ pub(super) async fn list(client: &ClientArgs) -> Result<Exit, Failure> {
 }
 
 pub(super) async fn show(client: &ClientArgs, queue: &str) -> Result<Exit, Failure> {
-    let shown = client.connect().await?.show_queue(queue).await?;
+    let connected = client.connect().await?;
+    let mut shown = connected.show_queue(queue).await?;
     if shown.line.queue.is_empty() {
         return Err(Failure::new(Exit::Nothing, format!("there is no queue '{queue}'")));
+    }
+    for part in partitions::of_shown(queue, &shown) {
+        add(&mut shown.line, &connected.show_queue(part).await?.line);
     }
     let policy = shown.policy.as_ref().map(|policy| format!("{policy:?}"));
     let mut json = line_json(&shown.line);
@@ -101,6 +106,19 @@ pub(super) async fn show(client: &ClientArgs, queue: &str) -> Result<Exit, Failu
     client.answer(format!("{}group {}\n{policy}", line_text(&shown.line), shown.group), &json)
 }
 
+/// Counts the messages of a partition for its queue.
+fn add(all: &mut QueueLine, part: &QueueLine) {
+    all.ready += part.ready;
+    all.held_by_key += part.held_by_key;
+    all.delayed += part.delayed;
+    all.in_flight += part.in_flight;
+    all.dead += part.dead;
+    all.bytes += part.bytes;
+    all.oldest_ready_ms = all.oldest_ready_ms.max(part.oldest_ready_ms);
+    // A consumer waits at every partition.
+    all.waiting = all.waiting.max(part.waiting);
+}
+
 pub(super) async fn peek(
     client: &ClientArgs,
     queue: &str,
@@ -108,14 +126,42 @@ pub(super) async fn peek(
     after: u64,
     count: u32,
 ) -> Result<Exit, Failure> {
-    let peeked = client.connect().await?.peek(queue, state, after, count).await?;
-    if peeked.messages.is_empty() {
+    let connected = client.connect().await?;
+    let answer = connected.peek(queue, state, after, count).await;
+    let mut messages: Vec<(Option<u32>, PeekedMessage)> = Vec::new();
+    // An id belongs to one partition, so `--after` needs the name of that.
+    if let Some(parts) = partitions::refused(&answer).filter(|_| after == 0) {
+        let mut left = count;
+        for (number, part) in (0..parts).zip(partitions::names(queue, parts)) {
+            let page = connected.peek(part, state, 0, left).await?.messages;
+            left = left.saturating_sub(page.len() as u32);
+            messages.extend(page.into_iter().map(|message| (Some(number), message)));
+            if left == 0 {
+                break;
+            }
+        }
+    } else {
+        messages.extend(answer?.messages.into_iter().map(|message| (None, message)));
+    }
+    if messages.is_empty() {
         return Err(Failure::new(Exit::Nothing, format!("no message of queue '{queue}' is {}", state_name(state))));
     }
-    for message in &peeked.messages {
-        print(&if client.json { format!("{}\n", message_json(message)).into_bytes() } else { message_text(message) })?;
+    for (partition, message) in messages {
+        let line = match client.json {
+            true => format!("{}\n", with_partition(message_json(&message), partition)).into_bytes(),
+            false => message_text(&message, partition),
+        };
+        print(&line)?;
     }
     Ok(Exit::Done)
+}
+
+/// An object with the number of the partition that it is about, if there is one.
+fn with_partition(mut object: Value, partition: Option<u32>) -> Value {
+    if let Some(number) = partition {
+        object["partition"] = number.into();
+    }
+    object
 }
 
 fn message_json(message: &PeekedMessage) -> Value {
@@ -152,7 +198,7 @@ fn attempt_json(attempt: &Attempt) -> Value {
     json!({ "token": token, "consumer": consumer, "end": end, "reason": reason, "ended_ms": ended_ms })
 }
 
-fn message_text(message: &PeekedMessage) -> Vec<u8> {
+fn message_text(message: &PeekedMessage, partition: Option<u32>) -> Vec<u8> {
     let mut words = vec![format!("{} ms old", message.age_ms), format!("{} deliveries", message.deliveries)];
     if !message.consumer.is_empty() {
         words.push(format!("by {}", escaped(&message.consumer)));
@@ -164,7 +210,8 @@ fn message_text(message: &PeekedMessage) -> Vec<u8> {
         words.push(format!("{} {}", reason_name(dead.reason), escaped(&dead.note)).trim_end().to_owned());
     }
     let body = shown_body(&message.body, escaped);
-    [format!("{}\t{}\t", message.id, words.join(", ")).as_bytes(), &body, b"\n"].concat()
+    let partition = partition.map(|number| format!("#{number}")).unwrap_or_default();
+    [format!("{}{partition}\t{}\t", message.id, words.join(", ")).as_bytes(), &body, b"\n"].concat()
 }
 
 pub(super) async fn explain(
@@ -178,16 +225,36 @@ pub(super) async fn explain(
         (None, Some(consumer)) => About::Consumer(consumer),
         (None, None) => About::Queue,
     };
-    let explained = client.connect().await?.explain_queue(queue, about).await?;
-    let sentences: Vec<String> = explained.causes.iter().map(Cause::to_string).collect();
-    let names: Vec<String> = explained.causes.iter().map(cause_name).collect();
-    // A sentence may quote a key, a consumer or a reason.
-    let lines: Vec<_> = sentences.iter().map(|sentence| escaped(sentence)).collect();
-    let text = if lines.is_empty() { escaped(&explained.summary).into_owned() } else { lines.join("\n") };
-    let details: Vec<Value> = explained.causes.iter().map(cause_json).collect();
+    let connected = client.connect().await?;
+    // A group without a quorum shows nothing, but the node still explains that.
+    let parts = connected.show_queue(queue).await.map(|shown| partitions::of_shown(queue, &shown)).unwrap_or_default();
+    let mut asked: Vec<(Option<u32>, String)> =
+        parts.into_iter().zip(0_u32..).map(|(part, number)| (Some(number), part)).collect();
+    if asked.is_empty() {
+        asked.push((None, queue.to_owned()));
+    }
+    let (mut summaries, mut lines) = (Vec::new(), Vec::new());
+    let (mut names, mut sentences, mut details) = (Vec::new(), Vec::new(), Vec::new());
+    for (partition, name) in asked {
+        let explained = connected.explain_queue(name.as_str(), about.clone()).await?;
+        let prefix = if partition.is_some() { format!("{name}: ") } else { String::new() };
+        let summary = format!("{prefix}{}", explained.summary);
+        if explained.causes.is_empty() {
+            lines.push(escaped(&summary).into_owned());
+        }
+        summaries.push(summary);
+        for cause in &explained.causes {
+            let sentence = format!("{prefix}{cause}");
+            // A sentence may quote a key, a consumer or a reason.
+            lines.push(escaped(&sentence).into_owned());
+            sentences.push(sentence);
+            names.push(cause_name(cause));
+            details.push(with_partition(cause_json(cause), partition));
+        }
+    }
     client.answer(
-        text,
-        &json!({ "summary": explained.summary, "causes": names, "sentences": sentences, "details": details }),
+        lines.join("\n"),
+        &json!({ "summary": summaries.join("; "), "causes": names, "sentences": sentences, "details": details }),
     )
 }
 
