@@ -16,6 +16,11 @@ pub(super) struct IfDelivery {
 }
 
 impl IfDelivery {
+    /// The delivery that the command line names.
+    pub(super) fn named(&self) -> Option<QueueReceipt> {
+        self.if_delivery.clone()
+    }
+
     /// Executes a transaction of one step under the condition. If a plain command says the same, it sends that, which clusters of
     /// every feature level take.
     pub(super) async fn run(&self, client: &Client, step: Transact) -> Result<Transacted, Error> {

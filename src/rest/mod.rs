@@ -75,6 +75,8 @@ mod table;
 mod unknown;
 mod v1;
 
+pub(crate) use v1::partitions::place;
+
 use std::sync::Arc;
 
 use tokio::net::TcpListener;

@@ -7,6 +7,7 @@ use trine_protocol::ErrorCode;
 use trine_protocol::client::{Client, SubscriptionConfig};
 use trine_protocol::limits::PURGE_MAX;
 use trine_protocol::lock::Release;
+use trine_protocol::placement::partition_of;
 use trine_protocol::queue::{
     About, BackOff, Cause, DeadReason, Dequeue, Enqueue, EnqueueOptions, Flow, HandOff, LockStep, MessageState,
     Overflow, Policy, QueueReceipt, Redrive, TenantWeight,
@@ -343,4 +344,28 @@ async fn partitions_are_managed_without_the_grant_to_look() {
     for line in ["declare plain", "pause plain", "undeclare plain"] {
         queue_command(&sandbox, line, 0);
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_push_under_a_condition_goes_to_a_partition_in_the_group_of_the_condition() {
+    let cluster = Cluster::start(TRINE).await;
+    let client = cluster.sandbox.patient_client(&[1, 2, 3]).await;
+    let run = |line: &str, code: i32| queue_command(&cluster.sandbox, line, code);
+    run("declare clicks --partitions 3", 0);
+    let lock = "{clicks}lock";
+    let token = client.acquire(lock, "holder", 3_600_000).await.unwrap().token;
+    // A choice by chance would be right ten times in one run of 59,049.
+    for _ in 0..10 {
+        assert!(run(&format!("push clicks home --if-token {lock}:{token} --json"), 0).contains("clicks#0"));
+    }
+
+    let ring = client.ring();
+    let namespace = name_where("n", |name| ring.group_of_lock(&format!("{name}/x")) == ring.group_of_queue("clicks#1"));
+    let token = client.acquire(format!("{namespace}/x"), "holder", 3_600_000).await.unwrap().token;
+    let push = |partition: u32| {
+        let key = name_where("k", |key| partition_of(key, 3) == partition);
+        format!("push clicks home --key {key} --if-token {namespace}/x:{token} --json")
+    };
+    assert!(run(&push(1), 0).contains("clicks#1"));
+    assert!(run(&push(2), 4).contains("NotColocated"));
 }

@@ -2,7 +2,7 @@
 //!
 //! # Partitions
 //! A queue that was declared with partitions is a name for the queues `NAME#0`, `NAME#1` and so on. `push` chooses one of
-//! them, and `pull` takes from any. Ids and tokens are those of one partition, so its receipts name it: `a-c#1` is a
+//! them as REST does, and `pull` takes from any. Ids and tokens are those of one partition, so its receipts name it: `a-c#1` is a
 //! delivery of `NAME#1`.
 //!
 //! # Readers that go away
@@ -15,7 +15,7 @@ use rustix::fs::{FileType, fstat};
 use rustix::io::ioctl_fionread;
 use serde_json::{Map, Value, json};
 use trine_protocol::client::{Client, Partitioned};
-use trine_protocol::placement::{partition, partition_name, partition_of};
+use trine_protocol::placement::{partition, partition_name};
 use trine_protocol::queue::{AckWhich, Acked, Delivery, Dequeue, Enqueue, Header, Receipt, Transact};
 use trine_protocol::{Error, ErrorCode};
 
@@ -23,7 +23,7 @@ use crate::cli::client::{ClientArgs, text_member};
 use crate::cli::delivery::{IfDelivery, headers_json};
 use crate::cli::{Exit, Failure, has_reader, print_to_reader, shown_body};
 use crate::printable::escaped;
-use crate::rest::receipt;
+use crate::rest::{self, receipt};
 
 /// Longest time that a reader gets to read a message. After that, the message counts as read, because a slow reader
 /// would otherwise get it a second time.
@@ -67,33 +67,25 @@ fn is_partitioned<T>(answer: &Result<T, Error>) -> bool {
 }
 
 pub(super) async fn push(
-    mut enqueue: Enqueue,
+    enqueue: Enqueue,
     headers: &[Header],
     if_delivery: &IfDelivery,
     client: &ClientArgs,
 ) -> Result<Exit, Failure> {
     let connected = client.connect().await?;
-    let send = |enqueue: &Enqueue| if_delivery.run(&connected, Transact::enqueue(enqueue.clone(), headers.to_vec()));
-    let mut answer = send(&enqueue).await;
-    if is_partitioned(&answer) {
-        let names = partitions(&connected, &enqueue.queue).await?;
-        // The key chooses the partition, so that the messages of a key stay in order; otherwise the deduplication id,
-        // so that a duplicate finds the first.
-        let by = enqueue
-            .options
-            .as_ref()
-            .map(|options| if options.key.is_empty() { &options.dedup_id } else { &options.key });
-        enqueue.queue = match (by, u32::try_from(names.len())) {
-            (Some(by), Ok(count)) if !by.is_empty() => partition_name(&enqueue.queue, partition_of(by, count)),
-            _ => names.into_iter().next().unwrap_or_default(),
-        };
-        answer = send(&enqueue).await;
+    let mut queue = enqueue.queue.clone();
+    let mut step = Transact { if_delivery: if_delivery.named(), ..Transact::enqueue(enqueue, headers.to_vec()) };
+    let mut answer = if_delivery.run(&connected, step.clone()).await;
+    let count = super::partitions::of_refused(&connected, &queue, &answer).await;
+    if let Some(number) = count.and_then(|count| rest::place(&mut step, count)) {
+        queue = partition_name(&queue, number);
+        answer = if_delivery.run(&connected, step).await;
     }
     let Some(enqueued) = answer?.enqueued else {
         return Err(Failure::new(Exit::Failed, "the node answered a different request"));
     };
     let status = if enqueued.duplicate { "duplicate" } else { "enqueued" };
-    let mut json = json!({ "status": status, "queue": enqueue.queue, "id": enqueued.id });
+    let mut json = json!({ "status": status, "queue": queue, "id": enqueued.id });
     if let (Some(reached), Value::Object(object)) = (enqueued.reached, &mut json) {
         object.insert("replicas".into(), reached.replicas.into());
         object.insert("flushed".into(), reached.flushed.into());

@@ -20,6 +20,16 @@ pub(super) fn refused<T>(answer: &Result<T, Error>) -> Option<u32> {
     error.hint.parse().ok().filter(|count| *count > 1)
 }
 
+/// The number of partitions of a queue, if they may be why a message for it was refused.
+pub(super) async fn of_refused<T>(client: &Client, queue: &str, answer: &Result<T, Error>) -> Option<u32> {
+    if !answer.as_ref().is_err_and(|error| error.code == ErrorCode::NotColocated) {
+        return refused(answer);
+    }
+    // The node compares the groups before the queue is asked, and the partition may be in the right one.
+    let policy = client.show_queue(queue).await.ok()?.policy?;
+    Some(policy.partitions).filter(|count| *count > 1)
+}
+
 /// The names of so many partitions. There are none for 0 and 1, which mean one queue.
 pub(super) fn names(queue: &str, count: u32) -> Vec<String> {
     (0..count).filter(|_| count > 1).map(|number| partition_name(queue, number)).collect()

@@ -45,7 +45,7 @@ pub(super) fn any(count: u32) -> u32 {
 }
 
 /// Addresses the message among these steps to its partition, as native clients do, and returns that.
-pub(super) fn place(steps: &mut Transact, count: u32) -> Option<u32> {
+pub(crate) fn place(steps: &mut Transact, count: u32) -> Option<u32> {
     let Transact { if_delivery, ack, enqueue, headers: _, lock, fence, write } = steps;
     let enqueue = enqueue.as_mut()?;
     let has_condition = if_delivery.is_some() || enqueue.if_token.is_some();
