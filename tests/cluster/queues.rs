@@ -369,3 +369,27 @@ async fn a_push_under_a_condition_goes_to_a_partition_in_the_group_of_the_condit
     assert!(run(&push(1), 0).contains("clicks#1"));
     assert!(run(&push(2), 4).contains("NotColocated"));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_partitioned_queue_is_pushed_to_and_pulled_from_by_its_own_name() {
+    let cluster = Cluster::start(TRINE).await;
+    let run = |line: &str, code: i32| queue_command(&cluster.sandbox, line, code);
+    run("declare clicks --partitions 3", 0);
+    for partition in 0..3 {
+        let key = name_where("k", |key| partition_of(key, 3) == partition);
+        let pushed = run(&format!("push clicks for-{partition} --key {key} --json"), 0);
+        assert!(pushed.contains(&format!("clicks#{partition}")), "{pushed}");
+    }
+    let mut pulled = BTreeSet::new();
+    for _ in 0..3 {
+        let line = run("pull clicks", 0);
+        let (receipt, body) = line.trim_end().split_once('\t').unwrap();
+        assert_eq!(receipt.split_once('#').unwrap().1, body.trim_start_matches("for-"), "{line}");
+        run(&format!("ack clicks {receipt}"), 0);
+        pulled.insert(body.to_owned());
+    }
+    assert_eq!(pulled.len(), 3);
+    run("push clicks keyless", 0);
+    assert_eq!(run("pull clicks --ack", 0), "keyless\n");
+    run("pull clicks --wait-ms 100", 3);
+}

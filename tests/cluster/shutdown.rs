@@ -92,3 +92,24 @@ async fn the_nodes_end_with_their_parent_and_a_dead_node_is_started_again() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cluster_that_was_killed_can_be_started_again_at_once() {
+    let sandbox = Sandbox::new(TRINE);
+    let mut up = sandbox.up(&[]);
+    sandbox.ready(&[1, 2, 3]).await;
+    sandbox.patient_client(&[1]).await.enqueue("orders", "kept").await.expect("an enqueue");
+    for _ in 0..3 {
+        let former = up.children();
+        up.kill();
+        up = sandbox.up(&[]);
+        // The former nodes answer on the same ports until they have ended.
+        wait::until_blocking("the new nodes", 3 * DRAINED_WITHIN, || {
+            assert!(up.exit_status().is_none(), "{}", up.printed());
+            (up.children().len() == NODES && !former.iter().any(|child| is_node(*child))).then_some(())
+        });
+        sandbox.ready(&[1, 2, 3]).await;
+    }
+    let client = sandbox.patient_client(&[2]).await;
+    assert_eq!(bodies(&drain(&client, "orders").await), ["kept"]);
+}
