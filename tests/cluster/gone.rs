@@ -152,8 +152,9 @@ async fn a_lock_is_for_the_next_client_when_a_node_dies_with_those_that_wait() {
     tokio::time::sleep(SOON).await;
     let began = wait::now();
     held.release().await.unwrap();
-    client.lock("gone").holder("next").wait(LONG).acquire().await.unwrap();
+    let next = client.lock("gone").holder("next").wait(LONG).acquire().await.unwrap();
     assert!(began.elapsed() < SOON, "{:?}", began.elapsed());
+    next.release().await.unwrap();
 }
 
 /// Sends, takes and acknowledges messages until it is told to stop. Returns how many.

@@ -164,6 +164,30 @@ fn live_bytes_are_those_of_all_keys_and_values() {
 }
 
 #[test]
+fn a_rewrite_that_finds_the_disk_full_waits_for_room() {
+    let directory = tempfile::tempdir().unwrap();
+    let mounted = directory.path().join("disk");
+    let Some(disk) = trine_testkit::disk::SmallDisk::mount(&mounted, 512 << 20) else { return };
+    let mut store = SledStore::open(&mounted.join("state"), false, CACHE).unwrap();
+    let large = many(20_000, &"v".repeat(2_000));
+    let small = many(3, "left");
+    store.checkpoint(&put(&large, 1)).unwrap();
+    let mut changes = put(&small, 2);
+    changes.changes.extend((3..20_000).map(|number| Change { key: format!("q{number:05}").into_bytes(), value: None }));
+    store.checkpoint(&changes).unwrap();
+    store.sync().unwrap();
+    disk.leave(64 << 10);
+    store.reclaim().unwrap();
+    assert_eq!((store.database.number, values(&store)), (1, of(&small)));
+    assert!(store.rewrite_above > 0, "the rewrite was due, and is put off");
+    disk.make_room();
+    drop(store);
+    let mut store = SledStore::open(&mounted.join("state"), false, CACHE).unwrap();
+    store.reclaim().unwrap();
+    assert_eq!((store.database.number, values(&store)), (2, of(&small)));
+}
+
+#[test]
 fn mostly_dead_store_is_rewritten_with_the_same_contents() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("state");

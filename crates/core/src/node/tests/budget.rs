@@ -15,7 +15,7 @@ use std::time::Duration;
 use rustix::time::{ClockId, clock_gettime};
 use trine_protocol::limits::{BATCH_MAX, LOCKS_TOGETHER_MAX, SESSION_MS_MAX, WAIT_MS_FOREVER};
 use trine_protocol::lock::{Cancel, ForceRelease, Renew};
-use trine_protocol::queue::{AckMany, Declare, Extend, GiveBack, Nack, Policy, Receipt};
+use trine_protocol::queue::{AckMany, Declare, Extend, GiveBack, Nack, Policy, QueueReceipt, Receipt, Transact};
 
 use super::*;
 use crate::node::command;
@@ -185,6 +185,10 @@ impl Full {
             let extend = Extend { queue: queue(), receipt, visibility_ms: LEASE_MS };
             self.queue("extend", queue::Command::Extend(extend));
             self.queue("nack", queue::Command::Nack(Nack { queue: queue(), receipt, ..Nack::default() }));
+            let ack = Some(QueueReceipt { queue: queue(), receipt: receipts[1] });
+            let next = Enqueue { queue: queue(), ..Enqueue::default() };
+            let (_, took) = self.execute(Operation::Transact(Transact { ack, ..Transact::enqueue(next, Vec::new()) }));
+            self.note("transaction", took);
             self.queue("ack", queue::Command::AckMany(AckMany { queue: queue(), receipts, if_token: None }));
         }
     }
