@@ -98,7 +98,7 @@ bank! {
     HandOffHalfDone 2 10 busy_queues "transactional outbox: one of two writes";
     DeliveryNotDemanded 13 10 bookmarks "bullmq 3183: the stalled worker overwrites the result of its replacement";
     WriteWithoutItsSteps 2 10 bookmarks "transactional outbox: a result without its acknowledgement";
-    StepsBeforeCopiesAreGone 0 10 bookmarks "Trine itself: the consumer of a hand-off reads the value from before it";
+    StepsBeforeCopiesAreGone 67 10 bookmarks "Trine itself: the consumer of a hand-off reads the value from before it";
     ExpiredDelivered 2 10 managed_queues "rabbitmq-server 10718: messages outlive their time to live";
     PausedDelivers 0 10 managed_queues "bull 447: jobs are processed during a pause";
     PriorityIgnored 2 10 managed_queues "bull 1775: priorities are ignored";
