@@ -34,6 +34,9 @@ impl FromStr for Address {
 
     /// Parses `host:port` and `http://host:port`.
     fn from_str(text: &str) -> Result<Self, String> {
+        if text.starts_with("https://") {
+            return Err(format!("`{text}` needs TLS, which `rest` does not speak: give a port that takes plain HTTP"));
+        }
         let text = text.trim_start_matches("http://").trim_end_matches('/');
         let port = text.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());
         let host = HeaderValue::from_str(text).ok().filter(|_| port.is_some());
@@ -172,7 +175,7 @@ mod tests {
         for text in ["127.0.0.1:8000", "http://127.0.0.1:8000", "http://127.0.0.1:8000/"] {
             assert_eq!(text.parse::<Address>().map(|address| address.text), Ok("127.0.0.1:8000".into()), "{text}");
         }
-        for text in ["", "localhost", "localhost:http", "a b:1\n"] {
+        for text in ["", "localhost", "localhost:http", "https://localhost:8000", "a b:1\n"] {
             assert!(text.parse::<Address>().is_err(), "{text}");
         }
     }
