@@ -97,7 +97,7 @@ pub(super) struct SigningArgs {
     /// File of the authority, as `trine cert authority` writes it.
     #[arg(long, default_value = "authority.pem", value_name = "FILE")]
     authority: PathBuf,
-    /// With an authority of --next: do not trust the one before it any more.
+    /// With an authority of --next: do not trust the one before it any more, in this certificate and in all later ones.
     #[arg(long)]
     drop_previous: bool,
     /// File to write; by default, NAME.pem.
@@ -204,8 +204,21 @@ impl SigningArgs {
         let previous = if self.drop_previous { "" } else { &authority.previous };
         let out = self.out.unwrap_or_else(|| format!("{subject}.pem").into());
         write(&out, &(certificate.pem() + &own_key + previous + &authority.certificate))?;
+        if self.drop_previous && !authority.previous.is_empty() {
+            forget_previous(&self.authority, &authority)?;
+        }
         Ok(format!("{}: {subject} of cluster {cluster}, until {}\nkey {key}\n", out.display(), date(ends)))
     }
+}
+
+/// Takes the previous authority out of an authority's file. A later renewal would otherwise trust it again, and with it a stolen key.
+fn forget_previous(path: &Path, authority: &Authority) -> Result<(), Failure> {
+    let what = format!("cannot take the previous authority out of {}", path.display());
+    let path = fs::canonicalize(path).map_err(failed(&what))?;
+    let new = path.with_extension(format!("new-{}", std::process::id()));
+    write(&new, &(authority.certificate.clone() + &authority.issuer.key().serialize_pem()))?;
+    // The file has the only copy of the key.
+    File::open(&new).and_then(|file| file.sync_all()).and_then(|()| fs::rename(&new, &path)).map_err(failed(&what))
 }
 
 /// The time so many days from now, in seconds since 1970.

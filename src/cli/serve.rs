@@ -9,10 +9,11 @@ use std::io::{ErrorKind, Read, Write};
 use std::net::TcpListener;
 use std::path::PathBuf;
 
+use rustix::process::{Resource, Rlimit, setrlimit};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
-use crate::config::{ServeArgs, ServeConfig};
+use crate::config::{Secret, ServeArgs, ServeConfig};
 use crate::server;
 
 use super::former::{self, InUse};
@@ -27,6 +28,10 @@ pub(super) async fn run(mut args: ServeArgs) -> Result<Exit, Failure> {
     let until_stdin_closes = args.until_stdin_closes;
     args.memory_mb = args.memory_mb.or_else(|| Some(server::default_memory_mb(1)));
     let config = ServeConfig::new(args).map_err(|error| Failure::new(Exit::Failed, error.to_string()))?;
+    if config.tls_dir.is_some() || config.main_memory.is_some() || config.credentials != Secret::default() {
+        // A core dump would have the key and the secrets in it. Lowering a limit cannot fail.
+        let _ = setrlimit(Resource::Core, Rlimit { current: Some(0), maximum: Some(0) });
+    }
     let stop = CancellationToken::new();
     let no_signals = |error| Failure::new(Exit::Failed, format!("cannot wait for signals: {error}"));
     let signals = StopSignals::without_hangup().map_err(no_signals)?;

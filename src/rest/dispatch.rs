@@ -81,8 +81,9 @@ fn admit<G: Gateway>(
     came: &Arrival<G>,
     head: &Parts,
 ) -> Result<Option<RestService<G>>, Failure> {
-    let Arrival { proof, at_loopback, over_tls: _, client } = came;
-    if *at_loopback && matches!(proof, Proof::Nothing | Proof::InClear) {
+    let Arrival { proof, at_loopback, over_tls, client } = came;
+    // Over TLS, a browser checks the name itself.
+    if *at_loopback && !over_tls && matches!(proof, Proof::Nothing | Proof::InClear) {
         check_host(service.options(), head)?;
     }
     let given = authorization::read(&head.headers);

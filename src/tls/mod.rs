@@ -138,6 +138,11 @@ impl Shared {
             return Ok(false);
         }
         let loaded = Loaded::new(files, self.node)?;
+        // Others trust what this node has trusted so far, and would refuse all its new connections.
+        let shown = loaded.client.certificates().chain();
+        self.loaded().client.certificates().judge(shown, Side::Listens, clock::wall_seconds()).map_err(|why| {
+            format!("{why}. To change to an unrelated authority, add it to the old files first, or restart the node")
+        })?;
         *self.loaded.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(loaded);
         Ok(true)
     }

@@ -34,6 +34,7 @@ fn only_a_whole_that_fits_replaces_the_old_certificate() {
         (authority.client("billing"), "billing"),
         (issue([-3, -2]), "ended on"),
         (issue([1, 2]), "begins on"),
+        (Authority::new("main").node(NODE), "unrelated authority"),
     ];
     for (text, word) in cases {
         fs::write(&path, text).unwrap();

@@ -8,6 +8,7 @@
 //!   another place, so that strangers cannot take those of nodes.
 
 use std::future::Future;
+use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -121,7 +122,10 @@ async fn open(door: &Door, stream: TcpStream) -> Option<Connection<Socket>> {
             Ok(Err(error)) => {
                 metrics::node().refuse(Refused::Handshake);
                 // Nodes that start together leave in the middle of it, and come again.
-                let has_left = error.kind() == std::io::ErrorKind::UnexpectedEof;
+                let has_left = matches!(
+                    error.kind(),
+                    ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset | ErrorKind::BrokenPipe
+                );
                 if !has_left && let Some(suppressed) = log_limit::allow("TLS handshake failed") {
                     tracing::warn!(%error, suppressed, "a TLS handshake failed");
                 }

@@ -96,6 +96,9 @@ async fn a_secure_cluster_on_one_machine_says_how_to_reach_it() {
     done(&sandbox, &format!("status --endpoints {endpoints} --tls-dir {file}"));
     let plain = sandbox.run(["status", "--endpoints", &endpoints]);
     assert!(plain.code != 0 && plain.printed.contains("demands TLS"), "{}", plain.printed);
+    let limits = std::fs::read_to_string(format!("/proc/{}/limits", up.children()[0].as_raw_nonzero())).unwrap();
+    let core = limits.lines().find_map(|line| line.strip_prefix("Max core file size")).unwrap();
+    assert_eq!(core.split_whitespace().collect::<Vec<_>>(), ["0", "0", "bytes"], "a dump would have its key");
 }
 
 /// Says hello over this stream, and returns the reason for which it is refused.
@@ -180,12 +183,19 @@ fn certificates_of_an_authority_and_of_the_next_accept_each_other_until_the_prev
         "node node1 --authority next.pem --out both",
         "node node1 --authority next.pem --drop-previous --out new",
         "node node1 --authority third.pem --out newest",
+        "node node1 --authority next.pem --out renewed",
     ] {
         done(&sandbox, &format!("cert {line}"));
     }
-    for (one, other, code) in
-        [("old", "both", 0), ("both", "new", 0), ("new", "newest", 0), ("old", "new", 4), ("old", "newest", 4)]
-    {
+    for (one, other, code) in [
+        ("old", "both", 0),
+        ("both", "new", 0),
+        ("new", "newest", 0),
+        ("old", "new", 4),
+        ("old", "newest", 4),
+        ("old", "renewed", 4),
+        ("new", "renewed", 0),
+    ] {
         for (shown, judge) in [(one, other), (other, one)] {
             assert_eq!(sandbox.run(["cert", "show", shown, "--tls-dir", judge]).code, code, "{shown} to {judge}");
         }
