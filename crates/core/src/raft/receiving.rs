@@ -69,6 +69,12 @@ impl RaftCore {
             // The answer follows when they are on the disk.
             return;
         }
+        if offset > receiving.offset {
+            // The leader goes on only from confirmed offsets, and cannot go back. So this replica has discarded what it confirmed, and a
+            // late duplicate of the first bytes has begun the snapshot again.
+            self.receiving = None;
+            return self.send(from, Body::PieceReply { number, next_offset: None });
+        }
         if offset != receiving.offset || (data.is_empty() && end.is_none()) {
             mark(Rare::PieceOutOfPlace);
             let next_offset = Some(receiving.offset);

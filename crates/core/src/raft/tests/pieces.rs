@@ -87,3 +87,24 @@ fn a_lost_piece_is_sent_again_and_a_restart_begins_again() {
     cluster.settle();
     assert_eq!(applied(&cluster, 3), applied(&cluster, 1));
 }
+
+#[test]
+fn a_late_first_piece_does_not_stall_a_follower_that_has_discarded_the_others() {
+    let mut cluster = with_a_follower_behind();
+    let mut pieces = Vec::new();
+    while pieces.len() < 3 {
+        pieces.extend(cluster.flights.iter().filter(|flight| is_piece(flight)).cloned());
+        cluster.deliver(|_| true);
+        beat(&mut cluster);
+    }
+    assert!(matches!(pieces[0].message.body, Body::Piece { offset: 0, .. }));
+    assert!(matches!(pieces[2].message.body, Body::Piece { offset: 100.., end: None, .. }));
+    cluster.crash(id(3), 0);
+    cluster.start(id(3));
+    cluster.arrive(pieces.swap_remove(0));
+    for _ in 0..200 {
+        beat(&mut cluster);
+        cluster.deliver(|_| true);
+    }
+    assert_eq!(applied(&cluster, 3), applied(&cluster, 1));
+}
