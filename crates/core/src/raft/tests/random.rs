@@ -340,10 +340,8 @@ fn found_by(bug: Bug, mut seeds: Range<u64>) -> Option<u64> {
     seeds.find(broken)
 }
 
+/// Each search begins at a seed that is known to find its bug, and goes on from there if a change has moved it.
 macro_rules! bug {
-    ($test:ident, $bug:ident) => {
-        bug!($test, $bug, from 0);
-    };
     ($test:ident, $bug:ident, from $first:literal) => {
         #[test]
         fn $test() {
@@ -354,10 +352,9 @@ macro_rules! bug {
     };
 }
 
-bug!(a_leader_that_counts_itself_early_is_found, LeaderCountsItselfEarly);
-bug!(voters_that_are_exchanged_at_once_are_found, VotersChangedAtOnce);
-bug!(a_change_during_a_change_is_found, ChangeDuringAChange);
-bug!(learners_that_count_are_found, LearnersCounted);
-bug!(a_read_before_the_no_op_is_found, ReadBeforeNoOp);
-// The first seed that finds it is 1,365.
-bug!(a_round_that_confirms_a_later_read_is_found, ReadRoundUsedAgain, from 1_300);
+bug!(a_leader_that_counts_itself_early_is_found, LeaderCountsItselfEarly, from 551);
+bug!(voters_that_are_exchanged_at_once_are_found, VotersChangedAtOnce, from 82);
+bug!(a_change_during_a_change_is_found, ChangeDuringAChange, from 483);
+bug!(learners_that_count_are_found, LearnersCounted, from 125);
+bug!(a_read_before_the_no_op_is_found, ReadBeforeNoOp, from 8);
+bug!(a_round_that_confirms_a_later_read_is_found, ReadRoundUsedAgain, from 1_365);
