@@ -23,6 +23,8 @@
 //!   client has it, so it lasts for its lease.
 //! - If a client goes from one node to another and is killed within [`ELSEWHERE_US`], its wait ends only by its silence.
 
+mod recent;
+
 use std::collections::{BTreeMap, VecDeque};
 
 use trine_protocol::lock::Cancel;
@@ -36,14 +38,14 @@ use super::command::{Answer, Command, Once, Operation};
 use super::effect::RequestId;
 use super::{Replica, Step};
 
+use recent::Recent;
+
 /// How long a client may take to ask again through another connection.
 const RETURN_US: u64 = 500_000;
 /// A node that has a waiting acquire repeats it at least once in this time.
 const ELSEWHERE_US: u64 = 8_000_000;
 /// Set in the number of a command that a node adds to a client's session.
 pub(super) const BY_NODE: u64 = 1 << 63;
-/// Acquires of which a node and a leader remember who asked.
-const RECENT_MAX: usize = 16_384;
 /// Grants of which a node remembers the request, until their answers are certainly taken or not.
 const GRANTED_MAX: usize = 1_024;
 
@@ -66,34 +68,6 @@ impl Acquired {
     }
 }
 
-/// Something about each of the acquires that were asked for last. Those that wait are asked for again and again, so they stay.
-#[derive(Debug, Default)]
-struct Recent<T> {
-    /// Each with its turn.
-    by_place: BTreeMap<Place, (u64, T)>,
-    by_turn: BTreeMap<u64, Place>,
-    turn: u64,
-}
-
-impl<T: Default> Recent<T> {
-    fn get(&self, place: Place) -> Option<&T> {
-        self.by_place.get(&place).map(|(_, about)| about)
-    }
-
-    fn entry(&mut self, place: Place) -> &mut T {
-        self.turn += 1;
-        let (turn, _) = self.by_place.entry(place).or_default();
-        self.by_turn.remove(&std::mem::replace(turn, self.turn));
-        self.by_turn.insert(self.turn, place);
-        if self.by_turn.len() > RECENT_MAX
-            && let Some((_, oldest)) = self.by_turn.pop_first()
-        {
-            self.by_place.remove(&oldest);
-        }
-        &mut self.by_place.get_mut(&place).expect("it is the newest").1
-    }
-}
-
 /// The acquires of a node whose connections have ended.
 #[derive(Debug, Default)]
 pub(super) struct AbandonedAcquires {
@@ -109,7 +83,7 @@ impl AbandonedAcquires {
     /// A client asks, or asks again.
     pub(super) fn asked(&mut self, session: u64, sequence: u64, id: u64) {
         self.abandoned.remove(&(session, sequence));
-        *self.newest.entry((session, sequence)) = id;
+        self.newest.update((session, sequence), |newest| *newest = id);
     }
 
     /// The connection has ended before the answer.
@@ -148,7 +122,30 @@ impl AbandonedAcquires {
 /// The nodes that asked for the newest acquires, each with the time of its last request. Noted when the leader proposes the acquire, so that a
 /// cancellation that comes later finds it, applied or not.
 #[derive(Debug, Default)]
-pub(super) struct Asked(Recent<BTreeMap<Option<NodeId>, u64>>);
+pub(super) struct Asked(Recent<Askers>);
+
+/// The nodes that asked for one acquire, each with the time of its last request. Nearly always there is one, which needs no allocation.
+#[derive(Debug, Default)]
+struct Askers {
+    first: Option<(Option<NodeId>, u64)>,
+    others: BTreeMap<Option<NodeId>, u64>,
+}
+
+impl Askers {
+    fn note(&mut self, node: Option<NodeId>, now_us: u64) {
+        if self.first.is_none_or(|(first, _)| first == node) {
+            self.first = Some((node, now_us));
+        } else {
+            self.others.insert(node, now_us);
+        }
+    }
+
+    /// Whether another node than this one has asked lately.
+    fn has_other(&self, node: Option<NodeId>, now_us: u64) -> bool {
+        let mut all = self.first.into_iter().chain(self.others.iter().map(|(other, heard_us)| (*other, *heard_us)));
+        all.any(|(other, heard_us)| other != node && now_us < heard_us + ELSEWHERE_US)
+    }
+}
 
 impl Replica {
     /// Asks the leader to cancel the acquires whose clients have not returned.
@@ -176,13 +173,13 @@ impl Replica {
         let cancel = match request {
             Request::Cancel(cancel) if sequence == 0 && session != 0 => cancel,
             Request::Acquire(_) => {
-                asked.entry((session, sequence)).insert(from, now_us);
+                asked.update((session, sequence), |nodes| nodes.note(from, now_us));
                 return Ok(Some(sequence));
             }
             _ => return Ok(Some(sequence)),
         };
         let is_gone = match asked.get((session, cancel.sequence)) {
-            Some(nodes) => !nodes.iter().any(|(node, heard_us)| *node != from && now_us < heard_us + ELSEWHERE_US),
+            Some(nodes) => !nodes.has_other(from, now_us),
             None if now_us < leadership.home.elected_us() + ELSEWHERE_US => {
                 let what = "the leader is new, and does not know yet who waits";
                 return Err(Error::new(ErrorCode::NotReady, what).retry_after(500));
