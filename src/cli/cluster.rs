@@ -28,6 +28,8 @@ use super::{Exit, Failure};
 const ATTEMPTS_MAX: u32 = 5;
 /// Time between two checks of how far the groups are.
 const POLL_EVERY: Duration = Duration::from_millis(200);
+/// How long a finished change waits for followers to learn of it. One that takes longer is cut off or far behind.
+const FOLLOWERS_WITHIN: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Subcommand)]
 pub(super) enum ClusterCommand {
@@ -201,13 +203,10 @@ impl Wait {
         }
         // Nodes read 0 as "the highest that every node reads".
         let version = self.reshape(&client, Reshaping::Upgrade(level.unwrap_or(0))).await?;
-        let reached = self
-            .until(&client, version, |answers| {
-                let late =
-                    answers.iter().find(|(_, it)| it.as_ref().is_ok_and(|status| status.nodes_version < version));
-                late.map_or(Ok(()), |(node, _)| Err(format!("{node} to learn of the new level")))
-            })
-            .await?;
+        let known = |answers: &Answers| {
+            behind(answers, version).map_or(Ok(()), |node| Err(format!("{node} to learn of the new level")))
+        };
+        let reached = self.until(&client, version, known).await?;
         let level = client.status().await?.level;
         match reached {
             Reached::End => {
@@ -282,9 +281,20 @@ impl Wait {
             })
             .await?;
         if matches!(reached, Reached::End) {
-            self.reshape(client, Reshaping::Forget(node.into())).await?;
+            let version = self.reshape(client, Reshaping::Forget(node.into())).await?;
+            self.let_followers_learn(client, version).await;
         }
         Ok(reached)
+    }
+
+    /// Waits a little until every node that answers has that version of the list, so that the next command sees the change on any of them.
+    async fn let_followers_learn(&self, client: &Client, version: u64) {
+        let learnt = poll(FOLLOWERS_WITHIN, async || {
+            let (_, answers) = status::ask(client, &self.client).await.map_err(|failure| failure.line)?;
+            behind(&answers, version).map_or(Ok(()), |node| Err(node.to_owned()))
+        });
+        // The change is committed whether or not they have learnt of it.
+        drop(learnt.await);
     }
 
     /// Waits until every group matches that version of the list, and `done` returns Ok. An error from `done` says what
@@ -295,12 +305,19 @@ impl Wait {
         version: u64,
         done: impl Fn(&Answers) -> Result<(), String>,
     ) -> Result<Reached, Failure> {
-        let looked = poll(Duration::from_secs(self.wait), async || match status::ask(client, &self.client).await {
-            Ok((_, answers)) => settled(&answers, version).and_then(|()| done(&answers)),
-            Err(failure) => Err(failure.line),
+        let mut all_know = true;
+        let looked = poll(Duration::from_secs(self.wait), async || {
+            let (_, answers) = status::ask(client, &self.client).await.map_err(|failure| failure.line)?;
+            all_know = behind(&answers, version).is_none();
+            settled(&answers, version).and_then(|()| done(&answers))
         });
         match looked.await {
-            Ok(()) => Ok(Reached::End),
+            Ok(()) => {
+                if !all_know {
+                    self.let_followers_learn(client, version).await;
+                }
+                Ok(Reached::End)
+            }
             Err(what) if self.wait == 0 => Ok(Reached::Start(what)),
             Err(what) => Err(Failure::new(Exit::NotDone, continues(&what))),
         }
@@ -338,6 +355,12 @@ async fn poll(time: Duration, mut look: impl AsyncFnMut() -> Result<(), String>)
         }
         tokio::time::sleep(POLL_EVERY).await;
     }
+}
+
+/// A node that answers, and does not have that version of the list yet.
+fn behind(answers: &Answers, version: u64) -> Option<&str> {
+    let late = answers.iter().find(|(_, answer)| answer.as_ref().is_ok_and(|status| status.nodes_version < version));
+    late.map(|(node, _)| node.as_str())
 }
 
 /// Checks that every group has a leader that knows the list, and that its members match the list.

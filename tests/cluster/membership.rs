@@ -263,15 +263,22 @@ async fn a_command_that_does_not_wait_says_how_far_the_change_is() {
     operate_well(sandbox, &[1, 2, 3], &["promote", "node4"]);
 
     let ended = operate(sandbox, &[1, 2, 3], &["remove", "node4", "--wait", "0", "--json"]);
-    assert!(ended.code == 0 && ended.printed.contains(r#""status":"removing""#), "{ended:?}");
-    assert_eq!(listed().await, 4, "it still hands over its data");
+    assert_eq!(ended.code, 0, "{ended:?}");
+    if ended.printed.contains(r#""status":"removing""#) {
+        assert_eq!(listed().await, 4, "it still hands over its data");
+    } else {
+        assert!(ended.printed.contains(r#""status":"removed""#), "{ended:?}");
+        assert!(sandbox.status(4).await.is_none(), "it counts as removed only when it has left");
+    }
     assert!(fourth.exit_within(CHANGE_WITHIN).success());
     wait::until("the end of the change", CHANGE_WITHIN, async || {
         let ended = operate(sandbox, &[1, 2, 3], &["remove", "node4", "--wait", "0", "--json"]);
         (ended.code == 0 && ended.printed.contains(r#""status":"removed""#)).then_some(())
     })
     .await;
-    assert_eq!(listed().await, 3);
+    for node in 1..=3 {
+        assert_eq!(sandbox.status(node).await.expect("it answers").nodes.len(), 3, "node{node}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
