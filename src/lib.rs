@@ -7,6 +7,7 @@ pub mod config;
 pub mod gateway;
 pub mod inputs;
 pub mod metrics;
+mod partitions;
 pub mod printable;
 pub mod rest;
 pub mod server;

@@ -75,8 +75,6 @@ mod table;
 mod unknown;
 mod v1;
 
-pub(crate) use v1::partitions::place;
-
 use std::sync::Arc;
 
 use tokio::net::TcpListener;

@@ -23,7 +23,7 @@ use crate::cli::client::{ClientArgs, text_member};
 use crate::cli::delivery::{IfDelivery, headers_json};
 use crate::cli::{Exit, Failure, has_reader, print_to_reader, shown_body};
 use crate::printable::escaped;
-use crate::rest::{self, receipt};
+use crate::rest::receipt;
 
 /// Longest time that a reader gets to read a message. After that, the message counts as read, because a slow reader
 /// would otherwise get it a second time.
@@ -77,7 +77,7 @@ pub(super) async fn push(
     let mut step = Transact { if_delivery: if_delivery.named(), ..Transact::enqueue(enqueue, headers.to_vec()) };
     let mut answer = if_delivery.run(&connected, step.clone()).await;
     let count = super::partitions::of_refused(&connected, &queue, &answer).await;
-    if let Some(number) = count.and_then(|count| rest::place(&mut step, count)) {
+    if let Some(number) = count.and_then(|count| super::partitions::place(&mut step, count)) {
         queue = partition_name(&queue, number);
         answer = if_delivery.run(&connected, step).await;
     }

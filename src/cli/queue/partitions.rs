@@ -8,31 +8,20 @@
 //! - A message that is sent between [`check_empty`] and the change stays in its partition.
 
 use trine_protocol::client::Client;
-use trine_protocol::placement::partition_name;
 use trine_protocol::queue::{QueueShown, Redrive, RedriveFilter};
 use trine_protocol::{Error, ErrorCode};
 
 use crate::cli::{Exit, Failure};
-
-/// The number of partitions, if this is the refusal of a partitioned queue.
-pub(super) fn refused<T>(answer: &Result<T, Error>) -> Option<u32> {
-    let error = answer.as_ref().err().filter(|error| error.code == ErrorCode::QueuePartitioned)?;
-    error.hint.parse().ok().filter(|count| *count > 1)
-}
+use crate::partitions::may_hide_them;
+pub(super) use crate::partitions::{names, place, refused};
 
 /// The number of partitions of a queue, if they may be why a message for it was refused.
 pub(super) async fn of_refused<T>(client: &Client, queue: &str, answer: &Result<T, Error>) -> Option<u32> {
-    if !answer.as_ref().is_err_and(|error| error.code == ErrorCode::NotColocated) {
+    if !may_hide_them(answer) {
         return refused(answer);
     }
-    // The node compares the groups before the queue is asked, and the partition may be in the right one.
     let policy = client.show_queue(queue).await.ok()?.policy?;
     Some(policy.partitions).filter(|count| *count > 1)
-}
-
-/// The names of so many partitions. There are none for 0 and 1, which mean one queue.
-pub(super) fn names(queue: &str, count: u32) -> Vec<String> {
-    (0..count).filter(|_| count > 1).map(|number| partition_name(queue, number)).collect()
 }
 
 /// The names of the partitions of a queue that was shown.

@@ -26,7 +26,7 @@ mod lists;
 mod locks;
 mod manage;
 mod node;
-pub(super) mod partitions;
+mod partitions;
 mod policy;
 mod queries;
 mod send;
