@@ -43,7 +43,7 @@ answers! {
     give_back(queue: impl Into<String>, receipts: Vec<Receipt>) -> GivenBack {
         GiveBack GiveBack { queue: queue.into(), receipts }
     }
-    /// Declares a queue, or changes its policy.
+    /// Declares a queue, or replaces its policy.
     declare(queue: impl Into<String>, policy: Policy) -> Declared {
         Declare Declare { queue: queue.into(), policy }
     }

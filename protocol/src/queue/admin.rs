@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::delivery::MessageState;
 use super::policy::Policy;
 
-/// Declares a queue, or changes its policy. A declared queue exists even while it is empty.
+/// Declares a queue, or replaces its policy. A declared queue exists even while it is empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Declare {
     /// Name of the queue.

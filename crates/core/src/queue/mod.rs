@@ -136,7 +136,7 @@ pub enum Command {
     Nack(Nack),
     /// Removes several messages that were processed.
     AckMany(AckMany),
-    /// Declares a queue, or changes its policy.
+    /// Declares a queue, or replaces its policy.
     Declare(Declare),
     /// Removes a declaration.
     Undeclare(Undeclare),

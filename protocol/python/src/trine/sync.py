@@ -404,7 +404,7 @@ class Queue(Twin):
         return answer
 
     def declare(self, **policy: Any) -> bool:
-        """Declares the queue, or changes its policy: the fields of `trine.wire.Policy`. Returns whether it is new."""
+        """Declares the queue, or replaces its policy: the fields of `trine.wire.Policy`. Returns whether it is new."""
         answer: bool = self._wait(self._it.declare(**policy))
         return answer
 

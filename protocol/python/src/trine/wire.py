@@ -985,7 +985,7 @@ class Policy(NamedTuple):
 
 
 class Declare(NamedTuple):
-    """Declares a queue, or changes its policy. A declared queue exists even while it is empty.
+    """Declares a queue, or replaces its policy. A declared queue exists even while it is empty.
 
     queue: Name of the queue.
     policy: Its policy.

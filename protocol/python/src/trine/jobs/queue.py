@@ -170,7 +170,7 @@ class Queue:
                 yield job
 
     async def declare(self, **policy: Any) -> bool:
-        """Declares the queue, or changes its policy: the fields of `trine.wire.Policy`. Returns whether it is new."""
+        """Declares the queue, or replaces its policy: the fields of `trine.wire.Policy`. Returns whether it is new."""
         asked = wire.Policy(**policy)
         VISIBILITY.get(self._caller, {}).pop(self.name, None)
         if asked.partitions > 1:
