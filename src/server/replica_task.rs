@@ -20,6 +20,7 @@
 //!   an election timeout therefore costs the node its leadership, as it should.
 
 use std::future::Future;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -163,10 +164,11 @@ pub(super) async fn run<R: Replicated, D: Disk>(mut replica: R, mut shell: Shell
     let mut ticks = 0_u64;
     let mut more = false;
     let mut recent = 0;
+    let mut stopping = pin!(stop.cancelled());
     loop {
         tokio::select! {
             biased;
-            () = stop.cancelled() => return,
+            () = &mut stopping => return,
             _ = tick.tick() => {
                 inputs.push(Input::Tick);
                 ticks += 1;

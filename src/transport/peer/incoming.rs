@@ -6,11 +6,13 @@
 //!   read before it has ended, so messages never overtake each other.
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use ::metrics::Gauge;
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::time::interval;
 use tokio_util::sync::CancellationToken;
 use trine_core::ids::{Incarnation, NodeId};
 use trine_protocol::build::{Build, Life};
@@ -96,18 +98,24 @@ where
     S: AsyncRead + AsyncWrite + Unpin,
 {
     let clock_ahead = metrics::peer_clock_ahead(node.as_str());
+    let mut closing = pin!(close.cancelled());
+    // One timer for all reads: moving it to a later time takes no lock.
+    let mut silence = interval(SILENCE_MAX);
     let error = loop {
         if let Err(error) = take_frames(&mut connection, node, &handler, &clock_ahead) {
             break error;
         }
-        let progress = tokio::select! {
-            progress = tokio::time::timeout(SILENCE_MAX, connection.progress(true)) => progress,
-            () = close.cancelled() => break Error::new(ErrorCode::ShuttingDown, "the node is shutting down"),
-        };
-        match progress {
-            Ok(Ok(progress)) if !progress.ended => {}
-            Ok(_) => return tracing::info!(peer = %node, "peer gone"),
-            Err(_) => {
+        silence.reset();
+        tokio::select! {
+            // What has arrived while this process stood still counts before the silence does.
+            biased;
+            () = &mut closing => break Error::new(ErrorCode::ShuttingDown, "the node is shutting down"),
+            progress = connection.progress(true) => {
+                if !progress.is_ok_and(|progress| !progress.ended) {
+                    return tracing::info!(peer = %node, "peer gone");
+                }
+            }
+            _ = silence.tick() => {
                 metrics::node().refuse(Refused::Unresponsive);
                 return tracing::warn!(peer = %node, "peer is silent: closing its connection");
             }

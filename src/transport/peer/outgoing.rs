@@ -15,6 +15,7 @@
 //!   [`Silence::ping_every`], and the other side must answer it. Its number is the sender's wall clock.
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
@@ -248,6 +249,7 @@ impl PeerSender {
         let mut heard_us = clock::mono_us();
         let mut taken: Vec<Queued> = Vec::with_capacity(TAKE_MAX);
         let mut recent = 0;
+        let mut closing = pin!(close.cancelled());
         loop {
             let may_take = connection.waiting_bytes() < WRITE_BUFFER_BYTES_MAX;
             tokio::select! {
@@ -283,7 +285,7 @@ impl PeerSender {
                     connection.put_frame(&ping_with(handler, &mut news))?;
                 }
                 () = changed(&mut news) => connection.put_frame(&ping_with(handler, &mut news))?,
-                () = close.cancelled() => {
+                () = &mut closing => {
                     let error = Error::new(ErrorCode::ShuttingDown, "the node is shutting down");
                     connection.close_with(&Frame::goodbye(&error)).await;
                     return Ok(());
