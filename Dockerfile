@@ -10,7 +10,8 @@ RUN find . -type f ! -name Cargo.toml ! -name Cargo.lock ! -name lib.rs ! -name 
 FROM rust:1-bookworm AS build
 # 0 gives a slow program soon, for tests of the containers themselves.
 ARG OPT_LEVEL=3
-ENV CARGO_PROFILE_RELEASE_OPT_LEVEL=$OPT_LEVEL
+# Nothing is built twice here, so records for the next build would only take time and room.
+ENV CARGO_PROFILE_RELEASE_OPT_LEVEL=$OPT_LEVEL CARGO_INCREMENTAL=0
 WORKDIR /src
 COPY --from=manifests /src .
 RUN cargo build --release --locked --package trine --package trine-loadgen
