@@ -175,9 +175,9 @@ struct Node {
     /// The threads that write to the disk.
     writers: Writers,
     /// Connections with clients.
-    clients: TaskTracker,
+    client_tasks: TaskTracker,
     /// Connections with other nodes, and the tasks that run as long as they do.
-    peers: TaskTracker,
+    peer_tasks: TaskTracker,
     stages: Stages,
     doors: Doors,
     /// Cancelled when this node has left the cluster.
@@ -258,16 +258,16 @@ impl Node {
             groups,
             replica_tasks,
             writers,
-            clients: TaskTracker::new(),
-            peers: TaskTracker::new(),
+            client_tasks: TaskTracker::new(),
+            peer_tasks: TaskTracker::new(),
             stages,
             doors: Doors::new(tls, config),
             left: CancellationToken::new(),
         };
         let close = || node.stages.close_peers.clone();
-        node.peers.spawn(warning);
-        node.peers.spawn(tls.clone().watch(close()));
-        node.peers.spawn(update_metrics(node.gateway.clone(), config.data_dir.clone(), close()));
+        node.peer_tasks.spawn(warning);
+        node.peer_tasks.spawn(tls.clone().watch(close()));
+        node.peer_tasks.spawn(update_metrics(node.gateway.clone(), config.data_dir.clone(), close()));
 
         let rooms = node.watch_room(config, inboxes.clone());
         let ends = Ends { fatal: die, restart, accepts_old_copy: config.accept_old_copy };
@@ -276,7 +276,7 @@ impl Node {
         let replica = ReplicaId::of(config.node, incarnation, joins);
         let roster_task = node.roster_task(replica, peers, shared.outbox);
         roster_task.connect(&stored_roster.borrow());
-        node.peers.spawn(roster_task.run(received_roster, stored_roster));
+        node.peer_tasks.spawn(roster_task.run(received_roster, stored_roster));
 
         let memory = RequestMemory::default();
         let permits = Permits::for_clients_up_to(connections.native).within(memory.clone());
@@ -288,7 +288,7 @@ impl Node {
             ..http_options(config, connections)
         };
         node.serve_http(ports.http, ports.metrics, node.gate(&access, config.tls_http), options);
-        node.peers.spawn(follow(access, close()));
+        node.peer_tasks.spawn(follow(access, close()));
         Ok(node)
     }
 
@@ -297,7 +297,7 @@ impl Node {
         let rooms = Arc::new(Rooms::new(config.node, inboxes));
         let mut gauge = room::Gauge::new(config);
         room::begin(&rooms, &mut gauge);
-        self.peers.spawn(room::watch(Arc::clone(&rooms), gauge, self.stages.close_peers.clone()));
+        self.peer_tasks.spawn(room::watch(Arc::clone(&rooms), gauge, self.stages.close_peers.clone()));
         rooms
     }
 
@@ -309,7 +309,7 @@ impl Node {
             outbox,
             peers,
             identity: Arc::clone(&self.identity),
-            connections: self.peers.clone(),
+            connections: self.peer_tasks.clone(),
             close: self.stages.close_peers.clone(),
             left: self.left.clone(),
             fatal: die,
@@ -329,14 +329,14 @@ impl Node {
             // Scrapers and probes have no tokens.
             let options = options.clone().for_health();
             let gate = Gate::new(self.gateway.clone(), None);
-            self.clients.spawn(rest::serve(vec![port], gate, options, stop.clone()));
+            self.client_tasks.spawn(rest::serve(vec![port], gate, options, stop.clone()));
         }
-        self.clients.spawn(rest::serve(ports, gate, options, stop.clone()));
+        self.client_tasks.spawn(rest::serve(ports, gate, options, stop.clone()));
     }
 
     /// Accepts the connections of other nodes.
     fn accept_peers(&self, port: TcpListener, peers: NodePeers) {
-        self.peers.spawn(grow_older(peers.clone(), self.stages.close_peers.clone()));
+        self.peer_tasks.spawn(grow_older(peers.clone(), self.stages.close_peers.clone()));
         let identity = Arc::clone(&self.identity);
         let arrivals = Arrivals::default();
         let close = self.stages.close_peers.clone();
@@ -345,7 +345,7 @@ impl Node {
         };
         let stop = self.stages.close_peers.clone();
         let permits = Permits::for_peers().behind(self.doors.peer.clone());
-        self.peers.spawn(listener::accept(port, permits, self.peers.clone(), stop, serve));
+        self.peer_tasks.spawn(listener::accept(port, permits, self.peer_tasks.clone(), stop, serve));
     }
 
     /// What stands between the clients of a port and this node. A port that demands TLS is closed to clients that prove
@@ -367,7 +367,7 @@ impl Node {
         let serve = move |connection| session::serve(connection, Arc::clone(&identity), gateway.clone(), close.clone());
         let stop = self.stages.stop_accepting.clone();
         let permits = permits.behind(self.doors.client.clone());
-        self.clients.spawn(listener::accept(port, permits, self.clients.clone(), stop, serve));
+        self.client_tasks.spawn(listener::accept(port, permits, self.client_tasks.clone(), stop, serve));
     }
 
     async fn stop(mut self) {
@@ -381,9 +381,9 @@ impl Node {
             tracing::warn!("the drain did not finish in {DRAIN_MAX:?}: the journal keeps the rest");
         }
         self.stages.close_clients.cancel();
-        self.clients.close();
-        if tokio::time::timeout(GOODBYE_MAX, self.clients.wait()).await.is_err() {
-            tracing::info!(clients = self.clients.len(), "some clients did not wait for their goodbye");
+        self.client_tasks.close();
+        if tokio::time::timeout(GOODBYE_MAX, self.client_tasks.wait()).await.is_err() {
+            tracing::info!(clients = self.client_tasks.len(), "some clients did not wait for their goodbye");
         }
         self.stages.stop_replicas.cancel();
         let mut replica_tasks = self.replica_tasks;
@@ -399,9 +399,9 @@ impl Node {
             () = &mut limit => die("the disk has not taken the last writes: it is full or hangs. Nothing acknowledged is lost"),
         }
         self.stages.close_peers.cancel();
-        self.peers.close();
+        self.peer_tasks.close();
         tokio::select! {
-            () = self.peers.wait() => {}
+            () = self.peer_tasks.wait() => {}
             () = tokio::time::sleep(GOODBYE_MAX) => {}
             () = &mut limit => {}
         }

@@ -89,7 +89,7 @@ bugs! {
         LeasesByWallClock,
         /// Delays and times to live follow every leap of a leader's wall clock.
         SpansByWallClock,
-        /// A leader that starts after every replica was down takes its wall clock's word for how long that was, and makes new delays longer.
+        /// After an outage of all replicas, the leader estimates its length from the wall clock and adds that to new delays.
         OutageGuessed,
         /// A leader writes what only the next version reads before the cluster's feature level has risen.
         NewLevelWrittenEarly,
@@ -219,7 +219,7 @@ bugs! {
         SoleVoterCampaignsAtOnce,
         /// A node gives up a cancellation or a release at the first `Overloaded`.
         UndoSentOnce,
-        /// What a client has won stays with it although it hung up before the answer.
+        /// A client keeps its grant, deliveries or fill right although it disconnected before the answer.
         GrantLeftToWhoIsGone,
         /// A reentry whose client hung up is both cancelled and released, which ends the grant that it had entered.
         ReentryUndoneTwice,
@@ -237,11 +237,11 @@ bugs! {
         OnlyNewestReadAnswered,
         /// The connection to Redis goes on after it has dropped a notice.
         DroppedNoticeSwallowed,
-        /// The log keeps the last word on a key with a time to live after Redis has it.
+        /// Main memory stays authoritative for a key with a time to live after the key is flushed to Redis.
         ExpiringKeyIgnoresRedis,
         /// Copies that were made while a value was on its way to Redis are never compared with Redis.
         NoRefreshAfterFlush,
-        /// A read that fetches an outside write before its notice is handled makes the older copies pass for new.
+        /// A read fetches another program's write from Redis before its notice arrives, and older copies then count as current.
         ReadHidesOutsideWrite,
         /// Values that others set in Redis get the applied index as their version.
         OutsideVersionRepeats,

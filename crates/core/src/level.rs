@@ -13,8 +13,8 @@
 //!
 //! # To add a command, a field or a record
 //! 1. If [`HIGHEST`] is released, raise it, and name the version in `VERSIONS`.
-//! 2. Give what is new that level in [`Command::level`](crate::node::Command::level) or [`of_request`]. A new field comes last in its
-//!    struct, has a default, and is left out while it has that default.
+//! 2. Give what is new that level in [`Command::level`](crate::node::Command::level) (for a client's command, in `Once::level` below it) or
+//!    [`of_request`]. A new field comes last in its struct, has a default, and is left out while it has that default.
 //!
 //! # Invariants
 //! - Nothing of a level is written before the cluster has reached it.

@@ -24,8 +24,7 @@
 //! - What must wait for the disk leaves only after the [`Input::Persisted`] that it waits for.
 //!
 //! # Caveats
-//! - With nodes of the first release in the cluster, a snapshot is in the memory of leader and follower as a whole, up to
-//!   [`Timing::snapshot_bytes_max`].
+//! - Below feature level [`level::PIECES`], leader and follower hold a whole snapshot in memory, up to [`Timing::snapshot_bytes_max`].
 //! - The number of groups is fixed when the cluster is created.
 
 mod abandoned_acquires;
@@ -107,6 +106,7 @@ const TOGETHER_BYTES_MAX: usize = 1024 * 1024;
 pub struct Replica {
     /// What the node told this replica at the start.
     setup: Setup,
+    /// The group's log, and the state that follows from it.
     member: LogState,
 
     // What every node has of every group, with or without a log.
@@ -126,7 +126,7 @@ pub struct Replica {
     // What this node knows of the cluster.
     /// The newest list of nodes.
     roster: Roster,
-    /// When the leader does what keeps the group in line with that list.
+    /// The leader's retry timers, and the reason why a membership change waits.
     upkeep: Upkeep,
     /// What the other nodes run. Empty in all groups but the first.
     builds: Builds,
@@ -163,7 +163,7 @@ struct LogState {
     wants_snapshot: bool,
     /// A follower needs a snapshot in pieces, and the checkpoint that it begins with has not left yet.
     first_piece: Option<PieceWanted>,
-    /// The replica has applied everything that was committed at least once since it first heard of a leader.
+    /// Set once the replica knows a leader and has applied all committed entries. Restoring a snapshot clears it.
     caught_up: bool,
 }
 
@@ -219,7 +219,7 @@ impl Replica {
         let agent = Agent::new(setup.group, setup.node, setup.incarnation, setup.cache(), &recovered.journal);
         let member = LogState::restore(&setup, recovered, now)?;
         let copies = ClientCopies::new(setup.group, setup.timing.drift_ppm, now.mono_us, setup.lived_before);
-        // Room to count up from there.
+        // The shift clears the top bit, so that request ids cannot overflow.
         let first_request = if bugs::has(Bug::RequestIdsFromTheClock) { now.mono_us } else { setup.seed >> 1 };
         let mut replica = Self {
             roster: setup.roster.clone(),

@@ -45,7 +45,7 @@ pub struct State {
     pub(super) dedup: Dedup,
     /// By how many milliseconds the date is ahead of span time; None while the log does not know dates.
     pub(super) date_ahead_ms: Option<i64>,
-    /// Whether span time will soon go on by time in which every replica was down, as the current entry says. False between the entries.
+    /// Whether the current entry was proposed after an outage of all replicas that span time does not include yet. False between entries.
     pub(super) before_gap: bool,
 
     // What follows from them, kept up to date so that nothing has to be searched.
@@ -152,8 +152,7 @@ impl State {
         }
     }
 
-    /// Says whether the entries from now on keep to a budget, and leave the rest of their work to the next ones. Those of feature level 1
-    /// do not.
+    /// Sets whether each entry limits its work to a budget and leaves the rest to later entries. Feature level 1 has no budget.
     pub fn set_budgeted(&mut self, budgeted: bool) {
         self.budgeted = budgeted;
     }

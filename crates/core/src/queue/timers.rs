@@ -114,7 +114,7 @@ impl State {
         self.date_ahead_ms = Some(ahead_ms);
     }
 
-    /// Says whether span time will soon go on by time in which every replica was down. If so, the spans of the commands that follow
+    /// Sets whether span time has yet to include an outage of all replicas. If so, the spans of the commands that follow
     /// count in log time.
     pub fn expect_gap(&mut self, before_gap: bool) {
         self.before_gap = before_gap;

@@ -101,7 +101,7 @@ impl Home {
     fn enqueue(&mut self, turn: &mut HomeTurn<'_>, key: &str, mut request: BusRequest) {
         let newest_taken = self.leases.get(request.node).map(|lease| lease.newest_taken);
         let newest_refused = self.leases.get(request.node).map(|lease| lease.newest_refused);
-        // A write that is no newer than what this lease has brought may be a late duplicate of one that was done.
+        // The home has taken this number or a higher one under this lease, so the write may be a late duplicate of an executed one.
         if let RequestKind::Write { again, .. } = &mut request.kind
             && newest_taken.is_some_and(|taken| request.number <= taken)
         {
@@ -126,13 +126,13 @@ impl Home {
             self.leases.note_taken(request.node, request.number);
             entry.waiting.push_back(request);
         } else if newest_taken.is_none_or(|taken| taken < request.number) {
-            // A late duplicate must not get a request refused that was taken.
+            // The home refuses only new requests: an older number may be a duplicate of a request that it has accepted.
             let what = format!("too many requests wait for key '{key}' at its home");
             self.refuse(turn, key, &request, Error::new(ErrorCode::Overloaded, what).retry_after(100));
         }
     }
 
-    /// Starts the key's next requests, until one of them takes a transaction.
+    /// Starts the key's next requests, until one of them begins a transaction.
     pub(super) fn advance(&mut self, turn: &mut HomeTurn<'_>, key: &str) {
         loop {
             let Some(entry) = self.directory.get_mut(key) else { return };
@@ -185,7 +185,7 @@ impl Home {
             RequestKind::Write { mutation, .. } if mutation.fill > 0 => {
                 self.refuse_write(turn, key, request, fill_rights::is_over(key));
             }
-            // The key was written since: an expiring key has no owner, nor has one that only Redis has.
+            // These requests are for keys without an owner. This key has one, so a later write has made them obsolete.
             RequestKind::Expire { .. } | RequestKind::Refresh | RequestKind::Recall => {}
             RequestKind::Read | RequestKind::Write { .. } | RequestKind::FillRight { .. } => {
                 self.snoop_owner(turn, key, request, owner);

@@ -1,4 +1,4 @@
-//! Requests whose client is gone: their waits end, and what they win all the same goes to somebody else at once.
+//! Requests whose client is gone: their waits end, and messages or locks that they still win are returned at once.
 //!
 //! | word | means |
 //! | --- | --- |

@@ -44,7 +44,7 @@ pub(super) struct ClientRequests {
     pub(super) sessions: OwnSessions,
     /// Acquires in clients' own sessions whose connection has ended.
     pub(super) abandoned_acquires: AbandonedAcquires,
-    /// The last leader that requests were sent to. It remembers who waits there.
+    /// The leader and term to which requests were last sent. Another leader does not know the waiting dequeues.
     leader: Option<(NodeId, Term)>,
     /// All requests are sent again once a leader is known, even if it is the same one.
     interrupted: bool,
@@ -59,7 +59,7 @@ impl ClientRequests {
         Self { table: Table::new(first), stream: Outgoing::new(first), ..Self::default() }
     }
 
-    /// Whether the node may stop: no client waits for an answer, and nothing has to go back that a client did not take.
+    /// Whether the node may stop: no client waits for an answer, and no undelivered message or grant remains to be taken back.
     pub(super) fn are_settled(&self) -> bool {
         self.table.is_settled()
     }

@@ -106,7 +106,7 @@ impl Table {
         Self { last_id: first, ..Self::default() }
     }
 
-    /// Whether no client waits for an answer, and nothing has to go back that a client did not take.
+    /// Whether no client waits for an answer, and no undelivered message or grant remains to be taken back.
     pub(super) fn is_settled(&self) -> bool {
         self.entries.values().all(|entry| match &entry.kind {
             Kind::Leader(sent) => {
@@ -116,7 +116,7 @@ impl Table {
         })
     }
 
-    /// Number of requests that share the room of this one: those that may wait for long have room of their own.
+    /// How many requests count against the same limit as this one. Long waits have a separate limit.
     pub(super) fn beside(&self, request: &Request) -> usize {
         if is_long(request) { self.long } else { self.entries.len() - self.long }
     }

@@ -31,8 +31,8 @@ pub(super) fn is_long(request: &Request) -> bool {
     waits_for_lock(request) || dequeue_wait_ms(request) > 0 || matches!(request, Request::Observe(_))
 }
 
-/// Whether a request needs no sequence. An `OpenSession` creates its session. What waits without an entry in the log would only use one for
-/// long.
+/// Whether a request needs no sequence. An `OpenSession` creates its session. An observer or a waiting dequeue waits outside the log,
+/// and would block a sequence for its whole wait.
 pub(super) fn is_sessionless(request: &Request) -> bool {
     matches!(request, Request::OpenSession(_) | Request::Observe(_)) || dequeue_wait_ms(request) > 0
 }
