@@ -298,7 +298,7 @@ impl Wait {
     }
 
     /// Waits until every group matches that version of the list, and `done` returns Ok. An error from `done` says what
-    /// is missing. Without a time to wait, this looks once.
+    /// is missing. Without a time to wait, this looks once. A finished change then waits a little for the followers.
     async fn until(
         &self,
         client: &Client,

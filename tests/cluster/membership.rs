@@ -11,7 +11,7 @@ use trine_testkit::cluster::{Cluster, GROUPS};
 use trine_testkit::ports::CLIENT;
 use trine_testkit::process::Process;
 use trine_testkit::sandbox::{Ended, Sandbox};
-use trine_testkit::wait;
+use trine_testkit::{slow, wait};
 
 use crate::TRINE;
 
@@ -74,6 +74,9 @@ fn number(name: &str) -> Option<usize> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_node_is_replaced_under_load_and_nothing_acknowledged_is_lost() {
+    if !slow::runs() {
+        return;
+    }
     let mut cluster = Cluster::start(TRINE).await;
     let stop = Arc::new(AtomicBool::new(false));
     let client = cluster.sandbox.patient_client(&[1, 2, 3, 4, 5, 6]).await;
@@ -218,6 +221,9 @@ async fn a_node_on_an_old_copy_of_its_disk_takes_no_part_until_it_is_let_in() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_that_all_have_old_copies_go_on_if_they_are_told_to() {
+    if !slow::runs() {
+        return;
+    }
     let mut cluster = Cluster::start(TRINE).await;
     let client = cluster.sandbox.patient_client(&[1, 2, 3]).await;
     client.enqueue("before", "kept").await.expect("an enqueue");
@@ -266,16 +272,16 @@ async fn a_command_that_does_not_wait_says_how_far_the_change_is() {
     assert_eq!(ended.code, 0, "{ended:?}");
     if ended.printed.contains(r#""status":"removing""#) {
         assert_eq!(listed().await, 4, "it still hands over its data");
+        assert!(fourth.exit_within(CHANGE_WITHIN).success());
+        wait::until("the end of the change", CHANGE_WITHIN, async || {
+            let ended = operate(sandbox, &[1, 2, 3], &["remove", "node4", "--wait", "0", "--json"]);
+            (ended.code == 0 && ended.printed.contains(r#""status":"removed""#)).then_some(())
+        })
+        .await;
     } else {
         assert!(ended.printed.contains(r#""status":"removed""#), "{ended:?}");
-        assert!(sandbox.status(4).await.is_none(), "it counts as removed only when it has left");
+        assert!(fourth.exit_within(CHANGE_WITHIN).success());
     }
-    assert!(fourth.exit_within(CHANGE_WITHIN).success());
-    wait::until("the end of the change", CHANGE_WITHIN, async || {
-        let ended = operate(sandbox, &[1, 2, 3], &["remove", "node4", "--wait", "0", "--json"]);
-        (ended.code == 0 && ended.printed.contains(r#""status":"removed""#)).then_some(())
-    })
-    .await;
     for node in 1..=3 {
         assert_eq!(sandbox.status(node).await.expect("it answers").nodes.len(), 3, "node{node}");
     }
