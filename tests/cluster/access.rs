@@ -25,7 +25,7 @@ use trine_testkit::cluster::GROUPS;
 use trine_testkit::ports::{CLIENT, LOCK_HTTP};
 use trine_testkit::process::Process;
 use trine_testkit::sandbox::Sandbox;
-use trine_testkit::{http, samples, wait};
+use trine_testkit::{http, samples, slow, wait};
 
 use crate::TRINE;
 
@@ -156,6 +156,9 @@ async fn fill(admin: &Client, requests: &[Request]) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_command_is_done_with_exactly_the_grants_that_it_needs() {
+    if !slow::runs() {
+        return;
+    }
     let requests = samples::requests();
     let mut file = AccessFile::default();
     file.add("admin", &ALL, "");
@@ -347,6 +350,9 @@ async fn be_greedy(mut asking: Asking, refusals: mpsc::Sender<Error>) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_greedy_identity_does_not_slow_another_down() {
+    if !slow::runs() {
+        return;
+    }
     let mut file = AccessFile::default();
     file.add("modest", &ALL, "");
     file.add("greedy", &ALL, "connections_max = 9\nrequests_max = 32\n");

@@ -8,7 +8,7 @@ use trine_protocol::cluster::Role;
 use trine_testkit::clients::{bodies, drain};
 use trine_testkit::cluster::{Cluster, others};
 use trine_testkit::sandbox::Sandbox;
-use trine_testkit::wait;
+use trine_testkit::{slow, wait};
 
 use crate::TRINE;
 use crate::load::{Load, OPERATIONS};
@@ -41,6 +41,9 @@ async fn a_leader_that_is_killed_under_load_loses_nothing() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_freezes_under_load_loses_nothing() {
+    if !slow::runs() {
+        return;
+    }
     let mut cluster = Cluster::start_in(Sandbox::alone(TRINE), &[]).await;
     let leader = cluster.sandbox.leader(GROUP).await;
     let survivors = others(leader);

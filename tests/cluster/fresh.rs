@@ -8,7 +8,7 @@ use trine_protocol::ErrorCode;
 use trine_protocol::client::Client;
 use trine_protocol::client::fresh::{Fetched, Keep, Right};
 use trine_testkit::cluster::Cluster;
-use trine_testkit::wait;
+use trine_testkit::{slow, wait};
 
 use crate::TRINE;
 
@@ -52,6 +52,9 @@ fn rights(fetched: &[Fetched]) -> Vec<Right> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_value_that_is_due_is_read_on_while_one_caller_makes_the_next() {
+    if !slow::runs() {
+        return;
+    }
     let cluster = Cluster::start(TRINE).await;
     let clients = cluster.sandbox.clients().await;
     let Fetched::Missing(right) = clients[0].get_fresh("page", LEASE_MS).await.expect("a right") else {

@@ -15,7 +15,7 @@ use trine_testkit::disk::SmallDisk;
 use trine_testkit::ports::QUEUE_HTTP;
 use trine_testkit::process::Process;
 use trine_testkit::sandbox::Sandbox;
-use trine_testkit::{http, wait};
+use trine_testkit::{http, slow, wait};
 
 use crate::TRINE;
 
@@ -46,6 +46,9 @@ async fn refusal(client: &Client, code: ErrorCode, put: bool) -> Error {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_full_disk_refuses_what_grows_and_a_drained_queue_makes_room() {
+    if !slow::runs() {
+        return;
+    }
     let sandbox = Sandbox::new(TRINE);
     let disks: Option<Vec<SmallDisk>> =
         (1..=NODES).map(|node| SmallDisk::mount(&sandbox.data(node), DISK_BYTES)).collect();

@@ -10,7 +10,7 @@ use trine_testkit::clients::name_where;
 use trine_testkit::cluster::{Cluster, NODES, others};
 use trine_testkit::ports::QUEUE_HTTP;
 use trine_testkit::sandbox::Sandbox;
-use trine_testkit::{http, wait};
+use trine_testkit::{http, slow, wait};
 
 use crate::TRINE;
 
@@ -51,6 +51,9 @@ fn key_of_group(client: &Client) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn ten_thousand_hits_send_no_frame() {
+    if !slow::runs() {
+        return;
+    }
     let cluster = Cluster::start_in(Sandbox::alone(TRINE), &[]).await;
     let sandbox = &cluster.sandbox;
     let (_, reader, writer) = home_and_others(sandbox).await;

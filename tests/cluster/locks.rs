@@ -13,7 +13,7 @@ use trine_protocol::queue::{AckMany, AckedMany, Enqueue, Nack, Receipt};
 use trine_protocol::{ErrorCode, Request, Response};
 use trine_testkit::cluster::{Cluster, NODES, others};
 use trine_testkit::ports::CLIENT;
-use trine_testkit::{process, wait};
+use trine_testkit::{process, slow, wait};
 
 use crate::TRINE;
 
@@ -329,6 +329,9 @@ async fn a_zombie_holder_is_refused_by_the_queue_and_by_the_cache() {
 /// `trine lock run` ends its command before anybody else can get the lock.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_command_under_a_lock_is_ended_before_the_lease_can_be() {
+    if !slow::runs() {
+        return;
+    }
     let mut cluster = Cluster::start(TRINE).await;
     let client = cluster.sandbox.patient_client(&[1, 2, 3]).await;
     let endpoints = cluster.sandbox.endpoints(&[1, 2, 3]);

@@ -5,7 +5,7 @@ use std::time::Duration;
 use trine_protocol::ErrorCode;
 use trine_testkit::clients::name_where;
 use trine_testkit::cluster::{Cluster, others};
-use trine_testkit::wait;
+use trine_testkit::{slow, wait};
 
 use crate::TRINE;
 
@@ -18,6 +18,9 @@ const ROUNDS: usize = 5;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_dirty_line_of_a_dead_node_is_refused_and_comes_back_with_it() {
+    if !slow::runs() {
+        return;
+    }
     let mut cluster = Cluster::start(TRINE).await;
     let mut refused_rounds = 0;
     for round in 0..ROUNDS {

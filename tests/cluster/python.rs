@@ -8,7 +8,7 @@ use std::time::Duration;
 use trine_testkit::cluster::Cluster;
 use trine_testkit::ports::{CLIENT, QUEUE_HTTP};
 use trine_testkit::sandbox::Sandbox;
-use trine_testkit::{python, wait};
+use trine_testkit::{python, slow, wait};
 
 use crate::TRINE;
 
@@ -77,6 +77,9 @@ fn test_package(python: &Path, endpoints: &str, certificates: Option<&Path>, tes
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_python_package_passes_its_tests_on_a_cluster() {
+    if !slow::runs() {
+        return;
+    }
     let Some(python) = python::with(&["msgpack"]) else { return };
     let mut cluster = Cluster::start(TRINE).await;
     test_package(&python, &cluster.sandbox.endpoints(&[1, 2, 3]), None, &["discover", "-t", ".", "-s", "tests"]);
@@ -88,6 +91,9 @@ async fn the_python_package_passes_its_tests_on_a_cluster() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_python_package_passes_its_tests_over_tls() {
+    if !slow::runs() {
+        return;
+    }
     let Some(python) = python::with(&["msgpack"]) else { return };
     let sandbox = Sandbox::new(TRINE);
     let up = sandbox.up(&["--secure"]);
@@ -105,6 +111,9 @@ async fn the_python_package_passes_its_tests_over_tls() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_python_package_works_in_its_frameworks() {
+    if !slow::runs() {
+        return;
+    }
     let modules = ["msgpack", "django", "fastapi", "opentelemetry.sdk", "taskiq", "uvicorn"];
     let Some(python) = python::with(&modules) else { return };
     let cluster = Cluster::start(TRINE).await;

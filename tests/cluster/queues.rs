@@ -16,7 +16,7 @@ use trine_protocol::queue::{
 use trine_testkit::clients::{bodies, drain, name_where};
 use trine_testkit::cluster::{Cluster, GROUPS, NODES, others};
 use trine_testkit::sandbox::Sandbox;
-use trine_testkit::wait;
+use trine_testkit::{slow, wait};
 
 use crate::TRINE;
 
@@ -29,6 +29,9 @@ fn waiting(queue: &str, wait_ms: u32) -> Dequeue {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn messages_go_through_all_their_states_on_every_node() {
+    if !slow::runs() {
+        return;
+    }
     let cluster = Cluster::start(TRINE).await;
     for node in 1..=NODES {
         let client = cluster.sandbox.patient_client(&[node]).await;
@@ -245,6 +248,9 @@ async fn a_hand_off_does_all_of_it_or_nothing() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn partitions_lie_in_all_groups_and_keep_the_order_of_keys_and_no_majority_is_explained() {
+    if !slow::runs() {
+        return;
+    }
     let mut cluster = Cluster::start(TRINE).await;
     let client = cluster.sandbox.patient_client(&[1, 2, 3]).await;
     let policy = Policy { partitions: GROUPS, ..Policy::default() };
@@ -291,6 +297,9 @@ fn queue_command(sandbox: &Sandbox, line: &str, code: i32) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_command_line_manages_all_partitions_and_strands_no_message() {
+    if !slow::runs() {
+        return;
+    }
     let cluster = Cluster::start(TRINE).await;
     let client = cluster.sandbox.patient_client(&[1, 2, 3]).await;
     let run = |line: &str, code: i32| queue_command(&cluster.sandbox, line, code);
@@ -330,6 +339,9 @@ async fn the_command_line_manages_all_partitions_and_strands_no_message() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn partitions_are_managed_without_the_grant_to_look() {
+    if !slow::runs() {
+        return;
+    }
     let sandbox = Sandbox::new(TRINE);
     let access = sandbox.folder().join("access.toml");
     std::fs::write(&access, "[identity.anyone]\nmay = [\"queue:manage *\", \"queue:send *\"]\n").unwrap();

@@ -8,7 +8,7 @@ use trine_testkit::cluster::{Cluster, NODES};
 use trine_testkit::ports::LOCK_HTTP;
 use trine_testkit::redis::Redis;
 use trine_testkit::sandbox::Sandbox;
-use trine_testkit::{http, wait};
+use trine_testkit::{http, slow, wait};
 
 use crate::TRINE;
 
@@ -29,6 +29,9 @@ async fn reaches(redis: &Redis, key: &str, expected: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_is_written_is_in_redis_and_what_somebody_sets_there_is_seen_by_every_node() {
+    if !slow::runs() {
+        return;
+    }
     let Some(mut redis) = Redis::if_installed() else { return };
     redis.start();
     redis.cli(&["SET", "db:main_memory:before", "was there"]);
@@ -83,6 +86,9 @@ async fn what_is_written_is_in_redis_and_what_somebody_sets_there_is_seen_by_eve
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn redis_may_be_away_and_what_is_written_meanwhile_is_there_when_it_is_back() {
+    if !slow::runs() {
+        return;
+    }
     let Some(mut redis) = Redis::if_installed() else { return };
     redis.start();
     let cluster = Cluster::start_in(Sandbox::new(TRINE), &["--main-memory", &redis.url()]).await;

@@ -12,7 +12,7 @@ use trine_protocol::client::Client;
 use trine_testkit::cluster::{Cluster, GROUPS, NODES};
 use trine_testkit::redis::Redis;
 use trine_testkit::sandbox::Sandbox;
-use trine_testkit::wait;
+use trine_testkit::{slow, wait};
 
 use crate::TRINE;
 
@@ -82,6 +82,9 @@ impl Nat {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reports_of_redis_that_do_not_arrive_leave_no_old_copy() {
+    if !slow::runs() {
+        return;
+    }
     let Some(mut redis) = Redis::if_installed() else { return };
     redis.start();
     let nat = Nat::start(&redis).await;
@@ -112,6 +115,9 @@ async fn reports_of_redis_that_do_not_arrive_leave_no_old_copy() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn redis_that_became_a_replica_is_away_until_it_takes_writes_again() {
+    if !slow::runs() {
+        return;
+    }
     let Some(mut redis) = Redis::if_installed() else { return };
     redis.start();
     let cluster = Cluster::start_in(Sandbox::new(TRINE), &["--main-memory", &redis.url()]).await;
@@ -167,6 +173,9 @@ async fn full_redis_is_taken_over_by_the_next_home_and_takes_deletions() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_value_that_somebody_set_in_redis_is_seen_by_every_conditional_write() {
+    if !slow::runs() {
+        return;
+    }
     let Some(mut redis) = Redis::if_installed() else { return };
     redis.start();
     let cluster = Cluster::start_in(Sandbox::new(TRINE), &["--main-memory", &redis.url()]).await;
@@ -211,6 +220,9 @@ async fn a_value_that_somebody_set_in_redis_is_seen_by_every_conditional_write()
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_right_that_redis_refuses_is_named_in_the_status_and_once_in_the_log() {
+    if !slow::runs() {
+        return;
+    }
     let Some(mut redis) = Redis::if_installed() else { return };
     redis.start();
     let mut cluster = Cluster::start_in(Sandbox::new(TRINE), &["--main-memory", &redis.url()]).await;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use trine_testkit::clients::{bodies, drain, name_where};
 use trine_testkit::cluster::{Cluster, GROUPS, others};
 use trine_testkit::sandbox::Sandbox;
-use trine_testkit::wait;
+use trine_testkit::{slow, wait};
 
 use crate::TRINE;
 
@@ -18,6 +18,9 @@ const WRITES: usize = 50;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn any_node_may_die_and_comes_back_with_everything() {
+    if !slow::runs() {
+        return;
+    }
     let mut cluster = Cluster::start_in(Sandbox::alone(TRINE), &[]).await;
     for node in 1..=3 {
         let witness = others(node)[0];

@@ -6,7 +6,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use trine_testkit::clients::{bodies, drain};
 use trine_testkit::cluster::{Cluster, NODES};
 use trine_testkit::sandbox::Sandbox;
-use trine_testkit::{process, wait};
+use trine_testkit::{process, slow, wait};
 
 use crate::TRINE;
 
@@ -95,6 +95,9 @@ async fn the_nodes_end_with_their_parent_and_a_dead_node_is_started_again() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_that_was_killed_can_be_started_again_at_once() {
+    if !slow::runs() {
+        return;
+    }
     let sandbox = Sandbox::new(TRINE);
     let mut up = sandbox.up(&[]);
     sandbox.ready(&[1, 2, 3]).await;

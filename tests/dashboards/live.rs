@@ -20,7 +20,7 @@ use trine_testkit::cluster::Cluster;
 use trine_testkit::ports::{CLIENT, QUEUE_HTTP};
 use trine_testkit::process::Process;
 use trine_testkit::sandbox::Sandbox;
-use trine_testkit::{http, tool, wait};
+use trine_testkit::{http, slow, tool, wait};
 
 use super::grafana::{filled, panels, read};
 use super::{TRINE, load, rules};
@@ -170,6 +170,9 @@ fn selectors_are_found_with_their_braces() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_panel_and_every_alert_is_answered_by_a_real_prometheus() {
+    if !slow::runs() {
+        return;
+    }
     if !tool::is_installed("prometheus", rules::REQUIRED_BY) {
         return;
     }

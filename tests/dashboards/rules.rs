@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;
 
-use trine_testkit::tool;
+use trine_testkit::{slow, tool};
 
 use super::complaints;
 use super::grafana::{path, read};
@@ -70,6 +70,9 @@ fn every_alert_has_a_case_on_each_side_of_its_threshold() {
 
 #[test]
 fn promtool_agrees_with_every_case() {
+    if !slow::runs() {
+        return;
+    }
     if !tool::is_installed("promtool", REQUIRED_BY) {
         return;
     }

@@ -31,6 +31,7 @@ pub(super) const LAYERS: &[Layers] = &[
             ("random", &[]),
             ("record", &[]),
             ("sequence", &[]),
+            ("slow_tests", &[]),
             ("raft", &["bugs", "ids", "marks", "random", "record"]),
             ("queue", &["bugs", "ids", "record"]),
             ("lock", &["bugs", "ids", "record"]),

@@ -33,7 +33,7 @@ mod random;
 mod report;
 
 use tokio::sync::Mutex;
-use trine_testkit::wait;
+use trine_testkit::{slow, wait};
 
 use random::Random;
 use report::Report;
@@ -60,6 +60,9 @@ fn seed() -> Random {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_killed_node_has_all_that_it_acknowledged() {
+    if !slow::runs() {
+        return;
+    }
     let _turn = MACHINE.lock().await;
     let kills = number("TRINE_KILLS", KILLS);
     let random = seed();
@@ -96,6 +99,9 @@ async fn a_power_cut_takes_nothing_that_was_acknowledged() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_first_start_may_end_anywhere() {
+    if !slow::runs() {
+        return;
+    }
     let _turn = MACHINE.lock().await;
     if disk::library().is_none() {
         return println!("skipped: no C compiler to build the library with");
@@ -113,6 +119,9 @@ async fn a_first_start_may_end_anywhere() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_whose_syncs_are_void_is_caught() {
+    if !slow::runs() {
+        return;
+    }
     let _turn = MACHINE.lock().await;
     if disk::library().is_none() {
         return println!("skipped: no C compiler to build the library with");

@@ -25,3 +25,5 @@ pub mod raft;
 pub mod random;
 pub mod record;
 pub mod sequence;
+#[cfg(test)]
+mod slow_tests;

@@ -1,6 +1,7 @@
 //! Runs whole clusters under many seeds and checks every promise in each.
 //!
-//! - `cargo test -p trine-sim --test seeds` runs 400 seeds, with `TRINE_LONG_TESTS=1` 1,000, and with `TRINE_SEEDS=n` that many.
+//! - `cargo test -p trine-sim --test seeds` runs 50 seeds, with `TRINE_SLOW_TESTS=1` 400, with `TRINE_LONG_TESTS=1` 1,000, and with
+//!   `TRINE_SEEDS=n` that many.
 //! - `TRINE_FIRST_SEED=n` begins with another seed than 0.
 //! - `TRINE_SEED=n` runs one seed and prints its trace (with `-- --nocapture`).
 //!
@@ -17,8 +18,10 @@ use trine_sim::{BANK, MODELLED, Options, Report, fault_names};
 
 /// Number of seeds with `TRINE_LONG_TESTS=1`, as `.ci/run` sets it.
 const SEEDS: u64 = 1_000;
+/// Number of seeds with `TRINE_SLOW_TESTS=1`.
+const SEEDS_SLOW: u64 = 400;
 /// Number of seeds of a plain `cargo test`.
-const SEEDS_QUICK: u64 = 400;
+const SEEDS_QUICK: u64 = 50;
 /// How many rare branches a run of [`SEEDS`] may miss.
 const MARKS_MISSED_MAX: usize = 12;
 /// One seed in so many runs twice, and both runs must leave the same trace.
@@ -110,6 +113,7 @@ fn every_seed_keeps_every_promise() {
     }
     let seeds = from_environment("TRINE_SEEDS").unwrap_or_else(|| match from_environment("TRINE_LONG_TESTS") {
         Some(1) => SEEDS,
+        _ if from_environment("TRINE_SLOW_TESTS") == Some(1) => SEEDS_SLOW,
         _ => SEEDS_QUICK,
     });
     let first = from_environment("TRINE_FIRST_SEED").unwrap_or(0);

@@ -15,6 +15,7 @@
 //! | [`redis`] | a `redis-server` on a socket of its own |
 //! | [`disk`] | a small file system that can fill up |
 //! | [`python`] | finds a Python with the modules that a test needs |
+//! | [`slow`] | leaves a test out of a plain `cargo test`; CI always runs it |
 //! | [`long`] | leaves out a test that takes long, unless it is asked for |
 //! | [`tool`] | leaves a test out if a program that it needs is not installed |
 //!
@@ -35,6 +36,7 @@ pub mod python;
 pub mod redis;
 pub mod samples;
 pub mod sandbox;
+pub mod slow;
 pub mod tool;
 pub mod turn;
 pub mod wait;

@@ -6,7 +6,7 @@ use rustix::process::{Signal, kill_process};
 use trine_testkit::cluster::NODES;
 use trine_testkit::process::Process;
 use trine_testkit::sandbox::Sandbox;
-use trine_testkit::wait;
+use trine_testkit::{slow, wait};
 
 use crate::PATIENCE;
 use crate::generator::Generator;
@@ -34,6 +34,9 @@ fn kill_nodes(sandbox: &Sandbox, up: &Process) {
 
 #[test]
 fn nothing_is_lost_or_stale_while_nodes_are_killed() {
+    if !slow::runs() {
+        return;
+    }
     let sandbox = Sandbox::alone(crate::trine());
     let up = sandbox.up(&[]);
     wait::until_blocking("the cluster to be ready", PATIENCE, || {

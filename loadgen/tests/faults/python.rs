@@ -11,7 +11,7 @@ use serde_json::Value;
 use trine_testkit::cluster::NODES;
 use trine_testkit::process::{Process, command};
 use trine_testkit::sandbox::Sandbox;
-use trine_testkit::{long, python, wait};
+use trine_testkit::{long, python, slow, wait};
 
 use crate::PATIENCE;
 use crate::cluster::{Cluster, FAULTS};
@@ -117,6 +117,9 @@ fn python_processes_lose_nothing_under_kills_freezes_and_cuts() {
 
 #[test]
 fn python_processes_that_share_no_cluster_are_found_out() {
+    if !slow::runs() {
+        return;
+    }
     let Some(mut load) = Load::new() else { return };
     let sandbox = Sandbox::new(crate::trine());
     let mut processes: Vec<_> = (0..3).map(|_| load.start(&sandbox, "fake")).collect();

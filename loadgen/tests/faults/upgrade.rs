@@ -10,7 +10,7 @@ use rustix::process::Signal;
 use serde_json::Value;
 use trine_testkit::process::{self, Process};
 use trine_testkit::sandbox::Sandbox;
-use trine_testkit::{long, tool, wait};
+use trine_testkit::{long, slow, tool, wait};
 
 use crate::PATIENCE;
 use crate::generator::Generator;
@@ -99,6 +99,9 @@ fn nodes_go_to_the_new_version_and_back_under_load_and_the_level_rises_at_the_en
 
 #[test]
 fn what_the_next_version_adds_is_written_once_every_node_reads_it() {
+    if !slow::runs() {
+        return;
+    }
     let new = crate::trine();
     let next = ["--rehearse-next-level"];
     let mut nodes = Nodes::start(&new);
@@ -117,6 +120,9 @@ fn what_the_next_version_adds_is_written_once_every_node_reads_it() {
 
 #[test]
 fn the_old_command_line_and_load_generator_work_with_new_nodes_and_the_new_ones_with_old_nodes() {
+    if !slow::runs() {
+        return;
+    }
     let (Some(old), Some(old_loadgen)) = (released("trine"), released("trine-loadgen")) else { return };
     let new = crate::trine();
     let new_loadgen = Path::new(env!("CARGO_BIN_EXE_trine-loadgen"));

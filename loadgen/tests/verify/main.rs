@@ -13,6 +13,7 @@ use model::Lie;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use server::{Server, Stall};
+use trine_testkit::slow;
 
 /// Longest time for one run of the generator.
 const PATIENCE: Duration = Duration::from_secs(90);
@@ -74,21 +75,33 @@ async fn a_lost_message_is_found() {
 
 #[tokio::test]
 async fn a_message_that_comes_back_after_its_ack_is_found() {
+    if !slow::runs() {
+        return;
+    }
     finds(Lie::DeliverAgain, "duplicated", &["queue", "--names", "4", "--duration", "500ms"]).await;
 }
 
 #[tokio::test]
 async fn an_ack_that_the_cluster_forgets_is_found() {
+    if !slow::runs() {
+        return;
+    }
     finds(Lie::ForgetAck, "duplicated", &["queue", "--names", "4", "--duration", "500ms"]).await;
 }
 
 #[tokio::test]
 async fn a_message_that_two_have_at_once_is_found() {
+    if !slow::runs() {
+        return;
+    }
     finds(Lie::DeliverTwice, "duplicated", &["queue", "--names", "1", "--duration", "500ms"]).await;
 }
 
 #[tokio::test]
 async fn a_body_from_nowhere_is_found() {
+    if !slow::runs() {
+        return;
+    }
     finds(Lie::InventBody, "out_of_nothing", &["queue", "--names", "4", "--duration", "500ms"]).await;
 }
 
@@ -133,6 +146,9 @@ async fn a_grant_that_the_cluster_forgets_is_found() {
 
 #[tokio::test]
 async fn values_that_cannot_be_read_are_no_success() {
+    if !slow::runs() {
+        return;
+    }
     let server = Server::start(Some(Lie::FailReads), None).await;
     let arguments = ["cache", "--names", "1", "--duration", "500ms", "--verify"];
     let (output, json) = run(&server, &arguments).await;

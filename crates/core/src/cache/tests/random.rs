@@ -497,6 +497,9 @@ macro_rules! broken {
     ($test:ident, $rule:ident) => {
         #[test]
         fn $test() {
+            if !crate::slow_tests::run() {
+                return;
+            }
             let run = |seed| std::panic::catch_unwind(|| run(seed)).is_err();
             let found = (0..400).any(|seed| bugs::with(Bug::$rule, || run(seed)));
             assert!(found, "no seed finds it");

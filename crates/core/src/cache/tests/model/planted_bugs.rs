@@ -41,6 +41,9 @@ macro_rules! found {
 
         $(#[test]
         fn $test() {
+            if !crate::slow_tests::run() {
+                return;
+            }
             found(Bug::$bug, Start::$start, $property);
         })*
     };

@@ -33,6 +33,9 @@ macro_rules! found {
     ($($test:ident: $bug:ident from $start:ident violates $property:ident;)*) => {
         $(#[test]
         fn $test() {
+            if !crate::slow_tests::run() {
+                return;
+            }
             found(Bug::$bug, Start::$start, $property);
         })*
     };

@@ -166,6 +166,9 @@ macro_rules! walks {
 
         $(#[test]
         fn $test() {
+            if !crate::slow_tests::run() {
+                return;
+            }
             $(let walked = walk(Start::$start, usize::MAX);
             assert_eq!((walked.states, walked.all), ($states, true), "another space than it was: why?");)?
             $(let walked = walk(Start::$start, STEPS_MAX);
