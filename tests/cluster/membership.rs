@@ -269,19 +269,14 @@ async fn a_command_that_does_not_wait_says_how_far_the_change_is() {
     operate_well(sandbox, &[1, 2, 3], &["promote", "node4"]);
 
     let ended = operate(sandbox, &[1, 2, 3], &["remove", "node4", "--wait", "0", "--json"]);
-    assert_eq!(ended.code, 0, "{ended:?}");
-    if ended.printed.contains(r#""status":"removing""#) {
-        assert_eq!(listed().await, 4, "it still hands over its data");
-        assert!(fourth.exit_within(CHANGE_WITHIN).success());
-        wait::until("the end of the change", CHANGE_WITHIN, async || {
-            let ended = operate(sandbox, &[1, 2, 3], &["remove", "node4", "--wait", "0", "--json"]);
-            (ended.code == 0 && ended.printed.contains(r#""status":"removed""#)).then_some(())
-        })
-        .await;
-    } else {
-        assert!(ended.printed.contains(r#""status":"removed""#), "{ended:?}");
-        assert!(fourth.exit_within(CHANGE_WITHIN).success());
-    }
+    assert!(ended.code == 0 && ended.printed.contains(r#""status":"removing""#), "{ended:?}");
+    assert_eq!(listed().await, 4, "it still hands over its data");
+    assert!(fourth.exit_within(CHANGE_WITHIN).success());
+    wait::until("the end of the change", CHANGE_WITHIN, async || {
+        let ended = operate(sandbox, &[1, 2, 3], &["remove", "node4", "--wait", "0", "--json"]);
+        (ended.code == 0 && ended.printed.contains(r#""status":"removed""#)).then_some(())
+    })
+    .await;
     for node in 1..=3 {
         assert_eq!(sandbox.status(node).await.expect("it answers").nodes.len(), 3, "node{node}");
     }
