@@ -60,7 +60,7 @@ fn seed() -> Random {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_killed_node_has_all_that_it_acknowledged() {
-    if !slow::runs() {
+    if std::env::var_os("TRINE_KILLS").is_none() && !slow::runs() {
         return;
     }
     let _turn = MACHINE.lock().await;

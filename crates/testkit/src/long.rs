@@ -4,7 +4,7 @@ use std::io::Write;
 use std::time::Duration;
 
 /// The variable that `.ci/run` sets to 1.
-const ASKED_BY: &str = "TRINE_LONG_TESTS";
+pub(crate) const ASKED_BY: &str = "TRINE_LONG_TESTS";
 
 /// Whether long tests run. If not, prints that `test` is left out, and how to run it.
 pub fn runs(test: &str, takes: Duration) -> bool {
@@ -13,11 +13,15 @@ pub fn runs(test: &str, takes: Duration) -> bool {
 
 /// The same for a test with a variable of its own.
 pub fn runs_with(variable: &str, test: &str, takes: Duration) -> bool {
-    let is_asked = std::env::var(variable).is_ok_and(|value| value == "1");
+    let is_asked = is_set(variable);
     if !is_asked {
         say(&format!("left out, as it takes {} s: {test}; {variable}=1 runs it", takes.as_secs()));
     }
     is_asked
+}
+
+pub(crate) fn is_set(variable: &str) -> bool {
+    std::env::var(variable).is_ok_and(|value| value == "1")
 }
 
 /// Prints a line that is seen although the test passes: the harness captures only what the macros print.

@@ -2,13 +2,12 @@
 //!
 //! `.ci/run` always runs them, unlike the [long](crate::long) ones, for which a slow machine has no time.
 
-use crate::long::say;
+use crate::long::{self, is_set, say};
 
 /// Whether this test runs: a variable asks for all of them, or the command line names some tests.
 pub fn runs() -> bool {
-    let is_set = |variable| std::env::var(variable).is_ok_and(|value| value == "1");
     let is_named = std::env::args().skip(1).any(|argument| !argument.starts_with('-'));
-    let is_asked = is_named || is_set("TRINE_SLOW_TESTS") || is_set("TRINE_LONG_TESTS");
+    let is_asked = is_named || is_set("TRINE_SLOW_TESTS") || is_set(long::ASKED_BY);
     if !is_asked {
         let thread = std::thread::current();
         say(&format!("left out, as it is slow: {}; TRINE_SLOW_TESTS=1 runs it", thread.name().unwrap_or("a test")));
