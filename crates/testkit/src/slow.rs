@@ -1,6 +1,6 @@
 //! Tests that take more than some seconds. A plain `cargo test` leaves them out and says so, which keeps a first run short.
 //!
-//! `.ci/run` always runs them, unlike the [long](crate::long) ones, for which a slow machine has no time.
+//! `.ci/run` always runs them, unlike the [long] ones, for which a slow machine has no time.
 
 use crate::long::{self, is_set, say};
 
