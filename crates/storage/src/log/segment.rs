@@ -2,6 +2,10 @@
 //!
 //! A segment is prepared as the file `spare` and renamed only when its header and first record are on disk. So a file
 //! with a segment's name that lacks either is damaged, not just new.
+//!
+//! A file system marks preallocated blocks as unwritten. The first write to such a block changes that mark, so its sync also
+//! writes metadata, or commits the file system's journal. A segment therefore writes zeros ahead of its records, and only one
+//! sync in many pays for that.
 
 use std::path::PathBuf;
 
@@ -15,6 +19,10 @@ use super::medium::{Medium, MediumFile as _};
 const ENDING: &str = ".segment";
 /// The file that is prepared for the next segment.
 const SPARE: &str = "spare";
+/// Bytes of zeros that a segment writes ahead of its records at a time.
+const ZEROS_AHEAD_BYTES: usize = 128 * 1024;
+/// The largest round after which it does so. For larger ones, writing each block twice costs more than the metadata.
+const SMALL_ROUND_BYTES_MAX: u64 = 16 * 1024;
 
 /// The directory with the segments of one node's log.
 #[derive(Debug)]
@@ -84,7 +92,7 @@ impl<M: Medium> Directory<M> {
         self.medium.rename(SPARE, &name_of(number))?;
         self.medium.sync_names()?;
         let path = self.path_of(number);
-        Ok(Segment { number, file, path, bytes, written: start.len() as u64, buffer: Vec::new() })
+        Ok(Segment::new(number, file, path, bytes, start.len() as u64))
     }
 
     /// Opens a segment to continue writing at `written`; it is durable when this returns. The data before that offset
@@ -101,7 +109,7 @@ impl<M: Medium> Directory<M> {
         file.write_at(&data[..end], 0).map_err(failed("rewrite", &path))?;
         file.sync_length(bytes).map_err(failed("sync", &path))?;
         self.medium.sync_names()?;
-        Ok(Segment { number, file, path, bytes, written, buffer: Vec::new() })
+        Ok(Segment::new(number, file, path, bytes, written))
     }
 
     /// Removes a segment durably, so that segments always disappear from the oldest on.
@@ -135,11 +143,19 @@ pub(super) struct Segment<M: Medium> {
     pub(super) bytes: u64,
     /// The number of bytes written, without the buffer.
     written: u64,
+    /// The value of `written` at the last sync.
+    synced: u64,
+    /// Where the zeros end that were written ahead.
+    pub(super) zeroed: u64,
     /// Records that are not written yet.
     pub(super) buffer: Vec<u8>,
 }
 
 impl<M: Medium> Segment<M> {
+    fn new(number: u64, file: M::File, path: PathBuf, bytes: u64, written: u64) -> Self {
+        Self { number, file, path, bytes, written, synced: written, zeroed: written, buffer: Vec::new() }
+    }
+
     /// The offset of the next record.
     pub(super) fn offset(&self) -> u64 {
         self.written + self.buffer.len() as u64
@@ -156,6 +172,22 @@ impl<M: Medium> Segment<M> {
     /// Makes all records durable.
     pub(super) fn sync(&mut self) -> Result<(), StorageError> {
         self.write()?;
+        self.write_zeros_ahead()?;
+        self.synced = self.written;
         self.file.sync_bytes().map_err(|error| failed("sync", &self.path)(error))
+    }
+
+    /// Writes zeros behind the last record if the next small round might reach an unwritten block. They replace zeros, so a crash
+    /// finds the same bytes with or without them.
+    fn write_zeros_ahead(&mut self) -> Result<(), StorageError> {
+        let from = self.zeroed.max(self.written);
+        let to = from + ZEROS_AHEAD_BYTES as u64;
+        let is_small = self.written - self.synced <= SMALL_ROUND_BYTES_MAX;
+        if !is_small || from > self.written + SMALL_ROUND_BYTES_MAX || to > self.bytes {
+            return Ok(());
+        }
+        self.file.write_at(&vec![0; ZEROS_AHEAD_BYTES], from).map_err(failed("write", &self.path))?;
+        self.zeroed = to;
+        Ok(())
     }
 }

@@ -6,6 +6,7 @@ use tempfile::TempDir;
 
 use super::format::Record;
 use super::*;
+use crate::simulated::files::SimFiles;
 use crate::testing::*;
 use trine_core::raft::Persist;
 
@@ -391,4 +392,47 @@ fn leftovers_of_a_killed_start_do_no_harm() {
     drop(log);
     assert_eq!(open(directory.path()).1[&G].entries, [entry(1, 1)]);
     assert!(directory.path().join("README").exists());
+}
+
+/// Segments that have room for zeros ahead of their records.
+const LARGE: LogOptions = LogOptions { segment_bytes: 512 * 1024 };
+
+#[test]
+fn zeros_are_written_ahead_of_small_rounds_only() {
+    let directory = tempfile::tempdir().unwrap();
+    let (mut log, _) = SegmentLog::open(directory.path(), &identity(false), LARGE).unwrap();
+    round(&mut log, &[entries(G, 1, 2_000, 1)]);
+    assert!(log.segment.zeroed < log.segment.offset(), "a large round writes each block once");
+    let mut ends = std::collections::BTreeSet::new();
+    for first in (2_001..10_000).step_by(100) {
+        round(&mut log, &[entries(G, first, first + 99, 1)]);
+        assert!(log.segment.zeroed > log.segment.offset(), "at entry {first}");
+        ends.insert(log.segment.zeroed);
+    }
+    assert!((2..=3).contains(&ends.len()), "few of the 80 rounds write zeros: {ends:?}");
+}
+
+#[test]
+fn zeros_ahead_cost_no_record_in_a_power_cut() {
+    for seed in 0..8 {
+        let (files, mut below) = (SimFiles::new(Path::new("log")), draws(seed));
+        let mut synced = 0;
+        for life in 0..8 {
+            let (mut log, mut recovered) = SegmentLog::open_on(files.clone(), &identity(life > 0), LARGE).unwrap();
+            let found = recovered.remove(&G).map(|log| log.entries).unwrap_or_default();
+            assert!(found.len() as u64 >= synced, "seed {seed}: {} of {synced} entries", found.len());
+            assert!(found.iter().zip(1..).all(|(found, index)| *found == entry(index, 1)), "seed {seed}");
+            synced = found.len() as u64;
+            for _ in 0..below(30) {
+                let count = if below(8) == 0 { 1_000 } else { 1 + below(200) };
+                log.append(&entries(G, synced + 1, synced + count, 1)).unwrap();
+                log.sync().unwrap();
+                log.idle(0).unwrap();
+                synced += count;
+            }
+            log.append(&entries(G, synced + 1, synced + 300, 1)).unwrap();
+            log.hand_over().unwrap();
+            files.cut_power(&mut below);
+        }
+    }
 }
