@@ -29,6 +29,7 @@ impl Hash for Agent {
             granted_fills,
             released,
             release_us,
+            owning: _,
             dirty: _,
             counts: _,
             audit: _,

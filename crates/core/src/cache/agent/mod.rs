@@ -35,6 +35,8 @@ mod audit;
 mod digest;
 mod evict;
 mod fill_rights;
+#[cfg(test)]
+mod growth_tests;
 mod history;
 mod lease;
 mod serve;
@@ -142,6 +144,8 @@ pub struct Agent {
     released: bool,
     /// When to send the next `Release`.
     release_us: u64,
+    /// The slots in which this node is the owner or may become it. Counted, because every tick asks.
+    owning: usize,
     dirty: Dirty,
     counts: Counts,
     audit: Audit,
@@ -177,6 +181,7 @@ impl Agent {
             granted_fills: VecDeque::new(),
             released: false,
             release_us: 0,
+            owning: 0,
             dirty: Dirty::default(),
             counts: Counts::default(),
             audit: Audit::default(),
@@ -232,7 +237,7 @@ impl Agent {
 
     /// Whether main memory has everything that this node wrote.
     pub fn is_drained(&self) -> bool {
-        !self.slots.values().any(|slot| matches!(slot.state, State::Owned(_) | State::Leaving(_) | State::Writing(_)))
+        self.owning == 0
     }
 
     /// Whether, besides, the home knows that this node owns nothing. A crash can make a node forget an ownership that it was granted,
@@ -258,6 +263,7 @@ impl Agent {
     /// Changes a key's state, and keeps the statistics and the order of eviction up to date. Returns the former state.
     fn set(&mut self, key: &str, state: State) -> State {
         let slot = self.slots.entry(key.to_owned()).or_default();
+        self.owning = self.owning + usize::from(state.may_own()) - usize::from(slot.state.may_own());
         self.dirty.change(slot.state.dirty_value(), state.dirty_value());
         self.history.note(key, slot.state.name(), state.name());
         match (slot.place, state.line_bytes(key)) {
@@ -275,17 +281,23 @@ impl Agent {
     /// Takes a key's state, and leaves I. The slot keeps its place in the order of eviction, so [`Agent::set`] must follow in the same step.
     fn take(&mut self, key: &str) -> State {
         let Some(slot) = self.slots.get_mut(key) else { return State::Invalid };
+        self.owning -= usize::from(slot.state.may_own());
         self.dirty.change(slot.state.dirty_value(), None);
         self.history.note(key, slot.state.name(), "I");
         std::mem::take(&mut slot.state)
     }
 
-    /// Removes the key's slot if it is empty.
+    /// Removes the key's slot if it is empty. Otherwise frees its empty queues, which would take more memory than a small line.
     fn tidy(&mut self, key: &str) {
-        let is_empty = |slot: &Slot| matches!(slot.state, State::Invalid) && slot.waiting.is_empty();
-        if self.slots.get(key).is_some_and(is_empty) {
-            self.schedule(key, None);
-            self.slots.remove(key);
+        let Some(slot) = self.slots.get_mut(key).filter(|slot| slot.waiting.is_empty()) else { return };
+        slot.waiting = VecDeque::new();
+        match &mut slot.state {
+            State::Invalid => {
+                self.schedule(key, None);
+                self.slots.remove(key);
+            }
+            State::Owned(owned) if owned.unflushed.is_empty() => owned.unflushed = VecDeque::new(),
+            _ => {}
         }
     }
 

@@ -206,6 +206,11 @@ impl State {
         }
     }
 
+    /// Whether the node owns the key in this state, or has asked to.
+    pub(super) fn may_own(&self) -> bool {
+        matches!(self, Self::Owned(_) | Self::Leaving(_) | Self::Writing(_))
+    }
+
     /// Bytes of the line's key and value; None if there is no line.
     pub(super) fn line_bytes(&self, key: &str) -> Option<usize> {
         matches!(self, Self::Clean(_) | Self::Owned(_) | Self::Leaving(_)).then(|| key.len() + self.bytes())

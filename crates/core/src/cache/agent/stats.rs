@@ -118,6 +118,7 @@ impl Agent {
             }
         }
         self.order.check();
+        assert_eq!(self.owning, self.slots.values().filter(|slot| slot.state.may_own()).count(), "owned slots");
         assert_eq!((self.order.lines(), self.order.bytes()), (lines, bytes), "lines and their bytes");
         let sums = |dirty: &Dirty| (dirty.lines, dirty.bytes, dirty.since_us.clone());
         assert_eq!(sums(&self.dirty), sums(&dirty), "dirty lines, bytes and instants");

@@ -19,7 +19,8 @@ pub(super) struct DirectoryEntry {
     pub(super) sharers: BTreeMap<NodeId, Sharer>,
     /// The node that was told that it has the only copy.
     pub(super) exclusive: Option<NodeId>,
-    pub(super) transaction: Option<Transaction>,
+    /// Boxed, because most entries have none.
+    pub(super) transaction: Option<Box<Transaction>>,
     /// Requests that wait for the transaction to end, oldest first.
     pub(super) waiting: VecDeque<BusRequest>,
     pub(super) fill_right: Option<FillRight>,
@@ -131,6 +132,19 @@ pub(super) enum Done {
 }
 
 impl DirectoryEntry {
+    /// Ends the transaction, and returns it.
+    pub(super) fn take_transaction(&mut self) -> Option<Transaction> {
+        self.take_transaction_if(|_| true)
+    }
+
+    /// Does the same if the transaction is the one that is meant.
+    pub(super) fn take_transaction_if(
+        &mut self,
+        is_meant: impl FnOnce(&mut Transaction) -> bool,
+    ) -> Option<Transaction> {
+        self.transaction.take_if(|transaction| is_meant(transaction)).map(|transaction| *transaction)
+    }
+
     /// Takes the transaction's request back. Copies whose invalidation is not acknowledged are sharers again.
     pub(super) fn abort(&mut self) -> Option<BusRequest> {
         let transaction = self.transaction.take()?;

@@ -154,7 +154,7 @@ impl Home {
 
     /// Main memory has the owner's value, and the ownership is over if the command said so.
     pub(super) fn written_back(&mut self, turn: &mut HomeTurn<'_>, key: &str) {
-        let Some(transaction) = self.directory.get_mut(key).and_then(|entry| entry.transaction.take()) else { return };
+        let Some(transaction) = self.directory.get_mut(key).and_then(|entry| entry.take_transaction()) else { return };
         let Transaction { request, phase: Phase::Commit { ending: Some(ending), .. }, .. } = transaction else {
             return;
         };
@@ -216,7 +216,7 @@ impl Home {
 
     /// A write has replaced the ownership that its transaction was to end: the former owner keeps nothing.
     pub(super) fn tell_former_owner(&self, turn: &mut HomeTurn<'_>, key: &str) {
-        let transaction = self.directory.get(key).and_then(|entry| entry.transaction.as_ref());
+        let transaction = self.directory.get(key).and_then(|entry| entry.transaction.as_deref());
         if let Some(Transaction { phase: Phase::Commit { ending: Some(ending), .. }, .. }) = transaction {
             turn.send(ending.owner.node, self.ownership_ended(turn.memory, key, ending.owner.epoch));
         }

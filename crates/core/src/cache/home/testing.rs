@@ -62,7 +62,7 @@ impl Home {
             let state = if entry.exclusive.is_some() { "E" } else { "S" };
             parts.push(format!("{state} at {}", served.join(" ")));
         }
-        parts.extend(entry.transaction.as_ref().map(show_transaction));
+        parts.extend(entry.transaction.as_deref().map(show_transaction));
         parts.extend(entry.waiting.iter().map(|waiting| format!("{} waits", show_request(waiting))));
         parts.join("; ")
     }

@@ -140,6 +140,8 @@ impl Home {
                 return;
             }
             let Some(request) = entry.waiting.pop_front() else {
+                // The room for requests would take more memory than the rest of the entry.
+                entry.waiting.shrink_to_fit();
                 if entry.sharers.is_empty() && entry.fill_right.is_none() {
                     self.directory.remove(key);
                 }
@@ -223,7 +225,7 @@ impl Home {
         self.busy.insert(key.to_owned());
         let entry = self.directory.entry(key.to_owned()).or_default();
         assert!(entry.transaction.is_none(), "key '{key}' has a transaction already");
-        entry.transaction = Some(Transaction { id, request, phase, sent_us: turn.now_us() });
+        entry.transaction = Some(Box::new(Transaction { id, request, phase, sent_us: turn.now_us() }));
         id
     }
 
@@ -313,14 +315,15 @@ impl Home {
     /// for the copies.
     pub(super) fn finish(&mut self, turn: &mut HomeTurn<'_>, key: &str) {
         let Some(entry) = self.directory.get_mut(key) else { return };
-        if let Some(Transaction { id, phase: Phase::Commit { copies, held, .. }, .. }) = &mut entry.transaction
+        if let Some(Transaction { id, phase: Phase::Commit { copies, held, .. }, .. }) =
+            entry.transaction.as_deref_mut()
             && let Some(write) = held.take_if(|_| copies.is_empty())
         {
             let (own, acked_below) = *write;
             return turn.propose_write(*id, own, acked_below);
         }
         let Some(Transaction { request, phase: Phase::Commit { copies, done: Some(done), .. }, .. }) =
-            &entry.transaction
+            entry.transaction.as_deref()
         else {
             return;
         };
@@ -351,7 +354,7 @@ impl Home {
             Phase::Owner(owner) => {
                 let owner = *owner;
                 if !self.leases.is_present(&owner, now_us) {
-                    if let Some(Transaction { request, .. }) = entry.transaction.take() {
+                    if let Some(Transaction { request, .. }) = entry.take_transaction() {
                         self.owner_away(turn, key, request, owner);
                     }
                     return;

@@ -31,7 +31,7 @@ impl Home {
         let writer = memory.cell(key).filter(|_| exists).map(|cell| cell.writer);
         let sharers = entry.into_iter().flat_map(|entry| &entry.sharers);
         let sharers = sharers.filter(|(node, copy)| self.leases.may_serve(**node, copy.lease, now_us));
-        let transaction = entry.and_then(|entry| entry.transaction.as_ref());
+        let transaction = entry.and_then(|entry| entry.transaction.as_deref());
         let fill_right = entry.and_then(|entry| entry.fill_right.as_ref());
         let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
         HomeView {

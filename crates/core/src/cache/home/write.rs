@@ -139,7 +139,7 @@ impl Home {
         };
         let transaction = self.invalidate(turn, key, request, ending);
         let waits = own.steps.is_some() && !bugs::has(Bug::StepsBeforeCopiesAreGone);
-        match self.directory.get_mut(key).and_then(|entry| entry.transaction.as_mut()) {
+        match self.directory.get_mut(key).and_then(|entry| entry.transaction.as_deref_mut()) {
             Some(Transaction { phase: Phase::Commit { copies, held, .. }, .. }) if waits && !copies.is_empty() => {
                 *held = Some(Box::new((own, acked_below)));
             }

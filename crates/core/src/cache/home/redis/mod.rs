@@ -210,7 +210,7 @@ impl Home {
     fn restart_fetch(&mut self, turn: &mut HomeTurn<'_>, key: &str) {
         let Some(entry) = self.directory.get_mut(key) else { return };
         let fetches = |transaction: &mut Transaction| matches!(transaction.phase, Phase::Redis { .. });
-        if let Some(transaction) = entry.transaction.take_if(fetches) {
+        if let Some(transaction) = entry.take_transaction_if(fetches) {
             entry.waiting.push_front(transaction.request);
             self.advance(turn, key);
         }
@@ -219,7 +219,7 @@ impl Home {
     /// Somebody may have written that key in Redis.
     fn suspect(&mut self, memory: &Memory, key: &str) {
         let Some(entry) = self.directory.get_mut(key) else { return };
-        if let Some(Transaction { phase: Phase::Redis { poisoned }, .. }) = &mut entry.transaction {
+        if let Some(Transaction { phase: Phase::Redis { poisoned }, .. }) = entry.transaction.as_deref_mut() {
             mark(Rare::FetchPoisoned);
             *poisoned = true;
         }
@@ -272,7 +272,7 @@ impl Home {
         self.redis.fetches = self.redis.fetches.saturating_sub(1);
         let Some(entry) = self.directory.get_mut(key) else { return };
         let current = |it: &mut Transaction| it.id == ticket && matches!(it.phase, Phase::Redis { .. });
-        let Some(Transaction { request, phase, .. }) = entry.transaction.take_if(current) else { return };
+        let Some(Transaction { request, phase, .. }) = entry.take_transaction_if(current) else { return };
         match result {
             // Somebody has written the key since the home asked.
             _ if matches!(phase, Phase::Redis { poisoned: true }) => self.fetch(turn, key, request),
@@ -322,7 +322,7 @@ impl Home {
     /// Begins a transaction that ends when every copy is dropped.
     pub(super) fn drop_copies(&mut self, turn: &mut HomeTurn<'_>, key: &str, request: BusRequest) {
         self.invalidate(turn, key, request, None);
-        let transaction = self.directory.get_mut(key).and_then(|entry| entry.transaction.as_mut());
+        let transaction = self.directory.get_mut(key).and_then(|entry| entry.transaction.as_deref_mut());
         if let Some(Transaction { phase: Phase::Commit { done, .. }, .. }) = transaction {
             *done = Some(Done::Dropped);
         }

@@ -176,7 +176,7 @@ impl Home {
     pub(super) fn expired_in_redis(&mut self, turn: &mut HomeTurn<'_>, key: &str, ticket: u64, done: bool) {
         let Some(entry) = self.directory.get_mut(key) else { return };
         let current = |it: &mut Transaction| it.id == ticket && matches!(it.phase, Phase::Redis { .. });
-        let Some(Transaction { mut request, .. }) = entry.transaction.take_if(current) else { return };
+        let Some(Transaction { mut request, .. }) = entry.take_transaction_if(current) else { return };
         if let RequestKind::Expire { left_redis, .. } = &mut request.kind
             && done
         {
