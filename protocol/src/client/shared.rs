@@ -1,6 +1,7 @@
 //! State that all clones of a client share: endpoints, sessions, and facts about the cluster.
 
-use std::sync::{Arc, OnceLock, Weak};
+use std::collections::btree_map::{BTreeMap, Entry};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until, timeout_at};
@@ -38,7 +39,18 @@ pub(super) struct Shared {
 /// Facts about the cluster from the first welcome. They never change.
 struct Cluster {
     id: u64,
-    ring: Ring,
+    ring: &'static Ring,
+}
+
+/// The ring of a cluster with this number of groups. All clients of a process share it, which keeps it in the processor's cache.
+fn shared_ring(groups: u32) -> Result<&'static Ring, Error> {
+    static RINGS: Mutex<BTreeMap<u32, &'static Ring>> = Mutex::new(BTreeMap::new());
+    let mut rings = RINGS.lock().unwrap_or_else(PoisonError::into_inner);
+    Ok(match rings.entry(groups) {
+        Entry::Occupied(known) => known.get(),
+        // `Ring::new` limits the number of groups, and so the number of rings.
+        Entry::Vacant(new) => new.insert(Box::leak(Box::new(Ring::new(groups)?))),
+    })
 }
 
 impl Shared {
@@ -54,7 +66,7 @@ impl Shared {
 
     /// The mapping from names to groups. None before the first connection.
     pub(super) fn ring(&self) -> Option<&Ring> {
-        self.cluster.get().map(|cluster| &cluster.ring)
+        self.cluster.get().map(|cluster| cluster.ring)
     }
 
     /// The hello of every connection. After the first welcome it names the cluster: an address may have passed to a node of
@@ -72,7 +84,7 @@ impl Shared {
         };
         if self.cluster.get().is_none() {
             let welcome = connection.welcome();
-            let _ = self.cluster.set(Cluster { id: welcome.cluster_id, ring: Ring::new(welcome.groups)? });
+            let _ = self.cluster.set(Cluster { id: welcome.cluster_id, ring: shared_ring(welcome.groups)? });
         }
         Ok(connection)
     }
