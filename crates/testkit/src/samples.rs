@@ -8,24 +8,16 @@ use trine_protocol::{Command, Request};
 
 use crate::certificates::Authority;
 
-/// What the wire looks like for each command, one paragraph a message: name, content, header, body.
-const GOLDEN: [&str; 4] = [
-    include_str!("../../../protocol/tests/golden/cluster.txt"),
-    include_str!("../../../protocol/tests/golden/queue.txt"),
-    include_str!("../../../protocol/tests/golden/lock.txt"),
-    include_str!("../../../protocol/tests/golden/cache.txt"),
-];
+/// The files that show what the wire looks like for each command, one paragraph a message: name, content, header, body.
+const GOLDEN: [&str; 4] = ["cluster", "queue", "lock", "cache"];
 /// Length, kind, id and command, of which the last two bytes are the command.
 const HEADER_BYTES: usize = 15;
 const KIND_AT: usize = 4;
 const REQUEST: u8 = 3;
 const ANSWER: u8 = 4;
 const PEER: u8 = 10;
-/// The messages that belong to no command.
-const GOLDEN_FRAMES: [&str; 2] = [
-    include_str!("../../../protocol/tests/golden/frames.txt"),
-    include_str!("../../../protocol/tests/golden/handshake.txt"),
-];
+/// The files of the messages that belong to no command.
+const GOLDEN_FRAMES: [&str; 2] = ["frames", "handshake"];
 
 /// One sample for each reader that the golden messages have nothing for.
 const OTHERS: [(&str, &str); 8] = [
@@ -65,7 +57,8 @@ pub fn requests() -> Vec<Request> {
         let command = Command::from_code(command).filter(|_| frame[KIND_AT] == REQUEST)?;
         Some(Request::decode(command, &frame[HEADER_BYTES..]).expect("it is a sample").1)
     };
-    let paragraphs = GOLDEN.iter().flat_map(|text| text.split("\n\n")).filter(|paragraph| !paragraph.trim().is_empty());
+    let texts = GOLDEN.map(golden);
+    let paragraphs = texts.iter().flat_map(|text| text.split("\n\n")).filter(|paragraph| !paragraph.trim().is_empty());
     let requests: Vec<Request> = paragraphs.filter_map(message).collect();
     let found: BTreeSet<Command> = requests.iter().map(Request::command).collect();
     assert_eq!(found, Command::ALL.iter().copied().collect(), "every command has a sample");
@@ -75,7 +68,7 @@ pub fn requests() -> Vec<Request> {
 /// Samples for each reader of `trine::inputs`, by its name.
 pub fn inputs() -> Vec<(&'static str, Vec<u8>)> {
     let mut samples = Vec::new();
-    for text in GOLDEN.iter().chain(&GOLDEN_FRAMES) {
+    for text in GOLDEN.into_iter().chain(GOLDEN_FRAMES).map(golden) {
         for frame in text.split("\n\n").map(bytes_of).filter(|bytes| bytes.len() >= HEADER_BYTES) {
             let (header, body) = frame.split_at(HEADER_BYTES);
             let with_command = [&header[HEADER_BYTES - 2..], body].concat();
@@ -93,6 +86,12 @@ pub fn inputs() -> Vec<(&'static str, Vec<u8>)> {
     samples.push(("certificates", authority.client("billing").into_bytes()));
     samples.extend(OTHERS.map(|(kind, text)| (kind, text.as_bytes().to_vec())));
     samples
+}
+
+/// Reads a file of golden messages. It belongs to another package, so this one cannot include it.
+fn golden(name: &str) -> String {
+    let path = format!("{}/../../protocol/tests/golden/{name}.txt", env!("CARGO_MANIFEST_DIR"));
+    std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{path}: {error}"))
 }
 
 /// The bytes of a paragraph of the golden messages.
