@@ -8,6 +8,8 @@ mod contract;
 mod documented;
 #[path = "rest/fake.rs"]
 mod fake;
+#[path = "rest/gone.rs"]
+mod gone;
 #[path = "rest/http.rs"]
 mod http;
 #[path = "rest/input.rs"]

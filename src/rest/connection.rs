@@ -202,10 +202,11 @@ async fn connection<G: Gateway>(
     let answer = service_fn(|request: Request<Incoming>| {
         let service = service.clone();
         let came = &came;
+        let watch = &watch;
         let under_way = (watch.under_way(), place.busy());
         let stays = stays_open(&request) && !stop.is_cancelled();
         async move {
-            let mut response = dispatch::answer(&service, came, request).await;
+            let mut response = dispatch::answer(&service, came, watch, request).await;
             drop(under_way);
             if stays && !response.headers().contains_key(CONNECTION) {
                 let timeout = HeaderValue::from_str(&format!("timeout={}", keep_alive.as_secs()));

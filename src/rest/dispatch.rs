@@ -13,6 +13,7 @@ use hyper::http::request::Parts;
 use hyper::http::uri::Scheme;
 use hyper::{Method, Request, Response, StatusCode};
 use percent_encoding::percent_decode_str;
+use trine_core::node::claim::Won;
 use trine_protocol::ErrorCode;
 use trine_protocol::needs::Need;
 
@@ -26,6 +27,7 @@ use super::reply::{Failure, Reply};
 use super::room::Room;
 use super::route::{Operation, Rights, Route};
 use super::service::RestService;
+use super::socket::Watch;
 use super::unknown::Unknown;
 use super::{
     RestOptions, authorization, body, cache, docs, encoding, extras, host, lock, node, openapi, origin, queue, table,
@@ -52,6 +54,7 @@ pub(super) struct Arrival<G> {
 pub(super) async fn answer<G: Gateway>(
     service: &RestService<G>,
     came: &Arrival<G>,
+    watch: &Watch,
     request: Request<Incoming>,
 ) -> Response<Full<Bytes>> {
     let (mut head, incoming) = request.into_parts();
@@ -59,7 +62,7 @@ pub(super) async fn answer<G: Gateway>(
         head.extensions.insert(Scheme::HTTPS);
     }
     let (reply, whole) = match admit(service, came, &head) {
-        Ok(admitted) => receive(admitted.as_ref().unwrap_or(service), &head, incoming).await,
+        Ok(admitted) => receive(admitted.as_ref().unwrap_or(service), watch, &head, incoming).await,
         // Strangers get no memory for a body. Whoever is still sending one may miss this answer.
         Err(failure) => (refusal(&head, failure), incoming.is_end_stream()),
     };
@@ -115,7 +118,12 @@ fn check_host(options: &RestOptions, head: &Parts) -> Result<(), Failure> {
 }
 
 /// Receives the body and answers. Also tells whether the whole body has come.
-async fn receive<G: Gateway>(service: &RestService<G>, head: &Parts, incoming: Incoming) -> (Reply, bool) {
+async fn receive<G: Gateway>(
+    service: &RestService<G>,
+    watch: &Watch,
+    head: &Parts,
+    incoming: Incoming,
+) -> (Reply, bool) {
     // Receive the body before judging what it is for: a client that is still sending would not read the answer.
     let expects_continue = head.headers.contains_key(EXPECT);
     let time = Duration::from_millis(service.options().body_ms_max);
@@ -124,7 +132,28 @@ async fn receive<G: Gateway>(service: &RestService<G>, head: &Parts, incoming: I
     let whole = received.is_ok();
     let reply = reply(service, head, received, &mut room).await.unwrap_or_else(|failure| refusal(head, failure));
     let reply = reply.within(room, &|won| service.gateway().take_back(won));
-    (reply.unwrap_or_else(|error| refusal(head, error.into())), whole)
+    let mut reply = reply.unwrap_or_else(|error| refusal(head, error.into()));
+    let mut unsent = Unsent { gateway: service.gateway(), won: reply.take_won() };
+    if unsent.won.is_some() && !watch.is_there().await {
+        let gone = trine_protocol::Error::new(ErrorCode::WaitCancelled, "the client has closed the connection");
+        return (refusal(head, gone.into()), false);
+    }
+    unsent.won = None;
+    (reply, whole)
+}
+
+/// What an answer brings that has not left yet. It goes back if this is dropped, which the end of the connection does too.
+struct Unsent<'a, G: Gateway> {
+    gateway: &'a G,
+    won: Option<Won>,
+}
+
+impl<G: Gateway> Drop for Unsent<'_, G> {
+    fn drop(&mut self) {
+        if let Some(won) = self.won.take() {
+            self.gateway.take_back(won);
+        }
+    }
 }
 
 /// An error in the form of the request's route.

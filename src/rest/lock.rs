@@ -3,6 +3,7 @@
 use hyper::header::HeaderValue;
 use hyper::http::request::Parts;
 use serde::Serialize;
+use trine_core::node::claim::Claim;
 use trine_protocol::cluster::Role;
 use trine_protocol::lock::{Acquire, Granted, Mode, Release};
 use trine_protocol::placement::Ring;
@@ -64,10 +65,10 @@ pub(crate) async fn acquire<G: Gateway>(
     };
     redirect(service, &lock, head)?;
     let acquire = Acquire { mode, wait_ms, ..Acquire::new(lock.as_str(), client.as_str(), lease_ms) };
-    match service.call_waiting(acquire, wait_ms).await? {
-        Response::Acquire(granted) => Ok(Reply::ok(&GrantBody::new(&lock, &client, &granted))),
-        other => Err(unexpected(&other)),
-    }
+    let response = service.call_waiting(acquire, wait_ms).await?;
+    let Response::Acquire(granted) = &response else { return Err(unexpected(&response)) };
+    let reply = Reply::ok(&GrantBody::new(&lock, &client, granted));
+    Ok(reply.winning(Claim::Locks { lock, also: Vec::new(), client }.won(&response)))
 }
 
 pub(crate) async fn release<G: Gateway>(

@@ -128,6 +128,12 @@ impl Reply {
         Self { effect: Effect::Won(won.map(Box::new)), ..self }
     }
 
+    /// Takes out what the answer brings to its client.
+    pub(crate) fn take_won(&mut self) -> Option<Won> {
+        let Effect::Won(won) = &mut self.effect else { return None };
+        won.take().map(|won| *won)
+    }
+
     /// Notes whether the request has changed something, unless [`Reply::winning`] has said what.
     #[must_use]
     pub(crate) fn changing(self, changes: bool) -> Self {

@@ -3,7 +3,7 @@
 //! A client may close its sending side once it has sent its request, and still wait for the answer. One that was killed
 //! or that gave up looks the same, because the system closes the socket of both with a FIN. They differ in how they take
 //! another byte: the system of the one that is gone answers it with a reset. So [`Watch::gone`] sends the beginning of
-//! the answer ahead, which is the same for every answer.
+//! the answer ahead, which is the same for every answer. [`Watch::is_there`] does so before an answer that brings a lock or a message.
 //!
 //! ```text
 //!   hyper ──> WriteTimeout ──> ClientSocket ──┐
@@ -23,6 +23,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::Sleep;
@@ -38,6 +39,8 @@ const FIRST_BYTE_AHEAD_MS: u64 = 50;
 /// Time between the first and the second byte. Each further one waits twice as long, so that they suffice for the
 /// longest wait.
 const SECOND_BYTE_AHEAD_MS: u64 = 500;
+/// How long an answer that brings something waits for the reset of a client that is gone: a round trip within a region.
+const RESET_WITHIN: Duration = Duration::from_millis(20);
 
 #[derive(Debug)]
 struct Shared {
@@ -59,6 +62,20 @@ impl Shared {
             0 => None,
             began_us => Some(Duration::from_micros(clock::mono_us().saturating_sub(began_us))),
         }
+    }
+
+    /// Sends the next byte of the answer ahead, if there is one and it fits into the buffer.
+    fn send_ahead(&self) {
+        let ahead = self.ahead.load(Relaxed);
+        let may_send = self.age().is_some() && !self.writing.load(Relaxed);
+        if may_send && ahead < ANSWER_START.len() && self.stream.try_write(&ANSWER_START[ahead..=ahead]).is_ok() {
+            self.ahead.store(ahead + 1, Relaxed);
+        }
+    }
+
+    /// Whether the socket has one of these events, or was reset. Asks the kernel, because the runtime may not know it yet.
+    fn has(&self, events: PollFlags) -> bool {
+        poll(&mut [PollFd::new(&self.stream, events)], Some(&Timespec::default())).is_ok_and(|count| count > 0)
     }
 }
 
@@ -236,12 +253,21 @@ impl Watch {
             }
             pause = next_pause;
             next_pause *= 2;
-            let ahead = self.0.ahead.load(Relaxed);
-            let may_send = self.0.age().is_some() && !self.0.writing.load(Relaxed);
-            // If the byte does not fit into the buffer, the next one is tried later.
-            if may_send && ahead < ANSWER_START.len() && stream.try_write(&ANSWER_START[ahead..=ahead]).is_ok() {
-                self.0.ahead.store(ahead + 1, Relaxed);
-            }
+            self.0.send_ahead();
         }
+    }
+
+    /// Whether the client can still receive the answer that is ready. Waits only if it has closed its sending side.
+    pub(crate) async fn is_there(&self) -> bool {
+        if !self.0.has(PollFlags::RDHUP) {
+            return true;
+        }
+        if self.0.encrypted {
+            let is_young = self.0.age().is_some_and(|age| age < Duration::from_millis(FIRST_BYTE_AHEAD_MS));
+            return is_young && !self.0.has(PollFlags::empty());
+        }
+        self.0.send_ahead();
+        drop(tokio::time::timeout(RESET_WITHIN, self.0.stream.ready(Interest::ERROR)).await);
+        !self.0.has(PollFlags::empty())
     }
 }

@@ -210,7 +210,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         poll_fn(|context| self.poll_progress(read, context)).await
     }
 
-    fn poll_progress(&mut self, read: bool, context: &mut Context<'_>) -> Poll<io::Result<Progress>> {
+    /// [`Connection::progress`], for a caller that orders it with other work.
+    pub(super) fn poll_progress(&mut self, read: bool, context: &mut Context<'_>) -> Poll<io::Result<Progress>> {
         let mut progress = Progress::default();
         while !self.outgoing.is_empty() {
             match Pin::new(&mut self.stream).poll_write(context, &self.outgoing[self.sent..]) {

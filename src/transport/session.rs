@@ -34,9 +34,11 @@
 
 mod answering;
 
+use std::future::poll_fn;
 use std::io;
 use std::pin::{Pin, pin};
 use std::sync::{Arc, OnceLock};
+use std::task::Poll;
 use std::time::Duration;
 
 use futures_util::stream::FuturesUnordered;
@@ -70,6 +72,8 @@ use super::{Connection, NodeIdentity, Progress};
 /// First and longest pause before a client is read again that has too many requests in flight.
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// Turns in a row in which a client's socket comes before its answers. A client that keeps sending would otherwise get none.
+const SOCKET_TURNS_MAX: u32 = 4;
 
 /// Serves one client's connection from its handshake to its end. After `close` is cancelled it reads nothing more,
 /// answers the requests in flight, and sends a goodbye.
@@ -137,10 +141,17 @@ struct Answer {
     settles: Vec<Receipt>,
 }
 
+type InFlight = FuturesUnordered<Pin<Box<dyn Future<Output = Answer> + Send>>>;
+
+enum Event {
+    Socket(io::Result<Progress>),
+    Answer(Answer),
+}
+
 struct Session<G, S> {
     connection: Connection<S>,
     gateway: G,
-    in_flight: FuturesUnordered<Pin<Box<dyn Future<Output = Answer> + Send>>>,
+    in_flight: InFlight,
     in_flight_bytes: usize,
     /// Those of the requests in flight that may wait.
     waiting: usize,
@@ -200,6 +211,7 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> Session<G, S> {
         let mut look = tokio::time::interval(LOOK_EVERY);
         look.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut was_idle = false;
+        let mut socket_turns = 0;
         let mut closing = pin!(close.cancelled());
         loop {
             self.fill_buffer();
@@ -221,8 +233,6 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> Session<G, S> {
             if self.ended.is_some() && self.in_flight.is_empty() && self.connection.waiting_bytes() == 0 {
                 return Ok(self.ended.take().expect("it was just checked"));
             }
-            // Before any answer is taken: a client that has gone must not be granted anything.
-            let has_news = self.waiting > 0 && self.look()?;
             let is_idle = self.connection.arrived_bytes() == 0 && self.connection.waiting_bytes() == 0;
             if was_idle && !is_idle {
                 look.reset_after(LOOK_EVERY);
@@ -230,14 +240,23 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> Session<G, S> {
             was_idle = is_idle;
             let read = self.ended.is_none() && self.may_take();
             let pushes = self.subscriptions.is_polling() && self.ended.is_none();
+            let may_put = self.may_put();
+            // A client that has gone must not be granted anything, so its socket comes before its answers.
+            let socket_first = self.waiting > 0 && socket_turns < SOCKET_TURNS_MAX;
             tokio::select! {
-                // A frame may be complete now, or the write buffer may have room, and the socket will not say so again.
-                () = std::future::ready(()), if has_news => {}
                 polled = self.subscriptions.polled(), if pushes => self.take_polled(polled)?,
-                Some(answer) = self.in_flight.next(), if !self.in_flight.is_empty() => self.answer_with_others(answer)?,
+                event = next_event(&mut self.connection, read, &mut self.in_flight, socket_first) => match event {
+                    Event::Socket(progress) => {
+                        socket_turns = if socket_first { socket_turns + 1 } else { 0 };
+                        self.note(progress?);
+                    }
+                    Event::Answer(answer) => {
+                        socket_turns = 0;
+                        self.answer_with_others(answer)?;
+                    }
+                },
                 () = ended(&mut self.pause), if self.pause.is_some() => self.pause = None,
-                Some(push) = next_push(&mut self.pushes), if self.may_put() => self.put(&push.to_frame()),
-                progress = self.connection.progress(read) => self.note(progress?),
+                Some(push) = next_push(&mut self.pushes), if may_put => self.put(&push.to_frame()),
                 _ = look.tick() => {
                     if self.is_unresponsive(clock::mono_us()) {
                         return Ok(End::Unresponsive);
@@ -520,6 +539,26 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> Session<G, S> {
         };
         self.connection.close_with(&Frame::goodbye(&error)).await;
     }
+}
+
+/// Waits for progress of the socket or for an answer. If both are ready, `socket_first` decides.
+fn next_event<S: AsyncRead + AsyncWrite + Unpin>(
+    connection: &mut Connection<S>,
+    read: bool,
+    in_flight: &mut InFlight,
+    socket_first: bool,
+) -> impl Future<Output = Event> {
+    poll_fn(move |context| {
+        if socket_first && let Poll::Ready(progress) = connection.poll_progress(read, context) {
+            return Poll::Ready(Event::Socket(progress));
+        }
+        if !in_flight.is_empty()
+            && let Poll::Ready(Some(answer)) = in_flight.poll_next_unpin(context)
+        {
+            return Poll::Ready(Event::Answer(answer));
+        }
+        if socket_first { Poll::Pending } else { connection.poll_progress(read, context).map(Event::Socket) }
+    })
 }
 
 /// Waits for the end of a pause.

@@ -181,7 +181,9 @@ impl Bench {
 
     /// A connection before its handshake.
     pub(crate) async fn connect(&self) -> Client {
-        Client { connection: None, stream: Some(TcpStream::connect(self.address).await.unwrap()) }
+        let stream = TcpStream::connect(self.address).await.unwrap();
+        stream.set_nodelay(true).unwrap();
+        Client { connection: None, stream: Some(stream) }
     }
 
     /// A connection after its handshake.

@@ -8,6 +8,7 @@ use trine_protocol::cache::Get;
 use trine_protocol::command::RequestHeader;
 use trine_protocol::frame::{Frame, Kind};
 use trine_protocol::limits::IN_FLIGHT_MAX;
+use trine_protocol::lock::Acquire;
 use trine_protocol::queue::{Dequeue, Enqueue};
 use trine_protocol::{Command, ErrorCode, Request, Response};
 
@@ -280,6 +281,24 @@ async fn a_client_that_goes_takes_its_requests_along() {
     assert_eq!(answer(&mut client).await, (1, None));
     let end = tokio::time::timeout(PATIENCE, client.receive()).await.unwrap();
     assert_eq!(end, None, "the node closes after the last answer");
+}
+
+#[tokio::test]
+async fn a_wait_ends_if_its_answer_comes_together_with_the_end_of_its_client() {
+    let bench = Bench::start().await;
+    let wait = Request::from(Acquire { wait_ms: 60_000, ..Acquire::new("l", "gone", 60_000) });
+    // A session that takes the two in random order passes half of the rounds.
+    for round in 1..=32 {
+        let mut client = bench.client().await;
+        client.put(1, wait.clone());
+        client.flush().await;
+        let name = bench.gateway.seen(round).await.pop().unwrap();
+        client.send(&Frame::new(Kind::Goodbye, Default::default())).await;
+        // The runtime polls its sockets, and then this test before any task.
+        tokio::task::yield_now().await;
+        bench.gateway.release(&name);
+        assert_eq!(answer(&mut client).await, (1, Some(ErrorCode::WaitCancelled)), "round {round}");
+    }
 }
 
 #[tokio::test]
