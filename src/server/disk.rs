@@ -26,7 +26,7 @@ use super::budget::Budget;
 use super::inbox::Inbox;
 use super::replica_task::Disk;
 
-/// An open data directory, and the recovered state of each group.
+/// An open data directory, and the recovered log of each group. The records of its state are still in `state`.
 #[derive(Debug)]
 pub(super) struct Opened {
     pub(super) directory: DataDirectory,
@@ -44,7 +44,7 @@ pub(super) fn open(config: &ServeConfig, budget: &Budget) -> Result<Opened, Stor
         DataDirectory::accept_old_copy(&config.data_dir, &claim)?;
     }
     let trine_storage::Opened { directory, log, state, recovered } =
-        trine_storage::open(&config.data_dir, &claim, budget.storage())?;
+        trine_storage::open_without_records(&config.data_dir, &claim, budget.storage())?;
     let cluster_id = directory.identity().cluster.ok_or_else(|| StorageError::Refused {
         what: format!("{}: the first start needs --cluster-id, the same on every node", config.data_dir.display()),
     })?;

@@ -9,7 +9,7 @@ use tokio_util::sync::CancellationToken;
 use trine_core::ids::{GroupId, Incarnation, NodeId};
 use trine_core::level;
 use trine_core::node::{Replica, Roster, Setup, Timing};
-use trine_storage::{Recovered, redis};
+use trine_storage::{Recovered, StateDisk, read_records, redis};
 
 use crate::clock;
 use crate::config::{ServeConfig, TimingArgs};
@@ -96,6 +96,7 @@ pub(super) fn create(
     joins: bool,
     roster: &Roster,
     mut recovered: BTreeMap<GroupId, Recovered>,
+    state: &StateDisk,
 ) -> Result<Vec<Replica>, ServeError> {
     let now = clock::now();
     let timing = timing(config);
@@ -123,8 +124,8 @@ pub(super) fn create(
             timing: timing.clone(),
         };
         let found = recovered.remove(&group).unwrap_or_default();
-        let replica = Replica::new(setup, found, now).map_err(|source| ServeError::State { group, source })?;
-        replicas.push(replica);
+        let replica = read_records(state, group, |records| Replica::with_records(setup, found, records, now))?;
+        replicas.push(replica.map_err(|source| ServeError::State { group, source })?);
     }
     Ok(replicas)
 }

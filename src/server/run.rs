@@ -226,7 +226,7 @@ impl Node {
         let roster = directory.roster()?.unwrap_or_else(|| config.roster());
         let identity = Arc::new(identity(config, cluster_id, incarnation));
         level::check(&identity.build, roster.level(), roster.version_needed()).map_err(ServeError::Level)?;
-        let replicas = replicas::create(config, incarnation, joins, &roster, recovered)?;
+        let replicas = replicas::create(config, incarnation, joins, &roster, recovered, &state)?;
         let redis = replicas::redis_server(config, cluster_id)?;
 
         let inboxes: Vec<Arc<Inbox>> = replicas.iter().map(|_| Arc::default()).collect();

@@ -16,6 +16,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use bytes::Bytes;
 use trine_core::ids::GroupId;
 use trine_core::marks::{Rare, mark};
 use trine_core::node::effect::Write;
@@ -28,6 +29,9 @@ use super::{
     LogOptions, LogRecovered, LogStore, Records, Recovered, SegmentLog, StateDisk, StateLoad, StateOptions,
     StorageError,
 };
+
+/// Records that [`read_records`] loads at a time.
+const PART_RECORDS: usize = 256;
 
 /// Options of a node's storage.
 #[derive(Clone, Debug, Default)]
@@ -63,7 +67,17 @@ pub struct Opened {
 /// [`StorageError::Refused`] if the directory belongs to someone else, [`StorageError::Corrupt`] if something durable
 /// is damaged or missing; otherwise any disk error.
 pub fn open(path: &Path, claim: &Claim, options: impl Into<StorageOptions>) -> Result<Opened, StorageError> {
-    let options = options.into();
+    let mut opened = open_without_records(path, claim, options.into())?;
+    load_records(&mut opened.recovered, &opened.state)?;
+    Ok(opened)
+}
+
+/// Like [`open`], but leaves each [`Recovered::state`] empty. The caller reads it with [`read_records`], so that the records of a large
+/// state are never in memory together.
+///
+/// # Errors
+/// As [`open`].
+pub fn open_without_records(path: &Path, claim: &Claim, options: StorageOptions) -> Result<Opened, StorageError> {
     let mut directory = match DataDirectory::open(path, claim) {
         // Even its lock file needs a little room.
         Err(error) if error.is_full() => {
@@ -80,7 +94,39 @@ pub fn open(path: &Path, claim: &Claim, options: impl Into<StorageOptions>) -> R
     Ok(Opened { directory, log, state, recovered })
 }
 
-/// Recovers every group. Writes that a crash interrupted are finished in the log, durably.
+/// Passes a group's records to `read`, in key order and without message bodies. They are loaded a part at a time.
+///
+/// # Errors
+/// If the store fails. `read` has seen only some of the records then, so its result is dropped.
+pub fn read_records<T>(
+    state: &impl StateLoad,
+    group: GroupId,
+    read: impl FnOnce(&mut dyn Iterator<Item = (Vec<u8>, Bytes)>) -> T,
+) -> Result<T, StorageError> {
+    let mut loaded = Ok(());
+    let mut last_key = None;
+    let parts = std::iter::from_fn(|| {
+        let part =
+            state.load_after(group, last_key.as_deref(), PART_RECORDS).map_err(|error| loaded = Err(error)).ok()?;
+        last_key = Some(part.last()?.0.clone());
+        Some(part)
+    });
+    let result = read(&mut parts.flatten());
+    loaded.map(|()| result)
+}
+
+/// Fills in the records of groups that were recovered without them.
+pub(super) fn load_records(
+    recovered: &mut BTreeMap<GroupId, Recovered>,
+    state: &impl StateLoad,
+) -> Result<(), StorageError> {
+    for (group, found) in recovered {
+        found.state = read_records(state, *group, |records| records.collect())?;
+    }
+    Ok(())
+}
+
+/// Recovers every group, without its records. Writes that a crash interrupted are finished in the log, durably.
 pub(super) fn assemble_groups(
     groups: u32,
     log: &mut impl LogStore,
@@ -89,8 +135,8 @@ pub(super) fn assemble_groups(
 ) -> Result<BTreeMap<GroupId, Recovered>, StorageError> {
     let mut recovered = BTreeMap::new();
     for group in (0..groups).map(GroupId) {
-        let (applied, records) = state.load(group)?;
-        let (group_recovered, repair) = assemble(group, logs.remove(&group).unwrap_or_default(), applied, records)?;
+        let found = logs.remove(&group).unwrap_or_default();
+        let (group_recovered, repair) = assemble(group, found, state.applied_meta(group), Records::new())?;
         if let Some(write) = repair {
             log.append(&write)?;
         }
@@ -147,12 +193,66 @@ pub fn assemble(
 
 #[cfg(test)]
 mod tests {
+    use std::cell::Cell;
+
     use super::super::testing::*;
     use super::*;
+    use crate::{StateStore, Visitor};
 
     fn log(entries_to: u64) -> LogRecovered {
         let entries = (6..=entries_to).map(|index| entry(index, 3)).collect();
         LogRecovered { hard_state: HardState { term: 3, vote: None }, base: meta(5, 2), entries, journal: Vec::new() }
+    }
+
+    /// A store that notes how many records it has handed out, and fails from some number on.
+    struct Counted {
+        store: StateDisk,
+        loaded: Cell<usize>,
+        fails_from: usize,
+    }
+
+    impl StateLoad for Counted {
+        fn load(&self, _: GroupId) -> Result<(SnapshotMeta, Records), StorageError> {
+            panic!("all records at once")
+        }
+
+        fn load_after(&self, group: GroupId, after: Option<&[u8]>, count_max: usize) -> Result<Records, StorageError> {
+            if self.loaded.get() >= self.fails_from {
+                return Err(StorageError::Corrupt { what: "as the test wants it".into() });
+            }
+            let part = self.store.load_after(group, after, count_max)?;
+            self.loaded.set(self.loaded.get() + part.len());
+            Ok(part)
+        }
+
+        fn applied_meta(&self, group: GroupId) -> SnapshotMeta {
+            self.store.applied_meta(group)
+        }
+
+        fn for_each_body(&self, group: GroupId, visit: Visitor<'_>) -> Result<(), StorageError> {
+            self.store.for_each_body(group, visit)
+        }
+    }
+
+    #[test]
+    fn records_are_read_a_part_at_a_time_and_an_error_is_not_their_end() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut store = StateDisk::open_at(&folder.path().join("state"), true, 3, &StateOptions::default()).unwrap();
+        let keys: Vec<String> = (0..3 * PART_RECORDS + 1).map(|number| format!("l{number:05}")).collect();
+        let changes: Vec<_> = keys.iter().map(|key| (key.as_str(), Some("value"))).collect();
+        store.checkpoint(&checkpoint(G, 5, 1, &changes)).unwrap();
+        let mut counted = Counted { store, loaded: Cell::new(0), fails_from: usize::MAX };
+        let read = read_records(&counted, G, |records| {
+            let key_of = |(taken, (key, _))| {
+                assert!(counted.loaded.get() <= taken + PART_RECORDS, "record {taken}");
+                String::from_utf8(key).unwrap()
+            };
+            records.enumerate().map(key_of).collect::<Vec<_>>()
+        });
+        assert_eq!(read.unwrap(), keys);
+        counted.loaded.set(0);
+        counted.fails_from = PART_RECORDS;
+        assert!(matches!(read_records(&counted, G, |records| records.count()), Err(StorageError::Corrupt { .. })));
     }
 
     #[test]

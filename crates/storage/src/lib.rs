@@ -68,7 +68,7 @@ use std::task::Poll;
 
 use bytes::Bytes;
 
-pub use assemble::{Opened, StorageOptions, assemble, open};
+pub use assemble::{Opened, StorageOptions, assemble, open, open_without_records, read_records};
 pub use bodies::{Bodies, BodyBytes, BodyReader};
 pub use fold::{Inconsistency, LogRecovered};
 pub use identity::{Claim, DataDirectory, Identity};

@@ -18,7 +18,7 @@ use trine_core::node::{Machine, body_key};
 use trine_core::raft::SnapshotMeta;
 use trine_core::record::Change;
 
-use super::assemble::assemble_groups;
+use super::assemble::{assemble_groups, read_records};
 use super::files::{create_directory, failed, replace, sync_directory};
 use super::identity::{Claim, DataDirectory, RESTORING, is_empty};
 use super::log::LogsRecovered;
@@ -94,8 +94,7 @@ impl Restoring {
         state.sync()?;
         let groups = directory.identity().groups;
         for (group, found) in assemble_groups(groups, &mut log, logs, &state)? {
-            let records = found.state.iter().map(|(key, value)| (key.as_slice(), value.as_ref()));
-            let machine = Machine::restore(0, found.applied.clone(), records)
+            let machine = read_records(&state, group, |records| Machine::restore(0, found.applied.clone(), records))?
                 .map_err(|bad| StorageError::Corrupt { what: format!("the backup of {group}: {bad}") })?;
             for id in machine.queue().live_bodies(0, found.applied.index) {
                 if state.read(group, &body_key(id))?.is_none() {

@@ -52,14 +52,14 @@ impl Machine {
     ///
     /// # Errors
     /// If a record cannot be read.
-    pub fn restore<'a>(
+    pub fn restore(
         generation: u16,
         applied: SnapshotMeta,
-        records: impl Iterator<Item = (&'a [u8], &'a [u8])>,
+        records: impl Iterator<Item = (impl AsRef<[u8]>, impl AsRef<[u8]>)>,
     ) -> Result<Self, BadRecord> {
         let mut machine = Self::unrestored(generation, applied);
         for (key, value) in records {
-            machine.restore_record(key, value)?;
+            machine.restore_record(key.as_ref(), value.as_ref())?;
         }
         let mut finishing = queue::Finishing::default();
         while !machine.finish_restore(&mut finishing, usize::MAX)? {}

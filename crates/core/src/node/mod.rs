@@ -68,6 +68,8 @@ mod waiting_dequeues;
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
+
 use crate::bugs::{self, Bug};
 use crate::cache::{Agent, ClientCopies, LeaderView};
 use crate::ids::{Index, NodeId, Now};
@@ -169,8 +171,13 @@ struct LogState {
 
 impl LogState {
     /// Restores the log and the state that the node found on disk.
-    fn restore(setup: &Setup, recovered: Recovered, now: Now) -> Result<Self, BadRecord> {
-        let records = recovered.state.iter().map(|(key, value)| (key.as_slice(), value.as_ref()));
+    fn restore(
+        setup: &Setup,
+        mut recovered: Recovered,
+        more: &mut dyn Iterator<Item = (Vec<u8>, Bytes)>,
+        now: Now,
+    ) -> Result<Self, BadRecord> {
+        let records = recovered.state.drain(..).chain(more);
         let machine = Machine::restore(setup.generation, recovered.applied.clone(), records)?;
         if let Err(why) = level::check(&setup.build, machine.level(), machine.roster().version_needed()) {
             return Err(BadRecord { key: Vec::new(), why });
@@ -216,8 +223,21 @@ impl Replica {
     /// # Errors
     /// If the state on disk cannot be read.
     pub fn new(setup: Setup, recovered: Recovered, now: Now) -> Result<Self, BadRecord> {
+        Self::with_records(setup, recovered, &mut std::iter::empty(), now)
+    }
+
+    /// Like [`Replica::new`], for a node that reads the records of the state while they are restored.
+    ///
+    /// # Errors
+    /// As [`Replica::new`].
+    pub fn with_records(
+        setup: Setup,
+        recovered: Recovered,
+        records: &mut dyn Iterator<Item = (Vec<u8>, Bytes)>,
+        now: Now,
+    ) -> Result<Self, BadRecord> {
         let agent = Agent::new(setup.group, setup.node, setup.incarnation, setup.cache(), &recovered.journal);
-        let member = LogState::restore(&setup, recovered, now)?;
+        let member = LogState::restore(&setup, recovered, records, now)?;
         let copies = ClientCopies::new(setup.group, setup.timing.drift_ppm, now.mono_us, setup.lived_before);
         // The shift clears the top bit, so that request ids cannot overflow.
         let first_request = if bugs::has(Bug::RequestIdsFromTheClock) { now.mono_us } else { setup.seed >> 1 };

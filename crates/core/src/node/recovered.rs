@@ -21,6 +21,6 @@ pub struct Recovered {
     pub journal: Vec<JournalRecord>,
     /// The position in the log that `state` corresponds to; not before `base`.
     pub applied: SnapshotMeta,
-    /// All records of the state, except for the message bodies.
+    /// All records of the state, except for the message bodies. Empty if they go to [`Replica::with_records`](super::Replica::with_records).
     pub state: Records,
 }

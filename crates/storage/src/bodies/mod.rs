@@ -423,6 +423,10 @@ impl<S: StateLoad, M: Medium> StateLoad for Bodies<S, M> {
         self.records.load(group)
     }
 
+    fn load_after(&self, group: GroupId, after: Option<&[u8]>, count_max: usize) -> Result<Records, StorageError> {
+        self.records.load_after(group, after, count_max)
+    }
+
     fn applied_meta(&self, group: GroupId) -> SnapshotMeta {
         self.records.applied_meta(group)
     }

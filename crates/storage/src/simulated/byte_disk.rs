@@ -23,7 +23,7 @@ use trine_core::record::Change;
 use super::files::SimFiles;
 use super::state::SimState;
 use super::{Draw, Failing, SimulatedDisk};
-use crate::assemble::assemble_groups;
+use crate::assemble::{assemble_groups, load_records};
 use crate::bodies::{Bodies, BodyBytes};
 use crate::identity::{FORMAT_VERSION, Identity};
 use crate::log::{LogsRecovered, Medium as _, segment_number};
@@ -200,7 +200,8 @@ impl SimulatedDisk for ByteDisk {
         let records = self.state.records().clone();
         // The memory of the old process is gone, so the layer is created again over the remaining records.
         self.state = Bodies::open(records, self.bodies.clone(), groups, self.options.segment_bytes)?;
-        let recovered = assemble_groups(groups, &mut log, logs, &self.state)?;
+        let mut recovered = assemble_groups(groups, &mut log, logs, &self.state)?;
+        load_records(&mut recovered, &self.state)?;
         self.log = Some(log);
         self.identity.ready = true;
         Ok(recovered)
