@@ -6,7 +6,7 @@
 //! | part of the limit | for | at most |
 //! | --- | --- | --- |
 //! | 1/16 | the cache of sled, which uses several times as much | 64 MiB |
-//! | 1/4, split over the groups | the cache's lines on this node | 64 MiB a group |
+//! | 1/4, split over the groups | the cache's lines on this node, with their bookkeeping | |
 //! | 1/4, split over the groups | dirty lines, which main memory does not have yet | 64 MiB a group |
 //! | 1/4, split over the groups | a leader's uncommitted proposals | 32 MiB a group |
 //! | 1/8, split over the groups | entries applied since the last checkpoint | 8 MiB a group |
@@ -20,6 +20,7 @@
 //!   group's whole state with the bodies of its queues.
 //! - The allocator keeps some of the freed memory.
 
+use trine_core::cache::LINE_OVERHEAD_BYTES;
 use trine_core::node::Timing;
 use trine_storage::bodies::BODY_FILE_BYTES;
 use trine_storage::log::SEGMENT_BYTES;
@@ -64,7 +65,7 @@ impl Budget {
 
     /// Bytes of each group's lines in this node's cache.
     pub(super) fn lines_bytes_max(self) -> u64 {
-        self.of_group(4, 64 * MIB)
+        self.of_group(4, u64::MAX)
     }
 
     /// Sets the limits of a replica.
@@ -74,6 +75,7 @@ impl Budget {
         timing.retain_bytes = bytes(self.of_group(16, 4 * MIB));
         timing.uncommitted_bytes_max = bytes(self.of_group(4, 32 * MIB).max(UNCOMMITTED_BYTES_MIN));
         timing.cache.lines_bytes_max = bytes(self.lines_bytes_max());
+        timing.cache.line_overhead_bytes = LINE_OVERHEAD_BYTES;
         timing.cache.dirty_bytes_max = self.of_group(4, 64 * MIB);
     }
 }
@@ -87,7 +89,9 @@ mod tests {
     #[test]
     fn the_default_bound_gives_every_part_its_most() {
         let mut timing = Timing::default();
-        let standard = Timing::default();
+        let mut standard = Timing::default();
+        standard.cache.lines_bytes_max = 256 * 1024 * 1024 / 3;
+        standard.cache.line_overhead_bytes = LINE_OVERHEAD_BYTES;
         let budget = Budget::new(MEMORY_MB_DEFAULT, GROUPS_DEFAULT);
         budget.divide(&mut timing);
         assert_eq!(format!("{timing:?}"), format!("{standard:?}"));

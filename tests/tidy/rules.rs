@@ -28,6 +28,7 @@ pub(super) const LAYERS: &[Layers] = &[
             ("ids", &[]),
             ("level", &[]),
             ("marks", &[]),
+            ("measure_tests", &[]),
             ("random", &[]),
             ("record", &[]),
             ("sequence", &[]),

@@ -19,6 +19,8 @@ pub mod ids;
 pub mod level;
 pub mod lock;
 pub mod marks;
+#[cfg(test)]
+mod measure_tests;
 pub mod node;
 pub mod queue;
 pub mod raft;

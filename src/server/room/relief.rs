@@ -5,7 +5,7 @@
 
 use super::Measured;
 
-/// Steps down at most: 64 MiB become 1 MiB.
+/// Steps down at most: a 64th of the limit is left.
 const HALVINGS_MAX: u32 = 6;
 /// Measurements from one step to the next.
 const MEASUREMENTS_PER_STEP: u32 = 5;

@@ -1,5 +1,9 @@
 //! The cache's times and bounds.
 
+/// Memory that a line takes beside its key and value: its slot, its place in the readers' table and in the order of eviction, and a ghost.
+/// That includes two more copies of a short key.
+pub const LINE_OVERHEAD_BYTES: usize = 1_024;
+
 /// Durations are in microseconds of the monotonic clock.
 #[derive(Clone, Debug)]
 pub struct Config {
@@ -19,8 +23,10 @@ pub struct Config {
     pub retry_us: u64,
     /// Time between two copies that the auditor compares with the home's value.
     pub audit_us: u64,
-    /// Bytes of keys and values of one group that one node caches. Beyond it, S3-FIFO chooses the line that goes.
+    /// Bytes of the lines of one group on one node. Beyond it, S3-FIFO chooses the line that goes.
     pub lines_bytes_max: usize,
+    /// What a line counts for beside its key and value. A node sets [`LINE_OVERHEAD_BYTES`].
+    pub line_overhead_bytes: usize,
     /// Requests that may wait for one key at one place; one more gets `Overloaded`.
     pub waiting_max: usize,
     /// Keys for which one home knows transactions or sharers. Beyond it, readers may not keep what they read.
@@ -41,6 +47,7 @@ impl Default for Config {
             retry_us: 100_000,
             audit_us: 1_000_000,
             lines_bytes_max: 64 * 1024 * 1024,
+            line_overhead_bytes: 0,
             waiting_max: 1024,
             directory_max: 1_000_000,
             memory_bytes_max: 1024 * 1024 * 1024,

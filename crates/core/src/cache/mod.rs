@@ -108,7 +108,7 @@ mod steps;
 
 pub use agent::{Agent, AgentOut, AgentTurn, CacheOperation, Counts, Stats};
 pub use client_copies::{ClientCopies, ClientCopiesOut};
-pub use config::Config;
+pub use config::{Config, LINE_OVERHEAD_BYTES};
 pub use eviction::Visits;
 pub use home::{
     Committed, Fetched, Home, HomeOut, HomeTurn, LeaderView, Proposal, RedisAnswer, RedisCall, RedisStatus,

@@ -90,11 +90,7 @@ mod tests {
 
         /// A miss: the home sends a value of so many bytes.
         fn fill(&mut self, key: &str, bytes: usize) -> AgentOut {
-            let asked = self.ask(key, CacheOperation::Get);
-            let [ToHome::BusRd { request, .. }] = asked.to_home[..] else { panic!("{asked:?}") };
-            let value = versioned(0, bytes);
-            let (key, state) = (key.to_owned(), LineState::S);
-            let filled = ToNode::Filled { request, key, tag: TAG, state, value, writer: None };
+            let filled = self.scene.miss(key, versioned(0, bytes));
             let out = self.act(|agent, turn| agent.handle(turn, filled));
             assert_eq!(out.reply.len(), 1, "{out:?}");
             out

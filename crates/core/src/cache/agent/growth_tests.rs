@@ -1,55 +1,68 @@
 //! What lines cost while nobody uses them.
 
-use bytes::Bytes;
-use rustix::time::{ClockId, clock_gettime};
-use trine_protocol::cache::{LineState, Version};
+use std::time::Duration;
 
-use super::testing::{Scene, TAG};
-use crate::cache::{CacheOperation, Config, ToHome, ToNode, Versioned};
+use trine_protocol::cache::Version;
 
-/// An agent that has read so many keys.
-fn with_copies(count: usize) -> Scene {
-    let mut scene = Scene::new(Config::default());
+use super::testing::Scene;
+use crate::cache::{Config, LINE_OVERHEAD_BYTES, Lines, Versioned};
+use crate::measure_tests::{in_own_process, processor_time, resident_bytes};
+
+/// An agent that has read so many keys, and the table that its readers see.
+fn with_copies(config: Config, count: usize) -> (Scene, Lines) {
+    let mut scene = Scene::new(config);
+    let mut lines = Lines::default();
     for number in 0..count {
-        let key = format!("key{number}");
-        let asked = scene.act(|agent, turn| agent.operation(turn, 1, &key, CacheOperation::Get));
-        let [ToHome::BusRd { request, .. }] = asked.to_home[..] else { panic!("{asked:?}") };
-        let value = Versioned::new(Version { epoch: 1, count: 0 }, Some(Bytes::from_static(b"value")));
-        let filled = ToNode::Filled { request, key, tag: TAG, state: LineState::S, value, writer: None };
-        scene.act(|agent, turn| agent.handle(turn, filled));
+        let value = Versioned::new(Version { epoch: 1, count: 0 }, Some(b"value".to_vec().into()));
+        let filled = scene.miss(&format!("key{number:09}"), value);
+        let out = scene.act(|agent, turn| agent.handle(turn, filled));
+        out.retract.into_iter().chain(out.publish).for_each(|change| lines.apply(change));
     }
-    scene
+    (scene, lines)
 }
 
-/// Nanoseconds of processor time for what a node asks of an agent at each tick, the least of some runs.
-fn tick_ns(mut scene: Scene) -> i64 {
-    let now_ns = || {
-        let time = clock_gettime(ClockId::ThreadCPUTime);
-        time.tv_sec * 1_000_000_000 + time.tv_nsec
-    };
+/// Processor time for what a node asks of an agent with so many lines at each tick, the least of some runs.
+fn tick_time(lines: usize) -> Duration {
+    let (mut scene, _) = with_copies(Config::default(), lines);
     let run = |_| {
-        let before_ns = now_ns();
+        let before = processor_time();
         for _ in 0..100 {
             scene.act(|agent, turn| {
                 agent.tick(turn);
                 assert!(agent.is_drained() && !agent.is_released() && agent.stats().bytes > 0);
             });
         }
-        now_ns() - before_ns
+        processor_time() - before
     };
     (0..5).map(run).min().unwrap()
 }
 
 #[test]
 fn a_tick_takes_no_longer_with_many_lines() {
-    let (few_ns, many_ns) = (tick_ns(with_copies(20)), tick_ns(with_copies(20_000)));
-    assert!(many_ns < 20 * few_ns, "{few_ns} ns with few lines, {many_ns} ns with a thousand times as many");
+    let (few, many) = (tick_time(20), tick_time(20_000));
+    assert!(many < 20 * few, "{few:?} with few lines, {many:?} with a thousand times as many");
 }
 
 #[test]
 fn a_line_keeps_no_room_for_operations_that_are_answered() {
-    with_copies(10).act(|agent, _| {
+    with_copies(Config::default(), 10).0.act(|agent, _| {
         let room: Vec<usize> = agent.slots.values().map(|slot| slot.waiting.capacity()).collect();
         assert_eq!(room, [0; 10]);
     });
+}
+
+#[test]
+fn memory_of_small_lines_stays_within_their_limit() {
+    const LIMIT: u64 = 32 * 1024 * 1024;
+    let bytes = in_own_process(|| {
+        let config =
+            Config { lines_bytes_max: LIMIT as usize, line_overhead_bytes: LINE_OVERHEAD_BYTES, ..Config::default() };
+        let empty = resident_bytes();
+        let (mut scene, lines) = with_copies(config, 200_000);
+        let content = lines.len() * "key000000000value".len();
+        scene.act(|agent, _| assert_eq!(agent.stats().bytes, content as u64, "the metric counts keys and values"));
+        resident_bytes() - empty
+    });
+    println!("{bytes} bytes for lines that may take {LIMIT}");
+    assert!((LIMIT / 2..=LIMIT + LIMIT / 8).contains(&bytes), "{bytes} bytes for lines that may take {LIMIT}");
 }

@@ -122,7 +122,8 @@ pub struct Agent {
     incarnation: Incarnation,
     config: Config,
     lease: BusLease,
-    slots: BTreeMap<String, Slot>,
+    /// Boxed, because about half of the places in a tree are empty.
+    slots: BTreeMap<String, Box<Slot>>,
     /// When to look at which slot again.
     due: BTreeSet<(u64, String)>,
     /// The key that each waiting client asked for.
@@ -213,7 +214,7 @@ impl Agent {
             JournalRecord::Ended { key, version } => {
                 let is_covered =
                     |slot: &Slot| matches!(&slot.state, State::Leaving(it) if it.value.version <= *version);
-                if self.slots.get(key).is_some_and(is_covered) {
+                if self.slots.get(key).is_some_and(|slot| is_covered(slot)) {
                     self.set(key, State::Invalid);
                     self.tidy(key);
                 }
@@ -266,7 +267,7 @@ impl Agent {
         self.owning = self.owning + usize::from(state.may_own()) - usize::from(slot.state.may_own());
         self.dirty.change(slot.state.dirty_value(), state.dirty_value());
         self.history.note(key, slot.state.name(), state.name());
-        match (slot.place, state.line_bytes(key)) {
+        match (slot.place, state.line_bytes(key, &self.config)) {
             (None, Some(bytes)) => slot.place = Some(self.order.insert(key, bytes)),
             (Some(place), Some(bytes)) => self.order.resize(place, bytes),
             (Some(place), None) => {

@@ -108,7 +108,7 @@ impl Agent {
         let leaves = owned.leaving && owned.unflushed.is_empty();
         let leaving_for = owned.leaving_for;
         self.dirty.change(dirty_before, slot.state.dirty_value());
-        if let (Some(place), Some(bytes)) = (slot.place, slot.state.line_bytes(key)) {
+        if let (Some(place), Some(bytes)) = (slot.place, slot.state.line_bytes(key, &self.config)) {
             self.order.resize(place, bytes);
         }
         self.publish(turn, key);
@@ -239,7 +239,7 @@ impl Agent {
             turn.out.retract(key);
         }
         let write = WriteId { session, sequence };
-        self.set(key, State::Writing(Writing { write, mutation, held, caller, sends: 0, first_request: 0 }));
+        self.set(key, State::Writing(Box::new(Writing { write, mutation, held, caller, sends: 0, first_request: 0 })));
         self.send_write(turn, key);
         true
     }

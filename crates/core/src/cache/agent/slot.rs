@@ -6,6 +6,7 @@ use std::hash::{Hash, Hasher};
 use trine_protocol::cache::{LineState, Version};
 
 use crate::bugs::{self, Bug};
+use crate::cache::Config;
 use crate::cache::eviction::Place;
 use crate::cache::message::{Versioned, WriteId};
 use crate::cache::mutation::Mutation;
@@ -64,7 +65,7 @@ pub(super) enum State {
     /// IS: a `BusRd` is out.
     Reading(Reading),
     /// IM or SM: a `BusRdX` is out.
-    Writing(Writing),
+    Writing(Box<Writing>),
     /// M: this node may write.
     Owned(Owned),
     /// MI: the value was handed over or written back. The node keeps it until the home says that the ownership is over, and serves no hit.
@@ -211,9 +212,10 @@ impl State {
         matches!(self, Self::Owned(_) | Self::Leaving(_) | Self::Writing(_))
     }
 
-    /// Bytes of the line's key and value; None if there is no line.
-    pub(super) fn line_bytes(&self, key: &str) -> Option<usize> {
-        matches!(self, Self::Clean(_) | Self::Owned(_) | Self::Leaving(_)).then(|| key.len() + self.bytes())
+    /// Bytes that the line counts for; None if there is no line.
+    pub(super) fn line_bytes(&self, key: &str, config: &Config) -> Option<usize> {
+        matches!(self, Self::Clean(_) | Self::Owned(_) | Self::Leaving(_))
+            .then(|| config.line_overhead_bytes + key.len() + self.bytes())
     }
 
     /// Bytes of the value.

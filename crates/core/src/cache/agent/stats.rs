@@ -92,7 +92,7 @@ impl Agent {
     /// The statistics. Takes constant time, however many lines there are.
     pub fn stats(&self) -> Stats {
         Stats {
-            bytes: self.order.bytes() as u64,
+            bytes: (self.order.bytes() - self.order.lines() * self.config.line_overhead_bytes) as u64,
             dirty_lines: self.dirty.lines,
             dirty_bytes: self.dirty.bytes,
             dirty_since_us: self.dirty.since_us.keys().next().copied(),
@@ -110,7 +110,7 @@ impl Agent {
         let mut bytes = 0;
         for (key, slot) in &self.slots {
             dirty.change(None, slot.state.dirty_value());
-            let line = slot.state.line_bytes(key).map(|bytes| (key.as_str(), bytes));
+            let line = slot.state.line_bytes(key, &self.config).map(|bytes| (key.as_str(), bytes));
             assert_eq!(slot.place.map(|place| self.order.line(place)), line, "its place");
             if let Some((_, line_bytes)) = line {
                 lines += 1;

@@ -1,8 +1,10 @@
 //! An agent on its own, for unit tests.
 
+use trine_protocol::cache::LineState;
+
 use super::slot::State;
 use super::{Agent, AgentOut, AgentTurn};
-use crate::cache::{Config, LeaseTag, ToNode};
+use crate::cache::{CacheOperation, Config, LeaseTag, ToHome, ToNode, Versioned};
 use crate::ids::{GroupId, Incarnation, NodeId};
 use crate::sequence::Sequences;
 
@@ -32,6 +34,13 @@ impl Scene {
         let mut turn = AgentTurn { now_us: self.now_us, sequences: &mut self.sequences, out: &mut out };
         act(&mut self.agent, &mut turn);
         out
+    }
+
+    /// Reads a key that misses. Returns the home's answer with this value, which the agent has yet to handle.
+    pub(super) fn miss(&mut self, key: &str, value: Versioned) -> ToNode {
+        let asked = self.act(|agent, turn| agent.operation(turn, 1, key, CacheOperation::Get));
+        let [ToHome::BusRd { request, .. }] = asked.to_home[..] else { panic!("{asked:?}") };
+        ToNode::Filled { request, key: key.to_owned(), tag: TAG, state: LineState::S, value, writer: None }
     }
 }
 

@@ -53,8 +53,7 @@
 //!   only such lines, the bytes exceed the bound. While such a line is larger than the bound, others are evicted in vain.
 //! - Two readers at once may count as one visit.
 //! - When all lines go together, with their lease, the ghosts go too: the queues start empty with the next home.
-//! - The bytes do not include the overhead: a line costs its key once more and about 100 bytes, a ghost about 50. The table of
-//!   places does not shrink until there are no lines.
+//! - The table of places does not shrink until there are no lines.
 //! - Two keys with the same fingerprint of 64 bits are mistaken for each other: one of them goes to the wrong queue.
 
 mod ghosts;

@@ -12,12 +12,12 @@ mod spread;
 
 use std::time::Duration;
 
-use rustix::time::{ClockId, clock_gettime};
 use trine_protocol::limits::{BATCH_MAX, LOCKS_TOGETHER_MAX, SESSION_MS_MAX, WAIT_MS_FOREVER};
 use trine_protocol::lock::{Cancel, ForceRelease, Renew};
 use trine_protocol::queue::{AckMany, Declare, Extend, GiveBack, Nack, Policy, QueueReceipt, Receipt, Transact};
 
 use super::*;
+use crate::measure_tests::processor_time;
 use crate::node::command;
 use crate::{level, lock};
 
@@ -29,12 +29,6 @@ const RUNS: u64 = 15;
 /// The budget is that of a release build. A build for tests is less optimised and checks more.
 const LONGEST: Duration = Duration::from_millis(if cfg!(debug_assertions) { 15 } else { 5 });
 const LEASE_MS: u32 = 60_000;
-
-/// The time that this thread has had on a processor.
-fn processor_time() -> Duration {
-    let time = clock_gettime(ClockId::ThreadCPUTime);
-    Duration::new(u64::try_from(time.tv_sec).unwrap(), u32::try_from(time.tv_nsec).unwrap())
-}
 
 /// A session, and the number of its last command.
 #[derive(Clone, Copy, Default)]

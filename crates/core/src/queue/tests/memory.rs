@@ -7,17 +7,12 @@ use bytes::Bytes;
 use trine_protocol::queue::{Dequeue, Enqueue};
 
 use crate::ids::At;
+use crate::measure_tests::resident_bytes;
 use crate::queue::{Command, State};
 
 const MESSAGES: u64 = 500_000;
 /// Environment variable that makes this process a probe, with this number of queues.
 const PROBE: &str = "TRINE_TEST_QUEUE_MEMORY";
-
-fn resident_bytes() -> u64 {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap();
-    let line = status.lines().find(|line| line.starts_with("VmRSS:")).unwrap();
-    line.split_whitespace().nth(1).unwrap().parse::<u64>().unwrap() * 1024
-}
 
 fn at(index: u64) -> At {
     At { index, stamp_ms: index, wall_ms: 0, generation: 0 }
