@@ -24,6 +24,8 @@
 mod decoder;
 mod malformed;
 
+use std::cell::Cell;
+
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -33,6 +35,14 @@ use crate::error::{Error, ErrorCode};
 
 use decoder::{Decoder, UnknownFields};
 use malformed::Malformed;
+
+/// The largest message after which a thread keeps its buffer.
+const SCRATCH_BYTES_MAX: usize = 128 * 1024;
+
+thread_local! {
+    /// The empty buffer in which this thread encodes.
+    static SCRATCH: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
+}
 
 /// Encodes a message as MessagePack.
 ///
@@ -45,9 +55,16 @@ pub fn encode<T: Serialize>(message: &T) -> Bytes {
 /// The same as a vector, for what a node stores.
 #[doc(hidden)]
 pub fn encode_to_vec<T: Serialize>(message: &T) -> Vec<u8> {
-    // Most messages fit. `rmp_serde::to_vec` starts empty, and grows four times to get there.
-    let mut bytes = Vec::with_capacity(64);
-    encode_into(message, &mut bytes);
+    // A vector that grows while it is filled is copied several times, and ends up to twice as large as its content.
+    let mut scratch = SCRATCH.try_with(Cell::take).unwrap_or_default();
+    encode_into(message, &mut scratch);
+    if scratch.len() > SCRATCH_BYTES_MAX {
+        return scratch;
+    }
+    let bytes = scratch.clone();
+    scratch.clear();
+    // This fails only while the thread ends.
+    let _ = SCRATCH.try_with(|kept| kept.set(scratch));
     bytes
 }
 

@@ -8,10 +8,10 @@
 //! - If the request can win something ([`Claim`]), the entry stays, and the replica hears that the caller is gone. What
 //!   an answer brings that nobody takes goes back to the replica.
 
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use foldhash::HashMap;
 use tokio::sync::oneshot;
 use trine_core::node::claim::{Claim, Won};
 use trine_core::node::effect::RequestId;
@@ -33,7 +33,7 @@ type Outcome = Result<Response, Error>;
 
 #[derive(Debug, Default)]
 struct Entries {
-    by_id: BTreeMap<u64, Entry>,
+    by_id: HashMap<u64, Entry>,
     bytes: usize,
 }
 
@@ -75,6 +75,8 @@ pub(super) struct ReplyHandle {
     answer: oneshot::Receiver<Answered>,
     /// The inbox of the replica that has the request, if that can win something.
     replica: Option<Arc<Inbox>>,
+    /// Whether the caller has the answer, and with it what the answer brought. The entry is gone then.
+    is_answered: bool,
 }
 
 impl ReplyTable {
@@ -91,7 +93,7 @@ impl ReplyTable {
         entries.bytes += bytes;
         entries.by_id.insert(id, Entry { caller, bytes, claim });
         metrics::node().requests_in_flight.set(entries.by_id.len() as f64);
-        Ok(ReplyHandle { table: Arc::clone(self), id, answer, replica: None })
+        Ok(ReplyHandle { table: Arc::clone(self), id, answer, replica: None, is_answered: false })
     }
 
     /// Passes a replica's answer to the caller. Returns what has to go back because nobody waits for it.
@@ -134,14 +136,16 @@ impl ReplyHandle {
     /// Waits for the answer; None if the replica has ended.
     pub(super) async fn answer(&mut self) -> Option<Outcome> {
         let answered = (&mut self.answer).await.ok()?;
-        // Whoever has the answer also has what it brought.
-        self.replica = None;
+        self.is_answered = true;
         Some(answered.outcome)
     }
 }
 
 impl Drop for ReplyHandle {
     fn drop(&mut self) {
+        if self.is_answered {
+            return;
+        }
         let Some(replica) = &self.replica else {
             self.table.remove(self.id);
             return;

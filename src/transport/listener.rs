@@ -73,12 +73,10 @@ pub async fn accept<F, T>(
                 continue;
             }
         };
-        let lost = seat.lost();
         if permits.door().is_plain() {
-            let serving = serve(plain(stream).sharing(permits.memory()).in_seat(seat));
-            tracker.spawn(until_lost(serving, lost));
+            tracker.spawn(serve(plain(stream).sharing(permits.memory()).in_seat(seat)));
         } else {
-            tracker.spawn(until_lost(enter(stream, seat, permits.clone(), Arc::clone(&serve)), lost));
+            tracker.spawn(enter(stream, seat, permits.clone(), Arc::clone(&serve)));
         }
     }
 }
@@ -89,16 +87,19 @@ where
     F: Fn(Connection<Socket>) -> T,
     T: Future<Output = ()>,
 {
-    if let Some(connection) = open(permits.door(), stream).await {
+    if let Some(connection) = until_lost(open(permits.door(), stream), seat.lost()).await {
         serve(connection.sharing(permits.memory()).in_seat(seat)).await;
     }
 }
 
-/// Serves a connection, unless somebody else gets its place before it has said who it is.
-async fn until_lost(serving: impl Future<Output = ()>, lost: CancellationToken) {
-    if lost.run_until_cancelled(serving).await.is_none() {
+/// Takes a step of a connection that has not said yet who it is. Returns None if somebody else gets its place meanwhile.
+pub(super) async fn until_lost<T>(step: impl Future<Output = Option<T>>, lost: CancellationToken) -> Option<T> {
+    let result = lost.run_until_cancelled(step).await;
+    if lost.is_cancelled() {
         count_refusal(Full::Node);
+        return None;
     }
+    result?
 }
 
 /// A connection without TLS.

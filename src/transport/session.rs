@@ -66,8 +66,9 @@ use super::limits::{
     FRAME_BYTES_PER_SECOND_MIN, FRAME_SECONDS_FREE, IDLE_MAX, IN_FLIGHT_BYTES_MAX, LOOK_AT_IDLE_EVERY, LOOK_EVERY,
     PING_AFTER, REQUEST_BYTES, WRITE_BUFFER_BYTES_MAX, WRITE_DEADLINE, is_late,
 };
+use super::listener::until_lost;
 use super::subscription::Subscriptions;
-use super::{Connection, NodeIdentity, Progress};
+use super::{Connection, NodeIdentity, Progress, Seat};
 
 /// First and longest pause before a client is read again that has too many requests in flight.
 const PAUSE_MIN: Duration = Duration::from_millis(20);
@@ -88,6 +89,7 @@ pub async fn serve<G, S>(
 {
     let proof = connection.proof().clone();
     let mut seat = connection.take_seat();
+    let lost = seat.as_ref().map(Seat::lost).unwrap_or_default();
     let admitted = OnceLock::new();
     let admit = async |hello: &Hello, _: &Frame, welcome: Welcome| {
         let shown = Credentials { proof: &proof, name: None, secret: Some(&hello.credentials), is_asked: true };
@@ -98,7 +100,7 @@ pub async fn serve<G, S>(
         drop(admitted.set(client));
         Ok(welcome.to_frame())
     };
-    let shaken = perform_handshake(connection, &identity, Role::Client, admit).await;
+    let shaken = until_lost(perform_handshake(connection, &identity, Role::Client, admit), lost).await;
     let Some((mut connection, hello)) = shaken else { return };
     tracing::debug!(client = hello.name, "client connected");
     let gateway = admitted.into_inner().flatten().unwrap_or(gateway);

@@ -46,8 +46,8 @@ pub(super) struct RecordLocation {
 pub(super) struct Slot {
     /// The entry's term; None while recovery has not read the entry yet.
     pub(super) term: Option<Term>,
-    /// The entry; None if only its location matters.
-    pub(super) entry: Option<Entry>,
+    /// The entry; None if only its location matters, which is so once the log is open.
+    pub(super) entry: Option<Box<Entry>>,
     /// The location of its record.
     pub(super) location: RecordLocation,
     /// The approximate bytes it takes there.
@@ -57,7 +57,7 @@ pub(super) struct Slot {
 impl Slot {
     fn holding(entry: &Entry, location: RecordLocation, keep: bool) -> Self {
         let bytes = (RECORD_OVERHEAD_BYTES + entry.data.len()) as u64;
-        Self { term: Some(entry.term), entry: keep.then(|| entry.clone()), location, bytes }
+        Self { term: Some(entry.term), entry: keep.then(|| Box::new(entry.clone())), location, bytes }
     }
 }
 
@@ -344,7 +344,7 @@ impl Fold {
                 )));
             }
             term = entry.term;
-            entries.push(entry);
+            entries.push(*entry);
         }
         let mut live: Vec<_> = self.journal.into_iter().collect();
         live.sort_by_key(|(_, live)| live.order);

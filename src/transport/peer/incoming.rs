@@ -24,7 +24,8 @@ use crate::clock;
 use crate::gateway::log_limit;
 use crate::metrics::{self, Refused};
 use crate::transport::handshake::perform_handshake;
-use crate::transport::{Connection, NodeIdentity};
+use crate::transport::listener::until_lost;
+use crate::transport::{Connection, NodeIdentity, Seat};
 
 use super::{Age, PeerHandler, batch};
 
@@ -68,6 +69,7 @@ pub async fn serve<H, S>(
     S: AsyncRead + AsyncWrite + Unpin,
 {
     let mut seat = connection.take_seat();
+    let lost = seat.as_ref().map(Seat::lost).unwrap_or_default();
     let admit = async |hello: &Hello, frame: &Frame, welcome: Welcome| {
         let node = name_of(hello)?;
         let incarnation = Incarnation(hello.incarnation);
@@ -77,7 +79,8 @@ pub async fn serve<H, S>(
         seat.as_mut().map_or(Ok(()), |seat| seat.settle(false))?;
         Ok(identity.build.clone().welcome_with_lives(welcome, handler.lives()))
     };
-    let Some((connection, hello)) = perform_handshake(connection, &identity, Role::Peer, admit).await else { return };
+    let shaken = until_lost(perform_handshake(connection, &identity, Role::Peer, admit), lost).await;
+    let Some((connection, hello)) = shaken else { return };
     let Ok(node) = name_of(&hello) else { return };
     let (replaced, reading) = arrivals.replace(node);
     let _reading = reading.lock().await;

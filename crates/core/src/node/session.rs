@@ -162,30 +162,36 @@ impl Sessions {
         let Some(session) = self.table.get_mut(&id).filter(|_| !is_ending) else {
             return Admission::Refused(session_id::expired(id));
         };
-        self.by_end.remove(&(session.ends_ms(), id));
-        session.used_ms = at.stamp_ms;
-        self.by_end.insert((session.ends_ms(), id));
+        if session.used_ms != at.stamp_ms {
+            self.by_end.remove(&(session.ends_ms(), id));
+            session.used_ms = at.stamp_ms;
+            self.by_end.insert((session.ends_ms(), id));
+        }
         self.changed.insert(id);
         if acked_below > session.acked_below {
             session.acked_below = acked_below;
             session.unfinished.retain(|sequence, _| *sequence >= acked_below);
             // One by one: usually a single result goes, and splitting the maps would allocate for every command.
-            let mut forget = |sequences: std::ops::Range<u64>| {
-                while let Some((&sequence, stored)) = session.results.range(sequences.clone()).next() {
-                    session.bytes -= bytes_of(stored);
-                    if matches!(stored, Ok(Answer::Lock(lock::Answer::Waiting))) {
-                        self.abandoned.extend([(id, sequence)]);
-                    }
-                    session.results.remove(&sequence);
+            let mut forget = |sequence: u64, stored: &Stored| {
+                session.bytes -= bytes_of(stored);
+                if matches!(stored, Ok(Answer::Lock(lock::Answer::Waiting))) {
+                    self.abandoned.push((id, sequence));
                 }
             };
-            forget(0..acked_below);
+            while let Some(first) = session.results.first_entry().filter(|first| *first.key() < acked_below) {
+                forget(*first.key(), &first.remove());
+            }
             if let Some(prints) = &mut session.prints {
                 while let Some(first) = prints.first_entry().filter(|first| *first.key() < acked_below) {
                     first.remove();
                 }
                 // The commands that nodes added go with those of the client to which they belong.
-                forget(BY_NODE..BY_NODE | acked_below);
+                while session.results.last_key_value().is_some_and(|(last, _)| *last >= BY_NODE)
+                    && let Some((&sequence, stored)) = session.results.range(BY_NODE..BY_NODE | acked_below).next()
+                {
+                    forget(sequence, stored);
+                    session.results.remove(&sequence);
+                }
             }
         }
         if let Some(result) = session.results.get(&sequence) {

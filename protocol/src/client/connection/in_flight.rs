@@ -5,11 +5,11 @@
 //!
 //! One timer serves all requests ([`InFlight::expire`]). It is moved only for a request that is due before all others.
 
-use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
+use foldhash::HashMap;
 use tokio::sync::{Notify, OwnedSemaphorePermit, oneshot};
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
@@ -43,7 +43,7 @@ pub(super) struct InFlight {
 
 #[derive(Default)]
 struct Requests {
-    waiting: BTreeMap<u64, Waiting>,
+    waiting: HashMap<u64, Waiting>,
     /// The frames of the next batch. The permits bound their number.
     unsent: Vec<u8>,
     unsent_controls: usize,
@@ -187,14 +187,16 @@ impl InFlight {
     pub(super) fn close(&self, error: Error) {
         let mut requests = self.requests();
         let error = requests.lost.get_or_insert(error).clone();
-        let waiting = std::mem::take(&mut requests.waiting);
+        let mut waiting = Vec::from_iter(std::mem::take(&mut requests.waiting));
         let unsent = requests.batch;
         requests.unsent = Vec::new();
         self.is_closed.store(true, Ordering::Release);
         drop(requests);
         self.closed.cancel();
         self.subscribers().clear();
-        for mut waiting in waiting.into_values() {
+        // The callers retry in the order in which they hear of it, and that has to be the order of their requests.
+        waiting.sort_unstable_by_key(|(id, _)| *id);
+        for (_, mut waiting) in waiting {
             waiting.tell(Err(if waiting.batch == unsent { not_sent(&error) } else { Failure::CutOff(error.clone()) }));
         }
     }

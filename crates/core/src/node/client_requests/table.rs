@@ -14,7 +14,8 @@ use super::waits::is_long;
 /// See the module. The ids grow in the order of arrival.
 #[derive(Debug, Default)]
 pub(super) struct Table {
-    entries: BTreeMap<u64, Entry>,
+    /// Boxed, because the tree moves its values with every change.
+    entries: BTreeMap<u64, Box<Entry>>,
     last_id: u64,
     /// How many of them may wait for long.
     long: usize,
@@ -34,7 +35,7 @@ pub(super) struct Entry {
 }
 
 #[derive(Debug)]
-#[expect(clippy::large_enum_variant, reason = "nearly every one is the large one, and a box costs each an allocation")]
+#[expect(clippy::large_enum_variant, reason = "nearly every one is the large one, and its entry is boxed")]
 pub(super) enum Kind {
     /// This node's cache answers it.
     Cache(CacheReply),
@@ -137,7 +138,7 @@ impl Table {
         if let Some(client) = client.filter(|_| kind.wins()) {
             self.by_client.insert(client, id);
         }
-        self.entries.insert(id, Entry { client, deadline_us, kind });
+        self.entries.insert(id, Box::new(Entry { client, deadline_us, kind }));
         id
     }
 
@@ -151,7 +152,7 @@ impl Table {
         if let Some(client) = entry.client {
             self.by_client.remove(&client);
         }
-        Some(entry)
+        Some(*entry)
     }
 
     /// Takes the client off a request, which then stays until this time at the latest.
