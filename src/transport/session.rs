@@ -145,6 +145,7 @@ struct Answer {
 
 type InFlight = FuturesUnordered<Pin<Box<dyn Future<Output = Answer> + Send>>>;
 
+#[expect(clippy::large_enum_variant, reason = "it is taken apart at once, and a box costs each answer an allocation")]
 enum Event {
     Socket(io::Result<Progress>),
     Answer(Answer),
