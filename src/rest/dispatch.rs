@@ -130,10 +130,12 @@ async fn receive<G: Gateway>(
     let mut room = service.share();
     let received = body::receive(incoming, expects_continue, time, &mut room).await;
     let whole = received.is_ok();
-    let reply = reply(service, head, received, &mut room).await.unwrap_or_else(|failure| refusal(head, failure));
-    let reply = reply.within(room, &|won| service.gateway().take_back(won));
-    let mut reply = reply.unwrap_or_else(|error| refusal(head, error.into()));
+    let mut reply = reply(service, head, received, &mut room).await.unwrap_or_else(|failure| refusal(head, failure));
     let mut unsent = Unsent { gateway: service.gateway(), won: reply.take_won() };
+    let reply = match reply.within(room) {
+        Ok(reply) => reply,
+        Err(error) => return (refusal(head, error.into()), whole),
+    };
     if unsent.won.is_some() && !watch.is_there().await {
         let gone = trine_protocol::Error::new(ErrorCode::WaitCancelled, "the client has closed the connection");
         return (refusal(head, gone.into()), false);

@@ -140,18 +140,14 @@ impl Reply {
         if changes && matches!(self.effect, Effect::None) { Self { effect: Effect::Lasting, ..self } } else { self }
     }
 
-    /// The same, which takes memory until the client has read it. If there is none, what it brings goes back.
+    /// The same, which takes memory until the client has read it.
     ///
     /// # Errors
     /// `Overloaded`, or `OutcomeUnknown` if the request has changed something for good.
-    pub(crate) fn within(self, room: Room, take_back: &dyn Fn(Won)) -> Result<Self, Error> {
+    pub(crate) fn within(self, room: Room) -> Result<Self, Error> {
         match (room.keep(self.body), self.effect) {
             (Ok(body), effect) => Ok(Self { body, effect, ..self }),
-            (Err(error), Effect::None | Effect::Won(None)) => Err(error),
-            (Err(error), Effect::Won(Some(won))) => {
-                take_back(*won);
-                Err(error)
-            }
+            (Err(error), Effect::None | Effect::Won(_)) => Err(error),
             (Err(_), Effect::Lasting) => {
                 let what = "the request was executed, but there is no memory for its answer";
                 Err(Error::new(ErrorCode::OutcomeUnknown, what))
