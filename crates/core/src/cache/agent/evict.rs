@@ -91,6 +91,7 @@ mod tests {
         /// A miss: the home sends a value of so many bytes.
         fn fill(&mut self, key: &str, bytes: usize) -> AgentOut {
             let filled = self.scene.miss(key, versioned(0, bytes));
+            self.scene.act(|agent, _| agent.check_stats());
             let out = self.act(|agent, turn| agent.handle(turn, filled));
             assert_eq!(out.reply.len(), 1, "{out:?}");
             out
