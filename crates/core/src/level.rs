@@ -26,7 +26,7 @@ use trine_protocol::build::Build;
 /// The level of the first release, which knows of no levels.
 pub const FIRST: u32 = 1;
 /// The highest level that this build reads.
-pub const HIGHEST: u32 = 2;
+pub const HIGHEST: u32 = 3;
 /// From here on, an entry leaves to the next ones what exceeds its budget: drops, purges, redrives, changes of policy, things that are due.
 pub const GRADUAL: u32 = 2;
 /// The lowest level that this build reads.
@@ -45,7 +45,7 @@ pub const TRANSACTS: u32 = 2;
 pub const REHEARSAL: u32 = HIGHEST + 1;
 
 /// The first version that reads each level, from [`FIRST`].
-const VERSIONS: [&str; HIGHEST as usize] = ["0.1.0", "0.1.1"];
+const VERSIONS: [&str; HIGHEST as usize] = ["0.1.0", "0.1.1", "0.2.0"];
 
 /// This build. With `rehearses` it is the next one, which reads [`REHEARSAL`] too.
 pub fn this_build(rehearses: bool) -> Build {
