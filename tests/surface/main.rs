@@ -1,6 +1,6 @@
 //! What programs and scripts rely on: commands, flags and exit codes, fields of `--json`, routes, metrics, services of compose.
 //!
-//! `0.1.0.txt` lists the surface of the first release, one fact a line. Each line must stay true in every later version.
+//! `released.txt` lists the surface of 0.1.1, with all of 0.1.0 in it, one fact a line. Each line must stay true in every later version.
 //! `TRINE_LIST_SURFACE=/path/to/trine cargo test --test surface` writes the listing of a binary to `list.txt`. Some facts depend
 //! on the moment: a release lists what several runs have in common.
 
@@ -32,7 +32,7 @@ async fn nothing_leaves_the_surface_that_programs_rely_on() {
         return;
     }
     let facts = surface(Path::new(TRINE)).await;
-    let released = include_str!("0.1.0.txt");
+    let released = include_str!("released.txt");
     let gone: Vec<&str> = released.lines().filter(|fact| !facts.contains(*fact)).collect();
     assert!(gone.is_empty(), "programs rely on these, which are gone: {gone:#?}");
 }

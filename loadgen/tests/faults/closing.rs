@@ -11,7 +11,8 @@ use trine_testkit::{long, wait};
 
 use crate::PATIENCE;
 use crate::generator::Generator;
-use crate::upgrade::{Nodes, released};
+use crate::release::{FIRST, LEVEL};
+use crate::upgrade::Nodes;
 
 const DEMAND: [&str; 6] = ["--tls-peer", "demand", "--tls-client", "demand", "--tls-http", "demand"];
 /// How often a node looks at its certificates, and some time to do so.
@@ -125,9 +126,8 @@ fn an_open_cluster_of_the_first_release_becomes_a_closed_one_node_by_node() {
     if !long::runs("an open cluster becomes a closed one under load", OPEN + CLOSED) {
         return;
     }
-    let Some(old) = released("trine") else { return };
+    let Some(mut nodes) = Nodes::of(&FIRST) else { return };
     let new = crate::trine();
-    let mut nodes = Nodes::start(&old);
     done(&nodes.sandbox, "cert authority");
     done(&nodes.sandbox, "cert client load");
     (1..=3).for_each(|node| drop(done(&nodes.sandbox, &format!("cert node node{node}"))));
@@ -135,7 +135,7 @@ fn an_open_cluster_of_the_first_release_becomes_a_closed_one_node_by_node() {
 
     let words = |text: String| text.split(' ').map(str::to_owned).collect::<Vec<_>>();
     nodes.install(&new, &[]);
-    assert_eq!(nodes.upgrade()["level"], 2);
+    assert_eq!(nodes.upgrade()["level"], LEVEL);
     restart(&mut nodes, &new, |node| words(format!("--tls-dir node{node}.pem")));
     let access = nodes.sandbox.folder().join("access.toml");
     let rules = |mode: &str| {

@@ -1,12 +1,13 @@
-//! What was stored with the first release is there with this one, before and after the feature level rises.
+//! What was stored with a released version is there with this one, before and after the feature level rises.
 
 use std::path::Path;
 
 use serde_json::Value;
 use trine_testkit::process;
 
+use crate::release::{FIRST, LEVEL, Release, SECOND};
 use crate::replicas;
-use crate::upgrade::{Nodes, released};
+use crate::upgrade::Nodes;
 
 /// One of everything that outlives a restart. `RECEIPT` stands for what the last `queue pull` printed.
 const STORES: [&str; 24] = [
@@ -105,9 +106,17 @@ fn assert_same(stored: &[Answer], now: &[Answer], when: &str) {
 
 #[test]
 fn what_the_first_release_stored_is_there_with_this_one() {
-    let Some(old) = released("trine") else { return };
+    assert_nothing_is_lost_of(&FIRST);
+}
+
+#[test]
+fn what_the_second_release_stored_is_there_with_this_one() {
+    assert_nothing_is_lost_of(&SECOND);
+}
+
+fn assert_nothing_is_lost_of(release: &Release) {
+    let (Some(old), Some(mut nodes)) = (release.file("trine"), Nodes::of(release)) else { return };
     let new = crate::trine();
-    let mut nodes = Nodes::start(&old);
     let endpoints = nodes.sandbox.endpoints(&[1, 2, 3]);
     let mut receipt = String::new();
     for line in STORES {
@@ -129,7 +138,7 @@ fn what_the_first_release_stored_is_there_with_this_one() {
     }
     nodes.wait_until_ready();
     assert_same(&stored, &answers(&old, &endpoints), "with this version");
-    assert_eq!(nodes.upgrade()["level"], 2);
+    assert_eq!(nodes.upgrade()["level"], LEVEL);
     assert_same(&stored, &answers(&old, &endpoints), "at the new feature level");
     // The message that was in flight is still its consumer's.
     assert_eq!(run(&new, &endpoints, &format!("queue ack managed {receipt}"), &[]).0, 0);

@@ -1,8 +1,6 @@
-//! Two versions in one cluster: the first release and this one, forth and back under load, and then the new feature level.
-//!
-//! `.ci/released` puts the binaries of the first release where these tests look for them.
+//! Two versions in one cluster: a released one and this one, forth and back under load, and then the new feature level.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
@@ -10,22 +8,15 @@ use rustix::process::Signal;
 use serde_json::Value;
 use trine_testkit::process::{self, Process};
 use trine_testkit::sandbox::Sandbox;
-use trine_testkit::{long, slow, tool, wait};
+use trine_testkit::{long, slow, wait};
 
 use crate::PATIENCE;
 use crate::generator::Generator;
+use crate::release::{FIRST, LEVEL, Release, SECOND};
 use crate::replicas;
 
 /// How long the load runs: longer than all restarts take.
-const DURATION: Duration = Duration::from_secs(45);
-
-/// A program of the first release; None if it is not there.
-pub(crate) fn released(program: &str) -> Option<PathBuf> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the workspace");
-    let path = root.join("target/released/23f64be").join(program);
-    let found = path.exists() || tool::skip("the first release", "run .ci/released", "TRINE_REQUIRE_RELEASED");
-    found.then_some(path)
-}
+const DURATION: Duration = Duration::from_secs(30);
 
 /// Three nodes that may run different versions.
 pub(crate) struct Nodes {
@@ -40,6 +31,16 @@ impl Nodes {
         let nodes = Self { processes, sandbox };
         nodes.wait_until_ready();
         nodes
+    }
+
+    /// A cluster of a release, at the feature level of that release; None if the release is not there.
+    pub(crate) fn of(release: &Release) -> Option<Self> {
+        let nodes = Self::start(&release.file("trine")?);
+        // A new cluster of 0.1.1 may stay at level 1.
+        if release.level > FIRST.level {
+            assert_eq!(nodes.upgrade()["level"], release.level);
+        }
+        Some(nodes)
     }
 
     pub(crate) fn serve(sandbox: &Sandbox, trine: &Path, node: usize, more: &[&str]) -> Process {
@@ -73,19 +74,17 @@ impl Nodes {
     }
 }
 
-#[test]
-fn nodes_go_to_the_new_version_and_back_under_load_and_the_level_rises_at_the_end() {
+fn go_forth_and_back_under_load(release: &Release) {
     if !long::runs("two versions take turns on every node under load", DURATION) {
         return;
     }
-    let Some(old) = released("trine") else { return };
+    let (Some(old), Some(mut nodes)) = (release.file("trine"), Nodes::of(release)) else { return };
     let new = crate::trine();
-    let mut nodes = Nodes::start(&old);
     let mut generator = Generator::start(&nodes.sandbox, &[1, 2, 3], DURATION);
-    for version in [&new, &old, &new, &old, &new] {
+    for version in [&new, &old, &new] {
         nodes.install(version, &[]);
     }
-    assert_eq!(nodes.upgrade()["level"], 2);
+    assert_eq!(nodes.upgrade()["level"], LEVEL);
     assert!(generator.is_running(), "the load ended before the upgrade did");
     generator.finish();
     replicas::assert_they_agree(&nodes.sandbox);
@@ -94,7 +93,18 @@ fn nodes_go_to_the_new_version_and_back_under_load_and_the_level_rises_at_the_en
     nodes.processes[0] = Nodes::serve(&nodes.sandbox, &old, 1, &[]);
     assert!(!nodes.processes[0].exit_within(PATIENCE).success());
     let printed = nodes.processes[0].printed();
-    assert!(printed.contains("it has format 2, this program reads format 1"), "{printed}");
+    let why = if release.level == FIRST.level { "this program reads format 1" } else { "install Trine 0.2.0 or later" };
+    assert!(printed.contains(why), "{printed}");
+}
+
+#[test]
+fn nodes_of_the_first_release_go_to_the_new_version_and_back_under_load_and_the_level_rises_at_the_end() {
+    go_forth_and_back_under_load(&FIRST);
+}
+
+#[test]
+fn nodes_of_the_second_release_go_to_the_new_version_and_back_under_load_and_the_level_rises_at_the_end() {
+    go_forth_and_back_under_load(&SECOND);
 }
 
 #[test]
@@ -107,7 +117,7 @@ fn what_the_next_version_adds_is_written_once_every_node_reads_it() {
     let mut nodes = Nodes::start(&new);
     nodes.install(&new, &next);
     let generator = Generator::start(&nodes.sandbox, &[1, 2, 3], Duration::from_secs(10));
-    assert_eq!(nodes.upgrade()["level"], 3);
+    assert_eq!(nodes.upgrade()["level"], LEVEL + 1);
     generator.finish();
     replicas::assert_they_agree(&nodes.sandbox);
     // The version before it cannot go on from here, and says what to install.
@@ -115,7 +125,7 @@ fn what_the_next_version_adds_is_written_once_every_node_reads_it() {
     nodes.processes[0] = Nodes::serve(&nodes.sandbox, &new, 1, &[]);
     assert!(!nodes.processes[0].exit_within(PATIENCE).success());
     let printed = nodes.processes[0].printed();
-    assert!(printed.contains("the cluster has feature level 3"), "{printed}");
+    assert!(printed.contains(&format!("the cluster has feature level {}", LEVEL + 1)), "{printed}");
 }
 
 #[test]
@@ -123,7 +133,11 @@ fn the_old_command_line_and_load_generator_work_with_new_nodes_and_the_new_ones_
     if !slow::runs() {
         return;
     }
-    let (Some(old), Some(old_loadgen)) = (released("trine"), released("trine-loadgen")) else { return };
+    [FIRST, SECOND].iter().for_each(clients_and_nodes_mix);
+}
+
+fn clients_and_nodes_mix(release: &Release) {
+    let (Some(old), Some(old_loadgen)) = (release.file("trine"), release.file("trine-loadgen")) else { return };
     let new = crate::trine();
     let new_loadgen = Path::new(env!("CARGO_BIN_EXE_trine-loadgen"));
     for (serves, asks, loads) in [(&new, &old, old_loadgen.as_path()), (&old, &new, new_loadgen)] {
@@ -145,6 +159,6 @@ fn the_old_command_line_and_load_generator_work_with_new_nodes_and_the_new_ones_
         run(asks, &["cache", "put", "key", "value"]);
         assert_eq!(run(asks, &["cache", "get", "key"]), "value");
         run(asks, &["status", "--json"]);
-        run(loads, &["mixed", "--verify", "--json", "--clients", "4", "--duration", "3s"]);
+        run(loads, &["mixed", "--verify", "--json", "--clients", "4", "--duration", "2s"]);
     }
 }

@@ -84,7 +84,7 @@ fn the_level_does_not_rise_above_what_every_node_reads() {
     );
     hears(&mut replica, 3, level::this_build(false));
     assert_eq!(asked(&mut replica, 2), Ok(()));
-    assert!(asked(&mut replica, 3).unwrap_err().contains("needs a newer version"));
+    assert!(asked(&mut replica, level::REHEARSAL).unwrap_err().contains("needs a newer version"));
 }
 
 #[test]

@@ -1,0 +1,69 @@
+//! A program that was written against 0.1.1 goes on with this version: on the data that it stored then, and on a restore of its backup.
+
+use std::path::{Path, PathBuf};
+
+use rustix::process::Signal;
+use trine_testkit::ports::{CLIENT, QUEUE_HTTP};
+use trine_testkit::process::{Process, command};
+use trine_testkit::sandbox::Sandbox;
+use trine_testkit::{python, slow, wait};
+
+use crate::PATIENCE;
+use crate::release::SECOND;
+
+/// Where the program runs.
+struct Machine {
+    sandbox: Sandbox,
+    python: PathBuf,
+}
+
+impl Machine {
+    fn run(&self, trine: &Path, line: &str) {
+        let mut command = command(trine);
+        command.args(line.split(' ')).env("TRINE_ENDPOINTS", self.sandbox.endpoints(&[1, 2, 3]));
+        let output = command.current_dir(self.sandbox.folder()).output().expect("it starts");
+        assert!(output.status.success(), "{line}: {output:?}");
+    }
+
+    /// Runs `work` while `trine up` serves a data directory.
+    fn with_nodes(&self, trine: &Path, data: &str, work: impl FnOnce()) {
+        let offset = (self.sandbox.address(CLIENT, 1).port() - CLIENT).to_string();
+        let arguments = ["up", "--data-dir", data, "--port-offset", &offset];
+        let mut up = Process::start(trine, self.sandbox.folder(), "up", arguments);
+        wait::until_blocking("the cluster to be ready", PATIENCE, || {
+            (1..=3).all(|node| self.sandbox.is_ready(node)).then_some(())
+        });
+        work();
+        up.signal(Signal::TERM);
+        up.exit_within(PATIENCE);
+    }
+
+    fn run_program(&self, package: &Path, verb: &str) {
+        let mut program = command(&self.python);
+        program.env("PYTHONPATH", package).env("PYTHONDONTWRITEBYTECODE", "1");
+        program.env("TRINE_ENDPOINTS", self.sandbox.endpoints(&[1, 2, 3]));
+        program.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/faults/program.py"));
+        program.args([verb, &self.sandbox.address(QUEUE_HTTP, 1).to_string()]);
+        let mut process = Process::spawn(&mut program, self.sandbox.folder(), verb);
+        assert!(process.exit_within(PATIENCE).success(), "{}", process.printed());
+    }
+}
+
+#[test]
+fn a_program_of_the_second_release_goes_on_with_its_data_and_with_its_backup() {
+    if !slow::runs() {
+        return;
+    }
+    let (Some(old), Some(old_package)) = (SECOND.file("trine"), SECOND.file("python")) else { return };
+    let Some(python) = python::with(&["msgpack"]) else { return };
+    let (new, new_package) = (crate::trine(), python::package().join("src"));
+    let machine = Machine { sandbox: Sandbox::new(&new), python };
+    machine.with_nodes(&old, "data", || {
+        machine.run(&old, "cluster upgrade");
+        machine.run_program(&old_package, "fill");
+        machine.run(&old, "backup cluster.bak");
+    });
+    machine.with_nodes(&new, "data", || machine.run_program(&new_package, "check"));
+    machine.run(&new, "restore cluster.bak --data-dir restored");
+    machine.with_nodes(&new, "restored", || machine.run_program(&new_package, "check"));
+}

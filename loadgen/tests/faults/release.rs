@@ -1,0 +1,30 @@
+//! The released versions. `.ci/released` puts their programs where the tests look for them.
+
+use std::path::{Path, PathBuf};
+
+use trine_testkit::tool;
+
+/// A released version.
+pub(crate) struct Release {
+    commit: &'static str,
+    /// The highest feature level that it reads.
+    pub(crate) level: u32,
+}
+
+/// Trine 0.1.0.
+pub(crate) const FIRST: Release = Release { commit: "23f64be", level: 1 };
+/// Trine 0.1.1.
+pub(crate) const SECOND: Release = Release { commit: "a4a4de4", level: 2 };
+/// The highest feature level that this version reads.
+pub(crate) const LEVEL: u32 = 3;
+
+impl Release {
+    /// One of its programs, or its Python package; None if it is not there.
+    pub(crate) fn file(&self, name: &str) -> Option<PathBuf> {
+        let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the workspace");
+        let path = root.join("target/released").join(self.commit).join(name);
+        let missing = format!("{name} of the release {}", self.commit);
+        let found = path.exists() || tool::skip(&missing, "run .ci/released", "TRINE_REQUIRE_RELEASED");
+        found.then_some(path)
+    }
+}
