@@ -36,7 +36,13 @@ use trine_core::ids::{GroupId, Term};
 use trine_core::node::redis::{MainMemory, MainMemoryEvent};
 use trine_storage::redis::{Connection, Fence, MemoryError, Push, Server, Stored};
 
+use crate::clock;
+
 use super::inbox::Inbox;
+
+use expiries::Expiries;
+
+mod expiries;
 
 /// Pause between a failed or lost connection and the next attempt.
 const RETRY_AFTER: Duration = Duration::from_millis(200);
@@ -63,7 +69,16 @@ pub(super) fn start(group: GroupId, server: Server, inbox: Arc<Inbox>) -> mpsc::
     sender
 }
 
-type Answers = FuturesUnordered<Pin<Box<dyn Future<Output = (RedisAnswer, Option<MemoryError>)> + Send>>>;
+type Answers = FuturesUnordered<Pin<Box<dyn Future<Output = Performed> + Send>>>;
+
+/// What a call has brought.
+struct Performed {
+    answer: RedisAnswer,
+    /// For the connection's owner and the log; the answer has its text.
+    error: Option<MemoryError>,
+    /// When the value that was read expires in Redis, on the monotonic clock.
+    expires_us: Option<u64>,
+}
 
 struct Task {
     group: GroupId,
@@ -177,6 +192,7 @@ impl Task {
         let mut patience = Box::pin(tokio::time::sleep(SILENT_AFTER));
         let mut tidying = Box::pin(tidy(Arc::clone(&connection), group));
         let mut silent = false;
+        let mut expiries = Expiries::default();
         loop {
             let has_room = self.inbox.main_memory_waiting() < PUSHES_MAX;
             tokio::select! {
@@ -193,7 +209,10 @@ impl Task {
                         }
                     }
                 },
-                Some((answer, error)) = answers.next(), if !answers.is_empty() => {
+                Some(Performed { answer, error, expires_us }) = answers.next(), if !answers.is_empty() => {
+                    if let RedisAnswer::Fetched { key, result: Ok(_), .. } = &answer {
+                        expiries.note(key, expires_us);
+                    }
                     self.inbox.main_memory(term, MainMemoryEvent::Said(answer));
                     if let Some(error) = error {
                         self.log(&error);
@@ -225,6 +244,7 @@ impl Task {
                     Some(Push::Emptied) => self.inbox.main_memory(term, MainMemoryEvent::Said(RedisAnswer::All)),
                     Some(Push::Lost) | None => return None,
                 },
+                notice = expiries.next(), if has_room => self.inbox.main_memory(term, MainMemoryEvent::Said(notice)),
                 () = &mut tidying => {}
             }
         }
@@ -301,19 +321,16 @@ async fn sign_of_life(
     }
 }
 
-/// Performs one call. The error is for the connection's owner and the log; the answer has its text.
-async fn perform(
-    connection: Arc<Connection>,
-    group: GroupId,
-    fence: Fence,
-    call: RedisCall,
-) -> (RedisAnswer, Option<MemoryError>) {
-    match call {
+/// Performs one call.
+async fn perform(connection: Arc<Connection>, group: GroupId, fence: Fence, call: RedisCall) -> Performed {
+    let mut expires_us = None;
+    let (answer, error) = match call {
         RedisCall::Fetch { ticket, key, version } => {
             let read = connection.read(group, fence, &key, version).await;
             let error = read.as_ref().err().cloned();
             let result = read.map_err(|error| error.to_string()).map(|stored| {
-                let Stored { value, version, has_version, content_type } = stored;
+                let Stored { value, version, has_version, content_type, expires_in_ms } = stored;
+                expires_us = expires_in_ms.map(|ms| clock::mono_us().saturating_add(ms.saturating_mul(1_000)));
                 Fetched { value: Versioned { content_type, ..Versioned::new(version, value) }, has_version }
             });
             (RedisAnswer::Fetched { ticket, key, result }, error)
@@ -333,5 +350,6 @@ async fn perform(
             let error = expired.as_ref().err().cloned();
             (RedisAnswer::Expired { ticket, key, result: expired.map_err(|error| error.to_string()) }, error)
         }
-    }
+    };
+    Performed { answer, error, expires_us }
 }

@@ -150,3 +150,25 @@ async fn a_cluster_starts_without_its_redis_says_so_and_goes_on_when_it_comes() 
     client.put("key", "value").await.unwrap();
     reaches(&redis, "key", "value").await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_value_ends_with_its_expiry_in_redis_also_for_a_user_without_dangerous_commands() {
+    let Some(mut redis) = Redis::if_installed() else { return };
+    redis.start();
+    // Among so many keys with an expiry, the sampling of Redis takes minutes to meet one.
+    redis.cli(&["EVAL", "for i = 1, 100000 do redis.call('SET', 'other:' .. i, 'x', 'EX', 86400) end", "0"]);
+    assert_eq!(redis.cli(&["ACL", "SETUSER", "default", "-@dangerous", "+client"]), "OK");
+    let cluster = Cluster::start_in(Sandbox::new(TRINE), &["--main-memory", &redis.url()]).await;
+    let client = cluster.sandbox.patient_client(&[1]).await;
+    let keys = ["a", "b", "c", "d", "e"];
+    for key in keys {
+        let in_redis = format!("db:main_memory:{key}");
+        redis.cli(&["SET", &in_redis, "4711"]);
+        assert_eq!(client.get(key).await.unwrap().value.unwrap(), "4711");
+        redis.cli(&["PEXPIRE", &in_redis, "500"]);
+    }
+    for key in keys {
+        let is_gone = async || client.get(key).await.unwrap().value.is_none().then_some(());
+        wait::until("the end of a value that has expired in Redis", Duration::from_secs(10), is_gone).await;
+    }
+}

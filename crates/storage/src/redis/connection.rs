@@ -44,8 +44,6 @@ pub struct Connection {
     cluster: u64,
     scripts: Scripts,
     pushes: Arc<Outlet>,
-    /// Identifies the Redis process. Another process may have lost data.
-    pub run_id: String,
     /// What the configuration of Redis guarantees.
     pub durability: Durability,
 }
@@ -69,8 +67,8 @@ struct Line {
     content_type: String,
 }
 
-/// The value and the encoded line of a key.
-type ValueAndLine = (Option<Vec<u8>>, Option<Vec<u8>>);
+/// The value of a key, its encoded line, and the milliseconds until it expires, which are negative if it does not.
+type ValueAndLine = (Option<Vec<u8>>, Option<Vec<u8>>, i64);
 
 impl Server {
     /// Parses a URL such as `redis://user:password@host:6379/0`, or `rediss://` for TLS, without connecting. With TLS,
@@ -133,12 +131,6 @@ impl Server {
         let mut tracking = redis::cmd("CLIENT");
         tracking.arg("TRACKING").arg("ON").arg("BCAST").arg("PREFIX").arg(VALUE_PREFIX).arg("NOLOOP");
         let _: Value = tracking.query_async(&mut inner).await.map_err(|error| lost_or_refused(&error, ""))?;
-        let info: String = redis::cmd("INFO")
-            .arg("server")
-            .query_async(&mut inner)
-            .await
-            .map_err(|error| lost_or_refused(&error, ""))?;
-        let run_id = info.lines().find_map(|line| line.strip_prefix("run_id:")).unwrap_or_default().to_owned();
         let durability = durability(&mut inner).await;
         let scripts = Scripts {
             raise: scripts::raise(),
@@ -150,7 +142,7 @@ impl Server {
             delete_if: scripts::delete_if(),
             tidy: scripts::tidy(),
         };
-        Ok(Connection { inner, cluster: self.cluster, scripts, pushes, run_id, durability })
+        Ok(Connection { inner, cluster: self.cluster, scripts, pushes, durability })
     }
 }
 
@@ -195,12 +187,14 @@ impl Connection {
     /// # Errors
     /// `Fenced`, `NoString`, `Lost`, `Refused`.
     pub async fn read(&self, group: GroupId, fence: Fence, key: &str, version: Version) -> Result<Stored, MemoryError> {
-        let (value, encoded) = self.read_both(group, fence, key).await?;
+        let (value, encoded, left_ms) = self.read_both(group, fence, key).await?;
+        // Redis keeps a key through the millisecond of its expiry.
+        let expires_in_ms = u64::try_from(left_ms).ok().map(|left_ms| left_ms + 1);
         let Some(value) = value else {
-            return Ok(Stored { value: None, version, has_version: false, content_type: String::new() });
+            return Ok(Stored { value: None, version, has_version: false, content_type: String::new(), expires_in_ms });
         };
         if let Some(Line { version, content_type, .. }) = line_of(&value, encoded.as_deref()) {
-            return Ok(Stored { value: Some(value.into()), version, has_version: true, content_type });
+            return Ok(Stored { value: Some(value.into()), version, has_version: true, content_type, expires_in_ms });
         }
         let mut call = self.scripts.label.key(fence_key(group));
         call.key(line_key(key)).key(value_key(key)).arg(fence.to_string()).arg(encoded.unwrap_or_default());
@@ -211,7 +205,7 @@ impl Connection {
             Err(MemoryError::Full(_)) => false,
             Err(other) => return Err(other),
         };
-        Ok(Stored { value: Some(value.into()), version, has_version, content_type: String::new() })
+        Ok(Stored { value: Some(value.into()), version, has_version, content_type: String::new(), expires_in_ms })
     }
 
     async fn read_both(&self, group: GroupId, fence: Fence, key: &str) -> Result<ValueAndLine, MemoryError> {
@@ -225,7 +219,7 @@ impl Connection {
     /// # Errors
     /// `Fenced`, `Lost`, `Refused`.
     pub async fn expire(&self, group: GroupId, fence: Fence, key: &str, version: Version) -> Result<(), MemoryError> {
-        let (value, encoded) = match self.read_both(group, fence, key).await {
+        let (value, encoded, _) = match self.read_both(group, fence, key).await {
             // Somebody has stored something of another type there.
             Err(MemoryError::NoString(_)) => return Ok(()),
             read => read?,
@@ -291,7 +285,7 @@ fn line_of(value: &[u8], encoded: Option<&[u8]>) -> Option<Line> {
 
 impl std::fmt::Debug for Connection {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Connection").field("run_id", &self.run_id).field("durability", &self.durability).finish()
+        f.debug_struct("Connection").field("durability", &self.durability).finish()
     }
 }
 

@@ -71,6 +71,8 @@ pub struct Stored {
     pub has_version: bool,
     /// The content type given by the writer; empty if there is none.
     pub content_type: String,
+    /// Milliseconds until the value has expired in Redis, which reports that late; None if it does not expire.
+    pub expires_in_ms: Option<u64>,
 }
 
 /// Why Redis did not execute a request. Nothing was written, except possibly with [`MemoryError::Lost`].

@@ -45,7 +45,7 @@ pub(super) fn pulse() -> Script {
     )
 }
 
-/// Reads a value and its line. Keys: fence, value, line; argument: the expected fence.
+/// Reads a value, its line and its time to live. Keys: fence, value, line; argument: the expected fence.
 pub(super) fn read() -> Script {
     Script::new(
         r"
@@ -53,7 +53,8 @@ pub(super) fn read() -> Script {
         if fence ~= ARGV[1] then
             return redis.error_reply('TRINEFENCED ' .. (fence or 'gone'))
         end
-        return { redis.call('GET', KEYS[2]), redis.call('GET', KEYS[3]) }
+        local value, left = redis.call('GET', KEYS[2]), redis.pcall('PTTL', KEYS[2])
+        return { value, redis.call('GET', KEYS[3]), type(left) == 'number' and left or -1 }
         ",
     )
 }

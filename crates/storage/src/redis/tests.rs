@@ -95,13 +95,20 @@ async fn written_value_is_read_with_its_version_and_is_plain_to_others() {
     let Some(redis) = Redis::start() else { return };
     let (connection, _pushes) = redis.connect().await;
     connection.raise(GROUP, fence(1, 1)).await.unwrap();
-    let nothing = Stored { value: None, version: FRESH, has_version: false, content_type: String::new() };
+    let nothing =
+        Stored { value: None, version: FRESH, has_version: false, content_type: String::new(), expires_in_ms: None };
     assert_eq!(connection.read(GROUP, fence(1, 1), "k", FRESH).await, Ok(nothing.clone()));
     let value = Bytes::from_static(b"\x00any\xff\r\n");
     connection.write(GROUP, fence(1, 1), "k", Some((&value, "text/plain")), version(7, 2)).await.unwrap();
     let stored = connection.read(GROUP, fence(1, 1), "k", FRESH).await.unwrap();
     let content_type = "text/plain".to_owned();
-    let ours = Stored { value: Some(value.clone()), version: version(7, 2), has_version: true, content_type };
+    let ours = Stored {
+        value: Some(value.clone()),
+        version: version(7, 2),
+        has_version: true,
+        content_type,
+        expires_in_ms: None,
+    };
     assert_eq!(stored, ours);
     let plain = redis.outside(&["GET", "db:main_memory:k"]).await;
     assert_eq!(plain, redis::Value::BulkString(value.to_vec()));
@@ -159,7 +166,13 @@ async fn writes_by_others_are_reported_and_get_a_version_of_their_own() {
     redis.outside(&["SET", "db:main_memory:k", "theirs"]).await;
     assert_eq!(pushes.recv().await, Some(Push::Outside(vec!["k".into()])));
     let theirs = Bytes::from_static(b"theirs");
-    let expected = Stored { value: Some(theirs), version: FRESH, has_version: true, content_type: String::new() };
+    let expected = Stored {
+        value: Some(theirs),
+        version: FRESH,
+        has_version: true,
+        content_type: String::new(),
+        expires_in_ms: None,
+    };
     let later = version(100, 1);
     for new in [FRESH, later] {
         let stored = connection.read(GROUP, fence(1, 1), "k", new).await.unwrap();
@@ -174,7 +187,7 @@ async fn writes_by_others_are_reported_and_get_a_version_of_their_own() {
 }
 
 #[tokio::test]
-async fn stopped_server_is_reported_and_its_successor_has_another_run_id() {
+async fn stopped_server_is_reported_and_its_successor_has_its_values() {
     let Some(mut redis) = Redis::start() else { return };
     let (connection, mut pushes) = redis.connect().await;
     connection.raise(GROUP, fence(1, 1)).await.unwrap();
@@ -193,7 +206,6 @@ async fn stopped_server_is_reported_and_its_successor_has_another_run_id() {
         .spawn();
     redis.process = restarted.unwrap();
     let (again, _pushes) = redis.connect().await;
-    assert_ne!(again.run_id, connection.run_id);
     again.raise(GROUP, fence(1, 2)).await.unwrap();
     assert_eq!(again.read(GROUP, fence(1, 2), "k", FRESH).await.unwrap().value, Some(value), "appendfsync always");
 }
