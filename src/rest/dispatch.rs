@@ -85,6 +85,9 @@ fn admit<G: Gateway>(
     head: &Parts,
 ) -> Result<Option<RestService<G>>, Failure> {
     let Arrival { proof, at_loopback, over_tls, client } = came;
+    if head.headers.get_all(hyper::header::HOST).iter().nth(1).is_some() {
+        return Err(Failure::SeveralHosts);
+    }
     // Over TLS, a browser checks the name itself.
     if *at_loopback && !over_tls && matches!(proof, Proof::Nothing | Proof::InClear) {
         check_host(service.options(), head)?;

@@ -192,6 +192,8 @@ pub(crate) enum Failure {
     BodyCut,
     /// A browser sends this for a page of another site.
     ForeignPage(ForeignPage),
+    /// The request has several `Host` headers, of which a proxy may have read another one (RFC 9112, 3.2).
+    SeveralHosts,
     /// The request names another host.
     ForeignHost(ForeignHost),
     /// The leader at this address answers the request.
@@ -253,6 +255,7 @@ impl Failure {
             }
             Self::BodyTimeout => plain(StatusCode::REQUEST_TIMEOUT, "the body did not arrive in time"),
             Self::BodyCut => plain(StatusCode::BAD_REQUEST, "the connection ended before the end of the body"),
+            Self::SeveralHosts => plain(StatusCode::BAD_REQUEST, "the request has several Host headers: send one"),
             Self::ForeignPage(page) => plain(StatusCode::FORBIDDEN, &page.to_string()),
             Self::ForeignHost(host) => plain(StatusCode::MISDIRECTED_REQUEST, &host.to_string()),
             Self::Redirect { location, detail } => {

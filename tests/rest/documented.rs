@@ -32,7 +32,8 @@ fn check(api: &Value, schema: &Value, value: &Value, place: &str) {
         Value::Array(kinds) => assert!(kinds.iter().any(is), "{place}: {value}"),
         kind => assert!(is(kind), "{place}: {value} is not {kind}"),
     }
-    if let Some(choices) = schema["enum"].as_array() {
+    // The examples of a word in an answer are all that this version has.
+    if let Some(choices) = schema["enum"].as_array().or(schema["examples"].as_array()) {
         assert!(choices.contains(value), "{place}: {value}");
     }
     for item in value.as_array().into_iter().flatten() {

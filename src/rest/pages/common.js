@@ -40,7 +40,8 @@ function operations(api) {
 function words(schema) {
   if (!schema.type) return "any JSON";
   let text = [].concat(schema.type).join(" or ");
-  if (schema.enum) text = schema.enum.map((choice) => JSON.stringify(choice)).join(", ");
+  const choices = schema.enum ?? schema.examples;
+  if (choices) text = choices.map((choice) => JSON.stringify(choice)).join(", ");
   // Larger bounds have been rounded when they were read.
   if (Number.isSafeInteger(schema.maximum)) text += `, ${schema.minimum} to ${schema.maximum}`;
   if (schema.maxLength !== undefined) text += `, ${schema.minLength} to ${schema.maxLength} bytes`;

@@ -1,4 +1,4 @@
-//! Adds the routes to the OpenAPI description. Each object and each enumeration is a named component, so that generated types have names.
+//! Adds the routes to the OpenAPI description. Each object and each enumeration of a request is a named component, so that generated types have names.
 
 use serde_json::{Map, Value, json};
 
@@ -34,8 +34,8 @@ pub(in crate::rest) fn add_to(api: &mut Value) {
             "responses": responses,
         });
     }
-    // Only requests are closed: a later version may add members to answers.
-    super::all().for_each(|route| schemas.close(Kind::Object(route.request)));
+    // Only requests are closed: a later version may add members and words to answers.
+    super::all().for_each(|route| schemas.close(route.request));
     api["components"]["schemas"] = schemas.0;
 }
 
@@ -83,7 +83,7 @@ impl Schemas {
             Kind::Sized { min, max } => json!({ "type": "string", "minLength": min, "maxLength": max }),
             Kind::Pattern(pattern) => json!({ "type": "string", "pattern": pattern.regex }),
             Kind::Base64 => json!({ "type": "string", "pattern": BASE64 }),
-            Kind::Choice { name, words } => self.named(name, json!({ "type": "string", "enum": words })),
+            Kind::Choice { words, .. } => json!({ "type": "string", "examples": words }),
             Kind::Json => json!({}),
             Kind::Object(shape) => self.object(shape),
             Kind::List { of, max: usize::MAX, .. } => json!({ "type": "array", "items": self.schema(*of) }),
@@ -99,13 +99,22 @@ impl Schemas {
         }
     }
 
-    fn close(&mut self, kind: Kind) {
+    fn close(&mut self, shape: &Shape) {
+        self.0[shape.name]["additionalProperties"] = false.into();
+        for member in shape.members() {
+            let mut property = self.0[shape.name]["properties"][member.name].take();
+            self.close_value(member.kind, &mut property);
+            property["description"] = member.about.into();
+            self.0[shape.name]["properties"][member.name] = property;
+        }
+    }
+
+    fn close_value(&mut self, kind: Kind, schema: &mut Value) {
         match kind {
-            Kind::Object(shape) => {
-                self.0[shape.name]["additionalProperties"] = false.into();
-                shape.members().for_each(|member| self.close(member.kind));
-            }
-            Kind::List { of, .. } | Kind::Map { of, .. } => self.close(*of),
+            Kind::Choice { name, words } => *schema = self.named(name, json!({ "type": "string", "enum": words })),
+            Kind::Object(shape) => self.close(shape),
+            Kind::List { of, .. } => self.close_value(*of, &mut schema["items"]),
+            Kind::Map { of, .. } => self.close_value(*of, &mut schema["additionalProperties"]),
             _ => {}
         }
     }

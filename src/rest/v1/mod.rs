@@ -31,6 +31,7 @@ mod policy;
 mod queries;
 mod send;
 mod shape;
+mod trace;
 mod transact;
 
 use futures_util::future::BoxFuture;

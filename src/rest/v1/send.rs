@@ -17,9 +17,8 @@ use super::partitions::{self, PARTITION};
 use super::policy::{BACK_OFF, MAX_DELIVERIES, back_off};
 use super::shape::{Kind, Member, NUMBER, Shape, list, name, optional, range, required, text};
 use super::transact::{Done, execute, single};
-use super::{Answer, Route};
+use super::{Answer, Route, trace};
 
-const TRACEPARENT: &str = "traceparent";
 /// The feature level from which messages have headers.
 const HEADERS_LEVEL: u32 = 2;
 
@@ -29,7 +28,11 @@ pub(super) const HEADERS: Kind =
     Kind::Map { names: &name(HEADERS_BYTES_MAX), of: &text(HEADERS_BYTES_MAX), max: HEADERS_MAX };
 pub(super) const MESSAGE: &[Member] = &[
     required("body", DATA, "At most 1 MiB."),
-    optional("headers", HEADERS, "At most 4 KiB of names and values. The request's `traceparent` is added."),
+    optional(
+        "headers",
+        HEADERS,
+        "At most 4 KiB of names and values. The request's `traceparent` and `tracestate` are added.",
+    ),
     optional("priority", range(0, PRIORITY_MAX as u32), "Higher ones are delivered first; by default 0."),
     optional("key", ORDER_KEY, "Messages with the same key are delivered in order, one at a time."),
     optional("tenant", TENANT, "Whose share it counts for in a fair queue."),
@@ -80,16 +83,16 @@ pub(super) const ROUTES: &[Route] = &[
 ];
 
 /// The context of the request's trace. Proxies add it unasked, so it must not make a request fail on an older cluster.
-pub(super) fn trace(caller: Caller<'_>) -> Option<&str> {
-    let trace = caller.headers.get(TRACEPARENT)?.to_str().ok()?;
-    (caller.node.status().level >= HEADERS_LEVEL).then_some(trace)
+pub(super) fn trace(caller: Caller<'_>) -> Vec<Header> {
+    let trace = trace::of(caller.headers);
+    if trace.is_empty() || caller.node.status().level >= HEADERS_LEVEL { trace } else { Vec::new() }
 }
 
 /// Reads the members of [`MESSAGE`].
 pub(super) fn read(
     queue: String,
     if_token: Option<IfToken>,
-    trace: Option<&str>,
+    trace: &[Header],
     input: &mut Input,
 ) -> Result<Transact, Failure> {
     let options = EnqueueOptions {
@@ -106,18 +109,12 @@ pub(super) fn read(
     let options = (options != EnqueueOptions::default()).then(|| Box::new(options));
     let given = input.entries("headers").iter_mut();
     let mut headers: Vec<Header> = given.map(|(name, value)| Header::new(name.as_str(), value.take_text())).collect();
-    if let Some(trace) = trace
-        && headers.iter().all(|header| header.name != TRACEPARENT)
-        && headers.len() < HEADERS_MAX
-        && Header::bytes(&headers) + TRACEPARENT.len() + trace.len() <= HEADERS_BYTES_MAX
-    {
-        headers.push(Header::new(TRACEPARENT, trace));
-    }
+    trace::add(trace, &mut headers);
     Ok(Transact::enqueue(Enqueue { queue, body: data(input, "body")?, if_token, options }, headers))
 }
 
 async fn send(caller: Caller<'_>, input: &mut Input) -> Answer {
-    let message = read(input.text("queue"), if_token(input), trace(caller), input)?;
+    let message = read(input.text("queue"), if_token(input), &trace(caller), input)?;
     let done = execute(caller, Transact { if_delivery: if_delivery(input), ..message }, single).await?;
     Ok(done.sent().ok_or_else(|| Error::new(ErrorCode::Internal, "the node's answer names no message"))?.reply())
 }
@@ -127,7 +124,7 @@ async fn send_batch(caller: Caller<'_>, input: &mut Input) -> Answer {
     let trace = trace(caller);
     let mut messages = Vec::new();
     for (place, message) in input.entries("messages") {
-        let message = read(queue.clone(), if_token.clone(), trace, message)?;
+        let message = read(queue.clone(), if_token.clone(), &trace, message)?;
         let checked = single(message.clone()).check();
         checked.map_err(|error| Error { message: format!("/messages/{place}: {}", error.message), ..error })?;
         messages.push(Transact { if_delivery: if_delivery.clone(), ..message });

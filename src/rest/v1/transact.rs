@@ -69,7 +69,7 @@ pub(super) const ROUTES: &[Route] = &[Route {
 async fn transact(caller: Caller<'_>, input: &mut Input) -> Answer {
     let given = input.part("steps").expect("the shape demands it");
     let mut steps = match given.part("send") {
-        Some(step) => send::read(step.text("queue"), if_token(step), send::trace(caller), step)?,
+        Some(step) => send::read(step.text("queue"), if_token(step), &send::trace(caller), step)?,
         None => Transact::default(),
     };
     steps.ack = given.part("ack").map(delivery);

@@ -95,6 +95,24 @@ async fn every_error_has_the_same_body() {
 async fn a_trace_does_not_make_a_message_need_feature_level_2() {
     let service = Service::start(RestOptions::default()).await;
     let body = br#"{"queue":"q","body":{"text":"m"}}"#;
-    service.ask_at(service.addresses[0], "POST", "/v1/queue/send", "traceparent: 00-1-2-01\r\n", body).await;
+    let trace = "traceparent: 00-0123456789abcdef0123456789abcdef-0123456789abcdef-01\r\n";
+    service.ask_at(service.addresses[0], "POST", "/v1/queue/send", trace, body).await;
     assert!(matches!(service.node.last_asked(), Some(Request::Enqueue(_))));
+}
+
+#[test]
+fn words_are_closed_in_requests_and_open_in_answers() {
+    let schemas = &Api::start(1).description["components"]["schemas"];
+    assert_eq!(schemas["LockMode"]["enum"], json!(["exclusive", "shared"]));
+    let mut properties = schemas.as_object().unwrap().values().map(|schema| &schema["properties"]["code"]);
+    let code = properties.find(|code| code["examples"].is_array()).expect("the code of an error");
+    assert!(code["enum"].is_null() && code["examples"].as_array().unwrap().contains(&json!("NoLeader")), "{code}");
+}
+
+#[tokio::test]
+async fn a_request_with_two_hosts_is_refused() {
+    let service = Service::start(RestOptions::default()).await;
+    for path in ["/v1/queue/send", "/queue/enqueue"] {
+        assert_eq!(service.ask_at(service.addresses[0], "POST", path, "host: other\r\n", b"{}").await.status, 400);
+    }
 }

@@ -91,7 +91,15 @@ fn the_trace_of_a_request_goes_with_its_message_if_there_is_room() {
     let trace = "00-0123456789abcdef0123456789abcdef-0123456789abcdef-01";
     for headers in [json!({}), json!({ "traceparent": "own" }), json!({ "a": "x".repeat(4_090) })] {
         let body = json!({ "queue": "q", "body": { "text": "m" }, "headers": headers });
-        api.finish(api.begin("queue/send", &format!("traceparent: {trace}\r\n"), &body));
+        api.finish(api.begin(
+            "queue/send",
+            &format!("traceparent: {trace}\r\ntracestate: a=1\r\ntracestate: b=2\r\n"),
+            &body,
+        ));
     }
-    assert_eq!(each(&api.receive("q"), "/headers/traceparent"), json!([trace, "own", null]));
+    let body = json!({ "queue": "q", "body": { "text": "m" } });
+    api.finish(api.begin("queue/send", "traceparent: 00-1-2-01\r\ntracestate: a=1\r\n", &body));
+    let messages = api.receive("q");
+    assert_eq!(each(&messages, "/headers/traceparent"), json!([trace, "own", null, null]));
+    assert_eq!(each(&messages, "/headers/tracestate"), json!(["a=1,b=2", null, null, null]));
 }
