@@ -73,8 +73,10 @@ fn parse(stat: &str) -> Option<Line> {
     let state = words.next()?;
     let mut number = || words.next()?.parse::<i32>().ok();
     let (parent, group, session) = (number()?, number()?, number()?);
+    // The state is that of the first thread, which others may outlive. Their number is field 20.
+    let threads = words.nth(13).and_then(|threads| threads.parse::<u32>().ok()).unwrap_or(1);
     // A process that is just ending has the session -1.
-    let ended = ["Z", "X", "x"].contains(&state) || session < 0;
+    let ended = (["Z", "X", "x"].contains(&state) && threads <= 1) || session < 0;
     let living =
         || Some(Process { pid: Pid::from_raw(pid)?, group: Pid::from_raw(group), session: Pid::from_raw(session) });
     Some(Line { process: if ended { None } else { living() }, pid, parent })
@@ -97,6 +99,12 @@ mod tests {
     fn a_process_lives_although_its_group_and_session_are_outside_the_namespace() {
         let line = parse("17 (sh) S 1 0 0 34816 -1 4194560 104\n").unwrap();
         assert_eq!(line.process, Some(Process { pid: Pid::from_raw(17).unwrap(), group: None, session: None }));
+    }
+
+    #[test]
+    fn a_process_lives_as_long_as_any_of_its_threads() {
+        let of = |threads| parse(&format!("18 (job) Z 5 16 15 0 -1 4227084 93 0 0 0 0 0 0 0 20 0 {threads} 0 7 0 0\n"));
+        assert_eq!([1, 2].map(|threads| of(threads).unwrap().process.is_some()), [false, true]);
     }
 
     #[test]
