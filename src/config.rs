@@ -73,7 +73,7 @@ pub struct ServeArgs {
     #[arg(long, env = "TRINE_LISTEN_METRICS", value_name = "ADDR")]
     pub listen_metrics: Option<Address>,
     /// Id of the cluster, up to 16 hexadecimal digits of your choice; needed at the first start only, the same on every
-    /// node.
+    /// node. A cluster of one makes up its own.
     #[arg(long, env = "TRINE_CLUSTER_ID", value_name = "HEX", value_parser = parse_cluster_id)]
     pub cluster_id: Option<u64>,
     /// Join an existing cluster: start this node, then run `trine cluster add`. As members, give this node and at least

@@ -146,6 +146,23 @@ async fn one_node_alone_is_a_cluster() {
     node.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn two_installations_of_the_package_have_different_cluster_ids_and_keep_them() {
+    let variables = include_str!("../.ci/debian/trine.env");
+    assert!(!variables.lines().any(|line| line.starts_with("TRINE_CLUSTER_ID")));
+    let id_of = async |plan: &Plan| {
+        let node = Running::start(plan.config(1, ""));
+        let id = plan.ready(1).await.status().await.unwrap().cluster_id;
+        node.stop().await;
+        id
+    };
+    let other = id_of(&Plan::new(1)).await;
+    let plan = Plan::new(1);
+    let id = id_of(&plan).await;
+    assert_ne!(id, other);
+    assert_eq!(id, id_of(&plan).await);
+}
+
 async fn refusal(config: ServeConfig) -> String {
     let run = tokio::time::timeout(PATIENCE, server::run(config, CancellationToken::new()));
     run.await.expect("it does not start").unwrap_err().to_string()
@@ -153,10 +170,10 @@ async fn refusal(config: ServeConfig) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_cannot_start_says_why_in_one_line() {
-    let plan = Plan::new(1);
-    let error = refusal(plan.config(1, "")).await;
+    let error = refusal(Plan::new(3).config(1, "")).await;
     assert!(error.contains("--cluster-id"), "{error}");
 
+    let plan = Plan::new(1);
     let address = plan.sandbox.address(PEER, 1);
     let taken = TcpListener::bind(address).unwrap();
     let elsewhere = plan.sandbox.folder().join("elsewhere");

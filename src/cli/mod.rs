@@ -29,11 +29,11 @@ mod serve;
 mod signals;
 mod status;
 mod up;
+mod variables;
 
 use std::borrow::Cow;
 use std::ffi::OsString;
 use std::io::{IsTerminal, Write};
-use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::process::ExitCode;
 
@@ -45,6 +45,7 @@ use trine_protocol::error::Outcome;
 use trine_protocol::{Error, ErrorCode};
 
 use crate::printable::escaped;
+use crate::server::{execute_again, program};
 
 /// What each exit code means. `--help` prints it, and scripts rely on it.
 const EXIT_CODES: &str = "Exit codes:
@@ -152,7 +153,13 @@ pub fn main() -> ExitCode {
 }
 
 fn run(arguments: Vec<OsString>) -> ExitCode {
-    let parsed = Arguments::command().try_get_matches_from(arguments);
+    let command = Arguments::command();
+    let tidied = variables::tidied(&command, &|name| std::env::var(name).ok());
+    if !tidied.is_empty() {
+        // Returns only if it fails. clap then says what is wrong with a variable.
+        drop(execute_again(&Vec::from_iter(tidied.iter().map(|(name, value)| (name.as_str(), value.as_str())))));
+    }
+    let parsed = command.try_get_matches_from(arguments);
     let arguments = match parsed.and_then(|matches| Arguments::from_arg_matches(&matches)) {
         Ok(arguments) => arguments,
         Err(error) => {
@@ -215,14 +222,6 @@ fn block_on(mut builder: runtime::Builder, subcommand: Running) -> Result<Exit, 
         .build()
         .map_err(|error| Failure::new(Exit::Failed, format!("cannot start threads or timers: {error}")))?;
     runtime.block_on(subcommand)
-}
-
-/// The path of this program. If its file was removed or replaced since we started, `/proc/self/exe` still leads to it,
-/// but under another name in the process list.
-fn program() -> std::io::Result<PathBuf> {
-    let path = std::env::current_exe()?;
-    let running = Path::new("/proc/self/exe");
-    Ok(if !path.exists() && running.exists() { running.to_owned() } else { path })
 }
 
 /// Makes everything that this process creates from now on readable for its user alone: data, and logs that name it.

@@ -43,8 +43,13 @@ pub(super) fn open(config: &ServeConfig, budget: &Budget) -> Result<Opened, Stor
     if config.accept_old_copy {
         DataDirectory::accept_old_copy(&config.data_dir, &claim)?;
     }
-    let trine_storage::Opened { directory, log, state, recovered } =
+    let trine_storage::Opened { mut directory, log, state, recovered } =
         trine_storage::open_without_records(&config.data_dir, &claim, budget.storage())?;
+    // A cluster of one has nobody to agree with, so the random number of its directory serves as its id.
+    let identity = *directory.identity();
+    if identity.cluster.is_none() && config.members.len() == 1 && !identity.joins {
+        directory.adopt_cluster(identity.incarnation.0.max(1))?;
+    }
     let cluster_id = directory.identity().cluster.ok_or_else(|| StorageError::Refused {
         what: format!("{}: the first start needs --cluster-id, the same on every node", config.data_dir.display()),
     })?;

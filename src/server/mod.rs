@@ -40,6 +40,7 @@ mod systemd;
 pub use error::ServeError;
 pub use ports::CannotListen;
 pub use process::execute_again;
+pub(crate) use process::program;
 pub(crate) use room::default_memory_mb;
 pub(crate) use run::STOP_MAX;
 pub use run::run;

@@ -45,14 +45,53 @@ impl Ports {
             Some(address) => Some(bind(address, "metrics").await?),
             None => None,
         };
-        Ok(Self { client, peer, http, metrics })
+        let ports = Self { client, peer, http, metrics };
+        if let Some(warning) = ports.loopback_warning(config) {
+            tracing::warn!("{warning}");
+        }
+        Ok(ports)
+    }
+
+    /// The addresses that are bound for clients, for peers and for HTTP. A name in the configuration does not say which they are.
+    pub(super) fn addresses(&self) -> [String; 3] {
+        let bound = |port: &TcpListener| port.local_addr().map(|address| address.to_string()).unwrap_or_default();
+        [bound(&self.client), bound(&self.peer), self.http.iter().map(bound).collect::<Vec<_>>().join(" ")]
+    }
+
+    /// Names the ports that only this machine can reach, although the configuration seems meant for others.
+    fn loopback_warning(&self, config: &ServeConfig) -> Option<String> {
+        let has_far_peers = config.members.iter().any(|it| it.name != config.node && !it.peer.is_loopback());
+        let named = [
+            ("--listen-client", &config.listen_client, &self.client, false),
+            ("--listen-peer", &config.listen_peer, &self.peer, has_far_peers),
+        ];
+        let http = config.listen_http.iter().zip(&self.http).map(|(given, port)| ("--listen-http", given, port, false));
+        let (mut places, mut flags) = (Vec::new(), Vec::new());
+        for (flag, given, port, is_for_others) in named.into_iter().chain(http) {
+            let Ok(bound) = port.local_addr() else { continue };
+            if bound.ip().to_canonical().is_loopback() && (is_for_others || !given.is_loopback()) {
+                places.push(if given.is_loopback() {
+                    bound.to_string()
+                } else {
+                    format!("{given} (which is {bound})")
+                });
+                flags.push(format!("{flag} 0.0.0.0:{}", bound.port()));
+            }
+        }
+        (!places.is_empty()).then(|| {
+            format!(
+                "only this machine can reach {}: if others have to, give --member an address of a network interface, or set {}",
+                places.join(", "),
+                flags.join(" ")
+            )
+        })
     }
 }
 
 async fn bind(address: &Address, what: &'static str) -> Result<TcpListener, CannotListen> {
     TcpListener::bind(address.as_str()).await.map_err(|source| {
         let hint = match source.kind() {
-            io::ErrorKind::AddrInUse => "; is another node running? `trine up --port-offset N` moves all ports by N",
+            io::ErrorKind::AddrInUse => "; is another node running? `trine up --port-offset 10` moves all ports by 10",
             _ => "",
         };
         CannotListen { address: address.clone(), what, source, hint }
@@ -94,7 +133,34 @@ pub(super) fn raise_open_files() -> Connections {
 
 #[cfg(test)]
 mod tests {
+    use clap::Parser;
+
     use super::*;
+
+    #[derive(Parser)]
+    struct Line {
+        #[command(flatten)]
+        args: crate::config::ServeArgs,
+    }
+
+    #[tokio::test]
+    async fn a_port_that_is_on_loopback_against_appearances_is_warned_of() {
+        let bind = async |host: &str, more: &str| {
+            let line = format!(
+                "serve --node a --data-dir d --member a,a:1,a:2,a:3 --listen-client {host}:0 --listen-peer 127.0.0.1:0 --listen-http 127.0.0.1:0 {more}"
+            );
+            let config = ServeConfig::new(Line::parse_from(line.split_whitespace()).args).unwrap();
+            let ports = Ports::bind(&config).await.unwrap();
+            (ports.loopback_warning(&config), ports.addresses())
+        };
+        assert_eq!(bind("127.0.0.1", "").await.0, None);
+        // The resolver reads this as 127.0.0.1, as it reads the machine's own name as 127.0.1.1 on Debian.
+        let (warning, [client, ..]) = bind("127.1", "").await;
+        assert!(client.starts_with("127.0.0.1:"), "{client}");
+        assert!(warning.unwrap().contains(&format!("127.1:0 (which is {client})")));
+        let (warning, _) = bind("127.0.0.1", "--member b,b:1,b:2,b:3").await;
+        assert!(warning.unwrap().contains("set --listen-peer 0.0.0.0:"));
+    }
 
     #[test]
     fn connections_leave_files_to_the_node() {

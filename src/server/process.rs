@@ -4,7 +4,7 @@
 //! - Open files and memory come from `/proc`. On systems without it their gauges stay at 0.
 
 use std::os::unix::process::CommandExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fs, io};
 
@@ -12,12 +12,20 @@ use rustix::process::{Resource, getrlimit};
 
 use crate::metrics;
 
+/// The path of this program. If its file was removed or replaced since we started, `/proc/self/exe` still leads to it,
+/// but under another name in the process list.
+pub(crate) fn program() -> io::Result<PathBuf> {
+    let path = env::current_exe()?;
+    let running = Path::new("/proc/self/exe");
+    Ok(if !path.exists() && running.exists() { running.to_owned() } else { path })
+}
+
 /// Replaces this program with a new run of itself, in the same process and with the same arguments, and with these environment variables
 /// beside those that it has. Returns only if that fails.
 pub fn execute_again(variables: &[(&str, &str)]) -> io::Error {
     let mut arguments = env::args_os();
     let name = arguments.next().unwrap_or_default();
-    match env::current_exe() {
+    match program() {
         Ok(program) => Command::new(program).arg0(name).args(arguments).envs(variables.iter().copied()).exec(),
         Err(error) => error,
     }

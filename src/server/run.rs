@@ -79,15 +79,16 @@ pub async fn run(config: ServeConfig, shutdown: CancellationToken) -> Result<(),
     let access = access.unwrap_or_else(|| Access::of_proof(config.credentials.clone()));
     let tls = tls.heeding(access.listed());
     let ports = Ports::bind(&config).await?;
+    let [client, peer, http] = ports.addresses();
     let opened = open_data(&config, &Dialer::new(&tls, config.tls_peer)).await?;
     let cluster_id = opened.cluster_id;
     let mut node = Node::start(&config, &tls, (ports, connections), opened, Arc::new(access))?;
     tracing::info!(
         node = %config.node,
         cluster = format!("{cluster_id:016x}"),
-        client = %config.listen_client,
-        peer = %config.listen_peer,
-        http = config.listen_http.iter().map(ToString::to_string).collect::<Vec<_>>().join(" "),
+        %client,
+        %peer,
+        http,
         "serving"
     );
     systemd::notify(systemd::READY);

@@ -3,12 +3,12 @@
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, TcpListener};
 
-use super::PORT_OFFSET_MAX;
 use super::plan::{PORTS, port};
+use super::{NODES_MAX, PORT_OFFSET_MAX};
 use crate::cli::{Exit, Failure};
 
-/// How many offsets (100, 200 and so on) are tried to find one to suggest.
-const SUGGESTIONS_MAX: u16 = 50;
+/// How many offsets (10, 20 and so on) are tried to find one to suggest.
+const SUGGESTIONS_MAX: u16 = 500;
 
 /// A port that cannot be used.
 struct Taken {
@@ -29,7 +29,9 @@ pub(super) fn check(nodes: u8, offset: u16) -> Result<(), Failure> {
         ErrorKind::AddrInUse => "is in use".to_owned(),
         _ => format!("cannot be used: {}", first.why),
     };
-    let advice = match (1..=SUGGESTIONS_MAX).map(|step| step * 100).find(|step| is_free(nodes, *step)) {
+    // A cluster without an offset may start later, and one with this offset may have stopped some of its nodes.
+    let suits = |other: &u16| !collide(*other, 0) && !collide(*other, offset) && is_free(nodes, *other);
+    let advice = match (1..=SUGGESTIONS_MAX).map(|step| step * 10).find(suits) {
         Some(step) => format!("stop the program that uses it, or try --port-offset {step}"),
         None => "stop the program that uses it, or choose another --port-offset".to_owned(),
     };
@@ -40,6 +42,13 @@ pub(super) fn check(nodes: u8, offset: u16) -> Result<(), Failure> {
 /// Whether no port is in use.
 pub(super) fn are_free(nodes: u8, offset: u16) -> bool {
     taken(nodes, offset).iter().all(|taken| taken.why.kind() != ErrorKind::AddrInUse)
+}
+
+/// Whether two clusters with these offsets may need the same port: at a distance of 100, one listens for clients where the other
+/// listens for its nodes.
+fn collide(one: u16, other: u16) -> bool {
+    let firsts = |offset: u16| PORTS.map(|(_, base)| port(base, 1, offset));
+    firsts(one).iter().any(|first| firsts(other).iter().any(|second| first.abs_diff(*second) < NODES_MAX.into()))
 }
 
 fn is_free(nodes: u8, offset: u16) -> bool {
@@ -61,4 +70,15 @@ fn taken(nodes: u8, offset: u16) -> Vec<Taken> {
         }
     }
     taken
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn offsets_collide_at_the_distances_between_the_ports_of_a_node() {
+        assert!([0, 6, 100, 1_000, 2_000, 2_900].iter().all(|distance| collide(50, 50 + distance)));
+        assert!([10, 20, 90, 110, 500].iter().all(|distance| !collide(50, 50 + distance)));
+    }
 }
