@@ -253,6 +253,28 @@ pub struct NodeAddresses {
     /// Its part in the cluster.
     #[serde(default)]
     pub standing: NodeStanding,
+    /// The incarnation of its data directory; 0 if the answering node does not know it.
+    #[serde(default)]
+    pub incarnation: u64,
+}
+
+impl NodeAddresses {
+    /// Whether a node with this incarnation may be this one. Address, name and cluster id do not settle that: from a client's machine,
+    /// the address may lead to another cluster that was given the same id.
+    pub fn may_have(&self, incarnation: u64) -> bool {
+        self.incarnation == 0 || self.incarnation == incarnation
+    }
+}
+
+/// Asks a node for the status of all nodes, for a client that cannot reach the others.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Survey {}
+
+/// Answer to [`Survey`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Surveyed {
+    /// The status of the asked node, and then that of each other node that has answered it within a second.
+    pub nodes: Vec<NodeStatus>,
 }
 
 /// The part of a node in the cluster.

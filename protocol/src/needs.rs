@@ -122,6 +122,7 @@ macro_rules! needs {
 needs! {
     // A client without any grant can still ask whether a node is there.
     cluster::Status { ; } => [];
+    cluster::Survey { ; } => [];
     cluster::OpenSession { ; group, timeout_ms } => [Session];
     cluster::KeepAlive { ; group } => [Session];
     cluster::Reshape { ; change, at_version } => [Somewhere(ClusterChange)];

@@ -186,7 +186,7 @@ impl Ring {
     pub fn group_of_request(&self, request: &Request) -> Option<u32> {
         let existing = |group: u32| (group < self.groups).then_some(group);
         match request {
-            Request::Status(_) | Request::BackupRead(_) | Request::ListRefusals(_) => None,
+            Request::Status(_) | Request::Survey(_) | Request::BackupRead(_) | Request::ListRefusals(_) => None,
             // The node splits these by group.
             Request::MultiGet(_) | Request::MultiPut(_) | Request::DeletePrefix(_) => None,
             Request::OpenSession(open) => existing(open.group),

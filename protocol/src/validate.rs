@@ -22,7 +22,7 @@ impl Request {
     /// range. The message names the field, its value and the allowed ones.
     pub fn check(&self) -> Result<(), Error> {
         match self {
-            Self::Status(_) | Self::KeepAlive(_) | Self::ListRefusals(_) => Ok(()),
+            Self::Status(_) | Self::Survey(_) | Self::KeepAlive(_) | Self::ListRefusals(_) => Ok(()),
             Self::OpenSession(open) if open.timeout_ms == 0 => Ok(()),
             Self::OpenSession(open) => in_range("timeout_ms", open.timeout_ms, SESSION_MS_MIN, SESSION_MS_MAX),
             Self::Backup(_) | Self::BackupRead(_) | Self::WriteBackAll(_) => Ok(()),

@@ -87,7 +87,7 @@ fn each_command_passes_with_exactly_what_it_needs() {
         let behind = Behind::default();
         let open = Gate::new(behind.clone(), Some(access("enforce", &grants)));
         assert_eq!(call(&open, request.clone()), ErrorCode::NotReady, "{request:?} with {grants:?}");
-        let free = [Command::Status, Command::Credit, Command::Unsubscribe];
+        let free = [Command::Status, Command::Survey, Command::Credit, Command::Unsubscribe];
         assert_eq!(grants.is_empty(), free.contains(&request.command()), "{request:?}");
         behind.came.lock().unwrap().clear();
         for left_out in 0..grants.len() {

@@ -98,30 +98,30 @@ fn token(identity: &str, json: bool) -> Result<Exit, Failure> {
 
 /// Asks every node. The exit code is 7 if one of them does not answer.
 async fn refusals(args: &ClientArgs) -> Result<Exit, Failure> {
-    let nodes = args.connect().await?.status().await?.nodes;
+    let first = args.connect().await?.status().await?;
     let mut rows = vec![["node", "ago", "identity", "may not", "times", ""].map(String::from).to_vec()];
     let mut exit = Exit::Done;
-    for node in nodes {
-        let listed = match args.way(vec![node.client.clone()])?.connect().await {
-            Ok(client) => of_node(&client).await,
+    for (node, reached) in super::nodes::reach(args, &first).await? {
+        let listed = match reached {
+            Ok((client, _)) => of_node(&client).await,
             Err(error) => Err(error),
         };
         let listed = listed.unwrap_or_else(|error| {
             let what = if error.code == ErrorCode::Forbidden { "refused" } else { "did not answer" };
-            print_error(&format!("{} {what}: {error}", node.node));
+            print_error(&format!("{node} {what}: {error}"));
             exit = Exit::Incomplete;
             Vec::new()
         });
         for RefusalView { at_ms, identity, need, times, refused } in listed {
             if args.json {
                 let object = json!({
-                    "node": node.node, "at_ms": at_ms, "identity": identity, "need": need, "times": times, "refused": refused,
+                    "node": node, "at_ms": at_ms, "identity": identity, "need": need, "times": times, "refused": refused,
                 });
                 print(format!("{object}\n").as_bytes())?;
             }
             let ago = duration(clock::wall_ms().saturating_sub(at_ms));
             let observed = if refused { "" } else { "observed" };
-            rows.push(vec![node.node.clone(), ago, identity, need, times.to_string(), observed.to_owned()]);
+            rows.push(vec![node.clone(), ago, identity, need, times.to_string(), observed.to_owned()]);
         }
     }
     if !args.json {

@@ -22,7 +22,7 @@ use crate::clock;
 
 use super::client::ClientArgs;
 use super::status::{self, Answers, StatusArgs};
-use super::{Exit, Failure};
+use super::{Exit, Failure, nodes};
 
 /// Attempts to make a change while others change the list of nodes too.
 const ATTEMPTS_MAX: u32 = 5;
@@ -130,9 +130,9 @@ impl ClusterCommand {
 
 impl Wait {
     async fn add(&self, address: &str, promote: bool) -> Result<Exit, Failure> {
-        let new = self.new_node(address).await?;
-        let node = new.node.clone();
         let client = self.client.connect().await?;
+        let new = self.new_node(&client, address).await?;
+        let node = new.node.clone();
         let version = self.reshape(&client, Reshaping::Add(new)).await?;
         let reached = self.until(&client, version, |_| Ok(())).await?;
         if promote {
@@ -172,14 +172,16 @@ impl Wait {
 
     async fn replace(&self, node: &str, address: Option<String>) -> Result<Exit, Failure> {
         let client = self.client.connect().await?;
-        let address = match address {
-            Some(address) => address,
+        let by = match address {
+            Some(address) => self.new_node(&client, &address).await?,
             None => {
-                let listed = client.status().await?.nodes.into_iter().find(|it| it.node == node);
-                listed.ok_or_else(|| Failure::new(Exit::Refused, format!("there is no node {node}")))?.client
+                let (first, mut answers) = status::ask(&client, &self.client).await?;
+                let listed = first.nodes.iter().find(|it| it.node == node).zip(answers.remove(node));
+                let (listed, answer) =
+                    listed.ok_or_else(|| Failure::new(Exit::Refused, format!("there is no node {node}")))?;
+                as_new_node(&first, &listed.client, answer)?
             }
         };
-        let by = self.new_node(&address).await?;
         let new = by.node.clone();
         let version = self.reshape(&client, Reshaping::Replace { node: node.into(), by }).await?;
         let reached = match new == node {
@@ -237,21 +239,13 @@ impl Wait {
     }
 
     /// Asks a new node for its name, addresses and data directory.
-    async fn new_node(&self, address: &str) -> Result<NewNode, Failure> {
+    async fn new_node(&self, cluster: &Client, address: &str) -> Result<NewNode, Failure> {
         let connected = self.client.way(vec![address.to_owned()])?.connect().await;
         let answer = match connected {
             Ok(client) => client.status().await,
             Err(error) => Err(error),
         };
-        let status = answer.map_err(|error| {
-            let line = format!("start the new node at {address} first, with `trine serve --join`: {error}");
-            Failure::new(Exit::NotDone, line)
-        })?;
-        let own = status.nodes.iter().find(|it| it.node == status.node).cloned();
-        let own =
-            own.ok_or_else(|| Failure::new(Exit::Refused, format!("{address} does not report its own addresses")))?;
-        let NodeStatus { node, incarnation, .. } = status;
-        Ok(NewNode { node, incarnation, client: own.client, peer: own.peer, http: own.http })
+        as_new_node(&cluster.status().await?, address, answer)
     }
 
     async fn reshape(&self, client: &Client, change: Reshaping) -> Result<u64, Failure> {
@@ -335,6 +329,28 @@ impl Wait {
             }
         }
     }
+}
+
+/// The node that gave an answer at an address, if it may join the cluster of `first` or has joined it.
+fn as_new_node(first: &NodeStatus, address: &str, answer: Result<NodeStatus, Error>) -> Result<NewNode, Failure> {
+    let status = answer.map_err(|error| {
+        let line = format!(
+            "start the new node at {address} first, with `trine serve --join`; if this machine cannot reach that address, forward a port to it and name that port: {error}"
+        );
+        Failure::new(Exit::NotDone, line)
+    })?;
+    let waits = status.cluster_id == first.cluster_id && !status.outside.is_empty();
+    if !waits && !first.nodes.iter().any(|listed| nodes::is_listed(first, listed, &status)) {
+        let line = format!(
+            "{} at {address} belongs to another cluster: start the new node with --join, --cluster-id {:016x} and an empty data directory",
+            status.node, first.cluster_id
+        );
+        return Err(Failure::new(Exit::Refused, line));
+    }
+    let own = status.nodes.iter().find(|it| it.node == status.node).cloned();
+    let own = own.ok_or_else(|| Failure::new(Exit::Refused, format!("{address} does not report its own addresses")))?;
+    let NodeStatus { node, incarnation, .. } = status;
+    Ok(NewNode { node, incarnation, client: own.client, peer: own.peer, http: own.http })
 }
 
 fn continues(what: &str) -> String {

@@ -9,19 +9,18 @@ use trine_protocol::cache::{Explained, HomeView};
 use crate::printable::escaped;
 
 use super::client::ClientArgs;
-use super::{Exit, Failure};
+use super::{Exit, Failure, nodes};
 
 /// Shows what every node of the cluster knows of a key.
 pub(super) async fn explain(client: &ClientArgs, key: &str) -> Result<Exit, Failure> {
-    let connected = client.connect().await?;
-    let status = connected.status().await?;
+    let status = client.connect().await?.status().await?;
     let mut views = Vec::new();
-    for node in &status.nodes {
-        let answer = match connected.at(&node.client) {
-            Ok(at) => at.explain(key).await,
+    for (node, reached) in nodes::reach(client, &status).await? {
+        let answer = match reached {
+            Ok((at, _)) => at.explain(key).await,
             Err(error) => Err(error),
         };
-        views.push((node.node.clone(), answer));
+        views.push((node, answer));
     }
     let nodes: Vec<Value> = views
         .iter()

@@ -23,6 +23,7 @@ mod generate;
 mod health;
 mod lock;
 mod log;
+mod nodes;
 mod queue;
 mod restore;
 mod serve;

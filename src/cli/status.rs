@@ -5,24 +5,21 @@ use std::fmt::Write;
 
 use clap::Args;
 use serde_json::{Value, json};
-use tokio::task::JoinSet;
-use trine_protocol::Error;
 use trine_protocol::client::Client;
-use trine_protocol::cluster::{NodeStanding, NodeStatus, Role};
+use trine_protocol::cluster::{NodeStanding, NodeStatus, Role, Survey};
 use trine_protocol::tls::date;
+use trine_protocol::{Error, Response};
 
 use crate::clock;
 use crate::printable::escaped;
 
 use super::client::ClientArgs;
-use super::{Exit, Failure, print};
+use super::{Exit, Failure, nodes, print};
 
 mod security;
 
 /// Days before the end of a node's certificate from which on the table mentions it.
 const CERTIFICATE_DAYS_MIN: u64 = 30;
-/// Milliseconds to wait for each node, so that a dead one does not hold up the answers of the others.
-const NODE_MS_MAX: u64 = 1_000;
 
 #[derive(Debug, Args)]
 pub(super) struct StatusArgs {
@@ -36,13 +33,29 @@ pub(super) type Answers = BTreeMap<String, Result<NodeStatus, Error>>;
 /// The end of each node's certificate in seconds since 1970, as far as TLS has shown them.
 type Ends = BTreeMap<String, u64>;
 
+/// The answers of the nodes, and how they came.
+struct Asked {
+    first: NodeStatus,
+    answers: Answers,
+    ends: Ends,
+    /// For each node that this machine does not reach: the node that has asked it instead.
+    through: BTreeMap<String, String>,
+}
+
 /// Prints the state of the cluster. The exit code is 5 unless every node answers and is ready.
 pub(super) async fn run(args: StatusArgs) -> Result<Exit, Failure> {
-    let (first, answers, ends) = ask_with_certificates(&args.client.connect().await?, &args.client).await?;
+    let Asked { first, answers, ends, through } = ask_each(&args.client.connect().await?, &args.client).await?;
     if args.client.json {
-        print(format!("{}\n", object(&first, &answers, &ends)).as_bytes())?;
+        let mut object = object(&first, &answers, &ends);
+        for (place, node) in first.nodes.iter().enumerate() {
+            if let Some(asker) = through.get(&node.node) {
+                object["nodes"][place]["asked_through"] = asker.as_str().into();
+            }
+        }
+        print(format!("{object}\n").as_bytes())?;
     } else {
-        print((text(&first, &answers, !ends.is_empty()) + &ending(&ends, clock::wall_seconds())).as_bytes())?;
+        let notes = relayed(&through) + &ending(&ends, clock::wall_seconds());
+        print((text(&first, &answers, !ends.is_empty()) + &notes).as_bytes())?;
     }
     let well = answers.values().all(|answer| answer.as_ref().is_ok_and(|status| why_not_ready(status).is_none()));
     Ok(if well { Exit::Done } else { Exit::NotDone })
@@ -50,33 +63,40 @@ pub(super) async fn run(args: StatusArgs) -> Result<Exit, Failure> {
 
 /// Asks one node for the list of nodes, and then each node on it.
 pub(super) async fn ask(client: &Client, args: &ClientArgs) -> Result<(NodeStatus, Answers), Failure> {
-    let (first, answers, _) = ask_with_certificates(client, args).await?;
+    let Asked { first, answers, .. } = ask_each(client, args).await?;
     Ok((first, answers))
 }
 
-async fn ask_with_certificates(client: &Client, args: &ClientArgs) -> Result<(NodeStatus, Answers, Ends), Failure> {
+async fn ask_each(client: &Client, args: &ClientArgs) -> Result<Asked, Failure> {
     let first = client.status().await?;
-    let mut asked = JoinSet::new();
-    for node in &first.nodes {
-        let mut way = args.way(vec![node.client.clone()])?;
-        way.config.deadline = way.config.deadline.min(std::time::Duration::from_millis(NODE_MS_MAX));
-        let name = node.node.clone();
-        asked.spawn(async move {
-            let asking = async {
-                let client = way.connect().await?;
-                Ok::<_, Error>((client.status().await?, client.certificate_ends()))
-            };
-            (name, asking.await)
-        });
-    }
-    let (mut answers, mut ends) = (Answers::new(), Ends::new());
-    for (name, answer) in asked.join_all().await {
-        if let Ok((_, Some(end))) = answer {
+    let (mut answers, mut ends, mut through) = (Answers::new(), Ends::new(), BTreeMap::new());
+    for (name, reached) in nodes::reach(args, &first).await? {
+        if let Some(end) = reached.as_ref().ok().and_then(|(client, _)| client.certificate_ends()) {
             ends.insert(name.clone(), end);
         }
-        answers.insert(name, answer.map(|(status, _)| status));
+        // Behind a load balancer, another connection may have led to another node.
+        let own = |error| if name == first.node { Ok(first.clone()) } else { Err(error) };
+        let answer = reached.map(|(_, status)| status).or_else(own);
+        answers.insert(name, answer);
     }
-    Ok((first, answers, ends))
+    if answers.values().any(Result::is_err)
+        && let Ok(Response::Survey(surveyed)) = client.call(Survey {}).await
+    {
+        for status in &surveyed.nodes {
+            if let Some(answer @ Err(_)) = answers.get_mut(&status.node) {
+                through.insert(status.node.clone(), surveyed.nodes[0].node.clone());
+                *answer = Ok(status.clone());
+            }
+        }
+    }
+    Ok(Asked { first, answers, ends, through })
+}
+
+/// A line that names the nodes which this machine does not reach, although they run.
+fn relayed(through: &BTreeMap<String, String>) -> String {
+    let Some(asker) = through.values().next() else { return String::new() };
+    let nodes = through.keys().map(String::as_str).collect::<Vec<_>>().join(", ");
+    format!("\nnot reached from this machine, and asked through {}: {}\n", escaped(asker), escaped(&nodes))
 }
 
 /// Why the node is not ready: the first reason, or None if it is.

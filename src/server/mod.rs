@@ -24,6 +24,7 @@ mod lines;
 mod main_memory;
 mod meter;
 mod node_gateway;
+mod others;
 mod peers;
 mod ports;
 mod probe;

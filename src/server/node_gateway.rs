@@ -39,6 +39,7 @@ use super::backup::{BackupSource, Backups};
 use super::disk;
 use super::inbox::Queued;
 use super::lines::SharedLines;
+use super::others::Others;
 use super::replicas::GroupHandle;
 use super::reply_table::{RETRY_AFTER_MS, ReplyHandle, ReplyTable};
 use super::roster_task;
@@ -60,6 +61,7 @@ pub(super) struct NodeInfo {
     pub(super) joins: bool,
     pub(super) roster: watch::Receiver<Roster>,
     pub(super) protection: Protection,
+    pub(super) others: Others,
 }
 
 #[derive(Debug)]
@@ -97,6 +99,8 @@ enum Call {
     Batch(Batch),
     /// Lists the keys first, then deletes them.
     DeletePrefix(DeletePrefix),
+    /// Asks the other nodes for their status, and adds it to this one.
+    Survey(Box<NodeStatus>),
 }
 
 impl NodeGateway {
@@ -227,6 +231,11 @@ impl Shared {
         }
     }
 
+    async fn survey(&self, own: NodeStatus) -> Result<Response, Error> {
+        let others = self.node.others.survey(&self.node.identity).await?;
+        Ok(Response::Survey(trine_protocol::cluster::Surveyed { nodes: [own].into_iter().chain(others).collect() }))
+    }
+
     fn backups(&self) -> Result<&Arc<Backups>, Error> {
         self.backups.as_ref().ok_or_else(|| Error::new(ErrorCode::NotReady, "this node makes no backups"))
     }
@@ -274,6 +283,7 @@ impl Gateway for NodeGateway {
             Request::Status(_) => Call::One(Submitted::Answered(Ok(Response::Status(self.status())))),
             Request::Backup(backup) => Call::Backup(GroupId(backup.group), self.shared.submit(backup.into(), options)),
             Request::BackupRead(read) => Call::BackupRead(read),
+            Request::Survey(_) => Call::Survey(Box::new(self.status())),
             // A node with an access file answers at its gate.
             Request::ListRefusals(_) => {
                 let none = RefusalsListed { refusals: Vec::new() };
@@ -296,6 +306,7 @@ impl Gateway for NodeGateway {
                 }
                 Call::BackupRead(read) => Box::pin(Arc::clone(&shared).read_backup(read)).await,
                 Call::Batch(batch) => Box::pin(batch.join(&shared, options.deadline)).await,
+                Call::Survey(own) => Box::pin(shared.survey(*own)).await,
                 Call::DeletePrefix(delete) => Box::pin(shared.delete_prefix(delete, options)).await,
             };
             let took_us = clock::mono_us().saturating_sub(started_us);
@@ -327,7 +338,7 @@ impl Gateway for NodeGateway {
 
     fn status(&self) -> NodeStatus {
         let Shared { node: info, started_us, .. } = &*self.shared;
-        let NodeInfo { identity, joins, roster, protection } = info;
+        let NodeInfo { identity, joins, roster, protection, others } = info;
         let roster = roster.borrow();
         NodeStatus {
             node: identity.node.to_string(),
@@ -335,7 +346,7 @@ impl Gateway for NodeGateway {
             incarnation: identity.incarnation.0,
             version: env!("CARGO_PKG_VERSION").to_owned(),
             uptime_ms: clock::mono_us().saturating_sub(*started_us) / 1_000,
-            nodes: roster_task::addresses(&roster),
+            nodes: others.addresses(&roster, identity),
             groups: self.groups(),
             nodes_version: roster.version,
             outside: roster_task::outside(&roster, identity.node, *joins, identity.incarnation),

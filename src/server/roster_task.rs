@@ -146,6 +146,7 @@ pub(super) fn addresses(roster: &Roster) -> Vec<NodeAddresses> {
         http: listed.http.clone(),
         peer: listed.peer.clone(),
         standing: listed.standing,
+        incarnation: listed.incarnation.map_or(0, |incarnation| incarnation.0),
     };
     roster.nodes.iter().map(entry).collect()
 }

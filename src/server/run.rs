@@ -45,6 +45,7 @@ use super::error::ServeError;
 use super::inbox::Inbox;
 use super::lines::SharedLines;
 use super::node_gateway::{NodeGateway, NodeInfo};
+use super::others::Others;
 use super::peers::{Ends, NodePeers};
 use super::ports::{Connections, Ports, raise_open_files};
 use super::replicas::{self, GroupHandle, SharedResources};
@@ -250,7 +251,11 @@ impl Node {
 
         let protection = Protection::new(config, &ports, &access, &shared.outbox);
         let warning = protection.clone().warn(stages.close_peers.clone());
-        let info = NodeInfo { identity: Arc::clone(&identity), joins, roster: stored_roster.subscribe(), protection };
+        let arrivals = Arrivals::default();
+        stored_roster.borrow().nodes.keys().for_each(|node| arrivals.note(*node, directory.known_peer(*node)));
+        let others = Others::new(arrivals.clone(), shared.outbox.clone());
+        let info =
+            NodeInfo { identity: Arc::clone(&identity), joins, roster: stored_roster.subscribe(), protection, others };
         let ring = Ring::new(config.groups).expect("the number of groups was checked");
         let backups = Some(writers.backups());
         let node = Self {
@@ -273,7 +278,7 @@ impl Node {
         let rooms = node.watch_room(config, inboxes.clone());
         let ends = Ends { fatal: die, restart, accepts_old_copy: config.accept_old_copy };
         let peers = NodePeers::new(config.node, stored_roster.subscribe(), inboxes, rooms, directory, ends);
-        node.accept_peers(ports.peer, peers.clone());
+        node.accept_peers(ports.peer, peers.clone(), arrivals);
         let replica = ReplicaId::of(config.node, incarnation, joins);
         let roster_task = node.roster_task(replica, peers, shared.outbox);
         roster_task.connect(&stored_roster.borrow());
@@ -336,10 +341,11 @@ impl Node {
     }
 
     /// Accepts the connections of other nodes.
-    fn accept_peers(&self, port: TcpListener, peers: NodePeers) {
+    fn accept_peers(&self, port: TcpListener, peers: NodePeers, arrivals: Arrivals) {
         self.peer_tasks.spawn(grow_older(peers.clone(), self.stages.close_peers.clone()));
         let identity = Arc::clone(&self.identity);
-        let arrivals = Arrivals::default();
+        let gateway = self.gateway.clone();
+        let arrivals = arrivals.telling(move || crate::gateway::Gateway::status(&gateway));
         let close = self.stages.close_peers.clone();
         let serve = move |connection| {
             peer::serve(connection, Arc::clone(&identity), peers.clone(), arrivals.clone(), close.clone())

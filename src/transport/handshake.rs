@@ -17,6 +17,7 @@ use crate::metrics::{self, Refused};
 use crate::tls::Proof;
 
 use super::Connection;
+use super::peer::inquiry::is_inquiry;
 
 /// A node's identity in a handshake, and the credentials that it demands.
 #[derive(Clone)]
@@ -54,7 +55,7 @@ impl NodeIdentity {
     /// Checks a hello that arrived on the port for `role`, and makes the answer.
     fn check(&self, hello: &Hello, role: Role) -> Result<Welcome, Error> {
         let welcome = handshake::welcome(hello, self.node.as_str(), self.incarnation.0, self.cluster_id, self.groups)?;
-        if hello.role != role {
+        if hello.role != role && !(role == Role::Peer && is_inquiry(hello)) {
             let message = format!("this port is for the role {role:?}, but the hello has the role {:?}", hello.role);
             return Err(Error::new(ErrorCode::InvalidArgument, message));
         }

@@ -20,6 +20,7 @@
 //! | `locks` | waiters are served in order across nodes and leaders; cycles are refused; so are expired holders, by queue and cache |
 //! | `membership` | nodes are added, removed and replaced under load; one command lets a node without its disk in again; unsafe changes are refused |
 //! | `near` | copies in clients are never stale and end with their lease |
+//! | `one_port` | clients and commands work through one forwarded port, beside another cluster with the same id and names |
 //! | `operations` | compare-and-swap, additions, time to live, the right to fill, several keys at once: from every node |
 //! | `owner` | a dirty line of a dead node is refused, and comes back with the node |
 //! | `python` | a client in another language, written from the protocol's description alone, works |
@@ -49,6 +50,7 @@ mod load;
 mod locks;
 mod membership;
 mod near;
+mod one_port;
 mod operations;
 mod owner;
 mod python;

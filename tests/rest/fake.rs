@@ -77,6 +77,7 @@ impl Fake {
             http: format!("127.0.0.1:{}", 8999 + number),
             peer: String::new(),
             standing: NodeStanding::Voter,
+            incarnation: 0,
         });
         let status = NodeStatus {
             node: "node1".into(),

@@ -24,7 +24,7 @@ import trine.sync
 
 t = trine.connect(deadline=20)
 IDS = Path("program.json")
-WHEN = datetime.datetime(2026, 12, 26, 9, 30, tzinfo=datetime.timezone.utc)
+WHEN = datetime.datetime(2026, 12, 26, 9, 30, tzinfo=datetime.UTC)
 YEARS = 9 * 365 * 86400
 
 

@@ -170,6 +170,7 @@ fn status(inner: &Inner) -> NodeStatus {
             http: String::new(),
             peer: String::new(),
             standing: NodeStanding::Voter,
+            incarnation: 0,
         }],
         groups: (0..GROUPS).map(group).collect(),
         nodes_version: 0,

@@ -40,6 +40,7 @@ class Node:
         self.hellos: list[wire.Hello] = []
         self.pongs: list[int] = []
         self.is_silent = False
+        self.status = wire.NodeStatus("fake", 77, 1, "0", 1, (), ())
         self._writers: list[asyncio.StreamWriter] = []
         self._tasks: list[asyncio.Task[None] | None] = []
 
@@ -74,7 +75,7 @@ class Node:
                         writer.write(pack(wire.GOODBYE, 0, 0, _error(self._refuse)))
                         writer.close()
                         return
-                    writer.write(pack(wire.WELCOME, 0, 0, wire.Welcome(1, "fake", 1, 77, 3, LIMITS)))
+                    writer.write(pack(wire.WELCOME, 0, 0, wire.Welcome(1, self.status.node, self.status.incarnation, 77, 3, LIMITS)))
                 elif kind == wire.PING:
                     writer.write(pack(wire.PONG, identity))
                 elif kind == wire.PONG:
@@ -87,7 +88,7 @@ class Node:
 
     def _reply(self, writer: asyncio.StreamWriter, identity: int, code: int, asked: Asked) -> None:
         if isinstance(asked.message, wire.Status):
-            writer.write(pack(wire.RESPONSE, identity, code, wire.NodeStatus("fake", 77, 1, "0", 1, (), ())))
+            writer.write(pack(wire.RESPONSE, identity, code, self.status))
             return
         self.asked.append(asked)
         if isinstance(asked.message, wire.OpenSession):

@@ -93,6 +93,12 @@ fn is_of_endpoint(failure: &Failure) -> bool {
     }
 }
 
+/// Whether the node answers, but cannot serve now, perhaps because it does not reach the others.
+fn is_cut_off_from_cluster(failure: &Failure) -> bool {
+    use ErrorCode::{BusLeaseLapsed, NoLeader, NotReady};
+    matches!(failure, Failure::Node(Error { code: NoLeader | NotReady | BusLeaseLapsed, .. }))
+}
+
 /// A request and the state of its attempts.
 pub(super) struct Call<'a> {
     shared: &'a Arc<Shared>,
@@ -100,6 +106,8 @@ pub(super) struct Call<'a> {
     group: Option<u32>,
     /// The endpoint of a cache request; otherwise None.
     cache: Option<Arc<Endpoint>>,
+    /// The endpoint that the caller chose for such requests.
+    chosen: &'a Arc<Endpoint>,
     until: Instant,
     sequenced: Option<Sequenced>,
     maybe_done: bool,
@@ -117,7 +125,7 @@ fn waits(request: &Request) -> Duration {
 }
 
 impl<'a> Call<'a> {
-    pub(super) fn new(shared: &'a Arc<Shared>, request: &'a Request, cache: &Arc<Endpoint>) -> Self {
+    pub(super) fn new(shared: &'a Arc<Shared>, request: &'a Request, cache: &'a Arc<Endpoint>) -> Self {
         Self {
             shared,
             request,
@@ -126,6 +134,7 @@ impl<'a> Call<'a> {
                 AnsweredBy::Cache => shared.cache_or_next(cache),
                 _ => cache.clone(),
             }),
+            chosen: cache,
             until: clock::now() + shared.config.deadline + waits(request),
             sequenced: None,
             maybe_done: false,
@@ -180,7 +189,12 @@ impl<'a> Call<'a> {
     }
 
     async fn attempt(&mut self, target: &Arc<Endpoint>) -> Result<Response, Failure> {
-        let connection = self.shared.connection(target, self.until).await.map_err(Failure::NotSent)?;
+        let connection = match self.cache.is_some() && !self.shared.config.cache_any && Arc::ptr_eq(target, self.chosen)
+        {
+            true => self.shared.connection_to_chosen(target, self.until).await,
+            false => self.shared.connection(target, self.until).await,
+        };
+        let connection = connection.map_err(Failure::NotSent)?;
         let header = self.header(&connection).await?;
         connection.call(header, self.request, self.until).await
     }
@@ -229,13 +243,22 @@ impl<'a> Call<'a> {
     fn reroute(&mut self, target: &Arc<Endpoint>, failure: &Failure) -> Duration {
         let routes = &self.shared.routes;
         let endpoints = routes.configured();
+        if is_cut_off_from_cluster(failure) && routes.may_balance(target) {
+            target.retire_connection();
+        }
         if is_of_endpoint(failure) {
             routes.forget(self.group, target);
+            self.shared.refresh_members();
+            // With `cache_any`, a node that is only down must not keep the request from the next endpoint.
+            let moved = routes.moved(target).filter(|moved| !(self.shared.config.cache_any && moved.is_gone()));
+            let moved = moved.filter(|_| Arc::ptr_eq(target, self.chosen));
             match (failure, self.group, &mut self.cache) {
+                (_, _, Some(cache)) if moved.is_some() => *cache = moved.unwrap_or_else(|| target.clone()),
                 (_, _, Some(cache)) if self.shared.config.cache_any => {
                     let place = endpoints.iter().position(|endpoint| Arc::ptr_eq(endpoint, cache));
                     *cache = endpoints[place.map_or(0, |place| (place + 1) % endpoints.len())].clone();
                 }
+                (Failure::NotSent(_), _, Some(cache)) => *cache = self.chosen.clone(),
                 (Failure::Node(error), Some(group), None)
                     if error.code == ErrorCode::NotLeader && !error.hint.is_empty() =>
                 {

@@ -79,19 +79,12 @@ fn is_long(request: &Request) -> bool {
 }
 
 impl Connection {
-    /// Connects and performs the handshake, until `until` at the latest.
+    /// Connects and performs the handshake, until `until` at the latest. Calls `on_push` for each push, in order and before any later
+    /// frame is handled.
     ///
     /// # Errors
     /// The node's own error if it rejects the hello; `Unreachable` if nothing answers; `BadFrame` if the answer is not Trine's.
-    pub(super) async fn open(address: &str, hello: &Hello, tls: Option<&Tls>, until: Instant) -> Result<Self, Error> {
-        Self::open_with(address, hello, tls, until, None).await
-    }
-
-    /// Like [`Connection::open`], and calls `on_push` for each push, in order and before any later frame is handled.
-    ///
-    /// # Errors
-    /// Those of [`Connection::open`].
-    pub(super) async fn open_with(
+    pub(super) async fn open(
         address: &str,
         hello: &Hello,
         tls: Option<&Tls>,

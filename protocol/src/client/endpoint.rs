@@ -4,17 +4,18 @@
 //! of the last attempt at once in the meantime, and can go on to another endpoint.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::sync::Mutex as AsyncMutex;
 use tokio::time::{Instant, timeout_at};
 
+use crate::cluster::NodeAddresses;
 use crate::error::{Error, ErrorCode};
 use crate::handshake::Hello;
 
 use super::backoff::Backoff;
-use super::connection::Connection;
+use super::connection::{Connection, OnPush};
 use super::{Tls, clock};
 
 /// The address of a node and the connection to it.
@@ -25,6 +26,20 @@ pub(super) struct Endpoint {
     failed_at: Mutex<Option<Instant>>,
     /// Whether the last attempt to connect failed.
     is_gone: AtomicBool,
+    behind: Mutex<Behind>,
+}
+
+/// Who is behind the address.
+#[derive(Default)]
+struct Behind {
+    /// For an address that the cluster has advertised: the node that has to answer there.
+    expected: Option<NodeAddresses>,
+    /// The node that was there last.
+    node: Option<String>,
+    /// When the newest connection was opened.
+    opened_at: Option<Instant>,
+    /// Whether a node of another cluster has answered the last attempt.
+    is_foreign: bool,
 }
 
 /// The failures since the last connection.
@@ -36,6 +51,8 @@ struct Failures {
 
 /// How long hints about a leader at this address are ignored after a failure. Perhaps only nodes can reach that address.
 const AVOID_FOR: Duration = Duration::from_secs(30);
+/// How long a connection is kept at least, so that a cluster without a leader does not get a new one with each request.
+const KEPT_FOR: Duration = Duration::from_secs(1);
 
 impl Endpoint {
     pub(super) fn new(address: &str) -> Arc<Self> {
@@ -45,11 +62,76 @@ impl Endpoint {
             connecting: AsyncMutex::default(),
             failed_at: Mutex::default(),
             is_gone: AtomicBool::new(false),
+            behind: Mutex::default(),
         })
     }
 
     pub(super) fn address(&self) -> &str {
         &self.address
+    }
+
+    fn behind(&self) -> MutexGuard<'_, Behind> {
+        self.behind.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The name of the node that was there last.
+    pub(super) fn node(&self) -> Option<String> {
+        self.behind().node.clone()
+    }
+
+    /// Whether a node of another cluster has answered the last attempt.
+    pub(super) fn is_foreign(&self) -> bool {
+        self.behind().is_foreign
+    }
+
+    /// Notes that the cluster advertises this address for a node. With `checks`, no other node is accepted here from now on.
+    pub(super) fn is_advertised_for(&self, listed: &NodeAddresses, checks: bool) {
+        let mut behind = self.behind();
+        behind.node.get_or_insert_with(|| listed.node.clone());
+        behind.expected = checks.then(|| listed.clone());
+    }
+
+    /// Lets the next request open a new connection, which a load balancer may give to another node. Requests in flight keep the old one.
+    pub(super) fn retire_connection(&self) {
+        if self.behind().opened_at.is_some_and(|opened_at| clock::now() >= opened_at + KEPT_FOR) {
+            self.connection.lock().unwrap_or_else(PoisonError::into_inner).take();
+        }
+    }
+
+    /// Opens a connection that nobody else uses.
+    ///
+    /// # Errors
+    /// Those of [`Connection::open`]; `Unreachable` if another node than the expected one answers.
+    pub(super) async fn open(
+        &self,
+        hello: &Hello,
+        tls: Option<&Tls>,
+        until: Instant,
+        on_push: Option<OnPush>,
+    ) -> Result<Connection, Error> {
+        let opened = Connection::open(&self.address, hello, tls, until, on_push).await;
+        let mut behind = self.behind();
+        behind.is_foreign = opened.as_ref().is_err_and(|error| error.code == ErrorCode::WrongCluster);
+        let connection =
+            opened.map_err(|error| if behind.is_foreign { self.of_another_cluster(&error) } else { error })?;
+        let welcome = connection.welcome();
+        if let Some(expected) = behind.expected.as_ref().filter(|listed| !listed.may_have(welcome.incarnation)) {
+            let message =
+                format!("from this machine, {} does not lead to {} of this cluster", self.address, expected.node);
+            return Err(Error::new(ErrorCode::Unreachable, message));
+        }
+        (behind.node, behind.opened_at) = (Some(welcome.node.clone()), Some(clock::now()));
+        Ok(connection)
+    }
+
+    /// A client never changes its cluster: the program would go on with grants and versions that the new one does not know.
+    fn of_another_cluster(&self, refusal: &Error) -> Error {
+        let message = format!(
+            "{} leads to another cluster than this client began with ({}). If the cluster was restored or recovered, \
+             restart the program or connect a new client",
+            self.address, refusal.message
+        );
+        Error::new(ErrorCode::WrongCluster, message)
     }
 
     /// Whether a recent attempt to reach it failed.
@@ -78,7 +160,7 @@ impl Endpoint {
     /// Returns the connection, and opens one if necessary. Only one of several concurrent callers connects.
     ///
     /// # Errors
-    /// Those of [`Connection::open`], or the last of them while the endpoint is not tried again.
+    /// Those of [`Endpoint::open`], or the last of them while the endpoint is not tried again.
     pub(super) async fn connection(
         &self,
         hello: &Hello,
@@ -99,7 +181,7 @@ impl Endpoint {
         {
             return Err(error.clone());
         }
-        match Connection::open(&self.address, hello, tls, until).await {
+        match self.open(hello, tls, until, None).await {
             Ok(connection) => {
                 *failures = Failures::default();
                 self.is_gone.store(false, Ordering::Relaxed);

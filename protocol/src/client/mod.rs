@@ -23,7 +23,9 @@
 //!   queue or lock command with an unknown outcome is only repeated with `session`, under the same session and number. The
 //!   picture in the `call` module has the details.
 //! - A cache request goes to one endpoint: the first in the list, or the one given to [`Client::at`]. It goes to another one
-//!   only with `cache_any`.
+//!   only with `cache_any`, or if that node has moved.
+//! - A client stays with the cluster that it first connected to. If its endpoints lead to another one, as after a restore, calls fail
+//!   with `WrongCluster`.
 //!
 //! # Caveats
 //! - A connection runs on the runtime that opened it, and so do the deadlines of its calls. If nobody drives that runtime, they wait.

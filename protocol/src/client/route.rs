@@ -7,6 +7,17 @@
 //!
 //! The client learns the leaders from a node's status when it connects, and from the hints of `NotLeader`. It forgets a leader
 //! that turns out to be wrong and then asks again, at most once a second.
+//!
+//! # Advertised addresses
+//! The configured endpoints say which cluster is meant. The addresses in a status only save a hop, and may lead elsewhere from this
+//! machine: behind a forwarded port, `127.0.0.1:4101` is a node of the client's own. So the node that gave the status is reached as before,
+//! and every other one has to show the incarnation that the status lists.
+//!
+//! Nodes may move. While no configured endpoint answers, another node stands in, and a cache request follows its node to the new address.
+//!
+//! # Caveats
+//! - Nodes before 0.2.0 list no incarnations. With them, only the cluster id tells the nodes of two clusters apart.
+//! - A client that has not learnt one new address before the last old one is gone cannot follow.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -21,7 +32,7 @@ use crate::command::{AnsweredBy, Request};
 use super::clock;
 use super::endpoint::Endpoint;
 
-/// Maximum number of addresses learnt from hints. Further hints are ignored.
+/// Maximum number of addresses learnt from the cluster and in use. Further ones are ignored.
 const LEARNT_ENDPOINTS_MAX: usize = 64;
 /// Shortest time between two requests for the leaders.
 const REFRESH: Duration = Duration::from_secs(1);
@@ -31,8 +42,21 @@ pub(super) struct Routes {
     configured: Vec<Arc<Endpoint>>,
     learnt: Mutex<BTreeMap<String, Arc<Endpoint>>>,
     leaders: Mutex<BTreeMap<u32, Arc<Endpoint>>>,
+    /// The nodes of the newest status, by their names.
+    members: Mutex<BTreeMap<String, Member>>,
     preferred: AtomicUsize,
+    /// The member that is asked while every configured endpoint is gone.
+    stand_in: Mutex<Option<Arc<Endpoint>>>,
+    /// Counts the choices of a stand-in, so that the members take turns.
+    turns: AtomicUsize,
     refreshed: Mutex<Option<Instant>>,
+}
+
+/// A node of the cluster.
+struct Member {
+    advertised: String,
+    /// The way to it.
+    endpoint: Arc<Endpoint>,
 }
 
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -55,7 +79,10 @@ impl Routes {
             configured: addresses.iter().map(|address| Endpoint::new(address)).collect(),
             learnt: Mutex::default(),
             leaders: Mutex::default(),
+            members: Mutex::default(),
             preferred: AtomicUsize::new(0),
+            stand_in: Mutex::default(),
+            turns: AtomicUsize::new(0),
             refreshed: Mutex::default(),
         }
     }
@@ -63,6 +90,30 @@ impl Routes {
     /// The endpoints in the configuration.
     pub(super) fn configured(&self) -> &[Arc<Endpoint>] {
         &self.configured
+    }
+
+    /// Whether the program has named this endpoint.
+    pub(super) fn is_configured(&self, endpoint: &Endpoint) -> bool {
+        self.configured.iter().any(|configured| configured.address() == endpoint.address())
+    }
+
+    /// Whether a configured endpoint is no node's own address, and so may be that of a load balancer.
+    pub(super) fn may_balance(&self, endpoint: &Endpoint) -> bool {
+        let members = locked(&self.members);
+        let is_advertised = members.values().any(|member| member.advertised == endpoint.address());
+        !members.is_empty() && !is_advertised && self.is_configured(endpoint)
+    }
+
+    /// The number of nodes in the newest status.
+    pub(super) fn members(&self) -> usize {
+        locked(&self.members).len()
+    }
+
+    /// Where the node of an endpoint that is gone is listed now, if that is elsewhere.
+    pub(super) fn moved(&self, endpoint: &Arc<Endpoint>) -> Option<Arc<Endpoint>> {
+        let node = endpoint.is_gone().then(|| endpoint.node())??;
+        let now = locked(&self.members).get(&node)?.endpoint.clone();
+        (!Arc::ptr_eq(&now, endpoint)).then_some(now)
     }
 
     /// The endpoint with this address, configured or learnt. None if the maximum number has been learnt.
@@ -75,6 +126,9 @@ impl Routes {
             return Some(endpoint.clone());
         }
         if learnt.len() >= LEARNT_ENDPOINTS_MAX {
+            learnt.retain(|_, endpoint| Arc::strong_count(endpoint) > 1);
+        }
+        if learnt.len() >= LEARNT_ENDPOINTS_MAX {
             return None;
         }
         Some(learnt.entry(address.into()).or_insert_with(|| Endpoint::new(address)).clone())
@@ -82,7 +136,9 @@ impl Routes {
 
     /// The endpoint that worked last.
     pub(super) fn preferred(&self) -> Arc<Endpoint> {
-        self.configured[self.preferred.load(Ordering::Relaxed) % self.configured.len()].clone()
+        let configured = &self.configured[self.preferred.load(Ordering::Relaxed) % self.configured.len()];
+        let stand_in = configured.is_gone().then(|| locked(&self.stand_in).clone()).flatten();
+        stand_in.unwrap_or_else(|| configured.clone())
     }
 
     /// The leader of a group, or the endpoint that worked last.
@@ -105,32 +161,56 @@ impl Routes {
             let next = (preferred + 1) % self.configured.len();
             let _ = self.preferred.compare_exchange(preferred, next, Ordering::Relaxed, Ordering::Relaxed);
         }
+        let mut stand_in = locked(&self.stand_in);
+        // After a stand-in, the configured endpoints get their turn again.
+        if stand_in.as_ref().is_some_and(|stand_in| Arc::ptr_eq(stand_in, failed)) {
+            *stand_in = None;
+        } else if stand_in.is_none() && self.is_configured(failed) && self.configured.iter().all(|it| it.is_gone()) {
+            *stand_in = self.next_stand_in();
+        }
     }
 
-    /// Records the leader of a group.
+    fn next_stand_in(&self) -> Option<Arc<Endpoint>> {
+        let members = locked(&self.members);
+        let others = members.values().map(|member| &member.endpoint).filter(|other| !self.is_configured(other));
+        let hopeful: Vec<_> = others.filter(|other| !(other.is_gone() && other.failed_recently())).collect();
+        let place = self.turns.fetch_add(1, Ordering::Relaxed).checked_rem(hopeful.len())?;
+        Some(hopeful[place].clone())
+    }
+
+    /// Records the leader of a group, by its advertised address.
     pub(super) fn learn(&self, group: u32, address: &str) {
-        if let Some(endpoint) = self.endpoint(address) {
+        let listed = locked(&self.members).values().find(|it| it.advertised == address).map(|it| it.endpoint.clone());
+        if let Some(endpoint) = listed.or_else(|| self.endpoint(address)) {
             locked(&self.leaders).insert(group, endpoint);
         }
     }
 
-    /// Records the leaders of all groups without a known one.
-    pub(super) fn learn_all(&self, status: &NodeStatus) {
+    /// Records the nodes in the status that `asked` gave, and the leaders of all groups without a known one.
+    pub(super) fn learn_all(&self, status: &NodeStatus, asked: &Arc<Endpoint>) {
+        let mut members = BTreeMap::new();
+        for listed in &status.nodes {
+            let Some(advertised) = self.endpoint(&listed.client) else { continue };
+            advertised.is_advertised_for(listed, !self.is_configured(&advertised));
+            let endpoint = if listed.node == status.node { asked.clone() } else { advertised };
+            members.insert(listed.node.clone(), Member { advertised: listed.client.clone(), endpoint });
+        }
         for group in &status.groups {
-            let leader = group.leader.as_ref().and_then(|leader| status.nodes.iter().find(|node| node.node == *leader));
-            let endpoint = leader.and_then(|node| self.endpoint(&node.client));
-            if let Some(endpoint) = endpoint.filter(|endpoint| !endpoint.failed_recently()) {
-                locked(&self.leaders).entry(group.group).or_insert(endpoint);
+            let leader = group.leader.as_ref().and_then(|leader| members.get(leader));
+            if let Some(leader) = leader.filter(|leader| !leader.endpoint.failed_recently()) {
+                locked(&self.leaders).entry(group.group).or_insert_with(|| leader.endpoint.clone());
             }
         }
+        *locked(&self.members) = members;
     }
 
     /// Whether to ask a node for the leaders now: the group's is unknown, and nobody has asked for a second.
     pub(super) fn wants_refresh(&self, group: Option<u32>) -> bool {
-        let Some(group) = group else { return false };
-        if locked(&self.leaders).contains_key(&group) {
-            return false;
-        }
+        group.is_some_and(|group| !locked(&self.leaders).contains_key(&group)) && self.may_refresh()
+    }
+
+    /// Whether nobody has asked for a status for a second. If so, the caller does.
+    pub(super) fn may_refresh(&self) -> bool {
         let now = clock::now();
         let mut refreshed = locked(&self.refreshed);
         match *refreshed {

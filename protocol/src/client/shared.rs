@@ -27,6 +27,9 @@ const KEEP_ALIVES_PER_TIMEOUT: u32 = 3;
 /// session that waited for it would not survive the loss of two in a row.
 const ATTEMPTS_PER_KEEP_ALIVE: u32 = 8;
 
+/// Time between two looks at the list of nodes, by which even an idle client follows nodes that move one after the other.
+const FOLLOW_EVERY: Duration = Duration::from_secs(5);
+
 /// A client, without its choice of a cache.
 pub(super) struct Shared {
     pub(super) config: ClientConfig,
@@ -76,8 +79,32 @@ impl Shared {
         Hello { cluster_id, ..Hello::client(&self.config.name, self.config.credentials.clone()) }
     }
 
-    /// Returns the connection to an endpoint, and opens one if necessary.
+    /// Returns the connection to an endpoint for a request that another one can take as well. Only the configured endpoints can refuse the
+    /// client for good: one address may lead to another cluster or to another program, and the next one to the right node.
     pub(super) async fn connection(&self, endpoint: &Endpoint, until: Instant) -> Result<Arc<Connection>, Error> {
+        if let Some(connection) = endpoint.open_connection().filter(|_| self.cluster.get().is_some()) {
+            return Ok(connection);
+        }
+        let is_configured = self.routes.is_configured(endpoint);
+        // An advertised address may swallow packets, and has to leave time for the configured ones.
+        let until = if is_configured { until } else { until - until.saturating_duration_since(clock::now()) / 2 };
+        self.connection_to_chosen(endpoint, until).await.map_err(|error| {
+            let has_others = || !self.routes.configured().iter().all(|other| other.is_foreign());
+            match error.code {
+                ErrorCode::WrongCluster if self.cluster.get().is_some() && has_others() => {}
+                code if code.outcome() == Outcome::Refused && !is_configured => {}
+                _ => return error,
+            }
+            Error { code: ErrorCode::Unreachable, ..error }
+        })
+    }
+
+    /// Returns the connection to an endpoint, and opens one if necessary.
+    pub(super) async fn connection_to_chosen(
+        &self,
+        endpoint: &Endpoint,
+        until: Instant,
+    ) -> Result<Arc<Connection>, Error> {
         let connection = match endpoint.open_connection() {
             Some(connection) => connection,
             None => Box::pin(async { endpoint.connection(&self.hello(), self.tls.as_ref(), until).await }).await?,
@@ -89,13 +116,14 @@ impl Shared {
         Ok(connection)
     }
 
-    /// The endpoint for a cache request: the chosen one, or with `cache_any` another while the chosen one is gone. Then the attempts to
-    /// reach that again go on in the background.
+    /// The endpoint for a cache request: the chosen one or, while that is gone, the new address of its node, or with `cache_any` another.
+    /// Then the attempts to reach the chosen one again go on in the background.
     pub(super) fn cache_or_next(self: &Arc<Self>, chosen: &Arc<Endpoint>) -> Arc<Endpoint> {
-        let mut configured = self.routes.configured().iter();
-        let Some(other) =
-            configured.find(|other| !other.is_gone()).filter(|_| self.config.cache_any && chosen.is_gone())
-        else {
+        if !chosen.is_gone() {
+            return chosen.clone();
+        }
+        let any = self.routes.configured().iter().filter(|_| self.config.cache_any).cloned();
+        let Some(other) = self.routes.moved(chosen).into_iter().chain(any).find(|other| !other.is_gone()) else {
             return chosen.clone();
         };
         if chosen.wants_attempt() {
@@ -103,7 +131,7 @@ impl Shared {
             let until = clock::now() + self.config.deadline;
             tokio::spawn(async move { shared.connection(&chosen, until).await.map(drop) });
         }
-        other.clone()
+        other
     }
 
     /// Connects to the first endpoint that accepts the client, and asks for the leaders.
@@ -115,7 +143,10 @@ impl Shared {
             for endpoint in self.routes.configured() {
                 match self.connection(endpoint, until).await {
                     Ok(connection) => {
-                        self.ask_for_leaders(&connection, until).await;
+                        self.ask_for_leaders(endpoint, &connection, until).await;
+                        if self.config.retry && self.routes.members() > 0 {
+                            tokio::spawn(follow(Arc::downgrade(self)));
+                        }
                         return Ok(());
                     }
                     Err(error) => {
@@ -136,28 +167,51 @@ impl Shared {
         }
     }
 
-    async fn ask_for_leaders(&self, connection: &Connection, until: Instant) {
+    /// Returns whether the node has answered. Without the leaders, requests take one more hop: any node forwards them.
+    async fn ask_for_leaders(&self, endpoint: &Arc<Endpoint>, connection: &Connection, until: Instant) -> bool {
         let answer = connection.call(RequestHeader::default(), &Status {}.into(), until).await;
-        // Without the leaders, requests take one more hop: any node forwards them.
-        if let Ok(Response::Status(status)) = answer {
-            self.routes.learn_all(&status);
+        let Ok(Response::Status(status)) = answer else { return false };
+        self.routes.learn_all(&status, endpoint);
+        true
+    }
+
+    /// Asks for the nodes and leaders. With `retry`, it goes on to other nodes until one answers.
+    async fn refresh(&self) {
+        let until = clock::now() + self.config.deadline;
+        for _ in 0..self.routes.configured().len() + 2 * self.routes.members() {
+            let endpoint = self.routes.preferred();
+            let answered = match self.connection(&endpoint, until).await {
+                Ok(connection) => self.ask_for_leaders(&endpoint, &connection, until).await,
+                Err(_) => false,
+            };
+            if answered || !self.config.retry || clock::now() >= until {
+                return;
+            }
+            self.routes.forget(None, &endpoint);
         }
+    }
+
+    fn refresh_in_background(self: &Arc<Self>) {
+        let weak = Arc::downgrade(self);
+        tokio::spawn(async move {
+            if let Some(shared) = weak.upgrade() {
+                shared.refresh().await;
+            }
+        });
     }
 
     /// Asks for the leaders in the background if that of the group is unknown, at most once a second.
     pub(super) fn refresh_leaders(self: &Arc<Self>, group: Option<u32>) {
-        if !self.routes.wants_refresh(group) {
-            return;
+        if self.routes.wants_refresh(group) {
+            self.refresh_in_background();
         }
-        let weak = Arc::downgrade(self);
-        let deadline = self.config.deadline;
-        tokio::spawn(async move {
-            let Some(shared) = weak.upgrade() else { return };
-            let until = clock::now() + deadline;
-            if let Ok(connection) = shared.connection(&shared.routes.preferred(), until).await {
-                shared.ask_for_leaders(&connection, until).await;
-            }
-        });
+    }
+
+    /// Asks in the background where the nodes are, at most once a second.
+    pub(super) fn refresh_members(self: &Arc<Self>) {
+        if self.routes.members() > 1 && self.routes.may_refresh() {
+            self.refresh_in_background();
+        }
     }
 
     /// Returns the session for a group's commands of this purpose, and opens one over this connection if necessary.
@@ -193,6 +247,15 @@ impl Shared {
             Err(Failure::Node(error)) if error.code.outcome() != Outcome::Unknown => Err(Failure::Node(error)),
             Err(failure) => Err(unreachable(format!("no session in group {group}: {}", failure.into_error()))),
         }
+    }
+}
+
+/// Keeps the list of nodes up to date until the client is dropped.
+async fn follow(shared: Weak<Shared>) {
+    loop {
+        tokio::time::sleep(FOLLOW_EVERY).await;
+        let Some(shared) = shared.upgrade() else { return };
+        shared.refresh_members();
     }
 }
 

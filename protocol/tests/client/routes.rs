@@ -144,3 +144,68 @@ async fn nodes_that_each_name_the_other_do_not_spin() {
     };
     assert_eq!(error.code, ErrorCode::NotLeader);
 }
+
+#[tokio::test]
+async fn a_stranger_at_an_advertised_address_gets_no_request() {
+    let refusals = [ErrorCode::WrongCluster, ErrorCode::Unauthenticated].map(|code| Some(Error::new(code, "no")));
+    for refusal in [None].into_iter().chain(refusals) {
+        // The asked node is told apart without an incarnation, which older nodes do not list.
+        for (name, incarnation) in [("node1", 0), ("node2", 2)] {
+            let stranger = Server::start(Manner { is: (name, 9), refusal: refusal.clone(), ..Manner::default() }).await;
+            let (leader, lists) = (Some(stranger.address.clone()), vec![(name, stranger.address.clone(), incarnation)]);
+            let mut far = Server::start(Manner { leader, lists, ..Manner::default() }).await;
+            let client = Client::connect(config(&[&far])).await.unwrap();
+            let (result, ()) = tokio::join!(client.enqueue("q", "1"), async { far.next().await.answer(enqueued(1)) });
+            assert_eq!((result.unwrap().id, stranger.sessions()), (1, 0));
+        }
+    }
+}
+
+#[tokio::test]
+async fn queue_and_cache_follow_a_node_that_moves() {
+    let mut new = Server::start(Manner::default()).await;
+    let lists = vec![("node1", new.address.clone(), 1), ("node2", "127.0.0.1:2".into(), 2)];
+    let other = Manner { is: ("node2", 2), leader: Some(new.address.clone()), lists, ..Manner::default() };
+    let mut other = Server::start(other).await;
+    let lists = vec![("node1", "127.0.0.1:1".into(), 1), ("node2", other.address.clone(), 2)];
+    let old = Server::start(Manner { lists, ..Manner::default() }).await;
+    let client = Client::connect(config(&[&old])).await.unwrap();
+    old.stop().await;
+    let (result, ()) = tokio::join!(client.get("k"), async { new.next().await.answer(got()) });
+    result.unwrap();
+    let (result, ()) = tokio::join!(client.enqueue("q", "1"), async { new.next().await.answer(enqueued(1)) });
+    assert_eq!(result.unwrap().id, 1);
+    assert!(other.is_idle());
+}
+
+#[tokio::test]
+async fn a_load_balancer_gets_a_new_connection_if_its_node_has_no_leader() {
+    let lists = vec![("node1", "127.0.0.1:1".into(), 1)];
+    let mut balancer = Server::start(Manner { lists, ..Manner::default() }).await;
+    let client = Client::connect(config(&[&balancer])).await.unwrap();
+    let (result, ()) = tokio::join!(client.enqueue("q", "1"), async {
+        loop {
+            match balancer.next().await {
+                first if first.connection == 0 => first.fail(ErrorCode::NoLeader),
+                second => return second.answer(enqueued(1)),
+            }
+        }
+    });
+    assert_eq!(result.unwrap().id, 1);
+}
+
+#[tokio::test]
+async fn another_cluster_is_gone_round_and_behind_all_endpoints_it_is_refused_with_the_way_out() {
+    let first = Server::start(Manner::default()).await;
+    let mut second = Server::start(Manner::default()).await;
+    let client = Client::connect(config(&[&first, &second])).await.unwrap();
+    let restored = Manner { cluster_id: 0xc2, ..Manner::default() };
+    let _first = Server::start_at(&first.stop().await, restored.clone()).await;
+    let (result, ()) = tokio::join!(client.enqueue("q", "1"), async { second.next().await.answer(enqueued(1)) });
+    assert_eq!(result.unwrap().id, 1);
+    let _second = Server::start_at(&second.stop().await, restored).await;
+    for error in [client.inspect("lock").await.unwrap_err(), client.get("k").await.unwrap_err()] {
+        assert_eq!(error.code, ErrorCode::WrongCluster, "{error}");
+        assert!(error.message.contains("restored or recovered, restart the program"), "{error}");
+    }
+}

@@ -34,6 +34,11 @@ pub(crate) struct Manner {
     pub(crate) silent: bool,
     /// The client address that the status names as the leader of every group.
     pub(crate) leader: Option<String>,
+    /// The name and the incarnation of the node.
+    pub(crate) is: (&'static str, u64),
+    pub(crate) cluster_id: u64,
+    /// More nodes for the status, each with its name, client address and incarnation.
+    pub(crate) lists: Vec<(&'static str, String, u64)>,
     /// If set, the node answers `OpenSession` itself, with this timeout.
     pub(crate) session_timeout_ms: Option<u32>,
 }
@@ -46,6 +51,9 @@ impl Default for Manner {
             refusal: None,
             silent: false,
             leader: None,
+            is: ("node1", 1),
+            cluster_id: CLUSTER_ID,
+            lists: Vec::new(),
             session_timeout_ms: Some(60_000),
         }
     }
@@ -252,7 +260,7 @@ fn receive(frame: Frame, connection: u32, inner: &Inner, line: &Line) {
 
 fn greet(frame: &Frame, inner: &Inner) -> Frame {
     let hello = Hello::from_frame(frame).expect("a good hello");
-    let made = welcome(&hello, "node1", 1, CLUSTER_ID, inner.manner.groups);
+    let made = welcome(&hello, inner.manner.is.0, inner.manner.is.1, inner.manner.cluster_id, inner.manner.groups);
     inner.hellos.lock().unwrap().push(hello);
     if let Some(refusal) = &inner.manner.refusal {
         return Frame::goodbye(refusal);
@@ -267,14 +275,19 @@ fn greet(frame: &Frame, inner: &Inner) -> Frame {
 }
 
 fn status(inner: &Inner) -> NodeStatus {
-    let leader = inner.manner.leader.as_ref().map(|_| "node2".to_string());
-    let addresses = |client: &String| NodeAddresses {
-        node: "node2".into(),
-        client: client.clone(),
+    let Manner { is, lists, .. } = &inner.manner;
+    let unlisted = inner.manner.leader.iter().filter(|leader| lists.iter().all(|(_, client, _)| client != *leader));
+    let listed = lists.iter().cloned().chain(unlisted.map(|client| ("node2", client.clone(), 0)));
+    let addresses = |(node, client, incarnation): (&str, String, u64)| NodeAddresses {
+        node: node.into(),
+        client,
         http: String::new(),
         peer: String::new(),
         standing: NodeStanding::Voter,
+        incarnation,
     };
+    let nodes: Vec<_> = listed.map(addresses).collect();
+    let leader = nodes.iter().find(|it| Some(&it.client) == inner.manner.leader.as_ref()).map(|it| it.node.clone());
     let group = |group| GroupStatus {
         group,
         role: Role::Follower,
@@ -293,12 +306,12 @@ fn status(inner: &Inner) -> NodeStatus {
         full: String::new(),
     };
     NodeStatus {
-        node: "node1".into(),
-        cluster_id: CLUSTER_ID,
-        incarnation: 1,
+        node: is.0.into(),
+        cluster_id: inner.manner.cluster_id,
+        incarnation: is.1,
         version: "0".into(),
         uptime_ms: 1,
-        nodes: inner.manner.leader.iter().map(addresses).collect(),
+        nodes,
         groups: (0..inner.manner.groups).map(group).collect(),
         nodes_version: 0,
         outside: String::new(),

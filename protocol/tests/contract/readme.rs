@@ -253,6 +253,7 @@ fn every_struct_and_enum_is_described_as_it_is() {
     }
     fields! {
         RequestHeader Hello Welcome Limits Error
+        cluster::Survey cluster::Surveyed
         cluster::Status cluster::NodeStatus cluster::Security cluster::NodeAddresses cluster::GroupStatus cluster::OpenSession
         cluster::SessionOpened cluster::KeepAlive cluster::Kept cluster::Reshape cluster::Reshaped cluster::NewNode
         cluster::Transfer cluster::Transferring cluster::Backup cluster::BackupBegun cluster::BackupRead cluster::BackupPart

@@ -153,6 +153,7 @@ fn requests() -> Vec<(String, RequestHeader, Request)> {
     let list: Vec<(&str, RequestHeader, Request)> = vec![
         ("status", none, Status {}.into()),
         ("open session", cache, OpenSession { group: 2, timeout_ms: 0 }.into()),
+        ("survey", cache, trine_protocol::cluster::Survey {}.into()),
         ("keep alive", HEADER, KeepAlive { group: 2 }.into()),
         ("transfer", cache, Transfer { group: 2, node: text("node3") }.into()),
         ("backup", cache, Backup { group: 2 }.into()),
@@ -284,6 +285,7 @@ fn responses() -> Vec<(String, Response)> {
         ("answer to backup read", Response::BackupRead(BackupPart { bytes: part, stands: None })),
         ("answer to backup read, the last", Response::BackupRead(BackupPart { bytes: Bytes::new(), stands })),
         ("answer to list refusals", Response::ListRefusals(RefusalsListed { refusals: vec![refusal] })),
+        ("answer to survey", Response::Survey(trine_protocol::cluster::Surveyed { nodes: vec![status()] })),
         ("answer to inspect", Response::Inspect(Inspected { client: "c1".into(), token: 99 })),
         ("answer to inspect, not held", Response::Inspect(Inspected { client: String::new(), token: 0 })),
         ("answer to enqueue", Response::Enqueue(queue_samples::enqueued())),
@@ -365,6 +367,7 @@ fn new_node() -> NewNode {
 
 fn status() -> NodeStatus {
     let node = |number: u16| NodeAddresses {
+        incarnation: number.into(),
         node: format!("node{number}"),
         client: format!("127.0.0.1:{}", 4100 + number),
         http: format!("127.0.0.1:{}", 8999 + number),

@@ -47,6 +47,7 @@ fn bench() -> Bench {
         joins: false,
         roster: watch::channel(Roster::default()).1,
         protection: Protection::default(),
+        others: Others::new(crate::transport::peer::Arrivals::default(), crate::transport::Outbox::default()),
     };
     let gateway =
         NodeGateway::new(node, ring.clone(), groups, Arc::clone(&lines), Arc::clone(&replies), Arc::default(), None);

@@ -16,6 +16,7 @@ use tokio::time::interval;
 use tokio_util::sync::CancellationToken;
 use trine_core::ids::{Incarnation, NodeId};
 use trine_protocol::build::{Build, Life};
+use trine_protocol::cluster::NodeStatus;
 use trine_protocol::frame::{Frame, Kind};
 use trine_protocol::handshake::{Hello, Role, Welcome};
 use trine_protocol::{Error, ErrorCode};
@@ -27,6 +28,7 @@ use crate::transport::handshake::perform_handshake;
 use crate::transport::listener::until_lost;
 use crate::transport::{Connection, NodeIdentity, Seat};
 
+use super::inquiry::{OwnStatus, is_inquiry};
 use super::{Age, PeerHandler, batch};
 
 /// Silence after which a sending peer counts as gone. A peer pings every second.
@@ -36,10 +38,14 @@ const SILENCE_MAX: Duration = Duration::from_secs(10);
 #[derive(Clone, Debug, Default)]
 pub struct Arrivals {
     by_node: Arc<Mutex<BTreeMap<NodeId, Arrival>>>,
+    /// The answer to inquiries; without it they get none.
+    status: Option<OwnStatus>,
 }
 
 #[derive(Debug, Default)]
 struct Arrival {
+    /// The one with which the node was admitted last.
+    incarnation: Option<Incarnation>,
     /// Cancelled when a newer connection of the node arrives.
     replaced: CancellationToken,
     /// Held by the connection that is being read.
@@ -47,6 +53,21 @@ struct Arrival {
 }
 
 impl Arrivals {
+    /// The same peers, on a port that answers inquiries with this status.
+    pub(crate) fn telling(self, status: impl Fn() -> NodeStatus + Send + Sync + 'static) -> Self {
+        Self { status: Some(OwnStatus(Arc::new(status))), ..self }
+    }
+
+    /// Notes the incarnation with which a node was admitted.
+    pub(crate) fn note(&self, node: NodeId, incarnation: Option<Incarnation>) {
+        self.by_node.lock().unwrap_or_else(PoisonError::into_inner).entry(node).or_default().incarnation = incarnation;
+    }
+
+    /// The incarnation with which a node was admitted last.
+    pub(crate) fn incarnation_of(&self, node: NodeId) -> Option<Incarnation> {
+        self.by_node.lock().unwrap_or_else(PoisonError::into_inner).get(&node)?.incarnation
+    }
+
     /// Ends the older connection of a node. The newer one holds the lock while it is read, and ends with its token.
     fn replace(&self, node: NodeId) -> (CancellationToken, Arc<tokio::sync::Mutex<()>>) {
         let mut by_node = self.by_node.lock().unwrap_or_else(PoisonError::into_inner);
@@ -71,6 +92,9 @@ pub async fn serve<H, S>(
     let mut seat = connection.take_seat();
     let lost = seat.as_ref().map(Seat::lost).unwrap_or_default();
     let admit = async |hello: &Hello, frame: &Frame, welcome: Welcome| {
+        if is_inquiry(hello) {
+            return Ok(welcome.to_frame());
+        }
         let node = name_of(hello)?;
         let incarnation = Incarnation(hello.incarnation);
         handler.admit(node, incarnation).await?;
@@ -80,8 +104,15 @@ pub async fn serve<H, S>(
         Ok(identity.build.clone().welcome_with_lives(welcome, handler.lives()))
     };
     let shaken = until_lost(perform_handshake(connection, &identity, Role::Peer, admit), lost).await;
-    let Some((connection, hello)) = shaken else { return };
+    let Some((mut connection, hello)) = shaken else { return };
+    if is_inquiry(&hello) {
+        if arrivals.status.is_some_and(|status| connection.put_frame(&status.frame()).is_ok()) {
+            drop(tokio::time::timeout(SILENCE_MAX, connection.flush()).await);
+        }
+        return;
+    }
     let Ok(node) = name_of(&hello) else { return };
+    arrivals.note(node, Some(Incarnation(hello.incarnation)));
     let (replaced, reading) = arrivals.replace(node);
     let _reading = reading.lock().await;
     tracing::info!(peer = %node, "peer connected");

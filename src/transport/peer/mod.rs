@@ -14,6 +14,7 @@
 
 pub mod batch;
 mod incoming;
+pub(super) mod inquiry;
 mod outgoing;
 
 use std::future::Future;

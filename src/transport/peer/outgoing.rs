@@ -129,6 +129,17 @@ impl Outbox {
         senders
     }
 
+    /// For each peer, a future that asks it for its status.
+    pub(crate) fn inquire<'a>(
+        &self,
+        own: &'a NodeIdentity,
+    ) -> Vec<impl Future<Output = Option<trine_protocol::cluster::NodeStatus>> + use<'a>> {
+        let queues = self.queues.read().unwrap_or_else(PoisonError::into_inner);
+        // The secret goes without TLS only to a peer that has such a connection anyway.
+        let way = |queue: &PeerQueue| (self.dialer.clone(), !queue.is_plain.load(Ordering::Relaxed));
+        queues.iter().map(|(node, queue)| super::inquiry::ask(way(queue), *node, queue.address.clone(), own)).collect()
+    }
+
     /// The number of peers that are connected without TLS.
     pub(crate) fn plain_peers(&self) -> usize {
         let queues = self.queues.read().unwrap_or_else(PoisonError::into_inner);

@@ -25,6 +25,7 @@ from . import wire
 from .clock import lease_time
 from .connection import GRACE_S, Connection, Failure, Request
 from .errors import (
+    BusLeaseLapsed,
     DeadlineExceeded,
     Forbidden,
     InvalidArgument,
@@ -125,6 +126,8 @@ class Call:
         # A request that stays at its node needs no group, and hashing a new key takes longer than the rest of the call.
         if self.cache is None:
             self.group = group_of(ring, self.request)
+        elif self.cache.is_gone:
+            self.cache = self.client.routes.for_cache(self.cache)
         self.until = time.monotonic() + within_s
         try:
             while True:
@@ -210,11 +213,21 @@ class Call:
     def reroute(self, target: Endpoint, failure: Failure) -> float:
         """Chooses the endpoint of the next attempt. Returns how long to wait before it, which is zero for one not yet tried in this round."""
         routes, error = self.client.routes, failure.error
+        if isinstance(error, (NoLeader, NotReady, BusLeaseLapsed)):
+            routes.retire(target)
         if is_of_endpoint(failure):
             routes.forget(self.group, target)
+            self.client.refresh_members()
             if self.cache:
-                if self.client.settings.cache_any:
+                cache_any = self.client.settings.cache_any
+                moved = routes.moved(target) if target is self.client.cache else None
+                # With `cache_any`, a node that is only down must not keep the request from the next endpoint.
+                if moved and not (cache_any and moved.is_gone):
+                    self.cache = moved
+                elif cache_any:
                     self.cache = routes.after(self.cache)
+                elif failure.how == "not sent":
+                    self.cache = self.client.cache
             elif isinstance(error, NotLeader) and error.hint and self.group is not None:
                 routes.learn(self.group, error.hint)
         if self.target() is not target and self.hops < len(routes.configured):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
+import weakref
 from collections.abc import Callable, Coroutine
 from typing import Any, NamedTuple, Protocol, TypeVar
 
@@ -14,13 +15,15 @@ from .connection import Connection, Failure, Request
 from .errors import Refused, SessionExpired, TrineError, Unknown, Unreachable
 from .near.link import Link, Linker
 from .placement import Ring
-from .routes import Backoff, Routes
+from .routes import Backoff, Endpoint, Routes
 from .session import Session
 from .tls import Tls
 
 A = TypeVar("A")
 
 FOREVER_S = 10 * 365 * 86_400.0
+# Time between two looks at the list of nodes, by which even an idle client follows nodes that move one after the other.
+FOLLOW_S = 5.0
 
 
 class Settings(NamedTuple):
@@ -68,7 +71,8 @@ class Client:
         self.cluster_id = 0
         self.routes = Routes(settings.endpoints, self._open)
         self.cache = self.routes.configured[0]
-        self._linker = Linker(lambda: self._open(self.cache.address, self.deadline_s), settings.near_bytes)
+        self._linker = Linker(lambda: self.routes.open(self.routes.for_cache(self.cache).address, self.deadline_s), settings.near_bytes)
+        self._following: asyncio.TimerHandle | None = None
         self._starting = asyncio.Lock()
         self.sessions: dict[tuple[int, bool], Session] = {}
         self._opening: dict[tuple[int, bool], asyncio.Lock] = {}
@@ -96,7 +100,7 @@ class Client:
                 errors = []
                 for endpoint in self.routes.configured:
                     try:
-                        await self._learn(await endpoint.connection(self.deadline_s))
+                        await self._learn(endpoint, self.deadline_s)
                         break
                     except TrineError as error:
                         self.routes.forget(None, endpoint)
@@ -118,11 +122,32 @@ class Client:
         await self.start()
         return await self._linker.link()
 
-    async def _learn(self, connection: Connection) -> None:
+    async def _learn(self, endpoint: Endpoint, within_s: float) -> bool:
+        """Returns whether the node has given its status. Without the leaders, requests take one more hop: any node forwards them."""
+        connection = await endpoint.connection(within_s)
         try:
-            self.routes.learn_all(await connection.request(wire.RequestHeader(), wire.Status(), self.deadline_s))
+            self.routes.learn_all(await connection.request(wire.RequestHeader(), wire.Status(), within_s), endpoint)
         except Failure:
-            pass  # Without the leaders, requests take one more hop: any node forwards them.
+            return False
+        if self._following is None:
+            self._follow_later()
+        return True
+
+    def _follow_later(self) -> None:
+        # The timer must not keep a client alive that the program has dropped.
+        client = weakref.ref(self)
+
+        def follow() -> None:
+            if alive := client():
+                alive.refresh_members()
+                alive._follow_later()
+
+        self._following = asyncio.get_running_loop().call_later(FOLLOW_S, follow)
+
+    def refresh_members(self) -> None:
+        """Asks in the background where the nodes are, at most once a second."""
+        if len(self.routes.members) > 1 and self.routes.may_refresh():
+            self.spawn(self._ask_for_leaders())
 
     def refresh(self, group: int | None) -> None:
         """Asks for the leaders in the background if that of the group is unknown."""
@@ -130,10 +155,16 @@ class Client:
             self.spawn(self._ask_for_leaders())
 
     async def _ask_for_leaders(self) -> None:
-        try:
-            await self._learn(await self.routes.preferred.connection(self.deadline_s))
-        except TrineError:
-            pass
+        """Goes from node to node until one answers."""
+        routes, until = self.routes, time.monotonic() + self.deadline_s
+        for _ in range(len(routes.configured) + 2 * len(routes.members)):
+            endpoint, within_s = routes.preferred, until - time.monotonic()
+            try:
+                if within_s <= 0 or await self._learn(endpoint, within_s):
+                    return
+            except TrineError:
+                pass
+            routes.forget(None, endpoint)
 
     def spawn(self, work: Coroutine[Any, Any, object]) -> None:
         """Runs something in the background. `close` waits for it for a moment."""
@@ -216,6 +247,9 @@ class Client:
     async def close(self) -> None:
         """Gives back what has arrived unasked, and ends all connections."""
         await self.settle()
+        if self._following:
+            self._following.cancel()
+            self._following = None
         for task in self._background:
             task.cancel()
         for session in self.sessions.values():

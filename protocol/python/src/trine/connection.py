@@ -340,6 +340,11 @@ class Connection(asyncio.BufferedProtocol):
             self._transport.close()
 
     @property
+    def is_idle(self) -> bool:
+        """Whether no answer is still to come."""
+        return not self._waiting
+
+    @property
     def is_abandoned(self) -> bool:
         """Whether nobody waits for the answers any more that are still to come."""
         return bool(self._waiting) and all(waiting.answer.cancelled() for waiting in self._waiting.values())

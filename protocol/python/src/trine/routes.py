@@ -5,6 +5,11 @@
 - A queue or lock request goes to the leader of its group, if known, and otherwise to the node that worked last: any node forwards it.
 
 The client learns the leaders from a node's status, and from the hints of `NotLeader`.
+
+The program's endpoints say which cluster is meant. The addresses in a status only save a hop, and may lead elsewhere from this machine: behind
+a forwarded port, `127.0.0.1:4101` is a node of the client's own. So the node that gave the status is reached as before, and every other one has
+to show the incarnation that the status lists. While none of the program's endpoints answers, another node stands in, and a cache request follows
+its node to a new address.
 """
 
 from __future__ import annotations
@@ -17,12 +22,14 @@ from typing import Any
 
 from . import wire
 from .connection import Connection, host_and_port
-from .errors import TrineError
+from .errors import Refused, TrineError, Unreachable, WrongCluster
 from .placement import Ring
 
 BACKOFF_S_MIN, BACKOFF_S_MAX = 0.01, 1.0
 # How long leaders at an address are ignored after a failure. Perhaps only nodes can reach that address.
 AVOID_S = 30.0
+# How long a connection is kept at least, so that a cluster without a leader does not get a new one with each request.
+KEPT_S = 1.0
 
 
 class Backoff:
@@ -48,6 +55,13 @@ class Endpoint:
         self._connecting = asyncio.Lock()
         self._backoff = Backoff()
         self._failed: tuple[float, float, TrineError] | None = None
+        self._opened = 0.0
+        self._retired: list[Connection] = []
+
+    @property
+    def is_gone(self) -> bool:
+        """Whether the last attempt to connect failed."""
+        return self._failed is not None
 
     @property
     def failed_recently(self) -> bool:
@@ -68,8 +82,22 @@ class Endpoint:
                 now = time.monotonic()
                 self._failed = (now, now + self._backoff.next(), error)
                 raise
-            self._failed, self._backoff = None, Backoff()
+            self._failed, self._backoff, self._opened = None, Backoff(), time.monotonic()
             return self.latest
+
+    def retire(self) -> None:
+        """Lets the next request open a new connection, which a load balancer may give to another node. Requests in flight keep the old one."""
+        if self.latest and time.monotonic() >= self._opened + KEPT_S:
+            self._retired.append(self.latest)
+            self._close_when_idle(self.latest)
+            self.latest = None
+
+    def _close_when_idle(self, connection: Connection) -> None:
+        if connection.lost or connection.is_idle or connection.is_abandoned:
+            self._retired.remove(connection)
+            connection.close()
+        else:
+            asyncio.get_running_loop().call_later(KEPT_S, self._close_when_idle, connection)
 
     async def leave(self, within_s: float) -> None:
         """Ends the connection if nobody waits for its answers any more, so that the node gives nothing to those who have gone."""
@@ -78,29 +106,83 @@ class Endpoint:
 
     async def close(self, within_s: float) -> None:
         connection, self.latest = self.latest, None
+        if not within_s:
+            for retired in self._retired:
+                retired.close()
         if connection:
             await connection.drain(within_s)
 
 
 class Routes:
     def __init__(self, addresses: list[str], opening: Callable[[str, float], Awaitable[Connection]]) -> None:
-        self._open = opening
-        self.configured = [Endpoint(address, opening) for address in addresses]
+        self._opening = opening
+        self.configured = [Endpoint(address, self.open) for address in addresses]
+        self._given = frozenset(addresses)
         self._all = {endpoint.address: endpoint for endpoint in self.configured}
         self._waits: dict[str, Endpoint] = {}
         self.leaders: dict[int | None, Endpoint] = {}
         self._preferred = 0
         self._asked = 0.0
+        # The nodes of the newest status, by their names and by their advertised addresses, and the way to each.
+        self.members: dict[str, Endpoint] = {}
+        self._advertised: dict[str, Endpoint] = {}
+        # By address: the node that has to answer there, the one that was there last, and where another cluster has answered.
+        self._expected: dict[str, wire.NodeAddresses] = {}
+        self._nodes: dict[str, str] = {}
+        self._foreign: set[str] = set()
+        self._stand_in: Endpoint | None = None
+        self._turns = 0
+
+    async def open(self, address: str, within_s: float) -> Connection:
+        """A new connection. Only the program's endpoints can refuse the client for good: another address may lead to another program."""
+        is_given = address in self._given
+        self._foreign.discard(address)
+        try:
+            # An advertised address may swallow packets, and has to leave time for the program's endpoints.
+            connection = await self._opening(address, within_s if is_given else within_s / 2)
+        except WrongCluster as error:
+            # A client never changes its cluster: the program would go on with grants and versions that the new one does not know.
+            self._foreign.add(address)
+            raise (WrongCluster if self._foreign >= self._given else Unreachable)(
+                f"{address} leads to another cluster than this client began with ({error.message}). "
+                "If the cluster was restored or recovered, restart the program or connect a new client"
+            ) from error
+        except Refused as error:
+            if is_given:
+                raise
+            raise Unreachable(error.message) from error
+        welcome, expected = connection.welcome.result(), self._expected.get(address)
+        if expected and expected.incarnation not in (0, welcome.incarnation):
+            connection.close()
+            raise Unreachable(f"from this machine, {address} does not lead to {expected.node} of this cluster")
+        self._nodes[address] = welcome.node
+        return connection
+
+    def moved(self, endpoint: Endpoint) -> Endpoint | None:
+        """Where the node of an endpoint that is gone is listed now, if that is elsewhere."""
+        now = self.members.get(self._nodes.get(endpoint.address, "")) if endpoint.is_gone else None
+        return None if now is endpoint else now
+
+    def for_cache(self, chosen: Endpoint) -> Endpoint:
+        """The chosen endpoint or, while that is gone, the new address of its node."""
+        moved = self.moved(chosen)
+        return moved if moved and not moved.is_gone else chosen
+
+    def retire(self, endpoint: Endpoint) -> None:
+        """The node behind an endpoint cannot serve. If that is no node's own address, a load balancer may have another node."""
+        if self._advertised and endpoint.address in self._given and endpoint.address not in self._advertised:
+            endpoint.retire()
+            self.for_waits(endpoint).retire()
 
     def endpoint(self, address: str) -> Endpoint:
         if address not in self._all:
-            self._all[address] = Endpoint(address, self._open)
+            self._all[address] = Endpoint(address, self.open)
         return self._all[address]
 
     def for_waits(self, endpoint: Endpoint) -> Endpoint:
         """The same node over another connection, for requests that wait. Ending it is the only way to take them back."""
         if endpoint.address not in self._waits:
-            self._waits[endpoint.address] = Endpoint(endpoint.address, self._open)
+            self._waits[endpoint.address] = Endpoint(endpoint.address, self.open)
         return self._waits[endpoint.address]
 
     def endpoints(self) -> list[Endpoint]:
@@ -109,7 +191,8 @@ class Routes:
 
     @property
     def preferred(self) -> Endpoint:
-        return self.configured[self._preferred % len(self.configured)]
+        configured = self.configured[self._preferred % len(self.configured)]
+        return self._stand_in if self._stand_in and configured.is_gone else configured
 
     def leader_or_preferred(self, group: int | None) -> Endpoint:
         return self.preferred if group is None else self.leaders.get(group, self.preferred)
@@ -118,27 +201,43 @@ class Routes:
         """An endpoint failed for a group: it counts as its leader no longer, nor as the preferred one."""
         if group is not None and self.leaders.get(group) is failed:
             del self.leaders[group]
-        if self.preferred is failed:
+        if self.configured[self._preferred % len(self.configured)] is failed:
             self._preferred += 1
+        if self._stand_in is failed:
+            self._stand_in = None  # the program's endpoints get their turn again
+        elif self._stand_in is None and failed in self.configured and all(endpoint.is_gone for endpoint in self.configured):
+            hopeful = [member for member in self.members.values() if member not in self.configured and not member.failed_recently]
+            self._turns += 1
+            self._stand_in = hopeful[self._turns % len(hopeful)] if hopeful else None
 
     def learn(self, group: int, address: str) -> None:
         try:
-            self.leaders[group] = self.endpoint(address)
+            self.leaders[group] = self._advertised.get(address) or self.endpoint(address)
         except ValueError:
             pass  # the hint is no address
 
-    def learn_all(self, status: wire.NodeStatus) -> None:
-        """Notes the leaders of all groups without a known one."""
-        addresses = {node.node: node.client for node in status.nodes}
+    def learn_all(self, status: wire.NodeStatus, asked: Endpoint) -> None:
+        """Notes the nodes in the status that `asked` gave, and the leaders of all groups without a known one."""
+        self.members, self._advertised = {}, {}
+        for listed in status.nodes:
+            self._nodes.setdefault(listed.client, listed.node)
+            if listed.client not in self._given:
+                self._expected[listed.client] = listed
+            way = asked if listed.node == status.node else self.endpoint(listed.client)
+            self.members[listed.node] = self._advertised[listed.client] = way
         for group in status.groups:
-            address = addresses.get(group.leader or "")
-            if address and group.group not in self.leaders and not self.endpoint(address).failed_recently:
-                self.leaders[group.group] = self.endpoint(address)
+            leader = self.members.get(group.leader or "")
+            if leader and not leader.failed_recently:
+                self.leaders.setdefault(group.group, leader)
 
     def wants_refresh(self, group: int | None) -> bool:
         """Whether to ask a node for the leaders now: this group's is unknown, and nobody has asked for a second."""
+        return group is not None and group not in self.leaders and self.may_refresh()
+
+    def may_refresh(self) -> bool:
+        """Whether nobody has asked for a status for a second. If so, the caller does."""
         now = time.monotonic()
-        if group is None or group in self.leaders or now < self._asked + 1:
+        if now < self._asked + 1:
             return False
         self._asked = now
         return True

@@ -215,6 +215,17 @@ class ListRefusals(NamedTuple):
         return answer
 
 
+class Survey(NamedTuple):
+    """Returns the status of all nodes, for a client that reaches only one of them. Nodes know the command from version
+    0.2.0 on.
+    """
+
+    def answer(self, raw: object) -> Surveyed:
+        """Reads the answer to this command."""
+        answer: Surveyed = READERS[Surveyed](raw)
+        return answer
+
+
 class Unsubscribed(NamedTuple):
     """The answer to Unsubscribe."""
 
@@ -310,6 +321,7 @@ class NodeAddresses(NamedTuple):
     http: host:port of its HTTP service.
     peer: host:port for the other nodes.
     standing: Its part in the cluster.
+    incarnation: That of its data directory; 0 if the answering node does not know it.
     """
 
     node: str
@@ -317,6 +329,7 @@ class NodeAddresses(NamedTuple):
     http: str
     peer: str = ""
     standing: NodeStanding = "Voter"
+    incarnation: int = 0
 
 
 class GroupStatus(NamedTuple):
@@ -622,6 +635,15 @@ class RefusalsListed(NamedTuple):
     """
 
     refusals: Sequence[RefusalView]
+
+
+class Surveyed(NamedTuple):
+    """The answer to Survey.
+
+    nodes: That of the asked node, and then that of each other node that has answered it within a second.
+    """
+
+    nodes: Sequence[NodeStatus]
 
 
 class IfToken(NamedTuple):
@@ -2538,13 +2560,14 @@ READERS[Status] = struct(Status)
 READERS[Kept] = struct(Kept)
 READERS[Transferring] = struct(Transferring)
 READERS[ListRefusals] = struct(ListRefusals)
+READERS[Survey] = struct(Survey)
 READERS[Unsubscribed] = struct(Unsubscribed)
 READERS[CopiesDropped] = struct(CopiesDropped)
 READERS[RequestHeader] = struct(RequestHeader, integer, integer, integer, integer)
 READERS[Hello] = struct(Hello, text, integer, integer, case, text, integer, integer, data)
 READERS[Limits] = struct(Limits, integer, integer, integer, integer, integer, integer)
 READERS[Welcome] = struct(Welcome, integer, text, integer, integer, integer, READERS[Limits])
-READERS[NodeAddresses] = struct(NodeAddresses, text, text, text, text, case)
+READERS[NodeAddresses] = struct(NodeAddresses, text, text, text, text, case, integer)
 READERS[GroupStatus] = struct(GroupStatus, integer, case, integer, optional(text), optional(text), integer, integer, integer, boolean, boolean, text, listed(text), listed(text), text, text)
 READERS[Build] = struct(Build, integer, integer, text)
 READERS[Security] = struct(Security, text, text, boolean, integer)
@@ -2563,6 +2586,7 @@ READERS[BackupStands] = struct(BackupStands, integer, integer, integer, integer,
 READERS[BackupPart] = struct(BackupPart, data, optional(READERS[BackupStands]))
 READERS[RefusalView] = struct(RefusalView, integer, text, text, integer, boolean)
 READERS[RefusalsListed] = struct(RefusalsListed, listed(READERS[RefusalView]))
+READERS[Surveyed] = struct(Surveyed, listed(READERS[NodeStatus]))
 READERS[IfToken] = struct(IfToken, text, integer)
 READERS[EnqueueOptions] = struct(EnqueueOptions, integer, text, text, integer, integer, integer, text, integer, optional(case))
 READERS[Enqueue] = struct(Enqueue, text, data, optional(READERS[IfToken]), optional(READERS[EnqueueOptions]))
@@ -2704,6 +2728,7 @@ COMMANDS: dict[type, Command] = {
     Backup: Command(0x0106, "Backup", "cluster", "Freely"),
     BackupRead: Command(0x0107, "BackupRead", "cluster", "Freely"),
     ListRefusals: Command(0x0108, "ListRefusals", "cluster", "Freely"),
+    Survey: Command(0x010a, "Survey", "cluster", "Freely"),
     Enqueue: Command(0x0201, "Enqueue", "queue", "InSession"),
     Dequeue: Command(0x0202, "Dequeue", "queue", "InSession"),
     Ack: Command(0x0203, "Ack", "queue", "InSession"),

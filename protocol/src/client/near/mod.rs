@@ -237,10 +237,10 @@ impl Inner {
                 let _ = notices.send(gone);
             }
         };
-        let address = self.client.cache_endpoint();
-        let hello = shared.hello();
-        let connection = Connection::open_with(address, &hello, shared.tls.as_ref(), until, Some(Box::new(on_push)));
-        let connection = connection.await.ok()?;
+        let chosen = &self.client.cache;
+        let endpoint = shared.routes.moved(chosen).filter(|moved| !moved.is_gone()).unwrap_or_else(|| chosen.clone());
+        let connection =
+            endpoint.open(&shared.hello(), shared.tls.as_ref(), until, Some(Box::new(on_push))).await.ok()?;
         let link = Arc::new(Link { copies, connection, kept });
         let weak = Arc::downgrade(&link);
         tokio::spawn(async move {

@@ -1,0 +1,82 @@
+"""Which node a request goes to, if advertised addresses mislead or change."""
+
+from __future__ import annotations
+
+import unittest
+from unittest.mock import patch
+
+from trine import errors, wire
+from trine.client import Client, Settings
+
+from .node import Answer, Asked, Node
+
+ENQUEUE = wire.Enqueue("orders", b"x")
+DELETE = wire.Delete("key")
+
+
+def done(asked: Asked) -> object:
+    return wire.Enqueued(41) if isinstance(asked.message, wire.Enqueue) else wire.Written(wire.Version(1, 0))
+
+
+def lists(node: Node, leader: str, **nodes: tuple[str, int]) -> None:
+    """Lets a node list these addresses and incarnations, and one leader of all groups."""
+    listed = [wire.NodeAddresses(name, address, "", incarnation=incarnation) for name, (address, incarnation) in nodes.items()]
+    groups = [wire.GroupStatus(group, "Follower", 1, None, leader, 0, 0, 0, True, True, "") for group in range(3)]
+    node.status = node.status._replace(nodes=listed, groups=groups)
+
+
+class Routes(unittest.IsolatedAsyncioTestCase):
+    async def node(self, name: str, incarnation: int, answer: Answer = done, refuse: errors.TrineError | None = None) -> Node:
+        node = await Node(answer, refuse).start()
+        node.status = node.status._replace(node=name, incarnation=incarnation)
+        self.addAsyncCleanup(node.stop)
+        return node
+
+    async def client(self, *nodes: Node) -> Client:
+        client = Client(Settings([node.address for node in nodes], "test", deadline_s=20))
+        self.addAsyncCleanup(client.close)
+        await client.start()
+        return client
+
+    async def test_a_stranger_at_an_advertised_address_gets_no_request(self) -> None:
+        for leader in ("node1", "node2"):
+            for refusal in (None, errors.WrongCluster("another id"), errors.Unauthenticated("another secret")):
+                with self.subTest(leader=leader, refusal=refusal):
+                    far, stranger = await self.node("node1", 1), await self.node(leader, 9, refuse=refusal)
+                    lists(far, leader, **{leader: (stranger.address, 2 if leader == "node2" else 0)})
+                    await (await self.client(far)).call(ENQUEUE)
+                    self.assertEqual((len(far.of(wire.Enqueue)), stranger.asked), (1, []))
+
+    async def test_queue_and_cache_follow_a_node_that_moves(self) -> None:
+        old, other, new = await self.node("node1", 1), await self.node("node2", 2), await self.node("node1", 1)
+        lists(old, "node1", node1=(old.address, 1), node2=(other.address, 2))
+        for node in (other, new):
+            lists(node, "node1", node1=(new.address, 1), node2=(other.address, 2))
+        client = await self.client(old)
+        await old.stop()
+        await client.routes.configured[0].close(0)
+        await client.call(DELETE)
+        await client.call(ENQUEUE)
+        self.assertEqual((len(new.of(wire.Delete)), other.of(wire.Delete)), (1, []))
+
+    async def test_a_load_balancer_gets_a_new_connection_if_its_node_has_no_leader(self) -> None:
+        def only_the_second(asked: Asked) -> object:
+            if asked.connection == 1:
+                raise errors.NoLeader("cut off")
+            return done(asked)
+
+        balancer = await self.node("node1", 1, only_the_second)
+        lists(balancer, "node1", node1=("127.0.0.1:1", 1))
+        with patch("trine.routes.KEPT_S", 0.01):
+            await (await self.client(balancer)).call(ENQUEUE)
+
+    async def test_a_restored_cluster_behind_all_endpoints_is_refused_with_the_way_out(self) -> None:
+        first, second = await self.node("node1", 1), await self.node("node2", 2)
+        client = await self.client(first, second)
+        first._refuse = errors.WrongCluster("another id")
+        await client.routes.configured[0].close(0)
+        await client.call(ENQUEUE)
+        second._refuse = first._refuse
+        await client.routes.configured[1].close(0)
+        with self.assertRaisesRegex(errors.WrongCluster, "restored or recovered, restart the program"):
+            await client.call(ENQUEUE)
