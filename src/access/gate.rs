@@ -91,7 +91,7 @@ fn is_administration(need: &Need<'_>) -> bool {
 impl<G: Gateway> Gate<G> {
     /// Chooses the number of a session that the client opens, and refuses one that is not its own.
     fn check_session(&self, request: &Request, options: &mut CallOptions) -> Result<(), Error> {
-        let owner = || self.client.as_ref().map_or(Owner::UNKNOWN, |client| client.caller.owner());
+        let owner = || self.client.as_ref().map_or(Owner::Unknown, |client| client.caller.owner());
         if let Request::OpenSession(_) = request {
             let random = getrandom::u64();
             let random =

@@ -41,7 +41,8 @@ fn a_session_is_of_no_use_to_anybody_else_and_its_number_cannot_be_guessed() {
         behind.sessions.lock().unwrap().pop().expect("it came through")
     };
     let (first, second) = (opened(&billing), opened(&billing));
-    assert!(first.abs_diff(second) > 1 << 24, "{first:x} and {second:x} are neighbours");
+    assert!(first.abs_diff(second) > 1 << 16, "{first:x} and {second:x} are neighbours");
+    assert!(first.max(second) < 1 << 53, "{first:x} or {second:x} does not fit into a double");
     let use_it = |gate| call(gate, KeepAlive { group: 1 }.into(), Some(first));
     assert_eq!(use_it(&billing), ErrorCode::NotReady);
     assert_eq!(use_it(&sales), ErrorCode::SessionExpired);

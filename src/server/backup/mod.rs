@@ -101,8 +101,8 @@ enum Step {
 
 impl Backups {
     pub(super) fn new(reader: StateReader, tracker: Arc<ChangeTracker>) -> Self {
-        // Random, so that ids from before a restart do not match a new backup.
-        let next = AtomicU64::new(getrandom::u64().map_or_else(|_| clock::mono_us(), |number| number >> 1));
+        // Random, so that ids from before a restart do not match a new backup. Below 2^53, as clients send them back.
+        let next = AtomicU64::new(getrandom::u64().map_or_else(|_| clock::mono_us(), |number| number >> 12));
         Self { reader, tracker, backups: Mutex::default(), next }
     }
 

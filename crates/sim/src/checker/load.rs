@@ -45,7 +45,7 @@ impl LoadChecker {
         let Ok(Some(Command::Once(once))) = Command::read(entry, u32::MAX) else { return Ok(()) };
         let Once { session, sequence, acked_below, operation, .. } = once;
         // A client may send one command through several nodes, and chooses for itself what shares a session.
-        let is_of_node = !self.clients_have_sessions || Owner::UNKNOWN.check(session).is_err();
+        let is_of_node = !self.clients_have_sessions || Owner::Unknown.check(session).is_err();
         if !is_of_node || !matches!(operation, Operation::Queue(_)) {
             return Ok(());
         }

@@ -135,7 +135,7 @@ impl Replica {
         let mut slot = SessionSlot::default();
         if self.chooses_session(&request) {
             let random = split_mix(&mut (self.setup.seed ^ self.requests.table.next_id()));
-            slot.session = session_id::new(random, Owner::NODE);
+            slot.session = session_id::new(random, Owner::Node);
         }
         self.insert_own(step, request, Some(slot))
     }
