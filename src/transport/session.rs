@@ -28,11 +28,15 @@
 //!   [`FRAME_BYTES_PER_SECOND_MIN`] after its first seconds. An invalid body only fails its request.
 //! - When the client ends its sending half, its waits end: most likely it is gone, and what it is granted would be lost
 //!   to others. What did not leave this process goes back (see [`Gateway::take_back`]).
+//! - The client's rights to fill keys end with the connection.
+//! - Pushed deliveries return with the end of the connection, unless that came from the silence of either side. The client may then still
+//!   work on them, and keeps them for their visibility timeout.
 //!
 //! # Caveats
 //! - If a client ends its sending half, its requests in flight that do not wait are still executed and answered.
 
 mod answering;
+mod fills;
 
 use std::future::poll_fn;
 use std::io;
@@ -69,6 +73,8 @@ use super::limits::{
 use super::listener::until_lost;
 use super::subscription::Subscriptions;
 use super::{Connection, NodeIdentity, Progress, Seat};
+
+use fills::Fills;
 
 /// First and longest pause before a client is read again that has too many requests in flight.
 const PAUSE_MIN: Duration = Duration::from_millis(20);
@@ -130,6 +136,19 @@ enum End {
     ShuttingDown,
 }
 
+impl End {
+    /// Whether the node has concluded from time alone that the client is gone.
+    fn is_by_silence(&self) -> bool {
+        use io::ErrorKind::{HostUnreachable, NetworkUnreachable, TimedOut};
+        match self {
+            Self::Unresponsive | Self::TooSlow => true,
+            // The system has asked for a sign of life in vain.
+            Self::Failed(error) => matches!(error.kind(), TimedOut | HostUnreachable | NetworkUnreachable),
+            Self::Client | Self::Bad(_) | Self::ShuttingDown => false,
+        }
+    }
+}
+
 struct Answer {
     id: u64,
     command: u16,
@@ -141,6 +160,8 @@ struct Answer {
     won: Option<Won>,
     /// The deliveries of subscriptions that have ended, if the request has succeeded.
     settles: Vec<Receipt>,
+    /// The right to fill that has ended, if the request has succeeded.
+    fills: Option<Won>,
 }
 
 type InFlight = FuturesUnordered<Pin<Box<dyn Future<Output = Answer> + Send>>>;
@@ -161,6 +182,7 @@ struct Session<G, S> {
     /// Pushes about the client's copies, once it has asked for copies.
     pushes: Option<Pushes>,
     subscriptions: Subscriptions<G>,
+    fills: Fills,
     /// Ends the waits, when nobody may be there any more.
     gone: CancellationToken,
     answers: Answers,
@@ -178,6 +200,8 @@ struct Session<G, S> {
     /// Seconds for which a frame has been arriving.
     frame_seconds: usize,
     pinged: bool,
+    /// The client's last frames had a second ping before the first was answered: it takes this node for silent.
+    is_doubted: bool,
     /// Since when the client has read none of the waiting bytes.
     stuck_us: Option<u64>,
 }
@@ -192,6 +216,7 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> Session<G, S> {
             in_flight_bytes: 0,
             waiting: 0,
             pushes: None,
+            fills: Fills::default(),
             gone: CancellationToken::new(),
             answers: Answers::default(),
             is_full: false,
@@ -202,6 +227,7 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> Session<G, S> {
             heard_us: clock::mono_us(),
             frame_seconds: 0,
             pinged: false,
+            is_doubted: false,
             stuck_us: None,
         }
     }
@@ -322,6 +348,7 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> Session<G, S> {
 
     fn take_frames(&mut self) -> Result<(), Error> {
         self.gives_way = false;
+        let mut pings = 0;
         while self.may_take() && !matches!(self.ended, Some(End::ShuttingDown)) {
             // Only if an answer is due soon, which leads back here.
             if self.in_flight.len() > self.waiting && self.gateway.has_its_share() {
@@ -329,7 +356,11 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> Session<G, S> {
                 return Ok(());
             }
             match self.connection.take_frame() {
-                Ok(Some(frame)) => self.take_frame(frame)?,
+                Ok(Some(frame)) => {
+                    pings += usize::from(frame.kind == Kind::Ping);
+                    self.is_doubted = pings > 1;
+                    self.take_frame(frame)?;
+                }
                 Ok(None) => return Ok(()),
                 Err(error) => return Err(error.to_error()),
             }
@@ -408,6 +439,7 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> Session<G, S> {
                 waited: false,
                 won: None,
                 settles: Vec::new(),
+                fills: None,
             });
         }
         if let Err(error) = self.take_pushes(&request) {
@@ -416,6 +448,7 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> Session<G, S> {
         let call = self.gateway.clone();
         let waited = waits(&request);
         let settles = self.subscriptions.settled_by(&request);
+        let fills = Fills::used_by(&request);
         let gone = waited.then(|| self.gone.clone());
         let mut answer: Pin<Box<dyn Future<Output = Answer> + Send>> = Box::pin(async move {
             let options = options(&header);
@@ -431,7 +464,7 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> Session<G, S> {
                 },
             };
             let won = claim.and_then(|claim| claim.won(result.as_ref().ok()?));
-            Answer { id, command, request_bytes, result, waited, won, settles }
+            Answer { id, command, request_bytes, result, waited, won, settles, fills }
         });
         // Polling the future now gives the request its place in the order; see the top of this file.
         match (&mut answer).now_or_never() {
@@ -509,11 +542,11 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> Session<G, S> {
     }
 
     async fn finish(self, end: End) {
-        self.subscriptions.end();
+        self.subscriptions.end(self.is_doubted || end.is_by_silence());
         drop(self.in_flight);
         // The other ends still write what is in the buffer.
         let has_failed = matches!(end, End::Failed(_));
-        self.answers.undelivered(has_failed).for_each(|won| self.gateway.take_back(won));
+        self.answers.undelivered(has_failed).chain(self.fills.unused()).for_each(|won| self.gateway.take_back(won));
         let error = match end {
             End::Client => return,
             End::Failed(error) => {

@@ -13,7 +13,7 @@
 //! # Invariants
 //! - Each subscription has at most one dequeue under way.
 //! - When the connection or the subscription ends, its dequeue ends too, and the deliveries that were pushed but not
-//!   acknowledged over this connection are returned to the queue at once.
+//!   acknowledged over this connection are returned to the queue at once. Not so if silence has ended the connection.
 //!
 //! # Caveats
 //! - An acknowledgement over another connection is not seen here. Returning that delivery then fails with `NotInFlight`
@@ -277,14 +277,15 @@ impl<G: Gateway> Subscriptions<G> {
         }
     }
 
-    /// Ends all subscriptions and their dequeues, because the connection has ended.
-    pub(super) fn end(mut self) {
+    /// Ends all subscriptions and their dequeues, because the connection has ended. If that was `by_silence`, the consumer keeps what
+    /// was pushed to it.
+    pub(super) fn end(mut self, by_silence: bool) {
         while let Some(polled) = self.next_stalled() {
             self.give_back(polled);
         }
         let ids: Vec<u64> = self.open.keys().copied().collect();
         for id in ids {
-            let Some(subscription) = self.close(id) else { continue };
+            let Some(subscription) = self.close(id).filter(|_| !by_silence) else { continue };
             tokio::spawn(return_deliveries(
                 self.gateway.clone(),
                 subscription.subscribe.queue,

@@ -60,6 +60,7 @@ mod redis_faults;
 mod refusals;
 mod rejoin;
 mod shutdown;
+mod silence;
 mod spread;
 mod strangers;
 mod tls;

@@ -22,7 +22,7 @@ use trine_protocol::cluster::NodeStatus;
 use trine_protocol::command::RequestHeader;
 use trine_protocol::frame::{Frame, Kind};
 use trine_protocol::handshake::{Hello, Welcome};
-use trine_protocol::queue::Enqueued;
+use trine_protocol::queue::{Delivery, Dequeued, Enqueued};
 use trine_protocol::{Error, ErrorCode, Request, Response};
 
 /// Longest wait for anything that must come.
@@ -79,6 +79,7 @@ impl Gateway for Held {
         let name = name_of(&request);
         let answer = match &request {
             Request::Enqueue(_) => Response::Enqueue(Enqueued { id: name.len() as u64, ..Enqueued::default() }),
+            Request::Dequeue(_) => Response::Dequeue(Dequeued { deliveries: vec![Delivery::default()] }),
             _ => {
                 let bytes = name.strip_prefix("now").and_then(|count| count.parse().ok()).unwrap_or(0);
                 Response::Get(Got {

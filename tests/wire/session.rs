@@ -9,7 +9,7 @@ use trine_protocol::command::RequestHeader;
 use trine_protocol::frame::{Frame, Kind};
 use trine_protocol::limits::IN_FLIGHT_MAX;
 use trine_protocol::lock::Acquire;
-use trine_protocol::queue::{Dequeue, Enqueue};
+use trine_protocol::queue::{Dequeue, Enqueue, Subscribe};
 use trine_protocol::{Command, ErrorCode, Request, Response};
 
 use crate::bench::{Bench, Client, PATIENCE};
@@ -241,17 +241,23 @@ async fn requests_of_all_connections_share_one_memory() {
 }
 
 #[tokio::test]
-async fn a_frame_that_stops_halfway_ends_its_connection() {
+async fn a_frame_that_stops_halfway_ends_its_connection_and_no_delivery() {
     let bench = Bench::start().await;
     let mut client = bench.connect().await;
     let hello = trine_protocol::handshake::Hello::client("test", Default::default());
     client.send_raw(&hello.to_frame().to_bytes().unwrap()).await;
+    let subscribe = Subscribe { queue: "q".into(), consumer: "slow".into(), credit: 1, visibility_ms: 60_000 };
+    client.send_raw(&Frame::request(4, &RequestHeader::default(), &subscribe.into()).to_bytes().unwrap()).await;
     let request = Frame::request(5, &RequestHeader::default(), &get("now1").into()).to_bytes().unwrap();
     client.send_raw(&request[..request.len() - 1]).await;
-    assert_eq!(client.receive().await.unwrap().kind, Kind::Welcome);
+    bench.gateway.release(&bench.gateway.seen(1).await[0]);
+    for kind in [Kind::Welcome, Kind::Response, Kind::Push] {
+        assert_eq!(client.receive().await.unwrap().kind, kind);
+    }
     let error = client.last_words().await;
     assert_eq!(error.code, ErrorCode::BadFrame);
     assert!(error.message.contains("too slowly"), "{error}");
+    assert_eq!(bench.gateway.count(), 1, "the consumer may still work on its message, so the node does not return it");
 }
 
 #[tokio::test]

@@ -223,6 +223,8 @@ bugs! {
         GrantLeftToWhoIsGone,
         /// A reentry whose client hung up is both cancelled and released, which ends the grant that it had entered.
         ReentryUndoneTwice,
+        /// A node that reports late that a client has left it releases the lock that the client has got through another node.
+        SilentHolderLosesItsLock,
         /// The ids of forwarded requests begin at the monotonic clock, which falls at a reboot.
         RequestIdsFromTheClock,
         /// A node keeps its leases after its machine and its clocks stood still.

@@ -70,6 +70,7 @@ rare! {
     LateDequeue "node: a copy of a waiting dequeue arrives after its answer";
     CommandUnderWay "node: a command arrives again before its entry is applied";
     SilentWaiterPassedOver "node: a grant is taken back from a waiter whose node is silent";
+    GrantLeftToItsLease "node: a cancellation leaves a grant of which the client may have heard";
     CommandGivenUp "node: a late duplicate of an abandoned command arrives";
     SessionExpired "node: a session ends by log time";
     SessionLostUnderCommand "node: a session ends while its command is on its way";

@@ -47,6 +47,10 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> Session<G, S> {
         if answer.result.is_ok() && !answer.settles.is_empty() {
             self.subscriptions.note_settled(&answer.settles);
         }
+        if let (Ok(_), Some(used)) = (&answer.result, &answer.fills) {
+            self.fills.forget(used);
+        }
+        self.fills.note(answer.won.as_ref());
         if let Ok(response) = &answer.result
             && self.answers.waiting_bytes() == 0
             && self.may_put()

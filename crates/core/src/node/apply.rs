@@ -81,8 +81,14 @@ impl Replica {
                 (Some(Command::Once(once)), Outcome::Once { result: Ok(Answer::Lock(lock::Answer::Waiting)), .. }) => {
                     self.wait_for_lock(step, (node, id), &once);
                 }
-                (command, Outcome::Once { result: Ok(Answer::Lock(lock::Answer::Granted(_))), .. }) => {
-                    match self.taken_back(command.as_ref()) {
+                (
+                    Some(Command::Once(once)),
+                    Outcome::Once { result: Ok(Answer::Lock(lock::Answer::Granted(_))), repeated },
+                ) => {
+                    if let Some(leadership) = &mut self.member.leadership {
+                        leadership.lock_waits.asked.told((once.session, once.sequence), (node, id), !repeated);
+                    }
+                    match self.taken_back(&once) {
                         None => self.client_applied(step, node, id, outcome),
                         Some(error) => self.answer(step, node, id, Err(error)),
                     }

@@ -39,7 +39,7 @@ impl Replica {
     fn propose(&mut self, step: &mut Step, forward: Forward, from: Option<NodeId>) {
         let Forward { id, session, sequence, acked_below, mut request, at } = forward;
         let checked = self.check_level_of_forwarded(&mut request);
-        let number = self.number_in_log(step, from, (session, sequence), &request);
+        let number = self.number_in_log(step, (from, id), (session, sequence), &mut request);
         let sequence = number.as_ref().map_or(sequence, |number| number.unwrap_or_default());
         let rehearsed = self.rehearses();
         let level = self.roster.level();

@@ -8,7 +8,7 @@ use crate::ids::{Index, NodeId, Now};
 use crate::raft::Role;
 
 use super::apply::{Read, Waiter};
-use super::lock_waits::LockWaits;
+use super::lock_waits::{LockWaits, ReplyTo};
 use super::stream::Incoming;
 use super::waiting_dequeues::WaitingDequeues;
 use super::{Replica, Step};
@@ -65,9 +65,9 @@ impl Leadership {
         self.under_way.get(&(node, id)) == Some(&command) && !bugs::has(Bug::ProposedWhileUnderWay)
     }
 
-    /// Whether any node's request for this command is in the log and not applied yet.
-    pub(super) fn is_asked_again(&self, command: (u64, u64)) -> bool {
-        self.under_way.values().any(|other| *other == command)
+    /// The requests of all nodes for this command that are in the log and not applied yet.
+    pub(super) fn requests_under_way(&self, command: (u64, u64)) -> impl Iterator<Item = ReplyTo> {
+        self.under_way.iter().filter(move |(_, other)| **other == command).map(|(reply_to, _)| *reply_to)
     }
 
     /// Takes what waits for this entry.

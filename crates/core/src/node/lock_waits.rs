@@ -58,6 +58,11 @@ pub(super) struct LockWaits {
 }
 
 impl LockWaits {
+    /// The request that is answered when the wait of this (session, sequence) ends.
+    pub(super) fn waiter(&self, command: (u64, u64)) -> Option<ReplyTo> {
+        self.acquires.get(&command).map(|(reply_to, _)| *reply_to)
+    }
+
     fn take_observers(&mut self, lock: &str) -> BTreeMap<ReplyTo, (u64, u64)> {
         let observers = self.observers.remove(lock).unwrap_or_default();
         self.observing -= observers.len();
@@ -126,10 +131,11 @@ impl Replica {
             let Some(((node, id), cancel)) = leadership.lock_waits.acquires.remove(&(session, sequence)) else {
                 continue;
             };
-            let is_new_grant =
-                matches!(&result, Ok(Answer::Lock(lock::Answer::Granted(granted))) if granted.depth <= 1);
-            if is_new_grant && self.take_back_from_silent_node(step, node, session, cancel) {
-                continue;
+            if let Ok(Answer::Lock(lock::Answer::Granted(granted))) = &result {
+                leadership.lock_waits.asked.told((session, sequence), (node, id), true);
+                if granted.depth <= 1 && self.take_back_from_silent_node(step, node, session, cancel) {
+                    continue;
+                }
             }
             let result = self.response(result);
             self.answer(step, node, id, result);

@@ -451,7 +451,8 @@ class OpenSession(NamedTuple):
 class SessionOpened(NamedTuple):
     """The answer to OpenSession.
 
-    session: The id, for the headers of its commands; never 0.
+    session: The id, for the headers of its commands; never 0, and below 2^53. Only nodes of 0.1.1 give ids that need
+        all 64 bits.
     timeout_ms: The session expires after this time without a command.
     """
 
@@ -1399,7 +1400,9 @@ class Subscribe(NamedTuple):
     """Asks the node to push deliveries over this connection as soon as messages are ready, as many as the client has
     granted credit for. It needs no session. The deliveries come as pushes called Pushed, and each uses one credit.
     When the connection or the subscription ends, deliveries that have not been acknowledged over the same
-    connection return to the queue at once.
+    connection return to the queue at once. They stay with the consumer for their visibility timeout if silence has
+    ended the connection: the node has closed it because the client was silent or too slow, or the client has closed
+    it after two pings without an answer.
 
     queue: Name of the queue.
     consumer: Name of the consumer; at most CONSUMER_BYTES_MAX bytes.
@@ -1455,7 +1458,7 @@ class Credited(NamedTuple):
 
 class Unsubscribe(NamedTuple):
     """Ends a subscription. No push of it follows the answer. After the answer, unacknowledged deliveries return to the
-    queue, and count. The same applies when the connection ends.
+    queue, and count. The same applies when the connection ends, except by silence.
 
     subscription: The subscription.
     """
@@ -2182,8 +2185,9 @@ class Added(NamedTuple):
 class GetOrFill(NamedTuple):
     """Reads a key. If it does not exist, asks for the right to fill it. One caller in the cluster gets that right; the
     others wait, each on the node that it asked, until the key is written or the right passes to them. The right
-    ends after its duration, with any write of the key, and with the term of the key's home. A late Put under it is
-    rejected with StaleFill. The request needs a deadline that is longer than the time for a fill.
+    ends after its duration, with any write of the key, with the connection over which it was given, and with the
+    term of the key's home. A late Put under it is rejected with StaleFill. The request needs a deadline that is
+    longer than the time for a fill.
 
     key: 1 to KEY_BYTES_MAX bytes.
     lease_ms: Duration of the right in milliseconds, 1 to FILL_MS_MAX. Then it passes to the next waiter.

@@ -27,6 +27,7 @@ impl Hash for Agent {
             full_write_backs,
             fill_waiters,
             granted_fills,
+            unused_fills,
             released,
             release_us,
             owning: _,
@@ -45,6 +46,7 @@ impl Hash for Agent {
             full_write_backs,
             fill_waiters,
             granted_fills,
+            unused_fills,
             released,
             release_us,
         )

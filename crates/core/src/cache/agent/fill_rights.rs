@@ -13,7 +13,7 @@ use crate::cache::message::{FillAnswer, ToHome};
 use super::slot::CacheOperation;
 use super::{Agent, AgentTurn};
 
-/// How many tokens a node remembers, to recognize a late duplicate of the home's answer.
+/// How many tokens a node remembers, to recognize a late duplicate of the home's answer, or to return them later.
 const GRANTED_MAX: usize = 1_024;
 
 /// The clients of this node that wait to fill one key.
@@ -73,10 +73,10 @@ impl Agent {
         let waiters = self.fill_waiters.get_mut(key);
         let Some(waiters) = waiters.filter(|waiters| waiters.asked.is_some_and(|(asked, _)| asked == request)) else {
             // The client has gone, and returns the right; or this is a copy of an answer that a client has.
-            if let (FillAnswer::Yours { token }, Some(tag)) = (answer, self.valid_tag(turn.now_us))
+            if let FillAnswer::Yours { token } = answer
                 && !self.granted_fills.contains(&token)
             {
-                turn.out.to_home.push(ToHome::FillReturn { key: key.to_owned(), token, tag });
+                self.return_fill(turn, key, token);
             }
             return;
         };
@@ -108,10 +108,13 @@ impl Agent {
         }
     }
 
-    /// Returns a right to fill that its client did not take.
+    /// Returns a right to fill whose client has gone. A node that wakes from a pause does so as soon as it has a bus lease again.
     pub fn return_fill(&mut self, turn: &mut AgentTurn<'_>, key: &str, token: u64) {
         if let Some(tag) = self.valid_tag(turn.now_us) {
             turn.out.to_home.push(ToHome::FillReturn { key: key.to_owned(), token, tag });
+        } else if self.unused_fills.len() < GRANTED_MAX {
+            let newest = self.unused_fills.entry(key.to_owned()).or_default();
+            *newest = token.max(*newest);
         }
     }
 
@@ -130,8 +133,13 @@ impl Agent {
         }
     }
 
-    /// Repeats the requests whose answer is overdue.
+    /// Repeats the requests whose answer is overdue, and returns the rights that had to wait for a bus lease.
     pub(super) fn repeat_fill_requests(&mut self, turn: &mut AgentTurn<'_>) {
+        if self.valid_tag(turn.now_us).is_some() {
+            for (key, token) in std::mem::take(&mut self.unused_fills) {
+                self.return_fill(turn, &key, token);
+            }
+        }
         let keys: Vec<String> = self.fill_waiters.keys().cloned().collect();
         for key in keys {
             self.ask_to_fill(turn, &key);
@@ -143,7 +151,7 @@ impl Agent {
 mod tests {
     use super::super::testing::{Scene, TAG};
     use super::*;
-    use crate::cache::{AgentOut, Config, ToNode};
+    use crate::cache::{AgentOut, Config, LeaseTag, ToNode};
 
     /// A client asks, and the home says that there is nothing: the request for the right is out.
     fn asks(scene: &mut Scene, caller: u64) -> Option<u64> {
@@ -188,6 +196,18 @@ mod tests {
         // Who has gone is asked for no more; a right that comes all the same is returned.
         scene.act(|agent, turn| agent.abandon(turn, 2));
         assert!(returned(&answers(&mut scene, second, FillAnswer::Yours { token: 11 })));
+    }
+
+    #[test]
+    fn a_right_whose_client_went_while_the_node_was_paused_is_returned_under_the_next_lease() {
+        let mut scene = Scene::new(Config::default());
+        scene.now_us += 10_000_000;
+        assert!(!returned(&scene.act(|agent, turn| agent.return_fill(turn, "k", 9))));
+        scene.act(|agent, turn| agent.tick(turn));
+        let registered = ToNode::Registered { tag: LeaseTag { number: 2, ..TAG }, round: scene.now_us };
+        scene.act(|agent, turn| agent.handle(turn, registered));
+        assert!(returned(&scene.act(|agent, turn| agent.tick(turn))));
+        assert!(!returned(&scene.act(|agent, turn| agent.tick(turn))), "once");
     }
 
     #[test]

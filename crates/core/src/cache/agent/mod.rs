@@ -141,6 +141,8 @@ pub struct Agent {
     fill_waiters: BTreeMap<String, FillWaiters>,
     /// Tokens of the rights to fill that clients of this node were given last.
     granted_fills: VecDeque<u64>,
+    /// Rights to fill that nobody here uses, by key, until there is a bus lease under which they can be returned.
+    unused_fills: BTreeMap<String, u64>,
     /// The home knows that this node owns nothing any more, and the node has left the bus for good. Only while it drains.
     released: bool,
     /// When to send the next `Release`.
@@ -180,6 +182,7 @@ impl Agent {
             full_write_backs: Vec::new(),
             fill_waiters: BTreeMap::new(),
             granted_fills: VecDeque::new(),
+            unused_fills: BTreeMap::new(),
             released: false,
             release_us: 0,
             owning: 0,

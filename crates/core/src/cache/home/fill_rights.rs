@@ -132,6 +132,8 @@ impl Home {
 
     fn pass_on_fill_right(&mut self, turn: &mut HomeTurn<'_>, key: &str, mut right: FillRight) {
         self.fill_deadlines.remove(&(right.until_us, key.to_owned()));
+        // A node without a bus lease may be dead. If it is not, it asks again.
+        right.waiting.retain(|request| self.leases.valid(request.node, turn.now_us()).is_some());
         match right.waiting.pop_front() {
             Some(next) => self.grant_fill_right(turn, key, next, right.waiting),
             None => self.advance(turn, key),

@@ -23,6 +23,10 @@ impl<T: Default> Recent<T> {
         self.by_place.get(&place).map(|(_, about)| about)
     }
 
+    pub(super) fn get_mut(&mut self, place: Place) -> Option<&mut T> {
+        self.by_place.get_mut(&place).map(|(_, about)| about)
+    }
+
     /// Makes an acquire the newest, and changes what is known about it.
     pub(super) fn update(&mut self, place: Place, change: impl FnOnce(&mut T)) {
         self.turn += 1;

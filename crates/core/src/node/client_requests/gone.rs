@@ -74,7 +74,7 @@ impl Replica {
             Some(sent) if wins_once(sent) => self.abandon(step, id, gone),
             Some(LeaderRequest { request: Request::Acquire(acquire), slot: Some(slot), .. }) => {
                 let SessionSlot { session, sequence, .. } = *slot;
-                let acquire = Acquired { id, session, cancel: claim::cancellation(acquire, sequence) };
+                let acquire = Acquired { session, cancel: claim::cancellation(acquire, sequence) };
                 self.requests.abandoned_acquires.abandon(acquire, step.now.mono_us);
                 self.reply(step, id, gone);
             }
@@ -84,12 +84,12 @@ impl Replica {
     }
 
     /// Notes a grant in a client's own session, in case that the answer is undelivered.
-    pub(super) fn note_grant(&mut self, id: u64, client: RequestId, entry: &Entry, result: &Result<Response, Error>) {
+    pub(super) fn note_grant(&mut self, client: RequestId, entry: &Entry, result: &Result<Response, Error>) {
         if let (Kind::Leader(sent), Ok(Response::Acquire(_))) = (&entry.kind, result)
             && let (Request::Acquire(acquire), Some(slot), false) = (&sent.request, sent.slot, sent.own_session)
         {
             let cancel = claim::cancellation(acquire, slot.sequence);
-            self.requests.abandoned_acquires.granted(client, Acquired { id, session: slot.session, cancel });
+            self.requests.abandoned_acquires.granted(client, Acquired { session: slot.session, cancel });
         }
     }
 
@@ -177,10 +177,11 @@ impl Replica {
                     self.take_back(step, won);
                 }
             }
-            // This node's session ended on the way. A wait ends with it, but what was won does not.
+            // This node's session ended on the way. A wait ends with it, but what was won does not. A release is not repeated: after a
+            // reentry, the second one would end the grant that the client holds.
             Err(error)
                 if error.code == ErrorCode::OutcomeUnknown
-                    && matches!(sent.request, Request::GiveBack(_) | Request::Nack(_) | Request::Release(_)) =>
+                    && matches!(sent.request, Request::GiveBack(_) | Request::Nack(_)) =>
             {
                 self.ask_for_itself(step, sent.request);
             }

@@ -71,7 +71,14 @@ impl ClientRequests {
 
     fn remove(&mut self, id: u64) -> Option<Entry> {
         self.sessions.removed(id);
-        self.table.remove(id)
+        let entry = self.table.remove(id)?;
+        if let Kind::Leader(LeaderRequest {
+            request: Request::Acquire(_), slot: Some(slot), own_session: false, ..
+        }) = &entry.kind
+        {
+            self.abandoned_acquires.ended((slot.session, slot.sequence));
+        }
+        Some(entry)
     }
 
     /// Notes that the slot of a request in one of this node's own sessions is free.
@@ -184,7 +191,7 @@ impl Replica {
         let sent = LeaderRequest::new(request, slot, own_session, now_us);
         let id = self.requests.table.insert(Some(client), deadline_us, Kind::Leader(sent));
         if let Some(SessionRef { session, sequence, .. }) = clients_acquire {
-            self.requests.abandoned_acquires.asked(session, sequence, id);
+            self.requests.abandoned_acquires.asked((session, sequence));
         }
         self.dispatch(step, id);
         self.open_wait_session(step);
@@ -196,7 +203,7 @@ impl Replica {
         let Some(entry) = self.requests.remove(id) else { return };
         self.requests.release_slot(&entry);
         let Some(client) = entry.client else { return self.settle_own(step, entry, result) };
-        self.note_grant(id, client, &entry, &result);
+        self.note_grant(client, &entry, &result);
         let result = match (result, &entry.kind) {
             (Ok(Response::Put(written)), Kind::Cache(CacheReply::Delete)) => Ok(Response::Delete(written)),
             (Ok(Response::Get(got)), Kind::Cache(CacheReply::Copy { client, key })) => {

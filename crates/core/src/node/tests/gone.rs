@@ -1,11 +1,11 @@
 //! Clients that go while their requests wait, or just when they are granted something.
 
 use trine_protocol::cluster::OpenSession;
-use trine_protocol::lock::{Acquire, Release};
+use trine_protocol::lock::{Acquire, Cancel, Release};
 use trine_protocol::queue::{Delivery, Flow, SetFlow};
 
 use super::*;
-use crate::node::claim::{Claim, Won};
+use crate::node::claim::{self, Claim, Won};
 
 const LONG_MS: u32 = 30_000;
 
@@ -339,4 +339,101 @@ fn a_waiter_gets_the_lock_if_its_node_is_heard_or_it_has_moved_to_another() {
         alone.release(4);
         assert_eq!(alone.replica.member.machine.lock().holder("l").map(|grant| &*grant.client), Some("c"));
     }
+}
+
+impl Alone {
+    /// Another node forwards a request for the first command of this session: the acquire, or its cancellation.
+    fn hears(&mut self, node: usize, id: u64, session: u64, request: Request) {
+        let sequence = u64::from(matches!(request, Request::Acquire(_)));
+        let forward = Forward { id, session, sequence, acked_below: 0, request, at: Default::default() };
+        self.replica.handle_forward(&mut Step::new(self.now), forward, Some(NodeId::numbered(node)));
+        self.wait();
+    }
+
+    fn waits_s(&mut self, seconds: u64) {
+        (0..20 * seconds).for_each(|_| self.wait());
+    }
+
+    fn holder(&self) -> Option<&str> {
+        self.replica.member.machine.lock().holder("l").map(|grant| &*grant.client)
+    }
+}
+
+fn leader_with_session() -> (Alone, u64) {
+    let mut alone = Alone::new();
+    let session = alone.session(1);
+    (alone, session)
+}
+
+fn asks() -> Request {
+    acquire("c", LONG_MS).into()
+}
+
+/// What a node sends whose client has left. Those of 0.1.1 set `give_back`.
+fn cancels(give_back: bool) -> Request {
+    Cancel { give_back, ..claim::cancellation(&acquire("c", LONG_MS), 1) }.into()
+}
+
+#[test]
+fn a_grant_is_released_only_for_the_one_request_that_has_heard_of_it() {
+    const OTHER_LIFE: u64 = 1 << 50;
+    // Each with the requests as (node, id), the cancellation as (node, id, give_back), and whether the client keeps the lock.
+    let cases = [
+        ("its only request is given up", vec![(2, 10)], (2, 11, false), false),
+        ("a paused node reads the acquire late", vec![(3, 10), (2, 10)], (2, 11, false), true),
+        ("a paused node does not even pass it on", vec![(3, 10)], (2, 11, false), true),
+        ("the first to hear was cut off", vec![(2, 10), (3, 10)], (2, 11, false), true),
+        ("the cancellation is older than the request", vec![(2, 12)], (2, 11, false), true),
+        ("an earlier life has passed the grant on", vec![(2, 10)], (2, OTHER_LIFE, false), true),
+        ("a node of 0.1.1 cancels", vec![(2, 10)], (2, 11, true), true),
+    ];
+    for (case, requests, (node, id, give_back), keeps) in cases {
+        let (mut alone, session) = leader_with_session();
+        for (node, id) in requests {
+            alone.hears(node, id, session, asks());
+            alone.waits_s(12);
+        }
+        assert_eq!(alone.holder(), Some("c"), "{case}");
+        alone.hears(node, id, session, cancels(give_back));
+        assert_eq!(alone.holder(), keeps.then_some("c"), "{case}");
+    }
+}
+
+#[test]
+fn a_grant_stays_that_another_request_gets_while_the_cancellation_is_in_the_log() {
+    let (mut alone, session) = leader_with_session();
+    alone.request(2, acquire("holder", 0));
+    alone.hears(2, 10, session, asks());
+    alone.acquire_in(3, session);
+    alone.hanging = Some(Vec::new());
+    alone.release(4);
+    alone.waits_s(9);
+    alone.hears(2, 11, session, cancels(false));
+    alone.hanging.take().into_iter().flatten().for_each(|persisted| alone.handle(persisted));
+    assert!(alone.token(3) > 0);
+    assert_eq!(alone.holder(), Some("c"));
+    alone.acquire_in(5, session);
+    assert_eq!(alone.token(5), alone.token(3), "the stored answer is still true");
+}
+
+#[test]
+fn a_connection_that_is_read_late_does_not_end_what_another_has_got_from_the_same_node() {
+    let (mut alone, session) = leader_with_session();
+    alone.acquire_in(2, session);
+    alone.acquire_in(3, session);
+    alone.handle(Input::Gone { id: RequestId(3) });
+    alone.waits_s(1);
+    assert_eq!(alone.holder(), Some("c"));
+}
+
+#[test]
+fn a_node_asks_no_leader_to_release_what_the_client_may_have_got_elsewhere() {
+    let mut follower = Follower::new();
+    let session = Some(SessionRef { session: 5, sequence: 1, acked_below: 1 });
+    let deadline_us = follower.now.mono_us + 60_000_000;
+    follower.replica.handle(follower.now, Input::Request { id: RequestId(1), session, deadline_us, request: asks() });
+    follower.replica.handle(follower.now, Input::Gone { id: RequestId(1) });
+    follower.now.mono_us += 500_000;
+    let tick = follower.replica.handle(follower.now, Input::Tick);
+    assert_eq!(sent(&tick, |request| matches!(request, Request::Cancel(_)))[0].request, cancels(false));
 }

@@ -271,6 +271,17 @@ fn a_right_that_is_returned_is_the_next_ones() {
 }
 
 #[test]
+fn a_right_passes_by_a_node_that_is_silent_until_it_asks_again() {
+    let (mut scene, tag) = scene();
+    wants(&mut scene, 11, tag);
+    assert_eq!(wants(&mut scene, 12, tag), None);
+    scene.now_us += 10_000_000;
+    assert_eq!(answer_of(&scene.ticks(0).0, 12), None, "its bus lease is over");
+    let tag = scene.registers(scene.now_us).expect("a new lease");
+    assert!(matches!(wants(&mut scene, 12, tag), Some(FillAnswer::Yours { .. })));
+}
+
+#[test]
 fn as_many_wait_to_fill_a_key_as_there_is_room_for() {
     let (mut scene, tag) = scene();
     wants(&mut scene, 10_000, tag);

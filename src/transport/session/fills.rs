@@ -1,0 +1,46 @@
+//! The rights to fill keys that a connection's client has. They end with the connection, or others would wait for a value that nobody makes.
+//!
+//! # Caveats
+//! - A write over another connection is not seen here. To return a right that has ended is harmless.
+//! - Only the newest [`FILLS_MAX`] are remembered. Older ones end with their time.
+
+use std::collections::VecDeque;
+
+use trine_core::node::claim::Won;
+use trine_protocol::Request;
+
+/// Rights that one connection remembers. With the longest keys, they take as much memory as its write buffer.
+const FILLS_MAX: usize = 1_024;
+
+/// The rights of one connection, oldest first.
+#[derive(Debug, Default)]
+pub(super) struct Fills(VecDeque<Won>);
+
+impl Fills {
+    /// The right that ends if this request succeeds.
+    pub(super) fn used_by(request: &Request) -> Option<Won> {
+        match request {
+            Request::Put(put) if put.fill != 0 => Some(Won::Fill { key: put.key.clone(), token: put.fill }),
+            _ => None,
+        }
+    }
+
+    /// Notes what an answer brings, if that is a right to fill.
+    pub(super) fn note(&mut self, won: Option<&Won>) {
+        let Some(right @ Won::Fill { .. }) = won else { return };
+        if self.0.len() == FILLS_MAX {
+            self.0.pop_front();
+        }
+        self.0.push_back(right.clone());
+    }
+
+    /// Forgets a right that the client has used.
+    pub(super) fn forget(&mut self, used: &Won) {
+        self.0.retain(|right| right != used);
+    }
+
+    /// The rights that the client may still have.
+    pub(super) fn unused(self) -> impl Iterator<Item = Won> {
+        self.0.into_iter()
+    }
+}
