@@ -11,7 +11,7 @@
 //! - Any change of what a run does may change which seeds find which bugs. Find new seeds with `trine-sim --bugs`.
 
 use super::swarm::WALL_ERROR_MS_KEPT;
-use super::{DiskFaults, Hazards, Options, ProcessFaults, RedisFaults, Report, Swarm};
+use super::{DiskFaults, Hazards, LongFault, Options, ProcessFaults, RedisFaults, Report, Silence, Swarm};
 use trine_core::bugs::{self, Bug};
 
 /// A bug that the simulator has to find.
@@ -141,6 +141,7 @@ bank! {
     UndoSentOnce 1 10 overloaded_hang_ups "Trine 0.1.0: a lock stays with a client that gave up";
     GrantLeftToWhoIsGone 0 10 hang_ups "Trine 0.1.0: a lease of an hour for a closed connection";
     ReentryUndoneTwice 0 10 hang_ups "Trine itself: two holders after a reentry was given up";
+    SilentHolderLosesItsLock 0 10 long_pause "Trine 0.1.1: a node that wakes from a pause releases the lock of a running client";
     RequestIdsFromTheClock 14 10 reboots "Trine 0.1.0: an answer to an earlier life matches a new request";
     MachinePauseIgnored 1 10 paused_machines "Gray and Cheriton, 1989: a lease on a clock that stops";
     LateRenewalRevivesCopies 124 10 late_tasks "Trine 0.1.0: copies are read after they were given up";
@@ -412,6 +413,15 @@ fn overloaded_hang_ups(swarm: &mut Swarm) {
     hang_ups(swarm);
     swarm.disk.sync_us = (1_000, 20_000);
     swarm.bounds.uncommitted_bytes_max = 500;
+}
+
+/// One node pauses for longer than the leader remembers that another has asked, and nothing else fails.
+fn long_pause(swarm: &mut Swarm) {
+    steady(swarm);
+    swarm.clients = 2;
+    swarm.think_us_max = 100_000;
+    swarm.deadline_us = 1_500_000;
+    swarm.add_long_fault(LongFault { silence: Silence::Pause, begin_us: 2_000_000, length_us: 12_000_000 });
 }
 
 /// Followers that reboot again and again, while the leader still has requests of their last life.

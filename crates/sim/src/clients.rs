@@ -157,6 +157,7 @@ impl Cluster {
         if free {
             return Err(format!("node {place} has not answered {id:?} by its deadline"));
         }
+        self.close(id);
         let unknown = Error::new(ErrorCode::OutcomeUnknown, "the connection is gone");
         self.replied(id, Err(unknown))
     }
@@ -196,7 +197,7 @@ impl Cluster {
                     return self.audited(client, &operation, &verdict);
                 }
                 self.workload.ended(&operation, &verdict, session);
-                let think_us = self.random.below(self.swarm.think_us_max.max(1));
+                let think_us = self.random.below(self.swarm.think_us_max.max(1)) + self.idle_us();
                 self.schedule.after(think_us, Event::Wake { client });
                 Ok(())
             }

@@ -19,6 +19,7 @@ use super::flights::{Flights, Sending};
 use super::hang_ups::HangUps;
 use super::hazards;
 use super::kinds;
+use super::long_faults::LongFault;
 use super::near::{Near, NearEvent};
 use super::network::{Network, NodeIndex, Passage};
 use super::node::{Clock, Node};
@@ -81,6 +82,8 @@ pub(crate) enum Event {
     Redis(RedisEvent),
     /// A fault strikes.
     Fault(Fault),
+    /// The long fault of the seed strikes.
+    LongFault(LongFault),
     /// A node is restarted to install another version.
     OtherVersion,
     /// The operator continues its current job.
@@ -202,8 +205,8 @@ impl Cluster {
             workload: Workload::new(&swarm),
             load: LoadChecker::new(swarm.sessions),
             services: Services::new(swarm.wall_error_ms * 1_000),
+            options: Options { faulty_us: options.faulty_us + swarm.long_fault_us(), ..options.clone() },
             swarm,
-            options: options.clone(),
             random,
             schedule: super::schedule::Schedule::new(),
             trace: Trace::new(options.trace),
@@ -303,6 +306,10 @@ impl Cluster {
             Event::Near(event) => self.near(event),
             Event::Redis(event) => self.redis(event),
             Event::Fault(fault) => self.inject_fault(fault),
+            Event::LongFault(fault) => {
+                self.inject_long_fault(fault);
+                Ok(())
+            }
             Event::OtherVersion => {
                 self.restart_for_a_version();
                 Ok(())
@@ -498,7 +505,7 @@ impl Cluster {
         for write in persist {
             if let Some(raft) = &write.raft {
                 self.consensus.wrote(group, place, &raft.entries)?;
-                self.services.wrote(group, &raft.entries);
+                self.services.wrote(group, &raft.entries)?;
             }
             self.nodes[place].disk.write(write);
         }

@@ -93,6 +93,7 @@ pub fn fault_names() -> Vec<&'static str> {
         .chain([NEW_LEADER_DIES])
         .chain(jobs)
         .chain(hazards::NAMES)
+        .chain(super::long_faults::NAMES)
         .collect()
 }
 
@@ -130,6 +131,7 @@ impl Cluster {
     /// Schedules the first fault of each kind that this seed has.
     pub(crate) fn schedule_faults(&mut self) {
         FAULTS.into_iter().for_each(|fault| self.schedule_fault(fault));
+        self.schedule_long_fault();
     }
 
     fn schedule_fault(&mut self, fault: Fault) {
@@ -191,7 +193,7 @@ impl Cluster {
     }
 
     /// A leader as often as the seed decides, else any node.
-    fn victim(&mut self) -> NodeIndex {
+    pub(crate) fn victim(&mut self) -> NodeIndex {
         let leads = |replica: &Replica| replica.raft().is_some_and(|raft| raft.role() == Role::Leader);
         let leading = |place: &NodeIndex| self.nodes[*place].replicas.values().any(leads);
         let leaders: Vec<NodeIndex> = (0..self.nodes.len()).filter(leading).collect();
@@ -202,6 +204,14 @@ impl Cluster {
     }
 
     fn partition(&mut self, victim: NodeIndex) {
+        let (shape, partition) = self.cut_off(victim);
+        let longest_us = if shape.nodes_min() > 2 { 5_000_000 } else { 3_000_000 };
+        let delay_us = self.random.between(100_000, longest_us);
+        self.schedule.after(delay_us, Event::Repair(Repair::Partition(partition)));
+    }
+
+    /// Cuts links around a node. Returns the shape, and the number by which the network heals them.
+    pub(crate) fn cut_off(&mut self, victim: NodeIndex) -> (Shape, u64) {
         let shape = Shape::draw(&mut self.random, self.nodes.len());
         let mut order: Vec<NodeIndex> = (0..self.nodes.len()).filter(|place| *place != victim).collect();
         self.random.shuffle(&mut order);
@@ -213,10 +223,7 @@ impl Cluster {
         let directions = shape.cut(&mut self.random, &order);
         *self.counts.faults.entry(shape.name()).or_default() += 1;
         self.note(|| format!("{} cuts {directions:?}", shape.name()));
-        let partition = self.network.cut(directions);
-        let longest_us = if shape.nodes_min() > 2 { 5_000_000 } else { 3_000_000 };
-        let delay_us = self.random.between(100_000, longest_us);
-        self.schedule.after(delay_us, Event::Repair(Repair::Partition(partition)));
+        (shape, self.network.cut(directions))
     }
 
     /// A leader begins to change the voters of its group. If the seed says so, a partition separates it and the new
@@ -319,13 +326,17 @@ impl Cluster {
 
     /// The process pauses. The effects that it holds are performed when it resumes.
     pub(crate) fn pause(&mut self, place: NodeIndex, held: Vec<(GroupId, Effects)>) {
+        let length_us = self.random.between(200_000, 3_000_000);
+        self.pause_for(place, held, length_us);
+    }
+
+    pub(crate) fn pause_for(&mut self, place: NodeIndex, held: Vec<(GroupId, Effects)>, length_us: u64) {
         self.note(|| format!("n{place} pauses, holding {} effects", held.len()));
         let node = &mut self.nodes[place];
         node.pause_armed = false;
         node.paused = Some(Halted { held, ..Halted::default() });
         let boot = node.boots;
-        let delay_us = self.random.between(200_000, 3_000_000);
-        self.schedule.after(delay_us, Event::Repair(Repair::Resume { place, boot }));
+        self.schedule.after(length_us, Event::Repair(Repair::Resume { place, boot }));
     }
 
     /// One replica's task gets no processor time, while the node's readers and its other replicas continue.

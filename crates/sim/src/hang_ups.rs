@@ -3,6 +3,8 @@
 //! The node is told as the server tells it: with [`Input::Gone`], and with [`Input::Undelivered`] if the answer has won something. A
 //! client with a session then asks again, or abandons the operation.
 //!
+//! In a seed with a long fault, a client that gives up on a silent node hangs up as well.
+//!
 //! In a steady world, an acquire that will hang up asks for a lease of an hour. If its node does not take the grant back, the audit
 //! cannot get the lock. Nobody releases a lock by force there, which would hide that.
 
@@ -30,6 +32,8 @@ pub(crate) struct HangUps {
     pub(crate) planned: BTreeSet<u64>,
     /// Requests that a replica has not answered yet.
     asked: BTreeMap<RequestId, Asked>,
+    /// The same, of clients that hang up only if their node is silent.
+    patient: BTreeMap<RequestId, Asked>,
 }
 
 #[derive(Clone, Debug)]
@@ -65,12 +69,22 @@ impl Cluster {
     /// A request reaches its replica. If its client is to hang up, that is from microseconds to a second later.
     pub(crate) fn schedule_hang_up(&mut self, sending: &Sending) {
         let Sending { id, number, place, group, session, ref request } = *sending;
-        if !self.hang_ups.planned.remove(&number) {
+        let is_planned = self.hang_ups.planned.remove(&number);
+        if !is_planned && self.swarm.hazards.long_fault.is_none() {
             return;
         }
         let claim = Claim::of(request, session);
         let wins = claim.is_some() || matches!(request, Request::Acquire(_));
-        self.hang_ups.asked.insert(id, Asked { place, boot: self.nodes[place].boots, group, wins, claim });
+        let asked = Asked { place, boot: self.nodes[place].boots, group, wins, claim };
+        let has_given_up = self.flights.client(id).is_none();
+        if !is_planned {
+            self.hang_ups.patient.insert(id, asked);
+            if has_given_up {
+                self.close(id);
+            }
+            return;
+        }
+        self.hang_ups.asked.insert(id, asked);
         let delay_us = self.hazard_random.below(1_000_000) >> self.hazard_random.below(16);
         self.schedule.after(delay_us, Event::HangUp { id });
     }
@@ -80,17 +94,30 @@ impl Cluster {
         if self.flights.client(id).is_none() {
             return Ok(());
         }
-        if let Some(&Asked { place, boot, group, wins: true, .. }) = self.hang_ups.asked.get(&id) {
-            self.schedule.after(0, Event::Input { place, boot, group, input: Input::Gone { id } });
-        }
+        self.tell_gone(id);
         if self.hazard_random.chance(500) {
             self.flights.send_no_more(id);
         }
         self.replied(id, Err(Error::new(ErrorCode::OutcomeUnknown, "the client has hung up")))
     }
 
+    /// A client has given up on a silent node, and closes its connection.
+    pub(crate) fn close(&mut self, id: RequestId) {
+        if let Some(asked) = self.hang_ups.patient.remove(&id) {
+            self.hang_ups.asked.insert(id, asked);
+            self.tell_gone(id);
+        }
+    }
+
+    fn tell_gone(&mut self, id: RequestId) {
+        if let Some(&Asked { place, boot, group, wins: true, .. }) = self.hang_ups.asked.get(&id) {
+            self.schedule.after(0, Event::Input { place, boot, group, input: Input::Gone { id } });
+        }
+    }
+
     /// Whether nobody takes this answer. What it has won then goes back to its replica.
     pub(crate) fn is_undelivered(&mut self, id: RequestId, result: &Result<Response, Error>) -> bool {
+        self.hang_ups.patient.remove(&id);
         let Some(Asked { place, boot, group, wins, claim }) = self.hang_ups.asked.remove(&id) else { return false };
         if let (Ok(response), true) = (result, wins) {
             let input = claim.and_then(|claim| claim.won(response)).map_or(Input::Gone { id }, Input::Undelivered);

@@ -5,6 +5,7 @@
 
 use trine_core::random::Random;
 
+use super::long_faults::LongFault;
 use super::redis::RedisFaults;
 use super::swarm::{DiskFaults, NetworkFaults, ProcessFaults, Swarm};
 
@@ -52,6 +53,8 @@ pub struct Hazards {
     pub redis_error_per_mille: u64,
     /// From when Redis refuses values. It has room again once everything has healed and all deletions have reached it.
     pub redis_full_us: Option<u64>,
+    /// A pause or a cut that outlasts the time constants.
+    pub long_fault: Option<LongFault>,
 }
 
 impl Swarm {
@@ -87,6 +90,7 @@ impl Swarm {
             }
             _ => {}
         }
+        self.choose_long_fault(seed);
     }
 
     /// Ends all faults of nodes, links and disks.

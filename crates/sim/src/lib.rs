@@ -41,6 +41,7 @@
 //! - Work takes time: a replica is busy for each entry that it applies and each record that it restores (`steps`).
 //! - A machine reboots, and its monotonic clock begins anew. Groups shrink to one voter, who restarts at that moment.
 //! - Another program writes to Redis (`outsider`). Redis is full or fails reads, and its connection drops notices.
+//! - In one seed of thirteen a process or a machine pauses, or links are cut, for up to 90 s (`long_faults`).
 //! - A few seeds have nodes that are 170 ms of round trip apart, and a few have no fault of a node, link or disk.
 //!
 //! A phase with faults is followed by a healthy one, in which every group must have a leader and every client must get
@@ -54,6 +55,8 @@
 //!   acknowledgement. Messages that reach a node in one order enter the queue in that order, and first deliveries keep
 //!   it. Managed queues also keep times to live, priorities, limits, pauses and purges.
 //! - For locks: one holder at a time, and growing tokens.
+//! - For grants: a lock that a client has received is in the leader's state until its lease ends or the client lets go, and
+//!   no node gives back a delivery that a client has received.
 //! - For the cache: no read, hit or miss, is older than the newest version that was complete when the read began.
 //! - For all: a refused command never takes effect.
 //! - For transactions: all steps happen in one entry or none does, a write depends on the newest delivery, and headers
@@ -107,6 +110,7 @@ mod flights;
 mod hang_ups;
 mod hazards;
 mod kinds;
+mod long_faults;
 mod near;
 mod network;
 mod node;
@@ -133,6 +137,7 @@ use cluster::Cluster;
 pub use faults::fault_names;
 pub use hazards::Hazards;
 pub use kinds::KINDS;
+pub use long_faults::{LongFault, Silence};
 pub use redis::RedisFaults;
 pub use swarm::{Bounds, DiskFaults, Every, NetworkFaults, Options, ProcessFaults, RATE_PPM_MAX, Swarm};
 

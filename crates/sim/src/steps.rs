@@ -71,6 +71,9 @@ impl Cluster {
         replica.agent().check_stats();
         if let Some(machine) = replica.machine().filter(|machine| machine.applied().index != applied) {
             machine.check_invariants();
+            if replica.raft().is_some_and(|raft| raft.role() == Role::Leader) {
+                self.services.lock.check_kept(self.schedule.now_us(), group, machine)?;
+            }
         }
         if let Some(raft) = replica.raft() {
             raft.check_invariants();

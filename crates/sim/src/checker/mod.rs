@@ -19,6 +19,7 @@ pub(crate) mod managed;
 pub(crate) mod order;
 pub(crate) mod queue;
 pub(crate) mod raft;
+mod received;
 mod transactions;
 
 use trine_protocol::{ErrorCode, Request, Response};
@@ -29,6 +30,8 @@ use trine_core::queue::Command as QueueCommand;
 use trine_core::raft::Entry;
 use trine_protocol::lock::{Granted, Released};
 use trine_protocol::queue::{HandOff, LockStep};
+
+use received::Fate;
 
 /// The result of a check; an error says what is wrong.
 pub(crate) type Check = Result<(), String>;
@@ -67,6 +70,8 @@ const DRIFT_PPM: u64 = 10_000;
 
 /// The name in an entry that gives deliveries back.
 const GIVE_BACK: &[u8] = b"GiveBack";
+/// The end of the reason in the `Nack` that does so at the first feature level.
+const GONE: &str = "before it came";
 
 /// The index of the entry that created a token. The upper bits are the cluster's generation.
 fn index_of(token: u64) -> u64 {
@@ -88,6 +93,7 @@ pub(crate) struct Services {
     pub(crate) lock: lock::LockChecker,
     pub(crate) cache: cache::CacheChecker,
     transactions: transactions::TransactionChecker,
+    deliveries: received::Deliveries,
 }
 
 impl Services {
@@ -97,18 +103,27 @@ impl Services {
     }
 
     /// A node writes entries. Clients do not see which deliveries nodes give back.
-    pub(crate) fn wrote(&mut self, group: GroupId, entries: &[Entry]) {
-        for entry in entries.iter().filter(|entry| entry.data.windows(GIVE_BACK.len()).any(|part| part == GIVE_BACK)) {
-            let Ok(Some(Command::Once(Once { operation: Entered::Queue(QueueCommand::GiveBack(back)), .. }))) =
+    pub(crate) fn wrote(&mut self, group: GroupId, entries: &[Entry]) -> Check {
+        let has = |entry: &Entry, word: &[u8]| entry.data.windows(word.len()).any(|part| part == word);
+        for entry in entries.iter().filter(|entry| has(entry, GIVE_BACK) || has(entry, GONE.as_bytes())) {
+            let Ok(Some(Command::Once(Once { operation: Entered::Queue(command), .. }))) =
                 Command::read(entry, u32::MAX)
             else {
                 continue;
             };
-            let ids = back.receipts.iter().map(|receipt| receipt.id);
-            self.queue.gave_back(group, &back.queue, ids.clone());
-            self.jobs.gave_back(group, &back.queue, ids.clone());
-            self.managed.gave_back(group, &back.queue, ids);
+            match command {
+                QueueCommand::GiveBack(back) => {
+                    let ids = back.receipts.iter().map(|receipt| receipt.id);
+                    self.queue.gave_back(group, &back.queue, ids.clone());
+                    self.jobs.gave_back(group, &back.queue, ids.clone());
+                    self.managed.gave_back(group, &back.queue, ids);
+                    back.receipts.into_iter().try_for_each(|it| self.deliveries.note(group, it, Fate::GivenBack))?;
+                }
+                QueueCommand::Nack(nack) => self.deliveries.note(group, nack.receipt, Fate::GivenBack)?,
+                _ => {}
+            }
         }
+        Ok(())
     }
 
     /// A client sends an operation for the first time.
@@ -140,6 +155,9 @@ impl Services {
         }
         self.transactions.ended(operation, verdict)?;
         if let Verdict::Answered(Response::Dequeue(got)) = verdict {
+            for delivery in &got.deliveries {
+                self.deliveries.note(operation.group, delivery.receipt(), Fate::Received)?;
+            }
             for (key, version) in got.deliveries.iter().filter_map(|one| self.transactions.take_write_of(one)) {
                 self.cache.completed(operation.group, key, version);
             }

@@ -4,7 +4,7 @@
 //! it acknowledges its deliveries (mostly; sometimes twice), renews and releases its locks, and reads and writes a few
 //! hot keys.
 //!
-//! This file has the plain queues and the cache. The submodules have locks, job queues and managed queues.
+//! This file has the plain queues and the cache. The submodules have locks, holders, job queues and managed queues.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,10 +15,12 @@ use trine_protocol::command::AnsweredBy;
 use trine_protocol::queue::{Ack, AckWhich, Delivery, Dequeue, Enqueue};
 use trine_protocol::{ErrorCode, Request, Response};
 
+mod holder;
 mod lock;
 pub(crate) mod managed;
 
 use super::checker::{Operation, Verdict};
+use super::long_faults::HOLDERS;
 use super::network::NodeIndex;
 use super::swarm::Swarm;
 use trine_core::ids::GroupId;
@@ -50,6 +52,10 @@ pub(crate) struct Workload {
     /// What clients know of managed queues, if the seed has any.
     managed: Option<managed::Known>,
     transactions: bool,
+    /// The clients from this number on are holders.
+    first_holder: usize,
+    /// How many acquires they have sent.
+    holds: u64,
 }
 
 #[derive(Debug)]
@@ -106,6 +112,8 @@ impl Workload {
             values: 0,
             managed: swarm.managed.then(managed::Known::default),
             transactions: swarm.transactions,
+            first_holder: swarm.clients - swarm.hazards.long_fault.map_or(0, |_| HOLDERS),
+            holds: 0,
         }
     }
 
@@ -126,6 +134,9 @@ impl Workload {
     /// Draws the client's next request.
     pub(crate) fn next(&mut self, random: &mut Random, client: usize) -> PlannedRequest {
         let group = GroupId(random.below(u64::from(self.groups)) as u32);
+        if client >= self.first_holder {
+            return self.next_holder_request(random, client, group);
+        }
         if let Some(sessions) = &self.clients[client].sessions
             && !sessions.contains_key(&group)
         {
@@ -243,7 +254,7 @@ impl Workload {
     /// Updates what a client knows after one of its operations has ended.
     pub(crate) fn ended(&mut self, operation: &Operation, verdict: &Verdict, session: Option<SessionRef>) {
         let client = &mut self.clients[operation.client];
-        let wants_number = client.lock_ended(operation, verdict, session);
+        let wants_number = operation.client < self.first_holder && client.lock_ended(operation, verdict, session);
         if let (Some(sessions), Some(used)) = (&mut client.sessions, session) {
             let unknown = *verdict == Verdict::Unknown && !wants_number;
             let expired = *verdict == Verdict::NotExecuted(ErrorCode::SessionExpired) || unknown;

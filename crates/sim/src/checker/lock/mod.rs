@@ -6,7 +6,8 @@
 //! A client's hold begins with the answer. It ends when the client sends a release, or when the lease has expired on a
 //! clock that may be slow by the drift bound. The lease counts from *before the first send*, and after a wait from the
 //! last send that was answered `StillWaiting`. So a client's view of its hold always lies within the cluster's, and two
-//! views that exclude each other must never overlap.
+//! views that exclude each other must never overlap. Nor may a grant leave the leader's state while its client holds it,
+//! even if nobody else asks for the lock.
 
 mod grant;
 #[cfg(test)]
@@ -17,8 +18,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use trine_protocol::lock::{Acquire, Inspected};
 use trine_protocol::{Request, Response};
 
-use super::{Check, Operation, Verdict};
+use super::{Check, Operation, Verdict, index_of};
 use trine_core::ids::GroupId;
+use trine_core::node::Machine;
 
 use grant::Grant;
 
@@ -30,6 +32,8 @@ pub(crate) struct LockChecker {
     fences: BTreeMap<(GroupId, String), u64>,
     /// For each fence operation without a verdict: that token when it was sent.
     fenced: BTreeMap<u64, u64>,
+    /// The grants that their clients may hold now: the lock, and the number of the acquire.
+    held: BTreeSet<((GroupId, String), u64)>,
 }
 
 #[derive(Debug, Default)]
@@ -110,8 +114,34 @@ impl LockChecker {
             let lock = self.locks.entry((operation.group, name.clone())).or_default();
             let checked = lock.ended(now_us, operation, verdict);
             checked.map_err(|what| format!("lock {name} of {}: {what}", operation.group))?;
+            let held = lock.grants.iter().filter(|(_, grant)| grant.holds_for_certain(now_us));
+            self.held.extend(held.map(|(number, _)| ((operation.group, name.clone()), *number)));
         }
         Ok(())
+    }
+
+    /// Checks that a group's state still has every grant that it has made and that a client holds for certain.
+    pub(crate) fn check_kept(&mut self, now_us: u64, group: GroupId, machine: &Machine) -> Check {
+        let mut checked = Ok(());
+        self.held.retain(|(lock @ (its_group, name), number)| {
+            if *its_group != group {
+                return true;
+            }
+            let grant = &self.locks[lock].grants[number];
+            let Grant { client, token, .. } = grant;
+            let holds = grant.holds_for_certain(now_us);
+            if holds
+                && index_of(*token) <= machine.applied().index
+                && machine.lock().check_held(name, client, *token).is_err()
+            {
+                let until_us = grant.held_until_us();
+                checked = Err(format!(
+                    "lock {name} of {group}: token {token} has ended, but {client} holds it until {until_us} us"
+                ));
+            }
+            holds
+        });
+        checked
     }
 }
 
