@@ -10,8 +10,9 @@
 //! - A delivery is extended until the consumer acknowledges or returns it, or drops the subscription. If the process dies, nothing
 //!   is extended any more and the messages return to the queue.
 //! - Acknowledgements wait a few milliseconds for others and are sent as one command. Each gets its own answer.
-//! - After a loss of the connection, the client subscribes again at the current leader. The node has returned the unacknowledged
-//!   deliveries to the queue: `ack` then fails with `NotInFlight` or `StaleReceipt`.
+//! - After a loss of the connection, the client subscribes again at the current leader. The unacknowledged deliveries are not
+//!   extended any more. They return to the queue at once, or with their visibility timeout if either side was silent. From then on `ack`
+//!   fails with `NotInFlight` or `StaleReceipt`.
 //! - While no node can be reached, acknowledgements fail as other calls do, and the subscription can be closed.
 //!
 //! # Caveats
@@ -198,7 +199,7 @@ impl Worker {
                     if self.work(stream, &mut done).await {
                         return;
                     }
-                    // The node returns the deliveries of a lost connection to the queue.
+                    // The node returns the deliveries of a lost connection to the queue, or their visibility timeout does.
                     self.held.clear();
                 }
                 Err(error) if error.code.outcome() == Outcome::Refused => {

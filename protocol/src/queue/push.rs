@@ -6,7 +6,7 @@ use super::Delivery;
 use crate::error::Error;
 
 /// Asks a node to push deliveries over this connection as soon as messages are ready. When the connection ends, unacknowledged
-/// deliveries return to the queue at once.
+/// deliveries return to the queue at once, unless the silence of either side has ended it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Subscribe {
     /// Name of the queue.
