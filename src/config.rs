@@ -10,8 +10,7 @@
 //! - Every error is one line that says what was given and what is expected.
 //!
 //! # Caveats
-//! - `--member` lists the members with which the cluster starts. Once a node has a newer list from the cluster, it uses
-//!   that one and ignores `--member`, even for its own addresses.
+//! - The names in `--member` count at the first start only; its addresses count at every start ([`trine_core::node::start`]).
 //! - The process table shows a secret that is given on the command line; a file or the environment variable hides it.
 
 use std::collections::BTreeSet;
@@ -552,7 +551,7 @@ pub fn roster_of(members: &[Member], replicas: u32) -> Roster {
         standing: NodeStanding::Voter,
     };
     let nodes = members.iter().map(|member| (member.name, listed(member))).collect();
-    Roster { version: 0, replicas, nodes, raised: None }
+    Roster { version: 0, replicas, nodes, raised: None, token_floor: 0 }
 }
 
 #[cfg(test)]

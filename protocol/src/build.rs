@@ -4,7 +4,7 @@
 //! level, and a node writes nothing that this level does not have, so every node can read it.
 //!
 //! ```text
-//!   Hello, Welcome:  [ field, field, ..., build, lives ]     the first release skips the last two elements
+//!   Hello, Welcome:  [ field, field, ..., build, lives, introduction ]     a version skips the elements that it does not know
 //! ```
 //!
 //! The handshake also says which lives a node has had on its data directory ([`Life`]). So the other nodes notice if its disk
@@ -54,10 +54,26 @@ impl Life {
     /// `MalformedBody` if the frame is neither.
     pub fn of_sender(frame: &Frame) -> Result<Vec<Self>, Error> {
         match frame.kind {
-            Kind::Welcome => Ok(codec::decode::<NodeWelcome>("Welcome", &frame.body)?.lives),
-            _ => Ok(codec::decode::<NodeHello>("Hello", &frame.body)?.lives),
+            Kind::Welcome => Ok(codec::decode::<NodeWelcome>("Welcome", &frame.body)?.lives.unwrap_or_default()),
+            _ => Ok(codec::decode::<NodeHello>("Hello", &frame.body)?.lives.unwrap_or_default()),
         }
     }
+}
+
+/// What the node that sends a [`Hello`] or a [`Welcome`] says of its cluster. Empty before version 0.2.0.
+///
+/// # Errors
+/// `MalformedBody` if the frame is neither.
+pub fn introduction_of_sender(frame: &Frame) -> Result<String, Error> {
+    match frame.kind {
+        Kind::Welcome => Ok(codec::decode::<NodeWelcome>("Welcome", &frame.body)?.introduction),
+        _ => Ok(codec::decode::<NodeHello>("Hello", &frame.body)?.introduction),
+    }
+}
+
+/// Fields are told apart by their place, so only the last ones can be left out.
+fn before(introduction: &str, lives: Vec<Life>) -> Option<Vec<Life>> {
+    (!lives.is_empty() || !introduction.is_empty()).then_some(lives)
 }
 
 /// A [`Hello`] with the build of the node that sends it.
@@ -74,8 +90,10 @@ struct NodeHello {
     credentials: Bytes,
     #[serde(default)]
     build: Build,
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    lives: Vec<Life>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    lives: Option<Vec<Life>>,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    introduction: String,
 }
 
 /// A [`Welcome`] with the build of the node that sends it.
@@ -89,8 +107,10 @@ struct NodeWelcome {
     limits: Limits,
     #[serde(default)]
     build: Build,
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    lives: Vec<Life>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    lives: Option<Vec<Life>>,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    introduction: String,
 }
 
 impl Build {
@@ -101,6 +121,12 @@ impl Build {
 
     /// The same, with the node's lives, the present one last.
     pub fn hello_with_lives(self, hello: Hello, lives: Vec<Life>) -> Frame {
+        self.hello_with_introduction(hello, lives, String::new())
+    }
+
+    /// The same, with what the node says of its cluster. This crate does not interpret that.
+    pub fn hello_with_introduction(self, hello: Hello, lives: Vec<Life>, introduction: String) -> Frame {
+        let lives = before(&introduction, lives);
         let Hello { magic, version_min, version_max, role, name, incarnation, cluster_id, credentials } = hello;
         let build = self;
         let hello = NodeHello {
@@ -114,6 +140,7 @@ impl Build {
             credentials,
             build,
             lives,
+            introduction,
         };
         Frame::new(Kind::Hello, codec::encode(&hello))
     }
@@ -125,8 +152,15 @@ impl Build {
 
     /// The same, with the node's lives, the present one last.
     pub fn welcome_with_lives(self, welcome: Welcome, lives: Vec<Life>) -> Frame {
+        self.welcome_with_introduction(welcome, lives, String::new())
+    }
+
+    /// The same, with what the node says of its cluster.
+    pub fn welcome_with_introduction(self, welcome: Welcome, lives: Vec<Life>, introduction: String) -> Frame {
+        let lives = before(&introduction, lives);
         let Welcome { version, node, incarnation, cluster_id, groups, limits } = welcome;
-        let welcome = NodeWelcome { version, node, incarnation, cluster_id, groups, limits, build: self, lives };
+        let welcome =
+            NodeWelcome { version, node, incarnation, cluster_id, groups, limits, build: self, lives, introduction };
         Frame::new(Kind::Welcome, codec::encode(&welcome))
     }
 

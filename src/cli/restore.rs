@@ -27,6 +27,7 @@ use serde_json::json;
 use crate::clock;
 use crate::config::{Member, REPLICAS_DEFAULT, roster_of};
 use trine_core::ids::{GroupId, NodeId};
+use trine_core::node::start::Founding;
 use trine_storage::backup::{self, Missing, RestoreId, Verified, cleanse};
 use trine_storage::{Claim, Restoring, StorageError};
 
@@ -174,7 +175,8 @@ impl Restore<'_> {
         let roster = roster_of(members, self.replicas);
         let votes = |group: u32| roster.placement(GroupId(group), false).iter().any(|replica| replica.node == node);
         let claim = Claim { node, cluster: Some(self.cluster_id), groups, joins: false };
-        let mut restoring = Restoring::begin(directory, &claim).map_err(failed)?;
+        let founding = Founding::restored(roster.clone(), clock::wall_ms());
+        let mut restoring = Restoring::begin(directory, &claim, &founding).map_err(failed)?;
         let file = File::open(self.file).map_err(|error| Failure::new(Exit::Failed, error.to_string()))?;
         let stands = |group: u32| {
             let end = self.backup.groups.get(group as usize)?;

@@ -128,15 +128,6 @@ impl Writers {
     }
 }
 
-impl Opened {
-    /// Whether the directory has never been used: the node has neither voted nor received an entry with it.
-    pub(super) fn is_new(&self) -> bool {
-        let unused =
-            |group: &Recovered| group.hard_state.term == 0 && group.base.index == 0 && group.entries.is_empty();
-        self.recovered.values().all(unused)
-    }
-}
-
 // If a storage thread has ended, a write is dropped and never acknowledged. This happens only when the process is about
 // to exit with an error, or when the node has already stopped its replicas.
 impl Disk for NodeDisk {

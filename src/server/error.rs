@@ -15,6 +15,9 @@ pub enum ServeError {
     /// The data directory belongs to another node or cluster, is damaged, or cannot be written.
     #[error("{0}")]
     Storage(#[from] StorageError),
+    /// The flags contradict the data directory.
+    #[error("{0}")]
+    Flags(String),
     /// This version cannot read what the cluster writes.
     #[error("{0}")]
     Level(String),

@@ -6,7 +6,7 @@
 //! | `StateRead` | one per checkpoint that asks for a snapshot | cannot happen |
 //! | `PieceworkDone` | one per effect that asks for it | cannot happen |
 //! | `Roster` | one: the newest | replaced |
-//! | `Shortages`, `LinesBytesMax` | one each: the newest | replaced |
+//! | `Objection`, `Shortages`, `LinesBytesMax` | one each: the newest | replaced |
 //! | `PeerBuild` | one per node: the newest | replaced |
 //! | `Fetched` | one per ticket that the replica issued | cannot happen |
 //! | `MainMemory` | one per call of the home, and the pushes that the connection to Redis holds | cannot happen |
@@ -75,6 +75,7 @@ struct Inputs {
     states_read: VecDeque<Option<Snapshot>>,
     piecework: VecDeque<PieceworkDone>,
     drain: bool,
+    objection: bool,
     roster: Option<Roster>,
     builds: BTreeMap<NodeId, Build>,
     shortages: Option<Shortages>,
@@ -132,6 +133,11 @@ impl Inbox {
     /// Reports what a node runs that has connected.
     pub(super) fn peer_build(&self, node: NodeId, build: Build) {
         self.change(|state| state.builds.insert(node, build));
+    }
+
+    /// Reports that a peer objects to the founding of a cluster.
+    pub(super) fn objection(&self) {
+        self.change(|state| state.objection = true);
     }
 
     /// Delivers the list of nodes that are short of room.
@@ -210,6 +216,7 @@ impl Inbox {
         taken.extend(inputs.roster.take().map(Input::Roster));
         let builds = std::mem::take(&mut inputs.builds);
         taken.extend(builds.into_iter().map(|(node, build)| Input::PeerBuild { node, build }));
+        taken.extend(std::mem::take(&mut inputs.objection).then_some(Input::Objection));
         taken.extend(inputs.shortages.take().map(Input::Shortages));
         taken.extend(inputs.lines_bytes_max.take().map(Input::LinesBytesMax));
         taken.extend(inputs.main_memory.drain(..).map(|(term, event)| Input::MainMemory { term, event }));

@@ -27,7 +27,6 @@ mod node_gateway;
 mod others;
 mod peers;
 mod ports;
-mod probe;
 mod process;
 mod replica_task;
 mod replicas;
@@ -36,6 +35,8 @@ mod room;
 mod roster_task;
 mod run;
 mod security;
+mod standing;
+mod start;
 mod systemd;
 
 pub use error::ServeError;

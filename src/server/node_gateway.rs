@@ -19,10 +19,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use tokio::sync::watch;
 use trine_core::cache::Versioned;
 use trine_core::ids::{GroupId, Index};
-use trine_core::node::Roster;
 use trine_core::node::claim::{Claim, Won};
 use trine_protocol::cache::{DeletePrefix, Filling, Got, LineState, Source};
 use trine_protocol::cluster::{Backup, BackupRead, GroupStatus, NodeStatus, RefusalsListed};
@@ -44,6 +42,7 @@ use super::replicas::GroupHandle;
 use super::reply_table::{RETRY_AFTER_MS, ReplyHandle, ReplyTable};
 use super::roster_task;
 use super::security::Protection;
+use super::standing::Standing;
 
 use multi::Batch;
 
@@ -57,9 +56,7 @@ const GRACE: Duration = Duration::from_millis(250);
 #[derive(Clone, Debug)]
 pub(super) struct NodeInfo {
     pub(super) identity: Arc<NodeIdentity>,
-    /// Whether the node takes part only once the cluster has admitted it.
-    pub(super) joins: bool,
-    pub(super) roster: watch::Receiver<Roster>,
+    pub(super) standing: Arc<Standing>,
     pub(super) protection: Protection,
     pub(super) others: Others,
 }
@@ -338,8 +335,8 @@ impl Gateway for NodeGateway {
 
     fn status(&self) -> NodeStatus {
         let Shared { node: info, started_us, .. } = &*self.shared;
-        let NodeInfo { identity, joins, roster, protection, others } = info;
-        let roster = roster.borrow();
+        let NodeInfo { identity, standing, protection, others } = info;
+        let roster = standing.located();
         NodeStatus {
             node: identity.node.to_string(),
             cluster_id: identity.cluster_id,
@@ -349,7 +346,7 @@ impl Gateway for NodeGateway {
             nodes: others.addresses(&roster, identity),
             groups: self.groups(),
             nodes_version: roster.version,
-            outside: roster_task::outside(&roster, identity.node, *joins, identity.incarnation),
+            outside: standing.outside(),
             level: roster.level(),
             build: identity.build.clone(),
             security: Box::new(protection.status()),
@@ -360,8 +357,7 @@ impl Gateway for NodeGateway {
         if self.shared.shutting_down.load(Ordering::Relaxed) {
             return Err("the node is shutting down".to_owned());
         }
-        let NodeInfo { identity, joins, roster, .. } = &self.shared.node;
-        let outside = roster_task::outside(&roster.borrow(), identity.node, *joins, identity.incarnation);
+        let outside = self.shared.node.standing.outside();
         if !outside.is_empty() {
             return Err(outside);
         }

@@ -1,15 +1,11 @@
 //! What a node does with its peers: decides which of them it accepts, and delivers their messages.
 //!
 //! # Invariants
-//! - Messages of a member are accepted from one incarnation only, the first one seen under its name. It is on disk
-//!   before the first message is accepted.
+//! - [`trine_core::node::start`] decides whose messages are accepted. What it learns of the founders is on disk before the first message
+//!   is accepted.
 //! - They are accepted only as long as the member's disk has everything that it had when this node last heard of it
 //!   ([`trine_storage::lives`]). A node that is refused for this sets its data aside and starts empty, as one that lost
 //!   its disk.
-//!
-//! # Caveats
-//! - Without credentials, whoever first connects with a member's name and the cluster's id is taken for that member.
-//! - The other members refuse a member that lost its data directory until it is readmitted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -20,6 +16,7 @@ use trine_core::ids::{GroupId, Incarnation, NodeId, ReplicaId};
 use trine_core::level;
 use trine_core::node::Roster;
 use trine_core::node::message::GroupMessage;
+use trine_core::node::start::{Introduction, Progress, Reaction};
 use trine_protocol::build::{Build, Life};
 use trine_protocol::{Error, ErrorCode};
 use trine_storage::{DataDirectory, Outdated, StorageError};
@@ -31,6 +28,7 @@ use crate::transport::peer::{Age, OLD_COPY};
 
 use super::inbox::Inbox;
 use super::room::Rooms;
+use super::standing::Standing;
 
 /// Handles the peers of a node. Clones lead to the same node.
 #[derive(Clone, Debug)]
@@ -40,8 +38,7 @@ pub(super) struct NodePeers {
 
 #[derive(Debug)]
 struct Shared {
-    node: NodeId,
-    roster: watch::Receiver<Roster>,
+    standing: Arc<Standing>,
     inboxes: Vec<Arc<Inbox>>,
     rooms: Arc<Rooms>,
     directory: Mutex<DataDirectory>,
@@ -65,16 +62,15 @@ struct Heard {
 pub(super) struct Ends {
     /// Stops the node.
     pub(super) fatal: fn(&str),
-    /// Restarts the node.
-    pub(super) restart: fn(&str),
+    /// Restarts the node; also gets the introduction of the peer that is the reason, or nothing.
+    pub(super) restart: fn(&str, &str),
     /// The operator wants the node to go on with an old copy of its disk.
     pub(super) accepts_old_copy: bool,
 }
 
 impl NodePeers {
     pub(super) fn new(
-        node: NodeId,
-        roster: watch::Receiver<Roster>,
+        standing: Arc<Standing>,
         inboxes: Vec<Arc<Inbox>>,
         rooms: Arc<Rooms>,
         mut directory: DataDirectory,
@@ -82,7 +78,7 @@ impl NodePeers {
     ) -> Self {
         let heard = Mutex::new(Heard { own: directory.lives().own().to_vec(), ..Heard::default() });
         let directory = Mutex::new(directory);
-        Self { shared: Arc::new(Shared { node, roster, inboxes, rooms, directory, heard, ends }) }
+        Self { shared: Arc::new(Shared { standing, inboxes, rooms, directory, heard, ends }) }
     }
 
     /// Stores a roster on disk. Blocks.
@@ -109,7 +105,7 @@ impl NodePeers {
     /// replica had confirmed. Blocks.
     pub(super) fn lost_entries(&self, replica: ReplicaId) {
         let node = replica.node;
-        if self.shared.roster.borrow().replica(node) != Some(replica) {
+        if self.shared.standing.roster.borrow().replica(node) != Some(replica) {
             return;
         }
         match self.shared.directory().lives().lost_entries(node) {
@@ -145,54 +141,89 @@ impl Shared {
     }
 
     /// Gives up this node's data, because another node knows that it was newer.
-    fn set_aside(&self, error: &Error) {
+    fn give_up_old_copy(&self, error: &Error) {
+        let error = &error.message;
         if self.ends.accepts_old_copy {
-            let error = &error.message;
             return (self.ends.fatal)(&format!(
                 "{error}. Start this node without --accept-old-copy. If no node has newer data, start every node without it, and then once with it"
             ));
         }
+        self.set_aside(error, ". If no node has newer data, start every node once with --accept-old-copy");
+    }
+
+    fn set_aside(&self, why: &str, advice: &str) {
         let mut directory = self.directory();
         match directory.set_aside() {
-            Ok(folder) => (self.ends.restart)(&format!(
-                "{}. It keeps its data in {} and waits to be readmitted. If no node has newer data, start every node once with --accept-old-copy",
-                error.message,
-                folder.display()
-            )),
-            Err(failed) => (self.ends.fatal)(&format!("{}, and its data cannot be set aside: {failed}", error.message)),
+            Ok(folder) => {
+                let folder = folder.display();
+                (self.ends.restart)(
+                    &format!("{why}. It keeps its data in {folder} and waits to be readmitted{advice}"),
+                    "",
+                );
+            }
+            Err(failed) => (self.ends.fatal)(&format!("{why}, and its data cannot be set aside: {failed}")),
         }
     }
 
-    /// Blocks: it stores the incarnation of a node that it sees for the first time.
-    fn admit(&self, node: NodeId, incarnation: Incarnation) -> Result<(), Error> {
-        let (version, listed) = {
-            let roster = self.roster.borrow();
-            (roster.version, roster.nodes.get(&node).map(|listed| listed.incarnation))
-        };
+    /// Blocks: it stores the incarnations of founders that it hears of for the first time.
+    fn admit(&self, node: NodeId, incarnation: Incarnation, introduction: &str) -> Result<(), Error> {
+        let heard: Option<Introduction> = serde_json::from_str(introduction).ok();
+        self.hear_from((node, Some(incarnation)), &heard.clone().unwrap_or_default());
+        // Its lock also makes the admissions take turns.
         let mut directory = self.directory();
-        if listed.is_none() && node != self.node && version == 0 && directory.identity().joins {
-            // This node is joining and has no roster yet; the nodes that it was started with may all be gone. It
-            // accepts unknown nodes, because one of them will send the roster.
-            return Ok(());
+        let (mut peers, roster) = self.standing.ask(|peers, roster, _| (peers.clone(), roster.clone()));
+        let knew = peers.start().known.contains_key(&node);
+        let admitted = peers.admit((node, incarnation), heard.as_ref(), &roster);
+        if let Err(error) = directory.keep_known(&peers.start().known) {
+            tracing::error!(%error, %node, "cannot store the incarnation of a peer");
+            if !knew && peers.start().known.contains_key(&node) {
+                return Err(Error::new(ErrorCode::Internal, "the node cannot store the incarnation of this peer"));
+            }
         }
-        let Some(listed) = listed.filter(|_| node != self.node) else {
-            let message = format!("{node} is not among the other members of this cluster");
-            return Err(Error::new(ErrorCode::WrongCluster, message));
-        };
-        match listed {
-            Some(known) if known == incarnation => return Ok(()),
-            Some(known) => return Err(lost_data(node, known, incarnation)),
-            None => {}
-        }
-        match directory.known_peer(node) {
-            Some(known) if known == incarnation => Ok(()),
-            Some(known) => Err(lost_data(node, known, incarnation)),
-            None => directory.remember_peer(node, incarnation).map_err(|error| {
-                tracing::error!(%error, %node, "cannot store the incarnation of a peer");
-                Error::new(ErrorCode::Internal, "the node cannot store the incarnation of this peer")
-            }),
-        }
+        *self.standing.peers() = peers;
+        // A peer that this node does not call hears its introduction only here.
+        admitted.map_err(|error| if heard.is_some() { error.with_hint(self.introduce(node)) } else { error })
     }
+
+    fn introduce(&self, to: NodeId) -> String {
+        encode(&self.standing.ask(|peers, roster, progress| peers.introduce(to, roster, progress)))
+    }
+
+    fn hear_from(&self, peer: (NodeId, Option<Incarnation>), heard: &Introduction) {
+        let reaction = self.standing.ask(|peers, roster, progress| peers.react(peer, heard, roster, progress));
+        self.react(peer.0, heard, reaction);
+    }
+
+    fn react(&self, node: NodeId, heard: &Introduction, reaction: Option<Reaction>) {
+        let line = match reaction {
+            None => return,
+            Some(Reaction::StartAgain) => {
+                return (self.ends.restart)(
+                    &format!("it has no data, and {node} knows more of the cluster"),
+                    &encode(heard),
+                );
+            }
+            Some(Reaction::Yields(why)) => return self.set_aside(&why, ""),
+            Some(Reaction::Waits(line)) => {
+                self.inboxes.iter().take(1).for_each(|inbox| inbox.objection());
+                line
+            }
+            Some(Reaction::Apart(line)) => line,
+        };
+        if let Some(suppressed) = log_limit::allow("another idea of the cluster") {
+            tracing::warn!(suppressed, "{line}");
+        }
+        self.standing.show(line);
+    }
+}
+
+fn encode(introduction: &Introduction) -> String {
+    serde_json::to_string(introduction).expect("names and numbers have a JSON form")
+}
+
+/// The hint with which a node that has data refuses the nodes of other clusters.
+fn has_data(node: NodeId) -> String {
+    format!("{node} has data")
 }
 
 fn outdated(node: NodeId, why: Outdated) -> Error {
@@ -200,19 +231,10 @@ fn outdated(node: NodeId, why: Outdated) -> Error {
     Error::new(ErrorCode::LostData, message).with_hint(OLD_COPY)
 }
 
-fn lost_data(node: NodeId, known: Incarnation, other: Incarnation) -> Error {
-    let known = known.0;
-    let other = other.0;
-    let message = format!(
-        "{node} had the incarnation {known:016x} and now has {other:016x}: it has lost its data directory and must not vote until `trine cluster replace {node}` readmits it"
-    );
-    Error::new(ErrorCode::LostData, message)
-}
-
 impl PeerHandler for NodePeers {
-    async fn admit(&self, node: NodeId, incarnation: Incarnation) -> Result<(), Error> {
+    async fn admit(&self, node: NodeId, incarnation: Incarnation, introduction: String) -> Result<(), Error> {
         let shared = Arc::clone(&self.shared);
-        let admitted = tokio::task::spawn_blocking(move || shared.admit(node, incarnation)).await;
+        let admitted = tokio::task::spawn_blocking(move || shared.admit(node, incarnation, &introduction)).await;
         admitted.unwrap_or_else(|error| Err(Error::new(ErrorCode::Internal, error.to_string())))
     }
 
@@ -233,7 +255,7 @@ impl PeerHandler for NodePeers {
     }
 
     fn check_build(&self, node: NodeId, build: Build) -> Result<(), Error> {
-        let roster = self.shared.roster.borrow();
+        let roster = self.shared.standing.roster.borrow();
         let needed = roster.version_needed();
         level::check(&build, roster.level(), needed)
             .map_err(|why| Error::new(ErrorCode::UnsupportedVersion, why).with_hint(needed))?;
@@ -244,19 +266,40 @@ impl PeerHandler for NodePeers {
         Ok(())
     }
 
-    fn too_old(&self, error: &Error) {
-        (self.shared.ends.fatal)(&error.message);
+    fn introduce(&self, to: NodeId) -> String {
+        self.shared.introduce(to)
     }
 
-    fn lost_data(&self, error: &Error) {
-        if error.hint == OLD_COPY {
-            return self.shared.set_aside(error);
+    fn hint_for_other_clusters(&self) -> String {
+        self.shared.standing.ask(|peers, _, progress| match progress {
+            Progress::Blank => String::new(),
+            Progress::HasData | Progress::Serves => has_data(peers.start().flags.node),
+        })
+    }
+
+    fn ways_to(&self, node: NodeId) -> Vec<String> {
+        self.shared.standing.ask(|peers, roster, _| peers.ways_to(node, roster))
+    }
+
+    fn refused(&self, by: NodeId, error: &Error) {
+        let shared = &self.shared;
+        if let Ok(heard) = serde_json::from_str(&error.hint) {
+            return shared.hear_from((by, None), &heard);
         }
-        let directory = self.shared.directory();
-        if !directory.identity().joins {
-            // This node may already have voted. After a restart it asks the others first, and joins.
-            drop(directory);
-            (self.shared.ends.fatal)(&error.to_string());
+        match error.code {
+            ErrorCode::LostData if error.hint == OLD_COPY => shared.give_up_old_copy(error),
+            ErrorCode::LostData => shared.hear_from((by, None), &Introduction::of_lost_data()),
+            // Only a refusal because of the cluster's feature level names a version.
+            ErrorCode::UnsupportedVersion if !error.hint.is_empty() => (shared.ends.fatal)(&error.message),
+            // 0.1.0 and 0.1.1 say in words alone that they do not list this node.
+            ErrorCode::WrongCluster
+                if error.hint == has_data(by) || error.message.contains("is not among the other") =>
+            {
+                let reaction =
+                    shared.standing.ask(|peers, roster, progress| peers.react_to_cluster_at(by, roster, progress));
+                shared.react(by, &Introduction::default(), reaction);
+            }
+            _ => {}
         }
     }
 
@@ -287,60 +330,29 @@ mod tests {
 
     use super::*;
 
-    fn open(path: &std::path::Path, version: u64, joins: bool) -> NodePeers {
+    fn open(path: &std::path::Path) -> NodePeers {
         let node = NodeId::numbered(1);
-        let claim = Claim { node, cluster: Some(5), groups: 3, joins };
-        let directory = DataDirectory::open(path, &claim).unwrap();
-        let listed = |life| trine_core::node::roster::Listed {
-            incarnation: life,
-            client: String::new(),
-            peer: String::new(),
-            http: String::new(),
-            standing: trine_protocol::cluster::NodeStanding::Voter,
-        };
-        let joined = (NodeId::numbered(5), listed(Some(Incarnation(9))));
-        let nodes =
-            [1, 2, 3].map(|number| (NodeId::numbered(number), listed(None))).into_iter().chain([joined]).collect();
-        let (_, nodes) = tokio::sync::watch::channel(Roster { version, replicas: 3, nodes, raised: None });
+        let directory = DataDirectory::open(path, &Claim { node, cluster: Some(5), groups: 3, joins: false }).unwrap();
+        let member = |number| format!("node{number},h:410{number},h:420{number},h:900{number}").parse().unwrap();
+        let standing = Standing::of_node1(crate::config::roster_of(&[1, 2, 3].map(member), 3));
         let rooms = Arc::new(Rooms::new(node, Vec::new()));
-        let ends = Ends { fatal: |_| {}, restart: |_| {}, accepts_old_copy: false };
-        NodePeers::new(node, nodes, vec![Arc::default()], rooms, directory, ends)
+        let ends = Ends { fatal: |_| {}, restart: |_, _| {}, accepts_old_copy: false };
+        NodePeers::new(Arc::new(standing), vec![Arc::default()], rooms, directory, ends)
     }
 
     #[tokio::test]
-    async fn a_peer_keeps_its_incarnation_over_restarts() {
+    async fn the_incarnation_of_a_founder_is_on_disk_when_it_is_admitted() {
         let folder = tempfile::tempdir().unwrap();
-        let admit = async |number, incarnation| {
-            let peers = open(folder.path(), 1, false);
-            peers.admit(NodeId::numbered(number), Incarnation(incarnation)).await.err().map(|error| error.code)
-        };
-        assert_eq!(admit(2, 7).await, None);
-        assert_eq!(admit(3, 8).await, None);
-        assert_eq!(admit(2, 7).await, None);
-        assert_eq!(admit(2, 8).await, Some(ErrorCode::LostData));
-        assert_eq!((admit(5, 9).await, admit(5, 8).await), (None, Some(ErrorCode::LostData)), "listed with its life");
-        assert_eq!(admit(4, 1).await, Some(ErrorCode::WrongCluster), "no member");
-        assert_eq!(admit(1, 1).await, Some(ErrorCode::WrongCluster), "this node itself");
-        assert_eq!(admit(3, 8).await, None);
-    }
-
-    #[tokio::test]
-    async fn who_joins_hears_strangers_until_it_has_heard_of_a_list() {
-        let cases =
-            [(0, true, None), (0, false, Some(ErrorCode::WrongCluster)), (1, true, Some(ErrorCode::WrongCluster))];
-        for (version, joins, refused) in cases {
-            let folder = tempfile::tempdir().unwrap();
-            let peers = open(folder.path(), version, joins);
-            let code = peers.admit(NodeId::numbered(4), Incarnation(1)).await.err().map(|error| error.code);
-            assert_eq!(code, refused, "list {version}, joins: {joins}");
-            assert!(peers.admit(NodeId::numbered(1), Incarnation(1)).await.is_err(), "this node itself");
-        }
+        let node = NodeId::numbered(2);
+        open(folder.path()).admit(node, Incarnation(7), String::new()).await.unwrap();
+        let known = open(folder.path()).shared.directory().found(&BTreeMap::new()).unwrap().known;
+        assert_eq!(known, BTreeMap::from([(node, Incarnation(7))]));
     }
 
     #[tokio::test]
     async fn a_peer_whose_disk_lacks_entries_is_sent_away_until_it_is_another() {
         let folder = tempfile::tempdir().unwrap();
-        let peers = open(folder.path(), 1, false);
+        let peers = open(folder.path());
         let node = NodeId::numbered(2);
         let life = Life { number: 1, id: 9, age: 0 };
         peers.meet(node, Incarnation(7), vec![life]).await.unwrap();
@@ -358,11 +370,11 @@ mod tests {
     #[tokio::test]
     async fn who_is_refused_as_an_old_copy_sets_its_data_aside() {
         let folder = tempfile::tempdir().unwrap();
-        let peers = open(folder.path(), 1, false);
+        let peers = open(folder.path());
         let refused = outdated(NodeId::numbered(1), Outdated::LostEntries);
-        peers.lost_data(&refused);
+        peers.refused(NodeId::numbered(2), &refused);
         drop(peers);
-        let peers = open(folder.path(), 1, false);
+        let peers = open(folder.path());
         assert!(peers.shared.directory().identity().joins, "it waits to be admitted");
         assert!(folder.path().join("old-copy-1/identity").exists());
     }

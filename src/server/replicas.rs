@@ -6,8 +6,9 @@ use std::sync::Arc;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
-use trine_core::ids::{GroupId, Incarnation, NodeId};
+use trine_core::ids::GroupId;
 use trine_core::level;
+use trine_core::node::start::Start;
 use trine_core::node::{Replica, Roster, Setup, Timing};
 use trine_storage::{Recovered, StateDisk, read_records, redis};
 
@@ -92,37 +93,19 @@ pub(super) fn redis_server(config: &ServeConfig, cluster_id: u64) -> Result<Opti
 /// Creates the replica of each group, with the state that was recovered from disk.
 pub(super) fn create(
     config: &ServeConfig,
-    incarnation: Incarnation,
-    joins: bool,
-    roster: &Roster,
+    start: &Start,
     mut recovered: BTreeMap<GroupId, Recovered>,
     state: &StateDisk,
 ) -> Result<Vec<Replica>, ServeError> {
     let now = clock::now();
     let timing = timing(config);
-    // Each group began with the members that the first nodes were started with, whatever the roster says today.
-    let first_roster = config.roster();
-    let ran_before = joins || recovered.values().any(|found| found.hard_state.term > 0);
     let mut replicas = Vec::new();
     for group in (0..config.groups).map(GroupId) {
-        let founders: Vec<NodeId> = first_roster.placement(group, false).iter().map(|id| id.node).collect();
         let mut seed = [0; 8];
         getrandom::fill(&mut seed).map_err(ServeError::Random)?;
-        let setup = Setup {
-            redis: config.main_memory.is_some(),
-            group,
-            node: config.node,
-            incarnation,
-            joins,
-            // A group without a replica on this node leaves no trace on its disk, so this node must assume that it ran.
-            lived_before: ran_before || !founders.contains(&config.node),
-            roster: roster.clone(),
-            founders: if joins { Vec::new() } else { founders },
-            generation: 0, // A restored state brings its own.
-            build: level::this_build(config.rehearse_next_level),
-            seed: u64::from_le_bytes(seed),
-            timing: timing.clone(),
-        };
+        let build = level::this_build(config.rehearse_next_level);
+        let setup = Setup::of(start, group, build, u64::from_le_bytes(seed), timing.clone());
+        let setup = Setup { redis: config.main_memory.is_some(), ..setup };
         let found = recovered.remove(&group).unwrap_or_default();
         let replica = read_records(state, group, |records| Replica::with_records(setup, found, records, now))?;
         replicas.push(replica.map_err(|source| ServeError::State { group, source })?);

@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-use trine_core::ids::{Incarnation, NodeId, ReplicaId};
+use trine_core::ids::{NodeId, ReplicaId};
 use trine_core::node::Roster;
 use trine_protocol::cluster::{NodeAddresses, Role};
 
@@ -149,16 +149,4 @@ pub(super) fn addresses(roster: &Roster) -> Vec<NodeAddresses> {
         incarnation: listed.incarnation.map_or(0, |incarnation| incarnation.0),
     };
     roster.nodes.iter().map(entry).collect()
-}
-
-/// Why a joining node does not take part yet; empty if it does.
-pub(super) fn outside(roster: &Roster, node: NodeId, joins: bool, incarnation: Incarnation) -> String {
-    let listed = roster.nodes.get(&node).is_some_and(|it| it.incarnation == Some(incarnation));
-    match (joins, listed, roster.version) {
-        (false, _, _) | (true, true, _) => String::new(),
-        (true, false, 0) => format!(
-            "{node} waits to be admitted: run `trine cluster add ADDRESS` with its client address, or `trine cluster replace {node}` if it lost its data directory"
-        ),
-        (true, false, _) => format!("{node} is no longer listed, or is listed with another data directory"),
-    }
 }

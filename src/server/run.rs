@@ -1,7 +1,7 @@
 //! Starts a node, runs it, and shuts it down.
 //!
 //! ```text
-//!   start: bind ports -> open data -> make replicas -> storage threads -> replica tasks -> peers -> clients, HTTP
+//!   start: bind ports -> open data, plan the start -> replicas -> storage threads -> replica tasks -> peers -> clients, HTTP
 //!
 //!   stop:  accept nothing new -> drain (transfer leadership, write dirty lines back; 10 s at most)
 //!            -> goodbye to clients -> stop replicas -> flush storage -> goodbye to peers; all of it 14 s at most
@@ -11,9 +11,6 @@
 //! - Nothing is written before every port is bound.
 //! - An error of the disk or of a replica ends the process with code 1 and one log line. Nothing is acknowledged after
 //!   it.
-//!
-//! # Caveats
-//! - Nothing checks that the nodes of a new cluster were started with the same members and the same `--replicas`.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -27,8 +24,9 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use trine_core::ids::{Incarnation, ReplicaId};
 use trine_core::level;
+use trine_core::node::start::Start;
 use trine_protocol::placement::Ring;
-use trine_storage::{Privacy, StorageStats};
+use trine_storage::StorageStats;
 
 use crate::access::{Access, Gate, follow};
 use crate::config::{ServeConfig, TlsMode};
@@ -39,7 +37,6 @@ use crate::tls::{Dialer, Door, Port, Tls};
 use crate::transport::peer::Arrivals;
 use crate::transport::{NodeIdentity, Outbox, Permits, listener, peer, session};
 
-use super::budget::Budget;
 use super::disk::{self, Writers};
 use super::error::ServeError;
 use super::inbox::Inbox;
@@ -52,7 +49,8 @@ use super::replicas::{self, GroupHandle, SharedResources};
 use super::room::{self, Rooms};
 use super::roster_task::RosterTask;
 use super::security::Protection;
-use super::{probe, process, systemd};
+use super::standing::Standing;
+use super::{process, start, systemd};
 
 /// Longest shutdown. Whoever stops a node waits longer before it kills it: `trine up`, `docker-compose.yml`, `trine.service`.
 pub(crate) const STOP_MAX: Duration = Duration::from_secs(14);
@@ -81,8 +79,10 @@ pub async fn run(config: ServeConfig, shutdown: CancellationToken) -> Result<(),
     let tls = tls.heeding(access.listed());
     let ports = Ports::bind(&config).await?;
     let [client, peer, http] = ports.addresses();
-    let opened = open_data(&config, &Dialer::new(&tls, config.tls_peer)).await?;
-    let cluster_id = opened.cluster_id;
+    let task_config = config.clone();
+    let opened =
+        tokio::task::spawn_blocking(move || start::open(&task_config)).await.expect("opening does not panic")?;
+    let cluster_id = opened.0.cluster_id;
     let mut node = Node::start(&config, &tls, (ports, connections), opened, Arc::new(access))?;
     tracing::info!(
         node = %config.node,
@@ -105,51 +105,16 @@ pub async fn run(config: ServeConfig, shutdown: CancellationToken) -> Result<(),
     Ok(())
 }
 
-/// Opens the data directory. If it is new although other nodes know this one, it is marked as joining.
-async fn open_data(config: &ServeConfig, dialer: &Dialer) -> Result<disk::Opened, ServeError> {
-    let budget = Budget::new(config.memory_mb, config.groups);
-    let task_config = config.clone();
-    let opening = tokio::task::spawn_blocking(move || disk::open(&task_config, &budget));
-    let mut opened = opening.await.expect("opening does not panic")?;
-    let identity = *opened.directory.identity();
-    let may_be_lost = opened.is_new() && !identity.joins;
-    if may_be_lost && probe::was_known(config, dialer, identity.incarnation.0, opened.cluster_id).await {
-        tracing::warn!(
-            "this node has lost its data directory: other nodes know it with another one. It waits to be readmitted"
-        );
-        opened.directory.mark_joining()?;
-    }
-    let directory = config.data_dir.display();
-    match opened.directory.close_to_others() {
-        Privacy::Private => {}
-        Privacy::Closed => tracing::info!("{directory} was open to other users of this machine, and is not any more"),
-        Privacy::Open => tracing::warn!(
-            "other users of this machine can read {directory}: take their rights away (chmod o-rwx), if nobody else needs it"
-        ),
-    }
-    let lives = opened.directory.lives();
-    if !lives.accept_old_copies(config.accept_old_copy) && config.accept_old_copy {
-        tracing::warn!(
-            "--accept-old-copy was given at the last start too: it lets no further old copy of another node in. Remove it"
-        );
-    }
-    // A node on a full disk has to start, so that somebody can make room.
-    if let Err(error) = lives.begin() {
-        tracing::warn!(%error, "cannot write this node's new life: an old copy of its disk may go unnoticed");
-    }
-    Ok(opened)
-}
-
 /// Ends the process after an error that makes every further answer unsafe.
 fn die(reason: &str) {
     tracing::error!("fatal error, this node stops: {reason}");
     std::process::exit(1);
 }
 
-/// Restarts the node in the same process.
-fn restart(reason: &str) {
+/// Restarts the node in the same process. `heard` is the introduction of the peer that is the reason, or empty.
+fn restart(reason: &str, heard: &str) {
     tracing::error!("this node restarts: {reason}");
-    let failed = process::execute_again(&[]);
+    let failed = process::execute_again(&[(start::HEARD_VARIABLE, heard)]);
     die(&format!("cannot restart: {failed}"));
 }
 
@@ -220,15 +185,15 @@ impl Node {
         config: &ServeConfig,
         tls: &Tls,
         (ports, connections): (Ports, Connections),
-        opened: disk::Opened,
+        (opened, start): (disk::Opened, Start),
         access: Arc<Access>,
     ) -> Result<Self, ServeError> {
         let disk::Opened { directory, recovered, cluster_id, log, state } = opened;
         let trine_storage::Identity { incarnation, joins, refuses_foreign_hosts, .. } = *directory.identity();
-        let roster = directory.roster()?.unwrap_or_else(|| config.roster());
+        let roster = start.roster.clone();
         let identity = Arc::new(identity(config, cluster_id, incarnation));
         level::check(&identity.build, roster.level(), roster.version_needed()).map_err(ServeError::Level)?;
-        let replicas = replicas::create(config, incarnation, joins, &roster, recovered, &state)?;
+        let replicas = replicas::create(config, &start, recovered, &state)?;
         let redis = replicas::redis_server(config, cluster_id)?;
 
         let inboxes: Vec<Arc<Inbox>> = replicas.iter().map(|_| Arc::default()).collect();
@@ -252,10 +217,10 @@ impl Node {
         let protection = Protection::new(config, &ports, &access, &shared.outbox);
         let warning = protection.clone().warn(stages.close_peers.clone());
         let arrivals = Arrivals::default();
-        stored_roster.borrow().nodes.keys().for_each(|node| arrivals.note(*node, directory.known_peer(*node)));
+        start.roster.nodes.keys().for_each(|node| arrivals.note(*node, start.known.get(node).copied()));
         let others = Others::new(arrivals.clone(), shared.outbox.clone());
-        let info =
-            NodeInfo { identity: Arc::clone(&identity), joins, roster: stored_roster.subscribe(), protection, others };
+        let standing = Arc::new(Standing::new(start, stored_roster.subscribe(), groups.clone()));
+        let info = NodeInfo { identity: Arc::clone(&identity), standing: Arc::clone(&standing), protection, others };
         let ring = Ring::new(config.groups).expect("the number of groups was checked");
         let backups = Some(writers.backups());
         let node = Self {
@@ -277,7 +242,7 @@ impl Node {
 
         let rooms = node.watch_room(config, inboxes.clone());
         let ends = Ends { fatal: die, restart, accepts_old_copy: config.accept_old_copy };
-        let peers = NodePeers::new(config.node, stored_roster.subscribe(), inboxes, rooms, directory, ends);
+        let peers = NodePeers::new(standing, inboxes, rooms, directory, ends);
         node.accept_peers(ports.peer, peers.clone(), arrivals);
         let replica = ReplicaId::of(config.node, incarnation, joins);
         let roster_task = node.roster_task(replica, peers, shared.outbox);

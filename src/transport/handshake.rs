@@ -77,13 +77,14 @@ fn same(expected: &[u8], given: &[u8]) -> bool {
     expected.len() == given.len() && differing == 0
 }
 
-/// Performs the handshake of a new connection on the port for `role`. `admit` gets the hello and its frame, decides last,
+/// Performs the handshake of a new connection. `port` is the role that it is for, and the hint for other clusters.
+/// `admit` gets the hello and its frame, decides last,
 /// and turns the welcome into the frame that is sent.
 /// Returns None if the handshake was refused; the other side then got one error, and the connection is closed.
 pub(super) async fn perform_handshake<S, A>(
     mut connection: Connection<S>,
     identity: &NodeIdentity,
-    role: Role,
+    port: (Role, &str),
     admit: A,
 ) -> Option<(Connection<S>, Hello)>
 where
@@ -97,7 +98,7 @@ where
         Ok(Ok(None)) => return None,
         Ok(Err(error)) => error.to_error(),
         Ok(Ok(Some(frame))) if frame.kind == Kind::Goodbye => return hear_refusal(&frame),
-        Ok(Ok(Some(frame))) => match check_hello(&frame, identity, role, connection.proof(), admit).await {
+        Ok(Ok(Some(frame))) => match check_hello(&frame, identity, port, connection.proof(), admit).await {
             Ok((hello, welcome)) => {
                 connection.put_frame(&welcome).expect("a welcome is a small frame");
                 return Some((connection, hello));
@@ -128,7 +129,7 @@ fn hear_refusal<T>(goodbye: &Frame) -> Option<T> {
 async fn check_hello<A>(
     frame: &Frame,
     identity: &NodeIdentity,
-    role: Role,
+    (role, hint): (Role, &str),
     proof: &Proof,
     admit: A,
 ) -> Result<(Hello, Frame), Error>
@@ -136,7 +137,10 @@ where
     A: AsyncFnOnce(&Hello, &Frame, Welcome) -> Result<Frame, Error>,
 {
     let hello = Hello::from_frame(frame)?;
-    let welcome = identity.check(&hello, role)?;
+    let welcome = identity.check(&hello, role).map_err(|error| match error.code {
+        ErrorCode::WrongCluster => error.with_hint(hint),
+        _ => error,
+    })?;
     if let (Role::Peer, Proof::Node(name)) = (role, proof)
         && **name != *hello.name
     {

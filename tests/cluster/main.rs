@@ -13,6 +13,7 @@
 //! | `dropped` | acquires, releases, enqueues, subscriptions and near reads may be dropped at any await |
 //! | `explain` | each node tells the state of a key and why; only a person gives up what a dead node owns |
 //! | `failover` | a leader that dies or freezes under load costs less than three seconds and nothing acknowledged |
+//! | `founding` | no flag changes who votes; empty nodes repeat no token and serve nothing beside a cluster; nodes move to other addresses |
 //! | `fresh` | callers read a value that is due for a refresh while one of them makes the next one |
 //! | `full` | a node without room refuses what grows, and takes what makes room |
 //! | `gone` | what clients that died or hung up had waited for is for the next living one, within a second |
@@ -42,6 +43,7 @@ mod behind;
 mod dropped;
 mod explain;
 mod failover;
+mod founding;
 mod fresh;
 mod full;
 mod gone;

@@ -42,7 +42,7 @@ impl Kept {
 }
 
 impl PeerHandler for Kept {
-    async fn admit(&self, node: NodeId, incarnation: Incarnation) -> Result<(), Error> {
+    async fn admit(&self, node: NodeId, incarnation: Incarnation, _introduction: String) -> Result<(), Error> {
         if node != NodeId::numbered(1) && node != NodeId::numbered(2) {
             return Err(Error::new(ErrorCode::WrongCluster, format!("{node} is no member")));
         }
@@ -53,8 +53,8 @@ impl PeerHandler for Kept {
         }
     }
 
-    fn lost_data(&self, error: &trine_protocol::Error) {
-        panic!("no peer of these tests has lost anything: {error}");
+    fn refused(&self, _by: NodeId, error: &Error) {
+        assert_ne!(error.code, ErrorCode::LostData, "no peer of these tests has lost anything: {error}");
     }
 
     fn deliver(&self, from: NodeId, group: GroupId, message: GroupMessage, bytes: usize) {

@@ -252,6 +252,15 @@ bugs! {
         /// A checkpoint that the state store has refused counts as written.
         CheckpointErrorSwallowed,
     }
+    /// Bugs of a node's start.
+    START {
+        /// Each start takes the voters of the groups from its flags.
+        FoundersFromFlags,
+        /// Nodes that have never met accept each other, although they come from different foundings.
+        FoundingsNotCompared,
+        /// A cluster that is founded without one of its founders counts its tokens from 1.
+        TokensBeginAgain,
+    }
 }
 
 /// Whether this bug is planted on this thread.

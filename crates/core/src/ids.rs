@@ -169,13 +169,15 @@ pub struct At {
     pub wall_ms: u64,
     /// How often the cluster was restored from a backup.
     pub generation: u16,
+    /// Where the tokens of a cluster begin that was founded without one of its founders; otherwise 0.
+    pub token_floor: u64,
 }
 
 impl At {
-    /// The fencing token for a grant by this entry: the generation in the top 16 bits, the index below.
+    /// The fencing token for a grant by this entry: the generation in the top 16 bits, the floor plus the index below.
     pub fn token(&self) -> u64 {
         assert!(self.index < 1 << 48, "index {} does not fit a token", self.index);
-        u64::from(self.generation) << 48 | self.index
+        (u64::from(self.generation) << 48).saturating_add(self.token_floor + self.index)
     }
 }
 

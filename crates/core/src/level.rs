@@ -41,6 +41,10 @@ pub const COUNTS_GAPS: u32 = 2;
 pub const PIECES: u32 = 2;
 /// From here on, there are transactions, and with them headers and writes that depend on a delivery.
 pub const TRANSACTS: u32 = 2;
+/// From here on, tokens may begin above the index of the log.
+pub const TOKEN_FLOOR: u32 = 3;
+/// From here on, the list of nodes follows a node to other addresses.
+pub const MOVES: u32 = 3;
 /// The level after the highest. Tests and the simulator rehearse an upgrade to it.
 pub const REHEARSAL: u32 = HIGHEST + 1;
 

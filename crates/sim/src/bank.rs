@@ -11,7 +11,7 @@
 //! - Any change of what a run does may change which seeds find which bugs. Find new seeds with `trine-sim --bugs`.
 
 use super::swarm::WALL_ERROR_MS_KEPT;
-use super::{DiskFaults, Hazards, LongFault, Options, ProcessFaults, RedisFaults, Report, Silence, Swarm};
+use super::{DiskFaults, Hazards, LongFault, Mistakes, Options, ProcessFaults, RedisFaults, Report, Silence, Swarm};
 use trine_core::bugs::{self, Bug};
 
 /// A bug that the simulator has to find.
@@ -155,6 +155,9 @@ bank! {
     OutsideVersionRepeats 0 10 shared_redis "Trine 0.1.0: a compare-and-swap overwrites what its caller never saw";
     DeletionsWaitBehindValues 0 10 full_redis "Trine 0.1.0: the head of a line blocks it";
     CheckpointErrorSwallowed 0 10 full_disks "PostgreSQL, 2018: a failed fsync, and a checkpoint that succeeds";
+    FoundersFromFlags 0 10 other_flags "puppet-confluent 84: nodes without their list of servers each serve alone";
+    FoundingsNotCompared 0 10 lost_disks "bootkube 357: etcd comes back with empty volumes";
+    TokensBeginAgain 0 10 lost_disks "Trine 0.1.1: two empty nodes of three give token 7 after token 26";
 }
 
 /// Bugs that hardly any seed finds, or none. Random runs of Raft alone find the first two, the model of the cache the
@@ -170,6 +173,18 @@ pub const MODELLED: &[(Bug, &str)] = &[
 ];
 
 fn as_drawn(_: &mut Swarm) {}
+
+/// An operator who often restarts nodes with other flags.
+fn other_flags(swarm: &mut Swarm) {
+    swarm.mistakes = Some(Mistakes { restart: Some(500_000), ..Mistakes::default() });
+}
+
+/// A cluster that never had its third founder, and is founded again with it.
+fn lost_disks(swarm: &mut Swarm) {
+    steady(swarm);
+    swarm.nodes = 3;
+    swarm.mistakes = Some(Mistakes { absent_founder: true, founded_again: true, ..Mistakes::default() });
+}
 
 /// Clients with short pauses mostly use queues, plain and job queues alike.
 fn busy_queues(swarm: &mut Swarm) {

@@ -17,9 +17,11 @@ use super::checker::Check;
 use super::cluster::{Cluster, Event, Phase};
 use super::disk::NodeDisk;
 use super::network::NodeIndex;
-use super::node::founding_roster;
+use super::node::addresses;
+use super::starts::Starts;
 use trine_core::ids::{GroupId, Incarnation, NodeId, ReplicaId};
 use trine_core::node::effect::{Input, RequestId};
+use trine_core::node::roster::Addresses;
 use trine_core::node::{Replica, Roster};
 use trine_core::raft::Role;
 
@@ -86,7 +88,7 @@ impl Cluster {
     }
 
     /// The newest roster that any node has.
-    fn newest_roster(&self) -> Roster {
+    pub(super) fn newest_roster(&self) -> Roster {
         let rosters = self.nodes.iter().map(|node| &node.roster);
         rosters.max_by_key(|roster| roster.version).expect("there is a node").clone()
     }
@@ -143,16 +145,17 @@ impl Cluster {
         self.begin_job(Job::Replace(place));
     }
 
-    /// Starts a node with an empty disk. All that it knows of the cluster is the founding roster.
+    /// Starts a node with an empty disk. All that it knows of the cluster is in its flags.
     pub(super) fn start_with_empty_disk(&mut self, place: NodeIndex) -> Check {
-        let founding = founding_roster(self.swarm.nodes, self.swarm.replicas);
+        let flags = self.flags_for_empty_disk(place);
         let incarnation = Incarnation(self.random.any().max(1));
         let node = &mut self.nodes[place];
         node.incarnation = incarnation;
-        node.joins = true;
+        node.joins = flags.join;
         node.absent = false;
         node.lost = false;
-        node.roster = founding;
+        node.roster = flags.roster.clone();
+        node.starts = Starts::new(flags, node.starts.moves);
         node.disk = NodeDisk::new(self.swarm.disk.clone());
         self.consensus.forget(place);
         self.old_copies.forget(place);
@@ -198,10 +201,9 @@ impl Cluster {
     }
 
     fn new_node(&self, place: NodeIndex) -> NewNode {
-        let at = |port: u32| format!("node{place}:{port}");
         let node = &self.nodes[place];
-        let incarnation = node.incarnation.0;
-        NewNode { node: node.id.to_string(), incarnation, client: at(4100), peer: at(4200), http: at(9000) }
+        let Addresses { client, peer, http } = addresses(place, node.starts.moves);
+        NewNode { node: node.id.to_string(), incarnation: node.incarnation.0, client, peer, http }
     }
 
     /// Asks a random node for a change. Nobody waits for the answer.

@@ -20,6 +20,7 @@ use super::hang_ups::HangUps;
 use super::hazards;
 use super::kinds;
 use super::long_faults::LongFault;
+use super::mistakes::Blunders;
 use super::near::{Near, NearEvent};
 use super::network::{Network, NodeIndex, Passage};
 use super::node::{Clock, Node};
@@ -32,10 +33,11 @@ use super::turns::Turns;
 use super::versions::Versions;
 use super::workload::Workload;
 use trine_core::cache::Found;
-use trine_core::ids::{GroupId, NodeId};
+use trine_core::ids::{GroupId, Incarnation, NodeId};
 use trine_core::level;
 use trine_core::node::effect::{Effects, Input, RequestId};
 use trine_core::node::message::GroupMessage;
+use trine_core::node::start::{Flags, Start};
 use trine_core::node::{Replica, Setup, Timing};
 use trine_core::raft::Body;
 use trine_core::random::{Random, split_mix};
@@ -88,6 +90,10 @@ pub(crate) enum Event {
     OtherVersion,
     /// The operator continues its current job.
     Operator,
+    /// The operator restarts a node with other flags.
+    Mistake,
+    /// A node calls the peers that it is not connected to.
+    Call { place: NodeIndex, boot: u64 },
     /// The process of a node that has just become leader dies.
     KillNewLeader { place: NodeIndex, boot: u64 },
     /// A fault ends.
@@ -163,6 +169,7 @@ pub(crate) struct Cluster {
     pub(crate) phase: Phase,
     pub(crate) counts: Counts,
     pub(crate) operator: super::churn::Operator,
+    pub(crate) blunders: Blunders,
     pub(crate) redis: Redis,
     pub(crate) near: Near,
     pub(crate) turns: Turns,
@@ -187,6 +194,7 @@ impl Cluster {
                 swarm.choose_old_copies(seed);
                 swarm.choose_transactions(seed);
                 swarm.choose_hazards(seed);
+                swarm.choose_mistakes(seed);
             }
         }
         let versions = Versions::new(seed, &swarm, options.adjust.is_none() && !swarm.hazards.steady);
@@ -194,7 +202,8 @@ impl Cluster {
             let rate_ppm = swarm.rates_ppm.get(place).copied().unwrap_or(0);
             let clock = Clock::new(random, rate_ppm, swarm.wall_error_ms);
             let roster = super::node::founding_roster(swarm.nodes, swarm.replicas);
-            Node::new(NodeId::numbered(place), random, clock, NodeDisk::new(swarm.disk.clone()), roster)
+            let flags = Flags { node: NodeId::numbered(place), roster, groups: swarm.groups, join: false };
+            Node::new(flags, random, clock, NodeDisk::new(swarm.disk.clone()))
         };
         let places = swarm.nodes + swarm.spares;
         let clients = swarm.clients;
@@ -217,6 +226,7 @@ impl Cluster {
             phase: Phase::Faulty,
             counts: Counts::default(),
             operator: super::churn::Operator::default(),
+            blunders: Blunders::new(seed),
             redis: Redis::default(),
             near: Near::new(seed, clients),
             turns: Turns::new(seed),
@@ -233,9 +243,7 @@ impl Cluster {
     pub(crate) fn run(&mut self) -> Check {
         let swarm = self.swarm.clone();
         self.trace.note(0, || format!("{swarm:?}"));
-        for place in 0..self.swarm.nodes {
-            self.start(place)?;
-        }
+        self.set_up()?;
         for client in 0..self.workload.clients() {
             for _ in 0..self.swarm.requests_per_client {
                 let at_us = self.random.below(self.swarm.think_us_max.max(1));
@@ -256,7 +264,20 @@ impl Cluster {
                 return Err(format!("more than {events_max} events: some exchange of messages never ends"));
             }
         }
-        Ok(())
+        if self.found_again() { self.run() } else { Ok(()) }
+    }
+
+    /// Replaces nodes, clients and checkers by those of a run that has not begun.
+    pub(crate) fn begin_anew(&mut self) {
+        let fresh = Self::new(self.seed, &self.options);
+        let before = std::mem::replace(self, fresh);
+        (self.random, self.trace, self.counts, self.blunders) =
+            (before.random, before.trace, before.counts, before.blunders);
+        self.options = before.options;
+        for (node, earlier) in self.nodes.iter_mut().zip(before.nodes) {
+            node.incarnation = Incarnation(self.random.any().max(1));
+            node.clock.before_us = earlier.clock.before_us;
+        }
     }
 
     pub(crate) fn now_us(&self) -> u64 {
@@ -315,6 +336,11 @@ impl Cluster {
                 Ok(())
             }
             Event::Operator => self.operate(),
+            Event::Mistake => {
+                self.make_mistake();
+                Ok(())
+            }
+            Event::Call { place, boot } => self.call_all(place, boot),
             Event::KillNewLeader { place, boot } => {
                 self.kill_new_leader(place, boot);
                 Ok(())
@@ -353,9 +379,10 @@ impl Cluster {
         self.choose_version(place);
         self.turns.forget(place);
         let Some(recovered) = self.recover(place)? else { return Ok(()) };
+        let start = self.plan_start(place, &recovered)?;
         for (group, recovered) in recovered {
             self.consensus.restarted(group, place, recovered.hard_state)?;
-            let setup = self.setup(place, group);
+            let setup = self.setup(&start, place, group);
             let node = &mut self.nodes[place];
             let now = node.clock.at(self.schedule.now_us());
             let made = match Replica::new(setup, recovered, now) {
@@ -368,38 +395,32 @@ impl Cluster {
         let boot = self.nodes[place].boots;
         self.record(&[1, place as u64, boot], || format!("n{place} starts, boot {boot}"));
         self.schedule.after(0, Event::Tick { place, boot });
+        if self.swarm.mistakes.is_some() {
+            return self.begin_calls(place);
+        }
         self.tell_versions(place);
         Ok(())
     }
 
-    fn setup(&self, place: NodeIndex, group: GroupId) -> Setup {
-        let founding = super::node::founding_roster(self.swarm.nodes, self.swarm.replicas);
-        let founders = founding.placement(group, false).iter().map(|replica| replica.node).collect();
+    fn setup(&self, start: &Start, place: NodeIndex, group: GroupId) -> Setup {
         let node = &self.nodes[place];
         let boot = node.boots;
         let mut state = self.seed ^ (place as u64) << 32 ^ u64::from(group.0) << 40 ^ boot << 48;
-        Setup {
-            redis: self.swarm.redis.is_some(),
-            group,
-            node: node.id,
-            incarnation: node.incarnation,
-            joins: node.joins,
-            lived_before: boot > 1 || node.joins,
-            roster: node.roster.clone(),
-            founders: if node.joins { Vec::new() } else { founders },
-            generation: 1,
-            build: level::this_build(node.next_version),
-            seed: split_mix(&mut state),
-            timing: self.timing(),
+        let setup = Setup::of(start, group, level::this_build(node.next_version), split_mix(&mut state), self.timing());
+        let setup = Setup { redis: self.swarm.redis.is_some(), generation: 1, ..setup };
+        match self.swarm.mistakes {
+            Some(_) => setup,
+            // Without handshakes no node learns that the other founders are there, so the cluster begins as 0.1.1 began it.
+            None => Setup { founds: false, lived_before: boot > 1 || node.joins, ..setup },
         }
     }
 
     fn timing(&self) -> Timing {
         let commit_notice_delay_us = if self.turns.are_shared() { Timing::default().commit_notice_delay_us } else { 0 };
-        let auto_upgrade_us = self.versions.rises_after_us();
+        let auto_upgrade_us = self.versions.rises_after_us(self.swarm.mistakes.is_some());
         // The seeds of the bank find their bugs in worlds in which no waiter is passed over.
         let silent_us = if self.options.adjust.is_some() { u64::MAX } else { Timing::default().silent_us };
-        Timing { commit_notice_delay_us, auto_upgrade_us, silent_us, new_us: 0, ..self.swarm.bounds.timing() }
+        Timing { commit_notice_delay_us, auto_upgrade_us, silent_us, ..self.swarm.bounds.timing() }
     }
 
     fn deliver(
@@ -411,7 +432,7 @@ impl Cluster {
         passage: Passage,
     ) -> Check {
         let arrives = self.network.arrives(from, to, passage);
-        if !self.nodes[to].is_up() || !arrives || !self.accepts_peer(to, from) {
+        if !self.nodes[to].is_up() || !arrives || !self.is_connected(from, to) {
             return Ok(());
         }
         if !self.meet(from, to)? {
@@ -520,6 +541,7 @@ impl Cluster {
             if !self.nodes[place].unanswered.remove(&id) {
                 return Err(format!("node {place} {group} answered {id:?} twice, or without a request: {result:?}"));
             }
+            self.check_token(&result)?;
             self.answer_client(id, result);
         }
         for checkpoint in checkpoint {

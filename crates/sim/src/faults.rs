@@ -92,6 +92,7 @@ pub fn fault_names() -> Vec<&'static str> {
         .chain(shapes)
         .chain([NEW_LEADER_DIES])
         .chain(jobs)
+        .chain(super::mistakes::NAMES)
         .chain(hazards::NAMES)
         .chain(super::long_faults::NAMES)
         .collect()
@@ -474,6 +475,7 @@ impl Cluster {
                 self.start(place)?;
             }
         }
+        self.correct_flags()?;
         self.schedule.after(super::phases::LEADER_US_MAX, Event::CheckLeaders);
         self.schedule.after(super::phases::CHECK_PROGRESS_US, Event::CheckProgress);
         Ok(())

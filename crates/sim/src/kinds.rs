@@ -105,7 +105,7 @@ pub(crate) fn number(message: &GroupMessage) -> usize {
         GroupMessage::Forward(_) => 30,
         GroupMessage::Answer(_) => 31,
         GroupMessage::OutOfOrder(_) => 32,
-        GroupMessage::Roster(_) | GroupMessage::RosterSeen(_) => 33,
+        GroupMessage::Roster(_) | GroupMessage::RosterSeen(_) | GroupMessage::Moved(_) => 33,
     }
 }
 
@@ -113,7 +113,7 @@ pub(crate) fn number(message: &GroupMessage) -> usize {
 pub(crate) fn detail(message: &GroupMessage) -> u64 {
     match message {
         GroupMessage::Raft(raft) => raft.term,
-        GroupMessage::Bus(_) => 0,
+        GroupMessage::Bus(_) | GroupMessage::Moved(_) => 0,
         GroupMessage::Forward(forward) => forward.id,
         GroupMessage::Answer(answer) => answer.id,
         GroupMessage::OutOfOrder(stream) => *stream,

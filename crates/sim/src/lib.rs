@@ -30,6 +30,7 @@
 //! - In three of ten seeds a replica's task does not run at once, and then takes all inputs that have arrived
 //!   (`turns`). One seed in three has managed queues.
 //! - In three of ten seeds an operator adds, removes and replaces nodes (`churn`).
+//! - In three of ten seeds an operator gives wrong flags, moves nodes, empties disks and founds the cluster again (`mistakes`).
 //! - In one seed of four Redis is the cache's main memory. It answers late, loses connections and goes away (`redis`).
 //! - One seed in four runs two versions of Trine in one cluster, and installs them node by node (`versions`).
 //! - In two seeds of three, workers use transactions: bookmarks under a delivery, hand-offs with headers and a cache write.
@@ -111,6 +112,7 @@ mod hang_ups;
 mod hazards;
 mod kinds;
 mod long_faults;
+mod mistakes;
 mod near;
 mod network;
 mod node;
@@ -121,6 +123,7 @@ mod phases;
 mod readers;
 mod redis;
 mod schedule;
+mod starts;
 mod steps;
 mod storage;
 mod swarm;
@@ -138,6 +141,7 @@ pub use faults::fault_names;
 pub use hazards::Hazards;
 pub use kinds::KINDS;
 pub use long_faults::{LongFault, Silence};
+pub use mistakes::Mistakes;
 pub use redis::RedisFaults;
 pub use swarm::{Bounds, DiskFaults, Every, NetworkFaults, Options, ProcessFaults, RATE_PPM_MAX, Swarm};
 

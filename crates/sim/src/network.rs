@@ -116,6 +116,11 @@ impl Network {
         others.into_iter().for_each(|other| self.reset(of, other));
     }
 
+    /// Whether neither direction between two nodes is cut.
+    pub(crate) fn is_open(&self, one: NodeIndex, other: NodeIndex) -> bool {
+        [(one, other), (other, one)].iter().all(|direction| self.links[direction].cuts == 0)
+    }
+
     /// Cuts these directions. [`Network::heal`] restores them by the number returned.
     pub(crate) fn cut(&mut self, directions: Vec<(NodeIndex, NodeIndex)>) -> u64 {
         for direction in &directions {

@@ -4,11 +4,14 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::checker::raft::{Fingerprint, LogView};
 use super::disk::NodeDisk;
+use super::network::NodeIndex;
+use super::starts::Starts;
 use super::swarm::RATE_PPM_MAX;
 use trine_core::cache::Lines;
 use trine_core::ids::{GroupId, Incarnation, Index, NodeId, Now, Term};
 use trine_core::node::effect::{Effects, Input, RequestId};
-use trine_core::node::roster::Listed;
+use trine_core::node::roster::{Addresses, Listed};
+use trine_core::node::start::Flags;
 use trine_core::node::{Replica, Roster};
 use trine_core::raft::{Raft, Role};
 use trine_core::random::Random;
@@ -27,6 +30,8 @@ pub(crate) struct Clock {
     leaps: bool,
     /// When that began last.
     leapt_us: u64,
+    /// The time that has passed before the run began, with the machine on or off.
+    pub(crate) before_us: u64,
 }
 
 /// The wall time at which every run begins, in milliseconds since 1970, apart from each node's error.
@@ -43,8 +48,16 @@ impl Clock {
     pub(crate) fn new(random: &mut Random, rate_ppm: i64, wall_error_ms: u64) -> Self {
         assert!(rate_ppm.unsigned_abs() <= RATE_PPM_MAX, "{rate_ppm} ppm is outside the drift bound");
         let offset_us = random.between(1, 1_000_000_000_000);
-        let mut clock =
-            Self { rate_ppm, offset_us, paused_us: 0, wall_offset_ms: 0, wall_error_ms, leaps: false, leapt_us: 0 };
+        let mut clock = Self {
+            rate_ppm,
+            offset_us,
+            paused_us: 0,
+            wall_offset_ms: 0,
+            wall_error_ms,
+            leaps: false,
+            leapt_us: 0,
+            before_us: 0,
+        };
         clock.jump_wall(random);
         clock
     }
@@ -54,7 +67,8 @@ impl Clock {
         let passed_us = self.passed_us(true_us);
         let mono_us = self.offset_us + passed_us - self.paused_us;
         let leap_ms = if self.leaps { LEAP_MS } else { 0 };
-        Now { mono_us, wall_ms: self.wall_offset_ms + leap_ms + passed_us / 1_000 }
+        let wall_ms = self.wall_offset_ms + leap_ms + (self.before_us + passed_us) / 1_000;
+        Now { mono_us: mono_us + self.before_us, wall_ms }
     }
 
     fn passed_us(&self, true_us: u64) -> u64 {
@@ -118,6 +132,7 @@ pub(crate) struct Node<E> {
     pub(crate) joins: bool,
     /// The newest roster that it has on disk.
     pub(crate) roster: Roster,
+    pub(crate) starts: Starts,
     pub(crate) clock: Clock,
     pub(crate) disk: NodeDisk,
     /// Empty while the process is down.
@@ -156,24 +171,29 @@ pub(crate) struct Node<E> {
 
 /// The roster of a new cluster of that size. A node's index is the number in its name.
 pub(crate) fn founding_roster(nodes: usize, replicas: usize) -> Roster {
-    let nodes = (0..nodes).map(|place| (NodeId::numbered(place), listed(place, None))).collect();
-    Roster { version: 0, replicas: u32::try_from(replicas).expect("a few"), nodes, raised: None }
+    let nodes = (0..nodes).map(|place| (NodeId::numbered(place), listed(place, 0))).collect();
+    Roster { version: 0, replicas: u32::try_from(replicas).expect("a few"), nodes, raised: None, token_floor: 0 }
 }
 
-/// A node's entry in the roster.
-fn listed(place: usize, incarnation: Option<Incarnation>) -> Listed {
-    let at = |port: u32| format!("node{place}:{port}");
-    let standing = trine_protocol::cluster::NodeStanding::Voter;
-    Listed { incarnation, client: at(4100), peer: at(4200), http: at(9000), standing }
+/// Where a node is after so many moves.
+pub(crate) fn addresses(place: NodeIndex, moves: u32) -> Addresses {
+    let at = |port: u32| format!("node{place}:{}", port + moves);
+    Addresses { client: at(4100), peer: at(4200), http: at(9000) }
+}
+
+/// A founder's entry in the roster.
+pub(crate) fn listed(place: NodeIndex, moves: u32) -> Listed {
+    Listed::at(addresses(place, moves), None, trine_protocol::cluster::NodeStanding::Voter)
 }
 
 impl<E> Node<E> {
-    pub(crate) fn new(id: NodeId, random: &mut Random, clock: Clock, disk: NodeDisk, roster: Roster) -> Self {
+    pub(crate) fn new(flags: Flags, random: &mut Random, clock: Clock, disk: NodeDisk) -> Self {
         Self {
-            id,
+            id: flags.node,
             incarnation: Incarnation(random.any().max(1)),
             joins: false,
-            roster,
+            roster: flags.roster.clone(),
+            starts: Starts::new(flags, 0),
             clock,
             disk,
             replicas: BTreeMap::new(),

@@ -33,7 +33,9 @@ impl Cluster {
         let late = self.now_us() > self.options.faulty_us + self.healing_us_max();
         self.make_room_in_redis();
         match self.phase {
-            Phase::Healing if self.flights.is_empty() && self.operator.is_idle() => self.begin_audit(),
+            Phase::Healing if self.flights.is_empty() && self.operator.is_idle() && self.is_roster_right() => {
+                self.begin_audit()
+            }
             Phase::Auditing if self.audit.as_ref().is_some_and(Audit::is_done) && self.are_replicas_caught_up()? => {
                 self.phase = Phase::Done;
             }

@@ -4,6 +4,7 @@
 //! which everything fails at once rarely gets far enough to find a bug that first needs a calm minute.
 
 use super::hazards::Hazards;
+use super::mistakes::Mistakes;
 use super::node::WALL_ERROR_MS_MAX;
 use super::redis::RedisFaults;
 use trine_core::node::Timing;
@@ -95,6 +96,8 @@ pub struct Swarm {
     pub transactions: bool,
     /// Faults around the replicas.
     pub hazards: Hazards,
+    /// What the operator does wrong. None if nodes are always started right, on directories of an older version.
+    pub mistakes: Option<Mistakes>,
 }
 
 /// Limits of the replicas, small enough to be reached within seconds.
@@ -227,6 +230,7 @@ impl Swarm {
             two_versions: false,
             transactions: false,
             hazards: Hazards::default(),
+            mistakes: None,
         };
         swarm.draw_churn(random);
         swarm.redis = random.chance(250).then(|| RedisFaults::draw(random));

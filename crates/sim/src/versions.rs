@@ -13,8 +13,8 @@
 
 use trine_core::ids::GroupId;
 use trine_core::level;
-use trine_core::node::Command;
 use trine_core::node::effect::Input;
+use trine_core::node::{Command, Timing};
 use trine_core::random::Random;
 
 use super::checker::Check;
@@ -52,9 +52,16 @@ impl Versions {
         Self { random, two, first: !two && seed % 8 == 7 }
     }
 
-    /// When a cluster that can have a higher feature level has it: at once if it is new, and with two versions after a while.
-    pub(crate) fn rises_after_us(&self) -> Option<u64> {
-        (!self.first).then_some(if self.two { RISES_AFTER_US } else { 0 })
+    /// When a cluster that can have a higher feature level has it: with two versions after a while, and otherwise at once. A cluster
+    /// that `is_founded` by this version does not need that.
+    pub(crate) fn rises_after_us(&self, is_founded: bool) -> Option<u64> {
+        let of_one_version = if is_founded { Timing::default().auto_upgrade_us } else { Some(0) };
+        if self.two { Some(RISES_AFTER_US) } else { of_one_version.filter(|_| self.may_rise()) }
+    }
+
+    /// Whether the cluster may leave the first feature level.
+    pub(crate) fn may_rise(&self) -> bool {
+        !self.first
     }
 }
 
@@ -124,7 +131,7 @@ impl Cluster {
     /// The level has risen once its entry is committed. No list of nodes shows that yet if the first node to apply the entry went back
     /// to the old version after it was proposed.
     fn has_level_risen(&self) -> bool {
-        let raises = |entry| matches!(Command::read(entry, u32::MAX), Ok(Some(Command::Upgrade(level::REHEARSAL))));
+        let raises = |entry| matches!(Command::read(entry, u32::MAX), Ok(Some(command)) if command.level() >= level::REHEARSAL && matches!(command, Command::Upgrade(_) | Command::Found(_)));
         let logs = self.nodes.iter().filter_map(|node| node.replicas.get(&GroupId(0))?.raft());
         let mut committed =
             logs.flat_map(|raft| (raft.base().index + 1..=raft.commit()).filter_map(|index| raft.entry(index)));

@@ -3,7 +3,8 @@
 //! ```text
 //! <data>/lock        locked with flock while a process uses the directory; holds its process id
 //! <data>/identity    format, node, incarnation, cluster, groups; rewritten rarely, see below
-//! <data>/peers       the incarnation that each peer had when it was last accepted
+//! <data>/founding    the first list of nodes, see [`start`](trine_core::node::start)
+//! <data>/peers       the incarnation of each founder that this node has met or heard of
 //! <data>/lives       the lives of this node and the newest of each peer, see [`lives`](super::lives)
 //! <data>/nodes       the newest known list of nodes
 //! <data>/restoring   exists while a backup is being restored; no node uses such a directory
@@ -30,11 +31,13 @@ use std::fs::File;
 use std::io::{Read as _, Write as _};
 use std::path::{Path, PathBuf};
 
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use trine_core::ids::{Incarnation, NodeId};
+use trine_core::ids::{GroupId, Incarnation, NodeId};
 use trine_core::level;
-use trine_core::node::Roster;
+use trine_core::node::start::{Disk, Founding, Known, Start};
+use trine_core::node::{Recovered, Roster};
 
 use super::StorageError;
 use super::files::{create_directory, failed, read_if_exists, replace, sync_ancestors, sync_directory};
@@ -108,7 +111,7 @@ pub struct Identity {
 pub struct DataDirectory {
     path: PathBuf,
     identity: Identity,
-    peers: BTreeMap<NodeId, Incarnation>,
+    peers: Known,
     lives: Lives,
     /// Keeps the directory locked while it is open.
     _lock: File,
@@ -152,8 +155,8 @@ impl DataDirectory {
         if !identity.ready {
             sync_ancestors(path)?;
         }
-        let mut directory =
-            Self { path: path.to_owned(), identity, peers: read_peers(path)?, lives: Lives::read(path)?, _lock: lock };
+        let peers = read_json(&path.join("peers"), "list of peers")?.unwrap_or_default();
+        let mut directory = Self { path: path.to_owned(), identity, peers, lives: Lives::read(path)?, _lock: lock };
         if let (None, Some(cluster)) = (identity.cluster, claim.cluster) {
             directory.adopt_cluster(cluster)?;
         }
@@ -194,7 +197,7 @@ impl DataDirectory {
     pub fn close_to_others(&self) -> Privacy {
         close_to_others(&self.path, |name| {
             let name = name.strip_suffix(".new").unwrap_or(name);
-            let files = ["identity", "lives", "lock", "nodes", "peers", outdated::MOVING, RESTORING];
+            let files = ["founding", "identity", "lives", "lock", "nodes", "peers", outdated::MOVING, RESTORING];
             files.contains(&name) || ["log", "state"].contains(&name) || name.starts_with(outdated::FOLDER)
         })
     }
@@ -242,13 +245,47 @@ impl DataDirectory {
         }
     }
 
-    /// Marks the node as joining, because peers have known it with another data directory. It has lost what it may have
-    /// promised, so it must be admitted before it votes again.
+    /// What the directory says about the next start, together with the logs in it.
+    ///
+    /// # Errors
+    /// If the disk fails, or a file is damaged.
+    pub fn found<'a>(&self, logs: &'a BTreeMap<GroupId, Recovered>) -> Result<Disk<'a>, StorageError> {
+        let Identity { incarnation, joins, .. } = self.identity;
+        let (founding, roster) = (self.founding()?, self.roster()?);
+        Ok(Disk { incarnation, joins, founding, roster, known: self.peers.clone(), logs })
+    }
+
+    /// Stores what a start has decided, as far as that is new.
     ///
     /// # Errors
     /// If the disk fails.
-    pub fn mark_joining(&mut self) -> Result<(), StorageError> {
-        self.write_identity(Identity { joins: true, ..self.identity })
+    pub fn keep_start(&mut self, start: &Start) -> Result<(), StorageError> {
+        if start.joins && !self.identity.joins {
+            self.write_identity(Identity { joins: true, ..self.identity })?;
+        }
+        if self.founding()?.as_ref() != Some(&start.founding) {
+            self.keep_founding(&start.founding)?;
+        }
+        self.keep_known(&start.known)
+    }
+
+    /// Returns how the cluster began. None if an older version made the directory, or made it again after it set the data aside.
+    ///
+    /// # Errors
+    /// If the disk fails, or the file is damaged.
+    pub fn founding(&self) -> Result<Option<Founding>, StorageError> {
+        let kept: Option<KeptFounding> = read_json(&self.path.join("founding"), "founding")?;
+        Ok(kept.filter(|kept| kept.incarnation == self.identity.incarnation).map(|kept| kept.founding))
+    }
+
+    /// Stores how the cluster began, durably.
+    ///
+    /// # Errors
+    /// If the disk fails.
+    pub fn keep_founding(&mut self, founding: &Founding) -> Result<(), StorageError> {
+        self.raise_format(&founding.roster)?;
+        let kept = KeptFounding { incarnation: self.identity.incarnation, founding: founding.clone() };
+        write_json(&self.path.join("founding"), &kept)
     }
 
     /// Returns the newest stored list of nodes.
@@ -256,11 +293,7 @@ impl DataDirectory {
     /// # Errors
     /// If the disk fails, or the file holds no valid list.
     pub fn roster(&self) -> Result<Option<Roster>, StorageError> {
-        let path = self.path.join("nodes");
-        let bad = |error: serde_json::Error| StorageError::Corrupt {
-            what: format!("{}: invalid list of nodes: {error}", path.display()),
-        };
-        read_if_exists(&path)?.map(|bytes| serde_json::from_slice(&bytes).map_err(bad)).transpose()
+        read_json(&self.path.join("nodes"), "list of nodes")
     }
 
     /// Stores a list of nodes durably.
@@ -268,12 +301,16 @@ impl DataDirectory {
     /// # Errors
     /// If the disk fails.
     pub fn keep_roster(&mut self, roster: &Roster) -> Result<(), StorageError> {
+        self.raise_format(roster)?;
+        write_json(&self.path.join("nodes"), roster)
+    }
+
+    /// Raises the format before the node acts on a list: the first release must not start on data that is written from now on.
+    fn raise_format(&mut self, roster: &Roster) -> Result<(), StorageError> {
         if roster.level() > level::FIRST && self.identity.format < FORMAT_WITH_LEVEL {
-            // The format is raised before the node acts on the list: an old binary must not start on data written from
-            // now on.
             self.write_identity(Identity { format: FORMAT_WITH_LEVEL, ..self.identity })?;
         }
-        write_json(&self.path.join("nodes"), roster)
+        Ok(())
     }
 
     fn write_identity(&mut self, identity: Identity) -> Result<(), StorageError> {
@@ -282,25 +319,30 @@ impl DataDirectory {
         Ok(())
     }
 
-    /// The incarnation that a peer had when it was last accepted.
-    pub fn known_peer(&self, node: NodeId) -> Option<Incarnation> {
-        self.peers.get(&node).copied()
-    }
-
-    /// Remembers a peer's incarnation durably. Writes nothing if it is already known.
+    /// Stores the incarnations of the founders durably. Writes nothing if they are stored already.
     ///
     /// # Errors
     /// If the disk fails.
-    pub fn remember_peer(&mut self, node: NodeId, incarnation: Incarnation) -> Result<(), StorageError> {
-        if self.known_peer(node) == Some(incarnation) {
-            return Ok(());
+    pub fn keep_known(&mut self, known: &Known) -> Result<(), StorageError> {
+        if self.peers != *known {
+            write_json(&self.path.join("peers"), known)?;
+            self.peers.clone_from(known);
         }
-        let mut peers = self.peers.clone();
-        peers.insert(node, incarnation);
-        write_json(&self.path.join("peers"), &peers)?;
-        self.peers = peers;
         Ok(())
     }
+}
+
+/// The content of `<data>/founding`.
+#[derive(Serialize, Deserialize)]
+struct KeptFounding {
+    /// The data directory that it was written for.
+    incarnation: Incarnation,
+    founding: Founding,
+}
+
+fn read_json<T: DeserializeOwned>(path: &Path, what: &str) -> Result<Option<T>, StorageError> {
+    let bad = |error| StorageError::Corrupt { what: format!("{}: invalid {what}: {error}", path.display()) };
+    read_if_exists(path)?.map(|bytes| serde_json::from_slice(&bytes).map_err(bad)).transpose()
 }
 
 fn write_json<T: Serialize>(path: &Path, value: &T) -> Result<(), StorageError> {
@@ -386,15 +428,6 @@ fn claim_new(path: &Path, claim: &Claim) -> Result<Identity, StorageError> {
     };
     write_json(&path.join("identity"), &identity)?;
     Ok(identity)
-}
-
-fn read_peers(path: &Path) -> Result<BTreeMap<NodeId, Incarnation>, StorageError> {
-    let path = path.join("peers");
-    let Some(bytes) = read_if_exists(&path)? else {
-        return Ok(BTreeMap::new());
-    };
-    serde_json::from_slice(&bytes)
-        .map_err(|error| StorageError::Corrupt { what: format!("{}: invalid list of peers: {error}", path.display()) })
 }
 
 /// Locks the directory for this process, and stores the process id for the error message of a second process.
@@ -565,17 +598,20 @@ mod tests {
     }
 
     #[test]
-    fn peers_are_remembered() {
+    fn a_start_is_remembered_for_its_incarnation_alone() {
         let directory = tempfile::tempdir().unwrap();
+        let logs = BTreeMap::new();
+        let known = Known::from([(NodeId::numbered(2), Incarnation(5)), (NodeId::numbered(3), Incarnation(u64::MAX))]);
+        let founding = Founding::restored(Roster::default(), 7);
         let mut open = DataDirectory::open(directory.path(), &claim()).unwrap();
-        assert_eq!(open.known_peer(NodeId::numbered(2)), None);
-        open.remember_peer(NodeId::numbered(2), Incarnation(5)).unwrap();
-        open.remember_peer(NodeId::numbered(3), Incarnation(u64::MAX)).unwrap();
-        open.remember_peer(NodeId::numbered(2), Incarnation(6)).unwrap();
+        open.keep_known(&known).unwrap();
+        open.keep_founding(&founding).unwrap();
         drop(open);
-        let open = DataDirectory::open(directory.path(), &claim()).unwrap();
-        assert_eq!(open.known_peer(NodeId::numbered(2)), Some(Incarnation(6)));
-        assert_eq!(open.known_peer(NodeId::numbered(3)), Some(Incarnation(u64::MAX)));
+        let found = || DataDirectory::open(directory.path(), &claim()).unwrap().found(&logs).unwrap();
+        assert_eq!((found().known, found().founding), (known, Some(founding)));
+        // An older version that sets the data aside leaves the file where it is.
+        std::fs::remove_file(directory.path().join("identity")).unwrap();
+        assert_eq!(found().founding, None);
     }
 
     #[test]

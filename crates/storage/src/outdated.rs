@@ -25,7 +25,7 @@ pub(super) const MOVING: &str = "moving";
 /// The start of the name of each folder with an old copy.
 pub(super) const FOLDER: &str = "old-copy-";
 /// What a node keeps, the identity last.
-const CONTENT: [&str; 6] = ["lives", "log", "nodes", "peers", "state", "identity"];
+const CONTENT: [&str; 7] = ["founding", "lives", "log", "nodes", "peers", "state", "identity"];
 /// Those that may be mount points.
 const FOLDERS: [&str; 2] = ["log", "state"];
 /// Most copies that one directory keeps.

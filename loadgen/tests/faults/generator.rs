@@ -66,6 +66,17 @@ impl Generator {
         printed.rsplit(", ").find_map(|part| part.strip_suffix(" failed")?.parse().ok()).unwrap_or(0)
     }
 
+    /// Waits until a thousand more operations are done.
+    pub(crate) fn works_on(&self) {
+        let done = || {
+            let printed = self.process.printed();
+            let (before, _) = printed.rsplit_once(" done, ")?;
+            before.rsplit(' ').next()?.parse::<u64>().ok()
+        };
+        let goal = done().expect("a line of progress") + 1_000;
+        wait::until_blocking("more operations", PATIENCE, || done().filter(|done| *done >= goal));
+    }
+
     /// Ends the load before its time. The checks follow.
     pub(crate) fn end_load(&mut self) {
         assert!(self.is_running(), "the load has ended too early");

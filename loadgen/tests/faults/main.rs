@@ -5,6 +5,7 @@
 //! tests use the one beside `trine-loadgen`, where `cargo test --workspace` puts it, and build it if it is missing.
 //! `cargo test -p trine-loadgen` alone may therefore find one that is older than the sources of the nodes.
 
+mod addresses;
 mod closing;
 mod cluster;
 mod coherence;

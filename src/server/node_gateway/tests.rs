@@ -1,5 +1,6 @@
 use bytes::Bytes;
 use futures_util::FutureExt;
+use tokio::sync::watch;
 use trine_core::cache::{LeaseTag, Line, LineChange, Versioned, Visits};
 use trine_core::ids::{Incarnation, NodeId};
 use trine_core::node::effect::{Input, SessionRef};
@@ -44,8 +45,7 @@ fn bench() -> Bench {
     };
     let node = NodeInfo {
         identity: Arc::new(identity),
-        joins: false,
-        roster: watch::channel(Roster::default()).1,
+        standing: Arc::new(Standing::of_node1(Default::default())),
         protection: Protection::default(),
         others: Others::new(crate::transport::peer::Arrivals::default(), crate::transport::Outbox::default()),
     };

@@ -15,7 +15,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::interval;
 use tokio_util::sync::CancellationToken;
 use trine_core::ids::{Incarnation, NodeId};
-use trine_protocol::build::{Build, Life};
+use trine_protocol::build::{Build, Life, introduction_of_sender};
 use trine_protocol::cluster::NodeStatus;
 use trine_protocol::frame::{Frame, Kind};
 use trine_protocol::handshake::{Hello, Role, Welcome};
@@ -97,13 +97,14 @@ pub async fn serve<H, S>(
         }
         let node = name_of(hello)?;
         let incarnation = Incarnation(hello.incarnation);
-        handler.admit(node, incarnation).await?;
+        handler.admit(node, incarnation, introduction_of_sender(frame)?).await?;
         handler.check_build(node, Build::of_sender(frame)?)?;
         handler.meet(node, incarnation, Life::of_sender(frame)?).await?;
         seat.as_mut().map_or(Ok(()), |seat| seat.settle(false))?;
-        Ok(identity.build.clone().welcome_with_lives(welcome, handler.lives()))
+        Ok(identity.build.clone().welcome_with_introduction(welcome, handler.lives(), handler.introduce(node)))
     };
-    let shaken = until_lost(perform_handshake(connection, &identity, Role::Peer, admit), lost).await;
+    let hint = handler.hint_for_other_clusters();
+    let shaken = until_lost(perform_handshake(connection, &identity, (Role::Peer, &hint), admit), lost).await;
     let Some((mut connection, hello)) = shaken else { return };
     if is_inquiry(&hello) {
         if arrivals.status.is_some_and(|status| connection.put_frame(&status.frame()).is_ok()) {

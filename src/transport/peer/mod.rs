@@ -65,11 +65,32 @@ impl Age {
 
 /// The node behind the connections of its peers. A trait, so that the connections can be tested without a node.
 pub trait PeerHandler: Clone + Send + Sync + 'static {
-    /// Decides whether a node with this name and incarnation is a member, and remembers the incarnation of a new one.
+    /// Decides whether a node with this name and incarnation is a member, and remembers the incarnation of a new one. The introduction
+    /// is empty if the node runs a version without one.
     ///
     /// # Errors
-    /// `WrongCluster` for an unknown name, or another incarnation of a known one.
-    fn admit(&self, node: NodeId, incarnation: Incarnation) -> impl Future<Output = Result<(), Error>> + Send;
+    /// `WrongCluster` for a stranger, and `LostData` for another incarnation of a member.
+    fn admit(
+        &self,
+        node: NodeId,
+        incarnation: Incarnation,
+        introduction: String,
+    ) -> impl Future<Output = Result<(), Error>> + Send;
+
+    /// What this node tells a peer about its cluster.
+    fn introduce(&self, _to: NodeId) -> String {
+        String::new()
+    }
+
+    /// The hint with which this node refuses a node that has another cluster id.
+    fn hint_for_other_clusters(&self) -> String {
+        String::new()
+    }
+
+    /// The addresses at which a peer may be, the most likely one first. Empty for the one that the outbox has.
+    fn ways_to(&self, _node: NodeId) -> Vec<String> {
+        Vec::new()
+    }
 
     /// Takes note of what an admitted node runs.
     ///
@@ -105,11 +126,8 @@ pub trait PeerHandler: Clone + Send + Sync + 'static {
         Ok(())
     }
 
-    /// Reports that another node refuses this one because it cannot read what the cluster writes.
-    fn too_old(&self, _error: &Error) {}
-
-    /// Reports that another node knows this one with another incarnation, or with a newer disk.
-    fn lost_data(&self, error: &Error);
+    /// Reports that another node refuses this one.
+    fn refused(&self, by: NodeId, error: &Error);
 
     /// What this node tells the others with each ping, and at once when it changes. Nodes of the first release hear
     /// nothing of it.

@@ -8,7 +8,7 @@
 //!            +---- waiting <--------------------+
 //! ```
 //!
-//! While a peer is not connected, its task discards the messages for it.
+//! While a peer is not connected, its task discards the messages for it, and tries each address at which the peer may be in turn.
 //!
 //! # Invariants
 //! - A connection is closed if nothing arrives on it for [`Silence::max`]. A ping goes out every
@@ -27,7 +27,7 @@ use tokio::time::{MissedTickBehavior, timeout};
 use tokio_util::sync::CancellationToken;
 use trine_core::ids::{GroupId, Incarnation, NodeId};
 use trine_core::node::message::GroupMessage;
-use trine_protocol::build::{Build, Life};
+use trine_protocol::build::{Build, Life, introduction_of_sender};
 use trine_protocol::frame::{Frame, Kind};
 use trine_protocol::handshake::{Hello, Welcome};
 use trine_protocol::{Error, ErrorCode};
@@ -54,9 +54,9 @@ const TAKE_MAX: usize = 1024;
 const WRITE_BUFFER_BYTES_MAX: usize = 2 * 1024 * 1024;
 /// Time allowed for a connection and its handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Shortest and longest pause between two attempts.
+/// Shortest and longest pause between two attempts. The longest is below the time for which a new node listens before it founds a cluster.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
-const PAUSE_MAX: Duration = Duration::from_secs(1);
+const PAUSE_MAX: Duration = Duration::from_millis(400);
 
 /// The lowest feature level whose nodes read the news in a ping. What a connection carries is read by one process, which
 /// has said in its handshake what it reads; so this does not depend on the level of the cluster.
@@ -202,7 +202,13 @@ impl PeerSender {
     /// Keeps a connection to the peer until `close`, and sends the queued messages.
     pub async fn run<H: PeerHandler>(mut self, identity: Arc<NodeIdentity>, handler: H, close: CancellationToken) {
         let mut pause = PAUSE_MIN;
+        let mut failures = 0;
         while !close.is_cancelled() {
+            let ways = handler.ways_to(self.node);
+            if !ways.is_empty() {
+                self.address.clone_from(&ways[failures % ways.len()]);
+            }
+            failures += 1;
             let way = (&self.dialer, &mut self.had_tls);
             let connection = tokio::select! {
                 connection = connect(self.node, &self.address, way, &identity, &handler) => connection,
@@ -212,7 +218,7 @@ impl PeerSender {
             let broken = match connection {
                 Ok((connection, build)) => {
                     tracing::info!(peer = %self.node, address = self.address, "connected to peer");
-                    pause = PAUSE_MIN;
+                    (pause, failures) = (PAUSE_MIN, 0);
                     self.connected.set(1.0);
                     self.is_plain.store(!self.had_tls, Ordering::Relaxed);
                     let news = (build.level_max >= NEWS_LEVEL).then(|| handler.news());
@@ -228,12 +234,7 @@ impl PeerSender {
             };
             // A refusal by the other side concerns this node; one by this node does not.
             if let LinkError::Refused(error) = &broken {
-                match error.code {
-                    ErrorCode::LostData => handler.lost_data(error),
-                    // Only a refusal because of the cluster's feature level names a version.
-                    ErrorCode::UnsupportedVersion if !error.hint.is_empty() => handler.too_old(error),
-                    _ => {}
-                }
+                handler.refused(self.node, error);
             }
             if let Some(suppressed) = log_limit::allow("peer unreachable") {
                 tracing::warn!(peer = %self.node, address = self.address, error = %broken, suppressed, "no connection to peer");
@@ -353,7 +354,8 @@ async fn connect<H: PeerHandler>(
             identity.cluster_id,
             identity.credentials.clone(),
         );
-        connection.put_frame(&identity.build.clone().hello_with_lives(hello, handler.lives()))?;
+        let build = identity.build.clone();
+        connection.put_frame(&build.hello_with_introduction(hello, handler.lives(), handler.introduce(node)))?;
         let frame = connection.read_frame().await?.ok_or(LinkError::Closed)?;
         let welcome = Welcome::from_frame(&frame)?;
         if welcome.node != node.as_str() || welcome.cluster_id != identity.cluster_id {
@@ -362,7 +364,7 @@ async fn connect<H: PeerHandler>(
             return Err(Error::new(ErrorCode::WrongCluster, message).into());
         }
         let incarnation = Incarnation(welcome.incarnation);
-        handler.admit(node, incarnation).await.map_err(LinkError::NotAdmitted)?;
+        handler.admit(node, incarnation, introduction_of_sender(&frame)?).await.map_err(LinkError::NotAdmitted)?;
         let build = Build::of_sender(&frame)?;
         handler.check_build(node, build.clone()).map_err(LinkError::NotAdmitted)?;
         handler.meet(node, incarnation, Life::of_sender(&frame)?).await.map_err(LinkError::NotAdmitted)?;

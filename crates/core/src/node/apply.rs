@@ -64,15 +64,11 @@ impl Replica {
         if let Some(Command::Date(ahead_ms)) = &command {
             member.raft.set_date_ahead(*ahead_ms);
         }
-        let is_new_cluster = matches!(command, Some(Command::Found(_)));
         if let Some(leadership) = &mut member.leadership {
             leadership.tick_index = leadership.tick_index.filter(|index| *index > entry.index);
         }
         for id in member.machine.take_removed_messages() {
             member.checkpoints.acknowledged(id);
-        }
-        if is_new_cluster {
-            self.note_new_cluster(step);
         }
         self.report_lock_changes(step);
         self.go_on(step, entry, command.as_ref(), &outcome);

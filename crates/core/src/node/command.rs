@@ -8,13 +8,13 @@ use trine_protocol::lock::IfToken;
 use trine_protocol::queue::{Dequeue, Enqueue, HandOff, Transact};
 use trine_protocol::{Error, Request};
 
-use crate::ids::Index;
+use crate::ids::{Index, NodeId};
 use crate::raft::Entry;
 use crate::record::{self, BadRecord};
 use crate::{cache, level, lock, queue};
 
 use super::dates;
-use super::roster::Roster;
+use super::roster::{Addresses, Roster};
 
 /// The content of a log entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,6 +44,10 @@ pub enum Command {
     OnceBeforeGap(Once, u64),
     /// Opens the session with this number, which ends after so many milliseconds without a command; 0 for the default.
     OpenSessionAs(u64, u32),
+    /// Tokens begin above this number. In every group but the first, which has the number from [`Command::Found`].
+    TokenFloor(u64),
+    /// A node is at other addresses now, in group 0.
+    Move(NodeId, Addresses),
 }
 
 /// See [`Command::Once`].
@@ -149,6 +153,9 @@ impl Command {
     pub fn level(&self) -> u32 {
         match self {
             Self::Upgrade(level) => *level,
+            Self::Found(roster) => roster.level(),
+            Self::TokenFloor(_) => level::TOKEN_FLOOR,
+            Self::Move(..) => level::MOVES,
             Self::Date(_) => dates::LEVEL,
             Self::Rehearse => level::REHEARSAL,
             Self::Once(once) => once.level(),

@@ -96,6 +96,7 @@ impl Replica {
             member.deposed.clear();
             member.leadership =
                 Some(Leadership::new(Home::new(self.setup.node, term, self.setup.cache(), now.mono_us)));
+            self.begin_term(now);
         }
     }
 

@@ -19,6 +19,7 @@ use crate::{cache, level, lock, queue};
 
 use super::command::{Answer, Command, Once, Operation, Outcome, Stored};
 use super::dates::{self, Dates};
+use super::founding::TOKEN_FLOOR_MAX;
 use super::rehearsal::{self, Rehearsals};
 use super::roster::Roster;
 use super::session::{Admission, Sessions};
@@ -29,6 +30,8 @@ pub struct Machine {
     generation: u16,
     /// Whether the records contain the generation, because the state was restored from a backup.
     restored: bool,
+    token_floor: u64,
+    token_floor_changed: bool,
     applied: SnapshotMeta,
     sessions: Sessions,
     pub(super) queue: queue::State,
@@ -80,6 +83,7 @@ impl Machine {
                 self.generation = record::decode(key, value)?;
                 self.restored = true;
             }
+            _ if key == TOKEN_FLOOR_KEY => self.token_floor = record::decode::<u64>(key, value)?.min(TOKEN_FLOOR_MAX),
             _ if key == dates::KEY => self.dates = Dates::restore(key, value)?,
             _ if key == rehearsal::KEY => self.rehearsals = Rehearsals::restore(key, value)?,
             _ if key.starts_with(queue::TRANSITION_PREFIX) => self.queue.restore(key, value)?,
@@ -117,7 +121,7 @@ impl Machine {
         let membership = entry.membership.clone().or_else(|| self.applied.membership.take());
         self.applied = SnapshotMeta { index, term, stamp_ms, wall_ms, membership };
         let stamp_ms = if bugs::has(Bug::LeasesByWallClock) { wall_ms } else { stamp_ms };
-        let at = At { index, stamp_ms, wall_ms, generation: self.generation };
+        let at = At { index, stamp_ms, wall_ms, generation: self.generation, token_floor: self.token_floor };
         self.memory.advance(index);
         self.expire(at);
         let Some(command) = command else { return Outcome::Nothing };
@@ -141,7 +145,17 @@ impl Machine {
                 if self.roster.version == 0 {
                     self.roster = Roster { version: at.index, ..roster.clone() };
                     self.roster_changed = true;
+                    self.raise_token_floor(roster.token_floor);
                 }
+                Outcome::Nothing
+            }
+            Command::TokenFloor(floor) => {
+                self.raise_token_floor(*floor);
+                Outcome::Nothing
+            }
+            Command::Move(node, addresses) => {
+                self.roster.move_node(at.index, *node, addresses);
+                self.roster_changed = true;
                 Outcome::Nothing
             }
             Command::Upgrade(level) => {
@@ -159,6 +173,13 @@ impl Machine {
                 self.rehearsals.count();
                 Outcome::Nothing
             }
+        }
+    }
+
+    fn raise_token_floor(&mut self, floor: u64) {
+        if floor > self.token_floor {
+            self.token_floor = floor.min(TOKEN_FLOOR_MAX);
+            self.token_floor_changed = true;
         }
     }
 
@@ -334,7 +355,8 @@ impl Machine {
     /// The lowest feature level that has all of this state.
     pub fn level(&self) -> u32 {
         let of_dates = self.dates.ahead_ms().map_or(level::FIRST, |_| dates::LEVEL);
-        self.roster.level().max(self.rehearsals.level()).max(of_dates)
+        let of_tokens = if self.token_floor > 0 { level::TOKEN_FLOOR } else { level::FIRST };
+        self.roster.level().max(self.rehearsals.level()).max(of_dates).max(of_tokens)
     }
 
     /// By how many milliseconds the date is ahead of span time, if the log knows that.
@@ -345,6 +367,11 @@ impl Machine {
     /// How often the cluster was restored from a backup. In the top bits of every token.
     pub fn generation(&self) -> u16 {
         self.generation
+    }
+
+    /// The number above which tokens begin.
+    pub fn token_floor(&self) -> u64 {
+        self.token_floor
     }
 
     /// The last entry applied.
@@ -413,6 +440,9 @@ impl Machine {
         changes.extend(self.sessions.take_changes());
         changes.extend(self.rehearsals.take_change());
         changes.extend(self.dates.take_change());
+        if std::mem::take(&mut self.token_floor_changed) {
+            changes.push(Change { key: TOKEN_FLOOR_KEY.to_vec(), value: Some(record::encode(&self.token_floor)) });
+        }
         if std::mem::take(&mut self.roster_changed) {
             changes.push(Change { key: ROSTER_KEY.to_vec(), value: Some(record::encode(&self.roster)) });
         }
@@ -423,6 +453,9 @@ impl Machine {
     pub fn records(&self) -> Vec<(Vec<u8>, Vec<u8>)> {
         let mut records = Vec::from_iter(self.rehearsals.record());
         records.extend(self.dates.record());
+        if self.token_floor > 0 {
+            records.push((TOKEN_FLOOR_KEY.to_vec(), record::encode(&self.token_floor)));
+        }
         if self.restored {
             records.push((GENERATION_KEY.to_vec(), record::encode(&self.generation)));
         }
@@ -449,6 +482,9 @@ fn another_has_it(once: &Once) -> Error {
 
 /// Key of the generation, which only a state that was restored from a backup has. It sorts before the cache's other metadata.
 pub const GENERATION_KEY: &[u8] = &[prefix::META, b'g', b'e', b'n'];
+
+/// Key of the number above which tokens begin. It sorts between the date and the generation.
+pub const TOKEN_FLOOR_KEY: &[u8] = &[prefix::META, b'f', b'l', b'o', b'o', b'r'];
 
 /// Key of the list of nodes.
 const ROSTER_KEY: &[u8] = &[prefix::NODES];

@@ -8,6 +8,7 @@ use crate::cache::BusMessage;
 use crate::ids::GroupId;
 use crate::raft;
 
+use super::roster::Addresses;
 pub use super::roster::Roster;
 pub use super::stream::Position;
 
@@ -28,6 +29,8 @@ pub enum GroupMessage {
     Roster(Roster),
     /// The version of the list that the sender knows, in reply to [`GroupMessage::Roster`].
     RosterSeen(u64),
+    /// To the leader of group 0: the sender is at other addresses than the list says.
+    Moved(Box<Addresses>),
 }
 
 /// A forwarded request. A command with the same (session, sequence) may be sent again: it is executed once, and gets the first answer.

@@ -40,6 +40,7 @@ mod dates;
 mod drain;
 pub mod effect;
 mod fingerprint;
+mod founding;
 mod hand_off;
 mod leader_requests;
 mod leader_search;
@@ -47,6 +48,7 @@ mod leadership;
 mod lock_waits;
 pub mod machine;
 pub mod message;
+mod moves;
 mod pieces;
 mod queue_reads;
 mod reconcile;
@@ -60,6 +62,7 @@ mod session;
 pub mod session_id;
 mod settle;
 mod setup;
+pub mod start;
 mod status;
 mod step;
 mod stream;
@@ -84,6 +87,8 @@ use client_requests::ClientRequests;
 pub use command::{Answer, Command, Once, Operation, Outcome, Stored};
 pub use dates::KEY as DATE_KEY;
 use effect::{Effects, Input};
+use founding::Gathering;
+pub use founding::TOKEN_FLOOR_BITS;
 use leader_search::LeaderSearch;
 use leadership::Leadership;
 pub use machine::Machine;
@@ -132,6 +137,8 @@ pub struct Replica {
     upkeep: Upkeep,
     /// What the other nodes run. Empty in all groups but the first.
     builds: Builds,
+    /// What the founding of the cluster waits for.
+    gathering: Gathering,
     /// The nodes that are short of room.
     shortages: Shortages,
 
@@ -253,6 +260,7 @@ impl Replica {
             draining_since_us: None,
             upkeep: Upkeep::default(),
             builds: Builds::default(),
+            gathering: Gathering::default(),
             shortages: Shortages::default(),
             fatal: None,
             redis: redis::Link::default(),
@@ -306,6 +314,7 @@ impl Replica {
             Input::Fetched { ticket, records } => self.fetched(step, ticket, &records),
             Input::Roster(roster) => drop(self.adopt_roster(&roster)),
             Input::PeerBuild { node, build } => self.hear_build(node, build),
+            Input::Objection => self.hear_objection(step.now),
             Input::Shortages(shortages) => self.shortages = shortages,
             Input::LinesBytesMax(bytes_max) => {
                 self.with_agent(step, |agent, turn| agent.limit_lines(turn, bytes_max));
@@ -319,7 +328,10 @@ impl Replica {
 
     fn tick(&mut self, step: &mut Step) {
         self.member.raft.set_in_pieces(self.roster.level() >= level::PIECES);
-        self.member.raft.tick(step.now);
+        match self.gathers(step.now) {
+            true => self.member.raft.postpone_election(step.now),
+            false => self.member.raft.tick(step.now),
+        }
         self.continue_restore(step);
         self.follow_leader(step);
         self.tick_bus(step);
@@ -330,6 +342,7 @@ impl Replica {
         self.tick_log_time(step);
         self.tick_lock_waits(step);
         self.spread_roster(step);
+        self.tick_moves(step);
         self.tick_upgrade(step);
         self.tick_rehearsal(step);
         self.tick_dates(step);
@@ -360,6 +373,7 @@ impl Replica {
                 step.send(from, GroupMessage::RosterSeen(self.roster.version));
             }
             GroupMessage::RosterSeen(version) => self.roster_seen(from, version),
+            GroupMessage::Moved(addresses) => self.hear_of_move(step, from, *addresses),
         }
     }
 

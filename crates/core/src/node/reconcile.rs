@@ -44,6 +44,8 @@ pub(super) struct Upkeep {
     pub(super) rehearsal_us: u64,
     /// When a leader may tell the log the date again.
     pub(super) dates_us: u64,
+    /// When this node may say again that it has moved.
+    pub(super) moved_us: u64,
     /// When to propose again that a node leaves the bus.
     leaving_us: u64,
     /// What a change of the membership waits for; empty if there is none.
@@ -61,7 +63,7 @@ impl Replica {
         let settled = self.leads() && self.leader_view(step.now).settled;
         if settled && self.member.machine.roster().version == 0 && now_us >= self.upkeep.founding_us {
             self.upkeep.founding_us = now_us + self.setup.timing.resend_us;
-            let command = record::encode(&Command::Found(self.setup.roster.clone()));
+            let command = record::encode(&Command::Found(self.first_roster(step.now)));
             // If this fails, it is proposed again later. The machine only accepts the first list.
             let _ = self.member.raft.propose(step.now, command.into());
         }

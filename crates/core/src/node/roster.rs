@@ -55,6 +55,52 @@ pub struct Listed {
     pub standing: NodeStanding,
 }
 
+/// Where a node is reached.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Addresses {
+    /// By clients of the binary protocol.
+    pub client: String,
+    /// By the other nodes.
+    pub peer: String,
+    /// By clients of its HTTP service.
+    pub http: String,
+}
+
+impl Addresses {
+    pub(super) fn check(&self) -> Result<(), Error> {
+        let is_wrong = |address: &&String| address.len() > ADDRESS_BYTES_MAX || !address.contains(':');
+        match [&self.client, &self.peer, &self.http].into_iter().find(is_wrong) {
+            Some(address) => Err(refused(format!("'{address}' is not an address: expected host:port"))),
+            None => Ok(()),
+        }
+    }
+}
+
+impl Listed {
+    /// A node at these addresses.
+    pub fn at(addresses: Addresses, incarnation: Option<Incarnation>, standing: NodeStanding) -> Self {
+        let Addresses { client, peer, http } = addresses;
+        Self { incarnation, client, peer, http, standing }
+    }
+
+    /// Where the node is reached.
+    pub fn addresses(&self) -> Addresses {
+        Addresses { client: self.client.clone(), peer: self.peer.clone(), http: self.http.clone() }
+    }
+
+    pub(super) fn is_at(&self, addresses: &Addresses) -> bool {
+        (&self.client, &self.peer, &self.http) == (&addresses.client, &addresses.peer, &addresses.http)
+    }
+
+    pub(super) fn move_to(&mut self, addresses: Addresses) {
+        *self = Self::at(addresses, self.incarnation, self.standing);
+    }
+
+    pub(super) fn is_founder(&self) -> bool {
+        self.incarnation.is_none()
+    }
+}
+
 /// The list of nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Roster {
@@ -67,6 +113,9 @@ pub struct Roster {
     /// The cluster's feature level, once it has risen above the first.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub raised: Option<Raised>,
+    /// Where tokens begin if the cluster was founded without one of its founders; otherwise 0. Only with `raised`.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub token_floor: u64,
 }
 
 /// A feature level that the cluster has reached.
@@ -76,6 +125,17 @@ pub struct Raised {
     pub level: u32,
     /// The first version that reads it, for nodes that do not know the level.
     pub version: String,
+}
+
+impl Raised {
+    /// None for the first level.
+    pub fn to(level: u32) -> Option<Self> {
+        (level > level::FIRST).then(|| Self { level, version: level::version_of(level).to_owned() })
+    }
+}
+
+fn is_zero(number: &u64) -> bool {
+    *number == 0
 }
 
 impl Roster {
@@ -125,6 +185,23 @@ impl Roster {
         chosen.filter_map(|node| self.replica(node)).collect()
     }
 
+    /// This list, with the addresses that another one has for its nodes.
+    pub(super) fn at_addresses_of(&self, other: &Self) -> Self {
+        let mut moved = self.clone();
+        for (node, listed) in &other.nodes {
+            moved.move_node(self.version, *node, &listed.addresses());
+        }
+        moved
+    }
+
+    /// Applies a node's new addresses in the entry at `index`. Another node may still be listed there, if the two have swapped places.
+    pub(super) fn move_node(&mut self, index: Index, node: NodeId, to: &Addresses) {
+        if let Some(listed) = self.nodes.get_mut(&node).filter(|listed| !listed.is_at(to)) {
+            listed.move_to(to.clone());
+            self.version = index;
+        }
+    }
+
     fn voters(&self) -> usize {
         self.nodes.values().filter(|listed| listed.standing == NodeStanding::Voter).count()
     }
@@ -163,7 +240,7 @@ impl Roster {
         }
         if to > level {
             mark(Rare::LevelRaised);
-            self.raised = Some(Raised { level: to, version: level::version_of(to).to_owned() });
+            self.raised = Raised::to(to);
         }
         Ok(())
     }
@@ -265,19 +342,12 @@ fn known(nodes: &BTreeMap<NodeId, Listed>, name: &str) -> Result<NodeId, Error> 
 
 fn listed(new: &NewNode, standing: NodeStanding) -> Result<(NodeId, Listed), Error> {
     let node: NodeId = new.node.parse().map_err(refused)?;
-    for address in [&new.client, &new.peer, &new.http] {
-        if address.len() > ADDRESS_BYTES_MAX || !address.contains(':') {
-            return Err(refused(format!("'{address}' is not an address: expected host:port")));
-        }
-    }
+    let addresses = Addresses { client: new.client.clone(), peer: new.peer.clone(), http: new.http.clone() };
+    addresses.check()?;
     if new.incarnation == 0 {
         return Err(refused(format!("the id of {node}'s data directory is missing: its status shows it")));
     }
-    let incarnation = Some(Incarnation(new.incarnation));
-    let client = new.client.clone();
-    let peer = new.peer.clone();
-    let http = new.http.clone();
-    Ok((node, Listed { incarnation, client, peer, http, standing }))
+    Ok((node, Listed::at(addresses, Some(Incarnation(new.incarnation)), standing)))
 }
 
 #[cfg(test)]
@@ -293,7 +363,7 @@ pub(super) mod testing {
             let http = at(8999);
             (*node, Listed { incarnation: None, client, peer, http, standing: NodeStanding::Voter })
         };
-        Roster { version: 0, replicas: 3, nodes: nodes.iter().map(listed).collect(), raised: None }
+        Roster { version: 0, replicas: 3, nodes: nodes.iter().map(listed).collect(), raised: None, token_floor: 0 }
     }
 }
 
@@ -310,7 +380,7 @@ mod tests {
             let listed = Listed { incarnation: None, client, peer, http, standing: NodeStanding::Voter };
             (NodeId::numbered(number), listed)
         };
-        Roster { version: 0, replicas: 3, nodes: (1..=nodes).map(listed).collect(), raised: None }
+        Roster { version: 0, replicas: 3, nodes: (1..=nodes).map(listed).collect(), raised: None, token_floor: 0 }
     }
 
     fn new(number: usize, incarnation: u64) -> NewNode {

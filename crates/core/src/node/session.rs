@@ -392,7 +392,7 @@ mod tests {
     use super::*;
 
     fn at(index: u64, stamp_ms: u64) -> At {
-        At { index, stamp_ms, wall_ms: 0, generation: 0 }
+        At { index, stamp_ms, wall_ms: 0, generation: 0, token_floor: 0 }
     }
 
     fn open() -> (Sessions, u64) {

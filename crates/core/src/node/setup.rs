@@ -5,7 +5,8 @@ use trine_protocol::build::Build;
 use crate::ids::{GroupId, Incarnation, NodeId, ReplicaId};
 use crate::{cache, raft};
 
-use super::roster::Roster;
+use super::roster::{Addresses, Roster};
+use super::start::Start;
 
 /// What a replica is created with.
 #[derive(Clone, Debug)]
@@ -20,6 +21,10 @@ pub struct Setup {
     pub joins: bool,
     /// An earlier process of this node may have given copies to clients.
     pub lived_before: bool,
+    /// The node may have to found its cluster. False if it joins, was restored, or has its data from an older version.
+    pub founds: bool,
+    /// Where others reach this node; None to leave that to the list of nodes.
+    pub addresses: Option<Addresses>,
     /// The newest list of nodes that this node knows.
     pub roster: Roster,
     /// The nodes that the group was created with, its first leader first. Empty if the node joins later.
@@ -88,8 +93,8 @@ pub struct Timing {
     pub drift_ppm: u64,
     /// The cluster's feature level rises by itself when all nodes have read the next one for so long; None for never.
     pub auto_upgrade_us: Option<u64>,
-    /// For so long after its creation, a cluster's feature level rises as soon as all nodes read the next one.
-    pub new_us: u64,
+    /// A majority of the founders waits so long for the others, before it founds the cluster without them.
+    pub gather_us: u64,
     /// Settings of the cache.
     pub cache: cache::Config,
 }
@@ -121,7 +126,7 @@ impl Default for Timing {
             pending_max: 16_384,
             drift_ppm: 10_000,
             auto_upgrade_us: Some(24 * 60 * 60 * 1_000_000),
-            new_us: 60_000_000,
+            gather_us: 3_000_000,
             cache: cache::Config::default(),
         }
     }
@@ -135,6 +140,26 @@ impl Timing {
 }
 
 impl Setup {
+    /// The setup of a group on a node that starts so, with the cache's values on the nodes.
+    pub fn of(start: &Start, group: GroupId, build: Build, seed: u64, timing: Timing) -> Self {
+        Self {
+            group,
+            node: start.flags.node,
+            incarnation: start.incarnation,
+            joins: start.joins,
+            lived_before: start.lived_before(group),
+            founds: start.founds(),
+            addresses: start.addresses(),
+            roster: start.roster.clone(),
+            founders: start.founders(group),
+            generation: 0,
+            redis: false,
+            build,
+            seed,
+            timing,
+        }
+    }
+
     pub(super) fn raft(&self) -> raft::Config {
         let timing = &self.timing;
         raft::Config {

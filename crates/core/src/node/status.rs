@@ -72,7 +72,8 @@ impl Replica {
     fn why_not_ready(&self, now: Now) -> Option<String> {
         let group = self.setup.group;
         if self.leader().is_none() {
-            return Some(format!("{group} has no leader that this node knows"));
+            let waits = if self.gathering.waits_for.is_empty() { "" } else { ", and waits for " };
+            return Some(format!("{group} has no leader that this node knows{waits}{}", self.gathering.waits_for));
         }
         if self.takes_part() {
             let member = &self.member;

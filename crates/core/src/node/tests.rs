@@ -30,6 +30,8 @@ pub(super) fn setup(node: NodeId, founders: Vec<NodeId>) -> Setup {
         incarnation: Incarnation(1),
         joins: false,
         lived_before: false,
+        founds: false,
+        addresses: None,
         roster: roster::testing::of(&founders),
         founders,
         generation: 0,

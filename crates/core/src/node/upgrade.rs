@@ -1,8 +1,8 @@
 //! Raising the cluster's feature level, and staying within it ([`level`](crate::level)).
 //!
 //! Nodes tell each other their builds in the handshake. The leader of group 0 raises the level once every listed node can read the new
-//! one: on an operator's request, or by itself after [`Timing::auto_upgrade_us`](super::Timing). In a new cluster, nobody can want to go
-//! back to an older version, so there it rises as soon as all nodes have connected. A node that cannot read the cluster's
+//! one: on an operator's request, or by itself after [`Timing::auto_upgrade_us`](super::Timing). A new cluster has its level from its first
+//! entry (`founding`). A node that cannot read the cluster's
 //! level stops, and says which version to install.
 //!
 //! # Caveats
@@ -32,8 +32,6 @@ pub(super) struct Builds {
     nodes: BTreeMap<NodeId, Build>,
     /// The next level, if every node can read it, and since when.
     ready: Option<(u32, u64)>,
-    /// Until then, the cluster counts as new.
-    new_until_us: u64,
 }
 
 impl Replica {
@@ -44,11 +42,10 @@ impl Replica {
         }
     }
 
-    /// Notes that the cluster was just created, unless this node only reads again what it did in an earlier life.
-    pub(super) fn note_new_cluster(&mut self, step: &Step) {
-        if !self.setup.lived_before {
-            self.builds.new_until_us = step.now.mono_us + self.setup.timing.new_us;
-        }
+    /// The highest level that a node can read, if it is this one or has connected.
+    pub(super) fn level_read_by(&self, node: NodeId) -> Option<u32> {
+        let build = if node == self.setup.node { Some(&self.setup.build) } else { self.builds.nodes.get(&node) };
+        build.map(|build| build.level_max)
     }
 
     /// The highest level that every listed node can read.
@@ -57,8 +54,8 @@ impl Replica {
     /// A node whose build is not known.
     fn common_level(&self) -> Result<u32, NodeId> {
         let mut common = self.setup.build.level_max;
-        for node in self.roster.names().into_iter().filter(|node| *node != self.setup.node) {
-            common = common.min(self.builds.nodes.get(&node).ok_or(node)?.level_max);
+        for node in self.roster.names() {
+            common = common.min(self.level_read_by(node).ok_or(node)?);
         }
         Ok(common)
     }
@@ -139,10 +136,7 @@ impl Replica {
 
     /// Raises the level once all nodes have been able to read the next one for long enough.
     pub(super) fn tick_upgrade(&mut self, step: &mut Step) {
-        let Some(mut after_us) = self.setup.timing.auto_upgrade_us.filter(|_| self.setup.group.0 == 0) else { return };
-        if step.now.mono_us < self.builds.new_until_us {
-            after_us = 0;
-        }
+        let Some(after_us) = self.setup.timing.auto_upgrade_us.filter(|_| self.setup.group.0 == 0) else { return };
         let next = self.common_level().ok().filter(|common| *common > self.roster.level());
         let Some(next) = next.filter(|_| self.roster.version > 0 && self.leads()) else {
             self.builds.ready = None;

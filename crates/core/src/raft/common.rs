@@ -191,6 +191,14 @@ impl RaftCore {
         }
     }
 
+    pub(super) fn postpone_election(&mut self, now: Now) {
+        self.advance(now);
+        let is_preferred = self.config.preferred_leader == Some(self.config.id);
+        if !is_preferred && self.election_deadline_us < self.now.mono_us.saturating_add(self.config.election_us_min) {
+            self.restart_election_timer();
+        }
+    }
+
     pub(super) fn step(&mut self, now: Now, from: NodeId, message: Message) {
         self.advance(now);
         // Drop messages for another incarnation of this node. The sender may be unknown here: it

@@ -209,6 +209,12 @@ impl Raft {
         self.core.tick(now);
     }
 
+    /// Takes the place of [`Raft::tick`] while a replica that does not lead must not stand for election. Afterwards the preferred leader
+    /// stands first.
+    pub fn postpone_election(&mut self, now: Now) {
+        self.core.postpone_election(now);
+    }
+
     /// Handles a message. Messages may arrive in any order, more than once, and from strangers.
     pub fn step(&mut self, now: Now, from: NodeId, message: Message) {
         self.core.step(now, from, message);

@@ -25,7 +25,7 @@ mod transactions;
 use trine_protocol::{ErrorCode, Request, Response};
 
 use trine_core::ids::GroupId;
-use trine_core::node::{Command, Once, Operation as Entered};
+use trine_core::node::{Command, Once, Operation as Entered, TOKEN_FLOOR_BITS};
 use trine_core::queue::Command as QueueCommand;
 use trine_core::raft::Entry;
 use trine_protocol::lock::{Granted, Released};
@@ -73,9 +73,10 @@ const GIVE_BACK: &[u8] = b"GiveBack";
 /// The end of the reason in the `Nack` that does so at the first feature level.
 const GONE: &str = "before it came";
 
-/// The index of the entry that created a token. The upper bits are the cluster's generation.
+/// The index of the entry that created a token. Above it are the cluster's generation and perhaps a floor, which no run's log reaches.
 fn index_of(token: u64) -> u64 {
-    token & ((1 << 48) - 1)
+    let number = token & ((1 << 48) - 1);
+    if number >> 40 == 0 { number } else { token & ((1 << TOKEN_FLOOR_BITS) - 1) }
 }
 
 /// The shortest true time that a lease of so many milliseconds of log time lasts.

@@ -114,26 +114,3 @@ fn only_a_node_that_is_up_to_date_refuses_a_command_of_a_higher_level_for_good()
     assert_eq!(refusal(&mut replica), ErrorCode::InvalidArgument);
     assert_eq!(replica.check_level_of_forwarded(&mut transact()).unwrap_err().code, ErrorCode::NotReady);
 }
-
-/// The feature level of a cluster of one node, ten seconds after the node was created or has started again.
-fn level_after_ten_seconds(lived_before: bool) -> u32 {
-    let sole = NodeId::numbered(1);
-    let setup = Setup { lived_before, ..tests::setup(sole, vec![sole]) };
-    let mut now = NOW;
-    let mut replica = Replica::new(setup, Recovered::default(), now).expect("there is nothing to read");
-    for _ in 0..100 {
-        now.mono_us += 100_000;
-        let mut written = replica.handle(now, Input::Tick).persist;
-        while let Some(write) = written.pop() {
-            written.extend(replica.handle(now, Input::Persisted { sequence: write.sequence }).persist);
-        }
-    }
-    assert!(replica.leads());
-    replica.roster.level()
-}
-
-#[test]
-fn a_new_cluster_begins_at_the_highest_level_that_all_nodes_read() {
-    assert_eq!(level_after_ten_seconds(false), level::HIGHEST);
-    assert_eq!(level_after_ten_seconds(true), level::FIRST, "its former version may have created the cluster");
-}

@@ -235,7 +235,7 @@ proptest! {
         unbudgeted in prop::sample::select(vec![0, 30, usize::MAX]),
         (changes_max, looks_max) in (1..3_usize, 1..3_usize),
     ) {
-        let at = At { index: 0, stamp_ms: 0, wall_ms: 0, generation: 0 };
+        let at = At { index: 0, stamp_ms: 0, wall_ms: 0, generation: 0, token_floor: 0 };
         let limits = Limits { budget: Budget { changes_max, looks_max }, ..Limits::default() };
         let state = Disk::default().restore(limits);
         let twin = Disk::default().restore(limits);

@@ -1,0 +1,306 @@
+//! An operator who does what operators do: gives other flags, moves machines, empties disks, and sets a cluster up slowly.
+//!
+//! | when | the operator |
+//! | --- | --- |
+//! | at first | starts one machine hours before the others, others seconds late, and one perhaps never |
+//! | among the faults | restarts nodes with other members and replicas, at other addresses, or on a directory without a founding |
+//! | when `churn` replaces a node | leaves out `--join`, and perhaps the other members too |
+//! | after the audit | loses all disks but one and founds the cluster again; later the survivor returns |
+//!
+//! # What is checked
+//! - Every other promise, through all of this. No two nodes of the cluster ever take each other for strangers.
+//! - At the end, a cluster of one version has that version's level, and its list has each node's addresses.
+//! - The tokens of a cluster that was founded again are above the old ones. The survivor is not accepted, and no node gives up data.
+
+use trine_core::ids::NodeId;
+use trine_core::level;
+use trine_core::node::start::{Flags, Progress, Reaction};
+use trine_core::node::{Replica, Roster};
+use trine_core::random::Random;
+use trine_protocol::{Error, Response};
+
+use super::checker::Check;
+use super::cluster::{Cluster, Event, Phase, Repair};
+use super::network::NodeIndex;
+use super::node::{founding_roster, listed};
+use super::starts::Side;
+use super::swarm::{Every, Swarm};
+
+/// Selects the seeds with mistakes. The random stream is its own, so that the other seeds stay as they are.
+const STREAM: u64 = 9_104_113 << 20;
+/// Out of 1,000 seeds, how many have mistakes.
+const PER_MILLE: u64 = 300;
+/// The shortest and longest time that passes with all machines off. No wall clock is wrong by that much.
+const HOURS_US: (u64, u64) = (2 * 3_600_000_000, 9 * 3_600_000_000);
+
+const OTHER_MEMBERS: &str = "restart with other members";
+const OTHER_REPLICAS: &str = "restart with other replicas";
+const ONE_MOVES: &str = "one node moves";
+const ALL_MOVE: &str = "all nodes move";
+const NO_FOUNDING: &str = "directory without a founding";
+const EMPTIED: &str = "empty disk without --join";
+const SLOW_SETUP: &str = "machines set up hours apart";
+const FOUNDED_AGAIN: &str = "cluster founded again";
+/// The names of the mistakes, as in [`Report::faults`](super::Report).
+pub(crate) const NAMES: [&str; 8] =
+    [OTHER_MEMBERS, OTHER_REPLICAS, ONE_MOVES, ALL_MOVE, NO_FOUNDING, EMPTIED, SLOW_SETUP, FOUNDED_AGAIN];
+
+/// The mistakes of a seed.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Mistakes {
+    /// Restarts with other flags.
+    pub restart: Every,
+    /// The machines are set up one after the other.
+    pub slow_setup: bool,
+    /// The last founder is absent until the cluster is founded again.
+    pub absent_founder: bool,
+    /// After the audit, all disks but one are lost.
+    pub founded_again: bool,
+}
+
+impl Swarm {
+    /// Gives some seeds an operator who makes mistakes.
+    pub fn choose_mistakes(&mut self, seed: u64) {
+        let mut random = Random::new(seed ^ STREAM);
+        if !random.chance(PER_MILLE) || self.hazards.steady {
+            return;
+        }
+        // Without one node, each group still has a majority. Flipped bits and `churn` would take more nodes away.
+        let spares_one = self.nodes >= 3 && self.disk.rot.is_none();
+        self.process.old_copy = None;
+        self.mistakes = Some(Mistakes {
+            restart: random.chance(800).then(|| random.between(400_000, 3_000_000)),
+            slow_setup: random.chance(400),
+            absent_founder: spares_one && self.process.churn.is_none() && random.chance(200),
+            founded_again: spares_one && random.chance(200),
+        });
+    }
+}
+
+/// What the operator remembers.
+pub(crate) struct Blunders {
+    random: Random,
+    /// The one node of an earlier cluster that has kept its disk.
+    survivor: Option<Side>,
+    /// No token of the earlier cluster is higher.
+    token_before: u64,
+}
+
+impl Blunders {
+    pub(crate) fn new(seed: u64) -> Self {
+        Self { random: Random::new(seed ^ STREAM ^ 1), survivor: None, token_before: 0 }
+    }
+}
+
+impl Cluster {
+    fn count_mistake(&mut self, name: &'static str, place: NodeIndex) {
+        *self.counts.faults.entry(name).or_default() += 1;
+        self.record(&[20, name.len() as u64, place as u64], || format!("operator: {name}, n{place}"));
+    }
+
+    /// Moves all clocks hours ahead. No process runs meanwhile.
+    fn let_hours_pass(&mut self) {
+        let hours_us = self.blunders.random.between(HOURS_US.0, HOURS_US.1);
+        self.nodes.iter_mut().for_each(|node| node.clock.before_us += hours_us);
+    }
+
+    /// Starts the nodes of a new cluster.
+    pub(crate) fn set_up(&mut self) -> Check {
+        let mistakes = self.swarm.mistakes.clone().unwrap_or_default();
+        if mistakes.absent_founder && self.versions.may_rise() {
+            self.nodes[self.swarm.nodes - 1].lost = true;
+        }
+        let places: Vec<NodeIndex> = (0..self.swarm.nodes).filter(|place| !self.nodes[*place].is_gone()).collect();
+        self.schedule_mistake();
+        if !mistakes.slow_setup {
+            return places.into_iter().try_for_each(|place| self.start(place));
+        }
+        let first = *self.blunders.random.pick(&places);
+        self.count_mistake(SLOW_SETUP, first);
+        self.start(first)?;
+        self.stop(first, true);
+        self.let_hours_pass();
+        for place in places {
+            let delay_us = *self.blunders.random.pick(&[0, 0, 500_000, 2_000_000, 7_000_000]);
+            self.schedule.after(delay_us, Event::Repair(Repair::Start { place }));
+        }
+        Ok(())
+    }
+
+    fn schedule_mistake(&mut self) {
+        if let Some(every_us) = self.swarm.mistakes.as_ref().and_then(|mistakes| mistakes.restart) {
+            self.schedule.after(self.blunders.random.between(every_us / 4, every_us * 7 / 4), Event::Mistake);
+        }
+    }
+
+    /// Flags that name the founders, this node and whoever has joined, each where it is now.
+    pub(crate) fn right_flags(&self, place: NodeIndex, join: bool) -> Flags {
+        let mut roster = founding_roster(self.swarm.nodes, self.swarm.replicas);
+        // Without handshakes, the flags need no addresses.
+        let others = if self.swarm.mistakes.is_some() { &self.nodes[..] } else { &[] };
+        for (other, node) in others.iter().enumerate() {
+            if other < self.swarm.nodes || other == place || !node.absent {
+                roster.nodes.insert(node.id, listed(other, node.starts.moves));
+            }
+        }
+        Flags { node: self.nodes[place].id, roster, groups: self.swarm.groups, join }
+    }
+
+    /// Restarts a node that has data with other flags.
+    pub(crate) fn make_mistake(&mut self) {
+        if self.phase != Phase::Faulty {
+            return;
+        }
+        self.schedule_mistake();
+        let has_data = |place: &NodeIndex| self.nodes[*place].is_up() && self.nodes[*place].roster.version > 0;
+        let places: Vec<NodeIndex> = (0..self.nodes.len()).filter(has_data).collect();
+        if places.is_empty() {
+            return;
+        }
+        let place = *self.blunders.random.pick(&places);
+        let name = *self.blunders.random.pick(&[
+            OTHER_MEMBERS,
+            OTHER_MEMBERS,
+            OTHER_REPLICAS,
+            ONE_MOVES,
+            ALL_MOVE,
+            NO_FOUNDING,
+        ]);
+        self.count_mistake(name, place);
+        let (random, node) = (&mut self.blunders.random, &mut self.nodes[place]);
+        let flags = &mut node.starts.flags.roster;
+        match name {
+            OTHER_MEMBERS => {
+                let keeps_per_mille = *random.pick(&[0, 0, 500]);
+                flags.nodes.retain(|member, _| *member == node.id || random.chance(keeps_per_mille));
+                flags.nodes.extend(random.chance(200).then(|| (NodeId::numbered(99), listed(99, 0))));
+            }
+            OTHER_REPLICAS => flags.replicas = *random.pick(&[1, 1, 2, 5]),
+            NO_FOUNDING => node.starts.founding = None,
+            ONE_MOVES => self.move_nodes(&[place]),
+            _ => self.move_nodes(&places),
+        }
+        self.crash(place, false);
+    }
+
+    /// The nodes start again at other addresses. Their own flags have these, and the flags of the others do not.
+    fn move_nodes(&mut self, places: &[NodeIndex]) {
+        for place in places {
+            self.crash(*place, false);
+            self.nodes[*place].starts.moves += 1;
+        }
+        for place in places {
+            self.nodes[*place].starts.flags = self.right_flags(*place, false);
+        }
+    }
+
+    /// The flags for a node that has lost its disk. The others notice that without `--join`, if each of them has heard of its old disk.
+    /// With itself as the only member, one of them has to reach it in time.
+    pub(crate) fn flags_for_empty_disk(&mut self, place: NodeIndex) -> Flags {
+        let id = self.nodes[place].id;
+        let others: Vec<NodeIndex> =
+            (0..self.nodes.len()).filter(|other| *other != place && !self.nodes[*other].absent).collect();
+        let knows = |other: NodeIndex| {
+            let node = &self.nodes[other];
+            node.roster.version > 0
+                && node
+                    .roster
+                    .nodes
+                    .get(&id)
+                    .is_some_and(|it| it.incarnation.is_some() || node.starts.known.contains_key(&id))
+        };
+        let is_known = self.swarm.mistakes.is_some() && !self.nodes[place].absent && others.iter().copied().all(knows);
+        let is_called = others.iter().any(|other| self.finds(*other, place));
+        if !is_known || self.blunders.random.chance(300) {
+            return self.right_flags(place, true);
+        }
+        self.count_mistake(EMPTIED, place);
+        let mut flags = self.right_flags(place, false);
+        if is_called && self.blunders.random.chance(500) {
+            flags.roster.nodes.retain(|member, _| *member == id);
+        }
+        flags
+    }
+
+    /// When everything heals, the operator tells a node where the others are, if it cannot find one of them and none finds it.
+    pub(crate) fn correct_flags(&mut self) -> Check {
+        if self.swarm.mistakes.is_none() {
+            return Ok(());
+        }
+        for place in 0..self.nodes.len() {
+            let is_lost = |other: &NodeIndex| !self.reaches(place, *other) && !self.reaches(*other, place);
+            let mut others = (0..self.nodes.len()).filter(|other| *other != place && self.nodes[*other].is_up());
+            if self.nodes[place].is_up() && self.nodes[place].roster.version > 0 && others.any(|other| is_lost(&other))
+            {
+                self.stop(place, false);
+                self.nodes[place].starts.flags = self.right_flags(place, false);
+                self.start(place)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether the list of nodes has the level and the addresses that it should have in the end.
+    pub(crate) fn is_roster_right(&self) -> bool {
+        let roster = self.newest_roster();
+        let is_listed_right = |place: NodeIndex| {
+            let node = &self.nodes[place];
+            let listed_at = roster.nodes.get(&node.id).map(|listed| listed.addresses());
+            let is_heard = node.is_up() && !self.is_stranded(place);
+            !is_heard || listed_at.is_none_or(|at| at == listed(place, node.starts.moves).addresses())
+        };
+        let is_checked = self.swarm.mistakes.is_some() && self.versions.may_rise();
+        !is_checked || (roster.level() >= level::HIGHEST && (0..self.nodes.len()).all(is_listed_right))
+    }
+
+    /// If the seed says so: all disks but one are lost, and the operator starts the empty nodes with the flags of the first day. Returns
+    /// whether the run goes on, with new clients and checkers.
+    pub(crate) fn found_again(&mut self) -> bool {
+        let is_due = self.swarm.mistakes.as_ref().is_some_and(|mistakes| mistakes.founded_again);
+        let survivor = (0..self.swarm.nodes).find(|place| self.nodes[*place].is_up() && !self.is_stranded(*place));
+        let Some(survivor) = survivor.filter(|_| is_due && self.versions.may_rise()) else { return false };
+        self.count_mistake(FOUNDED_AGAIN, survivor);
+        let machines = self.nodes.iter().flat_map(|node| node.replicas.values()).filter_map(Replica::machine);
+        let tokens = machines.map(|it| (u64::from(it.generation()) << 48) + it.token_floor() + it.applied().index);
+        self.blunders.token_before = tokens.max().unwrap_or(0);
+        self.blunders.survivor = Some(Side { progress: Progress::HasData, ..self.side(survivor) });
+        self.begin_anew();
+        self.let_hours_pass();
+        self.swarm.process.churn = None;
+        self.swarm.mistakes = Some(Mistakes::default());
+        self.nodes[survivor].lost = true;
+        true
+    }
+
+    /// No answer has a token that the earlier cluster may have given.
+    pub(crate) fn check_token(&self, result: &Result<Response, Error>) -> Check {
+        let token = match result {
+            Ok(Response::Acquire(granted)) => Some(granted.token),
+            Ok(Response::Dequeue(got)) => got.deliveries.first().map(|delivery| delivery.token),
+            _ => None,
+        };
+        match token.filter(|token| *token <= self.blunders.token_before) {
+            Some(token) => {
+                Err(format!("token {token} repeats: the earlier cluster came to {}", self.blunders.token_before))
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// The survivor of the earlier cluster and a node of the new one call each other, once the new one is founded.
+    pub(crate) fn meet_survivor(&mut self, place: NodeIndex) -> Check {
+        let has_roster = |roster: &Roster| roster.version > 0;
+        if self.blunders.survivor.is_none() || !has_roster(&self.nodes[place].roster) {
+            return Ok(());
+        }
+        let mut node = self.side(place);
+        let survivor = self.blunders.survivor.as_mut().expect("looked at above");
+        for (is_connected, reactions) in [survivor.call(&mut node), node.call(survivor)] {
+            let gives_up = reactions.iter().flatten().any(|(reaction, _)| !matches!(reaction, Reaction::Apart(_)));
+            if is_connected || gives_up {
+                return Err(format!("n{place} meets the survivor: connected {is_connected}, {reactions:?}"));
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,92 @@
+//! Where this node stands in its cluster: what it knows of its peers, where they are, and why it takes no part.
+//!
+//! The rules are those of [`trine_core::node::start`]. This module gives them the newest list of nodes and the progress of the replicas,
+//! and never waits for the disk.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use tokio::sync::watch;
+use trine_core::ids::NodeId;
+use trine_core::node::Roster;
+use trine_core::node::start::{Peers, Progress, Start};
+
+use crate::clock;
+
+use super::replicas::GroupHandle;
+
+/// How long a peer's word stays in this node's status. A peer that runs repeats it twice a second.
+const LINE_US: u64 = 5_000_000;
+
+/// See the module.
+#[derive(Debug)]
+pub(super) struct Standing {
+    pub(super) roster: watch::Receiver<Roster>,
+    groups: Vec<GroupHandle>,
+    peers: Mutex<Peers>,
+    /// Why this node and a peer do not work together, and when that was last so.
+    line: Mutex<(String, u64)>,
+}
+
+impl Standing {
+    pub(super) fn new(start: Start, roster: watch::Receiver<Roster>, groups: Vec<GroupHandle>) -> Self {
+        Self { roster, groups, peers: Mutex::new(Peers::new(start)), line: Mutex::default() }
+    }
+
+    pub(super) fn peers(&self) -> MutexGuard<'_, Peers> {
+        self.peers.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Asks the rules with the newest list of nodes and this node's progress.
+    pub(super) fn ask<T>(&self, question: impl FnOnce(&Peers, &Roster, Progress) -> T) -> T {
+        let has_entries = self.groups.iter().any(|group| group.health.borrow().status.last_index > 0);
+        let has_leader = self.groups.first().is_some_and(|group| group.health.borrow().status.leader.is_some());
+        let roster = self.roster.borrow().clone();
+        let peers = self.peers();
+        question(&peers, &roster, peers.progress(&roster, has_entries, has_leader))
+    }
+
+    /// The list of nodes with the newest addresses.
+    pub(super) fn located(&self) -> Roster {
+        self.ask(|peers, roster, _| peers.locate(roster))
+    }
+
+    /// Shows a line in this node's status for a while, unless the node serves.
+    pub(super) fn show(&self, line: String) {
+        *self.line.lock().unwrap_or_else(PoisonError::into_inner) = (line, clock::mono_us());
+    }
+
+    /// Why this node takes no part in its cluster; empty if it does.
+    pub(super) fn outside(&self) -> String {
+        let (line, shown_us) = self.line.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        self.ask(|peers, roster, progress| {
+            let Start { flags, joins, incarnation, .. } = peers.start();
+            let listed = roster.nodes.get(&flags.node).is_some_and(|it| it.incarnation == Some(*incarnation));
+            match *joins && !listed {
+                true => not_listed(flags.node, roster),
+                false if progress < Progress::Serves && clock::mono_us() < shown_us + LINE_US => line,
+                false => String::new(),
+            }
+        })
+    }
+}
+
+fn not_listed(node: NodeId, roster: &Roster) -> String {
+    match roster.version {
+        0 => format!(
+            "{node} waits to be admitted: run `trine cluster add ADDRESS` with its client address, or `trine cluster replace {node}` if it lost its data directory"
+        ),
+        _ => format!("{node} is no longer listed, or is listed with another data directory"),
+    }
+}
+
+#[cfg(test)]
+impl Standing {
+    /// That of node1 at its first start, with this list of nodes.
+    pub(super) fn of_node1(roster: Roster) -> Self {
+        use trine_core::node::start::{Disk, Flags, plan};
+        let flags = Flags { node: NodeId::numbered(1), roster: roster.clone(), groups: 3, join: false };
+        let (incarnation, known, logs) = Default::default();
+        let disk = Disk { incarnation, joins: false, founding: None, roster: None, known, logs: &logs };
+        Self::new(plan(flags, disk, None, 0).unwrap(), watch::channel(roster).1, Vec::new())
+    }
+}
