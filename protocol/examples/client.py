@@ -341,6 +341,9 @@ class Client:
                         unknown = error
                     elif error.outcome != "NotDone":
                         raise
+                    elif error.hint == "stored" and session:  # No attempt under this number is executed.
+                        await session.done_with(number)
+                        session, unknown = None, None
                     if error.code == NOT_LEADER and error.hint and at is None and hints < len(self.endpoints):
                         hints, self.followed, address, again_at_once = hints + 1, self.followed + 1, error.hint, True
                         self.leaders[group] = address

@@ -96,6 +96,10 @@ errors! {
     99 Internal Unknown "The node failed to handle the request; see its log.";
 }
 
+/// The hint of an error with the outcome `NotDone` that a session keeps as the answer to its sequence. No duplicate of the command
+/// is executed, and each gets this error again, so another attempt needs a new sequence.
+pub const STORED: &str = "stored";
+
 /// An error as it is sent.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
 #[error("{}: {message}", code.name())]
@@ -109,7 +113,8 @@ pub struct Error {
     pub retry_after_ms: u32,
     /// With `NotLeader` the leader's client address, if known; with `LockHeld` the holder; with `Deadlock` the cycle; with
     /// `StaleToken` of a write or a fence the newer token; with `OwnerAway` and `NotWrittenHere` a node's name; with
-    /// `VersionMismatch` and `ConditionFailed` the current version, if there is one; otherwise empty.
+    /// `VersionMismatch` and `ConditionFailed` the current version, if there is one; [`STORED`] with an error of the outcome
+    /// `NotDone` that a session keeps; otherwise empty.
     #[serde(default)]
     pub hint: String,
 }
@@ -125,6 +130,17 @@ impl Error {
     pub fn with_hint(mut self, hint: impl Into<String>) -> Self {
         self.hint = hint.into();
         self
+    }
+
+    /// Whether the hint is [`STORED`].
+    pub fn is_stored(&self) -> bool {
+        self.code.outcome() == Outcome::NotDone && self.hint == STORED
+    }
+
+    /// Removes the hint [`STORED`], which means nothing to a caller without the session.
+    #[must_use]
+    pub fn without_stored(self) -> Self {
+        if self.is_stored() { self.with_hint("") } else { self }
     }
 
     /// Adds the time after which to retry.

@@ -145,6 +145,8 @@ impl Flights {
         }
         let verdict = match result {
             Ok(response) => Verdict::Answered(response),
+            // The checkers then hold the cluster to its word that no send is executed, however late it arrives.
+            Err(error) if error.is_stored() => Verdict::NotExecuted(error.code),
             Err(error) => match flight.verdict_for(error.code) {
                 Some(verdict) => verdict,
                 None => return Step::Resend(number),

@@ -156,6 +156,12 @@ class Calls(unittest.IsolatedAsyncioTestCase):
             with self.assertRaises(errors.OutcomeUnknown):
                 await self.client([node], deadline_s=0.2).call(ENQUEUE)
 
+    async def test_a_stored_error_settles_its_number_and_the_command_gets_a_new_one(self) -> None:
+        node = await self.node(Cut(), errors.QueueFull("full", 0, "stored"), errors.QueueFull("full", 10**9, "stored"))
+        with self.assertRaises(errors.QueueFull) as raised:
+            await self.client([node]).call(ENQUEUE)
+        self.assertEqual(([asked.header.sequence for asked in node.of(wire.Enqueue)], raised.exception.hint), ([1, 1, 2], ""))
+
     async def test_a_refusal_is_final(self) -> None:
         node = await self.node(errors.StaleReceipt("late"))
         with self.assertRaises(errors.StaleReceipt):

@@ -6,6 +6,7 @@
 //!   --> [attempt] -- answer ------------------------------------------> done         |
 //!            |                                                                       |
 //!            +-- not sent, or an error with the outcome NotDone ---------------------+
+//!            |      the session has stored it ---------------------- new sequence ---+
 //!            +-- an error with the outcome Refused -------------------> that error   |
 //!            +-- connection lost, or OutcomeUnknown                                  |
 //!            |      idempotent, or in a session ------------------- same sequence ---+
@@ -81,6 +82,11 @@ fn may_be_done(failure: &Failure) -> bool {
     }
 }
 
+/// Whether the failure is the final answer to its sequence: no attempt was executed, and none will be.
+fn is_stored(failure: &Failure) -> bool {
+    matches!(failure, Failure::Node(error) if error.is_stored())
+}
+
 /// Whether the failure concerns the endpoint and not the request.
 fn is_of_endpoint(failure: &Failure) -> bool {
     match failure {
@@ -111,6 +117,8 @@ pub(super) struct Call<'a> {
     until: Instant,
     sequenced: Option<Sequenced>,
     maybe_done: bool,
+    /// A stored error ends the call, and is returned with its hint.
+    in_batch: bool,
     backoff: Backoff,
     /// Number of endpoints tried in a row without a wait.
     hops: usize,
@@ -138,9 +146,15 @@ impl<'a> Call<'a> {
             until: clock::now() + shared.config.deadline + waits(request),
             sequenced: None,
             maybe_done: false,
+            in_batch: false,
             backoff: Backoff::default(),
             hops: 0,
         }
+    }
+
+    /// Leaves a stored error to the caller, who knows whether another attempt would come after later commands.
+    pub(super) fn in_batch(self) -> Self {
+        Self { in_batch: true, ..self }
     }
 
     /// Gives the call as much time again as it had at first.
@@ -159,6 +173,12 @@ impl<'a> Call<'a> {
                 Ok(response) => return Ok(response),
                 Err(failure) => failure,
             };
+            if is_stored(&failure) {
+                if self.in_batch {
+                    return Err(failure.into_error());
+                }
+                (self.sequenced, self.maybe_done) = (None, false);
+            }
             let case = Case {
                 repeat: self.request.repeat(),
                 in_session: self.sequenced.is_some(),
@@ -199,7 +219,7 @@ impl<'a> Call<'a> {
         connection.call(header, self.request, self.until).await
     }
 
-    /// The header of the request. If the command uses a session, every attempt has the same sequence.
+    /// The header of the request. If the command uses a session, every attempt has the same sequence, until one gets a stored error.
     async fn header(&mut self, connection: &Arc<Connection>) -> Result<RequestHeader, Failure> {
         let group = match self.group {
             Some(group) if self.shared.config.session && self.request.repeat() == Repeat::InSession => group,
@@ -282,7 +302,7 @@ impl<'a> Call<'a> {
     /// The error for the caller. If an earlier attempt may have been executed, the failure of the last one does not settle the outcome.
     fn last_word(&self, failure: Failure) -> Error {
         let answered = matches!(&failure, Failure::Node(error) if error.code.outcome() == Outcome::Refused);
-        let error = failure.into_error();
+        let error = failure.into_error().without_stored();
         // A node may give these before it looks into the session. A wait that ends so is cancelled.
         let is_early =
             matches!(error.code, ErrorCode::UnknownCommand | ErrorCode::Forbidden | ErrorCode::InvalidArgument);

@@ -1,12 +1,15 @@
 //! The queue commands besides enqueue, dequeue and ack.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 
+use super::call::Call;
 use super::{Client, mismatch};
-use crate::command::Response;
-use crate::error::{Error, ErrorCode};
+use crate::command::{Request, Response};
+use crate::error::{Error, ErrorCode, Outcome};
 use crate::queue::{
     About, AckMany, AckedMany, Declare, Declared, Dequeue, Dequeued, Enqueue, EnqueueOptions, Enqueued, ExplainQueue,
     ExplainedQueue, Extend, Extended, Flow, FlowSet, GiveBack, GivenBack, HandOff, HandedOff, ListQueues, MessageState,
@@ -94,36 +97,78 @@ const BATCH_IN_FLIGHT_MAX: usize = 1_024;
 
 impl Client {
     /// Enqueues several messages in order. They share writes to the connection and to disk. The batch is not atomic: each message has its own
-    /// result, in the order of the messages.
+    /// result, in the order of the messages. A message that finds its queue full waits for room, unless a later one is in that queue already.
     pub async fn enqueue_many(&self, messages: Vec<Enqueue>) -> Vec<Result<Enqueued, Error>> {
+        let requests: Vec<Request> = messages.into_iter().map(Request::from).collect();
+        let mut answers = self.enqueue_together(&requests).await;
+        if !answers.iter().any(|answer| answer.as_ref().is_err_and(Error::is_stored)) {
+            return answers;
+        }
+        // For each queue, the last message that it has or may have. Whatever is repeated has to come after that one.
+        let may_be_in = |answer: &Result<Enqueued, Error>| {
+            answer.as_ref().err().is_none_or(|error| error.code.outcome() == Outcome::Unknown)
+        };
+        let taken = answers.iter().enumerate().filter(|(_, answer)| may_be_in(answer));
+        let mut last: BTreeMap<&str, usize> = taken.map(|(place, _)| (queue_of(&requests[place]), place)).collect();
+        for (place, (request, answer)) in requests.iter().zip(&mut answers).enumerate() {
+            let Some(error) = answer.as_ref().err().filter(|error| error.is_stored()) else { continue };
+            if !self.shared.config.retry || last.get(queue_of(request)).is_some_and(|last| *last > place) {
+                *answer = Err(error.clone().without_stored());
+                continue;
+            }
+            *answer = enqueued(Call::new(&self.shared, request, &self.cache).run().await);
+            if answer.is_err() {
+                // The others would wait for as long, one after the other.
+                last.insert(queue_of(request), usize::MAX);
+            }
+        }
+        answers
+    }
+
+    /// Sends the messages without waiting for each answer. None of them is repeated under a new sequence.
+    async fn enqueue_together(&self, requests: &[Request]) -> Vec<Result<Enqueued, Error>> {
         let mut answers: Vec<Result<Enqueued, Error>> =
-            messages.iter().map(|_| Err(Error::new(ErrorCode::Internal, "no answer was noted"))).collect();
-        let one = |place: usize, message: Enqueue| async move {
-            let result = match self.call(message).await {
-                Ok(Response::Enqueue(enqueued)) => Ok(enqueued),
-                Ok(other) => Err(mismatch(&other)),
+            requests.iter().map(|_| Err(Error::new(ErrorCode::Internal, "no answer was noted"))).collect();
+        let one = |place: usize| async move {
+            let request = &requests[place];
+            let result = match request.check() {
+                Ok(()) => Call::new(&self.shared, request, &self.cache).in_batch().run().await,
                 Err(error) => Err(error),
             };
-            (place, result)
+            (place, enqueued(result))
         };
-        let mut messages = messages.into_iter().enumerate();
+        let mut places = 0..requests.len();
         // The first message opens the session and finds the leader if necessary. After that, a call is sent as soon as it is polled, and this
         // task polls the calls in order.
-        if let Some((place, message)) = messages.next() {
-            answers[place] = one(place, message).await.1;
+        if let Some(place) = places.next() {
+            answers[place] = one(place).await.1;
         }
         let mut in_flight = FuturesUnordered::new();
-        for (place, message) in messages {
+        for place in places {
             if in_flight.len() >= BATCH_IN_FLIGHT_MAX
                 && let Some((done, result)) = in_flight.next().await
             {
                 answers[done] = result;
             }
-            in_flight.push(one(place, message));
+            in_flight.push(one(place));
         }
         while let Some((place, result)) = in_flight.next().await {
             answers[place] = result;
         }
         answers
+    }
+}
+
+fn queue_of(request: &Request) -> &str {
+    match request {
+        Request::Enqueue(enqueue) => &enqueue.queue,
+        _ => "",
+    }
+}
+
+fn enqueued(result: Result<Response, Error>) -> Result<Enqueued, Error> {
+    match result? {
+        Response::Enqueue(enqueued) => Ok(enqueued),
+        other => Err(mismatch(&other)),
     }
 }

@@ -6,11 +6,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use trine_protocol::client::{Client, ClientConfig};
 use trine_protocol::cluster::{Kept, SessionOpened};
-use trine_protocol::error::Outcome;
+use trine_protocol::error::{Outcome, STORED};
 use trine_protocol::frame::Frame;
 use trine_protocol::limits::SESSION_WINDOW_MAX;
 use trine_protocol::lock::{Cancelled, Granted, Released};
-use trine_protocol::queue::Enqueued;
+use trine_protocol::queue::{Enqueue, Enqueued};
 use trine_protocol::{Command, Error, ErrorCode, Request, Response};
 
 use super::server::{Incoming, Manner, Server, config};
@@ -537,4 +537,41 @@ async fn the_release_of_a_lock_without_a_lease_is_repeated_under_its_sequence() 
         assert_eq!(again.request.command(), trine_protocol::Command::Release);
         assert_eq!((again.header.session, again.header.sequence), (first.session, first.sequence));
     }
+}
+
+fn stored() -> Error {
+    Error::new(ErrorCode::QueueFull, "full").with_hint(STORED)
+}
+
+#[tokio::test]
+async fn a_stored_error_settles_its_number_and_the_command_gets_a_new_one() {
+    let mut server = Server::start(Manner::default()).await;
+    let client = Client::connect(config(&[&server])).await.unwrap();
+    let (result, ()) = tokio::join!(enqueue(&client), async {
+        server.next().await.fail(ErrorCode::OutcomeUnknown);
+        server.next().await.fail(ErrorCode::QueueFull);
+        let same = server.next().await;
+        assert_eq!(header(&same), (100, 1, 1));
+        same.error(stored());
+        let new = server.next().await;
+        assert_eq!(header(&new), (100, 2, 2));
+        new.error(stored().retry_after(u32::MAX));
+    });
+    assert_eq!(result.map_err(|error| (error.code, error.hint)), Err((ErrorCode::QueueFull, String::new())));
+}
+
+#[tokio::test]
+async fn a_batch_repeats_only_what_keeps_its_order() {
+    let mut server = Server::start(Manner::default()).await;
+    let client = Client::connect(config(&[&server])).await.unwrap();
+    let message = |number: u8| Enqueue { queue: "q".into(), body: vec![number].into(), ..Enqueue::default() };
+    let (answers, ()) = tokio::join!(client.enqueue_many((0..4).map(message).collect()), async {
+        for (number, is_full) in [(0, true), (1, false), (2, true), (3, true), (2, true), (2, false), (3, false)] {
+            let incoming = server.next().await;
+            assert_eq!(incoming.request, message(number).into());
+            if is_full { incoming.error(stored()) } else { incoming.answer(enqueued(number.into())) }
+        }
+    });
+    let ids: Vec<_> = answers.into_iter().map(|answer| answer.map(|enqueued| enqueued.id)).collect();
+    assert_eq!(ids, [Err(stored().without_stored()), Ok(1), Ok(2), Ok(3)]);
 }

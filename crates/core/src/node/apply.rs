@@ -7,7 +7,7 @@ use trine_protocol::queue::{
     Acked, AckedMany, Declared, Delivery, Dequeued, Durability, Enqueued, Extended, FlowSet, GivenBack, HandedOff,
     Nacked, PeekedMessage, Purged, Redriven, Transacted, Undeclared,
 };
-use trine_protocol::{Error, ErrorCode, Request, Response};
+use trine_protocol::{Error, ErrorCode, Request, Response, error};
 
 use crate::cache::{self, Committed, Proposal};
 use crate::ids::{Index, NodeId};
@@ -16,7 +16,7 @@ use crate::raft::Entry;
 use crate::{lock, queue, record};
 
 use super::body::{Content, Contents, body_key};
-use super::command::{Answer, Command, Outcome, Stored};
+use super::command::{Answer, Command, Once, Outcome, Stored};
 use super::effect::Fetch;
 use super::leader_requests::session_opened;
 use super::{Replica, Step};
@@ -89,6 +89,12 @@ impl Replica {
                         Some(error) => self.answer(step, node, id, Err(error)),
                     }
                 }
+                (
+                    Some(Command::Once(once) | Command::OnceBeforeGap(once, _)),
+                    Outcome::Once { result: Err(error), .. },
+                ) if self.keeps_not_done(&once, error) => {
+                    self.answer(step, node, id, Err(error.clone().with_hint(error::STORED)));
+                }
                 _ => self.client_applied(step, node, id, outcome),
             },
             Some(Waiter::Home(proposal)) => {
@@ -105,6 +111,12 @@ impl Replica {
             let roster = self.member.machine.roster().clone();
             self.receive_roster(step, roster);
         }
+    }
+
+    /// Whether the error invites another attempt, although the session keeps it as the answer to every duplicate of this command.
+    fn keeps_not_done(&self, once: &Once, error: &Error) -> bool {
+        let kept = self.member.machine.sessions().result(once.session, once.sequence);
+        error.code.outcome() == error::Outcome::NotDone && matches!(kept, Some(Err(kept)) if kept == error)
     }
 
     fn client_applied(&mut self, step: &mut Step, node: Option<NodeId>, id: u64, outcome: Outcome) {

@@ -4,6 +4,9 @@
 //! client confirms by `acked_below` that the result has arrived, and a repeated command gets that result again. A late copy of a command
 //! below `acked_below` is rejected, because its sender has abandoned it. Sessions end by log time, at the same entry on every replica.
 //!
+//! An error with the outcome `NotDone`, such as `QueueFull`, is kept like any result: its client may have reported it, so a late copy must
+//! not succeed. The answer says so ([`STORED`](trine_protocol::error::STORED)), and the client tries again under a new sequence.
+//!
 //! A purge or a redrive can take several entries. The table keeps how far it has come, and each repetition goes on from there.
 //!
 //! # Caveats

@@ -20,6 +20,7 @@ use crate::record::Change;
 mod budget;
 mod gone;
 mod snapshots;
+mod stored;
 
 /// A replica on one of the nodes that the group was created with.
 pub(super) fn setup(node: NodeId, founders: Vec<NodeId>) -> Setup {

@@ -5,6 +5,7 @@
     --> [attempt] -- answer ------------------------------------------> done         |
              |                                                                       |
              +-- not sent, or an error with the outcome NotDone ---------------------+
+             |      the session has stored it ------------------------ new number ---+
              +-- an error with the outcome Refused -------------------> that error   |
              +-- connection lost, or OutcomeUnknown                                  |
              |      idempotent, or in a session --------------------- same number ---+
@@ -61,6 +62,8 @@ STAY_AT_NODE = {kind for kind, command in wire.COMMANDS.items() if kind in OF_NO
 CANCEL_S = 20.0
 # One request waits no longer than this. It is how long a node of version 0.1.0 may keep what nobody waits for.
 WAIT_S_MAX = 5.0
+# The hint of a `NotDone` that a session keeps as the answer to its sequence.
+STORED = "stored"
 
 Verdict = Literal["give up", "again", "in a new session"]
 
@@ -144,6 +147,11 @@ class Call:
 
     async def prepare(self, verdict: Verdict, target: Endpoint, failure: Failure) -> None:
         """Waits until the next attempt, or raises the error for the caller."""
+        error = failure.error
+        if failure.how == "answered" and isinstance(error, NotDone) and error.hint == STORED:
+            # No attempt was executed, and each further one under this sequence would get the same error.
+            self.free()
+            self.maybe_done, failure = False, Failure("answered", type(error)(error.message, error.retry_after_ms))
         if verdict == "give up":
             raise self.last_word(failure) from None
         if verdict == "in a new session" and self.session and self.group is not None:
@@ -190,7 +198,7 @@ class Call:
         return answer
 
     async def begin(self, connection: Connection, within_s: float) -> None:
-        """Takes a sequence for the command, which every attempt has."""
+        """Takes a sequence for the command, which every attempt has until one gets a stored error."""
         assert self.group is not None
         while self.session is None:
             session = await self.client.session(self.group, self.waits, connection, min(within_s, self.client.deadline_s))

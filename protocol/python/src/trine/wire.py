@@ -2236,7 +2236,8 @@ class Error(NamedTuple):
     retry_after_ms: When a retry makes sense, in milliseconds; 0 if unknown.
     hint: With NotLeader the leader's client address, if known; with LockHeld the holder; with Deadlock the cycle; with
         StaleToken of a write or a fence the newer token; with OwnerAway and NotWrittenHere a node's name; with
-        VersionMismatch and ConditionFailed the current version, if there is one; otherwise empty.
+        VersionMismatch and ConditionFailed the current version, if there is one; stored with an error of the outcome
+        NotDone that a session keeps; otherwise empty.
     """
 
     code: int

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use tokio::time::{sleep, sleep_until};
 
-use super::{Call, Case, Failure, Verdict, is_of_endpoint, judge, may_be_done};
+use super::{Call, Case, Failure, Verdict, is_of_endpoint, is_stored, judge, may_be_done};
 use crate::command::{Repeat, Request, Response};
 use crate::error::{Error, ErrorCode};
 use crate::lock::{Acquire, Cancel};
@@ -120,6 +120,10 @@ impl Call<'_> {
                 }
                 Err(failure) => failure,
             };
+            if is_stored(&failure) {
+                forget(&mut back);
+                (after, self.maybe_done) = (LeaseTime::now(), false);
+            }
             let verdict = match &failure {
                 Failure::Node(error) if error.code == ErrorCode::StillWaiting => {
                     (after, self.maybe_done) = (sent, true);

@@ -28,8 +28,9 @@ enum Next {
 }
 
 /// `sent_once`: there is no earlier duplicate that could have been executed.
-fn next(error: Option<ErrorCode>, own_session: bool, sent_once: bool) -> Next {
-    match error {
+fn next(error: Option<&Error>, own_session: bool, sent_once: bool) -> Next {
+    // A stored error is the answer to every duplicate.
+    match error.filter(|error| !error.is_stored()).map(|error| error.code) {
         None => Next::Reply,
         Some(ErrorCode::StillWaiting) => Next::Wait,
         Some(ErrorCode::NotLeader | ErrorCode::NoLeader) => Next::FindLeader,
@@ -54,7 +55,7 @@ impl Replica {
         let Some(sent) = self.requests.table.for_leader_mut(id) else { return };
         let own_session = sent.slot.map(|slot| slot.session).filter(|_| sent.own_session);
         let sent_once = sent.sends <= 1 && !must_succeed;
-        match next(result.as_ref().err().map(|error| error.code), sent.own_session, sent_once) {
+        match next(result.as_ref().err(), sent.own_session, sent_once) {
             Next::Reply => {}
             Next::Wait => {
                 sent.waits_at_leader = true;
@@ -76,7 +77,7 @@ impl Replica {
             return self.dispatch_each(step, |sent| sent.slot.is_none());
         }
         self.requests.sessions.used(own_session, now_us);
-        self.reply(step, id, result);
+        self.reply(step, id, result.map_err(Error::without_stored));
     }
 
     /// Handles a request in this node's own session that arrived after the session's end.

@@ -135,7 +135,7 @@ impl Replica {
             return true;
         }
         // There is no duplicate that could win something.
-        let settled = sent.sends <= 1 || waits::dequeue_wait_ms(&sent.request) > 0;
+        let settled = sent.sends <= 1 || error.is_stored() || waits::dequeue_wait_ms(&sent.request) > 0;
         if settled {
             self.reply(step, id, Err(error.clone()));
         }
