@@ -68,6 +68,10 @@ pub(super) trait Replicated: Send + 'static {
     fn lost_entries(&self) -> Vec<ReplicaId> {
         Vec::new()
     }
+    /// Whether the group's state does not fit on this node's disk.
+    fn lacks_room(&self) -> bool {
+        false
+    }
     fn sample(&self, now: Now) -> Sample;
     /// The group's commit index, if this node leads.
     fn commit_of_leader(&self) -> Option<Index>;
@@ -96,6 +100,10 @@ impl Replicated for Replica {
 
     fn lost_entries(&self) -> Vec<ReplicaId> {
         Replica::lost_entries(self)
+    }
+
+    fn lacks_room(&self) -> bool {
+        Replica::lacks_room(self)
     }
 
     fn sample(&self, now: Now) -> Sample {
@@ -132,6 +140,8 @@ pub(super) struct GroupHealth {
     pub(super) released: bool,
     /// The replicas that lack entries that they had confirmed, if this node leads.
     pub(super) lost_entries: Vec<ReplicaId>,
+    /// Whether the group's state does not fit on this node's disk. The replica then helps no majority, and never learns of its removal.
+    pub(super) lacks_room: bool,
 }
 
 /// Everything that a replica's effects act on.
@@ -304,6 +314,7 @@ impl<D: Disk> Shell<D> {
             drained: replica.is_drained(now),
             released: replica.is_released(),
             lost_entries: replica.lost_entries(),
+            lacks_room: replica.lacks_room(),
         };
         self.health.send_if_modified(|known| {
             let changed = *known != health;
@@ -338,7 +349,7 @@ pub(super) fn not_started(group: GroupId) -> GroupHealth {
         change: String::new(),
         full: String::new(),
     };
-    GroupHealth { status, drained: false, released: false, lost_entries: Vec::new() }
+    GroupHealth { status, drained: false, released: false, lost_entries: Vec::new(), lacks_room: false }
 }
 
 #[cfg(test)]

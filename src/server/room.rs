@@ -98,19 +98,23 @@ impl Gauge {
         }
     }
 
-    /// What is short now: the disk first. Blocks.
+    /// What is short now: a dire shortage first, then the disk. Blocks.
     fn measure(&mut self) -> Option<Shortage> {
         let disk = disk(&self.data_dir, self.disk_reserve).and_then(|disk| disk.shortage(self.disk_is_short));
         let memory = self.memory.measure();
         self.lines_bytes_max = self.relief.note(&memory);
-        let memory = memory.into_iter().find_map(|memory| memory.shortage(self.memory_is_short));
+        let memory = worst(memory.into_iter().filter_map(|memory| memory.shortage(self.memory_is_short)));
         self.disk_is_short = disk.is_some();
         self.memory_is_short = memory.is_some();
         let flag = |short: bool| f64::from(u8::from(short));
         metrics::process().disk_is_short.set(flag(self.disk_is_short));
         metrics::process().memory_is_short.set(flag(self.memory_is_short));
-        disk.or(memory)
+        worst(disk.into_iter().chain(memory))
     }
+}
+
+fn worst(shortages: impl Iterator<Item = Shortage>) -> Option<Shortage> {
+    shortages.min_by_key(|shortage| !shortage.is_dire())
 }
 
 /// The file system of a directory; None if it cannot be asked.
@@ -221,6 +225,7 @@ pub(super) async fn watch(rooms: Arc<Rooms>, mut gauge: Gauge, close: Cancellati
     let mut interval = tokio::time::interval(MEASURE_EVERY);
     interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut was_short = gauge.disk_is_short || gauge.memory_is_short;
+    let mut was_dire = false;
     let mut measurements = 0_u32;
     loop {
         tokio::select! {
@@ -238,13 +243,14 @@ pub(super) async fn watch(rooms: Arc<Rooms>, mut gauge: Gauge, close: Cancellati
         rooms.limit_lines(gauge.lines_bytes_max);
         let is_short = shortage.is_some();
         measurements = measurements.wrapping_add(1);
-        if is_short != was_short || (is_short && measurements % MEASUREMENTS_PER_REPORT == 0) {
+        let is_dire = shortage.as_ref().is_some_and(Shortage::is_dire);
+        if (is_short, is_dire) != (was_short, was_dire) || (is_short && measurements % MEASUREMENTS_PER_REPORT == 0) {
             if is_short != was_short {
                 report(was_short, shortage.as_ref());
             }
             rooms.measured(shortage);
         }
-        was_short = is_short;
+        (was_short, was_dire) = (is_short, is_dire);
     }
 }
 

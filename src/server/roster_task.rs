@@ -113,7 +113,8 @@ impl RosterTask {
         }
         tracing::info!("this node is being removed from the cluster: its replicas move to other nodes");
         for group in &self.groups {
-            if group.health.clone().wait_for(|health| health.status.role == Role::Outside).await.is_err() {
+            let is_unneeded = |health: &GroupHealth| health.status.role == Role::Outside || health.lacks_room;
+            if group.health.clone().wait_for(is_unneeded).await.is_err() {
                 return;
             }
         }

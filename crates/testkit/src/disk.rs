@@ -2,6 +2,8 @@
 //!
 //! Mounting it takes root; without that, the test is left out, which `TRINE_REQUIRE_MOUNT=1` forbids.
 
+use std::fs::File;
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -15,7 +17,7 @@ const SETTLED_WITHIN: Duration = Duration::from_secs(30);
 /// A disk that has not changed for so long does not change by itself.
 const SETTLED_AFTER: Duration = Duration::from_secs(1);
 
-/// A file system in memory that is gone at the end.
+/// A file system that is gone at the end.
 #[derive(Debug)]
 pub struct SmallDisk {
     at: PathBuf,
@@ -23,7 +25,7 @@ pub struct SmallDisk {
 }
 
 impl SmallDisk {
-    /// Mounts it, if this process may.
+    /// Mounts one in memory, if this process may.
     pub fn mount(at: &Path, bytes: u64) -> Option<Self> {
         std::fs::create_dir(at).expect("a new folder");
         match mount(at, &format!("size={bytes}")) {
@@ -33,6 +35,29 @@ impl SmallDisk {
                 None
             }
         }
+    }
+
+    /// Mounts a btrfs, which copies on write, if this process may and the machine has one. Its image lies beside `at`.
+    pub fn btrfs(at: &Path, bytes: u64) -> Option<Self> {
+        let image = at.with_extension("image");
+        std::fs::create_dir(at).expect("a new folder");
+        File::create(&image).and_then(|file| file.set_len(bytes)).expect("an image");
+        let made = run(Command::new("mkfs.btrfs").arg(&image));
+        match made.and_then(|()| run(Command::new("mount").args(["-o", "loop"]).arg(&image).arg(at))) {
+            Ok(()) => Some(Self { at: at.to_owned(), bytes }),
+            Err(why) => {
+                tool::skip("btrfs", &why, "TRINE_REQUIRE_BTRFS");
+                None
+            }
+        }
+    }
+
+    /// Takes all space that is free, as the log of another program would.
+    pub fn fill(&self) {
+        let mut file = File::options().create(true).append(true).open(self.at.join("other")).expect("a file");
+        while file.write_all(&[0; 4096]).is_ok() {}
+        // It fails if the last bytes do not fit after all.
+        let _ = rustix::fs::syncfs(&file);
     }
 
     fn used_bytes(&self) -> u64 {
@@ -75,8 +100,11 @@ impl Drop for SmallDisk {
 }
 
 fn mount(at: &Path, options: &str) -> Result<(), String> {
-    let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", options, "trine-test"]).arg(at).output();
-    match mounted {
+    run(Command::new("mount").args(["-t", "tmpfs", "-o", options, "trine-test"]).arg(at))
+}
+
+fn run(command: &mut Command) -> Result<(), String> {
+    match command.output() {
         Ok(output) if output.status.success() => Ok(()),
         Ok(output) => Err(String::from_utf8_lossy(&output.stderr).trim().to_owned()),
         Err(error) => Err(error.to_string()),

@@ -12,11 +12,12 @@ from datetime import date, datetime, timedelta, timezone
 from decimal import Decimal
 from enum import Enum
 from typing import Any, NamedTuple
+from unittest import mock
 
 import trine
 import trine.sync
 import trine.testing
-from trine import bodies, wire
+from trine import bodies, errors, wire
 from trine.worker import Lines, Worker, load
 from trine.worker.metrics import Metrics, serving
 
@@ -172,6 +173,32 @@ class Tasks(unittest.IsolatedAsyncioTestCase):
             await program.due.result(sent, timeout=0)
         with self.assertRaisesRegex(ValueError, "keeps no results"):
             await program.send.result(sent)
+
+    async def test_a_task_that_cannot_be_acknowledged_yet_runs_once(self) -> None:
+        for keep in (None, 60):
+            await self.runs_once(keep)
+
+    async def runs_once(self, keep: int | None) -> None:
+        t, runs = trine.testing.connect(), list[int]()
+        failures, call = [errors.Overloaded("short of room"), errors.DeadlineExceeded("late")], t._caller.call
+
+        async def failing(request: Any, *args: Any, **kwargs: Any) -> Any:
+            if failures and isinstance(request, (wire.Ack, wire.Transact)):
+                raise failures.pop()
+            return await call(request, *args, **kwargs)
+
+        @t.task(name="charge", keep=keep)
+        async def charge() -> None:
+            runs.append(1)
+
+        await charge.send()
+        worker = Worker(t)
+        with mock.patch.object(t._caller, "call", failing):
+            running = asyncio.create_task(worker.run())
+            await until(lambda: any(name.startswith("jobs_total") for name in worker.metrics.samples))
+            worker.stop()
+            await running
+        self.assertEqual((runs, failures, worker.metrics.samples.get('jobs_total{task="charge",outcome="done"}')), ([1], [], 1))
 
     async def test_a_thread_that_has_outlived_its_job_writes_nothing(self) -> None:
         t = trine.testing.connect()

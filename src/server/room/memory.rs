@@ -1,9 +1,13 @@
 //! How much memory is left to this process: of the machine, and of every control group (container, service) that it is in.
 //!
+//! The limit of a control group is the smallest of these: in version 2 `memory.max` and `memory.high`, above which the kernel throttles the
+//! process; in version 1 `memory.limit_in_bytes` and `hierarchical_memory_limit`, which shows the limit of a parent outside the container.
+//!
 //! The page cache does not count as used, because the kernel takes it back when a program needs memory.
 //!
 //! # Caveats
 //! - Limits are looked up where Linux distributions and container runtimes mount them: `/sys/fs/cgroup`, in version 1, 2, or both.
+//! - What other processes use of a parent's limit is unknown if the container hides that parent.
 //! - Where nothing can be read, there is no limit.
 
 use std::fs;
@@ -52,7 +56,7 @@ pub(super) struct MemoryReader {
 #[derive(Debug)]
 struct ControlGroup {
     path: PathBuf,
-    limit: &'static str,
+    limits: &'static [&'static str],
     usage: &'static str,
     /// The lines of `memory.stat` that count files in the page cache.
     cached: [&'static str; 2],
@@ -90,9 +94,10 @@ impl MemoryReader {
     fn control_group(&self, group: &ControlGroup, most: u64) -> Option<Measured> {
         let read = |name: &str| fs::read_to_string(group.path.join(name)).ok();
         let number = |name: &str| read(name)?.trim().parse::<u64>().ok();
-        // Without a limit the file says `max`, or has a number above the memory of the machine.
-        let limit = number(group.limit).filter(|limit| *limit < most)?;
         let lines = read("memory.stat").unwrap_or_default();
+        let limits = group.limits.iter().filter_map(|name| number(name));
+        // Without a limit the file says `max`, or has a number above the memory of the machine.
+        let limit = limits.chain(number_of(&lines, "hierarchical_memory_limit")).min().filter(|limit| *limit < most)?;
         let cached: u64 = group.cached.iter().filter_map(|name| number_of(&lines, name)).sum();
         let used = number(group.usage)?.saturating_sub(cached);
         Some(self.measured("the memory of the container", limit, limit.saturating_sub(used)))
@@ -106,7 +111,7 @@ fn number_of(lines: &str, name: &str) -> Option<u64> {
     words.next()?.parse().ok()
 }
 
-/// The control groups of this process and those around them that have a limit of memory.
+/// The control groups of this process and those around them that count its memory.
 fn control_groups(places: &Places) -> Vec<ControlGroup> {
     let lines = fs::read_to_string(places.proc.join("self/cgroup")).unwrap_or_default();
     let mut groups = Vec::new();
@@ -116,7 +121,7 @@ fn control_groups(places: &Places) -> Vec<ControlGroup> {
             for root in [places.control.clone(), places.control.join("unified")] {
                 groups.extend(with_ancestors(&root, path).map(|path| ControlGroup {
                     path,
-                    limit: "memory.max",
+                    limits: &["memory.max", "memory.high"],
                     usage: "memory.current",
                     cached: ["inactive_file", "active_file"],
                 }));
@@ -124,13 +129,13 @@ fn control_groups(places: &Places) -> Vec<ControlGroup> {
         } else if controllers.split(',').any(|controller| controller == "memory") {
             groups.extend(with_ancestors(&places.control.join("memory"), path).map(|path| ControlGroup {
                 path,
-                limit: "memory.limit_in_bytes",
+                limits: &["memory.limit_in_bytes"],
                 usage: "memory.usage_in_bytes",
                 cached: ["total_inactive_file", "total_active_file"],
             }));
         }
     }
-    groups.retain(|group| group.path.join(group.limit).exists());
+    groups.retain(|group| group.path.join(group.usage).exists());
     groups
 }
 
@@ -213,5 +218,30 @@ mod tests {
         let unlimited = [first[0], first[1], (first[2].0, "9223372036854771712\n"), first[3], first[4]];
         let folder = tempfile::tempdir().unwrap();
         assert_eq!(measured(write(folder.path(), &unlimited), None).len(), 1);
+    }
+
+    #[test]
+    fn the_limit_of_a_hidden_parent_and_one_that_throttles_count() {
+        let hidden = [
+            MACHINE,
+            ("proc/self/cgroup", "4:memory:/task/container\n"),
+            ("cgroup/memory/memory.limit_in_bytes", "9223372036854771712\n"),
+            ("cgroup/memory/memory.usage_in_bytes", "290000\n"),
+            ("cgroup/memory/memory.stat", "hierarchical_memory_limit 300000\n"),
+        ];
+        let second = |max, high| {
+            let own = ("proc/self/cgroup", "0::/\n");
+            [
+                MACHINE,
+                own,
+                ("cgroup/memory.current", "290000\n"),
+                ("cgroup/memory.max", max),
+                ("cgroup/memory.high", high),
+            ]
+        };
+        for files in [hidden, second("max", "300000"), second("400000", "300000"), second("300000", "400000")] {
+            let folder = tempfile::tempdir().unwrap();
+            assert_eq!(measured(write(folder.path(), &files), None)[1..], [(300_000, 10_000, 30_000)], "{files:?}");
+        }
     }
 }

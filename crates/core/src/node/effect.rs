@@ -161,6 +161,8 @@ pub enum PieceworkDone {
     Read { number: u64, piece: Option<Piece> },
     /// The piece is written, unless its bytes cannot be read.
     Staged { ticket: u64, readable: bool },
+    /// The disk has no room for the piece.
+    NoRoom { ticket: u64 },
     /// The records, in key order. There are none after the last ones.
     Loaded { records: Records },
 }

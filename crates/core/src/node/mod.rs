@@ -172,6 +172,8 @@ struct LogState {
     wants_snapshot: bool,
     /// A follower needs a snapshot in pieces, and the checkpoint that it begins with has not left yet.
     first_piece: Option<PieceWanted>,
+    /// The last applied entry when a snapshot did not fit on the disk.
+    no_room_at: Option<Index>,
     /// Set once the replica knows a leader and has applied all committed entries. Restoring a snapshot clears it.
     caught_up: bool,
 }
@@ -211,6 +213,7 @@ impl LogState {
             next_ticket: 0,
             wants_snapshot: false,
             first_piece: None,
+            no_room_at: None,
             caught_up: false,
         })
     }
@@ -328,6 +331,8 @@ impl Replica {
 
     fn tick(&mut self, step: &mut Step) {
         self.member.raft.set_in_pieces(self.roster.level() >= level::PIECES);
+        let machine = &self.member.machine;
+        self.member.raft.set_state_bytes(machine.queue().totals().bytes + machine.memory().bytes() as u64);
         match self.gathers(step.now) {
             true => self.member.raft.postpone_election(step.now),
             false => self.member.raft.tick(step.now),

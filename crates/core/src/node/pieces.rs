@@ -34,11 +34,20 @@ impl Replica {
         step.effects.piecework.extend(stage.map(|stage| (group, Piecework::Stage(stage))));
     }
 
+    /// Whether this replica stands still because the last snapshot did not fit on its disk.
+    pub fn lacks_room(&self) -> bool {
+        self.member.restoring.is_none() && self.member.no_room_at == Some(self.member.machine.applied().index)
+    }
+
     pub(super) fn piecework_done(&mut self, step: &mut Step, done: PieceworkDone) {
         let raft = &mut self.member.raft;
         match done {
             PieceworkDone::Read { number, piece } => raft.provide_piece(step.now, number, piece),
             PieceworkDone::Staged { ticket, readable } => raft.staged(step.now, ticket, readable),
+            PieceworkDone::NoRoom { ticket } => {
+                raft.staged(step.now, ticket, false);
+                self.member.no_room_at = Some(self.member.machine.applied().index);
+            }
             PieceworkDone::Loaded { records } => {
                 if let Some(restoring) = &mut self.member.restoring {
                     restoring.loaded(records);

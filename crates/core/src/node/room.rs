@@ -4,6 +4,9 @@
 //! the group is short of room, every node refuses requests that make the group's state grow. All others go on, above all those that
 //! make room: acknowledgements, deletions, purges and releases.
 //!
+//! A step that acknowledges one message and adds a result or the next message is how many workers drain a queue. It goes on too, until
+//! hardly anything is left of the reserve ([`Shortage::is_dire`]).
+//!
 //! # Invariants
 //! - A request is refused where it arrives, before it is sent anywhere. So the refusal always means that it was not executed.
 //! - The log knows nothing of room: what is in it is executed on every replica alike.
@@ -26,6 +29,8 @@ use super::Replica;
 /// Milliseconds after which a refused client may try again.
 const RETRY_AFTER_MS: u32 = 1_000;
 const MIB: u64 = 1024 * 1024;
+/// With so many free bytes a shortage is not dire, however large the reserve is: the next file of the log and the next one of bodies fit.
+const DIRE_BYTES_MAX: u64 = 32 * MIB;
 
 /// What a node has too little of.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,6 +43,13 @@ pub struct Shortage {
     pub free: u64,
     /// Bytes that must stay free.
     pub reserve: u64,
+}
+
+impl Shortage {
+    /// Whether so little is left that only what adds nothing may go on: less than a quarter of the reserve, and less than 32 MiB.
+    pub fn is_dire(&self) -> bool {
+        self.free < (self.reserve / 4).min(DIRE_BYTES_MAX)
+    }
 }
 
 /// The nodes that are short of room.
@@ -66,6 +78,14 @@ impl Replica {
             | MultiGet(_) | MultiPut(_) | ListKeys(_) | DeletePrefix(_) | Explain(_) | Evacuate(_) | GetCopy(_)
             | KeepCopies(_) | DropCopies(_) | Transact(_) => return Ok(()),
         };
+        let acknowledges = match request {
+            HandOff(hand_off) => hand_off.ack.is_some(),
+            Transact(transact) => transact.ack.is_some(),
+            _ => false,
+        };
+        if acknowledges && !self.shortage().is_some_and(|(_, shortage)| shortage.is_dire()) {
+            return Ok(());
+        }
         let Some(why) = self.why_full() else { return Ok(()) };
         let what = format!("{why}. Acknowledge, delete or purge something, or make more room there");
         Err(Error::new(code, what).retry_after(RETRY_AFTER_MS))
@@ -96,7 +116,7 @@ impl Replica {
         explained
     }
 
-    /// The first node that is short of room, among this one and those that hold the group.
+    /// The first node that is short of room, among this one and those that hold the group. A dire shortage comes before others.
     fn shortage(&self) -> Option<(NodeId, &Shortage)> {
         if self.shortages.is_empty() {
             return None;
@@ -108,8 +128,9 @@ impl Replica {
             }
             false => self.roster.placement(self.setup.group, true).iter().any(|it| it.node == node),
         };
-        let mut short = self.shortages.iter().map(|(node, shortage)| (*node, shortage));
-        short.find(|(node, _)| *node == self.setup.node || holds(*node))
+        let short = self.shortages.iter().map(|(node, shortage)| (*node, shortage));
+        let counting = short.filter(|(node, _)| *node == self.setup.node || holds(*node));
+        counting.min_by_key(|(_, shortage)| !shortage.is_dire())
     }
 }
 

@@ -71,6 +71,12 @@ impl Replica {
 
     fn why_not_ready(&self, now: Now) -> Option<String> {
         let group = self.setup.group;
+        if self.lacks_room() {
+            let node = self.setup.node;
+            return Some(format!(
+                "the state of {group} does not fit on the disk of {node}: make room there, consume or purge messages, or run `trine cluster replace {node} ADDRESS`"
+            ));
+        }
         if self.leader().is_none() {
             let waits = if self.gathering.waits_for.is_empty() { "" } else { ", and waits for " };
             return Some(format!("{group} has no leader that this node knows{waits}{}", self.gathering.waits_for));

@@ -84,6 +84,8 @@ pub(super) struct RaftCore {
     pub(super) in_pieces: bool,
     /// The snapshot in pieces that is arriving.
     pub(super) receiving: Option<Receiving>,
+    /// About how large a snapshot would be.
+    pub(super) state_bytes: u64,
     /// Numbers the pieces that are staged.
     pub(super) stage_ticket: u64,
     /// The piece to be staged next.
@@ -133,6 +135,7 @@ impl RaftCore {
             stats: Stats::default(),
             in_pieces: false,
             receiving: None,
+            state_bytes: 0,
             stage_ticket: 0,
             stage: None,
             is_staged: false,

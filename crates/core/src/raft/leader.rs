@@ -32,7 +32,7 @@ use super::message::{Entry, SnapshotMeta};
 use super::progress::{Progress, SendState};
 use super::reads::Reads;
 use super::ready::Snapshot;
-use super::sending::Sending;
+use super::sending::{Sending, Setbacks};
 
 /// Number of rounds whose send time is kept. At ten heartbeats per second this covers six seconds,
 /// many times the length of a lease. An answer to an older round does not renew the lease.
@@ -66,6 +66,8 @@ pub(super) struct Leader {
     pub(super) sending: Option<Sending>,
     /// Numbers these snapshots.
     pub(super) snapshots_sent: u64,
+    /// The followers that have not taken such a snapshot.
+    pub(super) setbacks: Setbacks,
 }
 
 /// A leadership transfer in progress.
@@ -122,6 +124,7 @@ impl RaftCore {
             too_large_until_us: 0,
             sending: None,
             snapshots_sent: 0,
+            setbacks: Setbacks::new(),
         };
         leader.begin_round(now_us, self.config.heartbeat_us, self.config.election_us_max);
         self.role = RoleState::Leader(Box::new(leader));
@@ -409,6 +412,7 @@ impl std::hash::Hash for Leader {
             too_large_until_us: _,
             sending,
             snapshots_sent,
+            setbacks: _,
         } = self;
         let transfer = transfer.map(|Transfer { target, deadline_us: _, timeout_now_sent }| (target, timeout_now_sent));
         (followers, round, lease_from_us.is_some(), reads).hash(hasher);

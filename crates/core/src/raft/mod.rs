@@ -267,6 +267,11 @@ impl Raft {
         self.core.in_pieces = in_pieces;
     }
 
+    /// Sets about how large a snapshot would be. A follower that has given one up gets the next one early if that is much smaller.
+    pub fn set_state_bytes(&mut self, bytes: u64) {
+        self.core.state_bytes = bytes;
+    }
+
     /// Whether a follower is getting a snapshot in pieces. Until then, each checkpoint must complete the state
     /// store.
     pub fn sends_pieces(&self) -> bool {
@@ -279,10 +284,10 @@ impl Raft {
         self.core.provide_piece(now, number, piece);
     }
 
-    /// Reports that what [`Ready::stage`] asked for is done. If the bytes were not `readable`, the leader has to begin
-    /// again.
-    pub fn staged(&mut self, now: Now, ticket: u64, readable: bool) {
-        self.core.staged(now, ticket, readable);
+    /// Reports that what [`Ready::stage`] asked for is done. If the bytes were not `written`, because they cannot be
+    /// read or the disk is full, what is staged is discarded, and the leader has to begin again.
+    pub fn staged(&mut self, now: Now, ticket: u64, written: bool) {
+        self.core.staged(now, ticket, written);
     }
 
     /// Discards the entries up to `index`, which the state store already holds durably. Returns the

@@ -5,8 +5,8 @@
 //!   the last ones ──▶ staged ──▶ the snapshot replaces state and log, as one that came as a whole does
 //! ```
 //! What is staged belongs to one snapshot of one leader. It counts for nothing until the snapshot is installed, and is
-//! discarded when the snapshot is given up: after a change of term, if another one begins, or if the leader sends entries
-//! after all. A restart discards it too.
+//! discarded when the snapshot is given up: after a change of term, if another one begins, if the disk has no room for a
+//! piece, or if the leader sends entries after all. A restart discards it too.
 
 use bytes::Bytes;
 
@@ -89,24 +89,24 @@ impl RaftCore {
         self.stage = Some(Stage { ticket, first: offset == 0, data, last });
     }
 
-    /// Handles that the bytes with this ticket are staged, or that they cannot be read.
-    pub(super) fn staged(&mut self, now: Now, ticket: u64, readable: bool) {
+    /// Handles that the bytes with this ticket are staged, or that they cannot be.
+    pub(super) fn staged(&mut self, now: Now, ticket: u64, written: bool) {
         self.advance(now);
         let Some(receiving) = &mut self.receiving else { return };
         let Some((_, next)) = receiving.staging.take_if(|(awaited, _)| *awaited == ticket) else { return };
         receiving.offset = next;
         let (from, number) = (receiving.from, receiving.number);
         let end = receiving.end.take();
-        if !readable {
+        if !written {
             self.receiving = None;
         }
         if self.leader != Some(from) || !matches!(self.role, RoleState::Follower(_)) {
             // This replica does not hear that leader just now. If it comes back, it sends the bytes again.
             return;
         }
-        self.send(from, Body::PieceReply { number, next_offset: readable.then_some(next) });
+        self.send(from, Body::PieceReply { number, next_offset: written.then_some(next) });
         // Entries may have come meanwhile.
-        if let Some(meta) = end.filter(|end| readable && end.index > self.commit) {
+        if let Some(meta) = end.filter(|end| written && end.index > self.commit) {
             self.receiving = None;
             self.is_staged = false;
             self.install(Snapshot { meta, data: Bytes::new(), staged: true });

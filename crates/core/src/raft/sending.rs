@@ -8,8 +8,14 @@
 //! change. So only the last piece knows which entry the state ends with. The log is compacted as if nobody needed
 //! it until then, and afterwards keeps the entries after that one.
 //!
-//! One follower at a time gets a snapshot; the others wait for their turn. If the follower falls silent, or says
-//! that it does not have what came before, everything begins again under another number.
+//! One follower at a time gets a snapshot; the others wait for their turn. If the follower falls silent, everything
+//! begins again under another number.
+//!
+//! No follower keeps the turn without taking bytes. One that gives a snapshot up, because its disk is full or it does not
+//! have what came before, or that confirms nothing for [`STALL_US`], has a [`Setback`]: the others go first, and it waits
+//! longer each time. That pause ends early if the state has shrunk, because the next snapshot may fit then.
+
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
@@ -26,6 +32,36 @@ const PIECES_MAX: usize = 2;
 /// Bytes without an answer are sent again once the follower has answered this many later rounds.
 /// Its disk may only be slow.
 const ROUNDS_UNTIL_LOST: u64 = 4;
+/// How long bytes may stay unconfirmed by a follower that answers heartbeats. It doubles with each setback, so that a slow disk
+/// or link gets its snapshot in the end.
+const STALL_US: u64 = 10_000_000;
+/// The pause after the first setback, the second, and so on. Each attempt may fill the follower's disk for a moment.
+const PAUSES_US: [u64; 4] = [1_000_000, 5_000_000, 20_000_000, 60_000_000];
+
+/// The snapshots that a follower has not taken, since it needs one and answers.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Setback {
+    /// How many, but no more than there are pauses.
+    count: usize,
+    /// No other one begins before this time.
+    until_us: u64,
+    /// The size of the state at the last one.
+    state_bytes: u64,
+}
+
+/// The setback of each follower that has one.
+pub(super) type Setbacks = BTreeMap<ReplicaId, Setback>;
+
+impl Setback {
+    fn add(&mut self, now_us: u64, state_bytes: u64) {
+        let count = (self.count + 1).min(PAUSES_US.len());
+        *self = Self { count, until_us: now_us.saturating_add(PAUSES_US[count - 1]), state_bytes };
+    }
+
+    fn is_over(&self, now_us: u64, state_bytes: u64) -> bool {
+        now_us >= self.until_us || state_bytes < self.state_bytes / 2
+    }
+}
 
 /// A part of a snapshot, as the state store has read it.
 #[derive(Clone, Debug, PartialEq, Hash)]
@@ -48,6 +84,8 @@ pub(super) struct Sending {
     offset: u64,
     /// The round in which the unanswered bytes were sent.
     sent: Option<u64>,
+    /// When they were sent for the first time.
+    unconfirmed_since_us: Option<u64>,
     /// The state store was asked for a piece.
     asked: bool,
     /// Whether the state store has been asked at all.
@@ -62,7 +100,18 @@ pub(super) struct Sending {
 impl Sending {
     fn new(to: ReplicaId, number: u64) -> Self {
         let (pieces, sent, end) = (Vec::new(), None, None);
-        Self { to, number, pieces, offset: 0, sent, asked: false, begun: false, end, follows_from: 0 }
+        Self {
+            to,
+            number,
+            pieces,
+            offset: 0,
+            sent,
+            unconfirmed_since_us: None,
+            asked: false,
+            begun: false,
+            end,
+            follows_from: 0,
+        }
     }
 
     /// The entry after which the follower will go on, once that is known.
@@ -114,14 +163,27 @@ impl RaftCore {
         {
             return None;
         }
-        let mut behind = leader.followers.iter().filter(|(_, progress)| {
-            matches!(progress.state, SendState::Snapshot { .. }) && progress.is_active(now_us, election_us)
-        });
-        let needs_it = |sending: &Sending| behind.clone().any(|(id, _)| *id == sending.to);
-        if !leader.sending.as_ref().is_some_and(needs_it) {
-            leader.sending = behind.next().map(|(id, _)| {
+        let is_behind = |id: &ReplicaId| {
+            leader.followers.get(id).is_some_and(|progress| {
+                matches!(progress.state, SendState::Snapshot { .. }) && progress.is_active(now_us, election_us)
+            })
+        };
+        let setbacks = &mut leader.setbacks;
+        setbacks.retain(|id, _| is_behind(id));
+        let setback = |setbacks: &Setbacks, id| setbacks.get(&id).copied().unwrap_or_default();
+        let stalls = |sending: &mut Sending| {
+            let patience_us = STALL_US << setback(setbacks, sending.to).count;
+            sending.unconfirmed_since_us.is_some_and(|since_us| now_us.saturating_sub(since_us) >= patience_us)
+        };
+        if let Some(stalled) = leader.sending.take_if(stalls) {
+            setbacks.entry(stalled.to).or_default().add(now_us, self.state_bytes);
+        }
+        if !leader.sending.as_ref().is_some_and(|sending| is_behind(&sending.to)) {
+            let due = |id: &ReplicaId| is_behind(id) && setback(setbacks, *id).is_over(now_us, self.state_bytes);
+            let next = leader.followers.keys().copied().filter(due).min_by_key(|id| setback(setbacks, *id).until_us);
+            leader.sending = next.map(|id| {
                 leader.snapshots_sent += 1;
-                Sending::new(*id, leader.snapshots_sent)
+                Sending::new(id, leader.snapshots_sent)
             });
         }
         let round = leader.round;
@@ -135,6 +197,10 @@ impl RaftCore {
             && let Some(body) = sending.next(self.config.snapshot_chunk_bytes)
         {
             sending.sent = Some(round);
+            // After the last bytes the follower installs the snapshot, which takes as long as the state is large.
+            if !sending.pieces.is_empty() {
+                sending.unconfirmed_since_us.get_or_insert(now_us);
+            }
             self.outbox.push((sending.to, Message::new(term, body)));
         }
         sending.ask(self.config.snapshot_chunk_bytes)
@@ -165,11 +231,13 @@ impl RaftCore {
         let Some(next_offset) = next_offset else {
             mark(Rare::PiecesBegunAgain);
             leader.sending = None;
+            leader.setbacks.entry(from).or_default().add(self.now.mono_us, self.state_bytes);
             return;
         };
         let read = sending.pieces.last().map_or(sending.offset, |(start, piece)| start + piece.data.len() as u64);
         if next_offset > sending.offset && next_offset <= read {
             sending.offset = next_offset;
+            sending.unconfirmed_since_us = None;
             sending.pieces.retain(|(start, piece)| start + piece.data.len() as u64 > next_offset);
             // After the last bytes the follower needs time to install the snapshot, so it is asked a little later.
             sending.sent = (sending.pieces.is_empty() && sending.end.is_some()).then_some(leader.round);

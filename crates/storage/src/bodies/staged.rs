@@ -93,7 +93,7 @@ impl<S: StateStore + StateLoad, M: Medium> Bodies<S, M> {
         }
     }
 
-    /// Discards what is staged, so that another snapshot can begin.
+    /// Discards what is staged and frees its space, so that another snapshot can begin.
     fn discard_staged(&mut self, group: GroupId) -> Result<(), StorageError> {
         let mut turnover = Turnover::default();
         let mut last: Option<Vec<u8>> = None;
@@ -108,8 +108,8 @@ impl<S: StateStore + StateLoad, M: Medium> Bodies<S, M> {
         }
         self.records.stage(group, true, &[])?;
         self.files.turn_over(&turnover);
-        self.staging.remove(&group);
-        Ok(())
+        // A sync removes the files. No checkpoint would bring one: the group stands still until it has a snapshot.
+        if self.staging.remove(&group) { self.make_durable() } else { Ok(()) }
     }
 
     /// Puts what is staged in the place of the group's state.

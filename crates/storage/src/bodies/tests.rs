@@ -83,6 +83,15 @@ fn file_is_removed_once_it_durably_has_no_live_body() {
 }
 
 #[test]
+fn discarded_snapshot_frees_its_files_without_a_checkpoint() {
+    let (mut layer, files) = fresh();
+    layer.stage(G, true, &(1..=60).map(|id| put(id, 0)).collect::<Vec<_>>()).unwrap();
+    assert!(names(&files).len() > 3);
+    layer.stage(G, true, &[]).unwrap();
+    assert_eq!((names(&files), layer.body_bytes().disk), (Vec::<String>::new(), 0));
+}
+
+#[test]
 fn one_unacknowledged_message_does_not_keep_many_files() {
     let (mut layer, files) = fresh();
     for round in 0..40 {

@@ -9,7 +9,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use crate::StorageError;
-use crate::files::{create_directory, failed, preallocate, sync_directory};
+use crate::files::{create_directory, failed, preallocate, sync_directory, write_in_place};
 
 /// A directory. Files are addressed by their names in it.
 pub trait Medium: Debug {
@@ -113,6 +113,7 @@ impl Folder {
     /// If the disk fails.
     pub fn open(path: &Path) -> Result<Self, StorageError> {
         create_directory(path)?;
+        write_in_place(path);
         Ok(Self { path: path.to_owned() })
     }
 }

@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use sled::Batch;
 
 use crate::StorageError;
-use crate::files::{create_directory, failed, replace, sync_directory};
+use crate::files::{create_directory, failed, replace, sync_directory, write_in_place};
 use crate::log::{Folder, Medium as _};
 
 use super::{BATCH_BYTES_MAX, BATCH_CHANGES_MAX, SLED_SEGMENT_BYTES, SledStore, check_blobs, prepare, sled_failed};
@@ -63,6 +63,7 @@ impl Database {
     /// Opens the newest valid database, or creates the first one. All others are removed.
     pub(super) fn open_newest(path: &Path, cache_bytes: u64) -> Result<Self, StorageError> {
         create_directory(path)?;
+        write_in_place(path);
         let numbers = numbers(path)?;
         let whole = numbers.iter().copied().filter(|number| directory(path, *number).join(MARKER).exists()).max();
         for number in numbers.into_iter().filter(|number| Some(*number) != whole) {

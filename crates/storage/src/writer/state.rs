@@ -10,12 +10,12 @@ use std::thread::JoinHandle;
 use crate::stats::{add, set};
 use crate::{BodyBytes, Pieces, RecordReader, StateReading, StateStore, StorageError, StorageStats};
 use trine_core::ids::{GroupId, Index};
-use trine_core::node::effect::{Checkpoint, Fetch, Input, Piecework};
+use trine_core::node::effect::{Checkpoint, Fetch, Input, Piecework, PieceworkDone};
 use trine_core::raft::Snapshot;
 
 use super::inbox::{EndOnDrop, Inbox, Stopped};
 use super::reads::{Reads, ReadsHandle};
-use super::{Fatal, ROOM_RETRY, STATE_ROUND_MAX, STATE_WAITING_MAX, SharedFatal, spawn_thread};
+use super::{Fatal, PIECE_PATIENCE_US, ROOM_RETRY, STATE_ROUND_MAX, STATE_WAITING_MAX, SharedFatal, spawn_thread};
 
 /// Reports finished work to a group's replica; called by both threads.
 pub(super) type Done = Arc<dyn Fn(GroupId, Input) + Send + Sync>;
@@ -153,9 +153,16 @@ impl<S: StateStore + Send + 'static> StateWriter<S> {
         let handle = StateHandle { inbox: Arc::clone(&inbox), reads: reading, installing: Arc::clone(&installing) };
         let thread = spawn_thread("trine-state", move || {
             let mut fatal = Fatal::new("state", fatal);
-            let later = Vec::new();
-            let mut worker =
-                Worker { state, inbox: EndOnDrop(inbox), installing, stats, micros, later, pieces: Pieces::default() };
+            let mut worker = Worker {
+                state,
+                inbox: EndOnDrop(inbox),
+                installing,
+                stats,
+                micros,
+                later: Vec::new(),
+                pieces: Pieces::default(),
+                without_room_since_us: BTreeMap::new(),
+            };
             match worker.run(&done) {
                 Ok(()) => Some(worker.state),
                 Err(error) => {
@@ -192,6 +199,8 @@ struct Worker<S> {
     /// States that are being read, jobs for which the disk had no room, and those behind them in their groups.
     later: Vec<Job>,
     pieces: Pieces,
+    /// Since when a piece of each group waits for room.
+    without_room_since_us: BTreeMap<GroupId, u64>,
 }
 
 impl<S: StateStore> Worker<S> {
@@ -288,14 +297,7 @@ impl<S: StateStore> Worker<S> {
                 }
                 Job::Fetch(fetch) => self.fetch(fetch, done)?,
                 Job::Read(reading, index) => self.read_on(reading, index, done)?,
-                Job::Piecework(group, work) => match self.pieces.work(&mut self.state, group, &work) {
-                    Err(error) if error.is_retryable() => self.later.push(Job::Piecework(group, work)),
-                    worked => {
-                        if let Some(worked) = worked? {
-                            done(group, Input::PieceworkDone(worked));
-                        }
-                    }
-                },
+                Job::Piecework(group, work) => self.piecework(group, work, done)?,
                 Job::Install(group, snapshot, installed) => {
                     match self.state.install(group, &snapshot) {
                         Err(error) if error.is_retryable() => {
@@ -321,6 +323,31 @@ impl<S: StateStore> Worker<S> {
         add(&self.stats.changes, changes);
         for (group, index) in checkpointed {
             done(group, Input::Checkpointed { index });
+        }
+        Ok(())
+    }
+
+    /// A piece for which the disk has no room waits a moment, and is then given up: the entries that would make room travel behind it.
+    fn piecework(&mut self, group: GroupId, work: Piecework, done: &Done) -> Result<(), StorageError> {
+        let worked = match self.pieces.work(&mut self.state, group, &work) {
+            Err(error) if error.is_retryable() => {
+                let now_us = (self.micros)();
+                let since_us = *self.without_room_since_us.entry(group).or_insert(now_us);
+                match work {
+                    Piecework::Stage(stage) if now_us - since_us >= PIECE_PATIENCE_US => {
+                        Some(PieceworkDone::NoRoom { ticket: stage.ticket })
+                    }
+                    work => {
+                        self.later.push(Job::Piecework(group, work));
+                        return Ok(());
+                    }
+                }
+            }
+            worked => worked?,
+        };
+        self.without_room_since_us.remove(&group);
+        if let Some(worked) = worked {
+            done(group, Input::PieceworkDone(worked));
         }
         Ok(())
     }

@@ -12,14 +12,14 @@ use crate::testing::*;
 use crate::{Claim, LogOptions, LogStore, Opened, Part, Records, StateReading, StateStore, StorageStats, open};
 use trine_core::cache::{JournalRecord, Versioned};
 use trine_core::ids::{GroupId, NodeId};
-use trine_core::node::effect::{Checkpoint, Fetch, Input, Write};
-use trine_core::raft::Snapshot;
+use trine_core::node::effect::{Checkpoint, Fetch, Input, Piecework, PieceworkDone, Write};
+use trine_core::raft::{Snapshot, Stage};
 use trine_core::record::Change;
 
-/// A clock that advances by one millisecond with each call.
+/// A clock that advances by a second with each call.
 fn micros() -> u64 {
     static TIME_US: std::sync::atomic::AtomicU64 = std::sync::atomic::AtomicU64::new(0);
-    TIME_US.fetch_add(1000, Ordering::Relaxed)
+    TIME_US.fetch_add(1_000_000, Ordering::Relaxed)
 }
 
 /// What a double did and what was reported, in order.
@@ -69,7 +69,7 @@ impl Journal {
 struct Double {
     journal: Journal,
     syncs: mpsc::Receiver<bool>,
-    /// Whether there is no room for a checkpoint.
+    /// Whether there is no room for a checkpoint or a piece.
     full: Arc<AtomicBool>,
     /// Whether reading a state does not end.
     endless: Arc<AtomicBool>,
@@ -129,7 +129,10 @@ impl StateStore for Double {
         Ok(Records::new())
     }
     fn stage(&mut self, _: GroupId, _: bool, _: &[Change]) -> Result<(), StorageError> {
-        Ok(())
+        match self.full.load(Ordering::SeqCst) {
+            true => Err(StorageError::NoRoom { what: "a test".to_owned() }),
+            false => Ok(()),
+        }
     }
     fn sync(&mut self) -> Result<(), StorageError> {
         Self::sync(self)
@@ -184,6 +187,7 @@ fn told(journal: &Journal) -> impl Fn(GroupId, Input) + Send + 'static {
             Input::Checkpointed { index } => Event::Told(group, "checkpointed", index),
             Input::Fetched { ticket, .. } => Event::Told(group, "fetched", ticket),
             Input::StateRead { snapshot } => Event::Told(group, "state read", snapshot.map_or(0, |it| it.meta.index)),
+            Input::PieceworkDone(PieceworkDone::NoRoom { ticket }) => Event::Told(group, "no room", ticket),
             other => panic!("{other:?} is not for storage to say"),
         });
     }
@@ -412,6 +416,15 @@ async fn checkpoint_waits_for_room_and_reads_of_its_group_go_on() {
     rig.full.store(false, Ordering::SeqCst);
     rig.allow_state.send(true).unwrap();
     rig.wait_for(Event::Told(G, "checkpointed", 5));
+}
+
+#[tokio::test]
+async fn piece_without_room_is_given_up() {
+    let rig = Rig::new();
+    rig.full.store(true, Ordering::SeqCst);
+    let stage = Stage { ticket: 7, first: true, data: Bytes::new(), last: false };
+    rig.state.handle().piecework(G, Piecework::Stage(stage)).await.unwrap();
+    rig.wait_for(Event::Told(G, "no room", 7));
 }
 
 fn bulk(group: GroupId, sequence: u64, bytes: usize) -> Write {

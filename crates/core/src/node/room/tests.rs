@@ -1,7 +1,9 @@
 //! A replica whose group has a node that is short of room.
 
 use trine_protocol::cache::{Delete, Get, Put};
-use trine_protocol::queue::{Ack, AckWhich, Declare, Dequeue, Enqueue, HandOff, Purge};
+use trine_protocol::queue::{
+    Ack, AckWhich, Declare, Dequeue, Enqueue, HandOff, Purge, QueueReceipt, Receipt, Transact,
+};
 
 use super::*;
 use crate::ids::{GroupId, Now};
@@ -85,4 +87,23 @@ fn a_queue_is_explained_by_the_shortage_first() {
     let reached = Cause::LimitReached { limit, is: 388 * MIB, max: 328 * MIB };
     assert_eq!((explained.summary, explained.causes), (reached.to_string(), vec![reached, Cause::NoQueue]));
     assert_eq!(replica.explain_shortage(&About::Message(7), before.clone()), before);
+}
+
+#[test]
+fn a_step_that_acknowledges_goes_on_until_hardly_any_room_is_left() {
+    let ack = Some(QueueReceipt { queue: "q".into(), receipt: Receipt { id: 1, token: 2 } });
+    let hand_off = HandOff { ack: ack.clone(), enqueue: Some(enqueue()), ..HandOff::default() };
+    let result = CacheWrite::Put(Put { key: "q".into(), value: "v".into(), ..Put::default() });
+    let with_result = Transact { ack, write: Some(Box::new(result)), ..Transact::default() };
+    for (free, reserve, refuses) in [(18, 72, false), (17, 72, true), (32, 100_000, false), (31, 100_000, true)] {
+        let mut replica = replica();
+        let of =
+            |free, reserve| Shortage { what: String::new(), size: 400 * MIB, free: free * MIB, reserve: reserve * MIB };
+        let short = [(NodeId::numbered(1), of(70, 72)), (NodeId::numbered(3), of(free, reserve))];
+        replica.handle(NOW, Input::Shortages(short.into()));
+        for request in [Request::from(hand_off.clone()), with_result.clone().into()] {
+            let refused = refusal(&mut replica, request).is_some_and(|error| error.message.contains("short of room"));
+            assert_eq!(refused, refuses, "{free} MiB of a reserve of {reserve}");
+        }
+    }
 }

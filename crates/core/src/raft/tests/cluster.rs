@@ -94,6 +94,8 @@ pub(super) struct Cluster {
     pub(super) snapshots_are_instant: bool,
     /// Whether snapshots are sent in pieces.
     pub(super) in_pieces: bool,
+    /// Nodes whose disks take no piece: they say so (true), or never answer (false).
+    pub(super) full: BTreeMap<NodeId, bool>,
     pub(super) safety: Safety,
     /// The recorded events, if the test reads them.
     pub(super) trace: Option<Vec<String>>,
@@ -130,6 +132,7 @@ impl Cluster {
             disks_are_instant: true,
             snapshots_are_instant: true,
             in_pieces: false,
+            full: BTreeMap::new(),
             safety: Safety::default(),
             trace: None,
         }
@@ -251,7 +254,10 @@ impl Cluster {
                 staged.clear();
             }
             staged.extend_from_slice(&data);
-            self.input(id, |raft, now| raft.staged(now, ticket, true));
+            let full = self.full.get(&id).copied();
+            if full != Some(false) {
+                self.input(id, |raft, now| raft.staged(now, ticket, full.is_none()));
+            }
         }
         if let Some(wanted) = piece_wanted {
             self.provide_piece(id, wanted);

@@ -1,5 +1,7 @@
 //! A follower that gets a snapshot in pieces, while the leader goes on.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 
 use super::cluster::{Cluster, Flight};
@@ -26,17 +28,21 @@ fn applied(cluster: &Cluster, number: usize) -> Index {
 
 /// Node 1 leads, and node 3 lacks entries that its log no longer has.
 fn with_a_follower_behind() -> Cluster {
-    let mut cluster = Cluster::new(3, 1, |config| config.snapshot_chunk_bytes = 50);
+    with_followers_behind(3, &[3])
+}
+
+fn with_followers_behind(nodes: usize, behind: &[usize]) -> Cluster {
+    let mut cluster = Cluster::new(nodes, 1, |config| config.snapshot_chunk_bytes = 50);
     cluster.in_pieces = true;
-    (1..=3).for_each(|number| cluster.start(id(number)));
+    (1..=nodes).for_each(|number| cluster.start(id(number)));
     cluster.now_us += 1_300_000;
     beat(&mut cluster);
     cluster.settle();
-    cluster.crash(id(3), 0);
+    behind.iter().for_each(|number| cluster.crash(id(*number), 0));
     let last = (0..40).map(|_| propose(&mut cluster)).last().expect("some");
     cluster.settle();
     cluster.compact(id(1), last);
-    cluster.start(id(3));
+    behind.iter().for_each(|number| cluster.start(id(*number)));
     beat(&mut cluster);
     cluster
 }
@@ -107,4 +113,46 @@ fn a_late_first_piece_does_not_stall_a_follower_that_has_discarded_the_others() 
         cluster.deliver(|_| true);
     }
     assert_eq!(applied(&cluster, 3), applied(&cluster, 1));
+}
+
+/// Lets so many seconds pass. Returns how many snapshots have begun.
+fn pass(cluster: &mut Cluster, seconds: u64) -> usize {
+    let mut numbers = BTreeSet::new();
+    for _ in 0..10 * seconds {
+        beat(cluster);
+        while !cluster.flights.is_empty() {
+            numbers.extend(cluster.flights.iter().filter_map(|flight| match flight.message.body {
+                Body::Piece { number, .. } => Some(number),
+                _ => None,
+            }));
+            cluster.deliver(|_| true);
+        }
+    }
+    numbers.len()
+}
+
+#[test]
+fn a_follower_that_takes_no_piece_loses_its_turn_and_gets_another() {
+    for (says_so, seconds) in [(true, 1), (false, 11)] {
+        let mut cluster = with_followers_behind(5, &[4, 5]);
+        cluster.full.insert(id(4), says_so);
+        pass(&mut cluster, seconds);
+        assert!(applied(&cluster, 4) < 40 && applied(&cluster, 5) >= 40, "it says so: {says_so}");
+        cluster.full.clear();
+        pass(&mut cluster, 30);
+        assert_eq!(applied(&cluster, 4), applied(&cluster, 1));
+    }
+}
+
+#[test]
+fn a_full_follower_is_tried_ever_less_often_until_the_state_shrinks() {
+    let mut cluster = with_a_follower_behind();
+    cluster.full.insert(id(3), true);
+    cluster.input(id(1), |raft, _| raft.set_state_bytes(1_000));
+    assert_eq!(pass(&mut cluster, 30), 4, "at once, and after 1, 5 and 20 s more");
+    cluster.full.clear();
+    cluster.input(id(1), |raft, _| raft.set_state_bytes(900));
+    assert_eq!(pass(&mut cluster, 1), 0);
+    cluster.input(id(1), |raft, _| raft.set_state_bytes(400));
+    assert_eq!((pass(&mut cluster, 1), applied(&cluster, 3)), (1, applied(&cluster, 1)));
 }

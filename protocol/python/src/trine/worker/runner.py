@@ -13,7 +13,7 @@ from typing import Any
 
 from .. import tracing
 from ..app import Trine
-from ..errors import Lost, NotInFlight, Refused, StaleReceipt, TrineError
+from ..errors import DeadlineExceeded, Lost, NotDone, NotInFlight, OutcomeUnknown, Refused, StaleReceipt, TrineError
 from ..guards import Guard
 from ..hold import ms
 from ..jobs import POLL_S, Job, give_back
@@ -168,7 +168,7 @@ class Worker:
                 if task is None:
                     # A newer worker may know it.
                     raise LookupError(f"no task {about['task']!r} in this worker")
-                await _keep_result(task, job, await self._call(task, job, args, kwargs))
+                await _report(task, job, await self._call(task, job, args, kwargs), about)
         except Lost as error:
             ended("lost", logging.WARNING, error=str(error))
         except asyncio.CancelledError:
@@ -218,10 +218,22 @@ class Worker:
             running.exception()  # its caller may have gone
 
 
-async def _keep_result(task: Task[Any, Any, Any], job: Job, result: object) -> None:
-    if task.settings.keep is not None and not job._is_settled:
+async def _report(task: Task[Any, Any, Any], job: Job, result: object, about: dict[str, Any]) -> None:
+    """Acknowledges a task that has succeeded, for as long as the job is this worker's. A failure to report is no failure of the task."""
+    backoff, has_warned = Backoff(), False
+    while not job._is_settled:
         try:
-            await job.ack(result=result, keep=task.settings.keep)
+            if task.settings.keep is not None:
+                await job.ack(result=result, keep=task.settings.keep)
+            else:
+                with job._hold.ending():
+                    await job.ack()
         except (StaleReceipt, NotInFlight) as refused:
             job._hold.lose(str(refused))
             raise job._hold.lost() from refused
+        except (NotDone, OutcomeUnknown, DeadlineExceeded) as error:
+            # A delivery is acknowledged only once, so another attempt does nothing twice.
+            if not has_warned:
+                say("cannot acknowledge yet", logging.WARNING, **about, error=str(error))
+            has_warned = True
+            await asyncio.sleep(max(backoff.next(), error.retry_after_ms / 1000))

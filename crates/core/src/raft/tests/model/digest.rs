@@ -61,6 +61,7 @@ fn hash_core(core: &RaftCore, now_us: u64, hasher: &mut DefaultHasher) {
         // Snapshots do not occur.
         in_pieces: _,
         receiving: _,
+        state_bytes: _,
         stage_ticket: _,
         stage: _,
         is_staged: _,
