@@ -1,6 +1,17 @@
 # What to wake somebody for (critical) and what to look at by day (warning). Each has a case in alerts_test.yml in which it
 # fires, and one next to its threshold in which it does not. The README says what to do first.
 groups:
+  # A hang is to be reported within 10 s, of which a scrape takes up to 5.
+  - name: trine-hangs
+    interval: 1s
+    rules:
+      - alert: TrineDiskHangs
+        expr: 'trine_disk_wait_seconds > 3'
+        for: 0m
+        labels: { severity: critical }
+        annotations:
+          summary: "The disk of {{ $labels.node }} does not answer: {{ $labels.work }}"
+          description: "The node acknowledges nothing while its disk hangs, so the cluster may not survive the loss of another node."
   - name: trine-node
     rules:
       - alert: TrineNodeDown
@@ -52,6 +63,13 @@ groups:
         annotations:
           summary: "{{ $labels.node }} is short of room: {{ $labels.resource }}"
           description: "The groups of this node refuse messages, cache writes and declarations. They still take everything that makes room."
+      - alert: TrineLogLinesDropped
+        expr: 'increase(trine_log_lines_dropped_total[5m]) > 0'
+        for: 0m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.node }} drops log lines"
+          description: "Nobody reads its standard error, or not fast enough. The node goes on serving."
       - alert: TrineOpenFilesHigh
         expr: 'trine_open_files / trine_open_files_max > 0.8'
         for: 5m

@@ -169,6 +169,50 @@ tests:
       - eval_time: 20m
         alertname: TrineRoomShort
         exp_alerts: []
+  - name: TrineDiskHangs fires
+    interval: 5s
+    input_series:
+      - series: 'trine_disk_wait_seconds{node="node1",work="log"}'
+        values: "0 0 0 4"
+    alert_rule_test:
+      - eval_time: 15s
+        alertname: TrineDiskHangs
+        exp_alerts:
+          - exp_labels: { node: "node1", work: "log", severity: "critical" }
+            exp_annotations:
+              summary: "The disk of node1 does not answer: log"
+              description: "The node acknowledges nothing while its disk hangs, so the cluster may not survive the loss of another node."
+  - name: TrineDiskHangs is quiet next to its threshold
+    interval: 5s
+    input_series:
+      - series: 'trine_disk_wait_seconds{node="node1",work="log"}'
+        values: "0 3 0 3"
+    alert_rule_test:
+      - eval_time: 15s
+        alertname: TrineDiskHangs
+        exp_alerts: []
+  - name: TrineLogLinesDropped fires
+    interval: 15s
+    input_series:
+      - series: 'trine_log_lines_dropped_total{node="node1"}'
+        values: "0x70 1x10"
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: TrineLogLinesDropped
+        exp_alerts:
+          - exp_labels: { node: "node1", severity: "warning" }
+            exp_annotations:
+              summary: "node1 drops log lines"
+              description: "Nobody reads its standard error, or not fast enough. The node goes on serving."
+  - name: TrineLogLinesDropped is quiet next to its threshold
+    interval: 15s
+    input_series:
+      - series: 'trine_log_lines_dropped_total{node="node1"}'
+        values: "7x80"
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: TrineLogLinesDropped
+        exp_alerts: []
   - name: TrineOpenFilesHigh fires
     interval: 15s
     input_series:

@@ -6,6 +6,7 @@ pub mod clock;
 pub mod config;
 pub mod gateway;
 pub mod inputs;
+mod log_lines;
 pub mod metrics;
 mod partitions;
 pub mod printable;

@@ -147,7 +147,9 @@ async fn every_metric_is_there_and_what_is_worked_with_is_counted() {
     // Metrics that stay at zero in a few seconds of a healthy cluster.
     let quiet = [
         "trine_clock_pauses_total",
+        "trine_disk_wait_seconds",
         "trine_exposed",
+        "trine_log_lines_dropped_total",
         "trine_file_unusable",
         "trine_peer_clock_ahead_seconds",
         "trine_refused_total",

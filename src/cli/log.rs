@@ -1,4 +1,4 @@
-//! The log of a node, on standard error.
+//! The log of a node, on standard error. Nothing waits for its reader: see [`log_lines`].
 
 use std::io::{self, Write};
 
@@ -7,30 +7,55 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
 use crate::config::{LogFormat, ServeArgs};
+use crate::log_lines;
 use crate::printable::escaped;
 
 use super::{Exit, Failure};
 
+const LEVELS: &str = "expected off, error, warn, info, debug or trace";
+/// What the targets of Trine's events begin with.
+const TARGETS: [&str; 2] = ["trine", "audit"];
+
 /// Starts the log that the flags ask for.
 pub(super) fn start(args: &ServeArgs) -> Result<(), Failure> {
     let wrong = |error| Failure::new(Exit::Usage, format!("--log {}: {error}", args.log_filter));
-    let registry = tracing_subscriber::registry().with(filter(&args.log_filter).map_err(wrong)?);
+    let Filter { targets, unknown } = filter(&args.log_filter).map_err(wrong)?;
+    let failed = |error: &dyn std::error::Error| Failure::new(Exit::Failed, format!("cannot start the log: {error}"));
+    log_lines::start(|lines| tracing::warn!(lines, "log lines were dropped, because standard error did not take them"))
+        .map_err(|error| failed(&error))?;
+    let registry = tracing_subscriber::registry().with(targets);
     let lines = tracing_subscriber::fmt::layer()
         .with_ansi(false)
         // If the log cannot be written, an error about that on the same stream would bring the node down.
         .log_internal_errors(false);
     let started = match args.log_format {
-        LogFormat::Text => registry.with(lines.with_writer(|| EventLines)).try_init(),
+        LogFormat::Text => registry.with(lines.with_writer(|| EventLines { escapes: true })).try_init(),
         // For programs, which get the text as it is.
-        LogFormat::Json => registry.with(lines.with_writer(io::stderr).json()).try_init(),
+        LogFormat::Json => registry.with(lines.with_writer(|| EventLines { escapes: false }).json()).try_init(),
     };
-    started.map_err(|error| Failure::new(Exit::Failed, format!("cannot start the log: {error}")))
+    started.map_err(|error| failed(&error))?;
+    for word in unknown {
+        tracing::warn!("--log: `{word}` is neither a level nor a part of Trine, so the level is warn: {LEVELS}");
+    }
+    Ok(())
+}
+
+/// What a filter selects.
+#[derive(Debug, Default)]
+struct Filter {
+    targets: Targets,
+    /// Words that select nothing, and were probably meant as the level.
+    unknown: Vec<String>,
+}
+
+fn level(word: &str) -> Option<LevelFilter> {
+    // The name in syslog, Python and Redis.
+    if word.eq_ignore_ascii_case("warning") { Some(LevelFilter::WARN) } else { word.parse().ok() }
 }
 
 /// Reads a filter in the syntax of `RUST_LOG`. What it says about spans selects nothing, as a node has none.
-fn filter(text: &str) -> Result<Targets, String> {
+fn filter(text: &str) -> Result<Filter, String> {
     let mut depth = 0_usize;
-    let mut chosen = None;
     let outside_brackets = |letter: char| {
         match letter {
             '[' => depth += 1,
@@ -39,39 +64,52 @@ fn filter(text: &str) -> Result<Targets, String> {
         }
         letter == ',' && depth == 0
     };
-    for directive in text.split(outside_brackets).map(str::trim).filter(|directive| !directive.is_empty()) {
-        let filter: Targets = chosen.take().unwrap_or_default();
-        chosen = Some(match directive.split_once('=') {
-            _ if directive.contains('[') => filter,
-            None => match directive.parse::<LevelFilter>() {
-                Ok(level) => filter.with_default(level),
-                Err(_) => filter.with_target(directive, LevelFilter::TRACE),
-            },
-            Some((target, level)) => {
-                let level = level.parse::<LevelFilter>();
-                let known = "expected off, error, warn, info, debug or trace";
-                filter
-                    .with_target(target, level.map_err(|_| format!("the level of `{directive}` is unknown: {known}"))?)
+    let directives = text.split(outside_brackets).map(str::trim).filter(|directive| !directive.is_empty());
+    let directives: Vec<&str> = directives.collect();
+    let Filter { mut targets, mut unknown } = Filter::default();
+    for directive in directives.iter().copied().filter(|directive| !directive.contains('[')) {
+        targets = match (directive.split_once('='), level(directive)) {
+            (Some((target, word)), _) => {
+                let wrong = || format!("the level of `{directive}` is unknown: {LEVELS}");
+                targets.with_target(target, level(word).ok_or_else(wrong)?)
             }
-        });
+            (None, Some(level)) => targets.with_default(level),
+            (None, None) => {
+                if !TARGETS.iter().any(|own| directive.starts_with(own)) {
+                    unknown.push(directive.to_owned());
+                }
+                targets.with_target(directive, LevelFilter::TRACE)
+            }
+        };
     }
-    Ok(chosen.unwrap_or_else(|| Targets::new().with_default(LevelFilter::ERROR)))
+    if targets.default_level().is_some() {
+        unknown.clear();
+    } else if !unknown.is_empty() {
+        // A node that has started with this filter so far still starts, but does not hide its errors.
+        targets = targets.with_default(LevelFilter::WARN);
+    } else if directives.is_empty() {
+        targets = targets.with_default(LevelFilter::ERROR);
+    }
+    Ok(Filter { targets, unknown })
 }
 
-/// Standard error for log events: each is one line, whatever the names in it contain.
-struct EventLines;
+/// Standard error for log events.
+struct EventLines {
+    /// Each event is one line, whatever the names in it contain.
+    escapes: bool,
+}
 
 impl Write for EventLines {
     /// The log writes a whole event at once.
     fn write(&mut self, event: &[u8]) -> io::Result<usize> {
         let text = String::from_utf8_lossy(event);
         let line = text.strip_suffix('\n').unwrap_or(&text);
-        io::stderr().write_all(format!("{}\n", escaped(line)).as_bytes())?;
+        log_lines::print(if self.escapes { escaped(line).into_owned() } else { line.to_owned() });
         Ok(event.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        io::stderr().flush()
+        Ok(())
     }
 }
 
@@ -83,7 +121,7 @@ mod tests {
 
     #[test]
     fn a_filter_has_the_syntax_of_rust_log() {
-        let logs = |text: &str, target: &str, level| filter(text).unwrap().would_enable(target, &level);
+        let logs = |text: &str, target: &str, level| filter(text).unwrap().targets.would_enable(target, &level);
         use tracing::Level;
         assert!(logs("info", "trine::server", Level::INFO) && !logs("info", "trine::server", Level::DEBUG));
         assert!(logs("trine::transport=debug, info", "trine::transport::peer", Level::DEBUG));
@@ -93,7 +131,17 @@ mod tests {
         assert!(!logs("off", "trine", Level::ERROR));
         assert!(logs("", "trine", Level::ERROR) && !logs("", "trine", Level::WARN));
         assert!(!logs("warn,trine[request{a=1,b=2}]=debug", "trine", Level::DEBUG));
-        assert_eq!(filter("WARN").unwrap().default_level(), Some(LevelFilter::WARN));
+        assert_eq!(filter("WARN").unwrap().targets.default_level(), Some(LevelFilter::WARN));
         assert!(filter("trine=loud").unwrap_err().contains("`trine=loud`"));
+    }
+
+    #[test]
+    fn a_word_that_was_meant_as_the_level_hides_no_warning() {
+        for (text, unknown) in [("warning", 0), ("WARNING", 0), ("trine=warning", 0), ("verbose", 1), ("warn,sled", 0)]
+        {
+            let Filter { targets, unknown: words } = filter(text).unwrap();
+            let logs = |level| targets.would_enable("trine::server", &level);
+            assert!(logs(tracing::Level::WARN) && !logs(tracing::Level::INFO) && words.len() == unknown, "{text}");
+        }
     }
 }

@@ -45,6 +45,7 @@ use tokio::runtime;
 use trine_protocol::error::Outcome;
 use trine_protocol::{Error, ErrorCode};
 
+use crate::log_lines;
 use crate::printable::escaped;
 use crate::server::{execute_again, program};
 
@@ -191,6 +192,7 @@ fn run(arguments: Vec<OsString>) -> ExitCode {
         print_error(&failure.line);
         failure.exit
     });
+    log_lines::flush();
     ExitCode::from(exit as u8)
 }
 
@@ -222,7 +224,10 @@ fn block_on(mut builder: runtime::Builder, subcommand: Running) -> Result<Exit, 
         .enable_all()
         .build()
         .map_err(|error| Failure::new(Exit::Failed, format!("cannot start threads or timers: {error}")))?;
-    runtime.block_on(subcommand)
+    let outcome = runtime.block_on(subcommand);
+    // A thread may wait for a disk that hangs, or for a reader that has stopped.
+    runtime.shutdown_timeout(std::time::Duration::from_secs(1));
+    outcome
 }
 
 /// Makes everything that this process creates from now on readable for its user alone: data, and logs that name it.
@@ -232,7 +237,7 @@ fn keep_from_others() {
 
 /// Prints one line on standard error. If that fails, there is nowhere left to report it.
 fn print_error(line: &str) {
-    drop(writeln!(std::io::stderr(), "trine: {}", escaped(&line.replace('\n', " "))));
+    log_lines::print(format!("trine: {}", escaped(&line.replace('\n', " "))));
 }
 
 /// A name that others chose, as a part of an answer: exact for the program that reads it, and escaped on a terminal.

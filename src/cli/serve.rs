@@ -5,7 +5,7 @@
 //! `--until-stdin-closes`, the end of standard input also ends the node at once: the parent is gone, so nobody waits for
 //! a drain.
 
-use std::io::{ErrorKind, Read, Write};
+use std::io::{ErrorKind, Read};
 use std::net::TcpListener;
 use std::path::PathBuf;
 
@@ -14,11 +14,11 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
 use crate::config::{Secret, ServeArgs, ServeConfig};
-use crate::server;
+use crate::{log_lines, server};
 
 use super::former::{self, InUse};
 use super::signals::StopSignals;
-use super::{Exit, Failure, keep_from_others, log};
+use super::{Exit, Failure, keep_from_others, log, print_error};
 
 /// Runs the node.
 pub(super) async fn run(mut args: ServeArgs) -> Result<Exit, Failure> {
@@ -77,7 +77,7 @@ async fn stop_at_signal(mut signals: StopSignals, stop: CancellationToken, data_
     stop.cancel();
     signals.recv().await;
     tracing::warn!("stopping at once: a second signal came");
-    std::process::exit(Exit::Failed as i32);
+    log_lines::exit(Exit::Failed as i32);
 }
 
 fn end_with_input() {
@@ -91,6 +91,6 @@ fn end_with_input() {
             _ => break,
         }
     }
-    drop(writeln!(std::io::stderr(), "trine: the parent is gone"));
-    std::process::exit(Exit::Failed as i32);
+    print_error("the parent is gone");
+    log_lines::exit(Exit::Failed as i32);
 }

@@ -122,6 +122,8 @@ pub struct NodeMetrics {
     pub dropped_full: Counter,
     /// Pauses of the machine, as the clocks show them.
     pub clock_pauses: Counter,
+    /// Lines of the log that standard error did not take.
+    pub log_lines_dropped: Counter,
     /// Seconds since the start.
     pub uptime_seconds: Gauge,
     /// Whether the node is ready.
@@ -166,6 +168,7 @@ impl NodeMetrics {
             dropped_away: counter("trine_peer_dropped_total", &["away"]),
             dropped_full: counter("trine_peer_dropped_total", &["full"]),
             clock_pauses: counter("trine_clock_pauses_total", &[]),
+            log_lines_dropped: counter("trine_log_lines_dropped_total", &[]),
             uptime_seconds: gauge("trine_uptime_seconds", &[]),
             ready: gauge("trine_ready", &[]),
             certificate_left_seconds,

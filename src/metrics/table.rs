@@ -84,6 +84,8 @@ table! {
     "trine_disk_free_bytes" Gauge "bytes" [] "Free bytes, for this process, on the file system of the data directory.";
     "trine_disk_size_bytes" Gauge "bytes" [] "Size of the file system of the data directory.";
     "trine_room_short" Gauge "boolean" ["resource"] "1 if the node has too little room to accept what grows, by resource: disk, memory.";
+    "trine_disk_wait_seconds" Gauge "seconds" ["work"] "How long the oldest unfinished disk work has waited, by work: log, state, files (the small ones in the data directory).";
+    "trine_log_lines_dropped_total" Counter "lines" [] "Log lines that were dropped because standard error did not take them.";
     // Between nodes.
     "trine_peer_frames_total" Counter "frames" ["direction"] "Frames between nodes, sent or received.";
     "trine_peer_bytes_total" Counter "bytes" ["direction"] "Bytes of the frames between nodes, sent or received.";

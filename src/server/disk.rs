@@ -1,4 +1,4 @@
-//! Connects the replicas to the two storage threads: times the syncs and reports completion to the inboxes.
+//! Connects the replicas to the two storage threads: times and watches their work, and reports completion to the inboxes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use trine_core::ids::GroupId;
-use trine_core::node::effect::{Checkpoint, Fetch, Input, Piecework, Write};
+use trine_core::node::effect::{Checkpoint, Fetch, Input, Piecework, PieceworkDone, Write};
 use trine_core::raft::Snapshot;
 use trine_core::record::Change;
 use trine_storage::writer::{LogHandle, LogWriter, StateHandle, StateWriter};
 use trine_storage::{
-    BodyBytes, Claim, DataDirectory, LogStore, Part, Records, Recovered, SegmentLog, StateDisk, StateReading,
-    StateStore, StorageError, StorageStats,
+    BodyBytes, Claim, DataDirectory, FetchedRecords, LogStore, Part, RecordReader, Records, Recovered, SegmentLog,
+    StateDisk, StateReading, StateStore, StorageError, StorageStats,
 };
 
 use crate::clock;
@@ -23,6 +23,7 @@ use crate::metrics;
 
 use super::backup::{Backups, ChangeTracker, TrackedStore};
 use super::budget::Budget;
+use super::hangs::{self, Work, watch, watch_bulk};
 use super::inbox::Inbox;
 use super::replica_task::Disk;
 
@@ -94,7 +95,14 @@ impl Writers {
             match input {
                 Input::Checkpointed { index } => inbox.checkpointed(index),
                 Input::StateRead { snapshot } => inbox.state_read(snapshot),
-                Input::PieceworkDone(done) => inbox.piecework_done(done),
+                Input::PieceworkDone(done) => {
+                    if matches!(done, PieceworkDone::NoRoom { .. }) {
+                        tracing::warn!(
+                            "the state of {group} does not fit on this node's disk, and its snapshot is discarded: make room, consume or purge messages, or replace this node"
+                        );
+                    }
+                    inbox.piecework_done(done);
+                }
                 Input::Fetched { ticket, records } => inbox.fetched(ticket, records),
                 other => panic!("the state thread does not report {other:?}"),
             }
@@ -105,8 +113,14 @@ impl Writers {
         let reader = state.reader();
         let backups = Arc::new(Backups::new(reader.clone(), Arc::clone(&tracker)));
         let state = TrackedStore { store: Measured(state), tracker };
-        let state =
-            StateWriter::spawn(state, Some(Box::new(reader)), state_done, fatal, Arc::clone(stats), clock::mono_us)?;
+        let state = StateWriter::spawn(
+            state,
+            Some(Box::new(Measured(reader))),
+            state_done,
+            fatal,
+            Arc::clone(stats),
+            clock::mono_us,
+        )?;
         let log = LogWriter::spawn(Measured(log), state.handle(), log_done, fatal, Arc::clone(stats), clock::mono_us)?;
         Ok(Self { log, state, backups })
     }
@@ -148,13 +162,13 @@ impl Disk for NodeDisk {
     }
 }
 
-/// A store that reports its work to the metrics.
+/// A store that reports its work to the metrics, and to [`hangs`] while it is under way.
 #[derive(Debug)]
 struct Measured<S>(S);
 
-fn timed<T>(histogram: &::metrics::Histogram, work: impl FnOnce() -> T) -> T {
+fn timed<T>(work: Work, histogram: &::metrics::Histogram, step: impl FnOnce() -> T) -> T {
     let before_us = clock::mono_us();
-    let result = work();
+    let result = watch(work, step);
     histogram.record(Duration::from_micros(clock::mono_us().saturating_sub(before_us)));
     result
 }
@@ -162,16 +176,16 @@ fn timed<T>(histogram: &::metrics::Histogram, work: impl FnOnce() -> T) -> T {
 impl<L: LogStore> LogStore for Measured<L> {
     fn append(&mut self, write: &Write) -> Result<(), StorageError> {
         metrics::storage().log_writes.increment(1);
-        timed(&metrics::storage().log_append_seconds, || self.0.append(write))
+        timed(Work::Log, &metrics::storage().log_append_seconds, || self.0.append(write))
     }
 
     fn sync(&mut self) -> Result<(), StorageError> {
         metrics::storage().log_rounds.increment(1);
-        timed(&metrics::storage().log_fsync_seconds, || self.0.sync())
+        timed(Work::Log, &metrics::storage().log_fsync_seconds, || self.0.sync())
     }
 
     fn idle(&mut self, now_us: u64) -> Result<(), StorageError> {
-        self.0.idle(now_us)
+        watch(Work::Log, || self.0.idle(now_us))
     }
 
     fn bytes_on_disk(&self) -> u64 {
@@ -182,20 +196,20 @@ impl<L: LogStore> LogStore for Measured<L> {
 impl<S: StateStore> StateStore for Measured<S> {
     fn checkpoint(&mut self, checkpoint: &Checkpoint) -> Result<(), StorageError> {
         metrics::storage().checkpoints.increment(1);
-        self.0.checkpoint(checkpoint)
+        watch(Work::State, || self.0.checkpoint(checkpoint))
     }
 
     fn install(&mut self, group: GroupId, snapshot: &Snapshot) -> Result<(), StorageError> {
         metrics::storage().snapshots_installed.increment(1);
-        self.0.install(group, snapshot)
+        watch_bulk(|| self.0.install(group, snapshot))
     }
 
     fn snapshot(&self, group: GroupId, bytes_max: u64) -> Result<Option<Snapshot>, StorageError> {
-        self.0.snapshot(group, bytes_max)
+        watch_bulk(|| self.0.snapshot(group, bytes_max))
     }
 
     fn read_on(&self, reading: &mut StateReading) -> Result<Poll<Option<Snapshot>>, StorageError> {
-        let read = self.0.read_on(reading)?;
+        let read = watch(Work::State, || self.0.read_on(reading))?;
         if read == Poll::Ready(None) {
             tracing::error!(
                 "{} has more than the {} MiB that a snapshot may have: a node that was away for long gets none until there are fewer messages",
@@ -213,23 +227,23 @@ impl<S: StateStore> StateStore for Measured<S> {
         after: Option<&[u8]>,
         bytes_max: usize,
     ) -> Result<Records, StorageError> {
-        self.0.part(group, part, after, bytes_max)
+        watch(Work::State, || self.0.part(group, part, after, bytes_max))
     }
 
     fn stage(&mut self, group: GroupId, first: bool, changes: &[Change]) -> Result<(), StorageError> {
-        self.0.stage(group, first, changes)
+        watch(Work::State, || self.0.stage(group, first, changes))
     }
 
     fn sync(&mut self) -> Result<(), StorageError> {
-        timed(&metrics::storage().state_fsync_seconds, || self.0.sync())
+        timed(Work::State, &metrics::storage().state_fsync_seconds, || self.0.sync())
     }
 
     fn read(&self, group: GroupId, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
-        self.0.read(group, key)
+        watch(Work::State, || self.0.read(group, key))
     }
 
     fn reclaim(&mut self) -> Result<bool, StorageError> {
-        self.0.reclaim()
+        watch_bulk(|| self.0.reclaim())
     }
 
     fn bytes_on_disk(&self) -> u64 {
@@ -241,8 +255,15 @@ impl<S: StateStore> StateStore for Measured<S> {
     }
 }
 
+impl<R: RecordReader> RecordReader for Measured<R> {
+    fn read_all(&self, group: GroupId, keys: Vec<Vec<u8>>) -> Result<FetchedRecords, StorageError> {
+        watch(Work::State, || self.0.read_all(group, keys))
+    }
+}
+
 /// Updates the gauges from the numbers that the storage threads keep.
 pub(super) fn update_metrics(stats: &StorageStats) {
+    hangs::update_metrics();
     let gauges = metrics::storage();
     gauges.log_bytes.set(stats.log_disk_bytes.load(Relaxed) as f64);
     gauges.state_bytes.set(stats.state_disk_bytes.load(Relaxed) as f64);

@@ -18,6 +18,7 @@ mod backup;
 mod budget;
 mod disk;
 mod error;
+mod hangs;
 mod inbox;
 mod latencies;
 mod lines;

@@ -34,15 +34,14 @@ use crate::metrics::{self, Refused};
 use crate::transport::NodeIdentity;
 
 use super::backup::{BackupSource, Backups};
-use super::disk;
 use super::inbox::Queued;
 use super::lines::SharedLines;
 use super::others::Others;
 use super::replicas::GroupHandle;
 use super::reply_table::{RETRY_AFTER_MS, ReplyHandle, ReplyTable};
-use super::roster_task;
 use super::security::Protection;
 use super::standing::Standing;
+use super::{disk, hangs};
 
 use multi::Batch;
 
@@ -134,6 +133,7 @@ impl NodeGateway {
         let passed_us = clock::mono_us().saturating_sub(self.shared.started_us);
         metrics::node().uptime_seconds.set(Duration::from_micros(passed_us).as_secs_f64());
         metrics::node().ready.set(if self.readiness().is_ok() { 1.0 } else { 0.0 });
+        metrics::node().log_lines_dropped.absolute(crate::log_lines::dropped());
         disk::update_metrics(&self.shared.storage);
         if let Some(backups) = &self.shared.backups {
             backups.sweep();
@@ -141,7 +141,16 @@ impl NodeGateway {
     }
 
     fn groups(&self) -> Vec<GroupStatus> {
-        self.shared.groups.iter().map(|group| group.health.borrow().status.clone()).collect()
+        let hangs = hangs::complaint();
+        let status = |group: &GroupHandle| {
+            let status = group.health.borrow().status.clone();
+            // It comes before a replica's own reason, which may be out of date: the replica may wait for that disk too.
+            match hangs.clone() {
+                Some(why_not_ready) => GroupStatus { ready: false, why_not_ready, ..status },
+                None => status,
+            }
+        };
+        self.shared.groups.iter().map(status).collect()
     }
 }
 
@@ -361,8 +370,9 @@ impl Gateway for NodeGateway {
         if !outside.is_empty() {
             return Err(outside);
         }
-        let complaints: Vec<String> =
+        let mut complaints: Vec<String> =
             self.groups().into_iter().filter(|group| !group.ready).map(|group| group.why_not_ready).collect();
+        complaints.dedup();
         match complaints.is_empty() {
             true => Ok(()),
             false => Err(complaints.join("; ")),

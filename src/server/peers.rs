@@ -26,6 +26,7 @@ use crate::metrics;
 use crate::transport::PeerHandler;
 use crate::transport::peer::{Age, OLD_COPY};
 
+use super::hangs::{Watched, Work};
 use super::inbox::Inbox;
 use super::room::Rooms;
 use super::standing::Standing;
@@ -120,8 +121,8 @@ impl NodePeers {
 }
 
 impl Shared {
-    fn directory(&self) -> MutexGuard<'_, DataDirectory> {
-        self.directory.lock().unwrap_or_else(PoisonError::into_inner)
+    fn directory(&self) -> Watched<MutexGuard<'_, DataDirectory>> {
+        Watched::new(Work::Files, self.directory.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     fn heard(&self) -> MutexGuard<'_, Heard> {

@@ -23,6 +23,7 @@ pub(crate) fn program() -> io::Result<PathBuf> {
 /// Replaces this program with a new run of itself, in the same process and with the same arguments, and with these environment variables
 /// beside those that it has. Returns only if that fails.
 pub fn execute_again(variables: &[(&str, &str)]) -> io::Error {
+    crate::log_lines::flush();
     let mut arguments = env::args_os();
     let name = arguments.next().unwrap_or_default();
     match program() {

@@ -50,7 +50,7 @@ use super::room::{self, Rooms};
 use super::roster_task::RosterTask;
 use super::security::Protection;
 use super::standing::Standing;
-use super::{process, start, systemd};
+use super::{hangs, process, start, systemd};
 
 /// Longest shutdown. Whoever stops a node waits longer before it kills it: `trine up`, `docker-compose.yml`, `trine.service`.
 pub(crate) const STOP_MAX: Duration = Duration::from_secs(14);
@@ -108,7 +108,7 @@ pub async fn run(config: ServeConfig, shutdown: CancellationToken) -> Result<(),
 /// Ends the process after an error that makes every further answer unsafe.
 fn die(reason: &str) {
     tracing::error!("fatal error, this node stops: {reason}");
-    std::process::exit(1);
+    crate::log_lines::exit(1);
 }
 
 /// Restarts the node in the same process. `heard` is the introduction of the peer that is the reason, or empty.
@@ -237,6 +237,7 @@ impl Node {
         };
         let close = || node.stages.close_peers.clone();
         node.peer_tasks.spawn(warning);
+        node.peer_tasks.spawn(hangs::report(config.data_dir.clone(), close()));
         node.peer_tasks.spawn(tls.clone().watch(close()));
         node.peer_tasks.spawn(update_metrics(node.gateway.clone(), config.data_dir.clone(), close()));
 

@@ -17,6 +17,7 @@
 //! | `fresh` | callers read a value that is due for a refresh while one of them makes the next one |
 //! | `full` | a node without room refuses what grows, and takes what makes room |
 //! | `gone` | what clients that died or hung up had waited for is for the next living one, within a second |
+//! | `hangs` | a node says that its disk does not answer; a log that nobody reads stops nothing |
 //! | `hits` | read hits send nothing, end with the bus lease, and are never stale |
 //! | `locks` | waiters are served in order across nodes and leaders; cycles are refused; so are expired holders, by queue and cache |
 //! | `membership` | nodes are added, removed and replaced under load; one command lets a node without its disk in again; unsafe changes are refused |
@@ -47,6 +48,7 @@ mod founding;
 mod fresh;
 mod full;
 mod gone;
+mod hangs;
 mod hits;
 mod load;
 mod locks;

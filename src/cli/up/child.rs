@@ -7,6 +7,7 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, ChildStdin, Command};
 use tokio::sync::mpsc;
+use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use super::RESTART_MS;
@@ -41,7 +42,7 @@ impl Supervised {
     pub(super) async fn run(self) -> bool {
         let name = &self.node.name;
         loop {
-            let (mut child, input) = match self.start() {
+            let (mut child, input, logging) = match self.start() {
                 Ok(started) => started,
                 Err(error) => {
                     self.terminal.print(&format!("trine: {name} does not start: {error}"));
@@ -52,9 +53,14 @@ impl Supervised {
             let pid = child.id().unwrap_or_default();
             let status = tokio::select! {
                 status = child.wait() => status,
-                () = self.stop.cancelled() => return self.shut_down(child).await,
+                () = self.stop.cancelled() => {
+                    let ended = self.shut_down(child).await;
+                    last_lines(logging).await;
+                    return ended;
+                }
             };
             drop(input);
+            last_lines(logging).await;
             if status.as_ref().is_ok_and(ExitStatus::success) {
                 // It exited by itself and without an error, so it was removed from the cluster.
                 self.terminal.print(&format!("trine: {name} (pid {pid}) has left the cluster"));
@@ -85,8 +91,8 @@ impl Supervised {
         drop(self.ended.try_send(ended));
     }
 
-    fn start(&self) -> std::io::Result<(Child, Option<ChildStdin>)> {
-        let log = LogFile::open(&self.node.log())?;
+    fn start(&self) -> std::io::Result<(Child, Option<ChildStdin>, Option<JoinHandle<()>>)> {
+        let log = LogFile::open(&self.node.log())?.in_thread(&self.node.name, &self.terminal)?;
         let mut command = Command::new(program()?);
         // Other users can read arguments, but not the environment. What this process was started with must not count.
         command.env_remove("TRINE_MAIN_MEMORY").env_remove("TRINE_MAIN_MEMORY_FILE");
@@ -110,11 +116,10 @@ impl Supervised {
             .kill_on_drop(true)
             .spawn()?;
         let input = child.stdin.take();
-        if let Some(stream) = child.stderr.take() {
-            let name = self.node.name.clone();
-            tokio::spawn(pump(name, stream, log, self.terminal.clone(), self.stop.clone()));
-        }
-        Ok((child, input))
+        let logging = child.stderr.take().map(|stream| {
+            tokio::spawn(pump(self.node.name.clone(), stream, log, self.terminal.clone(), self.stop.clone()))
+        });
+        Ok((child, input, logging))
     }
 
     /// Tells the node to drain and exit, and kills it if it does not.
@@ -134,6 +139,13 @@ impl Supervised {
             drop(child.kill().await);
         }
         ended
+    }
+}
+
+/// Waits until the log has the last lines of a node that has ended: they say why it did.
+async fn last_lines(logging: Option<JoinHandle<()>>) {
+    if let Some(logging) = logging {
+        drop(logging.await);
     }
 }
 

@@ -5,12 +5,11 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
 
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader};
 use tokio_util::sync::CancellationToken;
 
-use crate::cli::{Exit, Failure};
+use crate::log_lines::{self, LogLines};
 use crate::printable::escaped;
 
 /// Largest size of a log file. A full one is renamed to `log.1` and replaces the previous one, so the log of a node
@@ -18,38 +17,18 @@ use crate::printable::escaped;
 const FILE_BYTES_MAX: u64 = 8 * 1024 * 1024;
 /// Longest line. A longer one is split, to limit the memory that one node can take.
 const LINE_BYTES_MAX: u64 = 16 * 1024;
-/// Most lines that wait for the terminal. Further lines are dropped, because a paused terminal (Ctrl-S) must not block
-/// a node.
-const TERMINAL_LINES_MAX: usize = 1_024;
 
 /// What logs that a node cannot reach another one.
 const PEERS: &str = "trine::transport::peer::";
 
 /// Prints to the terminal from any task, without blocking.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Terminal {
-    lines: SyncSender<String>,
     /// Whether all nodes have been ready once. Before that, it is normal that a node cannot reach another one.
     started: Arc<AtomicBool>,
 }
 
 impl Terminal {
-    /// Starts the thread that writes to standard error.
-    pub(super) fn start() -> Result<Self, Failure> {
-        let (sender, receiver) = sync_channel::<String>(TERMINAL_LINES_MAX);
-        let write = move || {
-            for line in receiver {
-                // If that fails, there is nowhere left to report it.
-                drop(writeln!(std::io::stderr(), "{line}"));
-            }
-        };
-        std::thread::Builder::new()
-            .name("terminal".into())
-            .spawn(write)
-            .map_err(|error| Failure::new(Exit::Failed, format!("cannot start a thread: {error}")))?;
-        Ok(Self { lines: sender, started: Arc::default() })
-    }
-
     /// From now on, prints that a node cannot reach another one.
     pub(super) fn started(&self) {
         self.started.store(true, Ordering::Relaxed);
@@ -66,9 +45,7 @@ impl Terminal {
 
     /// Prints a line. If too many lines are waiting, it is dropped here, but still written to the log.
     pub(super) fn print(&self, line: &str) {
-        match self.lines.try_send(escaped(line).into_owned()) {
-            Ok(()) | Err(TrySendError::Full(_) | TrySendError::Disconnected(_)) => {}
-        }
+        log_lines::print(escaped(line).into_owned());
     }
 }
 
@@ -108,6 +85,22 @@ impl LogFile {
         self.bytes += bytes;
         Ok(())
     }
+
+    /// Gives the file a thread of its own, so that a disk that hangs stops neither the terminal nor a shutdown.
+    pub(super) fn in_thread(mut self, name: &str, terminal: &Terminal) -> std::io::Result<LogLines> {
+        let (cannot, lacks) =
+            (format!("trine: cannot write the log of {name}"), format!("trine: the log of {name} lacks"));
+        let (first, second) = (terminal.clone(), terminal.clone());
+        let mut reported = false;
+        let write = move |line: &str| {
+            self.write(line).inspect_err(|error| {
+                if !std::mem::replace(&mut reported, true) {
+                    first.print(&format!("{cannot}: {error}"));
+                }
+            })
+        };
+        LogLines::start(write, move |lines| second.print(&format!("{lacks} {lines} lines that its disk did not take")))
+    }
 }
 
 /// Copies the standard error of a node to its log and the terminal until it ends. Once `stopping` is cancelled,
@@ -115,33 +108,27 @@ impl LogFile {
 pub(super) async fn pump(
     name: String,
     stream: impl AsyncRead + Unpin,
-    mut file: LogFile,
+    file: LogLines,
     terminal: Terminal,
     stopping: CancellationToken,
 ) {
     let mut stream = BufReader::new(stream);
-    let mut reported = false;
     let mut line = Vec::new();
     loop {
         line.clear();
         match (&mut stream).take(LINE_BYTES_MAX).read_until(b'\n', &mut line).await {
             Ok(read) if read > 0 => {}
-            _ => return,
+            _ => break,
         }
         // The node escapes its log, but not what it prints when it panics.
         let text = escaped(&String::from_utf8_lossy(line.strip_suffix(b"\n").unwrap_or(&line))).into_owned();
         if terminal.shows(&text, &stopping) && !text.is_empty() {
             terminal.print(&format!("{name} | {text}"));
         }
-        // If the log cannot be written (a full disk), report that once and keep reading, because otherwise the node
-        // would block.
-        if let Err(error) = file.write(&text) {
-            if !reported {
-                terminal.print(&format!("trine: cannot write the log of {name}: {error}"));
-            }
-            reported = true;
-        }
+        file.push(text);
     }
+    // This fails only if the runtime shuts down.
+    let _ = tokio::task::spawn_blocking(move || file.flush()).await;
 }
 
 /// The level of a log line `TIME LEVEL ...`. Other lines have none, such as a panic or the error of a node that cannot
@@ -175,7 +162,7 @@ mod tests {
 
     #[test]
     fn a_start_shows_no_warning_about_nodes_that_start_too() {
-        let terminal = Terminal::start().unwrap();
+        let terminal = Terminal::default();
         let stopping = CancellationToken::new();
         let peers = "2026-01-02T03:04:05.678901Z  WARN trine::transport::peer::outgoing: no connection to peer";
         let disk = "2026-01-02T03:04:05.678901Z  WARN trine::server: the disk is slow";
@@ -213,12 +200,14 @@ mod tests {
         pump(
             "n".into(),
             &stream[..],
-            LogFile::open(&path).unwrap(),
-            Terminal::start().unwrap(),
+            LogFile::open(&path).unwrap().in_thread("n", &Terminal::default()).unwrap(),
+            Terminal::default(),
             CancellationToken::new(),
         )
         .await;
-        let lengths: Vec<usize> = fs::read_to_string(path).unwrap().lines().map(str::len).collect();
+        let whole = || fs::read_to_string(&path).ok().filter(|text| text.len() == stream.len() + 4);
+        let written = trine_testkit::wait::until_blocking("the lines", std::time::Duration::from_secs(30), whole);
+        let lengths: Vec<usize> = written.lines().map(str::len).collect();
         assert_eq!(lengths, [LINE_BYTES_MAX as usize, LINE_BYTES_MAX as usize, LINE_BYTES_MAX as usize, 5]);
     }
 }

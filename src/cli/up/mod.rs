@@ -20,13 +20,13 @@
 //! # Invariants
 //! * No node outlives the parent, however the parent ends: the kernel then closes the pipe, and the node reads the end
 //!   of its standard input and exits.
-//! * A slow terminal does not hold up a node: lines that do not fit are dropped there, but not from the log file (see
-//!   `log`).
+//! * Neither a slow terminal nor a slow log file holds up a node, a shutdown, or the other of the two: lines that do not
+//!   fit are dropped there (see `log`).
 //!
 //! # Caveats
 //! * Another program can take a port after the check and before the node uses it. The node then reports that, and `up`
 //!   ends.
-//! * While the parent is stopped (SIGSTOP), it reads no logs, so a node blocks once it has filled the pipe.
+//! * While the parent is stopped (SIGSTOP), it reads no logs, so a node drops lines once it has filled the pipe.
 //! * All nodes share one machine and one disk: the cluster survives the loss of a process, but not of the machine.
 
 mod child;
@@ -47,6 +47,7 @@ use tokio_util::sync::CancellationToken;
 use trine_protocol::tls::Tls;
 
 use crate::config::{MEMORY_MB_MIN, Member, Secret, parse_host, parse_origin};
+use crate::log_lines;
 
 use super::cert;
 use super::former::{self, InUse};
@@ -173,6 +174,10 @@ pub(super) fn restored(path: &Path, cluster_id: u64, nodes: u8, groups: u32) -> 
 /// Runs the cluster until it is told to stop.
 pub(super) async fn run(mut args: UpArgs) -> Result<Exit, Failure> {
     keep_from_others();
+    log_lines::start(|lines| {
+        print_error(&format!("{lines} lines were dropped, because the terminal did not take them"))
+    })
+    .map_err(|error| Failure::new(Exit::Failed, format!("cannot start a thread: {error}")))?;
     if let Some(file) = &args.main_memory_file {
         let url = Secret::in_file("--main-memory-file", file).map_err(|line| Failure::new(Exit::Failed, line))?;
         args.main_memory = Some(url);
@@ -189,7 +194,7 @@ pub(super) async fn run(mut args: UpArgs) -> Result<Exit, Failure> {
     if args.secure {
         plan.tls = Some(make_certificates(&plan)?);
     }
-    let cluster = Cluster::start(&plan, !args.no_restart)?;
+    let cluster = Cluster::start(&plan, !args.no_restart);
     let outcome = cluster.watch(&plan, &mut signals).await;
     // Only now that the nodes are gone may another `trine up` use the directory.
     drop(directory);
@@ -233,11 +238,11 @@ struct Cluster {
 }
 
 impl Cluster {
-    fn start(plan: &Plan, restart: bool) -> Result<Self, Failure> {
+    fn start(plan: &Plan, restart: bool) -> Self {
         let stop = CancellationToken::new();
         let kill = CancellationToken::new();
         let (events, ended) = mpsc::channel(plan.nodes.len() * 2);
-        let terminal = log::Terminal::start()?;
+        let terminal = log::Terminal::default();
         let mut nodes = JoinSet::new();
         for node in &plan.nodes {
             let supervised = Supervised {
@@ -250,15 +255,12 @@ impl Cluster {
             };
             nodes.spawn(supervised.run());
         }
-        Ok(Self { nodes, ended, stop, kill, terminal, data_dir: plan.data_dir.clone() })
+        Self { nodes, ended, stop, kill, terminal, data_dir: plan.data_dir.clone() }
     }
 
     async fn watch(mut self, plan: &Plan, signals: &mut StopSignals) -> Result<Exit, Failure> {
         let started = tokio::select! {
-            () = ready::wait(plan, &self.terminal) => {
-                self.terminal.started();
-                print(plan.announcement().as_bytes())
-            }
+            announced = announce(plan, &self.terminal) => announced,
             failure = failed_to_start(&mut self.ended) => Err(failure),
             () = signals.recv() => return Ok(self.shut_down(signals).await),
         };
@@ -299,6 +301,15 @@ impl Cluster {
         }
         if clean { Exit::Done } else { Exit::Failed }
     }
+}
+
+/// Prints the addresses once every node is ready. Signals are heard meanwhile, also if nobody reads standard output.
+async fn announce(plan: &Plan, terminal: &log::Terminal) -> Result<(), Failure> {
+    ready::wait(plan, terminal).await;
+    terminal.started();
+    let announcement = plan.announcement();
+    // This fails only if the runtime shuts down.
+    tokio::task::spawn_blocking(move || print(announcement.as_bytes())).await.unwrap_or(Ok(()))
 }
 
 async fn all_ended(nodes: &mut JoinSet<bool>) {

@@ -1,0 +1,193 @@
+//! Notices disk work that does not end. Histograms count only work that has ended, so they show nothing of a disk that hangs.
+//!
+//! ```text
+//!   threads that use the disk ── begin, end ──▶ the work under way ──▶ readiness, the log, `trine_disk_wait_seconds`
+//! ```
+//!
+//! A node without other work writes to its disk once a second all the same, because whoever restarts another node relies on this one.
+//!
+//! # Caveats
+//! - A process has one list. If several nodes run in one process, as in some tests, each takes the others' work for its own.
+//! - A write that waits for room does not hang: the node is [short of room](super::room), and stays ready.
+
+use std::fs::File;
+use std::ops::{Deref, DerefMut};
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use rustix::fs::{Timespec, Timestamps, UTIME_NOW, UTIME_OMIT, futimens};
+use tokio_util::sync::CancellationToken;
+
+use crate::{clock, metrics};
+
+/// Work that has taken so long hangs. A busy disk may need a second or two for one sync.
+const HANGS_AFTER_US: u64 = 5_000_000;
+/// How much longer work may take that copies a whole state.
+const BULK_US: u64 = 60_000_000;
+/// Time between two looks at the work, and between two writes of an idle node.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+
+/// What a node uses its disk for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Work {
+    Log,
+    State,
+    /// The small files: identity, lives, list of nodes.
+    Files,
+}
+
+impl Work {
+    const ALL: [Self; 3] = [Self::Log, Self::State, Self::Files];
+
+    /// The label of the metric, and what people read.
+    const fn names(self) -> (&'static str, &'static str) {
+        match self {
+            Self::Log => ("log", "the log"),
+            Self::State => ("state", "the state store"),
+            Self::Files => ("files", "the data directory"),
+        }
+    }
+}
+
+/// The work that has begun and not ended, each with the time from which it counts.
+#[derive(Debug)]
+struct UnderWay {
+    work: Vec<(Work, u64)>,
+    /// Whether the log has used the disk since the last look.
+    log_has_worked: bool,
+}
+
+static UNDER_WAY: Mutex<UnderWay> = Mutex::new(UnderWay { work: Vec::new(), log_has_worked: false });
+
+fn under_way() -> MutexGuard<'static, UnderWay> {
+    // No change can panic halfway.
+    UNDER_WAY.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl UnderWay {
+    fn waited_us(&self, work: Work, now_us: u64) -> u64 {
+        let of_it = self.work.iter().filter(|(other, _)| *other == work);
+        of_it.map(|(_, since_us)| now_us.saturating_sub(*since_us)).max().unwrap_or(0)
+    }
+
+    fn complaint(&self, now_us: u64) -> Option<String> {
+        let mut waits = Work::ALL.into_iter().map(|work| (work.names().1, self.waited_us(work, now_us)));
+        let (what, waited_us) = waits.find(|(_, waited_us)| *waited_us >= HANGS_AFTER_US)?;
+        let seconds = waited_us / 1_000_000;
+        Some(format!(
+            "the disk does not answer: {what} has waited for {seconds} s. Repair the disk or replace this node before you stop another one"
+        ))
+    }
+}
+
+/// Work that is under way as long as this lives, with what it works on.
+#[derive(Debug)]
+pub(super) struct Watched<T> {
+    entry: (Work, u64),
+    value: T,
+}
+
+impl<T> Watched<T> {
+    pub(super) fn new(work: Work, value: T) -> Self {
+        Self::counting_from(clock::mono_us(), work, value)
+    }
+
+    fn counting_from(since_us: u64, work: Work, value: T) -> Self {
+        let mut under_way = under_way();
+        under_way.work.push((work, since_us));
+        under_way.log_has_worked |= work == Work::Log;
+        Self { entry: (work, since_us), value }
+    }
+}
+
+impl<T> Drop for Watched<T> {
+    fn drop(&mut self) {
+        let mut under_way = under_way();
+        if let Some(place) = under_way.work.iter().position(|entry| *entry == self.entry) {
+            under_way.work.swap_remove(place);
+        }
+    }
+}
+
+impl<T> Deref for Watched<T> {
+    type Target = T;
+
+    fn deref(&self) -> &T {
+        &self.value
+    }
+}
+
+impl<T> DerefMut for Watched<T> {
+    fn deref_mut(&mut self) -> &mut T {
+        &mut self.value
+    }
+}
+
+/// Does a step that uses the disk.
+pub(super) fn watch<T>(work: Work, step: impl FnOnce() -> T) -> T {
+    let _watched = Watched::new(work, ());
+    step()
+}
+
+/// Does a step that may copy a whole state, which takes long on a sound disk too.
+pub(super) fn watch_bulk<T>(step: impl FnOnce() -> T) -> T {
+    let _watched = Watched::counting_from(clock::mono_us() + BULK_US, Work::State, ());
+    step()
+}
+
+/// Why the node is not ready, if its disk hangs.
+pub(super) fn complaint() -> Option<String> {
+    under_way().complaint(clock::mono_us())
+}
+
+pub(super) fn update_metrics() {
+    for work in Work::ALL {
+        let waited = Duration::from_micros(under_way().waited_us(work, clock::mono_us()));
+        metrics::gauge("trine_disk_wait_seconds", &[work.names().0]).set(waited);
+    }
+}
+
+/// Logs when the disk begins to hang and when it answers again, and gives an idle disk some work, until `close`.
+pub(super) async fn report(data_dir: PathBuf, close: CancellationToken) {
+    let mut hung = false;
+    let mut probing: Option<tokio::task::JoinHandle<()>> = None;
+    while close.run_until_cancelled(tokio::time::sleep(LOOK_EVERY)).await.is_some() {
+        let complaint = complaint();
+        match &complaint {
+            Some(complaint) if !hung => tracing::error!("{complaint}"),
+            None if hung => tracing::warn!("the disk answers again"),
+            _ => {}
+        }
+        hung = complaint.is_some();
+        let is_idle = !std::mem::take(&mut under_way().log_has_worked);
+        if is_idle && probing.as_ref().is_none_or(tokio::task::JoinHandle::is_finished) {
+            let data_dir = data_dir.clone();
+            // Only the time matters here. An error of the disk stops the node at its next real write.
+            probing = Some(tokio::task::spawn_blocking(move || drop(watch(Work::Files, || probe(&data_dir)))));
+        }
+    }
+}
+
+/// A write that needs no file and no room: the time of the directory's last access.
+fn probe(data_dir: &Path) -> std::io::Result<()> {
+    let directory = File::open(data_dir)?;
+    let time = |tv_nsec| Timespec { tv_sec: 0, tv_nsec };
+    futimens(&directory, &Timestamps { last_access: time(UTIME_NOW), last_modification: time(UTIME_OMIT) })?;
+    directory.sync_all()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_oldest_work_of_a_kind_counts_and_bulk_work_counts_late() {
+        let work = vec![(Work::Files, 3_000_000), (Work::Files, 1_000_000), (Work::State, BULK_US)];
+        let under_way = UnderWay { work, log_has_worked: false };
+        assert_eq!(Work::ALL.map(|work| under_way.waited_us(work, 4_000_000)), [0, 0, 3_000_000]);
+        assert_eq!(under_way.complaint(5_999_999), None);
+        assert!(under_way.complaint(6_000_000).unwrap().contains("the data directory has waited for 5 s"));
+        assert!(under_way.complaint(BULK_US + HANGS_AFTER_US).unwrap().contains("the state store has waited for 5 s"));
+    }
+}
