@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use rand::{Rng, SeedableRng};
 use rand_xoshiro::Xoshiro256PlusPlus;
+use trine_protocol::ErrorCode;
 
 use crate::checks::Findings;
 use crate::clock;
@@ -48,6 +49,8 @@ pub(crate) struct Worker<C> {
     pub(crate) due: Option<Instant>,
     /// End of the warm-up: operations that were due earlier are not recorded.
     pub(crate) measure_from: Instant,
+    /// Whether a node has said that it belongs to another cluster than the connection does.
+    is_of_old_cluster: bool,
     random: Xoshiro256PlusPlus,
 }
 
@@ -64,6 +67,7 @@ impl<C> Worker<C> {
             gauge: Arc::default(),
             due: None,
             measure_from: clock::now(),
+            is_of_old_cluster: false,
             random,
         }
     }
@@ -92,12 +96,23 @@ impl<C> Worker<C> {
     /// Counts an operation that began at `started` and has just ended.
     pub(crate) fn record(&mut self, name: &'static str, started: Instant, result: Result<(), &Failure>) {
         let took = started.elapsed();
+        self.is_of_old_cluster |= result.is_err_and(|failure| failure.name == ErrorCode::WrongCluster.name());
         match result {
             Ok(()) => self.gauge.succeeded(took),
             Err(failure) => self.gauge.failed(failure.unknown),
         }
         if started >= self.measure_from {
             self.measurements.record(name, took, result);
+        }
+    }
+
+    /// Connects anew if the cluster was recovered or restored, as an application does when it is restarted.
+    pub(crate) async fn follow_cluster(&mut self, workload: &impl Workload<Connection = C>) {
+        if self.is_of_old_cluster
+            && let Ok(connection) = workload.connect(usize::try_from(self.number).unwrap_or(0)).await
+        {
+            self.connection = connection;
+            self.is_of_old_cluster = false;
         }
     }
 

@@ -261,7 +261,15 @@ impl Wait {
                 Err(error) if error.code == ErrorCode::VersionMismatch && attempts < ATTEMPTS_MAX => {
                     at_version = error.hint.parse().map_err(|_| Failure::from(error))?;
                 }
-                Err(error) => return Err(error.into()),
+                Err(error) => {
+                    let answers = status::ask(client, &self.client).await.ok();
+                    let way_out = answers.and_then(|(_, answers)| status::majority::advice(&answers));
+                    let Failure { exit, line } = error.into();
+                    return Err(Failure {
+                        exit,
+                        line: way_out.map_or(line.clone(), |way_out| format!("{line}; {way_out}")),
+                    });
+                }
             }
         }
     }

@@ -44,6 +44,11 @@ impl InUse {
         Self { directory: directory.to_owned(), lock: "cluster" }
     }
 
+    /// A directory in which `trine recover` works.
+    pub(super) fn recovery(directory: &Path) -> Self {
+        Self { directory: directory.to_owned(), lock: trine_storage::Recovery::BACKUP }
+    }
+
     pub(super) fn is_used(&self) -> bool {
         is_locked(&self.directory.join(self.lock))
     }

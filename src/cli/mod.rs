@@ -25,6 +25,7 @@ mod lock;
 mod log;
 mod nodes;
 mod queue;
+mod recover;
 mod restore;
 mod serve;
 mod signals;
@@ -96,6 +97,8 @@ enum Command {
     Backup(backup::BackupArgs),
     /// Creates the data directories of a new cluster from a backup.
     Restore(restore::RestoreArgs),
+    /// Makes a new cluster from the data of a stopped node, when a majority of the disks is lost.
+    Recover(recover::RecoverArgs),
     /// Shows the state of every node and group.
     Status(status::StatusArgs),
     /// Checks that the given nodes are ready, for health checks. Other nodes do not count.
@@ -149,6 +152,12 @@ impl From<Error> for Failure {
     }
 }
 
+impl From<trine_storage::StorageError> for Failure {
+    fn from(error: trine_storage::StorageError) -> Self {
+        Self::new(Exit::Failed, error.to_string())
+    }
+}
+
 /// Runs the command that the arguments of this process name.
 pub fn main() -> ExitCode {
     run(std::env::args_os().collect())
@@ -182,6 +191,7 @@ fn run(arguments: Vec<OsString>) -> ExitCode {
         Command::Access(command) => in_one_thread(Box::pin(command.run())),
         Command::Backup(args) => in_one_thread(Box::pin(backup::run(args))),
         Command::Restore(args) => in_one_thread(Box::pin(restore::run(args))),
+        Command::Recover(args) => in_one_thread(Box::pin(recover::run(args))),
         Command::Status(args) => in_one_thread(Box::pin(status::run(args))),
         Command::Health(args) => in_one_thread(Box::pin(health::run(args))),
         Command::Cert(command) => in_one_thread(Box::pin(command.run())),

@@ -17,7 +17,6 @@
 //!   way once, and scripts rely on it.
 //! * As at a first start, nodes that were restored with different members or replicas do not form a cluster.
 
-use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
@@ -27,11 +26,12 @@ use serde_json::json;
 use crate::clock;
 use crate::config::{Member, REPLICAS_DEFAULT, roster_of};
 use trine_core::ids::{GroupId, NodeId};
+use trine_core::node::Roster;
 use trine_core::node::start::Founding;
-use trine_storage::backup::{self, Missing, RestoreId, Verified, cleanse};
+use trine_storage::backup::{self, Missing, RestoreId, cleanse};
 use trine_storage::{Claim, Restoring, StorageError};
 
-use super::backup::{object, text, verify_with_dates};
+use super::backup::{Checked, check, object, stale, text};
 use super::up::{self, NODES_MAX};
 use super::{Exit, Failure, keep_from_others, print, print_error};
 
@@ -69,31 +69,26 @@ pub(super) struct RestoreArgs {
 /// Restores the backup, or only checks it.
 pub(super) async fn run(args: RestoreArgs) -> Result<Exit, Failure> {
     keep_from_others();
-    let (backup, dates) = verify_with_dates(&args.file)?;
+    let checked = check(&args.file)?;
+    let backup = &checked.backup;
     if args.check {
-        return args.answer(text(&args.file, &backup), &object("whole", &args.file, &backup));
+        return args.answer(text(&args.file, backup), &object("whole", &args.file, backup));
     }
-    let Some(generation) = backup.summary.generation.checked_add(1) else {
-        return Err(Failure::new(
-            Exit::Refused,
-            "the cluster was restored 65535 times, and there are no higher tokens left for a new one",
-        ));
-    };
     let id = match args.restore_id {
         // Nobody else has to know the id.
         None if args.members.len() <= 1 => Some(new_restore_id().map_err(|error| Failure::new(Exit::Failed, error))?),
         given => given,
     };
-    let cluster_id =
-        id.map_or_else(|| backup::cluster_id(&backup.digest), |restore| restore.cluster_id(&backup.digest));
-    let restore = Restore { file: &args.file, backup: &backup, dates, id, cluster_id, replicas: args.replicas };
+    let restore = Restore::new(&args.file, &checked, id)?;
+    let Restore { cluster_id, generation, .. } = restore;
     let begin = match args.node {
         Some(node) => {
             let names: Vec<NodeId> = args.members.iter().map(|member| member.name).collect();
             if !names.contains(&node) {
                 return Err(Failure::new(Exit::Usage, format!("--node {node} is not one of the members")));
             }
-            restore.node(node, &args.members, &args.data_dir)?;
+            let roster = roster_of(&args.members, args.replicas);
+            restore.node(node, &roster, |claim, founding| Restoring::begin(&args.data_dir, claim, founding))?;
             let others = id.filter(|_| args.members.len() > 1);
             let others = others.map_or(String::new(), |id| format!("restore the other nodes with --restore-id {id}\n"));
             format!(
@@ -103,9 +98,10 @@ pub(super) async fn run(args: RestoreArgs) -> Result<Exit, Failure> {
         None => {
             up::may_restore(&args.data_dir)?;
             let members = up::members(&args.data_dir, args.nodes, backup.header.groups);
+            let all: Vec<Member> = members.iter().map(|(member, _)| member.clone()).collect();
+            let roster = roster_of(&all, args.replicas);
             for (member, directory) in &members {
-                let all: Vec<Member> = members.iter().map(|(member, _)| member.clone()).collect();
-                restore.node(member.name, &all, directory)?;
+                restore.node(member.name, &roster, |claim, founding| Restoring::begin(directory, claim, founding))?;
             }
             up::restored(&args.data_dir, cluster_id, args.nodes, backup.header.groups)?;
             let dir = args.data_dir.display();
@@ -118,6 +114,9 @@ pub(super) async fn run(args: RestoreArgs) -> Result<Exit, Failure> {
         print_error(&format!(
             "the backup lacks the last cache writes of {node}: the newest value of up to {keys} keys"
         ));
+    }
+    if let Some(stale) = stale(&backup.summary) {
+        print_error(&stale);
     }
     if id.is_none() {
         print_error(
@@ -150,54 +149,60 @@ fn parse_restore_id(text: &str) -> Result<RestoreId, String> {
     if text == "new" { new_restore_id() } else { text.parse() }
 }
 
-fn new_restore_id() -> Result<RestoreId, String> {
+pub(super) fn new_restore_id() -> Result<RestoreId, String> {
     let random = getrandom::u32().map_err(|error| format!("no random numbers: {error}"))?;
     Ok(RestoreId::new(clock::wall_ms(), random))
 }
 
 /// A restore from a verified file.
-struct Restore<'a> {
+pub(super) struct Restore<'a> {
     file: &'a Path,
-    backup: &'a Verified,
-    /// By how many milliseconds the date was ahead of the span time of each group.
-    dates: BTreeMap<u32, i64>,
+    checked: &'a Checked,
     id: Option<RestoreId>,
-    cluster_id: u64,
-    replicas: u32,
+    /// The id of the new cluster.
+    pub(super) cluster_id: u64,
+    /// The generation of the new cluster.
+    pub(super) generation: u16,
 }
 
-impl Restore<'_> {
-    /// Creates the data directory of one node.
-    fn node(&self, node: NodeId, members: &[Member], directory: &Path) -> Result<(), Failure> {
-        let failed = |error: StorageError| Failure::new(Exit::Failed, error.to_string());
-        let changed = || Failure::new(Exit::Failed, format!("{} changed while it was read", self.file.display()));
-        let groups = self.backup.header.groups;
-        let roster = roster_of(members, self.replicas);
+impl<'a> Restore<'a> {
+    pub(super) fn new(file: &'a Path, checked: &'a Checked, id: Option<RestoreId>) -> Result<Self, Failure> {
+        let Some(generation) = checked.backup.summary.generation.checked_add(1) else {
+            let line = "the cluster was restored 65535 times, and there are no higher tokens left for a new one";
+            return Err(Failure::new(Exit::Refused, line));
+        };
+        let digest = &checked.backup.digest;
+        let cluster_id = id.map_or_else(|| backup::cluster_id(digest), |restore| restore.cluster_id(digest));
+        Ok(Self { file, checked, id, cluster_id, generation })
+    }
+
+    /// Fills the data directory of one node, which `begin` opens.
+    pub(super) fn node(
+        &self,
+        node: NodeId,
+        roster: &Roster,
+        begin: impl FnOnce(&Claim, &Founding) -> Result<Restoring, StorageError>,
+    ) -> Result<(), Failure> {
+        let Checked { backup, surveys } = self.checked;
+        let groups = backup.header.groups;
         let votes = |group: u32| roster.placement(GroupId(group), false).iter().any(|replica| replica.node == node);
         let claim = Claim { node, cluster: Some(self.cluster_id), groups, joins: false };
-        let founding = Founding::restored(roster.clone(), clock::wall_ms());
-        let mut restoring = Restoring::begin(directory, &claim, &founding).map_err(failed)?;
+        let mut restoring = begin(&claim, &Founding::restored(roster.clone(), clock::wall_ms()))?;
         let file = File::open(self.file).map_err(|error| Failure::new(Exit::Failed, error.to_string()))?;
-        let stands = |group: u32| {
-            let end = self.backup.groups.get(group as usize)?;
-            let times = end.new_times(self.dates.get(&group).copied().unwrap_or(0));
-            Some((end.meta(self.id, times), times))
-        };
         let again = backup::verify(std::io::BufReader::new(file), |group, changes| {
-            let Some((meta, times)) = stands(group).filter(|_| votes(group)) else { return Ok(()) };
-            let kept = changes.into_iter().filter_map(|change| cleanse::cleanse(change, times).transpose());
-            let kept = kept.collect::<Result<Vec<_>, String>>()?;
-            restoring.put(GroupId(group), &meta, kept).map_err(|error| error.to_string())
+            let found = backup.groups.get(group as usize).zip(surveys.get(group as usize));
+            let Some((end, survey)) = found.filter(|_| votes(group)) else { return Ok(()) };
+            let kept = changes.into_iter().filter_map(|change| survey.cleanse(change).transpose());
+            let kept = kept.collect::<Result<Vec<_>, _>>().map_err(|bad| bad.to_string())?;
+            restoring.put(GroupId(group), &end.meta(self.id), kept).map_err(|error| error.to_string())
         });
         let again = again.map_err(|damage| Failure::new(Exit::Failed, format!("{}: {damage}", self.file.display())))?;
-        if again.digest != self.backup.digest {
-            return Err(changed());
+        if again.digest != backup.digest {
+            return Err(Failure::new(Exit::Failed, format!("{} changed while it was read", self.file.display())));
         }
-        for group in (0..groups).filter(|group| votes(*group)) {
-            let (meta, _) = stands(group).ok_or_else(changed)?;
-            let raised = vec![cleanse::raise(self.backup.summary.generation)];
-            restoring.put(GroupId(group), &meta, raised).map_err(failed)?;
+        for end in backup.groups.iter().filter(|end| votes(end.group)) {
+            restoring.put(GroupId(end.group), &end.meta(self.id), vec![cleanse::raise(backup.summary.generation)])?;
         }
-        restoring.finish().map_err(failed)
+        Ok(restoring.finish()?)
     }
 }

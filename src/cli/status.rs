@@ -16,6 +16,7 @@ use crate::printable::escaped;
 use super::client::ClientArgs;
 use super::{Exit, Failure, nodes, print};
 
+pub(super) mod majority;
 mod security;
 
 /// Days before the end of a node's certificate from which on the table mentions it.
@@ -121,10 +122,14 @@ fn text(first: &NodeStatus, answers: &Answers, over_tls: bool) -> String {
     let mut out =
         format!("cluster {:016x}: {} nodes, {} groups\n\n", first.cluster_id, first.nodes.len(), first.groups.len());
     let mut nodes = vec![["node", "part", "clients", "http", "version", "up", "state"].map(String::from).to_vec()];
+    let way_out = majority::advice(answers);
     for node in &first.nodes {
         let (version, up, state) = match &answers[&node.node] {
             Ok(status) => {
-                let state = why_not_ready(status).unwrap_or_else(|| "ready".into());
+                let state = match way_out.is_some() && majority::waits_for_admission(status) {
+                    true => "has no data of the cluster".into(),
+                    false => why_not_ready(status).unwrap_or_else(|| "ready".into()),
+                };
                 (status.version.clone(), duration(status.uptime_ms), state)
             }
             Err(error) => ("-".into(), "-".into(), format!("no answer: {error}")),
@@ -157,6 +162,9 @@ fn text(first: &NodeStatus, answers: &Answers, over_tls: bool) -> String {
         groups.push(row);
     }
     table(&mut out, &groups);
+    if let Some(way_out) = way_out {
+        writeln!(out, "\n{}", escaped(&way_out)).expect("writing to a string does not fail");
+    }
     if let Some(full) = full(answers) {
         let full = escaped(full);
         writeln!(out, "\nrequests that need more room are refused: {full}").expect("writing to a string does not fail");
@@ -266,7 +274,7 @@ fn object(first: &NodeStatus, answers: &Answers, ends: &Ends) -> Value {
         object
     });
     let level = answers.values().flatten().map(|status| status.level.max(1)).max();
-    json!({ "cluster_id": format!("{:016x}", first.cluster_id), "nodes": nodes.collect::<Vec<_>>(), "level": level })
+    json!({ "cluster_id": format!("{:016x}", first.cluster_id), "nodes": nodes.collect::<Vec<_>>(), "level": level, "way_out": majority::advice(answers) })
 }
 
 fn group(group: &trine_protocol::cluster::GroupStatus) -> Value {

@@ -88,7 +88,7 @@ impl Writers {
         let BodyBytes { disk, live } = state.body_bytes();
         stats.body_disk_bytes.store(disk, Relaxed);
         stats.body_live_bytes.store(live, Relaxed);
-        let fatal = move |error: StorageError| fatal(&error.to_string());
+        let fatal = move |error: StorageError| fatal(&error.with_way_out());
         let state_inboxes = inboxes.to_vec();
         let state_done = move |group: GroupId, input| {
             let inbox = &state_inboxes[group.0 as usize];

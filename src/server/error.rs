@@ -13,7 +13,7 @@ pub enum ServeError {
     #[error("{0}")]
     Listen(#[from] CannotListen),
     /// The data directory belongs to another node or cluster, is damaged, or cannot be written.
-    #[error("{0}")]
+    #[error("{}", .0.with_way_out())]
     Storage(#[from] StorageError),
     /// The flags contradict the data directory.
     #[error("{0}")]
@@ -22,7 +22,7 @@ pub enum ServeError {
     #[error("{0}")]
     Level(String),
     /// A group's state on disk cannot be read.
-    #[error("{group}: {source}")]
+    #[error("the state of {group}: {source}{}", way_out(source))]
     State {
         /// The group.
         group: GroupId,
@@ -41,4 +41,9 @@ pub enum ServeError {
     /// The operating system gives no randomness.
     #[error("no random numbers: {0}")]
     Random(getrandom::Error),
+}
+
+/// What to do about a bad record. An error without a key is about the feature level, and says itself what to install.
+fn way_out(bad: &BadRecord) -> String {
+    if bad.key.is_empty() { String::new() } else { format!(". {}", trine_storage::DAMAGED) }
 }

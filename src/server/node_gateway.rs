@@ -23,7 +23,7 @@ use trine_core::cache::Versioned;
 use trine_core::ids::{GroupId, Index};
 use trine_core::node::claim::{Claim, Won};
 use trine_protocol::cache::{DeletePrefix, Filling, Got, LineState, Source};
-use trine_protocol::cluster::{Backup, BackupRead, GroupStatus, NodeStatus, RefusalsListed};
+use trine_protocol::cluster::{BackupRead, BackupStale, GroupStatus, NodeStatus, RefusalsListed};
 use trine_protocol::placement::Ring;
 use trine_protocol::{Error, ErrorCode, Request, Response};
 use trine_storage::StorageStats;
@@ -246,12 +246,22 @@ impl Shared {
         self.backups.as_ref().ok_or_else(|| Error::new(ErrorCode::NotReady, "this node makes no backups"))
     }
 
-    /// Begins a backup once the group's replica has confirmed that it leads.
+    /// Begins a backup once the group's replica on this node has applied the index that the answer names.
     async fn begin_backup(&self, group: GroupId, submitted: Submitted, deadline: Duration) -> Result<Response, Error> {
-        match self.answer(submitted, deadline).await? {
-            Response::Backup(begun) => self.backups()?.begin(group, begun.index).await.map(Response::Backup),
-            other => Ok(other),
+        let index = match self.answer(submitted, deadline).await? {
+            Response::Backup(begun) => begun.index,
+            Response::BackupStale(begun) => {
+                return self.backups()?.begin(group, begun.index).await.map(Response::BackupStale);
+            }
+            other => return Ok(other),
+        };
+        let mut health = self.groups[group.0 as usize].health.clone();
+        let applied = async { health.wait_for(|health| health.status.applied_index >= index).await.is_ok() };
+        if tokio::time::timeout(deadline, applied).await != Ok(true) {
+            let what = format!("this node has not applied entry {index} of {group} yet: ask another node");
+            return Err(Error::new(ErrorCode::NotReady, what));
         }
+        self.backups()?.begin(group, index).await.map(Response::Backup)
     }
 
     async fn read_backup(self: Arc<Self>, read: BackupRead) -> Result<Response, Error> {
@@ -266,10 +276,10 @@ struct BackedUpNode(Arc<Shared>);
 impl BackupSource for BackedUpNode {
     async fn request_checkpoint(&self, group: GroupId) -> Result<Index, Error> {
         let options = CallOptions::default();
-        let request = Request::Backup(Backup { group: group.0 });
+        let request = Request::BackupStale(BackupStale { group: group.0 });
         let submitted = self.0.submit(request, options);
         match self.0.answer(submitted, options.deadline).await? {
-            Response::Backup(begun) => Ok(begun.index),
+            Response::BackupStale(begun) => Ok(begun.index),
             other => Err(Error::new(ErrorCode::Internal, format!("the answer is {other:?}"))),
         }
     }
@@ -288,6 +298,9 @@ impl Gateway for NodeGateway {
         let call = match request {
             Request::Status(_) => Call::One(Submitted::Answered(Ok(Response::Status(self.status())))),
             Request::Backup(backup) => Call::Backup(GroupId(backup.group), self.shared.submit(backup.into(), options)),
+            Request::BackupStale(backup) => {
+                Call::Backup(GroupId(backup.group), self.shared.submit(backup.into(), options))
+            }
             Request::BackupRead(read) => Call::BackupRead(read),
             Request::Survey(_) => Call::Survey(Box::new(self.status())),
             // A node with an access file answers at its gate.

@@ -29,7 +29,7 @@ fn backup(sandbox: &Sandbox, file: &Path, nodes: &[usize]) -> Ended {
 }
 
 /// The line of JSON in what a command printed.
-fn object(printed: &str) -> Value {
+pub(crate) fn object(printed: &str) -> Value {
     let line = printed.lines().find(|line| line.starts_with('{')).unwrap_or_else(|| panic!("no JSON: {printed}"));
     serde_json::from_str(line).expect("JSON")
 }
@@ -66,7 +66,7 @@ fn serve_restored(sandbox: &Sandbox, node: usize) -> Process {
 }
 
 /// The name of one queue in each group.
-fn queues(client: &Client, prefix: &str) -> Vec<String> {
+pub(crate) fn queues(client: &Client, prefix: &str) -> Vec<String> {
     let ring = client.ring();
     (0..GROUPS).map(|group| name_where(prefix, |name| ring.group_of_queue(name) == group)).collect()
 }
@@ -248,7 +248,7 @@ async fn a_backup_without_a_node_says_what_may_be_missing() {
 }
 
 /// Every file below a folder, with its content.
-fn listing(folder: &Path) -> Vec<(PathBuf, Vec<u8>)> {
+pub(crate) fn listing(folder: &Path) -> Vec<(PathBuf, Vec<u8>)> {
     let mut files = Vec::new();
     let mut folders = vec![folder.to_owned()];
     while let Some(folder) = folders.pop() {

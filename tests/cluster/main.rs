@@ -10,6 +10,7 @@
 //! | `backlog` | a backlog larger than the memory limit lies on disk, survives a kill, and its space is reclaimed |
 //! | `backup` | a backup under load has everything acknowledged before it, and can be restored; damage is found |
 //! | `behind` | a node that was away while a group grew comes back under load, and nobody's memory grows with the group |
+//! | `disasters` | lost disks and flipped bits have a way out; a backup needs no leader, no running node, and one port |
 //! | `dropped` | acquires, releases, enqueues, subscriptions and near reads may be dropped at any await |
 //! | `explain` | each node tells the state of a key and why; only a person gives up what a dead node owns |
 //! | `failover` | a leader that dies or freezes under load costs less than three seconds and nothing acknowledged |
@@ -41,6 +42,7 @@ mod access;
 mod backlog;
 mod backup;
 mod behind;
+mod disasters;
 mod dropped;
 mod explain;
 mod failover;

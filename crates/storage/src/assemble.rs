@@ -89,7 +89,7 @@ pub fn open_without_records(path: &Path, claim: &Claim, options: StorageOptions)
     let identity = *directory.identity();
     let (mut log, logs) = SegmentLog::open(&directory.log_path(), &identity, options.log)?;
     let state = StateDisk::open_at(&directory.state_path(), !identity.ready, identity.groups, &options.state)?;
-    let recovered = assemble_groups(identity.groups, &mut log, logs, &state)?;
+    let recovered = assemble_groups(identity.groups, &mut log, logs, &state).map_err(|error| state.blamed(error))?;
     directory.mark_ready()?;
     Ok(Opened { directory, log, state, recovered })
 }

@@ -15,6 +15,38 @@ pub(super) fn failed(what: &str, path: &Path) -> impl FnOnce(io::Error) -> Stora
     move |source| StorageError::Io { what, source }
 }
 
+/// The folder that a new file system has in its root. It is not Trine's, and makes no directory a used one.
+pub(super) const LOST_AND_FOUND: &str = "lost+found";
+
+/// The names in a directory, without `lost+found`. A directory that does not exist has none.
+///
+/// # Errors
+/// If the directory cannot be read.
+pub fn names_in(path: &Path) -> Result<Vec<String>, StorageError> {
+    let entries = match std::fs::read_dir(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        entries => entries.map_err(failed("list", path))?,
+    };
+    let names = entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
+    let mut names = names.collect::<io::Result<Vec<_>>>().map_err(failed("list", path))?;
+    names.retain(|name| name != LOST_AND_FOUND);
+    Ok(names)
+}
+
+/// Whether a directory holds no more than new file systems do. Its `log` and `state` may be disks of their own.
+///
+/// # Errors
+/// If the directory cannot be read.
+pub fn is_empty(path: &Path) -> Result<bool, StorageError> {
+    for name in names_in(path)? {
+        let folder = path.join(&name);
+        if !["log", "state"].contains(&name.as_str()) || !folder.is_dir() || !names_in(&folder)?.is_empty() {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
 /// Creates the directory and its missing parents, and makes each new directory entry durable.
 pub(super) fn create_directory(path: &Path) -> Result<(), StorageError> {
     if path.is_dir() {

@@ -8,6 +8,7 @@
 //! <data>/lives       the lives of this node and the newest of each peer, see [`lives`](super::lives)
 //! <data>/nodes       the newest known list of nodes
 //! <data>/restoring   exists while a backup is being restored; no node uses such a directory
+//! <data>/recovering  the same during `trine recover`
 //! <data>/log/        the segments
 //! <data>/state/      sled
 //! <data>/old-copy-1/ what was here when the node noticed that its disk was an old copy
@@ -40,11 +41,12 @@ use trine_core::node::start::{Disk, Founding, Known, Start};
 use trine_core::node::{Recovered, Roster};
 
 use super::StorageError;
-use super::files::{create_directory, failed, read_if_exists, replace, sync_ancestors, sync_directory};
+use super::files::{create_directory, failed, names_in, read_if_exists, replace, sync_ancestors, sync_directory};
 use super::lives::Lives;
 use super::lock::lock_file;
 use super::outdated;
 use super::privacy::{Privacy, close_to_others};
+use super::recovery::Recovery;
 
 /// The format of a new data directory. Every version of the program reads it.
 pub const FORMAT_VERSION: u32 = 1;
@@ -54,18 +56,6 @@ const FORMAT_WITH_LEVEL: u32 = 2;
 
 /// The file that exists in a directory while a backup is being restored into it.
 pub(super) const RESTORING: &str = "restoring";
-
-/// Whether a directory is empty or does not exist.
-///
-/// # Errors
-/// If the disk fails.
-pub(super) fn is_empty(path: &Path) -> Result<bool, StorageError> {
-    match std::fs::read_dir(path) {
-        Ok(mut entries) => Ok(entries.next().is_none()),
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(true),
-        Err(error) => Err(failed("list", path)(error)),
-    }
-}
 
 /// What a process expects of a data directory.
 #[derive(Clone, Copy, Debug)]
@@ -125,6 +115,7 @@ impl DataDirectory {
     /// another node, cluster, format or number of groups, or if it holds data but no identity; otherwise any disk
     /// error.
     pub fn open(path: &Path, claim: &Claim) -> Result<Self, StorageError> {
+        Recovery::check_none(path)?;
         if path.join(RESTORING).exists() {
             return Err(refused(path, "a restore into it has not ended; empty it, and restore again"));
         }
@@ -340,16 +331,16 @@ struct KeptFounding {
     founding: Founding,
 }
 
-fn read_json<T: DeserializeOwned>(path: &Path, what: &str) -> Result<Option<T>, StorageError> {
+pub(super) fn read_json<T: DeserializeOwned>(path: &Path, what: &str) -> Result<Option<T>, StorageError> {
     let bad = |error| StorageError::Corrupt { what: format!("{}: invalid {what}: {error}", path.display()) };
     read_if_exists(path)?.map(|bytes| serde_json::from_slice(&bytes).map_err(bad)).transpose()
 }
 
-fn write_json<T: Serialize>(path: &Path, value: &T) -> Result<(), StorageError> {
+pub(super) fn write_json<T: Serialize>(path: &Path, value: &T) -> Result<(), StorageError> {
     replace(path, &serde_json::to_vec_pretty(value).expect("names and numbers have a JSON form"))
 }
 
-fn refused(path: &Path, what: &str) -> StorageError {
+pub(super) fn refused(path: &Path, what: &str) -> StorageError {
     StorageError::Refused { what: format!("data directory {}: {what}", path.display()) }
 }
 
@@ -357,26 +348,11 @@ fn mismatch(path: &Path, what: &str, found: &str, wanted: &str) -> StorageError 
     refused(path, &format!("it belongs to {what} {found}, but this node was started for {what} {wanted}"))
 }
 
-/// Whether a folder holds more than the root of a new file system does: `log` and `state` may be disks of their own.
-fn holds_data(folder: &Path) -> Result<bool, StorageError> {
-    let entries = match std::fs::read_dir(folder) {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(false),
-        entries => entries.map_err(failed("list", folder))?,
-    };
-    for entry in entries {
-        let name = entry.map_err(failed("list", folder))?.file_name();
-        if name.to_string_lossy() != "lost+found" {
-            return Ok(true);
-        }
-    }
-    Ok(false)
-}
-
-/// Reads the identity and checks it against the claim. Returns None if the directory has neither an identity nor data.
-fn read_identity(path: &Path, claim: &Claim) -> Result<Option<Identity>, StorageError> {
+/// Reads the identity. Returns None if the directory has neither an identity nor data.
+pub(super) fn stored_identity(path: &Path) -> Result<Option<Identity>, StorageError> {
     let Some(bytes) = read_if_exists(&path.join("identity"))? else {
         for name in ["log", "state"] {
-            if holds_data(&path.join(name))? {
+            if !names_in(&path.join(name))?.is_empty() {
                 return Err(refused(path, &format!("it holds a {name} directory with data, but no identity file")));
             }
         }
@@ -394,7 +370,12 @@ fn read_identity(path: &Path, claim: &Claim) -> Result<Option<Identity>, Storage
         let reads = format!("this program reads formats {FORMAT_VERSION} to {FORMAT_WITH_LEVEL}");
         return Err(refused(path, &format!("it has format {format}, {reads}: install a newer version")));
     }
-    let identity: Identity = serde_json::from_slice(&bytes).map_err(bad)?;
+    serde_json::from_slice(&bytes).map(Some).map_err(bad)
+}
+
+/// The same, and checks it against the claim.
+fn read_identity(path: &Path, claim: &Claim) -> Result<Option<Identity>, StorageError> {
+    let Some(identity) = stored_identity(path)? else { return Ok(None) };
     if identity.node != claim.node {
         return Err(mismatch(path, "node", identity.node.as_str(), claim.node.as_str()));
     }
@@ -431,7 +412,7 @@ fn claim_new(path: &Path, claim: &Claim) -> Result<Identity, StorageError> {
 }
 
 /// Locks the directory for this process, and stores the process id for the error message of a second process.
-fn lock(path: &Path) -> Result<File, StorageError> {
+pub(super) fn lock(path: &Path) -> Result<File, StorageError> {
     let file = path.join("lock");
     let options = File::options().read(true).write(true).create(true).truncate(false).clone();
     let mut lock = options.open(&file).map_err(failed("open", &file))?;

@@ -48,6 +48,7 @@ mod outdated;
 mod pieces;
 mod privacy;
 mod reading;
+mod recovery;
 pub mod redis;
 mod restore;
 #[cfg(any(test, feature = "simulated"))]
@@ -70,6 +71,7 @@ use bytes::Bytes;
 
 pub use assemble::{Opened, StorageOptions, assemble, open, open_without_records, read_records};
 pub use bodies::{Bodies, BodyBytes, BodyReader};
+pub use files::{is_empty, names_in};
 pub use fold::{Inconsistency, LogRecovered};
 pub use identity::{Claim, DataDirectory, Identity};
 pub use lives::{Lives, Outdated};
@@ -78,6 +80,7 @@ pub use log::{LogOptions, SegmentLog};
 pub use pieces::Pieces;
 pub use privacy::{Privacy, close_to_others};
 pub use reading::StateReading;
+pub use recovery::{Plan as RecoveryPlan, Recovery};
 pub use restore::Restoring;
 pub use sled_store::SledStore;
 pub use state_disk::{StateDisk, StateOptions};
@@ -122,6 +125,11 @@ pub enum StorageError {
     },
 }
 
+/// What an operator does about a damaged data directory.
+pub const DAMAGED: &str = "The data of this node is damaged: move its data directory away, start the node with an empty one, and run \
+                           `trine cluster replace NODE`. If no majority has its data, run `trine recover` on a node that has; if no \
+                           node has, run `trine restore`";
+
 impl StorageError {
     /// Whether the disk has no room.
     pub fn is_full(&self) -> bool {
@@ -131,6 +139,19 @@ impl StorageError {
             }
             Self::NoRoom { .. } => true,
             Self::Corrupt { .. } | Self::Refused { .. } => false,
+        }
+    }
+
+    /// The line with which a node ends: the error and, if the disk has failed or its data is damaged, the way out.
+    pub fn with_way_out(&self) -> String {
+        let is_of_data = |error: &std::io::Error| {
+            matches!(error.kind(), std::io::ErrorKind::InvalidData | std::io::ErrorKind::UnexpectedEof)
+                || rustix::io::Errno::from_io_error(error) == Some(rustix::io::Errno::IO)
+        };
+        match self {
+            Self::Corrupt { .. } => format!("{self}. {DAMAGED}"),
+            Self::Io { source, .. } if is_of_data(source) => format!("{self}. {DAMAGED}"),
+            Self::Io { .. } | Self::Refused { .. } | Self::NoRoom { .. } => self.to_string(),
         }
     }
 

@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use super::StorageError;
-use super::files::{create_directory, failed, read_if_exists, replace, sync_directory};
+use super::files::{LOST_AND_FOUND, create_directory, failed, read_if_exists, replace, sync_directory};
 
 /// The file that exists while files are moved. On a mount point, the folder of what comes back.
 pub(super) const MOVING: &str = "moving";
@@ -125,7 +125,7 @@ pub(super) fn end(path: &Path) -> Result<(), StorageError> {
 
 /// Moves what a node keeps to the folder of the copy. Everything else stays, because a node may not be able to move it: the root of a file
 /// system has a `lost+found`, for example.
-fn move_aside(path: &Path, copy: &str) -> Result<(), StorageError> {
+pub(super) fn move_aside(path: &Path, copy: &str) -> Result<(), StorageError> {
     let folder = path.join(copy);
     for name in CONTENT {
         let source = path.join(name);
@@ -184,6 +184,14 @@ fn move_content(from: &Path, to: &Path) -> Result<(), StorageError> {
     sync_directory(from)
 }
 
+/// Removes what a node keeps in its data directory, and no copy that was set aside.
+pub(super) fn remove_content(path: &Path) -> Result<(), StorageError> {
+    for path in CONTENT.iter().rev().map(|name| path.join(name)).filter(|path| path.exists()) {
+        if path.is_dir() { clear(&path)? } else { std::fs::remove_file(&path).map_err(failed("remove", &path))? }
+    }
+    sync_directory(path)
+}
+
 /// Removes what a node keeps in a folder, and neither the folder, which may be a mount point, nor an old copy in it.
 pub(super) fn clear(folder: &Path) -> Result<(), StorageError> {
     for path in content(folder)? {
@@ -198,7 +206,7 @@ fn content(folder: &Path) -> Result<Vec<PathBuf>, StorageError> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(folder).map_err(failed("list", folder))? {
         let path = entry.map_err(failed("list", folder))?.path();
-        let is_kept = |name: &str| name != "lost+found" && !name.starts_with(FOLDER);
+        let is_kept = |name: &str| name != LOST_AND_FOUND && !name.starts_with(FOLDER);
         if path.file_name().is_some_and(|name| is_kept(&name.to_string_lossy())) {
             found.push(path);
         }

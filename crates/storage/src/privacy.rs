@@ -46,7 +46,7 @@ fn holds_only(directory: &Path, user: u32, ours: impl Fn(&str) -> bool) -> bool 
         let Ok(entry) = entry else { return false };
         let name = entry.file_name().to_string_lossy().into_owned();
         let known = name.starts_with('.') || ours(&name);
-        name == "lost+found" || known && entry.metadata().is_ok_and(|metadata| metadata.uid() == user)
+        name == super::files::LOST_AND_FOUND || known && entry.metadata().is_ok_and(|metadata| metadata.uid() == user)
     })
 }
 

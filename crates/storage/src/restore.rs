@@ -20,8 +20,8 @@ use trine_core::raft::SnapshotMeta;
 use trine_core::record::Change;
 
 use super::assemble::{assemble_groups, read_records};
-use super::files::{create_directory, failed, replace, sync_directory};
-use super::identity::{Claim, DataDirectory, RESTORING, is_empty};
+use super::files::{create_directory, failed, is_empty, replace, sync_directory};
+use super::identity::{Claim, DataDirectory, RESTORING};
 use super::log::LogsRecovered;
 use super::{LogOptions, SegmentLog, StateDisk, StateOptions, StateStore as _, StorageError};
 
@@ -50,6 +50,11 @@ impl Restoring {
             let what = format!("data directory {}: it is not empty; a restore makes a new one", path.display());
             return Err(StorageError::Refused { what });
         }
+        Self::begin_beside(path, claim, founding)
+    }
+
+    /// Starts a restore into a directory that has no data of a node, but may have other files.
+    pub(super) fn begin_beside(path: &Path, claim: &Claim, founding: &Founding) -> Result<Self, StorageError> {
         create_directory(path)?;
         replace(&path.join(RESTORING), b"A restore into this directory has begun, and has not ended.\n")?;
         let mut directory = DataDirectory::open_restoring(path, claim)?;

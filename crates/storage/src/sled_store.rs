@@ -132,6 +132,11 @@ impl SledStore {
         Ok(store)
     }
 
+    /// The file in which sled has the records.
+    pub(super) fn file(&self) -> PathBuf {
+        self.database.path.join("db")
+    }
+
     fn corrupt(&self, why: &str) -> StorageError {
         StorageError::Corrupt { what: format!("{}: {why}", self.path.display()) }
     }
@@ -486,6 +491,9 @@ pub(super) fn sled_failed(what: &str, path: &Path) -> impl FnOnce(sled::Error) -
     let what = format!("{what} {}", path.display());
     move |error| match error {
         sled::Error::Io(source) => StorageError::Io { what, source },
+        sled::Error::Corruption { .. } => StorageError::Corrupt {
+            what: format!("{what}: a checksum does not match in sled's file db, conf or snap.*"),
+        },
         other => StorageError::Corrupt { what: format!("{what}: {other}") },
     }
 }

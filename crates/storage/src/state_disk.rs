@@ -61,6 +61,16 @@ impl StateDisk {
         Self::open(records, medium, groups, options.body_file_bytes)
     }
 
+    /// Names sled's file in an error that says that the state does not fit the log: sled drops a damaged part and all after it silently.
+    pub(super) fn blamed(&self, error: StorageError) -> StorageError {
+        match error {
+            StorageError::Corrupt { what } => {
+                StorageError::Corrupt { what: format!("{} has lost data: {what}", self.records().file().display()) }
+            }
+            other => other,
+        }
+    }
+
     /// Returns a reader that another thread can use while this store is written.
     pub fn reader(&self) -> StateReader {
         self.records().reader(self.body_reader())

@@ -23,6 +23,7 @@ pub(super) async fn run<W: Workload>(
             while !window.is_over() {
                 if !workload.round(&mut worker).await {
                     tokio::time::sleep(PAUSE_AFTER_FAILURE).await;
+                    worker.follow_cluster(&*workload).await;
                 }
                 worker.rounds += 1;
             }

@@ -117,6 +117,12 @@ pub(crate) async fn run<W: Workload>(workload: Arc<W>, plan: &Plan) -> Result<Ou
     // Rounds that began in time may end late, so the rates are for the time until the last one ended.
     let measured = window.measure_from.elapsed();
     progress.finish();
+    // The cluster may have been recovered since the first connection was made.
+    if plan.verify
+        && let Ok(connection) = workload.connect(0).await
+    {
+        first.connection = connection;
+    }
     let findings = if plan.verify { Some(verify(&*workload, &mut first).await) } else { None };
     Ok(Outcome { measurements, measured, lateness, processor, elapsed, findings })
 }

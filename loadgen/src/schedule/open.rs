@@ -147,6 +147,7 @@ async fn round<W: Workload>(workload: &W, worker: &mut Worker<W::Connection>, du
     let succeeded = workload.round(worker).await;
     worker.rounds += 1;
     worker.due = None;
+    worker.follow_cluster(workload).await;
     // No pause after a failure, unlike in the closed loop: the next round begins when it is due.
     if succeeded && due >= worker.measure_from {
         worker.measurements.record("round", due.elapsed(), Ok(()));

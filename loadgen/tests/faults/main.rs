@@ -16,6 +16,7 @@ mod links;
 mod moves;
 mod program;
 mod python;
+mod recover;
 mod release;
 mod replicas;
 mod stored;

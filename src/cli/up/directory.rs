@@ -8,7 +8,7 @@ use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{Access, access};
-use trine_storage::{Privacy, close_to_others, lock_file};
+use trine_storage::{Privacy, Recovery, close_to_others, is_empty, lock_file, names_in};
 
 use super::NODES_MAX;
 use super::plan::CERTIFICATES;
@@ -60,14 +60,8 @@ impl Directory {
     /// One line that says why it cannot, and what to do.
     pub(super) fn check(path: &Path, nodes: u32, groups: u32, fresh: bool) -> Result<Self, Failure> {
         let shown = path.display();
-        let entries = match fs::read_dir(path) {
-            Ok(entries) => entries
-                .map(|entry| entry.map(|entry| entry.file_name().to_string_lossy().into_owned()))
-                .collect::<Result<Vec<_>, _>>()
-                .map_err(|error| unusable(path, &error))?,
-            Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
-            Err(error) => return Err(unusable(path, &error)),
-        };
+        Recovery::check_none(path)?;
+        let entries = names_in(path)?;
         may_write(path)?;
         let marker = Marker { cluster_id: new_cluster_id()?, nodes, groups };
         if !entries.iter().any(|name| name == MARKER) {
@@ -158,11 +152,7 @@ impl Directory {
 /// # Errors
 /// One line that says why it cannot.
 pub(super) fn may_restore(path: &Path) -> Result<(), Failure> {
-    let empty = match fs::read_dir(path) {
-        Ok(mut entries) => entries.next().is_none(),
-        Err(error) if error.kind() == ErrorKind::NotFound => true,
-        Err(error) => return Err(unusable(path, &error)),
-    };
+    let empty = is_empty(path)?;
     may_write(path)?;
     match empty {
         true => Ok(()),
@@ -179,6 +169,40 @@ pub(super) fn mark_restored(path: &Path, cluster_id: u64, nodes: u32, groups: u3
     let marker = Marker { cluster_id, nodes, groups };
     let directory = Directory { path: path.to_owned(), marker, locked: None, fresh: false };
     directory.write().map(drop).map_err(|error| unusable(path, &error))
+}
+
+/// A cluster of `trine up` that does not run, and cannot start while this value lives.
+pub(in crate::cli) struct StoppedCluster {
+    pub(in crate::cli) nodes: u8,
+    groups: u32,
+    _locked: File,
+}
+
+impl StoppedCluster {
+    /// The data directories of the nodes, if the cluster is in `path`.
+    pub(in crate::cli) fn data(&self, path: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+        super::members(path, self.nodes, self.groups).into_iter().map(|(_, data)| data)
+    }
+}
+
+/// The cluster of `trine up` in a directory, if it holds one.
+///
+/// # Errors
+/// If the cluster runs.
+pub(in crate::cli) fn stopped_cluster(path: &Path) -> Result<Option<StoppedCluster>, Failure> {
+    if !path.join(MARKER).exists() {
+        return Ok(None);
+    }
+    let (Marker { nodes, groups, .. }, locked) = read(path)?;
+    Ok(Some(StoppedCluster { nodes: u8::try_from(nodes).unwrap_or(u8::MAX).min(NODES_MAX), groups, _locked: locked }))
+}
+
+/// The directory of `trine up` that has this data directory of a node, if there is one.
+pub(in crate::cli) fn cluster_around(data: &Path) -> Option<PathBuf> {
+    let data = data.canonicalize().ok()?;
+    let cluster = data.parent()?.parent()?;
+    let text = fs::read_to_string(cluster.join(MARKER)).ok()?;
+    parse(&text).map(|_| cluster.to_owned())
 }
 
 /// Whether `trine up` created an entry of the directory.

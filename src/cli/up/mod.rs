@@ -55,6 +55,7 @@ use super::signals::StopSignals;
 use super::{Exit, Failure, keep_from_others, print, print_error};
 use child::{Ended, Supervised};
 use directory::Directory;
+pub(super) use directory::{cluster_around, stopped_cluster};
 use plan::Plan;
 
 /// Milliseconds before a node that ended is started again, so that one that always fails does not use up the processor.

@@ -1,7 +1,7 @@
 //! Backups of groups: made while the group keeps working, yet consistent as of one instant.
 //!
 //! ```text
-//!   begin:  confirm that this node leads, and the index of the last acknowledged entry; track changes from now on
+//!   begin:  wait until this replica has applied the last acknowledged entry, which the leader names; track changes from now on
 //!   1.  read the records of the state store in key order, as fast as the client reads
 //!   2.  read the changed records again, until few are left
 //!   3.  wait for a whole checkpoint and read the last changed records at once: the backup is of that instant
@@ -51,8 +51,8 @@ const CHECKPOINT_WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// Access to the replica whose group is backed up.
 pub(super) trait BackupSource: Send + Sync + 'static {
-    /// Requests a whole checkpoint. It will be at or above the returned index, which is at or above every acknowledged
-    /// entry.
+    /// Requests a whole checkpoint. It will be at or above the returned index, which is the last one that
+    /// this replica has applied.
     fn request_checkpoint(&self, group: GroupId) -> impl Future<Output = Result<Index, Error>> + Send;
 
     /// The names of the voters and of the learners.
@@ -110,7 +110,7 @@ impl Backups {
         self.backups.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Begins a backup of a group that this node was just confirmed to lead.
+    /// Begins a backup of a group whose replica on this node has applied `index`.
     pub(super) async fn begin(self: &Arc<Self>, group: GroupId, index: Index) -> Result<BackupBegun, Error> {
         self.sweep();
         let id = self.next.fetch_add(1, Ordering::Relaxed);

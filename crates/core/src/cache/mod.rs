@@ -116,7 +116,7 @@ pub use home::{
 };
 pub use journal::JournalRecord;
 pub use line::{ByState, Found, Line, LineChange, Lines};
-pub use memory::{Applied, Cell, Command, Lacking, Memory, Own, Owner, WriteBack, WriteDone};
+pub use memory::{Applied, Cell, Command, Lacking, MEMBER_PREFIX, Memory, Own, Owner, REDIS_KEY, WriteBack, WriteDone};
 pub use message::{BusMessage, LeaseTag, OwnerMark, Snooped, ToHome, ToNode, Versioned, WriteId};
 pub use mutation::{Expires, Mutation, MutationKind};
 pub use steps::{Steps, StepsDone};

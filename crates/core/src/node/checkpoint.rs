@@ -19,6 +19,9 @@
 //! The thread reads before it writes anything else, so the snapshot is the state as of that checkpoint. No other checkpoint is in flight
 //! meanwhile, so the log keeps every entry after it.
 
+use trine_protocol::cluster::BackupBegun;
+use trine_protocol::{Error, Response};
+
 use crate::bugs::{self, Bug};
 use crate::ids::Index;
 use crate::queue;
@@ -66,11 +69,6 @@ impl Checkpoints {
         }
     }
 
-    /// Makes a checkpoint due that completes the state store.
-    pub(super) fn want_whole(&mut self) {
-        self.whole_wanted = true;
-    }
-
     pub(super) fn applied(&mut self, entry: &Entry) {
         self.bytes += entry.data.len();
     }
@@ -83,6 +81,15 @@ impl Checkpoints {
 }
 
 impl Replica {
+    /// Makes a checkpoint due that completes the state store, for a backup. Answers with an index that the checkpoint covers.
+    pub(super) fn complete_state_store(&mut self) -> Result<Response, Error> {
+        if !self.takes_part() {
+            return Err(self.not_leader());
+        }
+        self.member.checkpoints.whole_wanted = true;
+        Ok(Response::BackupStale(BackupBegun { backup: 0, index: self.member.machine.applied().index }))
+    }
+
     /// Starts a checkpoint if one is due.
     pub(super) fn checkpoint_if_due(&mut self, step: &mut Step) {
         let leads = self.leads();

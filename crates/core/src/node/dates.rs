@@ -21,7 +21,7 @@ use super::{Replica, Step};
 pub(super) const LEVEL: u32 = 2;
 
 /// Key of the record.
-pub const KEY: &[u8] = &[prefix::META, b'd', b'a', b't', b'e'];
+pub(super) const KEY: &[u8] = &[prefix::META, b'd', b'a', b't', b'e'];
 
 /// A difference that is not worth an entry.
 const NEAR_MS: u64 = 20;

@@ -236,7 +236,6 @@ impl Replica {
         match &read.request {
             Request::Backup(_) => {
                 let index = self.member.machine.applied().index;
-                self.member.checkpoints.want_whole();
                 self.answer(step, read.node, read.id, Ok(Response::Backup(BackupBegun { backup: 0, index })));
             }
             Request::ListKeys(list) => {

@@ -487,4 +487,4 @@ pub const GENERATION_KEY: &[u8] = &[prefix::META, b'g', b'e', b'n'];
 pub const TOKEN_FLOOR_KEY: &[u8] = &[prefix::META, b'f', b'l', b'o', b'o', b'r'];
 
 /// Key of the list of nodes.
-const ROSTER_KEY: &[u8] = &[prefix::NODES];
+pub const ROSTER_KEY: &[u8] = &[prefix::NODES];

@@ -58,6 +58,7 @@ pub mod rehearsal;
 mod restoring;
 pub mod room;
 pub mod roster;
+mod salvage;
 mod session;
 pub mod session_id;
 mod settle;
@@ -85,7 +86,6 @@ pub use body::body_key;
 use checkpoint::Checkpoints;
 use client_requests::ClientRequests;
 pub use command::{Answer, Command, Once, Operation, Outcome, Stored};
-pub use dates::KEY as DATE_KEY;
 use effect::{Effects, Input};
 use founding::Gathering;
 pub use founding::TOKEN_FLOOR_BITS;
@@ -98,7 +98,8 @@ pub use recovered::{Records, Recovered};
 use restoring::Restoring;
 use room::Shortages;
 pub use roster::Roster;
-pub use session::{SESSION_TIMEOUT_MS, SESSIONS_MAX, WINDOW_MAX, session_of_first_level};
+pub use salvage::Salvaged;
+pub use session::{SESSION_TIMEOUT_MS, SESSIONS_MAX, WINDOW_MAX};
 use settle::Writes;
 pub use setup::{Setup, Timing};
 use step::Step;
@@ -386,7 +387,8 @@ impl Replica {
     fn check_commit(&mut self) {
         if let Some(conflict) = self.member.raft.conflict() {
             self.fatal.get_or_insert(format!(
-                "{conflict}: a majority has lost data that was acknowledged. This node has it, and keeps its disk as it is"
+                "{conflict}: a majority has lost data that was acknowledged. This node has it, and keeps its disk as it is. \
+                 To go on with this node's data, stop all nodes and run `trine recover` here"
             ));
         }
     }

@@ -368,24 +368,6 @@ impl Sessions {
     }
 }
 
-/// The record of a session as a new cluster of the first feature level has it: without the results of commands that came later. If such a
-/// command is repeated, it finds nothing to undo any more. A transaction must not run twice, so an error keeps its place.
-///
-/// # Errors
-/// If this module would not write such a record.
-pub fn session_of_first_level(key: &[u8], value: &[u8]) -> Result<Vec<u8>, BadRecord> {
-    let mut session: Session = record::decode(key, value)?;
-    session.results.retain(|_, result| !matches!(result, Ok(Answer::Queue(queue::Answer::GivenBack { .. }))));
-    for result in session.results.values_mut() {
-        if matches!(result, Ok(Answer::Transacted(_) | Answer::Own(crate::cache::Applied::Transacted(_)))) {
-            *result = Err(Error::new(ErrorCode::OutcomeUnknown, "the transaction was executed before the backup"));
-        }
-    }
-    session.prints = None;
-    session.unfinished.clear();
-    Ok(session.encode())
-}
-
 fn key(id: u64) -> Vec<u8> {
     [&[prefix::SESSION], id.to_be_bytes().as_slice()].concat()
 }
@@ -456,19 +438,6 @@ mod tests {
         assert_eq!(sessions.check_room(id, sequence + 2, 1).map_err(|error| error.code), Err(ErrorCode::Overloaded));
         sessions.admit(at(8, 1_000), id, sequence + 2, sequence + 2);
         assert_eq!(sessions.table[&id].bytes, 0);
-    }
-
-    #[test]
-    fn results_that_the_first_release_cannot_read_are_left_out_for_it() {
-        let (mut sessions, id) = open();
-        let known: Stored = Ok(Answer::Queue(queue::Answer::Declared { made: true }));
-        sessions.store_result(id, 1, known.clone(), || Some(1));
-        sessions.store_result(id, 2, Ok(Answer::Queue(queue::Answer::GivenBack { refused: Vec::new() })), || Some(2));
-        let mut restored = Sessions::default();
-        for (key, value) in sessions.records() {
-            restored.restore(&key, &session_of_first_level(&key, &value).unwrap()).unwrap();
-        }
-        assert_eq!((restored.result(id, 1), restored.result(id, 2)), (Some(&known), None));
     }
 
     #[test]

@@ -108,7 +108,7 @@ pub use admin::Progress;
 pub use dedup::DEDUP_IDS_MAX;
 pub use explain::Demand;
 pub use queries::{Counts, Instants, Stats, Totals};
-pub use records::{Finishing, NewTimes, is_dedup, of_first_level};
+pub use records::{Finishing, is_dedup};
 pub use state::State;
 pub use stored::TRANSITION_PREFIX;
 

@@ -7,12 +7,11 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use super::attributes::{Attributes, Clock};
+use super::attributes::Attributes;
 use super::dedup::Remembered;
 use super::delivery::BodyKey;
 use super::order::Rebuild;
 use super::policy::StoredQueue;
-use super::queries::Instants;
 use super::queues::Features;
 use super::state::State;
 use super::stored::{self, Kind, StoredBucket, StoredMessage};
@@ -39,68 +38,6 @@ pub struct Finishing {
     /// The queues whose order is still to be built.
     with_features: BTreeSet<Slot>,
     rebuild: Option<Rebuild>,
-}
-
-/// How the times of a group become those of a new cluster. There span time begins at the date, so a date can be stored as a span time.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct NewTimes {
-    /// The times of the group's last entry.
-    pub end: Instants,
-    /// By how many milliseconds the date was ahead of span time.
-    pub ahead_ms: i64,
-}
-
-impl NewTimes {
-    /// The new span time for an old one.
-    pub fn of_span(self, span_ms: u64) -> u64 {
-        span_ms.saturating_add_signed(self.ahead_ms)
-    }
-
-    fn of_log(self, log_ms: u64) -> u64 {
-        self.of_span(log_ms.saturating_sub(self.end.stamp_ms).saturating_add(self.end.wall_ms))
-    }
-}
-
-/// Converts a record for a new cluster of the first feature level, where every release must read the same.
-///
-/// # Errors
-/// If this module would not write such a record.
-pub fn of_first_level(key: &[u8], value: &[u8], times: NewTimes) -> Result<Vec<u8>, BadRecord> {
-    Ok(match stored::kind_of(key)? {
-        Kind::Bucket => {
-            let (_, mut bucket) = stored::decode_bucket(key, value)?;
-            // A delivery that was given back unseen counts as none.
-            for message in &mut bucket.messages {
-                message.delivery = message.delivery.take().filter(|delivery| delivery.count > 0);
-            }
-            record::encode(&bucket)
-        }
-        Kind::Attributes => {
-            let mut attributes: Attributes = record::decode(key, value)?;
-            attributes.due_ms = attributes.due_ms.map(|due_ms| match attributes.due_clock() {
-                Clock::Span => times.of_span(due_ms),
-                Clock::Log => times.of_log(due_ms),
-                Clock::Date => due_ms,
-            });
-            let span_ms = |ms| if attributes.by_log { times.of_log(ms) } else { times.of_span(ms) };
-            attributes.expires_ms = attributes.expires_ms.map(span_ms);
-            let dead = attributes.dead.iter_mut().map(|dead| &mut dead.since_ms);
-            let ended = attributes.history.iter_mut().map(|attempt| &mut attempt.ended_ms);
-            dead.chain(ended).for_each(|event_ms| *event_ms = times.of_span(*event_ms));
-            record::encode(&Attributes { dated: None, by_log: false, ..attributes })
-        }
-        Kind::Queue => {
-            let declared: StoredQueue = record::decode(key, value)?;
-            record::encode(&StoredQueue { gradual: false, overfull: false, ..declared })
-        }
-        Kind::Dedup => {
-            let remembered: Remembered = record::decode(key, value)?;
-            let Remembered { until_ms, by_log, .. } = remembered;
-            let until_ms = if by_log { times.of_log(until_ms) } else { times.of_span(until_ms) };
-            record::encode(&Remembered { until_ms, by_log: false, ..remembered })
-        }
-        Kind::Pass => value.to_vec(),
-    })
 }
 
 /// Whether a record remembers a deduplication id.

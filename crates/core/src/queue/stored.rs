@@ -40,8 +40,7 @@ use crate::record::{self, BadRecord};
 /// Length of a bucket's key: the prefix and the number of the bucket.
 const KEY_BYTES: usize = 9;
 
-/// How the keys of transitions begin. They are among the group's metadata, which a cluster that is restored from a backup leaves out: it
-/// builds each order from the policy.
+/// How the keys of transitions begin. They are among the group's metadata.
 pub const TRANSITION_PREFIX: &[u8] = &[record::prefix::META, b't', b'r', b'a', b'n', b's'];
 
 /// What a record contains.

@@ -15,6 +15,7 @@
 use std::fmt;
 use std::str::FromStr;
 
+use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use trine_core::ids::Index;
 
@@ -26,7 +27,7 @@ const EPOCH_S: u64 = 1_577_836_800;
 const ENTRY_BITS: u32 = 15;
 
 /// The id of one restore. All nodes of the new cluster are restored under the same one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestoreId(u64);
 
 impl RestoreId {

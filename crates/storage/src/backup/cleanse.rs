@@ -1,41 +1,79 @@
-//! Selects what is restored from a backup: the data of clients, but not what concerned only the old cluster's nodes.
+//! Selects what is restored from a backup: everything but what concerned only the old cluster's nodes.
 //!
 //! | record | in the new cluster |
 //! | --- | --- |
-//! | lock, queue, message and its body, session | kept, readable at every feature level: leases and timeouts continue in log time, and a repeated command gets its first answer |
+//! | lock, queue, message and its body, session, the date | kept as it is: leases and timeouts continue in log time, and a repeated command gets its first answer |
 //! | cache key | the value in main memory is kept; the key has no owner |
-//! | nodes on the bus, list of nodes | dropped: the new nodes join and list themselves |
+//! | nodes on the bus, list of nodes, whether Redis is the main memory | dropped: the new nodes say these themselves |
 //! | generation | raised by one |
+//!
+//! Nothing here touches a file. A restore passes all records of a group to [`Survey::note`], then each to [`Survey::cleanse`], and adds the
+//! record of [`raise`]. The group's log begins at [`GroupEnd::meta`](super::GroupEnd::meta).
 
-use trine_core::cache::Cell;
-use trine_core::node::machine::GENERATION_KEY;
-use trine_core::node::{DATE_KEY, session_of_first_level};
-use trine_core::queue::{self, NewTimes};
-use trine_core::record::{self, Change, prefix};
+use std::collections::{BTreeMap, BTreeSet};
 
-/// Converts a record for the new cluster. Returns None if it is dropped.
-///
-/// # Errors
-/// If a record cannot be decoded, or if its kind is unknown.
-pub fn cleanse(change: Change, times: NewTimes) -> Result<Option<Change>, String> {
-    match (change.key.first(), &change.value) {
-        (Some(&(prefix::META | prefix::NODES)), _) => Ok(None),
-        (Some(&prefix::CACHE), Some(value)) => {
-            let cell: Cell = record::decode(&change.key, value).map_err(|bad| bad.to_string())?;
-            // The record of a key that is deleted but owned exists only for its owner.
-            let value = cell.stored.value.is_some().then(|| record::encode(&Cell { owner: None, ..cell }));
-            Ok(Some(Change { key: change.key, value }))
+use trine_core::cache::{Cell, MEMBER_PREFIX, Owner, REDIS_KEY};
+use trine_core::node::Roster;
+use trine_core::node::machine::{GENERATION_KEY, ROSTER_KEY};
+use trine_core::record::{self, BadRecord, Change, prefix};
+
+use super::Missing;
+
+/// What the records of one group say about the group as a whole.
+#[derive(Clone, Debug, Default)]
+pub struct Survey {
+    /// How often the cluster was restored.
+    pub generation: u16,
+    /// The list of nodes. Only the first group has one.
+    pub roster: Option<Roster>,
+    /// The cache keys whose newest value may be on their owner's disk alone.
+    pub owned: BTreeMap<String, Owner>,
+    /// Whether the values of the cache are in Redis.
+    uses_redis: bool,
+}
+
+impl Survey {
+    /// Takes note of the next record. A later record of a key replaces an earlier one.
+    ///
+    /// # Errors
+    /// If the record cannot be decoded.
+    pub fn note(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<(), BadRecord> {
+        match (key, value) {
+            (GENERATION_KEY, Some(value)) => self.generation = record::decode(key, value)?,
+            (ROSTER_KEY, Some(value)) => self.roster = Some(record::decode(key, value)?),
+            (REDIS_KEY, _) => self.uses_redis = value.is_some(),
+            ([prefix::CACHE, name @ ..], _) => {
+                let cell = value.map(|value| record::decode::<Cell>(key, value)).transpose()?;
+                let name = String::from_utf8_lossy(name);
+                match cell.and_then(|cell| cell.owner) {
+                    Some(owner) => self.owned.insert(name.into_owned(), owner),
+                    None => self.owned.remove(name.as_ref()),
+                };
+            }
+            _ => {}
         }
-        (Some(&prefix::QUEUE), Some(value)) => {
-            let value = queue::of_first_level(&change.key, value, times).map_err(|bad| bad.to_string())?;
-            Ok(Some(Change { key: change.key, value: Some(value) }))
+        Ok(())
+    }
+
+    /// Converts a record of this group for the new cluster. Returns None if it is dropped.
+    ///
+    /// # Errors
+    /// If the record cannot be decoded, or if its kind is unknown.
+    pub fn cleanse(&self, change: Change) -> Result<Option<Change>, BadRecord> {
+        use prefix::{BODY, CACHE, LOCK, META, QUEUE, SESSION};
+        match (change.key.as_slice(), &change.value) {
+            (GENERATION_KEY | ROSTER_KEY | REDIS_KEY, _) => Ok(None),
+            (key, _) if key.starts_with(MEMBER_PREFIX) => Ok(None),
+            ([CACHE, ..], Some(value)) => {
+                let cell: Cell = record::decode(&change.key, value)?;
+                // The record of a deleted key exists only for its owner, and until Redis has the deletion.
+                let is_kept = cell.stored.value.is_some() || self.uses_redis;
+                let value = is_kept.then(|| record::encode(&Cell { owner: None, ..cell }));
+                Ok(Some(Change { key: change.key, value }))
+            }
+            ([META | BODY | CACHE | LOCK | QUEUE | SESSION, ..], _) => Ok(Some(change)),
+            _ => Err(BadRecord { key: change.key, why: "it is of an unknown kind".to_owned() }),
         }
-        (Some(&prefix::SESSION), Some(value)) => {
-            let value = session_of_first_level(&change.key, value).map_err(|bad| bad.to_string())?;
-            Ok(Some(Change { key: change.key, value: Some(value) }))
-        }
-        (Some(&(prefix::BODY | prefix::CACHE | prefix::LOCK | prefix::QUEUE | prefix::SESSION)), _) => Ok(Some(change)),
-        _ => Err(format!("record {:?} is of an unknown kind", change.key)),
     }
 }
 
@@ -44,42 +82,47 @@ pub fn raise(generation: u16) -> Change {
     Change { key: GENERATION_KEY.to_vec(), value: Some(record::encode(&(generation + 1))) }
 }
 
-/// The generation, if this is the record that holds it.
-///
-/// # Errors
-/// If the generation cannot be decoded.
-pub fn generation(change: &Change) -> Result<Option<u16>, String> {
-    match &change.value {
-        Some(value) if change.key == GENERATION_KEY => {
-            record::decode(&change.key, value).map(Some).map_err(|bad| bad.to_string())
-        }
-        _ => Ok(None),
-    }
+/// The nodes that own keys in these groups, and why a backup lacks their last writes.
+pub fn missing(groups: &[Survey], why: impl Fn(&str) -> String) -> Vec<Missing> {
+    let owners = || groups.iter().flat_map(|group| group.owned.values()).map(|owner| owner.node);
+    let of = |node| (node, owners().filter(|owner| *owner == node).count() as u64);
+    let counted = owners().collect::<BTreeSet<_>>().into_iter().map(of);
+    counted.map(|(node, keys)| Missing { node: node.to_string(), why: why(node.as_str()), keys }).collect()
 }
 
-/// By how many milliseconds the date is ahead of the group's span time, if this is the record that says so.
-///
-/// # Errors
-/// If it cannot be decoded.
-pub fn date_ahead_ms(change: &Change) -> Result<Option<i64>, String> {
-    match &change.value {
-        Some(value) if change.key == DATE_KEY => {
-            record::decode(&change.key, value).map(Some).map_err(|bad| bad.to_string())
-        }
-        _ => Ok(None),
-    }
-}
+#[cfg(test)]
+mod tests {
+    use trine_core::cache::Versioned;
+    use trine_core::ids::NodeId;
+    use trine_core::queue::TRANSITION_PREFIX;
+    use trine_protocol::cache::Version;
 
-/// The owner of a cache key and the owner's incarnation, if this is a cache record.
-///
-/// # Errors
-/// If the record cannot be decoded.
-pub fn owner(change: &Change) -> Result<Option<(String, u64)>, String> {
-    match &change.value {
-        Some(value) if change.key.first() == Some(&prefix::CACHE) => {
-            let cell: Cell = record::decode(&change.key, value).map_err(|bad| bad.to_string())?;
-            Ok(cell.owner.map(|owner| (owner.node.to_string(), owner.incarnation.0)))
+    use super::*;
+
+    fn put(key: &[u8], value: &[u8]) -> Change {
+        Change { key: key.to_vec(), value: Some(value.to_vec()) }
+    }
+
+    #[test]
+    fn only_the_records_about_the_old_nodes_are_dropped() {
+        let survey = Survey::default();
+        for key in [TRANSITION_PREFIX, b"adate", b"b1", b"l1", b"q1", b"s1"] {
+            assert_eq!(survey.cleanse(put(key, b"as it is")), Ok(Some(put(key, b"as it is"))));
         }
-        _ => Ok(None),
+        for key in [GENERATION_KEY, ROSTER_KEY, REDIS_KEY, b"amember/node1"] {
+            assert_eq!(survey.cleanse(put(key, b"of old nodes")), Ok(None));
+        }
+        assert!(survey.cleanse(put(b"z", b"")).is_err());
+    }
+
+    #[test]
+    fn a_deletion_that_redis_lacks_is_kept() {
+        let stored = Versioned::new(Version { epoch: 5, count: 0 }, None);
+        let cell = Cell { stored, writer: NodeId::numbered(1), owner: None, flushed: false };
+        let deleted = put(b"ckey", &record::encode(&cell));
+        let mut survey = Survey::default();
+        assert_eq!(survey.cleanse(deleted.clone()), Ok(Some(Change { value: None, ..deleted.clone() })));
+        survey.note(REDIS_KEY, Some(&record::encode(&true))).unwrap();
+        assert_eq!(survey.cleanse(deleted.clone()), Ok(Some(deleted)));
     }
 }

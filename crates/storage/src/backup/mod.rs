@@ -12,8 +12,8 @@
 //! its own, after the backup began.
 //!
 //! A restore drops the data that concerns only the old cluster's nodes ([`cleanse`]): owners of cache lines, nodes on
-//! the bus, members of the cluster. Sessions, locks, queues with their deliveries in flight, and the cache's main
-//! memory stay. The generation is raised by one, so every token of the new cluster is greater than all tokens of the
+//! the bus, members of the cluster. Every other record stays as it is, so only a version that reads the backup's
+//! feature level restores it. The generation is raised by one, so every token of the new cluster is greater than all tokens of the
 //! old one.
 //!
 //! # Invariants
@@ -33,21 +33,28 @@ pub mod cleanse;
 pub mod file;
 pub mod pairs;
 pub mod read;
+pub mod stopped;
 pub mod write;
 
 use serde::{Deserialize, Serialize};
 
-use trine_core::queue::{Instants, NewTimes};
+use trine_core::level;
+use trine_core::node::roster::Raised;
 use trine_core::raft::SnapshotMeta;
 
 pub use act::{RestoreId, cluster_id};
 pub use read::{Damage, Item, Reader, Verified, verify};
+pub use stopped::Stopped;
 pub use write::{Cut, Mark, Writer};
 
 /// The first bytes of a backup.
 pub const MAGIC: &[u8; 8] = b"trinebak";
-/// The version of the format. Other versions are refused.
-pub const FORMAT_VERSION: u32 = 1;
+/// The newest version of the format. A later one keeps the first block, so that this version can say what to install.
+pub const FORMAT_VERSION: u32 = 2;
+/// The format of a backup below [`NAMED_LEVEL`], so that a cluster that goes back to an older version can restore it.
+const FORMAT_FIRST: u32 = 1;
+/// From this feature level on, the header names the level, and the summary the stale groups.
+const NAMED_LEVEL: u32 = 3;
 /// Maximum length of a block's payload: a part of a copy, and the data that identifies it.
 pub const BLOCK_BYTES_MAX: usize = 1024 * 1024 + 4096;
 
@@ -89,6 +96,40 @@ pub struct Header {
     pub begun_ms: u64,
     /// The version of the program that wrote the backup.
     pub program: String,
+    /// The feature level of the cluster. The first format has it only in the list of nodes among the records.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub level: Option<Raised>,
+}
+
+impl Header {
+    /// The header of a backup that this program begins, of a cluster with this feature level.
+    pub fn new(cluster_id: u64, groups: u32, begun_ms: u64, level: Raised) -> Self {
+        let level = Some(level).filter(|it| it.level >= NAMED_LEVEL);
+        Self { cluster_id, groups, begun_ms, program: env!("CARGO_PKG_VERSION").to_owned(), level }
+    }
+
+    /// Whether the header is right for records of this feature level.
+    pub fn covers(&self, level: u32) -> bool {
+        level <= self.level.as_ref().map_or(NAMED_LEVEL - 1, |named| named.level)
+    }
+
+    fn format(&self) -> u32 {
+        if self.level.is_some() { FORMAT_VERSION } else { FORMAT_FIRST }
+    }
+}
+
+/// Checks that this program reads the records of a feature level.
+///
+/// # Errors
+/// One line that names the version to install.
+pub fn check_level(Raised { level, version }: &Raised) -> Result<(), String> {
+    if *level <= level::HIGHEST {
+        return Ok(());
+    }
+    let own = env!("CARGO_PKG_VERSION");
+    let is_known = version != own && version.starts_with(|first: char| first.is_ascii_digit());
+    let needed = if is_known { format!("Trine {version} or later") } else { "a newer version".to_owned() };
+    Err(format!("it has feature level {level}, and Trine {own} reads up to level {}: install {needed}", level::HIGHEST))
 }
 
 /// The end of a group's stream.
@@ -115,15 +156,9 @@ pub struct GroupEnd {
 }
 
 impl GroupEnd {
-    /// How the group's times become those of the new cluster.
-    pub fn new_times(&self, ahead_ms: i64) -> NewTimes {
-        NewTimes { end: Instants { stamp_ms: self.stamp_ms, wall_ms: self.wall_ms }, ahead_ms }
-    }
-
     /// Where the log of the new cluster begins. Its founders are the voters.
-    pub fn meta(&self, restore: Option<RestoreId>, times: NewTimes) -> SnapshotMeta {
-        let Self { index, term, stamp_ms, .. } = *self;
-        let wall_ms = times.of_span(self.wall_ms);
+    pub fn meta(&self, restore: Option<RestoreId>) -> SnapshotMeta {
+        let Self { index, term, stamp_ms, wall_ms, .. } = *self;
         let index = restore.map_or(index, |restore| restore.first_index(index));
         SnapshotMeta { index, term, stamp_ms, wall_ms, membership: None }
     }
@@ -140,6 +175,18 @@ pub struct Summary {
     pub bytes: u64,
     /// Nodes whose last cache writes may be missing.
     pub missing: Vec<Missing>,
+    /// The groups whose copy no leader has confirmed, so that it may lack what was acknowledged.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub stale: Vec<u32>,
+}
+
+impl Summary {
+    /// The summary of these groups.
+    pub fn of(groups: &[GroupEnd], surveys: &[cleanse::Survey], missing: Vec<Missing>, stale: Vec<u32>) -> Self {
+        let generation = surveys.iter().map(|survey| survey.generation).max().unwrap_or(0);
+        let sum = |of: fn(&GroupEnd) -> u64| groups.iter().map(of).sum();
+        Self { generation, records: sum(|end| end.records), bytes: sum(|end| end.bytes), missing, stale }
+    }
 }
 
 /// A node that did not write back its dirty cache lines before the copy.

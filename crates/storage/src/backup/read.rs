@@ -6,11 +6,12 @@ use serde::de::DeserializeOwned;
 use sha2::{Digest, Sha256};
 
 use trine_core::record::{self, Change};
+use trine_protocol::codec;
 
 use super::pairs::Pairs;
 use super::{
     BLOCK_BYTES_MAX, BLOCK_HEADER_BYTES, DIGEST_BYTES, FORMAT_VERSION, FileDigest, GroupEnd, Header, Kind, MAGIC,
-    PREAMBLE_BYTES, Summary, checksum,
+    PREAMBLE_BYTES, Summary, check_level, checksum,
 };
 
 /// A damaged part of a backup.
@@ -23,6 +24,8 @@ pub struct Damage {
     pub to: u64,
     /// What is wrong.
     pub why: String,
+    /// Whether the part is intact, and a newer version wrote it.
+    pub is_too_new: bool,
 }
 
 /// Part of a backup after its header.
@@ -53,7 +56,7 @@ impl<R: Read> Reader<R> {
     /// # Errors
     /// If the file is no backup, has another format version, or is damaged.
     pub fn open(input: R) -> Result<Self, Damage> {
-        let header = Header { cluster_id: 0, groups: 0, begun_ms: 0, program: String::new() };
+        let header = Header { cluster_id: 0, groups: 0, begun_ms: 0, program: String::new(), level: None };
         let mut reader = Self { input, at: 0, number: 0, digest: Sha256::new(), header, group: 0, end: None };
         let preamble = reader.take(PREAMBLE_BYTES as usize, "a backup's first bytes")?;
         let (magic, version) = preamble.split_at(MAGIC.len());
@@ -61,16 +64,29 @@ impl<R: Read> Reader<R> {
             return Err(damage(0, MAGIC.len() as u64, "this is not a trine backup"));
         }
         let version = u32::from_be_bytes(version.try_into().expect("4 of 12 bytes"));
-        if version != FORMAT_VERSION {
-            let why = format!("the backup has format {version}, this program reads format {FORMAT_VERSION}");
-            return Err(damage(MAGIC.len() as u64, PREAMBLE_BYTES, &why));
+        let header = reader.first_block();
+        let wrong_format = |why: &str| damage(MAGIC.len() as u64, PREAMBLE_BYTES, why);
+        if !(1..=FORMAT_VERSION).contains(&version) {
+            let reads = format!("the backup has format {version}, this program reads formats 1 to {FORMAT_VERSION}");
+            return Err(match header.ok().and_then(|header| check_level(&header.level?).err()) {
+                Some(install) => Damage { is_too_new: true, ..wrong_format(&install) },
+                None => wrong_format(&reads),
+            });
         }
-        let (kind, payload, from) = reader.block()?;
-        if kind != Kind::Header {
-            return Err(reader.wrong(from, "a backup must begin with its header"));
+        reader.header = header?;
+        if reader.header.format() != version {
+            return Err(wrong_format(&format!("the header is not one of format {version}")));
         }
-        reader.header = reader.decode(from, &payload)?;
         Ok(reader)
+    }
+
+    /// Reads the header, also one to which a later format has added fields.
+    fn first_block(&mut self) -> Result<Header, Damage> {
+        let (kind, payload, from) = self.block()?;
+        if kind != Kind::Header {
+            return Err(self.wrong(from, "a backup must begin with its header"));
+        }
+        codec::decode("the header", &payload).map_err(|bad| self.wrong(from, &bad.message))
     }
 
     /// The header of the backup.
@@ -191,7 +207,7 @@ impl<R: Read> Reader<R> {
 }
 
 fn damage(from: u64, to: u64, why: &str) -> Damage {
-    Damage { from, to, why: why.to_owned() }
+    Damage { from, to, why: why.to_owned(), is_too_new: false }
 }
 
 /// A backup that was read to its end and found intact.

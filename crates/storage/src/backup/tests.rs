@@ -7,7 +7,7 @@ use trine_core::record::Change;
 use super::*;
 
 fn header() -> Header {
-    Header { cluster_id: 0xfeed, groups: 2, begun_ms: 1_800_000_000_000, program: "0.1.0".into() }
+    Header { cluster_id: 0xfeed, groups: 2, begun_ms: 1_800_000_000_000, program: "0.1.0".into(), level: None }
 }
 
 fn end(group: u32, records: u64, bytes: u64) -> GroupEnd {
@@ -17,7 +17,7 @@ fn end(group: u32, records: u64, bytes: u64) -> GroupEnd {
 
 fn summary() -> Summary {
     let missing = vec![Missing { node: "node3".into(), why: "away".into(), keys: 1 }];
-    Summary { generation: 3, records: 3, bytes: 0, missing }
+    Summary { generation: 3, records: 3, bytes: 0, missing, stale: Vec::new() }
 }
 
 fn pair(key: &[u8], value: Option<&[u8]>) -> Change {
@@ -127,6 +127,25 @@ fn clusters_restored_from_different_files_have_different_ids() {
     other[31] ^= 1;
     assert_ne!(cluster_id(&one.digest), cluster_id(&other));
     assert_eq!(cluster_id(&one.digest), cluster_id(&one.digest.clone()));
+}
+
+#[test]
+fn a_backup_names_its_level_unless_an_older_version_must_read_it() {
+    let written = |level: u32, version: &str| {
+        let header = Header::new(7, 0, 0, Raised { level, version: version.into() });
+        let summary = Summary { stale: vec![0], ..summary() };
+        Writer::begin(Vec::new(), &header).unwrap().finish(&summary).unwrap().0
+    };
+    let (older, named) = (written(2, "0.1.1"), written(3, "0.2.0"));
+    assert_eq!((older[11], named[11]), (1, 2), "the formats");
+    let (older, named) = (read(&older).unwrap().0, read(&named).unwrap().0);
+    assert_eq!((older.header.level, older.summary.stale), (None, Vec::new()));
+    assert_eq!((named.header.level.map(|it| it.level), named.summary.stale), (Some(3), vec![0]));
+
+    let mut newer = written(level::HIGHEST + 1, "9.1.0");
+    newer[11] += 1;
+    let refused = read(&newer).unwrap_err().why;
+    assert!(refused.ends_with("install Trine 9.1.0 or later"), "{refused}");
 }
 
 proptest! {

@@ -538,9 +538,10 @@ class Transfer(NamedTuple):
 
 
 class Backup(NamedTuple):
-    """Starts a backup of one group's state on the node that leads it. Clients can keep working meanwhile. The backup is
-    read in parts with BackupRead. Its bytes are the concatenation of the parts, in a format that is not part of
-    this contract.
+    """Starts a backup of one group's state on a node that has a replica of it. A follower asks its leader for the index
+    of the last acknowledged entry, and answers when it has applied that entry. Clients can keep working meanwhile.
+    The backup is read in parts with BackupRead. Its bytes are the concatenation of the parts, in a format that is
+    not part of this contract.
 
     group: 0 to groups - 1.
     """
@@ -636,6 +637,22 @@ class RefusalsListed(NamedTuple):
     """
 
     refusals: Sequence[RefusalView]
+
+
+class BackupStale(NamedTuple):
+    """Starts a backup of what the asked node has applied of one group. It needs no leader, and may lack what was
+    acknowledged. The answer is that of Backup, where index is the last entry that the node has applied. Nodes know
+    the command from version 0.2.0 on.
+
+    group: 0 to groups - 1.
+    """
+
+    group: int
+
+    def answer(self, raw: object) -> BackupBegun:
+        """Reads the answer to this command."""
+        answer: BackupBegun = READERS[BackupBegun](raw)
+        return answer
 
 
 class Surveyed(NamedTuple):
@@ -2591,6 +2608,7 @@ READERS[BackupStands] = struct(BackupStands, integer, integer, integer, integer,
 READERS[BackupPart] = struct(BackupPart, data, optional(READERS[BackupStands]))
 READERS[RefusalView] = struct(RefusalView, integer, text, text, integer, boolean)
 READERS[RefusalsListed] = struct(RefusalsListed, listed(READERS[RefusalView]))
+READERS[BackupStale] = struct(BackupStale, integer)
 READERS[Surveyed] = struct(Surveyed, listed(READERS[NodeStatus]))
 READERS[IfToken] = struct(IfToken, text, integer)
 READERS[EnqueueOptions] = struct(EnqueueOptions, integer, text, text, integer, integer, integer, text, integer, optional(case))
@@ -2733,6 +2751,7 @@ COMMANDS: dict[type, Command] = {
     Backup: Command(0x0106, "Backup", "cluster", "Freely"),
     BackupRead: Command(0x0107, "BackupRead", "cluster", "Freely"),
     ListRefusals: Command(0x0108, "ListRefusals", "cluster", "Freely"),
+    BackupStale: Command(0x0109, "BackupStale", "cluster", "Freely"),
     Survey: Command(0x010a, "Survey", "cluster", "Freely"),
     Enqueue: Command(0x0201, "Enqueue", "queue", "InSession"),
     Dequeue: Command(0x0202, "Dequeue", "queue", "InSession"),

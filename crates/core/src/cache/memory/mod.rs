@@ -20,8 +20,8 @@ use trine_protocol::lock::IfToken;
 use crate::ids::{At, Incarnation, Index, NodeId};
 use crate::record::{self, BadRecord, Change, prefix};
 
-pub use redis::Lacking;
-use redis::{REDIS_KEY, RedisBacking};
+use redis::RedisBacking;
+pub use redis::{Lacking, REDIS_KEY};
 
 use super::message::{OwnerMark, Versioned, WriteId};
 use super::mutation::Expires;
@@ -63,6 +63,9 @@ pub enum Command {
     /// Redis has this value of a key, or this absence. Void if the key has another one, or an owner.
     Flushed(Remove),
 }
+
+/// How the keys of the records begin that list the nodes on the bus.
+pub const MEMBER_PREFIX: &[u8] = &[prefix::META, b'm', b'e', b'm', b'b', b'e', b'r', b'/'];
 
 /// Ownerships that one `Release` ends.
 const RELEASED_MAX: usize = 1_000;
@@ -405,7 +408,9 @@ impl Memory {
     /// The keys that begin with `prefix` and come after `after`, in order. Includes deleted keys that have an owner.
     pub fn keys<'a>(&'a self, prefix: &'a str, after: &'a str) -> impl Iterator<Item = &'a String> {
         let from = after.max(prefix).to_owned();
-        let keys = self.cells.range(from..).map(|(key, _)| key);
+        // A group that was restored without its Redis keeps the deletions that Redis lacks.
+        let is_listed = |cell: &Cell| cell.stored.value.is_some() || cell.owner.is_some() || self.is_backed_by_redis();
+        let keys = self.cells.range(from..).filter(move |(_, cell)| is_listed(cell)).map(|(key, _)| key);
         let later = keys.filter(move |key| after.is_empty() || key.as_str() > after);
         later.take_while(move |key| key.starts_with(prefix))
     }
@@ -501,5 +506,5 @@ fn cell_key(key: &str) -> Vec<u8> {
 }
 
 fn member_key(node: NodeId) -> Vec<u8> {
-    [&[prefix::META], b"member/".as_slice(), node.as_str().as_bytes()].concat()
+    [MEMBER_PREFIX, node.as_str().as_bytes()].concat()
 }

@@ -18,7 +18,7 @@ use crate::record::{self, Change, prefix};
 use super::{Applied, Cell, Memory, Remove, overdue};
 
 /// The record that says that the group uses Redis. It sorts between the generation and the members of the bus.
-pub(super) const REDIS_KEY: &[u8] = &[prefix::META, b'm', b'a', b'i', b'n'];
+pub const REDIS_KEY: &[u8] = &[prefix::META, b'm', b'a', b'i', b'n'];
 
 /// Whether the group uses Redis, and what that lacks.
 #[derive(Clone, Debug, Default, PartialEq)]

@@ -102,6 +102,9 @@ impl Replica {
         if let Err(error) = self.check_room(&request).and_then(|()| self.check_growth(&request)) {
             return step.effects.reply.push((client, Err(error)));
         }
+        if let Request::BackupStale(_) = request {
+            return step.effects.reply.push((client, self.complete_state_store()));
+        }
         waits::cap(&mut request, deadline_us.saturating_sub(step.now.mono_us));
         let asked = match request.answered_by() {
             AnsweredBy::Cache => self.ask_cache(step, client, deadline_us, request),
@@ -170,7 +173,7 @@ impl Replica {
             Some(session) => self.check_level_in(session, &mut request)?,
             None => self.check_level_of(&mut request)?,
         }
-        if matches!(request, Request::Backup(_)) && !self.leads() {
+        if matches!(request, Request::Backup(_)) && !self.takes_part() {
             return Err(self.not_leader());
         }
         let now_us = step.now.mono_us;

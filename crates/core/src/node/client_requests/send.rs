@@ -40,12 +40,6 @@ impl Replica {
     /// Sends a request to the leader, if one is known and the session that it needs is open.
     pub(super) fn dispatch(&mut self, step: &mut Step, id: u64) {
         let Some((leader, _)) = self.leader() else { return };
-        let Some(sent) = self.requests.table.for_leader(id) else { return };
-        if leader != self.setup.node && matches!(sent.request, Request::Backup(_)) {
-            // A backup copies this node's state store, and this node no longer leads.
-            let error = self.not_leader();
-            return self.reply(step, id, Err(error));
-        }
         let shortest_us = self.setup.timing.resend_us;
         let Some(forward) = self.requests.forward(id, step.now.mono_us, shortest_us) else { return };
         if leader == self.setup.node {

@@ -11,7 +11,7 @@ use super::super::stored::{Kind, StoredBucket, StoredMessage, bucket_key, messag
 use super::disk::Disk;
 use crate::ids::At;
 use crate::queue::timers::DUE_MAX;
-use crate::queue::{Answer, Command, DeliveredMessage, Instants, NewTimes, State, of_first_level};
+use crate::queue::{Answer, Command, DeliveredMessage, State};
 use crate::record::encode;
 
 fn message(offset: u8) -> StoredMessage {
@@ -163,41 +163,6 @@ fn a_declaration_of_the_first_level_leaves_nothing_for_later_entries() {
     group.put("q", 0);
     group.command(Command::Declare(declare));
     group.assert_same_after_a_restart(1);
-}
-
-#[test]
-fn a_new_cluster_begins_with_records_of_the_first_level() {
-    let policy = Policy { messages_max: 5, ..Policy::default() };
-    let declare = Declare { queue: "q".into(), policy };
-    let mut first = Group::new();
-    first.command(Command::Declare(declare.clone()));
-    first.put("q", 0);
-    let mut newer = Group::new();
-    newer.command(Command::DeclareGradual(declare));
-    newer.put("q", 0);
-    newer.take_and_give_back("q");
-    let records = newer.state.records().into_iter();
-    let records: Vec<_> =
-        records.map(|(key, value)| (of_first_level(&key, &value, NewTimes::default()).unwrap(), key)).collect();
-    let expected: Vec<_> = first.state.records().into_iter().map(|(key, value)| (value, key)).collect();
-    assert_eq!(records, expected);
-}
-
-#[test]
-fn in_a_new_cluster_spans_and_dates_mean_what_they_did() {
-    let times = NewTimes { end: Instants { stamp_ms: 70, wall_ms: 1_000 }, ahead_ms: 8_000 };
-    let attributes = |due_ms, dated, expires_ms, by_log| {
-        let attributes =
-            Attributes { due_ms: Some(due_ms), dated, expires_ms: Some(expires_ms), by_log, ..Attributes::default() };
-        let key = message_key(Kind::Attributes, 1);
-        let converted = of_first_level(&key, &encode(&attributes), times).unwrap();
-        let Attributes { due_ms, expires_ms, dated, by_log, .. } = crate::record::decode(&key, &converted).unwrap();
-        assert_eq!((dated, by_log), (None, false));
-        (due_ms.unwrap(), expires_ms.unwrap())
-    };
-    assert_eq!(attributes(1_005, None, 1_007, false), (9_005, 9_007));
-    assert_eq!(attributes(9_005, Some(true), 1_007, false), (9_005, 9_007));
-    assert_eq!(attributes(75, Some(false), 77, true), (9_005, 9_007), "log time, in which both count");
 }
 
 #[test]

@@ -1,0 +1,79 @@
+//! Opens the data directories of stopped nodes, for `trine backup --data-dir` and `trine recover`.
+//!
+//! A path is the data directory of one node, or the directory of `trine up`, which stands for the directories of all its nodes. Among
+//! several directories a damaged one is left out with a warning, so that it stops no backup. A directory that is in use is refused: the
+//! lock of each is held for as long as it is open.
+
+use std::fs::File;
+use std::path::{Path, PathBuf};
+
+use trine_storage::StorageError;
+use trine_storage::backup::file::Partial;
+use trine_storage::backup::{Stopped, Verified, stopped};
+
+use crate::cli::former::InUse;
+use crate::cli::{Exit, Failure, print_error, up};
+use crate::clock;
+
+use super::unusable;
+
+/// Opens these directories.
+pub(in crate::cli) async fn open(paths: &[PathBuf]) -> Result<Vec<Stopped>, Failure> {
+    let mut directories = Vec::new();
+    for path in paths {
+        InUse::cluster(path).wait(print_error).await;
+        match up::stopped_cluster(path)? {
+            // A node of `trine up` that has lost its disk has no identity.
+            Some(cluster) => directories.extend(cluster.data(path).filter(|data| data.join("identity").exists())),
+            None => directories.push(path.clone()),
+        }
+    }
+    let mut nodes = Vec::new();
+    for directory in &directories {
+        InUse::node(directory).wait(print_error).await;
+        match Stopped::open(directory) {
+            Ok(node) => nodes.push(node),
+            Err(error @ StorageError::Corrupt { .. }) if directories.len() > 1 => {
+                print_error(&format!("{} is damaged, and left out: {error}", directory.display()));
+            }
+            Err(error @ StorageError::Corrupt { .. }) => {
+                let way_out = "use the data directory of another node, or `trine restore` with the last backup";
+                return Err(Failure::new(
+                    Exit::Failed,
+                    format!("{} is damaged: {error}; {way_out}", directory.display()),
+                ));
+            }
+            Err(error) => return Err(error.into()),
+        }
+    }
+    for node in stopped::drop_refounded(&mut nodes) {
+        print_error(&format!("{node} lost its data and began anew, so its directory is left out"));
+    }
+    if nodes.is_empty() {
+        return Err(Failure::new(
+            Exit::Failed,
+            "no node has data there; `trine restore` makes a cluster from a backup",
+        ));
+    }
+    Ok(nodes)
+}
+
+/// Refuses nodes that lack a group, unless the operator has `given_up` that group. `way_out` says how to name more directories.
+pub(in crate::cli) fn check_groups(nodes: &[Stopped], given_up: &[u32], way_out: &str) -> Result<(), Failure> {
+    let lacking = stopped::lacking(nodes).into_iter().filter(|group| !given_up.contains(group));
+    let lacking: Vec<String> = lacking.map(|group| group.to_string()).collect();
+    if lacking.is_empty() {
+        return Ok(());
+    }
+    let names: Vec<&str> = nodes.iter().map(|node| node.identity().node.as_str()).collect();
+    let line = format!("there is no replica of group {} on {}: {way_out}", lacking.join(", "), names.join(", "));
+    Err(Failure::new(Exit::Refused, line))
+}
+
+/// Writes the backup of these nodes.
+pub(in crate::cli) fn write(nodes: &[Stopped], path: &Path, force: bool) -> Result<Verified, Failure> {
+    let (partial, file): (Partial, File) = Partial::create(path, force).map_err(|error| unusable(path, &error))?;
+    let (file, verified) = stopped::write(nodes, file, clock::wall_ms())?;
+    partial.keep(&file, force).map_err(|error| unusable(path, &error))?;
+    Ok(verified)
+}

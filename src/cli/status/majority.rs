@@ -1,0 +1,56 @@
+//! Says what to do about a group that has no leader because a majority of its voters is away.
+//!
+//! A node that does not answer may come back with its data. A node that answers without its data cannot vote, and only a leader can admit it
+//! again. So `trine cluster replace` is no way out here, although such a node advises it. The ways are to start the missing nodes, or
+//! `trine recover`.
+
+use trine_protocol::cluster::{GroupStatus, NodeStatus, Role};
+
+use super::Answers;
+
+/// The way out, if a group lacks its majority.
+pub(in crate::cli) fn advice(answers: &Answers) -> Option<String> {
+    let groups = answers.values().flatten().map(|status| status.groups.len()).max()?;
+    (0..groups).find_map(|group| of_group(answers, group))
+}
+
+/// Whether a node asks to be replaced, which needs a leader.
+pub(super) fn waits_for_admission(status: &NodeStatus) -> bool {
+    status.outside.contains("trine cluster replace")
+}
+
+fn of_group(answers: &Answers, group: usize) -> Option<String> {
+    let views = || answers.values().flatten().filter_map(|status| Some((status, status.groups.get(group)?)));
+    if views().any(|(_, view)| view.leader.is_some()) {
+        return None;
+    }
+    let has_data = |(status, view): &(&NodeStatus, &GroupStatus)| {
+        !waits_for_admission(status) && view.role != Role::Outside && view.last_index > 0
+    };
+    let newest = views().filter(has_data).max_by_key(|(_, view)| view.last_index);
+    let Some((best, view)) = newest else {
+        return answers.values().all(|answer| answer.as_ref().is_ok_and(waits_for_admission)).then(|| {
+            format!(
+                "no node has the data of group {group}: start all nodes with --accept-old-copy if they have set old copies aside, \
+                 or make a cluster from a backup with `trine restore`"
+            )
+        });
+    };
+    // A voter that joined has its incarnation behind its name.
+    let is_voter = |node: &str| view.voters.iter().any(|voter| voter.split('.').next() == Some(node));
+    let left = views().filter(|(status, _)| status.outside.is_empty() && is_voter(&status.node)).count();
+    let silent = answers.iter().filter(|(node, answer)| answer.is_err() && is_voter(node));
+    let silent: Vec<&str> = silent.map(|(node, _)| node.as_str()).collect();
+    let is_majority = |nodes: usize| nodes * 2 > view.voters.len();
+    if is_majority(left) || view.voters.is_empty() {
+        return None;
+    }
+    let recover =
+        format!("stop all nodes, and run `trine recover --accept-loss` on the data directory of {}", best.node);
+    Some(match is_majority(left + silent.len()) {
+        true => {
+            format!("group {group} has no majority: start {}. If their disks are lost, {recover}", silent.join(", "))
+        }
+        false => format!("a majority of group {group} has lost its data, so no node can be admitted: {recover}"),
+    })
+}
