@@ -72,9 +72,12 @@ pub struct ServeArgs {
     #[arg(long, env = "TRINE_LISTEN_METRICS", value_name = "ADDR")]
     pub listen_metrics: Option<Address>,
     /// Id of the cluster, up to 16 hexadecimal digits of your choice; needed at the first start only, the same on every
-    /// node. A cluster of one makes up its own.
+    /// node.
     #[arg(long, env = "TRINE_CLUSTER_ID", value_name = "HEX", value_parser = parse_cluster_id)]
     pub cluster_id: Option<u64>,
+    /// Let a new cluster of one node take a random id if --cluster-id is not given, so that no two installations share one.
+    #[arg(long, env = "TRINE_RANDOM_CLUSTER_ID")]
+    pub random_cluster_id: bool,
     /// Join an existing cluster: start this node, then run `trine cluster add`. As members, give this node and at least
     /// one of the cluster.
     #[arg(long, env = "TRINE_JOIN")]
@@ -357,6 +360,8 @@ pub struct ServeConfig {
     pub listen_metrics: Option<Address>,
     /// Id of the cluster, if it was given.
     pub cluster_id: Option<u64>,
+    /// Whether a new data directory without that id gets a random one.
+    pub random_cluster_id: bool,
     /// Number of groups.
     pub groups: u32,
     /// Number of voters per group.
@@ -428,6 +433,7 @@ impl ServeConfig {
             listen_http,
             listen_metrics: args.listen_metrics,
             cluster_id: args.cluster_id,
+            random_cluster_id: args.random_cluster_id && members.len() == 1 && !args.join,
             groups: args.groups,
             replicas: args.replicas,
             join: args.join,

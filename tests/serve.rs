@@ -150,8 +150,9 @@ async fn one_node_alone_is_a_cluster() {
 async fn two_installations_of_the_package_have_different_cluster_ids_and_keep_them() {
     let variables = include_str!("../.ci/debian/trine.env");
     assert!(!variables.lines().any(|line| line.starts_with("TRINE_CLUSTER_ID")));
+    assert!(variables.lines().any(|line| line == "TRINE_RANDOM_CLUSTER_ID=true"));
     let id_of = async |plan: &Plan| {
-        let node = Running::start(plan.config(1, ""));
+        let node = Running::start(plan.config(1, "--random-cluster-id"));
         let id = plan.ready(1).await.status().await.unwrap().cluster_id;
         node.stop().await;
         id
@@ -170,10 +171,12 @@ async fn refusal(config: ServeConfig) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_cannot_start_says_why_in_one_line() {
-    let error = refusal(Plan::new(3).config(1, "")).await;
+    let error = refusal(Plan::new(3).config(1, "--random-cluster-id")).await;
+    assert!(error.contains("--cluster-id"), "{error}");
+    let plan = Plan::new(1);
+    let error = refusal(plan.config(1, "")).await;
     assert!(error.contains("--cluster-id"), "{error}");
 
-    let plan = Plan::new(1);
     let address = plan.sandbox.address(PEER, 1);
     let taken = TcpListener::bind(address).unwrap();
     let elsewhere = plan.sandbox.folder().join("elsewhere");

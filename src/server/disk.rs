@@ -48,7 +48,7 @@ pub(super) fn open(config: &ServeConfig, budget: &Budget) -> Result<Opened, Stor
         trine_storage::open_without_records(&config.data_dir, &claim, budget.storage())?;
     // A cluster of one has nobody to agree with, so the random number of its directory serves as its id.
     let identity = *directory.identity();
-    if identity.cluster.is_none() && config.members.len() == 1 && !identity.joins {
+    if identity.cluster.is_none() && config.random_cluster_id {
         directory.adopt_cluster(identity.incarnation.0.max(1))?;
     }
     let cluster_id = directory.identity().cluster.ok_or_else(|| StorageError::Refused {

@@ -1,13 +1,15 @@
 //! A client reaches one node by a forwarded port. At the addresses that the nodes advertise, its machine has another cluster.
 
+use std::time::Duration;
+
 use serde_json::Value;
+use trine_protocol::client::{Client, ClientConfig};
 use trine_testkit::clients::{bodies, drain, name_where};
 use trine_testkit::cluster::{GROUPS, NODES};
 use trine_testkit::ports::{CACHE_HTTP, CLIENT, QUEUE_HTTP};
 use trine_testkit::process::Process;
 use trine_testkit::sandbox::{CLUSTER_ID, Sandbox};
-
-use trine_protocol::client::{Client, ClientConfig};
+use trine_testkit::wait;
 
 use crate::TRINE;
 
@@ -68,8 +70,8 @@ async fn everything_works_through_one_port_beside_a_cluster_with_the_same_id_and
     assert!(run("status").printed.contains("leads to another node"));
     std::fs::remove_dir_all(sandbox.data(2)).expect("its data");
     nodes[1] = far(&sandbox, 2);
-    let new = sandbox.patient_client(&[2 + NODES]).await.status().await.expect("its status");
-    assert!(!new.outside.is_empty(), "{new:?}");
+    let waits = async || sandbox.status(2 + NODES).await.filter(|status| !status.outside.is_empty());
+    wait::until("a node that waits to be admitted", Duration::from_secs(30), waits).await;
     done("cluster replace node2");
     sandbox.ready(&[1, 2, 3]).await;
 }
