@@ -75,7 +75,7 @@ struct Inputs {
     states_read: VecDeque<Option<Snapshot>>,
     piecework: VecDeque<PieceworkDone>,
     drain: bool,
-    objection: bool,
+    objection: Option<bool>,
     roster: Option<Roster>,
     builds: BTreeMap<NodeId, Build>,
     shortages: Option<Shortages>,
@@ -136,8 +136,8 @@ impl Inbox {
     }
 
     /// Reports that a peer objects to the founding of a cluster.
-    pub(super) fn objection(&self) {
-        self.change(|state| state.objection = true);
+    pub(super) fn objection(&self, lasts: bool) {
+        self.change(|state| state.objection = state.objection.max(Some(lasts)));
     }
 
     /// Delivers the list of nodes that are short of room.
@@ -216,7 +216,7 @@ impl Inbox {
         taken.extend(inputs.roster.take().map(Input::Roster));
         let builds = std::mem::take(&mut inputs.builds);
         taken.extend(builds.into_iter().map(|(node, build)| Input::PeerBuild { node, build }));
-        taken.extend(std::mem::take(&mut inputs.objection).then_some(Input::Objection));
+        taken.extend(inputs.objection.take().map(|lasts| Input::Objection { lasts }));
         taken.extend(inputs.shortages.take().map(Input::Shortages));
         taken.extend(inputs.lines_bytes_max.take().map(Input::LinesBytesMax));
         taken.extend(inputs.main_memory.drain(..).map(|(term, event)| Input::MainMemory { term, event }));

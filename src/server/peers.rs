@@ -196,8 +196,10 @@ impl Shared {
     }
 
     fn react(&self, node: NodeId, heard: &Introduction, reaction: Option<Reaction>) {
+        let object = |lasts| self.inboxes.iter().take(1).for_each(|inbox| inbox.objection(lasts));
         let line = match reaction {
             None => return,
+            Some(Reaction::Defers) => return object(true),
             Some(Reaction::StartAgain) => {
                 return (self.ends.restart)(
                     &format!("it has no data, and {node} knows more of the cluster"),
@@ -206,7 +208,7 @@ impl Shared {
             }
             Some(Reaction::Yields(why)) => return self.set_aside(&why, ""),
             Some(Reaction::Waits(line)) => {
-                self.inboxes.iter().take(1).for_each(|inbox| inbox.objection());
+                object(false);
                 line
             }
             Some(Reaction::Apart(line)) => line,

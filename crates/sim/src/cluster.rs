@@ -49,6 +49,9 @@ pub(crate) const CLIENT_US: (u64, u64) = (50, 500);
 /// The monotonic clock when a node starts after a reboot. The range is narrow, so that two lives read the same times.
 const UPTIME_US: (u64, u64) = (5_000_000, 5_000_010);
 
+/// The generation of a cluster that was not restored. It is not 0, so that no code takes a token for an index.
+pub(crate) const GENERATION: u16 = 1;
+
 /// Everything that can happen in a run.
 #[derive(Debug)]
 pub(crate) enum Event {
@@ -407,7 +410,7 @@ impl Cluster {
         let boot = node.boots;
         let mut state = self.seed ^ (place as u64) << 32 ^ u64::from(group.0) << 40 ^ boot << 48;
         let setup = Setup::of(start, group, level::this_build(node.next_version), split_mix(&mut state), self.timing());
-        let setup = Setup { redis: self.swarm.redis.is_some(), generation: 1, ..setup };
+        let setup = Setup { redis: self.swarm.redis.is_some(), generation: GENERATION, ..setup };
         match self.swarm.mistakes {
             Some(_) => setup,
             // Without handshakes no node learns that the other founders are there, so the cluster begins as 0.1.1 began it.

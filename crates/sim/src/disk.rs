@@ -94,6 +94,24 @@ impl NodeDisk {
         }
     }
 
+    /// A new disk with these states, as a restore leaves it.
+    pub(crate) fn restored<'a>(
+        faults: DiskFaults,
+        groups: u32,
+        mut states: impl Iterator<Item = (GroupId, &'a Snapshot)>,
+    ) -> Result<Self, StorageError> {
+        let mut new = Self::new(faults);
+        new.disk.start(groups)?;
+        states.try_for_each(|(group, snapshot)| new.disk.install(group, snapshot))?;
+        new.die(&mut Random::new(0), false);
+        Ok(new)
+    }
+
+    /// A record of the state store.
+    pub(crate) fn read(&self, group: GroupId, key: &[u8]) -> Option<Vec<u8>> {
+        self.disk.read(group, key).ok().flatten().map(Vec::from)
+    }
+
     /// Lets the next operation of that kind fail.
     pub(crate) fn fail(&mut self, failing: Failing) {
         self.fails = true;

@@ -30,7 +30,8 @@
 //! - In three of ten seeds a replica's task does not run at once, and then takes all inputs that have arrived
 //!   (`turns`). One seed in three has managed queues.
 //! - In three of ten seeds an operator adds, removes and replaces nodes (`churn`).
-//! - In three of ten seeds an operator gives wrong flags, moves nodes, empties disks and founds the cluster again (`mistakes`).
+//! - In three of ten seeds an operator gives wrong flags, moves nodes, empties disks and founds the cluster again (`mistakes`),
+//!   or restores a backup (`restores`).
 //! - In one seed of four Redis is the cache's main memory. It answers late, loses connections and goes away (`redis`).
 //! - One seed in four runs two versions of Trine in one cluster, and installs them node by node (`versions`).
 //! - In two seeds of three, workers use transactions: bookmarks under a delivery, hand-offs with headers and a cache write.
@@ -87,7 +88,7 @@
 //!   nothing of it: such a node has to be replaced as well.
 //!
 //! # What it cannot see
-//! - The code around the replicas: sockets, threads, HTTP, the command line, backups, and requests that span groups.
+//! - The code around the replicas: sockets, threads, HTTP, the command line, the files of backups, and requests that span groups.
 //!   Tests with real processes cover it.
 //! - The client, apart from the state of its near cache: its windows, subscriptions, partitioned queues and clock. There
 //!   are no futures here; `tests/cluster/dropped.rs` of the server drops the real ones at each await.
@@ -122,6 +123,7 @@ mod partitions;
 mod phases;
 mod readers;
 mod redis;
+mod restores;
 mod schedule;
 mod starts;
 mod steps;

@@ -5,6 +5,7 @@
 //! | at first | starts one machine hours before the others, others seconds late, and one perhaps never |
 //! | among the faults | restarts nodes with other members and replicas, at other addresses, or on a directory without a founding |
 //! | when `churn` replaces a node | leaves out `--join`, and perhaps the other members too |
+//! | before the audit | restores a backup (`restores`) |
 //! | after the audit | loses all disks but one and founds the cluster again; later the survivor returns |
 //!
 //! # What is checked
@@ -41,9 +42,10 @@ const NO_FOUNDING: &str = "directory without a founding";
 const EMPTIED: &str = "empty disk without --join";
 const SLOW_SETUP: &str = "machines set up hours apart";
 const FOUNDED_AGAIN: &str = "cluster founded again";
+pub(crate) const RESTORED: &str = "backup restored";
 /// The names of the mistakes, as in [`Report::faults`](super::Report).
-pub(crate) const NAMES: [&str; 8] =
-    [OTHER_MEMBERS, OTHER_REPLICAS, ONE_MOVES, ALL_MOVE, NO_FOUNDING, EMPTIED, SLOW_SETUP, FOUNDED_AGAIN];
+pub(crate) const NAMES: [&str; 9] =
+    [OTHER_MEMBERS, OTHER_REPLICAS, ONE_MOVES, ALL_MOVE, NO_FOUNDING, EMPTIED, SLOW_SETUP, FOUNDED_AGAIN, RESTORED];
 
 /// The mistakes of a seed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -54,6 +56,8 @@ pub struct Mistakes {
     pub slow_setup: bool,
     /// The last founder is absent until the cluster is founded again.
     pub absent_founder: bool,
+    /// Before the audit, the cluster is restored from a backup.
+    pub restore: bool,
     /// After the audit, all disks but one are lost.
     pub founded_again: bool,
 }
@@ -68,11 +72,14 @@ impl Swarm {
         // Without one node, each group still has a majority. Flipped bits and `churn` would take more nodes away.
         let spares_one = self.nodes >= 3 && self.disk.rot.is_none();
         self.process.old_copy = None;
+        // No floor is above the tokens of a restored cluster, so a seed has one of the two.
+        let founded_again = spares_one && random.chance(250);
         self.mistakes = Some(Mistakes {
             restart: random.chance(800).then(|| random.between(400_000, 3_000_000)),
             slow_setup: random.chance(400),
             absent_founder: spares_one && self.process.churn.is_none() && random.chance(200),
-            founded_again: spares_one && random.chance(200),
+            restore: !founded_again && random.chance(400),
+            founded_again,
         });
     }
 }
@@ -84,16 +91,18 @@ pub(crate) struct Blunders {
     survivor: Option<Side>,
     /// No token of the earlier cluster is higher.
     token_before: u64,
+    /// The cluster was restored after everything had healed.
+    pub(crate) is_restored: bool,
 }
 
 impl Blunders {
     pub(crate) fn new(seed: u64) -> Self {
-        Self { random: Random::new(seed ^ STREAM ^ 1), survivor: None, token_before: 0 }
+        Self { random: Random::new(seed ^ STREAM ^ 1), survivor: None, token_before: 0, is_restored: false }
     }
 }
 
 impl Cluster {
-    fn count_mistake(&mut self, name: &'static str, place: NodeIndex) {
+    pub(crate) fn count_mistake(&mut self, name: &'static str, place: NodeIndex) {
         *self.counts.faults.entry(name).or_default() += 1;
         self.record(&[20, name.len() as u64, place as u64], || format!("operator: {name}, n{place}"));
     }

@@ -19,6 +19,10 @@ const QUESTION_US_MAX: u64 = 20_000;
 
 impl Cluster {
     pub(crate) fn check_leaders(&mut self) -> Check {
+        if self.blunders.is_restored {
+            // The restored cluster may be in its first election. The audit needs its leaders soon enough.
+            return Ok(());
+        }
         let leads = |replica: &Replica| replica.raft().is_some_and(|raft| raft.role() == Role::Leader);
         for group in (0..self.swarm.groups).map(GroupId) {
             if !self.nodes.iter().any(|node| node.replicas.get(&group).is_some_and(leads)) {
@@ -34,6 +38,7 @@ impl Cluster {
         self.make_room_in_redis();
         match self.phase {
             Phase::Healing if self.flights.is_empty() && self.operator.is_idle() && self.is_roster_right() => {
+                self.restore_if_due()?;
                 self.begin_audit()
             }
             Phase::Auditing if self.audit.as_ref().is_some_and(Audit::is_done) && self.are_replicas_caught_up()? => {

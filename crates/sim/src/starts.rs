@@ -188,7 +188,8 @@ impl Cluster {
                 self.nodes[place].starts.heard = Some(heard);
                 self.start(place)
             }
-            Reaction::Waits(_) => self.handle(place, GroupId(0), Input::Objection),
+            Reaction::Waits(_) => self.handle(place, GroupId(0), Input::Objection { lasts: false }),
+            Reaction::Defers => self.handle(place, GroupId(0), Input::Objection { lasts: true }),
             Reaction::Apart(_) if self.side(place).progress == Progress::Blank => Ok(()),
             Reaction::Apart(why) | Reaction::Yields(why) => {
                 Err(format!("the cluster has fallen apart at n{place}: {why}"))

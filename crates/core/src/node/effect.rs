@@ -59,8 +59,8 @@ pub enum Input {
     Roster(Roster),
     /// Another node has connected, and says what it runs.
     PeerBuild { node: NodeId, build: Build },
-    /// Another node has a cluster that this one must not found a second time.
-    Objection,
+    /// Another node has a cluster that this one must not found a second time. If the objection `lasts`, it is not repeated.
+    Objection { lasts: bool },
     /// The nodes that are short of room, this one included: all that are known, and no others.
     Shortages(Shortages),
     /// The cache's lines on this node may take so many bytes from now on. It is repeated while that is less than usual.

@@ -43,14 +43,17 @@ pub(super) struct Gathering {
     majority_us: Option<u64>,
     /// Until when a peer's objection counts.
     objected_until_us: u64,
+    /// A peer of this cluster has data, so blank nodes must not elect one of their own.
+    defers: bool,
     /// Why this node stands for no election; empty if it does.
     pub(super) waits_for: String,
 }
 
 impl Replica {
-    /// A peer has another idea of the cluster, so this node founds none for a while.
-    pub(super) fn hear_objection(&mut self, now: Now) {
+    /// A peer has a cluster already, or another idea of it, so this node founds none.
+    pub(super) fn hear_objection(&mut self, now: Now, lasts: bool) {
         self.gathering.objected_until_us = now.mono_us + OBJECTION_US;
+        self.gathering.defers |= lasts;
     }
 
     /// Whether this replica must not stand for election, as the cluster is not founded yet.
@@ -63,6 +66,9 @@ impl Replica {
     fn waits_for(&mut self, now: Now) -> Option<String> {
         if self.setup.group.0 != 0 {
             return Some("group 0 to found the cluster".to_owned());
+        }
+        if self.gathering.defers && self.member.raft.last_index() == 0 {
+            return Some("a node that has the data of this cluster".to_owned());
         }
         let absent = self.absent_founders();
         if absent.len() * 2 >= self.roster.nodes.len() {

@@ -318,7 +318,7 @@ impl Replica {
             Input::Fetched { ticket, records } => self.fetched(step, ticket, &records),
             Input::Roster(roster) => drop(self.adopt_roster(&roster)),
             Input::PeerBuild { node, build } => self.hear_build(node, build),
-            Input::Objection => self.hear_objection(step.now),
+            Input::Objection { lasts } => self.hear_objection(step.now, lasts),
             Input::Shortages(shortages) => self.shortages = shortages,
             Input::LinesBytesMax(bytes_max) => {
                 self.with_agent(step, |agent, turn| agent.limit_lines(turn, bytes_max));

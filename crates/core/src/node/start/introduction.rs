@@ -60,6 +60,8 @@ pub struct Introduction {
     pub(super) is_derived: bool,
     /// The founders that the sender knows, itself included.
     pub(super) known: Known,
+    /// Where the tokens of the sender's cluster begin, if it is founded. A restored cluster has 0, and blank nodes that did without it have more.
+    pub(super) token_floor: Option<u64>,
     pub(super) progress: Progress,
     /// When the sender's data directory was made.
     pub(super) made_ms: u64,

@@ -5,6 +5,7 @@
 //! | knew this node with another data directory | starts again, and joins | stays apart; yields if it was founded beside the peer's running cluster |
 //! | knows a founder with another data directory | starts again with what the peer knows | stays apart |
 //! | was founded with other settings | founds nothing if the peer has data, or counts this node in | stays apart |
+//! | has data, and agrees | stands for no election before it has entries too | |
 //!
 //! # Invariants
 //! - A node's messages are accepted from one data directory only, and only if both nodes come from one founding.
@@ -32,6 +33,8 @@ pub enum Reaction {
     StartAgain,
     /// This node is blank, and must found no cluster while the peer runs.
     Waits(String),
+    /// This node is blank, and a peer of its cluster has data. This node stands for no election before it has some too.
+    Defers,
     /// The two nodes are of different clusters. Both go on without each other.
     Apart(String),
     /// This node has founded a cluster beside the running one that it belongs to. It sets its data aside, and joins.
@@ -78,6 +81,7 @@ impl Peers {
             shape: self.shape(),
             is_derived: self.is_derived(),
             known: if waits { Known::new() } else { self.founders(roster) },
+            token_floor: self.token_floor(roster),
             progress,
             made_ms: self.start.founding.made_ms,
             addresses: self.start.addresses(),
@@ -209,7 +213,10 @@ impl Peers {
         }
         // Of two blank nodes one has to give in. A node gives in once, so that two clusters cannot pass it back and forth.
         let gives_in = (has_data || node < own) && !self.start.has_heard;
-        (gives_in && self.disputed(heard, roster).is_some()).then_some(Reaction::StartAgain)
+        match self.disputed(heard, roster) {
+            Some(_) if gives_in => Some(Reaction::StartAgain),
+            _ => has_data.then_some(Reaction::Defers),
+        }
     }
 
     /// What it means for this node that a peer has data and does not count it in, if the peer says no more than that.
@@ -225,6 +232,9 @@ impl Peers {
         }
         if let Some(shape) = self.other_shape(heard) {
             return Some(format!("{node} was founded with {}", shape.describe()));
+        }
+        if self.token_floor(roster).zip(heard.token_floor).is_some_and(|(own, theirs)| own != theirs) {
+            return Some("empty nodes have founded one of the two clusters anew".to_owned());
         }
         self.disputed(heard, roster).map(|founder| format!("they know {founder} with different data directories"))
     }
@@ -248,6 +258,10 @@ impl Peers {
     fn other_shape<'a>(&self, heard: &'a Introduction) -> Option<&'a Shape> {
         let own = self.shape().filter(|_| !(heard.is_derived && self.is_derived()))?;
         heard.shape.as_ref().filter(|shape| **shape != own)
+    }
+
+    fn token_floor(&self, roster: &Roster) -> Option<u64> {
+        (roster.version > 0 || self.start.founding.made_by == MadeBy::Restore).then_some(roster.token_floor)
     }
 
     fn is_derived(&self) -> bool {

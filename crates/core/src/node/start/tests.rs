@@ -149,13 +149,14 @@ fn a_late_founder_learns_of_the_others_from_the_first_one_that_it_meets() {
     let [first, _] = founded([(1, 11), (2, 12)]);
     let emptied = Machine::blank(2, 22, members(&[1, 2, 3]));
     let mut late = Machine::blank(3, 13, members(&[1, 2, 3]));
-    assert_eq!(late.clone().hear(&first), (None, None));
+    assert_eq!(late.clone().hear(&first), (None, Some(Reaction::Defers)));
     // It meets the wrong node2 first.
     assert_eq!(late.hear(&emptied), (None, None));
     assert_eq!(late.hear(&first), (Some(ErrorCode::WrongCluster), Some(Reaction::StartAgain)));
     late.peers = Peers::new(late.restart(members(&[1, 2, 3]), Some(&first.says(&late))));
     assert!(!late.peers.start().joins);
-    assert_eq!((late.hear(&first), late.hear(&emptied)), ((None, None), (Some(ErrorCode::LostData), None)));
+    assert_eq!(late.hear(&first), (None, Some(Reaction::Defers)));
+    assert_eq!(late.hear(&emptied), (Some(ErrorCode::LostData), None));
 }
 
 #[test]
@@ -178,6 +179,21 @@ fn nodes_of_two_foundings_stay_apart_although_they_have_never_met() {
         let (refusal, Some(Reaction::Apart(line))) = survivor.hear(&new) else { panic!("it says nothing") };
         assert!(refusal.is_some() && line.contains("trine recover --accept-loss"), "{line}");
     }
+}
+
+#[test]
+fn a_restored_node_takes_blank_nodes_in_unless_they_have_founded_a_cluster_without_it() {
+    let mut restored = Machine::blank(1, 11, members(&[1, 2, 3]));
+    let disk = Disk { founding: Some(Founding::restored(members(&[1, 2, 3]), 11)), ..restored.disk() };
+    restored.start = plan(restored.start.flags.clone(), disk, None, 99).unwrap();
+    (restored.peers, restored.progress) = (Peers::new(restored.start.clone()), Progress::HasData);
+    assert_eq!((restored.roster().level(), restored.start.founds()), (level::HIGHEST, false));
+    let mut blank = Machine::blank(2, 12, members(&[1, 2, 3]));
+    assert_eq!(blank.hear(&restored), (None, Some(Reaction::Defers)));
+    let [mut founder, _] = founded([(2, 12), (3, 13)]);
+    founder.stored.as_mut().unwrap().token_floor = 1 << 42;
+    assert!(matches!(founder.hear(&restored), (Some(_), Some(Reaction::Apart(_)))));
+    assert!(matches!(restored.hear(&founder), (Some(_), Some(Reaction::Apart(_)))));
 }
 
 #[test]
