@@ -48,7 +48,9 @@ impl Cluster {
         }
         let groups = (0..self.swarm.groups).map(GroupId);
         let backup = groups.map(|group| self.back_up(&disks, group)).collect::<Result<Vec<_>, _>>()?;
-        self.consensus = Default::default();
+        for (group, Snapshot { meta, .. }) in (0..).map(GroupId).zip(&backup) {
+            self.consensus.restored(group, meta.index, meta.term)?;
+        }
         for (place, node) in self.nodes.iter_mut().enumerate() {
             (node.absent, node.lost) = (place >= self.swarm.nodes, false);
         }

@@ -130,6 +130,18 @@ impl RaftChecker {
         }
     }
 
+    /// A group begins anew after this entry, which a backup ends with. The backup must have every committed entry.
+    pub(crate) fn restored(&mut self, group: GroupId, index: Index, term: Term) -> Check {
+        let state = self.group(group);
+        let mut committed = std::mem::take(state).committed;
+        if committed.len() as Index > index {
+            return Err(format!("{group}: the backup ends at {index}, and {} is committed", committed.len()));
+        }
+        committed.resize(index as usize, (Fingerprint { term, hash: 0 }, term));
+        state.committed = committed;
+        Ok(())
+    }
+
     /// A hard state has become durable.
     pub(crate) fn made_durable(&mut self, group: GroupId, place: NodeIndex, hard_state: HardState) {
         self.group(group).durable.insert(place, hard_state);
