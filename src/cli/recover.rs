@@ -149,7 +149,13 @@ fn alone(own: &Stopped, old: &[Stopped]) -> Result<Roster, Failure> {
         )
     })?;
     let listed = Listed { incarnation: None, standing: NodeStanding::Voter, ..roster.nodes[&node].clone() };
-    Ok(Roster { version: 0, replicas: roster.replicas, nodes: BTreeMap::from([(node, listed)]), raised: None })
+    Ok(Roster {
+        version: 0,
+        replicas: roster.replicas,
+        nodes: BTreeMap::from([(node, listed)]),
+        raised: None,
+        token_floor: 0,
+    })
 }
 
 /// Refuses a recovery beside a node that runs with data of the old cluster. It may have a majority still, or newer data.

@@ -35,9 +35,7 @@ impl Cluster {
             return Ok(());
         }
         let places: Vec<NodeIndex> = (0..self.nodes.len()).filter(|place| self.nodes[*place].is_up()).collect();
-        let machines = self.nodes.iter().flat_map(|node| node.replicas.values()).filter_map(|it| it.machine());
-        let mut owners = machines.flat_map(|machine| machine.memory().cells().filter_map(|(_, cell)| cell.owner));
-        if owners.any(|owner| places.iter().all(|place| self.nodes[*place].incarnation != owner.incarnation)) {
+        if self.is_an_owner_lost(&places) {
             return Ok(());
         }
         self.count_mistake(super::mistakes::RESTORED, 0);
@@ -57,6 +55,13 @@ impl Cluster {
         (0..self.swarm.nodes).try_for_each(|place| self.restore_node(place, &backup))?;
         self.blunders.is_restored = true;
         (0..self.swarm.nodes).try_for_each(|place| self.start(place))
+    }
+
+    /// Whether a key's owner is on none of these nodes' disks.
+    fn is_an_owner_lost(&self, places: &[NodeIndex]) -> bool {
+        let machines = self.nodes.iter().flat_map(|node| node.replicas.values()).filter_map(|it| it.machine());
+        let mut owners = machines.flat_map(|machine| machine.memory().cells().filter_map(|(_, cell)| cell.owner));
+        owners.any(|owner| places.iter().all(|place| self.nodes[*place].incarnation != owner.incarnation))
     }
 
     /// The state with which a group begins in the restored cluster.

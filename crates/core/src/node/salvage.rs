@@ -64,7 +64,13 @@ impl<'a> Salvaged<'a> {
     pub fn write_back(&mut self, node: NodeId, incarnation: Incarnation, journal: &[JournalRecord]) {
         let applied = self.machine.applied();
         let generation = self.machine.generation();
-        let at = At { index: applied.index, stamp_ms: applied.stamp_ms, wall_ms: applied.wall_ms, generation };
+        let at = At {
+            index: applied.index,
+            stamp_ms: applied.stamp_ms,
+            wall_ms: applied.wall_ms,
+            generation,
+            token_floor: 0,
+        };
         for record in journal {
             let JournalRecord::Written { key, dirty } = record else { continue };
             let (key, epoch, dirty) = (key.clone(), dirty.version.epoch, Some(dirty.clone()));

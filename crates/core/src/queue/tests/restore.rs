@@ -5,9 +5,8 @@ use trine_protocol::queue::{
     Ack, AckWhich, Declare, Dequeue, Enqueue, EnqueueOptions, Expired, GiveBack, Nack, Overflow, Policy, Receipt,
 };
 
-use super::super::attributes::Attributes;
 use super::super::delivery::{Delivery, DeliveryDetails};
-use super::super::stored::{Kind, StoredBucket, StoredMessage, bucket_key, message_key};
+use super::super::stored::{StoredBucket, StoredMessage, bucket_key};
 use super::disk::Disk;
 use crate::ids::At;
 use crate::queue::timers::DUE_MAX;
