@@ -169,7 +169,7 @@ impl Shared {
     /// Blocks: it stores the incarnations of founders that it hears of for the first time.
     fn admit(&self, node: NodeId, incarnation: Incarnation, introduction: &str) -> Result<(), Error> {
         let heard: Option<Introduction> = serde_json::from_str(introduction).ok();
-        self.hear_from((node, Some(incarnation)), &heard.clone().unwrap_or_default());
+        self.hear_from(node, &heard.clone().unwrap_or_default());
         // Its lock also makes the admissions take turns.
         let mut directory = self.directory();
         let (mut peers, roster) = self.standing.ask(|peers, roster, _| (peers.clone(), roster.clone()));
@@ -190,9 +190,15 @@ impl Shared {
         encode(&self.standing.ask(|peers, roster, progress| peers.introduce(to, roster, progress)))
     }
 
-    fn hear_from(&self, peer: (NodeId, Option<Incarnation>), heard: &Introduction) {
+    fn hear_from(&self, peer: NodeId, heard: &Introduction) {
         let reaction = self.standing.ask(|peers, roster, progress| peers.react(peer, heard, roster, progress));
-        self.react(peer.0, heard, reaction);
+        self.react(peer, heard, reaction);
+    }
+
+    /// A node with data has this node's place in its cluster, or is in the place of a founder.
+    fn hear_of_cluster_at(&self, node: NodeId) {
+        let reaction = self.standing.ask(|peers, roster, progress| peers.react_to_cluster_at(node, roster, progress));
+        self.react(node, &Introduction::default(), reaction);
     }
 
     fn react(&self, node: NodeId, heard: &Introduction, reaction: Option<Reaction>) {
@@ -205,6 +211,10 @@ impl Shared {
                     &format!("it has no data, and {node} knows more of the cluster"),
                     &encode(heard),
                 );
+            }
+            // The next start would take the data back.
+            Some(Reaction::Yields(why)) if self.ends.accepts_old_copy => {
+                return (self.ends.fatal)(&format!("{why}. Start this node without --accept-old-copy"));
             }
             Some(Reaction::Yields(why)) => return self.set_aside(&why, ""),
             Some(Reaction::Waits(line)) => {
@@ -273,10 +283,14 @@ impl PeerHandler for NodePeers {
         self.shared.introduce(to)
     }
 
-    fn hint_for_other_clusters(&self) -> String {
-        self.shared.standing.ask(|peers, _, progress| match progress {
+    fn meet_other_cluster(&self, node: NodeId, introduction: &str) -> String {
+        let own = self.shared.standing.peers().start().flags.node;
+        if serde_json::from_str(introduction).is_ok_and(|heard: Introduction| heard.claims(own)) {
+            self.shared.hear_of_cluster_at(node);
+        }
+        self.shared.standing.ask(|_, _, progress| match progress {
             Progress::Blank => String::new(),
-            Progress::HasData | Progress::Serves => has_data(peers.start().flags.node),
+            Progress::HasData | Progress::Serves => has_data(own),
         })
     }
 
@@ -287,20 +301,18 @@ impl PeerHandler for NodePeers {
     fn refused(&self, by: NodeId, error: &Error) {
         let shared = &self.shared;
         if let Ok(heard) = serde_json::from_str(&error.hint) {
-            return shared.hear_from((by, None), &heard);
+            return shared.hear_from(by, &heard);
         }
         match error.code {
             ErrorCode::LostData if error.hint == OLD_COPY => shared.give_up_old_copy(error),
-            ErrorCode::LostData => shared.hear_from((by, None), &Introduction::of_lost_data()),
+            ErrorCode::LostData => shared.hear_from(by, &Introduction::of_lost_data()),
             // Only a refusal because of the cluster's feature level names a version.
             ErrorCode::UnsupportedVersion if !error.hint.is_empty() => (shared.ends.fatal)(&error.message),
             // 0.1.0 and 0.1.1 say in words alone that they do not list this node.
             ErrorCode::WrongCluster
                 if error.hint == has_data(by) || error.message.contains("is not among the other") =>
             {
-                let reaction =
-                    shared.standing.ask(|peers, roster, progress| peers.react_to_cluster_at(by, roster, progress));
-                shared.react(by, &Introduction::default(), reaction);
+                shared.hear_of_cluster_at(by);
             }
             _ => {}
         }

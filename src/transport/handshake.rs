@@ -52,6 +52,10 @@ impl fmt::Debug for NodeIdentity {
 }
 
 impl NodeIdentity {
+    fn has_credentials(&self, hello: &Hello) -> bool {
+        self.credentials.is_empty() || same(&self.credentials, &hello.credentials)
+    }
+
     /// Checks a hello that arrived on the port for `role`, and makes the answer.
     fn check(&self, hello: &Hello, role: Role) -> Result<Welcome, Error> {
         let welcome = handshake::welcome(hello, self.node.as_str(), self.incarnation.0, self.cluster_id, self.groups)?;
@@ -59,7 +63,7 @@ impl NodeIdentity {
             let message = format!("this port is for the role {role:?}, but the hello has the role {:?}", hello.role);
             return Err(Error::new(ErrorCode::InvalidArgument, message));
         }
-        if !self.credentials.is_empty() && !same(&self.credentials, &hello.credentials) {
+        if !self.has_credentials(hello) {
             return Err(Error::new(ErrorCode::Unauthenticated, "the credentials are missing or wrong"));
         }
         // A client may leave the cluster open. A peer must not, or it would pass for a member of every cluster.
@@ -77,14 +81,16 @@ fn same(expected: &[u8], given: &[u8]) -> bool {
     expected.len() == given.len() && differing == 0
 }
 
-/// Performs the handshake of a new connection. `port` is the role that it is for, and the hint for other clusters.
-/// `admit` gets the hello and its frame, decides last,
-/// and turns the welcome into the frame that is sent.
+/// The role that a port is for, and who hears of a hello that has the credentials and another cluster id. That one gives the refusal's hint.
+type Port<'a> = (Role, &'a (dyn Fn(&Hello, &Frame) -> Option<String> + Sync));
+
+/// Performs the handshake of a new connection. `admit` gets the hello and its frame, decides last, and turns the welcome into the frame
+/// that is sent.
 /// Returns None if the handshake was refused; the other side then got one error, and the connection is closed.
 pub(super) async fn perform_handshake<S, A>(
     mut connection: Connection<S>,
     identity: &NodeIdentity,
-    port: (Role, &str),
+    port: Port<'_>,
     admit: A,
 ) -> Option<(Connection<S>, Hello)>
 where
@@ -129,7 +135,7 @@ fn hear_refusal<T>(goodbye: &Frame) -> Option<T> {
 async fn check_hello<A>(
     frame: &Frame,
     identity: &NodeIdentity,
-    (role, hint): (Role, &str),
+    (role, stranger): Port<'_>,
     proof: &Proof,
     admit: A,
 ) -> Result<(Hello, Frame), Error>
@@ -138,7 +144,9 @@ where
 {
     let hello = Hello::from_frame(frame)?;
     let welcome = identity.check(&hello, role).map_err(|error| match error.code {
-        ErrorCode::WrongCluster => error.with_hint(hint),
+        ErrorCode::WrongCluster if identity.has_credentials(&hello) => {
+            error.with_hint(stranger(&hello, frame).unwrap_or_default())
+        }
         _ => error,
     })?;
     if let (Role::Peer, Proof::Node(name)) = (role, proof)

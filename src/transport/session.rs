@@ -106,7 +106,7 @@ pub async fn serve<G, S>(
         drop(admitted.set(client));
         Ok(welcome.to_frame())
     };
-    let shaken = until_lost(perform_handshake(connection, &identity, (Role::Client, ""), admit), lost).await;
+    let shaken = until_lost(perform_handshake(connection, &identity, (Role::Client, &|_, _| None), admit), lost).await;
     let Some((mut connection, hello)) = shaken else { return };
     tracing::debug!(client = hello.name, "client connected");
     let gateway = admitted.into_inner().flatten().unwrap_or(gateway);

@@ -78,6 +78,20 @@ async fn an_empty_node_with_itself_as_the_only_member_serves_nothing_beside_its_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn empty_nodes_with_another_cluster_id_found_nothing_in_the_place_of_members() {
+    let mut cluster = Cluster::start(TRINE).await;
+    let _nodes = [2, 3].map(|node| {
+        lose_disk(&mut cluster, node);
+        let mut arguments = cluster.sandbox.serve_arguments(node);
+        *arguments.last_mut().expect("the cluster id") = "bb".to_owned();
+        cluster.sandbox.start(&format!("node{node}"), arguments)
+    });
+    for node in [2, 3] {
+        is_outside(&cluster.sandbox, node, "founds no cluster beside that of node1").await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn new_nodes_found_no_cluster_beside_a_node_with_data() {
     let sandbox = Sandbox::new(TRINE);
     let _first = serve_with(&sandbox, 1, &[1], &[]);

@@ -65,7 +65,7 @@ impl Side {
     fn hear(&mut self, other: &Self) -> (bool, Option<(Reaction, Introduction)>) {
         let heard = other.peers.introduce(self.node(), &other.roster, other.progress);
         let incarnation = other.peers.start().incarnation;
-        let reaction = self.peers.react((other.node(), Some(incarnation)), &heard, &self.roster, self.progress);
+        let reaction = self.peers.react(other.node(), &heard, &self.roster, self.progress);
         let accepts = self.peers.admit((other.node(), incarnation), Some(&heard), &self.roster).is_ok();
         (accepts, reaction.map(|reaction| (reaction, heard)))
     }
@@ -78,7 +78,7 @@ impl Side {
             return (accepts, [for_self, for_other]);
         }
         let heard = other.peers.introduce(self.node(), &other.roster, other.progress);
-        let reaction = self.peers.react((other.node(), None), &heard, &self.roster, self.progress);
+        let reaction = self.peers.react(other.node(), &heard, &self.roster, self.progress);
         (false, [reaction.map(|reaction| (reaction, heard)), for_other])
     }
 }

@@ -103,8 +103,10 @@ pub async fn serve<H, S>(
         seat.as_mut().map_or(Ok(()), |seat| seat.settle(false))?;
         Ok(identity.build.clone().welcome_with_introduction(welcome, handler.lives(), handler.introduce(node)))
     };
-    let hint = handler.hint_for_other_clusters();
-    let shaken = until_lost(perform_handshake(connection, &identity, (Role::Peer, &hint), admit), lost).await;
+    let stranger = |hello: &Hello, frame: &Frame| {
+        Some(handler.meet_other_cluster(name_of(hello).ok()?, &introduction_of_sender(frame).ok()?))
+    };
+    let shaken = until_lost(perform_handshake(connection, &identity, (Role::Peer, &stranger), admit), lost).await;
     let Some((mut connection, hello)) = shaken else { return };
     if is_inquiry(&hello) {
         if arrivals.status.is_some_and(|status| connection.put_frame(&status.frame()).is_ok()) {

@@ -82,8 +82,8 @@ pub trait PeerHandler: Clone + Send + Sync + 'static {
         String::new()
     }
 
-    /// The hint with which this node refuses a node that has another cluster id.
-    fn hint_for_other_clusters(&self) -> String {
+    /// Takes note of a call from a node that has another cluster id, and returns the hint for its refusal.
+    fn meet_other_cluster(&self, _node: NodeId, _introduction: &str) -> String {
         String::new()
     }
 

@@ -44,6 +44,8 @@ impl Shape {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Introduction {
+    /// The sender's data directory.
+    pub(super) incarnation: Option<Incarnation>,
     /// The node that it is meant for. After addresses have changed, another one may answer.
     pub(super) to: Option<NodeId>,
     /// Whether the sender has a list of nodes that lacks that node.
@@ -73,6 +75,11 @@ impl Introduction {
     /// What it means if an older version refuses a node with `LostData`. No directory has the incarnation 0.
     pub fn of_lost_data() -> Self {
         Self { knows_as: Some(Incarnation(0)), progress: Progress::HasData, ..Self::default() }
+    }
+
+    /// Whether the sender has data, and counts this node among its own.
+    pub fn claims(&self, node: NodeId) -> bool {
+        self.to == Some(node) && self.progress > Progress::Blank
     }
 
     /// Whether a blank node with this data directory is no founder, by what the sender knows.

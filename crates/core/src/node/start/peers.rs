@@ -73,6 +73,7 @@ impl Peers {
     pub fn introduce(&self, to: NodeId, roster: &Roster, progress: Progress) -> Introduction {
         let waits = self.waits(roster);
         Introduction {
+            incarnation: Some(self.start.incarnation),
             to: Some(to),
             lacks: roster.version > 0 && !roster.nodes.contains_key(&to),
             knows_as: self.incarnation_of(to, roster).filter(|_| !waits),
@@ -150,13 +151,7 @@ impl Peers {
     }
 
     /// What the introduction of a peer means for this node, whichever of the two refuses the other. None if it means nothing.
-    pub fn react(
-        &self,
-        (node, incarnation): (NodeId, Option<Incarnation>),
-        heard: &Introduction,
-        roster: &Roster,
-        progress: Progress,
-    ) -> Option<Reaction> {
+    pub fn react(&self, node: NodeId, heard: &Introduction, roster: &Roster, progress: Progress) -> Option<Reaction> {
         let own = self.start.flags.node;
         if self.waits(roster) || node == own || heard.to.is_some_and(|meant| meant != own) {
             return None;
@@ -171,7 +166,7 @@ impl Peers {
             };
         }
         let knows_other =
-            self.incarnation_of(node, roster).zip(incarnation).is_some_and(|(known, present)| known != present);
+            self.incarnation_of(node, roster).zip(heard.incarnation).is_some_and(|(known, present)| known != present);
         let is_younger = self.start.founding.made_ms > heard.made_ms;
         if was_known && heard.progress == Progress::Serves && is_younger && !knows_other {
             return Some(Reaction::Yields(format!(
@@ -246,12 +241,12 @@ impl Peers {
         self.founders(roster).into_iter().find(differs).map(|(node, _)| node)
     }
 
-    /// The founders that this node vouches for. An older version may have stored a node that joined under a founder's name.
+    /// The founders that this node vouches for: those that the list still has as founders. A dispute about one ends when it is replaced.
     fn founders(&self, roster: &Roster) -> Known {
         let Start { flags, incarnation, joins, known, .. } = &self.start;
-        let is_sure = |node: &NodeId| !self.is_derived() || roster.nodes.get(node).is_some_and(Listed::is_founder);
-        let others = known.iter().filter(|(node, _)| is_sure(node)).map(|(node, known)| (*node, *known));
-        others.chain((!joins).then_some((flags.node, *incarnation))).collect()
+        let all =
+            known.iter().map(|(node, known)| (*node, *known)).chain((!joins).then_some((flags.node, *incarnation)));
+        all.filter(|(node, _)| roster.nodes.get(node).is_some_and(Listed::is_founder)).collect()
     }
 
     /// The settings that a peer was founded with, if they are not this node's. Two derived foundings may differ in one cluster.
@@ -303,9 +298,17 @@ impl Peers {
     }
 
     /// The addresses at which a peer may be, the most likely one first.
+    ///
+    /// A node that has moved itself prefers its flags to the list. It may be a copy, and the original cluster may still run there.
     pub fn ways_to(&self, node: NodeId, roster: &Roster) -> Vec<String> {
+        let flags = &self.start.flags.roster;
+        let own = self.start.addresses().zip(roster.nodes.get(&self.start.flags.node));
+        let has_moved = own.is_some_and(|(addresses, listed)| addresses.peer != listed.peer);
+        let trusts_list = !has_moved || !flags.nodes.contains_key(&node);
+        let located = self.locate(roster);
+        let sources = [(&located, trusts_list || self.moved.contains_key(&node)), (flags, true), (roster, trusts_list)];
         let mut ways: Vec<String> = Vec::new();
-        for source in [&self.locate(roster), &self.start.flags.roster, roster] {
+        for (source, _) in sources.into_iter().filter(|(_, counts)| *counts) {
             let address = source.nodes.get(&node).map(|listed| listed.peer.clone());
             ways.extend(address.filter(|address| !ways.contains(address)));
         }
@@ -315,7 +318,7 @@ impl Peers {
 
 fn beside(own: NodeId, node: NodeId) -> String {
     format!(
-        "{own} founds no cluster beside that of {node}. To become a part of that cluster, start {own} with --join and that cluster's id, and run `trine cluster add ADDRESS` with its client address. If that cluster is a mistake, stop it and empty its data directories"
+        "{own} founds no cluster beside that of {node}. To become a part of that cluster, start {own} on an empty data directory with --join and that cluster's id, and run `trine cluster add ADDRESS` with its client address. If that cluster is a mistake, stop it and empty its data directories"
     )
 }
 

@@ -69,7 +69,7 @@ impl Machine {
     fn hear(&mut self, other: &Self) -> (Option<ErrorCode>, Option<Reaction>) {
         let (heard, roster) = (other.says(self), self.roster().clone());
         let (name, incarnation) = (other.start.flags.node, other.start.incarnation);
-        let reaction = self.peers.react((name, Some(incarnation)), &heard, &roster, self.progress);
+        let reaction = self.peers.react(name, &heard, &roster, self.progress);
         (self.peers.admit((name, incarnation), Some(&heard), &roster).err().map(|error| error.code), reaction)
     }
 }
@@ -182,6 +182,15 @@ fn nodes_of_two_foundings_stay_apart_although_they_have_never_met() {
 }
 
 #[test]
+fn a_dispute_about_a_founder_ends_when_it_is_replaced() {
+    let [mut first, _] = founded([(1, 11), (3, 13)]);
+    let [second, _] = founded([(2, 12), (3, 23)]);
+    assert!(first.clone().hear(&second).0.is_some());
+    first.stored.as_mut().unwrap().nodes.get_mut(&node(3)).unwrap().incarnation = Some(Incarnation(33));
+    assert_eq!((first.hear(&second), second.clone().hear(&first)), ((None, None), (None, None)));
+}
+
+#[test]
 fn a_restored_node_takes_blank_nodes_in_unless_they_have_founded_a_cluster_without_it() {
     let mut restored = Machine::blank(1, 11, members(&[1, 2, 3]));
     let disk = Disk { founding: Some(Founding::restored(members(&[1, 2, 3]), 11)), ..restored.disk() };
@@ -223,6 +232,10 @@ fn a_peer_is_called_where_it_says_it_is_and_then_where_flags_and_list_have_it() 
     assert_eq!(first.peers.ways_to(node(2), first.roster()), ["said:1", "flag:1", "node2:4200"]);
     assert_eq!(first.peers.ways_to(node(2), &with_node2_at("newer:1")), ["newer:1", "flag:1"]);
     assert_eq!(second.restart(with_node2_at("0.0.0.0:1"), None).addresses(), None);
+    // A copy at other addresses does not call the original.
+    let mut elsewhere = with_node2_at("copy:2");
+    elsewhere.nodes.get_mut(&node(3)).unwrap().peer = "copy:3".to_owned();
+    assert_eq!(Peers::new(third.restart(elsewhere, None)).ways_to(node(2), third.roster()), ["copy:2"]);
     // node1 answers where node3 looks for node2.
     let (for_second, roster) = (third.says(&second), first.roster().clone());
     assert!(first.peers.admit((node(3), Incarnation(13)), Some(&for_second), &roster).is_err());
