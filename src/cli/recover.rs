@@ -61,7 +61,10 @@ pub(super) async fn run(args: RecoverArgs) -> Result<Exit, Failure> {
     keep_from_others();
     InUse::recovery(path).wait(print_error).await;
     let mut recovery = match Recovery::resume(path)? {
-        Some(recovery) => recovery,
+        Some(recovery) => {
+            backup::warn_of_gaps(&backup::check(&Recovery::backup(path))?.backup.summary);
+            recovery
+        }
         None => begin(&args).await?,
     };
     let cluster = up::stopped_cluster(path)?;
@@ -87,7 +90,6 @@ pub(super) async fn run(args: RecoverArgs) -> Result<Exit, Failure> {
     let old_copies: Vec<PathBuf> = nodes.iter().map(|(_, data)| path.join(data).join(recovery.old_copy())).collect();
     let old_copies: Vec<String> = old_copies.iter().map(|folder| folder.display().to_string()).collect();
     recovery.end()?;
-    backup::warn_of_gaps(&checked.backup.summary);
     let (records, generation) = (checked.backup.summary.records, restore.generation);
     let text = format!(
         "recovered {records} records in {dir}: cluster {cluster_id:016x}, generation {generation}\n\
@@ -134,7 +136,8 @@ async fn begin(args: &RecoverArgs) -> Result<Recovery, Failure> {
             RecoveryPlan { id, roster: alone(own, &old)?, nodes: vec![(own.identity().node, PathBuf::new())] }
         }
     };
-    stopped::write(&old, &Recovery::backup(path), true)?;
+    // Below feature level 3, the file does not name the stale groups.
+    backup::warn_of_gaps(&stopped::write(&old, &Recovery::backup(path), true)?.summary);
     Ok(Recovery::begin(path, plan)?)
 }
 

@@ -256,3 +256,30 @@ async fn after_a_flipped_bit_a_node_names_the_file_and_the_way_out() {
         assert!(flipped.iter().any(is_named) && ended.printed.contains("damaged"), "{flipped:?}: {ended:?}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_recovery_at_the_first_feature_level_warns_of_stale_groups() {
+    let mut cluster = Cluster::start_in(Sandbox::new(TRINE), &["--no-auto-upgrade"]).await;
+    cluster.node(3).kill();
+    fill(&cluster.sandbox.patient_client(&[1]).await).await;
+    cluster.node(1).kill();
+    cluster.node(2).kill();
+    expect(&cluster.sandbox, "recover --accept-loss --data-dir node1", 0, "group 0, 1, 2 may be stale");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_of_directories_names_the_damaged_replica_that_it_leaves_out() {
+    let sandbox = Sandbox::new(TRINE);
+    let serve = format!("serve --node node1 --member {} --data-dir bad --cluster-id 1", sandbox.member(1));
+    let node = sandbox.start("node1", serve.split(' '));
+    sandbox.ready(&[1]).await;
+    sandbox.patient_client(&[1]).await.enqueue("mail", PRECIOUS).await.expect("an enqueue");
+    // A backup brings the body from the log to the state store.
+    expect(&sandbox, &format!("backup one.bak --endpoints {}", sandbox.endpoints(&[1])), 0, "");
+    stop(node);
+    let copied = std::process::Command::new("cp").args(["-a", "bad", "good"]).current_dir(sandbox.folder()).status();
+    assert!(copied.expect("cp runs").success());
+    assert!(!flip(&sandbox.folder().join("bad/state/bodies"), PRECIOUS).is_empty());
+    // Of replicas that are equally new, the last is read first.
+    expect(&sandbox, "backup two.bak --data-dir good --data-dir bad", 0, "is damaged in bad, and comes from");
+}

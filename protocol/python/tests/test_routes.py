@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import asyncio
 import unittest
 from unittest.mock import patch
 
 from trine import errors, wire
 from trine.client import Client, Settings
 
-from .node import Answer, Asked, Node
+from .cluster import until
+from .node import Answer, Asked, Hang, Node
 
 ENQUEUE = wire.Enqueue("orders", b"x")
 DELETE = wire.Delete("key")
@@ -69,6 +71,30 @@ class Routes(unittest.IsolatedAsyncioTestCase):
         lists(balancer, "node1", node1=("127.0.0.1:1", 1))
         with patch("trine.routes.KEPT_S", 0.01):
             await (await self.client(balancer)).call(ENQUEUE)
+
+    async def test_a_right_to_fill_keeps_its_connection_open_until_it_is_used(self) -> None:
+        def answer(asked: Asked) -> object:
+            if isinstance(asked.message, wire.Dequeue):
+                raise Hang
+            return wire.Filling(None, 7) if isinstance(asked.message, wire.GetOrFill) else done(asked)
+
+        balancer = await self.node("node1", 1, answer)
+        lists(balancer, "node1", node1=("127.0.0.1:1", 1))
+        client = await self.client(balancer)
+        await client.call(wire.GetOrFill("key", 60_000))
+        connection = client.routes.for_waits(client.cache).latest
+        assert connection
+        wait = asyncio.create_task(client.call(wire.Dequeue("orders", 1000, 1, wait_ms=5000)))
+        await until(lambda: balancer.of(wire.Dequeue))
+        wait.cancel()
+        await asyncio.wait([wait])
+        await client.settle()
+        self.assertIsNone(connection.lost)
+        with patch("trine.routes.KEPT_S", 0):
+            client.routes.retire(client.cache)
+            self.assertIsNone(connection.lost)
+            await client.call(wire.Put("key", b"x", fill=7))
+            await until(lambda: connection.lost)
 
     async def test_a_restored_cluster_behind_all_endpoints_is_refused_with_the_way_out(self) -> None:
         first, second = await self.node("node1", 1), await self.node("node2", 2)

@@ -178,12 +178,17 @@ class Tasks(unittest.IsolatedAsyncioTestCase):
         for keep in (None, 60):
             await self.runs_once(keep)
 
-    async def runs_once(self, keep: int | None) -> None:
+    async def test_a_task_is_done_if_only_the_answer_to_its_acknowledgement_is_lost(self) -> None:
+        await self.runs_once(None, is_executed=True)
+
+    async def runs_once(self, keep: int | None, is_executed: bool = False) -> None:
         t, runs = trine.testing.connect(), list[int]()
         failures, call = [errors.Overloaded("short of room"), errors.DeadlineExceeded("late")], t._caller.call
 
         async def failing(request: Any, *args: Any, **kwargs: Any) -> Any:
             if failures and isinstance(request, (wire.Ack, wire.Transact)):
+                if is_executed and isinstance(failures[-1], errors.DeadlineExceeded):
+                    await call(request, *args, **kwargs)
                 raise failures.pop()
             return await call(request, *args, **kwargs)
 

@@ -30,6 +30,7 @@ use super::backoff::Backoff;
 use super::clock;
 use super::connection::{Connection, Failure};
 use super::endpoint::Endpoint;
+use super::order::Place;
 use super::route;
 use super::session::{Purpose, Sequenced};
 use super::shared::Shared;
@@ -164,7 +165,25 @@ impl<'a> Call<'a> {
 
     /// Repeats the request until there is an answer, a final error, or no time left.
     pub(super) async fn run(&mut self) -> Result<Response, Error> {
+        let (shared, request) = (self.shared, self.request);
+        let mut place = match request {
+            Request::Enqueue(enqueue) => Some(shared.order.enter(&enqueue.queue)),
+            _ => None,
+        };
+        let result = self.attempts(&mut place).await;
+        if let (Some(place), Err(error)) = (&mut place, &result) {
+            place.failed(error);
+        }
+        result
+    }
+
+    async fn attempts(&mut self, place: &mut Option<Place<'a>>) -> Result<Response, Error> {
         loop {
+            if let Some(place) = place.as_mut()
+                && place.must_wait()
+            {
+                Box::pin(place.turn(self.until)).await?;
+            }
             let target = self.target();
             if self.cache.is_none() {
                 self.shared.refresh_leaders(self.group);
@@ -176,6 +195,9 @@ impl<'a> Call<'a> {
             if is_stored(&failure) {
                 if self.in_batch {
                     return Err(failure.into_error());
+                }
+                if let (Some(place), Failure::Node(error)) = (place.as_mut(), &failure) {
+                    place.refused(error);
                 }
                 (self.sequenced, self.maybe_done) = (None, false);
             }
@@ -216,7 +238,13 @@ impl<'a> Call<'a> {
         };
         let connection = connection.map_err(Failure::NotSent)?;
         let header = self.header(&connection).await?;
-        connection.call(header, self.request, self.until).await
+        let response = connection.call(header, self.request, self.until).await?;
+        if let (Request::GetOrFill(asked), Response::GetOrFill(filling)) = (self.request, &response)
+            && filling.token != 0
+        {
+            target.keep_open(connection, Duration::from_millis(asked.lease_ms.into()));
+        }
+        Ok(response)
     }
 
     /// The header of the request. If the command uses a session, every attempt has the same sequence, until one gets a stored error.

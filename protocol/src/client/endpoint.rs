@@ -22,6 +22,8 @@ use super::{Tls, clock};
 pub(super) struct Endpoint {
     address: String,
     connection: Mutex<Option<Arc<Connection>>>,
+    /// The connections that have brought a right to fill, each with the end of its last lease.
+    filling: Mutex<Vec<(Arc<Connection>, Instant)>>,
     connecting: AsyncMutex<Failures>,
     failed_at: Mutex<Option<Instant>>,
     /// Whether the last attempt to connect failed.
@@ -59,6 +61,7 @@ impl Endpoint {
         Arc::new(Self {
             address: address.into(),
             connection: Mutex::default(),
+            filling: Mutex::default(),
             connecting: AsyncMutex::default(),
             failed_at: Mutex::default(),
             is_gone: AtomicBool::new(false),
@@ -95,6 +98,18 @@ impl Endpoint {
     pub(super) fn retire_connection(&self) {
         if self.behind().opened_at.is_some_and(|opened_at| clock::now() >= opened_at + KEPT_FOR) {
             self.connection.lock().unwrap_or_else(PoisonError::into_inner).take();
+        }
+    }
+
+    /// Keeps a connection open for a lease even if it is retired, because a right to fill ends with its connection. The first call after
+    /// that lease lets go of the connection.
+    pub(super) fn keep_open(&self, connection: Arc<Connection>, lease: Duration) {
+        let now = clock::now();
+        let mut filling = self.filling.lock().unwrap_or_else(PoisonError::into_inner);
+        filling.retain(|(kept, until)| now < *until && kept.is_open());
+        match filling.iter_mut().find(|(kept, _)| Arc::ptr_eq(kept, &connection)) {
+            Some((_, until)) => *until = (now + lease).max(*until),
+            None => filling.push((connection, now + lease)),
         }
     }
 

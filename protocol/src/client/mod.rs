@@ -43,6 +43,7 @@ mod endpoint;
 pub mod fresh;
 pub mod lock;
 pub mod near;
+mod order;
 mod partitioned;
 mod route;
 mod session;

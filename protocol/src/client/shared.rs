@@ -17,6 +17,7 @@ use super::backoff::Backoff;
 use super::clock::{self, LeaseTime};
 use super::connection::{Connection, Failure};
 use super::endpoint::Endpoint;
+use super::order::Order;
 use super::route::Routes;
 use super::session::{Purpose, Session, Sessions};
 use super::{ClientConfig, Tls};
@@ -36,6 +37,7 @@ pub(super) struct Shared {
     pub(super) tls: Option<Tls>,
     pub(super) routes: Routes,
     pub(super) sessions: Sessions,
+    pub(super) order: Order,
     cluster: OnceLock<Cluster>,
 }
 
@@ -59,7 +61,14 @@ fn shared_ring(groups: u32) -> Result<&'static Ring, Error> {
 impl Shared {
     pub(super) fn new(config: ClientConfig, tls: Option<Tls>) -> Arc<Self> {
         let routes = Routes::new(&config.endpoints);
-        Arc::new(Self { config, tls, routes, sessions: Sessions::default(), cluster: OnceLock::new() })
+        Arc::new(Self {
+            config,
+            tls,
+            routes,
+            sessions: Sessions::default(),
+            order: Order::default(),
+            cluster: OnceLock::new(),
+        })
     }
 
     /// The group of a request. None before the first connection, and if the request concerns only one node.

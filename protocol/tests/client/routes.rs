@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use trine_protocol::cache::{Got, LineState, Source, Version};
+use trine_protocol::cache::{Filling, Got, LineState, Source, Version};
 use trine_protocol::client::{Client, ClientConfig};
 use trine_protocol::queue::Enqueued;
 use trine_protocol::{Error, ErrorCode, Response};
@@ -192,6 +192,31 @@ async fn a_load_balancer_gets_a_new_connection_if_its_node_has_no_leader() {
         }
     });
     assert_eq!(result.unwrap().id, 1);
+}
+
+#[tokio::test]
+async fn a_retired_connection_stays_open_for_its_right_to_fill() {
+    let lists = vec![("node1", "127.0.0.1:1".into(), 1)];
+    let mut balancer = Server::start(Manner { lists, ..Manner::default() }).await;
+    let client = Client::connect(config(&[&balancer])).await.unwrap();
+    let (filling, ping) = tokio::join!(client.get_or_fill("k", 60_000), async {
+        let incoming = balancer.next().await;
+        let ping = incoming.pinger();
+        incoming.answer(Response::GetOrFill(Filling::yours(7)));
+        ping
+    });
+    assert_eq!(filling.unwrap().token, 7);
+    let (result, ()) = tokio::join!(client.enqueue("q", "1"), async {
+        loop {
+            match balancer.next().await {
+                first if first.connection == 0 => first.fail(ErrorCode::NoLeader),
+                second => return second.answer(enqueued(1)),
+            }
+        }
+    });
+    result.unwrap();
+    ping(9);
+    assert_eq!(balancer.pong().await, 9);
 }
 
 #[tokio::test]

@@ -102,6 +102,12 @@ impl Incoming {
         self.id
     }
 
+    /// Pings the client over the connection of this request.
+    pub(crate) fn pinger(&self) -> impl Fn(u64) + use<> {
+        let bytes = self.line.bytes.clone();
+        move |id| drop(bytes.send(Frame::ping(id).to_bytes().unwrap()))
+    }
+
     /// Closes the connection without an answer.
     pub(crate) fn cut(self) {
         self.line.cut.cancel();

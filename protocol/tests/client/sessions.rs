@@ -575,3 +575,40 @@ async fn a_batch_repeats_only_what_keeps_its_order() {
     let ids: Vec<_> = answers.into_iter().map(|answer| answer.map(|enqueued| enqueued.id)).collect();
     assert_eq!(ids, [Err(stored().without_stored()), Ok(1), Ok(2), Ok(3)]);
 }
+
+#[tokio::test]
+async fn an_enqueue_that_is_overtaken_is_not_repeated() {
+    let mut server = Server::start(Manner::default()).await;
+    let client = Client::connect(config(&[&server])).await.unwrap();
+    let (opened, ()) = tokio::join!(enqueue(&client), async { server.next().await.answer(enqueued(1)) });
+    opened.unwrap();
+    let (first, second, ()) = tokio::join!(enqueue(&client), enqueue(&client), async {
+        let (first, second) = (server.next().await, server.next().await);
+        first.error(stored());
+        second.answer(enqueued(2));
+    });
+    let mut results = [first, second];
+    results.sort_by_key(Result::is_ok);
+    assert_eq!(results, [Err(stored().without_stored()), Ok(2)]);
+    assert!(server.is_idle());
+}
+
+#[tokio::test]
+async fn a_later_enqueue_waits_for_one_that_is_repeated() {
+    let mut server = Server::start(Manner::default()).await;
+    let client = Client::connect(config(&[&server])).await.unwrap();
+    let (first, second) = tokio::join!(client.enqueue("q", "first"), async {
+        server.next().await.error(stored());
+        let again = server.next().await;
+        let request = again.request.clone();
+        let (second, ()) = tokio::join!(enqueue(&client), async {
+            again.error(stored());
+            let third = server.next().await;
+            assert_eq!(third.request, request);
+            third.answer(enqueued(1));
+            server.next().await.answer(enqueued(2));
+        });
+        second
+    });
+    assert_eq!((first.unwrap().id, second), (1, Ok(2)));
+}

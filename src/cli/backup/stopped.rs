@@ -73,7 +73,7 @@ pub(in crate::cli) fn check_groups(nodes: &[Stopped], given_up: &[u32], way_out:
 /// Writes the backup of these nodes.
 pub(in crate::cli) fn write(nodes: &[Stopped], path: &Path, force: bool) -> Result<Verified, Failure> {
     let (partial, file): (Partial, File) = Partial::create(path, force).map_err(|error| unusable(path, &error))?;
-    let (file, verified) = stopped::write(nodes, file, clock::wall_ms())?;
+    let (file, verified) = stopped::write(nodes, file, clock::wall_ms(), print_error)?;
     partial.keep(&file, force).map_err(|error| unusable(path, &error))?;
     Ok(verified)
 }

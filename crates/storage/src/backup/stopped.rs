@@ -130,12 +130,12 @@ pub fn lacking(nodes: &[Stopped]) -> Vec<u32> {
     (0..groups).filter(|group| nodes.iter().all(|node| node.newness(GroupId(*group)).is_none())).collect()
 }
 
-/// Writes the backup. A group that the nodes [lack](lacking) is empty in it.
+/// Writes the backup. A group that the nodes [lack](lacking) is empty in it. `warn` gets a line for each damaged replica that is left out.
 ///
 /// # Errors
 /// [`StorageError::Refused`] unless the nodes are of one cluster, [`StorageError::Corrupt`] if all replicas of a group are damaged; otherwise
 /// any disk error.
-pub fn write<W: Cut>(nodes: &[Stopped], out: W, now_ms: u64) -> Result<(W, Verified), StorageError> {
+pub fn write<W: Cut>(nodes: &[Stopped], out: W, now_ms: u64, warn: fn(&str)) -> Result<(W, Verified), StorageError> {
     let first = nodes.first().ok_or_else(|| StorageError::Refused { what: "no directory holds data".to_owned() })?;
     if let Some(other) = nodes.iter().find(|node| node.identity.cluster != first.identity.cluster) {
         return Err(refused(&other.path, &format!("it belongs to another cluster than {}", first.path.display())));
@@ -148,7 +148,7 @@ pub fn write<W: Cut>(nodes: &[Stopped], out: W, now_ms: u64) -> Result<(W, Verif
     let mut writer = Writer::begin(out, &header).map_err(unwritable)?;
     let (mut groups, mut surveys, mut stale) = (Vec::new(), Vec::new(), Vec::new());
     for group in (0..header.groups).map(GroupId) {
-        let (end, survey, is_sure) = write_newest(nodes, group, &mut writer)?.unwrap_or_else(|| {
+        let (end, survey, is_sure) = write_newest(nodes, group, &mut writer, warn)?.unwrap_or_else(|| {
             let empty = SnapshotMeta { term: 1, wall_ms: now_ms, ..SnapshotMeta::default() };
             (end_of(group, &empty), Survey::default(), false)
         });
@@ -168,13 +168,20 @@ fn write_newest<W: Cut>(
     nodes: &[Stopped],
     group: GroupId,
     writer: &mut Writer<W>,
+    warn: fn(&str),
 ) -> Result<Option<(GroupEnd, Survey, bool)>, StorageError> {
     let mut replicas: Vec<&Stopped> = nodes.iter().filter(|node| node.newness(group).is_some()).collect();
     replicas.sort_by_key(|node| node.newness(group));
     let mark = writer.mark();
     while let Some(newest) = replicas.pop() {
         match write_group(newest, nodes, group, writer) {
-            Err(StorageError::Corrupt { .. }) if !replicas.is_empty() => writer.back_to(&mark).map_err(unwritable)?,
+            Err(error @ StorageError::Corrupt { .. }) if !replicas.is_empty() => {
+                let (number, path) = (group.0, newest.path.display());
+                warn(&format!(
+                    "group {number} is damaged in {path}, and comes from a replica that may be older: {error}"
+                ));
+                writer.back_to(&mark).map_err(unwritable)?;
+            }
             written => {
                 let voters = newest.voters(group);
                 let is_read =

@@ -46,6 +46,7 @@ from .errors import (
     UnknownCommand,
     WaitCancelled,
 )
+from .order import Place
 from .routes import Backoff, Endpoint, group_of
 from .session import Session
 from .within import within
@@ -121,6 +122,7 @@ class Call:
         self.sequence = self.hops = 0
         self.maybe_done = False
         self.backoff: Backoff | None = None
+        self.place: Place | None = None
 
     async def run(self, within_s: float, anywhere: bool) -> Any:
         ring = self.client.ring or await self.client.start()
@@ -132,8 +134,13 @@ class Call:
         elif self.cache.is_gone:
             self.cache = self.client.routes.for_cache(self.cache)
         self.until = time.monotonic() + within_s
+        request = self.request
+        place = self.place = Place(self.client.lines, request.queue) if type(request) is wire.Enqueue else None
         try:
             while True:
+                if place and place.must_wait:
+                    await place.turn(self.until)
+                    within_s = max(self.until - time.monotonic(), 0.001)
                 target = self.target()
                 try:
                     return await self.attempt(target, within_s)
@@ -142,8 +149,16 @@ class Call:
                     self.maybe_done = self.maybe_done or may_be_done(failure)
                     await self.prepare(verdict, target, failure)
                 within_s = max(self.until - time.monotonic(), 0.001)
+        except TrineError as error:
+            if place:
+                place.may_be_in = isinstance(error, Unknown)
+            raise
         finally:
             self.free()
+            if place:
+                place.leave()
+            elif type(request) is wire.Put and request.fill:
+                self.client.routes.end_fill(request.key, request.fill)
 
     async def prepare(self, verdict: Verdict, target: Endpoint, failure: Failure) -> None:
         """Waits until the next attempt, or raises the error for the caller."""
@@ -152,6 +167,8 @@ class Call:
             # No attempt was executed, and each further one under this sequence would get the same error.
             self.free()
             self.maybe_done, failure = False, Failure("answered", type(error)(error.message, error.retry_after_ms))
+            if self.place:
+                self.place.refused(failure.error)
         if verdict == "give up":
             raise self.last_word(failure) from None
         if verdict == "in a new session" and self.session and self.group is not None:
@@ -193,6 +210,8 @@ class Call:
             if self.is_poll:
                 self.client.spawn(endpoint.leave(WAIT_S_MAX + 1))
             raise
+        if type(self.request) is wire.GetOrFill and answer.token:
+            connection.note_fill(self.request.key, answer.token, self.request.lease_ms / 1000)
         if session and not self.waits:
             session.renew(sent)
         return answer

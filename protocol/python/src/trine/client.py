@@ -14,6 +14,7 @@ from .clock import lease_time
 from .connection import Connection, Failure, Request
 from .errors import Refused, SessionExpired, TrineError, Unknown, Unreachable
 from .near.link import Link, Linker
+from .order import Line
 from .placement import Ring
 from .routes import Backoff, Endpoint, Routes
 from .session import Session
@@ -75,6 +76,7 @@ class Client:
         self._following: asyncio.TimerHandle | None = None
         self._starting = asyncio.Lock()
         self.sessions: dict[tuple[int, bool], Session] = {}
+        self.lines: dict[str, Line] = {}
         self._opening: dict[tuple[int, bool], asyncio.Lock] = {}
         self._background: set[asyncio.Task[Any]] = set()
 

@@ -88,6 +88,8 @@ class Connection(asyncio.BufferedProtocol):
         self._loop = asyncio.get_running_loop()
         self._transport: asyncio.Transport | None = None
         self._waiting: dict[int, _Waiting] = {}
+        # The rights to fill that this connection has brought, by key and token, and the end of each.
+        self.fills: dict[tuple[str, int], float] = {}
         self._next = 1
         self._pack = packer()
         self._buffer = memoryview(bytearray(READ_BYTES))
@@ -338,6 +340,16 @@ class Connection(asyncio.BufferedProtocol):
             self._watch.cancel()
         if self._transport:
             self._transport.close()
+
+    def note_fill(self, key: str, token: int, lease_s: float) -> None:
+        now = time.monotonic()
+        self.fills = {right: until for right, until in self.fills.items() if now < until}
+        self.fills[key, token] = now + lease_s
+
+    @property
+    def holds_fill(self) -> bool:
+        """Whether a caller has a right to fill that would end with this connection."""
+        return time.monotonic() < max(self.fills.values(), default=0.0)
 
     @property
     def is_idle(self) -> bool:

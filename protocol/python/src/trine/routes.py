@@ -93,16 +93,22 @@ class Endpoint:
             self.latest = None
 
     def _close_when_idle(self, connection: Connection) -> None:
-        if connection.lost or connection.is_idle or connection.is_abandoned:
+        if connection.lost or ((connection.is_idle or connection.is_abandoned) and not connection.holds_fill):
             self._retired.remove(connection)
             connection.close()
         else:
             asyncio.get_running_loop().call_later(KEPT_S, self._close_when_idle, connection)
 
     async def leave(self, within_s: float) -> None:
-        """Ends the connection if nobody waits for its answers any more, so that the node gives nothing to those who have gone."""
-        if self.latest and self.latest.is_abandoned:
+        """Ends the connection if nobody waits for its answers any more, so that the node gives nothing to those who have gone.
+        A right to fill keeps it open. What the node still gives then goes back.
+        """
+        if self.latest and self.latest.is_abandoned and not self.latest.holds_fill:
             await self.close(within_s)
+
+    def end_fill(self, key: str, token: int) -> None:
+        for connection in filter(None, (self.latest, *self._retired)):
+            connection.fills.pop((key, token), None)
 
     async def close(self, within_s: float) -> None:
         connection, self.latest = self.latest, None
@@ -184,6 +190,11 @@ class Routes:
         if endpoint.address not in self._waits:
             self._waits[endpoint.address] = Endpoint(endpoint.address, self.open)
         return self._waits[endpoint.address]
+
+    def end_fill(self, key: str, token: int) -> None:
+        """A right to fill is used, and keeps its connection open no longer."""
+        for endpoint in self._waits.values():
+            endpoint.end_fill(key, token)
 
     def endpoints(self) -> list[Endpoint]:
         """All, those for waits first: what they still bring is given back over the others."""

@@ -220,7 +220,7 @@ class Worker:
 
 async def _report(task: Task[Any, Any, Any], job: Job, result: object, about: dict[str, Any]) -> None:
     """Acknowledges a task that has succeeded, for as long as the job is this worker's. A failure to report is no failure of the task."""
-    backoff, has_warned = Backoff(), False
+    backoff, has_warned, maybe_done = Backoff(), False, False
     while not job._is_settled:
         try:
             if task.settings.keep is not None:
@@ -229,11 +229,16 @@ async def _report(task: Task[Any, Any, Any], job: Job, result: object, about: di
                 with job._hold.ending():
                     await job.ack()
         except (StaleReceipt, NotInFlight) as refused:
+            if maybe_done and isinstance(refused, NotInFlight):
+                # The attempt whose answer was lost has removed the message.
+                job._end()
+                job._drop_bookmark()
+                return
             job._hold.lose(str(refused))
             raise job._hold.lost() from refused
         except (NotDone, OutcomeUnknown, DeadlineExceeded) as error:
             # A delivery is acknowledged only once, so another attempt does nothing twice.
             if not has_warned:
                 say("cannot acknowledge yet", logging.WARNING, **about, error=str(error))
-            has_warned = True
+            has_warned, maybe_done = True, maybe_done or not isinstance(error, NotDone)
             await asyncio.sleep(max(backoff.next(), error.retry_after_ms / 1000))

@@ -1,0 +1,51 @@
+"""The order of enqueues to a queue that has no room."""
+
+from __future__ import annotations
+
+import asyncio
+import unittest
+from unittest.mock import patch
+
+from trine import errors, wire
+from trine.client import Client, Settings
+
+from .cluster import until
+from .node import Asked, Node
+
+
+class Order(unittest.IsolatedAsyncioTestCase):
+    async def asyncSetUp(self) -> None:
+        self.refusals: dict[bytes, int] = {}
+        self.taken: list[bytes] = []
+        self.node = await Node(self.answer).start()
+        self.addAsyncCleanup(self.node.stop)
+        self.client = Client(Settings([self.node.address], "test", deadline_s=20))
+        self.addAsyncCleanup(self.client.close)
+        await self.send(b"0")
+
+    def answer(self, asked: Asked) -> wire.Enqueued:
+        body = asked.message.body
+        if self.refusals.get(body):
+            self.refusals[body] -= 1
+            raise errors.QueueFull("full", 0, "stored")
+        self.taken.append(body)
+        return wire.Enqueued(len(self.taken))
+
+    def send(self, body: bytes) -> asyncio.Task[wire.Enqueued]:
+        return asyncio.create_task(self.client.call(wire.Enqueue("orders", body)))
+
+    async def test_an_enqueue_that_is_overtaken_is_not_repeated(self) -> None:
+        self.refusals = {b"1": 1}
+        first, _ = await asyncio.gather(self.send(b"1"), self.send(b"2"), return_exceptions=True)
+        self.assertEqual((type(first), self.taken, self.client.lines), (errors.QueueFull, [b"0", b"2"], {}))
+
+    async def test_later_enqueues_wait_for_those_that_are_repeated(self) -> None:
+        for crowded_s in (60, 0):
+            with self.subTest(crowded_s=crowded_s), patch("trine.order.CROWDED_S", crowded_s):
+                self.refusals, self.taken = {b"1": 1000, b"2": 1000}, []
+                early = [self.send(b"1"), self.send(b"2")]
+                await until(lambda: self.refusals[b"1"] < 999)
+                late = [self.send(b"3"), self.send(b"4")]
+                self.refusals = {}
+                await asyncio.gather(*early, *late)
+                self.assertEqual((self.taken, self.client.lines), ([b"1", b"2", b"3", b"4"], {}))
