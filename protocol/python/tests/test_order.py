@@ -6,7 +6,7 @@ import asyncio
 import unittest
 from unittest.mock import patch
 
-from trine import errors, wire
+from trine import errors, order, wire
 from trine.client import Client, Settings
 
 from .cluster import until
@@ -41,11 +41,11 @@ class Order(unittest.IsolatedAsyncioTestCase):
 
     async def test_later_enqueues_wait_for_those_that_are_repeated(self) -> None:
         for crowded_s in (60, 0):
-            with self.subTest(crowded_s=crowded_s), patch("trine.order.CROWDED_S", crowded_s):
+            with self.subTest(crowded_s=crowded_s), patch.object(order, "CROWDED_S", 60):
                 self.refusals, self.taken = {b"1": 1000, b"2": 1000}, []
                 early = [self.send(b"1"), self.send(b"2")]
                 await until(lambda: self.refusals[b"1"] < 999)
                 late = [self.send(b"3"), self.send(b"4")]
-                self.refusals = {}
+                self.refusals, order.CROWDED_S = {}, crowded_s
                 await asyncio.gather(*early, *late)
                 self.assertEqual((self.taken, self.client.lines), ([b"1", b"2", b"3", b"4"], {}))

@@ -2,6 +2,9 @@
 //!
 //! An enqueue that gets a stored error is repeated under a new sequence, which puts it behind all that were sent meanwhile. So it waits in a
 //! line, and later enqueues to that queue wait behind it. If a later one was in flight already and is taken, the earlier one returns its error.
+//!
+//! # Caveats
+//! - Only `Enqueue` takes part, and only a stored error starts a line. A retry after another failure may still change the order.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
