@@ -99,11 +99,11 @@ bank! {
     DeliveryNotDemanded 13 10 bookmarks "bullmq 3183: the stalled worker overwrites the result of its replacement";
     WriteWithoutItsSteps 2 10 bookmarks "transactional outbox: a result without its acknowledgement";
     StepsBeforeCopiesAreGone 67 10 bookmarks "Trine itself: the consumer of a hand-off reads the value from before it";
-    ExpiredDelivered 2 10 managed_queues "rabbitmq-server 10718: messages outlive their time to live";
-    PausedDelivers 0 10 managed_queues "bull 447: jobs are processed during a pause";
+    ExpiredDelivered 0 10 managed_queues "rabbitmq-server 10718: messages outlive their time to live";
+    PausedDelivers 2 10 managed_queues "bull 447: jobs are processed during a pause";
     PriorityIgnored 2 10 managed_queues "bull 1775: priorities are ignored";
     LimitNotKept 2 10 managed_queues "nats-server 2314: a limit that refuses nothing";
-    PurgeSparesFlights 2 10 managed_queues "RabbitMQ's queue.purge: unacknowledged messages stay";
+    PurgeSparesFlights 0 10 managed_queues "RabbitMQ's queue.purge: unacknowledged messages stay";
     LapsedWaiterGranted 0 10 long_wait_queues "etcd 9921, 11456: a lock granted on a lease that expired during the wait";
     QueueJumped 2 10 long_wait_queues "Hazelcast: no fairness (its own documentation)";
     DeadlocksNotSearched 2 10 long_wait_queues "no lock service detects it: two clients that wait for each other";
@@ -125,7 +125,7 @@ bank! {
     RedisNotFenced 2 10 late_redis "Redlock's critics, 2016: a client that was paused writes after its lease";
     DirtyLineEvicted 7 10 as_drawn "gem5's MI state: a copy is kept until the write-back is acknowledged";
     OwnershipWithoutValue 1 10 as_drawn "Trine's model of ownership: the right to write moves without the value";
-    HandedOverAndForgotten 97 10 as_drawn "gem5's MI state: a copy is kept until the end is acknowledged";
+    HandedOverAndForgotten 169 10 as_drawn "gem5's MI state: a copy is kept until the end is acknowledged";
     HandedOverAndShown 1 10 as_drawn "MESI: M is left before the snoop is answered";
     UpgradeBeforeRetract 2 10 as_drawn "MESI: an upgrade that loses against another's invalidation";
     ShownBeforeJournal 34 10 as_drawn "write-behind caches: seen and then lost";
@@ -155,9 +155,9 @@ bank! {
     OutsideVersionRepeats 0 10 shared_redis "Trine 0.1.0: a compare-and-swap overwrites what its caller never saw";
     DeletionsWaitBehindValues 0 10 full_redis "Trine 0.1.0: the head of a line blocks it";
     CheckpointErrorSwallowed 0 10 full_disks "PostgreSQL, 2018: a failed fsync, and a checkpoint that succeeds";
-    FoundersFromFlags 0 10 other_flags "puppet-confluent 84: nodes without their list of servers each serve alone";
-    FoundingsNotCompared 0 10 lost_disks "bootkube 357: etcd comes back with empty volumes";
-    TokensBeginAgain 0 10 lost_disks "Trine 0.1.1: two empty nodes of three give token 7 after token 26";
+    FoundersFromFlags 1 10 other_flags "puppet-confluent 84: nodes without their list of servers each serve alone";
+    FoundingsNotCompared 1 10 lost_disks "bootkube 357: etcd comes back with empty volumes";
+    TokensBeginAgain 1 10 lost_disks "Trine 0.1.1: two empty nodes of three give token 7 after token 26";
 }
 
 /// Bugs that hardly any seed finds, or none. Random runs of Raft alone find the first two, the model of the cache the

@@ -70,7 +70,7 @@ impl Swarm {
             return;
         }
         // Without one node, each group still has a majority. Flipped bits and `churn` would take more nodes away.
-        let spares_one = self.nodes >= 3 && self.disk.rot.is_none();
+        let spares_one = self.nodes.min(self.replicas) >= 3 && self.disk.rot.is_none();
         self.process.old_copy = None;
         // No floor is above the tokens of a restored cluster, so a seed has one of the two.
         let founded_again = spares_one && random.chance(250);
