@@ -46,24 +46,23 @@ async fn those_who_wait_on_every_node_are_served_in_their_order_also_when_the_le
         waiters(&all, lock, number as u32 + 1).await;
     }
     let leader = cluster.sandbox.leader(all.ring().group_of_lock(lock)).await;
-    // Waiters that are connected to the node that dies are lost; the others keep their place in line.
-    let alive: Vec<usize> = (0..6).filter(|number| number % 2 == 1 || number % NODES + 1 != leader).collect();
+    // A waiter whose only endpoint dies goes on through another node, and keeps its place like the others.
     cluster.node(leader).kill();
     cluster.sandbox.leader_among(&others(leader), all.ring().group_of_lock(lock)).await;
     let began = wait::now();
     assert!(first.release().await.unwrap().was_held);
     let mut served = Vec::new();
     let mut last_token = 0;
-    while served.len() < alive.len() {
-        let Some(Ok((number, guard))) = line.join_next().await else { panic!("{served:?} of {alive:?}") };
-        let Ok(guard) = guard else { continue };
+    while served.len() < 6 {
+        let Some(Ok((number, guard))) = line.join_next().await else { panic!("only {served:?} are served") };
+        let guard = guard.unwrap();
         guard.check().unwrap();
         assert!(guard.token() > last_token, "tokens grow from holder to holder");
         last_token = guard.token();
         served.push(number);
         guard.release().await.unwrap();
     }
-    assert_eq!(served, alive, "not in the order in which they came");
+    assert_eq!(served, [0, 1, 2, 3, 4, 5], "not in the order in which they came");
     println!("{} served in {:?} after the leader was killed", served.len(), wait::now() - began);
 }
 

@@ -75,3 +75,23 @@ async fn everything_works_through_one_port_beside_a_cluster_with_the_same_id_and
     done("cluster replace node2");
     sandbox.ready(&[1, 2, 3]).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_lost_its_disk_holds_up_no_client_that_names_it_first() {
+    let sandbox = Sandbox::new(TRINE);
+    let mut nodes = [1, 2, 3].map(|node| sandbox.serve(node, &[]));
+    sandbox.ready(&[1, 2, 3]).await;
+    let earlier = sandbox.patient_client(&[1, 2, 3]).await;
+    nodes[0].kill();
+    std::fs::remove_dir_all(sandbox.data(1)).expect("its data");
+    nodes[0] = sandbox.serve(1, &[]);
+    let waits = async || sandbox.status(1).await.filter(|status| !status.outside.is_empty());
+    wait::until("a node that waits to be admitted", Duration::from_secs(30), waits).await;
+
+    for client in [earlier, sandbox.patient_client(&[1, 2, 3]).await] {
+        assert_eq!(client.status().await.expect("a status").outside, "");
+        client.enqueue("orders", "one more").await.expect("a node that takes part");
+    }
+    let replaced = sandbox.run(["cluster", "replace", "node1", "--endpoints", &sandbox.endpoints(&[1, 2, 3])]);
+    assert_eq!(replaced.code, 0, "{}", replaced.printed);
+}

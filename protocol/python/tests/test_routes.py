@@ -72,6 +72,18 @@ class Routes(unittest.IsolatedAsyncioTestCase):
         with patch("trine.routes.KEPT_S", 0.01):
             await (await self.client(balancer)).call(ENQUEUE)
 
+    async def test_a_node_that_takes_no_part_counts_as_down_unless_it_is_the_only_one(self) -> None:
+        wiped, other = await self.node("node1", 1), await self.node("node2", 2)
+        for node in (wiped, other):
+            lists(node, "node1", node1=(wiped.address, 1), node2=(other.address, 2))
+        earlier = await self.client(wiped, other)
+        await earlier.routes.configured[0].close(0)
+        wiped.status = wiped.status._replace(incarnation=9, outside="node1 waits to be admitted")
+        for client in (earlier, await self.client(wiped, other)):
+            await client.call(ENQUEUE)
+        self.assertEqual((wiped.asked, len(other.of(wire.Enqueue))), ([], 2))
+        self.assertEqual((await (await self.client(wiped)).call(wire.Status())).node, "node1")
+
     async def test_a_right_to_fill_keeps_its_connection_open_until_it_is_used(self) -> None:
         def answer(asked: Asked) -> object:
             if isinstance(asked.message, wire.Dequeue):

@@ -10,7 +10,8 @@ use std::time::Duration;
 use tokio::sync::Mutex as AsyncMutex;
 use tokio::time::{Instant, timeout_at};
 
-use crate::cluster::NodeAddresses;
+use crate::cluster::{NodeAddresses, Status};
+use crate::command::{RequestHeader, Response};
 use crate::error::{Error, ErrorCode};
 use crate::handshake::Hello;
 
@@ -42,6 +43,10 @@ struct Behind {
     opened_at: Option<Instant>,
     /// Whether a node of another cluster has answered the last attempt.
     is_foreign: bool,
+    /// The list of nodes, once a node that takes part in the cluster has given one.
+    listed: Vec<NodeAddresses>,
+    /// Whether a node that takes no part has ever answered here.
+    had_outsider: bool,
 }
 
 /// The failures since the last connection.
@@ -94,6 +99,38 @@ impl Endpoint {
         behind.expected = checks.then(|| listed.clone());
     }
 
+    /// Notes the list of a node that takes part. From now on, a node that takes no part counts as down here.
+    pub(super) fn set_listed(&self, listed: &[NodeAddresses]) {
+        self.behind().listed = listed.to_vec();
+    }
+
+    /// Lets go of the connection, because its node takes no part. Requests in flight keep the connection.
+    pub(super) fn leave_outsider(&self) {
+        self.behind().had_outsider = true;
+        self.connection.lock().unwrap_or_else(PoisonError::into_inner).take();
+    }
+
+    /// Whether the node with this incarnation has to say first that it takes part.
+    fn doubts(&self, incarnation: u64) -> bool {
+        let behind = self.behind();
+        let is_listed = behind.listed.iter().any(|listed| listed.may_have(incarnation));
+        !behind.listed.is_empty() && (behind.had_outsider || !is_listed)
+    }
+
+    /// Turns down a node that takes no part, which would hold each request until its deadline.
+    async fn unless_outside(&self, connection: Connection, until: Instant) -> Result<Connection, Error> {
+        if !self.doubts(connection.welcome().incarnation) {
+            return Ok(connection);
+        }
+        let answer = connection.call(RequestHeader::default(), &Status {}.into(), until).await;
+        match answer {
+            Ok(Response::Status(status)) if !status.outside.is_empty() => {
+                Err(Error::new(ErrorCode::Unreachable, format!("{}: {}", self.address, status.outside)))
+            }
+            _ => Ok(connection),
+        }
+    }
+
     /// Lets the next request open a new connection, which a load balancer may give to another node. Requests in flight keep the old one.
     pub(super) fn retire_connection(&self) {
         if self.behind().opened_at.is_some_and(|opened_at| clock::now() >= opened_at + KEPT_FOR) {
@@ -116,7 +153,7 @@ impl Endpoint {
     /// Opens a connection that nobody else uses.
     ///
     /// # Errors
-    /// Those of [`Connection::open`]; `Unreachable` if another node than the expected one answers.
+    /// Those of [`Connection::open`]; `Unreachable` if another node than the expected one answers, or one that takes no part.
     pub(super) async fn open(
         &self,
         hello: &Hello,
@@ -125,6 +162,10 @@ impl Endpoint {
         on_push: Option<OnPush>,
     ) -> Result<Connection, Error> {
         let opened = Connection::open(&self.address, hello, tls, until, on_push).await;
+        let opened = match opened {
+            Ok(connection) => self.unless_outside(connection, until).await,
+            Err(error) => Err(error),
+        };
         let mut behind = self.behind();
         behind.is_foreign = opened.as_ref().is_err_and(|error| error.code == ErrorCode::WrongCluster);
         let connection =

@@ -325,7 +325,7 @@ fn mismatch(other: &Response) -> Error {
 }
 
 impl Client {
-    /// Connects to the first endpoint that can be reached.
+    /// Connects to the first endpoint whose node takes part in the cluster, or else to the first that can be reached.
     ///
     /// # Errors
     /// `InvalidArgument` if the configuration is out of range; the node's own error if it rejects the client (`Unauthenticated`,

@@ -15,6 +15,8 @@
 //!
 //! Nodes may move. While no configured endpoint answers, another node stands in, and a cache request follows its node to the new address.
 //!
+//! A node that takes no part in the cluster, as after the loss of its disk, counts as down once the client has met a node that does.
+//!
 //! # Caveats
 //! - Nodes before 0.2.0 list no incarnations. With them, only the cluster id tells the nodes of two clusters apart.
 //! - A client that has not learnt one new address before the last old one is gone cannot follow.
@@ -188,6 +190,11 @@ impl Routes {
 
     /// Records the nodes in the status that `asked` gave, and the leaders of all groups without a known one.
     pub(super) fn learn_all(&self, status: &NodeStatus, asked: &Arc<Endpoint>) {
+        if status.outside.is_empty() {
+            for endpoint in &self.configured {
+                endpoint.set_listed(&status.nodes);
+            }
+        }
         let mut members = BTreeMap::new();
         for listed in &status.nodes {
             let Some(advertised) = self.endpoint(&listed.client) else { continue };

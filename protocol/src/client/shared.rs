@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use crate::cluster::{KeepAlive, OpenSession, Status};
+use crate::cluster::{KeepAlive, NodeStatus, OpenSession, Status};
 use crate::command::{Request, RequestHeader, Response};
 use crate::error::{Error, ErrorCode, Outcome};
 use crate::handshake::Hello;
@@ -30,6 +30,17 @@ const ATTEMPTS_PER_KEEP_ALIVE: u32 = 8;
 
 /// Time between two looks at the list of nodes, by which even an idle client follows nodes that move one after the other.
 const FOLLOW_EVERY: Duration = Duration::from_secs(5);
+
+/// Number of connections in which a load balancer has to lead to a node that takes part.
+const BALANCER_ATTEMPTS_MAX: usize = 8;
+
+/// What a node has said when asked for the leaders.
+enum Said {
+    Nothing,
+    Leaders,
+    /// The node takes no part in the cluster.
+    Outside(Box<NodeStatus>),
+}
 
 /// A client, without its choice of a cache.
 pub(super) struct Shared {
@@ -143,26 +154,31 @@ impl Shared {
         other
     }
 
-    /// Connects to the first endpoint that accepts the client, and asks for the leaders.
+    /// Connects to the first endpoint whose node takes part, or else to the first that accepts the client, and asks for the leaders.
     pub(super) async fn connect(self: &Arc<Self>) -> Result<(), Error> {
         let until = clock::now() + self.config.deadline;
         let mut backoff = Backoff::default();
         loop {
             let mut errors = Vec::new();
-            for endpoint in self.routes.configured() {
-                match self.connection(endpoint, until).await {
-                    Ok(connection) => {
-                        self.ask_for_leaders(endpoint, &connection, until).await;
-                        if self.config.retry && self.routes.members() > 0 {
-                            tokio::spawn(follow(Arc::downgrade(self)));
-                        }
+            let mut outsider = None;
+            for (place, endpoint) in self.routes.configured().iter().enumerate() {
+                match self.meet(endpoint, until).await {
+                    Ok(Said::Nothing | Said::Leaders) => {
+                        self.start_following();
                         return Ok(());
                     }
-                    Err(error) => {
-                        self.routes.forget(None, endpoint);
-                        errors.push(error);
-                    }
+                    Ok(Said::Outside(status)) => outsider = outsider.or(Some((place, status))),
+                    Err(error) => errors.push(error),
                 }
+                self.routes.forget(None, endpoint);
+            }
+            if let Some((place, status)) = outsider {
+                for down in &self.routes.configured()[..place] {
+                    self.routes.forget(None, down);
+                }
+                self.routes.learn_all(&status, &self.routes.configured()[place]);
+                self.start_following();
+                return Ok(());
             }
             let refused = errors.iter().find(|error| error.code.outcome() == Outcome::Refused);
             let resume = clock::now() + backoff.next();
@@ -176,23 +192,46 @@ impl Shared {
         }
     }
 
-    /// Returns whether the node has answered. Without the leaders, requests take one more hop: any node forwards them.
-    async fn ask_for_leaders(&self, endpoint: &Arc<Endpoint>, connection: &Connection, until: Instant) -> bool {
-        let answer = connection.call(RequestHeader::default(), &Status {}.into(), until).await;
-        let Ok(Response::Status(status)) = answer else { return false };
-        self.routes.learn_all(&status, endpoint);
-        true
+    fn start_following(self: &Arc<Self>) {
+        if self.config.retry && self.routes.members() > 0 {
+            tokio::spawn(follow(Arc::downgrade(self)));
+        }
     }
 
-    /// Asks for the nodes and leaders. With `retry`, it goes on to other nodes until one answers.
+    /// Asks at an endpoint for the leaders. If its node takes no part and has another address, a load balancer may have a better node.
+    async fn meet(&self, endpoint: &Arc<Endpoint>, until: Instant) -> Result<Said, Error> {
+        let mut said = self.ask_for_leaders(endpoint, until).await?;
+        for _ in 1..BALANCER_ATTEMPTS_MAX {
+            let Said::Outside(status) = &said else { break };
+            if !self.config.retry || status.nodes.iter().any(|listed| listed.client == endpoint.address()) {
+                break;
+            }
+            if let Ok(next) = self.ask_for_leaders(endpoint, until).await {
+                said = next;
+            }
+        }
+        Ok(said)
+    }
+
+    /// Without the leaders, requests take one more hop: any node forwards them.
+    async fn ask_for_leaders(&self, endpoint: &Arc<Endpoint>, until: Instant) -> Result<Said, Error> {
+        let connection = self.connection(endpoint, until).await?;
+        let answer = connection.call(RequestHeader::default(), &Status {}.into(), until).await;
+        let Ok(Response::Status(status)) = answer else { return Ok(Said::Nothing) };
+        if !status.outside.is_empty() {
+            endpoint.leave_outsider();
+            return Ok(Said::Outside(Box::new(status)));
+        }
+        self.routes.learn_all(&status, endpoint);
+        Ok(Said::Leaders)
+    }
+
+    /// Asks for the nodes and leaders. With `retry`, it goes on to other nodes until one answers that takes part.
     async fn refresh(&self) {
         let until = clock::now() + self.config.deadline;
         for _ in 0..self.routes.configured().len() + 2 * self.routes.members() {
             let endpoint = self.routes.preferred();
-            let answered = match self.connection(&endpoint, until).await {
-                Ok(connection) => self.ask_for_leaders(&endpoint, &connection, until).await,
-                Err(_) => false,
-            };
+            let answered = matches!(self.ask_for_leaders(&endpoint, until).await, Ok(Said::Leaders));
             if answered || !self.config.retry || clock::now() >= until {
                 return;
             }

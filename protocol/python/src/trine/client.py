@@ -25,6 +25,8 @@ A = TypeVar("A")
 FOREVER_S = 10 * 365 * 86_400.0
 # Time between two looks at the list of nodes, by which even an idle client follows nodes that move one after the other.
 FOLLOW_S = 5.0
+# Number of connections in which a load balancer has to lead to a node that takes part.
+BALANCER_ATTEMPTS_MAX = 8
 
 
 class Settings(NamedTuple):
@@ -69,7 +71,7 @@ class Client:
     def __init__(self, settings: Settings) -> None:
         self.settings, self.name, self.deadline_s = settings, settings.name, settings.deadline_s
         self.ring: Ring | None = None
-        self.cluster_id = 0
+        self.cluster_id = self._groups = 0
         self.routes = Routes(settings.endpoints, self._open)
         self.cache = self.routes.configured[0]
         self._linker = Linker(lambda: self.routes.open(self.routes.for_cache(self.cache).address, self.deadline_s), settings.near_bytes)
@@ -88,31 +90,39 @@ class Client:
         settings = self.settings
         connection = await Connection.open(address, self.name, self.cluster_id, settings.credentials, within_s, settings.tls)
         welcome = connection.welcome.result()
-        if self.ring is None:
-            self.cluster_id, self.ring = welcome.cluster_id, Ring(welcome.groups)
+        if not self._groups:
+            self.cluster_id, self._groups = welcome.cluster_id, welcome.groups
         return connection
 
     async def start(self) -> Ring:
-        """Connects to the first endpoint that accepts the client, and learns who leads."""
+        """Connects to the first endpoint whose node takes part, or else to the first that accepts the client, and learns who leads."""
         if self.ring:
             return self.ring
         async with self._starting:
             until, backoff = time.monotonic() + self.deadline_s, Backoff()
             while self.ring is None:
-                errors = []
+                errors, outsiders = [], []
                 for endpoint in self.routes.configured:
                     try:
-                        await self._learn(endpoint, self.deadline_s)
-                        break
+                        status = await self._meet(endpoint)
+                        if not (status and status.outside):
+                            break
+                        outsiders.append((status, endpoint))
                     except TrineError as error:
-                        self.routes.forget(None, endpoint)
                         errors.append(error)
+                    self.routes.forget(None, endpoint)
                 else:
-                    refused = next((error for error in errors if isinstance(error, Refused)), None)
-                    wait_s = backoff.next()
-                    if refused or time.monotonic() + wait_s >= until:
-                        raise type(refused or errors[0])("; ".join(dict.fromkeys(error.message for error in errors))) from errors[0]
-                    await asyncio.sleep(wait_s)
+                    if not outsiders:
+                        refused = next((error for error in errors if isinstance(error, Refused)), None)
+                        wait_s = backoff.next()
+                        if refused or time.monotonic() + wait_s >= until:
+                            messages = dict.fromkeys(error.message for error in errors)
+                            raise type(refused or errors[0])("; ".join(messages)) from errors[0]
+                        await asyncio.sleep(wait_s)
+                        continue
+                    self.routes.learn_all(*outsiders[0])
+                # Calls wait for the ring, so none goes to a node that takes no part while the search goes on.
+                self.ring = Ring(self._groups)
         assert self.ring
         return self.ring
 
@@ -124,16 +134,32 @@ class Client:
         await self.start()
         return await self._linker.link()
 
-    async def _learn(self, endpoint: Endpoint, within_s: float) -> bool:
-        """Returns whether the node has given its status. Without the leaders, requests take one more hop: any node forwards them."""
+    async def _meet(self, endpoint: Endpoint) -> wire.NodeStatus | None:
+        """Asks at an endpoint for the status. If its node takes no part and has another address, a load balancer may have a better node."""
+        status = await self._learn(endpoint, self.deadline_s)
+        for _ in range(1, BALANCER_ATTEMPTS_MAX):
+            if not (status and status.outside) or any(listed.client == endpoint.address for listed in status.nodes):
+                break
+            try:
+                status = await self._learn(endpoint, self.deadline_s)
+            except TrineError:
+                break
+        return status
+
+    async def _learn(self, endpoint: Endpoint, within_s: float) -> wire.NodeStatus | None:
+        """Returns the node's status, if it gives one. Without the leaders, requests take one more hop: any node forwards them."""
         connection = await endpoint.connection(within_s)
         try:
-            self.routes.learn_all(await connection.request(wire.RequestHeader(), wire.Status(), within_s), endpoint)
+            status: wire.NodeStatus = await connection.request(wire.RequestHeader(), wire.Status(), within_s)
         except Failure:
-            return False
+            return None
+        if status.outside:
+            self.routes.leave_outsider(endpoint)
+        else:
+            self.routes.learn_all(status, endpoint)
         if self._following is None:
             self._follow_later()
-        return True
+        return status
 
     def _follow_later(self) -> None:
         # The timer must not keep a client alive that the program has dropped.
@@ -157,12 +183,12 @@ class Client:
             self.spawn(self._ask_for_leaders())
 
     async def _ask_for_leaders(self) -> None:
-        """Goes from node to node until one answers."""
+        """Goes from node to node until one answers that takes part."""
         routes, until = self.routes, time.monotonic() + self.deadline_s
         for _ in range(len(routes.configured) + 2 * len(routes.members)):
             endpoint, within_s = routes.preferred, until - time.monotonic()
             try:
-                if within_s <= 0 or await self._learn(endpoint, within_s):
+                if within_s <= 0 or ((status := await self._learn(endpoint, within_s)) and not status.outside):
                     return
             except TrineError:
                 pass

@@ -10,6 +10,8 @@ The program's endpoints say which cluster is meant. The addresses in a status on
 a forwarded port, `127.0.0.1:4101` is a node of the client's own. So the node that gave the status is reached as before, and every other one has
 to show the incarnation that the status lists. While none of the program's endpoints answers, another node stands in, and a cache request follows
 its node to a new address.
+
+A node that takes no part in the cluster, as after the loss of its disk, counts as down once the client has met a node that does.
 """
 
 from __future__ import annotations
@@ -21,7 +23,7 @@ from collections.abc import Awaitable, Callable, Iterator, Mapping
 from typing import Any
 
 from . import wire
-from .connection import Connection, host_and_port
+from .connection import Connection, Failure, host_and_port
 from .errors import Refused, TrineError, Unreachable, WrongCluster
 from .placement import Ring
 
@@ -85,9 +87,9 @@ class Endpoint:
             self._failed, self._backoff, self._opened = None, Backoff(), time.monotonic()
             return self.latest
 
-    def retire(self) -> None:
+    def retire(self, at_once: bool = False) -> None:
         """Lets the next request open a new connection, which a load balancer may give to another node. Requests in flight keep the old one."""
-        if self.latest and time.monotonic() >= self._opened + KEPT_S:
+        if self.latest and (at_once or time.monotonic() >= self._opened + KEPT_S):
             self._retired.append(self.latest)
             self._close_when_idle(self.latest)
             self.latest = None
@@ -119,6 +121,16 @@ class Endpoint:
             await connection.drain(within_s)
 
 
+async def _refuse_outsider(connection: Connection, address: str, within_s: float) -> None:
+    """Turns down a node that takes no part, which would hold each request until its deadline."""
+    try:
+        status = await connection.request(wire.RequestHeader(), wire.Status(), within_s)
+    except Failure:
+        return
+    if status.outside:
+        raise Unreachable(f"{address}: {status.outside}")
+
+
 class Routes:
     def __init__(self, addresses: list[str], opening: Callable[[str, float], Awaitable[Connection]]) -> None:
         self._opening = opening
@@ -136,6 +148,9 @@ class Routes:
         self._expected: dict[str, wire.NodeAddresses] = {}
         self._nodes: dict[str, str] = {}
         self._foreign: set[str] = set()
+        # The incarnations that a node which takes part has listed, and the addresses where a node that takes no part has answered.
+        self._listed: set[int] = set()
+        self._had_outsider: set[str] = set()
         self._stand_in: Endpoint | None = None
         self._turns = 0
 
@@ -161,8 +176,20 @@ class Routes:
         if expected and expected.incarnation not in (0, welcome.incarnation):
             connection.close()
             raise Unreachable(f"from this machine, {address} does not lead to {expected.node} of this cluster")
+        if is_given and self._listed and (address in self._had_outsider or self._listed.isdisjoint((0, welcome.incarnation))):
+            try:
+                await _refuse_outsider(connection, address, within_s)
+            except BaseException:
+                connection.close()
+                raise
         self._nodes[address] = welcome.node
         return connection
+
+    def leave_outsider(self, endpoint: Endpoint) -> None:
+        """Lets go of the connections to a node that takes no part."""
+        self._had_outsider.add(endpoint.address)
+        endpoint.retire(at_once=True)
+        self.for_waits(endpoint).retire(at_once=True)
 
     def moved(self, endpoint: Endpoint) -> Endpoint | None:
         """Where the node of an endpoint that is gone is listed now, if that is elsewhere."""
@@ -229,6 +256,8 @@ class Routes:
 
     def learn_all(self, status: wire.NodeStatus, asked: Endpoint) -> None:
         """Notes the nodes in the status that `asked` gave, and the leaders of all groups without a known one."""
+        if not status.outside:
+            self._listed = {listed.incarnation for listed in status.nodes}
         self.members, self._advertised = {}, {}
         for listed in status.nodes:
             self._nodes.setdefault(listed.client, listed.node)
