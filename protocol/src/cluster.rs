@@ -110,27 +110,30 @@ pub struct Transfer {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Transferring {}
 
-/// Starts a backup of one group's state on a node that has a replica of it. Clients can keep working meanwhile.
+/// Starts a backup of one group's state on the node that leads it. Clients can keep working meanwhile.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Backup {
     /// The group, 0 to groups - 1.
     pub group: u32,
 }
 
-/// Starts a backup of what the asked node has applied of one group. It needs no leader, and may lack what was acknowledged.
+/// Starts a backup of one group's state on any node that has a replica of it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct BackupStale {
+pub struct BackupReplica {
     /// The group, 0 to groups - 1.
     pub group: u32,
+    /// Takes what the node has applied, which needs no leader and may lack what was acknowledged. Otherwise the node first catches up with
+    /// its leader.
+    pub stale: bool,
 }
 
-/// Answer to [`Backup`] and [`BackupStale`].
+/// Answer to [`Backup`] and [`BackupReplica`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupBegun {
     /// Id of the backup on this node, for [`BackupRead`].
     pub backup: u64,
-    /// An index of the group's log that covers everything acknowledged before a [`Backup`], or everything that the node
-    /// had applied before a [`BackupStale`]. The backup ends there or later.
+    /// An index of the group's log that covers everything acknowledged before the request, or for a stale backup
+    /// everything that the node had applied. The backup ends there or later.
     pub index: u64,
 }
 

@@ -205,7 +205,7 @@ commands! {
     0x0106 Backup: cluster -> BackupBegun, Freely, Leader;
     0x0107 BackupRead: cluster -> BackupPart, Freely, Node;
     0x0108 ListRefusals: cluster -> RefusalsListed, Freely, Node;
-    0x0109 BackupStale: cluster -> BackupBegun, Freely, Node;
+    0x0109 BackupReplica: cluster -> BackupBegun, Freely, Node;
     0x010a Survey: cluster -> Surveyed, Freely, Node;
     0x0201 Enqueue: queue -> Enqueued, InSession, Log;
     0x0202 Dequeue: queue -> Dequeued, InSession, Log;

@@ -128,7 +128,7 @@ needs! {
     cluster::Reshape { ; change, at_version } => [Somewhere(ClusterChange)];
     cluster::Transfer { ; group, node } => [Somewhere(ClusterChange)];
     cluster::Backup { ; group } => [Somewhere(ClusterBackup)];
-    cluster::BackupStale { ; group } => [Somewhere(ClusterBackup)];
+    cluster::BackupReplica { ; group, stale } => [Somewhere(ClusterBackup)];
     cluster::BackupRead { ; backup, part } => [Somewhere(ClusterBackup)];
     cluster::ListRefusals { ; } => [Somewhere(ClusterAccess)];
 

@@ -194,7 +194,7 @@ impl Ring {
             Request::Reshape(_) => Some(0),
             Request::Transfer(transfer) => existing(transfer.group),
             Request::Backup(backup) => existing(backup.group),
-            Request::BackupStale(backup) => existing(backup.group),
+            Request::BackupReplica(backup) => existing(backup.group),
             Request::WriteBackAll(all) => existing(all.group),
             Request::Enqueue(enqueue) => Some(self.group_of_queue(&enqueue.queue)),
             Request::Dequeue(dequeue) => Some(self.group_of_queue(&dequeue.queue)),

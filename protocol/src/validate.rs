@@ -25,7 +25,7 @@ impl Request {
             Self::Status(_) | Self::Survey(_) | Self::KeepAlive(_) | Self::ListRefusals(_) => Ok(()),
             Self::OpenSession(open) if open.timeout_ms == 0 => Ok(()),
             Self::OpenSession(open) => in_range("timeout_ms", open.timeout_ms, SESSION_MS_MIN, SESSION_MS_MAX),
-            Self::Backup(_) | Self::BackupStale(_) | Self::BackupRead(_) | Self::WriteBackAll(_) => Ok(()),
+            Self::Backup(_) | Self::BackupReplica(_) | Self::BackupRead(_) | Self::WriteBackAll(_) => Ok(()),
             Self::Reshape(reshape) => match &reshape.change {
                 Reshaping::Promote(node) | Reshaping::Forget(node) | Reshaping::Remove { node, .. } => {
                     name("node", node)

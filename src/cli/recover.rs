@@ -79,6 +79,7 @@ pub(super) async fn run(args: RecoverArgs) -> Result<Exit, Failure> {
     let next = match (&cluster, nodes.as_slice()) {
         (None, [(node, _)]) => format!(
             "start {node} with --cluster-id {cluster_id:016x} and itself as the only --member\n\
+             keep every old disk until the data is checked: it may have what this one lacks\n\
              start each other node on an empty directory with --join and that id, and run `trine cluster add ADDRESS --promote`"
         ),
         _ => {

@@ -23,7 +23,7 @@ use trine_core::cache::Versioned;
 use trine_core::ids::{GroupId, Index};
 use trine_core::node::claim::{Claim, Won};
 use trine_protocol::cache::{DeletePrefix, Filling, Got, LineState, Source};
-use trine_protocol::cluster::{BackupRead, BackupStale, GroupStatus, NodeStatus, RefusalsListed};
+use trine_protocol::cluster::{BackupBegun, BackupRead, BackupReplica, GroupStatus, NodeStatus, RefusalsListed};
 use trine_protocol::placement::Ring;
 use trine_protocol::{Error, ErrorCode, Request, Response};
 use trine_storage::StorageStats;
@@ -88,8 +88,8 @@ enum Submitted {
 /// A request by how it is executed.
 enum Call {
     One(Submitted),
-    /// Begins a backup of this group; its replica has the request.
-    Backup(GroupId, Submitted),
+    /// Begins a backup of this group; its replica has the request. The function makes the answer to that command.
+    Backup(GroupId, Submitted, fn(BackupBegun) -> Response),
     BackupRead(BackupRead),
     /// Requests for several keys, already submitted.
     Batch(Batch),
@@ -247,13 +247,18 @@ impl Shared {
     }
 
     /// Begins a backup once the group's replica on this node has applied the index that the answer names.
-    async fn begin_backup(&self, group: GroupId, submitted: Submitted, deadline: Duration) -> Result<Response, Error> {
+    async fn begin_backup(
+        &self,
+        group: GroupId,
+        submitted: Submitted,
+        deadline: Duration,
+    ) -> Result<BackupBegun, Error> {
         let index = match self.answer(submitted, deadline).await? {
             Response::Backup(begun) => begun.index,
-            Response::BackupStale(begun) => {
-                return self.backups()?.begin(group, begun.index).await.map(Response::BackupStale);
+            Response::BackupReplica(begun) => {
+                return self.backups()?.begin(group, begun.index).await;
             }
-            other => return Ok(other),
+            other => return Err(Error::new(ErrorCode::Internal, format!("the answer is {other:?}"))),
         };
         let mut health = self.groups[group.0 as usize].health.clone();
         let applied = async { health.wait_for(|health| health.status.applied_index >= index).await.is_ok() };
@@ -261,7 +266,7 @@ impl Shared {
             let what = format!("this node has not applied entry {index} of {group} yet: ask another node");
             return Err(Error::new(ErrorCode::NotReady, what));
         }
-        self.backups()?.begin(group, index).await.map(Response::Backup)
+        self.backups()?.begin(group, index).await
     }
 
     async fn read_backup(self: Arc<Self>, read: BackupRead) -> Result<Response, Error> {
@@ -276,10 +281,10 @@ struct BackedUpNode(Arc<Shared>);
 impl BackupSource for BackedUpNode {
     async fn request_checkpoint(&self, group: GroupId) -> Result<Index, Error> {
         let options = CallOptions::default();
-        let request = Request::BackupStale(BackupStale { group: group.0 });
+        let request = Request::BackupReplica(BackupReplica { group: group.0, stale: true });
         let submitted = self.0.submit(request, options);
         match self.0.answer(submitted, options.deadline).await? {
-            Response::BackupStale(begun) => Ok(begun.index),
+            Response::BackupReplica(begun) => Ok(begun.index),
             other => Err(Error::new(ErrorCode::Internal, format!("the answer is {other:?}"))),
         }
     }
@@ -297,9 +302,11 @@ impl Gateway for NodeGateway {
         let command = request.command();
         let call = match request {
             Request::Status(_) => Call::One(Submitted::Answered(Ok(Response::Status(self.status())))),
-            Request::Backup(backup) => Call::Backup(GroupId(backup.group), self.shared.submit(backup.into(), options)),
-            Request::BackupStale(backup) => {
-                Call::Backup(GroupId(backup.group), self.shared.submit(backup.into(), options))
+            Request::Backup(backup) => {
+                Call::Backup(GroupId(backup.group), self.shared.submit(backup.into(), options), Response::Backup)
+            }
+            Request::BackupReplica(backup) => {
+                Call::Backup(GroupId(backup.group), self.shared.submit(backup.into(), options), Response::BackupReplica)
             }
             Request::BackupRead(read) => Call::BackupRead(read),
             Request::Survey(_) => Call::Survey(Box::new(self.status())),
@@ -320,8 +327,8 @@ impl Gateway for NodeGateway {
             // The rare ones are boxed, so that the future of every other request is small.
             let result = match call {
                 Call::One(submitted) => shared.answer(submitted, options.deadline).await,
-                Call::Backup(group, submitted) => {
-                    Box::pin(shared.begin_backup(group, submitted, options.deadline)).await
+                Call::Backup(group, submitted, answer) => {
+                    Box::pin(shared.begin_backup(group, submitted, options.deadline)).await.map(answer)
                 }
                 Call::BackupRead(read) => Box::pin(Arc::clone(&shared).read_backup(read)).await,
                 Call::Batch(batch) => Box::pin(batch.join(&shared, options.deadline)).await,

@@ -169,7 +169,7 @@ async fn without_a_majority_status_names_the_way_out_and_a_backup_says_that_it_m
     .await;
     assert!(status.contains("`trine recover --accept-loss` on the data directory of node1"), "{status}");
     assert!(!status.contains("cluster replace"), "{status}");
-    expect(sandbox, &format!("backup stale.bak {at}"), 7, "group 0, 1, 2 may be stale");
+    expect(sandbox, &format!("backup replica.bak {at}"), 7, "group 0, 1, 2 may be stale");
     (1..=NODES).for_each(|node| cluster.node(node).kill());
     assert_filled(&restored(&cluster.sandbox, "stale.bak").await.1).await;
 }
@@ -274,7 +274,11 @@ async fn a_backup_of_directories_names_the_damaged_replica_that_it_leaves_out() 
     let node = sandbox.start("node1", serve.split(' '));
     sandbox.ready(&[1]).await;
     sandbox.patient_client(&[1]).await.enqueue("mail", PRECIOUS).await.expect("an enqueue");
-    // A backup brings the body from the log to the state store.
+    let client = sandbox.patient_client(&[1]).await;
+    for _ in 0..24 {
+        client.enqueue("mail", vec![0; 1_000_000]).await.expect("an enqueue");
+    }
+    // The log is cut behind the first body, so that only the state store has it.
     expect(&sandbox, &format!("backup one.bak --endpoints {}", sandbox.endpoints(&[1])), 0, "");
     stop(node);
     let copied = std::process::Command::new("cp").args(["-a", "bad", "good"]).current_dir(sandbox.folder()).status();

@@ -178,7 +178,7 @@ impl World {
             Request::Reshape(_) | Request::Transfer(_) => {
                 return refuse(ErrorCode::InvalidArgument);
             }
-            Request::Backup(_) | Request::BackupStale(_) | Request::BackupRead(_) | Request::WriteBackAll(_) => {
+            Request::Backup(_) | Request::BackupReplica(_) | Request::BackupRead(_) | Request::WriteBackAll(_) => {
                 return refuse(ErrorCode::InvalidArgument);
             }
             Request::Add(_) | Request::GetOrFill(_) | Request::MultiGet(_) | Request::MultiPut(_) => {

@@ -70,7 +70,7 @@ pub fn of_request(request: &Request) -> u32 {
         GiveBack(_) => GIVES_BACK,
         Transact(_) => TRANSACTS,
         Status(_) | OpenSession(_) | KeepAlive(_) | Reshape(_) | Transfer(_) | Backup(_) | BackupRead(_)
-        | BackupStale(_) | ListRefusals(_) | Survey(_) | Enqueue(_) | Dequeue(_) | Ack(_) | Extend(_) | Nack(_)
+        | BackupReplica(_) | ListRefusals(_) | Survey(_) | Enqueue(_) | Dequeue(_) | Ack(_) | Extend(_) | Nack(_)
         | AckMany(_) | Declare(_) | Undeclare(_) | SetFlow(_) | Purge(_) | Redrive(_) | Peek(_) | ListQueues(_)
         | ShowQueue(_) | ExplainQueue(_) | HandOff(_) | Subscribe(_) | Credit(_) | Unsubscribe(_) | Acquire(_)
         | Release(_) | Renew(_) | Inspect(_) | Cancel(_) | ForceRelease(_) | Fence(_) | ExplainLock(_)

@@ -68,7 +68,7 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 /// Whether only the chosen node can answer the request, from its own cache or its own disk.
 pub(super) fn is_for_chosen_node(request: &Request) -> bool {
     // A backup is read from the disk of the node that started it.
-    let is_backup = matches!(request, Request::Backup(_) | Request::BackupStale(_) | Request::BackupRead(_));
+    let is_backup = matches!(request, Request::Backup(_) | Request::BackupReplica(_) | Request::BackupRead(_));
     is_backup || request.answered_by() == AnsweredBy::Cache
 }
 

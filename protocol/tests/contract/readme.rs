@@ -257,7 +257,7 @@ fn every_struct_and_enum_is_described_as_it_is() {
         cluster::Status cluster::NodeStatus cluster::Security cluster::NodeAddresses cluster::GroupStatus cluster::OpenSession
         cluster::SessionOpened cluster::KeepAlive cluster::Kept cluster::Reshape cluster::Reshaped cluster::NewNode
         cluster::Transfer cluster::Transferring cluster::Backup cluster::BackupBegun cluster::BackupRead cluster::BackupPart
-        cluster::BackupStands cluster::BackupStale cluster::ListRefusals cluster::RefusalsListed cluster::RefusalView build::Build
+        cluster::BackupStands cluster::BackupReplica cluster::ListRefusals cluster::RefusalsListed cluster::RefusalView build::Build
         queue::Enqueue queue::Enqueued queue::Dequeue queue::Dequeued queue::Delivery queue::Ack queue::Acked
         queue::EnqueueOptions queue::Durability queue::Attributes queue::Extend queue::Receipt queue::Extended queue::Nack
         queue::Nacked queue::AckMany queue::AckedMany queue::RefusedReceipt queue::Declare queue::Policy queue::TenantWeight

@@ -11,9 +11,9 @@ use trine_protocol::cache::{
     Transition, Version, WriteBack, WriteBackAll, Written, WrittenBack,
 };
 use trine_protocol::cluster::{
-    Backup, BackupBegun, BackupPart, BackupRead, BackupStale, BackupStands, GroupStatus, KeepAlive, Kept, ListRefusals,
-    NewNode, NodeAddresses, NodeStanding, NodeStatus, OpenSession, RefusalView, RefusalsListed, Reshape, Reshaped,
-    Reshaping, Role, SessionOpened, Status, Transfer, Transferring,
+    Backup, BackupBegun, BackupPart, BackupRead, BackupReplica, BackupStands, GroupStatus, KeepAlive, Kept,
+    ListRefusals, NewNode, NodeAddresses, NodeStanding, NodeStatus, OpenSession, RefusalView, RefusalsListed, Reshape,
+    Reshaped, Reshaping, Role, SessionOpened, Status, Transfer, Transferring,
 };
 use trine_protocol::command::RequestHeader;
 use trine_protocol::frame::{Frame, FrameCodec, Kind};
@@ -159,7 +159,7 @@ fn requests() -> Vec<(String, RequestHeader, Request)> {
         ("backup", cache, Backup { group: 2 }.into()),
         ("backup read", cache, BackupRead { backup: 1 << 40, part: 17 }.into()),
         ("list refusals", cache, ListRefusals {}.into()),
-        ("backup stale", cache, BackupStale { group: 2 }.into()),
+        ("backup replica", cache, BackupReplica { group: 2, stale: true }.into()),
         (
             "enqueue",
             HEADER,
@@ -286,7 +286,7 @@ fn responses() -> Vec<(String, Response)> {
         ("answer to backup read", Response::BackupRead(BackupPart { bytes: part, stands: None })),
         ("answer to backup read, the last", Response::BackupRead(BackupPart { bytes: Bytes::new(), stands })),
         ("answer to list refusals", Response::ListRefusals(RefusalsListed { refusals: vec![refusal] })),
-        ("answer to backup stale", Response::BackupStale(BackupBegun { backup: 1 << 40, index: 39 })),
+        ("answer to backup replica", Response::BackupReplica(BackupBegun { backup: 1 << 40, index: 39 })),
         ("answer to survey", Response::Survey(trine_protocol::cluster::Surveyed { nodes: vec![status()] })),
         ("answer to inspect", Response::Inspect(Inspected { client: "c1".into(), token: 99 })),
         ("answer to inspect, not held", Response::Inspect(Inspected { client: String::new(), token: 0 })),

@@ -18,7 +18,7 @@ use tokio::task::JoinSet;
 use trine_core::level;
 use trine_core::node::roster::Raised;
 use trine_protocol::client::Client;
-use trine_protocol::cluster::{Backup, BackupPart, BackupRead, BackupStale, BackupStands, NodeStatus, Role};
+use trine_protocol::cluster::{Backup, BackupPart, BackupRead, BackupReplica, BackupStands, NodeStatus, Role};
 use trine_protocol::{Error, ErrorCode, Request, Response};
 use trine_storage::backup::cleanse::{self, Survey};
 use trine_storage::backup::pairs::Pairs;
@@ -142,7 +142,7 @@ impl Copying<'_> {
                     continue;
                 }
                 self.writer.back_to(mark).map_err(|error| unusable(self.path, &error))?;
-                match self.attempt(client, group, is_stale).await {
+                match self.attempt(client, group, view.role == Role::Leader, is_stale).await {
                     Ok(copied) => {
                         let behind = view.last_index.saturating_sub(copied.end.index);
                         if is_stale && behind > 0 {
@@ -153,7 +153,7 @@ impl Copying<'_> {
                         return Ok(copied);
                     }
                     Err(Broken::File(failure)) => return Err(failure),
-                    Err(Broken::Node(error)) if error.code == ErrorCode::UnknownCommand => {
+                    Err(Broken::Node(error)) if is_stale && error.code == ErrorCode::UnknownCommand => {
                         return Err(Failure::new(Exit::NotDone, format!("group {group} has no leader: {from_disk}")));
                     }
                     Err(Broken::Node(error)) => {
@@ -172,10 +172,12 @@ impl Copying<'_> {
         Err(Failure { line: format!("group {group} could not be copied: {last}"), ..Failure::from(last) })
     }
 
-    async fn attempt(&mut self, node: &Client, group: u32, is_stale: bool) -> Result<Copied, Broken> {
-        let request: Request = if is_stale { BackupStale { group }.into() } else { Backup { group }.into() };
+    async fn attempt(&mut self, node: &Client, group: u32, leads: bool, is_stale: bool) -> Result<Copied, Broken> {
+        // Older versions know only `Backup`.
+        let request: Request =
+            if leads && !is_stale { Backup { group }.into() } else { BackupReplica { group, stale: is_stale }.into() };
         let begun = match within(self.nodes.deadline, node.call(request)).await? {
-            Response::Backup(begun) | Response::BackupStale(begun) => begun,
+            Response::Backup(begun) | Response::BackupReplica(begun) => begun,
             other => return Err(mismatch(&other).into()),
         };
         let unreadable = |what: String| Error::new(ErrorCode::Internal, what);

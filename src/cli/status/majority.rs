@@ -45,8 +45,15 @@ fn of_group(answers: &Answers, group: usize) -> Option<String> {
     if is_majority(left) || view.voters.is_empty() {
         return None;
     }
-    let recover =
+    let others =
+        answers.iter().filter(|(node, answer)| **node != best.node && !answer.as_ref().is_ok_and(waits_for_admission));
+    let others: Vec<&str> = others.map(|(node, _)| node.as_str()).collect();
+    let mut recover =
         format!("stop all nodes, and run `trine recover --accept-loss` on the data directory of {}", best.node);
+    if !others.is_empty() {
+        recover +=
+            &format!(". Add `--from DIR` for each disk that is left of {}: it may have newer data", others.join(", "));
+    }
     Some(match is_majority(left + silent.len()) {
         true => {
             format!("group {group} has no majority: start {}. If their disks are lost, {recover}", silent.join(", "))

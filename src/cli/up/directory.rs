@@ -60,8 +60,8 @@ impl Directory {
     /// One line that says why it cannot, and what to do.
     pub(super) fn check(path: &Path, nodes: u32, groups: u32, fresh: bool) -> Result<Self, Failure> {
         let shown = path.display();
+        let entries = names_in(path).map_err(|error| unusable(path, &error))?;
         Recovery::check_none(path)?;
-        let entries = names_in(path)?;
         may_write(path)?;
         let marker = Marker { cluster_id: new_cluster_id()?, nodes, groups };
         if !entries.iter().any(|name| name == MARKER) {
@@ -152,7 +152,7 @@ impl Directory {
 /// # Errors
 /// One line that says why it cannot.
 pub(super) fn may_restore(path: &Path) -> Result<(), Failure> {
-    let empty = is_empty(path)?;
+    let empty = is_empty(path).map_err(|error| unusable(path, &error))?;
     may_write(path)?;
     match empty {
         true => Ok(()),
@@ -245,7 +245,7 @@ fn may_write(path: &Path) -> Result<(), Failure> {
     if !nearest.is_dir() {
         return Err(failed(format!("{} is not a directory", nearest.display())));
     }
-    access(nearest, Access::WRITE_OK | Access::EXEC_OK).map_err(|error| unusable(nearest, &error.into()))
+    access(nearest, Access::WRITE_OK | Access::EXEC_OK).map_err(|error| unusable(nearest, &std::io::Error::from(error)))
 }
 
 /// A random id. 0 is not a valid one.
@@ -254,7 +254,7 @@ fn new_cluster_id() -> Result<u64, Failure> {
     Ok(random.max(1))
 }
 
-fn unusable(path: &Path, error: &std::io::Error) -> Failure {
+fn unusable(path: &Path, error: &dyn std::error::Error) -> Failure {
     failed(format!("cannot use {}: {error}", path.display()))
 }
 

@@ -87,7 +87,7 @@ impl Replica {
             return Err(self.not_leader());
         }
         self.member.checkpoints.whole_wanted = true;
-        Ok(Response::BackupStale(BackupBegun { backup: 0, index: self.member.machine.applied().index }))
+        Ok(Response::BackupReplica(BackupBegun { backup: 0, index: self.member.machine.applied().index }))
     }
 
     /// Starts a checkpoint if one is due.

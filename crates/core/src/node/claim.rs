@@ -35,8 +35,8 @@ impl Claim {
             }
             GetOrFill(get) => Self::Fill { key: get.key.clone() },
             Status(_) | OpenSession(_) | KeepAlive(_) | Reshape(_) | Transfer(_) | Backup(_) | BackupRead(_)
-            | BackupStale(_) | ListRefusals(_) | Survey(_) | Enqueue(_) | Ack(_) | Extend(_) | Nack(_) | AckMany(_)
-            | Declare(_) | Undeclare(_) | SetFlow(_) | Purge(_) | Redrive(_) | Peek(_) | ListQueues(_)
+            | BackupReplica(_) | ListRefusals(_) | Survey(_) | Enqueue(_) | Ack(_) | Extend(_) | Nack(_)
+            | AckMany(_) | Declare(_) | Undeclare(_) | SetFlow(_) | Purge(_) | Redrive(_) | Peek(_) | ListQueues(_)
             | ShowQueue(_) | ExplainQueue(_) | HandOff(_) | Subscribe(_) | Credit(_) | Unsubscribe(_) | GiveBack(_)
             | Release(_) | Renew(_) | Inspect(_) | Cancel(_) | ForceRelease(_) | Fence(_) | ExplainLock(_)
             | ExplainClient(_) | ListLocks(_) | Observe(_) | Get(_) | Put(_) | Delete(_) | WriteBack(_)

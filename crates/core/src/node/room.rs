@@ -70,13 +70,13 @@ impl Replica {
             }
             Declare(_) | Put(_) | Add(_) => ErrorCode::Overloaded,
             Status(_) | OpenSession(_) | KeepAlive(_) | Reshape(_) | Transfer(_) | Backup(_) | BackupRead(_)
-            | BackupStale(_) | ListRefusals(_) | Survey(_) | Dequeue(_) | Ack(_) | Extend(_) | Nack(_) | AckMany(_)
-            | Undeclare(_) | SetFlow(_) | Purge(_) | Redrive(_) | Peek(_) | ListQueues(_) | ShowQueue(_)
-            | ExplainQueue(_) | HandOff(_) | Subscribe(_) | Credit(_) | Unsubscribe(_) | GiveBack(_) | Acquire(_)
-            | Release(_) | Renew(_) | Inspect(_) | Cancel(_) | ForceRelease(_) | Fence(_) | ExplainLock(_)
-            | ExplainClient(_) | ListLocks(_) | Observe(_) | Get(_) | Delete(_) | WriteBack(_) | WriteBackAll(_)
-            | GetOrFill(_) | MultiGet(_) | MultiPut(_) | ListKeys(_) | DeletePrefix(_) | Explain(_) | Evacuate(_)
-            | GetCopy(_) | KeepCopies(_) | DropCopies(_) | Transact(_) => return Ok(()),
+            | BackupReplica(_) | ListRefusals(_) | Survey(_) | Dequeue(_) | Ack(_) | Extend(_) | Nack(_)
+            | AckMany(_) | Undeclare(_) | SetFlow(_) | Purge(_) | Redrive(_) | Peek(_) | ListQueues(_)
+            | ShowQueue(_) | ExplainQueue(_) | HandOff(_) | Subscribe(_) | Credit(_) | Unsubscribe(_) | GiveBack(_)
+            | Acquire(_) | Release(_) | Renew(_) | Inspect(_) | Cancel(_) | ForceRelease(_) | Fence(_)
+            | ExplainLock(_) | ExplainClient(_) | ListLocks(_) | Observe(_) | Get(_) | Delete(_) | WriteBack(_)
+            | WriteBackAll(_) | GetOrFill(_) | MultiGet(_) | MultiPut(_) | ListKeys(_) | DeletePrefix(_)
+            | Explain(_) | Evacuate(_) | GetCopy(_) | KeepCopies(_) | DropCopies(_) | Transact(_) => return Ok(()),
         };
         let acknowledges = match request {
             HandOff(hand_off) => hand_off.ack.is_some(),

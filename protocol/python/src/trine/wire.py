@@ -538,10 +538,9 @@ class Transfer(NamedTuple):
 
 
 class Backup(NamedTuple):
-    """Starts a backup of one group's state on a node that has a replica of it. A follower asks its leader for the index
-    of the last acknowledged entry, and answers when it has applied that entry. Clients can keep working meanwhile.
-    The backup is read in parts with BackupRead. Its bytes are the concatenation of the parts, in a format that is
-    not part of this contract.
+    """Starts a backup of one group's state on the node that leads it. Clients can keep working meanwhile. The backup is
+    read in parts with BackupRead. Its bytes are the concatenation of the parts, in a format that is not part of
+    this contract.
 
     group: 0 to groups - 1.
     """
@@ -639,15 +638,18 @@ class RefusalsListed(NamedTuple):
     refusals: Sequence[RefusalView]
 
 
-class BackupStale(NamedTuple):
-    """Starts a backup of what the asked node has applied of one group. It needs no leader, and may lack what was
-    acknowledged. The answer is that of Backup, where index is the last entry that the node has applied. Nodes know
-    the command from version 0.2.0 on.
+class BackupReplica(NamedTuple):
+    """Starts a backup of one group's state on any node that has a replica of it. A follower asks its leader for the
+    index of the last acknowledged entry, and answers when it has applied that entry. The answer is that of Backup.
+    Nodes know the command from version 0.2.0 on.
 
     group: 0 to groups - 1.
+    stale: true takes what the node has applied, and index is its last entry. That needs no leader, and may lack what
+        was acknowledged.
     """
 
     group: int
+    stale: bool
 
     def answer(self, raw: object) -> BackupBegun:
         """Reads the answer to this command."""
@@ -2608,7 +2610,7 @@ READERS[BackupStands] = struct(BackupStands, integer, integer, integer, integer,
 READERS[BackupPart] = struct(BackupPart, data, optional(READERS[BackupStands]))
 READERS[RefusalView] = struct(RefusalView, integer, text, text, integer, boolean)
 READERS[RefusalsListed] = struct(RefusalsListed, listed(READERS[RefusalView]))
-READERS[BackupStale] = struct(BackupStale, integer)
+READERS[BackupReplica] = struct(BackupReplica, integer, boolean)
 READERS[Surveyed] = struct(Surveyed, listed(READERS[NodeStatus]))
 READERS[IfToken] = struct(IfToken, text, integer)
 READERS[EnqueueOptions] = struct(EnqueueOptions, integer, text, text, integer, integer, integer, text, integer, optional(case))
@@ -2751,7 +2753,7 @@ COMMANDS: dict[type, Command] = {
     Backup: Command(0x0106, "Backup", "cluster", "Freely"),
     BackupRead: Command(0x0107, "BackupRead", "cluster", "Freely"),
     ListRefusals: Command(0x0108, "ListRefusals", "cluster", "Freely"),
-    BackupStale: Command(0x0109, "BackupStale", "cluster", "Freely"),
+    BackupReplica: Command(0x0109, "BackupReplica", "cluster", "Freely"),
     Survey: Command(0x010a, "Survey", "cluster", "Freely"),
     Enqueue: Command(0x0201, "Enqueue", "queue", "InSession"),
     Dequeue: Command(0x0202, "Dequeue", "queue", "InSession"),

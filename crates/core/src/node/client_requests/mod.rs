@@ -19,6 +19,7 @@ mod table;
 mod wait_sessions;
 mod waits;
 
+use trine_protocol::cluster::{Backup, BackupReplica};
 use trine_protocol::command::AnsweredBy;
 use trine_protocol::{Error, ErrorCode, Request, Response};
 
@@ -102,8 +103,14 @@ impl Replica {
         if let Err(error) = self.check_room(&request).and_then(|()| self.check_growth(&request)) {
             return step.effects.reply.push((client, Err(error)));
         }
-        if let Request::BackupStale(_) = request {
-            return step.effects.reply.push((client, self.complete_state_store()));
+        match request {
+            Request::BackupReplica(BackupReplica { stale: true, .. }) => {
+                return step.effects.reply.push((client, self.complete_state_store()));
+            }
+            // The leader names the index that the backup has to reach.
+            Request::BackupReplica(BackupReplica { group, .. }) => request = Backup { group }.into(),
+            Request::Backup(_) if !self.leads() => return step.effects.reply.push((client, Err(self.not_leader()))),
+            _ => {}
         }
         waits::cap(&mut request, deadline_us.saturating_sub(step.now.mono_us));
         let asked = match request.answered_by() {

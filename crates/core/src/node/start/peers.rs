@@ -45,8 +45,8 @@ pub enum Reaction {
 #[derive(Clone, Debug)]
 pub struct Peers {
     start: Start,
-    /// By node: where the list of nodes had it when it connected, and where it said that it is.
-    moved: BTreeMap<NodeId, (Addresses, Addresses)>,
+    /// By node: where the cluster's list had it when it connected, if this node had such a list, and where it said that it is.
+    moved: BTreeMap<NodeId, (Option<Addresses>, Addresses)>,
 }
 
 impl Peers {
@@ -110,6 +110,7 @@ impl Peers {
             if let Some(heard) = heard.filter(|heard| heard.progress > Progress::Blank) {
                 self.start.known.extend(heard.known.iter().filter(|(node, _)| **node != own));
                 self.start.known = std::mem::take(&mut self.start.known).into_iter().take(NODES_MAX).collect();
+                self.note_addresses(node, None, heard);
             }
             return Ok(());
         }
@@ -145,8 +146,16 @@ impl Peers {
         for (founder, incarnation) in heard.known.iter().filter(|(founder, _)| is_founder(founder)) {
             self.start.known.entry(*founder).or_insert(*incarnation);
         }
+        self.note_addresses(node, (roster.version > 0).then(|| listed.addresses()), heard);
+    }
+
+    fn note_addresses(&mut self, node: NodeId, listed_at: Option<Addresses>, heard: &Introduction) {
         if let Some(addresses) = heard.addresses.clone().filter(|addresses| addresses.check().is_ok()) {
-            self.moved.insert(node, (listed.addresses(), addresses));
+            if self.moved.len() > 2 * NODES_MAX {
+                // Most of these have left, or were strangers.
+                self.moved.pop_first();
+            }
+            self.moved.insert(node, (listed_at, addresses));
         }
     }
 
@@ -287,7 +296,7 @@ impl Peers {
         for (node, listed) in &mut located.nodes {
             let newer = match self.moved.get(node) {
                 _ if *node == self.start.flags.node => self.start.addresses(),
-                Some((before, said)) if *before == listed.addresses() => Some(said.clone()),
+                Some((before, said)) if before.as_ref().is_none_or(|before| listed.is_at(before)) => Some(said.clone()),
                 _ => None,
             };
             if let Some(addresses) = newer {

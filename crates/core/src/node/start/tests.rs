@@ -249,6 +249,10 @@ fn a_node_that_waits_to_be_let_in_accepts_strangers_and_no_other_does() {
     let flags = Flags { join: true, ..blank.start.flags.clone() };
     blank.peers = Peers::new(plan(flags, blank.disk(), None, 99).unwrap());
     assert_eq!(blank.hear(&stranger), (None, None));
+    // The list that lets it in may have an old address of that node.
+    let mut list = Roster { version: 9, ..members(&[1, 4]) };
+    list.nodes.get_mut(&node(4)).unwrap().peer = "old:1".to_owned();
+    assert_eq!(blank.peers.ways_to(node(4), &list), ["node4:4200", "old:1"]);
     assert_eq!(blank.clone().hear(&blank).0, Some(ErrorCode::WrongCluster), "this node itself");
     assert_eq!(blank.serving().hear(&stranger).0, Some(ErrorCode::WrongCluster));
 }
