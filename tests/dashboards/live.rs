@@ -45,6 +45,7 @@ const QUIET: &[(&str, &str)] = &[
     ("Short of room", "the nodes of the run have room"),
     ("Clock ahead of other nodes", "the nodes of the run share one clock"),
     ("Open to other machines", "the nodes listen on loopback"),
+    ("Log lines dropped", "the logs of the run go to files"),
     ("Unusable files", "no file changes"),
     ("Clock jumps", "nobody sets that clock or pauses the machine"),
 ];

@@ -22,9 +22,9 @@ const CROWDED_FOR: Duration = Duration::from_secs(2);
 /// The time that is left at least for an attempt after a wait. Less would turn a sure error into an unknown outcome.
 const ATTEMPT_MIN: Duration = Duration::from_millis(100);
 
-/// The queues with enqueues that have not ended.
+/// The queues with enqueues that have not ended, by the hash of their names: a copy of the name would cost each enqueue an allocation.
 #[derive(Default)]
-pub(super) struct Order(Mutex<BTreeMap<String, Line>>);
+pub(super) struct Order(Mutex<BTreeMap<u64, Line>>);
 
 /// The enqueues to one queue, which are numbered from 1 as they start.
 #[derive(Default)]
@@ -52,7 +52,7 @@ impl Line {
 /// The place of one enqueue, until it is dropped.
 pub(super) struct Place<'a> {
     order: &'a Order,
-    queue: &'a str,
+    queue: u64,
     number: u64,
     /// Set while the next attempt has to wait for its turn.
     wake: Option<Arc<Notify>>,
@@ -61,7 +61,8 @@ pub(super) struct Place<'a> {
 
 impl Order {
     /// Numbers an enqueue that starts now.
-    pub(super) fn enter<'a>(&'a self, queue: &'a str) -> Place<'a> {
+    pub(super) fn enter(&self, queue: &str) -> Place<'_> {
+        let queue = xxhash_rust::xxh64::xxh64(queue.as_bytes(), 0);
         let (number, wake) = self.with(queue, |line| {
             line.started += 1;
             if line.waiting.is_empty() {
@@ -73,15 +74,12 @@ impl Order {
         Place { order: self, queue, number, may_be_in: wake.is_none(), wake }
     }
 
-    fn with<T>(&self, queue: &str, change: impl FnOnce(&mut Line) -> T) -> T {
+    fn with<T>(&self, queue: u64, change: impl FnOnce(&mut Line) -> T) -> T {
         let mut lines = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let line = match lines.get_mut(queue) {
-            Some(line) => line,
-            None => lines.entry(queue.to_owned()).or_default(),
-        };
+        let line = lines.entry(queue).or_default();
         let result = change(line);
         if line.flying == 0 && line.waiting.is_empty() {
-            lines.remove(queue);
+            lines.remove(&queue);
         }
         result
     }
