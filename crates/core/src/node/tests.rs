@@ -255,7 +255,9 @@ impl Alone {
 
     fn starting(timing: Timing, recovered: Recovered, wall_ms: u64) -> Self {
         let nodes = vec![NodeId::numbered(1)];
-        let timing = Timing { checkpoint_entries: 4, retain_bytes: 0, ..timing };
+        // The level rises at once, as that of a new cluster is the highest.
+        let auto_upgrade_us = timing.auto_upgrade_us.map(|_| 0);
+        let timing = Timing { checkpoint_entries: 4, retain_bytes: 0, auto_upgrade_us, ..timing };
         let setup = Setup { timing, ..setup(nodes[0], nodes) };
         let now = Now { mono_us: 1_000_000, wall_ms };
         let replica = Replica::new(setup, recovered, now).expect("there are no records");
