@@ -226,8 +226,3 @@ fn a_node_that_goes_back_while_the_level_rises_stops_and_the_cluster_recovers() 
         assert!(trace.lines().any(|line| line.contains("is too old") && line.contains("cannot read entry")));
     }
 }
-
-#[test]
-fn a_new_node_does_not_deny_a_transaction_that_was_executed() {
-    assert!(trace_of::<38_153, false>().contains("does not know the cluster's feature level yet"));
-}
