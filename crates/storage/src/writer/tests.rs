@@ -16,10 +16,10 @@ use trine_core::node::effect::{Checkpoint, Fetch, Input, Piecework, PieceworkDon
 use trine_core::raft::{Snapshot, Stage};
 use trine_core::record::Change;
 
-/// A clock that advances by a second with each call.
+/// A clock that advances by a second with each call. Each thread has its own, so that other tests do not move it.
 fn micros() -> u64 {
-    static TIME_US: std::sync::atomic::AtomicU64 = std::sync::atomic::AtomicU64::new(0);
-    TIME_US.fetch_add(1_000_000, Ordering::Relaxed)
+    thread_local!(static TIME_US: std::cell::Cell<u64> = const { std::cell::Cell::new(0) });
+    TIME_US.replace(TIME_US.get() + 1_000_000)
 }
 
 /// What a double did and what was reported, in order.
@@ -234,7 +234,7 @@ async fn writes_that_arrive_during_a_round_share_the_next_sync() {
     });
     assert!(of_group.eq(1..=50));
     assert_eq!(rig.stats.log_sync.count.load(Ordering::Relaxed), 2);
-    assert_eq!(rig.stats.log_sync.last_us.load(Ordering::Relaxed), 1000);
+    assert_eq!(rig.stats.log_sync.last_us.load(Ordering::Relaxed), 1_000_000);
     assert_eq!(rig.stats.log_writes.load(Ordering::Relaxed), 99);
 }
 
