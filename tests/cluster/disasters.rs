@@ -169,7 +169,7 @@ async fn without_a_majority_status_names_the_way_out_and_a_backup_says_that_it_m
     .await;
     assert!(status.contains("`trine recover --accept-loss` on the data directory of node1"), "{status}");
     assert!(!status.contains("cluster replace"), "{status}");
-    expect(sandbox, &format!("backup replica.bak {at}"), 7, "group 0, 1, 2 may be stale");
+    expect(sandbox, &format!("backup stale.bak {at}"), 7, "group 0, 1, 2 may be stale");
     (1..=NODES).for_each(|node| cluster.node(node).kill());
     assert_filled(&restored(&cluster.sandbox, "stale.bak").await.1).await;
 }
