@@ -1,5 +1,6 @@
 //! The fuzz targets: each kind of untrusted input, with the code that parses it. A fuzzer (`crates/fuzz`) looks for
-//! bytes that make the code panic or contradict itself, and a test tries small mutations of valid messages.
+//! bytes that make the code panic, contradict itself or take too much memory, and a test tries small mutations of valid
+//! messages.
 //!
 //! | kind | read by |
 //! | --- | --- |
@@ -41,11 +42,32 @@ pub const TARGETS: [(&str, FuzzTarget); 9] = [
     ("backups", backups),
 ];
 
+/// Runs a function, and returns the most bytes that it had allocated at one time. The caller brings the allocator.
+pub type Meter = fn(&dyn Fn()) -> u64;
+
 /// Parses an input whose first byte selects the target.
-pub fn read(input: &[u8]) {
+///
+/// # Panics
+/// If the target has a bug, or allocates more than the size of its input allows.
+pub fn read(input: &[u8], meter: Meter) {
     if let Some((kind, bytes)) = input.split_first() {
-        let (_, reader) = TARGETS[usize::from(*kind) % TARGETS.len()];
-        reader(bytes);
+        read_within_bound(TARGETS[usize::from(*kind) % TARGETS.len()], bytes, meter);
+    }
+}
+
+fn read_within_bound((kind, reader): (&str, FuzzTarget), bytes: &[u8], meter: Meter) {
+    let (taken, allowed) = (meter(&|| reader(bytes)), allocated_bytes_max(kind, bytes.len() as u64));
+    assert!(taken <= allowed, "{kind}: an input of {} bytes takes {taken}, and {allowed} are allowed", bytes.len());
+}
+
+/// The memory that a target may take, with the copies that it compares.
+fn allocated_bytes_max(kind: &str, input_bytes: u64) -> u64 {
+    const KIB: u64 = 1024;
+    match kind {
+        // Anybody may send these. A short item takes many times its bytes, but the number of items has a limit.
+        "frames" | "requests" | "hellos" | "http" => 256 * KIB + (256 * input_bytes).min(4096 * KIB + 12 * input_bytes),
+        // These come from nodes and administrators, and their lists are as long as their bytes allow.
+        _ => 4096 * KIB + 1024 * input_bytes,
     }
 }
 
@@ -136,6 +158,29 @@ mod tests {
         (mixed ^ (mixed >> 27)) as usize >> 8
     }
 
+    fn meter(run: &dyn Fn()) -> u64 {
+        allocation_counter::measure(run).bytes_max
+    }
+
+    /// A fuzzer's inputs are too short for this: each list of each request gets a million items.
+    #[test]
+    fn a_long_list_takes_no_more_than_its_bytes_allow() {
+        const ITEMS: u32 = 1_000_000;
+        let (empty_text, array_32) = (0xa0, 0xdd);
+        let long = [&[array_32][..], &ITEMS.to_be_bytes(), &vec![empty_text; ITEMS as usize]].concat();
+        let mut refused = 0;
+        for (_, sample) in samples::inputs().into_iter().filter(|(kind, _)| *kind == "requests") {
+            for at in (2..sample.len()).filter(|at| (0x90..=0x9f).contains(&sample[*at])) {
+                let changed = [&sample[..at], &long].concat();
+                read_within_bound(("requests", requests), &changed, meter);
+                let (code, body) = command(&changed);
+                let error = codec::decode_request(code, body).err();
+                refused += usize::from(error.is_some_and(|error| error.message.contains("the list has")));
+            }
+        }
+        assert!(refused >= 10, "{refused}");
+    }
+
     #[test]
     fn small_changes_of_valid_input_break_no_reader() {
         let samples = samples::inputs();
@@ -144,7 +189,7 @@ mod tests {
             let of_kind: Vec<&Vec<u8>> = samples.iter().filter(|(of, _)| *of == kind).map(|(_, bytes)| bytes).collect();
             assert!(!of_kind.is_empty(), "{kind} has no sample");
             for sample in of_kind {
-                reader(sample);
+                read_within_bound((kind, reader), sample, meter);
                 for _ in 0..CHANGES {
                     let mut changed = sample.clone();
                     for _ in 0..=next(&mut state) % 3 {
@@ -160,7 +205,7 @@ mod tests {
                                 .for_each(|byte| *byte ^= 1 << (next(&mut state) % 8)),
                         }
                     }
-                    reader(&changed);
+                    read_within_bound((kind, reader), &changed, meter);
                 }
             }
         }

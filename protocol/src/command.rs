@@ -226,11 +226,15 @@ macro_rules! commands {
             /// Reads back what [`Request::encode_body`] made.
             ///
             /// # Errors
-            /// `MalformedBody`.
+            /// `MalformedBody`; `InvalidArgument` if a list has more than [`crate::limits::LIST_MAX`] items.
             pub fn decode(command: Command, body: &[u8]) -> Result<(RequestHeader, Self), Error> {
+                Self::decode_with_items(command, body).map(|(header, request, _)| (header, request))
+            }
+
+            pub(crate) fn decode_with_items(command: Command, body: &[u8]) -> Result<(RequestHeader, Self, usize), Error> {
                 match command { $(Command::$name => {
-                    let (header, message) = codec::decode(stringify!($name), body)?;
-                    Ok((header, Self::$name(message)))
+                    let ((header, message), items) = codec::decode_limited(stringify!($name), body)?;
+                    Ok((header, Self::$name(message), items))
                 })* }
             }
         }

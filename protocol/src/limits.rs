@@ -66,6 +66,7 @@ limits! {
     CAUSES_MAX: usize = 16, "Causes in one explanation of a queue.";
     CREDIT_MAX: u32 = 4_096, "Deliveries that a subscription may have outstanding; above it `InvalidArgument`.";
     SUBSCRIPTIONS_MAX: usize = 64, "Subscriptions per connection; above it `Overloaded`.";
+    LIST_MAX: usize = 256, "Items of any list in a request; above it `InvalidArgument`, before an item is decoded. Some lists have a lower limit.";
     BODY_DEPTH_MAX: usize = 32, "Nesting depth of a MessagePack body; above it `MalformedBody`. Trine's own messages reach 8.";
     IN_FLIGHT_MAX: usize = 4096, "Unanswered requests per connection; above it `TooManyInFlight`.";
     SESSION_WINDOW_MAX: u64 = 4096, "Distance between a session's newest sequence and its `acked_below`. Clients wait instead of exceeding it, since the node may then answer `Overloaded`. The cluster may have to keep an answer for each sequence in between.";

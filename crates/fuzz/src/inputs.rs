@@ -1,4 +1,4 @@
-//! Gives the readers of a node whatever libFuzzer thinks of.
+//! Gives the readers of a node whatever libFuzzer thinks of, and counts the memory that they take.
 
 #![no_main]
 
@@ -24,5 +24,5 @@ fn write_samples() -> std::io::Result<()> {
 
 fuzz_target!(
     init: write_samples().expect("a folder for the samples"),
-    |input: &[u8]| read(input)
+    |input: &[u8]| read(input, |run| allocation_counter::measure(run).bytes_max)
 );

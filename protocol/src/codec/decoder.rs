@@ -12,14 +12,15 @@
 //! - An enum takes the name of its case, or a map of one from the name to what the case holds. An index may replace
 //!   the name.
 //! - Extension types are skipped with the unknown fields that have them, and fit nothing else.
+//! - In a request, a list or a map takes at most [`LIST_MAX`] items. Bytes are no list, in whatever form they come.
 
 use serde::de::{
     DeserializeSeed, Deserializer, EnumAccess, Error, Expected, MapAccess, SeqAccess, Unexpected, VariantAccess,
     Visitor,
 };
 
-use super::malformed::{Field, Malformed};
-use crate::limits::BODY_DEPTH_MAX;
+use super::malformed::{COMPLAINT_CHARACTERS_MAX, Field, Malformed};
+use crate::limits::{BODY_DEPTH_MAX, LIST_MAX};
 
 /// The handling of elements after a struct's known fields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,6 +37,10 @@ pub(super) struct Decoder<'de> {
     levels_left: usize,
     /// Set while a `bin` is read as an array: each byte is a number.
     in_bin: bool,
+    /// The most items of one list or map.
+    list_max: usize,
+    /// The items of all lists and maps so far.
+    items: usize,
 }
 
 /// A value, or the head of one that holds others.
@@ -74,7 +79,15 @@ struct Fields {
 
 impl<'de> Decoder<'de> {
     pub(super) fn new(bytes: &'de [u8], unknown_fields: UnknownFields) -> Self {
-        Self { rest: bytes, unknown_fields, levels_left: BODY_DEPTH_MAX, in_bin: false }
+        Self { rest: bytes, unknown_fields, levels_left: BODY_DEPTH_MAX, in_bin: false, list_max: usize::MAX, items: 0 }
+    }
+
+    pub(super) fn of_request(bytes: &'de [u8]) -> Self {
+        Self { list_max: LIST_MAX, ..Self::new(bytes, UnknownFields::Skip) }
+    }
+
+    pub(super) fn items(&self) -> usize {
+        self.items
     }
 
     pub(super) fn is_at_end(&self) -> bool {
@@ -185,6 +198,23 @@ impl<'de> Decoder<'de> {
         }
         self.ascend();
         Ok(())
+    }
+
+    /// Reads the head of a list or a map. An item of one byte may take a hundred in memory, so a long list is refused
+    /// before its first item.
+    fn next_list(&mut self) -> Result<Item<'de>, Malformed> {
+        let head = self.next()?;
+        let length = match head {
+            Item::Array(length) | Item::Map(length) if length as usize > self.rest.len() => return Err(too_short()),
+            Item::Array(length) | Item::Map(length) => length as usize,
+            Item::Bin(bytes) => bytes.len(),
+            _ => 0,
+        };
+        if length > self.list_max {
+            return Err(Malformed::too_many(length, self.list_max));
+        }
+        self.items += length;
+        Ok(head)
     }
 
     fn open_array(
@@ -352,6 +382,10 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
 
     fn deserialize_identifier<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Malformed> {
         match self.next()? {
+            // Serde would copy the name for its error.
+            Item::Str(bytes) | Item::Bin(bytes) if bytes.len() > COMPLAINT_CHARACTERS_MAX => {
+                Err(Malformed::new(format!("no case has a name of {} bytes", bytes.len())))
+            }
             Item::Str(bytes) => visit_str(bytes, visitor),
             Item::Bin(bytes) => visitor.visit_borrowed_bytes(bytes),
             Item::Unsigned(index) => visitor.visit_u64(index),
@@ -400,21 +434,22 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
     }
 
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Malformed> {
-        let head = self.next()?;
+        let head = self.next_list()?;
         self.array(head, None, visitor)
     }
 
     fn deserialize_tuple<V: Visitor<'de>>(self, _: usize, visitor: V) -> Result<V::Value, Malformed> {
-        self.deserialize_seq(visitor)
+        let head = self.next()?;
+        self.array(head, None, visitor)
     }
 
     fn deserialize_tuple_struct<V: Visitor<'de>>(
         self,
         _: &'static str,
-        _: usize,
+        length: usize,
         visitor: V,
     ) -> Result<V::Value, Malformed> {
-        self.deserialize_seq(visitor)
+        self.deserialize_tuple(length, visitor)
     }
 
     fn deserialize_struct<V: Visitor<'de>>(
@@ -428,7 +463,7 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
     }
 
     fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Malformed> {
-        match self.next()? {
+        match self.next_list()? {
             Item::Map(length) => self.map(length, visitor),
             other => Err(other.misfit(&visitor)),
         }
@@ -567,9 +602,9 @@ impl<'de> VariantAccess<'de> for Case<'_, 'de> {
         seed.deserialize(self.decoder)
     }
 
-    fn tuple_variant<V: Visitor<'de>>(self, _: usize, visitor: V) -> Result<V::Value, Malformed> {
+    fn tuple_variant<V: Visitor<'de>>(self, length: usize, visitor: V) -> Result<V::Value, Malformed> {
         self.expect("tuple variant")?;
-        self.decoder.deserialize_seq(visitor)
+        self.decoder.deserialize_tuple(length, visitor)
     }
 
     fn struct_variant<V: Visitor<'de>>(

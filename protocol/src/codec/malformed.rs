@@ -1,6 +1,6 @@
 //! The error of the decoder.
 
-use std::fmt;
+use std::fmt::{self, Write};
 
 use serde::de;
 
@@ -17,6 +17,7 @@ pub(super) struct Malformed(Box<Complaint>);
 
 #[derive(Debug)]
 struct Complaint {
+    code: ErrorCode,
     what: String,
     field: Option<Field>,
 }
@@ -31,7 +32,14 @@ pub(super) struct Field {
 impl Malformed {
     #[cold]
     pub(super) fn new(what: impl Into<String>) -> Self {
-        Self(Box::new(Complaint { what: what.into(), field: None }))
+        Self(Box::new(Complaint { code: ErrorCode::MalformedBody, what: what.into(), field: None }))
+    }
+
+    /// A list that is too long. It gets the same code as one that is only over the limit of its own field.
+    #[cold]
+    pub(super) fn too_many(items: usize, items_max: usize) -> Self {
+        let what = format!("the list has {items} items, and no list of a request may have more than {items_max}");
+        Self(Box::new(Complaint { code: ErrorCode::InvalidArgument, what, field: None }))
     }
 
     /// Says where it is, unless that is known more closely.
@@ -42,16 +50,34 @@ impl Malformed {
 
     /// The error that travels; `what` names the message.
     pub(super) fn to_error(&self, what: &str) -> Error {
-        let complaint: String = self.0.what.chars().take(COMPLAINT_CHARACTERS_MAX).collect();
         let place = self.0.field.map(|Field { owner, name }| format!(" in {owner}.{name}")).unwrap_or_default();
-        Error::new(ErrorCode::MalformedBody, format!("{what}{place}: {complaint}"))
+        Error::new(self.0.code, format!("{what}{place}: {}", self.0.what))
     }
 }
 
 impl de::Error for Malformed {
     #[cold]
     fn custom<T: fmt::Display>(what: T) -> Self {
-        Self::new(what.to_string())
+        let mut beginning = Beginning { text: String::new(), characters_left: COMPLAINT_CHARACTERS_MAX };
+        // This fails where the text is cut.
+        let _ = write!(beginning, "{what}");
+        Self::new(beginning.text)
+    }
+}
+
+/// Takes the first characters of a text and stops its formatting, which could take six times the size of a frame.
+struct Beginning {
+    text: String,
+    characters_left: usize,
+}
+
+impl Write for Beginning {
+    fn write_str(&mut self, text: &str) -> fmt::Result {
+        for character in text.chars() {
+            self.characters_left = self.characters_left.checked_sub(1).ok_or(fmt::Error)?;
+            self.text.push(character);
+        }
+        Ok(())
     }
 }
 

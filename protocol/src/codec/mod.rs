@@ -15,6 +15,8 @@
 //! # Invariants
 //! - No input makes the decoder panic, recurse deeper than [`BODY_DEPTH_MAX`](crate::limits::BODY_DEPTH_MAX), or
 //!   allocate more than the input justifies: collections do not reserve memory for a claimed length.
+//! - A list in a request with more than [`LIST_MAX`](crate::limits::LIST_MAX) items is `InvalidArgument` before its first
+//!   item is read. This holds for every command, without any code of its own.
 //! - A body ends with its message; a further byte is `MalformedBody`.
 //!
 //! # Caveats
@@ -78,8 +80,17 @@ pub(crate) fn encode_into<T: Serialize>(message: &T, bytes: &mut Vec<u8>) {
 /// # Errors
 /// `MalformedBody`, with the field and the reason in its message.
 pub fn decode<T: DeserializeOwned>(what: &str, body: &[u8]) -> Result<T, Error> {
-    let mut decoder = Decoder::new(body, UnknownFields::Skip);
-    match T::deserialize(&mut decoder) {
+    decode_whole(what, &mut Decoder::new(body, UnknownFields::Skip))
+}
+
+/// The same for a request, whose lists have a limit. Also returns the number of their items.
+pub(crate) fn decode_limited<T: DeserializeOwned>(what: &str, body: &[u8]) -> Result<(T, usize), Error> {
+    let mut decoder = Decoder::of_request(body);
+    Ok((decode_whole(what, &mut decoder)?, decoder.items()))
+}
+
+fn decode_whole<T: DeserializeOwned>(what: &str, decoder: &mut Decoder<'_>) -> Result<T, Error> {
+    match T::deserialize(&mut *decoder) {
         Ok(message) if decoder.is_at_end() => Ok(message),
         Ok(_) => Err(Malformed::new("bytes follow the message").to_error(what)),
         Err(malformed) => Err(malformed.to_error(what)),
@@ -99,9 +110,18 @@ pub fn decode_stored<'de, T: Deserialize<'de>>(bytes: &'de [u8]) -> Result<T, St
 /// Decodes the body of a request, `[header, message]`, by the code of its command.
 ///
 /// # Errors
-/// `UnknownCommand`, `MalformedBody`.
+/// `UnknownCommand`, `MalformedBody`; `InvalidArgument` if a list is too long.
 pub fn decode_request(code: u16, body: &[u8]) -> Result<(RequestHeader, Request), Error> {
     Request::decode(known(code)?, body)
+}
+
+/// The same for a node. Also returns the number of items in the request's lists, which take more memory than their bytes.
+///
+/// # Errors
+/// As [`decode_request`].
+#[doc(hidden)]
+pub fn decode_request_with_items(code: u16, body: &[u8]) -> Result<(RequestHeader, Request, usize), Error> {
+    Request::decode_with_items(known(code)?, body)
 }
 
 /// Decodes the body of an answer by the code of its command.

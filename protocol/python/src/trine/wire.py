@@ -124,6 +124,8 @@ CAUSES_MAX = 16
 CREDIT_MAX = 4_096
 # Subscriptions per connection; above it Overloaded.
 SUBSCRIPTIONS_MAX = 64
+# Items of any list in a request; above it InvalidArgument, before an item is decoded. Some lists have a lower limit.
+LIST_MAX = 256
 # Nesting depth of a MessagePack body; above it MalformedBody. Trine's own messages reach 8.
 BODY_DEPTH_MAX = 32
 # Unanswered requests per connection; above it TooManyInFlight.

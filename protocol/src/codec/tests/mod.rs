@@ -5,7 +5,7 @@ use proptest::prelude::*;
 use serde::Deserialize;
 
 use super::*;
-use crate::limits::BODY_DEPTH_MAX;
+use crate::limits::{BODY_DEPTH_MAX, LIST_MAX};
 use crate::queue::{Ack, AckWhich, Dequeue, Enqueue};
 
 /// A message as an older version had it, and as it is now.
@@ -101,6 +101,34 @@ fn claimed_lengths_are_not_believed() {
         assert!(error_of::<Enqueue>(body).contains("ends too early"), "{body:x?}");
     }
     assert!(error_of::<Vec<u64>>(b"\xdd\xff\xff\xff\xff\x01").contains("ends too early"));
+}
+
+#[test]
+fn a_long_list_of_a_request_is_refused_before_its_first_item() {
+    // The items are no MessagePack, so reading one would be `MalformedBody`.
+    let keys = |head: u8, items: usize| {
+        [&b"\x92\x90\x91"[..], &[head], &(items as u32).to_be_bytes(), &vec![0xc1; items]].concat()
+    };
+    let (array, bin) = (0xdd, 0xc6);
+    for head in [array, bin] {
+        let error = |items| Request::decode(Command::MultiGet, &keys(head, items)).unwrap_err();
+        assert_eq!(error(LIST_MAX).code, ErrorCode::MalformedBody);
+        for items in [LIST_MAX + 1, 4_000_000] {
+            assert_eq!(error(items).code, ErrorCode::InvalidArgument);
+            assert!(error(items).message.contains(&format!("MultiGet.keys: the list has {items} items")));
+        }
+    }
+}
+
+#[test]
+fn answers_and_bytes_are_longer_than_the_lists_of_requests() {
+    let keys = vec!["k".to_owned(); 2 * LIST_MAX];
+    assert_eq!(decode::<Vec<String>>("Keys", &encode(&keys)).unwrap(), keys);
+    let numbers = encode(&([0; 0], ("q", vec![7; 2 * LIST_MAX])));
+    let (_, request, items) = decode_request_with_items(Command::Enqueue.code(), &numbers).unwrap();
+    assert_eq!((request.effect().payload_bytes, items), (2 * LIST_MAX, 0));
+    let longest = encode(&([0; 0], [&keys[..LIST_MAX]]));
+    assert_eq!(decode_request_with_items(Command::MultiGet.code(), &longest).unwrap().2, LIST_MAX);
 }
 
 #[test]
