@@ -13,10 +13,13 @@
 //! - A process that is killed loses the lines that wait.
 
 use std::backtrace::{Backtrace, BacktraceStatus};
+use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::io::{self, Write as _};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
+
+use crate::printable::harmless;
 
 /// Bytes of the lines that wait: some thousand lines.
 const WAITING_BYTES_MAX: usize = 1024 * 1024;
@@ -167,8 +170,9 @@ pub(crate) fn start(caught_up: fn(u64)) -> io::Result<()> {
     Ok(())
 }
 
-/// Prints a line on standard error. If that fails, there is nowhere left to report it.
+/// Prints a line on standard error, [`harmless`]. If that fails, there is nowhere left to report it.
 pub(crate) fn print(line: String) {
+    let line = if let Cow::Owned(escaped) = harmless(&line) { escaped } else { line };
     match STDERR.get() {
         Some(lines) => lines.push(line),
         None => drop(write_stderr(&line)),

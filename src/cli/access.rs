@@ -2,7 +2,6 @@
 //!
 //! Only `refusals` needs a node, so the others work before a file is in use.
 
-use std::io::Write;
 use std::path::PathBuf;
 
 use clap::Subcommand;
@@ -92,7 +91,7 @@ fn token(identity: &str, json: bool) -> Result<Exit, Failure> {
     } else {
         // On separate streams, so that the token alone can go into a file.
         print(format!("{token}\n").as_bytes())?;
-        drop(writeln!(std::io::stderr(), "\nFor the access file:\n\n{}", lines(&digest)));
+        crate::log_lines::print(format!("\nFor the access file:\n\n{}", lines(&digest)));
     }
     Ok(Exit::Done)
 }

@@ -147,7 +147,7 @@ impl CacheCommand {
             Self::Ls { prefix, client } => {
                 let keys = list(&client, &prefix).await?;
                 let lines: Vec<_> = keys.iter().map(|key| shown(key)).collect();
-                client.answer(lines.join("\n"), &json!({ "keys": keys }))
+                client.answer_data(lines.join("\n"), &json!({ "keys": keys }))
             }
             Self::Explain { key, client } => explain::explain(&client, &key).await,
             Self::Evacuate { node, accept_loss, client } => explain::evacuate(&client, &node, accept_loss).await,
@@ -201,7 +201,7 @@ async fn get(key: String, client: ClientArgs) -> Result<Exit, Failure> {
     object.insert("state".into(), format!("{:?}", got.state).into());
     object.insert("source".into(), source.into());
     object.insert("version".into(), got.version.to_string().into());
-    client.answer(value, &Value::Object(object))
+    client.answer_data(value, &Value::Object(object))
 }
 
 fn done(client: &ClientArgs, status: &str, key: &str, version: Version) -> Result<Exit, Failure> {

@@ -14,9 +14,9 @@ use trine_protocol::limits::{DEADLINE_MS_DEFAULT, DEADLINE_MS_MAX, VALUE_BYTES_M
 use trine_protocol::tls::Tls;
 
 use crate::config::Secret;
-use crate::printable::escaped_lines;
+use crate::printable::escaped;
 
-use super::{Exit, Failure, duration, print, shown_body};
+use super::{Exit, Failure, duration, print, print_data};
 
 /// The addresses that `trine up` uses, so that no argument is needed with it.
 const ENDPOINTS_DEFAULT: &str = "127.0.0.1:4101,127.0.0.1:4102,127.0.0.1:4103";
@@ -109,15 +109,21 @@ impl ClientArgs {
         Ok(self.way(self.endpoints.clone())?.connect().await?)
     }
 
-    /// Prints the text, or the object with `--json`. On a terminal, control characters other than line breaks and tabs
-    /// are escaped.
-    pub(super) fn answer(&self, text: impl AsRef<[u8]>, json: &Value) -> Result<Exit, Failure> {
-        if self.json {
-            print(format!("{json}\n").as_bytes())?;
-        } else {
-            print(&[&shown_body(text.as_ref(), escaped_lines)[..], b"\n"].concat())?;
-        }
+    /// Prints the text as one line, whatever the names in it contain, or the object with `--json`.
+    pub(super) fn answer(&self, text: impl AsRef<str>, json: &Value) -> Result<Exit, Failure> {
+        self.answer_lines(escaped(text.as_ref()), json)
+    }
+
+    /// The same for several lines. The caller escapes the line breaks in names.
+    pub(super) fn answer_lines(&self, text: impl AsRef<str>, json: &Value) -> Result<Exit, Failure> {
+        print(if self.json { format!("{json}\n") } else { format!("{}\n", text.as_ref()) }.as_bytes())?;
         Ok(Exit::Done)
+    }
+
+    /// The same for a value or for names, which a pipe gets exactly.
+    pub(super) fn answer_data(&self, data: impl AsRef<[u8]>, json: &Value) -> Result<Exit, Failure> {
+        let line = if self.json { format!("{json}\n").into_bytes() } else { [data.as_ref(), b"\n"].concat() };
+        print_data(&line, self.json).map(|_| Exit::Done)
     }
 }
 

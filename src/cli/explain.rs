@@ -35,7 +35,7 @@ pub(super) async fn explain(client: &ClientArgs, key: &str) -> Result<Exit, Fail
             Err(error) => drop(writeln!(text, "{node}: no answer: {}", escaped(&error.to_string()))),
         }
     }
-    client.answer(format!("key {}\n{}", escaped(key), text.trim_end()), &json!({ "key": key, "nodes": nodes }))
+    client.answer_lines(format!("key {}\n{}", escaped(key), text.trim_end()), &json!({ "key": key, "nodes": nodes }))
 }
 
 fn write_node(text: &mut String, explained: &Explained) {

@@ -30,7 +30,7 @@ pub(super) fn start(args: &ServeArgs) -> Result<(), Failure> {
         .log_internal_errors(false);
     let started = match args.log_format {
         LogFormat::Text => registry.with(lines.with_writer(|| EventLines { escapes: true })).try_init(),
-        // For programs, which get the text as it is.
+        // JSON has escapes of its own, which keep the value.
         LogFormat::Json => registry.with(lines.with_writer(|| EventLines { escapes: false }).json()).try_init(),
     };
     started.map_err(|error| failed(&error))?;

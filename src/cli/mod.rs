@@ -1,7 +1,7 @@
 //! The command line: one binary that is the cluster on this machine, a single node, and the client.
 //!
 //! `trine` without a subcommand is `trine up`. Each subcommand has its own file. They share the arguments of clients
-//! (`client`), the exit codes (`EXIT_CODES`), and the output: answers go to standard output, as text for people or,
+//! (`client`), the exit codes (`EXIT_CODES`), and the `output`: answers go to standard output, as text for people or,
 //! with `--json`, as one JSON object per line for programs; an error is one line on standard error.
 //!
 //! # Caveats
@@ -24,6 +24,7 @@ mod health;
 mod lock;
 mod log;
 mod nodes;
+mod output;
 mod queue;
 mod recover;
 mod restore;
@@ -33,22 +34,20 @@ mod status;
 mod up;
 mod variables;
 
-use std::borrow::Cow;
 use std::ffi::OsString;
-use std::io::{IsTerminal, Write};
 use std::pin::Pin;
 use std::process::ExitCode;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::Mode;
 use tokio::runtime;
 use trine_protocol::error::Outcome;
 use trine_protocol::{Error, ErrorCode};
 
 use crate::log_lines;
-use crate::printable::escaped;
 use crate::server::{execute_again, program};
+
+use output::{has_reader, print, print_data, print_error, shown, shown_body};
 
 /// The meaning of each exit code. `--help` prints this text, and scripts rely on it.
 const EXIT_CODES: &str = "Exit codes:
@@ -175,7 +174,7 @@ fn run(arguments: Vec<OsString>) -> ExitCode {
         Ok(arguments) => arguments,
         Err(error) => {
             // For clap, help and version are errors too, but ones that go to standard output.
-            drop(error.print());
+            output::print_usage(&error);
             return ExitCode::from(if error.use_stderr() { Exit::Usage } else { Exit::Done } as u8);
         }
     };
@@ -243,47 +242,6 @@ fn block_on(mut builder: runtime::Builder, subcommand: Running) -> Result<Exit, 
 /// Sets the umask, so that only its user can read the files of this process: data, and logs that name the data.
 fn keep_from_others() {
     rustix::process::umask(Mode::RWXG | Mode::RWXO);
-}
-
-/// Prints one line on standard error. If that fails, there is nowhere left to report it.
-fn print_error(line: &str) {
-    log_lines::print(format!("trine: {}", escaped(&line.replace('\n', " "))));
-}
-
-/// An untrusted name as a part of an answer: exact for a program that reads it, and escaped on a terminal.
-fn shown(name: &str) -> Cow<'_, str> {
-    if std::io::stdout().is_terminal() { escaped(name) } else { Cow::Borrowed(name) }
-}
-
-/// The same for a body. `escape` decides whether line breaks stay.
-fn shown_body(body: &[u8], escape: fn(&str) -> Cow<'_, str>) -> Cow<'_, [u8]> {
-    if !std::io::stdout().is_terminal() {
-        return Cow::Borrowed(body);
-    }
-    Cow::Owned(escape(&String::from_utf8_lossy(body)).into_owned().into_bytes())
-}
-
-/// Writes bytes to standard output. A reader that stops early (`trine status | head -1`) is not a failure.
-fn print(bytes: &[u8]) -> Result<(), Failure> {
-    print_to_reader(bytes).map(drop)
-}
-
-/// Writes bytes to standard output. Returns false if its reader is gone.
-fn print_to_reader(bytes: &[u8]) -> Result<bool, Failure> {
-    let mut out = std::io::stdout().lock();
-    match out.write_all(bytes).and_then(|()| out.flush()) {
-        Ok(()) => Ok(true),
-        Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => Ok(false),
-        Err(error) => Err(Failure::new(Exit::Failed, format!("cannot write to standard output: {error}"))),
-    }
-}
-
-/// Whether standard output has a reader. A file always has one.
-fn has_reader() -> bool {
-    let out = std::io::stdout();
-    let mut reader = [PollFd::new(&out, PollFlags::empty())];
-    let now = Timespec { tv_sec: 0, tv_nsec: 0 };
-    poll(&mut reader, Some(&now)).is_err() || !reader[0].revents().intersects(PollFlags::ERR | PollFlags::HUP)
 }
 
 #[cfg(test)]

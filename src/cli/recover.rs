@@ -108,7 +108,7 @@ pub(super) async fn run(args: RecoverArgs) -> Result<Exit, Failure> {
         "records": records,
         "old_copies": old_copies,
     });
-    args.client.answer(text, &object)
+    args.client.answer_lines(text, &object)
 }
 
 /// Reads the old data into a backup, and decides which nodes the new cluster has.

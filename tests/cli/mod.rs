@@ -162,6 +162,24 @@ async fn a_value_may_come_from_standard_input_and_be_any_bytes() {
 }
 
 #[tokio::test]
+async fn a_name_acts_in_no_answer_and_json_keeps_its_value() {
+    let node = Node::start().await;
+    let name = "k\u{1b}[2J\u{7f}\u{9b}\u{202e}";
+    let is_harmless = |text: &str| text.lines().all(|line| trine::printable::escaped(line) == line);
+    for line in [format!("cache put {name} {name}"), format!("lock acquire {name}"), format!("lock release {name}")] {
+        let ended = node.trine(&line).await;
+        assert!(ended.code == DONE && is_harmless(ended.text()), "{ended:?}");
+    }
+    let got = node.trine(&format!("cache get {name} --json")).await;
+    assert!(is_harmless(got.text()) && got.json()["key"] == name && got.json()["value"] == name, "{got:?}");
+    assert_eq!(node.trine(&format!("cache get {name}")).await.text(), format!("{name}\n"), "a pipe gets the value");
+    for line in [format!("cache {name}"), format!("cache get k --deadline {name}")] {
+        let ended = node.trine(&line).await;
+        assert!(ended.code == USAGE && is_harmless(&ended.errors), "{ended:?}");
+    }
+}
+
+#[tokio::test]
 async fn locks_are_taken_renewed_and_given_back() {
     let node = Node::start().await;
     let taken = node.trine("lock acquire demo --lease-ms 5000").await;

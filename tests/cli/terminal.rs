@@ -146,6 +146,8 @@ async fn a_value_on_a_terminal_is_shown_and_does_nothing() {
     terminal.types("trine cache get k | wc -c\n");
     // Both lines with their line breaks, and the four bytes of the code.
     terminal.shows("17");
+    terminal.types("trine cache put \"$(printf 'a\\nb')\" v\n");
+    terminal.shows("written a\\nb, version");
 }
 
 fn renewals(node: &Node) -> usize {

@@ -54,7 +54,7 @@ pub(super) async fn run(args: BackupArgs) -> Result<Exit, Failure> {
     let path = &args.file;
     if args.verify {
         let checked = check(path)?;
-        return args.client.answer(text(path, &checked.backup), &object("whole", path, &checked.backup));
+        return args.client.answer_lines(text(path, &checked.backup), &object("whole", path, &checked.backup));
     }
     let verified = if args.data_dir.is_empty() {
         from_cluster(&args).await?
@@ -68,7 +68,7 @@ pub(super) async fn run(args: BackupArgs) -> Result<Exit, Failure> {
     // An operator who names directories asks for their contents, stale or not.
     let complete = missing.is_empty() && (stale.is_empty() || !args.data_dir.is_empty());
     let said = object(if complete { "complete" } else { "incomplete" }, path, &verified);
-    args.client.answer(text(path, &verified), &said)?;
+    args.client.answer_lines(text(path, &verified), &said)?;
     Ok(if complete { Exit::Done } else { Exit::Incomplete })
 }
 

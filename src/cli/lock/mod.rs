@@ -296,7 +296,7 @@ impl LockCommand {
                     return Err(Failure::new(Exit::Nothing, format!("nobody holds lock '{lock}'")));
                 }
                 let object = json!({ "lock": lock, "client": inspected.client, "fencing_token": inspected.token });
-                client.answer(format!("{} {}", inspected.token, shown(&inspected.client)), &object)
+                client.answer_data(format!("{} {}", inspected.token, shown(&inspected.client)), &object)
             }
             Self::Release { holder, token, client } => {
                 let released = client.connect().await?.release(holder.lock.as_str(), holder.name(), token).await?;

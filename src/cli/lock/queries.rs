@@ -92,7 +92,7 @@ pub(super) async fn explain(client: &ClientArgs, lock: &str) -> Result<Exit, Fai
     };
     let mut text = format!("lock {}, group {}\n", escaped(lock), explained.group);
     write_lock(&mut text, lock, &explained);
-    client.answer(text.trim_end(), &explained_json(lock, &explained))
+    client.answer_lines(text.trim_end(), &explained_json(lock, &explained))
 }
 
 fn cannot_explain(client: &Client, lock: &str, error: Error) -> Failure {
@@ -201,7 +201,7 @@ pub(super) async fn explain_client(client: &ClientArgs, name: &str) -> Result<Ex
     if text.lines().count() == 1 {
         text.push_str("  holds nothing and waits for nothing\n");
     }
-    client.answer(text.trim_end(), &json!({ "client": name, "groups": groups }))?;
+    client.answer_lines(text.trim_end(), &json!({ "client": name, "groups": groups }))?;
     Ok(if complete { Exit::Done } else { Exit::Incomplete })
 }
 
@@ -230,7 +230,7 @@ pub(super) async fn force_release(client: &ClientArgs, lock: &str) -> Result<Exi
     }
     let object =
         json!({ "status": "released", "lock": lock, "holders": forced.holders, "fencing_token": forced.token });
-    client.answer(format!("{} taken from {}", forced.token, shown(&forced.holders.join(", "))), &object)
+    client.answer_data(format!("{} taken from {}", forced.token, shown(&forced.holders.join(", "))), &object)
 }
 
 /// Checks a token for a resource.

@@ -146,5 +146,5 @@ fn print_leader(client: &ClientArgs, lock: &str, leader: &Observed) -> Result<Ex
             format!("{token} {} {}", shown(&leader.client), shown(&note)).trim_end().to_owned()
         }
     };
-    client.answer(text, &object)
+    client.answer_data(text, &object)
 }

@@ -15,8 +15,7 @@ use trine_protocol::queue::{Delivery, Dequeue, Enqueue, Header, QueueReceipt, Tr
 
 use crate::cli::client::{ClientArgs, text_member};
 use crate::cli::delivery::{IfDelivery, headers_json};
-use crate::cli::{Exit, Failure, has_reader, print_to_reader, shown_body};
-use crate::printable::escaped;
+use crate::cli::{Exit, Failure, has_reader, print_data, shown_body};
 use crate::rest::receipt;
 
 /// Longest time that a reader gets to read a message. After that, the message counts as read, because a slow reader
@@ -59,7 +58,7 @@ pub(super) async fn pull(dequeue: Dequeue, ack: bool, client: &ClientArgs) -> Re
     }
     let hand_out = async {
         for (place, delivery) in deliveries.iter().enumerate() {
-            let printed = print_to_reader(&line(delivery, partition, client.json, ack));
+            let printed = print_data(&line(delivery, partition, client.json, ack), client.json);
             if !matches!(printed, Ok(true)) || !was_read().await {
                 // The reader may have a part of this message, so the delivery counts.
                 drop(connected.nack(queue.as_str(), delivery, Some(0), UNREAD).await);
@@ -112,7 +111,7 @@ fn line(delivery: &Delivery, partition: Option<u32>, json: bool, ack: bool) -> V
         return format!("{}\n", Value::Object(object)).into_bytes();
     }
     let receipt = if ack { String::new() } else { format!("{receipt}\t") };
-    [receipt.as_bytes(), &shown_body(&delivery.body, escaped), b"\n"].concat()
+    [receipt.as_bytes(), &shown_body(&delivery.body), b"\n"].concat()
 }
 
 #[cfg(test)]

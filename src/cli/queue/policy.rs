@@ -1,6 +1,5 @@
 //! The policy of a queue: `declare`, `set`, and how it is printed.
 
-use std::io::Write;
 use std::num::ParseIntError;
 
 use clap::Args;
@@ -9,7 +8,8 @@ use trine_protocol::operations::{self, Replaced};
 use trine_protocol::queue::{BackOff, Expired, Overflow, Policy, TenantWeight};
 
 use crate::cli::client::ClientArgs;
-use crate::cli::{Exit, Failure, duration, print_error};
+use crate::cli::{Exit, Failure, duration, print_error, shown};
+use crate::log_lines;
 use crate::printable::escaped;
 
 /// The settings that a command line names.
@@ -140,7 +140,8 @@ impl DeclareArgs {
         let Replaced { made, before } = operations::declare(&client.connect().await?, &queue, &policy).await?;
         let (text, json) = if policy.partitions > 1 {
             let names = operations::partition_names(&queue, policy.partitions);
-            (names.join("\n"), json!({ "status": "declared", "queue": queue, "partitions": names }))
+            let lines: Vec<_> = names.iter().map(|name| shown(name)).collect();
+            (lines.join("\n"), json!({ "status": "declared", "queue": queue, "partitions": names }))
         } else {
             ("declared".to_owned(), json!({ "status": "declared", "queue": queue, "made": made }))
         };
@@ -148,7 +149,7 @@ impl DeclareArgs {
             Ok(before) => before.policy.iter().for_each(|before| print_changes(before, &policy)),
             Err(error) => print_error(&format!("cannot say which settings changed: {error}")),
         }
-        client.answer(text, &json)
+        client.answer_data(text, &json)
     }
 }
 
@@ -215,7 +216,7 @@ fn back_off_json(back_off: BackOff) -> Value {
 pub(super) fn print_changes(before: &Policy, after: &Policy) {
     for ((option, old), (_, new)) in options(before).into_iter().zip(options(after)) {
         if old != new {
-            drop(writeln!(std::io::stderr(), "{option} {old} -> {new}"));
+            log_lines::print(format!("{option} {old} -> {new}"));
         }
     }
 }

@@ -8,7 +8,7 @@ use trine_protocol::queue::{
 
 use crate::cli::client::{ClientArgs, text_member};
 use crate::cli::delivery::headers_json;
-use crate::cli::{Exit, Failure, print, shown_body};
+use crate::cli::{Exit, Failure, print, print_data, shown_body};
 use crate::printable::escaped;
 
 use super::policy::settings_json;
@@ -86,7 +86,7 @@ pub(super) async fn show(client: &ClientArgs, queue: &str) -> Result<Exit, Failu
         object.insert("policy_settings".into(), shown.policy.as_deref().map(settings_json).into());
     }
     let policy = policy.unwrap_or_else(|| "not declared".to_owned());
-    client.answer(format!("{}group {}\n{policy}", line_text(&shown.line), shown.group), &json)
+    client.answer_lines(format!("{}group {}\n{policy}", line_text(&shown.line), shown.group), &json)
 }
 
 pub(super) async fn peek(
@@ -115,7 +115,7 @@ pub(super) async fn peek(
             true => format!("{}\n", with_partition(message_json(&message), partition)).into_bytes(),
             false => message_text(&message, partition),
         };
-        print(&line)?;
+        print_data(&line, client.json)?;
     }
     Ok(Exit::Done)
 }
@@ -173,7 +173,7 @@ fn message_text(message: &PeekedMessage, partition: Option<u32>) -> Vec<u8> {
     if let Some(dead) = &message.dead {
         words.push(format!("{} {}", reason_name(dead.reason), escaped(&dead.note)).trim_end().to_owned());
     }
-    let body = shown_body(&message.body, escaped);
+    let body = shown_body(&message.body);
     let partition = partition.map(|number| format!("#{number}")).unwrap_or_default();
     [format!("{}{partition}\t{}\t", message.id, words.join(", ")).as_bytes(), &body, b"\n"].concat()
 }
@@ -208,7 +208,7 @@ pub(super) async fn explain(
             details.push(with_partition(cause_json(cause), partition));
         }
     }
-    client.answer(
+    client.answer_lines(
         lines.join("\n"),
         &json!({ "summary": summaries.join("; "), "causes": names, "sentences": sentences, "details": details }),
     )

@@ -120,7 +120,7 @@ pub(super) async fn pump(
             Ok(read) if read > 0 => {}
             _ => break,
         }
-        // The node escapes its log, but not the message of a panic.
+        // The node escapes its own lines, but a library or the runtime may write to the stream too.
         let text = escaped(&String::from_utf8_lossy(line.strip_suffix(b"\n").unwrap_or(&line))).into_owned();
         if terminal.shows(&text, &stopping) && !text.is_empty() {
             terminal.print(&format!("{name} | {text}"));
