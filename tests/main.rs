@@ -9,6 +9,7 @@ mod compose;
 mod dashboards;
 mod docs;
 mod fake;
+mod largest;
 mod metrics;
 mod rest;
 mod surface;

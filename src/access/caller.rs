@@ -19,7 +19,7 @@ use crate::tls::{Listed, Proof};
 
 use super::account::{Account, Accounts, Counted, Resource};
 use super::file::{ANYONE, Mode, missing, refusal};
-use super::refusals::{Refusals, audit};
+use super::refusals::Refusals;
 use super::{Digest, Grant, Rules};
 
 /// Time between two reads of the access file. A change takes effect at the second read that finds it.
@@ -274,9 +274,9 @@ impl Access {
     }
 
     /// Writes an administrator's action to the audit log.
-    pub(super) fn note_administration(&self, caller: &Caller, command: &str, needs: &[Need<'_>]) {
+    pub(super) fn note_administration(&self, caller: &Caller, command: &'static str, needs: &[Need<'_>]) {
         let needs: Vec<String> = needs.iter().map(ToString::to_string).collect();
-        audit(&json!({ "event": "administration", "identity": caller.name(), "command": command, "needs": needs }));
+        self.refusals.note_action(caller.name(), command, &needs);
     }
 }
 
@@ -312,7 +312,7 @@ pub(crate) async fn follow(access: Arc<Access>, close: CancellationToken) {
                 complaint.clear();
                 if changed {
                     let digest = access.rules().digest.to_string();
-                    audit(&json!({ "event": "access file changed", "digest": digest }));
+                    access.refusals.audit(json!({ "event": "access file changed", "digest": digest }));
                 }
             }
             Err(error) if error == complaint => {}

@@ -14,7 +14,7 @@ use trine_protocol::needs::{Action, Need};
 use trine_protocol::{Command, Error, ErrorCode, Request, Response};
 
 use crate::gateway::request_memory::RequestMemory;
-use crate::gateway::{CallOptions, Credentials, Gateway, Pushes};
+use crate::gateway::{CallOptions, Credentials, Gateway, Pushes, check_sizes};
 
 use super::Access;
 use super::account::{Account, Counted, Resource};
@@ -52,7 +52,14 @@ impl<G: Gateway> Gate<G> {
 }
 
 impl Client {
-    async fn call<G: Gateway>(&self, gateway: &G, request: Request, options: CallOptions) -> Result<Response, Error> {
+    async fn call<G: Gateway>(
+        &self,
+        gateway: &G,
+        mut request: Request,
+        options: CallOptions,
+    ) -> Result<Response, Error> {
+        // Errors and the audit log repeat the names.
+        check_sizes(&mut request)?;
         let count = |(account, _): &(Arc<Account>, Counted)| self.access.count(account, Resource::Request);
         let mut counted = self.account.as_ref().map(count).transpose()?;
         // Subscribes before the grants are checked, so that no change falls between the two.
@@ -86,6 +93,8 @@ impl Client {
 fn is_administration(need: &Need<'_>) -> bool {
     let (Need::Somewhere(action) | Need::On(action, _) | Need::OnAll(action, _)) = need else { return false };
     matches!(action, Action::ClusterChange | Action::ClusterBackup | Action::QueueManage | Action::LockForce)
+        // Deleting a prefix is the cache's purge.
+        || matches!(need, Need::OnAll(Action::CacheWrite, _))
 }
 
 impl<G: Gateway> Gate<G> {

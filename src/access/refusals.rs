@@ -1,155 +1,309 @@
-//! The newest refusals of a node, and the audit log.
+//! The audit log of a node, and its newest refusals.
 //!
 //! The audit log consists of events with the target `audit` in the node's log, each one JSON object: refusals, actions
 //! of administrators, and changes of the access file. Equal refusals of one minute are one event with their count.
 //!
 //! # Invariants
-//! - A client decides how many different refusals there are, so at most [`KEPT_MAX`] are kept, and those that are
-//!   evicted within their minute share the limit of [`log_limit`].
+//! - Clients decide how many events there are and what they name. So each identity has a share in bytes, of the memory
+//!   and of each minute's log, and no identity displaces the events of another.
+//! - Every refusal and every action is counted once: in its own event, or in `suppressed` of a later event of its
+//!   identity.
+//! - Events are numbered, so a gap shows lines that were lost after they left this module.
+//!
+//! # Caveats
+//! - A node that is killed loses the refusals of its last minute.
 
-use std::collections::VecDeque;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use serde_json::{Value, json};
 use trine_protocol::cluster::RefusalView;
+use trine_protocol::limits::{KEY_BYTES_MAX, NAME_BYTES_MAX};
 
 use crate::clock;
-use crate::gateway::log_limit;
+use crate::printable::{cut, escaped_json};
 
-/// Refusals that a node remembers.
-const KEPT_MAX: usize = 128;
+/// Bytes of one identity's refusals that a node keeps, and so writes in a minute: about 150 with short names.
+const REFUSALS_BYTES_MAX: usize = 32 * 1024;
+/// Bytes of one identity's actions that a node writes in a minute: about 1,000 with short names.
+const ACTIONS_BYTES_MAX: usize = 256 * 1024;
+/// Identities with a share of their own at one time. Further ones share that of [`OTHERS`].
+const AUDITED_MAX: usize = 256;
+const OTHERS: &str = "other identities";
+/// Bytes of a need: the longest name, and its action.
+const NEED_BYTES_MAX: usize = KEY_BYTES_MAX + 64;
+/// Bytes of an event's line beside its names.
+const EVENT_BYTES: usize = 192;
+/// Refusals in one listing.
+const LISTED_MAX: usize = 128;
 const MINUTE_MS: u64 = 60_000;
 
 /// Equal refusals within one minute.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Debug)]
 struct Refusal {
-    /// The time of the first refusal, in milliseconds since 1970.
-    at_ms: u64,
-    identity: String,
-    /// The need that was not granted.
-    need: String,
-    times: u64,
-    /// False if the file only observes, so that the request was executed.
-    refused: bool,
+    view: RefusalView,
+    /// The size of its event.
+    bytes: usize,
     is_written: bool,
 }
 
-/// The newest refusals, oldest first.
+/// The part of the audit log that belongs to one identity.
 #[derive(Debug, Default)]
-pub(super) struct Refusals(Mutex<VecDeque<Refusal>>);
+struct Share {
+    /// The newest refusals, oldest first.
+    refusals: VecDeque<Refusal>,
+    refusals_bytes: usize,
+    /// Refusals that newer ones displaced before they were written.
+    refusals_suppressed: u64,
+    /// The minute of the next two fields.
+    actions_minute: u64,
+    actions_bytes: usize,
+    /// Actions beyond the share, by command.
+    actions_suppressed: BTreeMap<&'static str, u64>,
+}
+
+/// The shares of all identities. Methods return the events to write, so that tests need no log.
+#[derive(Debug, Default)]
+struct Shares {
+    of: BTreeMap<String, Share>,
+    events_written: u64,
+}
+
+/// A node's audit log.
+#[derive(Debug, Default)]
+pub(super) struct Refusals(Mutex<Shares>);
 
 impl Refusals {
+    /// Records a refusal. `refused` is false if the access file only observes.
     pub(super) fn note(&self, identity: &str, need: String, refused: bool) {
-        self.note_at(clock::wall_ms(), identity, need, refused);
+        self.shares().refuse(clock::wall_ms(), identity, &need, refused);
     }
 
-    fn note_at(&self, now_ms: u64, identity: &str, need: String, refused: bool) {
-        let mut kept = self.kept();
-        let same = |it: &&mut Refusal| {
-            it.at_ms / MINUTE_MS == now_ms / MINUTE_MS
-                && it.refused == refused
-                && it.need == need
-                && it.identity == identity
-        };
-        if let Some(known) = kept.iter_mut().find(same) {
-            known.times += 1;
-            return;
-        }
-        let oldest = if kept.len() < KEPT_MAX { None } else { kept.pop_front() };
-        kept.push_back(Refusal {
-            at_ms: now_ms,
-            identity: identity.into(),
-            need,
-            times: 1,
-            refused,
-            is_written: false,
-        });
-        drop(kept);
-        if let Some(oldest) = oldest.filter(|oldest| !oldest.is_written)
-            && let Some(suppressed) = log_limit::allow("refusals for the audit log")
-        {
-            audit(&event(&oldest, suppressed));
-        }
+    /// Writes an administrator's action at once, or counts it.
+    pub(super) fn note_action(&self, identity: &str, command: &'static str, needs: &[String]) {
+        self.write_all(|shares| shares.act(clock::wall_ms(), identity, command, needs));
+    }
+
+    /// Writes an event that no client can cause.
+    pub(super) fn audit(&self, event: Value) {
+        self.write_all(|_| vec![event]);
+    }
+
+    /// Writes what past minutes have left, or everything.
+    pub(super) fn write(&self, all: bool) {
+        self.write_all(|shares| shares.due((!all).then(|| clock::wall_ms() / MINUTE_MS)));
     }
 
     pub(super) fn list(&self) -> Vec<RefusalView> {
-        let view = |it: &Refusal| RefusalView {
-            at_ms: it.at_ms,
-            identity: it.identity.clone(),
-            need: it.need.clone(),
-            times: it.times,
-            refused: it.refused,
-        };
-        self.kept().iter().map(view).collect()
+        self.shares().list()
     }
 
-    /// Writes the refusals of past minutes to the audit log, or all of them.
-    pub(super) fn write(&self, all: bool) {
-        let now_ms = clock::wall_ms();
-        let is_due = |it: &&mut Refusal| !it.is_written && (all || it.at_ms / MINUTE_MS != now_ms / MINUTE_MS);
-        let due: Vec<Refusal> = self
-            .kept()
-            .iter_mut()
-            .filter(is_due)
-            .map(|it| {
-                it.is_written = true;
-                it.clone()
-            })
-            .collect();
-        due.iter().for_each(|refusal| audit(&event(refusal, 0)));
+    /// Keeps the lock, so that the numbers are in order. The log never waits for its reader.
+    fn write_all(&self, events: impl FnOnce(&mut Shares) -> Vec<Value>) {
+        let mut shares = self.shares();
+        for mut event in events(&mut shares) {
+            shares.events_written += 1;
+            event["number"] = shares.events_written.into();
+            tracing::info!(target: "audit", "{}", line(&event));
+        }
     }
 
-    fn kept(&self) -> MutexGuard<'_, VecDeque<Refusal>> {
+    fn shares(&self) -> MutexGuard<'_, Shares> {
         // No change can panic halfway.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-fn event(refusal: &Refusal, suppressed: u64) -> Value {
-    json!({
-        "event": if refusal.refused { "refused" } else { "would be refused" },
-        "identity": refusal.identity,
-        "need": refusal.need,
-        "times": refusal.times,
-        "first_ms": refusal.at_ms,
-        "suppressed": suppressed,
-    })
+/// An event as the log has it. The escapes of the text log are not those of JSON, so nothing is left for them.
+fn line(event: &Value) -> String {
+    escaped_json(&event.to_string()).into_owned()
 }
 
-/// Writes one event to the audit log.
-pub(super) fn audit(event: &Value) {
-    tracing::info!(target: "audit", "{event}");
+impl Shares {
+    /// The share of an identity, and the name that its events get.
+    fn share(&mut self, minute: u64, identity: &str) -> (&mut Share, String) {
+        let mut name = cut(identity, NAME_BYTES_MAX).into_owned();
+        if self.of.len() >= AUDITED_MAX && !self.of.contains_key(&name) {
+            match self.of.iter().find(|(_, share)| share.is_idle(minute)).map(|(idle, _)| idle.clone()) {
+                Some(idle) => drop(self.of.remove(&idle)),
+                None => OTHERS.clone_into(&mut name),
+            }
+        }
+        (self.of.entry(name.clone()).or_default(), name)
+    }
+
+    fn refuse(&mut self, now_ms: u64, identity: &str, need: &str, refused: bool) {
+        let minute = now_ms / MINUTE_MS;
+        let (share, identity) = self.share(minute, identity);
+        let need = cut(need, NEED_BYTES_MAX);
+        let is_same = |it: &&mut Refusal| {
+            !it.is_written && it.view.at_ms / MINUTE_MS == minute && it.view.refused == refused && it.view.need == need
+        };
+        if let Some(known) = share.refusals.iter_mut().rfind(is_same) {
+            known.view.times += 1;
+            return;
+        }
+        let bytes = EVENT_BYTES + line(&json!([identity, need])).len();
+        let view = RefusalView { at_ms: now_ms, identity, need: need.into_owned(), times: 1, refused };
+        share.refusals.push_back(Refusal { view, bytes, is_written: false });
+        share.refusals_bytes += bytes;
+        // The largest refusal is smaller than a share, so the newest stays and can carry the count.
+        while share.refusals_bytes > REFUSALS_BYTES_MAX
+            && let Some(oldest) = share.refusals.pop_front()
+        {
+            share.refusals_bytes -= oldest.bytes;
+            share.refusals_suppressed += if oldest.is_written { 0 } else { oldest.view.times };
+        }
+    }
+
+    fn act(&mut self, now_ms: u64, identity: &str, command: &'static str, needs: &[String]) -> Vec<Value> {
+        let minute = now_ms / MINUTE_MS;
+        let (share, identity) = self.share(minute, identity);
+        let mut events = Vec::new();
+        if share.actions_minute != minute {
+            events = share.suppressed_actions(&identity);
+            (share.actions_minute, share.actions_bytes) = (minute, 0);
+        }
+        if share.actions_bytes < ACTIONS_BYTES_MAX {
+            let event = action(&identity, command, needs, 0);
+            share.actions_bytes += EVENT_BYTES + line(&json!([identity, needs])).len();
+            events.push(event);
+        } else {
+            *share.actions_suppressed.entry(command).or_default() += 1;
+        }
+        events
+    }
+
+    /// Takes the unwritten events, except for those of a minute that is still running.
+    fn due(&mut self, running: Option<u64>) -> Vec<Value> {
+        let mut events = Vec::new();
+        for (identity, share) in &mut self.of {
+            let is_due = |it: &&mut Refusal| !it.is_written && running != Some(it.view.at_ms / MINUTE_MS);
+            for Refusal { view, is_written, .. } in share.refusals.iter_mut().filter(is_due) {
+                *is_written = true;
+                events.push(json!({
+                    "event": if view.refused { "refused" } else { "would be refused" },
+                    "identity": identity,
+                    "need": view.need,
+                    "times": view.times,
+                    "first_ms": view.at_ms,
+                    "suppressed": std::mem::take(&mut share.refusals_suppressed),
+                }));
+            }
+            if running != Some(share.actions_minute) {
+                events.extend(share.suppressed_actions(identity));
+            }
+        }
+        events
+    }
+
+    /// The newest refusals, oldest first. The identities take turns, so that each is listed.
+    fn list(&self) -> Vec<RefusalView> {
+        let mut ranked: Vec<(usize, &Refusal)> =
+            self.of.values().flat_map(|share| share.refusals.iter().rev().enumerate()).collect();
+        ranked.sort_by_key(|(rank, it)| (*rank, Reverse(it.view.at_ms)));
+        ranked.truncate(LISTED_MAX);
+        ranked.sort_by_key(|(rank, it)| (it.view.at_ms, Reverse(*rank)));
+        ranked.into_iter().map(|(_, it)| it.view.clone()).collect()
+    }
+}
+
+impl Share {
+    /// Whether the share has nothing to write and nothing to limit.
+    fn is_idle(&self, minute: u64) -> bool {
+        self.refusals.iter().rev().all(|it| it.is_written)
+            && self.actions_suppressed.is_empty()
+            && (self.actions_bytes == 0 || self.actions_minute != minute)
+    }
+
+    fn suppressed_actions(&mut self, identity: &str) -> Vec<Value> {
+        let counts = std::mem::take(&mut self.actions_suppressed);
+        counts.into_iter().map(|(command, suppressed)| action(identity, command, &[], suppressed)).collect()
+    }
+}
+
+fn action(identity: &str, command: &str, needs: &[String], suppressed: u64) -> Value {
+    let event = if suppressed == 0 { "administration" } else { "administration suppressed" };
+    json!({ "event": event, "identity": identity, "command": command, "needs": needs, "suppressed": suppressed })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    #[test]
-    fn equal_refusals_of_a_minute_are_one_and_the_newest_stay() {
-        let refusals = Refusals::default();
-        for now_ms in [0, 1, MINUTE_MS - 1, MINUTE_MS] {
-            refusals.note_at(now_ms, "billing", "queue:take 'a'".into(), true);
-        }
-        let counts: Vec<u64> = refusals.kept().iter().map(|it| it.times).collect();
-        assert_eq!(counts, [3, 1]);
-        (0..500).for_each(|n| refusals.note_at(MINUTE_MS, "billing", format!("queue:take '{n}'"), true));
-        let kept = refusals.kept();
-        assert_eq!((kept.len(), kept.back().map(|it| it.need.as_str())), (KEPT_MAX, Some("queue:take '499'")));
+    fn sum(events: &[Value], identity: &str, member: &str) -> u64 {
+        events.iter().filter(|event| event["identity"] == identity).filter_map(|event| event[member].as_u64()).sum()
     }
 
     #[test]
-    fn names_of_others_cannot_add_an_event() {
-        let refusal = Refusal {
-            at_ms: 0,
-            identity: "billing".into(),
-            need: "queue:take 'a\n\u{1b}[2J\"}'".into(),
-            times: 1,
-            refused: true,
-            is_written: false,
-        };
-        let line = event(&refusal, 0).to_string();
-        assert!(!line.contains(char::is_control), "{line}");
-        assert_eq!(serde_json::from_str::<Value>(&line).unwrap()["need"], refusal.need);
+    fn equal_refusals_of_a_minute_are_one_event_after_that_minute() {
+        let mut shares = Shares::default();
+        for now_ms in [0, 1, MINUTE_MS - 1, MINUTE_MS] {
+            shares.refuse(now_ms, "billing", "queue:take 'a'", true);
+        }
+        assert_eq!(Vec::from_iter(shares.list().iter().map(|it| it.times)), [3, 1]);
+        assert_eq!(sum(&shares.due(Some(1)), "billing", "times"), 3);
+        // The clock is set back into the minute that is written.
+        shares.refuse(1, "billing", "queue:take 'a'", true);
+        assert_eq!(sum(&shares.due(None), "billing", "times"), 2);
+        assert!(shares.due(None).is_empty());
+    }
+
+    #[test]
+    fn a_flood_is_counted_whole_and_displaces_no_other_identity() {
+        for name in [String::new(), "\u{1}".repeat(KEY_BYTES_MAX), "x".repeat(100_000)] {
+            let mut shares = Shares::default();
+            for number in 0..1_000 {
+                shares.refuse(number, "anyone", &format!("cache:read '{number}{name}'"), true);
+                if number == 500 {
+                    shares.refuse(number, "b", "cache:read 'a/payroll'", true);
+                }
+            }
+            let listed = shares.list();
+            assert!(listed.len() <= LISTED_MAX && listed.is_sorted_by_key(|it| it.at_ms));
+            assert!(listed.iter().any(|it| it.identity == "b") && listed.last().is_some_and(|it| it.at_ms == 999));
+            let events = shares.due(None);
+            assert_eq!(sum(&events, "anyone", "times") + sum(&events, "anyone", "suppressed"), 1_000);
+            assert_eq!((sum(&events, "b", "times"), sum(&events, "b", "suppressed")), (1, 0));
+            assert!(events.iter().map(|event| line(event).len()).sum::<usize>() <= REFUSALS_BYTES_MAX);
+        }
+    }
+
+    #[test]
+    fn identities_beyond_the_limit_share_one_name_until_others_are_idle() {
+        let mut shares = Shares::default();
+        (0..AUDITED_MAX + 10).for_each(|number| shares.refuse(0, &format!("team-{number}"), "open a session", true));
+        assert_eq!((shares.of.len(), shares.list().len()), (AUDITED_MAX + 1, LISTED_MAX));
+        assert_eq!(sum(&shares.due(Some(1)), OTHERS, "times"), 10);
+        shares.refuse(MINUTE_MS, "late", "open a session", true);
+        assert_eq!((sum(&shares.due(None), "late", "times"), shares.of.len()), (1, AUDITED_MAX + 1));
+    }
+
+    #[test]
+    fn actions_beyond_the_share_are_counted_by_command() {
+        let needs = ["queue:manage 'a/orders'".to_owned()];
+        for stops in [true, false] {
+            let mut shares = Shares::default();
+            let written: Vec<Value> = (0..5_000).flat_map(|_| shares.act(0, "a", "Declare", &needs)).collect();
+            assert!(
+                written.len() > 1_000 && written.iter().map(|it| line(it).len()).sum::<usize>() <= ACTIONS_BYTES_MAX
+            );
+            assert!(shares.act(0, "a", "Purge", &needs).is_empty() && shares.due(Some(0)).is_empty());
+            assert_eq!(shares.act(0, "b", "Purge", &needs).len(), 1);
+            let later = if stops { shares.due(None) } else { shares.act(MINUTE_MS, "a", "Purge", &needs) };
+            assert_eq!(later[0], action("a", "Declare", &[], 5_000 - written.len() as u64));
+            assert_eq!((&later[1], later.len()), (&action("a", "Purge", &[], 1), if stops { 2 } else { 3 }));
+        }
+    }
+
+    #[test]
+    fn an_event_stays_one_line_of_json_in_the_text_log() {
+        let need = "queue:take 'a\n\u{1b}[2J\"}\u{7f}\u{9b}\u{202e}\u{2028}\\'";
+        let mut shares = Shares::default();
+        shares.refuse(0, "billing", need, true);
+        let line = line(&shares.due(None)[0]);
+        assert_eq!(crate::printable::escaped(&line), line);
+        assert_eq!(serde_json::from_str::<Value>(&line).unwrap()["need"], need);
     }
 }

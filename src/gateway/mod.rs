@@ -46,6 +46,19 @@ impl Default for CallOptions {
     }
 }
 
+/// Checks the fields of a request, before any of them is kept, repeated or logged.
+///
+/// # Errors
+/// `TooLarge`, `InvalidArgument`. The request counts as answered.
+pub(crate) fn check_sizes(request: &mut Request) -> Result<(), Error> {
+    request.cut_notes();
+    let checked = request.check();
+    if checked.is_err() {
+        crate::metrics::node().answered(request.command(), &checked, Duration::ZERO);
+    }
+    checked
+}
+
 /// The credentials that a client presents.
 pub struct Credentials<'a> {
     /// The identity that the client's connection has authenticated.

@@ -1,19 +1,23 @@
 //! Receives and parses a request's body, within its limits of size and time.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt;
 use hyper::body::{Body, Incoming};
+use serde::de::{Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
 use crate::metrics::{self, Refused};
 
 use super::BODY_BYTES_MAX;
+use super::compat::field::Field;
 use super::problem::{Part, Problem};
 use super::reply::Failure;
 use super::room::Room;
+use super::unknown::NAMES_MAX;
 
 /// Bytes of an oversized body that are received and discarded, so that a client which sends everything before it reads
 /// gets its 413 instead of a broken connection. Beyond this it does not.
@@ -74,19 +78,50 @@ async fn collect(body: &mut Incoming, room: &mut Room) -> Result<Bytes, Failure>
     }
 }
 
-/// Returns the members of a JSON object as they were written. If a member occurs twice, the last one counts.
+/// Returns the members of a JSON object as they were written: the fields, and the first [`NAMES_MAX`] others by name.
+/// If a member occurs twice, the last one counts.
 ///
 /// # Errors
 /// The problem, if the body is not a JSON object.
-pub(crate) fn members(text: &str) -> Result<BTreeMap<String, Box<RawValue>>, Problem> {
+pub(crate) fn members(text: &str, fields: &[Field]) -> Result<Members, Problem> {
     if text.is_empty() {
         return Err(Problem::missing(&[Part::Name("body")]));
     }
-    serde_json::from_str(text).map_err(|error| match serde_json::from_str::<&RawValue>(text) {
-        Ok(value) if !value.get().starts_with('{') => Problem::not_an_object(),
-        Ok(_) => invalid(text, &error),
-        Err(error) => invalid(text, &error),
-    })
+    // The parser's own error would quote a string that stands in place of the object.
+    if !text.trim_start().starts_with('{') {
+        let value = serde_json::from_str::<&RawValue>(text);
+        return Err(value.map_or_else(|error| invalid(text, &error), |_| Problem::not_an_object()));
+    }
+    let mut json = serde_json::Deserializer::from_str(text);
+    let members = json.deserialize_map(Object(fields)).and_then(|members| json.end().map(|()| members));
+    members.map_err(|error| invalid(text, &serde_json::from_str::<&RawValue>(text).err().unwrap_or(error)))
+}
+
+type Members = BTreeMap<String, Box<RawValue>>;
+
+/// Reads an object with these fields. A body has room for 400,000 other members, which would take ten times its size.
+struct Object<'a>(&'a [Field]);
+
+impl<'de> Visitor<'de> for Object<'_> {
+    type Value = Members;
+
+    fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("a map")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Members, A::Error> {
+        let (mut known, mut unknown) = (Members::new(), Members::new());
+        while let Some((name, value)) = map.next_entry::<String, Box<RawValue>>()? {
+            let is_known = self.0.iter().any(|field| field.name == name);
+            let members = if is_known { &mut known } else { &mut unknown };
+            members.insert(name, value);
+            if unknown.len() > NAMES_MAX {
+                unknown.pop_last();
+            }
+        }
+        known.append(&mut unknown);
+        Ok(known)
+    }
 }
 
 fn invalid(text: &str, error: &serde_json::Error) -> Problem {
@@ -106,6 +141,7 @@ pub(super) fn stopped_at(text: &str, error: &serde_json::Error) -> (usize, Strin
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::rest::compat::field::{Kind, Presence};
 
     #[test]
     fn what_is_no_object_says_what_it_is_instead() {
@@ -121,19 +157,31 @@ mod tests {
             ("\"text\"", "model_attributes_type"),
             ("null", "model_attributes_type"),
         ] {
-            assert_eq!(members(body).unwrap_err().kind, kind, "{body}");
+            assert_eq!(members(body, &[]).unwrap_err().kind, kind, "{body}");
         }
-        let problem = members("{\n \"a\": nope}").unwrap_err();
+        let problem = members("{\n \"a\": nope}", &[]).unwrap_err();
         assert_eq!(problem.loc, [Part::Name("body"), Part::Byte(9)]);
+    }
+
+    #[test]
+    fn of_many_members_only_the_fields_and_the_first_others_are_kept() {
+        let others: String = (0..100_000).rev().map(|number| format!(r#""a{number:05}":0,"#)).collect();
+        let body = format!(r#"{{"queue":1,{others}"z":2}}"#);
+        let mut names = Vec::new();
+        let fields = [Field { name: "queue", kind: Kind::Any, presence: Presence::Required, about: "" }];
+        let taken = allocation_counter::measure(|| names.extend(members(&body, &fields).unwrap().into_keys()));
+        assert!(taken.bytes_max < 16 * 1024, "{taken:?}");
+        assert_eq!(names.pop().as_deref(), Some("queue"));
+        assert_eq!(names, Vec::from_iter((0..NAMES_MAX).map(|number| format!("a{number:05}"))));
     }
 
     #[test]
     fn members_keep_their_bytes_however_deep_they_are() {
         let body = r#"{"data": {"b": 1.50, "a": 12345678901234567890123}, "data2": null}"#;
-        let found = members(body).unwrap();
+        let found = members(body, &[]).unwrap();
         assert_eq!(found["data"].get(), r#"{"b": 1.50, "a": 12345678901234567890123}"#);
         assert_eq!(found["data2"].get(), "null");
         let deep = format!("{{\"data\":{}{}}}", "[".repeat(400_000), "]".repeat(400_000));
-        assert_eq!(members(&deep).unwrap()["data"].get().len(), 800_000);
+        assert_eq!(members(&deep, &[]).unwrap()["data"].get().len(), 800_000);
     }
 }

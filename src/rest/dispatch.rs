@@ -294,7 +294,7 @@ fn check(route: &Route, query: &str, body: &str) -> (Result<Arguments, Vec<Probl
         }
         Err(problem) => checked.problems.push(problem),
     }
-    match body::members(body) {
+    match body::members(body, route.body.unwrap_or_default()) {
         Ok(mut members) => {
             check_body(route.body.unwrap_or_default(), &mut members, &mut checked);
             unknown.add_body(route, members.into_keys());

@@ -14,10 +14,14 @@ use trine_protocol::{Error, ErrorCode};
 
 use crate::gateway::log_limit;
 use crate::metrics::{self, Refused};
+use crate::printable::cut;
 use crate::tls::Proof;
 
 use super::Connection;
 use super::peer::inquiry::is_inquiry;
+
+/// Bytes of a goodbye that the log repeats. Anybody may send one.
+const QUOTED_BYTES_MAX: usize = 512;
 
 /// A node's identity in a handshake, and the credentials that it demands.
 #[derive(Clone)]
@@ -128,7 +132,8 @@ fn hear_refusal<T>(goodbye: &Frame) -> Option<T> {
     if let Ok(error) = goodbye.decode_error()
         && let Some(suppressed) = log_limit::allow("refused by the other side")
     {
-        tracing::warn!(%error, suppressed, "the other side of a connection refuses this node");
+        let error = error.to_string();
+        tracing::warn!(error = %cut(&error, QUOTED_BYTES_MAX), suppressed, "the other side of a connection refuses this node");
     }
     None
 }

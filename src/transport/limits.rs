@@ -29,6 +29,8 @@ const HANDSHAKES_OF_ADDRESS_MAX: usize = 32;
 pub const WRITE_BUFFER_BYTES_MAX: usize = 1024 * 1024;
 /// Bytes that a request in flight takes beside its frame: its bookkeeping, here and at the replica, and a short answer.
 pub const REQUEST_BYTES: usize = 2 * 1024;
+/// The same for each item of a list in the request, which may have a single byte in the frame.
+pub const ITEM_BYTES: usize = 256;
 /// Bytes of a connection's requests in flight. Above this limit the connection is not read until some are answered. The
 /// limit fits the most small requests that a connection may have, or 16 of the largest.
 pub const IN_FLIGHT_BYTES_MAX: usize = 24 * 1024 * 1024;

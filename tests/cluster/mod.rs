@@ -34,6 +34,7 @@
 //! | `refusals` | a node that cannot start says why in one line and writes nothing; malformed bytes cost nothing |
 //! | `rejoin` | any one node may die; it comes back and has everything |
 //! | `shutdown` | SIGTERM drains; a restart goes on; `--fresh` starts over |
+//! | `sizes` | every command and route at its largest and beyond leaves a node within its memory; the audit log counts a flood |
 //! | `spread` | every node of a calm cluster leads a group |
 //! | `strangers` | 20,000 hostile connections take no more memory than the node states, and neither clients nor nodes suffer |
 //! | `tls` | a cluster that demands TLS works with certificates from `trine cert`, and refuses others with the reason |
@@ -69,6 +70,7 @@ mod refusals;
 mod rejoin;
 mod shutdown;
 mod silence;
+mod sizes;
 mod spread;
 mod strangers;
 mod tls;

@@ -2,6 +2,7 @@
 //!
 //! Each rule is also tried on a small sample that breaks it: a rule that finds nothing because it looks at nothing fails here too.
 
+mod bounds;
 mod layout;
 mod rules;
 mod source;

@@ -46,7 +46,7 @@ const OTHERS: [(&str, &str); 8] = [
     ("batches", "\u{1}"),
 ];
 
-/// All requests among the golden messages.
+/// All requests among the golden messages, made valid.
 ///
 /// # Panics
 /// If a command has none.
@@ -55,7 +55,14 @@ pub fn requests() -> Vec<Request> {
         let frame = bytes_of(paragraph);
         let command = u16::from_be_bytes([frame[HEADER_BYTES - 2], frame[HEADER_BYTES - 1]]);
         let command = Command::from_code(command).filter(|_| frame[KIND_AT] == REQUEST)?;
-        Some(Request::decode(command, &frame[HEADER_BYTES..]).expect("it is a sample").1)
+        let mut request = Request::decode(command, &frame[HEADER_BYTES..]).expect("it is a sample").1;
+        // One sample has every field, and these two exclude each other.
+        if let Request::Acquire(acquire) = &mut request
+            && !acquire.also.is_empty()
+        {
+            acquire.reenter = 0;
+        }
+        Some(request)
     };
     let texts = GOLDEN.map(golden);
     let paragraphs = texts.iter().flat_map(|text| text.split("\n\n")).filter(|paragraph| !paragraph.trim().is_empty());

@@ -15,6 +15,7 @@ use super::field::Arguments;
 use crate::rest::node::{http_address, scheme};
 use crate::rest::reply::{Failure, Reply};
 use crate::rest::service::{RestService, unexpected};
+use crate::rest::unknown::NAME_CHARS_MAX;
 
 /// A grant in the answer of every route that makes or renews one.
 #[derive(Serialize)]
@@ -59,6 +60,7 @@ pub(crate) async fn acquire<G: Gateway>(
         None | Some("exclusive") => Mode::Exclusive,
         Some("shared") => Mode::Shared,
         Some(other) => {
+            let other: String = other.chars().take(NAME_CHARS_MAX).collect();
             let what = format!("mode is '{other}', but must be `exclusive` or `shared`");
             return Err(Error::new(ErrorCode::InvalidArgument, what).into());
         }

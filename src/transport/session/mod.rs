@@ -63,14 +63,14 @@ use trine_protocol::queue::Receipt;
 use trine_protocol::{Error, ErrorCode, Push, Request, Response};
 
 use crate::clock;
-use crate::gateway::{CallOptions, Credentials, Gateway, Pushes, log_limit};
+use crate::gateway::{CallOptions, Credentials, Gateway, Pushes, check_sizes, log_limit};
 use crate::metrics::{self, Refused};
 
 use super::answers::Answers;
 use super::handshake::perform_handshake;
 use super::limits::{
-    FRAME_BYTES_PER_SECOND_MIN, FRAME_SECONDS_FREE, IDLE_MAX, IN_FLIGHT_BYTES_MAX, LOOK_AT_IDLE_EVERY, LOOK_EVERY,
-    PING_AFTER, REQUEST_BYTES, WRITE_BUFFER_BYTES_MAX, WRITE_DEADLINE, is_late,
+    FRAME_BYTES_PER_SECOND_MIN, FRAME_SECONDS_FREE, IDLE_MAX, IN_FLIGHT_BYTES_MAX, ITEM_BYTES, LOOK_AT_IDLE_EVERY,
+    LOOK_EVERY, PING_AFTER, REQUEST_BYTES, WRITE_BUFFER_BYTES_MAX, WRITE_DEADLINE, is_late,
 };
 use super::listener::until_evicted;
 use super::subscription::Subscriptions;
@@ -391,13 +391,9 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> ClientTask<G, S> {
             && !self.is_full
             && let Some((id, command)) = self.connection.skip_frame()
         {
-            self.refuse_for_memory(id, command, &error);
+            metrics::node().refuse(Refused::TooManyBytes);
+            self.put(&Frame::error(id, command, &error));
         }
-    }
-
-    fn refuse_for_memory(&mut self, id: u64, command: u16, error: &Error) {
-        metrics::node().refuse(Refused::TooManyBytes);
-        self.put(&Frame::error(id, command, error));
     }
 
     fn take_frame(&mut self, frame: Frame) -> Result<(), Error> {
@@ -416,6 +412,21 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> ClientTask<G, S> {
         Ok(())
     }
 
+    /// Decodes and checks a request. Also returns the bytes that it takes, for which there is room.
+    fn decode(&mut self, frame: &Frame) -> Result<(RequestHeader, Request, usize), Error> {
+        let mut make_room =
+            |bytes| self.make_room(bytes).inspect_err(|_| metrics::node().refuse(Refused::TooManyBytes));
+        let mut bytes = frame.body.len() + REQUEST_BYTES;
+        make_room(bytes)?;
+        let (header, mut request, items) = codec::decode_request_with_items(frame.command, &frame.body)?;
+        check_sizes(&mut request)?;
+        if items > 0 {
+            bytes += items * ITEM_BYTES;
+            make_room(bytes)?;
+        }
+        Ok((header, request, bytes))
+    }
+
     fn take_request(&mut self, frame: &Frame) {
         let id = frame.id;
         let command = frame.command;
@@ -424,11 +435,7 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> ClientTask<G, S> {
             let message = format!("{IN_FLIGHT_MAX} requests of this connection are unanswered");
             return self.put(&Frame::error(id, command, &Error::new(ErrorCode::TooManyInFlight, message)));
         }
-        let request_bytes = frame.body.len() + REQUEST_BYTES;
-        if let Err(error) = self.make_room(request_bytes) {
-            return self.refuse_for_memory(id, command, &error);
-        }
-        let (header, request) = match codec::decode_request(command, &frame.body) {
+        let (header, request, request_bytes) = match self.decode(frame) {
             Ok(decoded) => decoded,
             Err(error) => return self.put(&Frame::error(id, command, &error)),
         };
