@@ -271,6 +271,10 @@ pub struct Security {
     pub has_certificate: bool,
     /// Nodes to which it is connected without TLS.
     pub plain_peers: u32,
+    /// Settings that do not count as they were meant, each a sentence without its subject, the node: a changed access
+    /// file or certificates that it refuses, and an empty secret.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub notices: Vec<String>,
 }
 
 /// The addresses a node advertises.

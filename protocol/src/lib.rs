@@ -22,6 +22,8 @@ pub mod placement;
 pub mod push;
 pub mod queue;
 #[doc(hidden)]
+pub mod saved;
+#[doc(hidden)]
 pub mod spec;
 #[cfg(feature = "tls")]
 pub mod tls;

@@ -1,7 +1,7 @@
 //! Authenticates a client, and authorizes its requests by the access file.
 
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use serde_json::json;
@@ -10,7 +10,8 @@ use tokio_util::sync::CancellationToken;
 use trine_core::node::session_id::Owner;
 use trine_protocol::cluster::RefusalsListed;
 use trine_protocol::needs::{Action, Need};
-use trine_protocol::{Error, ErrorCode};
+use trine_protocol::saved::compared;
+use trine_protocol::{Error, ErrorCode, Request};
 
 use crate::config::Secret;
 use crate::gateway::Credentials;
@@ -18,12 +19,14 @@ use crate::metrics::{self, Refused};
 use crate::tls::{Listed, Proof};
 
 use super::account::{Account, Accounts, Counted, Resource};
-use super::file::{ANYONE, Mode, missing, refusal};
+use super::file::{ANYONE, Mode, missing, refusal, without_names};
+use super::listing::Visible;
 use super::refusals::Refusals;
 use super::{Digest, Grant, Rules};
 
-/// Time between two reads of the access file. A change takes effect at the second read that finds it.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// Time between two reads of the access file. A change takes effect at the second read that finds it, which leaves
+/// connections one of the promised two seconds to close.
+const LOOK_EVERY: Duration = Duration::from_millis(500);
 
 /// The audit entry and the error for wrong credentials.
 const LOGIN: &str = "log in with unknown credentials";
@@ -32,6 +35,9 @@ const WRONG: &str = "the credentials are missing or wrong";
 const LOGIN_IN_CLEAR: &str = "log in without TLS";
 const WRONG_OR_IN_CLEAR: &str = "the credentials are missing or wrong, or they are a token that came without TLS, so that others can read it \
                                  on its way: use --tls-dir, or https:// for HTTP";
+
+/// The audit entry for credentials that are wrong, or those of another identity, beside a valid certificate.
+const LOGIN_TWICE: &str = "show credentials beside its certificate, which alone counts";
 
 /// The advice for an unauthenticated client on a port that demands TLS.
 const HOW_TO_PROVE: &str =
@@ -49,6 +55,22 @@ pub(super) enum Caller {
     Token(Arc<str>, Digest),
     /// An unauthenticated client.
     Anyone,
+}
+
+/// The result of authenticating a client, with its circumstances.
+#[derive(Debug)]
+pub(super) struct Admission {
+    pub(super) caller: Caller,
+    /// Whether the client gets in only because the file observes.
+    pub(super) is_tolerated: bool,
+    /// Whether its certificate overrides credentials that name somebody else, or nobody.
+    pub(super) ignores_credentials: bool,
+}
+
+impl From<Caller> for Admission {
+    fn from(caller: Caller) -> Self {
+        Self { caller, is_tolerated: false, ignores_credentials: false }
+    }
 }
 
 impl Caller {
@@ -75,6 +97,8 @@ pub(crate) struct Access {
     /// The secret of `--credentials`; empty if none.
     secret: Secret,
     rules: watch::Sender<Arc<Rules>>,
+    /// Why the file is refused now, if it is.
+    complaint: Mutex<Option<String>>,
     listed: Listed,
     accounts: Accounts,
     refusals: Refusals,
@@ -106,6 +130,7 @@ impl Access {
             path: None,
             secret,
             rules: watch::Sender::new(Arc::new(rules)),
+            complaint: Mutex::default(),
             listed,
             accounts: Accounts::default(),
             refusals: Refusals::default(),
@@ -121,13 +146,29 @@ impl Access {
         self.has_file().then(|| self.rules().digest.to_string())
     }
 
+    /// Why the file is refused now, if it is. Every client may read this.
+    pub(crate) fn complaint(&self) -> Option<String> {
+        let complaint = self.complaint.lock().unwrap_or_else(PoisonError::into_inner);
+        Some(without_names(complaint.as_ref()?, self.path.as_ref()?))
+    }
+
+    /// Records why the file is refused, or that it is not. Logs each new reason.
+    pub(super) fn complain(&self, error: Option<String>) {
+        metrics::node().access_file_unusable.set(u8::from(error.is_some()));
+        let mut complaint = self.complaint.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(error) = error.as_ref().filter(|_| error != *complaint) {
+            tracing::error!("the access file is wrong, so the one before it still counts: {error}");
+        }
+        *complaint = error;
+    }
+
     /// The file's lists of certificates, which follow each change.
     pub(crate) fn listed(&self) -> Listed {
         self.listed.clone()
     }
 
     /// The rules in effect.
-    fn rules(&self) -> Arc<Rules> {
+    pub(super) fn rules(&self) -> Arc<Rules> {
         Arc::clone(&self.rules.borrow())
     }
 
@@ -196,28 +237,28 @@ impl Access {
     ///
     /// # Errors
     /// `Unauthenticated`, without details, which would help an attacker to guess.
-    pub(super) fn judge(&self, shown: &Credentials<'_>) -> Result<Caller, Error> {
+    pub(super) fn judge(&self, shown: &Credentials<'_>) -> Result<Admission, Error> {
         let in_clear = match shown.proof {
-            Proof::Node(_) => return Ok(Caller::Cluster),
-            Proof::Client(name) => return Ok(Caller::Certified(Arc::clone(name))),
+            Proof::Node(_) => return Ok(Caller::Cluster.into()),
+            Proof::Client(name) => return Ok(self.certified(name, shown.secret.unwrap_or_default())),
             Proof::Nothing => false,
             Proof::InClear => true,
         };
-        let Some(secret) = shown.secret else { return Ok(Caller::Anyone) };
-        let token = Digest::of(secret);
-        let own = self.secret.reveal().as_bytes();
-        if !own.is_empty() && Digest::of(own).is(&token) {
-            return Ok(Caller::Cluster);
+        let Some(secret) = shown.secret else { return Ok(Caller::Anyone.into()) };
+        if self.is_own(secret) {
+            return Ok(Caller::Cluster.into());
         }
+        let own = self.secret.reveal();
         let may_be_anyone = own.is_empty() || !shown.is_asked;
         // If the node knows neither a secret nor a token, the client's credentials are meant for another server.
         let proves_nothing = secret.is_empty() || (own.is_empty() && !self.has_file());
         if may_be_anyone && proves_nothing {
-            return Ok(Caller::Anyone);
+            return Ok(Caller::Anyone.into());
         }
         let rules = self.rules();
-        let owner = rules.owner(&token).filter(|name| shown.name.is_none_or(|given| given == *name));
-        if owner.is_none() || in_clear {
+        let owner = owner(&rules, secret).filter(|(name, _)| shown.name.is_none_or(|given| given == *name));
+        let is_tolerated = owner.is_none() || in_clear;
+        if is_tolerated {
             // A client that got in with any credentials before there was a file still gets in while the file only
             // observes.
             let passes = rules.mode == Mode::Observe && (may_be_anyone || owner.is_some());
@@ -228,13 +269,39 @@ impl Access {
                 return Err(Error::new(ErrorCode::Unauthenticated, why));
             }
         }
-        Ok(owner.map_or(Caller::Anyone, |name| Caller::Token(name.into(), token)))
+        let caller = owner.map_or(Caller::Anyone, |(name, token)| Caller::Token(name.into(), token));
+        Ok(Admission { is_tolerated, ..caller.into() })
+    }
+
+    /// Whether this is the cluster's secret.
+    fn is_own(&self, secret: &[u8]) -> bool {
+        let own = self.secret.reveal().as_bytes();
+        !own.is_empty() && Digest::of(&compared(own)).is(&Digest::of(&compared(secret)))
+    }
+
+    /// Admits the owner of a certificate. Programs send the cluster's secret too, for ports that do not demand TLS.
+    fn certified(&self, name: &Arc<str>, secret: &[u8]) -> Admission {
+        let is_its_token = || owner(&self.rules(), secret).is_some_and(|(owner, _)| owner == &**name);
+        let ignores_credentials = !secret.is_empty() && !self.is_own(secret) && !is_its_token();
+        if ignores_credentials {
+            self.refusals.note(name, LOGIN_TWICE.to_owned(), false);
+        }
+        Admission { ignores_credentials, ..Caller::Certified(Arc::clone(name)).into() }
+    }
+
+    /// The names that the caller may see of a listing, if that is only a part of what it asks for.
+    pub(super) fn visible(&self, caller: &Caller, listing: &Request) -> Option<Visible> {
+        let rules = self.rules();
+        if self.may_do_everything(caller) {
+            return None;
+        }
+        Visible::of(listing, grants(&rules, caller))
     }
 
     /// Whether the caller may do all of this now.
     ///
     /// # Errors
-    /// `Forbidden`, with the first need that is not granted.
+    /// `Forbidden`, with the first need that is not granted; `Unauthenticated` if the caller's token is revoked.
     pub(super) fn permit(&self, caller: &Caller, needs: &[Need<'_>]) -> Result<(), Error> {
         if self.may_do_everything(caller) {
             return Ok(());
@@ -247,6 +314,7 @@ impl Access {
         if !refused {
             return Ok(());
         }
+        check_token(&rules, caller)?;
         metrics::node().refuse(Refused::Forbidden);
         let why = match self.has_file() {
             true => refusal(caller.name(), grants, &need),
@@ -280,6 +348,58 @@ impl Access {
     }
 }
 
+impl Admission {
+    /// Whether the client's connection may stay open under these rules.
+    ///
+    /// # Errors
+    /// `Unauthenticated`, with the reason.
+    pub(super) fn check(&self, rules: &Rules) -> Result<(), Error> {
+        if self.is_tolerated && rules.mode == Mode::Enforce {
+            let why = "this connection was let in only while the access file observed, and it is enforced now";
+            return Err(Error::new(ErrorCode::Unauthenticated, why));
+        }
+        check_token(rules, &self.caller)
+    }
+
+    /// Whether the client may keep under the rules `now` every copy that it could get under those `before`.
+    ///
+    /// # Errors
+    /// `Forbidden`, with a grant that it has lost.
+    pub(super) fn check_copies(&self, before: &Rules, now: &Rules) -> Result<(), Error> {
+        const ACTIONS: [Action; 2] = [Action::CacheRead, Action::CacheCopy];
+        if self.caller == Caller::Cluster || now.mode == Mode::Observe {
+            return Ok(());
+        }
+        let mut had: Vec<Need<'_>> = match before.mode {
+            Mode::Observe => ACTIONS.iter().map(|action| Need::OnAll(*action, "")).collect(),
+            Mode::Enforce => grants(before, &self.caller).iter().flat_map(Grant::needs).collect(),
+        };
+        had.retain(|need| matches!(need, Need::On(action, _) | Need::OnAll(action, _) if ACTIONS.contains(action)));
+        let Some(lost) = missing(grants(now, &self.caller), &had) else { return Ok(()) };
+        let why = format!("'{}' may not {lost} any more, so the copies of this connection end", self.caller.name());
+        Err(Error::new(ErrorCode::Forbidden, why))
+    }
+}
+
+/// The identity that has this token, and the digest by which the file lists it: that of its exact or its visible bytes.
+fn owner<'a>(rules: &'a Rules, token: &[u8]) -> Option<(&'a str, Digest)> {
+    let find = |token: &[u8]| {
+        let digest = Digest::of(token);
+        rules.owner(&digest).map(|name| (name, digest))
+    };
+    find(token).or_else(|| find(&compared(token)))
+}
+
+fn check_token(rules: &Rules, caller: &Caller) -> Result<(), Error> {
+    match caller {
+        Caller::Token(name, token) if !rules.has(name, token) => {
+            let why = format!("this token of '{name}' is revoked: the access file does not list it any more");
+            Err(Error::new(ErrorCode::Unauthenticated, why))
+        }
+        _ => Ok(()),
+    }
+}
+
 /// The grants that a caller has now.
 fn grants<'a>(rules: &'a Rules, caller: &Caller) -> &'a [Grant] {
     match caller {
@@ -291,7 +411,6 @@ fn grants<'a>(rules: &'a Rules, caller: &Caller) -> &'a [Grant] {
 
 /// Reads the access file again whenever it changes, if there is one, and writes the audit log, until `close`.
 pub(crate) async fn follow(access: Arc<Access>, close: CancellationToken) {
-    let mut complaint = String::new();
     let mut seen = None;
     while close.run_until_cancelled(tokio::time::sleep(LOOK_EVERY)).await.is_some() {
         access.refusals.write(false);
@@ -306,21 +425,12 @@ pub(crate) async fn follow(access: Arc<Access>, close: CancellationToken) {
         // This fails only if the runtime shuts down.
         let Ok((looked, found)) = tokio::task::spawn_blocking(look).await else { break };
         seen = found;
-        metrics::node().access_file_unusable.set(u8::from(looked.is_err()));
-        match looked {
-            Ok(changed) => {
-                complaint.clear();
-                if changed {
-                    let digest = access.rules().digest.to_string();
-                    access.refusals.audit(json!({ "event": "access file changed", "digest": digest }));
-                }
-            }
-            Err(error) if error == complaint => {}
-            Err(error) => {
-                tracing::error!("the access file is wrong, so the one before it still counts: {error}");
-                complaint = error;
-            }
+        if looked == Ok(true) {
+            access
+                .refusals
+                .audit(json!({ "event": "access file changed", "digest": access.rules().digest.to_string() }));
         }
+        access.complain(looked.err());
     }
     access.refusals.write(true);
 }

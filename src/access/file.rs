@@ -8,6 +8,7 @@ use std::path::Path;
 use serde::Deserialize;
 use toml::Spanned;
 use trine_protocol::needs::Need;
+use trine_protocol::saved;
 use trine_protocol::tls::DOMAIN;
 
 use crate::tls::Lists;
@@ -73,6 +74,9 @@ impl Written {
             lists.revoked.insert(digest);
         }
         for (client, identity) in &self.identity {
+            if client.bytes().any(|byte| byte.is_ascii_uppercase()) {
+                lists.capitalised.insert(client.clone());
+            }
             for written in &identity.certificates {
                 let wrong = |why: String| Err((written.span().start, why));
                 let name = written.get_ref().to_ascii_lowercase();
@@ -143,6 +147,10 @@ impl Rules {
     /// # Errors
     /// The first mistake, with its line. A token in clear text is not repeated.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
+        Self::of_text(text).map_err(|why| token::without_tokens(&why))
+    }
+
+    fn of_text(text: &str) -> Result<Self, String> {
         let line = |at: usize| 1 + text.bytes().take(at).filter(|byte| *byte == b'\n').count();
         let written: Written = toml::from_str(text).map_err(|error| {
             let at = error.span().map_or(0, |span| span.start);
@@ -231,13 +239,15 @@ impl Rules {
 
 fn read_text(path: &Path) -> Result<String, String> {
     let wrong = |why: String| in_file(path, why);
-    let mut text = String::new();
-    let read = File::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_string(&mut text));
+    let mut bytes = Vec::new();
+    let read = File::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
     read.map_err(|error| wrong(error.to_string()))?;
-    if text.len() as u64 > FILE_BYTES_MAX {
+    if bytes.len() as u64 > FILE_BYTES_MAX {
         return Err(wrong(format!("an access file has at most {FILE_BYTES_MAX} bytes")));
     }
-    if text.trim().is_empty() {
+    let text =
+        String::from_utf8(saved::decoded(bytes)).map_err(|_| wrong("the file is no text in UTF-8".to_owned()))?;
+    if saved::visible(&text).is_empty() {
         // An empty file would revoke all grants. Most likely it was truncated, or is a pipe that was read before.
         return Err(wrong("the file is empty".to_owned()));
     }
@@ -278,7 +288,30 @@ fn without_values(message: &str) -> String {
     let first = message.lines().next().unwrap_or_default();
     match first.split_once(", expected ") {
         Some((what, expected)) if what.starts_with("invalid") => format!("expected {expected}"),
-        _ => first.to_owned(),
+        Some((what @ ("unknown field `mode`" | "unknown field `revoked`"), _)) => {
+            format!("{what} in a table: it belongs at the top of the file, before the first identity")
+        }
+        Some((what, expected)) => match what.split_once(" `") {
+            Some((unknown, word)) if !is_a_word(word.trim_end_matches('`')) => {
+                format!("{unknown}, expected {expected}")
+            }
+            _ => first.to_owned(),
+        },
+        None => first.to_owned(),
+    }
+}
+
+/// Whether the text is more likely a misspelt word than a secret.
+fn is_a_word(text: &str) -> bool {
+    text.len() <= 20 && text.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_')
+}
+
+/// An error of the file at `path` for everybody's eyes: without the path, and without the names that it quotes.
+pub(super) fn without_names(error: &str, path: &Path) -> String {
+    let error = error.strip_prefix(&in_file(path, String::new())).unwrap_or(error);
+    match (error.split_once('\''), error.rsplit_once('\'')) {
+        (Some((before, _)), Some((_, after))) => format!("{before}'...'{after}"),
+        _ => error.to_owned(),
     }
 }
 
@@ -315,10 +348,23 @@ mod tests {
     }
 
     #[test]
+    fn a_secret_in_the_wrong_place_is_not_repeated() {
+        let token = crate::access::new_token().unwrap();
+        for secret in [token.as_str(), "s3cret-of-ours"] {
+            for text in ["mode = \"X\"", "X = 1", "[identity.a]\nX = true", "[X]", "[identity.a]\nbytes_max = \"X\""] {
+                let error = Rules::parse(&text.replace('X', secret)).unwrap_err();
+                assert!(error.starts_with("line ") && !error.contains(secret), "{error}");
+            }
+        }
+        assert!(!Rules::parse(&format!("[identity.\"{token} \"]")).unwrap_err().contains(&token));
+    }
+
+    #[test]
     fn a_mistake_has_its_line_and_a_token_stays_secret() {
         let twice = format!("[identity.a]\ntokens = [\"{TOKEN}\"]\n[identity.b]\ntokens = [\n\"{TOKEN}\"]\n");
         for (text, line, word) in [
             ("mode = \"of\"\n", "line 1: ", "observe"),
+            ("[identity.a]\nrevoked = []\n", "line 2: ", "at the top"),
             ("\nmodes = 1\n", "line 2: ", "modes"),
             ("[identity.a]\nmay = [\n  \"queue:take a\",\n  \"queue:tkae a\",\n]\n", "line 4: ", "tkae"),
             ("[identity.a]\ntokens = [\"sesame\"]\n", "line 2: ", "trine access token"),

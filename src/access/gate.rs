@@ -2,10 +2,11 @@
 
 use std::future::ready;
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::Either;
+use futures_util::stream::{self, BoxStream, StreamExt};
 use trine_core::node::claim::Won;
 use trine_core::node::effect::SessionRef;
 use trine_core::node::session_id::{self, Owner};
@@ -16,9 +17,11 @@ use trine_protocol::{Command, Error, ErrorCode, Request, Response};
 use crate::gateway::request_memory::RequestMemory;
 use crate::gateway::{CallOptions, Credentials, Gateway, Pushes, check_sizes};
 
-use super::Access;
 use super::account::{Account, Counted, Resource};
-use super::caller::Caller;
+use super::caller::{Admission, Caller};
+use super::file::Mode;
+use super::listing::is_listing;
+use super::{Access, Rules};
 
 /// A request that still waits after this time costs its node only memory, so it no longer counts as in flight.
 const WAITS_AFTER: Duration = Duration::from_millis(50);
@@ -33,7 +36,9 @@ pub(crate) struct Gate<G> {
 #[derive(Debug)]
 struct Client {
     access: Arc<Access>,
-    caller: Caller,
+    admission: Admission,
+    /// The rules at the client's admission or last review.
+    reviewed: Mutex<Arc<Rules>>,
     /// The identity's account, and this client's connection in it; None if the client has no limits.
     account: Option<(Arc<Account>, Counted)>,
 }
@@ -41,7 +46,10 @@ struct Client {
 impl<G: Gateway> Gate<G> {
     /// The gate for clients that have not authenticated yet.
     pub(crate) fn new(gateway: G, access: Option<Arc<Access>>) -> Self {
-        let client = access.map(|access| Arc::new(Client { access, caller: Caller::Anyone, account: None }));
+        let client = access.map(|access| {
+            let reviewed = Mutex::new(access.rules());
+            Arc::new(Client { access, admission: Caller::Anyone.into(), reviewed, account: None })
+        });
         Self { gateway, client }
     }
 
@@ -52,6 +60,15 @@ impl<G: Gateway> Gate<G> {
 }
 
 impl Client {
+    fn permit(&self, needs: &[Need<'_>]) -> Result<(), Error> {
+        self.access.permit(&self.admission.caller, needs).map_err(|mut error| {
+            if self.admission.ignores_credentials {
+                error.message += ". Its certificate says who it is, so its credentials are ignored";
+            }
+            error
+        })
+    }
+
     async fn call<G: Gateway>(
         &self,
         gateway: &G,
@@ -62,12 +79,20 @@ impl Client {
         check_sizes(&mut request)?;
         let count = |(account, _): &(Arc<Account>, Counted)| self.access.count(account, Resource::Request);
         let mut counted = self.account.as_ref().map(count).transpose()?;
+        if is_listing(&request)
+            && let Some(visible) = self.access.visible(&self.admission.caller, &request)
+        {
+            return match self.access.rules().mode {
+                Mode::Enforce => Box::pin(visible.list(gateway, &request, options)).await,
+                Mode::Observe => gateway.call(request, options).await,
+            };
+        }
         // Subscribes before the grants are checked, so that no change falls between the two.
         let changes = request.effect().waits.then(|| self.access.changes());
         let needs = request.needs();
-        self.access.permit(&self.caller, &needs)?;
+        self.permit(&needs)?;
         if needs.iter().any(is_administration) && request.command() != Command::BackupRead {
-            self.access.note_administration(&self.caller, request.command().name(), &needs);
+            self.access.note_administration(&self.admission.caller, request.command().name(), &needs);
         }
         drop(needs);
         if let Request::ListRefusals(_) = request {
@@ -79,12 +104,15 @@ impl Client {
         let mut waits = pin!(async { tokio::time::sleep(WAITS_AFTER).await });
         loop {
             tokio::select! {
-                biased;
-                result = &mut called => return result,
-                // Returning drops the call, which cancels its wait.
-                Ok(()) = changes.changed() => self.access.permit(&self.caller, &asked.needs())?,
-                () = &mut waits, if counted.is_some() => counted = None,
+                            biased;
+                            result = &mut called => return result,
+                            // Returning drops the call, which cancels its wait.
+                            Ok(()) = changes.changed() => {
+             self.admission.check(&self.access.rules())?;
+             self.permit(&asked.needs())?;
             }
+                            () = &mut waits, if counted.is_some() => counted = None,
+                        }
         }
     }
 }
@@ -100,7 +128,7 @@ fn is_administration(need: &Need<'_>) -> bool {
 impl<G: Gateway> Gate<G> {
     /// Chooses the id of a session that the client opens, and refuses a session of another owner.
     fn check_session(&self, request: &Request, options: &mut CallOptions) -> Result<(), Error> {
-        let owner = || self.client.as_ref().map_or(Owner::Unknown, |client| client.caller.owner());
+        let owner = || self.client.as_ref().map_or(Owner::Unknown, |client| client.admission.caller.owner());
         if let Request::OpenSession(_) = request {
             let random = getrandom::u64();
             let random =
@@ -131,7 +159,7 @@ impl<G: Gateway> Gateway for Gate<G> {
             let has_room =
                 || client.account.as_ref().is_none_or(|(account, _)| account.add(Resource::Request).1.is_ok());
             if request.command() != Command::Get
-                || !client.access.allows(&client.caller, &request.needs())
+                || !client.access.allows(&client.admission.caller, &request.needs())
                 || !has_room()
             {
                 return None;
@@ -147,20 +175,21 @@ impl<G: Gateway> Gateway for Gate<G> {
     fn admit(&self, shown: &Credentials<'_>) -> Result<Option<Self>, Error> {
         let Some(client) = &self.client else { return Ok(None) };
         let access = &client.access;
-        let caller = access.judge(shown)?;
-        let account = match access.account(&caller) {
+        let reviewed = Mutex::new(access.rules());
+        let admission = access.judge(shown)?;
+        let account = match access.account(&admission.caller) {
             Some(account) => {
                 let connection = access.count(&account, Resource::Connection)?;
                 Some((account, connection))
             }
             None => None,
         };
-        let client = Client { access: Arc::clone(access), caller, account };
+        let client = Client { access: Arc::clone(access), admission, reviewed, account };
         Ok(Some(Self { gateway: self.gateway.clone(), client: Some(Arc::new(client)) }))
     }
 
     fn administers(&self) -> bool {
-        self.client.as_ref().is_some_and(|client| client.access.administers(&client.caller))
+        self.client.as_ref().is_some_and(|client| client.access.administers(&client.admission.caller))
     }
 
     fn memory(&self) -> Option<RequestMemory> {
@@ -174,7 +203,28 @@ impl<G: Gateway> Gateway for Gate<G> {
     }
 
     fn permit(&self, needs: &[Need<'_>]) -> Result<(), Error> {
-        self.client.as_ref().map_or(Ok(()), |client| client.access.permit(&client.caller, needs))
+        self.client.as_ref().map_or(Ok(()), |client| client.permit(needs))
+    }
+
+    fn changes(&self) -> BoxStream<'static, ()> {
+        let Some(client) = &self.client else { return stream::pending().boxed() };
+        let next = |mut changes: tokio::sync::watch::Receiver<_>| async move {
+            changes.changed().await.ok().map(|()| ((), changes))
+        };
+        stream::unfold(client.access.changes(), next).chain(stream::pending()).boxed()
+    }
+
+    fn review(&self, has_copies: bool) -> Result<(), Error> {
+        let Some(client) = &self.client else { return Ok(()) };
+        let now = client.access.rules();
+        let before =
+            std::mem::replace(&mut *client.reviewed.lock().unwrap_or_else(PoisonError::into_inner), Arc::clone(&now));
+        client.admission.check(&now)?;
+        if has_copies { client.admission.check_copies(&before, &now) } else { Ok(()) }
+    }
+
+    fn unchecked(&self) -> Self {
+        Self { gateway: self.gateway.clone(), client: None }
     }
 
     fn listen(&self, client: u64) -> Option<Pushes> {

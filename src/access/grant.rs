@@ -22,7 +22,7 @@ pub(crate) struct Grant {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Names {
+pub(super) enum Names {
     One(String),
     Beginning(String),
 }
@@ -44,14 +44,20 @@ impl Names {
         Ok(if text.ends_with('*') { Self::Beginning(name) } else { Self::One(name) })
     }
 
-    fn has(&self, name: &str) -> bool {
+    /// The first of the names, in their order.
+    pub(super) fn first(&self) -> &str {
+        let (Self::One(first) | Self::Beginning(first)) = self;
+        first
+    }
+
+    pub(super) fn has(&self, name: &str) -> bool {
         match self {
             Self::One(one) => one == name,
             Self::Beginning(beginning) => name.starts_with(beginning.as_str()),
         }
     }
 
-    fn have_all(&self, prefix: &str) -> bool {
+    pub(super) fn have_all(&self, prefix: &str) -> bool {
         matches!(self, Self::Beginning(beginning) if prefix.starts_with(beginning.as_str()))
     }
 }
@@ -68,6 +74,18 @@ impl Grant {
                 self.actions.contains(&action) && (self.names.has(name) || whole.is_some_and(|it| self.names.has(it)))
             }
             Need::OnAll(action, prefix) => self.actions.contains(&action) && self.names.have_all(prefix),
+        }
+    }
+
+    /// Ranges that contain every name on which the grant allows the action.
+    pub(super) fn ranges(&self, action: Action) -> Vec<Names> {
+        match &self.names {
+            _ if !self.actions.contains(&action) => Vec::new(),
+            // A longer name leaves no room for the number of a partition.
+            Names::One(queue) if action.service() == "queue" && queue.len() < NAME_BYTES_MAX => {
+                vec![self.names.clone(), Names::Beginning(format!("{queue}#"))]
+            }
+            names => vec![names.clone()],
         }
     }
 

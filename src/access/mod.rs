@@ -18,7 +18,8 @@
 //! - Only `Access::judge` makes a `Caller`.
 //! - A node decides before a request reaches a group. The replicas never decide: their files may differ, and then so
 //!   would their states.
-//! - A file is applied as a whole or not at all. Changes apply from the next request, and to requests that wait.
+//! - A file is applied as a whole or not at all. Changes apply from the next request, and to requests that wait. The
+//!   front ends [review](crate::gateway::Gateway::review) their connections after each change.
 //! - There are no denials, so the order of grants does not matter.
 //! - Each identity has its own limits of connections, requests and memory on a node, so one cannot lock out the others.
 //! - Neither a token nor its digest is ever in a log or in an error.
@@ -31,6 +32,7 @@ mod caller;
 mod file;
 mod gate;
 mod grant;
+mod listing;
 mod refusals;
 mod token;
 
@@ -38,7 +40,7 @@ pub(crate) use caller::{Access, follow};
 pub(crate) use file::{Rules, missing, refusal};
 pub(crate) use gate::Gate;
 pub(crate) use grant::Grant;
-pub(crate) use token::{Digest, new_token};
+pub(crate) use token::{Digest, new_token, without_tokens};
 
 #[cfg(test)]
 mod tests;

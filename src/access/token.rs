@@ -19,7 +19,19 @@ const CHARACTERS: usize = 43;
 
 /// Whether a text contains a token in clear.
 pub(super) fn stands_in(text: &str) -> bool {
-    text.split(MARK).skip(1).any(|rest| rest.len() >= CHARACTERS)
+    without_tokens(text) != text
+}
+
+/// The text with every token cut after its prefix, for an error that repeats what somebody wrote in the wrong place.
+pub(crate) fn without_tokens(text: &str) -> String {
+    let is_base64 = |byte: &u8| byte.is_ascii_alphanumeric() || b"-_".contains(byte);
+    let (mut shown, mut rest) = (String::new(), text);
+    while let Some((before, after)) = rest.split_once(MARK) {
+        let is_token = after.bytes().take_while(is_base64).count() == CHARACTERS;
+        shown.extend([before, MARK, if is_token { "..." } else { "" }]);
+        rest = if is_token { &after[CHARACTERS..] } else { after };
+    }
+    shown + rest
 }
 
 /// The SHA-256 of a token.
@@ -103,5 +115,6 @@ mod tests {
         assert_eq!(one.len(), MARK.len() + CHARACTERS);
         let error = one.parse::<Digest>().unwrap_err();
         assert!(error.contains("trine access token") && !error.contains(&one), "{error}");
+        assert_eq!(without_tokens(&format!("'{one}', {other}: trine_data")), "'trine_...', trine_...: trine_data");
     }
 }

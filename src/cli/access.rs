@@ -62,6 +62,10 @@ impl AccessCommand {
             Self::Test { identity, grant, access } => {
                 let rules = read(&access)?;
                 let asked: Grant = grant.parse().map_err(|line: String| Failure::new(Exit::Usage, line))?;
+                if identity != "anyone" && !rules.identities.contains_key(&identity) {
+                    let line = format!("{} has no identity '{identity}', so it has no grants", access.display());
+                    return Err(Failure::new(Exit::Refused, line));
+                }
                 let grants = rules.grants(&identity);
                 if let Some(need) = missing(grants, &asked.needs()) {
                     return Err(Failure::new(Exit::Refused, refusal(&identity, grants, &need)));
@@ -91,7 +95,8 @@ fn token(identity: &str, json: bool) -> Result<Exit, Failure> {
     } else {
         // On separate streams, so that the token alone can go into a file.
         print(format!("{token}\n").as_bytes())?;
-        crate::log_lines::print(format!("\nFor the access file:\n\n{}", lines(&digest)));
+        let advice = "For the access file. If it has this identity already, only add the digest to its tokens:";
+        crate::log_lines::print(format!("\n{advice}\n\n{}", lines(&digest)));
     }
     Ok(Exit::Done)
 }

@@ -42,11 +42,11 @@ pub(super) struct ClientArgs {
     #[arg(long, env = "TRINE_CREDENTIALS", hide_env_values = true, value_name = "SECRET")]
     credentials: Option<Secret>,
     /// File with the secret of the cluster.
-    #[arg(long, env = "TRINE_CREDENTIALS_FILE", value_name = "FILE", conflicts_with = "credentials")]
+    #[arg(long, env = "TRINE_CREDENTIALS_FILE", value_name = "FILE")]
     credentials_file: Option<PathBuf>,
-    /// The contents of that file, read once and on demand, because it may be a pipe.
+    /// The secret of either option, read once and on demand, because the file may be a pipe.
     #[arg(skip)]
-    in_file: OnceLock<Secret>,
+    secret: OnceLock<Secret>,
     /// TLS: file or directory with this client's certificate and the cluster's authority, or with the authority alone.
     #[arg(long, env = "TRINE_TLS_DIR", value_name = "PATH")]
     tls_dir: Option<PathBuf>,
@@ -97,12 +97,15 @@ impl ClientArgs {
     }
 
     fn secret(&self) -> Result<Option<&Secret>, Failure> {
-        let Some(file) = &self.credentials_file else { return Ok(self.credentials.as_ref()) };
-        if self.in_file.get().is_none() {
-            let secret = Secret::in_file("--credentials-file", file);
-            let _ = self.in_file.set(secret.map_err(|line| Failure::new(Exit::Failed, line))?);
+        if self.secret.get().is_none() {
+            let (given, file) = (self.credentials.clone(), self.credentials_file.as_deref());
+            Secret::check_once("--credentials", given.as_ref(), file)
+                .map_err(|line| Failure::new(Exit::Usage, line))?;
+            let secret = Secret::given_or_in_file("--credentials", given, file)
+                .map_err(|line| Failure::new(Exit::Failed, line))?;
+            let _ = self.secret.set(secret.unwrap_or_default());
         }
-        Ok(self.in_file.get())
+        Ok(self.secret.get())
     }
 
     pub(super) async fn connect(&self) -> Result<Client, Failure> {

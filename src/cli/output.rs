@@ -13,6 +13,7 @@ use std::io::{IsTerminal, Write};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
+use crate::access::without_tokens;
 use crate::log_lines;
 use crate::printable::{escaped, harmless};
 
@@ -20,7 +21,7 @@ use super::{Exit, Failure};
 
 /// Prints one line on standard error. If that fails, there is nowhere left to report it.
 pub(super) fn print_error(line: &str) {
-    log_lines::print(format!("trine: {}", escaped(&line.replace('\n', " "))));
+    log_lines::print(format!("trine: {}", escaped(&without_tokens(line).replace('\n', " "))));
 }
 
 /// An untrusted name as a part of data: exact for a program that reads it, and on one line on a terminal.
@@ -64,8 +65,10 @@ fn write(bytes: &[u8]) -> Result<bool, Failure> {
 /// Prints clap's help, version or error. An error that quotes an argument with an escape code loses its colours.
 pub(super) fn print_usage(error: &clap::Error) {
     let acts = |(_, quoted): (_, &clap::error::ContextValue)| matches!(escaped(&quoted.to_string()), Cow::Owned(_));
-    if error.context().filter(|(kind, _)| *kind != clap::error::ContextKind::Usage).any(acts) {
-        log_lines::print(error.to_string().trim_end().to_owned());
+    let text = error.to_string();
+    let hidden = without_tokens(&text);
+    if hidden != text || error.context().filter(|(kind, _)| *kind != clap::error::ContextKind::Usage).any(acts) {
+        log_lines::print(hidden.trim_end().to_owned());
     } else {
         drop(error.print());
     }

@@ -22,6 +22,8 @@ use super::{Exit, Failure, keep_from_others, log, print_error};
 
 pub(super) async fn run(mut args: ServeArgs) -> Result<Exit, Failure> {
     let failed = |line: String| Failure::new(Exit::Failed, line);
+    Secret::check_once("--credentials", args.credentials.as_ref(), args.credentials_file.as_deref())
+        .map_err(|line| Failure::new(Exit::Usage, line))?;
     keep_from_others();
     log::start(&args)?;
     let until_stdin_closes = args.until_stdin_closes;

@@ -15,14 +15,14 @@
 //! - The process table shows a secret that is given on the command line; a file or the environment variable hides it.
 
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::str::FromStr;
 
 use trine_core::ids::NodeId;
 use trine_core::node::Roster;
 use trine_core::node::roster::{Listed, NODES_MAX};
 use trine_protocol::cluster::NodeStanding;
-use trine_protocol::limits;
+use trine_protocol::{limits, saved};
 
 mod secret;
 
@@ -144,7 +144,7 @@ pub struct ServeArgs {
     #[arg(long, env = "TRINE_CREDENTIALS", hide_env_values = true, value_name = "SECRET")]
     pub credentials: Option<Secret>,
     /// File with that secret.
-    #[arg(long, env = "TRINE_CREDENTIALS_FILE", value_name = "FILE", conflicts_with = "credentials")]
+    #[arg(long, env = "TRINE_CREDENTIALS_FILE", value_name = "FILE")]
     pub credentials_file: Option<PathBuf>,
     /// TLS: file or directory with this node's certificate, its key and the cluster's authority; `trine cert` makes
     /// them.
@@ -397,6 +397,8 @@ pub struct ServeConfig {
     pub memory_reserve_mb: Option<u32>,
     /// Secret that clients and other nodes must present; empty for none.
     pub credentials: Secret,
+    /// Whether that secret was given, but empty: most likely a variable that was meant to have one.
+    pub has_empty_secret: bool,
     /// File or directory with the node's certificates; None if it has none.
     pub tls_dir: Option<PathBuf>,
     /// Whether connections between nodes use TLS.
@@ -427,8 +429,10 @@ impl ServeConfig {
             ConfigError(format!("--node {} is not one of the members: {}", args.node, names.join(", ")))
         })?;
         let listen_http = if args.listen_http.is_empty() { vec![own.http] } else { args.listen_http };
-        let credentials = given_or_in_file(args.credentials, "--credentials-file", args.credentials_file.as_deref())?;
-        let main_memory = given_or_in_file(args.main_memory, "--main-memory-file", args.main_memory_file.as_deref())?;
+        let credentials = Secret::given_or_in_file("--credentials", args.credentials, args.credentials_file.as_deref());
+        let credentials = credentials.map_err(ConfigError)?;
+        let main_memory = Secret::given_or_in_file("--main-memory", args.main_memory, args.main_memory_file.as_deref());
+        let main_memory = main_memory.map_err(ConfigError)?.map(|url| saved::visible(url.reveal()).into());
         let tls_default = if args.tls_dir.is_some() { TlsMode::Accept } else { TlsMode::Off };
         let config = Self {
             node: args.node,
@@ -453,6 +457,7 @@ impl ServeConfig {
             write_through: args.write_through,
             memory_mb: args.memory_mb.unwrap_or(MEMORY_MB_DEFAULT),
             memory_reserve_mb: args.memory_reserve_mb,
+            has_empty_secret: credentials == Some(Secret::default()),
             credentials: credentials.unwrap_or_default(),
             tls_dir: args.tls_dir,
             tls_peer: args.tls_peer.unwrap_or(tls_default),
@@ -541,14 +546,6 @@ impl ServeConfig {
     /// The list of nodes with which the cluster starts. A node that joins uses it to find the cluster.
     pub fn roster(&self) -> Roster {
         roster_of(&self.members, self.replicas)
-    }
-}
-
-/// The secret of an option, or the one in the file that its companion option names. At most one of them is given.
-fn given_or_in_file(given: Option<Secret>, option: &str, file: Option<&Path>) -> Result<Option<Secret>, ConfigError> {
-    match file {
-        Some(file) => Secret::in_file(option, file).map(Some).map_err(ConfigError),
-        None => Ok(given),
     }
 }
 

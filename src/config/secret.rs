@@ -2,6 +2,11 @@
 //!
 //! Other users of a machine can read the arguments of a process, and every child process inherits its environment. So
 //! each option that takes a secret has a companion that takes a file.
+//!
+//! # Invariants
+//! - A secret is sent as it is given, and from a file without its last line break, because nodes up to 0.1.1 compare
+//!   exactly these bytes. Later nodes compare only [what is visible](saved::compared).
+//! - `protocol/tests/secrets.json` has the cases that this reader and that of the Python package agree on.
 
 use std::fmt;
 use std::fs::File;
@@ -9,6 +14,7 @@ use std::io::Read;
 use std::path::Path;
 
 use bytes::Bytes;
+use trine_protocol::saved;
 
 /// Most bytes of a file with a secret: far more than any secret has, so that a wrong path is noticed.
 const FILE_BYTES_MAX: u64 = 64 * 1024;
@@ -18,23 +24,45 @@ const FILE_BYTES_MAX: u64 = 64 * 1024;
 pub struct Secret(String);
 
 impl Secret {
-    /// Reads the secret in a file, without the line break at its end. `option` names the file's option in the error.
+    /// The secret of an option, or the one in the file that its companion names. An empty secret yields to the file.
     ///
     /// # Errors
-    /// One line, if the file cannot be read or is empty: an empty secret would protect nothing.
-    pub fn in_file(option: &str, path: &Path) -> Result<Self, String> {
-        let wrong = |why: &dyn fmt::Display| format!("{option} {}: {why}", path.display());
-        let mut text = String::new();
-        let read = File::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_string(&mut text));
-        read.map_err(|error| wrong(&error))?;
-        if text.len() as u64 > FILE_BYTES_MAX {
-            return Err(wrong(&"the file is too large for a secret"));
+    /// One line, if there are both, or if the file cannot be read or has no secret: that would protect nothing.
+    pub fn given_or_in_file(option: &str, given: Option<Self>, file: Option<&Path>) -> Result<Option<Self>, String> {
+        Self::check_once(option, given.as_ref(), file)?;
+        let Some(path) = file else { return Ok(given) };
+        Self::in_file(path).map(Some).map_err(|why| match is_a_path(path) {
+            true => format!("{option}-file {}: {why}", path.display()),
+            false => format!("{option}-file: {why}. Its value is not shown, because it may be the secret itself"),
+        })
+    }
+
+    /// Checks that an option and its companion are not both given. clap would count an empty variable.
+    ///
+    /// # Errors
+    /// One line.
+    pub fn check_once(option: &str, given: Option<&Self>, file: Option<&Path>) -> Result<(), String> {
+        match file.is_some() && given.is_some_and(|given| !given.0.is_empty()) {
+            true => {
+                Err(format!("{option} cannot be used with {option}-file, nor can their variables: give one of them"))
+            }
+            false => Ok(()),
+        }
+    }
+
+    fn in_file(path: &Path) -> Result<Self, String> {
+        let mut bytes = Vec::new();
+        let read = File::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
+        read.map_err(|error| error.to_string())?;
+        if bytes.len() as u64 > FILE_BYTES_MAX {
+            return Err("the file is too large for a secret".to_owned());
+        }
+        let text = String::from_utf8(saved::decoded(bytes)).map_err(|_| "the file is no text in UTF-8".to_owned())?;
+        if saved::visible(&text).is_empty() {
+            return Err("the file is empty".to_owned());
         }
         let secret = text.strip_suffix('\n').unwrap_or(&text);
-        match secret.strip_suffix('\r').unwrap_or(secret) {
-            "" => Err(wrong(&"the file is empty")),
-            secret => Ok(Self(secret.to_owned())),
-        }
+        Ok(Self(secret.strip_suffix('\r').unwrap_or(secret).to_owned()))
     }
 
     /// The secret itself.
@@ -46,6 +74,11 @@ impl Secret {
     pub fn to_bytes(&self) -> Bytes {
         Bytes::copy_from_slice(self.0.as_bytes())
     }
+}
+
+/// Whether a part of the path exists, which is not so for a secret in its place.
+fn is_a_path(path: &Path) -> bool {
+    path.ancestors().any(|part| part.parent().is_some() && part.exists())
 }
 
 impl From<String> for Secret {
@@ -62,22 +95,49 @@ impl fmt::Debug for Secret {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::Value;
+
     use super::*;
 
+    fn read(given: Option<&str>, file: Option<&Path>) -> Result<Secret, String> {
+        Secret::given_or_in_file("--credentials", given.map(|text| text.to_owned().into()), file)
+            .map(Option::unwrap_or_default)
+    }
+
     #[test]
-    fn a_file_holds_a_secret_with_or_without_a_line_break() {
+    fn secrets_are_read_as_the_table_says() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("secret");
-        for text in ["open sesame", "open sesame\n", "open sesame\r\n"] {
-            std::fs::write(&path, text).unwrap();
-            let secret = Secret::in_file("--credentials-file", &path).unwrap();
-            assert_eq!((secret.reveal(), format!("{secret:?}").as_str()), ("open sesame", "(hidden)"));
+        let table = Path::new(env!("CARGO_MANIFEST_DIR")).join("protocol/tests/secrets.json");
+        for case in serde_json::from_slice::<Vec<Value>>(&std::fs::read(table).unwrap()).unwrap() {
+            let file = case["file"].as_str().map(|text| {
+                let bytes = match case["encoding"].as_str() {
+                    Some("utf-16-le") => text.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+                    Some("utf-16-be") => text.encode_utf16().flat_map(u16::to_be_bytes).collect(),
+                    _ => text.as_bytes().to_vec(),
+                };
+                std::fs::write(&path, bytes.repeat(case["times"].as_u64().unwrap_or(1) as usize)).unwrap();
+                path.as_path()
+            });
+            match (read(case["variable"].as_str(), file.or(case["path"].as_str().map(Path::new))), &case["error"]) {
+                (Err(error), Value::String(words)) => {
+                    assert!(error.contains(words) && !error.contains("sesame"), "{case}: {error}");
+                }
+                (secret, _) => {
+                    let secret = secret.unwrap();
+                    assert_eq!(secret.reveal(), case["sent"], "{case}");
+                    let compared = saved::compared(secret.reveal().as_bytes());
+                    assert_eq!(std::str::from_utf8(&compared).unwrap(), case["compared"], "{case}");
+                    assert_eq!(format!("{secret:?}"), "(hidden)");
+                }
+            }
         }
-        for (text, word) in [("", "is empty"), ("\n", "is empty"), ("x".repeat(70_000).as_str(), "too large")] {
-            std::fs::write(&path, text).unwrap();
-            let error = Secret::in_file("--credentials-file", &path).unwrap_err();
-            assert!(error.starts_with("--credentials-file /") && error.contains(word), "{error}");
-        }
-        assert!(Secret::in_file("--credentials-file", &folder.path().join("none")).is_err());
+    }
+
+    #[test]
+    fn an_error_names_a_file_that_is_missing_in_its_directory() {
+        let folder = tempfile::tempdir().unwrap();
+        let error = read(None, Some(&folder.path().join("none"))).unwrap_err();
+        assert!(error.starts_with("--credentials-file /") && error.contains("none: No such file"), "{error}");
     }
 }

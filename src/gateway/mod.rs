@@ -19,6 +19,7 @@ pub mod request_memory;
 use std::future::Future;
 use std::time::Duration;
 
+use futures_util::stream::{self, BoxStream, StreamExt};
 use trine_core::node::claim::Won;
 use trine_core::node::effect::SessionRef;
 use trine_protocol::cluster::NodeStatus;
@@ -114,6 +115,23 @@ pub trait Gateway: Clone + Send + Sync + 'static {
     /// `Forbidden` if a need is not granted.
     fn permit(&self, _needs: &[Need<'_>]) -> Result<(), Error> {
         Ok(())
+    }
+    /// Yields after each change of the access rules from now on, and never ends. Subscribe before [`Gateway::admit`], so
+    /// that no change falls between the two.
+    fn changes(&self) -> BoxStream<'static, ()> {
+        stream::pending().boxed()
+    }
+    /// Decides after a change whether the client's connection may stay open.
+    ///
+    /// # Errors
+    /// `Unauthenticated` if its credentials count no more; `Forbidden` if it has copies and has lost a grant for some.
+    fn review(&self, _has_copies: bool) -> Result<(), Error> {
+        Ok(())
+    }
+    /// The same node without the client's grants and limits, for what the node does to clean up after the client.
+    #[must_use]
+    fn unchecked(&self) -> Self {
+        self.clone()
     }
     /// Subscribes to the pushes for the client with this self-chosen id. Returns None if another connection uses the
     /// id, or if this gateway has no pushes.

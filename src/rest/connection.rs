@@ -32,7 +32,7 @@ use super::service::RestService;
 use super::socket::{self, ClientSocket, Watch};
 use super::{HEAD_BYTES_MAX, RestOptions, dispatch};
 
-/// How long an evicted connection has to finish the answer that it is sending.
+/// How long an evicted or revoked connection has to finish the answer that it is sending.
 const LAST_ANSWER_MAX: Duration = Duration::from_secs(1);
 /// Pause after a failed accept: the process is out of file descriptors, and one will be free soon.
 const ACCEPT_RETRY_MS: u64 = 100;
@@ -190,10 +190,14 @@ async fn connection<G: Gateway>(stream: TcpStream, service: Arc<RestService<G>>,
         () = stop.cancelled() => None,
         () = evicted.cancelled() => None,
     };
-    let Some((stream, proof, watch)) = entered else { return };
+    let Some((mut stream, proof, watch)) = entered else { return };
+    // A stream with its pass would fail before a request that waits could hear why.
+    let pass = stream.take_pass();
     let over_tls = matches!(stream, Stream::Tls(_));
     let io = TokioIo::new(WriteTimeout::new(stream, Duration::from_millis(options.write_ms_max)));
-    let came = Arrival { proof, at_loopback, over_tls, client: Mutex::default() };
+    let came = Arrival { proof, at_loopback, over_tls, client: Mutex::default(), pass };
+    let revoked = came.revoked(service.gateway().changes());
+    let must_close = evicted.run_until_cancelled(revoked);
     let answer = service_fn(|request: Request<Incoming>| {
         let service = service.clone();
         let came = &came;
@@ -223,7 +227,7 @@ async fn connection<G: Gateway>(stream: TcpStream, service: Arc<RestService<G>>,
         tokio::select! {
             ended = connection.as_mut() => return ended,
             () = stop.cancelled() => connection.as_mut().graceful_shutdown(),
-            () = evicted.cancelled() => {
+            _ = must_close => {
                 connection.as_mut().graceful_shutdown();
                 return tokio::time::timeout(LAST_ANSWER_MAX, connection).await.unwrap_or(Ok(()));
             }

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use futures_util::stream::{BoxStream, StreamExt};
 use http_body_util::Full;
 use hyper::body::{Body, Bytes, Incoming};
 use hyper::header::{ALLOW, CONNECTION, EXPECT, HeaderValue, X_CONTENT_TYPE_OPTIONS};
@@ -19,7 +20,7 @@ use trine_protocol::needs::Need;
 
 use crate::gateway::{Credentials, Gateway, log_limit};
 use crate::metrics::{self, Refused};
-use crate::tls::Proof;
+use crate::tls::{Pass, Proof};
 
 use super::compat::field::{Arguments, Checked, check_body, check_query};
 use super::compat::route::{Operation, Rights, Route};
@@ -46,6 +47,30 @@ pub(super) struct Arrival<G> {
     pub(super) over_tls: bool,
     /// The gateway of the client that sent the last request. An idle connection counts against that client's limit.
     pub(super) client: Mutex<Option<G>>,
+    /// The permission of the peer's certificate, if it has shown one.
+    pub(super) pass: Option<Pass>,
+}
+
+impl<G: Gateway> Arrival<G> {
+    /// Waits until the peer's certificate is revoked, and returns why.
+    async fn withdrawn(&self) -> trine_protocol::Error {
+        match &self.pass {
+            Some(pass) => pass.withdrawn().await,
+            None => std::future::pending().await,
+        }
+    }
+
+    /// Waits until the peer's certificate is revoked, or one of the `changes` revokes the last request's credentials.
+    pub(super) async fn revoked(&self, mut changes: BoxStream<'static, ()>) {
+        let is_revoked = || {
+            let client = self.client.lock().unwrap_or_else(PoisonError::into_inner);
+            client.as_ref().is_some_and(|client| client.review(false).is_err())
+        };
+        tokio::select! {
+            _ = self.withdrawn() => {}
+            () = async { while changes.next().await.is_some() && !is_revoked() {} } => {}
+        }
+    }
 }
 
 /// Answers a request, whatever it is.
@@ -60,7 +85,12 @@ pub(super) async fn answer<G: Gateway>(
         head.extensions.insert(Scheme::HTTPS);
     }
     let (reply, whole) = match admit(service, came, &head) {
-        Ok(admitted) => receive(admitted.as_ref().unwrap_or(service), watch, &head, incoming).await,
+        Ok(admitted) => tokio::select! {
+            biased;
+            // Dropping the request cancels its wait.
+            error = came.withdrawn() => (refusal(&head, error.into()), false),
+            answered = receive(admitted.as_ref().unwrap_or(service), watch, &head, incoming) => answered,
+        },
         // Strangers get no memory for a body. Whoever is still sending one may miss this answer.
         Err(failure) => (refusal(&head, failure), incoming.is_end_stream()),
     };
@@ -82,7 +112,7 @@ fn admit<G: Gateway>(
     came: &Arrival<G>,
     head: &Parts,
 ) -> Result<Option<RestService<G>>, Failure> {
-    let Arrival { proof, at_loopback, over_tls, client } = came;
+    let Arrival { proof, at_loopback, over_tls, client, .. } = came;
     if head.headers.get_all(hyper::header::HOST).iter().nth(1).is_some() {
         return Err(Failure::SeveralHosts);
     }

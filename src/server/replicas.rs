@@ -87,6 +87,7 @@ pub(super) fn redis_server(config: &ServeConfig, cluster_id: u64) -> Result<Opti
     let Some(url) = &config.main_memory else { return Ok(None) };
     let authority = config.main_memory_ca.as_ref().map(std::fs::read).transpose();
     let authority = authority.map_err(|error| ServeError::MainMemory(format!("--main-memory-ca: {error}")))?;
+    let authority = authority.map(|bytes| trine_protocol::saved::pem(bytes).into_bytes());
     redis::Server::new(url.reveal(), cluster_id, authority).map(Some).map_err(ServeError::MainMemory)
 }
 

@@ -216,7 +216,7 @@ impl Node {
         let stages = Stages::default();
         let (replica_tasks, groups) = shared.start(replicas, &inboxes, &stages.stop_replicas);
 
-        let protection = Protection::new(config, &ports, &access, &shared.outbox);
+        let protection = Protection::new(config, &ports, tls, &access, &shared.outbox);
         let warning = protection.clone().warn(stages.close_peers.clone());
         let arrivals = Arrivals::default();
         start.roster.nodes.keys().for_each(|node| arrivals.note(*node, start.known.get(node).copied()));

@@ -10,7 +10,7 @@ use trine_protocol::cluster::Security;
 use crate::access::Access;
 use crate::config::{ServeConfig, TlsMode};
 use crate::metrics;
-use crate::tls::Port;
+use crate::tls::{Port, Tls};
 use crate::transport::Outbox;
 
 use super::ports::Ports;
@@ -18,16 +18,22 @@ use super::ports::Ports;
 /// Time between two warnings, so that a rotated log has one too.
 const WARN_EVERY: Duration = Duration::from_secs(3_600);
 
+/// The warning about a secret that is given, but empty.
+const EMPTY_SECRET: &str =
+    "asks for no secret, because TRINE_CREDENTIALS or --credentials is empty: set it, or leave it out";
+
 #[derive(Clone, Debug, Default)]
 pub(super) struct Protection {
     warning: Option<String>,
     has_certificate: bool,
+    has_empty_secret: bool,
+    tls: Tls,
     access: Option<Arc<Access>>,
     outbox: Outbox,
 }
 
 impl Protection {
-    pub(super) fn new(config: &ServeConfig, ports: &Ports, access: &Arc<Access>, outbox: &Outbox) -> Self {
+    pub(super) fn new(config: &ServeConfig, ports: &Ports, tls: &Tls, access: &Arc<Access>, outbox: &Outbox) -> Self {
         // The bound addresses count, because a host name may resolve to loopback.
         let http = ports.http.iter().map(|listener| (Port::Http, listener));
         let all = [(Port::Peer, &ports.peer), (Port::Client, &ports.client)].into_iter().chain(http);
@@ -35,13 +41,22 @@ impl Protection {
         Self {
             warning: warning(config, &bound),
             has_certificate: config.tls_dir.is_some(),
+            has_empty_secret: config.has_empty_secret,
+            tls: tls.clone(),
             access: Some(Arc::clone(access)),
             outbox: outbox.clone(),
         }
     }
 
     pub(super) fn status(&self) -> Security {
+        let access = self.access.as_ref().and_then(|access| access.complaint());
+        let notices = [
+            access.map(|why| format!("has refused its access file, and keeps the one before it: {why}")),
+            self.tls.complaint().map(|why| format!("has refused its certificates, and keeps those before them: {why}")),
+            self.has_empty_secret.then(|| EMPTY_SECRET.to_owned()),
+        ];
         Security {
+            notices: notices.into_iter().flatten().collect(),
             warning: self.warning.clone().unwrap_or_default(),
             access_digest: self.access.as_ref().and_then(|access| access.digest()).unwrap_or_default(),
             has_certificate: self.has_certificate,
@@ -49,8 +64,11 @@ impl Protection {
         }
     }
 
-    /// Warns of open ports now and each hour, until `close`.
+    /// Warns of an empty secret, and of open ports now and each hour, until `close`.
     pub(super) async fn warn(self, close: CancellationToken) {
+        if self.has_empty_secret {
+            tracing::warn!("this node {EMPTY_SECRET}");
+        }
         let Some(warning) = self.warning else { return };
         metrics::node().exposed.set(1.0);
         close.run_until_cancelled(every(WARN_EVERY, || tracing::warn!("{warning}"))).await;

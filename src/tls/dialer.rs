@@ -42,7 +42,7 @@ impl Dialer {
         };
         *had_tls = true;
         let shown = stream.get_ref().1.peer_certificates().unwrap_or_default();
-        let why = match self.tls.listed.admit(loaded.client.certificates(), shown, Side::Listens) {
+        let why = match self.tls.admit(shown, Side::Listens) {
             Ok(pass) => match &pass.owner().name {
                 Name::Node(name) if name == node => return Ok(Ok(Stream::secured(stream, Some(pass)))),
                 Name::Node(_) => format!("{} answers at {address}, not {node}", pass.owner().title),

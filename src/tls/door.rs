@@ -11,7 +11,7 @@ use trine_protocol::tls::{Name, Side};
 use crate::config::TlsMode;
 
 use super::listed::Pass;
-use super::{Loaded, Proof, Stream, Tls};
+use super::{Proof, Stream, Tls};
 
 /// The first byte of every TLS connection, and of no other valid one: as the first byte of a frame it would claim 369
 /// MB.
@@ -100,20 +100,20 @@ impl Door {
         let acceptor = if self.port == Port::Http { &loaded.http } else { &loaded.native };
         // Boxed, so that the future of a plain connection stays small.
         let stream = Box::pin(acceptor.accept(stream)).await?;
-        Ok(match self.judge(&loaded, stream.get_ref().1.peer_certificates().unwrap_or_default()) {
+        Ok(match self.judge(stream.get_ref().1.peer_certificates().unwrap_or_default()) {
             Ok((proof, pass)) => (Stream::secured(stream, pass), Ok(proof)),
             Err(why) => (Stream::secured(stream, None), Err(why)),
         })
     }
 
-    fn judge(&self, loaded: &Loaded, shown: &[CertificateDer<'_>]) -> Result<(Proof, Option<Pass>), String> {
+    fn judge(&self, shown: &[CertificateDer<'_>]) -> Result<(Proof, Option<Pass>), String> {
         if shown.is_empty() {
             return match (self.port, self.mode) {
                 (Port::Peer, TlsMode::Demand) => Err("this port demands the certificate of a node".to_owned()),
                 _ => Ok((Proof::Nothing, None)),
             };
         }
-        let pass = self.tls.listed.admit(loaded.client.certificates(), shown, Side::Connects)?;
+        let pass = self.tls.admit(shown, Side::Connects)?;
         let proof = match &pass.owner().name {
             Name::Node(name) => Proof::Node(name.as_str().into()),
             Name::Client(_) if self.port == Port::Peer => {

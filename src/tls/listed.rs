@@ -4,20 +4,22 @@
 //! valid, and a renewed certificate may have the stolen key again.
 //!
 //! # Invariants
-//! - A connection carries no further byte, in either direction, once the lists would no longer admit it with its
-//!   identity.
+//! - Nothing more is read from a connection once the lists or the node's authorities would no longer admit it with its
+//!   identity. It only gets the reason, behind what was on its way to it.
+//! - A certificate that merely expires keeps its connections.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::future::poll_fn;
 use std::io;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::task::Context;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::task::{Context, Poll};
 
 use futures_util::task::AtomicWaker;
 use sha2::{Digest, Sha256};
 use tokio_rustls::rustls::pki_types::CertificateDer;
 use tokio_rustls::rustls::server::ParsedCertificate;
 use trine_protocol::tls::{Certificate, Certificates, Name, Side};
+use trine_protocol::{Error, ErrorCode};
 
 use crate::clock;
 
@@ -28,6 +30,8 @@ pub(crate) struct Lists {
     pub(crate) revoked: BTreeSet<String>,
     /// The identity that each DNS name stands for.
     pub(crate) clients: BTreeMap<String, String>,
+    /// The identities with capitals. A DNS name has no case, so a certificate's subject tells them apart.
+    pub(crate) capitalised: BTreeSet<String>,
 }
 
 /// The owner of a certificate that was accepted.
@@ -36,12 +40,12 @@ pub(crate) struct Owner {
     pub(crate) name: Name,
     /// The owner's name in messages.
     pub(crate) title: String,
-    /// The expiry of the certificate, in seconds since 1970.
-    pub(crate) ends: u64,
     /// The [`key_digest`] of the certificate.
     pub(crate) key: String,
     /// The DNS name by which the lists know the owner, if the certificate has no Trine identity.
     listed_as: Option<String>,
+    /// The certificate's subject, if that is the client's name with capitals.
+    spelled: Option<String>,
 }
 
 /// The SHA-256 of a certificate's public key, as it stands in an access file.
@@ -63,7 +67,7 @@ impl Lists {
         let leaf = shown.first().ok_or("no certificate was shown")?;
         let certificate = Certificate::read(leaf)?;
         let now = clock::wall_seconds();
-        let (name, title, listed_as) = match self.client(&certificate)? {
+        let (mut name, title, listed_as) = match self.client(&certificate)? {
             Some((listed_as, client)) => {
                 let title = format!("client {client} ({listed_as})");
                 own.verify(&title, shown, side, now)?;
@@ -74,7 +78,14 @@ impl Lists {
                 (identity.name.clone(), identity.to_string(), None)
             }
         };
-        let owner = Owner { name, title, ends: certificate.ends, key: key_digest(leaf)?, listed_as };
+        let spelled = Some(certificate.subject).filter(|subject| {
+            listed_as.is_none()
+                && matches!(&name, Name::Client(own) if own != subject && own.eq_ignore_ascii_case(subject))
+        });
+        if let Some(spelled) = spelled.as_ref().filter(|spelled| self.capitalised.contains(*spelled)) {
+            name = Name::Client(spelled.clone());
+        }
+        let owner = Owner { name, title, key: key_digest(leaf)?, listed_as, spelled };
         self.check(&owner)?;
         Ok(owner)
     }
@@ -100,6 +111,11 @@ impl Lists {
             (Some(name), Name::Client(client)) if self.clients.get(name) != Some(client) => {
                 Err(format!("the access file does not list {} any more", owner.title))
             }
+            (_, Name::Client(client))
+                if owner.spelled.as_ref().is_some_and(|it| self.capitalised.contains(it) != (it == client)) =>
+            {
+                Err(format!("the access file makes another identity of {} now", owner.title))
+            }
             _ => Ok(()),
         }
     }
@@ -122,14 +138,36 @@ struct Registry {
 #[derive(Debug)]
 struct Open {
     owner: Owner,
-    is_withdrawn: AtomicBool,
+    /// The certificates, the side and the time with which the owner was admitted.
+    chain: Vec<CertificateDer<'static>>,
+    side: Side,
+    admitted: u64,
+    /// Why the pass is withdrawn, once it is.
+    withdrawal: OnceLock<String>,
     /// The one task that reads and writes the connection.
     task: AtomicWaker,
 }
 
+impl Open {
+    fn withdraw(&self, why: String) {
+        self.withdrawal.get_or_init(|| why);
+        self.task.wake();
+    }
+
+    /// Whether these authorities would have admitted the owner too.
+    fn verify(&self, own: &Certificates) -> Result<(), String> {
+        own.verify(&self.owner.title, &self.chain, self.side, self.admitted).map_err(|why| format!("{why} now"))
+    }
+}
+
+/// The reason for the other side, if a stream has failed because its pass is withdrawn.
+pub(crate) fn withdrawal(error: &io::Error) -> Option<Error> {
+    error.get_ref()?.downcast_ref().cloned()
+}
+
 /// The permission of one connection to stay open.
 #[derive(Debug)]
-pub(super) struct Pass {
+pub(crate) struct Pass {
     listed: Listed,
     number: u64,
     open: Arc<Open>,
@@ -143,11 +181,23 @@ impl Listed {
     /// Applies new lists, and closes the connections that they do not allow.
     pub(crate) fn replace(&self, lists: Lists) {
         let mut registry = self.registry();
-        for open in registry.open.values().filter(|open| lists.check(&open.owner).is_err()) {
-            open.is_withdrawn.store(true, Ordering::Release);
-            open.task.wake();
+        for open in registry.open.values() {
+            lists.check(&open.owner).unwrap_or_else(|why| open.withdraw(why));
         }
         registry.lists = Arc::new(lists);
+    }
+
+    /// Closes the connections whose certificates none of these authorities has signed. Blocks.
+    pub(super) fn trust_only(&self, own: &Certificates) {
+        let all: Vec<Arc<Open>> = self.registry().open.values().cloned().collect();
+        // Many connections share a chain, and signatures take time.
+        let mut verified = BTreeMap::new();
+        for open in &all {
+            let chain: Vec<&[u8]> = open.chain.iter().map(AsRef::as_ref).collect();
+            if let Err(why) = verified.entry(chain).or_insert_with(|| open.verify(own)) {
+                open.withdraw(why.clone());
+            }
+        }
     }
 
     /// Admits a connection from the owner of these certificates, for as long as the lists allow it.
@@ -158,9 +208,11 @@ impl Listed {
         // Signatures take time, so they are checked without the lock, and the lists may change meanwhile.
         let lists = Arc::clone(&self.registry().lists);
         let owner = lists.judge(own, shown, side)?;
+        let chain = shown.iter().map(|certificate| certificate.clone().into_owned()).collect();
         let mut registry = self.registry();
         registry.lists.check(&owner)?;
-        let open = Arc::new(Open { owner, is_withdrawn: AtomicBool::new(false), task: AtomicWaker::new() });
+        let (admitted, task) = (clock::wall_seconds(), AtomicWaker::new());
+        let open = Arc::new(Open { owner, chain, side, admitted, withdrawal: OnceLock::new(), task });
         registry.passes += 1;
         let number = registry.passes;
         registry.open.insert(number, Arc::clone(&open));
@@ -174,13 +226,14 @@ impl Pass {
     }
 
     /// Fails once the pass is withdrawn, and wakes the task when that happens.
-    pub(super) fn check(&self, cx: &Context<'_>) -> io::Result<()> {
+    pub(super) fn check(&self, cx: &Context<'_>) -> Result<(), Error> {
         self.open.task.register(cx.waker());
-        if !self.open.is_withdrawn.load(Ordering::Acquire) {
-            return Ok(());
-        }
-        let why = format!("the access file has revoked the certificate of {}", self.owner().title);
-        Err(io::Error::new(io::ErrorKind::ConnectionAborted, why))
+        self.open.withdrawal.get().map_or(Ok(()), |why| Err(Error::new(ErrorCode::Unauthenticated, why)))
+    }
+
+    /// Waits until the pass is withdrawn, and returns why. Only one task may wait.
+    pub(crate) async fn withdrawn(&self) -> Error {
+        poll_fn(|cx| self.check(cx).err().map_or(Poll::Pending, Poll::Ready)).await
     }
 }
 

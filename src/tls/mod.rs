@@ -12,7 +12,8 @@
 //!
 //! # Invariants
 //! - Certificates change as a whole: new ones are used once key, name, date and authority fit together, for every port
-//!   and every outgoing connection at once. Until then the old ones stay.
+//!   and every outgoing connection at once. Until then the old ones stay. An authority that the new ones lack loses its
+//!   connections.
 //! - Every refusal has a reason in words, which the other side gets.
 //!
 //! # Caveats
@@ -28,10 +29,11 @@ mod stream;
 
 use std::fmt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
 use tokio_rustls::TlsAcceptor;
+use tokio_rustls::rustls::pki_types::CertificateDer;
 use tokio_util::sync::CancellationToken;
 use trine_core::ids::NodeId;
 use trine_protocol::tls::{self, Files, Name, Side, date};
@@ -43,11 +45,12 @@ pub use door::{Door, Port};
 pub use stream::{Secured, Socket, Stream};
 
 pub(crate) use door::{First, PLAIN_REFUSED};
-pub(crate) use listed::{Listed, Lists, Owner, key_digest};
+pub(crate) use listed::{Listed, Lists, Owner, Pass, key_digest, withdrawal};
 pub(crate) use proof::Proof;
 
-/// Time between two reads of the files. Their contents are compared, because their timestamps are unreliable.
-const LOOK_EVERY: Duration = Duration::from_secs(10);
+/// Time between two reads of the files. Their contents are compared, because their timestamps are unreliable. A
+/// change counts at the second read that finds it: half a file may be valid, and lack an authority.
+const LOOK_EVERY: Duration = Duration::from_millis(500);
 
 /// The certificates of a node, which may change while it runs; none by default. Clones share them.
 #[derive(Clone, Default)]
@@ -60,6 +63,8 @@ struct Source {
     path: PathBuf,
     node: NodeId,
     loaded: RwLock<Arc<Loaded>>,
+    /// Why the files are refused now, if they are.
+    complaint: Mutex<Option<String>>,
 }
 
 /// The files, and the TLS configurations built from them.
@@ -70,7 +75,7 @@ struct Loaded {
     /// For the two ports of the native protocol.
     native: TlsAcceptor,
     http: TlsAcceptor,
-    /// The expiry of the node's certificate, in seconds since 1970.
+    /// The first expiry in the node's chain, in seconds since 1970.
     ends: u64,
 }
 
@@ -82,7 +87,8 @@ impl Tls {
     pub fn read(path: &Path, node: NodeId) -> Result<Self, String> {
         let loaded = Files::read(path)
             .and_then(|files| Loaded::new(files, node).map_err(|why| format!("{}: {why}", path.display())))?;
-        let source = Source { path: path.to_owned(), node, loaded: RwLock::new(Arc::new(loaded)) };
+        let source =
+            Source { path: path.to_owned(), node, loaded: RwLock::new(Arc::new(loaded)), complaint: Mutex::default() };
         Ok(Self { source: Some(Arc::new(source)), listed: Listed::default() })
     }
 
@@ -95,34 +101,42 @@ impl Tls {
         self.source.as_ref().map(|source| source.loaded())
     }
 
+    /// Admits a connection from the owner of these certificates, for as long as the lists and the authorities allow it.
+    fn admit(&self, shown: &[CertificateDer<'_>], side: Side) -> Result<Pass, String> {
+        loop {
+            let loaded = self.loaded().ok_or("this node has no certificate")?;
+            let pass = self.listed.admit(loaded.client.certificates(), shown, side)?;
+            // A change of the authorities in between has missed this pass.
+            if self.loaded().is_some_and(|now| Arc::ptr_eq(&now, &loaded)) {
+                return Ok(pass);
+            }
+        }
+    }
+
+    /// Why changed files are refused now, if they are.
+    pub(crate) fn complaint(&self) -> Option<String> {
+        self.source.as_ref()?.complaint.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
     /// Reloads changed certificates, and reports when the present ones expire, until `close`.
     pub(crate) async fn watch(self, close: CancellationToken) {
         let Some(source) = self.source else { return };
-        let mut complaint = String::new();
+        let mut seen = None;
         loop {
             let left_seconds = source.loaded().ends as f64 - clock::wall_seconds() as f64;
             metrics::node().certificate_left_seconds.set(left_seconds);
-            tokio::select! {
-                () = tokio::time::sleep(LOOK_EVERY) => {}
-                () = close.cancelled() => return,
-            }
-            let looking = Arc::clone(&source);
+            let Some(()) = close.run_until_cancelled(tokio::time::sleep(LOOK_EVERY)).await else { return };
+            let (source, listed) = (Arc::clone(&source), self.listed.clone());
+            let look = move || {
+                let found = Files::read(&source.path);
+                if seen.as_ref() == Some(&found) {
+                    source.report(found.clone().and_then(|files| source.take(files, &listed)));
+                }
+                Some(found)
+            };
             // This fails only if the runtime shuts down.
-            let Ok(looked) = tokio::task::spawn_blocking(move || looking.look()).await else { return };
-            metrics::node().certificates_unusable.set(u8::from(looked.is_err()));
-            match looked {
-                Ok(changed) => {
-                    complaint.clear();
-                    if changed {
-                        tracing::info!(until = date(source.loaded().ends), "this node has a new certificate");
-                    }
-                }
-                Err(why) if why != complaint => {
-                    tracing::error!(error = why, "the new certificates do not fit: this node keeps the old ones");
-                    complaint = why;
-                }
-                Err(_) => {}
-            }
+            let Ok(found) = tokio::task::spawn_blocking(look).await else { return };
+            seen = found;
         }
     }
 }
@@ -132,20 +146,34 @@ impl Source {
         Arc::clone(&self.loaded.read().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Reads the files again, and uses them if they have changed. Returns whether they have. Blocks.
-    fn look(&self) -> Result<bool, String> {
-        let files = Files::read(&self.path)?;
+    /// Uses the files if they have changed, and returns whether they have. Blocks.
+    fn take(&self, files: Files, listed: &Listed) -> Result<bool, String> {
         if files == self.loaded().files {
             return Ok(false);
         }
-        let loaded = Loaded::new(files, self.node)?;
+        let loaded = Arc::new(Loaded::new(files, self.node)?);
         // The other nodes trust the same authorities as this one did so far, and would refuse all its new connections.
         let shown = loaded.client.certificates().chain();
         self.loaded().client.certificates().judge(shown, Side::Listens, clock::wall_seconds()).map_err(|why| {
             format!("{why}. To change to an unrelated authority, add it to the old files first, or restart the node")
         })?;
-        *self.loaded.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(loaded);
+        *self.loaded.write().unwrap_or_else(PoisonError::into_inner) = Arc::clone(&loaded);
+        listed.trust_only(loaded.client.certificates());
         Ok(true)
+    }
+
+    /// Logs a new certificate, and each new reason for refusing one.
+    fn report(&self, taken: Result<bool, String>) {
+        metrics::node().certificates_unusable.set(u8::from(taken.is_err()));
+        let mut complaint = self.complaint.lock().unwrap_or_else(PoisonError::into_inner);
+        match &taken {
+            Ok(true) => tracing::info!(until = date(self.loaded().ends), "this node has a new certificate"),
+            Err(why) if complaint.as_ref() != Some(why) => {
+                tracing::error!(error = why, "the new certificates do not fit: this node keeps the old ones");
+            }
+            Ok(false) | Err(_) => {}
+        }
+        *complaint = taken.err();
     }
 }
 
@@ -157,7 +185,7 @@ impl Loaded {
         if own.name != Name::Node(node.as_str().to_owned()) {
             return Err(format!("the certificate is that of {own}, and this node is {node}"));
         }
-        let ends = own.ends;
+        let ends = certificates.ends(certificates.chain(), Side::Listens, clock::wall_seconds());
         let (native, http) = (certificates.acceptor(false)?, certificates.acceptor(true)?);
         Ok(Self { files, client: tls::Tls::new(certificates)?, native, http, ends })
     }

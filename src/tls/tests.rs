@@ -12,6 +12,11 @@ fn ends(tls: &Tls) -> u64 {
     tls.loaded().expect("certificates").ends
 }
 
+fn look(tls: &Tls) -> Result<bool, String> {
+    let source = tls.source.as_ref().unwrap();
+    source.take(Files::read(&source.path)?, &tls.listed)
+}
+
 #[test]
 fn only_a_whole_that_fits_replaces_the_old_certificate() {
     let folder = tempfile::tempdir().unwrap();
@@ -20,7 +25,7 @@ fn only_a_whole_that_fits_replaces_the_old_certificate() {
     let issue = |days| authority.issue("node1.main.trine.internal", days);
     fs::write(&path, issue([-1, 1])).unwrap();
     let tls = Tls::read(&path, NODE.parse().unwrap()).unwrap();
-    let look = || tls.source.as_ref().unwrap().look();
+    let look = || look(&tls);
     let old = ends(&tls);
     assert_eq!(look(), Ok(false));
 
@@ -109,4 +114,81 @@ fn a_listed_name_makes_a_client_of_a_valid_certificate_as_long_as_it_is_listed()
     assert!(pass.check(&cx).is_ok());
     list("sales");
     assert!(pass.check(&cx).is_err());
+}
+
+/// The certificates of a node, and the file that they come from.
+fn of_node(text: &str) -> (Tls, tempfile::NamedTempFile) {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&file, text).unwrap();
+    (Tls::read(file.path(), NODE.parse().unwrap()).unwrap(), file)
+}
+
+#[test]
+fn a_chain_ends_with_the_first_certificate_that_it_needs() {
+    let root = Authority::new("main");
+    let issue = |authority: &Authority, days| authority.issue("node1.main.trine.internal", [-1, days]);
+    let days_left = |text: String| (ends(&of_node(&text).0) - clock::wall_seconds() + 43_200) / 86_400;
+    let middle = root.intermediate("middle", [-1, 3]);
+    assert_eq!(days_left(issue(&middle, 2)), 2);
+    assert_eq!(days_left(issue(&middle, 90)), 3);
+    assert_eq!(days_left(issue(&middle.intermediate("lower", [-1, 5]), 90)), 3);
+    assert_eq!(days_left(issue(&root, 90)), 10, "the root counts");
+    assert_eq!(days_left(issue(&root, 5) + middle.pem()), 5, "a certificate off the path does not");
+    assert_eq!(days_left(issue(&root, 5) + root.intermediate("old link", [-3, -2]).pem()), 5);
+    for (days, words) in [([-3, -2], "authority 'middle', which ended on"), ([2, 3], "'middle', which begins on")] {
+        let certificates = Files::in_one(issue(&root.intermediate("middle", days), 90)).certificates().unwrap();
+        let why = certificates.judge_own(Side::Listens, clock::wall_seconds()).unwrap_err();
+        assert!(why.contains(words), "{why}");
+    }
+}
+
+#[test]
+fn certificates_are_read_as_editors_save_them() {
+    let text = Authority::new("main").client("billing");
+    let mut forms = vec![format!("\u{feff}{text}"), text.replace("\n-----BEGIN", "-----BEGIN")];
+    forms.extend(["\r\n", "\r", " \n", "\n\n", "\n  "].map(|end| text.replace('\n', end)));
+    let utf16 = forms[0].encode_utf16().flat_map(u16::to_le_bytes).collect();
+    for form in forms.into_iter().map(String::into_bytes).chain([utf16]) {
+        let certificates = Files::in_one(form.clone()).certificates().unwrap();
+        let own = certificates.judge_own(Side::Connects, clock::wall_seconds()).map(|own| own.name);
+        assert_eq!(own, Ok(Name::Client("billing".into())), "{}", String::from_utf8_lossy(&form));
+    }
+}
+
+#[test]
+fn a_part_of_an_identity_is_an_error() {
+    let authority = Authority::new("main");
+    let whole = authority.client("billing");
+    let without_certificate = whole.split_once("-----END CERTIFICATE-----").unwrap().1;
+    assert!(
+        Files::in_one(without_certificate).certificates().unwrap_err().contains("no certificate of a node or client")
+    );
+    let folder = tempfile::tempdir().unwrap();
+    for (file, text, words) in
+        [("tls.key", whole.as_str(), "no certificate of a node"), ("tls.crt", "", "tls.crt: there is no")]
+    {
+        fs::write(folder.path().join("ca.crt"), authority.pem()).unwrap();
+        fs::write(folder.path().join(file), text).unwrap();
+        let why = Files::read(folder.path()).and_then(|files| files.certificates()).unwrap_err();
+        assert!(why.contains(words), "{why}");
+    }
+}
+
+#[test]
+fn a_dropped_authority_loses_its_connections_in_both_directions() {
+    let (old, new) = (Authority::new("main"), Authority::new("main"));
+    let (tls, file) = of_node(&(old.node(NODE) + new.pem()));
+    let admit = |text: String, side| tls.admit(Files::in_one(text).certificates().unwrap().chain(), side).unwrap();
+    let of = |authority: &Authority| {
+        [admit(authority.client("billing"), Side::Connects), admit(authority.node("node2"), Side::Listens)]
+    };
+    let (dropped, kept) = (of(&old), of(&new));
+    let cx = std::task::Context::from_waker(std::task::Waker::noop());
+    fs::write(&file, new.node(NODE) + old.pem()).unwrap();
+    assert_eq!(look(&tls), Ok(true));
+    assert!(dropped.iter().chain(&kept).all(|pass| pass.check(&cx).is_ok()));
+    fs::write(&file, new.node(NODE)).unwrap();
+    assert_eq!(look(&tls), Ok(true));
+    assert!(kept.iter().all(|pass| pass.check(&cx).is_ok()));
+    assert!(dropped.iter().all(|pass| pass.check(&cx).unwrap_err().message.contains("not signed by an authority")));
 }

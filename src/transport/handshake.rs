@@ -10,6 +10,7 @@ use trine_protocol::build::Build;
 use trine_protocol::frame::{Frame, Kind};
 use trine_protocol::handshake::{self, Hello, Role, Welcome};
 use trine_protocol::limits::HANDSHAKE_MS_MAX;
+use trine_protocol::saved::compared;
 use trine_protocol::{Error, ErrorCode};
 
 use crate::gateway::log_limit;
@@ -57,7 +58,7 @@ impl fmt::Debug for NodeIdentity {
 
 impl NodeIdentity {
     fn has_credentials(&self, hello: &Hello) -> bool {
-        self.credentials.is_empty() || same(&self.credentials, &hello.credentials)
+        self.credentials.is_empty() || same(&compared(&self.credentials), &compared(&hello.credentials))
     }
 
     /// Checks a hello that arrived on the port for `role`, and makes the answer.
@@ -209,6 +210,16 @@ mod tests {
             assert_eq!(refused, expected.map(|()| ErrorCode::Unauthenticated), "{given:?}");
         }
         assert_eq!(code(&identity(""), &Hello::client("c", Bytes::from("any")), Role::Client), None);
+    }
+
+    #[test]
+    fn invisible_characters_around_a_secret_do_not_count() {
+        let is_welcome =
+            |own, given| code(&identity(own), &Hello::client("c", Bytes::from(given)), Role::Client).is_none();
+        for (own, given) in [("secret\n", "secret"), ("secret", "\u{feff}secret \r\n"), ("\n", "\n")] {
+            assert!(is_welcome(own, given), "{own:?}, {given:?}");
+        }
+        assert!(!is_welcome("\n", "") && !is_welcome("\n", " "), "a blank secret is not none");
     }
 
     #[test]

@@ -13,7 +13,8 @@
 //! # Invariants
 //! - Each subscription has at most one dequeue under way.
 //! - When the connection or the subscription closes, its dequeue is cancelled, and the deliveries that were pushed but
-//!   not acknowledged over this connection are returned to the queue at once, unless the connection timed out.
+//!   not acknowledged over this connection are returned to the queue at once, unless the connection timed out. A
+//!   subscription closes in the same way when the client loses its grant.
 //!
 //! # Caveats
 //! - An acknowledgement over another connection is not seen here. Returning that delivery then fails with `NotInFlight`
@@ -26,11 +27,12 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use futures_util::stream::FuturesUnordered;
+use futures_util::stream::{self, FuturesUnordered};
 use tokio_util::sync::CancellationToken;
 use trine_core::node::claim::Claim;
 use trine_protocol::error::Outcome;
 use trine_protocol::limits::{BATCH_MAX, CREDIT_MAX, SUBSCRIPTIONS_MAX};
+use trine_protocol::needs::{Action, Need};
 use trine_protocol::queue::{
     Credited, Delivery, Dequeue, Header, Nack, Pushed, Receipt, Subscribe, Subscribed, Unsubscribed,
 };
@@ -48,6 +50,8 @@ const WAIT_MS: u32 = 20_000;
 const DEADLINE: Duration = Duration::from_millis(WAIT_MS as u64 + 5_000);
 /// Bytes that a delivery has beside its body.
 const DELIVERY_BYTES: usize = 256;
+/// Deliveries that are returned at the same time, so that they share the writes of the log.
+const RETURNS_MAX: usize = 256;
 /// Pause after a failed dequeue.
 const PAUSE_MS: u32 = 100;
 
@@ -147,9 +151,39 @@ impl<G: Gateway> Subscriptions<G> {
 
     fn unsubscribe(&mut self, id: u64) -> Result<Response, Error> {
         let subscription = self.close(id).ok_or_else(|| unknown(id))?;
-        let gateway = self.gateway.clone();
-        tokio::spawn(return_deliveries(gateway, subscription.subscribe.queue, subscription.outstanding.into()));
+        self.return_deliveries(subscription);
         Ok(Response::Unsubscribe(Unsubscribed {}))
+    }
+
+    /// Closes the subscriptions that the client's grants no longer cover, and returns their last pushes.
+    pub(super) fn end_forbidden(&mut self) -> Vec<Pushed> {
+        let forbidden = |(id, open): (&u64, &Subscription)| {
+            Some((*id, self.gateway.permit(&[Need::On(Action::QueueTake, &open.subscribe.queue)]).err()?))
+        };
+        let forbidden: Vec<_> = self.open.iter().filter_map(forbidden).collect();
+        forbidden.into_iter().map(|(id, error)| self.end_with(id, error)).collect()
+    }
+
+    /// Closes a subscription that is refused, and returns its last push.
+    fn end_with(&mut self, id: u64, error: Error) -> Pushed {
+        // After any other refusal the client can still acknowledge its deliveries.
+        let may_not_settle = matches!(error.code, ErrorCode::Forbidden | ErrorCode::Unauthenticated);
+        if let Some(subscription) = self.close(id).filter(|_| may_not_settle) {
+            self.return_deliveries(subscription);
+        }
+        Pushed { subscription: id, deliveries: Vec::new(), error: Some(error) }
+    }
+
+    /// Returns deliveries to their queue at once, whatever the client's grants are by now. A delivery for which this
+    /// fails returns after its visibility timeout.
+    fn return_deliveries(&self, Subscription { subscribe, outstanding, .. }: Subscription) {
+        let gateway = self.gateway.unchecked();
+        tokio::spawn(stream::iter(outstanding).for_each_concurrent(RETURNS_MAX, move |receipt| {
+            let (gateway, queue) = (gateway.clone(), subscribe.queue.clone());
+            let reason = "the consumer's connection ended".to_owned();
+            let nack = Nack { queue, receipt, delay_ms: Some(0), reason, ..Nack::default() };
+            async move { drop(gateway.call(nack.into(), CallOptions::default()).await) }
+        }));
     }
 
     fn close(&mut self, id: u64) -> Option<Subscription> {
@@ -217,10 +251,7 @@ impl<G: Gateway> Subscriptions<G> {
                 (!deliveries.is_empty()).then_some(Pushed { subscription: id, deliveries, error: None })
             }
             Ok(_) => None,
-            Err(error) if error.code.outcome() == Outcome::Refused => {
-                self.close(id);
-                Some(Pushed { subscription: id, deliveries: Vec::new(), error: Some(error) })
-            }
+            Err(error) if error.code.outcome() == Outcome::Refused => Some(self.end_with(id, error)),
             Err(error) => {
                 self.poll(id, Duration::from_millis(error.retry_after_ms.max(PAUSE_MS).into()));
                 None
@@ -276,24 +307,11 @@ impl<G: Gateway> Subscriptions<G> {
         let ids: Vec<u64> = self.open.keys().copied().collect();
         for id in ids {
             let Some(subscription) = self.close(id).filter(|_| !by_silence) else { continue };
-            tokio::spawn(return_deliveries(
-                self.gateway.clone(),
-                subscription.subscribe.queue,
-                subscription.outstanding.into(),
-            ));
+            self.return_deliveries(subscription);
         }
     }
 }
 
 fn unknown(id: u64) -> Error {
     Error::new(ErrorCode::InvalidArgument, format!("this connection has no subscription {id}"))
-}
-
-/// Returns deliveries to their queue at once. A delivery for which this fails returns after its visibility timeout.
-async fn return_deliveries<G: Gateway>(gateway: G, queue: String, receipts: Vec<Receipt>) {
-    for receipt in receipts {
-        let reason = "the consumer's connection ended".to_owned();
-        let nack = Nack { queue: queue.clone(), receipt, delay_ms: Some(0), reason, ..Nack::default() };
-        let _ = gateway.call(nack.into(), CallOptions::default()).await;
-    }
 }

@@ -248,7 +248,7 @@ async fn a_revoked_key_loses_its_connections_and_gets_no_new_one() {
     let is_told = |node: &Process| node.printed().contains("node3 of cluster main is revoked");
     let has_changed = |node: &Process| node.printed().contains("access file changed");
     wait::until("the new file", READY_WITHIN, async || nodes[..2].iter().all(has_changed).then_some(())).await;
-    rest_of(native).await;
+    assert!(String::from_utf8_lossy(&rest_of(native).await).contains("is revoked"));
     rest_of(web).await;
     kept.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").await.unwrap();
     assert!(

@@ -12,17 +12,31 @@ pub struct Authority {
     cluster: String,
     issuer: Issuer<'static, KeyPair>,
     pem: String,
+    /// The certificates from this authority up to the root, which is the last.
+    chain: String,
 }
 
 impl Authority {
     /// A new one, whose certificates no other authority's cluster takes.
     pub fn new(cluster: &str) -> Self {
+        Self::make(cluster, &format!("{cluster}.trine.internal"), [-1, 10], None)
+    }
+
+    /// An intermediate authority that this one signs, valid from one day to another, both counted from now.
+    #[must_use]
+    pub fn intermediate(&self, subject: &str, days: [i32; 2]) -> Self {
+        Self::make(&self.cluster, subject, days, Some(self))
+    }
+
+    fn make(cluster: &str, subject: &str, days: [i32; 2], signer: Option<&Self>) -> Self {
         let key = KeyPair::generate().expect("a key");
-        let mut params = params(&format!("{cluster}.trine.internal"), Vec::new(), [-1, 10]);
+        let mut params = params(subject, Vec::new(), days);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
-        let pem = params.self_signed(&key).expect("a certificate").pem();
-        Self { cluster: cluster.to_owned(), issuer: Issuer::new(params, key), pem }
+        let signed = signer.map_or_else(|| params.self_signed(&key), |signer| params.signed_by(&key, &signer.issuer));
+        let pem = signed.expect("a certificate").pem();
+        let chain = pem.clone() + signer.map_or("", |signer| &signer.chain);
+        Self { cluster: cluster.to_owned(), issuer: Issuer::new(params, key), pem, chain }
     }
 
     /// Its certificate, which is enough for a client that does not say who it is.
@@ -45,7 +59,7 @@ impl Authority {
         let key = KeyPair::generate().expect("a key");
         let params = params(name, vec![name.to_owned()], days);
         let certificate = params.signed_by(&key, &self.issuer).expect("a certificate");
-        [certificate.pem(), key.serialize_pem(), self.pem.clone()].concat()
+        [certificate.pem(), key.serialize_pem(), self.chain.clone()].concat()
     }
 }
 

@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+import json
+import os
 import ssl
+import subprocess
 import tempfile
 import unittest
 from pathlib import Path
+from unittest import mock
 
 import trine
 from trine.errors import Unauthenticated
+from trine.saved import secret, visible
 from trine.tls import Identity, Tls, _Certificate, judge
 
 
@@ -81,17 +86,62 @@ class Files(unittest.TestCase):
         certificate = der(0x30, der(0x30, der(0xA3, der(0x30, identifier, names))))
         self.assertEqual(_Certificate.read(certificate), (["a.example"], False, False))
 
-    def test_credentials_may_stand_in_a_file(self) -> None:
+    def test_secrets_are_read_as_the_table_says(self) -> None:
         file = self.folder / "token"
-        with self.assertRaisesRegex(ValueError, "No such file"):
-            trine.connect(credentials_file=file)
-        file.write_text("\n")
-        with self.assertRaisesRegex(ValueError, "is empty"):
-            trine.connect(credentials_file=file)
-        file.write_text("secret\n")
-        self.assertEqual(trine.app.secret("", file), b"secret")
-        with self.assertRaisesRegex(ValueError, "give one of them"):
-            trine.connect(credentials="secret", credentials_file=file)
+        for case in json.loads((Path(__file__).parents[2] / "tests/secrets.json").read_bytes()):
+            file.write_bytes(case.get("file", "").encode(case.get("encoding", "utf-8")) * case.get("times", 1))
+            path = str(file) if "file" in case else case.get("path", "")
+            variables = {"TRINE_CREDENTIALS": case.get("variable", ""), "TRINE_CREDENTIALS_FILE": path}
+            with self.subTest(case["case"]), mock.patch.dict(os.environ, variables):
+                if "error" in case:
+                    with self.assertRaisesRegex(ValueError, case["error"]) as raised:
+                        trine.connect()
+                    self.assertNotIn("sesame", f"{raised.exception} {raised.exception.__context__}")
+                else:
+                    sent = secret("", "")
+                    self.assertEqual((sent.decode(), (visible(sent) or sent).decode()), (case["sent"], case["compared"]))
+
+    def test_an_error_names_a_file_that_is_missing_in_its_directory(self) -> None:
+        with self.assertRaisesRegex(ValueError, "/none: No such file"):
+            trine.connect(credentials_file=self.folder / "none")
+
+
+@unittest.skipUnless(os.environ.get("TRINE"), "TRINE names no binary")
+class Saved(unittest.TestCase):
+    """Certificates of `trine cert`, as editors save them."""
+
+    def setUp(self) -> None:
+        folder = tempfile.TemporaryDirectory()
+        self.addCleanup(folder.cleanup)
+        self.folder = Path(folder.name)
+        for arguments in (["authority"], ["client", "billing"]):
+            subprocess.run([os.environ["TRINE"], "cert", *arguments], cwd=self.folder, check=True, capture_output=True)
+        self.file = self.folder / "billing.pem"
+        self.text = self.file.read_text()
+
+    def test_every_form_gives_the_identity(self) -> None:
+        text = self.text
+        forms = [text, "\ufeff" + text, text.replace("\n-----BEGIN", "-----BEGIN")]
+        forms += [text.replace("\n", end) for end in ("\r\n", "\r", " \n", "\n\n", "\n  ")]
+        for content in [*(form.encode() for form in forms), text.encode("utf-16")]:
+            with self.subTest(content[:40]):
+                self.file.write_bytes(content)
+                self.assertEqual(Tls(self.file).latest().own, Identity("billing", "main", True))
+
+    def test_a_part_of_an_identity_is_an_error(self) -> None:
+        self.assertIsNone(Tls(self.folder / "authority.pem").latest().own)
+        rest = self.text.partition("-----END CERTIFICATE-----\n")[2]
+        self.file.write_text(rest)
+        with self.assertRaisesRegex(ValueError, "no certificate of a node or client"):
+            Tls(self.file)
+        (self.folder / "ca.crt").write_text(rest.partition("-----END PRIVATE KEY-----\n")[2])
+        self.assertIsNone(Tls(self.folder).latest().own)
+        (self.folder / "tls.key").write_text(self.text)
+        with self.assertRaisesRegex(ValueError, "tls.crt: No such file"):
+            Tls(self.folder)
+        (self.folder / "tls.crt").write_text("")
+        with self.assertRaisesRegex(ValueError, "no certificate of a node or client"):
+            Tls(self.folder)
 
 
 if __name__ == "__main__":

@@ -27,7 +27,7 @@ pub struct Identity {
     pub cluster: String,
     /// Its own name.
     pub name: Name,
-    /// The end of the certificate, in seconds since 1970.
+    /// The end of the certificate, in seconds since 1970. [`Tls::judge`](super::Tls::judge) gives that of its chain.
     pub ends: u64,
 }
 

@@ -69,7 +69,9 @@ impl Tls {
         let shown = stream.get_ref().1.peer_certificates().unwrap_or_default();
         let identity = self.shared.certificates.judge(shown, Side::Listens, now)?;
         match &identity.name {
-            Name::Node(_) => Ok(identity),
+            Name::Node(_) => {
+                Ok(Identity { ends: self.shared.certificates.ends(shown, Side::Listens, now), ..identity })
+            }
             Name::Client(_) => Err(format!("{identity} is no node")),
         }
     }

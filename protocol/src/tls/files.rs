@@ -5,21 +5,29 @@
 //! | one, with certificate, key and authority | `trine cert` |
 //! | `tls.crt`, `tls.key` and `ca.crt` in one directory | cert-manager |
 //!
-//! Without a certificate and a key, the authority alone is enough to connect.
+//! Without a certificate and a key, the authority alone is enough to connect. Files that have only a part of an
+//! identity are an error: their client would be taken for anyone.
 
 use std::fmt;
 use std::fs::{self, File};
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
+use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use tokio_rustls::rustls::sign::CertifiedKey;
+
+use crate::saved;
 
 use super::fields::Fields;
 use super::{Certificate, Certificates};
 
 /// Most bytes of a file: far more than any chain has, so that a wrong path is noticed.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
+
+/// The end of the first line of every kind of key.
+const KEY: &str = "PRIVATE KEY-----";
 
 /// The contents of the files. Two are equal if nothing has changed.
 #[derive(Clone, PartialEq, Eq)]
@@ -44,16 +52,29 @@ impl Files {
         if !authority.exists() {
             return Ok(Self::in_one(contents(&the_only_pem(path)?)?));
         }
-        let if_there = |name: &str| {
+        let if_there = |name: &str, label: &str, what: &str| {
             let file = path.join(name);
-            if file.exists() { contents(&file) } else { Ok(Vec::new()) }
+            // A link that leads nowhere is there too.
+            if file.symlink_metadata().is_err() {
+                return Ok(Vec::new());
+            }
+            let text = saved::pem(contents(&file)?);
+            if text.contains(label) {
+                Ok(text.into_bytes())
+            } else {
+                Err(format!("{}: there is no {what} in PEM", file.display()))
+            }
         };
-        Ok(Self { chain: if_there("tls.crt")?, key: if_there("tls.key")?, authorities: Some(contents(&authority)?) })
+        Ok(Self {
+            chain: if_there("tls.crt", "BEGIN CERTIFICATE", "certificate")?,
+            key: if_there("tls.key", KEY, "key")?,
+            authorities: Some(saved::pem(contents(&authority)?).into_bytes()),
+        })
     }
 
     /// Certificate, key and authority in one PEM text.
     pub fn in_one(text: impl Into<Vec<u8>>) -> Self {
-        let chain = text.into();
+        let chain = saved::pem(text.into()).into_bytes();
         Self { key: chain.clone(), chain, authorities: None }
     }
 
@@ -69,16 +90,27 @@ impl Files {
                 false => chain.push(certificate),
             }
         }
+        let is_an_authority = self.has_the_key_of(&authorities);
         if let Some(trusted) = &self.authorities {
             authorities = parse(trusted)?;
         }
         // The file of an authority may have a link to the one before it, which is nobody's own certificate.
         if chain.iter().all(|certificate| Fields::read(certificate).is_ok_and(|fields| fields.is_authority)) {
+            if String::from_utf8_lossy(&self.key).contains(KEY) && !is_an_authority {
+                return Err("there is a key, but no certificate of a node or client for it".to_owned());
+            }
             return Certificates::new(authorities, None);
         }
         let key = PrivateKeyDer::from_pem_slice(&self.key)
             .map_err(|error| format!("there is no key for the certificate: {error}"))?;
         Certificates::new(authorities, Some((chain, key)))
+    }
+
+    /// Whether the key belongs to one of these certificates.
+    fn has_the_key_of(&self, certificates: &[CertificateDer<'static>]) -> bool {
+        let Ok(key) = PrivateKeyDer::from_pem_slice(&self.key) else { return false };
+        let provider = ring::default_provider();
+        certificates.iter().any(|it| CertifiedKey::from_der(vec![it.clone()], key.clone_key(), &provider).is_ok())
     }
 }
 

@@ -30,6 +30,7 @@ mod fields;
 mod files;
 mod key_proof;
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -48,6 +49,9 @@ pub use files::Files;
 
 use key_proof::KeyProof;
 
+/// The kinds of keys that `ring` signs and verifies with.
+const KEYS: &str = "ECDSA with P-256 or P-384, Ed25519, or RSA with 2,048 to 4,096 bits";
+
 /// The role of a certificate's owner on a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Side {
@@ -61,6 +65,8 @@ pub enum Side {
 pub struct Certificates {
     provider: Arc<CryptoProvider>,
     authorities: Arc<RootCertStore>,
+    /// Their certificates, with the dates that the store lacks.
+    roots: Vec<CertificateDer<'static>>,
     /// Checks who signed the certificate of a side that connects.
     connecting: Arc<dyn ClientCertVerifier>,
     own: Option<Own>,
@@ -76,11 +82,11 @@ struct Own {
 
 impl Certificates {
     fn new(
-        authorities: Vec<CertificateDer<'static>>,
+        roots: Vec<CertificateDer<'static>>,
         own: Option<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)>,
     ) -> Result<Self, String> {
         let mut trusted = RootCertStore::empty();
-        for authority in authorities {
+        for authority in roots.iter().cloned() {
             trusted.add(authority).map_err(|error| format!("an authority's certificate is not valid: {error}"))?;
         }
         let provider = Arc::new(ring::default_provider());
@@ -94,7 +100,7 @@ impl Certificates {
             }
             None => None,
         };
-        Ok(Self { provider, authorities, connecting, own })
+        Ok(Self { provider, authorities, roots, connecting, own })
     }
 
     /// Whom the own certificate names; None if there is none, or if it names nobody.
@@ -148,7 +154,38 @@ impl Certificates {
         if now < certificate.begins {
             return wrong(&format!("begins on {}: is a clock wrong?", date(certificate.begins)));
         }
-        self.check_signatures(leaf, others, side, now).or_else(|error| wrong(&explained(&error, side)))
+        let Err(error) = self.check_signatures(leaf, others, side, now) else { return Ok(()) };
+        let issuers = || others.iter().filter_map(|other| Certificate::read(other).ok());
+        let by_date = match &error {
+            rustls::Error::InvalidCertificate(CertificateError::Expired | CertificateError::ExpiredContext { .. }) => {
+                issuers().find(|it| it.ends < now).map(|it| (it.subject, "ended", it.ends))
+            }
+            rustls::Error::InvalidCertificate(
+                CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. },
+            ) => issuers().find(|it| now < it.begins).map(|it| (it.subject, "begins", it.begins)),
+            _ => None,
+        };
+        match by_date {
+            Some((name, what, time)) => {
+                wrong(&format!("depends on the authority '{name}', which {what} on {}", date(time)))
+            }
+            None => wrong(&explained(&error, side)),
+        }
+    }
+
+    /// When a chain that is valid `now` ends for this side, in seconds since 1970: the first expiry that leaves no path
+    /// to an authority. The authority's own expiry counts, as it does for OpenSSL.
+    pub fn ends(&self, shown: &[CertificateDer<'_>], side: Side, now: u64) -> u64 {
+        let Some((leaf, others)) = shown.split_first() else { return 0 };
+        let end = |certificate: &CertificateDer<'_>| Certificate::read(certificate).map_or(0, |it| it.ends);
+        let outlasts = |time: u64| {
+            let roots = self.roots.iter().filter(|root| end(root) > time).cloned().collect();
+            Self::new(roots, None)
+                .is_ok_and(|then| then.check_signatures(leaf, others, side, now.max(time + 1)).is_ok())
+        };
+        let last = end(leaf);
+        let earlier: BTreeSet<u64> = others.iter().chain(&self.roots).map(end).filter(|time| *time < last).collect();
+        earlier.into_iter().find(|time| !outlasts(*time)).unwrap_or(last)
     }
 
     fn check_signatures(
@@ -212,7 +249,12 @@ impl Certificates {
 }
 
 fn unusable(error: rustls::Error) -> String {
-    format!("certificate and key cannot be used: {error}")
+    match error {
+        rustls::Error::General(why) if why.contains("private key") => {
+            format!("the key is damaged, or of a kind that cannot be used: expected {KEYS}")
+        }
+        other => format!("certificate and key cannot be used: {other}"),
+    }
 }
 
 fn explained(error: &rustls::Error, side: Side) -> String {
@@ -226,6 +268,12 @@ fn explained(error: &rustls::Error, side: Side) -> String {
             Side::Connects => "is not made for opening connections (client authentication)".to_owned(),
             Side::Listens => "is not made for accepting connections (server authentication)".to_owned(),
         },
+        rustls::Error::InvalidCertificate(
+            CertificateError::UnsupportedSignatureAlgorithmContext { .. }
+            | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. },
+        ) => format!(
+            "is signed in a way that cannot be checked: expected {KEYS}, and neither SHA-1 nor ECDSA with SHA-512"
+        ),
         other => format!("is not valid: {other}"),
     }
 }

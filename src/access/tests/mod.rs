@@ -1,5 +1,7 @@
 //! Every command at the gate, with a node behind it that only counts the requests that pass.
 
+mod changes;
+mod listing;
 mod sessions;
 
 use std::path::PathBuf;
@@ -163,7 +165,7 @@ fn a_token_gives_the_rights_of_its_identity_as_long_as_the_file_says_so() {
     let sentence = "'billing' may not queue:take 'orders'; it may queue:send 'orders'";
     assert_eq!(refused.unwrap_err().message, sentence);
     access.replace(Rules::parse("[identity.billing]\nmay = [\"queue:send orders\"]").unwrap());
-    assert_eq!(call(&billing, enqueue()), ErrorCode::Forbidden, "the token was taken away");
+    assert_eq!(call(&billing, enqueue()), ErrorCode::Unauthenticated, "the token was taken away");
 }
 
 #[test]

@@ -6,11 +6,13 @@
 
 use std::error::Error;
 use std::fs;
+use std::io::ErrorKind;
 use std::path::Path;
 
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose};
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use trine_protocol::saved;
 use trine_protocol::tls::{Certificate, DOMAIN, date};
 
 use crate::access::Digest;
@@ -19,6 +21,8 @@ use crate::clock;
 
 use super::{common_name, failed, in_days, set_dates};
 
+const MISSING: &str = "Make an authority with `trine cert authority`, or name yours with --authority: that of `trine up \
+                       --secure` is tls/authority.pem in its data directory, by default trine-data/tls/authority.pem";
 const FOREIGN: &str = "this is not an authority that `trine cert authority` has made";
 
 /// An authority that can sign.
@@ -35,7 +39,10 @@ pub(super) struct Authority {
 
 impl Authority {
     pub(super) fn read(path: &Path) -> Result<Self, Failure> {
-        let read = || Self::parse(&fs::read_to_string(path)?);
+        let read = || match fs::read(path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Err(format!("{error}. {MISSING}").into()),
+            bytes => Self::parse(&saved::pem(bytes?)),
+        };
         read().map_err(failed(&path.display().to_string()))
     }
 

@@ -21,8 +21,9 @@ use clap::{Args, Subcommand};
 use rcgen::{CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, KeyPair, KeyUsagePurpose};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
+use tokio_rustls::rustls::pki_types::CertificateDer;
 use trine_core::ids::NodeId;
-use trine_protocol::tls::{DOMAIN, Files, Name, Side, Tls, date};
+use trine_protocol::tls::{Certificate, Certificates, DOMAIN, Files, Name, Side, Tls, date};
 
 use crate::access::Rules;
 use crate::clock;
@@ -73,7 +74,7 @@ pub(super) enum CertCommand {
     },
     /// Makes the certificate of a client, in the same form.
     Client {
-        /// Name of the client: letters, digits, '-' and '.'.
+        /// Name of the client: letters, digits, '-', '_' and '.'.
         #[arg(value_parser = client_name)]
         name: String,
         #[command(flatten)]
@@ -125,8 +126,7 @@ impl CertCommand {
             Self::Client { name, signing } => print(signing.client(&name)?.as_bytes())?,
             Self::Show { what, tls_dir, access } => {
                 let rules = access.as_deref().map(Rules::read).transpose().map_err(failed("--access"))?;
-                let owner = show(&what, tls_dir.as_deref(), &rules.unwrap_or_default().lists).await?;
-                print(format!("{}, until {}\nkey {}\n", owner.title, date(owner.ends), owner.key).as_bytes())?;
+                print(show(&what, tls_dir.as_deref(), &rules.unwrap_or_default().lists).await?.as_bytes())?;
             }
         }
         Ok(Exit::Done)
@@ -176,7 +176,7 @@ impl SigningArgs {
 
     /// Makes the certificate of a client. Returns the report to print.
     fn client(self, name: &str) -> Result<String, Failure> {
-        let names = |cluster: &str| vec![format!("{name}.client.{cluster}.{DOMAIN}")];
+        let names = |cluster: &str| vec![format!("{}.client.{cluster}.{DOMAIN}", name.to_ascii_lowercase())];
         self.make(name, names, vec![ExtendedKeyUsagePurpose::ClientAuth])
     }
 
@@ -252,7 +252,7 @@ fn write(path: &Path, text: &str) -> Result<(), Failure> {
     })
 }
 
-async fn show(what: &str, judging: Option<&Path>, lists: &Lists) -> Result<Owner, Failure> {
+async fn show(what: &str, judging: Option<&Path>, lists: &Lists) -> Result<String, Failure> {
     let unreadable = |why: String| Failure::new(Exit::Failed, why);
     let refused = |why: String| Failure::new(Exit::Refused, why);
     let judge = judging.map(Tls::read).transpose().map_err(unreadable)?;
@@ -264,12 +264,13 @@ async fn show(what: &str, judging: Option<&Path>, lists: &Lists) -> Result<Owner
                 "{what} has the certificate of an authority alone, which names no node or client"
             )));
         }
+        shown.connector().map_err(refused)?;
         let judge = judge.as_ref().map_or(&shown, Tls::certificates);
         let of_node = shown.own().is_some_and(|own| matches!(own.name, Name::Node(_)));
         if of_node {
             lists.judge(judge, shown.chain(), Side::Listens).map_err(refused)?;
         }
-        return lists.judge(judge, shown.chain(), Side::Connects).map_err(refused);
+        return describe(lists, judge, shown.chain(), Side::Connects).map_err(refused);
     }
     let Some(judge) = judge else {
         let line =
@@ -284,7 +285,18 @@ async fn show(what: &str, judging: Option<&Path>, lists: &Lists) -> Result<Owner
     drop(stream.shutdown().await);
     judge.judge(&stream, clock::wall_seconds()).map_err(refused)?;
     let shown = stream.get_ref().1.peer_certificates().unwrap_or_default();
-    lists.judge(judge.certificates(), shown, Side::Listens).map_err(refused)
+    describe(lists, judge.certificates(), shown, Side::Listens).map_err(refused)
+}
+
+/// The lines about a chain, or why it is refused.
+fn describe(lists: &Lists, judge: &Certificates, chain: &[CertificateDer<'_>], side: Side) -> Result<String, String> {
+    let Owner { title, key, .. } = lists.judge(judge, chain, side)?;
+    let (ends, own) = (judge.ends(chain, side, clock::wall_seconds()), Certificate::read(&chain[0])?.ends);
+    let mut lines = format!("{title}, until {}\nkey {key}\n", date(ends));
+    if ends < own {
+        lines += &format!("an authority in its chain ends then; the certificate itself ends on {}\n", date(own));
+    }
+    Ok(lines)
 }
 
 fn failed<E: Display>(what: &str) -> impl Fn(E) -> Failure {
@@ -302,6 +314,8 @@ fn label(text: &str) -> Result<String, String> {
 }
 
 fn client_name(text: &str) -> Result<String, String> {
-    text.split('.').try_for_each(|part| label(part).map(drop))?;
-    Ok(text.to_owned())
+    match text.to_ascii_lowercase().replace('_', "a").split('.').all(|part| label(part).is_ok()) {
+        true => Ok(text.to_owned()),
+        false => Err("expected parts of 1 to 63 letters, digits, '_' and inner '-', with '.' between them".to_owned()),
+    }
 }

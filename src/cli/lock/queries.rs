@@ -4,6 +4,7 @@ use std::fmt::Write;
 
 use serde_json::{Value, json};
 use trine_protocol::client::Client;
+use trine_protocol::error::Outcome;
 use trine_protocol::lock::{ClientExplained, Ending, HolderView, LockExplained, LockView, Mode, Previous, WaiterView};
 use trine_protocol::{Error, ErrorCode};
 
@@ -36,6 +37,8 @@ pub(super) async fn list(client: &ClientArgs, prefix: &str) -> Result<Exit, Fail
         loop {
             let page = match connected.list_locks(group, prefix, after.as_str()).await {
                 Ok(page) => page,
+                // Every group would say the same.
+                Err(error) if error.code.outcome() == Outcome::Refused => return Err(error.into()),
                 Err(error) => {
                     groups_missing += 1;
                     print_error(&no_answer(group, &error));

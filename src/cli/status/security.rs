@@ -9,7 +9,13 @@ use crate::printable::escaped;
 pub(super) fn lines(nodes: &[(&str, &Security)]) -> Vec<String> {
     let open = nodes.iter().filter(|(_, security)| !security.warning.is_empty());
     let open = open.map(|(node, security)| format!("{node} is open: {}", security.warning));
-    open.chain(plain_peers(nodes)).chain(access_files(nodes)).map(|line| escaped(&line).to_string()).collect()
+    let notices =
+        nodes.iter().flat_map(|(node, security)| security.notices.iter().map(move |it| format!("{node} {it}")));
+    open.chain(plain_peers(nodes))
+        .chain(access_files(nodes))
+        .chain(notices)
+        .map(|line| escaped(&line).to_string())
+        .collect()
 }
 
 fn plain_peers(nodes: &[(&str, &Security)]) -> Option<String> {

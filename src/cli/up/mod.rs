@@ -180,7 +180,8 @@ pub(super) async fn run(mut args: UpArgs) -> Result<Exit, Failure> {
     })
     .map_err(|error| Failure::new(Exit::Failed, format!("cannot start a thread: {error}")))?;
     if let Some(file) = &args.main_memory_file {
-        let url = Secret::in_file("--main-memory-file", file).map_err(|line| Failure::new(Exit::Failed, line))?;
+        let url = Secret::given_or_in_file("--main-memory", None, Some(file));
+        let url = url.map_err(|line| Failure::new(Exit::Failed, line))?.unwrap_or_default();
         args.main_memory = Some(url);
     }
     DirectoryLock::cluster(&args.data_dir).wait(print_error).await;

@@ -24,6 +24,7 @@ use trine_protocol::{Error, ErrorCode};
 use crate::clock;
 use crate::gateway::log_limit;
 use crate::metrics::{self, Refused};
+use crate::tls::withdrawal;
 use crate::transport::handshake::perform_handshake;
 use crate::transport::listener::until_evicted;
 use crate::transport::{Connection, ConnectionSlot, NodeIdentity};
@@ -149,6 +150,9 @@ where
             biased;
             () = &mut closing => break Error::new(ErrorCode::ShuttingDown, "the node is shutting down"),
             progress = connection.progress(true) => {
+                if let Some(error) = progress.as_ref().err().and_then(withdrawal) {
+                    break error;
+                }
                 if !progress.is_ok_and(|progress| !progress.ended) {
                     return tracing::info!(peer = %node, "peer gone");
                 }
@@ -160,7 +164,8 @@ where
         }
     };
     if error.code != ErrorCode::ShuttingDown {
-        metrics::node().refuse(Refused::BadFrame);
+        let is_revoked = error.code == ErrorCode::Unauthenticated;
+        metrics::node().refuse(if is_revoked { Refused::Unauthenticated } else { Refused::BadFrame });
         if let Some(suppressed) = log_limit::allow("bad peer frame") {
             tracing::warn!(peer = %node, %error, suppressed, "a peer's connection was closed");
         }

@@ -9,6 +9,9 @@ use std::collections::VecDeque;
 
 use trine_core::node::claim::Won;
 use trine_protocol::Request;
+use trine_protocol::needs::{Action, Need};
+
+use crate::gateway::Gateway;
 
 /// Rights that one connection remembers. With the longest keys, they take as much memory as its write buffer.
 const FILLS_MAX: usize = 1_024;
@@ -38,6 +41,18 @@ impl Fills {
     /// Forgets a right that the client has used.
     pub(super) fn forget(&mut self, used: &Won) {
         self.0.retain(|right| right != used);
+    }
+
+    /// Gives back the rights for keys that the client may no longer write.
+    pub(super) fn give_back_forbidden(&mut self, gateway: &impl Gateway) {
+        self.0.retain(|right| {
+            let is_lost =
+                matches!(right, Won::Fill { key, .. } if gateway.permit(&[Need::On(Action::CacheWrite, key)]).is_err());
+            if is_lost {
+                gateway.take_back(right.clone());
+            }
+            !is_lost
+        });
     }
 
     /// The rights that the client may still have.

@@ -33,6 +33,9 @@
 //! - The client's rights to fill keys are returned when the connection closes.
 //! - Pushed deliveries return to their queue when the connection closes, unless either side timed out. The client may
 //!   then still work on them, and keeps them for their visibility timeout.
+//! - A change of the access rules ends the subscriptions and the rights to fill that are no longer granted. It closes the
+//!   connection, with a goodbye, if the client's credentials are revoked or a grant for its copies is: a copy does not
+//!   outlive its connection.
 //!
 //! # Caveats
 //! - If a client closes its sending half, its requests in flight that do not wait are still executed and answered.
@@ -47,7 +50,7 @@ use std::sync::{Arc, OnceLock};
 use std::task::Poll;
 use std::time::Duration;
 
-use futures_util::stream::FuturesUnordered;
+use futures_util::stream::{BoxStream, FuturesUnordered};
 use futures_util::{FutureExt, StreamExt};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{MissedTickBehavior, Sleep};
@@ -65,6 +68,7 @@ use trine_protocol::{Error, ErrorCode, Push, Request, Response};
 use crate::clock;
 use crate::gateway::{CallOptions, Credentials, Gateway, Pushes, check_sizes, log_limit};
 use crate::metrics::{self, Refused};
+use crate::tls::withdrawal;
 
 use super::answers::Answers;
 use super::handshake::perform_handshake;
@@ -99,6 +103,7 @@ pub async fn serve<G, S>(
     let proof = connection.proof().clone();
     let mut slot = connection.take_slot();
     let evicted = slot.as_ref().map(ConnectionSlot::evicted).unwrap_or_default();
+    let changes = gateway.changes();
     let admitted = OnceLock::new();
     let admit = async |hello: &Hello, _: &Frame, welcome: Welcome| {
         let shown = Credentials { proof: &proof, name: None, secret: Some(&hello.credentials), is_asked: true };
@@ -118,7 +123,7 @@ pub async fn serve<G, S>(
         connection.belongs_to(memory);
     }
     let mut task = ClientTask::new(connection, gateway);
-    let end = task.run(&close).await;
+    let end = task.run(&close, changes).await;
     tracing::debug!(client = hello.name, ?end, "client gone");
     task.finish(end).await;
 }
@@ -132,6 +137,8 @@ enum End {
     Failed(io::Error),
     /// The client sent a malformed frame, or one that only nodes may send.
     Bad(Error),
+    /// The client's credentials are revoked, or a grant for its copies.
+    Revoked(Error),
     /// The client does not read, or is silent.
     Unresponsive,
     /// A frame comes too slowly.
@@ -148,7 +155,7 @@ impl End {
             Self::Unresponsive | Self::TooSlow => true,
             // TCP keepalive has failed.
             Self::Failed(error) => matches!(error.kind(), TimedOut | HostUnreachable | NetworkUnreachable),
-            Self::Client | Self::Bad(_) | Self::ShuttingDown => false,
+            Self::Client | Self::Bad(_) | Self::Revoked(_) | Self::ShuttingDown => false,
         }
     }
 }
@@ -236,11 +243,13 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> ClientTask<G, S> {
         }
     }
 
-    async fn run(&mut self, close: &CancellationToken) -> End {
-        self.serve(close).await.unwrap_or_else(End::Failed)
+    async fn run(&mut self, close: &CancellationToken, changes: BoxStream<'static, ()>) -> End {
+        self.serve(close, changes)
+            .await
+            .unwrap_or_else(|error| withdrawal(&error).map_or(End::Failed(error), End::Revoked))
     }
 
-    async fn serve(&mut self, close: &CancellationToken) -> io::Result<End> {
+    async fn serve(&mut self, close: &CancellationToken, mut changes: BoxStream<'static, ()>) -> io::Result<End> {
         let mut look = tokio::time::interval(LOOK_EVERY);
         look.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut was_idle = false;
@@ -301,9 +310,25 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> ClientTask<G, S> {
                         look.reset_after(LOOK_AT_IDLE_EVERY);
                     }
                 }
+                _ = changes.next() => if let Err(error) = self.review() {
+                    return Ok(End::Revoked(error));
+                },
                 () = &mut closing, if self.ended.is_none() => self.ended = Some(End::ShuttingDown),
             }
         }
+    }
+
+    /// Ends what the client may no longer have. Its waits end by themselves.
+    ///
+    /// # Errors
+    /// The reason why the connection must close.
+    fn review(&mut self) -> Result<(), Error> {
+        self.gateway.review(self.pushes.is_some())?;
+        for ended in self.subscriptions.end_forbidden() {
+            self.put(&Push::from(ended).to_frame());
+        }
+        self.fills.give_back_forbidden(&self.gateway);
+        Ok(())
     }
 
     /// Records the connection's progress so far, without waiting. Returns whether there was any.
@@ -553,12 +578,16 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> ClientTask<G, S> {
     }
 
     async fn finish(self, end: End) {
-        self.subscriptions.end(self.is_doubted || end.is_by_silence());
+        let is_revoked = matches!(end, End::Revoked(_));
+        self.subscriptions.end(!is_revoked && (self.is_doubted || end.is_by_silence()));
         drop(self.in_flight);
         // Unless the stream has failed, the buffer is still written.
         let has_failed = matches!(end, End::Failed(_));
         self.answers.undelivered(has_failed).chain(self.fills.unused()).for_each(|won| self.gateway.take_back(won));
+        // The identity's place is free before the goodbye, which may take a moment.
+        drop(self.gateway);
         let error = match end {
+            End::Revoked(error) => error,
             End::Client => return,
             End::Failed(error) => {
                 tracing::debug!(%error, "a client's connection failed");

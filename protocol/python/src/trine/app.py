@@ -24,6 +24,7 @@ from .jobs.limits import DEFAULTS
 from .locks import Election, Lock
 from .near import Near
 from .near.link import Link
+from .saved import secret
 from .tasks import Settings as TaskSettings
 from .tasks import Task, name_of
 from .tls import Tls
@@ -252,22 +253,6 @@ def addresses(endpoints: str | Iterable[str]) -> list[str]:
     if not found:
         raise ValueError("no endpoint is given")
     return found
-
-
-def secret(credentials: str | bytes, file: str | Path) -> bytes:
-    """The credentials, or those in the file. Without either, the environment has them."""
-    if not credentials and not file:
-        credentials, file = os.environ.get("TRINE_CREDENTIALS", ""), os.environ.get("TRINE_CREDENTIALS_FILE", "")
-    if credentials and file:
-        raise ValueError("there are credentials and a file with credentials: give one of them")
-    if file:
-        try:
-            credentials = Path(file).read_bytes().removesuffix(b"\n").removesuffix(b"\r")
-        except OSError as error:
-            raise ValueError(f"{file}: {error.strerror}") from error
-        if not credentials:
-            raise ValueError(f"{file}: the file is empty")
-    return credentials.encode() if isinstance(credentials, str) else credentials
 
 
 def connect(

@@ -10,14 +10,18 @@ A node proves that it is `NODE.CLUSTER.trine.internal`. No address counts, so pr
 
 from __future__ import annotations
 
+import contextlib
 import logging
+import os
 import re
 import ssl
+import tempfile
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Any, NamedTuple
 
 from .errors import Unauthenticated
+from .saved import pem
 
 log = logging.getLogger("trine.tls")
 
@@ -27,6 +31,8 @@ DOMAIN = "trine.internal"
 FILE_BYTES_MAX = 1024 * 1024
 
 _PEM = re.compile(rb"-----BEGIN CERTIFICATE-----.+?-----END CERTIFICATE-----", re.DOTALL)
+# The end of the first line of every kind of key.
+_KEY = b"PRIVATE KEY-----"
 # Object identifiers of extensions, in DER.
 _ALTERNATIVE_NAMES, _BASIC_CONSTRAINTS = b"\x55\x1d\x11", b"\x55\x1d\x13"
 _BOOLEAN, _OCTETS, _DNS_NAME, _VERSION, _EXTENSIONS = 0x01, 0x04, 0x82, 0xA0, 0xA3
@@ -88,7 +94,7 @@ class Tls:
     def explain(self, error: ssl.SSLCertVerificationError) -> str:
         """Why the certificate of a node was refused, and what would be right."""
         if error.verify_code == _ENDED:
-            return "the node's certificate has ended: `trine cert node` makes a new one"
+            return "the node's certificate has ended, or that of an authority in its chain: `trine cert show` says which"
         if error.verify_code == _BEGINS_LATER:
             return "the node's certificate is not valid yet: is a clock wrong?"
         if error.verify_code == _PURPOSE:
@@ -115,7 +121,7 @@ def _files(path: Path) -> tuple[Path, ...]:
         return (path,)
     if (path / "ca.crt").exists():
         own = path / "tls.crt", path / "tls.key"
-        return (path / "ca.crt", *own) if own[0].exists() else (path / "ca.crt",)
+        return (path / "ca.crt", *own) if any(map(os.path.lexists, own)) else (path / "ca.crt",)
     found = sorted(path.glob("*.pem"))
     if len(found) != 1:
         raise ValueError(f"{path}: there {'are several .pem files: name one of them' if found else 'is neither ca.crt nor a .pem file'}")
@@ -139,11 +145,13 @@ def _load(path: Path) -> Loaded:
     files = _files(path)
     contents = _contents(files)
     try:
-        first, *others = [[(_Certificate.read(ssl.PEM_cert_to_DER_cert(pem.decode("ascii"))), pem) for pem in _PEM.findall(text)] for text in contents]
+        texts = [pem(content) for content in contents]
+        first, *others = [[(_Certificate.read(ssl.PEM_cert_to_DER_cert(one.decode("ascii"))), one) for one in _PEM.findall(text)] for text in texts]
         # In a file for everything, the authority is the one that has signed itself.
         apart = files[0].name == "ca.crt"
-        authorities = [pem for certificate, pem in first if apart or certificate.is_root]
-        chain = [certificate for certificate, _ in (others[0] if others else [] if apart else first) if not certificate.is_authority]
+        authorities = [one for certificate, one in first if apart or certificate.is_root]
+        shown = others[0] if others else [] if apart else first
+        chain = [certificate for certificate, _ in shown if not certificate.is_authority]
         if not authorities:
             raise ValueError("there is no certificate of an authority")
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -153,20 +161,35 @@ def _load(path: Path) -> Loaded:
         context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
         context.load_verify_locations(cadata=b"\n".join(authorities).decode("ascii"))
         if chain:
-            _show(context, files)
+            _show(context, files[-2:], contents[-2:])
+        elif others or (not apart and _KEY in texts[0]):
+            _check_authority([certificate for certificate, _ in shown], files[-2:], contents[-2:])
     except (ssl.SSLError, ValueError, IndexError) as error:
         raise ValueError(f"{path}: {error if type(error) is ValueError else f'a certificate cannot be read: {error}'}") from error
     return Loaded(contents, context, Identity.of(chain[0].names) if chain else None)
 
 
-def _show(context: ssl.SSLContext, files: tuple[Path, ...]) -> None:
-    """Makes the client's own certificate that of its connections."""
-    certificate, key = (files[1], files[2]) if len(files) > 1 else (files[0], None)
+def _show(context: ssl.SSLContext, files: tuple[Path, ...], contents: tuple[bytes, ...]) -> None:
+    """Makes the client's own certificate that of its connections. Its key is in the last file."""
     try:
-        context.load_cert_chain(certificate, key, password=lambda: b"")
+        # OpenSSL reads a key only from a file. It copes with the line ends of Windows, so most files need no private copy.
+        if all(pem(content).strip() == content.replace(b"\r\n", b"\n").strip() for content in contents):
+            context.load_cert_chain(files[0], files[-1], password=lambda: b"")
+        else:
+            with tempfile.NamedTemporaryFile(buffering=0) as copy:
+                copy.write(b"".join(map(pem, contents)))
+                context.load_cert_chain(copy.name, password=lambda: b"")
     except (ssl.SSLError, OSError) as error:
         why = "a key without a passphrase is needed, and the first certificate must be that of the key"
         raise ValueError(f"certificate and key cannot be used: {why} ({error})") from error
+
+
+def _check_authority(shown: list[_Certificate], files: tuple[Path, ...], contents: tuple[bytes, ...]) -> None:
+    """Files with a part of an identity are an error, or their client would be taken for anyone. An authority's own key is no such part."""
+    if shown and shown[0].is_root:
+        with contextlib.suppress(ValueError):
+            return _show(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), files, contents)
+    raise ValueError("there is a key, but no certificate of a node or client for it")
 
 
 class _Certificate(NamedTuple):

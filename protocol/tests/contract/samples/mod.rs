@@ -450,6 +450,7 @@ fn status() -> NodeStatus {
             access_digest: "sha256:9f".into(),
             has_certificate: true,
             plain_peers: 1,
+            notices: Vec::new(),
         }),
     }
 }

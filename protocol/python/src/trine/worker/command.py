@@ -11,10 +11,11 @@ import sys
 from collections.abc import Sequence
 from typing import Any
 
-from ..app import PerLoop, Trine, addresses, secret
+from ..app import PerLoop, Trine, addresses
 from ..errors import TrineError
 from ..green import patched
 from ..jobs.reasons import describe
+from ..saved import secret
 from ..tls import Tls
 from .logs import Lines, say
 from .metrics import serving

@@ -1,0 +1,161 @@
+//! Lists the queues, locks or keys that a client's grants cover, if they do not cover all that it asks for.
+//!
+//! The gate asks the node for ordinary pages, keeps the granted names, and skips ahead to the next grant. So the
+//! replicas know nothing of grants, and the cost grows with the grants and not with the names of others.
+//!
+//! # Invariants
+//! - A page has granted names only, and is full unless it is the last one. So its last name is the cursor, as on any
+//!   other page, and `more` says nothing about the names of others.
+//!
+//! # Caveats
+//! - A page may consist of several reads, each of which is linearizable by itself.
+
+use trine_protocol::cache::{Keys, ListKeys};
+use trine_protocol::limits::{KEYS_MAX, LOCKS_SHOWN_MAX, NAME_BYTES_MAX, QUEUES_LISTED_MAX};
+use trine_protocol::lock::{ListLocks, LockPage};
+use trine_protocol::needs::{Action, Need};
+use trine_protocol::operations::answer;
+use trine_protocol::queue::{ListQueues, Queues};
+use trine_protocol::{Error, ErrorCode, Request, Response, Rpc};
+
+use crate::gateway::{CallOptions, Gateway};
+
+use super::grant::Names;
+use super::{Grant, missing};
+
+/// The names under a prefix that a client may look at.
+#[derive(Debug)]
+pub(super) struct Visible {
+    action: Action,
+    grants: Vec<Grant>,
+    /// They contain every granted name, and are ordered by their first.
+    ranges: Vec<Names>,
+}
+
+impl Visible {
+    /// None unless the request is a listing of which the grants cover a part, and not the whole.
+    pub(super) fn of(request: &Request, grants: &[Grant]) -> Option<Self> {
+        let [need @ Need::OnAll(action, prefix)] = request.needs()[..] else { return None };
+        missing(grants, &[need])?;
+        let mut ranges: Vec<Names> = grants.iter().flat_map(|grant| grant.ranges(action)).collect();
+        ranges.retain(|range| range.first().starts_with(prefix) || range.has(prefix));
+        ranges.sort_by(|one, other| one.first().cmp(other.first()));
+        (!ranges.is_empty()).then(|| Self { action, grants: grants.to_vec(), ranges })
+    }
+
+    /// Answers a listing.
+    pub(super) async fn list<G: Gateway>(
+        &self,
+        gateway: &G,
+        request: &Request,
+        options: CallOptions,
+    ) -> Result<Response, Error> {
+        request.check()?;
+        let late = |_| Error::new(ErrorCode::DeadlineExceeded, ErrorCode::DeadlineExceeded.meaning());
+        tokio::time::timeout(options.deadline, self.answer((gateway, options), request)).await.map_err(late)?
+    }
+
+    async fn answer<G: Gateway>(&self, node: (&G, CallOptions), request: &Request) -> Result<Response, Error> {
+        Ok(match request {
+            Request::ListQueues(list) => {
+                let (queues, more) = self.page(node, list, &list.after).await?;
+                Response::ListQueues(Queues { queues, more })
+            }
+            Request::ListLocks(list) => {
+                let (locks, more) = self.page(node, list, &list.after).await?;
+                Response::ListLocks(LockPage { locks, more })
+            }
+            Request::ListKeys(list) => {
+                let (keys, more) = self.page(node, list, &list.after).await?;
+                Response::ListKeys(Keys { keys, more })
+            }
+            other => return Err(Error::new(ErrorCode::Internal, format!("{} is no listing", other.command().name()))),
+        })
+    }
+
+    /// The granted items after this name, and whether more follow.
+    async fn page<G: Gateway, L: Listing>(
+        &self,
+        (gateway, options): (&G, CallOptions),
+        listing: &L,
+        after: &str,
+    ) -> Result<(Vec<L::Item>, bool), Error> {
+        let (mut page, mut after) = (Vec::new(), after.to_owned());
+        while let Some(from) = self.skip_ahead(&after) {
+            let (items, more) = L::items(answer::<L>(gateway.call(listing.after(from).into(), options).await?)?);
+            let Some(last) = items.last() else { break };
+            after = L::name(last).to_owned();
+            let is_granted = |item: &L::Item| missing(&self.grants, &[Need::On(self.action, L::name(item))]).is_none();
+            page.extend(items.into_iter().filter(is_granted));
+            if !more || page.len() > L::ITEMS_MAX {
+                break;
+            }
+        }
+        let more = page.len() > L::ITEMS_MAX;
+        page.truncate(L::ITEMS_MAX);
+        Ok((page, more))
+    }
+
+    /// A cursor with the same granted names behind it as `after`, and few others. None if no granted name can follow.
+    fn skip_ahead(&self, after: &str) -> Option<String> {
+        let is_ahead = |range: &&Names| after < range.first() || range.have_all(after);
+        let next = self.ranges.iter().find(is_ahead)?;
+        Some(just_before(next.first()).max(after.to_owned()))
+    }
+}
+
+/// Whether the request lists names.
+pub(super) fn is_listing(request: &Request) -> bool {
+    matches!(request, Request::ListQueues(_) | Request::ListLocks(_) | Request::ListKeys(_))
+}
+
+/// A cursor before this name, with hardly any name between the two.
+fn just_before(name: &str) -> String {
+    let mut before = name.to_owned();
+    if let Some(previous) = before.pop().and_then(|last| ('\0'..last).next_back()) {
+        before.push(previous);
+        if before.len() + char::MAX.len_utf8() <= NAME_BYTES_MAX {
+            before.push(char::MAX);
+        }
+    }
+    before
+}
+
+/// A request for a page of items that are ordered by name.
+trait Listing: Rpc + Sync {
+    type Item: Send;
+    const ITEMS_MAX: usize;
+
+    /// The same request with another cursor.
+    fn after(&self, after: String) -> Self;
+    /// The items of a page, and whether more follow.
+    fn items(page: Self::Answer) -> (Vec<Self::Item>, bool);
+    fn name(item: &Self::Item) -> &str;
+}
+
+macro_rules! listings {
+    ($($request:ident: $items:ident of $item:ty, $max:ident $(, by $name:ident)?;)*) => {
+        $(impl Listing for $request {
+            type Item = $item;
+            const ITEMS_MAX: usize = $max;
+
+            fn after(&self, after: String) -> Self {
+                Self { after, ..self.clone() }
+            }
+
+            fn items(page: Self::Answer) -> (Vec<$item>, bool) {
+                (page.$items, page.more)
+            }
+
+            fn name(item: &$item) -> &str {
+                item$(.$name)?.as_str()
+            }
+        })*
+    };
+}
+
+listings! {
+    ListQueues: queues of trine_protocol::queue::QueueLine, QUEUES_LISTED_MAX, by queue;
+    ListLocks: locks of trine_protocol::lock::LockView, LOCKS_SHOWN_MAX, by lock;
+    ListKeys: keys of String, KEYS_MAX;
+}
