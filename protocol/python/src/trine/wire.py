@@ -374,12 +374,15 @@ class Security(NamedTuple):
     access_digest: SHA-256 of the access file that counts; empty if the node has none.
     has_certificate: Whether the node has a certificate.
     plain_peers: Nodes to which it is connected without TLS.
+    notices: Settings that do not count as they were meant, each a sentence without its subject, the node: a changed
+        access file or certificates that it refuses, and an empty secret.
     """
 
     warning: str
     access_digest: str
     has_certificate: bool
     plain_peers: int
+    notices: Sequence[str] = ()
 
 
 class NodeStatus(NamedTuple):
@@ -411,7 +414,7 @@ class NodeStatus(NamedTuple):
     outside: str = ""
     level: int = 0
     build: Build = Build(0, 0, "")
-    security: Security = Security("", "", False, 0)
+    security: Security = Security("", "", False, 0, ())
 
 
 class OpenSession(NamedTuple):
@@ -2595,7 +2598,7 @@ READERS[Status] = struct(Status)
 READERS[NodeAddresses] = struct(NodeAddresses, text, text, text, text, case, integer)
 READERS[GroupStatus] = struct(GroupStatus, integer, case, integer, optional(text), optional(text), integer, integer, integer, boolean, boolean, text, listed(text), listed(text), text, text)
 READERS[Build] = struct(Build, integer, integer, text)
-READERS[Security] = struct(Security, text, text, boolean, integer)
+READERS[Security] = struct(Security, text, text, boolean, integer, listed(text))
 READERS[NodeStatus] = struct(NodeStatus, text, integer, integer, text, integer, listed(READERS[NodeAddresses]), listed(READERS[GroupStatus]), integer, text, integer, READERS[Build], READERS[Security])
 READERS[OpenSession] = struct(OpenSession, integer, integer)
 READERS[SessionOpened] = struct(SessionOpened, integer, integer)
