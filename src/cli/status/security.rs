@@ -9,8 +9,9 @@ use crate::printable::escaped;
 pub(super) fn lines(nodes: &[(&str, &Security)]) -> Vec<String> {
     let open = nodes.iter().filter(|(_, security)| !security.warning.is_empty());
     let open = open.map(|(node, security)| format!("{node} is open: {}", security.warning));
-    let notices =
-        nodes.iter().flat_map(|(node, security)| security.notices.iter().map(move |it| format!("{node} {it}")));
+    let notices = nodes
+        .iter()
+        .flat_map(|(node, security)| security.notices.iter().map(move |it| format!("warning: {node} {it}")));
     open.chain(plain_peers(nodes))
         .chain(access_files(nodes))
         .chain(notices)
