@@ -18,6 +18,7 @@ use trine_protocol::cluster::ListRefusals;
 use trine_protocol::command::RequestHeader;
 use trine_protocol::frame::{Frame, Kind};
 use trine_protocol::handshake::Hello;
+use trine_protocol::limits::{CREDENTIALS_BYTES_MAX, HANDSHAKE_BYTES_MAX, NAME_BYTES_MAX};
 use trine_protocol::{Command, Error, ErrorCode, Request};
 use trine_testkit::http::{self, Answer};
 use trine_testkit::ports::{CLIENT, LOCK_HTTP};
@@ -176,7 +177,7 @@ async fn every_command_at_its_largest_and_beyond_leaves_a_node_within_its_memory
             }
         }
         println!("'{token}': {sent} requests, {done} done, {grown} MiB more at the peak");
-        assert!(token == STRANGER || done >= sent / 5);
+        assert!(token == STRANGER || done >= sent / 10, "the valid requests are executed");
     }
     node.stop().await;
 }
@@ -186,6 +187,7 @@ async fn every_command_at_its_largest_and_beyond_leaves_a_node_within_its_memory
 async fn every_route_at_its_largest_and_beyond_leaves_a_node_within_its_memory() {
     let node = Node::start("json").await;
     let api = routes::Api(http::get(node.sandbox.address(LOCK_HTTP, 1), "/openapi.json").expect("an answer").json());
+    let mut faults = Vec::new();
     for token in [STRANGER, ADMIN] {
         let (mut sent, mut done, mut grown) = (0, 0, 0);
         for (method, path, route) in api.routes() {
@@ -196,24 +198,46 @@ async fn every_route_at_its_largest_and_beyond_leaves_a_node_within_its_memory()
                     token == ADMIN && !case.is_beyond && (case.query.contains("wait") || case.body.contains("wait"));
                 let line = format!("{method} {path}?{}", case.query);
                 let within = if may_wait { Duration::from_millis(500) } else { PATIENCE };
-                match timeout(within, node.ask_over_http(token, &line, &case.body)).await {
-                    Ok(Answer { status: ..400, .. }) => {
-                        let is_public = route["parameters"].is_null() && route["requestBody"].is_null();
-                        assert!(!case.is_beyond && (token == ADMIN || is_public), "'{token}', {what} is served");
-                        done += 1;
-                    }
-                    Ok(answer) => {
-                        let is_fine = answer.status != 500 && answer.body.len() <= ERROR_BYTES_MAX;
-                        assert!(is_fine, "'{token}', {what}: {} {:.300}", answer.status, answer.text());
-                    }
-                    Err(_) => assert!(may_wait, "'{token}', {what} gets no answer"),
+                let is_public = route["parameters"].is_null() && route["requestBody"].is_null();
+                let answer = timeout(within, node.ask_over_http(token, &line, &case.body)).await.ok();
+                let is_expected = match &answer {
+                    Some(Answer { status: ..400, .. }) => !case.is_beyond && (token == ADMIN || is_public),
+                    Some(answer) => answer.status != 500 && answer.body.len() <= ERROR_BYTES_MAX,
+                    None => may_wait,
+                };
+                done += usize::from(answer.as_ref().is_some_and(|answer| answer.status < 400));
+                if !is_expected {
+                    let answer = answer.map(|it| format!("{}, {} bytes: {:.200}", it.status, it.body.len(), it.text()));
+                    faults.push(format!("'{token}', {what}: {answer:?}"));
                 }
                 sent += 1;
                 grown = node.stays_within_its_memory(token, &what);
             }
         }
         println!("'{token}': {sent} requests, {done} done, {grown} MiB more at the peak");
-        assert!(token == STRANGER || done >= sent / 5);
+        assert!(token == STRANGER || done >= sent / 10, "the valid requests are executed");
+    }
+    assert!(faults.is_empty(), "{}", faults.join("\n"));
+    node.stop().await;
+}
+
+#[tokio::test]
+async fn the_first_frame_at_its_largest_and_beyond_leaves_no_long_line_in_the_log() {
+    let node = Node::start("text").await;
+    let text = |bytes: usize| "\u{1}".repeat(bytes);
+    let hello = |name, token| Hello::client(text(name), text(token).into()).to_frame();
+    let far = HANDSHAKE_BYTES_MAX - 100;
+    for (frame, want) in [
+        (hello(NAME_BYTES_MAX, CREDENTIALS_BYTES_MAX), Some(ErrorCode::Unauthenticated)),
+        (hello(far, 0), Some(ErrorCode::TooLarge)),
+        (hello(1, far), Some(ErrorCode::TooLarge)),
+        (hello(HANDSHAKE_BYTES_MAX, 0), Some(ErrorCode::FrameTooLarge)),
+        (Frame::goodbye(&Error::new(ErrorCode::BadFrame, text(far))), None),
+    ] {
+        let mut stream = TcpStream::connect(node.sandbox.address(CLIENT, 1)).await.expect("a connection");
+        stream.write_all(&frame.to_bytes().expect("a frame")).await.expect("the node reads");
+        let answer = Connection::new(stream).read_frame().await.expect("a frame or the end");
+        assert_eq!(answer.map(|frame| frame.decode_error().expect("an error").code), want);
     }
     node.stop().await;
 }

@@ -150,9 +150,13 @@ impl Api {
                 object((0..limit("maxProperties").unwrap_or(1)).map(|name| (name.to_string(), value.clone())))
             }
             _ => match limit("maxLength") {
-                Some(length) => json!(format!("{item:\u{1}>width$}", width = length as usize)).to_string(),
-                None if largest => format!("\"{}\"", "x".repeat(if item == 0 { VALUE_BYTES_MAX - 2 } else { 4_000 })),
-                None => "\"1\"".to_owned(),
+                Some(length @ ..=4_096) => json!(format!("{item:\u{1}>width$}", width = length as usize)).to_string(),
+                // A value. Escaped, or as each item of a list, it would not fit a body.
+                length if largest => {
+                    let length = if item == 0 { length.map_or(VALUE_BYTES_MAX - 2, |it| it as usize) } else { 4_000 };
+                    format!("\"{}\"", "x".repeat(length))
+                }
+                _ => "\"1\"".to_owned(),
             },
         }
     }

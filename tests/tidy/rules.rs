@@ -177,6 +177,18 @@ fn purity(path: &str, text: &str) -> Vec<Complaint> {
     complaints
 }
 
+/// Two files write to the standard streams, and escape what a terminal would obey.
+fn streams(path: &str, text: &str) -> Vec<Complaint> {
+    if !path.starts_with("src/") || is_test_file(path) || ["src/cli/output.rs", "src/log_lines.rs"].contains(&path) {
+        return Vec::new();
+    }
+    let code = without_tests(&blank(text));
+    let writes = ["print!(", "println!(", "stdout().lock", "stdout().write", "stderr().lock", "stderr().write"];
+    let writes = writes.into_iter().chain(["stdout(),", "stderr(),"]);
+    let places = writes.flat_map(|write| code.match_indices(write).map(|(at, _)| line_of(&code, at)));
+    places.map(|line| format!("{path}:{line}: writes to a stream; use `cli::print` or `log_lines::print`")).collect()
+}
+
 fn layers(path: &str, text: &str) -> Vec<Complaint> {
     let Some((layers, module)) = LAYERS.iter().find_map(|layers| Some((layers, module_of(layers.folder, path)?)))
     else {
@@ -274,6 +286,7 @@ pub(super) const RULES: &[Rule] = &[
     ("function length", function_length),
     ("leftovers", leftovers),
     ("purity", purity),
+    ("streams", streams),
     ("layers", layers),
     ("essays", essays),
     ("whereabouts", whereabouts),
@@ -285,6 +298,13 @@ pub(super) const RULES: &[Rule] = &[
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_two_files_write_to_the_standard_streams() {
+        for sample in ["fn a() { eprintln!(); }", "fn a() { writeln!(std::io::stdout(), \"a\"); }"] {
+            assert_eq!((streams("src/cli/cache.rs", sample).len(), streams("src/cli/output.rs", sample).len()), (1, 0));
+        }
+    }
 
     #[test]
     fn a_long_file_is_found() {

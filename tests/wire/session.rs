@@ -241,6 +241,20 @@ async fn requests_of_all_connections_share_one_memory() {
 }
 
 #[tokio::test]
+async fn short_items_count_with_their_memory_and_a_long_name_reaches_no_gateway() {
+    let bench = Bench::start_within(100_000).await;
+    let mut client = bench.client().await;
+    let keys = |key: &str| trine_protocol::cache::MultiGet { keys: vec![key.to_owned(); 256] };
+    client.put(1, keys("a"));
+    client.put(2, keys("b"));
+    client.put(3, get(&"k".repeat(1_025)));
+    client.flush().await;
+    assert_eq!(answer(&mut client).await, (2, Some(ErrorCode::Overloaded)), "each frame has half a kilobyte");
+    assert_eq!(answer(&mut client).await, (3, Some(ErrorCode::TooLarge)));
+    assert_eq!(bench.gateway.count(), 1);
+}
+
+#[tokio::test]
 async fn a_frame_that_stops_halfway_ends_its_connection_and_no_delivery() {
     let bench = Bench::start().await;
     let mut client = bench.connect().await;
@@ -311,7 +325,7 @@ async fn a_wait_ends_if_its_answer_comes_together_with_the_end_of_its_client() {
 async fn a_request_that_arrives_while_an_answer_leaves_is_not_left_in_the_buffer() {
     let bench = Bench::start().await;
     let mut client = bench.client().await;
-    client.put(1, Dequeue { queue: "q".into(), wait_ms: 60_000, ..Dequeue::default() });
+    client.put(1, Dequeue { queue: "q".into(), wait_ms: 30_000, ..Dequeue::default() });
     // Bursts of one to several reads. Each request that is left in the buffer costs a second or more.
     let rounds = async {
         for count in (100..2_000).step_by(100) {
