@@ -48,6 +48,14 @@ impl Request {
         needs
     }
 
+    /// How many milliseconds the request waits for a message or for the end of a job. Its deadline needs that much more.
+    pub fn wait_ms(&self) -> u32 {
+        match self {
+            Self::Dequeue(queue::Dequeue { wait_ms, .. }) | Self::ShowJob(queue::ShowJob { wait_ms, .. }) => *wait_ms,
+            _ => 0,
+        }
+    }
+
     /// Shortens a text that is only informative and over its limit, so that it does not fail the request.
     pub fn cut_notes(&mut self) {
         if let Self::Nack(queue::Nack { reason, .. }) = self {
@@ -296,6 +304,15 @@ commands! {
         0x020b Redrive: queue -> Redriven, InSession, level 1;
         0x0214 GiveBack: queue -> GivenBack, InSession, level 2;
         0x0216 Repartition: queue -> Repartitioned, InSession, level 3;
+        0x0217 Submit: queue -> Submitted, InSession, level 3;
+        0x0219 CancelJob: queue -> JobCancelled, InSession, level 3;
+        0x021a RunJob: queue -> JobReadied, InSession, level 3;
+        0x021c Amend: queue -> Amended, InSession, level 3;
+        0x021d Snooze: queue -> Snoozed, InSession, level 3;
+        0x021e Hold: queue -> Held, InSession, level 3;
+        0x021f DeleteQueue: queue -> QueueDeleted, InSession, level 3;
+        0x0220 PutSchedule: queue -> SchedulePut, InSession, level 3;
+        0x0221 ChangeSchedule: queue -> ScheduleChanged, InSession, level 3;
     }
     // The same for locks.
     Lock by Log {
@@ -324,6 +341,10 @@ commands! {
         0x020d ListQueues: queue -> Queues, Freely, level 1;
         0x020e ShowQueue: queue -> QueueShown, Freely, level 1;
         0x020f ExplainQueue: queue -> ExplainedQueue, Freely, level 1;
+        0x0218 ShowJob: queue -> JobShown, Freely, level 3;
+        0x021b ListMembers: queue -> Members, Freely, level 3;
+        0x0222 ShowSchedule: queue -> ScheduleShown, Freely, level 3;
+        0x0223 ListSchedules: queue -> Schedules, Freely, level 3;
         0x0304 Inspect: lock -> Inspected, Freely, level 1;
         0x0308 ExplainLock: lock -> LockExplained, Freely, level 1;
         0x0309 ExplainClient: lock -> ClientExplained, Freely, level 1;

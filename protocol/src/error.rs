@@ -78,6 +78,9 @@ errors! {
     42 StaleReceipt Refused "The message has been delivered again since this delivery.";
     43 QueueDraining NotDone "The queue is draining and accepts no messages.";
     44 QueuePartitioned Refused "The queue is partitioned: the command must name a partition.";
+    45 NoSuchJob Refused "The queue has no such job; the hint has its last state, such as `done` or `gone`.";
+    46 NoSuchSchedule Refused "The queue has no schedule of this name.";
+    47 UniqueHeld Refused "Another job holds the unique key of this dead one; the hint has its id.";
     50 LockHeld Refused "Another grant of the lock is active.";
     51 LockNotHeld Refused "Nobody holds the lock.";
     52 LockHeldByOther Refused "Another client holds the lock.";

@@ -150,7 +150,7 @@ impl<G: Gateway> RestService<G> {
 /// Dropping a call gives back its deliveries, as the default of [`Call::first_deliveries`] requires.
 impl<G: Gateway> Call for RestService<G> {
     fn call(&self, request: Request) -> BoxFuture<'_, Result<Response, Error>> {
-        let wait_ms = if let Request::Dequeue(dequeue) = &request { dequeue.wait_ms } else { 0 };
+        let wait_ms = request.wait_ms();
         Box::pin(self.call_waiting(request, wait_ms))
     }
 

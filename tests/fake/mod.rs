@@ -324,11 +324,11 @@ impl World {
                 let policy = self.policies.get(&show.queue).cloned();
                 let known = policy.is_some() || self.queues.contains_key(&show.queue);
                 let line = QueueLine { queue: if known { show.queue } else { String::new() }, ..QueueLine::default() };
-                Response::ShowQueue(QueueShown { line, policy: policy.map(Box::new), group: 2 })
+                Response::ShowQueue(QueueShown { line, policy: policy.map(Box::new), group: 2, limits: None })
             }
             Request::ExplainQueue(_) => {
                 let causes = vec![Cause::Paused, Cause::HeldByKeys { messages: 2, keys: 1 }];
-                Response::ExplainQueue(ExplainedQueue { summary: causes[0].to_string(), causes })
+                Response::ExplainQueue(ExplainedQueue { summary: causes[0].to_string(), causes, further: Vec::new() })
             }
             _ => return refuse(ErrorCode::InvalidArgument),
         })

@@ -51,6 +51,8 @@ pub const TRANSACTS: u32 = Command::Transact.level();
 pub const TOKEN_FLOOR: u32 = 3;
 /// From here on, the list of nodes follows a node to other addresses.
 pub const MOVES: u32 = 3;
+/// From here on, there are unique jobs, joins, limits and schedules.
+pub const JOBS: u32 = Command::Submit.level();
 /// The level after the highest. Tests and the simulator rehearse an upgrade to it.
 pub const REHEARSAL: u32 = HIGHEST + 1;
 

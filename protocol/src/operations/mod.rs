@@ -41,7 +41,7 @@ pub type Taken = (String, Vec<Delivery>);
 
 /// The way of an operation to the cluster.
 pub trait Call: Sync {
-    /// Executes one request. A dequeue gets its `wait_ms` in addition to the deadline.
+    /// Executes one request. A request gets its [`Request::wait_ms`] in addition to the deadline.
     fn call(&self, request: Request) -> BoxFuture<'_, Result<Response, Error>>;
 
     /// Executes requests side by side, those of one group in their order, and returns the result of each.

@@ -2,16 +2,20 @@
 //!
 //! This file has the three commands that every user needs. The others are grouped by subject: a queue's [`Policy`], one
 //! delivery ([`Extend`], [`Nack`]), many deliveries ([`AckMany`], [`GiveBack`]), a whole queue ([`SetFlow`], [`Purge`],
-//! [`Redrive`]), inspection ([`Peek`], [`ShowQueue`], [`ExplainQueue`]), subscriptions ([`Subscribe`]), and several
+//! [`Redrive`]), inspection ([`Peek`], [`ShowQueue`], [`ExplainQueue`]), subscriptions ([`Subscribe`]), jobs
+//! ([`Submit`], [`ShowJob`], [`CancelJob`]), limits ([`Amend`], [`Snooze`]), schedules ([`PutSchedule`]), and several
 //! steps in one log entry ([`HandOff`], [`Transact`]).
 
 mod admin;
 mod delivery;
 mod hand_off;
+mod job;
 mod policy;
 mod push;
 mod queries;
 mod repartition;
+mod schedule;
+mod throttle;
 mod transact;
 
 use bytes::Bytes;
@@ -23,10 +27,13 @@ use crate::spec::{Settles, specs};
 pub use admin::*;
 pub use delivery::*;
 pub use hand_off::*;
+pub use job::*;
 pub use policy::*;
 pub use push::*;
 pub use queries::*;
 pub use repartition::{Repartition, RepartitionStep, Repartitioned};
+pub use schedule::*;
+pub use throttle::*;
 pub use transact::*;
 
 /// Appends a message to a queue, and creates the queue if necessary. The answer comes once a majority of the group has

@@ -9,6 +9,7 @@ use super::Attributes;
 use super::admin::{DeadReason, Flow};
 use super::delivery::MessageState;
 use super::policy::Policy;
+use super::throttle::Limits;
 use crate::spec::specs;
 
 /// Reads messages in one state without taking them, ordered by id.
@@ -160,6 +161,9 @@ pub struct QueueShown {
     pub policy: Option<Box<Policy>>,
     /// The queue's group.
     pub group: u32,
+    /// Its limits; nil if it has none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub limits: Option<Limits>,
 }
 
 /// Explains why a queue, a message or a consumer does not move. Works without a quorum, which is then the cause.
@@ -191,6 +195,20 @@ pub struct ExplainedQueue {
     pub summary: String,
     /// The causes, most important first; at most [`crate::limits::CAUSES_MAX`].
     pub causes: Vec<Cause>,
+    /// From feature level 3, the causes that [`Cause`] has no case for. Show them before `causes`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub further: Vec<FurtherCause>,
+}
+
+/// A cause in words. Later versions add kinds.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FurtherCause {
+    /// `Rate`, `Held`, `InFlightMax`, `Snoozed`, `Join`, `Deleting` or `DeadMessages`.
+    pub kind: String,
+    /// The sentence for people to read.
+    pub sentence: String,
+    /// Milliseconds until the cause ends; 0 if no time ends it.
+    pub ends_in_ms: u64,
 }
 
 /// Why a message, a queue or a consumer is held up, or that it is not. Durations are in milliseconds from the answer.

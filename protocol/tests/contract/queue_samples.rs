@@ -272,8 +272,8 @@ pub(crate) fn pushes() -> [(&'static str, Pushed); 2] {
 
 answers! {
     let refused = vec![RefusedReceipt { place: 1, code: ErrorCode::StaleReceipt }];
-    let shown = QueueShown { line: line(), policy: Some(Box::new(policy())), group: 2 };
-    let explained = |causes| ExplainedQueue { summary: "no quorum in group 2".into(), causes };
+    let shown = QueueShown { line: line(), policy: Some(Box::new(policy())), group: 2, limits: None };
+    let explained = |causes| ExplainedQueue { summary: "no quorum in group 2".into(), causes, further: Vec::new() };
     let mut first = causes();
     let rest = first.split_off(10);
     [

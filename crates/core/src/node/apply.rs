@@ -68,6 +68,10 @@ impl Replica {
             member.checkpoints.acknowledged(id);
         }
         self.report_lock_changes(step);
+        self.report_ended_jobs(step);
+        if let Some(Command::Fire(firing)) = &command {
+            self.fired(step, firing);
+        }
         self.go_on(step, entry, command.as_ref(), &outcome);
         match self.member.take_waiter(entry.index) {
             Some(Waiter::Client { node, id }) => match (command, &outcome) {

@@ -68,6 +68,7 @@ use apply::{FetchFor, Waiter};
 pub use bus::redis;
 use effect::{Effects, Input};
 use leader::Leadership;
+pub use leader::job_waits::JOB_WAITS_MAX;
 pub use leader::waiting_dequeues::POLLS_MAX;
 pub use machine::body::body_key;
 pub use machine::command::{Answer, Command, Once, Operation, Outcome, Stored};
@@ -337,6 +338,8 @@ impl Replica {
         self.tick_upgrade(step);
         self.tick_rehearsal(step);
         self.tick_dates(step);
+        self.tick_schedules(step);
+        self.tick_job_waits(step);
         self.reconcile(step);
         self.return_leadership(step);
         self.tick_drain(step);

@@ -1,6 +1,8 @@
 //! Acknowledgements, by receipt or by body. The table in the module's head says which of them remove a message.
 
-use trine_protocol::queue::{Ack, AckMany, AckWhich, Acked, AckedMany, Receipt, RefusedReceipt};
+use trine_protocol::queue::{
+    Ack, AckMany, AckWhich, Acked, AckedMany, CANCELLED, JobState, QueueReceipt, Receipt, RefusedReceipt,
+};
 use trine_protocol::{Error, ErrorCode};
 
 use super::delivery::BodyKey;
@@ -16,13 +18,15 @@ impl Handle<Ack> for State {
         check_name(&ack.queue)?;
         let slot = self.find_unpartitioned(&ack.queue)?;
         let id = match &ack.which {
-            AckWhich::Receipt { id, token } => self.find_receipt(slot, *id, *token)?,
+            AckWhich::Receipt { id, token } => {
+                self.find_receipt(&ack.queue, slot, Receipt { id: *id, token: *token })?
+            }
             AckWhich::Body(body) => {
                 check_body(body)?;
                 self.find_body(slot, body)?
             }
         };
-        self.remove_message(id);
+        self.remove_message(id, JobState::Done);
         self.counts.acknowledged += 1;
         Ok(Acked { id })
     }
@@ -35,9 +39,9 @@ impl Handle<AckMany> for State {
         for (place, receipt) in ack.receipts.iter().enumerate() {
             // Looked up each time, because the queue may vanish with its last message.
             let slot = self.queues.find(&ack.queue);
-            match self.find_receipt(slot, receipt.id, receipt.token) {
+            match self.find_receipt(&ack.queue, slot, *receipt) {
                 Ok(id) => {
-                    self.remove_message(id);
+                    self.remove_message(id, JobState::Done);
                     self.counts.acknowledged += 1;
                 }
                 Err(error) => refused.push(RefusedReceipt { place: place as u32, code: error.code }),
@@ -54,7 +58,18 @@ impl State {
     /// Those of the acknowledgement.
     pub fn check_receipt(&self, queue: &str, receipt: Receipt) -> Result<(), Error> {
         let slot = self.find_unpartitioned(queue)?;
-        self.find_receipt(slot, receipt.id, receipt.token).map(drop)
+        self.find_receipt(queue, slot, receipt).map(drop)
+    }
+
+    /// Refuses a worker whose message was redelivered or removed.
+    ///
+    /// # Errors
+    /// `StaleReceipt`, `QueuePartitioned`.
+    pub fn check_delivery(&self, QueueReceipt { queue, receipt }: &QueueReceipt) -> Result<(), Error> {
+        self.check_receipt(queue, *receipt).map_err(|error| match error.code {
+            ErrorCode::NotInFlight => Error { code: ErrorCode::StaleReceipt, ..error },
+            _ => error,
+        })
     }
 
     /// The slot of a queue, None if there is no such queue; an error if the queue is partitioned.
@@ -67,8 +82,16 @@ impl State {
     }
 
     /// Returns the message's id if the receipt is of its newest delivery and not void.
-    pub(super) fn find_receipt(&self, slot: Option<Slot>, id: Index, token: u64) -> Result<Index, Error> {
-        let unknown = || Error::new(ErrorCode::NotInFlight, format!("message {id} has no delivery with token {token}"));
+    pub(super) fn find_receipt(
+        &self,
+        name: &str,
+        slot: Option<Slot>,
+        Receipt { id, token }: Receipt,
+    ) -> Result<Index, Error> {
+        let unknown = || match self.was_cancelled(name, id) {
+            true => Error::new(ErrorCode::NotInFlight, format!("job {id} was cancelled")).with_hint(CANCELLED),
+            false => Error::new(ErrorCode::NotInFlight, format!("message {id} has no delivery with token {token}")),
+        };
         let queue = &self.queues[slot.ok_or_else(unknown)?];
         let delivery = queue.deliveries.get(&id).ok_or_else(unknown)?;
         if token < delivery.token && !bugs::has(Bug::StaleReceiptTaken) {

@@ -9,11 +9,12 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 use trine_protocol::Error;
 use trine_protocol::limits::{PURGE_MAX, REDRIVE_MAX};
-use trine_protocol::queue::{MessageState, Purge, Purged, Redrive, RedriveFilter, Redriven};
+use trine_protocol::queue::{JobState, MessageState, Purge, Purged, Redrive, RedriveFilter, Redriven};
 
 use super::Handle;
 use super::attributes::Attributes;
 use super::delivery::BodyKey;
+use super::jobs::FOR_MEMBERS_MS;
 use super::state::{State, check_name, check_unpartitioned};
 use super::table::Slot;
 use crate::bugs::{self, Bug};
@@ -63,7 +64,7 @@ impl Handle<Purge> for State {
         let spared = |id| bugs::has(Bug::PurgeSparesFlights) && queue.has(MessageState::InFlight, id);
         let wanted = |id| purge.state.is_none_or(|state| queue.has(state, id)) && !spared(id);
         let Part { ids, more, unfinished } = self.next_part(candidates, wanted, from, PURGE_MAX);
-        ids.iter().for_each(|id| self.remove_message(*id));
+        ids.iter().for_each(|id| self.remove_message(*id, JobState::Removed));
         self.counts.purged += ids.len() as u64;
         self.unfinished = unfinished;
         Ok(Purged { messages: from.messages + ids.len() as u32, more })
@@ -86,9 +87,12 @@ impl Handle<Redrive> for State {
             true => queue.in_state(MessageState::Dead, from.through),
             false => Box::new(named.into_iter().filter(|id| *id > from.through && queue.dead.contains(id))),
         };
+        let mut keys = BTreeSet::new();
         let wanted = |id| {
             let attributes = self.attributes.get(&id).expect("a dead message has attributes");
+            // A job stays dead while another one holds its unique key.
             redrive.filter.as_ref().is_none_or(|filter| matches(filter, attributes))
+                && self.needed_key(id).is_none_or(|(key, holder)| holder.is_none() && keys.insert(key))
         };
         let Part { ids, more, unfinished } = self.next_part(candidates, wanted, from, count_max);
         for (position, id) in (u64::from(from.messages)..).zip(&ids) {
@@ -115,7 +119,7 @@ impl State {
     fn next_part(
         &self,
         candidates: impl Iterator<Item = Index>,
-        wanted: impl Fn(Index) -> bool,
+        mut wanted: impl FnMut(Index) -> bool,
         mut progress: Progress,
         count_max: u32,
     ) -> Part {
@@ -139,7 +143,8 @@ impl State {
     }
 
     /// Makes a dead message ready, now or at a time by the clock of [`State::span_now_ms`].
-    fn revive(&mut self, slot: Slot, id: Index, due_ms: Option<u64>) {
+    pub(super) fn revive(&mut self, slot: Slot, id: Index, due_ms: Option<u64>) {
+        let due_ms = if self.job_revived(slot, id) { Some(FOR_MEMBERS_MS) } else { due_ms };
         self.mark_dirty(id);
         self.leave_state(slot, id);
         let delivery = self.queues[slot].deliveries.get_mut(&id);

@@ -85,14 +85,26 @@ impl Dedup {
     fn forget_by(&mut self, by_log: bool, now_ms: u64, count_max: usize) {
         for _ in 0..count_max {
             let due = self.due(by_log);
-            let Some(&(until_ms, message)) = due.first().filter(|(until_ms, _)| *until_ms <= now_ms) else {
+            let Some(&(_, message)) = due.first().filter(|(until_ms, _)| *until_ms <= now_ms) else {
                 return;
             };
-            due.remove(&(until_ms, message));
-            let Remembered { queue, id, .. } =
-                self.by_message.remove(&message).expect("an id that is due is remembered");
-            self.by_name.remove(&(queue, id));
+            self.remove(message);
         }
+    }
+
+    /// Forgets up to `count_max` ids of a queue. Returns whether more may be left.
+    pub(super) fn forget_queue(&mut self, queue: &str, count_max: usize) -> bool {
+        let ids = self.by_name.range((queue.to_owned(), String::new())..).take_while(|((name, _), _)| name == queue);
+        let messages: Vec<Index> = ids.map(|(_, message)| *message).take(count_max).collect();
+        messages.iter().for_each(|message| self.remove(*message));
+        messages.len() == count_max
+    }
+
+    fn remove(&mut self, message: Index) {
+        let Remembered { queue, id, until_ms, by_log } =
+            self.by_message.remove(&message).expect("the id is remembered");
+        self.due(by_log).remove(&(until_ms, message));
+        self.by_name.remove(&(queue, id));
     }
 
     /// When the next id is forgotten, in log time or in span time.

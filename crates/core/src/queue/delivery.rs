@@ -31,6 +31,9 @@ pub(super) struct DeliveryDetails {
     pub consumer: String,
     /// Log time of the delivery; 0 if the consumer gave no name.
     pub since_ms: u64,
+    /// The consumer has put the message off, from feature level 3.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub snoozed: bool,
 }
 
 impl Delivery {

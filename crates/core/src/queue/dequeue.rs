@@ -36,7 +36,7 @@ impl State {
         let mut delivered = Vec::new();
         let mut bytes = 0;
         for _ in 0..dequeue.count_max.max(1) {
-            let Some(id) = self.next_ready(slot, at.stamp_ms) else { break };
+            let Some(id) = self.next_ready(slot, at.stamp_ms).filter(|_| self.allowance(slot) > 0) else { break };
             bytes += self.messages[id].bytes as usize;
             if bytes > self.limits.batch_bytes_max && !delivered.is_empty() {
                 break;
@@ -68,8 +68,13 @@ impl State {
             count = previous.count.saturating_add(1);
             self.counts.redelivered += u64::from(previous.count > 0);
         }
-        let details = (!consumer.is_empty())
-            .then(|| Box::new(DeliveryDetails { void: false, consumer: consumer.to_owned(), since_ms: at.stamp_ms }));
+        let details = (!consumer.is_empty()).then(|| {
+            Box::new(DeliveryDetails {
+                consumer: consumer.to_owned(),
+                since_ms: at.stamp_ms,
+                ..DeliveryDetails::default()
+            })
+        });
         let delivery = Delivery { token: at.token(), deadline_ms: Some(deadline_ms), count, details };
         self.by_body.insert(BodyKey::new(id, message, &delivery));
         self.timers.deadlines.insert((deadline_ms, id));
@@ -78,6 +83,7 @@ impl State {
         queue.in_flight_bytes += u64::from(message.bytes);
         self.gauges.in_flight += 1;
         self.hold_key(slot, id);
+        self.flight_began(slot, id);
         DeliveredMessage { id, token: at.token(), deliveries: count, attributes: self.wire_attributes(id) }
     }
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use trine_protocol::limits::{DEDUP_WINDOW_MS_DEFAULT, VALUE_BYTES_MAX};
-use trine_protocol::queue::{Enqueue, EnqueueOptions, Flow, Overflow};
+use trine_protocol::queue::{Enqueue, EnqueueOptions, Flow, JobState, Overflow};
 use trine_protocol::{Error, ErrorCode};
 
 use super::Answer;
@@ -54,6 +54,7 @@ impl State {
     pub fn check_enqueue(&self, enqueue: &Enqueue) -> Result<Option<Index>, Error> {
         check_name(&enqueue.queue)?;
         check_body(&enqueue.body)?;
+        self.check_not_deleting(&enqueue.queue)?;
         if let Some(options) = enqueue.options.as_deref() {
             enqueue.check()?;
             if let Some(first) = self.dedup.find(&enqueue.queue, &options.dedup_id) {
@@ -61,7 +62,7 @@ impl State {
             }
             self.dedup.check_room(&options.dedup_id)?;
         }
-        self.check_partition_accepts(enqueue)?;
+        self.check_partition_of(&enqueue.queue, enqueue.options.as_ref().map_or("", |options| &options.key))?;
         if self.messages.len() >= self.limits.messages_max {
             let message = format!("the group holds {} messages, as many as it may", self.limits.messages_max);
             return Err(Error::new(ErrorCode::QueueFull, message));
@@ -89,6 +90,7 @@ impl State {
             return Ok(());
         }
         check_unpartitioned(queue)?;
+        self.check_room_for_rate(slot)?;
         let name = &queue.name;
         let policy = queue.policy();
         if queue.flow() == Flow::Draining {
@@ -156,7 +158,7 @@ impl State {
         while dropped < most
             && let Some(oldest) = self.next_to_drop(slot, messages, bytes)
         {
-            self.remove_message(oldest);
+            self.remove_message(oldest, JobState::Removed);
             dropped += 1;
         }
         self.counts.dropped += dropped as u64;

@@ -4,7 +4,7 @@
 //! timers. Only the leader knows which dequeues wait for messages; it passes that in as [`Demand`].
 
 use trine_protocol::limits::CAUSES_MAX;
-use trine_protocol::queue::{About, Cause, ExplainedQueue, Flow, MessageState, Overflow};
+use trine_protocol::queue::{About, Cause, ExplainedQueue, Flow, FurtherCause, MessageState, Overflow};
 
 use super::delivery::Delivery;
 use super::queries::Instants;
@@ -36,8 +36,35 @@ impl State {
             (None, _) => vec![Cause::NoQueue],
         };
         causes.truncate(CAUSES_MAX);
-        let summary = causes.first().map_or_else(|| "nothing holds it up".to_owned(), Cause::to_string);
-        ExplainedQueue { summary, causes }
+        let slot = self.queues.find(queue);
+        let mut further = slot.map_or_else(Vec::new, |slot| self.further_causes(now, slot, about, &mut causes));
+        // A pause outlasts any limit.
+        let first = further.first().filter(|_| !causes.contains(&Cause::Paused)).map(|cause| cause.sentence.clone());
+        let summary = first.or_else(|| causes.first().map(Cause::to_string));
+        further.extend(slot.filter(|_| *about == About::Queue).into_iter().flat_map(|slot| self.remarks(slot)));
+        ExplainedQueue { summary: summary.unwrap_or_else(|| "nothing holds it up".to_owned()), causes, further }
+    }
+
+    /// The causes that jobs add. Removes those of `causes` that they make wrong.
+    fn further_causes(&self, now: Instants, slot: Slot, about: &About, causes: &mut Vec<Cause>) -> Vec<FurtherCause> {
+        let queue = &self.queues[slot];
+        let further = match (about, causes.last()) {
+            (About::Message(id), Some(Cause::Delayed { due_in_ms } | Cause::BackingOff { due_in_ms, .. })) => {
+                Vec::from_iter(self.delay_cause(slot, *id, *due_in_ms))
+            }
+            (About::Message(id), _) if queue.ready.contains(*id) => self.limit_causes_of(now, slot, *id),
+            (About::Message(_), _) | (_, Some(Cause::NoConsumer)) => Vec::new(),
+            (About::Queue | About::Consumer(_), _) if queue.ready.len() == 0 => Vec::new(),
+            (About::Queue | About::Consumer(_), _) => self.limit_causes(now, slot),
+        };
+        causes.retain(|cause| match cause {
+            _ if further.is_empty() => true,
+            Cause::Next | Cause::Delayed { .. } | Cause::BackingOff { .. } | Cause::HeldByKey { token: 0, .. } => false,
+            Cause::NobodyAsks { .. } => self.deliverable(&queue.name) > 0,
+            Cause::HeldByKeys { .. } => queue.in_flight > 0 || !queue.delayed.is_empty(),
+            _ => true,
+        });
+        further
     }
 
     fn queue_causes(&self, now: Instants, slot: Slot, demand: Demand) -> Vec<Cause> {

@@ -9,7 +9,7 @@
 use trine_protocol::queue::{GiveBack, GivenBack, RefusedReceipt};
 use trine_protocol::{Error, ErrorCode};
 
-use super::delivery::BodyKey;
+use super::delivery::{BodyKey, DeliveryDetails};
 use super::state::State;
 use super::table::Slot;
 use super::{Handle, Progress};
@@ -22,7 +22,10 @@ impl Handle<GiveBack> for State {
         for (place, receipt) in back.receipts.iter().enumerate() {
             // Looked up each time, because the queue may vanish with its last message.
             match self.find_in_flight(&back.queue, *receipt) {
-                Ok(slot) => self.undo_delivery(slot, receipt.id, at),
+                Ok(slot) => {
+                    self.undo_delivery(slot, receipt.id);
+                    self.requeue(receipt.id, at.into());
+                }
                 Err(error) if error.code == ErrorCode::QueuePartitioned => return Err(error),
                 Err(error) => refused.push(RefusedReceipt { place: place as u32, code: error.code }),
             }
@@ -32,7 +35,8 @@ impl Handle<GiveBack> for State {
 }
 
 impl State {
-    fn undo_delivery(&mut self, slot: Slot, id: Index, at: At) {
+    /// Ends a delivery without counting it. The caller puts the message into its next state.
+    pub(super) fn undo_delivery(&mut self, slot: Slot, id: Index) -> &mut DeliveryDetails {
         self.mark_dirty(id);
         self.by_body.remove(&BodyKey::new(id, &self.messages[id], &self.queues[slot].deliveries[&id]));
         self.leave_in_flight(slot, id);
@@ -40,6 +44,6 @@ impl State {
         // The record stays, so that a late acknowledgement finds out that the delivery is over.
         delivery.make_void();
         delivery.count -= 1;
-        self.requeue(id, at.into());
+        delivery.details.get_or_insert_default()
     }
 }

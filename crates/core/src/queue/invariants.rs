@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use trine_protocol::queue::{LimitBy, MessageState};
+
 use super::attributes::Clock;
 use super::delivery::{BodyKey, Delivery};
 use super::order::{KeyMessages, tenant_of};
@@ -78,6 +80,7 @@ impl State {
             );
         }
         self.check_attributes();
+        self.check_jobs();
         self.dedup.check_invariants();
         self.queues.check_invariants();
         for (slot, queue) in self.queues.iter() {
@@ -128,7 +131,7 @@ impl State {
             assert_eq!(self.messages.get(id).map(|message| message.slot), Some(slot), "message {id} of queue {name}");
         }
         match queue.features.as_deref() {
-            Some(features) => self.check_order(queue, features),
+            Some(features) => self.check_order(slot, queue, features),
             None => self.check_plain_order(queue),
         }
     }
@@ -154,7 +157,7 @@ impl State {
     }
 
     /// The lanes and keys of a queue are those that `order` promises.
-    fn check_order(&self, queue: &Queue, features: &Features) {
+    fn check_order(&self, slot: Slot, queue: &Queue, features: &Features) {
         if bugs::has(Bug::KeyOrderIgnored) {
             return;
         }
@@ -176,7 +179,7 @@ impl State {
             keys.entry(key_of(id)).or_default().holders.insert(*id);
         }
         for (text, key) in &mut keys {
-            let free = key.holders.len() < features.holders_max(text);
+            let free = key.holders.len() < features.holders_max(text) && !self.is_closed(slot, LimitBy::Key, text);
             key.candidate = key.waiting.first().copied().filter(|_| free);
             if let Some(id) = key.candidate {
                 assert!(self.is_in_lane(features, id), "message {id} of queue {name} is in no lane");
@@ -188,6 +191,15 @@ impl State {
         {
             *tenants.entry(tenant_of(self.attributes.get(&id)).to_owned()).or_default() += 1;
         }
+        for tenant in tenants.keys().filter(|tenant| features.lanes.has_tenant(tenant)) {
+            assert_ne!(features.lanes.sits_out(tenant), self.has_turn(slot, tenant), "turn of '{tenant}' in {name}");
+        }
+        let mut flights: BTreeMap<String, u32> = BTreeMap::new();
+        let flying = queue.in_state(MessageState::InFlight, 0).map(|id| tenant_of(self.attributes.get(&id)));
+        flying
+            .filter(|tenant| !tenant.is_empty())
+            .for_each(|tenant| *flights.entry(tenant.to_owned()).or_default() += 1);
+        assert_eq!(features.flights, flights, "flights of queue {name}");
         assert_eq!(features.tenants, tenants, "tenants of queue {name}");
         assert_eq!(features.transition.as_ref(), self.transitions.get(name), "transition of queue {name}");
         assert_eq!(features.keys, keys, "keys of queue {name}");

@@ -33,7 +33,10 @@ struct Lane {
     /// With or without a tenant.
     messages: Bitmap,
     tenants: BTreeMap<String, Bitmap>,
+    /// The tenants that take turns.
     order: BTreeSet<(u64, String)>,
+    /// The others, which have reached a limit.
+    sitting_out: BTreeSet<String>,
 }
 
 /// The messages of one queue that may be delivered now.
@@ -98,7 +101,7 @@ impl Lanes {
             if bits.len() == 0 {
                 lane.tenants.remove(tenant);
                 assert!(
-                    lane.order.remove(&(pass, tenant.to_owned())),
+                    lane.order.remove(&(pass, tenant.to_owned())) || lane.sitting_out.remove(tenant),
                     "tenant '{tenant}' has another pass than {pass}"
                 );
             }
@@ -117,18 +120,42 @@ impl Lanes {
         }
     }
 
-    /// The message that is delivered next. `ageing_ms` is the ageing interval, 0 for none; `waited_ms` tells how long a
+    pub(super) fn sits_out(&self, tenant: &str) -> bool {
+        self.lanes.values().any(|lane| lane.sitting_out.contains(tenant))
+    }
+
+    /// Lets a tenant with this pass take turns, or sit out.
+    pub(super) fn set_turn(&mut self, tenant: &str, pass: u64, has_turn: bool) {
+        for lane in self.lanes.values_mut() {
+            if has_turn && lane.sitting_out.remove(tenant) {
+                lane.order.insert((pass, tenant.to_owned()));
+            } else if !has_turn && lane.order.remove(&(pass, tenant.to_owned())) {
+                lane.sitting_out.insert(tenant.to_owned());
+            }
+        }
+    }
+
+    /// How many messages can be delivered. Where tenants have limits, each counts for one.
+    pub(super) fn in_turn(&self, by_turns_only: bool) -> u64 {
+        let of_lane = |lane: &Lane| match by_turns_only || !lane.sitting_out.is_empty() {
+            true => lane.order.len() as u64,
+            false => lane.messages.len(),
+        };
+        self.lanes.values().map(of_lane).sum()
+    }
+
+    /// The message that is delivered next; with `by_turns_only`, none that stands without its tenant. `ageing_ms` is the ageing interval, 0 for none; `waited_ms` tells how long a
     /// message has waited.
-    pub(super) fn next(&self, ageing_ms: u32, waited_ms: impl Fn(Index) -> u64) -> Option<Index> {
+    pub(super) fn next(&self, by_turns_only: bool, ageing_ms: u32, waited_ms: impl Fn(Index) -> u64) -> Option<Index> {
         if ageing_ms == 0 {
-            return self.lanes.last_key_value().map(|(_, lane)| lane.next());
+            return self.lanes.values().rev().find_map(|lane| lane.next(by_turns_only));
         }
         let rank = |(priority, lane): (&u8, &Lane)| {
             let oldest = lane.messages.first().expect("a lane that is there has messages");
             let risen = waited_ms(oldest) / u64::from(ageing_ms);
-            (u64::from(*priority).saturating_add(risen), std::cmp::Reverse(oldest), lane.next())
+            Some((u64::from(*priority).saturating_add(risen), std::cmp::Reverse(oldest), lane.next(by_turns_only)?))
         };
-        self.lanes.iter().map(rank).max().map(|(_, _, next)| next)
+        self.lanes.iter().filter_map(rank).max().map(|(_, _, next)| next)
     }
 
     /// How many messages are delivered before this one if none arrive or leave: those of higher priorities, and those
@@ -140,9 +167,11 @@ impl Lanes {
 }
 
 impl Lane {
-    fn next(&self) -> Index {
-        let messages = self.order.first().map_or(&self.messages, |(_, tenant)| &self.tenants[tenant]);
-        messages.first().expect("a lane and each of its tenants have a message")
+    fn next(&self, by_turns_only: bool) -> Option<Index> {
+        match self.order.first() {
+            Some((_, tenant)) => self.tenants[tenant].first(),
+            None => self.messages.first().filter(|_| !by_turns_only && self.sitting_out.is_empty()),
+        }
     }
 }
 
@@ -159,7 +188,7 @@ mod tests {
         assert_eq!(lanes.before(0, 1), 3);
         assert_eq!(lanes.before(5, 9), 2);
         let mut order = Vec::new();
-        while let Some(id) = lanes.next(0, |_| 0) {
+        while let Some(id) = lanes.next(false, 0, |_| 0) {
             let priority = [0, 5, 31].into_iter().find(|priority| lanes.contains(*priority, id)).unwrap();
             lanes.remove(priority, None, id);
             order.push(id);
@@ -174,9 +203,9 @@ mod tests {
         lanes.insert(0, None, 1);
         lanes.insert(3, None, 50);
         let waited = |old_ms: u64| move |id: Index| if id == 1 { old_ms } else { 0 };
-        assert_eq!(lanes.next(100, waited(299)), Some(50));
-        assert_eq!(lanes.next(100, waited(300)), Some(1), "of equal lanes the older message");
-        assert_eq!(lanes.next(0, waited(u64::MAX)), Some(50), "without ageing it waits for ever");
+        assert_eq!(lanes.next(false, 100, waited(299)), Some(50));
+        assert_eq!(lanes.next(false, 100, waited(300)), Some(1), "of equal lanes the older message");
+        assert_eq!(lanes.next(false, 0, waited(u64::MAX)), Some(50), "without ageing it waits for ever");
     }
 
     #[test]
@@ -184,9 +213,9 @@ mod tests {
         let mut lanes = Lanes::default();
         lanes.insert(0, Some(("a", 0)), 1);
         lanes.insert(0, Some(("b", 10)), 2);
-        assert_eq!((lanes.next(0, |_| 0), lanes.least_pass()), (Some(1), Some(0)));
+        assert_eq!((lanes.next(false, 0, |_| 0), lanes.least_pass()), (Some(1), Some(0)));
         lanes.move_tenant("a", 0, 20);
-        assert_eq!((lanes.next(0, |_| 0), lanes.least_pass()), (Some(2), Some(10)));
+        assert_eq!((lanes.next(false, 0, |_| 0), lanes.least_pass()), (Some(2), Some(10)));
         lanes.remove(0, Some(("b", 10)), 2);
         assert!(!lanes.has_tenant("b") && lanes.has_tenant("a"));
         assert_eq!(lanes.len(), 1);

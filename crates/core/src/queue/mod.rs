@@ -5,7 +5,7 @@
 //! slow. A queue is created by its first message and vanishes with its last one, unless it was declared.
 //!
 //! Start reading at [`State::apply`], which has a handler for each [`Command`]. `queues` shows what a queue consists
-//! of.
+//! of. `jobs` adds unique keys, joins, limits and schedules.
 //!
 //! # Life of a message
 //!
@@ -86,6 +86,7 @@ mod enqueue;
 mod explain;
 mod give_back;
 mod invariants;
+mod jobs;
 mod lanes;
 mod nack;
 mod order;
@@ -115,6 +116,10 @@ use command::Handle;
 pub use command::{Answer, Command};
 pub use dedup::DEDUP_IDS_MAX;
 pub use explain::Demand;
+pub use jobs::{
+    Calendar, ENDINGS_MAX, Firing, GATES_MAX, JOIN_MEMBERS_PER_GROUP_MAX, JobTotals, SCHEDULE_BYTES_MAX, SCHEDULES_MAX,
+    ScheduleKey,
+};
 pub use queries::{Counts, Instants, Stats, Totals};
 pub use records::{Finishing, is_dedup};
 pub use state::State;

@@ -81,7 +81,7 @@ impl State {
     pub(super) fn find_in_flight(&self, queue: &str, receipt: Receipt) -> Result<Slot, Error> {
         let Receipt { id, token } = receipt;
         let slot = self.find_unpartitioned(queue)?;
-        self.find_receipt(slot, id, token)?;
+        self.find_receipt(queue, slot, receipt)?;
         let slot = slot.expect("the receipt was found in it");
         if self.queues[slot].deliveries[&id].is_in_flight() {
             return Ok(slot);
@@ -114,7 +114,7 @@ impl State {
     }
 
     /// Lets a message back off until this log time. It holds its key meanwhile.
-    fn delay(&mut self, slot: Slot, id: Index, deadline_ms: u64) {
+    pub(super) fn delay(&mut self, slot: Slot, id: Index, deadline_ms: u64) {
         let queue = &mut self.queues[slot];
         queue.deliveries.get_mut(&id).expect("it was delivered").deadline_ms = Some(deadline_ms);
         queue.delayed.insert(id);
@@ -160,5 +160,6 @@ impl State {
         self.queues[slot].dead.insert(id);
         self.gauges.dead += 1;
         self.counts.buried += 1;
+        self.job_died(slot, id);
     }
 }

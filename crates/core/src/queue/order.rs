@@ -21,7 +21,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use trine_protocol::queue::Flow;
+use trine_protocol::queue::{Flow, LimitBy, MessageState};
 
 use super::attributes::Attributes;
 use super::lanes::{Lanes, STRIDE};
@@ -141,7 +141,10 @@ impl State {
             return queue.ready.first();
         }
         let waited_ms = |id| stamp_ms.saturating_sub(self.messages[id].enqueued_ms);
-        features.lanes.next(features.policy.ageing_ms, waited_ms).filter(|id| !self.exceeds_new_key_max(features, *id))
+        features
+            .lanes
+            .next(features.by_turns_only(), features.policy.ageing_ms, waited_ms)
+            .filter(|id| !self.exceeds_new_key_max(features, *id))
     }
 
     /// Turns a plain queue into one with features.
@@ -169,6 +172,7 @@ impl State {
         features.lanes = Lanes::default();
         features.keys.clear();
         features.tenants.clear();
+        features.flights.clear();
         let fair = features.policy.fair || features.transition.is_some();
         let ready: Vec<Index> = queue.ready.iter().collect();
         let mut steps: Vec<Step> = Vec::new();
@@ -193,7 +197,12 @@ impl State {
         for step in rebuild.left.by_ref().take(steps_max) {
             match step {
                 Step::Count(id) => self.count_tenant(rebuild.slot, id),
-                Step::Hold(id) => self.hold_key(rebuild.slot, id),
+                Step::Hold(id) => {
+                    self.hold_key(rebuild.slot, id);
+                    if self.queues[rebuild.slot].has(MessageState::InFlight, id) {
+                        self.count_flight(rebuild.slot, id);
+                    }
+                }
                 Step::Offer(id) => self.offer(rebuild.slot, id, rebuild.pass),
             }
         }
@@ -252,8 +261,9 @@ impl State {
         if bugs::has(Bug::KeyOrderIgnored) {
             return;
         }
+        let is_closed = self.is_closed(slot, LimitBy::Key, key);
         let features = self.features(slot);
-        let in_flight_max = features.holders_max(key);
+        let in_flight_max = if is_closed { 0 } else { features.holders_max(key) };
         let Some(of_key) = features.keys.get_mut(key) else { return };
         let free = of_key.holders.len() < in_flight_max;
         let next = of_key.waiting.first().copied().filter(|_| free);
@@ -274,6 +284,7 @@ impl State {
     }
 
     pub(super) fn add_to_lane(&mut self, slot: Slot, id: Index, pass: Pass) {
+        let has_turn = self.has_turn(slot, tenant_of(self.attributes.get(&id)));
         let queue = &mut self.queues[slot];
         let name = Arc::clone(&queue.name);
         let features = queue.features.as_deref_mut().expect("only a queue with features has lanes");
@@ -292,6 +303,9 @@ impl State {
             }
         }
         features.lanes.insert(position.priority, position.tenant.map(|tenant| (tenant, tenant_pass)), id);
+        if let Some(tenant) = position.tenant.filter(|_| !has_turn) {
+            features.lanes.set_turn(tenant, tenant_pass, false);
+        }
     }
 
     pub(super) fn remove_from_lane(&mut self, slot: Slot, id: Index) {
@@ -384,7 +398,7 @@ impl State {
         slots.into_iter().filter_map(|slot| self.queues.name(slot).cloned()).chain(retired).collect()
     }
 
-    /// How many messages dequeues could take now. 1 for a partitioned queue or a retired partition, so that a waiting
+    /// How many messages dequeues could take now, or under limits at least. 1 for a partitioned queue or a retired partition, so that a waiting
     /// dequeue runs and gets its error.
     pub fn deliverable(&self, queue: &str) -> u64 {
         if self.check_not_retired(queue).is_err() {
@@ -395,7 +409,11 @@ impl State {
         match queue.flow() {
             _ if queue.policy().partitions > 1 => 1,
             Flow::Paused => 0,
-            _ => queue.deliverable(),
+            _ => {
+                let features = queue.features.as_deref();
+                let in_turn = features.map(|features| features.lanes.in_turn(features.by_turns_only()));
+                in_turn.unwrap_or(queue.ready.len()).min(self.allowance(slot))
+            }
         }
     }
 

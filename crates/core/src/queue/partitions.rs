@@ -32,7 +32,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use trine_protocol::placement::{partition, partition_of};
-use trine_protocol::queue::{Enqueue, Repartition, RepartitionStep, Repartitioned};
+use trine_protocol::queue::{Repartition, RepartitionStep, Repartitioned};
 use trine_protocol::{Error, ErrorCode};
 
 use super::state::State;
@@ -181,10 +181,8 @@ impl State {
     }
 
     /// Refuses a message that a change of partitions would strand, or that could overtake others with its key.
-    pub(super) fn check_partition_accepts(&self, enqueue: &Enqueue) -> Result<(), Error> {
-        let name = enqueue.queue.as_str();
+    pub(super) fn check_partition_of(&self, name: &str, key: &str) -> Result<(), Error> {
         let Some(part) = self.marks.find(name).and_then(|mark| mark.partition) else { return Ok(()) };
-        let key = enqueue.options.as_ref().map_or("", |options| options.key.as_str());
         match (part.phase, partition(name)) {
             (Phase::Closed, Some((queue, _))) => {
                 let why = format!("the partitions of '{queue}' are changing; if this lasts, declare the queue again");

@@ -6,9 +6,10 @@
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use trine_protocol::queue::{Declare, Declared, Flow, FlowSet, Policy, SetFlow, Undeclare, Undeclared};
+use trine_protocol::queue::{Declare, Declared, Flow, FlowSet, Limits, Policy, SetFlow, Undeclare, Undeclared};
 use trine_protocol::{Error, ErrorCode};
 
+use super::jobs::suit_policy;
 use super::state::{State, check_name};
 use super::table::Slot;
 use super::{Handle, Progress};
@@ -68,6 +69,7 @@ impl State {
             );
             return Err(Error::new(ErrorCode::InvalidArgument, message));
         }
+        slot.map_or(Ok(()), |slot| self.queues[slot].limits().check(&declare.policy))?;
         self.check_partitions(&declare.queue, declare.policy.partitions)?;
         // Clients declare the partitions of a queue with 0, and before the queue itself accepts the number.
         if declare.policy.partitions > 0 {
@@ -87,6 +89,7 @@ impl State {
         let name = Arc::clone(&self.queues[slot].name);
         self.declarations.remove(&name);
         self.timers.overfull.remove(&name);
+        self.set_limits(slot, Limits::default());
         let features = self.enable_features(slot);
         features.declared = false;
         features.flow = Flow::Open;
@@ -97,7 +100,7 @@ impl State {
     }
 
     /// The slot of a queue. None if there is no such queue and the group has room for it.
-    fn find_or_check_room(&self, queue: &str) -> Result<Option<Slot>, Error> {
+    pub(super) fn find_or_check_room(&self, queue: &str) -> Result<Option<Slot>, Error> {
         let slot = self.queues.find(queue);
         if slot.is_none() {
             self.check_room_for_queue()?;
@@ -106,8 +109,9 @@ impl State {
     }
 
     /// Returns whether this is the queue's first declaration.
-    fn set_declaration(&mut self, name: &str, policy: Policy, flow: Flow, gradual: bool) -> bool {
+    pub(super) fn set_declaration(&mut self, name: &str, mut policy: Policy, flow: Flow, gradual: bool) -> bool {
         let slot = self.queues.find_or_create(name);
+        suit_policy(&mut policy, self.queues[slot].limits());
         let key = Arc::clone(&self.queues[slot].name);
         if !gradual {
             // The next message drops the rest. The record also relies on this: it has the second flag only behind the

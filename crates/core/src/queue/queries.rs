@@ -6,6 +6,7 @@ use trine_protocol::Error;
 use trine_protocol::queue::{MessageState, Peek, PeekedMessage, QueueLine, QueueShown};
 
 use super::attributes::{Attributes, Clock};
+use super::jobs::{FOR_MEMBERS_MS, JobTotals};
 use super::state::{State, check_unpartitioned};
 use super::table::Slot;
 use crate::ids::{At, Index};
@@ -63,6 +64,8 @@ pub struct Totals {
     pub bytes: u64,
     /// Log time at which the oldest ready message was enqueued, in milliseconds.
     pub oldest_ready_ms: Option<u64>,
+    /// The rows of the tables of jobs.
+    pub jobs: JobTotals,
     /// The counters since this process started.
     pub counts: Counts,
 }
@@ -96,8 +99,26 @@ pub struct Counts {
     pub purged: u64,
     /// Enqueues refused because a queue or the group was full.
     pub refused: u64,
-    /// Enqueues answered with an earlier message that has the same deduplication id.
+    /// Enqueues answered with an earlier message that has the same deduplication id, unique key or place in a join.
     pub duplicates: u64,
+    /// Jobs that were cancelled.
+    pub cancelled: u64,
+    /// Jobs that a later one with their unique key has replaced.
+    pub replaced: u64,
+    /// Deliveries that were put off.
+    pub snoozed: u64,
+    /// Joins whose wait has ended without a failure.
+    pub joined: u64,
+    /// Dead messages that were removed for their age.
+    pub dead_removed: u64,
+    /// Messages that schedules have sent.
+    pub schedule_sent: u64,
+    /// Instants that were skipped because the schedule's last job was unfinished.
+    pub schedule_skipped: u64,
+    /// Instants that got no message because of an outage.
+    pub schedule_missed: u64,
+    /// Attempts of schedules that their queue has refused.
+    pub schedule_refused: u64,
 }
 
 impl State {
@@ -143,6 +164,7 @@ impl State {
             dedup_ids: self.dedup.len() as u64,
             bytes: self.gauges.bytes,
             oldest_ready_ms: oldest.map(|id| self.messages[id].enqueued_ms),
+            jobs: self.job_totals(),
             counts: self.counts,
         }
     }
@@ -188,7 +210,7 @@ impl State {
         let Some(slot) = self.queues.find(queue) else { return QueueShown::default() };
         let queue = &self.queues[slot];
         let policy = queue.is_declared().then(|| Box::new(queue.policy().clone()));
-        QueueShown { line: self.queue_line(now, slot), policy, group: 0 }
+        QueueShown { line: self.queue_line(now, slot), policy, group: 0, limits: self.jobs.limits_of(&queue.name) }
     }
 
     /// A page of the messages in one state, and whether there are more. The caller fills in the bodies; the page ends
@@ -223,7 +245,7 @@ impl State {
             Clock::Log => now.stamp_ms,
             Clock::Date => self.date_ms(now.span_ms).unwrap_or(now.span_ms),
         };
-        Some(attributes.due_ms?.saturating_sub(now_ms))
+        Some(attributes.due_ms.filter(|due_ms| *due_ms != FOR_MEMBERS_MS)?.saturating_sub(now_ms))
     }
 
     pub(super) fn peeked_message(&self, now: Instants, slot: Slot, id: Index, state: MessageState) -> PeekedMessage {

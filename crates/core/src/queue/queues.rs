@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, Index, IndexMut};
 use std::sync::{Arc, LazyLock};
 
-use trine_protocol::queue::{Flow, MessageState, Policy};
+use trine_protocol::queue::{Flow, LimitBy, Limits, MessageState, Policy};
 
 use super::delivery::Delivery;
 use super::lanes::Lanes;
@@ -51,6 +51,7 @@ pub(super) struct Queue {
 pub(super) struct Features {
     pub(super) declared: bool,
     pub(super) policy: Policy,
+    pub(super) limits: Limits,
     pub(super) flow: Flow,
     /// The ready messages that may be delivered now.
     pub(super) lanes: Lanes,
@@ -58,10 +59,19 @@ pub(super) struct Features {
     pub(super) keys: BTreeMap<String, KeyMessages>,
     /// Number of messages of each tenant, in all states. Only those count that have a fair share.
     pub(super) tenants: BTreeMap<String, u64>,
+    /// Number of messages in flight of each tenant that has a name.
+    pub(super) flights: BTreeMap<String, u32>,
     /// None if lanes, keys and tenants follow the policy throughout.
     pub(super) transition: Option<Transition>,
     /// This queue's entry in [`Timers::ages`](super::state::Timers::ages).
     pub(super) age_due: Option<(u64, ids::Index)>,
+}
+
+impl Features {
+    /// Whether a message may be delivered only in a turn of its tenant, because the tenant has limits.
+    pub(super) fn by_turns_only(&self) -> bool {
+        self.limits.by == LimitBy::Tenant && self.limits.limit_deliveries()
+    }
 }
 
 impl Queue {
@@ -145,6 +155,10 @@ impl Queue {
 
     pub(super) fn policy(&self) -> &Policy {
         self.features.as_ref().map_or(&UNDECLARED, |features| &features.policy)
+    }
+
+    pub(super) fn limits(&self) -> Limits {
+        self.features.as_ref().map(|features| features.limits).unwrap_or_default()
     }
 
     pub(super) fn flow(&self) -> Flow {

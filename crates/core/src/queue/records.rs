@@ -34,6 +34,8 @@ pub(super) struct DirtyBucket {
 pub struct Finishing {
     /// The last message whose attributes were looked at.
     through: Index,
+    /// The last job whose unique key was looked at.
+    job: Index,
     /// Whether the declared queues have their policies.
     declared: bool,
     /// The queues whose order is still to be built.
@@ -73,6 +75,7 @@ impl State {
         changes.extend(passes);
         changes.extend(self.declarations.take_changes(|name| stored::queue_key(name), record::encode));
         changes.extend(self.marks.take_changes(|name| stored::mark_key(name), record::encode));
+        changes.extend(self.jobs.take_changes());
         changes
     }
 
@@ -89,6 +92,7 @@ impl State {
         records.extend(passes);
         records.extend(self.declarations.records(|name| stored::queue_key(name), record::encode));
         records.extend(self.marks.records(|name| stored::mark_key(name), record::encode));
+        records.extend(self.jobs.records());
         records
     }
 
@@ -144,6 +148,7 @@ impl State {
                 let pass: u64 = record::decode(key, value)?;
                 self.passes.restore((queue.into(), tenant), pass).then_some(()).ok_or_else(duplicate)
             }
+            Kind::Job => self.jobs.restore(key, value),
             Kind::Mark => {
                 let name = stored::queue_name(key)?.into();
                 self.marks.restore(name, record::decode(key, value)?).then_some(()).ok_or_else(duplicate)
@@ -230,6 +235,10 @@ impl State {
         if left == 0 {
             return Ok(false);
         }
+        left -= self.restore_jobs(&mut finishing.job, left)?;
+        if left == 0 {
+            return Ok(false);
+        }
         if !finishing.declared {
             finishing.declared = true;
             finishing.with_features.extend(self.restore_declarations());
@@ -262,7 +271,8 @@ impl State {
                 self.timers.overfull.insert(Arc::clone(&name));
             }
             let slot = self.queues.find_or_create(&name);
-            let features = Features { declared: true, policy, flow, ..Features::default() };
+            let limits = self.jobs.limits_of(&name).unwrap_or_default();
+            let features = Features { declared: true, policy, limits, flow, ..Features::default() };
             self.queues[slot].features = Some(Box::new(features));
             declared.push(slot);
         }

@@ -7,12 +7,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use trine_protocol::limits::NAME_BYTES_MAX;
+use trine_protocol::queue::JobState;
 use trine_protocol::{Error, ErrorCode};
 
 use super::admin::Progress;
 use super::attributes::Attributes;
 use super::dedup::Dedup;
 use super::delivery::BodyKey;
+use super::jobs::Jobs;
 use super::partitions::Mark;
 use super::passes::Passes;
 use super::policy::StoredQueue;
@@ -46,6 +48,7 @@ pub struct State {
     /// How much of its fair share each tenant of a queue has used; see `lanes`.
     pub(super) passes: Passes,
     pub(super) dedup: Dedup,
+    pub(super) jobs: Jobs,
     /// By how many milliseconds the date is ahead of span time; None while the log does not know dates.
     pub(super) date_ahead_ms: Option<i64>,
     /// Whether the current entry was proposed after an outage of all replicas that span time does not include yet.
@@ -165,6 +168,7 @@ impl State {
         self.gauges.in_flight -= 1;
         self.timers.deadlines.remove(&(deadline_ms, id));
         self.release_key(slot, id);
+        self.flight_ended(slot, id);
     }
 
     fn leave_delayed(&mut self, slot: Slot, id: Index) {
@@ -204,7 +208,8 @@ impl State {
     }
 
     /// Removes a message for good, and its queue if that is now empty and was not declared.
-    pub(super) fn remove_message(&mut self, id: Index) {
+    pub(super) fn remove_message(&mut self, id: Index, end: JobState) {
+        self.job_left(id, end);
         self.mark_dirty(id);
         let message = self.messages[id];
         let slot = message.slot;

@@ -11,7 +11,7 @@
 //! value  [ [queue name, ...], [message, ...] ]        MessagePack, messages in the order of their ids
 //! message  [ offset in the bucket, position of the name, digest high, digest low, bytes, enqueued_ms, delivery or nil ]
 //! delivery [ token, deadline_ms or nil, count, details ]    nil deadline: ready again after a timeout, or dead
-//! details  [ void, consumer, since_ms ]                     left out if there are none
+//! details  [ void, consumer, since_ms, snoozed ]            left out if there are none
 //! ```
 //!
 //! The other records have a letter after the `q`. A bucket has a zero there, because no log is long enough for more.
@@ -22,6 +22,7 @@
 //! 'q' 'f'  length of the name, u16 big-endian, name, tenant   the pass of a tenant in a queue with a fair share
 //! 'q' 'p'  name                                               a declaration: policy and flow
 //! 'q' 'r'  name                                               the mark of a change of partitions, from feature level 3
+//! 'q' 'x'  letter of a table, its key                         see `jobs`, from feature level 3
 //! ```
 //!
 //! The key of a `transition` is [`TRANSITION_PREFIX`] and the name of its queue.
@@ -59,10 +60,12 @@ pub(super) enum Kind {
     Queue,
     /// The mark of a change of partitions.
     Mark,
+    /// A row of one of the side tables of jobs.
+    Job,
 }
 
 impl Kind {
-    const fn letter(self) -> u8 {
+    pub(super) const fn letter(self) -> u8 {
         match self {
             Self::Bucket => 0,
             Self::Attributes => b'a',
@@ -70,6 +73,7 @@ impl Kind {
             Self::Pass => b'f',
             Self::Queue => b'p',
             Self::Mark => b'r',
+            Self::Job => b'x',
         }
     }
 }
@@ -80,7 +84,7 @@ pub(super) fn kind_of(key: &[u8]) -> Result<Kind, BadRecord> {
         // Too short for any record. Reading it as a bucket gives an error that says what the key should look like.
         _ => return Ok(Kind::Bucket),
     };
-    let all = [Kind::Bucket, Kind::Attributes, Kind::Dedup, Kind::Pass, Kind::Queue, Kind::Mark];
+    let all = [Kind::Bucket, Kind::Attributes, Kind::Dedup, Kind::Pass, Kind::Queue, Kind::Mark, Kind::Job];
     let known = all.into_iter().find(|kind| kind.letter() == letter);
     known.ok_or_else(|| BadRecord { key: key.to_vec(), why: format!("no record of a queue begins with {letter}") })
 }

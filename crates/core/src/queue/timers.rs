@@ -15,7 +15,7 @@
 
 use std::collections::BTreeSet;
 
-use trine_protocol::queue::{Attempt, AttemptEnd, DeadReason, Expired, MessageState};
+use trine_protocol::queue::{Attempt, AttemptEnd, DeadReason, Expired, JobState, MessageState};
 
 use super::attributes::Clock;
 use super::delivery::BodyKey;
@@ -68,6 +68,7 @@ impl State {
     /// of every entry before the entry is applied.
     pub fn expire(&mut self, stamp_ms: u64, span_ms: u64) -> usize {
         let now = Instants { stamp_ms, span_ms };
+        self.jobs.begin_entry(now);
         let mut timed_out = 0;
         for _ in 0..self.budget().changes_max {
             let Some((_, id)) = first_due(&self.timers.deadlines, stamp_ms) else { break };
@@ -91,6 +92,7 @@ impl State {
         self.dedup.forget(now, DUE_MAX);
         self.drop_overfull();
         self.continue_transitions();
+        self.expire_jobs();
         timed_out
     }
 
@@ -99,7 +101,12 @@ impl State {
         if self.transitions.len() > 0 {
             return Some(0);
         }
-        self.timers.next_log_ms().into_iter().chain(self.dedup.next_due_ms(true)).min()
+        self.timers
+            .next_log_ms()
+            .into_iter()
+            .chain(self.dedup.next_due_ms(true))
+            .chain(self.jobs.next_deadline_ms())
+            .min()
     }
 
     /// The span time at which [`State::expire`] has something to do, if no clock is set until then.
@@ -206,7 +213,7 @@ impl State {
         let slot = self.messages[id].slot;
         self.counts.expired += 1;
         match self.queues[slot].policy().expired {
-            Expired::Drop => self.remove_message(id),
+            Expired::Drop => self.remove_message(id, JobState::Removed),
             Expired::Bury => {
                 // Needed for a message that backs off: its record holds the end of the back-off.
                 self.mark_dirty(id);

@@ -93,6 +93,10 @@ impl State {
         }
         self.move_key_mark(slot, goal.new_key_max);
         let name = Arc::clone(&self.queues[slot].name);
+        if self.has_jobs() {
+            // Under limits, a message may become deliverable when it joins its tenant or leaves it.
+            self.note_refilled(slot);
+        }
         let reached = self.transition(slot).clone();
         if reached == goal {
             self.features(slot).transition = None;

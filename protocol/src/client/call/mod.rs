@@ -125,14 +125,6 @@ pub(super) struct Call<'a> {
     hops: usize,
 }
 
-/// The time that a request itself asks the node to wait.
-fn waits(request: &Request) -> Duration {
-    match request {
-        Request::Dequeue(dequeue) => Duration::from_millis(dequeue.wait_ms.into()),
-        _ => Duration::ZERO,
-    }
-}
-
 impl<'a> Call<'a> {
     pub(super) fn new(shared: &'a Arc<Shared>, request: &'a Request, cache: &'a Arc<Endpoint>) -> Self {
         Self {
@@ -144,7 +136,7 @@ impl<'a> Call<'a> {
                 _ => cache.clone(),
             }),
             chosen: cache,
-            until: clock::now() + shared.config.deadline + waits(request),
+            until: clock::now() + shared.config.deadline + Duration::from_millis(request.wait_ms().into()),
             sequenced: None,
             maybe_done: false,
             in_batch: false,

@@ -6,15 +6,18 @@
 //! | --- | --- |
 //! | `requests` | proposes the commands that nodes send |
 //! | `reads` | answers reads once a majority has confirmed the lead |
-//! | `waiting_dequeues`, `lock_waits` | keep the requests that wait for a message or a lock |
+//! | `waiting_dequeues`, `lock_waits`, `job_waits` | keep the requests that wait for a message, a lock or the end of a job |
+//! | `schedules` | proposes the messages of schedules |
 //! | `abandoned_acquires` | cancels the acquires of clients that have disconnected |
 //! | `dates` | writes the date to the log |
 
 pub(super) mod abandoned_acquires;
 pub(super) mod dates;
+pub(super) mod job_waits;
 pub(super) mod lock_waits;
 pub(super) mod reads;
 pub(super) mod requests;
+mod schedules;
 pub(super) mod waiting_dequeues;
 
 use std::collections::BTreeMap;
@@ -46,6 +49,9 @@ pub(crate) struct Leadership {
     pub(crate) dequeues: WaitingDequeues,
     /// Requests that wait for a lock to change hands.
     pub(crate) lock_waits: LockWaits,
+    /// Requests that wait for a job to end.
+    job_waits: job_waits::JobWaits,
+    firings: schedules::Firings,
     /// How far this leader has accepted the commands of each node.
     pub(crate) streams: Incoming,
     /// When the last message of each other node arrived.
@@ -63,6 +69,8 @@ impl Leadership {
             reads: BTreeMap::new(),
             dequeues: WaitingDequeues::default(),
             lock_waits: LockWaits::default(),
+            job_waits: job_waits::JobWaits::default(),
+            firings: schedules::Firings::default(),
             streams: Incoming::default(),
             heard_us: BTreeMap::new(),
             tick_index: None,

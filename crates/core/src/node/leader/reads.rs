@@ -15,6 +15,7 @@ use trine_protocol::queue::{About, Cause, ExplainedQueue, Peeked, PeekedMessage,
 use trine_protocol::{Error, ErrorCode, Request, Response, requests};
 
 use crate::ids::{GroupId, Index, NodeId};
+use crate::level;
 use crate::queue::Instants;
 
 use crate::node::apply::{FetchFor, Read};
@@ -24,7 +25,7 @@ use crate::node::{Replica, Step};
 /// The explanation of a queue whose group does not answer.
 pub(crate) fn no_quorum(group: GroupId) -> Response {
     let cause = Cause::NoQuorum { group: group.0 };
-    Response::ExplainQueue(ExplainedQueue { summary: cause.to_string(), causes: vec![cause] })
+    Response::ExplainQueue(ExplainedQueue { summary: cause.to_string(), causes: vec![cause], further: Vec::new() })
 }
 
 /// The answer to a request that reached the wrong handler at the leader.
@@ -33,13 +34,13 @@ pub(super) fn not_for_the_leader(request: &Request) -> Error {
 }
 
 impl Replica {
-    fn instants(&self, step: &Step) -> Instants {
+    pub(super) fn instants(&self, step: &Step) -> Instants {
         let raft = &self.member.raft;
         Instants { stamp_ms: raft.log_time_ms(step.now), span_ms: raft.span_time_ms(step.now) }
     }
 
     /// Converts the span times that users see to dates.
-    fn date(&self, step: &Step, message: &mut PeekedMessage) {
+    pub(super) fn date(&self, step: &Step, message: &mut PeekedMessage) {
         let ended = message.history.iter_mut().map(|attempt| &mut attempt.ended_ms);
         for span_ms in message.dead.iter_mut().map(|dead| &mut dead.since_ms).chain(ended) {
             *span_ms = self.member.raft.date_of_span_ms(step.now, *span_ms);
@@ -91,7 +92,11 @@ impl Replica {
                     About::Queue | About::Message(_) => "",
                 };
                 let demand = dequeues.demand(&explain.queue, consumer, now_us);
-                let explained = queues.explain(now, &explain.queue, &explain.about, demand);
+                let mut explained = queues.explain(now, &explain.queue, &explain.about, demand);
+                if self.roster.level() < level::JOBS {
+                    // An older node on the way could not read them.
+                    explained.further.clear();
+                }
                 Response::ExplainQueue(self.explain_shortage(&explain.about, explained))
             }
             Request::Peek(peek) => match queues.peek(now, peek) {
@@ -101,6 +106,17 @@ impl Replica {
                 }
                 Err(error) => return self.answer(step, node, id, Err(error)),
             },
+            Request::ShowJob(show) => return self.show_job(step, (node, id), show),
+            Request::ListMembers(list) => {
+                let result = queues.list_members(list).map(Response::ListMembers);
+                return self.answer(step, node, id, result);
+            }
+            Request::ShowSchedule(show) => {
+                let result =
+                    queues.show_schedule(&(show.schedule.clone(), show.queue.clone()), self.wall_date_ms(step));
+                return self.answer(step, node, id, result.map(Response::ShowSchedule));
+            }
+            Request::ListSchedules(list) => Response::ListSchedules(queues.list_schedules(list)),
             Request::Inspect(inspect) => {
                 let held = locks.holder(&inspect.lock);
                 let client = held.map(|held| held.client.to_string()).unwrap_or_default();

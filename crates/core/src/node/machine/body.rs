@@ -7,13 +7,14 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use trine_protocol::queue::Header;
+use trine_protocol::queue::{Header, Submit};
 
 use crate::ids::Index;
+use crate::queue;
 use crate::raft::Entry;
 use crate::record::{self, prefix};
 
-use crate::node::machine::command::{Command, Once};
+use crate::node::machine::command::{Command, Operation};
 
 /// The contents of messages, by their ids.
 pub(crate) type Contents = BTreeMap<Index, Content>;
@@ -28,12 +29,15 @@ pub(crate) struct Content {
 impl Content {
     /// The content in an entry, if the entry enqueues a message.
     pub(crate) fn of(entry: &Entry) -> Option<Self> {
-        let command = record::decode::<Command>(&[], &entry.data).ok()?;
-        let (Command::Once(Once { mut operation, .. }) | Command::OnceBeforeGap(Once { mut operation, .. }, _)) =
-            command
-        else {
-            return None;
+        let of_job = |job: Submit| Self { body: job.enqueue.body, headers: job.headers };
+        let mut operation = match record::decode::<Command>(&[], &entry.data).ok()? {
+            Command::Once(once) | Command::OnceBeforeGap(once, _) => once.operation,
+            Command::Fire(firing) => return firing.job.map(of_job),
+            _ => return None,
         };
+        if let Operation::Queue(queue::Command::Submit(job)) = operation {
+            return Some(of_job(job));
+        }
         let body = std::mem::take(&mut operation.enqueue_mut()?.body);
         let headers = operation.transact().map(|transact| transact.headers.clone()).unwrap_or_default();
         Some(Self { body, headers })

@@ -51,6 +51,8 @@ pub enum Command {
     TokenFloor(u64),
     /// A node is at other addresses now, in group 0.
     Move(NodeId, Addresses),
+    /// A schedule sends its message, or learns its next instant.
+    Fire(Box<queue::Firing>),
 }
 
 /// See [`Command::Once`].
@@ -159,6 +161,7 @@ impl Command {
             Self::Found(roster) => roster.level(),
             Self::TokenFloor(_) => level::TOKEN_FLOOR,
             Self::Move(..) => level::MOVES,
+            Self::Fire(_) => level::JOBS,
             Self::Date(_) => level::DATES,
             Self::Rehearse => level::REHEARSAL,
             Self::Once(once) => once.level(),
@@ -257,6 +260,7 @@ impl Operation {
     pub(crate) fn enqueue_mut(&mut self) -> Option<&mut Enqueue> {
         match self {
             Self::Queue(queue::Command::Enqueue(enqueue)) => Some(enqueue),
+            Self::Queue(queue::Command::Submit(submit)) => Some(&mut submit.enqueue),
             Self::HandOff(hand_off) => hand_off.enqueue.as_mut(),
             Self::Transact(transact) => transact.enqueue.as_deref_mut(),
             Self::Own(own) => own.steps.as_mut()?.0.enqueue.as_deref_mut(),

@@ -187,6 +187,10 @@ impl Machine {
                 self.queue.set_date_ahead(*ahead_ms);
                 Outcome::Nothing
             }
+            Command::Fire(firing) => {
+                self.queue.fire(at, firing);
+                Outcome::Nothing
+            }
             Command::Rehearse => {
                 self.rehearsals.count();
                 Outcome::Nothing
@@ -385,7 +389,8 @@ impl Machine {
     pub fn level(&self) -> u32 {
         let of_dates = self.dates.ahead_ms().map_or(level::FIRST, |_| level::DATES);
         let of_tokens = if self.token_floor > 0 { level::TOKEN_FLOOR } else { level::FIRST };
-        self.roster.level().max(self.rehearsals.level()).max(of_dates).max(of_tokens)
+        let of_jobs = if self.queue.has_jobs() { level::JOBS } else { level::FIRST };
+        self.roster.level().max(self.rehearsals.level()).max(of_dates).max(of_tokens).max(of_jobs)
     }
 
     /// By how many milliseconds the date is ahead of span time, if the log knows that.

@@ -7,8 +7,8 @@
 //! # Caveats
 //! - The next message must fit into its queue before the acknowledged one has left.
 
-use trine_protocol::queue::{Ack, AckWhich, Acked, HandOff, LockStep, QueueReceipt, Transact};
-use trine_protocol::{Error, ErrorCode};
+use trine_protocol::Error;
+use trine_protocol::queue::{Ack, AckWhich, Acked, HandOff, LockStep, Transact};
 
 use crate::bugs::{self, Bug};
 use crate::cache::{self, Applied, Own, Steps, StepsDone, WriteDone};
@@ -38,21 +38,13 @@ impl Machine {
         Ok(Applied::Transacted(WriteDone { epoch: at.index, sum: own.sum, steps: Some(steps?) }))
     }
 
-    /// Refuses a worker whose message was redelivered or removed.
-    fn check_delivery(&self, QueueReceipt { queue, receipt }: &QueueReceipt) -> Result<(), Error> {
-        self.queue.check_receipt(queue, *receipt).map_err(|error| match error.code {
-            ErrorCode::NotInFlight => Error { code: ErrorCode::StaleReceipt, ..error },
-            _ => error,
-        })
-    }
-
     /// Executes the steps of a transaction other than its cache write.
     pub(crate) fn transact(&mut self, at: At, by: lock::Caller, transact: &Transact) -> Result<StepsDone, Error> {
         let Transact { if_delivery, ack, enqueue, headers: _, lock, fence, write: _ } = transact;
         if let Some(delivery) = if_delivery
             && !bugs::has(Bug::DeliveryNotDemanded)
         {
-            self.check_delivery(delivery)?;
+            self.queue.check_delivery(delivery)?;
         }
         self.check_demand(enqueue.as_ref().and_then(|enqueue| enqueue.if_token.as_ref()))?;
         if let Some(ack) = ack {

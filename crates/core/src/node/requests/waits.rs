@@ -26,10 +26,10 @@ pub(super) fn waits_for_lock(request: &Request) -> bool {
     matches!(request, Request::Acquire(acquire) if acquire.wait_ms > 0)
 }
 
-/// Whether a request needs no sequence. An `OpenSession` creates its session. An observer or a waiting dequeue waits
-/// outside the log, and would block a sequence for its whole wait.
+/// Whether a request needs no sequence. An `OpenSession` creates its session. A request for a message, a holder or
+/// the end of a job waits outside the log, and would block a sequence for its whole wait.
 pub(super) fn is_sessionless(request: &Request) -> bool {
-    matches!(request, Request::OpenSession(_) | Request::Observe(_)) || dequeue_wait_ms(request) > 0
+    matches!(request, Request::OpenSession(_) | Request::Observe(_)) || request.wait_ms() > 0
 }
 
 /// How long to wait for an answer before a request is sent again. The time doubles with each send, because a slow
@@ -52,7 +52,7 @@ pub(super) fn cap(request: &mut Request, left_us: u64) {
 
 /// Whether the client can continue the wait through another node.
 pub(super) fn continues_elsewhere(sent: &LeaderRequest) -> bool {
-    sent.waits_at_leader && (!sent.own_session || matches!(sent.request, Request::Observe(_)))
+    sent.waits_at_leader && (!sent.own_session || matches!(sent.request, Request::Observe(_) | Request::ShowJob(_)))
 }
 
 impl Replica {

@@ -5,16 +5,18 @@ use std::fmt::Write as _;
 
 use bytes::Bytes;
 use trine_protocol::queue::{
-    About, Ack, AckMany, AckWhich, Acked, AckedMany, Declare, Declared, Dequeue, Enqueue, Extend, Extended, Flow,
-    FlowSet, GiveBack, GivenBack, MessageState, Nack, Nacked, Peek, PeekedMessage, Purge, Purged, Receipt, Redriven,
-    Repartition, Repartitioned, SetFlow, Undeclare, Undeclared,
+    About, Ack, AckMany, AckWhich, Acked, AckedMany, Amend, CancelJob, ChangeSchedule, Declare, Declared, DeleteQueue,
+    Dequeue, Enqueue, Extend, Extended, Flow, FlowSet, GiveBack, GivenBack, Hold, ListMembers, ListSchedules,
+    MessageState, Nack, Nacked, Peek, PeekedMessage, Purge, Purged, PutSchedule, Receipt, Redriven, Repartition,
+    Repartitioned, RunJob, SetFlow, Snooze, Undeclare, Undeclared,
 };
 
 use super::disk::Disk;
+use super::job_steps::{self, Words};
 use super::steps::{self, Step, expand, parse_state, parse_token};
 use crate::ids::At;
 use crate::queue::stored::{self, Kind, StoredMessage};
-use crate::queue::{Answer, Command, Demand, Instants, State};
+use crate::queue::{Answer, Command, Demand, Firing, Instants, State};
 
 /// The state that a script drives. `steps` lists the commands. A name or body such as `x@600` stands for 600 times `x`,
 /// and a token of another generation is written as `GENERATION:INDEX`.
@@ -22,6 +24,8 @@ pub(super) struct Runner {
     state: State,
     disk: Disk,
     at: At,
+    /// The firing that `plan` has held up.
+    planned: Option<Firing>,
 }
 
 type Outcome = Result<String, Box<dyn Error>>;
@@ -29,7 +33,7 @@ type Outcome = Result<String, Box<dyn Error>>;
 impl Runner {
     fn new() -> Self {
         let at = At { index: 0, stamp_ms: 0, span_ms: 0, generation: 0, token_floor: 0 };
-        Self { state: State::default(), disk: Disk::default(), at }
+        Self { state: State::default(), disk: Disk::default(), at, planned: None }
     }
 
     /// Applies the next log entry: its time first, then its command.
@@ -151,6 +155,7 @@ fn describe(answer: &Answer) -> String {
         Answer::FlowSet(FlowSet { before }) => format!("was {before:?}"),
         Answer::Purged(Purged { messages, more: left }) => format!("purged {messages}{}", more(left)),
         Answer::Redriven(Redriven { messages, more: left }) => format!("redriven {messages}{}", more(left)),
+        other => job_steps::describe(other),
     }
 }
 
@@ -173,6 +178,7 @@ fn name_of(key: &[u8]) -> String {
             let (queue, tenant) = stored::pass_entry(key).unwrap();
             format!("pass of '{tenant}' in {queue}")
         }
+        Kind::Job => format!("row of table {}", char::from(key[2])),
         Kind::Mark => format!("mark of {}", stored::queue_name(key).unwrap()),
         Kind::Queue => format!("declaration of {}", stored::queue_name(key).unwrap()),
     }
@@ -344,9 +350,78 @@ impl Runner {
             }
             Step::Redrive { queue, words } => Command::Redrive(steps::redrive(expand(queue), words)?),
             Step::Tick => return Ok(What::Entry(None)),
-            other => return self.look(other).map(What::Look),
+            other => return self.what_of_jobs(other),
         };
         Ok(What::Entry(Some(command)))
+    }
+
+    fn what_of_jobs(&mut self, step: &Step) -> Result<What, Box<dyn Error>> {
+        let command = match step.clone() {
+            Step::Submit { queue, body, words } => Command::Submit(job_steps::submit(&queue, &body, Words(words))?),
+            Step::Cancel(queue, job) => Command::CancelJob(CancelJob { queue, job: job_steps::which(&job)? }),
+            Step::Run(queue, job) => Command::RunJob(RunJob { queue, job: job_steps::which(&job)? }),
+            Step::Amend { queue, words } => {
+                Command::Amend(Amend { queue, settings: job_steps::settings(&Words(words))? })
+            }
+            Step::Snooze { queue, id, token, ms, hold } => Command::Snooze(Snooze {
+                queue,
+                receipt: Receipt { id, token: parse_token(&token)? },
+                delay_ms: ms,
+                hold,
+            }),
+            Step::Hold(queue, by, subject, for_ms) => {
+                Command::Hold(Hold { queue, by: job_steps::limit_by(&by)?, subject, for_ms })
+            }
+            Step::Delete(queue) => Command::DeleteQueue(DeleteQueue { queue }),
+            Step::Schedule { name, queue, words } => Command::PutSchedule(PutSchedule {
+                queue,
+                schedule: name,
+                definition: job_steps::schedule(Words(words))?,
+            }),
+            Step::Change(schedule, queue, change) => {
+                Command::ChangeSchedule(ChangeSchedule { queue, schedule, change: job_steps::change(&change)? })
+            }
+            _ => return self.look_at_jobs(step).map(What::Look),
+        };
+        Ok(What::Entry(Some(command)))
+    }
+
+    /// Applies the entry of a schedule.
+    fn fire(&mut self, firing: &Firing) -> String {
+        let output = self.entry(None);
+        self.state.fire(self.at, firing);
+        let instant =
+            firing.job.as_ref().and_then(|job| job.headers.last()).filter(|_| self.state.is_live(self.at.index));
+        let sent = instant.map_or("sends nothing".to_owned(), |instant| format!("sends for {}", instant.value));
+        format!("{output}{}: {} {sent}\n", self.at.index, firing.key.0)
+    }
+
+    fn look_at_jobs(&mut self, step: &Step) -> Outcome {
+        let now_ms = self.state.date_ms(self.at.span_ms).unwrap_or_default();
+        let mut output = String::new();
+        match step.clone() {
+            Step::Fire { awake } => {
+                let ahead = self.state.schedules_ahead(Default::default(), now_ms).filter(|(_, is_ahead)| *is_ahead);
+                let keys = self.state.due_schedules(now_ms).chain(ahead.map(|(key, _)| key));
+                let firings: Vec<Firing> = keys.filter_map(|key| self.state.plan_firing(key, now_ms, awake)).collect();
+                output.extend(firings.iter().map(|firing| self.fire(firing)));
+            }
+            Step::Plan(name, queue) => self.planned = self.state.plan_firing(&(name, queue), now_ms, 0),
+            Step::FirePlanned => output = self.planned.take().map(|firing| self.fire(&firing)).ok_or("no plan")?,
+            Step::Date(ahead_ms) => self.state.set_date_ahead(ahead_ms),
+            Step::Schedules => output
+                .extend(self.state.list_schedules(&ListSchedules::default()).schedules.iter().map(job_steps::line)),
+            Step::State(queue, job) => {
+                output = job_steps::shown(&self.state.show_job(self.instants(), &queue, &job_steps::which(&job)?)?)
+            }
+            Step::Members(queue, id) => {
+                let members = self.state.list_members(&ListMembers { queue, id, from: 0 })?.members;
+                output
+                    .extend(members.iter().map(|it| format!("place {}: {} is {}\n", it.place, it.id, it.state.name())));
+            }
+            _ => return self.look(step),
+        }
+        Ok(output)
     }
 
     /// Runs the steps that are not log entries.
@@ -359,15 +434,17 @@ impl Runner {
             Step::Wall(ms) => self.at.span_ms += ms,
             Step::Skip(count) => self.at.index += count,
             Step::Generation(generation) => self.at.generation = *generation,
-            Step::Limits { messages, queues } => {
+            Step::Limits { messages, queues, budget } => {
                 let limits = &mut self.state.limits;
+                limits.budget.changes_max = budget.unwrap_or(limits.budget.changes_max);
                 limits.messages_max = messages.unwrap_or(limits.messages_max);
                 limits.queues_max = queues.unwrap_or(limits.queues_max);
             }
             Step::Checkpoint => return Ok(self.checkpoint()),
             Step::Restart => {
                 self.disk.checkpoint(&mut self.state);
-                self.state = self.disk.restore(self.state.limits);
+                let date_ahead_ms = self.state.date_ahead_ms;
+                self.state = State { date_ahead_ms, ..self.disk.restore(self.state.limits) };
             }
             Step::Records => {
                 let all: String = self.state.records().iter().map(|(key, value)| record("", key, value)).collect();
@@ -408,7 +485,8 @@ impl Runner {
                 };
                 let demand = Demand { waiting: *waiting, consumer_since_ms: *since };
                 let explained = self.state.explain(self.instants(), &expand(queue), &about, demand);
-                let causes = explained.causes.iter().map(|cause| format!("- {cause}\n"));
+                let further = explained.further.iter().map(|cause| format!("- {}: {}\n", cause.kind, cause.sentence));
+                let causes = further.chain(explained.causes.iter().map(|cause| format!("- {cause}\n")));
                 return Ok(format!("{}\n{}", explained.summary, causes.collect::<String>()));
             }
             _ => unreachable!("an entry of the log"),

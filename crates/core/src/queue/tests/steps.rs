@@ -12,7 +12,7 @@ type Words = BTreeMap<String, String>;
 type Outcome<T> = Result<T, Box<dyn Error>>;
 
 /// A step of a script. A name or body such as `x@600` stands for 600 times `x`.
-#[derive(goldenscript::Command)]
+#[derive(Clone, goldenscript::Command)]
 pub(super) enum Step {
     /// `enqueue QUEUE BODY [priority= key= tenant= delay= at= ttl= dedup= deaths= back_off=]`
     Enqueue {
@@ -96,6 +96,63 @@ pub(super) enum Step {
         #[arg(key, many, optional)]
         words: BTreeMap<String, String>,
     },
+    /// `submit QUEUE BODY [unique= replace= latest= keep= members= on_dead= on_cancelled= open= member=QUEUE/ID/PLACE
+    /// if_delivery=ID/TOKEN]`, and the options of `enqueue`
+    Submit {
+        queue: String,
+        body: String,
+        #[arg(key, many, optional)]
+        words: BTreeMap<String, String>,
+    },
+    /// `cancel QUEUE JOB`
+    Cancel(String, String),
+    /// `run QUEUE JOB`
+    Run(String, String),
+    /// `amend QUEUE [rate=COUNT/MS in_flight= by= dead= deaths= visibility= at_once= weight=TENANT/WEIGHT]`
+    Amend {
+        queue: String,
+        #[arg(key, many, optional)]
+        words: BTreeMap<String, String>,
+    },
+    /// `snooze QUEUE ID TOKEN MS [hold=true]`
+    Snooze {
+        queue: String,
+        id: u64,
+        token: String,
+        ms: u64,
+        #[arg(key, optional)]
+        hold: bool,
+    },
+    /// `hold QUEUE queue|key|tenant SUBJECT MS`
+    Hold(String, String, String, u64),
+    /// `delete QUEUE`
+    Delete(String),
+    /// `schedule NAME QUEUE [cron= zone= every= body= catch_up=skip alone=true]`, and the options of `enqueue`
+    Schedule {
+        name: String,
+        queue: String,
+        #[arg(key, many, optional)]
+        words: BTreeMap<String, String>,
+    },
+    /// `change NAME QUEUE pause|resume|remove`
+    Change(String, String, String),
+    /// `fire [awake=DATE]`: an entry for each schedule that is due or far ahead, from a leader since that date.
+    Fire {
+        #[arg(key, optional)]
+        awake: u64,
+    },
+    /// `plan NAME QUEUE`: a leader decides about a schedule, and its entry is held up.
+    Plan(String, String),
+    /// `fire_planned`: that entry arrives.
+    FirePlanned,
+    /// `date MS`: the date is so far ahead of span time.
+    Date(i64),
+    /// `schedules`: lists them.
+    Schedules,
+    /// `state QUEUE JOB`
+    State(String, String),
+    /// `members QUEUE ID`
+    Members(String, u64),
     /// `tick`: an empty entry.
     Tick,
     /// `advance MS`: advances both clocks for the next entry.
@@ -106,12 +163,14 @@ pub(super) enum Step {
     Skip(u64),
     /// `generation NUMBER`
     Generation(u16),
-    /// `limits [messages=10] [queues=10]`
+    /// `limits [messages=10] [queues=10] [budget=256]`
     Limits {
         #[arg(key)]
         messages: Option<usize>,
         #[arg(key)]
         queues: Option<usize>,
+        #[arg(key)]
+        budget: Option<usize>,
     },
     /// `checkpoint`: shows the records that changed since the last one.
     Checkpoint,

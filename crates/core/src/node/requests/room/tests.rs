@@ -81,7 +81,8 @@ fn only_nodes_that_hold_the_group_and_this_one_count() {
 fn a_queue_is_explained_by_the_shortage_first() {
     let mut replica = replica();
     replica.handle(NOW, short(&[1]));
-    let before = ExplainedQueue { summary: Cause::NoQueue.to_string(), causes: vec![Cause::NoQueue] };
+    let before =
+        ExplainedQueue { summary: Cause::NoQueue.to_string(), causes: vec![Cause::NoQueue], further: Vec::new() };
     let explained = replica.explain_shortage(&About::Queue, before.clone());
     let limit = "bytes used on node1 (the disk of /data)".to_owned();
     let reached = Cause::LimitReached { limit, is: 388 * MIB, max: 328 * MIB };

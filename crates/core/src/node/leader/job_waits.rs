@@ -1,0 +1,104 @@
+//! Requests that wait at the leader until a job has ended.
+//!
+//! They wait like the observers of a lock (`lock_waits`): in the leader's memory only, and their node repeats them, so a
+//! new leader learns of them again. The entry that ends the job answers them, also if the group keeps no trace of that
+//! end.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use trine_protocol::queue::{JobShown, JobState, ShowJob, WhichJob};
+use trine_protocol::{Error, ErrorCode, Response};
+
+use crate::ids::Index;
+
+use crate::node::leader::lock_waits::ReplyTo;
+use crate::node::{Replica, Step};
+
+/// Requests that wait for jobs at one leader; one more gets `Overloaded`.
+pub const JOB_WAITS_MAX: usize = 200_000;
+
+/// The waiting requests.
+#[derive(Debug, Default)]
+pub(crate) struct JobWaits {
+    /// By job: its queue, and when the wait is over.
+    by_job: BTreeMap<(Index, ReplyTo), (String, u64)>,
+    by_deadline: BTreeSet<(u64, Index, ReplyTo)>,
+}
+
+impl JobWaits {
+    /// Removes a request, and returns its queue.
+    fn remove(&mut self, job: Index, reply_to: ReplyTo) -> Option<String> {
+        let (queue, until_us) = self.by_job.remove(&(job, reply_to))?;
+        self.by_deadline.remove(&(until_us, job, reply_to));
+        Some(queue)
+    }
+}
+
+impl Replica {
+    /// Answers with the state of a job, or lets the request wait for its end.
+    pub(super) fn show_job(&mut self, step: &mut Step, reply_to: ReplyTo, show: &ShowJob) {
+        let mut result = self.member.machine.queue().show_job(self.instants(step), &show.queue, &show.job);
+        if let Some((shown, leadership)) = result.as_ref().ok().zip(self.member.leadership.as_mut())
+            && show.wait_ms > 0
+            && !shown.state.has_ended()
+        {
+            let (waits, job) = (&mut leadership.job_waits, shown.id);
+            let until_us = step.now.mono_us + u64::from(show.wait_ms) * 1_000;
+            if waits.by_job.len() < JOB_WAITS_MAX && !waits.by_job.contains_key(&(job, reply_to)) {
+                waits.by_job.insert((job, reply_to), (show.queue.clone(), until_us));
+                waits.by_deadline.insert((until_us, job, reply_to));
+            }
+            result = Err(match waits.by_job.contains_key(&(job, reply_to)) {
+                true => Error::new(ErrorCode::StillWaiting, format!("job {job} is {}", shown.state.name())),
+                false => {
+                    let why = format!("{JOB_WAITS_MAX} requests wait for jobs of {}, as many as may", self.setup.group);
+                    Error::new(ErrorCode::Overloaded, why).retry_after(100)
+                }
+            });
+        }
+        self.answer_job(step, reply_to, result);
+    }
+
+    fn answer_job(&mut self, step: &mut Step, (node, id): ReplyTo, mut result: Result<JobShown, Error>) {
+        if let Ok(JobShown { message: Some(message), .. }) = &mut result {
+            self.date(step, message);
+        }
+        self.answer(step, node, id, result.map(Response::ShowJob));
+    }
+
+    /// Ends a wait with the state of its job. `end` tells how the job has just ended, if it has.
+    fn end_job_wait(&mut self, step: &mut Step, job: Index, reply_to: ReplyTo, end: Option<JobState>) {
+        let waits = self.member.leadership.as_mut().map(|leadership| &mut leadership.job_waits);
+        let Some(queue) = waits.and_then(|waits| waits.remove(job, reply_to)) else { return };
+        let queues = self.member.machine.queue();
+        let result = match end {
+            Some(end) if !queues.is_live(job) => Ok(queues.show_ended(job, end)),
+            _ => queues.show_job(self.instants(step), &queue, &WhichJob::Id(job)),
+        };
+        self.answer_job(step, reply_to, result);
+    }
+
+    /// Answers the requests whose job has ended with the last entry.
+    pub(crate) fn report_ended_jobs(&mut self, step: &mut Step) {
+        let waits = self.member.leadership.as_ref().map(|leadership| &leadership.job_waits.by_job);
+        let Some(waits) = waits.filter(|waits| !waits.is_empty()) else { return };
+        // The last end first, because a job may die and leave its queue in one entry.
+        let over = self.member.machine.queue().ended_jobs().iter().rev().flat_map(|(job, end)| {
+            let of_job = waits.range((*job, (None, 0))..).take_while(move |((other, _), _)| other == job);
+            of_job.map(move |((_, reply_to), _)| (*job, *reply_to, *end))
+        });
+        for (job, reply_to, end) in Vec::from_iter(over) {
+            self.end_job_wait(step, job, reply_to, Some(end));
+        }
+    }
+
+    /// Answers the requests whose time is over.
+    pub(crate) fn tick_job_waits(&mut self, step: &mut Step) {
+        while let Some(leadership) = &self.member.leadership
+            && let Some(&(until_us, job, reply_to)) = leadership.job_waits.by_deadline.first()
+            && until_us <= step.now.mono_us
+        {
+            self.end_job_wait(step, job, reply_to, None);
+        }
+    }
+}

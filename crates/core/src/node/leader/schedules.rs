@@ -1,0 +1,101 @@
+//! The leader's part of schedules: it reads their calendars, and proposes an entry for each one that is due.
+//!
+//! The leader goes by the date that the log knows (`dates`), so that a wall clock counts only once it can be relied on.
+//! It sends nothing while a node of the group is short of room, which the schedules then treat as an outage.
+
+use std::collections::BTreeSet;
+
+use trine_protocol::limits::SCHEDULE_LATE_MS;
+use trine_protocol::{Error, Request};
+
+use crate::queue::{Calendar, Firing, ScheduleKey};
+use crate::{level, record};
+
+use crate::node::machine::command::Command;
+use crate::node::{Replica, Step};
+
+/// Firings in the log that are not applied yet. The commands of clients get in between two such rounds.
+const ROUND_MAX: usize = 128;
+/// Schedules that one tick examines for a date that was set back.
+const EXAMINED_MAX: usize = 1_024;
+/// A leader whose own date is further from the log's than this waits until the log has it.
+const DATES_APART_MS: u64 = 1_000;
+
+/// The state of one leader.
+#[derive(Debug, Default)]
+pub(crate) struct Firings {
+    proposed: BTreeSet<ScheduleKey>,
+    /// The dates between which this leader has been able to send without a break.
+    awake_ms: Option<(u64, u64)>,
+    /// The last schedule that was examined since that time began; None if all were.
+    examined: Option<ScheduleKey>,
+}
+
+impl Replica {
+    /// Refuses a schedule whose instants this node cannot tell.
+    pub(super) fn check_calendar(&self, step: &Step, request: &Request) -> Result<(), Error> {
+        let Request::PutSchedule(put) = request else { return Ok(()) };
+        Calendar::of(&put.definition.timing)?.after(self.wall_date_ms(step)).map(drop)
+    }
+
+    /// This node's date, whether or not it can be relied on.
+    pub(super) fn wall_date_ms(&self, step: &Step) -> u64 {
+        let raft = &self.member.raft;
+        raft.date_of_span_ms(step.now, raft.span_time_ms(step.now) + raft.uncounted_ms(step.now))
+    }
+
+    /// The date of the log, if this node leads and may send by it.
+    fn firing_date_ms(&self, step: &Step) -> Option<u64> {
+        let (raft, machine) = (&self.member.raft, &self.member.machine);
+        let is_current = self.leads() && machine.applied().term == raft.term() && !raft.awaits_gap();
+        let own_ms = raft.date_ahead_ms(step.now).filter(|_| is_current && self.roster.level() >= level::JOBS)?;
+        let ahead_ms = machine.date_ahead_ms().filter(|ahead_ms| ahead_ms.abs_diff(own_ms) <= DATES_APART_MS)?;
+        self.why_full().is_none().then(|| raft.span_time_ms(step.now).saturating_add_signed(ahead_ms))
+    }
+
+    /// Proposes the next round of firings, if the last one is applied.
+    pub(crate) fn tick_schedules(&mut self, step: &Step) {
+        let Some(now_ms) = self.member.leadership.as_ref().and_then(|_| self.firing_date_ms(step)) else { return };
+        let member = &mut self.member;
+        let Some(firings) = member.leadership.as_mut().map(|leadership| &mut leadership.firings) else { return };
+        let unbroken = firings.awake_ms.filter(|(_, last_ms)| last_ms.abs_diff(now_ms) <= SCHEDULE_LATE_MS);
+        let since_ms = unbroken.map_or(now_ms, |(since_ms, _)| since_ms);
+        firings.awake_ms = Some((since_ms, now_ms));
+        if unbroken.is_none() {
+            firings.examined = Some(ScheduleKey::default());
+        }
+        if !firings.proposed.is_empty() {
+            return;
+        }
+        let queues = member.machine.queue();
+        let mut keys: Vec<&ScheduleKey> = queues.due_schedules(now_ms).take(ROUND_MAX).collect();
+        if let Some(after) = firings.examined.take_if(|_| keys.is_empty()) {
+            let mut last = None;
+            for (key, is_ahead) in queues.schedules_ahead(after, now_ms).take(EXAMINED_MAX) {
+                keys.extend(is_ahead.then_some(key));
+                last = Some(key);
+                if keys.len() == ROUND_MAX {
+                    break;
+                }
+            }
+            firings.examined = last.cloned();
+        }
+        for firing in keys.into_iter().filter_map(|key| queues.plan_firing(key, now_ms, since_ms)) {
+            let key = firing.key.clone();
+            // If the log is full, a later tick tries again.
+            if member.raft.propose(step.now, record::encode(&Command::Fire(Box::new(firing))).into()).is_err() {
+                firings.examined.get_or_insert_default();
+                return;
+            }
+            firings.proposed.insert(key);
+        }
+    }
+
+    /// Goes on at once after the last firing of a round.
+    pub(crate) fn fired(&mut self, step: &Step, firing: &Firing) {
+        let Some(firings) = self.member.leadership.as_mut().map(|leadership| &mut leadership.firings) else { return };
+        if firings.proposed.remove(&firing.key) && firings.proposed.is_empty() {
+            self.tick_schedules(step);
+        }
+    }
+}

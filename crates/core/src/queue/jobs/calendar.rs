@@ -1,0 +1,107 @@
+//! The instants of a schedule. Only a leader asks for them, and writes the answer into the log: the table of time zones
+//! is a part of the binary, so replicas of different versions could disagree.
+//!
+//! | the clock of the zone | a fixed time, such as `30 2 * * *` | with `*` or a step in the time, such as `*/15 * * * *` |
+//! | --- | --- | --- |
+//! | skips the time | runs once, at the end of the gap | does not run in the gap |
+//! | repeats the time | runs the first time only | runs both times |
+
+use croner::Cron;
+use croner::parser::{CronParser, FixedTimeRule, Seconds, Year};
+use jiff::tz::{TimeZone, TimeZoneDatabase};
+use jiff::{Timestamp, ZonedDateTime};
+use trine_protocol::queue::Timing;
+use trine_protocol::{Error, ErrorCode};
+
+/// Instants of a cron expression that one call of [`Calendar::count`] goes through.
+const COUNTED_MAX: usize = 100;
+
+/// A [`Timing`] that was read.
+#[derive(Clone, Debug)]
+pub enum Calendar {
+    /// The multiples of so many milliseconds.
+    Every(u64),
+    /// The matches of an expression on the clock of a zone.
+    Cron(Box<Cron>, TimeZone),
+}
+
+fn wrong(why: String) -> Error {
+    Error::new(ErrorCode::InvalidArgument, why)
+}
+
+impl Calendar {
+    /// Reads a timing. The expression may begin with its zone as in a crontab: `CRON_TZ=Asia/Jakarta 0 7 * * MON`.
+    ///
+    /// # Errors
+    /// `InvalidArgument`.
+    pub fn of(timing: &Timing) -> Result<Self, Error> {
+        if timing.every_ms > 0 {
+            return Ok(Self::Every(timing.every_ms));
+        }
+        let mut words: Vec<&str> = timing.cron.split_whitespace().collect();
+        let mut zone = timing.zone.trim();
+        if let Some(named) = words.first().and_then(|word| word.strip_prefix("CRON_TZ=").or(word.strip_prefix("TZ="))) {
+            if !zone.is_empty() && zone != named {
+                return Err(wrong(format!("the schedule names the zones '{named}' and '{zone}': leave one out")));
+            }
+            zone = named;
+            words.remove(0);
+        }
+        let zone = match zone {
+            "" => TimeZone::UTC,
+            name => TimeZoneDatabase::bundled().get(name).ok().filter(|zone| !zone.is_unknown()).ok_or_else(|| {
+                wrong(format!("'{name}' is no time zone: use an IANA name such as Europe/Berlin, or UTC"))
+            })?,
+        };
+        let expression = words.join(" ");
+        let parser = CronParser::builder().seconds(Seconds::Optional).year(Year::Disallowed).sloppy_ranges(true);
+        let parser = parser.fixed_time_rule(FixedTimeRule::NoWildcard).build();
+        let parsed = match expression.to_ascii_lowercase().as_str() {
+            "@midnight" => parser.parse("@daily").map_err(|error| error.to_string()),
+            word if word.starts_with("@every") => Err("give an interval in place of an expression".to_owned()),
+            _ if !expression.is_ascii() => Err("it has a character that is not ASCII".to_owned()),
+            _ => parser.parse(&expression).map_err(|error| error.to_string()),
+        };
+        let cron = parsed.map_err(|why| {
+            let form = "minute, hour, day, month and weekday, as in '0 3 * * MON-FRI', or a word such as @daily";
+            wrong(format!(
+                "cannot read the cron expression '{expression}' ({}). Write {form}",
+                why.trim_end_matches('.')
+            ))
+        })?;
+        Ok(Self::Cron(Box::new(cron), zone))
+    }
+
+    /// The first instant after this one, in milliseconds since 1970.
+    ///
+    /// # Errors
+    /// `InvalidArgument` if there is none.
+    pub fn after(&self, after_ms: u64) -> Result<u64, Error> {
+        let next_ms = match self {
+            Self::Every(every_ms) => (after_ms / every_ms + 1).checked_mul(*every_ms),
+            Self::Cron(cron, zone) => {
+                let from = i64::try_from(after_ms / 1_000).ok().and_then(|second| Timestamp::from_second(second).ok());
+                let next = from
+                    .and_then(|from| cron.find_next_occurrence(&ZonedDateTime::new(from, zone.clone()), false).ok());
+                next.and_then(|next| u64::try_from(next.timestamp().as_millisecond()).ok())
+            }
+        };
+        let never = || wrong("the schedule names no time that will come, such as the 30th of February".to_owned());
+        next_ms.filter(|next_ms| *next_ms > after_ms).ok_or_else(never)
+    }
+
+    /// The instants after this one.
+    pub fn instants(&self, after_ms: u64) -> impl Iterator<Item = u64> {
+        std::iter::successors(Some(after_ms), |ms| self.after(*ms).ok()).skip(1)
+    }
+
+    /// The number of instants in (after, through].
+    pub(super) fn count(&self, after_ms: u64, through_ms: u64) -> u64 {
+        match self {
+            Self::Every(every_ms) => (through_ms / every_ms).saturating_sub(after_ms / every_ms),
+            Self::Cron(..) => {
+                self.instants(after_ms).take(COUNTED_MAX - 1).take_while(|ms| *ms <= through_ms).count() as u64
+            }
+        }
+    }
+}

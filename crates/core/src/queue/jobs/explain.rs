@@ -1,0 +1,130 @@
+//! The causes of waiting that jobs add, in words.
+
+use trine_protocol::queue::{FurtherCause, JoinLine, LimitBy, Rate};
+
+use super::gates::{Gate, GateKey};
+use crate::ids::Index;
+use crate::queue::order::tenant_of;
+use crate::queue::queries::Instants;
+use crate::queue::state::State;
+use crate::queue::table::Slot;
+
+/// Gates that the explanation of a queue looks at.
+const GATES_LOOKED_MAX: usize = 10_000;
+
+fn cause(kind: &str, sentence: String, ends_in_ms: u64) -> FurtherCause {
+    FurtherCause { kind: kind.to_owned(), sentence, ends_in_ms }
+}
+
+fn per(Rate { count, per_ms }: Rate) -> String {
+    match per_ms {
+        1_000 => format!("{count} a second"),
+        60_000 => format!("{count} a minute"),
+        3_600_000 => format!("{count} an hour"),
+        86_400_000 => format!("{count} a day"),
+        _ => format!("{count} in {per_ms} ms"),
+    }
+}
+
+impl State {
+    /// The causes that keep ready messages of a queue from their consumers.
+    pub(in crate::queue) fn limit_causes(&self, now: Instants, slot: Slot) -> Vec<FurtherCause> {
+        let queue = &self.queues[slot];
+        let mut causes = self.whole_queue_causes(now, slot);
+        let Some(features) = queue.features.as_deref() else { return causes };
+        let gates = self.jobs.gates.range((queue.name.to_string(), LimitBy::Key, String::new())..);
+        let gates = gates.take_while(|((name, ..), _)| **name == *queue.name).take(GATES_LOOKED_MAX);
+        let has_ready = |(_, by, subject): &GateKey| match by {
+            LimitBy::Key => features.keys.get(subject).is_some_and(|key| !key.waiting.is_empty()),
+            _ => features.lanes.has_tenant(subject),
+        };
+        let closed: Vec<_> = gates.filter(|(key, gate)| gate.closed && has_ready(key)).collect();
+        if let Some((key, gate)) = closed.iter().min_by_key(|(_, gate)| gate.opens_ms()) {
+            let mut first = self.gate_cause(now, slot, key, gate);
+            if closed.len() > 1 {
+                first.sentence += &format!("; {} more keys or tenants wait for longer", closed.len() - 1);
+            }
+            causes.push(first);
+        }
+        let waiting = features.flights.keys().filter(|tenant| features.lanes.has_tenant(tenant));
+        causes.extend(waiting.filter_map(|tenant| self.tenant_cause(slot, tenant)).take(1));
+        causes
+    }
+
+    /// The causes that keep one ready message from a consumer.
+    pub(in crate::queue) fn limit_causes_of(&self, now: Instants, slot: Slot, id: Index) -> Vec<FurtherCause> {
+        let mut causes = self.whole_queue_causes(now, slot);
+        let fair = self.queues[slot].policy().fair;
+        for by in [LimitBy::Key].into_iter().chain(fair.then_some(LimitBy::Tenant)) {
+            causes.extend(self.gate_key(slot, id, by).and_then(|key| self.closed_gate_cause(now, slot, &key)));
+        }
+        causes.extend(self.tenant_cause(slot, tenant_of(self.attributes.get(&id))));
+        causes
+    }
+
+    /// Why a delayed message waits, if it is a join or was put off.
+    pub(in crate::queue) fn delay_cause(&self, slot: Slot, id: Index, due_in_ms: u64) -> Option<FurtherCause> {
+        if let Some(join) = self.jobs.joins.get(&id).filter(|join| join.waits()) {
+            let JoinLine { members, sent, unfinished, dead, done } = join.line;
+            let sentence = format!(
+                "it waits for the {members} members of its join: {done} are done, {unfinished} unfinished, {dead} dead, {} not sent",
+                members - sent
+            );
+            return Some(cause("Join", sentence, 0));
+        }
+        let delivery = self.queues[slot].deliveries.get(&id).filter(|delivery| delivery.deadline_ms.is_some())?;
+        let sentence = format!("its consumer has put it off without an attempt, and it is ready in {due_in_ms} ms");
+        delivery.details.as_ref()?.snoozed.then(|| cause("Snoozed", sentence, due_in_ms))
+    }
+
+    /// Messages of a queue that hold nothing up, but that whoever asks about the queue looks for.
+    pub(in crate::queue) fn remarks(&self, slot: Slot) -> Vec<FurtherCause> {
+        let queue = &self.queues[slot];
+        let dead = queue.dead.len();
+        let are = if dead == 1 { "message is" } else { "messages are" };
+        let dead =
+            (dead > 0).then(|| cause("DeadMessages", format!("{dead} {are} dead: peek shows why, redrive retries"), 0));
+        let waits = |id: &&Index| self.jobs.joins.get(id).is_some_and(|join| join.waits());
+        let joins =
+            queue.delayed.iter().take(if self.jobs.joins.len() > 0 { usize::MAX } else { 0 }).filter(waits).count();
+        let joins = (joins > 0).then(|| cause("Join", format!("{joins} of the delayed messages wait for a join"), 0));
+        joins.into_iter().chain(dead).collect()
+    }
+
+    fn whole_queue_causes(&self, now: Instants, slot: Slot) -> Vec<FurtherCause> {
+        let queue = &self.queues[slot];
+        let (limits, in_flight) = (queue.limits(), queue.in_flight);
+        let deleting = self.is_deleting(&queue.name).then(|| cause("Deleting", "the queue is being deleted".into(), 0));
+        let gate = self.closed_gate_cause(now, slot, &(queue.name.to_string(), LimitBy::Queue, String::new()));
+        let is_at_max = limits.by == LimitBy::Queue && (1..=in_flight).contains(&limits.in_flight_max.into());
+        let sentence = format!("the queue has {in_flight} in flight, and its maximum is {}", limits.in_flight_max);
+        deleting.into_iter().chain(gate).chain(is_at_max.then(|| cause("InFlightMax", sentence, 0))).collect()
+    }
+
+    fn tenant_cause(&self, slot: Slot, tenant: &str) -> Option<FurtherCause> {
+        let max = self.queues[slot].limits().in_flight_max;
+        let sentence = || format!("tenant '{tenant}' has its maximum of {max} in flight");
+        self.is_tenant_at_max(slot, tenant).then(|| cause("InFlightMax", sentence(), 0))
+    }
+
+    fn closed_gate_cause(&self, now: Instants, slot: Slot, key: &GateKey) -> Option<FurtherCause> {
+        self.jobs.gates.get(key).filter(|gate| gate.closed).map(|gate| self.gate_cause(now, slot, key, gate))
+    }
+
+    fn gate_cause(&self, now: Instants, slot: Slot, (_, by, subject): &GateKey, gate: &Gate) -> FurtherCause {
+        let who = match by {
+            LimitBy::Queue => "the queue".to_owned(),
+            LimitBy::Key => format!("key '{subject}'"),
+            LimitBy::Tenant => format!("tenant '{subject}'"),
+        };
+        let in_ms = gate.opens_ms().saturating_sub(now.stamp_ms).max(1);
+        match self.queues[slot].limits().rate.filter(|_| gate.held_ms < gate.opens_ms()) {
+            Some(rate) => cause(
+                "Rate",
+                format!("{who} has a rate of {}, and its next delivery is in {in_ms} ms", per(rate)),
+                in_ms,
+            ),
+            None => cause("Held", format!("{who} is held for another {in_ms} ms"), in_ms),
+        }
+    }
+}

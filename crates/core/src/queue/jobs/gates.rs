@@ -1,0 +1,256 @@
+//! Limits on deliveries over all consumers: rates, holds, and maximums in flight.
+//!
+//! A queue, a key or a tenant has a [`Gate`] while it has used its rate or is held. A closed gate keeps its messages out
+//! of the choice of a dequeue, so that they hold up no others: a key has no message in the lanes, and a tenant has no
+//! turn there. The entry that opens a gate wakes the dequeues that wait.
+//!
+//! **The rate** is the generic cell rate algorithm (ITU-T I.371). Each delivery moves the time at which the gate opens
+//! by one interval. A delivery that comes late, because timers and entries take time, may catch up by a *slack*. The
+//! interval is (period + slack) / count, so that no period has more than its count even after catching up. The slack is
+//! at most a twentieth of the period, which is all that a busy queue loses.
+
+use serde::{Deserialize, Serialize};
+use trine_protocol::queue::{Held, Hold, LimitBy, Rate, Snooze, Snoozed};
+use trine_protocol::{Error, ErrorCode};
+
+use super::timed::Due;
+use crate::ids::{At, Index};
+use crate::queue::order::{Pass, tenant_of};
+use crate::queue::state::State;
+use crate::queue::table::Slot;
+use crate::queue::{Handle, Progress};
+
+/// Gates of one group. At this number a hold gets `Overloaded`, and so does a message for a queue with a rate by key or
+/// tenant. Deliveries go on, so the messages that are there may still add a gate each.
+pub const GATES_MAX: usize = 1_000_000;
+const SLACK_US_MAX: u64 = 250_000;
+
+/// The queue, and the key or tenant; empty for the queue's own gate.
+pub(super) type GateKey = (String, LimitBy, String);
+
+/// Times are log time.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Gate {
+    /// When the rate allows the next delivery.
+    pub(super) rate_us: u64,
+    /// When its hold ends.
+    pub(super) held_ms: u64,
+    /// Stored, because an entry opens only so many gates.
+    pub(super) closed: bool,
+}
+
+impl Gate {
+    pub(super) fn opens_ms(&self) -> u64 {
+        self.rate_us.div_ceil(1_000).max(self.held_ms)
+    }
+}
+
+impl Due for Gate {
+    /// An open gate is removed once its slack is over, at a full second, so that one entry removes many.
+    fn due_ms(&self) -> Option<u64> {
+        let removed_ms = (self.opens_ms() + SLACK_US_MAX / 1_000).next_multiple_of(1_000);
+        Some(if self.closed { self.opens_ms() } else { removed_ms })
+    }
+}
+
+/// The interval and the slack of a rate, in microseconds.
+pub(super) fn spacing_us(rate: Rate) -> (u64, u64) {
+    let period_us = u64::from(rate.per_ms) * 1_000;
+    let slack_us = (period_us / 20).min(SLACK_US_MAX);
+    ((period_us + slack_us).div_ceil(rate.count.max(1).into()), slack_us)
+}
+
+impl Handle<Hold> for State {
+    fn handle(&mut self, at: At, hold: &Hold, _: Progress) -> Result<Held, Error> {
+        hold.check()?;
+        let Hold { queue, by, subject, for_ms } = hold;
+        let slot = self.find_unpartitioned(queue)?;
+        if *by == LimitBy::Tenant && *for_ms > 0 && !slot.is_some_and(|slot| self.queues[slot].policy().fair) {
+            let why = format!("queue '{queue}' does not tell tenants apart: declare it fair, or limit it by tenant");
+            return Err(Error::new(ErrorCode::InvalidArgument, why));
+        }
+        let key = (queue.clone(), *by, subject.clone());
+        if *for_ms > 0 && self.jobs.gates.get(&key).is_none() {
+            self.check_room_for_gate()?;
+        }
+        Ok(Held { left_ms: self.hold(key, *for_ms).saturating_sub(at.stamp_ms) })
+    }
+}
+
+impl Handle<Snooze> for State {
+    fn handle(&mut self, at: At, snooze: &Snooze, _: Progress) -> Result<Snoozed, Error> {
+        snooze.check()?;
+        let id = snooze.receipt.id;
+        let slot = self.find_in_flight(&snooze.queue, snooze.receipt)?;
+        let held = (snooze.hold && snooze.delay_ms > 0).then(|| self.peers_of(slot, id));
+        if let Some(key) = held.clone() {
+            self.hold(key, snooze.delay_ms);
+        }
+        self.undo_delivery(slot, id).snoozed = true;
+        self.counts.snoozed += 1;
+        if snooze.delay_ms == 0 || self.is_expired(id, at.into()) {
+            self.requeue(id, at.into());
+        } else {
+            self.delay(slot, id, at.stamp_ms.saturating_add(snooze.delay_ms));
+        }
+        Ok(Snoozed { held: held.map(|(_, by, _)| by) })
+    }
+}
+
+impl State {
+    /// Returns the log time at which the hold ends.
+    fn hold(&mut self, key: GateKey, for_ms: u64) -> u64 {
+        let gate = self.jobs.gates.get(&key).copied().unwrap_or_default();
+        let held_ms = if for_ms == 0 { 0 } else { gate.held_ms.max(self.jobs.now.stamp_ms.saturating_add(for_ms)) };
+        self.set_gate(key, Gate { held_ms, ..gate });
+        held_ms
+    }
+
+    /// The gate of the messages that [`Snooze::hold`] holds together with this one.
+    fn peers_of(&self, slot: Slot, id: Index) -> GateKey {
+        let queue = &self.queues[slot];
+        let limits = queue.limits();
+        let limited = (limits.limit_deliveries() || limits.by != LimitBy::Queue).then_some(limits.by);
+        let kinds = [limited, Some(LimitBy::Key), queue.policy().fair.then_some(LimitBy::Tenant), Some(LimitBy::Queue)];
+        kinds.into_iter().flatten().find_map(|by| self.gate_key(slot, id, by)).expect("every message has a queue")
+    }
+
+    /// The key of a message's gate of this kind. None if the message has no key, or no tenant.
+    pub(super) fn gate_key(&self, slot: Slot, id: Index, by: LimitBy) -> Option<GateKey> {
+        let subject = match by {
+            LimitBy::Queue => "",
+            LimitBy::Key => Some(self.attributes.get(&id)?.key.as_str()).filter(|key| !key.is_empty())?,
+            LimitBy::Tenant => Some(tenant_of(self.attributes.get(&id))).filter(|tenant| !tenant.is_empty())?,
+        };
+        Some((self.queues[slot].name.to_string(), by, subject.to_owned()))
+    }
+
+    /// Stores a gate, closed or open according to its times, and lets the order of its queue follow.
+    pub(super) fn set_gate(&mut self, key: GateKey, gate: Gate) {
+        let closed = gate.opens_ms() > self.jobs.now.stamp_ms;
+        if gate.opens_ms() == 0 {
+            self.jobs.gates.remove(&key);
+        } else {
+            self.jobs.gates.insert(key.clone(), Gate { closed, ..gate });
+        }
+        let (queue, by, subject) = &key;
+        let Some(slot) = self.queues.find(queue).filter(|_| closed != gate.closed) else { return };
+        match by {
+            LimitBy::Queue => self.note_refilled(slot),
+            _ if self.queues[slot].features.is_none() => {}
+            LimitBy::Key => self.update_candidate(slot, subject, Pass::CatchesUp),
+            LimitBy::Tenant => self.update_turn(slot, subject),
+        }
+    }
+
+    pub(super) fn gate_is_due(&mut self, key: &GateKey) {
+        let gate = *self.jobs.gates.get(key).expect("a gate that is due exists");
+        self.set_gate(key.clone(), if gate.closed { gate } else { Gate::default() });
+    }
+
+    pub(in crate::queue) fn is_closed(&self, slot: Slot, by: LimitBy, subject: &str) -> bool {
+        let key = || (self.queues[slot].name.to_string(), by, subject.to_owned());
+        self.jobs.gates.find(key).is_some_and(|gate| gate.closed)
+    }
+
+    /// Whether a tenant has as many messages in flight as it may.
+    pub(super) fn is_tenant_at_max(&self, slot: Slot, tenant: &str) -> bool {
+        let Some(features) = self.queues[slot].features.as_deref() else { return false };
+        let max = if features.limits.by == LimitBy::Tenant { features.limits.in_flight_max } else { 0 };
+        max > 0 && features.flights.get(tenant).is_some_and(|flights| *flights >= max)
+    }
+
+    /// Whether a tenant takes its turns in the lanes.
+    pub(in crate::queue) fn has_turn(&self, slot: Slot, tenant: &str) -> bool {
+        !self.is_tenant_at_max(slot, tenant) && !self.is_closed(slot, LimitBy::Tenant, tenant)
+    }
+
+    /// Takes a tenant out of the turns, or lets it back in. Like a tenant without messages, it saves nothing up.
+    pub(super) fn update_turn(&mut self, slot: Slot, tenant: &str) {
+        let has_turn = self.has_turn(slot, tenant);
+        if has_turn != self.features(slot).lanes.sits_out(tenant) {
+            return;
+        }
+        let share = (self.queues[slot].name.clone(), tenant.to_owned());
+        let mut pass = self.passes.get(&share);
+        if let Some(floor) = self.features(slot).lanes.least_pass().filter(|floor| has_turn && *floor > pass) {
+            pass = floor;
+            self.passes.insert(share, pass);
+        }
+        self.features(slot).lanes.set_turn(tenant, pass, has_turn);
+        self.note_refilled(slot);
+    }
+
+    /// How many deliveries the limits of the whole queue allow now. Under a rate, more than 1 is an estimate.
+    pub(in crate::queue) fn allowance(&self, slot: Slot) -> u64 {
+        let queue = &self.queues[slot];
+        if self.is_closed(slot, LimitBy::Queue, "") || self.is_deleting(&queue.name) {
+            return 0;
+        }
+        let Some(limits) = Some(queue.limits()).filter(|limits| limits.by == LimitBy::Queue) else { return u64::MAX };
+        let by_rate =
+            limits.rate.map(spacing_us).map_or(u64::MAX, |(interval_us, slack_us)| 1 + slack_us / interval_us);
+        let max = u64::from(limits.in_flight_max);
+        by_rate.min(if max == 0 { u64::MAX } else { max.saturating_sub(queue.in_flight) })
+    }
+
+    /// Charges a new delivery to the limits of its queue.
+    pub(in crate::queue) fn flight_began(&mut self, slot: Slot, id: Index) {
+        if self.queues[slot].features.is_none() {
+            return;
+        }
+        if let Some(tenant) = self.count_flight(slot, id) {
+            self.update_turn(slot, &tenant);
+        }
+        let limits = self.queues[slot].limits();
+        if limits.limit_deliveries() {
+            // The leader has counted on the least that the limits allow.
+            self.note_refilled(slot);
+        }
+        let Some((rate, key)) = limits.rate.and_then(|rate| Some((rate, self.gate_key(slot, id, limits.by)?))) else {
+            return;
+        };
+        let (interval_us, slack_us) = spacing_us(rate);
+        let gate = self.jobs.gates.get(&key).copied().unwrap_or_default();
+        let earliest_us = self.jobs.now.stamp_ms.saturating_mul(1_000).saturating_sub(slack_us);
+        self.set_gate(key, Gate { rate_us: gate.rate_us.max(earliest_us).saturating_add(interval_us), ..gate });
+    }
+
+    /// Counts a message in flight for its tenant, and returns the tenant if it has one.
+    pub(in crate::queue) fn count_flight(&mut self, slot: Slot, id: Index) -> Option<String> {
+        let tenant = Some(tenant_of(self.attributes.get(&id))).filter(|tenant| !tenant.is_empty())?.to_owned();
+        *self.features(slot).flights.entry(tenant.clone()).or_default() += 1;
+        Some(tenant)
+    }
+
+    /// Notes that a message is no longer in flight.
+    pub(in crate::queue) fn flight_ended(&mut self, slot: Slot, id: Index) {
+        let Some(features) = self.queues[slot].features.as_deref_mut() else { return };
+        let is_limited = features.limits.in_flight_max > 0;
+        let tenant = tenant_of(self.attributes.get(&id)).to_owned();
+        if let Some(flights) = features.flights.get_mut(&tenant) {
+            *flights -= 1;
+            if *flights == 0 {
+                features.flights.remove(&tenant);
+            }
+            self.update_turn(slot, &tenant);
+        }
+        if is_limited {
+            self.note_refilled(slot);
+        }
+    }
+
+    /// Refuses a message whose delivery could need one more gate than the group may have.
+    pub(in crate::queue) fn check_room_for_rate(&self, slot: Slot) -> Result<(), Error> {
+        let limits = self.queues[slot].limits();
+        if limits.rate.is_some() && limits.by != LimitBy::Queue { self.check_room_for_gate() } else { Ok(()) }
+    }
+
+    fn check_room_for_gate(&self) -> Result<(), Error> {
+        if self.jobs.gates.len() < GATES_MAX {
+            return Ok(());
+        }
+        let why = format!("{GATES_MAX} keys and tenants of the group wait for their rate or are held, as many as may");
+        Err(Error::new(ErrorCode::Overloaded, why).retry_after(1_000))
+    }
+}

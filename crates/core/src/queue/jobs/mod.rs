@@ -1,0 +1,288 @@
+//! Messages as jobs, from feature level 3. The log decides each of these, so no client races and none polls.
+//!
+//! | module | job |
+//! | --- | --- |
+//! | `submit` | unique keys, and replacing the holder of one |
+//! | `one` | shows, cancels and runs one job, and remembers how jobs have ended |
+//! | `joins` | a job that waits for others |
+//! | `gates` | rates, maximums in flight, holds, snoozes |
+//! | `amend` | changes single settings of a queue |
+//! | `chores` | work on a whole queue that takes several entries: deletion, old dead messages, a new rate |
+//! | `schedules`, `calendar` | recurring messages, and their instants |
+//! | `explain` | the sentences for these causes of waiting |
+//!
+//! All of this lives in side tables, so a message that uses none of it takes no more memory, and its commands only ask
+//! whether a table is empty. The rest of the queue calls in where a message changes its state: [`State::job_left`],
+//! [`State::job_died`], [`State::job_revived`], [`State::flight_began`], [`State::flight_ended`].
+//!
+//! The key of a record is `'q' 'x'`, the letter of its table, and the table's key as MessagePack.
+//!
+//! # Invariants
+//! - An entry handles at most a budget of the due rows of each table. Rows store whether they were handled, so a
+//!   restored replica goes on like the others.
+
+mod amend;
+mod calendar;
+mod chores;
+mod explain;
+mod gates;
+mod joins;
+mod one;
+mod schedules;
+mod submit;
+mod timed;
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use trine_protocol::queue::{JobState, Limits};
+
+use super::queries::Instants;
+use super::state::State;
+use super::table::Slot;
+use crate::ids::Index;
+use crate::record::{BadRecord, Change};
+
+pub(super) use amend::suit_policy;
+pub use calendar::Calendar;
+use chores::{Chore, ChoreKind};
+pub use gates::GATES_MAX;
+use gates::{Gate, GateKey};
+pub(super) use joins::FOR_MEMBERS_MS;
+pub use joins::JOIN_MEMBERS_PER_GROUP_MAX;
+use joins::{JoinState, MemberState};
+pub use one::ENDINGS_MAX;
+use one::Ending;
+use schedules::StoredSchedule;
+pub use schedules::{Firing, SCHEDULE_BYTES_MAX, SCHEDULES_MAX, ScheduleKey};
+use timed::{Due, Records, Timed};
+
+/// The side tables.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Jobs {
+    jobs: Timed<Index, Job>,
+    endings: Timed<Index, Ending>,
+    joins: Timed<Index, JoinState>,
+    /// By join and place.
+    members: Timed<(Index, u32), MemberState>,
+    limits: Timed<String, Limits>,
+    gates: Timed<GateKey, Gate>,
+    chores: Timed<(String, ChoreKind), Chore>,
+    schedules: Timed<ScheduleKey, StoredSchedule>,
+
+    // Derived.
+    /// The holder of each unique key.
+    uniques: BTreeMap<(Slot, String), Index>,
+    /// Bytes of the messages in `schedules`.
+    schedule_bytes: usize,
+
+    /// The times of the current entry.
+    now: Instants,
+    /// The jobs that have died or left their queue in the current entry.
+    ended: Vec<(Index, JobState)>,
+}
+
+/// The options of a message that came with a `Submit`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Job {
+    /// Empty for none. A dead job keeps its key, and does not hold it.
+    unique: String,
+    /// Log time at which the first of the jobs was sent that this one has replaced, or else this one.
+    first_ms: u64,
+    keep_ms: u64,
+    /// Its join, and its place there.
+    member: Option<(Index, u32)>,
+}
+
+impl Due for Job {}
+impl Due for Limits {}
+
+/// Each table with its letter, in the order of the letters.
+macro_rules! tables {
+    ($jobs:expr, $($borrow:tt)+) => {
+        [
+            (b'c', $($borrow)+ $jobs.chores as $($borrow)+ dyn Records),
+            (b'e', $($borrow)+ $jobs.endings),
+            (b'g', $($borrow)+ $jobs.gates),
+            (b'j', $($borrow)+ $jobs.jobs),
+            (b'l', $($borrow)+ $jobs.limits),
+            (b'm', $($borrow)+ $jobs.members),
+            (b's', $($borrow)+ $jobs.schedules),
+            (b'w', $($borrow)+ $jobs.joins),
+        ]
+    };
+}
+
+impl Jobs {
+    pub(super) fn take_changes(&mut self) -> Vec<Change> {
+        tables!(self, &mut).into_iter().flat_map(|(letter, table)| table.take_changes(letter)).collect()
+    }
+
+    pub(super) fn records(&self) -> Vec<(Vec<u8>, Vec<u8>)> {
+        tables!(self, &).into_iter().flat_map(|(letter, table)| table.records(letter)).collect()
+    }
+
+    pub(super) fn restore(&mut self, key: &[u8], value: &[u8]) -> Result<(), BadRecord> {
+        match tables!(self, &mut).into_iter().find(|(letter, _)| key.get(2) == Some(letter)) {
+            Some((_, table)) => table.restore(key, value),
+            None => Err(BadRecord { key: key.to_vec(), why: "no table of jobs has this letter".into() }),
+        }
+    }
+
+    /// The log time at which [`State::expire_jobs`] has something to do.
+    pub(super) fn next_deadline_ms(&self) -> Option<u64> {
+        let due =
+            [self.endings.next_due_ms(), self.joins.next_due_ms(), self.gates.next_due_ms(), self.chores.next_due_ms()];
+        due.into_iter().flatten().min()
+    }
+
+    /// The limits of a queue.
+    pub(super) fn limits_of(&self, queue: &str) -> Option<Limits> {
+        self.limits.find(|| queue.to_owned()).copied()
+    }
+
+    /// Starts an entry.
+    pub(super) fn begin_entry(&mut self, now: Instants) {
+        self.now = now;
+        self.ended.clear();
+    }
+}
+
+/// The rows of a group's side tables.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct JobTotals {
+    /// Unique keys that a job holds.
+    pub unique_keys: u64,
+    /// Jobs whose end is remembered.
+    pub endings: u64,
+    /// Joins, also those that no longer wait.
+    pub joins: u64,
+    /// Queues, keys and tenants that have used their rate or are held.
+    pub gates: u64,
+    /// Schedules.
+    pub schedules: u64,
+}
+
+impl State {
+    /// Whether the state has anything that needs the feature level of jobs.
+    pub fn has_jobs(&self) -> bool {
+        tables!(self.jobs, &).iter().any(|(_, table)| !table.is_empty())
+    }
+
+    /// The jobs that have died or left their queue in the last entry.
+    pub fn ended_jobs(&self) -> &[(Index, JobState)] {
+        &self.jobs.ended
+    }
+
+    pub(super) fn job_totals(&self) -> JobTotals {
+        let Jobs { uniques, endings, joins, gates, schedules, .. } = &self.jobs;
+        let [unique_keys, endings, joins, gates, schedules] =
+            [uniques.len(), endings.len(), joins.len(), gates.len(), schedules.len()].map(|rows| rows as u64);
+        JobTotals { unique_keys, endings, joins, gates, schedules }
+    }
+
+    /// Handles the rows that are due.
+    pub(super) fn expire_jobs(&mut self) {
+        let now_ms = self.jobs.now.stamp_ms;
+        if self.jobs.next_deadline_ms().is_none_or(|due_ms| due_ms > now_ms) {
+            return;
+        }
+        for _ in 0..self.limits.budget.changes_max {
+            if let Some(id) = self.jobs.endings.first_due(now_ms) {
+                self.jobs.endings.remove(&id);
+            }
+            if let Some(key) = self.jobs.gates.first_due(now_ms) {
+                self.gate_is_due(&key);
+            }
+            if let Some(id) = self.jobs.joins.first_due(now_ms) {
+                self.join_is_due(id);
+            }
+        }
+        if let Some(key) = self.jobs.chores.first_due(now_ms) {
+            self.do_chore(&key);
+        }
+    }
+
+    /// Notes that a message is about to leave its queue for good.
+    pub(super) fn job_left(&mut self, id: Index, end: JobState) {
+        self.jobs.ended.push((id, end));
+        let job = self.jobs.jobs.remove(&id);
+        self.remember_ending(id, end, job.as_ref().map_or(0, |job| job.keep_ms));
+        let Some(job) = job else { return };
+        let slot = self.messages[id].slot;
+        let was_dead = self.queues[slot].dead.contains(&id);
+        if !was_dead {
+            self.jobs.uniques.remove(&(slot, job.unique));
+        }
+        self.join_left(id);
+        if let Some(member) = job.member {
+            self.member_left(member, was_dead, end);
+        }
+    }
+
+    /// Notes that a message has become dead.
+    pub(super) fn job_died(&mut self, slot: Slot, id: Index) {
+        self.jobs.ended.push((id, JobState::Dead));
+        self.plan_dead_chore(slot);
+        let Some(Job { unique, member, .. }) = self.jobs.jobs.get(&id).cloned() else { return };
+        self.jobs.uniques.remove(&(slot, unique));
+        self.join_died(id);
+        if let Some(member) = member {
+            self.member_died(member);
+        }
+    }
+
+    /// Notes that a dead message lives again. Returns whether it is a join that has members to wait for.
+    pub(super) fn job_revived(&mut self, slot: Slot, id: Index) -> bool {
+        let Some(Job { unique, member, .. }) = self.jobs.jobs.get(&id).cloned() else { return false };
+        if !unique.is_empty() {
+            self.jobs.uniques.insert((slot, unique), id);
+        }
+        if let Some(member) = member {
+            self.member_revived(member);
+        }
+        self.join_revived(id)
+    }
+
+    /// Derives the unique keys of at most `jobs_max` jobs with ids above `through`. Returns how many they were.
+    pub(super) fn restore_jobs(&mut self, through: &mut Index, jobs_max: usize) -> Result<usize, BadRecord> {
+        let Jobs { jobs, uniques, schedules, schedule_bytes, .. } = &mut self.jobs;
+        if *through == 0 {
+            *schedule_bytes = schedules.range(..).map(|(_, schedule)| schedule.bytes()).sum();
+        }
+        let mut count = 0;
+        for (id, job) in jobs.range(*through + 1..).take(jobs_max) {
+            let bad = || BadRecord { key: timed::record_key(b'j', id), why: "options of no message".into() };
+            let slot = self.messages.get(*id).ok_or_else(bad)?.slot;
+            if !job.unique.is_empty() && !self.queues[slot].dead.contains(id) {
+                uniques.insert((slot, job.unique.clone()), *id);
+            }
+            (*through, count) = (*id, count + 1);
+        }
+        Ok(count)
+    }
+
+    /// See [`State::check_invariants`].
+    pub(super) fn check_jobs(&self) {
+        let mut held = 0;
+        for (id, job) in self.jobs.jobs.range(..) {
+            let slot = self.messages[*id].slot;
+            if !job.unique.is_empty() && !self.queues[slot].dead.contains(id) {
+                held += 1;
+                assert_eq!(self.jobs.uniques.get(&(slot, job.unique.clone())), Some(id), "holder of '{}'", job.unique);
+            }
+        }
+        assert_eq!(held, self.jobs.uniques.len(), "unique keys");
+        let bytes: usize = self.jobs.schedules.range(..).map(|(_, schedule)| schedule.bytes()).sum();
+        assert_eq!(bytes, self.jobs.schedule_bytes, "bytes of schedules");
+        for (_, queue) in self.queues.iter() {
+            assert_eq!(
+                queue.limits(),
+                self.jobs.limits_of(&queue.name).unwrap_or_default(),
+                "limits of {}",
+                queue.name
+            );
+        }
+        self.check_joins();
+    }
+}

@@ -1,0 +1,171 @@
+//! One job, by its id or its unique key: its state, cancelling it, running it now, and how it has ended.
+//!
+//! A message that has left its queue takes no memory, so the group knows its end only from an [`Ending`]. A job gets
+//! one if it asked for that, or was cancelled or replaced.
+
+use serde::{Deserialize, Serialize};
+use trine_protocol::limits::ENDING_MS_DEFAULT;
+use trine_protocol::queue::{About, CancelJob, JobCancelled, JobReadied, JobShown, JobState, RunJob, WhichJob};
+use trine_protocol::{Error, ErrorCode};
+
+use super::timed::Due;
+use crate::ids::{At, Index};
+use crate::queue::queries::Instants;
+use crate::queue::queues::STATES;
+use crate::queue::state::State;
+use crate::queue::{Demand, Handle, Progress};
+
+/// Endings of one group. One more evicts the one that expires first.
+pub const ENDINGS_MAX: usize = 1_000_000;
+
+/// How a job has left its queue.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Ending {
+    queue: String,
+    state: JobState,
+    pub(super) replaced_by: Index,
+    /// Log time at which the ending is forgotten.
+    until_ms: u64,
+}
+
+impl Due for Ending {
+    fn due_ms(&self) -> Option<u64> {
+        Some(self.until_ms)
+    }
+}
+
+impl Handle<CancelJob> for State {
+    fn handle(&mut self, _: At, cancel: &CancelJob, _: Progress) -> Result<JobCancelled, Error> {
+        cancel.check()?;
+        let (id, was) = self.find_job(&cancel.queue, &cancel.job)?;
+        match was {
+            JobState::Cancelled => {}
+            JobState::Waiting | JobState::Delayed | JobState::Running | JobState::Dead => {
+                self.remove_message(id, JobState::Cancelled);
+                self.counts.cancelled += 1;
+            }
+            _ => return Err(no_such_job(&cancel.queue, &cancel.job, was)),
+        }
+        Ok(JobCancelled { id, was })
+    }
+}
+
+impl Handle<RunJob> for State {
+    fn handle(&mut self, _: At, run: &RunJob, _: Progress) -> Result<JobReadied, Error> {
+        run.check()?;
+        let (id, was) = self.find_job(&run.queue, &run.job)?;
+        match was {
+            JobState::Waiting | JobState::Running => return Ok(JobReadied { id, was }),
+            JobState::Delayed => {}
+            JobState::Dead => {
+                if let Some((key, Some(holder))) = self.needed_key(id) {
+                    let why = format!("job {holder} holds the unique key '{key}': wait for its end, or cancel it");
+                    return Err(Error::new(ErrorCode::UniqueHeld, why).with_hint(holder.to_string()));
+                }
+                self.revive(self.messages[id].slot, id, None);
+                self.counts.redriven += 1;
+            }
+            _ => return Err(no_such_job(&run.queue, &run.job, was)),
+        }
+        self.release_join(id);
+        self.end_delay(id);
+        Ok(JobReadied { id, was })
+    }
+}
+
+impl State {
+    /// Makes a message ready if it is delayed.
+    pub(super) fn end_delay(&mut self, id: Index) {
+        let slot = self.messages[id].slot;
+        if self.queues[slot].delayed.contains(&id) {
+            self.mark_dirty(id);
+            self.leave_state(slot, id);
+            self.requeue(id, self.jobs.now);
+        }
+    }
+
+    /// The state of a message that is in a queue.
+    pub(super) fn live_state(&self, id: Index) -> Option<JobState> {
+        let queue = &self.queues[self.messages.get(id)?.slot];
+        STATES.into_iter().find(|state| queue.has(*state, id)).map(JobState::from)
+    }
+
+    /// The id of a job, 0 if no job holds the key, and its state.
+    pub(super) fn find_job(&self, queue: &str, job: &WhichJob) -> Result<(Index, JobState), Error> {
+        let slot = self.find_unpartitioned(queue)?;
+        let id = match job {
+            WhichJob::Id(id) => *id,
+            WhichJob::Unique(key) => self.unique_holder(queue, key).unwrap_or(0),
+        };
+        let live = self.live_state(id).filter(|_| slot == Some(self.messages[id].slot));
+        let ended = || self.jobs.endings.get(&id).filter(|ending| ending.queue == queue).map(|ending| ending.state);
+        Ok((id, live.or_else(ended).unwrap_or_default()))
+    }
+
+    /// Whether a job of this queue is known to be cancelled.
+    pub(in crate::queue) fn was_cancelled(&self, queue: &str, id: Index) -> bool {
+        self.jobs.endings.get(&id).is_some_and(|ending| ending.state == JobState::Cancelled && ending.queue == queue)
+    }
+
+    /// Shows one job. Its times are span times.
+    ///
+    /// # Errors
+    /// `QueuePartitioned`.
+    pub fn show_job(&self, now: Instants, queue: &str, job: &WhichJob) -> Result<JobShown, Error> {
+        let (id, state) = self.find_job(queue, job)?;
+        if state > JobState::Dead {
+            return Ok(self.show_ended(id, state));
+        }
+        let slot = self.messages[id].slot;
+        let in_state = STATES.into_iter().find(|it| JobState::from(*it) == state).expect("the job is in its queue");
+        Ok(JobShown {
+            id,
+            state,
+            summary: self.explain(now, queue, &About::Message(id), Demand::default()).summary,
+            message: Some(Box::new(self.peeked_message(now, slot, id, in_state))),
+            unique: self.jobs.jobs.get(&id).map(|job| job.unique.clone()).unwrap_or_default(),
+            replaced_by: 0,
+            join: self.jobs.joins.get(&id).map(|join| join.line),
+        })
+    }
+
+    /// Shows a job that has left its queue in this way.
+    pub fn show_ended(&self, id: Index, state: JobState) -> JobShown {
+        let ending = self.jobs.endings.get(&id).filter(|ending| ending.state == state);
+        let replaced_by = ending.map_or(0, |ending| ending.replaced_by);
+        let summary = match state {
+            JobState::Done => "it is done".to_owned(),
+            JobState::Cancelled => "it was cancelled".to_owned(),
+            JobState::Replaced => format!("job {replaced_by} has replaced it"),
+            JobState::Removed => "it has expired, or was dropped or purged".to_owned(),
+            _ if id == 0 => "no job holds this unique key".to_owned(),
+            _ => "it is not in the queue: it never was, or it has ended and was not kept".to_owned(),
+        };
+        JobShown { id, state, summary, replaced_by, ..JobShown::default() }
+    }
+
+    /// Remembers the end of a message that is still in its queue.
+    pub(super) fn remember_ending(&mut self, id: Index, state: JobState, keep_ms: u64) {
+        let is_asked_about = matches!(state, JobState::Cancelled | JobState::Replaced);
+        let keep_ms = if is_asked_about { keep_ms.max(ENDING_MS_DEFAULT) } else { keep_ms };
+        if keep_ms == 0 {
+            return;
+        }
+        if self.jobs.endings.len() >= ENDINGS_MAX
+            && let Some(first) = self.jobs.endings.first_due(u64::MAX)
+        {
+            self.jobs.endings.remove(&first);
+        }
+        let queue = self.queues[self.messages[id].slot].name.to_string();
+        let until_ms = self.jobs.now.stamp_ms.saturating_add(keep_ms);
+        self.jobs.endings.insert(id, Ending { queue, state, replaced_by: 0, until_ms });
+    }
+}
+
+pub(super) fn no_such_job(queue: &str, job: &WhichJob, state: JobState) -> Error {
+    let why = match state {
+        JobState::Gone => format!("queue '{queue}' has no {job}"),
+        _ => format!("{job} has left queue '{queue}': it is {}", state.name()),
+    };
+    Error::new(ErrorCode::NoSuchJob, why).with_hint(state.name())
+}

@@ -1,0 +1,281 @@
+//! Schedules: one message for each instant, whoever leads.
+//!
+//! The leader turns a schedule that is due into a [`Firing`]: an entry with the message and the next instant. The entry
+//! names the revision of the schedule that it was made from, and is void if the schedule has changed since. So two
+//! leaders cannot both send an instant, and replicas never read a calendar.
+//!
+//! ```text
+//!   Put, Resume --> no next instant -- Firing without a message --> next instant -- Firing with its message --.
+//!                                                                         ^-----------------------------------'
+//! ```
+//!
+//! All times here are dates.
+//!
+//! # Caveats
+//! - If the date is set back by more than [`SET_BACK_MS`], the instants come again. Otherwise a clock that was a year
+//!   ahead for a minute would silence every schedule for a year.
+
+use std::ops::Bound;
+
+use serde::{Deserialize, Serialize};
+use trine_protocol::limits::{SCHEDULE_LATE_MS, SCHEDULES_LISTED_MAX};
+use trine_protocol::placement::partition_name;
+use trine_protocol::queue::{
+    CatchUp, ChangeSchedule, Header, ListSchedules, PutSchedule, Runs, Schedule, ScheduleChange, ScheduleChanged,
+    ScheduleLine, SchedulePut, ScheduleShown, Schedules, Submit,
+};
+use trine_protocol::{Error, ErrorCode};
+
+use super::Calendar;
+use super::timed::Due;
+use crate::ids::{At, Index};
+use crate::queue::state::State;
+use crate::queue::{Handle, Progress};
+
+/// Schedules of one group.
+pub const SCHEDULES_MAX: usize = 100_000;
+/// Bytes of the bodies and headers in the schedules of one group.
+pub const SCHEDULE_BYTES_MAX: usize = 256 * 1024 * 1024;
+/// See the module. Cron daemons take a change of three hours for a correction too.
+const SET_BACK_MS: u64 = 3 * 3_600_000;
+/// A leader that is this far behind its schedules gives up the instants in between, as after an outage.
+const BEHIND_MS_MAX: u64 = 600_000;
+/// Bounds of the wait after a refusal, which is as long as the instant is late.
+const RETRY_MS: (u64, u64) = (100, 10_000);
+const UPCOMING: usize = 5;
+
+/// The name of a schedule, and its queue.
+pub type ScheduleKey = (String, String);
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct StoredSchedule {
+    definition: Schedule,
+    paused: bool,
+    /// The entry that has changed it last.
+    revision: Index,
+    /// No instant up to this one is sent any more; 0 if the log did not know the date.
+    through_ms: u64,
+    /// The first instant after `through_ms`; 0 until a leader has computed it.
+    next_ms: u64,
+    /// When to try again after trouble.
+    retry_ms: u64,
+    runs: Runs,
+}
+
+impl Due for StoredSchedule {
+    fn due_ms(&self) -> Option<u64> {
+        (!self.paused).then(|| self.next_ms.max(self.retry_ms))
+    }
+}
+
+impl StoredSchedule {
+    pub(super) fn bytes(&self) -> usize {
+        self.definition.body.len() + Header::bytes(&self.definition.headers)
+    }
+
+    /// Goes on with the first instant after this date.
+    fn restart(&mut self, date_ms: Option<u64>) {
+        (self.through_ms, self.next_ms, self.retry_ms) = (self.through_ms.max(date_ms.unwrap_or(0)), 0, 0);
+        self.runs.trouble.clear();
+    }
+
+    fn is_set_back(&self, now_ms: u64) -> bool {
+        self.through_ms > now_ms.saturating_add(SET_BACK_MS)
+    }
+
+    /// The date after which its next instant comes.
+    fn after_ms(&self, now_ms: u64) -> u64 {
+        if self.through_ms == 0 || self.is_set_back(now_ms) { now_ms } else { self.through_ms }
+    }
+
+    fn line(&self, (schedule, queue): &ScheduleKey) -> ScheduleLine {
+        let Self { definition, paused, next_ms, runs, .. } = self;
+        ScheduleLine {
+            schedule: schedule.clone(),
+            queue: queue.clone(),
+            timing: definition.timing.clone(),
+            source: definition.source.clone(),
+            paused: *paused,
+            next_ms: if *paused { 0 } else { *next_ms },
+            runs: runs.clone(),
+        }
+    }
+}
+
+/// The leader's decision about a schedule that is due.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Firing {
+    /// The schedule.
+    pub key: ScheduleKey,
+    revision: Index,
+    /// The message for the schedule's next instant, if one is sent.
+    pub job: Option<Submit>,
+    through_ms: u64,
+    next_ms: u64,
+    missed: u64,
+    /// Why this leader cannot tell the next instant; empty if it can.
+    trouble: String,
+}
+
+impl Handle<PutSchedule> for State {
+    fn handle(&mut self, at: At, put: &PutSchedule, _: Progress) -> Result<SchedulePut, Error> {
+        put.check()?;
+        let key = (put.schedule.clone(), put.queue.clone());
+        let before = self.jobs.schedules.get(&key);
+        let made = before.is_none();
+        if before.is_some_and(|before| before.definition == *put.definition) {
+            return Ok(SchedulePut { made, changed: false });
+        }
+        let before = before.cloned().unwrap_or_default();
+        let (bytes_before, is_retimed) = (before.bytes(), before.definition.timing != put.definition.timing);
+        let mut schedule = StoredSchedule { definition: (*put.definition).clone(), revision: at.index, ..before };
+        let bytes = self.jobs.schedule_bytes - bytes_before + schedule.bytes();
+        if (made && self.jobs.schedules.len() >= SCHEDULES_MAX) || bytes > SCHEDULE_BYTES_MAX {
+            let why = format!(
+                "a group keeps {SCHEDULES_MAX} schedules with {SCHEDULE_BYTES_MAX} bytes of messages at most: remove some"
+            );
+            return Err(Error::new(ErrorCode::InvalidArgument, why));
+        }
+        if is_retimed {
+            schedule.restart(self.known_date_ms(at));
+        }
+        self.jobs.schedule_bytes = bytes;
+        self.jobs.schedules.insert(key, schedule);
+        Ok(SchedulePut { made, changed: true })
+    }
+}
+
+impl Handle<ChangeSchedule> for State {
+    fn handle(&mut self, at: At, change: &ChangeSchedule, _: Progress) -> Result<ScheduleChanged, Error> {
+        change.check()?;
+        let key = (change.schedule.clone(), change.queue.clone());
+        let was_paused = self.find_schedule(&key)?.paused;
+        let (paused, date_ms) = (change.change == ScheduleChange::Pause, self.known_date_ms(at));
+        if change.change == ScheduleChange::Remove {
+            self.jobs.schedule_bytes -= self.jobs.schedules.remove(&key).map_or(0, |schedule| schedule.bytes());
+        } else if paused != was_paused {
+            self.jobs.schedules.update(&key, |schedule| {
+                (schedule.paused, schedule.revision) = (paused, at.index);
+                schedule.restart(date_ms);
+                // Without a date, the instants of the pause must not look missed.
+                schedule.through_ms = if date_ms.is_some() { schedule.through_ms } else { 0 };
+            });
+        }
+        Ok(ScheduleChanged { was_paused })
+    }
+}
+
+impl State {
+    /// The date of an entry, unless span time lacks an outage or the log has no date yet.
+    fn known_date_ms(&self, at: At) -> Option<u64> {
+        self.date_ms(at.span_ms).filter(|_| !self.before_gap)
+    }
+
+    fn find_schedule(&self, key: &ScheduleKey) -> Result<&StoredSchedule, Error> {
+        let missing =
+            || Error::new(ErrorCode::NoSuchSchedule, format!("queue '{}' has no schedule '{}'", key.1, key.0));
+        self.jobs.schedules.get(key).ok_or_else(missing)
+    }
+
+    /// The schedules that are due at this date, earliest first.
+    pub fn due_schedules(&self, now_ms: u64) -> impl Iterator<Item = &ScheduleKey> {
+        self.jobs.schedules.all_due(now_ms)
+    }
+
+    /// The schedules after this one, each with whether it is far ahead of this date.
+    pub fn schedules_ahead(&self, after: ScheduleKey, now_ms: u64) -> impl Iterator<Item = (&ScheduleKey, bool)> {
+        let schedules = self.jobs.schedules.range((Bound::Excluded(after), Bound::Unbounded));
+        schedules.map(move |(key, schedule)| (key, schedule.is_set_back(now_ms)))
+    }
+
+    /// Decides about a schedule that is due, or far ahead. The leader has been able to send since `awake_ms`.
+    pub fn plan_firing(&self, key: &ScheduleKey, now_ms: u64, awake_ms: u64) -> Option<Firing> {
+        let schedule = self.jobs.schedules.get(key)?;
+        let StoredSchedule { definition, revision, next_ms: instant_ms, runs, .. } = schedule;
+        let mut firing = Firing { key: key.clone(), revision: *revision, ..Firing::default() };
+        let planned = Calendar::of(&definition.timing).and_then(|calendar| {
+            firing.through_ms = schedule.after_ms(now_ms);
+            if (1..=now_ms).contains(instant_ms) {
+                let hindered_until_ms = if runs.trouble.is_empty() { awake_ms } else { now_ms };
+                let is_missed =
+                    instant_ms + SCHEDULE_LATE_MS < hindered_until_ms || instant_ms + BEHIND_MS_MAX < now_ms;
+                let sends = !is_missed || definition.catch_up == CatchUp::One;
+                firing.job = sends.then(|| definition.job(&self.first_partition(&key.1), &key.0, Some(*instant_ms)));
+                firing.through_ms = if is_missed { now_ms } else { *instant_ms };
+                firing.missed = if is_missed { calendar.count(*instant_ms, now_ms) + u64::from(!sends) } else { 0 };
+            }
+            calendar.after(firing.through_ms)
+        });
+        Some(match planned {
+            Ok(next_ms) => Firing { next_ms, ..firing },
+            Err(error) => Firing { job: None, trouble: error.message, ..firing },
+        })
+    }
+
+    /// The partition that is in the group of a queue's name, or the queue itself.
+    fn first_partition(&self, queue: &str) -> String {
+        let is_partitioned = self.queues.find(queue).is_some_and(|slot| self.queues[slot].policy().partitions > 1);
+        if is_partitioned { partition_name(queue, 0) } else { queue.to_owned() }
+    }
+
+    /// Applies the leader's decision. If the queue refuses the message, the instant stays due.
+    pub fn fire(&mut self, at: At, firing: &Firing) {
+        if self.jobs.schedules.get(&firing.key).is_none_or(|schedule| schedule.revision != firing.revision) {
+            return;
+        }
+        let sent = match firing.trouble.as_str() {
+            "" => firing.job.as_ref().map(|job| self.submit(at, job)).transpose().map_err(|error| error.message),
+            trouble => Err(trouble.to_owned()),
+        };
+        let now_ms = self.date_ms(at.span_ms).unwrap_or(at.span_ms);
+        let counts = &mut self.counts;
+        self.jobs.schedules.update(&firing.key, |schedule| {
+            schedule.revision = at.index;
+            let runs = &mut schedule.runs;
+            match sent {
+                Err(trouble) => {
+                    schedule.retry_ms = now_ms + now_ms.saturating_sub(schedule.next_ms).clamp(RETRY_MS.0, RETRY_MS.1);
+                    runs.trouble = trouble;
+                    counts.schedule_refused += 1;
+                    return;
+                }
+                Ok(Some(sent)) if sent.duplicate => {
+                    runs.skipped += 1;
+                    counts.schedule_skipped += 1;
+                }
+                Ok(Some(sent)) => {
+                    (runs.last_ms, runs.last_id, runs.sent) = (schedule.next_ms, sent.id, runs.sent + 1);
+                    counts.schedule_sent += 1;
+                }
+                Ok(None) => {}
+            }
+            runs.missed += firing.missed;
+            counts.schedule_missed += firing.missed;
+            runs.trouble.clear();
+            (schedule.through_ms, schedule.next_ms, schedule.retry_ms) = (firing.through_ms, firing.next_ms, 0);
+        });
+    }
+
+    /// Shows a schedule at this date.
+    ///
+    /// # Errors
+    /// `NoSuchSchedule`.
+    pub fn show_schedule(&self, key: &ScheduleKey, now_ms: u64) -> Result<ScheduleShown, Error> {
+        let schedule = self.find_schedule(key)?;
+        let calendar = Calendar::of(&schedule.definition.timing).ok().filter(|_| !schedule.paused);
+        let upcoming = calendar.iter().flat_map(|calendar| calendar.instants(schedule.after_ms(now_ms)));
+        let upcoming_ms: Vec<u64> = upcoming.take(UPCOMING).collect();
+        let line = ScheduleLine { next_ms: upcoming_ms.first().copied().unwrap_or(0), ..schedule.line(key) };
+        Ok(ScheduleShown { line: Box::new(line), definition: Box::new(schedule.definition.clone()), upcoming_ms })
+    }
+
+    /// A page of the schedules.
+    pub fn list_schedules(&self, list: &ListSchedules) -> Schedules {
+        let after = (list.after_schedule.clone(), list.after_queue.clone()).max((list.schedule.clone(), String::new()));
+        let all = self.jobs.schedules.range((Bound::Excluded(after), Bound::Unbounded));
+        let named = all.take_while(|((name, _), _)| list.schedule.is_empty() || *name == list.schedule);
+        let mut lines =
+            named.filter(|((_, queue), _)| queue.starts_with(&list.queue_prefix)).map(|(key, it)| it.line(key));
+        Schedules { schedules: lines.by_ref().take(SCHEDULES_LISTED_MAX).collect(), more: lines.next().is_some() }
+    }
+}

@@ -1,0 +1,125 @@
+//! Submit: an enqueue with a unique key, a remembered end, or a part in a join.
+//!
+//! | the holder of the unique key | without `replace` | with `replace` |
+//! | --- | --- | --- |
+//! | none: it is done, dead or cancelled | a new job | a new job |
+//! | is delayed | duplicate | replaced |
+//! | is ready | duplicate | replaced, but after the latest time only if it is the last ready message |
+//! | is running, or is a join | duplicate | duplicate |
+//!
+//! The new job has a new id, because a body is in the entry of its id, and so it joins the end of the queue. That is
+//! why a ready job is not replaced for ever: behind a backlog it would never reach the front.
+
+use trine_protocol::Error;
+use trine_protocol::queue::{Enqueue, JobState, Overflow, Submit, Submitted, Unique};
+
+use super::Job;
+use super::joins::FOR_MEMBERS_MS;
+use crate::ids::{At, Index};
+use crate::queue::state::State;
+use crate::queue::{Answer, Handle, Progress};
+
+/// The default of [`Unique::latest_ms`]: so many delays, and at least so many milliseconds.
+const LATEST_DELAYS: u64 = 10;
+const LATEST_MS_MIN: u64 = 60_000;
+
+impl Handle<Submit> for State {
+    fn handle(&mut self, at: At, submit: &Submit, _: Progress) -> Result<Submitted, Error> {
+        self.submit(at, submit)
+    }
+}
+
+impl State {
+    pub(super) fn submit(&mut self, at: At, submit: &Submit) -> Result<Submitted, Error> {
+        submit.check()?;
+        let Submit { enqueue, headers: _, if_delivery, unique, keep_ms, join, member } = submit;
+        if_delivery.as_ref().map_or(Ok(()), |delivery| self.check_delivery(delivery))?;
+        self.check_not_deleting(&enqueue.queue)?;
+        if let Some(first) = member.as_ref().map(|member| self.check_member(member)).transpose()?.flatten() {
+            return Ok(self.duplicate_of(first));
+        }
+        let holder = unique.as_ref().and_then(|unique| self.unique_holder(&enqueue.queue, &unique.key));
+        let first_ms = holder.and_then(|id| self.jobs.jobs.get(&id)).map_or(at.stamp_ms, |job| job.first_ms);
+        let left_ms = unique
+            .as_ref()
+            .filter(|unique| unique.replace)
+            .map(|unique| first_ms.saturating_add(latest_ms(unique, enqueue)).saturating_sub(at.stamp_ms));
+        if let Some(holder) = holder.filter(|id| !left_ms.is_some_and(|left_ms| self.may_replace(*id, left_ms))) {
+            return Ok(self.duplicate_of(holder));
+        }
+        self.check_partition_of(&enqueue.queue, submit.partition_key().unwrap_or_default())?;
+        let mut enqueue = enqueue.clone();
+        if join.is_some() {
+            enqueue.options.get_or_insert_default().delay_ms = FOR_MEMBERS_MS;
+        } else if let Some((options, left_ms)) = enqueue.options.as_deref_mut().zip(left_ms) {
+            options.delay_ms = options.delay_ms.min(left_ms);
+        }
+        // Otherwise the new job would make room by dropping a third one.
+        let drops = |id: &Index| self.queues[self.messages[*id].slot].policy().overflow == Overflow::DropOldest;
+        if let Some(old) = holder.filter(drops)
+            && self.check_enqueue(&enqueue)?.is_none()
+        {
+            self.replace(old, at.index);
+        }
+        let Answer::Enqueued { id, duplicate } = self.enqueue(at, &enqueue)? else {
+            unreachable!("an enqueue has its own answer")
+        };
+        if duplicate {
+            return Ok(Submitted { id, duplicate, ..Submitted::default() });
+        }
+        if let Some(old) = holder.filter(|old| self.is_live(*old)) {
+            self.replace(old, id);
+        }
+        let unique = unique.as_ref().map(|unique| unique.key.clone()).unwrap_or_default();
+        if !unique.is_empty() {
+            self.jobs.uniques.insert((self.messages[id].slot, unique.clone()), id);
+        }
+        if let Some(join) = join {
+            self.begin_join(id, *join);
+        }
+        if let Some(member) = member {
+            self.add_member(member, id, &enqueue.queue);
+        }
+        if !unique.is_empty() || *keep_ms > 0 || join.is_some() || member.is_some() {
+            let member = member.as_ref().map(|member| (member.id, member.place));
+            self.jobs.jobs.insert(id, Job { unique, first_ms, keep_ms: *keep_ms, member });
+        }
+        Ok(Submitted { id, replaced: holder.unwrap_or(0), ..Submitted::default() })
+    }
+
+    pub(super) fn unique_holder(&self, queue: &str, key: &str) -> Option<Index> {
+        self.jobs.uniques.get(&(self.queues.find(queue)?, key.to_owned())).copied()
+    }
+
+    /// The unique key that a dead job needs in order to live again, and the job that holds that key now.
+    pub(in crate::queue) fn needed_key(&self, id: Index) -> Option<(&str, Option<Index>)> {
+        let key = &self.jobs.jobs.get(&id).filter(|job| !job.unique.is_empty())?.unique;
+        Some((key, self.jobs.uniques.get(&(self.messages[id].slot, key.clone())).copied()))
+    }
+
+    fn may_replace(&self, id: Index, left_ms: u64) -> bool {
+        let is_last = || self.queues[self.messages[id].slot].ready.after(id).is_none();
+        match self.live_state(id) {
+            _ if self.jobs.joins.get(&id).is_some() => false,
+            Some(JobState::Delayed) => true,
+            Some(JobState::Waiting) => left_ms > 0 || is_last(),
+            _ => false,
+        }
+    }
+
+    fn replace(&mut self, old: Index, by: Index) {
+        self.remove_message(old, JobState::Replaced);
+        self.jobs.endings.update(&old, |ending| ending.replaced_by = by);
+        self.counts.replaced += 1;
+    }
+
+    fn duplicate_of(&mut self, id: Index) -> Submitted {
+        self.counts.duplicates += 1;
+        Submitted { id, duplicate: true, running: self.live_state(id) == Some(JobState::Running), replaced: 0 }
+    }
+}
+
+fn latest_ms(unique: &Unique, enqueue: &Enqueue) -> u64 {
+    let delay_ms = enqueue.options.as_ref().map_or(0, |options| options.delay_ms);
+    if unique.latest_ms > 0 { unique.latest_ms } else { delay_ms.saturating_mul(LATEST_DELAYS).max(LATEST_MS_MIN) }
+}

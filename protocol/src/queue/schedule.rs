@@ -1,0 +1,302 @@
+//! Schedules, which send a message to a queue at recurring instants. All commands need feature level 3.
+//!
+//! A schedule lives in the group of its queue, so its name and its queue together identify it. Instants are in
+//! milliseconds since 1970.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::{Enqueue, EnqueueOptions, Header, Submit, Unique};
+use crate::error::Error;
+use crate::limits::*;
+use crate::spec::specs;
+use crate::validate::{self, at_most, holds, in_range};
+
+/// The header with the name of the schedule that has sent a message.
+pub const SCHEDULE_HEADER: &str = "trine-schedule";
+/// The header with the instant that a message was sent for, in milliseconds since 1970. A run by hand has none.
+pub const INSTANT_HEADER: &str = "trine-scheduled-ms";
+/// How the unique key of a schedule's jobs begins.
+pub const SCHEDULE_KEY_PREFIX: &str = "schedule:";
+
+/// Creates a schedule, or replaces its definition. A pause stays. With the same `timing` the next instant stays too, so
+/// any number of programs may put the same schedule. Needs feature level 3.
+///
+/// Errors: `InvalidArgument` for a cron expression or a zone that the leader cannot read, or that names no instant.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PutSchedule {
+    /// The queue that gets the messages. Of a queue with partitions, the first one gets them.
+    pub queue: String,
+    /// 1 to [`crate::limits::SCHEDULE_NAME_BYTES_MAX`] bytes.
+    pub schedule: String,
+    /// The definition.
+    pub definition: Box<Schedule>,
+}
+
+/// When a schedule sends, and what.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Schedule {
+    /// The instants.
+    pub timing: Timing,
+    /// The body of each message, at most [`crate::limits::SCHEDULE_BODY_BYTES_MAX`] bytes.
+    pub body: Bytes,
+    /// Its headers. Each message also gets `trine-schedule` and `trine-scheduled-ms`, which count for the limits.
+    #[serde(default)]
+    pub headers: Vec<Header>,
+    /// Its options, without `at_ms` and `dedup_id`.
+    #[serde(default)]
+    pub options: Option<Box<EnqueueOptions>>,
+    /// As in [`Submit::keep_ms`].
+    #[serde(default)]
+    pub keep_ms: u64,
+    /// The rule for instants that passed during an outage.
+    #[serde(default)]
+    pub catch_up: CatchUp,
+    /// Skips an instant while the last job is unfinished. The jobs then have the unique key `schedule:` and the name.
+    #[serde(default)]
+    pub skip_if_unfinished: bool,
+    /// The program that has put the schedule, so that it finds those that it no longer has. At most
+    /// [`crate::limits::SCHEDULE_NAME_BYTES_MAX`] bytes, may be empty.
+    #[serde(default)]
+    pub source: String,
+}
+
+/// The instants of a schedule: `cron` with a `zone`, or `every_ms`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Timing {
+    /// Five fields from the minute to the weekday, six with the second before them, or a word such as `@daily`. At most
+    /// [`crate::limits::CRON_BYTES_MAX`] bytes.
+    #[serde(default)]
+    pub cron: String,
+    /// The IANA name of the expression's time zone, such as `Europe/Berlin`; empty for UTC.
+    #[serde(default)]
+    pub zone: String,
+    /// The instants are the multiples of this many milliseconds, [`crate::limits::EVERY_MS_MIN`] to
+    /// [`crate::limits::TTL_MS_MAX`]; 0 with `cron`.
+    #[serde(default)]
+    pub every_ms: u64,
+}
+
+/// The rule for the instants that passed while the group had no leader, or while the queue refused messages. It applies
+/// once the first of them is [`crate::limits::SCHEDULE_LATE_MS`] late, so a takeover costs no instant.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum CatchUp {
+    /// One message makes up for all of them.
+    #[default]
+    One,
+    /// They are skipped.
+    Skip,
+}
+
+/// Answer to [`PutSchedule`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SchedulePut {
+    /// False if the schedule existed.
+    pub made: bool,
+    /// False if it had this very definition.
+    pub changed: bool,
+}
+
+/// Pauses, resumes or removes a schedule. Needs feature level 3.
+///
+/// Errors: `NoSuchSchedule`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChangeSchedule {
+    /// Its queue.
+    pub queue: String,
+    /// Its name.
+    pub schedule: String,
+    /// The change.
+    pub change: ScheduleChange,
+}
+
+/// A change of a schedule. The messages that it has sent stay.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ScheduleChange {
+    /// It sends nothing.
+    Pause,
+    /// It sends again, from the next instant on.
+    Resume,
+    /// It is removed.
+    Remove,
+}
+
+/// Answer to [`ChangeSchedule`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ScheduleChanged {
+    /// Whether it was paused before.
+    pub was_paused: bool,
+}
+
+/// Returns a schedule with its message. To run it by hand, submit that message. Needs feature level 3.
+///
+/// Errors: `NoSuchSchedule`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ShowSchedule {
+    /// Its queue.
+    pub queue: String,
+    /// Its name.
+    pub schedule: String,
+}
+
+/// Answer to [`ShowSchedule`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ScheduleShown {
+    /// The summary.
+    pub line: Box<ScheduleLine>,
+    /// The definition.
+    pub definition: Box<Schedule>,
+    /// The next five instants; none while it is paused.
+    pub upcoming_ms: Vec<u64>,
+}
+
+/// Lists the schedules of a group, ordered by name and queue. Needs feature level 3.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListSchedules {
+    /// The group.
+    pub group: u32,
+    /// Only the schedules with this name; empty for all.
+    #[serde(default)]
+    pub schedule: String,
+    /// Only those of the queues whose names begin so.
+    #[serde(default)]
+    pub queue_prefix: String,
+    /// For the next page, the name in the last line of the previous one.
+    #[serde(default)]
+    pub after_schedule: String,
+    /// The queue in that line.
+    #[serde(default)]
+    pub after_queue: String,
+}
+
+/// Answer to [`ListSchedules`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Schedules {
+    /// At most [`crate::limits::SCHEDULES_LISTED_MAX`].
+    pub schedules: Vec<ScheduleLine>,
+    /// Whether more schedules follow.
+    pub more: bool,
+}
+
+/// Summary of a schedule.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ScheduleLine {
+    /// Its name.
+    pub schedule: String,
+    /// Its queue.
+    pub queue: String,
+    /// Its instants.
+    pub timing: Timing,
+    /// As in [`Schedule::source`].
+    pub source: String,
+    /// Whether it is paused.
+    pub paused: bool,
+    /// The next instant; 0 if it has none.
+    pub next_ms: u64,
+    /// Its past.
+    pub runs: Runs,
+}
+
+/// The past of a schedule.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Runs {
+    /// The instant of the last message; 0 if there was none.
+    pub last_ms: u64,
+    /// The id of that message.
+    pub last_id: u64,
+    /// Messages that were sent.
+    pub sent: u64,
+    /// Instants that were skipped because the last job was unfinished.
+    pub skipped: u64,
+    /// Instants that got no message because of an outage. Of a cron expression, at most 100 count for one outage.
+    pub missed: u64,
+    /// Why the next instant gets no message, such as a full queue; empty if nothing is wrong. The leader keeps trying.
+    pub trouble: String,
+}
+
+impl Timing {
+    fn check(&self) -> Result<(), Error> {
+        let Self { cron, zone, every_ms } = self;
+        holds(cron.is_empty() != (*every_ms == 0), "a schedule has either a cron expression or an interval")?;
+        at_most("cron", cron.len(), CRON_BYTES_MAX)?;
+        at_most("zone", zone.len(), CRON_BYTES_MAX)?;
+        if *every_ms == 0 {
+            return Ok(());
+        }
+        holds(zone.is_empty(), "an interval is the same in every zone: leave the zone out")?;
+        in_range("every_ms", *every_ms, EVERY_MS_MIN, TTL_MS_MAX)
+    }
+}
+
+impl Schedule {
+    /// The job of the schedule with this name: for an instant, or without one for a run by hand.
+    pub fn job(&self, queue: &str, name: &str, instant_ms: Option<u64>) -> Submit {
+        let mut headers = self.headers.clone();
+        headers.push(Header::new(SCHEDULE_HEADER, name));
+        headers.extend(instant_ms.map(|instant_ms| Header::new(INSTANT_HEADER, instant_ms.to_string())));
+        let unique = self
+            .skip_if_unfinished
+            .then(|| Unique { key: format!("{SCHEDULE_KEY_PREFIX}{name}"), ..Unique::default() });
+        let (body, options) = (self.body.clone(), self.options.clone());
+        let enqueue = Enqueue { queue: queue.to_owned(), body, if_token: None, options };
+        Submit { headers, unique, keep_ms: self.keep_ms, ..Submit::new(enqueue) }
+    }
+
+    fn check(&self, queue: &str, name: &str) -> Result<(), Error> {
+        self.timing.check()?;
+        at_most("the body of a schedule", self.body.len(), SCHEDULE_BODY_BYTES_MAX)?;
+        at_most("source", self.source.len(), SCHEDULE_NAME_BYTES_MAX)?;
+        validate::headers(&self.headers)?;
+        if let Some(options) = self.options.as_deref() {
+            validate::options(options)?;
+            holds(
+                options.at_ms == 0 && options.dedup_id.is_empty(),
+                "the message of a schedule has no at_ms and no dedup_id",
+            )?;
+        }
+        self.job(queue, name, Some(u64::MAX)).check()
+    }
+}
+
+fn schedule_name(name: &str) -> Result<(), Error> {
+    validate::not_empty("the name of the schedule", name)?;
+    at_most("the name of the schedule", name.len(), SCHEDULE_NAME_BYTES_MAX)
+}
+
+specs! {
+    PutSchedule { queue, schedule, definition } {
+        check: [name("queue", queue), schedule_name(schedule), definition.check(queue, schedule)],
+        needs: [On(QueueManage, queue), On(QueueSend, queue)],
+        place: Names,
+        effect: Effect {
+            payload_bytes: definition.body.len() + Header::bytes(&definition.headers),
+            grows: Some(Growth::Other),
+            has_spans: true,
+            ..Effect::NONE
+        },
+    }
+    ChangeSchedule { queue, schedule, change } {
+        check: [name("queue", queue), schedule_name(schedule)],
+        needs: [On(QueueManage, queue)],
+        place: Names,
+        effect: Effect { has_spans: true, ..Effect::NONE },
+    }
+    // It shows a body that senders write, and a run by hand needs no other grant.
+    ShowSchedule { queue, schedule } {
+        check: [name("queue", queue), schedule_name(schedule)],
+        needs: [On(QueueSend, queue)],
+        place: Names,
+        effect: Effect::NONE,
+    }
+    ListSchedules { group, schedule, queue_prefix, after_schedule, after_queue } {
+        check: [
+            at_most("schedule", schedule.len(), SCHEDULE_NAME_BYTES_MAX),
+            at_most("queue_prefix", queue_prefix.len(), NAME_BYTES_MAX),
+            at_most("after_schedule", after_schedule.len(), SCHEDULE_NAME_BYTES_MAX),
+            at_most("after_queue", after_queue.len(), NAME_BYTES_MAX),
+        ],
+        needs: [OnAll(QueueLook, queue_prefix)],
+        place: Group(*group),
+        effect: Effect::NONE,
+    }
+}

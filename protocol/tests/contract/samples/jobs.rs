@@ -1,0 +1,141 @@
+//! Samples of the commands for jobs, limits and schedules.
+
+use trine_protocol::queue::*;
+use trine_protocol::{Request, Response};
+
+use super::answers;
+
+const RECEIPT: Receipt = Receipt { id: 41, token: 45 };
+const LIMITS: Limits = Limits {
+    rate: Some(Rate { count: 10, per_ms: 1_000 }),
+    in_flight_max: 4,
+    by: LimitBy::Key,
+    dead_ms_max: 86_400_000,
+};
+
+fn mail() -> String {
+    "mail".to_owned()
+}
+
+fn nightly() -> String {
+    "nightly".to_owned()
+}
+
+fn job() -> Submit {
+    Submit::new(Enqueue { queue: mail(), body: "{}".into(), ..Enqueue::default() })
+}
+
+fn timing() -> Timing {
+    Timing { cron: "0 3 * * *".into(), zone: "Europe/Berlin".into(), every_ms: 0 }
+}
+
+fn definition() -> Box<Schedule> {
+    Box::new(Schedule {
+        timing: timing(),
+        body: "{}".into(),
+        headers: vec![Header::new("a", "b")],
+        options: Some(Box::new(EnqueueOptions { priority: 7, ..EnqueueOptions::default() })),
+        keep_ms: 60_000,
+        catch_up: CatchUp::Skip,
+        skip_if_unfinished: true,
+        source: "shop".into(),
+    })
+}
+
+fn line() -> ScheduleLine {
+    let runs = Runs { last_ms: 1_800_000_000_000, last_id: 41, sent: 9, skipped: 1, missed: 2, trouble: "full".into() };
+    let (timing, source, next_ms) = (timing(), "shop".into(), 1_800_086_400_000);
+    ScheduleLine { schedule: nightly(), queue: mail(), timing, source, paused: false, next_ms, runs }
+}
+
+fn settings() -> Vec<Setting> {
+    let weight = TenantWeight { tenant: "eu".into(), weight: 3 };
+    let of_policy = [
+        Setting::MaxDeliveries(5),
+        Setting::BackOff(BackOff::Fixed { ms: 100 }),
+        Setting::VisibilityMs(10_000),
+        Setting::MessagesMax(1_000),
+        Setting::BytesMax(1 << 20),
+        Setting::AgeMsMax(60_000),
+        Setting::Overflow(Overflow::DropOldest),
+        Setting::Expired(Expired::Bury),
+        Setting::DedupWindowMs(1_000),
+        Setting::AgeingMs(500),
+        Setting::KeyInFlightMax(2),
+        Setting::Fair(true),
+        Setting::Weights(vec![weight.clone()]),
+        Setting::Weight(weight),
+    ];
+    of_policy.into_iter().chain(LIMITS.settings()).collect()
+}
+
+pub(super) fn requests() -> Vec<(&'static str, Request)> {
+    let unique = Submit {
+        headers: vec![Header::new("a", "b")],
+        if_delivery: Some(QueueReceipt { queue: mail(), receipt: RECEIPT }),
+        unique: Some(Unique { key: "digest:7".into(), replace: true, latest_ms: 60_000 }),
+        keep_ms: 3_600_000,
+        ..job()
+    };
+    let join = Some(Join { members: 3, on_dead: OnDead::Wait, on_cancelled: OnCancelled::Count, open_ms: 5_000 });
+    let member = Some(Member { queue: mail(), id: 41, place: 2 });
+    let key = WhichJob::Unique("digest:7".into());
+    let change = ScheduleChange::Pause;
+    let list = ListSchedules {
+        group: 2,
+        queue_prefix: "m".into(),
+        after_schedule: nightly(),
+        after_queue: mail(),
+        schedule: nightly(),
+    };
+    vec![
+        ("submit, unique", unique.into()),
+        ("submit, a join", Submit { join, ..job() }.into()),
+        ("submit, a member", Submit { member, ..job() }.into()),
+        ("show job", ShowJob { queue: mail(), job: WhichJob::Id(41), wait_ms: 20_000, as_consumer: true }.into()),
+        ("cancel job", CancelJob { queue: mail(), job: key }.into()),
+        ("run job", RunJob { queue: mail(), job: WhichJob::Id(41) }.into()),
+        ("list members", ListMembers { queue: mail(), id: 41, from: 1_000 }.into()),
+        ("amend", Amend { queue: mail(), settings: settings() }.into()),
+        ("snooze", Snooze { queue: mail(), receipt: RECEIPT, delay_ms: 30_000, hold: true }.into()),
+        ("hold", Hold { queue: mail(), by: LimitBy::Tenant, subject: "eu".into(), for_ms: 30_000 }.into()),
+        ("delete queue", DeleteQueue { queue: mail() }.into()),
+        ("put schedule", PutSchedule { queue: mail(), schedule: nightly(), definition: definition() }.into()),
+        ("change schedule", ChangeSchedule { queue: mail(), schedule: nightly(), change }.into()),
+        ("show schedule", ShowSchedule { queue: mail(), schedule: nightly() }.into()),
+        ("list schedules", list.into()),
+    ]
+}
+
+answers! {
+    let shown = JobShown {
+        id: 41,
+        state: JobState::Delayed,
+        summary: "it waits".into(),
+        message: Some(Box::default()),
+        unique: "digest:7".into(),
+        replaced_by: 0,
+        join: Some(JoinLine { members: 9, sent: 8, unfinished: 4, dead: 1, done: 3 }),
+    };
+    let members = vec![MemberLine { place: 2, queue: mail(), id: 44, state: JobState::Done }];
+    let schedule = ScheduleShown { line: Box::new(line()), definition: definition(), upcoming_ms: vec![1_800_086_400_000] };
+    let further = vec![FurtherCause { kind: "Rate".into(), sentence: "it waits".into(), ends_in_ms: 80 }];
+    let explained = ExplainedQueue { summary: "it waits".into(), causes: Vec::new(), further };
+    [
+        ("answer to submit", Response::Submit(Submitted { id: 44, duplicate: false, running: false, replaced: 41 })),
+        ("answer to show job", Response::ShowJob(shown)),
+        ("answer to cancel job", Response::CancelJob(JobCancelled { id: 41, was: JobState::Running })),
+        ("answer to run job", Response::RunJob(JobReadied { id: 41, was: JobState::Dead })),
+        ("answer to list members", Response::ListMembers(Members { members, more: true })),
+        ("answer to amend", Response::Amend(Amended { made: true, policy: Box::default(), limits: LIMITS })),
+        ("answer to snooze", Response::Snooze(Snoozed { held: Some(LimitBy::Key) })),
+        ("answer to hold", Response::Hold(Held { left_ms: 30_000 })),
+        ("answer to delete queue", Response::DeleteQueue(QueueDeleted { existed: true, messages: 7 })),
+        ("answer to put schedule", Response::PutSchedule(SchedulePut { made: false, changed: true })),
+        ("answer to change schedule", Response::ChangeSchedule(ScheduleChanged { was_paused: true })),
+        ("answer to show schedule", Response::ShowSchedule(schedule)),
+        ("answer to list schedules", Response::ListSchedules(Schedules { schedules: vec![line()], more: false })),
+        ("answer to show queue, with limits", Response::ShowQueue(QueueShown { limits: Some(LIMITS), ..QueueShown::default() })),
+        ("answer to explain queue, further causes", Response::ExplainQueue(explained)),
+    ]
+}
