@@ -3,6 +3,7 @@
 //! They share one binary: it is linked once, and tests that wait run beside those of other topics.
 //! `cargo test --test all cli::` runs one topic. Only `serve` is a binary of its own, and says why.
 
+mod calendar;
 mod cli;
 mod cluster;
 mod compose;

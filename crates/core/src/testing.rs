@@ -31,6 +31,7 @@ pub(crate) fn in_own_process(probe: impl FnOnce() -> u64) -> u64 {
     let mut process = Command::new(std::env::current_exe().unwrap());
     process.args(["--exact", thread.name().expect("a test's thread has its name"), "--include-ignored", "--nocapture"]);
     let output = process.env(PROBE, "1").output().unwrap();
+    eprint!("{}", String::from_utf8_lossy(&output.stderr));
     let printed = String::from_utf8_lossy(&output.stdout);
     let figure = printed.split("figure: ").nth(1).and_then(|rest| rest.split_whitespace().next());
     figure.unwrap_or_else(|| panic!("{output:?}")).parse().unwrap()

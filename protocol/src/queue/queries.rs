@@ -9,7 +9,7 @@ use super::Attributes;
 use super::admin::{DeadReason, Flow};
 use super::delivery::MessageState;
 use super::policy::Policy;
-use super::throttle::Limits;
+use super::throttle::QueueLimits;
 use crate::spec::specs;
 
 /// Reads messages in one state without taking them, ordered by id.
@@ -163,7 +163,7 @@ pub struct QueueShown {
     pub group: u32,
     /// Its limits; nil if it has none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub limits: Option<Limits>,
+    pub limits: Option<QueueLimits>,
 }
 
 /// Explains why a queue, a message or a consumer does not move. Works without a quorum, which is then the cause.

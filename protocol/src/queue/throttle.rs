@@ -10,7 +10,7 @@ use crate::validate::{self, in_range};
 
 /// The settings of a declared queue that [`Amend`] alone changes. A [`super::Declare`] leaves them as they are.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Limits {
+pub struct QueueLimits {
     /// The highest rate of deliveries, repeated ones included; nil for none.
     #[serde(default)]
     pub rate: Option<Rate>,
@@ -46,7 +46,7 @@ pub enum LimitBy {
     Tenant,
 }
 
-/// A field of [`Policy`] or [`Limits`], with its new value.
+/// A field of [`Policy`] or [`QueueLimits`], with its new value.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Setting {
@@ -78,20 +78,20 @@ pub enum Setting {
     Weights(Vec<TenantWeight>),
     /// The weight of one tenant; the others stay.
     Weight(TenantWeight),
-    /// [`Limits::rate`]; a `count` of 0 for none.
+    /// [`QueueLimits::rate`]; a `count` of 0 for none.
     Rate(Rate),
-    /// [`Limits::in_flight_max`]
+    /// [`QueueLimits::in_flight_max`]
     InFlightMax(u32),
-    /// [`Limits::by`]
+    /// [`QueueLimits::by`]
     LimitBy(LimitBy),
-    /// [`Limits::dead_ms_max`]
+    /// [`QueueLimits::dead_ms_max`]
     DeadMsMax(u64),
 }
 
 /// Changes some settings of a queue in one step and keeps the others, so two clients lose no change of each other.
 /// Declares the queue if necessary. Each partition needs the command too. Needs feature level 3.
 ///
-/// Errors: those of [`super::Declare`]; `InvalidArgument` if the result breaks a rule of [`Policy`] or [`Limits`].
+/// Errors: those of [`super::Declare`]; `InvalidArgument` if the result breaks a rule of [`Policy`] or [`QueueLimits`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Amend {
     /// Name of the queue.
@@ -108,7 +108,7 @@ pub struct Amended {
     /// The policy now.
     pub policy: Box<Policy>,
     /// The limits now.
-    pub limits: Limits,
+    pub limits: QueueLimits,
 }
 
 /// Puts a delivery off: the message comes again after a delay, and the delivery does not count as an attempt. The
@@ -179,7 +179,7 @@ pub struct QueueDeleted {
     pub messages: u64,
 }
 
-impl Limits {
+impl QueueLimits {
     /// Whether there is a rate or a maximum in flight.
     pub fn limit_deliveries(&self) -> bool {
         self.rate.is_some() || self.in_flight_max > 0
@@ -213,7 +213,7 @@ impl Limits {
 
 impl Setting {
     /// Writes the value into its field.
-    pub fn apply(&self, policy: &mut Policy, limits: &mut Limits) {
+    pub fn apply(&self, policy: &mut Policy, limits: &mut QueueLimits) {
         match self.clone() {
             Self::MaxDeliveries(it) => policy.max_deliveries = it,
             Self::BackOff(it) => policy.back_off = it,

@@ -59,9 +59,12 @@ impl State {
         };
         causes.retain(|cause| match cause {
             _ if further.is_empty() => true,
-            Cause::Next | Cause::Delayed { .. } | Cause::BackingOff { .. } | Cause::HeldByKey { token: 0, .. } => false,
+            Cause::Next | Cause::Delayed { .. } | Cause::BackingOff { .. } => false,
+            Cause::HeldByKey { key, .. } => queue.features.as_ref().is_some_and(|it| it.is_key_at_max(key)),
             Cause::NobodyAsks { .. } => self.deliverable(&queue.name) > 0,
-            Cause::HeldByKeys { .. } => queue.in_flight > 0 || !queue.delayed.is_empty(),
+            Cause::HeldByKeys { .. } => queue.features.as_ref().is_some_and(|it| {
+                it.keys.iter().any(|(key, of_key)| !of_key.waiting.is_empty() && it.is_key_at_max(key))
+            }),
             _ => true,
         });
         further

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use trine_protocol::queue::{Declare, Declared, Flow, FlowSet, Limits, Policy, SetFlow, Undeclare, Undeclared};
+use trine_protocol::queue::{Declare, Declared, Flow, FlowSet, Policy, QueueLimits, SetFlow, Undeclare, Undeclared};
 use trine_protocol::{Error, ErrorCode};
 
 use super::jobs::suit_policy;
@@ -89,7 +89,7 @@ impl State {
         let name = Arc::clone(&self.queues[slot].name);
         self.declarations.remove(&name);
         self.timers.overfull.remove(&name);
-        self.set_limits(slot, Limits::default());
+        self.set_limits(slot, QueueLimits::default());
         let features = self.enable_features(slot);
         features.declared = false;
         features.flow = Flow::Open;

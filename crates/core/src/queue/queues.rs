@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, Index, IndexMut};
 use std::sync::{Arc, LazyLock};
 
-use trine_protocol::queue::{Flow, LimitBy, Limits, MessageState, Policy};
+use trine_protocol::queue::{Flow, LimitBy, MessageState, Policy, QueueLimits};
 
 use super::delivery::Delivery;
 use super::lanes::Lanes;
@@ -51,7 +51,7 @@ pub(super) struct Queue {
 pub(super) struct Features {
     pub(super) declared: bool,
     pub(super) policy: Policy,
-    pub(super) limits: Limits,
+    pub(super) limits: QueueLimits,
     pub(super) flow: Flow,
     /// The ready messages that may be delivered now.
     pub(super) lanes: Lanes,
@@ -68,6 +68,11 @@ pub(super) struct Features {
 }
 
 impl Features {
+    /// Whether a key has as many holders as it may.
+    pub(super) fn is_key_at_max(&self, key: &str) -> bool {
+        self.keys.get(key).is_some_and(|of_key| of_key.holders.len() >= self.holders_max(key))
+    }
+
     /// Whether a message may be delivered only in a turn of its tenant, because the tenant has limits.
     pub(super) fn by_turns_only(&self) -> bool {
         self.limits.by == LimitBy::Tenant && self.limits.limit_deliveries()
@@ -157,7 +162,7 @@ impl Queue {
         self.features.as_ref().map_or(&UNDECLARED, |features| &features.policy)
     }
 
-    pub(super) fn limits(&self) -> Limits {
+    pub(super) fn limits(&self) -> QueueLimits {
         self.features.as_ref().map(|features| features.limits).unwrap_or_default()
     }
 

@@ -6,7 +6,7 @@ use trine_protocol::{Request, Response};
 use super::answers;
 
 const RECEIPT: Receipt = Receipt { id: 41, token: 45 };
-const LIMITS: Limits = Limits {
+const LIMITS: QueueLimits = QueueLimits {
     rate: Some(Rate { count: 10, per_ms: 1_000 }),
     in_flight_max: 4,
     by: LimitBy::Key,
@@ -50,7 +50,7 @@ fn line() -> ScheduleLine {
 
 fn settings() -> Vec<Setting> {
     let weight = TenantWeight { tenant: "eu".into(), weight: 3 };
-    let of_policy = [
+    vec![
         Setting::MaxDeliveries(5),
         Setting::BackOff(BackOff::Fixed { ms: 100 }),
         Setting::VisibilityMs(10_000),
@@ -65,8 +65,7 @@ fn settings() -> Vec<Setting> {
         Setting::Fair(true),
         Setting::Weights(vec![weight.clone()]),
         Setting::Weight(weight),
-    ];
-    of_policy.into_iter().chain(LIMITS.settings()).collect()
+    ]
 }
 
 pub(super) fn requests() -> Vec<(&'static str, Request)> {
@@ -97,6 +96,7 @@ pub(super) fn requests() -> Vec<(&'static str, Request)> {
         ("run job", RunJob { queue: mail(), job: WhichJob::Id(41) }.into()),
         ("list members", ListMembers { queue: mail(), id: 41, from: 1_000 }.into()),
         ("amend", Amend { queue: mail(), settings: settings() }.into()),
+        ("amend, the limits", Amend { queue: mail(), settings: LIMITS.settings() }.into()),
         ("snooze", Snooze { queue: mail(), receipt: RECEIPT, delay_ms: 30_000, hold: true }.into()),
         ("hold", Hold { queue: mail(), by: LimitBy::Tenant, subject: "eu".into(), for_ms: 30_000 }.into()),
         ("delete queue", DeleteQueue { queue: mail() }.into()),

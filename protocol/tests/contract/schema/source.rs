@@ -89,7 +89,9 @@ impl Source {
             for argument in arguments(&field.attrs, "serde") {
                 match argument.as_str() {
                     "default" => default = Some(self.default_of(&kind)),
-                    skip if skip.starts_with("skip_serializing_if") && skip.ends_with("::is_empty\"") => {
+                    skip if skip.starts_with("skip_serializing_if")
+                        && (skip.ends_with("::is_empty\"") || skip.ends_with("::is_none\"")) =>
+                    {
                         left_out_if_empty = true;
                     }
                     other => panic!("the schema does not know the serde attribute `{other}` of {name}"),

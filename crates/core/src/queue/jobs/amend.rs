@@ -1,7 +1,7 @@
 //! Amend: changes some settings of a queue in one entry, so that no client has to read and write the whole policy.
 
 use trine_protocol::Error;
-use trine_protocol::queue::{Amend, Amended, LimitBy, Limits, Policy, Setting};
+use trine_protocol::queue::{Amend, Amended, LimitBy, Policy, QueueLimits, Setting};
 
 use super::chores::ChoreKind;
 use crate::ids::At;
@@ -37,7 +37,7 @@ impl Handle<Amend> for State {
 
 /// Gives a policy the settings that limits rest on: the order of keys counts their flights, and the lanes of a fair queue
 /// know tenants.
-pub(in crate::queue) fn suit_policy(policy: &mut Policy, limits: Limits) {
+pub(in crate::queue) fn suit_policy(policy: &mut Policy, limits: QueueLimits) {
     match limits.by {
         LimitBy::Key if limits.in_flight_max > 0 => policy.key_in_flight_max = limits.in_flight_max,
         LimitBy::Tenant => policy.fair = true,
@@ -46,13 +46,13 @@ pub(in crate::queue) fn suit_policy(policy: &mut Policy, limits: Limits) {
 }
 
 impl State {
-    pub(in crate::queue) fn set_limits(&mut self, slot: Slot, limits: Limits) {
+    pub(in crate::queue) fn set_limits(&mut self, slot: Slot, limits: QueueLimits) {
         let before = std::mem::replace(&mut self.enable_features(slot).limits, limits);
         if before == limits {
             return;
         }
         let name = self.queues[slot].name.to_string();
-        if limits == Limits::default() {
+        if limits == QueueLimits::default() {
             self.jobs.limits.remove(&name);
         } else {
             self.jobs.limits.insert(name.clone(), limits);

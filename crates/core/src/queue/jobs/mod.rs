@@ -35,7 +35,7 @@ mod timed;
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use trine_protocol::queue::{JobState, Limits};
+use trine_protocol::queue::{JobState, QueueLimits};
 
 use super::queries::Instants;
 use super::state::State;
@@ -65,7 +65,7 @@ pub(super) struct Jobs {
     joins: Timed<Index, JoinState>,
     /// By join and place.
     members: Timed<(Index, u32), MemberState>,
-    limits: Timed<String, Limits>,
+    limits: Timed<String, QueueLimits>,
     gates: Timed<GateKey, Gate>,
     chores: Timed<(String, ChoreKind), Chore>,
     schedules: Timed<ScheduleKey, StoredSchedule>,
@@ -95,7 +95,7 @@ struct Job {
 }
 
 impl Due for Job {}
-impl Due for Limits {}
+impl Due for QueueLimits {}
 
 /// Each table with its letter, in the order of the letters.
 macro_rules! tables {
@@ -137,7 +137,7 @@ impl Jobs {
     }
 
     /// The limits of a queue.
-    pub(super) fn limits_of(&self, queue: &str) -> Option<Limits> {
+    pub(super) fn limits_of(&self, queue: &str) -> Option<QueueLimits> {
         self.limits.find(|| queue.to_owned()).copied()
     }
 

@@ -7,6 +7,7 @@
 //! - The work that `docs/limits.md` lists under "Much work at once takes several entries" is left out.
 
 mod bounds;
+mod jobs;
 mod parts;
 mod spread;
 

@@ -41,7 +41,7 @@ impl Full {
     }
 
     /// Lets time pass, and applies entries until nothing is due any more.
-    fn pass(&mut self, kind: &'static str, ms: u64) {
+    pub(super) fn pass(&mut self, kind: &'static str, ms: u64) {
         self.now_ms += ms;
         while self.machine.next_deadline_ms().is_some_and(|due_ms| due_ms <= self.now_ms) {
             let (_, took) = self.apply(&Command::Tick);
