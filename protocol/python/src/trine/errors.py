@@ -217,6 +217,24 @@ class QueuePartitioned(Refused):
     code = 44
 
 
+class NoSuchJob(Refused):
+    """The queue has no such job; the hint has its last state, such as done or gone."""
+
+    code = 45
+
+
+class NoSuchSchedule(Refused):
+    """The queue has no schedule of this name."""
+
+    code = 46
+
+
+class UniqueHeld(Refused):
+    """Another job holds the unique key of this dead one; the hint has its id."""
+
+    code = 47
+
+
 class LockHeld(Refused):
     """Another grant of the lock is active."""
 
@@ -319,9 +337,10 @@ CODES: dict[int, type[TrineError]] = {
         BadFrame, FrameTooLarge, UnsupportedVersion, UnknownCommand, MalformedBody, Unauthenticated, WrongCluster,
         TooManyConnections, TooManyInFlight, Unreachable, LostData, Forbidden, InvalidArgument, TooLarge, NotColocated,
         VersionMismatch, NotLeader, NoLeader, DeadlineExceeded, Overloaded, ShuttingDown, NotReady, SessionExpired,
-        OutcomeUnknown, QueueFull, NotInFlight, StaleReceipt, QueueDraining, QueuePartitioned, LockHeld, LockNotHeld,
-        LockHeldByOther, StaleToken, LockTimeout, StillWaiting, Deadlock, WaitCancelled, BusLeaseLapsed, OwnerAway,
-        NotWrittenHere, ConditionFailed, NotANumber, StaleFill, MainMemoryAway, Internal,
+        OutcomeUnknown, QueueFull, NotInFlight, StaleReceipt, QueueDraining, QueuePartitioned, NoSuchJob,
+        NoSuchSchedule, UniqueHeld, LockHeld, LockNotHeld, LockHeldByOther, StaleToken, LockTimeout, StillWaiting,
+        Deadlock, WaitCancelled, BusLeaseLapsed, OwnerAway, NotWrittenHere, ConditionFailed, NotANumber, StaleFill,
+        MainMemoryAway, Internal,
     )
 }
 

@@ -120,6 +120,36 @@ REDRIVE_MAX = 10_000
 QUEUES_LISTED_MAX = 1_000
 # Causes in one explanation of a queue.
 CAUSES_MAX = 16
+# Bytes of a job's unique key; above it TooLarge.
+UNIQUE_KEY_BYTES_MAX = 256
+# How long a group remembers that a job was cancelled or replaced, in milliseconds, unless the job asks for longer.
+ENDING_MS_DEFAULT = 3_600_000
+# Members of one join; above it InvalidArgument.
+JOIN_MEMBERS_MAX = 100_000
+# How long a join waits for its next missing member if it does not say, in milliseconds.
+JOIN_OPEN_MS_DEFAULT = 60_000
+# Members of a join in one answer to a listing.
+MEMBERS_LISTED_MAX = 1_000
+# Settings in one amendment; above it InvalidArgument.
+SETTINGS_MAX = 256
+# Deliveries in one period of a rate; above it InvalidArgument.
+RATE_COUNT_MAX = 100_000
+# Shortest period of a rate in milliseconds; below it InvalidArgument. A leader looks at its timers each 20 ms.
+RATE_PERIOD_MS_MIN = 1_000
+# Longest period of a rate in milliseconds, 31 days; above it InvalidArgument.
+RATE_PERIOD_MS_MAX = 2_678_400_000
+# Bytes of a schedule's name; above it TooLarge. The name fits into a unique key.
+SCHEDULE_NAME_BYTES_MAX = 200
+# Bytes of the body that a schedule sends; above it TooLarge. Every replica keeps it in memory.
+SCHEDULE_BODY_BYTES_MAX = 16_384
+# Bytes of a cron expression, and of the name of a time zone; above it TooLarge.
+CRON_BYTES_MAX = 256
+# Shortest interval of a schedule in milliseconds; below it InvalidArgument.
+EVERY_MS_MIN = 100
+# Milliseconds without a leader after which the instants of a schedule count as missed. Longer than a takeover.
+SCHEDULE_LATE_MS = 5_000
+# Schedules in one answer to a listing.
+SCHEDULES_LISTED_MAX = 1_000
 # Deliveries that a subscription may have outstanding; above it InvalidArgument.
 CREDIT_MAX = 4_096
 # Subscriptions per connection; above it Overloaded.
@@ -172,22 +202,30 @@ AckWhich: TypeAlias = str | Mapping[str, Any]
 AttemptEnd: TypeAlias = str | Mapping[str, Any]
 BackOff: TypeAlias = str | Mapping[str, Any]
 CacheWrite: TypeAlias = str | Mapping[str, Any]
+CatchUp: TypeAlias = Literal["One", "Skip"]
 Cause: TypeAlias = str | Mapping[str, Any]
 DeadReason: TypeAlias = Literal["MaxDeliveries", "Rejected", "Expired", "TooOld"]
 Ending: TypeAlias = Literal["Released", "Expired", "Forced"]
 Expired: TypeAlias = Literal["Drop", "Bury"]
 Flow: TypeAlias = Literal["Open", "Paused", "Draining"]
+JobState: TypeAlias = Literal["Waiting", "Delayed", "Running", "Dead", "Done", "Cancelled", "Replaced", "Removed", "Gone"]
+LimitBy: TypeAlias = Literal["Queue", "Key", "Tenant"]
 LineState: TypeAlias = Literal["M", "E", "S", "I"]
 LockStep: TypeAlias = str | Mapping[str, Any]
 MessageState: TypeAlias = Literal["Ready", "Delayed", "InFlight", "Dead"]
 Mode: TypeAlias = str | Mapping[str, Any]
 NodeStanding: TypeAlias = Literal["Voter", "Learner", "Leaving"]
+OnCancelled: TypeAlias = Literal["Fail", "Count"]
+OnDead: TypeAlias = Literal["Fail", "Count", "Wait"]
 OnlyIf: TypeAlias = str | Mapping[str, Any]
 Overflow: TypeAlias = Literal["Reject", "DropOldest"]
 RepartitionStep: TypeAlias = str | Mapping[str, Any]
 Reshaping: TypeAlias = str | Mapping[str, Any]
 Role: TypeAlias = Literal["Client", "Peer", "Follower", "Candidate", "Leader", "Outside"]
+ScheduleChange: TypeAlias = Literal["Pause", "Resume", "Remove"]
+Setting: TypeAlias = str | Mapping[str, Any]
 Source: TypeAlias = Literal["LocalCache", "MainMemory"]
+WhichJob: TypeAlias = str | Mapping[str, Any]
 
 
 class RequestHeader(NamedTuple):
@@ -1342,17 +1380,45 @@ class ShowQueue(NamedTuple):
         return answer
 
 
+class Rate(NamedTuple):
+    """At most count deliveries in any period of per_ms. They are spread evenly, so an idle time saves nothing up.
+
+    count: 1 to RATE_COUNT_MAX.
+    per_ms: RATE_PERIOD_MS_MIN to RATE_PERIOD_MS_MAX milliseconds of log time.
+    """
+
+    count: int  # type: ignore[assignment]
+    per_ms: int
+
+
+class QueueLimits(NamedTuple):
+    """The settings of a declared queue that Amend alone changes. A Declare leaves them as they are.
+
+    rate: The highest rate of deliveries, repeated ones included; nil for none.
+    in_flight_max: Maximum number of messages in flight; 0 for none. By key, this sets Policy.key_in_flight_max.
+    by: Whom rate and in_flight_max count for.
+    dead_ms_max: A dead message is removed after this many milliseconds, or up to a twentieth later; 0 for never.
+    """
+
+    rate: Rate | None = None
+    in_flight_max: int = 0
+    by: LimitBy = "Queue"
+    dead_ms_max: int = 0
+
+
 class QueueShown(NamedTuple):
     """Answer to ShowQueue.
 
     line: The summary; an empty name and zeros if the queue does not exist.
     policy: Its policy; nil if it was not declared.
     group: The queue's group.
+    limits: Its limits; nil if it has none.
     """
 
     line: QueueLine
     policy: Policy | None
     group: int
+    limits: QueueLimits | None = None
 
 
 class ExplainQueue(NamedTuple):
@@ -1371,15 +1437,30 @@ class ExplainQueue(NamedTuple):
         return answer
 
 
+class FurtherCause(NamedTuple):
+    """A cause in words. Later versions add kinds.
+
+    kind: Rate, Held, InFlightMax, Snoozed, Join, Deleting or DeadMessages.
+    sentence: The sentence for people to read.
+    ends_in_ms: Milliseconds until the cause ends; 0 if no time ends it.
+    """
+
+    kind: str
+    sentence: str
+    ends_in_ms: int
+
+
 class ExplainedQueue(NamedTuple):
     """Answer to ExplainQueue.
 
     summary: The first cause, as a sentence for people to read.
     causes: The causes, most important first; at most CAUSES_MAX.
+    further: From feature level 3, the causes that Cause has no case for. Show them before causes.
     """
 
     summary: str
     causes: Sequence[Cause]
+    further: Sequence[FurtherCause] = ()
 
 
 class QueueReceipt(NamedTuple):
@@ -1753,6 +1834,569 @@ class Repartitioned(NamedTuple):
     token: int
     partitions: int
     widest: int
+
+
+class Unique(NamedTuple):
+    """A key that one job of a queue holds until it is done, dead or cancelled.
+
+    key: 1 to UNIQUE_KEY_BYTES_MAX bytes.
+    replace: If the holder is waiting or delayed, this job takes its place under a new id. A running job and a join are
+        not replaced.
+    latest_ms: With replace: delay_ms ends at most this many milliseconds after the first of the replaced jobs was sent.
+        From then on, the holder is replaced only if that costs it no place in the queue. 0 for ten times delay_ms, and
+        at least a minute.
+    """
+
+    key: str
+    replace: bool = False
+    latest_ms: int = 0
+
+
+class Join(NamedTuple):
+    """The members that a job waits for. A join that fails is dead; after a redrive it waits for the members that are
+    left.
+
+    members: Number of members, 0 to JOIN_MEMBERS_MAX.
+    on_dead: How a dead member counts.
+    on_cancelled: How a member counts that was cancelled, purged or dropped.
+    open_ms: The join fails if members are missing and none has arrived for this many milliseconds of log time; 0 for
+        JOIN_OPEN_MS_DEFAULT.
+    """
+
+    members: int
+    on_dead: OnDead = "Fail"
+    on_cancelled: OnCancelled = "Fail"
+    open_ms: int = 0
+
+
+class Member(NamedTuple):
+    """A place in a join. A second job for the same place is a duplicate, so a sender can start over.
+
+    queue: The queue of the job that waits. It must be in the group of the member's queue.
+    id: The id of that job.
+    place: From 0, below Join.members.
+    """
+
+    queue: str
+    id: int
+    place: int
+
+
+class Submit(NamedTuple):
+    """An Enqueue whose message may be unique, wait for a join, or be a member of one. Needs feature level 3.
+
+    enqueue: The message.
+    headers: As in Transact.headers.
+    if_delivery: As in Transact.if_delivery.
+    unique: Makes the job the only one of its queue with a key.
+    keep_ms: How long ShowJob tells how the job has ended, in milliseconds of log time, up to TTL_MS_MAX. With 0, only a
+        job that was cancelled or replaced is remembered, for ENDING_MS_DEFAULT.
+    join: Makes the job wait until other jobs, its members, are done. Send it first, and the members with its id.
+    member: Makes the job a member of a join. A member has neither unique nor a dedup_id: its place serves as both.
+    """
+
+    enqueue: Enqueue
+    headers: Sequence[Header] = ()
+    if_delivery: QueueReceipt | None = None
+    unique: Unique | None = None
+    keep_ms: int = 0
+    join: Join | None = None
+    member: Member | None = None
+
+    def answer(self, raw: object) -> Submitted:
+        """Reads the answer to this command."""
+        answer: Submitted = READERS[Submitted](raw)
+        return answer
+
+
+class Submitted(NamedTuple):
+    """Answer to Submit.
+
+    id: The job's id. If duplicate, the id of the first job.
+    duplicate: Another job has this unique key, deduplication id or place, so this one was not stored.
+    running: That other job is running, so it may have read its data before this request.
+    replaced: The id of the job that this one has replaced; 0 for none.
+    """
+
+    id: int
+    duplicate: bool
+    running: bool
+    replaced: int
+
+
+class ShowJob(NamedTuple):
+    """Returns the state of one job, at once or when it has ended. Needs feature level 3.
+
+    queue: Name of the queue.
+    job: The job.
+    wait_ms: Waits this many milliseconds, 0 to WAIT_MS_MAX, until the job is dead or has left its queue. A request that
+        is waiting at that moment learns the end even without Submit.keep_ms.
+    as_consumer: The client is the job's consumer, so it needs the grant queue:take in place of queue:look.
+    """
+
+    queue: str
+    job: WhichJob
+    wait_ms: int = 0
+    as_consumer: bool = False
+
+    def answer(self, raw: object) -> JobShown:
+        """Reads the answer to this command."""
+        answer: JobShown = READERS[JobShown](raw)
+        return answer
+
+
+class JoinLine(NamedTuple):
+    """How far the members of a join are.
+
+    members: As in Join.members.
+    sent: Members that were sent.
+    unfinished: Members that are waiting, delayed or running.
+    dead: Members that are dead.
+    done: Members that were acknowledged.
+    """
+
+    members: int
+    sent: int
+    unfinished: int
+    dead: int
+    done: int
+
+
+class JobShown(NamedTuple):
+    """Answer to ShowJob.
+
+    id: The job's id; 0 if no job holds the unique key.
+    state: Its state.
+    summary: Why it is in this state, as a sentence for people to read.
+    message: The message, without body and headers; nil if it has left its queue.
+    unique: Its unique key; empty for none.
+    replaced_by: The job that has replaced it; 0 for none.
+    join: Its members, if it is a join.
+    """
+
+    id: int
+    state: JobState
+    summary: str
+    message: PeekedMessage | None
+    unique: str
+    replaced_by: int
+    join: JoinLine | None
+
+
+class CancelJob(NamedTuple):
+    """Removes one job in any state. The receipt of a running job is void, and its errors have the hint cancelled.
+    Cancelling it again succeeds while its end is remembered. Needs feature level 3.
+
+    queue: Name of the queue.
+    job: The job. An id needs the grant queue:manage, a unique key queue:send.
+    """
+
+    queue: str
+    job: WhichJob
+
+    def answer(self, raw: object) -> JobCancelled:
+        """Reads the answer to this command."""
+        answer: JobCancelled = READERS[JobCancelled](raw)
+        return answer
+
+
+class JobCancelled(NamedTuple):
+    """Answer to CancelJob.
+
+    id: The job's id.
+    was: Its state before.
+    """
+
+    id: int
+    was: JobState
+
+
+class RunJob(NamedTuple):
+    """Makes a delayed or dead job ready now, also a join whose members are not done. Leaves a waiting or running job as
+    it is. Needs feature level 3.
+
+    queue: Name of the queue.
+    job: The job. An id needs the grant queue:manage, a unique key queue:send.
+    """
+
+    queue: str
+    job: WhichJob
+
+    def answer(self, raw: object) -> JobReadied:
+        """Reads the answer to this command."""
+        answer: JobReadied = READERS[JobReadied](raw)
+        return answer
+
+
+class JobReadied(NamedTuple):
+    """Answer to RunJob.
+
+    id: The job's id.
+    was: Its state before.
+    """
+
+    id: int
+    was: JobState
+
+
+class ListMembers(NamedTuple):
+    """Lists the members of a join by place, for as long as its job is in the queue. Needs feature level 3.
+
+    queue: The queue of the job that waits.
+    id: The id of that job.
+    from_: The first place: for the next page, one more than the last place of the previous one.
+    """
+
+    queue: str
+    id: int
+    from_: int = 0
+
+    def answer(self, raw: object) -> Members:
+        """Reads the answer to this command."""
+        answer: Members = READERS[Members](raw)
+        return answer
+
+
+class MemberLine(NamedTuple):
+    """A member of a join.
+
+    place: Its place.
+    queue: Its queue.
+    id: Its id.
+    state: Its state.
+    """
+
+    place: int
+    queue: str
+    id: int
+    state: JobState
+
+
+class Members(NamedTuple):
+    """Answer to ListMembers.
+
+    members: The members that were sent, at most MEMBERS_LISTED_MAX.
+    more: Whether more members follow.
+    """
+
+    members: Sequence[MemberLine]
+    more: bool
+
+
+class Amend(NamedTuple):
+    """Changes some settings of a queue in one step and keeps the others, so two clients lose no change of each other.
+    Declares the queue if necessary. Each partition needs the command too. Needs feature level 3.
+
+    queue: Name of the queue.
+    settings: The changes, in their order; at most SETTINGS_MAX.
+    """
+
+    queue: str
+    settings: Sequence[Setting]
+
+    def answer(self, raw: object) -> Amended:
+        """Reads the answer to this command."""
+        answer: Amended = READERS[Amended](raw)
+        return answer
+
+
+class Amended(NamedTuple):
+    """Answer to Amend.
+
+    made: False if the queue was declared before.
+    policy: The policy now.
+    limits: The limits now.
+    """
+
+    made: bool
+    policy: Policy
+    limits: QueueLimits
+
+
+class Snooze(NamedTuple):
+    """Puts a delivery off: the message comes again after a delay, and the delivery does not count as an attempt. The
+    message holds its key meanwhile. Needs feature level 3.
+
+    queue: Name of the queue.
+    receipt: The delivery.
+    delay_ms: Milliseconds of log time, 0 to TTL_MS_MAX.
+    hold: Also holds all messages that share its limit for that long, as Hold does. Without a limit these are the
+        messages of its key, else those of its tenant in a fair queue, else all. A longer hold stays.
+    """
+
+    queue: str
+    receipt: Receipt
+    delay_ms: int
+    hold: bool = False
+
+    def answer(self, raw: object) -> Snoozed:
+        """Reads the answer to this command."""
+        answer: Snoozed = READERS[Snoozed](raw)
+        return answer
+
+
+class Snoozed(NamedTuple):
+    """Answer to Snooze.
+
+    held: The messages that are held too, if hold was set.
+    """
+
+    held: LimitBy | None
+
+
+class Hold(NamedTuple):
+    """Stops the deliveries of a queue, a key or a tenant for a time, with or without a limit. Needs feature level 3.
+
+    queue: Name of the queue.
+    by: The kind of subject.
+    subject: The key or the tenant; empty for the queue.
+    for_ms: Milliseconds of log time, up to TTL_MS_MAX. A longer hold stays; 0 ends any.
+    """
+
+    queue: str
+    by: LimitBy
+    subject: str
+    for_ms: int
+
+    def answer(self, raw: object) -> Held:
+        """Reads the answer to this command."""
+        answer: Held = READERS[Held](raw)
+        return answer
+
+
+class Held(NamedTuple):
+    """Answer to Hold.
+
+    left_ms: Milliseconds until the hold ends.
+    """
+
+    left_ms: int
+
+
+class DeleteQueue(NamedTuple):
+    """Deletes a queue: its messages in all states, its declaration, its deduplication ids and its holds. The cluster
+    finishes the work by itself. Until then the queue delivers nothing, and an enqueue gets QueueDraining. Schedules
+    stay. Needs feature level 3.
+
+    queue: Name of the queue.
+    """
+
+    queue: str
+
+    def answer(self, raw: object) -> QueueDeleted:
+        """Reads the answer to this command."""
+        answer: QueueDeleted = READERS[QueueDeleted](raw)
+        return answer
+
+
+class QueueDeleted(NamedTuple):
+    """Answer to DeleteQueue.
+
+    existed: Whether the queue had messages or a declaration.
+    messages: Number of its messages.
+    """
+
+    existed: bool
+    messages: int
+
+
+class Timing(NamedTuple):
+    """The instants of a schedule: cron with a zone, or every_ms.
+
+    cron: Five fields from the minute to the weekday, six with the second before them, or a word such as @daily. At most
+        CRON_BYTES_MAX bytes.
+    zone: The IANA name of the expression's time zone, such as Europe/Berlin; empty for UTC.
+    every_ms: The instants are the multiples of this many milliseconds, EVERY_MS_MIN to TTL_MS_MAX; 0 with cron.
+    """
+
+    cron: str = ""
+    zone: str = ""
+    every_ms: int = 0
+
+
+class Schedule(NamedTuple):
+    """When a schedule sends, and what.
+
+    timing: The instants.
+    body: The body of each message, at most SCHEDULE_BODY_BYTES_MAX bytes.
+    headers: Its headers. Each message also gets trine-schedule and trine-scheduled-ms, which count for the limits.
+    options: Its options, without at_ms and dedup_id.
+    keep_ms: As in Submit.keep_ms.
+    catch_up: The rule for instants that passed during an outage.
+    skip_if_unfinished: Skips an instant while the last job is unfinished. The jobs then have the unique key schedule:
+        and the name.
+    source: The program that has put the schedule, so that it finds those that it no longer has. At most
+        SCHEDULE_NAME_BYTES_MAX bytes, may be empty.
+    """
+
+    timing: Timing
+    body: bytes
+    headers: Sequence[Header] = ()
+    options: EnqueueOptions | None = None
+    keep_ms: int = 0
+    catch_up: CatchUp = "One"
+    skip_if_unfinished: bool = False
+    source: str = ""
+
+
+class PutSchedule(NamedTuple):
+    """Creates a schedule, or replaces its definition. A pause stays. With the same timing the next instant stays too,
+    so any number of programs may put the same schedule. Needs feature level 3.
+
+    queue: The queue that gets the messages. Of a queue with partitions, the first one gets them.
+    schedule: 1 to SCHEDULE_NAME_BYTES_MAX bytes.
+    definition: The definition.
+    """
+
+    queue: str
+    schedule: str
+    definition: Schedule
+
+    def answer(self, raw: object) -> SchedulePut:
+        """Reads the answer to this command."""
+        answer: SchedulePut = READERS[SchedulePut](raw)
+        return answer
+
+
+class SchedulePut(NamedTuple):
+    """Answer to PutSchedule.
+
+    made: False if the schedule existed.
+    changed: False if it had this very definition.
+    """
+
+    made: bool
+    changed: bool
+
+
+class ChangeSchedule(NamedTuple):
+    """Pauses, resumes or removes a schedule. Needs feature level 3.
+
+    queue: Its queue.
+    schedule: Its name.
+    change: The change.
+    """
+
+    queue: str
+    schedule: str
+    change: ScheduleChange
+
+    def answer(self, raw: object) -> ScheduleChanged:
+        """Reads the answer to this command."""
+        answer: ScheduleChanged = READERS[ScheduleChanged](raw)
+        return answer
+
+
+class ScheduleChanged(NamedTuple):
+    """Answer to ChangeSchedule.
+
+    was_paused: Whether it was paused before.
+    """
+
+    was_paused: bool
+
+
+class ShowSchedule(NamedTuple):
+    """Returns a schedule with its message. To run it by hand, submit that message. Needs feature level 3.
+
+    queue: Its queue.
+    schedule: Its name.
+    """
+
+    queue: str
+    schedule: str
+
+    def answer(self, raw: object) -> ScheduleShown:
+        """Reads the answer to this command."""
+        answer: ScheduleShown = READERS[ScheduleShown](raw)
+        return answer
+
+
+class Runs(NamedTuple):
+    """The past of a schedule.
+
+    last_ms: The instant of the last message; 0 if there was none.
+    last_id: The id of that message.
+    sent: Messages that were sent.
+    skipped: Instants that were skipped because the last job was unfinished.
+    missed: Instants that got no message because of an outage. Of a cron expression, at most 100 count for one outage.
+    trouble: Why the next instant gets no message, such as a full queue; empty if nothing is wrong. The leader keeps
+        trying.
+    """
+
+    last_ms: int
+    last_id: int
+    sent: int
+    skipped: int
+    missed: int
+    trouble: str
+
+
+class ScheduleLine(NamedTuple):
+    """Summary of a schedule.
+
+    schedule: Its name.
+    queue: Its queue.
+    timing: Its instants.
+    source: As in Schedule.source.
+    paused: Whether it is paused.
+    next_ms: The next instant; 0 if it has none.
+    runs: Its past.
+    """
+
+    schedule: str
+    queue: str
+    timing: Timing
+    source: str
+    paused: bool
+    next_ms: int
+    runs: Runs
+
+
+class ScheduleShown(NamedTuple):
+    """Answer to ShowSchedule.
+
+    line: The summary.
+    definition: The definition.
+    upcoming_ms: The next five instants; none while it is paused.
+    """
+
+    line: ScheduleLine
+    definition: Schedule
+    upcoming_ms: Sequence[int]
+
+
+class ListSchedules(NamedTuple):
+    """Lists the schedules of a group, ordered by name and queue. Needs feature level 3.
+
+    group: The group.
+    schedule: Only the schedules with this name; empty for all.
+    queue_prefix: Only those of the queues whose names begin so.
+    after_schedule: For the next page, the name in the last line of the previous one.
+    after_queue: The queue in that line.
+    """
+
+    group: int
+    schedule: str = ""
+    queue_prefix: str = ""
+    after_schedule: str = ""
+    after_queue: str = ""
+
+    def answer(self, raw: object) -> Schedules:
+        """Reads the answer to this command."""
+        answer: Schedules = READERS[Schedules](raw)
+        return answer
+
+
+class Schedules(NamedTuple):
+    """Answer to ListSchedules.
+
+    schedules: At most SCHEDULES_LISTED_MAX.
+    more: Whether more schedules follow.
+    """
+
+    schedules: Sequence[ScheduleLine]
+    more: bool
 
 
 class Acquire(NamedTuple):
@@ -2662,9 +3306,12 @@ READERS[ListQueues] = struct(ListQueues, integer, text)
 READERS[QueueLine] = struct(QueueLine, text, boolean, case, integer, integer, integer, integer, integer, integer, integer, integer)
 READERS[Queues] = struct(Queues, listed(READERS[QueueLine]), boolean)
 READERS[ShowQueue] = struct(ShowQueue, text)
-READERS[QueueShown] = struct(QueueShown, READERS[QueueLine], optional(READERS[Policy]), integer)
+READERS[Rate] = struct(Rate, integer, integer)
+READERS[QueueLimits] = struct(QueueLimits, optional(READERS[Rate]), integer, case, integer)
+READERS[QueueShown] = struct(QueueShown, READERS[QueueLine], optional(READERS[Policy]), integer, optional(READERS[QueueLimits]))
 READERS[ExplainQueue] = struct(ExplainQueue, text, case)
-READERS[ExplainedQueue] = struct(ExplainedQueue, text, listed(case))
+READERS[FurtherCause] = struct(FurtherCause, text, text, integer)
+READERS[ExplainedQueue] = struct(ExplainedQueue, text, listed(case), listed(READERS[FurtherCause]))
 READERS[QueueReceipt] = struct(QueueReceipt, text, READERS[Receipt])
 READERS[HandOff] = struct(HandOff, optional(READERS[QueueReceipt]), optional(READERS[Enqueue]), optional(case))
 READERS[Release] = struct(Release, text, text, integer, data, listed(text))
@@ -2688,6 +3335,41 @@ READERS[Fenced] = struct(Fenced, integer)
 READERS[Transacted] = struct(Transacted, optional(integer), optional(READERS[Enqueued]), optional(READERS[Fenced]), optional(READERS[Version]), optional(integer))
 READERS[Repartition] = struct(Repartition, text, case)
 READERS[Repartitioned] = struct(Repartitioned, integer, integer, integer)
+READERS[Unique] = struct(Unique, text, boolean, integer)
+READERS[Join] = struct(Join, integer, case, case, integer)
+READERS[Member] = struct(Member, text, integer, integer)
+READERS[Submit] = struct(Submit, READERS[Enqueue], listed(READERS[Header]), optional(READERS[QueueReceipt]), optional(READERS[Unique]), integer, optional(READERS[Join]), optional(READERS[Member]))
+READERS[Submitted] = struct(Submitted, integer, boolean, boolean, integer)
+READERS[ShowJob] = struct(ShowJob, text, case, integer, boolean)
+READERS[JoinLine] = struct(JoinLine, integer, integer, integer, integer, integer)
+READERS[JobShown] = struct(JobShown, integer, case, text, optional(READERS[PeekedMessage]), text, integer, optional(READERS[JoinLine]))
+READERS[CancelJob] = struct(CancelJob, text, case)
+READERS[JobCancelled] = struct(JobCancelled, integer, case)
+READERS[RunJob] = struct(RunJob, text, case)
+READERS[JobReadied] = struct(JobReadied, integer, case)
+READERS[ListMembers] = struct(ListMembers, text, integer, integer)
+READERS[MemberLine] = struct(MemberLine, integer, text, integer, case)
+READERS[Members] = struct(Members, listed(READERS[MemberLine]), boolean)
+READERS[Amend] = struct(Amend, text, listed(case))
+READERS[Amended] = struct(Amended, boolean, READERS[Policy], READERS[QueueLimits])
+READERS[Snooze] = struct(Snooze, text, READERS[Receipt], integer, boolean)
+READERS[Snoozed] = struct(Snoozed, optional(case))
+READERS[Hold] = struct(Hold, text, case, text, integer)
+READERS[Held] = struct(Held, integer)
+READERS[DeleteQueue] = struct(DeleteQueue, text)
+READERS[QueueDeleted] = struct(QueueDeleted, boolean, integer)
+READERS[Timing] = struct(Timing, text, text, integer)
+READERS[Schedule] = struct(Schedule, READERS[Timing], data, listed(READERS[Header]), optional(READERS[EnqueueOptions]), integer, case, boolean, text)
+READERS[PutSchedule] = struct(PutSchedule, text, text, READERS[Schedule])
+READERS[SchedulePut] = struct(SchedulePut, boolean, boolean)
+READERS[ChangeSchedule] = struct(ChangeSchedule, text, text, case)
+READERS[ScheduleChanged] = struct(ScheduleChanged, boolean)
+READERS[ShowSchedule] = struct(ShowSchedule, text, text)
+READERS[Runs] = struct(Runs, integer, integer, integer, integer, integer, text)
+READERS[ScheduleLine] = struct(ScheduleLine, text, text, READERS[Timing], text, boolean, integer, READERS[Runs])
+READERS[ScheduleShown] = struct(ScheduleShown, READERS[ScheduleLine], READERS[Schedule], listed(integer))
+READERS[ListSchedules] = struct(ListSchedules, integer, text, text, text, text)
+READERS[Schedules] = struct(Schedules, listed(READERS[ScheduleLine]), boolean)
 READERS[Acquire] = struct(Acquire, text, text, integer, case, integer, listed(text), integer, boolean, integer, data)
 READERS[Previous] = struct(Previous, text, case, text, integer, data)
 READERS[Granted] = struct(Granted, integer, integer, integer, listed(READERS[Previous]))
@@ -2788,6 +3470,19 @@ COMMANDS: dict[type, Command] = {
     GiveBack: Command(0x0214, "GiveBack", "queue", "InSession"),
     Transact: Command(0x0215, "Transact", "queue", "InSession"),
     Repartition: Command(0x0216, "Repartition", "queue", "InSession"),
+    Submit: Command(0x0217, "Submit", "queue", "InSession"),
+    ShowJob: Command(0x0218, "ShowJob", "queue", "Freely"),
+    CancelJob: Command(0x0219, "CancelJob", "queue", "InSession"),
+    RunJob: Command(0x021a, "RunJob", "queue", "InSession"),
+    ListMembers: Command(0x021b, "ListMembers", "queue", "Freely"),
+    Amend: Command(0x021c, "Amend", "queue", "InSession"),
+    Snooze: Command(0x021d, "Snooze", "queue", "InSession"),
+    Hold: Command(0x021e, "Hold", "queue", "InSession"),
+    DeleteQueue: Command(0x021f, "DeleteQueue", "queue", "InSession"),
+    PutSchedule: Command(0x0220, "PutSchedule", "queue", "InSession"),
+    ChangeSchedule: Command(0x0221, "ChangeSchedule", "queue", "InSession"),
+    ShowSchedule: Command(0x0222, "ShowSchedule", "queue", "Freely"),
+    ListSchedules: Command(0x0223, "ListSchedules", "queue", "Freely"),
     Acquire: Command(0x0301, "Acquire", "lock", "InSession"),
     Release: Command(0x0302, "Release", "lock", "InSession"),
     Renew: Command(0x0303, "Renew", "lock", "InSession"),
