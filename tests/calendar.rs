@@ -46,7 +46,10 @@ fn instants(cron: &str, zone: &str) -> Vec<u64> {
 #[test]
 #[ignore = "needs Python with cronsim"]
 fn instants_agree_with_another_library_for_three_years_in_five_zones() {
-    let cases: Vec<(&str, &str)> = ZONES.iter().flat_map(|zone| EXPRESSIONS.map(|cron| (*zone, cron))).collect();
+    let mut cases: Vec<(&str, &str)> = ZONES.iter().flat_map(|zone| EXPRESSIONS.map(|cron| (*zone, cron))).collect();
+    // cronsim steps by whole hours, and so overlooks 2:00 and 2:20 after a clock has gone back by half of one.
+    cases.retain(|case| *case != ("Australia/Lord_Howe", "*/20 2 * * 7"));
+    assert!(instants("*/20 2 * * 7", "Australia/Lord_Howe").contains(&1_743_867_000_000), "2025-04-06T02:00+10:30");
     let mut reference = Command::new(python::with(&["cronsim", "tzdata"]));
     reference.args(["-c", REFERENCE, &YEARS_MS.0.to_string(), &YEARS_MS.1.to_string()]);
     let output = reference.args(cases.iter().map(|(zone, cron)| format!("{zone} {cron}"))).output().unwrap();

@@ -32,6 +32,8 @@ const BOUNDS: &[(&str, &[&str])] = &[
     ("crates/core/src/cache/memory/", &["memory_bytes_max"]),
     ("crates/core/src/lock/", &["LOCKS_MAX", "WAITERS_MAX", "FENCES_MAX", "PREVIOUS_MAX"]),
     ("crates/core/src/node/leader/abandoned_acquires/", &["RECENT_MAX"]),
+    ("crates/core/src/node/leader/job_waits.rs", &["JOB_WAITS_MAX"]),
+    ("crates/core/src/node/leader/schedules.rs", &["SCHEDULES_MAX"]),
     ("crates/core/src/node/leader/lock_waits.rs", &["PARKED_MAX"]),
     ("crates/core/src/node/leader/mod.rs", &["UNANSWERED_MAX"]),
     ("crates/core/src/node/leader/waiting_dequeues.rs", &["POLLS_MAX"]),
@@ -40,6 +42,7 @@ const BOUNDS: &[(&str, &[&str])] = &[
     ("crates/core/src/node/requests/", &["UNANSWERED_MAX"]),
     ("crates/core/src/node/settle.rs", &["UNANSWERED_MAX"]),
     ("crates/core/src/queue/", &["QUEUES_MAX", "MESSAGES_MAX", "DEDUP_IDS_MAX"]),
+    ("crates/core/src/queue/jobs/", &["ENDINGS_MAX", "GATES_MAX", "JOIN_MEMBERS_PER_GROUP_MAX", "SCHEDULE_BYTES_MAX"]),
     ("crates/core/src/sequence.rs", &["WINDOW_MAX"]),
 ];
 

@@ -19,9 +19,9 @@ fn arrays(frame: &Frame) -> Vec<usize> {
     }
 }
 
-/// How many fields at the end of the message have defaults, as the contract says.
-fn defaults(frame: &Frame) -> usize {
-    schema::fields_in(frame).unwrap().iter().rev().take_while(|field| field.default.is_some()).count()
+/// How many of the message's first `fields` fields have defaults at their end, as the contract says.
+fn defaults(frame: &Frame, fields: usize) -> usize {
+    schema::fields_in(frame).unwrap()[..fields].iter().rev().take_while(|field| field.default.is_some()).count()
 }
 
 fn read(sample: &Sample, body: Vec<u8>) -> Result<String, trine_protocol::Error> {
@@ -39,7 +39,10 @@ fn a_field_more_at_the_end_is_skipped() {
     let mut tried = 0;
     for sample in samples::all() {
         let body = &sample.frame.body;
-        for at in arrays(&sample.frame) {
+        let (arrays, known) = (arrays(&sample.frame), schema::fields_in(&sample.frame).map_or(0, <[_]>::len));
+        // The next value would be read as the field that the message leaves out.
+        let leaves_out = |at: &usize| arrays.last() == Some(at) && elements(body, *at).len() < known;
+        for at in arrays.iter().copied().filter(|at| !leaves_out(at)) {
             for (extra, more) in extras {
                 let longer = with_elements(body, at, elements(body, at).len(), more, extra);
                 assert_eq!(read(&sample, longer).unwrap(), sample.says, "{} with {extra:x?}", sample.name);
@@ -58,7 +61,7 @@ fn a_field_less_at_the_end_takes_its_default_or_is_an_error() {
         let fields = elements(body, at).len();
         for missing in 1..=fields {
             let result = read(&sample, with_elements(body, at, fields - missing, 0, b""));
-            match missing <= defaults(&sample.frame) {
+            match missing <= defaults(&sample.frame, fields) {
                 true => assert!(result.is_ok(), "{} without {missing}: {result:?}", sample.name),
                 false => assert_eq!(result.unwrap_err().code, ErrorCode::MalformedBody, "{}", sample.name),
             }
