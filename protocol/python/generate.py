@@ -285,15 +285,16 @@ the next write to Trine and the end of its `with` raise `Lost`.
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
+from datetime import datetime
 from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Protocol, TypeVar, overload
 
-from . import app, cache, cached, jobs, locks, near, tasks, wire
+from . import app, cache, cached, jobs, locks, near, schedules, tasks, wire
 from .cache import Fill
 from .connection import Request
 from .hold import Duration
-from .jobs import Message, Options, Sent
+from .jobs import JobOptions, JobStatus, Member, Message, OnCancelled, OnDead, Options, Prepared, Sent, Settings, Which
 from .locks import Leader
 from .near import NearStats
 from .portal import TWINS, Twin, bare, in_thread
@@ -314,6 +315,7 @@ TWINS = {
     "locks": ["Held", "Lock", "Election"],
     "jobs": ["Job", "Queue"],
     "tasks": ["Task", "Sender"],
+    "schedules": ["Schedules"],
     "app": ["Trine"],
 }
 # These stay in the caller's thread: the way to the event loop takes a hundred times as long as the hit of a near copy.

@@ -47,6 +47,9 @@ class Examples(unittest.IsolatedAsyncioTestCase):
     async def test_those_for_users_of_celery_run(self) -> None:
         self.assertRegex(await self.run_page(PAGE.with_name("from-celery.md")), r"^5\n\d+ no such customer\n$")
 
+    async def test_those_on_jobs_run(self) -> None:
+        self.assertRegex(await self.run_page(PAGE.with_name("python-jobs.md")), r"(?s)cancelled\n.*key 'example.org' is held.*\ndigest:7 search True 0\n$")
+
     def test_the_reference_is_that_of_the_docstrings(self) -> None:
         reference = runpy.run_path(str(ROOT / "protocol/python/reference.py"))
         page = reference["PAGE"].read_text(encoding="utf-8")

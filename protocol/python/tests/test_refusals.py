@@ -19,7 +19,7 @@ from trine.testing import _accepted
 
 from .cluster import OnMemory, OnNodes, needs_nodes
 
-SEEDS = int(os.environ.get("TRINE_SEEDS", "4"))
+SEEDS = int(os.environ.get("TRINE_SEEDS", "8"))
 STEPS = 150
 # Nothing with this span ends while a test runs.
 LONG_MS = 3_600_000
@@ -45,7 +45,25 @@ def samples(tag: str) -> list[Any]:
     options = wire.EnqueueOptions(1, "key", "tenant", 1, 1, 1, "dedup", 1, {"Exponential": (1, 1, 1)})
     put, release, renew = wire.Put(k, b"v", content_type="t"), wire.Release(lock, "c", 1, b"left", [f"{tag}m"]), wire.Renew(lock, "c", 1, 1)
     weights, small = [wire.TenantWeight("tenant", 1)], wire.Enqueue(q, b"m")
+    header, keyed = wire.Header("name", ""), wire.EnqueueOptions(1, "key", "tenant", 1)
+    numbers = "MaxDeliveries VisibilityMs MessagesMax BytesMax AgeMsMax DedupWindowMs AgeingMs KeyInFlightMax InFlightMax DeadMsMax"
+    settings: list[wire.Setting] = [{case: 1} for case in numbers.split()]
+    settings += [{"Rate": wire.Rate(1, 1000)}, {"Weight": weights[0]}, {"Weights": weights}, {"BackOff": {"Fixed": (1,)}}, {"Fair": True}]
     return [
+        wire.Submit(small, [header], of_queue, wire.Unique("u", True, 1), 1),
+        wire.Submit(small, join=wire.Join(1, "Count", "Count", 1), member=wire.Member(q, NEVER_ISSUED, 0)),
+        wire.ShowJob(q, {"Unique": "u"}, 1),
+        wire.CancelJob(q, {"Unique": "u"}),
+        wire.RunJob(q, {"Id": NEVER_ISSUED}),
+        wire.ListMembers(q, NEVER_ISSUED),
+        wire.Amend(q, settings),
+        wire.Snooze(q, receipt, 1),
+        wire.Hold(q, "Key", "key", 1),
+        wire.DeleteQueue(q),
+        wire.PutSchedule(q, "s", wire.Schedule(wire.Timing(every_ms=LONG_MS), b"m", [header], keyed, 1, source="s")),
+        wire.ChangeSchedule(q, "s", "Pause"),
+        wire.ShowSchedule(q, "s"),
+        wire.ListSchedules(0, "s", q, "s", q),
         wire.Enqueue(q, b"m", None, options),
         wire.Enqueue(q, b"m", if_token, wire.EnqueueOptions(back_off={"Fixed": (1,)})),
         wire.Dequeue(q, consumer="c"),
@@ -82,8 +100,8 @@ def samples(tag: str) -> list[Any]:
     ]
 
 
-# The number of groups belongs to a cluster; the memory has no reentries and no sessions; `seen=0` waits; a fence takes any issued token.
-NOT_COMPARED = {("group",), ("reenter",), ("through_session",), ("seen",), ("fence", "token")}
+# The number of groups belongs to a cluster; the memory has no reentries and no sessions; `seen=0` waits; only nodes read cron; a fence takes any issued token.
+NOT_COMPARED = {("group",), ("reenter",), ("through_session",), ("seen",), ("fence", "token"), ("definition", "timing", "cron")}
 
 
 def parts(value: Any, path: Path = ()) -> Iterator[tuple[Path, Any]]:
@@ -137,7 +155,7 @@ def edges(request: Any, path: Path, value: Any) -> list[Callable[[Any], Any]]:
     if value is None or isinstance(value, bool):
         return [lambda _: 1.5]
     start, most = (value, 2**64 - 1) if isinstance(value, int) else (len(value), 600 if isinstance(value, list) else 1_100_000)
-    if path[-1] in ("flow", "state", "overflow", "expired", "only_if") or value == "Rejected":
+    if path[-1] in ("flow", "state", "overflow", "expired", "only_if", "on_dead", "on_cancelled", "change", "catch_up") or value == "Key" or value == "Rejected":
         return [str.lower]
     limit = highest_accepted(lambda size: replaced(request, path, sized(value, size)), start, most)
     sizes = {0, limit, min(limit + 1, most), *([-1] if isinstance(value, int) else [])}
@@ -152,12 +170,36 @@ class Player:
         self.tag, self.random = tag, random.Random(seed)
         self.receipts = [wire.QueueReceipt(f"{tag}a", wire.Receipt(NEVER_ISSUED, NEVER_ISSUED))]
         self.grants = [(f"{tag}l", "ann", NEVER_ISSUED)]
+        self.jobs = [(f"{tag}a", NEVER_ISSUED)]
+        self.joins = self.jobs.copy()
 
     def one(self, *choices: Any) -> Any:
         return self.random.choice(choices)
 
     def rarely(self, value: Any) -> Any:
         return value if self.random.random() < 0.2 else None
+
+    def draw_of_jobs(self) -> Any:
+        one, rarely, tag = self.one, self.rarely, self.tag
+        queue, delivery, (of_job, job), join = tag + one("a", "a", "a", "b", "b#0"), one(*self.receipts[-2:]), one(*self.jobs[-4:]), self.joins[-1]
+        options = wire.EnqueueOptions(0, one("", "", "a"), one("", "ann"), rarely(LONG_MS) or 0, dedup_id=rarely("d") or "", max_deliveries=one(0, 1))
+        plain = wire.Submit(wire.Enqueue(queue, one(b"m", b"longer"), None, options), (), rarely(delivery), keep_ms=one(0, LONG_MS))
+        unique = plain._replace(unique=wire.Unique(one("u", "v"), one(False, True)))
+        rule = wire.Join(one(0, 1, 2), one("Fail", "Count", "Wait"), one("Fail", "Count"), LONG_MS)
+        which = one((of_job, {"Id": job}), (of_job, {"Id": job}), (queue, {"Unique": one("u", "v")}))
+        by = one("Queue", "Key", "Tenant")
+        limit = one({"Rate": wire.Rate(one(0, 1), 10 * LONG_MS)}, {"InFlightMax": one(0, 1, 2)}, {"LimitBy": by})
+        return one(
+            *[unique, wire.Dequeue(f"{tag}a", LONG_MS), wire.ShowJob(*which)] * 4,
+            *[wire.Submit(wire.Enqueue(f"{tag}a", b"member"), member=wire.Member(*join, one(0, 0, 1)))] * 3,
+            *[wire.Ack(delivery.queue, {"Receipt": delivery.receipt}), wire.CancelJob(*which), wire.RunJob(*which), wire.ListMembers(*join)] * 2,
+            wire.Submit(wire.Enqueue(f"{tag}a", b"join"), unique=rarely(wire.Unique("u")), join=rule),
+            plain,
+            wire.Snooze(delivery.queue, delivery.receipt, one(0, LONG_MS), bool(rarely(True))),
+            wire.Hold(queue, by, {"Queue": "", "Key": "a", "Tenant": "ann"}[by], one(0, 0, LONG_MS)),
+            wire.Amend(queue, [limit]),
+            wire.DeleteQueue(queue),
+        )
 
     def draw(self) -> Any:
         one, rarely, tag = self.one, self.rarely, self.tag
@@ -207,6 +249,19 @@ class Player:
             return [(one.body, one.deliveries) for one in answer.deliveries]
         if isinstance(request, wire.Acquire) and answer:
             self.grants.append((request.lock, request.client, answer.token))
+        match answer:
+            case wire.Submitted():
+                self.jobs.append((request.enqueue.queue, answer.id))
+                self.joins += self.jobs[-1:] if request.join else []
+                return answer.duplicate, answer.running, bool(answer.replaced)
+            case wire.JobShown():
+                return answer.state, answer.unique, answer.join, bool(answer.replaced_by), answer.message and answer.message.deliveries
+            case wire.JobCancelled() | wire.JobReadied():
+                return answer.was
+            case wire.Members():
+                return [(member.place, member.state) for member in answer.members]
+            case wire.Amended() | wire.Snoozed() | wire.QueueDeleted():
+                return answer
         return answer if isinstance(answer, (wire.Purged, wire.Redriven, wire.Declared, wire.Undeclared, wire.FlowSet, wire.Nacked)) else None
 
 
@@ -237,6 +292,8 @@ class SameRefusals(OnNodes):
                 if path == ("wait_ms",) and isinstance(request, wire.Dequeue):
                     await t.queue(f"{tag}q").send("so that nobody waits")
                 outcomes.append((await outcome(t, request))[0])
+                if isinstance(request, wire.PutSchedule):
+                    await outcome(t, wire.ChangeSchedule(request.queue, request.schedule, "Remove"))
             seen.add(str(outcomes[1]))
             if outcomes[0] != outcomes[1]:
                 differences.append(f"{type(request).__name__} {path} = {make(dict(parts(good))[path])!r:.60}: {outcomes}")
@@ -252,7 +309,8 @@ class SameRefusals(OnNodes):
         async def play(t: trine.Trine, seed: int) -> list[tuple[Any, tuple[object, object]]]:
             player, history = Player(f"{self.tag[:-1]}-{seed}}}", seed), []
             for _ in range(STEPS):
-                request = player.draw()
+                # Every other history is mostly of jobs.
+                request = player.draw_of_jobs() if seed % 2 and player.random.random() < 0.8 else player.draw()
                 result, answer = await outcome(t, request)
                 history.append((request, (result, player.note(request, answer))))
             return history
@@ -267,7 +325,8 @@ class SameRefusals(OnNodes):
 class InMemory(OnMemory):
     def test_each_command_of_the_memory_has_a_sample(self) -> None:
         memory = trine.testing.connect().memory
-        answered = {kind for kind in wire.COMMANDS for part in (memory.queues, memory.locks, memory.keys) if hasattr(part, kind.__name__)}
+        parts = memory.queues, memory.locks, memory.keys, memory.schedules
+        answered = {kind for kind in wire.COMMANDS for part in parts if hasattr(part, kind.__name__)}
         self.assertEqual(answered - set(map(type, samples(self.tag))), {wire.Fence}, "a fence is a step of the transaction")
 
     async def test_an_error_names_the_field_and_what_would_be_right(self) -> None:

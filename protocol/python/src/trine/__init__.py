@@ -10,15 +10,34 @@ from . import errors, wire
 from .app import Trine, connect
 from .cached import Cached
 from .errors import ConditionFailed, Deadlock, LockHeld, LockTimeout, Lost, NotDone, Refused, StaleReceipt, StaleToken, TrineError, Unknown
-from .jobs import Dead, Job, Message, Options, Queue, Sent
+from .jobs import (
+    Cancelled,
+    Dead,
+    Job,
+    JobOptions,
+    JobStatus,
+    Member,
+    Message,
+    NoResult,
+    Options,
+    Prepared,
+    Queue,
+    Replaced,
+    Sent,
+    Settings,
+    Snooze,
+    UnknownJob,
+)
 from .locks import Election, Held, Leader, Lock
 from .near import Near, NearStats
+from .schedules import Schedules
 from .tasks import Task
 from .writes import Add, Delete, Set
 
 __all__ = [
     "Add",
     "Cached",
+    "Cancelled",
     "ConditionFailed",
     "Dead",
     "Deadlock",
@@ -26,26 +45,36 @@ __all__ = [
     "Election",
     "Held",
     "Job",
+    "JobOptions",
+    "JobStatus",
     "Leader",
     "Lock",
     "LockHeld",
     "LockTimeout",
     "Lost",
+    "Member",
     "Message",
     "Near",
     "NearStats",
+    "NoResult",
     "NotDone",
     "Options",
+    "Prepared",
     "Queue",
     "Refused",
+    "Replaced",
+    "Schedules",
     "Sent",
     "Set",
+    "Settings",
+    "Snooze",
     "StaleReceipt",
     "StaleToken",
     "Task",
     "Trine",
     "TrineError",
     "Unknown",
+    "UnknownJob",
     "connect",
     "errors",
     "wire",

@@ -19,12 +19,13 @@ from .client import Caller, Client, Settings
 from .connection import Request
 from .guards import before_write
 from .hold import Duration, ms
-from .jobs import Job, Options, Queue, checked
+from .jobs import Job, JobOptions, Options, Queue, checked
 from .jobs.limits import DEFAULTS
 from .locks import Election, Lock
 from .near import Near
 from .near.link import Link
 from .saved import secret
+from .schedules import Schedules, define
 from .tasks import Settings as TaskSettings
 from .tasks import Task, name_of
 from .tls import Tls
@@ -44,6 +45,7 @@ ENDPOINTS = "127.0.0.1:4101,127.0.0.1:4102,127.0.0.1:4103"
 # The commands that `call` does not send for the body of a lost lock or job.
 WRITES: set[type] = {
     wire.Enqueue, wire.Ack, wire.AckMany, wire.HandOff, wire.Transact, wire.Put, wire.Add, wire.Delete, wire.MultiPut, wire.DeletePrefix,
+    wire.Submit, wire.CancelJob,
 }
 
 
@@ -110,10 +112,11 @@ class Decorator(Protocol):
 class Trine:
     """A cluster. Made by `trine.connect`."""
 
-    def __init__(self, caller: Caller) -> None:
+    def __init__(self, caller: Caller, program: str = "") -> None:
         self._caller = caller
         self._near = Near(caller)
         self.tasks: dict[str, Task[Any, Any, Any]] = {}
+        self._schedules = Schedules(caller, program, self.tasks)
         self._on_worker_start: list[Callable[[], object]] = []
         self._on_worker_stop: list[Callable[[], object]] = []
 
@@ -126,6 +129,11 @@ class Trine:
     def near(self) -> Near:
         """The same cache, read from copies in this process."""
         return self._near
+
+    @property
+    def schedules(self) -> Schedules:
+        """The schedules of the cluster."""
+        return self._schedules
 
     def cached(self, key: str, *, ttl: Duration = 0, lease: Duration = 30.0) -> Callable[[Callable[P, R]], Cached[P, R]]:
         """Keeps the results of a function, async or not, in the cache. One caller in the cluster computes each; all read near copies.
@@ -191,7 +199,7 @@ class Trine:
         return (await self._caller.call(fence)).before
 
     def task(
-        self, *, queue: str = "tasks", name: str = "", timeout: Duration | None = None, keep: Duration | None = None, **options: Unpack[Options]
+        self, *, queue: str = "tasks", name: str = "", timeout: Duration | None = None, keep: Duration | None = None, **options: Unpack[JobOptions]
     ) -> Decorator:
         """Makes a task of a function: `send` sends it to a queue, and a worker runs it.
 
@@ -199,17 +207,56 @@ class Trine:
         name: A name that stays when the function moves; by default its module and name.
         timeout: The function is stopped after this time, which counts as a failure. A plain function costs its worker process then.
         keep: Stores what the function returns for this time, in one step with the acknowledgement; 0 for no limit.
-        options: How it is sent. By default it is tried 10 times, after waits that double from a second to ten minutes.
+        options: How it is sent. By default it is tried 10 times, after waits that double from a second to ten minutes. `unique` is a
+            format with parameters, such as `"digest:{user}"`.
         """
         if keep is not None and ms(keep) > wire.TTL_MS_MAX:
             raise ValueError(f"keep is {keep}, up to {wire.TTL_MS_MAX // 1000} seconds are allowed")
 
         def decorate(function: Callable[..., Any]) -> Task[Any, Any, Any]:
-            settings = TaskSettings(queue, name or name_of(function), timeout, {**DEFAULTS, **checked(options)}, keep)
+            settings = TaskSettings(queue, name or name_of(function), timeout, {**DEFAULTS, **checked(options, JobOptions)}, keep)
             if settings.name in self.tasks:
                 raise ValueError(f"there are two tasks with the name {settings.name}")
             task: Task[Any, Any, Any] = Task(self.queue(queue), function, settings)
             self.tasks[settings.name] = task
+            return task
+
+        return decorate
+
+    def cron(
+        self,
+        cron: str = "",
+        *,
+        every: Duration | None = None,
+        tz: str = "",
+        catch_up: bool = True,
+        skip_if_unfinished: bool = False,
+        queue: str = "tasks",
+        name: str = "",
+        timeout: Duration | None = None,
+        keep: Duration | None = None,
+        **options: Unpack[Options],
+    ) -> Decorator:
+        """Makes a task that the cluster sends at recurring instants, once for each, however many workers run. The workers put its schedule.
+
+        cron: Five fields from the minute to the weekday, six with the second before them, or a word such as `@daily`.
+        every: An interval in place of `cron`. The instants are its multiples since 1970.
+        tz: The IANA name of the time zone of `cron`; by default UTC.
+        catch_up: Whether one job makes up for the instants that an outage of the cluster has cost.
+        skip_if_unfinished: Skips an instant while the last job waits or runs.
+        name: The name of the task and of its schedule. This and the remaining arguments are those of `task`.
+        """
+        if not isinstance(cron, str):
+            raise TypeError('`cron` needs its instants, as in @t.cron("0 7 * * MON") or @t.cron(every=300)')
+        make: Callable[[Any], Task[Any, Any, Any]] = self.task(queue=queue, name=name, timeout=timeout, keep=keep, **checked(options))
+
+        def decorate(function: Callable[..., Any]) -> Task[Any, Any, Any]:
+            task, source = make(function), self._schedules._source(function)
+            try:
+                message = task.prepare()
+            except TypeError as error:
+                raise TypeError(f"a schedule calls {task.name} without arguments: {error}; `t.schedules.put` takes some") from error
+            self._schedules._own[task.name] = define(task.name, message, cron, every, tz, catch_up, skip_if_unfinished, source)
             return task
 
         return decorate
@@ -266,6 +313,7 @@ def connect(
     session_timeout: Duration = 60.0,
     cache_any: bool = False,
     near_bytes: int = 64 * 1024 * 1024,
+    program: str = "",
 ) -> Trine:
     """A cluster. It connects when it is first used, so this needs no event loop.
 
@@ -280,6 +328,7 @@ def connect(
     session_timeout: The cluster forgets a client that has died after this time.
     cache_any: Whether a cache request may go to another node if the first does not answer.
     near_bytes: The most memory for near copies; 0 to keep none.
+    program: Tells the schedules of this program's `cron` from those of others; by default the top-level package of each task.
     """
     if near_bytes < 0:
         raise ValueError(f"near_bytes is {near_bytes}, at least 0 is needed")
@@ -296,4 +345,4 @@ def connect(
     )
     if not 1 <= ms(deadline) <= wire.DEADLINE_MS_MAX:
         raise ValueError(f"the deadline is {deadline}, up to {wire.DEADLINE_MS_MAX // 1000} seconds are allowed")
-    return Trine(PerLoop(settings))
+    return Trine(PerLoop(settings), program)

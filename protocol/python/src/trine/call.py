@@ -139,7 +139,8 @@ class Call:
             self.cache = routes.serving(self.cache) if self.roams else routes.for_cache(self.cache)
         self.until = time.monotonic() + within_s
         request = self.request
-        place = self.place = Place(self.client.lines, request.queue) if type(request) is wire.Enqueue else None
+        enqueue = request.enqueue if type(request) is wire.Submit else request
+        place = self.place = Place(self.client.lines, enqueue.queue) if type(enqueue) is wire.Enqueue else None
         try:
             while True:
                 if place and place.must_wait:
@@ -193,6 +194,8 @@ class Call:
 
     async def attempt(self, target: Endpoint, within_s: float, grace_s: float = GRACE_S) -> Any:
         endpoint = self.client.routes.for_waits(target) if self.is_poll else target
+        if type(self.request) is wire.ShowJob and self.request.wait_ms:
+            endpoint = self.client.routes.for_waits(target, "jobs")
         connection = endpoint.latest
         if connection is None or connection.lost:
             try:
@@ -270,6 +273,9 @@ class Call:
     def last_word(self, failure: Failure) -> TrineError:
         """The error for the caller. If an earlier attempt may have been executed, the failure of the last one does not settle the outcome."""
         error = failure.error
+        if isinstance(error, UnknownCommand):
+            name = wire.COMMANDS[type(self.request)].name
+            error = UnknownCommand(f"the node is too old for {name}: upgrade the cluster to the version of this package; it says: {error.message}")
         # A node may give these before it looks into the session. A wait that ends so is cancelled.
         is_early = isinstance(error, (UnknownCommand, Forbidden, InvalidArgument)) and not self.waits
         answered = failure.how == "answered" and isinstance(error, Refused) and not is_early

@@ -13,7 +13,7 @@ import asyncio
 import itertools
 import os
 import secrets
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from datetime import timedelta
@@ -53,6 +53,8 @@ class Hold:
         self._has_cancelled = self._is_ending = False
         self.on_lost: Callable[[], None] | None = None
         """Called at a loss, where there is no body to cancel."""
+        self.watch: Callable[[], Coroutine[Any, Any, None]] | None = None
+        """Runs beside the renewals, and may call `lose` at its end."""
 
     @property
     def remaining_s(self) -> float:
@@ -97,19 +99,34 @@ class Hold:
             raise
         self._until = max(self._until, certain_until(sent, self._lease_ms))
 
-    def start(self, body: asyncio.Task[Any] | None) -> None:
+    def start(self, body: asyncio.Task[Any] | None, *, within_s: float = 1.0) -> None:
         """Renews it from now on. `body` is cancelled when it is lost."""
         self.stop()
         self._body = body
         self._cancelling = _cancelling(body)
         # Most bodies end before the first renewal, and a timer costs less than a task.
         due_s = self.remaining_s - self._lease_ms / 1500
-        self._renewal = asyncio.get_running_loop().call_later(min(due_s, 1.0), self._begin)
+        self._renewal = asyncio.get_running_loop().call_later(min(due_s, within_s), self._begin)
 
     def _begin(self) -> None:
         self._renewal = asyncio.get_running_loop().create_task(self._keep())
 
     async def _keep(self) -> None:
+        watching = asyncio.create_task(self.watch()) if self.watch else None
+        try:
+            await self._renew_until_lost(watching)
+        finally:
+            if watching:
+                watching.cancel()
+        self._why = self.why_lost
+        if self.on_lost and not self._is_ending:
+            self._has_cancelled = True
+            self.on_lost()
+        elif self._body and not self._body.done() and not self._is_ending:
+            self._has_cancelled = True
+            self._body.cancel()
+
+    async def _renew_until_lost(self, watching: asyncio.Task[None] | None) -> None:
         lease_s = self._lease_ms / 1000
         tried = 0.0
         while self.why_lost is None:
@@ -118,20 +135,16 @@ class Hold:
             wait = min(due, self._until) - lease_time()
             if wait > 0:
                 # The timer does not see that the machine has slept.
-                await asyncio.sleep(min(wait, 1.0))
+                if watching and not watching.done():
+                    await asyncio.wait([watching], timeout=min(wait, 1.0))
+                else:
+                    await asyncio.sleep(min(wait, 1.0))
                 continue
             tried = lease_time()
             try:
                 await self.renew()
             except TrineError:
                 pass  # While there is time, it is tried again.
-        self._why = self.why_lost
-        if self.on_lost and not self._is_ending:
-            self._has_cancelled = True
-            self.on_lost()
-        elif self._body and not self._body.done() and not self._is_ending:
-            self._has_cancelled = True
-            self._body.cancel()
 
     def stop(self) -> None:
         """Ends the renewal, and so the danger that the body is cancelled."""

@@ -113,8 +113,8 @@ class Field:
 class Keys:
     """The keys of a function."""
 
-    def __init__(self, key: str, kinds: Mapping[str, Kind]) -> None:
-        self._last, self._parts = "", list[tuple[str, Field]]()
+    def __init__(self, key: str, kinds: Mapping[str, Kind], bytes_max: int = wire.KEY_BYTES_MAX) -> None:
+        self._last, self._parts, self._bytes_max = "", list[tuple[str, Field]](), bytes_max
         parsed = list(_FORMATTER.parse(key))
         for place, (literal, path, spec, conversion) in enumerate(parsed):
             self._last += literal
@@ -128,11 +128,11 @@ class Keys:
 
     def of(self, arguments: Mapping[str, Any]) -> str:
         key = "".join([literal + field.text(arguments) for literal, field in self._parts]) + self._last
-        if 4 * len(key) <= wire.KEY_BYTES_MAX or len(key.encode()) <= wire.KEY_BYTES_MAX:
+        if 4 * len(key) <= self._bytes_max or len(key.encode()) <= self._bytes_max:
             return key
         # Its start stays, for tags, grants and `delete_prefix`.
         end = f"{QUOTE}#{_digest(key)})"
-        return key.encode()[: wire.KEY_BYTES_MAX - len(end)].decode(errors="ignore") + end
+        return key.encode()[: self._bytes_max - len(end)].decode(errors="ignore") + end
 
 
 def _digest(text: str) -> str:

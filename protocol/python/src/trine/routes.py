@@ -161,7 +161,7 @@ class Routes:
         self.configured = [Endpoint(address, self.open) for address in addresses]
         self._given = frozenset(addresses)
         self._all = {endpoint.address: endpoint for endpoint in self.configured}
-        self._waits: dict[str, Endpoint] = {}
+        self._waits: dict[tuple[str, str], Endpoint] = {}
         self.leaders: dict[int | None, Endpoint] = {}
         self._preferred = 0
         self._asked = 0.0
@@ -213,7 +213,7 @@ class Routes:
     def _fell_silent(self, endpoint: Endpoint, error: TrineError) -> None:
         """One wait for a silent node is enough, for all groups and all connections."""
         endpoint.fell_silent(error)
-        self.for_waits(endpoint).retire(at_once=True)
+        self._retire_waits(endpoint, at_once=True)
         for group in (None, *self.leaders):
             self.forget(group, endpoint)
 
@@ -221,7 +221,7 @@ class Routes:
         """Lets go of the connections to a node that takes no part."""
         self._had_outsider.add(endpoint.address)
         endpoint.retire(at_once=True)
-        self.for_waits(endpoint).retire(at_once=True)
+        self._retire_waits(endpoint, at_once=True)
 
     def moved(self, endpoint: Endpoint) -> Endpoint | None:
         """Where the node of an endpoint that is gone is listed now, if that is elsewhere."""
@@ -246,18 +246,25 @@ class Routes:
         """The node behind an endpoint cannot serve. If that is no node's own address, a load balancer may have another node."""
         if self._advertised and endpoint.address in self._given and endpoint.address not in self._advertised:
             endpoint.retire()
-            self.for_waits(endpoint).retire()
+            self._retire_waits(endpoint)
 
     def endpoint(self, address: str) -> Endpoint:
         if address not in self._all:
             self._all[address] = Endpoint(address, self.open)
         return self._all[address]
 
-    def for_waits(self, endpoint: Endpoint) -> Endpoint:
-        """The same node over another connection, for requests that wait. Ending it is the only way to take them back."""
-        if endpoint.address not in self._waits:
-            self._waits[endpoint.address] = Endpoint(endpoint.address, self.open)
-        return self._waits[endpoint.address]
+    def for_waits(self, endpoint: Endpoint, kind: str = "") -> Endpoint:
+        """The same node over another connection, for requests that wait. Ending it is the only way to take them back.
+
+        The waits for `"jobs"` have a third one: they may be many, and must not keep the connection of a dequeue open.
+        """
+        if (endpoint.address, kind) not in self._waits:
+            self._waits[endpoint.address, kind] = Endpoint(endpoint.address, self.open)
+        return self._waits[endpoint.address, kind]
+
+    def _retire_waits(self, endpoint: Endpoint, *, at_once: bool = False) -> None:
+        for kind in ("", "jobs"):
+            self.for_waits(endpoint, kind).retire(at_once=at_once)
 
     def end_fill(self, key: str, token: int) -> None:
         """A right to fill is used, and keeps its connection open no longer."""
@@ -343,9 +350,9 @@ def _place(message: Any) -> tuple[str, int] | None:
 PLACES = {message: _place(message) for message in wire.COMMANDS}
 
 
-def steps_of(request: wire.HandOff | wire.Transact) -> Iterator[Any]:
+def steps_of(request: wire.HandOff | wire.Transact | wire.Submit) -> Iterator[Any]:
     """The parts of a request that name something."""
-    for field in ("if_delivery", "ack", "enqueue", "lock", "fence", "write"):
+    for field in ("if_delivery", "ack", "enqueue", "lock", "fence", "write", "member"):
         if step := getattr(request, field, None):
             yield from step.values() if isinstance(step, Mapping) else [step]
 
@@ -354,6 +361,8 @@ def group_of(ring: Ring, request: Any) -> int | None:
     """The group of a request; None if it concerns one node or several groups."""
     place = PLACES[type(request)]
     if place is None:
+        if isinstance(request, wire.Submit):
+            return group_of(ring, request.enqueue)
         if isinstance(request, (wire.HandOff, wire.Transact)):
             first = next(steps_of(request), None)
             return ring.group("queue", first.queue) if isinstance(first, wire.QueueReceipt) else group_of(ring, first) if first else None

@@ -11,15 +11,16 @@ the next write to Trine and the end of its `with` raise `Lost`.
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
+from datetime import datetime
 from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Protocol, TypeVar, overload
 
-from . import app, cache, cached, jobs, locks, near, tasks, wire
+from . import app, cache, cached, jobs, locks, near, schedules, tasks, wire
 from .cache import Fill
 from .connection import Request
 from .hold import Duration
-from .jobs import Message, Options, Sent
+from .jobs import JobOptions, JobStatus, Member, Message, OnCancelled, OnDead, Options, Prepared, Sent, Settings, Which
 from .locks import Leader
 from .near import NearStats
 from .portal import TWINS, Twin, bare, in_thread
@@ -282,8 +283,20 @@ class Job(Twin):
         answer: bool = self._wrap(self._it.is_lost)
         return answer
 
+    @property
+    def is_cancelled(self) -> bool:
+        """Whether this worker has learned that somebody has cancelled the job. It is lost then."""
+        answer: bool = self._wrap(self._it.is_cancelled)
+        return answer
+
+    @property
+    def scheduled_for(self) -> datetime | None:
+        """The instant that a schedule has sent the job for, in UTC; None for any other job, also for a run by hand."""
+        answer: datetime | None = self._wrap(self._it.scheduled_for)
+        return answer
+
     def check(self) -> None:
-        """Raises `Lost` if the job may be another's by now."""
+        """Raises `Lost` if the job may be another's by now, or was cancelled."""
         self._wrap(self._it.check())
 
     def tag(self) -> str:
@@ -303,6 +316,16 @@ class Job(Twin):
         keep: The bookmark is deleted after the acknowledgement, or after this time, by default a week; 0 for no limit.
         """
         self._wait(self._it.save(bookmark, keep=keep))
+
+    def members(self) -> list[Member]:
+        """The members that this follow-up has waited for, in their order, each with its state."""
+        answer: list[Member] = self._wait(self._it.members())
+        return answer
+
+    def results(self) -> list[Any]:
+        """The results of the members that are done, in their order. They are deleted once this job is done. `NoResult` if one has stored none."""
+        answer: list[Any] = self._wait(self._it.results())
+        return answer
 
     def ack(
         self, *, if_token: Held | None=None, if_delivery: Job | None=None, release: Held | None=None, write: Write | None=None, result: object=..., keep: Duration=3600
@@ -327,6 +350,14 @@ class Job(Twin):
         """Marks the message dead, because nobody can process it."""
         self._wait(self._it.reject(reason))
 
+    def snooze(self, delay: Duration, *, hold: bool=False) -> None:
+        """Puts the job off: it comes again after `delay`, and this delivery does not count as an attempt.
+
+        hold: Also holds the jobs that share its limit for that time, as after a 429. Without a limit these are the jobs of its key, else those
+            of its tenant in a fair queue, else all.
+        """
+        self._wait(self._it.snooze(delay, hold=hold))
+
     def extend(self) -> None:
         """Hides the message for another visibility timeout. `async with job` does so by itself."""
         self._wait(self._it.extend())
@@ -342,12 +373,15 @@ class Job(Twin):
         return answer
 
     def __enter__(self) -> Self:
-        """Hides the message while the body runs, and acknowledges it at the end. An exception returns it to the queue, with the reason."""
+        """Hides the message while the body runs, and acknowledges it at the end. An exception returns it to the queue, with the reason.
+        A `Snooze` puts it off, and goes no further.
+        """
         self._scope(self._it.__aenter__())
         return self
 
-    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
-        self._scope(self._it.__aexit__(kind, error, trace))
+    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> bool | None:
+        answer: bool | None = self._scope(self._it.__aexit__(kind, error, trace))
+        return answer
 
 
 class Queue(Twin):
@@ -359,37 +393,74 @@ class Queue(Twin):
         answer: str = self._wrap(self._it.name)
         return answer
 
-    def send(self, body: object, *, if_token: Held | None=None, if_delivery: Job | None=None, **options: Unpack[Options]) -> Sent:
+    def send(
+        self, body: object, *, if_token: Held | None=None, if_delivery: Job | None=None, keep: Duration | None=None, **options: Unpack[JobOptions]
+    ) -> Sent:
         """Sends a message: bytes and texts as they are, everything else as JSON. When this returns, a majority has it on disk.
 
         if_token: A lock that has to be held at that time. Otherwise nothing is sent.
         if_delivery: A job that has to be this worker's at that time. Otherwise the error is `StaleReceipt`.
+        keep: `state` tells for this time how the job has ended; 0 for as long as the cluster allows.
         """
-        answer: Sent = self._wait(self._it.send(body, if_token=bare(if_token), if_delivery=bare(if_delivery), **options))
+        answer: Sent = self._wait(self._it.send(body, if_token=bare(if_token), if_delivery=bare(if_delivery), keep=keep, **options))
         return answer
 
     def send_many(
-        self, bodies: Iterable[object], *, if_token: Held | None=None, if_delivery: Job | None=None, **options: Unpack[Options]
+        self, bodies: Iterable[object], *, if_token: Held | None=None, if_delivery: Job | None=None, keep: Duration | None=None, **options: Unpack[JobOptions]
     ) -> list[Sent]:
         """Sends several messages together, which is faster. The arguments are those of `send`, and apply to each message.
 
         Nothing is sent if a body cannot be converted. After an error of the cluster, some of the messages may be stored.
         """
-        answer: list[Sent] = self._wait(self._it.send_many(bodies, if_token=bare(if_token), if_delivery=bare(if_delivery), **options))
+        answer: list[Sent] = self._wait(self._it.send_many(bodies, if_token=bare(if_token), if_delivery=bare(if_delivery), keep=keep, **options))
         return answer
 
-    def result(self, sent: wire.Enqueued | int, *, timeout: Duration | None=30.0) -> Any:
-        """Waits for what a worker gives to `ack(result=...)`. Raises `TimeoutError`, or `Dead` if the message is dead.
+    def prepare(self, body: object, *, keep: Duration | None=None, **options: Unpack[JobOptions]) -> Prepared:
+        """A message for `join` or for a schedule. The arguments are those of `send`."""
+        answer: Prepared = self._wrap(self._it.prepare(body, keep=keep, **options))
+        return answer
 
-        sent: What `send` returned, or its `id`. An id counts within one partition: ask `t.queue(sent.queue)` for it.
+    def join(
+        self, body: object, members: Iterable[Prepared], *, on_dead: OnDead='fail', on_cancelled: OnCancelled='fail', if_token: Held | None=None, if_delivery: Job | None=None, keep: Duration | None=None, **options: Unpack[JobOptions]
+    ) -> Sent:
+        """Sends the members, and a follow-up that is delivered once they have finished. With `unique`, a sender that died can call this again.
+
+        members: What `prepare` returned, of this queue or of one with its `{tag}`.
+        on_dead: A dead member makes the follow-up dead (`"fail"`), counts as finished (`"count"`), or is waited for until a redrive (`"wait"`).
+        on_cancelled: The same for a member that is cancelled, purged or dropped, without `"wait"`.
+        """
+        answer: Sent = self._wait(self._it.join(body, members, on_dead=on_dead, on_cancelled=on_cancelled, if_token=bare(if_token), if_delivery=bare(if_delivery), keep=keep, **options))
+        return answer
+
+    def result(self, sent: Which, *, timeout: Duration | None=30.0) -> Any:
+        """Waits for what a worker gives to `ack(result=...)`. Raises `TimeoutError` if the job is unfinished by then, and `Dead` if it is dead.
+        For a job that has left without a result, the error is `Cancelled`, `Replaced`, `UnknownJob`, or else their base `NoResult`.
+
+        sent: What `send` returned, its `id`, or the unique key of an unfinished job. An id counts within one partition: ask
+            `t.queue(sent.queue)` for it.
         timeout: The longest wait; 0 to look once, None for no limit.
         """
         answer: Any = self._wait(self._it.result(sent, timeout=timeout))
         return answer
 
-    def progress(self, sent: wire.Enqueued | int) -> Any:
+    def progress(self, sent: Which) -> Any:
         """The bookmark of a message; None before the first `save`, and when the job is done."""
         answer: Any = self._wait(self._it.progress(sent))
+        return answer
+
+    def state(self, sent: Which) -> JobStatus:
+        """Where a job is and why, with its progress. `sent` is as for `result`."""
+        answer: JobStatus = self._wait(self._it.state(sent))
+        return answer
+
+    def cancel(self, sent: Which) -> bool:
+        """Removes a job. Its worker is told, and its late writes are refused. Returns False if the job has ended in another way, or is unknown."""
+        answer: bool = self._wait(self._it.cancel(sent))
+        return answer
+
+    def run_now(self, sent: Which) -> bool:
+        """Makes a delayed or dead job ready, also a follow-up whose members are unfinished. Returns False if the job is not in the queue."""
+        answer: bool = self._wait(self._it.run_now(sent))
         return answer
 
     def get(self, *, wait: Duration=0, visibility: Duration | None=None) -> Job | None:
@@ -417,12 +488,28 @@ class Queue(Twin):
     def declare(self, **policy: Any) -> bool:
         """Declares the queue, or replaces its policy: the fields of `trine.wire.Policy`. Returns whether it is new.
 
+        rate: As in `Settings`, and so are `in_flight_max`, `limit_by` and `dead_ms_max`. These four stay as they are unless they are named.
         back_off: As for `send`, or in the form of the wire.
         weights: A dictionary from tenants to their weights.
         partitions: Their number changes only while the queue is empty. Otherwise the error is `QueuePartitioned`, or `InvalidArgument` for a
             queue that has none yet.
         """
         answer: bool = self._wait(self._it.declare(**policy))
+        return answer
+
+    def amend(self, **settings: Unpack[Settings]) -> wire.Amended:
+        """Changes these settings and keeps the others, so no concurrent change is lost. The answer has the `policy` and the `limits` now."""
+        answer: wire.Amended = self._wait(self._it.amend(**settings))
+        return answer
+
+    def hold(self, duration: Duration, *, key: str | None=None, tenant: str | None=None) -> float:
+        """Stops the deliveries of a key, a tenant or the whole queue for a time. A longer hold stays, and 0 ends any. Returns the seconds left."""
+        answer: float = self._wait(self._it.hold(duration, key=key, tenant=tenant))
+        return answer
+
+    def delete(self) -> int:
+        """Removes the queue with its messages, settings, deduplication ids and holds, and returns the number of messages. Schedules stay."""
+        answer: int = self._wait(self._it.delete())
         return answer
 
     def peek(self, state: wire.MessageState='Ready', *, count: int=10, after: Message | None=None) -> list[Message]:
@@ -514,27 +601,70 @@ class Task(Twin, Generic[C, P, R]):
         answer: list[Sent] = self._wait(self._it.send_many(calls))
         return answer
 
-    def options(self, *, if_token: Held | None=None, if_delivery: Job | None=None, **options: Unpack[Options]) -> Sender[P]:
-        """The same task, sent in another way. The arguments are those of `Queue.send`."""
+    def options(self, *, if_token: Held | None=None, if_delivery: Job | None=None, **options: Unpack[JobOptions]) -> Sender[P]:
+        """The same task, sent in another way. The arguments are those of `Queue.send`, so `unique` is the key itself, and `""` for none."""
         answer: Sender[P] = self._wrap(self._it.options(if_token=bare(if_token), if_delivery=bare(if_delivery), **options))
         return answer
 
+    def prepare(self, *args: P.args, **kwargs: P.kwargs) -> Prepared:
+        """A call that is not sent yet: a member for `after`, or the message of a schedule."""
+        answer: Prepared = self._wrap(self._it.prepare(*args, **kwargs))
+        return answer
+
+    def after(self, members: Iterable[Prepared], *, on_dead: OnDead='fail', on_cancelled: OnCancelled='fail') -> Sender[P]:
+        """The same task as a follow-up: its `send` also sends the members, and it runs once they have finished. See `Queue.join`."""
+        answer: Sender[P] = self._wrap(self._it.after(members, on_dead=on_dead, on_cancelled=on_cancelled))
+        return answer
+
+    def unique_key(self, *args: P.args, **kwargs: P.kwargs) -> str:
+        """The unique key of the job with these arguments, for `state`, `cancel` and `run_now`."""
+        answer: str = self._wrap(self._it.unique_key(*args, **kwargs))
+        return answer
+
     @overload
-    def result(self: Task[C, P, Coroutine[Any, Any, A]], sent: wire.Enqueued | int, *, timeout: Duration | None=30.0) -> A:
+    def result(self: Task[C, P, Coroutine[Any, Any, A]], sent: Which, *, timeout: Duration | None=30.0) -> A:
         ...
 
     @overload
-    def result(self, sent: wire.Enqueued | int, *, timeout: Duration | None=30.0) -> R:
+    def result(self, sent: Which, *, timeout: Duration | None=30.0) -> R:
         ...
 
-    def result(self, sent: wire.Enqueued | int, *, timeout: Duration | None=30.0) -> Any:
+    def result(self, sent: Which, *, timeout: Duration | None=30.0) -> Any:
         """Waits for what the function returns in a worker, like `Queue.result`. The task needs `keep`."""
         answer: Any = self._wait(self._it.result(sent, timeout=timeout))
         return answer
 
-    def progress(self, sent: wire.Enqueued | int) -> Any:
+    @overload
+    def results(self: Task[C, P, Coroutine[Any, Any, A]], follow_up: Job) -> list[A]:
+        ...
+
+    @overload
+    def results(self, follow_up: Job) -> list[R]:
+        ...
+
+    def results(self, follow_up: Job) -> list[Any]:
+        """`Job.results` with the return type of this task, for a join whose members are all calls of it. The task needs `keep`."""
+        answer: list[Any] = self._wait(self._it.results(bare(follow_up)))
+        return answer
+
+    def progress(self, sent: Which) -> Any:
         """The bookmark of a job; None before the first `save`, and when the job is done."""
         answer: Any = self._wait(self._it.progress(sent))
+        return answer
+
+    def state(self, sent: Which) -> JobStatus:
+        """Where a job is and why, like `Queue.state`. A job that is done is `"Gone"` unless the task has `keep`."""
+        answer: JobStatus = self._wait(self._it.state(sent))
+        return answer
+
+    def cancel(self, sent: Which) -> bool:
+        """Removes a job, like `Queue.cancel`. A worker that runs it cancels an async function; `job.check()` tells a plain one."""
+        answer: bool = self._wait(self._it.cancel(sent))
+        return answer
+
+    def run_now(self, sent: Which) -> bool:
+        """Makes a delayed or dead job ready, like `Queue.run_now`."""
+        answer: bool = self._wait(self._it.run_now(sent))
         return answer
 
 
@@ -549,6 +679,71 @@ class Sender(Twin, Generic[P]):
     def send_many(self, calls: Iterable[tuple[Any, ...] | Mapping[str, Any]]) -> list[Sent]:
         """Sends the task once for each call, like `Task.send_many`."""
         answer: list[Sent] = self._wait(self._it.send_many(calls))
+        return answer
+
+    def prepare(self, *args: P.args, **kwargs: P.kwargs) -> Prepared:
+        """A call with these options that is not sent yet, like `Task.prepare`."""
+        answer: Prepared = self._wrap(self._it.prepare(*args, **kwargs))
+        return answer
+
+    def after(self, members: Iterable[Prepared], *, on_dead: OnDead='fail', on_cancelled: OnCancelled='fail') -> Sender[P]:
+        """A follow-up with these options, like `Task.after`."""
+        answer: Sender[P] = self._wrap(self._it.after(members, on_dead=on_dead, on_cancelled=on_cancelled))
+        return answer
+
+
+class Schedules(Twin):
+    """The schedules of the cluster. A schedule belongs to its queue; `queue` may be left out where only one schedule has the name."""
+
+    def put(
+        self, name: str, message: Prepared, cron: str='', *, every: Duration | None=None, tz: str='', catch_up: bool=True, skip_if_unfinished: bool=False
+    ) -> bool:
+        """Creates a schedule, or replaces its definition. A pause stays. Returns whether anything has changed.
+
+        message: What `task.prepare(...)` or `queue.prepare(...)` returned. The other arguments are those of `t.cron`.
+        """
+        answer: bool = self._wait(self._it.put(name, message, cron, every=every, tz=tz, catch_up=catch_up, skip_if_unfinished=skip_if_unfinished))
+        return answer
+
+    def list(self, name: str='', *, queue_prefix: str='') -> Sequence[wire.ScheduleLine]:
+        """All schedules, or those with this name, or those of the queues whose names begin so; ordered by name."""
+        answer: Sequence[wire.ScheduleLine] = self._wait(self._it.list(name, queue_prefix=queue_prefix))
+        return answer
+
+    def show(self, name: str, *, queue: str='') -> wire.ScheduleShown:
+        """A schedule: its `line` with its past `runs`, its `definition`, and its next instants in `upcoming_ms`."""
+        answer: wire.ScheduleShown = self._wait(self._it.show(name, queue=queue))
+        return answer
+
+    def run(self, name: str, *, queue: str='', instant: datetime | None=None) -> Sent:
+        """Sends the message of a schedule now, also of a paused one, and of a `t.cron` that no worker has put yet.
+
+        instant: What the job gets as `scheduled_for`.
+        """
+        answer: Sent = self._wait(self._it.run(name, queue=queue, instant=instant))
+        return answer
+
+    def pause(self, name: str, *, queue: str='') -> None:
+        """Lets a schedule send nothing. No deploy ends that."""
+        self._wait(self._it.pause(name, queue=queue))
+
+    def resume(self, name: str, *, queue: str='') -> None:
+        """Lets a paused schedule send again, from its next instant on."""
+        self._wait(self._it.resume(name, queue=queue))
+
+    def remove(self, name: str, *, queue: str='') -> bool:
+        """Removes a schedule, and returns whether it existed. A worker that has it as a `t.cron` puts it again."""
+        answer: bool = self._wait(self._it.remove(name, queue=queue))
+        return answer
+
+    def stale(self) -> Sequence[wire.ScheduleLine]:
+        """The schedules that a `t.cron` of this program once made, and that neither this code nor a running worker has."""
+        answer: Sequence[wire.ScheduleLine] = self._wait(self._it.stale())
+        return answer
+
+    def prune(self) -> Sequence[wire.ScheduleLine]:
+        """Removes the `stale` schedules, and returns them."""
+        answer: Sequence[wire.ScheduleLine] = self._wait(self._it.prune())
         return answer
 
 
@@ -581,6 +776,12 @@ class Trine(Twin):
     def near(self) -> Near:
         """The same cache, read from copies in this process."""
         answer: Near = self._wrap(self._it.near)
+        return answer
+
+    @property
+    def schedules(self) -> Schedules:
+        """The schedules of the cluster."""
+        answer: Schedules = self._wrap(self._it.schedules)
         return answer
 
     def cached(self, key: str, *, ttl: Duration=0, lease: Duration=30.0) -> Callable[[Callable[P, R]], Cached[P, R]]:
@@ -631,7 +832,7 @@ class Trine(Twin):
         return answer
 
     def task(
-        self, *, queue: str='tasks', name: str='', timeout: Duration | None=None, keep: Duration | None=None, **options: Unpack[Options]
+        self, *, queue: str='tasks', name: str='', timeout: Duration | None=None, keep: Duration | None=None, **options: Unpack[JobOptions]
     ) -> Decorator:
         """Makes a task of a function: `send` sends it to a queue, and a worker runs it.
 
@@ -639,9 +840,25 @@ class Trine(Twin):
         name: A name that stays when the function moves; by default its module and name.
         timeout: The function is stopped after this time, which counts as a failure. A plain function costs its worker process then.
         keep: Stores what the function returns for this time, in one step with the acknowledgement; 0 for no limit.
-        options: How it is sent. By default it is tried 10 times, after waits that double from a second to ten minutes.
+        options: How it is sent. By default it is tried 10 times, after waits that double from a second to ten minutes. `unique` is a
+            format with parameters, such as `"digest:{user}"`.
         """
         answer: Decorator = self._wrap(self._it.task(queue=queue, name=name, timeout=timeout, keep=keep, **options))
+        return answer
+
+    def cron(
+        self, cron: str='', *, every: Duration | None=None, tz: str='', catch_up: bool=True, skip_if_unfinished: bool=False, queue: str='tasks', name: str='', timeout: Duration | None=None, keep: Duration | None=None, **options: Unpack[Options]
+    ) -> Decorator:
+        """Makes a task that the cluster sends at recurring instants, once for each, however many workers run. The workers put its schedule.
+
+        cron: Five fields from the minute to the weekday, six with the second before them, or a word such as `@daily`.
+        every: An interval in place of `cron`. The instants are its multiples since 1970.
+        tz: The IANA name of the time zone of `cron`; by default UTC.
+        catch_up: Whether one job makes up for the instants that an outage of the cluster has cost.
+        skip_if_unfinished: Skips an instant while the last job waits or runs.
+        name: The name of the task and of its schedule. This and the remaining arguments are those of `task`.
+        """
+        answer: Decorator = self._wrap(self._it.cron(cron, every=every, tz=tz, catch_up=catch_up, skip_if_unfinished=skip_if_unfinished, queue=queue, name=name, timeout=timeout, keep=keep, **options))
         return answer
 
     def on_worker_start(self, hook: Callable[[], R]) -> Callable[[], R]:
@@ -678,7 +895,7 @@ class Trine(Twin):
 
 
 def connect(
-    endpoints: str | Iterable[str]='', *, credentials: str | bytes='', credentials_file: str | Path='', tls_dir: str | Path='', name: str='', deadline: Duration=5.0, session_timeout: Duration=60.0, cache_any: bool=False, near_bytes: int=64 * 1024 * 1024
+    endpoints: str | Iterable[str]='', *, credentials: str | bytes='', credentials_file: str | Path='', tls_dir: str | Path='', name: str='', deadline: Duration=5.0, session_timeout: Duration=60.0, cache_any: bool=False, near_bytes: int=64 * 1024 * 1024, program: str=''
 ) -> Trine:
     """A cluster. It connects when it is first used, so this needs no event loop.
 
@@ -693,8 +910,9 @@ def connect(
     session_timeout: The cluster forgets a client that has died after this time.
     cache_any: Whether a cache request may go to another node if the first does not answer.
     near_bytes: The most memory for near copies; 0 to keep none.
+    program: Tells the schedules of this program's `cron` from those of others; by default the top-level package of each task.
     """
-    return Trine(app.connect(endpoints, credentials=credentials, credentials_file=credentials_file, tls_dir=tls_dir, name=name, deadline=deadline, session_timeout=session_timeout, cache_any=cache_any, near_bytes=near_bytes))
+    return Trine(app.connect(endpoints, credentials=credentials, credentials_file=credentials_file, tls_dir=tls_dir, name=name, deadline=deadline, session_timeout=session_timeout, cache_any=cache_any, near_bytes=near_bytes, program=program))
 
 
 TWINS.update({
@@ -708,5 +926,6 @@ TWINS.update({
     jobs.Queue: Queue,
     tasks.Task: Task,
     tasks.Sender: Sender,
+    schedules.Schedules: Schedules,
     app.Trine: Trine,
 })

@@ -14,13 +14,16 @@ from __future__ import annotations
 
 import functools
 import inspect
-from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, ParamSpec, TypeVar, overload
 
 from . import wire
 from .hold import Duration, ms
-from .jobs import Job, Options, Queue, Sent
+from .jobs import Job, JobOptions, JobStatus, OnCancelled, OnDead, Options, Prepared, Queue, Sent, Which, checked
+from .jobs.joins import Join
 from .jobs.limits import Limits
+from .jobs.sending import together
+from .keys import Keys
 from .locks import Held
 from .values import Calls, encode, module_of, read, signature_of, write_anyhow
 
@@ -44,7 +47,7 @@ class Settings(NamedTuple):
     queue: str
     name: str
     timeout: Duration | None
-    options: Options
+    options: JobOptions
     keep: Duration | None = None
 
 
@@ -85,6 +88,8 @@ class Task(Generic[C, P, R]):
         self._awaits = any(inspect.iscoroutinefunction(layer) for layer in _layers(function))
         self._timeout_s = None if settings.timeout is None else ms(settings.timeout) / 1000
         self._limits = Limits.of(settings.options)
+        unique = settings.options.get("unique")
+        self._unique = Keys(unique, self._calls.key_kinds, wire.UNIQUE_KEY_BYTES_MAX) if unique else None
 
     @property
     def name(self) -> str:
@@ -111,25 +116,67 @@ class Task(Generic[C, P, R]):
         """
         return await Sender(self).send_many(calls)
 
-    def options(self, *, if_token: Held | None = None, if_delivery: Job | None = None, **options: Unpack[Options]) -> Sender[P]:
-        """The same task, sent in another way. The arguments are those of `Queue.send`."""
+    def options(self, *, if_token: Held | None = None, if_delivery: Job | None = None, **options: Unpack[JobOptions]) -> Sender[P]:
+        """The same task, sent in another way. The arguments are those of `Queue.send`, so `unique` is the key itself, and `""` for none."""
         return Sender(self, options, if_token, if_delivery)
 
-    @overload
-    async def result(self: Task[C, P, Coroutine[Any, Any, A]], sent: wire.Enqueued | int, *, timeout: Duration | None = 30.0) -> A: ...
+    def prepare(self, *args: P.args, **kwargs: P.kwargs) -> Prepared:
+        """A call that is not sent yet: a member for `after`, or the message of a schedule."""
+        return Sender(self).prepare(*args, **kwargs)
+
+    def after(self, members: Iterable[Prepared], *, on_dead: OnDead = "fail", on_cancelled: OnCancelled = "fail") -> Sender[P]:
+        """The same task as a follow-up: its `send` also sends the members, and it runs once they have finished. See `Queue.join`."""
+        return Sender(self).after(members, on_dead=on_dead, on_cancelled=on_cancelled)
+
+    def unique_key(self, *args: P.args, **kwargs: P.kwargs) -> str:
+        """The unique key of the job with these arguments, for `state`, `cancel` and `run_now`."""
+        if self._unique is None:
+            raise ValueError(f"task {self.name} has no unique key: give it a format, as in @t.task(unique='digest:{{user}}')")
+        bound = self._signature.bind(*args, **kwargs)
+        bound.apply_defaults()
+        return self._unique.of(bound.arguments)
 
     @overload
-    async def result(self, sent: wire.Enqueued | int, *, timeout: Duration | None = 30.0) -> R: ...
+    async def result(self: Task[C, P, Coroutine[Any, Any, A]], sent: Which, *, timeout: Duration | None = 30.0) -> A: ...
 
-    async def result(self, sent: wire.Enqueued | int, *, timeout: Duration | None = 30.0) -> Any:
+    @overload
+    async def result(self, sent: Which, *, timeout: Duration | None = 30.0) -> R: ...
+
+    async def result(self, sent: Which, *, timeout: Duration | None = 30.0) -> Any:
         """Waits for what the function returns in a worker, like `Queue.result`. The task needs `keep`."""
-        if self.settings.keep is None:
-            raise ValueError(f"task {self.name} keeps no results: give it a time, as in @t.task(keep=3600)")
+        self._check_keeps()
         return read(await self._queue.result(sent, timeout=timeout), self._calls.result)
 
-    async def progress(self, sent: wire.Enqueued | int) -> Any:
+    @overload
+    async def results(self: Task[C, P, Coroutine[Any, Any, A]], follow_up: Job) -> list[A]: ...
+
+    @overload
+    async def results(self, follow_up: Job) -> list[R]: ...
+
+    async def results(self, follow_up: Job) -> list[Any]:
+        """`Job.results` with the return type of this task, for a join whose members are all calls of it. The task needs `keep`."""
+        self._check_keeps()
+        return [read(value, self._calls.result) for value in await follow_up.results()]
+
+    async def progress(self, sent: Which) -> Any:
         """The bookmark of a job; None before the first `save`, and when the job is done."""
         return await self._queue.progress(sent)
+
+    async def state(self, sent: Which) -> JobStatus:
+        """Where a job is and why, like `Queue.state`. A job that is done is `"Gone"` unless the task has `keep`."""
+        return await self._queue.state(sent)
+
+    async def cancel(self, sent: Which) -> bool:
+        """Removes a job, like `Queue.cancel`. A worker that runs it cancels an async function; `job.check()` tells a plain one."""
+        return await self._queue.cancel(sent)
+
+    async def run_now(self, sent: Which) -> bool:
+        """Makes a delayed or dead job ready, like `Queue.run_now`."""
+        return await self._queue.run_now(sent)
+
+    def _check_keeps(self) -> None:
+        if self.settings.keep is None:
+            raise ValueError(f"task {self.name} keeps no results: give it a time, as in @t.task(keep=3600)")
 
     def _pack(self, args: tuple[Any, ...], kwargs: Mapping[str, Any], options: Options | None = None) -> bytes:
         plain_args, plain_kwargs = self._calls.write(args, kwargs)
@@ -159,22 +206,53 @@ class Sender(Generic[P]):
     """Sends a task with options."""
 
     def __init__(
-        self, task: Task[Any, P, Any], options: Options | None = None, if_token: Held | None = None, if_delivery: Job | None = None
+        self,
+        task: Task[Any, P, Any],
+        options: JobOptions | None = None,
+        if_token: Held | None = None,
+        if_delivery: Job | None = None,
+        join: Join | None = None,
     ) -> None:
-        self._task, self._if_token, self._if_delivery = task, if_token, if_delivery
-        self._options: Options = {**task.settings.options, **(options or {})}
+        self._task, self._own, self._if_token, self._if_delivery, self._join = task, options or {}, if_token, if_delivery, join
+        self._options: JobOptions = {**task.settings.options, **checked(self._own, JobOptions)} if options else task.settings.options
 
     async def send(self, *args: P.args, **kwargs: P.kwargs) -> Sent:
         """Sends the task to its queue. When this returns, a majority has it on disk."""
-        body = self._task._pack(args, kwargs, self._options)
-        return await self._task._queue.send(body, if_token=self._if_token, if_delivery=self._if_delivery, **self._options)
+        return await self._sending(args, kwargs)()
 
     async def send_many(self, calls: Iterable[tuple[Any, ...] | Mapping[str, Any]]) -> list[Sent]:
         """Sends the task once for each call, like `Task.send_many`."""
-        bodies = []
+        self._check_no_join()
+        sending = []
         for call in calls:
             if not isinstance(call, (tuple, Mapping)):
                 raise TypeError(f"a call is a tuple of arguments or a dictionary of them, such as (7,) or {{'user': 7}}, not {call!r:.100}")
-            args, kwargs = (call, {}) if isinstance(call, tuple) else ((), call)
-            bodies.append(self._task._pack(args, kwargs, self._options))
-        return await self._task._queue.send_many(bodies, if_token=self._if_token, if_delivery=self._if_delivery, **self._options)
+            sending.append(self._sending(call, {}) if isinstance(call, tuple) else self._sending((), call))
+        return await together(sending)
+
+    def prepare(self, *args: P.args, **kwargs: P.kwargs) -> Prepared:
+        """A call with these options that is not sent yet, like `Task.prepare`."""
+        self._check_no_join()
+        if self._if_token or self._if_delivery:
+            raise ValueError("a prepared call has no `if_token` and no `if_delivery`: give them to the follow-up")
+        body, options = self._message(args, kwargs)
+        return Prepared(self._task.settings.queue, body, self._task.settings.keep, options)
+
+    def after(self, members: Iterable[Prepared], *, on_dead: OnDead = "fail", on_cancelled: OnCancelled = "fail") -> Sender[P]:
+        """A follow-up with these options, like `Task.after`."""
+        join = Join.of(self._task.settings.queue, members, on_dead, on_cancelled)
+        return Sender(self._task, self._own, self._if_token, self._if_delivery, join)
+
+    def _message(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> tuple[bytes, JobOptions]:
+        body = self._task._pack(args, kwargs, self._options)
+        if self._task._unique is None or "unique" in self._own:
+            return body, self._options
+        return body, {**self._options, "unique": self._task.unique_key(*args, **kwargs)}
+
+    def _sending(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Callable[[], Awaitable[Sent]]:
+        body, options = self._message(args, kwargs)
+        return functools.partial(self._task._queue._send, body, self._if_token, self._if_delivery, self._task.settings.keep, options, self._join)
+
+    def _check_no_join(self) -> None:
+        if self._join:
+            raise ValueError("a follow-up is sent once, with `send`")

@@ -7,11 +7,17 @@
             await deliver(job.json())
 """
 
-from .job import Job, give_back
+from .job import Job, Snooze, give_back
+from .joins import Member, OnCancelled, OnDead, Prepared
 from .manage import Message
-from .options import Options, checked, options_to_wire
+from .options import JobOptions, Options, checked, options_to_wire
 from .partitions import Sent
 from .queue import POLL_S, VISIBILITY, Queue
 from .record import Dead
+from .settings import Settings
+from .state import Cancelled, JobStatus, NoResult, Replaced, UnknownJob, Which
 
-__all__ = ["POLL_S", "VISIBILITY", "Dead", "Job", "Message", "Options", "Queue", "Sent", "checked", "give_back", "options_to_wire"]
+__all__ = [
+    "POLL_S", "VISIBILITY", "Cancelled", "Dead", "Job", "JobOptions", "JobStatus", "Member", "Message", "NoResult", "OnCancelled", "OnDead",
+    "Options", "Prepared", "Queue", "Replaced", "Sent", "Settings", "Snooze", "UnknownJob", "Which", "checked", "give_back", "options_to_wire",
+]

@@ -6,6 +6,7 @@ import asyncio
 import json
 from collections.abc import Callable, Sequence
 from contextlib import nullcontext
+from datetime import datetime, timezone
 from functools import cached_property, partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any
@@ -14,21 +15,36 @@ from .. import wire
 from ..bodies import dump, load, to_bytes
 from ..cache import if_token_of
 from ..client import Caller
-from ..errors import InvalidArgument, Lost, OutcomeUnknown, Refused, StaleReceipt, TrineError, UnknownCommand
+from ..errors import InvalidArgument, Lost, NotInFlight, OutcomeUnknown, Refused, StaleReceipt, TrineError, UnknownCommand
 from ..guards import Guard, before_write
 from ..hold import Duration, Hold, ms
 from ..locks import Held
 from ..placement import tag_of
 from ..tracing import Processing
 from ..writes import Set, Write, write_to_wire
+from .joins import Member, keep_of_result, members_of
 from .limits import Limits
 from .options import Options, options_to_wire, with_headers
 from .partitions import Partitions, sent_to
 from .reasons import cut, reason_of
 from .record import BOOKMARK, RESULT, Record
+from .sending import partition_key, together
+from .state import CANCELLED, NoResult, await_cancel
 
 if TYPE_CHECKING:
     from typing_extensions import Self, Unpack
+
+SCHEDULE_HEADER, INSTANT_HEADER = "trine-schedule", "trine-scheduled-ms"
+
+
+class Snooze(Exception):
+    """Raise it in a task or in `async with job` to put the job off. The arguments are those of `Job.snooze`."""
+
+    def __init__(self, delay: Duration, hold: bool = False) -> None:
+        if ms(delay) > wire.TTL_MS_MAX:
+            raise ValueError(f"the delay is {delay}, up to {wire.TTL_MS_MAX // 1000} seconds are allowed")
+        super().__init__(delay, hold)
+        self.delay, self.hold = delay, hold
 
 
 async def give_back(caller: Caller, queue: str, deliveries: Sequence[wire.Delivery]) -> None:
@@ -54,7 +70,9 @@ class Job:
     def __init__(self, caller: Caller, queue: str, delivery: wire.Delivery, taken: float, visibility_ms: int) -> None:
         self._caller, self._queue, self._delivery = caller, queue, delivery
         self._taken, self._visibility_ms = taken, visibility_ms
-        self._is_settled = False
+        self._is_settled = self._is_cancelled = False
+        # The results of members that were read, which the acknowledgement deletes.
+        self._read: Sequence[Record] = ()
         self._outcome = ""
         # A worker sets them for a message that has none of its own.
         self._limits: Limits | None = None
@@ -66,6 +84,7 @@ class Job:
     @cached_property
     def _hold(self) -> Hold:
         made = Hold(f"job {self.id} of '{self.queue}'", self._extend, self._taken, self._visibility_ms, self._renewed_elsewhere)
+        made.watch = self._watch
         # The thread of a task and the event loop may both be the first to ask.
         hold: Hold = self.__dict__.setdefault("_hold", made)
         return hold
@@ -123,8 +142,19 @@ class Job:
         """Whether the job may be another's by now."""
         return self._hold.why_lost is not None
 
+    @property
+    def is_cancelled(self) -> bool:
+        """Whether this worker has learned that somebody has cancelled the job. It is lost then."""
+        return self._is_cancelled
+
+    @property
+    def scheduled_for(self) -> datetime | None:
+        """The instant that a schedule has sent the job for, in UTC; None for any other job, also for a run by hand."""
+        instant = self.headers.get(INSTANT_HEADER, "")
+        return datetime.fromtimestamp(int(instant) / 1000, timezone.utc) if instant.isdecimal() and len(instant) < 15 else None
+
     def check(self) -> None:
-        """Raises `Lost` if the job may be another's by now."""
+        """Raises `Lost` if the job may be another's by now, or was cancelled."""
         if self._hold.why_lost:
             raise self._hold.lost()
 
@@ -152,8 +182,24 @@ class Job:
         try:
             await self._record.save(self._named, dump(bookmark), keep)
         except StaleReceipt as refused:
+            self._note(refused)
             self._hold.lose(str(refused))
             raise self._hold.lost() from refused
+
+    async def members(self) -> list[Member]:
+        """The members that this follow-up has waited for, in their order, each with its state."""
+        return await members_of(self._caller, self.queue, self.id)
+
+    async def results(self) -> list[Any]:
+        """The results of the members that are done, in their order. They are deleted once this job is done. `NoResult` if one has stored none."""
+        records = [Record(self._caller, member.queue, member.id) for member in await self.members() if member.state == "Done"]
+        found = []
+        for record, value in zip(records, await together([partial(record.read, RESULT) for record in records])):
+            if value is None:
+                raise NoResult(f"member {record.identity} in '{record.queue}' is done, and has no result: its task needs `keep`")
+            found.append(json.loads(value))
+        self._read = records
+        return found
 
     async def ack(
         self,
@@ -179,7 +225,7 @@ class Job:
         if result is not ...:
             if write:
                 raise ValueError("one step writes one key: give `write` or `result`, not both")
-            write = Set(await self._record.key(), dump(result), keep, content_type=RESULT)
+            write = Set(await self._record.key(), dump(result), keep_of_result(self.attributes.headers, keep), content_type=RESULT)
         if release or write or if_delivery:
             if if_token and if_token is not release and not write:
                 if_token.check()
@@ -210,6 +256,15 @@ class Job:
         await self._caller.call(wire.Nack(self.queue, self._receipt, None, cut(reason), True))
         self._end("rejected")
 
+    async def snooze(self, delay: Duration, *, hold: bool = False) -> None:
+        """Puts the job off: it comes again after `delay`, and this delivery does not count as an attempt.
+
+        hold: Also holds the jobs that share its limit for that time, as after a 429. Without a limit these are the jobs of its key, else those
+            of its tenant in a fair queue, else all.
+        """
+        await self._caller.call(wire.Snooze(self.queue, self._receipt, ms(delay), hold))
+        self._end("snoozed")
+
     async def extend(self) -> None:
         """Hides the message for another visibility timeout. `async with job` does so by itself."""
         await self._hold.renew()
@@ -234,7 +289,7 @@ class Job:
         written, partitions = write_to_wire(write) if write else None, Partitions(self._caller, queue)
 
         async def attempt(headers: Sequence[wire.Header], count: int) -> wire.Enqueued | None:
-            addressed = enqueue._replace(queue=partitions.address(enqueue.options, count, has_other_names=True))
+            addressed = enqueue._replace(queue=partitions.address(partition_key(wire.Submit(enqueue)) or "", count))
             enqueued = await self._hand_off(addressed, headers, written, release, if_delivery)
             return enqueued and sent_to(addressed.queue, enqueued)
 
@@ -252,7 +307,19 @@ class Job:
         return wire.Receipt(self._delivery.id, self._delivery.token)
 
     async def _extend(self) -> None:
-        await self._caller.call(wire.Extend(self.queue, self._receipt, self._visibility_ms))
+        try:
+            await self._caller.call(wire.Extend(self.queue, self._receipt, self._visibility_ms))
+        except Refused as refused:
+            self._note(refused)
+            raise
+
+    async def _watch(self) -> None:
+        if await await_cancel(self._caller, self.queue, self.id):
+            self._is_cancelled = True
+            self._hold.lose("it was cancelled")
+
+    def _note(self, refused: TrineError) -> None:
+        self._is_cancelled = self._is_cancelled or refused.hint == CANCELLED
 
     async def _hand_off(
         self, enqueue: wire.Enqueue | None, headers: Sequence[wire.Header], write: wire.CacheWrite | None, release: Held | None, other: Job | None
@@ -294,6 +361,8 @@ class Job:
         self._is_settled, self._outcome = True, outcome
         if "_hold" in self.__dict__:
             self._hold.stop()
+        if self._read and outcome == "done":
+            self._caller.spawn(together([record.remove for record in self._read]))
 
     def _drop_bookmark(self) -> None:
         if "_record" in self.__dict__ and self._record.version:
@@ -304,12 +373,14 @@ class Job:
             self.check()
 
     async def __aenter__(self) -> Self:
-        """Hides the message while the body runs, and acknowledges it at the end. An exception returns it to the queue, with the reason."""
+        """Hides the message while the body runs, and acknowledges it at the end. An exception returns it to the queue, with the reason.
+        A `Snooze` puts it off, and goes no further.
+        """
         self._hold.start(asyncio.current_task())
         self._bodies += ((Guard(self._check_unless_settled), Processing(self.queue, self.id, self.attempt, self.headers)),)
         return self
 
-    async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
+    async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> bool | None:
         (guard, processing), self._bodies = self._bodies[-1], self._bodies[:-1]
         guard.end()
         try:
@@ -317,16 +388,25 @@ class Job:
         except BaseException as raised:
             processing.end(raised, _failure(raised))
             raise
-        processing.end(error, _failure(error))
+        is_snooze = isinstance(error, Snooze)
+        processing.end(*(None, "") if is_snooze else (error, _failure(error)))
+        return is_snooze
 
     async def _leave(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
         if self._is_settled:
             return
         self._hold.leave(kind, error, trace)
-        if kind is None:
+        if isinstance(error, Snooze):
+            try:
+                await self.snooze(error.delay, hold=error.hold)
+            except (NotInFlight, StaleReceipt) as refused:
+                self._note(refused)
+                raise Lost(f"job {self.id} of '{self.queue}' was lost before it was put off: {refused}") from refused
+        elif kind is None:
             try:
                 await self.ack()
             except Refused as refused:
+                self._note(refused)
                 raise Lost(f"job {self.id} of '{self.queue}' was lost before it was acknowledged: {refused}") from refused
         else:
             failure = _failure(error)

@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Awaitable, Mapping
-from typing import Any, TypeVar, get_args
+from collections.abc import Awaitable, Sequence
+from contextlib import suppress
+from typing import Any, TypeVar
 
 from .. import wire
 from ..client import Caller
-from ..errors import Forbidden, InvalidArgument, OutcomeUnknown, QueuePartitioned, TooLarge, TrineError
-from .options import back_off_to_wire
+from ..errors import Forbidden, InvalidArgument, OutcomeUnknown, QueuePartitioned, TooLarge, TrineError, UnknownCommand
 from .partitions import NO_ID, Partitions, count_of, partition_names, probe
+from .settings import limits_to_settings
 
 A = TypeVar("A")
 
@@ -41,32 +42,26 @@ class Message(wire.PeekedMessage):
         return (self.dead.note or self.dead.reason) if self.dead else ""
 
 
-def check_case(name: str, value: object, cases: object) -> None:
-    if value not in get_args(cases):
-        raise ValueError(f"{name} is {value!r:.100}; there are {', '.join(map(repr, get_args(cases)))}")
-
-
-def policy_to_wire(fields: Mapping[str, Any]) -> wire.Policy:
-    """Takes the forms of the wire, a `back_off` as `send` takes it, and `weights` as a dictionary."""
-    policy = wire.Policy(**fields)
-    if not isinstance(policy.back_off, (str, Mapping)):
-        policy = policy._replace(back_off=back_off_to_wire(policy.back_off))
-    if isinstance(policy.weights, Mapping):
-        policy = policy._replace(weights=[wire.TenantWeight(*weight) for weight in policy.weights.items()])
-    return policy
-
-
-async def declare(caller: Caller, queue: str, policy: wire.Policy) -> bool:
+async def declare(caller: Caller, queue: str, policy: wire.Policy, limits: Sequence[wire.Setting]) -> bool:
     # A policy that only the queue itself would refuse must not leave partitions behind.
     if not isinstance(policy.partitions, int) or not 0 <= policy.partitions <= wire.PARTITIONS_MAX:
         raise InvalidArgument(f"partitions is {policy.partitions!r:.100}, 0 to {wire.PARTITIONS_MAX} are allowed")
     new = partition_names(queue, policy.partitions)
     if new and len(new[-1].encode()) > wire.NAME_BYTES_MAX:
         raise TooLarge(f"the name of the last partition has {len(new[-1].encode())} bytes, {wire.NAME_BYTES_MAX} are allowed")
-    count, flow = await _count_and_flow(caller, queue)
+    count, shown = await _count_and_state(caller, queue)
     if count != max(1, policy.partitions):
         await _check_empty(caller, queue, count)
-    old = partition_names(queue, count)
+    old, flow, made = partition_names(queue, count), shown.line.flow if shown else "Open", False
+    inherited = shown.limits if shown else None
+    if new and not shown:
+        with suppress(UnknownCommand, InvalidArgument):  # An older cluster has no limits.
+            made, _, inherited = await caller.call(wire.Amend(queue, ()))
+    if new and _is_shared(inherited):
+        # The queue would refuse partitions with the limits that it has, so the new ones come first.
+        inherited = (await caller.call(wire.Amend(queue, limits))).limits
+        if _is_shared(inherited):
+            raise InvalidArgument(f"partitions cannot share the limits of '{queue}': limit it by key, or lift them")
     # The partitions come first, so that no client finds the queue without their policy and flow.
     for name in new:
         await caller.call(wire.Declare(name, policy._replace(partitions=0)))
@@ -75,15 +70,32 @@ async def declare(caller: Caller, queue: str, policy: wire.Policy) -> bool:
     declared = await caller.call(wire.Declare(queue, policy))
     for name in old[len(new) :]:
         await caller.call(wire.Undeclare(name))
-    return declared.made
+    if limits:
+        inherited = (await caller.call(wire.Amend(queue, limits))).limits
+    # A partition that was removed earlier accepts limits only now.
+    for name in new if limits or inherited not in (None, wire.QueueLimits()) else ():
+        await caller.call(wire.Amend(name, limits_to_settings(inherited or wire.QueueLimits())))
+    return made or declared.made
 
 
-async def _count_and_flow(caller: Caller, queue: str) -> tuple[int, wire.Flow]:
+def _is_shared(limits: wire.QueueLimits | None) -> bool:
+    return limits is not None and limits.by != "Key" and bool(limits.rate or limits.in_flight_max)
+
+
+async def amend(caller: Caller, queue: str, settings: Sequence[wire.Setting]) -> wire.Amended:
+    # The queue comes first, because it alone refuses what does not suit partitions.
+    amended = await caller.call(wire.Amend(queue, settings))
+    for name in partition_names(queue, amended.policy.partitions):
+        await caller.call(wire.Amend(name, settings))
+    return amended
+
+
+async def _count_and_state(caller: Caller, queue: str) -> tuple[int, wire.QueueShown | None]:
     try:
         shown = await caller.call(wire.ShowQueue(queue))
     except Forbidden:  # This client may manage the queue, and not look at it.
-        return await probe(caller, wire.Redrive(queue, wire.RedriveFilter(ids=[NO_ID]), 1)), "Open"
-    return count_of(shown), shown.line.flow
+        return await probe(caller, wire.Redrive(queue, wire.RedriveFilter(ids=[NO_ID]), 1)), None
+    return count_of(shown), shown
 
 
 async def _check_empty(caller: Caller, queue: str, count: int) -> None:
@@ -102,7 +114,7 @@ async def _check_empty(caller: Caller, queue: str, count: int) -> None:
 
 
 async def set_flow(caller: Caller, queue: str, flow: wire.Flow) -> wire.Flow:
-    count, _ = await _count_and_flow(caller, queue)
+    count, _ = await _count_and_state(caller, queue)
     for name in partition_names(queue, count):
         await caller.call(wire.SetFlow(name, flow))
     return (await caller.call(wire.SetFlow(queue, flow))).before
@@ -118,7 +130,34 @@ async def _step(call: Awaitable[A], done: int) -> A:
         raise
 
 
-# The next three start without a remembered number: no refusal would tell them of added partitions.
+# The following start without a remembered number: no refusal would tell them of added partitions.
+
+
+async def hold(caller: Caller, request: wire.Hold) -> int:
+    partitions = Partitions(caller, request.queue)
+
+    async def attempt(count: int) -> int:
+        names = [partitions.address(request.subject, count)] if request.by == "Key" else partitions.names(count)
+        return max([(await caller.call(request._replace(queue=name))).left_ms for name in names])
+
+    return await partitions.follow(attempt)
+
+
+async def delete(caller: Caller, queue: str) -> int:
+    partitions = Partitions(caller, queue)
+
+    async def attempt(count: int) -> int:
+        done = 0
+        for name in partitions.names(count):
+            done += (await _step(caller.call(wire.DeleteQueue(name)), done)).messages
+        if count > 1:
+            # The cluster empties a large partition in several steps, and only a queue with empty ones gives them up.
+            await _step(purge(caller, queue, None), done)
+            await _step(caller.call(wire.Undeclare(queue)), done)
+            await _step(caller.call(wire.DeleteQueue(queue)), done)
+        return done
+
+    return await partitions.follow(attempt)
 
 
 async def purge(caller: Caller, queue: str, state: wire.MessageState | None) -> int:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from datetime import datetime
-from typing import TypedDict, TypeVar
+from typing import TypedDict, TypeVar, cast
 
 from .. import tracing, wire
 from ..errors import InvalidArgument, TooLarge, UnknownCommand
@@ -43,11 +43,40 @@ class Options(TypedDict, total=False):
     headers: Mapping[str, str]
 
 
-def checked(options: Options) -> Options:
-    unknown = options.keys() - Options.__annotations__.keys()
-    if unknown:
-        raise TypeError(f"unknown options: {', '.join(sorted(unknown))}; there are {', '.join(Options.__annotations__)}")
+class JobOptions(Options, total=False):
+    """How a job is sent: the `Options`, and these.
+
+    unique: While a job of the queue with this key waits or runs, no second one is stored. For a task, it is a format with parameters.
+    replace: The new job takes the place of one with its unique key that still waits. With a `delay`, that debounces.
+    latest: With `replace`: the delay ends at most this long after the first of the replaced jobs was sent; by default ten delays, and at
+        least a minute.
+    """
+
+    unique: str
+    replace: bool
+    latest: Duration
+
+
+O = TypeVar("O", bound=Options)
+UNIQUE = JobOptions.__annotations__.keys() - Options.__annotations__.keys()
+
+
+def checked(options: O, kind: type = Options) -> O:
+    if unknown := options.keys() - kind.__annotations__.keys():
+        if unknown & {"rate", "rate_limit", "in_flight_max", "limit_by"}:
+            raise TypeError("a limit belongs to a queue, and holds for all its tasks and workers: `await t.queue(NAME).amend(rate='10/s')`")
+        raise TypeError(f"unknown options: {', '.join(sorted(unknown))}; there are {', '.join(kind.__annotations__)}")
     return options
+
+
+def split(options: JobOptions) -> tuple[Options, wire.Unique | None]:
+    """The options that any message has, and the unique key."""
+    if not options or UNIQUE.isdisjoint(checked(options, JobOptions)):
+        return options, None
+    unique = wire.Unique(options.get("unique", ""), options.get("replace", False), ms(options.get("latest", 0)))
+    if "unique" not in options and any(unique):
+        raise ValueError("`replace` and `latest` belong to a job with a key: add `unique`")
+    return cast("Options", {name: value for name, value in options.items() if name not in UNIQUE}), unique if unique.key else None
 
 
 def back_off_to_wire(asked: Duration | tuple[Duration, Duration]) -> wire.BackOff:

@@ -28,11 +28,15 @@ class Sent(wire.Enqueued):
     """A message that was sent.
 
     id: Its number.
-    duplicate: Whether an earlier message had its `dedup_id`. Then `id` is that of the earlier one.
+    duplicate: Whether an earlier message had its `dedup_id` or holds its unique key. Then `id` is that of the earlier one.
     queue: The queue, or the partition of it.
+    running: Whether the holder of its unique key is running, and so may have read its data before this `send`.
+    replaced: The id of the job whose place it has taken; 0 for none.
     """
 
     queue: str
+    running: bool = False
+    replaced: int = 0
 
 
 def sent_to(queue: str, enqueued: wire.Enqueued) -> Sent:
@@ -84,17 +88,15 @@ class Partitions:
         names, first = self.names(count), self._next_from % count
         return names[first:] + names[:first]
 
-    def address(self, options: wire.EnqueueOptions | None, count: int, *, has_other_names: bool) -> str:
-        """The queue or partition for a message."""
+    def address(self, key: str | None, count: int) -> str:
+        """The queue or partition for a message with this `partition_key`."""
         if count == 1:
             return self._queue
-        # A duplicate has to reach the partition of the first message.
-        if key := options and (options.key or options.dedup_id):
-            number = hashed(key)
-        elif has_other_names:
-            number = 0  # Partition 0 is in the group of the queue's own name, like the names of a condition or of other steps.
-        else:
+        if key is None:
             number = self._next_to = self._next_to + 1
+        else:
+            # Partition 0 is in the group of the queue's own name, like the names of a condition or of other steps.
+            number = hashed(key) if key else 0
         return f"{self._queue}#{number % count}"
 
     async def read(self) -> int:

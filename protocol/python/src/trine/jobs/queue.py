@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-import json
 from collections.abc import AsyncIterator, Awaitable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any
 from weakref import WeakKeyDictionary
 
-from .. import tracing, wire
+from .. import wire
 from ..bodies import to_bytes
 from ..cache import if_token_of
 from ..call import WAIT_S_MAX
@@ -22,10 +21,13 @@ from ..hold import Duration, ms
 from ..locks import Held
 from . import manage
 from .job import Job, give_back
+from .joins import Join, OnCancelled, OnDead, Prepared, send_join
 from .manage import Message
-from .options import Options, options_to_wire, with_headers
-from .partitions import Partitions, Sent, partition_names, sent_to
-from .record import BOOKMARK, Record
+from .options import JobOptions
+from .partitions import Partitions, Sent, partition_names
+from .sending import send, submission, together
+from .settings import LIMITS, Settings, check_case, policy_to_wire, settings_to_wire
+from .state import JobStatus, One, Which, ambiguous
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -59,72 +61,96 @@ class Queue:
         """The name of the queue."""
         return self._name
 
-    async def send(self, body: object, *, if_token: Held | None = None, if_delivery: Job | None = None, **options: Unpack[Options]) -> Sent:
+    async def send(
+        self, body: object, *, if_token: Held | None = None, if_delivery: Job | None = None, keep: Duration | None = None, **options: Unpack[JobOptions]
+    ) -> Sent:
         """Sends a message: bytes and texts as they are, everything else as JSON. When this returns, a majority has it on disk.
 
         if_token: A lock that has to be held at that time. Otherwise nothing is sent.
         if_delivery: A job that has to be this worker's at that time. Otherwise the error is `StaleReceipt`.
+        keep: `state` tells for this time how the job has ended; 0 for as long as the cluster allows.
         """
-        before_write()
-        attempt = partial(self._enqueue, to_bytes(body), options_to_wire(options), if_token_of(if_token), if_delivery)
-        if "headers" in options or tracing.is_on():
-            return await with_headers(self._name, options, lambda headers: self._partitions.follow(partial(attempt, headers)))
-        return await self._partitions.follow(partial(attempt, ()))
+        return await self._send(to_bytes(body), if_token, if_delivery, keep, options)
 
     async def send_many(
-        self, bodies: Iterable[object], *, if_token: Held | None = None, if_delivery: Job | None = None, **options: Unpack[Options]
+        self,
+        bodies: Iterable[object],
+        *,
+        if_token: Held | None = None,
+        if_delivery: Job | None = None,
+        keep: Duration | None = None,
+        **options: Unpack[JobOptions],
     ) -> list[Sent]:
         """Sends several messages together, which is faster. The arguments are those of `send`, and apply to each message.
 
         Nothing is sent if a body cannot be converted. After an error of the cluster, some of the messages may be stored.
         """
-        packed = [to_bytes(body) for body in bodies]
-        sent: list[Sent] = []
-        while len(sent) < len(packed):
-            # The first message goes alone: it opens the session and finds the partitions, which would reorder a batch.
-            part = packed[len(sent) : len(sent) + (wire.BATCH_MAX if sent else 1)]
-            sending = (self.send(body, if_token=if_token, if_delivery=if_delivery, **options) for body in part)
-            for answer in await asyncio.gather(*sending, return_exceptions=True):
-                if isinstance(answer, BaseException):
-                    raise answer
-                sent.append(answer)
-        return sent
+        return await together([partial(self._send, to_bytes(body), if_token, if_delivery, keep, options) for body in bodies])
 
-    async def _enqueue(
+    def prepare(self, body: object, *, keep: Duration | None = None, **options: Unpack[JobOptions]) -> Prepared:
+        """A message for `join` or for a schedule. The arguments are those of `send`."""
+        return Prepared(self._name, to_bytes(body), keep, options)
+
+    async def join(
         self,
-        body: bytes,
-        options: wire.EnqueueOptions | None,
-        if_token: wire.IfToken | None,
-        if_delivery: Job | None,
-        headers: Sequence[wire.Header],
-        count: int,
+        body: object,
+        members: Iterable[Prepared],
+        *,
+        on_dead: OnDead = "fail",
+        on_cancelled: OnCancelled = "fail",
+        if_token: Held | None = None,
+        if_delivery: Job | None = None,
+        keep: Duration | None = None,
+        **options: Unpack[JobOptions],
     ) -> Sent:
-        queue = self._partitions.address(options, count, has_other_names=bool(if_token or if_delivery))
-        enqueue = wire.Enqueue(queue, body, if_token, options)
-        if not if_delivery and not headers:
-            return sent_to(queue, await self._caller.call(enqueue))
-        transact = wire.Transact(if_delivery._named if if_delivery else None, enqueue=enqueue, headers=headers)
-        enqueued = (await self._caller.call(transact)).enqueued
-        assert enqueued
-        return sent_to(queue, enqueued)
+        """Sends the members, and a follow-up that is delivered once they have finished. With `unique`, a sender that died can call this again.
 
-    async def result(self, sent: wire.Enqueued | int, *, timeout: Duration | None = 30.0) -> Any:
-        """Waits for what a worker gives to `ack(result=...)`. Raises `TimeoutError`, or `Dead` if the message is dead.
+        members: What `prepare` returned, of this queue or of one with its `{tag}`.
+        on_dead: A dead member makes the follow-up dead (`"fail"`), counts as finished (`"count"`), or is waited for until a redrive (`"wait"`).
+        on_cancelled: The same for a member that is cancelled, purged or dropped, without `"wait"`.
+        """
+        return await self._send(to_bytes(body), if_token, if_delivery, keep, options, Join.of(self._name, members, on_dead, on_cancelled))
 
-        sent: What `send` returned, or its `id`. An id counts within one partition: ask `t.queue(sent.queue)` for it.
+    def _send(
+        self, body: bytes, if_token: Held | None, if_delivery: Job | None, keep: Duration | None, options: JobOptions, join: Join | None = None
+    ) -> Awaitable[Sent]:
+        job = submission(self._name, body, keep, options)
+        if if_token or if_delivery:
+            job = job._replace(enqueue=job.enqueue._replace(if_token=if_token_of(if_token)), if_delivery=if_delivery._named if if_delivery else None)
+        return send_join(self._caller, self._partitions, job, options, join) if join else send(self._caller, self._partitions, job, options)
+
+    async def result(self, sent: Which, *, timeout: Duration | None = 30.0) -> Any:
+        """Waits for what a worker gives to `ack(result=...)`. Raises `TimeoutError` if the job is unfinished by then, and `Dead` if it is dead.
+        For a job that has left without a result, the error is `Cancelled`, `Replaced`, `UnknownJob`, or else their base `NoResult`.
+
+        sent: What `send` returned, its `id`, or the unique key of an unfinished job. An id counts within one partition: ask
+            `t.queue(sent.queue)` for it.
         timeout: The longest wait; 0 to look once, None for no limit.
         """
-        return await self._record(sent).result(timeout)
+        return await self._one(sent).result(timeout)
 
-    async def progress(self, sent: wire.Enqueued | int) -> Any:
+    async def progress(self, sent: Which) -> Any:
         """The bookmark of a message; None before the first `save`, and when the job is done."""
-        saved = await self._record(sent).read(BOOKMARK)
-        return None if saved is None else json.loads(saved)
+        return await self._one(sent).progress()
 
-    def _record(self, sent: wire.Enqueued | int) -> Record:
-        if self._partitions.count > 1 and not isinstance(sent, Sent):
-            raise ValueError(f"queue '{self._name}' has partitions, so an id names no message: give what `send` returned")
-        return Record(self._caller, getattr(sent, "queue", self._name), sent if isinstance(sent, int) else sent.id)
+    async def state(self, sent: Which) -> JobStatus:
+        """Where a job is and why, with its progress. `sent` is as for `result`."""
+        return await self._one(sent).status()
+
+    async def cancel(self, sent: Which) -> bool:
+        """Removes a job. Its worker is told, and its late writes are refused. Returns False if the job has ended in another way, or is unknown."""
+        before_write()
+        return await self._one(sent).change(wire.CancelJob)
+
+    async def run_now(self, sent: Which) -> bool:
+        """Makes a delayed or dead job ready, also a follow-up whose members are unfinished. Returns False if the job is not in the queue."""
+        before_write()
+        return await self._one(sent).change(wire.RunJob)
+
+    def _one(self, sent: Which) -> One:
+        if self._partitions.count > 1 and not isinstance(sent, (Sent, str)):
+            raise ambiguous(self._name)
+        return One(self._caller, self._name, sent)
 
     async def get(self, *, wait: Duration = 0, visibility: Duration | None = None) -> Job | None:
         """Takes the next message, or None if there is none within `wait`. It is hidden from others for `visibility`, or by default for the
@@ -183,13 +209,33 @@ class Queue:
     async def declare(self, **policy: Any) -> bool:
         """Declares the queue, or replaces its policy: the fields of `trine.wire.Policy`. Returns whether it is new.
 
+        rate: As in `Settings`, and so are `in_flight_max`, `limit_by` and `dead_ms_max`. These four stay as they are unless they are named.
         back_off: As for `send`, or in the form of the wire.
         weights: A dictionary from tenants to their weights.
         partitions: Their number changes only while the queue is empty. Otherwise the error is `QueuePartitioned`, or `InvalidArgument` for a
             queue that has none yet.
         """
         VISIBILITY.get(self._caller, {}).pop(self.name, None)
-        return await manage.declare(self._caller, self.name, manage.policy_to_wire(policy))
+        limits = settings_to_wire({name: policy.pop(name) for name in LIMITS if name in policy})
+        return await manage.declare(self._caller, self.name, policy_to_wire(policy), limits)
+
+    async def amend(self, **settings: Unpack[Settings]) -> wire.Amended:
+        """Changes these settings and keeps the others, so no concurrent change is lost. The answer has the `policy` and the `limits` now."""
+        VISIBILITY.get(self._caller, {}).pop(self.name, None)
+        return await manage.amend(self._caller, self.name, settings_to_wire(settings))
+
+    async def hold(self, duration: Duration, *, key: str | None = None, tenant: str | None = None) -> float:
+        """Stops the deliveries of a key, a tenant or the whole queue for a time. A longer hold stays, and 0 ends any. Returns the seconds left."""
+        if key is not None and tenant is not None:
+            raise ValueError("a hold names a key or a tenant, not both")
+        by: wire.LimitBy = "Key" if key is not None else "Tenant" if tenant is not None else "Queue"
+        return await manage.hold(self._caller, wire.Hold(self.name, by, key or tenant or "", ms(duration))) / 1000
+
+    async def delete(self) -> int:
+        """Removes the queue with its messages, settings, deduplication ids and holds, and returns the number of messages. Schedules stay."""
+        before_write()
+        VISIBILITY.get(self._caller, {}).pop(self.name, None)
+        return await manage.delete(self._caller, self.name)
 
     async def peek(self, state: wire.MessageState = "Ready", *, count: int = 10, after: Message | None = None) -> list[Message]:
         """Reads messages without taking them: the oldest first, in one partition after another.
@@ -198,7 +244,7 @@ class Queue:
         count: Reads up to so many.
         after: The last message of the page before.
         """
-        manage.check_case("state", state, wire.MessageState)
+        check_case("state", state, wire.MessageState)
         if count < 0:
             raise ValueError(f"count is {count}, at least 0 is needed")
         return await manage.peek(self._caller, self.name, state, count, after)
@@ -224,7 +270,7 @@ class Queue:
         """
         before_write()
         if reason is not None:
-            manage.check_case("reason", reason, wire.DeadReason)
+            check_case("reason", reason, wire.DeadReason)
         chosen = wire.RedriveFilter(reason, key, tenant, tuple(ids or ()))
         # On the wire, no ids and a count of 0 both mean all messages.
         if count == 0 or (ids is not None and not chosen.ids):
@@ -235,7 +281,7 @@ class Queue:
         """Removes all messages, or those in one state, and returns their number. The policy stays."""
         before_write()
         if state is not None:
-            manage.check_case("state", state, wire.MessageState)
+            check_case("state", state, wire.MessageState)
         return await manage.purge(self._caller, self.name, state)
 
     async def pause(self) -> wire.Flow:
@@ -257,11 +303,15 @@ class Queue:
 
     async def explain(self) -> str:
         """Why the queue does not move, or that nothing holds it up. Each partition has a line."""
-        summary = (await self._caller.call(wire.ExplainQueue(self.name))).summary
+        summary = await self._explain(self.name)
         with suppress(NotDone, Unknown):  # A group without a quorum shows nothing, but the node still explains that.
             names = partition_names(self.name, await self._partitions.read())
-            return "\n".join([f"{name}: {(await self._caller.call(wire.ExplainQueue(name))).summary}" for name in names]) or summary
+            return "\n".join([f"{name}: {await self._explain(name)}" for name in names]) or summary
         return summary
+
+    async def _explain(self, queue: str) -> str:
+        explained = await self._caller.call(wire.ExplainQueue(queue))
+        return "; ".join(dict.fromkeys([explained.summary, *(cause.sentence for cause in explained.further)]))
 
     async def _own_visibility_ms(self) -> int:
         """The visibility timeout in the policy of the queue. The renewal of a job depends on it, and a delivery does not tell it."""

@@ -19,19 +19,23 @@ from typing import Any
 from .. import wire
 from ..client import Caller
 from ..errors import ConditionFailed, Forbidden, Refused, StaleReceipt, TrineError, Unknown
-from ..hold import Duration, ms
+from ..hold import Duration
 from ..placement import tag_of
 from ..routes import Backoff
 from ..writes import Set, write_to_wire
 
 BOOKMARK = "application/vnd.trine.bookmark+json"
 RESULT = "application/vnd.trine.result+json"
-# The pauses between two looks for a result double within these bounds.
+# Where a cluster does not tell the end of a job, the pauses between two looks for its result double within these bounds.
 LOOK_S_MIN, LOOK_S_MAX = 0.005, 0.25
 
 
 class Dead(Refused):
     """The message is dead, so it has no result. The hint is the reason that its last worker gave."""
+
+
+def dead(queue: str, identity: int, letter: wire.DeadLetter) -> Dead:
+    return Dead(f"job {identity} of '{queue}' is dead: {letter.note or letter.reason}", 0, letter.note)
 
 
 def key_of(queue: str, identity: int, groups: int) -> str:
@@ -40,18 +44,22 @@ def key_of(queue: str, identity: int, groups: int) -> str:
 
 class Record:
     def __init__(self, caller: Caller, queue: str, identity: int) -> None:
-        self._caller, self._queue, self._identity = caller, queue, identity
+        self._caller, self.queue, self.identity = caller, queue, identity
         self._saving = asyncio.Lock()
         # As last seen; None if the key was absent.
         self.version: wire.Version | None = None
 
     async def key(self) -> str:
-        return key_of(self._queue, self._identity, await self._caller.groups())
+        return key_of(self.queue, self.identity, await self._caller.groups())
+
+    async def get(self) -> wire.Got:
+        got = await self._caller.call(wire.Get(await self.key()), anywhere=True)
+        self.version = None if got.value is None else got.version
+        return got
 
     async def read(self, content_type: str) -> bytes | None:
         """The value, if it is of that kind."""
-        got = await self._caller.call(wire.Get(await self.key()), anywhere=True)
-        self.version = None if got.value is None else got.version
+        got = await self.get()
         return got.value if got.content_type == content_type else None
 
     async def save(self, delivery: wire.QueueReceipt, value: bytes, keep: Duration) -> None:
@@ -85,8 +93,8 @@ class Record:
         with suppress(TrineError):  # It expires by itself.
             await self._caller.call(wire.Delete(await self.key(), through=True), anywhere=True)
 
-    async def result(self, timeout: Duration | None) -> Any:
-        until = float("inf") if timeout is None else time.monotonic() + ms(timeout) / 1000
+    async def poll(self, until: float) -> Any:
+        """The result, for a client that may not ask for the state of a job, or a cluster below feature level 3."""
         pause_s, may_peek = LOOK_S_MIN, True
         while (value := await self.read(RESULT)) is None:
             left_s = until - time.monotonic()
@@ -96,13 +104,13 @@ class Record:
                 except Forbidden:
                     may_peek = False
             if left_s <= 0:
-                raise TimeoutError(f"job {self._identity} of '{self._queue}' has no result yet, or none any more")
+                raise TimeoutError(f"job {self.identity} of '{self.queue}' has no result yet, or none any more")
             await asyncio.sleep(min(pause_s, left_s))
             pause_s = min(2 * pause_s, LOOK_S_MAX)
         return json.loads(value)
 
     async def _check_alive(self) -> None:
-        peek = wire.Peek(self._queue, "Dead", after=max(0, self._identity - 1), count_max=1)
+        peek = wire.Peek(self.queue, "Dead", after=max(0, self.identity - 1), count_max=1)
         for message in (await self._caller.call(peek)).messages:
-            if message.id == self._identity and message.dead:
-                raise Dead(f"job {message.id} of '{self._queue}' is dead: {message.dead.note or message.dead.reason}", 0, message.dead.note)
+            if message.id == self.identity and message.dead:
+                raise dead(self.queue, message.id, message.dead)

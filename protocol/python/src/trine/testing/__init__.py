@@ -16,6 +16,7 @@ import asyncio
 import threading
 from collections.abc import Callable, Coroutine, Iterator, Mapping
 from contextlib import contextmanager
+from datetime import datetime
 from typing import Any, TypeVar
 
 from .. import wire
@@ -26,6 +27,8 @@ from ..clock import lease_time
 from ..connection import Request
 from ..errors import NotColocated, UnknownCommand
 from ..jobs import VISIBILITY, Job
+from ..jobs.job import INSTANT_HEADER
+from ..jobs.offers import REFUSED
 from ..jobs.options import headers_to_wire
 from ..jobs.record import BOOKMARK, key_of
 from ..placement import partition, placement_key, tag_of
@@ -33,8 +36,9 @@ from ..routes import steps_of
 from .cache import Keys
 from .checks import check
 from .decode import decode
+from .jobs import Jobs
 from .locks import Locks
-from .queues import Queues
+from .schedules import Schedules
 from .state import Clock, Wait
 from .transact import transact
 
@@ -51,7 +55,8 @@ class Memory:
         self.name, self.deadline_s = "test", 5.0
         self.clock = Clock()
         self.locks = Locks(self.clock)
-        self.queues = Queues(self.clock, self.locks)
+        self.queues = Jobs(self.clock, self.locks)
+        self.schedules = Schedules()
         self.keys = Keys(self.clock, self.locks)
         # Sync functions reach this cluster through an event loop in another thread.
         self._mutex = threading.RLock()
@@ -78,12 +83,14 @@ class Memory:
     async def _repeat(self, request: Request[Any], until: int | None) -> Any:
         """Answers as soon as there is an answer, or with what is left to say at the end."""
         await asyncio.sleep(0)  # others have their turn, as during a round trip
+        again: Callable[[], Any] | None = None
         while True:
             with self._mutex:
+                self.queues.move_joins()
                 try:
-                    answer = self.answer(request)
+                    answer = again() if again else self.answer(request)
                 except Wait as wait:
-                    now = self.clock.now()
+                    now, again = self.clock.now(), wait.again
                     if until is not None and now >= until:
                         return wait.outcome()
                 else:
@@ -111,7 +118,7 @@ class Memory:
             return wire.NodeStatus("test", 1, 1, "test", self.clock.now(), (), ())
         if isinstance(request, wire.Transact):
             return transact(self.queues, self.locks, self.keys, request)
-        for part in (self.queues, self.locks, self.keys):
+        for part in (self.queues, self.locks, self.keys, self.schedules):
             command = getattr(part, name, None)
             if command:
                 return command(request)
@@ -160,7 +167,7 @@ def _tags(kind: str, name: str) -> set[str]:
 
 def _names(request: Any) -> Iterator[tuple[str, str]]:
     """The names that have to belong to one group."""
-    if isinstance(request, (wire.HandOff, wire.Transact)):
+    if isinstance(request, (wire.HandOff, wire.Transact, wire.Submit)):
         for step in steps_of(request):
             yield from _names(step)
         return
@@ -193,11 +200,22 @@ def connect() -> Testing:
     return Testing()
 
 
-def job(body: object = b"", *, queue: str = "test", attempt: int = 1, headers: Mapping[str, str] | None = None, bookmark: object = ...) -> Job:
+def job(
+    body: object = b"",
+    *,
+    queue: str = "test",
+    attempt: int = 1,
+    headers: Mapping[str, str] | None = None,
+    bookmark: object = ...,
+    scheduled_for: datetime | None = None,
+) -> Job:
     """A job to call a task's function with, in a cluster of its own. It may be acknowledged, returned or extended, as any other.
 
     bookmark: What an earlier worker has saved.
+    scheduled_for: The instant that a schedule has sent it for.
     """
+    if scheduled_for:
+        headers = {**(headers or {}), INSTANT_HEADER: str(round(scheduled_for.timestamp() * 1000))}
     memory = Memory()
     sent = _accepted(wire.Transact(enqueue=wire.Enqueue(queue, to_bytes(body)), headers=headers_to_wire(headers or {})))
     memory.queues.HandOff(wire.HandOff(enqueue=sent.enqueue), sent.headers)
@@ -216,7 +234,9 @@ def use(t: Trine) -> Iterator[Testing]:
     for name in swapped:
         setattr(real, name, getattr(testing.memory, name))
     testing.tasks, testing._on_worker_start, testing._on_worker_stop = t.tasks, t._on_worker_start, t._on_worker_stop
+    testing._schedules = t.schedules
     VISIBILITY.pop(real, None)
+    REFUSED.pop(real, None)
     t.near._forget()
     try:
         yield testing

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Sized
+from collections.abc import Sequence, Sized
 from typing import Any
 
 from .. import wire
 from ..errors import InvalidArgument, TooLarge
+from ..jobs.job import INSTANT_HEADER, SCHEDULE_HEADER
+from .limits import amended
 from .shapes import SHAPES
 
 U64_MAX = 2**64 - 1
@@ -18,6 +20,11 @@ BYTES_MAX = {
     **dict.fromkeys(["body", "value", "Body"], wire.VALUE_BYTES_MAX),
     **dict.fromkeys(["consumer", "Consumer"], wire.CONSUMER_BYTES_MAX),
     **dict.fromkeys(["Header.name", "Header.value"], wire.HEADERS_BYTES_MAX),
+    **dict.fromkeys(["Unique.key", "Unique"], wire.UNIQUE_KEY_BYTES_MAX),
+    **dict.fromkeys(["schedule", "after_schedule", "source"], wire.SCHEDULE_NAME_BYTES_MAX),
+    **dict.fromkeys(["queue_prefix", "after_queue"], wire.NAME_BYTES_MAX),
+    **dict.fromkeys(["cron", "zone"], wire.CRON_BYTES_MAX),
+    "Schedule.body": wire.SCHEDULE_BODY_BYTES_MAX,
     "tenant": wire.TENANT_BYTES_MAX,
     "dedup_id": wire.DEDUP_ID_BYTES_MAX,
     "content_type": wire.CONTENT_TYPE_BYTES_MAX,
@@ -26,7 +33,8 @@ BYTES_MAX = {
 }
 MAY_BE_EMPTY = {
     "EnqueueOptions.key", "RedriveFilter.key", "ListKeys.prefix", "Header.value", "after", "body", "value", "Body", "consumer", "tenant",
-    "dedup_id", "content_type", "note", "left",
+    "dedup_id", "content_type", "note", "left", "Schedule.body", "ListSchedules.schedule", "after_schedule", "after_queue", "queue_prefix",
+    "source", "cron", "zone",
 }
 # The lowest and the highest value of a number, or length of a list.
 BOUNDS = {
@@ -37,7 +45,10 @@ BOUNDS = {
     **dict.fromkeys(["Permits.count", "Permits.of"], (1, wire.PERMITS_MAX)),
     "priority": (0, wire.PRIORITY_MAX),
     "jitter_percent": (0, 100),
-    "Dequeue.wait_ms": (0, wire.WAIT_MS_MAX),
+    **dict.fromkeys(["Dequeue.wait_ms", "ShowJob.wait_ms"], (0, wire.WAIT_MS_MAX)),
+    **dict.fromkeys(["keep_ms", "latest_ms", "Snooze.delay_ms", "for_ms", "every_ms", "dead_ms_max"], (0, wire.TTL_MS_MAX)),
+    "members": (0, wire.JOIN_MEMBERS_MAX),
+    "settings": (0, wire.SETTINGS_MAX),
     "receipts": (1, wire.BATCH_MAX),
     "headers": (0, wire.HEADERS_MAX),
     "dedup_window_ms": (0, wire.DEDUP_WINDOW_MS_MAX),
@@ -62,7 +73,11 @@ def check(request: Any) -> None:
 def _check_value(owner: str, field: str, value: Any) -> None:
     """A rule for `Owner.field` comes before one for every field of that name."""
     full = f"{owner}.{field}"
-    if isinstance(value, dict):
+    if isinstance(value, dict) and field == "settings":
+        policy, limits = amended(wire.Policy(), wire.QueueLimits(), [value])
+        check(policy)
+        check(limits)
+    elif isinstance(value, dict):
         ((case, content),) = value.items()
         if type(content) is tuple:
             for name, part in zip(_fields_of(case), content):
@@ -107,8 +122,39 @@ def _check_together(part: Any) -> None:
             _holds(bool(part.enqueue) or not part.headers, "headers belong to a message: add an enqueue")
             steps = part.ack, part.enqueue, part.lock, part.fence, part.write
             _holds(any(steps), "the transaction has no step: add an ack, an enqueue, a lock, a fence or a write")
-            _at_most("the list of headers", sum(_bytes(text) for header in part.headers for text in header), wire.HEADERS_BYTES_MAX)
-            _unique("header", [header.name for header in part.headers])
+            _check_headers(part.headers)
+        case wire.Submit():
+            _check_headers(part.headers)
+            _check_job(part)
+        case wire.Rate():
+            _holds(part.count <= wire.RATE_COUNT_MAX, f"the count of the rate is {part.count}, 1 to {wire.RATE_COUNT_MAX} are allowed")
+            least, most = wire.RATE_PERIOD_MS_MIN, wire.RATE_PERIOD_MS_MAX
+            _holds(least <= part.per_ms <= most, f"per_ms of the rate is {part.per_ms}, {least} to {most} are allowed")
+        case wire.Hold():
+            _holds(bool(part.subject) != (part.by == "Queue"), "a hold of a key or a tenant names it in subject, and a hold of the queue names none")
+            _at_most("subject", _bytes(part.subject), wire.ORDER_KEY_BYTES_MAX if part.by == "Key" else wire.TENANT_BYTES_MAX)
+        case wire.Timing():
+            _holds(bool(part.cron) != bool(part.every_ms), "a schedule has either a cron expression or an interval")
+            _holds(not (part.every_ms and part.zone), "an interval is the same in every zone: leave the zone out")
+            _holds(not 0 < part.every_ms < wire.EVERY_MS_MIN, f"every_ms is {part.every_ms}, at least {wire.EVERY_MS_MIN} are needed")
+        case wire.PutSchedule(definition=wire.Schedule(options=options, headers=headers)):
+            _holds(not (options and (options.at_ms or options.dedup_id)), "the message of a schedule has no at_ms and no dedup_id")
+            added = wire.Header(SCHEDULE_HEADER, part.schedule), wire.Header(INSTANT_HEADER, str(U64_MAX))
+            check(wire.Submit(wire.Enqueue(part.queue, b""), (*headers, *added)))
+
+
+def _check_headers(headers: Sequence[wire.Header]) -> None:
+    _at_most("the list of headers", sum(_bytes(text) for header in headers for text in header), wire.HEADERS_BYTES_MAX)
+    _unique("header", [header.name for header in headers])
+
+
+def _check_job(job: wire.Submit) -> None:
+    options = job.enqueue.options or wire.EnqueueOptions()
+    if job.unique:
+        _holds(job.unique.replace or not job.unique.latest_ms, "a latest time belongs to a job that replaces: add replace")
+        _holds(not (job.unique.replace and job.join), "a join cannot replace a job: leave replace out")
+    _holds(not (job.join and (options.delay_ms or options.at_ms)), "a join waits for its members, and not for a time: delay the members")
+    _holds(not (job.member and (job.unique or options.dedup_id)), "a member of a join has no unique key and no dedup_id: give them to the join")
 
 
 def _bytes(value: Sized) -> int:

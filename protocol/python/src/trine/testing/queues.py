@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import random
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
@@ -11,13 +11,19 @@ from .. import wire
 from ..errors import InvalidArgument, NotInFlight, QueueDraining, QueueFull, QueuePartitioned, StaleReceipt
 from ..jobs.partitions import partition_names
 from ..jobs.reasons import cut
+from ..jobs.state import CANCELLED
 from ..placement import hashed, partition
+from .limits import Gates, gate_of, suited
 from .locks import Locks
 from .state import Clock, Wait
+
+# When a job is due that waits for the members of its join.
+FOR_MEMBERS = 2**63
 
 
 @dataclass
 class Message:
+    queue: str
     id: int
     body: bytes
     options: wire.EnqueueOptions
@@ -35,6 +41,21 @@ class Message:
     forgiven: int = 0
     """The deliveries before the last redrive."""
     history: tuple[wire.Attempt, ...] = ()
+    died: int = 0
+    is_snoozed: bool = False
+    unique: str = ""
+    first: int = 0
+    """When the first of the jobs was sent that this one has replaced."""
+    keep_ms: int = 0
+    end: wire.JobState | None = None
+    """How it has left its queue."""
+    replaced_by: int = 0
+
+    def die(self, reason: wire.DeadReason, now: int, note: str | None = None) -> None:
+        self.dead, self.died, self.note = reason, now, self.note if note is None else note
+
+    def revive(self) -> None:
+        self.dead, self.expires, self.has_timed_out, self.forgiven, self.is_snoozed = None, None, False, self.deliveries, False
 
     def record(self, end: wire.AttemptEnd, now: int) -> None:
         self.history = (*self.history, wire.Attempt(self.token, self.consumer, end, now))[-wire.HISTORY_MAX :]
@@ -47,7 +68,7 @@ class Message:
         return "Delayed" if self.due > now else "Ready"
 
     def holds_key(self, now: int) -> bool:
-        return self.state(now) == "InFlight" or (self.state(now) == "Delayed" and self.deliveries > self.forgiven)
+        return self.state(now) == "InFlight" or (self.state(now) == "Delayed" and (self.is_snoozed or self.deliveries > self.forgiven))
 
 
 @dataclass
@@ -67,6 +88,13 @@ class Line:
     """For a partition, the number of partitions."""
     was_closed: bool = False
     """Whether this partition has seen a change of that number. Only then can a sender choose it by an outdated one."""
+    limits: wire.QueueLimits = wire.QueueLimits()  # noqa: RUF009 - a tuple
+    gates: Gates = field(default_factory=Gates)
+    endings: dict[int, tuple[int, Message]] = field(default_factory=dict)
+    """The jobs whose end is remembered, and until when."""
+
+    def holder(self, unique: str) -> Message | None:
+        return next((message for message in self.messages.values() if unique and message.unique == unique and not message.dead), None)
 
     @property
     def partitions(self) -> int:
@@ -110,7 +138,15 @@ class Queues:
         now = self._clock.now()
         messages = [message for line in self._lines.values() for message in line.messages.values() if not message.dead]
         due = [message.hidden_until if message.hidden_until is not None else message.due for message in messages]
-        return min((at for at in due if at > now), default=None)
+        due += [at for line in self._lines.values() for at in line.gates.opens()]
+        due += [message.expires for message in messages if message.expires is not None]
+        return min((at for at in due if now < at < FOR_MEMBERS), default=None)
+
+    def _remove(self, message: Message, end: wire.JobState) -> None:
+        line, message.end = self._lines[message.queue], end
+        line.messages.pop(message.id, None)
+        if keep_ms := max(message.keep_ms, wire.ENDING_MS_DEFAULT if end in ("Cancelled", "Replaced") else 0):
+            line.endings[message.id] = (self._clock.now() + keep_ms, message)
 
     def _line(self, queue: str) -> Line:
         """The queue, after what has happened by itself."""
@@ -122,9 +158,11 @@ class Queues:
                 message.record("TimedOut", now)
             if message.expires is not None and message.expires <= now and message.state(now) in ("Ready", "Delayed"):
                 if line.policy and line.policy.expired == "Bury":
-                    message.dead = "Expired"
+                    message.die("Expired", now)
                 else:
-                    del line.messages[message.id]
+                    self._remove(message, "Removed")
+            if message.dead and 0 < line.limits.dead_ms_max <= now - message.died:
+                self._remove(message, "Removed")
         return line
 
     def _fail(self, line: Line, message: Message, delay_ms: int | None, note: str) -> None:
@@ -132,7 +170,7 @@ class Queues:
         message.hidden_until, message.note = None, note
         failures = message.deliveries - message.forgiven
         if 0 < (message.options.max_deliveries or policy.max_deliveries) <= failures:
-            message.dead = "MaxDeliveries"
+            message.die("MaxDeliveries", self._clock.now())
         wait_ms = wait_after(message.options.back_off or policy.back_off, failures) if delay_ms is None else delay_ms
         message.due = self._clock.now() + wait_ms
 
@@ -147,14 +185,18 @@ class Queues:
             raise QueuePartitioned(f"partition '{queue}' was removed: use the name of its queue, or declare it with 1 partition")
         return self._whole(queue)
 
+    def _check_partition(self, queue: str, key: str) -> None:
+        line = self._lines[queue]
+        if line.one_of and line.was_closed and key and hashed(key) % line.one_of != partition(queue)[1]:
+            raise QueuePartitioned(f"the queue has {line.one_of} partitions now, and this key belongs to another", 0, str(line.one_of))
+
     def _admit(self, request: wire.Enqueue) -> wire.Enqueued | None:
         """Raises the error of an enqueue. Returns its answer if the message is a duplicate."""
         line, options = self._lines[request.queue], request.options or wire.EnqueueOptions()
         first, until = line.known.get(options.dedup_id, (0, 0))
         if self._clock.now() < until:
             return wire.Enqueued(first, True)
-        if line.one_of and line.was_closed and options.key and hashed(options.key) % line.one_of != partition(request.queue)[1]:
-            raise QueuePartitioned(f"the queue has {line.one_of} partitions now, and this key belongs to another", 0, str(line.one_of))
+        self._check_partition(request.queue, options.key)
         if self._in_use(request.queue).flow == "Draining":
             raise QueueDraining(f"queue '{request.queue}' is draining")
         line.excess(request.body)
@@ -167,11 +209,11 @@ class Queues:
         line, now, options = self._lines[request.queue], self._clock.now(), request.options or wire.EnqueueOptions()
         policy = line.policy or wire.Policy()
         for message in line.excess(request.body):
-            del line.messages[message.id]
+            self._remove(message, "Removed")
         index = self._clock.index()
         expires = now + options.ttl_ms if options.ttl_ms else None
         due = max(now + options.delay_ms, options.at_ms) if options.delay_ms or options.at_ms else now
-        line.messages[index] = Message(index, request.body, options, now, due, expires, tuple(headers))
+        line.messages[index] = Message(request.queue, index, request.body, options, now, due, expires, tuple(headers))
         if options.dedup_id:
             line.known[options.dedup_id] = (index, now + (policy.dedup_window_ms or wire.DEDUP_WINDOW_MS_DEFAULT))
         return wire.Enqueued(index)
@@ -181,16 +223,18 @@ class Queues:
         taken: list[wire.Delivery] = []
         visibility_ms = request.visibility_ms or (line.policy and line.policy.visibility_ms) or wire.VISIBILITY_MS_DEFAULT
         # A message that waits for its next attempt holds up its key; one that was scheduled and never handed out does not.
-        busy = {message.options.key for message in line.messages.values() if message.holds_key(now)}
+        busy = Counter(message.options.key for message in line.messages.values() if message.holds_key(now))
+        key_max = max(1, line.policy.key_in_flight_max if line.policy else 0)
         for message in sorted(line.messages.values(), key=lambda message: (-message.options.priority, message.id)):
             if len(taken) == max(1, request.count_max) or line.flow == "Paused":
                 break
             key = message.options.key
-            if message.dead or message.hidden_until is not None or (key and key in busy):
+            if message.dead or message.hidden_until is not None or (key and busy[key] >= key_max):
                 continue
-            if message.due <= now:
-                busy.add(key)
-                message.token, message.deliveries = self._clock.index(), message.deliveries + 1
+            if message.due <= now and not self._cause(line, message):
+                busy[key] += 1
+                line.gates.charge(line.limits, message.options, now)
+                message.token, message.deliveries, message.is_snoozed = self._clock.index(), message.deliveries + 1, False
                 message.hidden_until, message.consumer, message.has_timed_out = now + visibility_ms, request.consumer, False
                 attributes = wire.Attributes(message.options.priority, key, message.options.tenant, message.headers)
                 taken.append(wire.Delivery(message.id, message.token, message.deliveries, message.body, attributes if any(attributes) else None))
@@ -198,9 +242,29 @@ class Queues:
             raise Wait(lambda: wire.Dequeued(()))
         return wire.Dequeued(taken)
 
+    def _cause(self, line: Line, message: Message) -> wire.FurtherCause | None:
+        """The limit or hold that keeps a ready message from consumers."""
+        limits, now = line.limits, self._clock.now()
+        kinds: list[wire.LimitBy] = ["Queue", "Key", "Tenant"] if line.policy and line.policy.fair else ["Queue", "Key"]
+        if limits.in_flight_max and limits.by != "Key" and (gate := gate_of(limits.by, message.options)):
+            flights = sum(other.hidden_until is not None and gate_of(limits.by, other.options) == gate for other in line.messages.values())
+            if flights >= limits.in_flight_max:
+                return wire.FurtherCause("InFlightMax", f"{flights} are in flight, and the maximum is {limits.in_flight_max}", 0)
+        return next(filter(None, (line.gates.cause(gate_of(by, message.options), now) for by in kinds)), None)
+
+    def check_delivery(self, delivery: wire.QueueReceipt | None) -> None:
+        try:
+            if delivery:
+                self.acknowledgeable(delivery.queue, *delivery.receipt)
+        except NotInFlight as gone:
+            raise StaleReceipt(gone.message, 0, gone.hint) from None
+
     def acknowledgeable(self, queue: str, identity: int, token: int) -> Message:
         """A delivery counts after its timeout too, until somebody else gets the message."""
         message = self._whole(queue).messages.get(identity)
+        until, ended = self._lines[queue].endings.get(identity, (0, None))
+        if ended and ended.end == "Cancelled" and self._clock.now() < until:
+            raise NotInFlight(f"job {identity} was cancelled", 0, CANCELLED)
         if message and message.token > token:
             raise StaleReceipt(f"message {identity} of queue '{queue}' has been delivered again")
         if not message or message.token != token or (message.hidden_until is None and not message.has_timed_out):
@@ -218,7 +282,7 @@ class Queues:
         if not isinstance(request.which, dict) or "Receipt" not in request.which:
             raise InvalidArgument("without a server, a job is acknowledged by its receipt")
         message = self.acknowledgeable(request.queue, *request.which["Receipt"])
-        del self._lines[request.queue].messages[message.id]
+        self._remove(message, "Done")
         return wire.Acked(message.id)
 
     def AckMany(self, request: wire.AckMany) -> wire.AckedMany:
@@ -244,7 +308,7 @@ class Queues:
         self._fail(self._lines[request.queue], message, request.delay_ms, cut(request.reason))
         message.record({"GivenBack": message.note}, self._clock.now())
         if request.reject:
-            message.dead = "Rejected"
+            message.die("Rejected", self._clock.now())
         return wire.Nacked(message.state(self._clock.now()))
 
     def GiveBack(self, request: wire.GiveBack) -> wire.GivenBack:
@@ -270,14 +334,14 @@ class Queues:
             step = next(iter(request.lock.values()))
             self._locks.named(step)
         if request.ack:
-            del self._lines[request.ack.queue].messages[request.ack.receipt.id]
+            self._remove(self._lines[request.ack.queue].messages[request.ack.receipt.id], "Done")
         enqueued = self.Enqueue(request.enqueue, headers) if request.enqueue else None
         if isinstance(request.lock, dict):
             (self._locks.Release if "Release" in request.lock else self._locks.Renew)(step)
         return wire.HandedOff(request.ack.receipt.id if request.ack else None, enqueued)
 
     def Declare(self, request: wire.Declare) -> wire.Declared:
-        was_declared = self._replace_policy(request.queue, request.policy)
+        was_declared = self._replace_policy(request.queue, suited(request.policy, self._lines[request.queue].limits))
         line = self._lines[request.queue]
         if request.policy.partitions and line.is_retired:
             line.is_retired, line.is_plain = False, True
@@ -285,7 +349,9 @@ class Queues:
 
     def Undeclare(self, request: wire.Undeclare) -> wire.Undeclared:
         was_declared = self._replace_policy(request.queue, None)
-        self._lines[request.queue].flow = "Open"
+        line = self._lines[request.queue]
+        line.flow, line.limits = "Open", wire.QueueLimits()
+        line.gates.follow(line.limits, self._clock.now())
         return wire.Undeclared(was_declared)
 
     def _replace_policy(self, queue: str, policy: wire.Policy | None) -> bool:
@@ -321,7 +387,7 @@ class Queues:
             part.is_retired = not (part.one_of or part.messages or part.is_plain)
             part.is_plain = not (part.one_of or part.is_retired)
             if part.is_retired:
-                part.policy, part.flow = None, "Open"
+                part.policy, part.flow, part.limits = None, "Open", wire.QueueLimits()
 
     def SetFlow(self, request: wire.SetFlow) -> wire.FlowSet:
         line = self._line(request.queue)
@@ -330,9 +396,9 @@ class Queues:
 
     def Purge(self, request: wire.Purge) -> wire.Purged:
         line, now = self._whole(request.queue), self._clock.now()
-        gone = [message.id for message in line.messages.values() if request.state in (None, message.state(now))]
-        for identity in gone:
-            del line.messages[identity]
+        gone = [message for message in line.messages.values() if request.state in (None, message.state(now))]
+        for message in gone:
+            self._remove(message, "Removed")
         return wire.Purged(len(gone), False)
 
     def Redrive(self, request: wire.Redrive) -> wire.Redriven:
@@ -343,11 +409,17 @@ class Queues:
             if message.dead and only.reason in (None, message.dead) and (not only.ids or message.id in only.ids)
             if only.key in ("", message.options.key) and only.tenant in ("", message.options.tenant)
         ]
-        chosen = found[: request.count_max or wire.REDRIVE_MAX]
-        for position, message in enumerate(chosen):
-            message.dead, message.expires, message.has_timed_out, message.forgiven = None, None, False, message.deliveries
-            message.due = now + (position * 1000 // request.per_second if request.per_second else 0)
-        return wire.Redriven(len(chosen), len(chosen) < len(found))
+        count = 0
+        for message in found:
+            if line.holder(message.unique):  # A job stays dead while another one holds its unique key.
+                continue
+            if count == (request.count_max or wire.REDRIVE_MAX):
+                return wire.Redriven(count, True)
+            message.revive()
+            if message.due != FOR_MEMBERS:
+                message.due = now + (count * 1000 // request.per_second if request.per_second else 0)
+            count += 1
+        return wire.Redriven(count, False)
 
     def Peek(self, request: wire.Peek) -> wire.Peeked:
         line, now = self._whole(request.queue), self._clock.now()
@@ -357,7 +429,7 @@ class Queues:
 
     def _peeked(self, message: Message, now: int) -> wire.PeekedMessage:
         options, until = message.options, message.hidden_until if message.hidden_until is not None else message.due
-        dead = wire.DeadLetter(message.dead, message.note, now) if message.dead else None
+        dead = wire.DeadLetter(message.dead, message.note, message.died) if message.dead else None
         attributes = wire.Attributes(options.priority, options.key, options.tenant, message.headers)
         times = (now - message.since, message.deliveries, message.token, message.consumer, max(0, until - now))
         return wire.PeekedMessage(message.id, message.body, message.state(now), *times, attributes, dead, message.history)
@@ -368,9 +440,11 @@ class Queues:
         ready, delayed, in_flight, dead = (states.count(state) for state in ("Ready", "Delayed", "InFlight", "Dead"))
         size = sum(len(message.body) for message in line.messages.values())
         shown = wire.QueueLine(request.queue, line.policy is not None, line.flow, ready, 0, delayed, in_flight, dead, size, 0, 0)
-        return wire.QueueShown(shown, line.policy, 0)
+        return wire.QueueShown(shown, line.policy, 0, None if line.limits == wire.QueueLimits() else line.limits)
 
     def ExplainQueue(self, request: wire.ExplainQueue) -> wire.ExplainedQueue:
         line = self.ShowQueue(wire.ShowQueue(request.queue)).line
         summary = f"{line.ready} ready, {line.delayed} delayed, {line.in_flight} in flight, {line.dead} dead"
-        return wire.ExplainedQueue(summary, ())
+        queue, now = self._lines[request.queue], self._clock.now()
+        causes = (self._cause(queue, message) for message in queue.messages.values() if message.state(now) == "Ready")
+        return wire.ExplainedQueue(summary, (), [cause] if (cause := next(filter(None, causes), None)) else ())

@@ -26,8 +26,8 @@ class Clock:
 
 
 class Wait(Exception):
-    """There is no answer yet. `outcome` makes the one at the end of the wait, or raises it."""
+    """There is no answer yet. `outcome` makes the one at the end of the wait, or raises it. `again` takes the place of the request."""
 
-    def __init__(self, outcome: Callable[[], Any]) -> None:
+    def __init__(self, outcome: Callable[[], Any], again: Callable[[], Any] | None = None) -> None:
         super().__init__()
-        self.outcome = outcome
+        self.outcome, self.again = outcome, again

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from .. import wire
-from ..errors import NotInFlight, StaleReceipt
 from .cache import Keys
 from .locks import Locks
 from .queues import Queues
@@ -15,11 +14,7 @@ def transact(queues: Queues, locks: Locks, keys: Keys, request: wire.Transact) -
     name, write = next(iter(request.write.items())) if isinstance(request.write, Mapping) else ("", None)
     with keys.undone_if_refused(write.key if write else ""):
         written = getattr(keys, name)(write) if write else None
-        if request.if_delivery:
-            try:
-                queues.acknowledgeable(request.if_delivery.queue, *request.if_delivery.receipt)
-            except NotInFlight as gone:
-                raise StaleReceipt(gone.message) from None
+        queues.check_delivery(request.if_delivery)
         acked, enqueued = queues.HandOff(wire.HandOff(request.ack, request.enqueue, request.lock), request.headers, request.fence)
     fenced = locks.Fence(request.fence) if request.fence else None
     return wire.Transacted(acked, enqueued, fenced, written.version if written else None, getattr(written, "sum", None))

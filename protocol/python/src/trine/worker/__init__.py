@@ -3,6 +3,7 @@
     supervisor --> child, keeper      start and replace the processes, and report on the jobs of one that has ended
         | journal                     the jobs of a process, in shared memory
     process --> runner --> intake     takes as many jobs as can start
+                       --> crons      keeps the program's schedules in the cluster
                        --> attempt --> execution, threads    run the function to a verdict
                                    --> reports               acknowledges the job, or returns it with the reason
 

@@ -82,7 +82,7 @@ class Attempt:
         """Renews the delivery from now on."""
         if not self._is_hidden and not self.job._is_settled:
             self._is_hidden, self.job._hold.on_lost = True, self._lose
-            self.job._hold.start(None)
+            self.job._hold.start(None, within_s=0)
 
     def end(self) -> None:
         if self._is_hidden:
@@ -156,6 +156,9 @@ class Attempt:
             return True
         if not execution.is_in_thread:
             await execution.ends_within(CANCEL_S)
+        if job.is_cancelled and verdict.state is State.UNFINISHED and not worker._is_ending:
+            # No attempt follows, so work in a thread may end by itself, and need not cost the process.
+            await execution.ends_within(self._timeout_s or math.inf)
         guard.check = self._refuse_write
         return await self._outlast(execution, verdict)
 

@@ -86,6 +86,7 @@ def make_parser() -> argparse.ArgumentParser:
     parser.add_argument("--processes", type=int, default=1, metavar="N", help="worker processes; one that dies is replaced [default: 1]")
     parser.add_argument("--max-jobs", type=int, default=0, metavar="N", help="replace a process after this many jobs [default: never]")
     parser.add_argument("--max-memory", type=float, default=0, metavar="MIB", help="replace a process that has this much after a job [default: never]")
+    parser.add_argument("--prune-schedules", action="store_true", help="remove the schedules that have left the code, and not only warn of them")
     parser.add_argument("--reload", action="store_true", help="start again when a Python file below the current directory changes")
     parser.add_argument("--metrics", default="", metavar="HOST:PORT", help="serve /metrics for Prometheus, summed over the processes")
     parser.add_argument("--grace", type=float, default=30.0, metavar="SECONDS", help="time to finish after SIGTERM [default: 30]")
@@ -132,7 +133,7 @@ def _work_here(parser: argparse.ArgumentParser, asked: argparse.Namespace, link:
     except Exception as error:  # noqa: BLE001 - whatever a program raises
         say("cannot load the program", logging.ERROR, error, error=describe(error))
         return 1
-    settings = {name: getattr(asked, name) for name in ("concurrency", "grace", "max_jobs", "max_memory")}
+    settings = {name: getattr(asked, name) for name in ("concurrency", "grace", "max_jobs", "max_memory", "prune_schedules")}
     try:
         is_busy = run(work(t, metrics=asked.metrics, supervisor=link, queues=asked.queue, **settings))
     except Exception as error:  # noqa: BLE001 - whatever a hook raises

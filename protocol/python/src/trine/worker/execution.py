@@ -24,6 +24,7 @@ from typing import Any
 
 from ..clock import lease_time
 from ..hold import Duration
+from ..jobs import Snooze
 from ..jobs.reasons import reason_of
 from .databases import close_broken_connections, close_old_connections
 from .journal import Journal, State
@@ -152,7 +153,9 @@ class Execution:
             os._exit(code if isinstance(code, int) else int(code is not None))
 
     def _conclude(self, value: object, error: BaseException | None) -> None:
-        if error is not None:
+        if isinstance(error, Snooze):
+            self._decide(Verdict(State.UNFINISHED, snooze=error))
+        elif error is not None:
             self._decide(Verdict(State.FAILED, reason_of(error), error))
         elif value is not None and (inspect.isgenerator(value) or inspect.isasyncgen(value)):
             self._decide(Verdict(State.REJECTED, "TypeError: the task returns a generator, whose body has not run; a task has no `yield`"))

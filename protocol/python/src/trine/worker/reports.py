@@ -11,8 +11,8 @@ from .. import wire
 from ..client import Caller
 from ..errors import InvalidArgument, Lost, NotDone, NotInFlight, Refused, StaleReceipt, TrineError, Unknown
 from ..hold import Duration
-from ..jobs import Job, give_back
-from ..jobs.reasons import describe
+from ..jobs import Job, Snooze, give_back
+from ..jobs.reasons import describe, reason_of
 from ..routes import Backoff
 from .journal import State
 from .logs import log, say
@@ -20,7 +20,10 @@ from .metrics import Metrics
 
 # A result needs a feature level, and a node that has just started may not know yet that its cluster has it.
 LEVEL_S = 30.0
-LOG_LEVELS = {"done": logging.INFO, "returned": logging.WARNING, "given back": logging.WARNING, "lost": logging.WARNING}
+LOG_LEVELS = {
+    **dict.fromkeys(["done", "snoozed", "cancelled"], logging.INFO),
+    **dict.fromkeys(["returned", "given back", "lost"], logging.WARNING),
+}
 
 
 class Verdict(NamedTuple):
@@ -31,6 +34,7 @@ class Verdict(NamedTuple):
     error: BaseException | None = None
     result: tuple[object, Duration] | None = None
     """The value to store, and for how long."""
+    snooze: Snooze | None = None
 
 
 DONE = Verdict(State.DONE)
@@ -50,16 +54,23 @@ class Reporter:
         """Returns the outcome, once the cluster has it or the job is another's. A batched acknowledgement waits for `flush`."""
         backoff, maybe_done, begun = None, False, time.monotonic()
         while not job._is_settled:
+            if job.is_cancelled:
+                job._end("cancelled")
+                return "cancelled", Verdict(State.UNFINISHED)
             try:
                 if batched and verdict is DONE and not backoff:
+                    batched = False
                     await self._acknowledge_with_others(job)
                 else:
                     await _send(job, verdict)
             except (StaleReceipt, NotInFlight) as refused:
+                job._note(refused)
+                if job.is_cancelled:
+                    continue
                 if not (maybe_done and isinstance(refused, NotInFlight)):
                     return "lost", verdict._replace(reason=f"{verdict.reason}; {refused}" if verdict.reason else str(refused))
                 # The attempt whose answer was lost has ended the delivery.
-                job._end({State.DONE: "done", State.REJECTED: "rejected"}.get(verdict.state, "returned"))
+                job._end({State.DONE: "done", State.REJECTED: "rejected"}.get(verdict.state, "snoozed" if verdict.snooze else "returned"))
                 if verdict.state is State.DONE and not verdict.result:
                     job._drop_bookmark()
             except (NotDone, Unknown) as error:
@@ -73,6 +84,8 @@ class Reporter:
                     await asyncio.sleep(backoff.next())
                 elif verdict.result and not isinstance(error, Lost):
                     verdict = not_stored(error)
+                elif verdict.snooze:
+                    verdict = Verdict(State.FAILED, reason_of(error), error)
                 else:
                     return "lost", verdict._replace(reason=describe(error))
         is_failure = job._outcome == "returned" and verdict.state in (State.FAILED, State.OVERDUE)
@@ -100,7 +113,10 @@ class Reporter:
     async def _acknowledge_with_others(self, job: Job) -> None:
         answer: asyncio.Future[TrineError | None] = asyncio.get_running_loop().create_future()
         self._batches.setdefault(job.queue, []).append((job, answer))
-        if error := await answer:
+        error = await answer
+        if isinstance(error, StaleReceipt):
+            return  # Only the refusal of a single acknowledgement tells whether the job was cancelled.
+        if error:
             raise error
         job._end()
         job._drop_bookmark()
@@ -121,6 +137,8 @@ class Reporter:
 async def _send(job: Job, verdict: Verdict) -> None:
     if verdict.result:
         await job.ack(result=verdict.result[0], keep=verdict.result[1])
+    elif verdict.snooze:
+        await job.snooze(verdict.snooze.delay, hold=verdict.snooze.hold)
     elif verdict.state is State.DONE:
         await job.ack()
     elif verdict.state is State.REJECTED:

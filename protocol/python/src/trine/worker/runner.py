@@ -19,6 +19,7 @@ from ..jobs.reasons import cut, describe
 from ..portal import Portal
 from ..within import within
 from .attempt import CANCEL_S, Attempt
+from .crons import Crons
 from .history import in_flight
 from .intake import Intake
 from .journal import Journal, Record, State
@@ -42,7 +43,15 @@ class Worker:
     """Runs the tasks of a program until `stop`, or until it has run `max_jobs` jobs or its process has `max_memory` MiB."""
 
     def __init__(
-        self, t: Trine, *, queues: Sequence[str] = (), concurrency: int = 8, grace: float = 30.0, max_jobs: int = 0, max_memory: float = 0
+        self,
+        t: Trine,
+        *,
+        queues: Sequence[str] = (),
+        concurrency: int = 8,
+        grace: float = 30.0,
+        max_jobs: int = 0,
+        max_memory: float = 0,
+        prune_schedules: bool = False,
     ) -> None:
         if concurrency < 1:
             raise ValueError(f"the concurrency is {concurrency}, at least 1 is needed")
@@ -50,6 +59,7 @@ class Worker:
         if not self.queues:
             raise ValueError("there is no task, so there is no queue to work on")
         self._t, self._concurrency, self._grace, self._max_jobs, self._max_memory = t, concurrency, grace, max_jobs, max_memory
+        self._crons = Crons(t, self.queues, prune=prune_schedules)
         self.metrics = Metrics(concurrency)
         self.why_retired = ""
         """Why the worker has ended unasked, so that a new one should take its place."""
@@ -96,7 +106,7 @@ class Worker:
         return any(attempt.is_running for attempt in (*self._held, *self._interrupted))
 
     async def run(self) -> None:
-        """Works until `stop`. Raises the error of a queue that cannot be worked on, or of a hook for the start."""
+        """Works until `stop`. Raises the error of a queue that cannot be worked on, of a wrong schedule, or of a hook for the start."""
         self._portal, self._intake = Portal(asyncio.get_running_loop()), Intake(self, self._consumer)
         if not await self._prepare():
             say("stopped before its start hooks had ended", logging.WARNING)
@@ -162,6 +172,7 @@ class Worker:
             await self._try_suspect(record)
         self._slots = list(range(self._journal.slots))
         polls = [asyncio.create_task(self._intake.poll(queue)) for queue in self.queues]
+        polls.append(asyncio.create_task(self._crons.run()))
         try:
             await asyncio.gather(*polls)
         finally:

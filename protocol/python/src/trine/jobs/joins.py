@@ -1,0 +1,111 @@
+"""Joins: a follow-up job that is delivered when its members have finished.
+
+The follow-up is sent first, and then each member for its place. A second job for a place is a duplicate, so a sender whose follow-up has a
+unique key can start over. A member has a header by which its worker keeps the result until the follow-up has read it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Literal, NamedTuple, TypeAlias
+
+from .. import wire
+from ..client import Caller
+from ..errors import NoSuchJob, NotColocated
+from ..hold import Duration, ms
+from ..placement import partition, placement_key
+from .options import JobOptions
+from .partitions import Partitions, Sent
+from .sending import send, submission, together
+from .settings import check_case
+
+OnDead: TypeAlias = Literal["fail", "count", "wait"]
+OnCancelled: TypeAlias = Literal["fail", "count"]
+
+MEMBER_HEADER = "trine-member"
+# The result of a member is kept at least this long. A follow-up that is cancelled or purged deletes no results, so they need an end.
+MEMBER_KEEP_S = 30 * 86_400
+
+
+class Prepared:
+    """A message that is not sent yet: a member for a join, or the message of a schedule. Made by `Task.prepare` and `Queue.prepare`."""
+
+    def __init__(self, queue: str, body: bytes, keep: Duration | None, options: JobOptions) -> None:
+        self._job, self._options = submission(queue, body, keep, options), options
+
+
+class Member(Sent):
+    """A member of a join. `result` and `state` take it like what `send` returned.
+
+    place: Its position among the members, from 0.
+    state: `"Done"`, or else how it has ended or where it is.
+    """
+
+    place: int
+    state: wire.JobState
+
+
+class Join(NamedTuple):
+    """The members of a join, and how they count."""
+
+    members: Sequence[Prepared]
+    rule: wire.Join
+
+    @staticmethod
+    def of(queue: str, members: Iterable[Prepared], on_dead: OnDead, on_cancelled: OnCancelled) -> Join:
+        """Checks what the cluster would refuse only after it has the follow-up."""
+        check_case("on_dead", on_dead, OnDead)
+        check_case("on_cancelled", on_cancelled, OnCancelled)
+        listed = list(members)
+        for member in listed:
+            if not isinstance(member, Prepared):
+                raise TypeError(f"a member is what `task.prepare(...)` or `queue.prepare(...)` returns, not {member!r:.100}")
+            if member._job.unique or member._options.get("dedup_id"):
+                raise ValueError("a member of a join has no unique key and no dedup_id: give them to the follow-up, and `unique=''` to the member")
+        for name in {member._job.enqueue.queue for member in listed}:
+            _check_group(queue, name)
+        dead: dict[OnDead, wire.OnDead] = {"fail": "Fail", "count": "Count", "wait": "Wait"}
+        return Join(listed, wire.Join(len(listed), dead[on_dead], "Fail" if on_cancelled == "fail" else "Count"))
+
+
+def _check_group(queue: str, member: str) -> None:
+    # Names without a common tag may share a group by chance, and would fail on the next cluster.
+    tag = placement_key("queue", queue)
+    if placement_key("queue", member) != tag or partition(queue)[1] != partition(member)[1]:
+        bare = member.replace(f"{{{placement_key('queue', member)}}}", "", 1)
+        why = f"the members in '{member}' and their follow-up in '{queue}' have to be in one group"
+        raise NotColocated(f"{why}: use one queue, or name the members' queue '{{{tag}}}{bare}'", 0, member)
+
+
+async def send_join(caller: Caller, partitions: Partitions, job: wire.Submit, options: JobOptions, join: Join) -> Sent:
+    sent = await send(caller, partitions, job._replace(join=join.rule), options)
+    of_queue = {name: Partitions(caller, name) for name in {member._job.enqueue.queue for member in join.members}}
+
+    async def send_member(place: int, member: Prepared) -> None:
+        own = member._job._replace(member=wire.Member(sent.queue, sent.id, place), if_delivery=job.if_delivery)
+        own = own._replace(enqueue=own.enqueue._replace(if_token=job.enqueue.if_token))
+        headers = {**member._options.get("headers", {}), MEMBER_HEADER: f"{sent.id}.{place}"}
+        await send(caller, of_queue[own.enqueue.queue], own, {"headers": headers})
+
+    with suppress(NoSuchJob):  # The follow-up has left its queue: another sender has completed it, or it was cancelled.
+        await together([partial(send_member, place, member) for place, member in enumerate(join.members)])
+    return sent
+
+
+def keep_of_result(headers: Iterable[wire.Header], keep: Duration) -> Duration:
+    is_member = any(name == MEMBER_HEADER for name, _ in headers)
+    return max(ms(keep) / 1000, MEMBER_KEEP_S) if is_member and ms(keep) else keep
+
+
+async def members_of(caller: Caller, queue: str, identity: int) -> list[Member]:
+    found: list[Member] = []
+    page = wire.Members((), True)
+    while page.more:
+        page = await caller.call(wire.ListMembers(queue, identity, found[-1].place + 1 if found else 0))
+        for line in page.members:
+            member = Member(line.id)
+            member.queue, member.place, member.state = line.queue, line.place, line.state
+            found.append(member)
+    return found

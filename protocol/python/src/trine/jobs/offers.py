@@ -1,0 +1,44 @@
+"""Remembers for a while what a cluster has refused this client: a command of a higher feature level, or one that needs another grant.
+
+Each attempt would cost a round trip before the way that works, and a node notes each refusal of a grant in its audit log.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Awaitable, Callable
+from typing import TypeVar
+from weakref import WeakKeyDictionary
+
+from ..client import Caller
+from ..errors import Forbidden, InvalidArgument, TrineError, UnknownCommand
+
+A = TypeVar("A")
+
+REFUSALS = (UnknownCommand, InvalidArgument, Forbidden)
+# The level rises during an upgrade, and grants seldom change.
+LEVEL_S, GRANT_S = 10.0, 60.0
+REMEMBERED_MAX = 1000
+
+REFUSED: WeakKeyDictionary[Caller, dict[tuple[str, str], tuple[float, TrineError]]] = WeakKeyDictionary()
+
+
+def is_too_old(error: BaseException) -> bool:
+    """Whether the node or the feature level of its cluster lacks the command."""
+    return isinstance(error, UnknownCommand) or (isinstance(error, InvalidArgument) and "needs feature level" in error.message)
+
+
+async def if_offered(caller: Caller, what: tuple[str, str], call: Callable[[], Awaitable[A]], *, is_level_only: bool = False) -> A:
+    """Calls, or raises the recent refusal of `what`, which is a queue and a word."""
+    refused = REFUSED.setdefault(caller, {})
+    if (known := refused.get(what)) and time.monotonic() < known[0]:
+        raise type(known[1])(*known[1].args)
+    try:
+        return await call()
+    except REFUSALS as error:
+        if (isinstance(error, Forbidden) and not is_level_only) or is_too_old(error):
+            if len(refused) >= REMEMBERED_MAX:
+                refused.clear()
+            # A copy has no traceback, which would keep the caller alive.
+            refused[what] = (time.monotonic() + (GRANT_S if isinstance(error, Forbidden) else LEVEL_S), type(error)(*error.args))
+        raise

@@ -1,0 +1,89 @@
+"""Sends one message with the oldest command that can carry it, so that a program without new options works on an older cluster."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import TypeVar
+
+from .. import tracing, wire
+from ..client import Caller
+from ..errors import InvalidArgument, UnknownCommand
+from ..guards import before_write
+from ..hold import Duration, ms
+from .offers import if_offered
+from .options import JobOptions, options_to_wire, split, with_headers
+from .partitions import Partitions, Sent, sent_to
+
+A = TypeVar("A")
+
+# How the unique key of a schedule's jobs begins.
+SCHEDULE_KEY_PREFIX = "schedule:"
+
+
+def keep_to_wire(keep: Duration | None) -> int:
+    """The end of a job is known for as long as its result is kept."""
+    return 0 if keep is None else min(ms(keep), wire.TTL_MS_MAX) or wire.TTL_MS_MAX
+
+
+def submission(queue: str, body: bytes, keep: Duration | None, options: JobOptions) -> wire.Submit:
+    """The job without its headers, which depend on the trace at the time of sending."""
+    plain, unique = split(options)
+    return wire.Submit(wire.Enqueue(queue, body, None, options_to_wire(plain)), unique=unique, keep_ms=keep_to_wire(keep))
+
+
+def partition_key(job: wire.Submit) -> str | None:
+    """The text that chooses the partition, as `Submit::partition_key` of the Rust crate has it: empty for the first one, None for any."""
+    options, unique = job.enqueue.options, job.unique.key if job.unique else ""
+    if options and options.key:
+        return options.key
+    if job.join or job.member or unique.startswith(SCHEDULE_KEY_PREFIX):
+        return ""
+    # A duplicate has to reach the partition of the first message.
+    return unique or (options and options.dedup_id) or ("" if job.if_delivery or job.enqueue.if_token else None)
+
+
+async def send(caller: Caller, partitions: Partitions, job: wire.Submit, options: JobOptions) -> Sent:
+    before_write()
+    attempt = partial(_attempt, caller, partitions, job)
+    if "headers" in options or tracing.is_on():
+        return await with_headers(job.enqueue.queue, options, lambda headers: partitions.follow(partial(attempt, headers)))
+    return await partitions.follow(partial(attempt, job.headers))
+
+
+async def _attempt(caller: Caller, partitions: Partitions, job: wire.Submit, headers: Sequence[wire.Header], count: int) -> Sent:
+    enqueue = job.enqueue if count == 1 else job.enqueue._replace(queue=partitions.address(partition_key(job), count))
+    queue = enqueue.queue
+    if job.unique or job.join or job.member or job.keep_ms:
+        submit = partial(caller.call, job._replace(enqueue=enqueue, headers=headers))
+        if job.unique or job.join or job.member:
+            return _submitted(queue, await submit())
+        # An older cluster lacks only the state of the finished job. A wrong argument gets its error from the older command too.
+        with suppress(UnknownCommand, InvalidArgument):
+            return _submitted(queue, await if_offered(caller, ("", "submit"), submit, is_level_only=True))
+    if not job.if_delivery and not headers:
+        return sent_to(queue, await caller.call(enqueue))
+    enqueued = (await caller.call(wire.Transact(job.if_delivery, enqueue=enqueue, headers=headers))).enqueued
+    assert enqueued
+    return sent_to(queue, enqueued)
+
+
+def _submitted(queue: str, answer: wire.Submitted) -> Sent:
+    sent = sent_to(queue, wire.Enqueued(answer.id, answer.duplicate))
+    sent.running, sent.replaced = answer.running, answer.replaced
+    return sent
+
+
+async def together(calls: Sequence[Callable[[], Awaitable[A]]]) -> list[A]:
+    """Makes the calls in batches. The first error ends that."""
+    done: list[A] = []
+    while len(done) < len(calls):
+        # The first message goes alone: it opens the session and finds the partitions, which would reorder a batch.
+        part = calls[len(done) : len(done) + (wire.BATCH_MAX if done else 1)]
+        for answer in await asyncio.gather(*(call() for call in part), return_exceptions=True):
+            if isinstance(answer, BaseException):
+                raise answer
+            done.append(answer)
+    return done

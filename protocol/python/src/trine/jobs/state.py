@@ -1,0 +1,213 @@
+"""One job, by what `send` returned, by its id or by its unique key: its state, its result, cancelling it, running it now."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import math
+import time
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import Any, NamedTuple, TypeAlias, TypeVar
+
+from .. import wire
+from ..client import Caller
+from ..connection import Request
+from ..errors import Forbidden, NoSuchJob, QueuePartitioned, Refused, StillWaiting, TrineError
+from ..hold import Duration, ms
+from ..routes import Backoff
+from ..within import within
+from .offers import REFUSALS, if_offered
+from .partitions import Partitions, Sent, sent_to
+from .record import BOOKMARK, RESULT, Record, dead
+
+A = TypeVar("A")
+
+Which: TypeAlias = wire.Enqueued | int | str
+"""What `send` returned, its `id`, or a unique key."""
+
+# The hint of the errors that the receipt of a cancelled job gets.
+CANCELLED = "cancelled"
+# One request waits this long for the end of a job. The leader keeps it that long also if nobody wants the answer any more.
+SLICE_S = 20.0
+UNFINISHED = ("Waiting", "Delayed", "Running")
+
+
+class NoResult(TimeoutError):
+    """The job has left its queue without a result, so waiting for longer is pointless."""
+
+
+class Cancelled(NoResult):
+    """The job was cancelled."""
+
+
+class Replaced(NoResult):
+    """A later job with the same unique key has taken the job's place. `by` is that job."""
+
+    by: Sent
+
+
+class UnknownJob(NoResult):
+    """The queue has no trace of the job: it never existed, or its end and its result are not kept any more."""
+
+
+class JobStatus(NamedTuple):
+    """The state of one job.
+
+    state: `"Waiting"`, `"Delayed"`, `"Running"` or `"Dead"` while it is in its queue. Then `"Done"`, `"Cancelled"`, `"Replaced"`, `"Removed"` (it
+        has expired or was purged), or `"Gone"` if nothing is known.
+    summary: Why it is in this state, as a sentence for people to read.
+    queue: The queue, or the partition of it.
+    id: Its number; 0 if no job holds the unique key.
+    attempt: Number of its deliveries so far, while it is in its queue.
+    consumer: The worker that has it or had it last, if that has a name.
+    reason: Why a dead job is dead.
+    progress: Its bookmark, or None.
+    unique: Its unique key, while it is in its queue.
+    replaced_by: The id of the job that has replaced it.
+    join: For a join, the numbers of its `members`, and of those that are `sent`, `unfinished`, `dead` and `done`.
+    """
+
+    state: wire.JobState
+    summary: str
+    queue: str
+    id: int
+    attempt: int = 0
+    consumer: str = ""
+    reason: str = ""
+    progress: Any = None
+    unique: str = ""
+    replaced_by: int = 0
+    join: wire.JoinLine | None = None
+
+
+async def show(caller: Caller, queue: str, which: wire.WhichJob, wait_s: float = 0, *, as_consumer: bool = False) -> wire.JobShown:
+    """Asks with either grant that allows it."""
+    request = wire.ShowJob(queue, which, ms(wait_s), as_consumer)
+    if not as_consumer:
+        with suppress(Forbidden):
+            return await if_offered(caller, (queue, "look"), lambda: caller.call(request, wait_s))
+    return await if_offered(caller, (queue, "take"), lambda: caller.call(request._replace(as_consumer=True), wait_s))
+
+
+async def await_end(caller: Caller, queue: str, identity: int, until: float, *, as_consumer: bool = False) -> wire.JobShown:
+    """The state of a job once it has ended, or at that instant of `time.monotonic`."""
+    backoff = Backoff()
+    while (left_s := until - time.monotonic()) > 0:
+        try:
+            # The request may also wait for room in its connection.
+            asking = show(caller, queue, {"Id": identity}, min(left_s, SLICE_S), as_consumer=as_consumer)
+            shown = await within(asking, left_s if left_s < math.inf else None)
+            if shown.state not in UNFINISHED:
+                return shown
+        except (StillWaiting, asyncio.TimeoutError):
+            await asyncio.sleep(min(backoff.next(), max(0, until - time.monotonic())))
+    return await show(caller, queue, {"Id": identity}, as_consumer=as_consumer)
+
+
+async def await_cancel(caller: Caller, queue: str, identity: int) -> bool:
+    """Returns whether a job was cancelled, once it has ended. A cluster that does not tell refuses the job's next renewal."""
+    backoff = Backoff()
+    while True:
+        try:
+            return (await await_end(caller, queue, identity, math.inf, as_consumer=True)).state == "Cancelled"
+        except Refused:
+            return False
+        except TrineError:
+            await asyncio.sleep(backoff.next())
+
+
+class One:
+    """The commands on one job of a queue."""
+
+    def __init__(self, caller: Caller, queue: str, which: Which) -> None:
+        if isinstance(which, bool) or not isinstance(which, (wire.Enqueued, int, str)):
+            raise TypeError(f"a job is named by what `send` returned, by its id or by its unique key, not by {which!r:.100}")
+        self._caller, self._queue = caller, getattr(which, "queue", queue)
+        self._which = which.id if isinstance(which, wire.Enqueued) else which
+
+    async def _find(self, ask: Callable[[str, wire.WhichJob], Awaitable[A]], is_found: Callable[[A], object]) -> tuple[str, A]:
+        """The answer of the job's partition. An ordering key may have led a unique job to any of them."""
+        key = self._which
+        if isinstance(key, int):
+            try:
+                return self._queue, await ask(self._queue, {"Id": key})
+            except QueuePartitioned as refusal:
+                raise ambiguous(self._queue) from refusal
+        partitions = Partitions(self._caller, self._queue)
+
+        async def attempt(count: int) -> tuple[str, A]:
+            likely = partitions.address(key, count)
+            for name in sorted(partitions.names(count), key=lambda name: name != likely):
+                if is_found(answer := await ask(name, {"Unique": key})):
+                    break
+            return name, answer
+
+        return await partitions.follow(attempt)
+
+    async def _show(self) -> tuple[str, wire.JobShown]:
+        return await self._find(lambda queue, which: show(self._caller, queue, which), lambda shown: shown.id)
+
+    async def _record(self) -> Record:
+        if isinstance(self._which, int):
+            return Record(self._caller, self._queue, self._which)
+        queue, shown = await self._show()
+        return Record(self._caller, queue, shown.id)
+
+    async def change(self, command: Callable[[str, wire.WhichJob], Request[Any]]) -> bool:
+        async def ask(queue: str, which: wire.WhichJob) -> bool:
+            try:
+                await self._caller.call(command(queue, which))
+            except NoSuchJob:
+                return False
+            return True
+
+        return (await self._find(ask, bool))[1]
+
+    async def progress(self) -> Any:
+        saved = await (await self._record()).read(BOOKMARK)
+        return None if saved is None else json.loads(saved)
+
+    async def status(self) -> JobStatus:
+        queue, shown = await self._show()
+        status = JobStatus(shown.state, shown.summary, queue, shown.id, unique=shown.unique, replaced_by=shown.replaced_by, join=shown.join)
+        if message := shown.message:
+            reason = (message.dead.note or message.dead.reason) if message.dead else ""
+            status = status._replace(attempt=message.deliveries, consumer=message.consumer, reason=reason)
+        with suppress(Forbidden):  # A client without grants for the cache still sees the state.
+            got = await if_offered(self._caller, (queue, "record"), Record(self._caller, queue, shown.id).get)
+            if got.value is not None and got.content_type == BOOKMARK:
+                return status._replace(progress=json.loads(got.value))
+            if got.value is not None and got.content_type == RESULT and shown.state == "Gone":
+                return status._replace(state="Done", summary="it is done")
+        return status
+
+    async def result(self, timeout: Duration | None) -> Any:
+        until = math.inf if timeout is None else time.monotonic() + ms(timeout) / 1000
+        record = await self._record()
+        if not record.identity and isinstance(self._which, str):
+            raise UnknownJob(f"no job of '{self._queue}' holds the unique key '{self._which}'")
+        try:
+            shown = await await_end(self._caller, record.queue, record.identity, until)
+        except (*REFUSALS, QueuePartitioned):
+            return await record.poll(until)
+        if (value := await record.read(RESULT)) is not None:
+            return json.loads(value)
+        raise _no_result(record.queue, shown)
+
+
+def ambiguous(queue: str) -> ValueError:
+    return ValueError(f"queue '{queue}' has partitions, so an id names no message: give what `send` returned")
+
+
+def _no_result(queue: str, shown: wire.JobShown) -> Exception:
+    if shown.message and shown.message.dead:
+        return dead(queue, shown.id, shown.message.dead)
+    if shown.state in UNFINISHED:
+        return TimeoutError(f"job {shown.id} of '{queue}' has no result yet: {shown.summary}")
+    why = f"job {shown.id} of '{queue}' has no result: {shown.summary}"
+    if shown.state == "Replaced":
+        replaced = Replaced(why)
+        replaced.by = sent_to(queue, wire.Enqueued(shown.replaced_by))
+        return replaced
+    return {"Cancelled": Cancelled, "Gone": UnknownJob}.get(shown.state, NoResult)(why)

@@ -1,0 +1,178 @@
+"""Schedules: the cluster sends a message at recurring instants, one for each, whoever leads.
+
+    @t.cron("0 7 * * MON", tz="Asia/Jakarta")      # a worker puts this schedule: see `trine.worker.crons`
+    async def weekly() -> None: ...
+
+    await t.schedules.put("digest:7", digest.prepare(7), every=3600)
+
+Only the cluster reads a cron expression.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from datetime import datetime
+from typing import Any, NamedTuple
+
+from . import wire
+from .client import Caller
+from .codec import packer
+from .errors import Forbidden, NoSuchSchedule
+from .guards import before_write
+from .hold import Duration, ms
+from .jobs import Prepared, Sent
+from .jobs.job import INSTANT_HEADER, SCHEDULE_HEADER
+from .jobs.offers import if_offered
+from .jobs.options import headers_to_wire
+from .jobs.partitions import Partitions
+from .jobs.sending import SCHEDULE_KEY_PREFIX, send
+from .tasks import Task, name_of
+
+
+class Defined(NamedTuple):
+    """A schedule with all that a put names."""
+
+    queue: str
+    name: str
+    definition: wire.Schedule
+
+    @property
+    def lock(self) -> str:
+        """The lock that all workers with this very definition share."""
+        return f"schedules/{hashlib.sha256(packer()(self)).hexdigest()[:32]}"
+
+
+def define(
+    name: str, message: Prepared, cron: str, every: Duration | None, tz: str, catch_up: bool, skip_if_unfinished: bool, source: str
+) -> Defined:
+    if not isinstance(message, Prepared):
+        raise TypeError(f"the message of a schedule is what `task.prepare(...)` or `queue.prepare(...)` returns, not {message!r:.100}")
+    if not isinstance(cron, str) or bool(cron) == (every is not None):
+        raise ValueError("a schedule has either a cron expression, such as '0 7 * * MON', or an interval, such as every=300")
+    job = message._job
+    if job.unique:
+        raise ValueError("the job of a schedule has no unique key: give it `unique=''`, and the schedule `skip_if_unfinished=True`")
+    # A `ZoneInfo` prints as its name.
+    timing = wire.Timing(cron, str(tz), ms(every or 0))
+    headers = headers_to_wire(message._options.get("headers", {}))
+    rule: wire.CatchUp = "One" if catch_up else "Skip"
+    return Defined(job.enqueue.queue, name, wire.Schedule(timing, job.enqueue.body, headers, job.enqueue.options, job.keep_ms, rule, skip_if_unfinished, source))
+
+
+class Schedules:
+    """The schedules of the cluster. A schedule belongs to its queue; `queue` may be left out where only one schedule has the name."""
+
+    def __init__(self, caller: Caller, program: str, tasks: Mapping[str, Task[Any, Any, Any]]) -> None:
+        self._caller, self._program, self._tasks = caller, program, tasks
+        self._own: dict[str, Defined] = {}
+
+    async def put(
+        self,
+        name: str,
+        message: Prepared,
+        cron: str = "",
+        *,
+        every: Duration | None = None,
+        tz: str = "",
+        catch_up: bool = True,
+        skip_if_unfinished: bool = False,
+    ) -> bool:
+        """Creates a schedule, or replaces its definition. A pause stays. Returns whether anything has changed.
+
+        message: What `task.prepare(...)` or `queue.prepare(...)` returned. The other arguments are those of `t.cron`.
+        """
+        before_write()
+        return (await self._caller.call(wire.PutSchedule(*define(name, message, cron, every, tz, catch_up, skip_if_unfinished, "")))).changed
+
+    async def list(self, name: str = "", *, queue_prefix: str = "") -> Sequence[wire.ScheduleLine]:
+        """All schedules, or those with this name, or those of the queues whose names begin so; ordered by name."""
+        found: list[wire.ScheduleLine] = []
+        for group in range(await self._caller.groups()):
+            page, after = wire.Schedules((), True), ("", "")
+            while page.more:
+                page = await self._caller.call(wire.ListSchedules(group, name, queue_prefix, *after))
+                found += page.schedules
+                after = (found[-1].schedule, found[-1].queue) if found else after
+        return sorted(found, key=lambda line: (line.schedule, line.queue))
+
+    async def show(self, name: str, *, queue: str = "") -> wire.ScheduleShown:
+        """A schedule: its `line` with its past `runs`, its `definition`, and its next instants in `upcoming_ms`."""
+        return await self._caller.call(wire.ShowSchedule(await self._queue_of(name, queue), name))
+
+    async def run(self, name: str, *, queue: str = "", instant: datetime | None = None) -> Sent:
+        """Sends the message of a schedule now, also of a paused one, and of a `t.cron` that no worker has put yet.
+
+        instant: What the job gets as `scheduled_for`.
+        """
+        queue = await self._queue_of(name, queue)
+        own = self._own.get(name)
+        definition = own.definition if own and own.queue == queue else (await self.show(name, queue=queue)).definition
+        headers = [*definition.headers, wire.Header(SCHEDULE_HEADER, name)]
+        headers += [wire.Header(INSTANT_HEADER, str(round(instant.timestamp() * 1000)))] if instant else []
+        unique = wire.Unique(SCHEDULE_KEY_PREFIX + name) if definition.skip_if_unfinished else None
+        job = wire.Submit(wire.Enqueue(queue, definition.body, None, definition.options), unique=unique, keep_ms=definition.keep_ms)
+        return await send(self._caller, Partitions(self._caller, queue), job, {"headers": dict(headers)})
+
+    async def pause(self, name: str, *, queue: str = "") -> None:
+        """Lets a schedule send nothing. No deploy ends that."""
+        await self._change(name, queue, "Pause")
+
+    async def resume(self, name: str, *, queue: str = "") -> None:
+        """Lets a paused schedule send again, from its next instant on."""
+        await self._change(name, queue, "Resume")
+
+    async def remove(self, name: str, *, queue: str = "") -> bool:
+        """Removes a schedule, and returns whether it existed. A worker that has it as a `t.cron` puts it again."""
+        try:
+            await self._change(name, queue, "Remove")
+        except NoSuchSchedule:
+            return False
+        return True
+
+    async def stale(self) -> Sequence[wire.ScheduleLine]:
+        """The schedules that a `t.cron` of this program once made, and that neither this code nor a running worker has."""
+        sources, found = {self._source(task.function) for task in self._tasks.values()} | {self._source(None)}, []
+        for line in await self.list():
+            if line.source and line.source in sources and line.schedule not in self._own:
+                stored = await self._stored(line.queue, line.schedule)
+                found += [line] if stored and not await self._is_held(stored) else []
+        return found
+
+    async def prune(self) -> Sequence[wire.ScheduleLine]:
+        """Removes the `stale` schedules, and returns them."""
+        return [line for line in await self.stale() if await self.remove(line.schedule, queue=line.queue)]
+
+    def _source(self, function: Callable[..., object] | None) -> str:
+        """Names the program: as `connect` says, or else by the top-level package of a task."""
+        name = self._program or (re.split("[.:]", name_of(function))[0] if function else "")
+        return name and f"python:{name}"
+
+    async def _queue_of(self, name: str, queue: str) -> str:
+        if not isinstance(name, str) or not name:
+            raise ValueError(f"the name of a schedule is a text, such as `task.name`, not {name!r:.100}")
+        if queue or name in self._own:
+            return queue or self._own[name].queue
+        queues = [line.queue for line in await self.list(name)]
+        if len(queues) > 1:
+            raise ValueError(f"the queues {queues} all have a schedule '{name}': name one with `queue`")
+        if not queues:
+            raise NoSuchSchedule(f"there is no schedule '{name}'")
+        return queues[0]
+
+    async def _change(self, name: str, queue: str, change: wire.ScheduleChange) -> None:
+        before_write()
+        await self._caller.call(wire.ChangeSchedule(await self._queue_of(name, queue), name, change))
+
+    async def _stored(self, queue: str, name: str) -> Defined | None:
+        with suppress(NoSuchSchedule):
+            return Defined(queue, name, (await self.show(name, queue=queue)).definition)
+        return None
+
+    async def _is_held(self, defined: Defined) -> bool:
+        """Whether a worker with this definition runs, as far as this client may know."""
+        with suppress(Forbidden):
+            return bool((await if_offered(self._caller, ("", "inspect"), lambda: self._caller.call(wire.Inspect(defined.lock)))).token)
+        return False

@@ -1,0 +1,234 @@
+"""Messages as jobs in memory: unique ones, joins, one job by its id, limits. The methods have the names of the commands that they answer."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+from .. import wire
+from ..errors import InvalidArgument, NoSuchJob, QueuePartitioned, UniqueHeld
+from ..jobs.sending import partition_key
+from ..jobs.state import UNFINISHED
+from .checks import check
+from .limits import Gates, amended, gate_of, suited
+from .locks import Locks
+from .queues import FOR_MEMBERS, Message, Queues
+from .state import Clock, Wait
+
+# The default of `Unique.latest_ms`: so many delays, and at least so many milliseconds.
+LATEST_DELAYS, LATEST_MS_MIN = 10, 60_000
+STATES: dict[wire.MessageState, wire.JobState] = {"Ready": "Waiting", "Delayed": "Delayed", "InFlight": "Running", "Dead": "Dead"}
+
+
+@dataclass
+class Join:
+    job: Message
+    rule: wire.Join
+    heard: int
+    members: dict[int, Message] = field(default_factory=dict)
+    forgiven: set[int] = field(default_factory=set)
+    """The places whose end has failed the join once. A redrive makes up for that."""
+
+    def line(self) -> wire.JoinLine:
+        left = [member for member in self.members.values() if not member.end]
+        dead, done = sum(bool(member.dead) for member in left), sum(member.end == "Done" for member in self.members.values())
+        return wire.JoinLine(self.rule.members, len(self.members), len(left) - dead, dead, done)
+
+    @property
+    def closes(self) -> int | None:
+        """When it gives up its missing members."""
+        return self.heard + (self.rule.open_ms or wire.JOIN_OPEN_MS_DEFAULT) if len(self.members) < self.rule.members else None
+
+    def failure(self, now: int) -> str:
+        why = ""
+        for place, member in self.members.items():
+            has_counted = member.dead and self.rule.on_dead == "Count"
+            if member.end:
+                fails = member.end != "Done" and self.rule.on_cancelled == "Fail" and not has_counted
+            else:
+                fails = bool(member.dead) and self.rule.on_dead == "Fail"
+            if not fails:
+                self.forgiven.discard(place)
+            elif place not in self.forgiven:
+                self.forgiven.add(place)
+                why = why or f"its member {member.id} in queue '{member.queue}' {f'was {member.end.lower()}' if member.end else 'is dead'}"
+        is_late = self.closes is not None and self.closes <= now
+        return why or (f"only {len(self.members)} of its {self.rule.members} members were sent" if is_late else "")
+
+
+class Jobs(Queues):
+    def __init__(self, clock: Clock, locks: Locks) -> None:
+        super().__init__(clock, locks)
+        self._joins: dict[int, Join] = {}
+
+    def next_due(self) -> int | None:
+        now, closing = self._clock.now(), [join.closes for join in self._joins.values()]
+        return min((at for at in (super().next_due(), *closing) if at is not None and at > now), default=None)
+
+    def move_joins(self) -> None:
+        """Releases or fails the joins that wait. The earlier ones come last, because they may wait for later ones."""
+        now = self._clock.now()
+        for identity, join in reversed(list(self._joins.items())):
+            job = join.job
+            for queue in {job.queue, *(member.queue for member in join.members.values())}:
+                self._line(queue)
+            if job.end:
+                del self._joins[identity]
+            elif job.due == FOR_MEMBERS:
+                # A join that was redriven waits anew.
+                join.heard = now if job.dead else join.heard
+                why, line = join.failure(now), join.line()
+                if why and not job.dead:
+                    job.die("Rejected", now, f"the join has failed: {why}")
+                elif not job.dead and line.sent == line.members and not line.unfinished and (not line.dead or join.rule.on_dead == "Count"):
+                    job.due = now
+
+    def Submit(self, request: wire.Submit) -> wire.Submitted:
+        enqueue, unique, now = request.enqueue, request.unique, self._clock.now()
+        self._locks.check(enqueue.if_token)
+        self.check_delivery(request.if_delivery)
+        join = self._join_of(request.member.queue, request.member.id) if request.member else None
+        if join and request.member:
+            if request.member.place >= join.rule.members:
+                raise InvalidArgument(f"place is {request.member.place}, and join {join.job.id} has {join.rule.members} places, counted from 0")
+            if first := join.members.get(request.member.place):
+                return wire.Submitted(first.id, True, self._state(first) == "Running", 0)
+        holder, options = self._line(enqueue.queue).holder(unique.key) if unique else None, enqueue.options or wire.EnqueueOptions()
+        first_ms, left_ms = holder.first if holder else now, None
+        if unique and unique.replace:
+            left_ms = max(0, first_ms + (unique.latest_ms or max(LATEST_DELAYS * options.delay_ms, LATEST_MS_MIN)) - now)
+            enqueue = enqueue._replace(options=options._replace(delay_ms=min(options.delay_ms, left_ms)))
+        if holder and (left_ms is None or not self._may_replace(holder, left_ms)):
+            return wire.Submitted(holder.id, True, self._state(holder) == "Running", 0)
+        self._check_partition(enqueue.queue, partition_key(request) or "")
+        line = self._lines[enqueue.queue]
+        if holder and line.policy and line.policy.overflow == "DropOldest" and not self._admit(enqueue):
+            self._remove(holder, "Replaced")  # Otherwise the new job would make room by dropping a third one.
+        sent = self.Enqueue(enqueue, request.headers)
+        if sent.duplicate:
+            return wire.Submitted(sent.id, True, False, 0)
+        job = line.messages[sent.id]
+        job.unique, job.first, job.keep_ms = unique.key if unique else "", first_ms, request.keep_ms
+        if holder:
+            self._remove(holder, "Replaced")
+            holder.replaced_by = job.id
+        if request.join:
+            job.due, self._joins[job.id] = FOR_MEMBERS, Join(job, request.join, now)
+        if join and request.member:
+            join.members[request.member.place], join.heard = job, now
+        return wire.Submitted(job.id, False, False, holder.id if holder else 0)
+
+    def _may_replace(self, holder: Message, left_ms: int) -> bool:
+        state, later = self._state(holder), (other for other in self._lines[holder.queue].messages.values() if other.id > holder.id)
+        if holder.id in self._joins or state == "Running":
+            return False
+        return state == "Delayed" or left_ms > 0 or not any(self._state(other) == "Waiting" for other in later)
+
+    def _state(self, job: Message) -> wire.JobState:
+        return job.end or STATES[job.state(self._clock.now())]
+
+    def _find(self, queue: str, which: wire.WhichJob) -> Message | None:
+        """A job that is in its queue, or whose end is remembered."""
+        assert not isinstance(which, str)
+        line = self._whole(queue)
+        if "Unique" in which:
+            return line.holder(which["Unique"])
+        until, ended = line.endings.get(which["Id"], (0, None))
+        return line.messages.get(which["Id"]) or (ended if self._clock.now() < until else None)
+
+    def _live(self, queue: str, which: wire.WhichJob) -> Message:
+        job = self._find(queue, which)
+        if job is None or job.end:
+            state = job.end.lower() if job and job.end else "gone"
+            raise NoSuchJob(f"queue '{queue}' has no such job: it is {state}", 0, state)
+        return job
+
+    def _join_of(self, queue: str, identity: int) -> Join:
+        if self._live(queue, {"Id": identity}).id not in self._joins:
+            raise InvalidArgument(f"job {identity} of queue '{queue}' was not sent as a join")
+        return self._joins[identity]
+
+    def ShowJob(self, request: wire.ShowJob) -> wire.JobShown:
+        assert not isinstance(request.job, str)
+        job = self._find(request.queue, request.job)
+        if job is None:
+            return wire.JobShown(request.job.get("Id", 0), "Gone", "it is not in the queue: it never was, or it was not kept", None, "", 0, None)
+
+        def once_ended() -> wire.JobShown:
+            """A request that waits learns the end, also of a job that leaves no trace."""
+            if (shown := self._shown(job)).state in UNFINISHED and request.wait_ms:
+                raise Wait(lambda: self._shown(job), once_ended)
+            return shown
+
+        return once_ended()
+
+    def _shown(self, job: Message) -> wire.JobShown:
+        self._line(job.queue)
+        state, join = self._state(job), self._joins.get(job.id)
+        if job.end:
+            return wire.JobShown(job.id, state, f"it is {state.lower()}", None, "", job.replaced_by, None)
+        message = self._peeked(job, self._clock.now())._replace(body=b"")
+        cause = self._cause(self._lines[job.queue], job) if state == "Waiting" else None
+        return wire.JobShown(job.id, state, cause.sentence if cause else f"it is {state.lower()}", message, job.unique, 0, join.line() if join else None)
+
+    def CancelJob(self, request: wire.CancelJob) -> wire.JobCancelled:
+        job = self._find(request.queue, request.job)
+        if job and job.end == "Cancelled":
+            return wire.JobCancelled(job.id, job.end)
+        job = self._live(request.queue, request.job)
+        was = self._state(job)
+        self._remove(job, "Cancelled")
+        return wire.JobCancelled(job.id, was)
+
+    def RunJob(self, request: wire.RunJob) -> wire.JobReadied:
+        job = self._live(request.queue, request.job)
+        was = self._state(job)
+        if was == "Dead":
+            if holder := self._lines[job.queue].holder(job.unique):
+                raise UniqueHeld(f"job {holder.id} holds the unique key '{job.unique}': wait for its end, or cancel it", 0, str(holder.id))
+            job.revive()
+        if was != "Running":
+            job.due = self._clock.now()
+        return wire.JobReadied(job.id, was)
+
+    def ListMembers(self, request: wire.ListMembers) -> wire.Members:
+        members = sorted((place, job) for place, job in self._join_of(request.queue, request.id).members.items() if place >= request.from_)
+        lines = [
+            wire.MemberLine(place, job.queue, job.id, "Dead" if job.dead and job.end == "Removed" else self._state(job))
+            for place, job in members[: wire.MEMBERS_LISTED_MAX]
+        ]
+        return wire.Members(lines, len(lines) < len(members))
+
+    def Amend(self, request: wire.Amend) -> wire.Amended:
+        line = self._line(request.queue)
+        if line.is_retired:
+            raise QueuePartitioned(f"partition '{request.queue}' was removed")
+        policy, limits = amended(line.policy or wire.Policy(), line.limits, request.settings)
+        check(policy)
+        made, line.policy, line.limits = line.policy is None, suited(policy, limits), limits
+        line.gates.follow(limits, self._clock.now())
+        return wire.Amended(made, line.policy, limits)
+
+    def Snooze(self, request: wire.Snooze) -> wire.Snoozed:
+        job, line, now = self._held(request.queue, *request.receipt), self._lines[request.queue], self._clock.now()
+        job.hidden_until, job.deliveries, job.due, job.is_snoozed = None, job.deliveries - 1, now + request.delay_ms, True
+        if not (request.hold and request.delay_ms):
+            return wire.Snoozed(None)
+        limits = line.limits
+        kinds: list[wire.LimitBy] = [limits.by] if limits.rate or limits.in_flight_max or limits.by != "Queue" else []
+        kinds += ["Key", "Tenant", "Queue"] if line.policy and line.policy.fair else ["Key", "Queue"]
+        gate = next(filter(None, (gate_of(by, job.options) for by in kinds)))
+        line.gates.hold(gate, request.delay_ms, now)
+        return wire.Snoozed(gate[0])
+
+    def Hold(self, request: wire.Hold) -> wire.Held:
+        line = self._whole(request.queue)
+        if request.by == "Tenant" and request.for_ms and not (line.policy and line.policy.fair):
+            raise InvalidArgument(f"queue '{request.queue}' does not tell tenants apart: declare it fair, or limit it by tenant")
+        return wire.Held(line.gates.hold((request.by, request.subject), request.for_ms, self._clock.now()))
+
+    def DeleteQueue(self, request: wire.DeleteQueue) -> wire.QueueDeleted:
+        line = self._whole(request.queue)
+        messages = self.Purge(wire.Purge(request.queue)).messages
+        existed = line.policy is not None or messages > 0
+        line.policy, line.flow, line.limits, line.gates, line.known = None, "Open", wire.QueueLimits(), Gates(), {}
+        return wire.QueueDeleted(existed, messages)

@@ -1,0 +1,101 @@
+"""The limits and holds of one queue in memory, with the arithmetic of a cluster."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from typing import Any, TypeAlias
+
+from .. import wire
+from ..errors import InvalidArgument
+
+# The queue, a key or a tenant.
+Gate: TypeAlias = tuple[wire.LimitBy, str]
+
+SLACK_MS_MAX = 250
+
+
+def gate_of(by: wire.LimitBy, options: wire.EnqueueOptions) -> Gate | None:
+    """None for a message without a key, or without a tenant."""
+    subject = {"Queue": "", "Key": options.key, "Tenant": options.tenant}[by]
+    return (by, subject) if subject or by == "Queue" else None
+
+
+@dataclass
+class Gates:
+    """Times are milliseconds."""
+
+    rated: dict[Gate, float] = field(default_factory=dict)
+    """When the rate allows the next delivery."""
+    held: dict[Gate, int] = field(default_factory=dict)
+
+    def opens(self) -> Iterable[int]:
+        return [*(int(at) + 1 for at in self.rated.values()), *self.held.values()]
+
+    def cause(self, gate: Gate | None, now: int) -> wire.FurtherCause | None:
+        """Why this gate is closed, if it is."""
+        if gate is None or (opens := max(self.rated.get(gate, 0), self.held.get(gate, 0))) <= now:
+            return None
+        who, left = f"{gate[0].lower()} '{gate[1]}'" if gate[1] else "the queue", max(1, int(opens - now))
+        if opens == self.held.get(gate):
+            return wire.FurtherCause("Held", f"{who} is held for another {left} ms", left)
+        return wire.FurtherCause("Rate", f"{who} has a rate, and its next delivery is in {left} ms", left)
+
+    def hold(self, gate: Gate, for_ms: int, now: int) -> int:
+        """Returns the time that is left."""
+        self.held[gate] = max(self.held.get(gate, 0), now + for_ms) if for_ms else now
+        return self.held[gate] - now
+
+    def charge(self, limits: wire.QueueLimits, options: wire.EnqueueOptions, now: int) -> None:
+        if limits.rate and (gate := gate_of(limits.by, options)):
+            self.rated[gate] = max(self.rated.get(gate, 0), now - _slack_ms(limits.rate)) + _interval_ms(limits.rate)
+
+    def follow(self, limits: wire.QueueLimits, now: int) -> None:
+        """No gate waits for longer than a new rate asks."""
+        rate = limits.rate
+        self.rated = {gate: min(at, now + _interval_ms(rate)) for gate, at in self.rated.items() if rate and gate[0] == limits.by}
+
+
+def _slack_ms(rate: wire.Rate) -> float:
+    return min(rate.per_ms / 20, SLACK_MS_MAX)
+
+
+def _interval_ms(rate: wire.Rate) -> float:
+    return (rate.per_ms + _slack_ms(rate)) / rate.count
+
+
+def field_of(case: str) -> str:
+    """The field that a case of `Setting` stands for."""
+    return "by" if case == "LimitBy" else re.sub("(?<!^)(?=[A-Z])", "_", case).lower()
+
+
+def amended(policy: wire.Policy, limits: wire.QueueLimits, settings: Iterable[Any]) -> tuple[wire.Policy, wire.QueueLimits]:
+    # The maximum of a key that came from the limits goes with them.
+    if limits.by == "Key" and limits.in_flight_max:
+        policy = policy._replace(key_in_flight_max=0)
+    for setting in settings:
+        ((case, value),) = setting.items()
+        if case == "Weight":
+            weights = {weight.tenant: weight for weight in (*policy.weights, value)}
+            policy = policy._replace(weights=tuple(weights.values()))
+        elif case == "Rate":
+            limits = limits._replace(rate=value if value.count else None)
+        elif field_of(case) in limits._fields:
+            limits = limits._replace(**{field_of(case): value})
+        else:
+            policy = policy._replace(**{field_of(case): value})
+        if case == "KeyInFlightMax" and limits.by == "Key":
+            limits = limits._replace(in_flight_max=0)
+    return policy, limits
+
+
+def suited(policy: wire.Policy, limits: wire.QueueLimits) -> wire.Policy:
+    """The policy with the settings that these limits rest on. Raises `InvalidArgument` if the two do not go together."""
+    if limits.by == "Key":
+        if limits.in_flight_max > wire.KEY_IN_FLIGHT_MAX:
+            raise InvalidArgument(f"in_flight_max of a key is {limits.in_flight_max}, 0 to {wire.KEY_IN_FLIGHT_MAX} are allowed")
+        return policy._replace(key_in_flight_max=limits.in_flight_max or policy.key_in_flight_max)
+    if policy.partitions > 1 and (limits.rate or limits.in_flight_max):
+        raise InvalidArgument("partitions cannot share a rate or a maximum in flight: limit by key, or use one partition")
+    return policy._replace(fair=policy.fair or limits.by == "Tenant")

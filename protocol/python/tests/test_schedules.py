@@ -1,0 +1,176 @@
+"""Schedules, and the workers that keep those of `t.cron`. In memory and on real nodes."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+from collections.abc import Awaitable, Callable
+from datetime import datetime, timezone
+from typing import Any
+from unittest import mock
+
+import trine
+import trine.testing
+from trine import errors, wire
+from trine.worker import Worker, crons
+
+from .cluster import OnNodes, needs_nodes, taken, until
+from .test_verbs import HOUR, WithWorker
+
+# No test runs into an instant of these.
+OLD, NEW = "0 0 29 2 *", "1 0 29 2 *"
+
+
+class WithSchedules(WithWorker):
+    def setUp(self) -> None:
+        self.events: list[str] = []
+        self.rounds = 0
+        keep = crons.Crons._keep
+
+        async def counting(*arguments: Any, **named: Any) -> None:
+            await keep(*arguments, **named)
+            self.rounds += 1
+
+        for patch in (
+            mock.patch.multiple(crons, ROUND_S=0.02, say=lambda event, *_, **__: self.events.append(event)),
+            mock.patch.object(crons.Crons, "_keep", counting),
+        ):
+            patch.start()
+            self.addCleanup(patch.stop)
+
+    async def asyncTearDown(self) -> None:
+        self.addAsyncCleanup(super().asyncTearDown)
+
+    def program(self, cron: str = OLD, *, queue: str = "a", name: str = "nightly", program: str = "") -> trine.Trine:
+        """One version of a program."""
+        t = trine.Trine(self.new()._caller, self.tag + program)
+        t.cron(cron, queue=self.tag + queue, name=self.tag + name)(lambda: None)
+        return t
+
+    async def start(self, t: trine.Trine, **settings: Any) -> Worker:
+        worker = self.work(t, **settings)
+        await until(lambda: False in worker._crons._is_first.values() or "other workers define a schedule differently" in self.events)
+        return worker
+
+    async def stored(self) -> list[tuple[str, str, str, bool]]:
+        lines = await self.t.schedules.list(queue_prefix=self.tag)
+        return [(line.schedule.removeprefix(self.tag), line.queue.removeprefix(self.tag), line.timing.cron, line.paused) for line in lines]
+
+    async def comes_to(self, look: Callable[[], Awaitable[object]], expected: object) -> None:
+        for _ in range(1500):
+            if await look() == expected:
+                break
+            await asyncio.sleep(0.02)
+        self.assertEqual(await look(), expected)
+
+    async def more_rounds(self) -> None:
+        enough = self.rounds + 4 * crons.SEARCH_ROUNDS
+        await until(lambda: self.rounds >= enough)
+
+
+class Schedules(WithSchedules):
+    async def test_a_schedule_is_put_listed_run_paused_and_removed(self) -> None:
+        schedules, name, message = self.t.schedules, f"{self.tag}s", self.queue.prepare({"a": 1}, priority=3, headers={"h": "v"})
+        self.assertEqual([await schedules.put(name, message, OLD, tz="Asia/Jakarta", skip_if_unfinished=True) for _ in range(2)], [True, False])
+        await schedules.pause(name)
+        self.assertEqual(await self.stored(), [("s", "a", OLD, True)])
+        self.assertEqual([(await schedules.run(name)).duplicate for _ in range(2)], [False, True])
+        job = await taken(self.queue)
+        self.assertEqual((job.json(), job.attributes.priority, job.scheduled_for), ({"a": 1}, 3, None))
+        self.assertEqual(job.headers, {"h": "v", "trine-schedule": name})
+        await schedules.resume(name)
+        self.assertEqual((await schedules.show(name)).line[2:5], ((OLD, "Asia/Jakarta", 0), "", False))
+        await schedules.put(name, self.t.queue(f"{self.tag}b").prepare(""), OLD)
+        with self.assertRaisesRegex(ValueError, "name one with `queue`"):
+            await schedules.remove(name)
+        await schedules.remove(name, queue=f"{self.tag}b")
+        self.assertEqual([await schedules.remove(name) for _ in range(2)], [True, False])
+        with self.assertRaises(errors.NoSuchSchedule):
+            await schedules.run(name)
+
+    async def test_a_test_fires_a_schedule_by_hand(self) -> None:
+        monday = datetime(2026, 2, 2, 7, tzinfo=timezone.utc)
+
+        @self.t.cron(OLD, queue=self.queue.name, name=self.tag, keep=60)
+        async def weekly(job: trine.Job) -> datetime | None:
+            return job.scheduled_for
+
+        self.assertEqual(await weekly(trine.testing.job(scheduled_for=monday)), monday)
+        sent = await self.t.schedules.run(weekly.name, instant=monday)
+        await self.start(self.t)
+        self.assertEqual(await weekly.result(sent), monday)
+
+    async def test_a_wrong_definition_is_told_at_once(self) -> None:
+        with self.assertRaisesRegex(TypeError, "without arguments"):
+            self.t.cron(OLD, name="a")(lambda user: None)
+        with self.assertRaisesRegex(ValueError, "either a cron expression"):
+            self.t.cron(OLD, every=60, name="b")(lambda: None)
+        with self.assertRaisesRegex(TypeError, "needs its instants"):
+            self.t.cron(print)  # type: ignore[arg-type]
+
+    async def test_an_old_worker_that_restarts_during_a_deploy_changes_nothing(self) -> None:
+        await self.start(self.program())
+        await self.start(self.program())
+        await self.t.schedules.pause(f"{self.tag}nightly")
+        await self.start(self.program(NEW))
+        await self.comes_to(self.stored, [("nightly", "a", NEW, True)])
+        await self.start(self.program())
+        await self.more_rounds()
+        self.assertEqual((await self.stored(), self.events.count("schedule put")), ([("nightly", "a", NEW, True)], 2))
+
+    async def test_an_old_worker_that_restarts_late_has_its_way_only_until_it_ends(self) -> None:
+        await self.start(self.program(NEW))
+        late = await self.start(self.program())
+        await self.more_rounds()
+        self.assertEqual(await self.stored(), [("nightly", "a", OLD, False)])
+        late.stop()
+        await self.comes_to(self.stored, [("nightly", "a", NEW, False)])
+
+    async def test_a_changed_queue_moves_the_schedule_with_its_pause(self) -> None:
+        await self.start(self.program())
+        await self.t.schedules.pause(f"{self.tag}nightly")
+        await self.start(self.program(queue="c", program="of another"))
+        await self.start(self.program(queue="b"))
+        await self.more_rounds()
+        self.assertEqual(await self.stored(), [("nightly", "b", OLD, True), ("nightly", "c", OLD, False)])
+
+    async def test_a_schedule_that_has_left_the_code_is_found_once_no_worker_has_it(self) -> None:
+        old, new = await self.start(self.program(name="former")), self.program()
+        await self.t.schedules.put(f"{self.tag}by hand", self.queue.prepare(""), OLD)
+        await self.start(new)
+        self.assertEqual(await new.schedules.stale(), [])
+        old.stop()
+        await until(lambda: "a schedule has left the code and still sends" in self.events)
+        self.assertEqual([line.schedule for line in await new.schedules.stale()], [f"{self.tag}former"])
+        await self.start(self.program(), prune_schedules=True)
+        await self.comes_to(self.stored, [("by hand", "a", OLD, False), ("nightly", "a", OLD, False)])
+
+
+@needs_nodes
+class SchedulesOnNodes(OnNodes, Schedules):
+    async def asyncSetUp(self) -> None:
+        await super().asyncSetUp()
+        self.addAsyncCleanup(self.remove_all)
+
+    async def remove_all(self) -> None:
+        async with self.t:
+            for line in await self.t.schedules.list(queue_prefix=self.tag):
+                await self.t.call(wire.ChangeSchedule(line.queue, line.schedule, "Remove"))
+
+    async def test_each_instant_runs_once_with_several_workers(self) -> None:
+        instants: list[int] = []
+
+        async def tick(job: trine.Job) -> None:
+            assert job.scheduled_for
+            instants.append(round(job.scheduled_for.timestamp() * 1000))
+
+        for _ in range(3):
+            t = self.new()
+            t.cron(every=0.2, queue=self.queue.name, name=self.tag, timeout=HOUR)(tick)
+            self.work(t)
+        await until(lambda: len(instants) >= 12)
+        self.assertEqual({later - earlier for earlier, later in itertools.pairwise(sorted(instants)[:8])}, {200})
+
+    async def test_an_expression_that_the_cluster_cannot_read_ends_the_worker(self) -> None:
+        with self.assertRaisesRegex(ValueError, "the schedule of .*nightly is wrong"):
+            await asyncio.wait_for(Worker(self.program("0 25 * * *")).run(), 30)

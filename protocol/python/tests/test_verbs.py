@@ -1,0 +1,415 @@
+"""Unique jobs, one job by its id or key, snoozes, limits and joins. In memory and on real nodes."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import pickle
+import threading
+import time
+import unittest
+from dataclasses import dataclass
+from typing import Any
+from unittest import mock
+
+import trine
+import trine.sync
+import trine.testing
+from trine import errors, wire
+from trine.jobs import joins
+from trine.jobs.record import RESULT
+from trine.worker import Worker
+
+from .cluster import OnMemory, OnNodes, needs_nodes, taken, until
+from .node import Asked, Node
+
+HOUR = 3600
+
+
+@dataclass
+class Sum:
+    value: int
+
+
+class WithWorker(OnMemory):
+    @property
+    def queue(self) -> trine.Queue:
+        return self.t.queue(f"{self.tag}a")
+
+    def work(self, t: trine.Trine | None = None, **settings: Any) -> Worker:
+        logging.getLogger("trine.worker").setLevel(logging.CRITICAL)
+        worker = Worker(t or self.t, grace=0, **settings)
+        running = asyncio.create_task(worker.run())
+        self.addAsyncCleanup((t or self.t).close)
+        self.addAsyncCleanup(asyncio.wait_for, running, 30)
+        self.addCleanup(worker.stop)
+        return worker
+
+    @staticmethod
+    async def outcomes(worker: Worker, count: int) -> dict[str, int]:
+        def counted() -> dict[str, int]:
+            return {name.split('"')[3]: int(value) for name, value in worker.metrics.samples.items() if name.startswith("jobs_total")}
+
+        await until(lambda: sum(counted().values()) >= count)
+        return counted()
+
+
+class Verbs(WithWorker):
+    async def test_a_unique_key_is_held_until_its_job_is_done(self) -> None:
+        queue = self.queue
+        first, second = [await queue.send(body, unique="k") for body in "ab"]
+        job = await taken(queue)
+        third = await queue.send("c", unique="k", replace=True)
+        self.assertEqual([(sent.id, sent.duplicate, sent.running) for sent in (second, third)], [(first.id, True, False), (first.id, True, True)])
+        await job.ack()
+        self.assertFalse((await queue.send("d", unique="k")).duplicate)
+        with self.assertRaisesRegex(ValueError, "add `unique`"):
+            await queue.send("e", replace=True)
+
+    async def test_a_debounced_job_has_the_last_arguments_and_a_latest_time(self) -> None:
+        @self.t.task(queue=self.queue.name, unique="index:{page}:{site}", replace=True, delay=HOUR, keep=60)
+        async def index(page: int, text: str, site: str = "a:b") -> str:
+            return text
+
+        first, other = await index.send(7, "old"), await index.send(page=8, text="other")
+        second = await index.options(latest=0.001).send(7, "new")
+        self.assertEqual((second.replaced, other.replaced, index.unique_key(7, "")), (first.id, 0, "index:7:%(str=a%3Ab)"))
+        self.work()
+        with self.assertRaises(trine.Replaced) as raised:
+            await index.result(first)
+        self.assertEqual(await index.result(pickle.loads(pickle.dumps(raised.exception)).by), "new")
+        self.assertEqual((await index.state(index.unique_key(8, ""))).state, "Delayed")
+        self.assertFalse((await index.options(unique="").send(8, "beside")).replaced)
+        self.assertEqual(len(index.unique_key(1, "", "x" * 999)), wire.UNIQUE_KEY_BYTES_MAX)
+        with self.assertRaisesRegex(ValueError, "parameters are"):
+            self.t.task(unique="{nobody}", name="wrong")(index.function)
+
+    async def test_the_state_follows_a_job_through_its_life(self) -> None:
+        queue, seen = self.queue, []
+        sent = await queue.send("x", unique="k", delay=HOUR, keep=60)
+
+        async def look(which: Any) -> None:
+            status = await queue.state(which)
+            seen.append((status.state, status.attempt, status.consumer, status.progress, status.reason))
+
+        await look(sent)
+        self.assertTrue(await queue.run_now("k"))
+        await look(sent.id)
+        (job,) = await queue.get_many(1, wait=30, consumer="ann")
+        await job.save({"page": 7})
+        await look("k")
+        await job.reject("no ink")
+        await look(sent)
+        await queue.run_now(sent)
+        await (await taken(queue)).ack(result=1)
+        await look(sent)
+        await look("k")
+        page = {"page": 7}
+        self.assertEqual(seen[:3], [("Delayed", 0, "", None, ""), ("Waiting", 0, "", None, ""), ("Running", 1, "ann", page, "")])
+        self.assertEqual([(one[0], *one[3:]) for one in seen[3:]], [("Dead", page, "no ink"), ("Done", None, ""), ("Gone", None, "")])
+        self.assertEqual((await queue.cancel(sent), await queue.run_now("k")), (False, False))
+
+    async def test_a_result_tells_each_end_apart_and_is_still_a_timeout(self) -> None:
+        queue = self.queue
+        ends: list[tuple[Any, type[Exception]]] = [
+            (queue.cancel, trine.Cancelled),
+            (lambda _: queue.purge(), trine.NoResult),
+            (lambda _: queue.send("y", unique="k", replace=True, delay=HOUR), trine.Replaced),
+        ]
+        for end, error in ends:
+            sent = await queue.send("x", unique="k", keep=60)
+            with self.assertRaises(TimeoutError) as early:
+                await queue.result(sent, timeout=0.01)
+            waiting = asyncio.create_task(queue.result(sent, timeout=None))
+            await end(sent)
+            with self.assertRaises(TimeoutError) as raised:
+                await waiting
+            self.assertEqual((type(early.exception), type(raised.exception)), (TimeoutError, error))
+        for unknown in (2**62, "no such key"):
+            with self.assertRaises(trine.UnknownJob):
+                await queue.result(unknown, timeout=None)
+
+    async def test_a_unique_job_is_found_in_any_partition(self) -> None:
+        queue = self.queue
+        await queue.declare(partitions=3)
+        for number in range(6):
+            options: trine.JobOptions = {"unique": f"u{number}", "key": "order" if number % 2 else ""}
+            sent = await queue.send("x", **options)
+            again, status = await self.queue.send("x", **options), await self.queue.state(f"u{number}")
+            self.assertEqual([(one.queue, one.id) for one in (again, status)], [(sent.queue, sent.id)] * 2)
+            self.assertTrue(await self.queue.cancel(f"u{number}"))
+        with self.assertRaisesRegex(ValueError, "an id names no message"):
+            await self.queue.cancel(sent.id)
+
+    async def test_the_body_of_a_cancelled_job_is_cancelled_long_before_its_renewal(self) -> None:
+        sent = await self.queue.send("x")
+        job = await taken(self.queue, visibility=HOUR)
+        with self.assertRaisesRegex(trine.Lost, "cancelled"):
+            async with job:
+                await self.new().queue(job.queue).cancel(sent)
+                await asyncio.sleep(30)
+        self.assertTrue(job.is_cancelled)
+        with self.assertRaises(trine.StaleReceipt) as raised:
+            await self.t.cache.set(f"{self.tag}k", 1, if_delivery=job)
+        self.assertEqual(raised.exception.hint, "cancelled")
+
+    async def test_a_worker_counts_a_cancelled_job_however_it_learns_of_that(self) -> None:
+        await self.queue.declare(visibility_ms=1000 * HOUR)
+        ended, go_on = list[str](), threading.Event()
+        self.addCleanup(go_on.set)
+
+        @self.t.task(queue=self.queue.name, name="task")
+        async def task(job: trine.Job, then: str) -> None:
+            await task.cancel(job.id)
+            try:
+                if then == "wait":
+                    await asyncio.sleep(HOUR)
+                elif then == "save":
+                    await job.save(1)
+                elif then != "return":
+                    raise trine.Snooze(1) if then == "snooze" else OSError()
+            finally:
+                ended.append(then)
+
+        @self.t.task(queue=self.queue.name, name="task ")
+        def plain(job: trine.sync.Job) -> None:
+            ended.append("begun")
+            while not go_on.wait(0.01):
+                job.check()
+
+        await task.send_many([("wait",), ("save",), ("return",), ("snooze",), ("fail",)])
+        sent, worker = await plain.send(), self.work()
+        await self.outcomes(worker, 5)
+        self.assertEqual((await self.outcomes(worker, 5), len(ended)), ({"cancelled": 5}, 6))
+        await plain.cancel(sent)
+        await until(lambda: worker.metrics.samples['jobs_total{task="task ",outcome="cancelled"}'])
+
+    async def test_a_snooze_uses_up_no_attempt(self) -> None:
+        attempts: list[int] = []
+
+        @self.t.task(queue=self.queue.name, max_deliveries=1, keep=60)
+        async def task(job: trine.Job) -> int:
+            attempts.append(job.attempt)
+            if len(attempts) == 1:
+                await job.snooze(0.01)
+            elif len(attempts) < 4:
+                raise trine.Snooze(0.01)
+            return len(attempts)
+
+        worker = self.work()
+        self.assertEqual(await task.result(await task.send()), 4)
+        self.assertEqual((attempts, await self.outcomes(worker, 4)), ([1] * 4, {"snoozed": 3, "done": 1}))
+
+    async def test_a_hold_stops_one_tenant_and_no_other(self) -> None:
+        queue = self.queue
+        await queue.declare(limit_by="tenant")
+        for tenant in ("ann", "ann"):
+            await queue.send(tenant, tenant=tenant)
+        async with await taken(queue):
+            raise trine.Snooze(HOUR, hold=True)
+        await queue.send("bob", tenant="bob")
+        self.assertEqual([job.text for job in await queue.get_many(9)], ["bob"])
+        self.assertIn("tenant 'ann' is held", await queue.explain())
+        self.assertGreater(await queue.hold(1, tenant="ann"), HOUR / 2)
+        self.assertEqual(await queue.hold(0, tenant="ann"), 0)
+        self.assertEqual([job.text for job in await queue.get_many(9, wait=30)], ["ann"])
+
+    async def test_limits_hold_for_all_consumers(self) -> None:
+        queue = self.queue
+        await queue.declare(in_flight_max=2)
+        await queue.send_many(range(9))
+        jobs = [*await queue.get_many(9), *await self.new().queue(queue.name).get_many(9)]
+        self.assertEqual(len(jobs), 2)
+        self.assertIn("maximum is 2", await queue.explain())
+        begun = time.monotonic()
+        await queue.amend(in_flight_max=0, rate="5/s")
+        for _ in range(6):
+            await taken(queue)
+        self.assertGreater(time.monotonic() - begun, 0.95)
+
+    async def test_an_amendment_keeps_the_other_settings(self) -> None:
+        queue = self.queue
+        await queue.declare(max_deliveries=3, weights={"ann": 2}, rate="100/5m", dead_ms_max=9000)
+        await asyncio.gather(queue.amend(back_off=2, weight={"bob": 3}), queue.amend(visibility_ms=5000))
+        _, policy, limits = await queue.amend(overflow="DropOldest")
+        self.assertEqual((policy.max_deliveries, policy.back_off, policy.visibility_ms), (3, {"Fixed": (2000,)}, 5000))
+        self.assertEqual((dict(policy.weights), limits.rate, limits.dead_ms_max), ({"ann": 2, "bob": 3}, (100, 300_000), 9000))
+        await queue.declare()
+        self.assertEqual((await queue.amend(rate=None)).limits, wire.QueueLimits(dead_ms_max=9000))
+        wrong: list[dict[str, Any]] = [{"rate": "0/s"}, {"rate": 10}, {"rate": "10 a second"}, {"limit_by": "host"}, {"partitions": 2}]
+        for settings in wrong:
+            with self.assertRaises((ValueError, TypeError)):
+                await queue.amend(**settings)
+        with self.assertRaisesRegex(TypeError, "a limit belongs to a queue"):
+            self.t.task(rate="10/s")(print)  # type: ignore[call-arg]
+
+    async def test_dead_messages_stay_for_their_time(self) -> None:
+        queue = self.queue
+        await queue.amend(dead_ms_max=1)
+        sent = await queue.send("x", keep=60)
+        await (await taken(queue)).reject()
+        while (await queue.state(sent)).state != "Removed":
+            await asyncio.sleep(0.02)
+        self.assertEqual(await queue.peek("Dead"), [])
+
+    async def test_new_partitions_inherit_the_limits_and_a_deletion_leaves_nothing(self) -> None:
+        queue = self.queue
+        await queue.declare(rate="1/h")
+        with self.assertRaisesRegex(errors.InvalidArgument, "by key"):
+            await queue.declare(partitions=2)
+        await queue.declare(partitions=3, limit_by="key")
+        for partitions in (2, 4):
+            await queue.declare(partitions=partitions)
+        await queue.amend(in_flight_max=5)
+        for number in range(4):
+            self.assertEqual((await self.t.call(wire.ShowQueue(f"{queue.name}#{number}"))).limits, ((1, 1000 * HOUR), 5, "Key", 0))
+        await queue.hold(HOUR, key="held")
+        await queue.send("x", key="held")
+        await queue.send_many(range(4), key="k")
+        await queue.send("x", dedup_id="d", delay=HOUR)
+        self.assertEqual((len(await queue.get_many(9)), await queue.delete()), (1, 6))
+        self.assertEqual((await self.t.call(wire.ShowQueue(queue.name)))[1::2], (None, None))
+        self.assertFalse((await queue.send("again", key="held", dedup_id="d")).duplicate)
+        self.assertEqual((await taken(queue)).text, "again")
+
+    async def test_a_follow_up_reads_the_results_in_order_however_short_their_keep(self) -> None:
+        @self.t.task(queue=f"{self.tag}parts", keep=0.001)
+        async def square(number: int) -> Sum:
+            return Sum(number * number)
+
+        members: list[trine.Member] = []
+
+        @self.t.task(queue=self.queue.name, keep=60)
+        async def total(job: trine.Job, title: str) -> str:
+            members.extend(await job.members())
+            return f"{title}: {[part.value for part in await square.results(job)]}"
+
+        calls = [square.options(delay=0.2).prepare(1), square.prepare(2), square.options(priority=9).prepare(number=3)]
+        sent = await total.after(calls).send("squares")
+        self.assertEqual((await total.state(sent)).join, (3, 3, 3, 0, 0))
+        worker = self.work()
+        self.assertEqual(await total.result(sent), "squares: [1, 4, 9]")
+        self.assertEqual(await total.result(await total.after([]).send("none")), "none: []")
+        await until(lambda: not worker._held)
+        await self.t._caller.settle()
+        with self.assertRaises(trine.NoResult):
+            await square.result(members[0])
+
+    async def test_dead_and_cancelled_members_count_as_declared(self) -> None:
+        async def play(**rule: Any) -> trine.Sent:
+            await self.queue.delete()
+            sent = await self.queue.join("after", [self.queue.prepare(number) for number in range(3)], **rule)
+            done, dead, cancelled = await self.queue.get_many(3)
+            await done.ack(result="one")
+            await dead.reject("no ink")
+            await self.queue.cancel(cancelled.id)
+            return sent
+
+        for rule, why in (({"on_cancelled": "count"}, "is dead"), ({"on_dead": "count"}, "was cancelled")):
+            with self.assertRaisesRegex(trine.Dead, why):
+                await self.queue.result(await play(**rule))
+        await play(on_dead="count", on_cancelled="count")
+        job = await taken(self.queue)
+        self.assertEqual(([member.state for member in await job.members()], await job.results()), (["Done", "Dead", "Cancelled"], ["one"]))
+        await play(on_dead="wait", on_cancelled="count")
+        await self.queue.redrive()
+        await (await taken(self.queue)).ack()
+        with self.assertRaisesRegex(trine.NoResult, "needs `keep`"):
+            await (await taken(self.queue)).results()
+
+    async def test_a_sender_that_dies_half_way_starts_over(self) -> None:
+        queue, send = self.queue, joins.send  # type: ignore[attr-defined]
+        await queue.declare(partitions=2)
+        members = [queue.prepare(number) for number in range(3)]
+
+        async def dying(*arguments: Any) -> trine.Sent:
+            if arguments[2].member and arguments[2].member.place == 1:
+                raise OSError
+            return await send(*arguments)
+
+        with mock.patch.object(joins, "send", dying), self.assertRaises(OSError):
+            await queue.join("after", members, unique="run 7")
+        self.assertTrue((await self.queue.join("after", members, unique="run 7")).duplicate)
+        seen = []
+        for _ in range(4):
+            async with await taken(queue) as job:
+                seen.append(job.text)
+        self.assertEqual((seen, await queue.get()), (["0", "2", "1", "after"], None))
+
+    async def test_a_wrong_join_sends_nothing_and_says_what_would_be_right(self) -> None:
+        with self.assertRaisesRegex(errors.NotColocated, f"name the members' queue '\\{self.tag[:-1]}\\}}parts'"):
+            await self.queue.join("after", [self.t.queue("{other}parts").prepare(1)])
+        with self.assertRaisesRegex(ValueError, "no unique key"):
+            await self.queue.join("after", [self.queue.prepare(1, unique="k")])
+        with self.assertRaisesRegex(TypeError, "prepare"):
+            await self.queue.join("after", [1])  # type: ignore[list-item]
+        self.assertEqual(await self.queue.delete(), 0)
+
+    async def test_all_of_it_works_without_await(self) -> None:
+        s = trine.sync.Trine(self.new())
+
+        @s.task(queue=self.queue.name, keep=60)
+        def part(number: int) -> int:
+            return number
+
+        @s.task(queue=self.queue.name, keep=60, unique="total")
+        def total(job: trine.sync.Job) -> int:
+            return sum(part.results(job))
+
+        def program() -> int:
+            queue = s.queue(f"{self.tag}b")
+            queue.send("x", unique="k")
+            job = queue.get(wait=30)
+            assert job
+            with job:
+                raise trine.Snooze(HOUR)
+            self.assertEqual((queue.state("k").state, queue.cancel("k")), ("Delayed", True))
+            with s:
+                return total.result(total.after(part.prepare(number) for number in range(4)).send())
+
+        self.work(s._it)
+        self.assertEqual(await asyncio.to_thread(program), 6)
+
+
+@needs_nodes
+class VerbsOnNodes(OnNodes, Verbs):
+    pass
+
+
+class WithRefusals(unittest.IsolatedAsyncioTestCase):
+    """An older cluster, and grants that were enough for it."""
+
+    async def connect(self, refuse: Any) -> tuple[Node, trine.Queue]:
+        gets = [wire.Got(None, wire.Version(0, 0), "I", "MainMemory"), wire.Got(b"7", wire.Version(1, 0), "E", "LocalCache", RESULT)]
+
+        def answer(asked: Asked) -> object:
+            if error := refuse(asked.message):
+                raise error
+            if isinstance(asked.message, wire.ShowJob):
+                return wire.JobShown(41, "Done", "", None, "", 0, None)
+            if isinstance(asked.message, wire.Get):
+                return gets.pop(0) if len(gets) > 1 and refuse(wire.ShowJob("a", {"Id": 41}, 0, True)) else gets[-1]
+            return wire.Enqueued(41)
+
+        node = await Node(answer).start()
+        self.addAsyncCleanup(node.stop)
+        t = trine.connect(node.address)
+        self.addAsyncCleanup(t.close)
+        return node, t.queue("a")
+
+    async def test_keep_and_result_work_below_feature_level_3(self) -> None:
+        for error in (errors.UnknownCommand("0x0217"), errors.InvalidArgument("Submit needs feature level 3, and the cluster has 2")):
+            node, queue = await self.connect(lambda message, error=error: isinstance(message, (wire.Submit, wire.ShowJob)) and error)
+            sent = [await queue.send("x", keep=60) for _ in range(3)]
+            self.assertEqual((await queue.result(sent[0]), len(node.of(wire.Submit)), len(node.of(wire.Enqueue))), (7, 1, 3))
+            with self.assertRaisesRegex(type(error), "too old for Submit|feature level 3"):
+                await queue.send("x", unique="k")
+
+    async def test_a_result_needs_no_new_grant_and_asks_once_for_one_that_it_lacks(self) -> None:
+        for may_take, asked in ((True, 4), (False, 2)):
+
+            def refuse(message: object, may_take: bool = may_take) -> object:
+                return isinstance(message, wire.ShowJob) and not (may_take and message.as_consumer) and errors.Forbidden("no")
+
+            node, queue = await self.connect(refuse)
+            self.assertEqual(([await queue.result(41) for _ in range(3)], len(node.of(wire.ShowJob))), ([7] * 3, asked))
