@@ -63,6 +63,13 @@ groups:
         annotations:
           summary: "{{ $labels.node }} is short of room: {{ $labels.resource }}"
           description: "The groups of this node refuse messages, cache writes and declarations. They still take everything that makes room."
+      - alert: TrineNearALimit
+        expr: 'max by (table, identity) (trine_limit_used_ratio) > 0.8'
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The table {{ $labels.table }} is more than 80 % full{{ with $labels.identity }} for {{ . }}{{ end }}"
+          description: "At the limit, requests that add to it are refused. `trine status` names the group. Remove what is not needed, or raise the share in the access file."
       - alert: TrineLogLinesDropped
         expr: 'increase(trine_log_lines_dropped_total[5m]) > 0'
         for: 0m

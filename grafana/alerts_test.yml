@@ -169,6 +169,28 @@ tests:
       - eval_time: 20m
         alertname: TrineRoomShort
         exp_alerts: []
+  - name: TrineNearALimit fires
+    interval: 15s
+    input_series:
+      - series: 'trine_limit_used_ratio{node="node1",table="fences",identity="billing"}'
+        values: "0.81x80"
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: TrineNearALimit
+        exp_alerts:
+          - exp_labels: { table: "fences", identity: "billing", severity: "warning" }
+            exp_annotations:
+              summary: "The table fences is more than 80 % full for billing"
+              description: "At the limit, requests that add to it are refused. `trine status` names the group. Remove what is not needed, or raise the share in the access file."
+  - name: TrineNearALimit is quiet next to its threshold
+    interval: 15s
+    input_series:
+      - series: 'trine_limit_used_ratio{node="node1",table="fences",identity="billing"}'
+        values: "0.79x80"
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: TrineNearALimit
+        exp_alerts: []
   - name: TrineDiskHangs fires
     interval: 5s
     input_series:

@@ -258,6 +258,25 @@ pub struct NodeStatus {
     // Boxed, because every answer takes as much memory as the largest.
     #[serde(default)]
     pub security: Box<Security>,
+    /// The tables and shares that are at least four fifths full, the fullest first. An identity sees only its own
+    /// shares, unless it administers the cluster.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub near_limits: Vec<NearLimit>,
+}
+
+/// A table of a group that is nearly full, or an identity's share of it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NearLimit {
+    /// The group.
+    pub group: u32,
+    /// The table, such as `fences`.
+    pub table: String,
+    /// The identity; empty for the table as a whole.
+    pub identity: String,
+    /// How much it has.
+    pub used: u64,
+    /// How much it may have.
+    pub max: u64,
 }
 
 /// How a node is protected.

@@ -320,6 +320,9 @@ commands! {
         0x0305 Cancel: lock -> Cancelled, InSession, level 1;
         0x0306 ForceRelease: lock -> ForceReleased as "Forced", InSession, level 1;
         0x0307 Fence: lock -> Fenced, Freely, level 1;
+        0x030c FenceFor: lock -> FencedFor, Freely, level 3;
+        0x030d Unfence: lock -> Unfenced, InSession, level 3;
+        0x030e UnfencePrefix: lock -> PrefixUnfenced, InSession, level 3;
     }
     // In the log, with a hand-written entry or answer:
     // it waits, has a body, gives its client something, or spans services.
@@ -350,6 +353,7 @@ commands! {
         0x0309 ExplainClient: lock -> ClientExplained, Freely, level 1;
         0x030a ListLocks: lock -> LockPage, Freely, level 1;
         0x030b Observe: lock -> Observed, Freely, level 1;
+        0x030f ListFences: lock -> FencePage, Freely, level 3;
         0x040a ListKeys: cache -> Keys, Freely, level 1;
     }
     // Done by the leader at once.

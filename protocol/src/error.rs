@@ -62,7 +62,7 @@ errors! {
     11 LostData Refused "The node had another data directory before. What it had promised is lost with it, so it must be added to the cluster again.";
     12 Forbidden Refused "The client's grants do not allow the request; the message says which it has.";
     20 InvalidArgument Refused "A field is outside its range.";
-    21 TooLarge Refused "A name, key or value is over its limit.";
+    21 TooLarge Refused "A name, key or value is over its limit, or a table is full that does not empty by itself; the hint then names the table.";
     22 NotColocated Refused "The names belong to different groups and one command cannot span them.";
     23 VersionMismatch Refused "The state that the request relies on has changed; the hint has the current version.";
     30 NotLeader NotDone "This node does not lead the group; the hint names the node that does.";
@@ -114,7 +114,8 @@ pub struct Error {
     /// When a retry makes sense, in milliseconds; 0 if unknown.
     #[serde(default)]
     pub retry_after_ms: u32,
-    /// With `NotLeader` the leader's client address, if known; with `LockHeld` the holder; with `Deadlock` the cycle;
+    /// With `NotLeader` the leader's client address, if known; with `LockHeld` the holder, unless it is of another
+    /// identity; with `TooLarge` the table that is full, if one is; with `Deadlock` the cycle;
     /// with `StaleToken` of a write or a fence the newer token; with `OwnerAway` and `NotWrittenHere` a node's name;
     /// with `VersionMismatch` and `ConditionFailed` the current version, if there is one; `stored` with an error of the
     /// outcome `NotDone` that a session keeps; otherwise empty.

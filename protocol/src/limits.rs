@@ -19,7 +19,7 @@ limits! {
     VALUE_BYTES_MAX: usize = 1024 * 1024, "Bytes of a queue body or a cache value; above it `TooLarge`. The same as in NATS: a log entry must fit a batch.";
     KEY_BYTES_MAX: usize = 1024, "Bytes of a cache key; above it `TooLarge`.";
     CONTENT_TYPE_BYTES_MAX: usize = 127, "Bytes of a cache value's content type; above it `TooLarge`.";
-    TTL_MS_MAX: u64 = 315_360_000_000, "Longest time to live of a cache key in milliseconds, ten years; above it `InvalidArgument`.";
+    TTL_MS_MAX: u64 = 315_360_000_000, "Longest time to live of a cache key or a fence in milliseconds, ten years; above it `InvalidArgument`.";
     FILL_MS_MAX: u32 = 300_000, "Longest right to fill a cache key in milliseconds; above it `InvalidArgument`.";
     MULTI_MAX: usize = 256, "Keys of one multi-get or multi-put; above it `InvalidArgument`.";
     MULTI_BYTES_MAX: usize = 2 * 1024 * 1024, "Bytes of all values in the answer to a multi-get or in a multi-put. A multi-put above it gets `TooLarge`, and so does each key of a multi-get whose value no longer fits. Half a frame.";
@@ -40,6 +40,7 @@ limits! {
     HOLDERS_SHOWN_MAX: usize = 64, "Holders in one explanation.";
     WAITERS_SHOWN_MAX: usize = 64, "Waiters in one explanation.";
     LOCKS_SHOWN_MAX: usize = 1_000, "Locks in one answer to a listing.";
+    FENCES_LISTED_MAX: usize = 1_000, "Fences in one answer to a listing.";
     VISIBILITY_MS_MAX: u32 = 43_200_000, "Longest visibility timeout in milliseconds, 12 hours; above it `InvalidArgument`.";
     VISIBILITY_MS_DEFAULT: u32 = 30_000, "Visibility timeout in milliseconds if the request gives none.";
     BATCH_MAX: u32 = 256, "Messages in one dequeue; above it `InvalidArgument`.";
@@ -80,7 +81,7 @@ limits! {
     SCHEDULE_LATE_MS: u64 = 5_000, "Milliseconds without a leader after which the instants of a schedule count as missed. Longer than a takeover.";
     SCHEDULES_LISTED_MAX: usize = 1_000, "Schedules in one answer to a listing.";
     CREDIT_MAX: u32 = 4_096, "Deliveries that a subscription may have outstanding; above it `InvalidArgument`.";
-    SUBSCRIPTIONS_MAX: usize = 64, "Subscriptions per connection; above it `Overloaded`.";
+    SUBSCRIPTIONS_MAX: usize = 64, "Subscriptions per connection; above it `TooLarge`.";
     LIST_MAX: usize = 256, "Items of any list in a request; above it `InvalidArgument`, before an item is decoded. Some lists have a lower limit.";
     BODY_DEPTH_MAX: usize = 32, "Nesting depth of a MessagePack body; above it `MalformedBody`. Trine's own messages reach 8.";
     IN_FLIGHT_MAX: usize = 4096, "Unanswered requests per connection; above it `TooManyInFlight`.";

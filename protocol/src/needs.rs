@@ -38,9 +38,9 @@ actions! {
     "queue" "take" QueueTake "Receive, acknowledge and return messages, and read them without taking them.";
     "queue" "look" QueueLook "See the state of queues, without the bodies of messages.";
     "queue" "manage" QueueManage "Declare, pause, drain and purge queues, and redrive dead messages.";
-    "lock" "hold" LockHold "Acquire, renew and release locks, and write under the condition that a lock is held.";
-    "lock" "look" LockLook "See who holds locks and who waits for them.";
-    "lock" "force" LockForce "End the grants of others.";
+    "lock" "hold" LockHold "Acquire, renew and release locks, present tokens to fences, and write under the condition that a lock is held.";
+    "lock" "look" LockLook "See who holds locks and who waits for them, and list fences.";
+    "lock" "force" LockForce "End the grants of others, and remove fences without a token.";
     "cache" "read" CacheRead "Read keys.";
     "cache" "write" CacheWrite "Write and delete keys.";
     "cache" "look" CacheLook "List keys, and see where their values are.";

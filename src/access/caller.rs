@@ -7,6 +7,7 @@ use std::time::Duration;
 use serde_json::json;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
+use trine_core::ledger::Payer;
 use trine_core::node::session_id::Owner;
 use trine_protocol::cluster::RefusalsListed;
 use trine_protocol::needs::{Action, Need};
@@ -19,7 +20,7 @@ use crate::metrics::{self, Refused};
 use crate::tls::{Listed, Proof};
 
 use super::account::{Account, Accounts, Counted, Resource};
-use super::file::{ANYONE, Mode, missing, refusal, without_names};
+use super::file::{ANYONE, Mode, administers, missing, refusal, without_names};
 use super::listing::Visible;
 use super::refusals::Refusals;
 use super::{Digest, Grant, Rules};
@@ -211,10 +212,17 @@ impl Access {
 
     /// Whether the caller administers the cluster.
     pub(super) fn administers(&self, caller: &Caller) -> bool {
-        let is_granted =
-            |action: &Action| missing(grants(&self.rules(), caller), &[Need::Somewhere(*action)]).is_none();
-        let mut actions = Action::ALL.iter().filter(|action| action.service() == "cluster");
-        self.may_do_everything(caller) || actions.any(is_granted)
+        self.may_do_everything(caller) || administers(grants(&self.rules(), caller))
+    }
+
+    /// Who pays for the caller's requests.
+    pub(super) fn payer(&self, caller: &Caller) -> Payer {
+        if *caller == Caller::Cluster { Payer::default() } else { self.payer_of(caller.name()) }
+    }
+
+    /// The terms of an identity; nobody's without an access file.
+    pub(crate) fn payer_of(&self, identity: &str) -> Payer {
+        if self.has_file() { self.rules.borrow().payer(identity) } else { Payer::default() }
     }
 
     /// Reads the file again. A change takes effect once two reads agree, with the earlier digest in `seen`: a

@@ -7,7 +7,9 @@ use std::path::Path;
 
 use serde::Deserialize;
 use toml::Spanned;
-use trine_protocol::needs::Need;
+use trine_core::ledger::{self, Payer, Table, Terms};
+use trine_protocol::limits::TTL_MS_MAX;
+use trine_protocol::needs::{Action, Need};
 use trine_protocol::saved;
 use trine_protocol::tls::DOMAIN;
 
@@ -42,7 +44,24 @@ struct Written {
     #[serde(default)]
     revoked: Vec<Spanned<String>>,
     #[serde(default)]
+    shares: WrittenShares,
+    #[serde(default)]
     identity: BTreeMap<String, WrittenIdentity>,
+}
+
+/// Shares by the name of their table.
+type WrittenShares = BTreeMap<String, Spanned<u64>>;
+
+/// Reads shares. An error has the offset of the mistake, and does not repeat the name, which may be a token.
+fn shares_of(written: &WrittenShares) -> Result<BTreeMap<u8, u64>, (usize, String)> {
+    let share = |(name, share): (&String, &Spanned<u64>)| {
+        let table = Table::with_shares().find(|table| table.name() == name).ok_or_else(|| {
+            let names: Vec<&str> = Table::with_shares().map(Table::name).collect();
+            (share.span().start, format!("expected the share of one of {}", names.join(", ")))
+        })?;
+        Ok((table as u8, *share.get_ref()))
+    };
+    written.iter().map(share).collect()
 }
 
 #[derive(Deserialize)]
@@ -57,6 +76,9 @@ struct WrittenIdentity {
     connections_max: Option<Spanned<usize>>,
     requests_max: Option<Spanned<usize>>,
     bytes_max: Option<Spanned<usize>>,
+    #[serde(default)]
+    shares: WrittenShares,
+    fence_ttl_ms: Option<Spanned<u64>>,
 }
 
 impl Written {
@@ -113,6 +135,7 @@ pub(crate) struct Identity {
     pub(crate) tokens: Vec<Digest>,
     pub(crate) may: Vec<Grant>,
     pub(crate) limits: Limits,
+    pub(crate) payer: Payer,
 }
 
 impl Default for Rules {
@@ -157,6 +180,8 @@ impl Rules {
             format!("line {}: {}", line(at), without_values(error.message()))
         })?;
         let lists = written.lists().map_err(|(at, why)| format!("line {}: {why}", line(at)))?;
+        let at_line = |(at, why): (usize, String)| format!("line {}: {why}", line(at));
+        let usual_shares = shares_of(&written.shares).map_err(at_line)?;
         let mut identities = BTreeMap::new();
         let mut owners: Vec<(Digest, String)> = Vec::new();
         for (name, identity) in written.identity {
@@ -194,6 +219,13 @@ impl Rules {
             limit(identity.connections_max, &mut known.limits.connections_max)?;
             limit(identity.requests_max, &mut known.limits.requests_max)?;
             limit(identity.bytes_max, &mut known.limits.bytes_max)?;
+            let administers = written.mode == Mode::Observe || administers(&known.may);
+            let mut shares = if administers { BTreeMap::new() } else { usual_shares.clone() };
+            shares.extend(shares_of(&identity.shares).map_err(at_line)?);
+            // A file that only observes refuses nothing.
+            let shares = shares.into_iter().filter(|_| written.mode == Mode::Enforce).collect();
+            let fence_ttl_ms = fence_ttl_of(identity.fence_ttl_ms).map_err(at_line)?;
+            known.payer = Terms { identity: ledger::Identity::named(&name), administers, shares, fence_ttl_ms }.into();
             identities.insert(name, known);
         }
         Ok(Self { mode: written.mode, identities, lists, digest: Digest::of(text.as_bytes()) })
@@ -228,6 +260,14 @@ impl Rules {
         }
     }
 
+    /// The terms on which an identity uses the groups; the defaults if the file does not have it.
+    pub(super) fn payer(&self, identity: &str) -> Payer {
+        self.identities.get(identity).map(|known| known.payer.clone()).unwrap_or_else(|| {
+            let administers = self.mode == Mode::Observe;
+            Terms { identity: ledger::Identity::named(identity), administers, ..Terms::default() }.into()
+        })
+    }
+
     /// The grants of an identity; none if the file does not have it.
     pub(crate) fn grants(&self, identity: &str) -> &[Grant] {
         match self.identities.get(identity) {
@@ -235,6 +275,19 @@ impl Rules {
             None => &[],
         }
     }
+}
+
+fn fence_ttl_of(written: Option<Spanned<u64>>) -> Result<u64, (usize, String)> {
+    match written {
+        Some(ttl) if *ttl.get_ref() > TTL_MS_MAX => Err((ttl.span().start, format!("expected at most {TTL_MS_MAX}"))),
+        written => Ok(written.map_or(0, Spanned::into_inner)),
+    }
+}
+
+/// Whether these grants make an administrator: any one about the cluster does.
+pub(super) fn administers(grants: &[Grant]) -> bool {
+    let mut actions = Action::ALL.iter().filter(|action| action.service() == "cluster");
+    actions.any(|action| missing(grants, &[Need::Somewhere(*action)]).is_none())
 }
 
 fn read_text(path: &Path) -> Result<String, String> {
@@ -378,6 +431,9 @@ mod tests {
             ("[identity.a]\ncertificates = [\"x\"]\n[identity.b]\ncertificates = [\"X\"]\n", "line 4: ", "'a' has"),
             (twice.as_str(), "line 5: ", "'a' has this token"),
             ("[identity.a]\nconnections_max = 0\n", "line 2: ", "1 or more"),
+            ("[identity.a]\nshares = { sesame = 1 }\n", "line 2: ", "one of messages,"),
+            ("[shares]\nmarks = 1\n", "line 2: ", "fences"),
+            ("[identity.a]\nfence_ttl_ms = 999999999999999\n", "line 2: ", "at most"),
             ("[identity.a]\nrequests_max = -1\n", "line 2: ", "expected"),
             ("[identity.\"a:b\"]\n", "'a:b' is no name", ""),
         ] {

@@ -69,14 +69,23 @@ impl Client {
         })
     }
 
+    /// Takes the shares of other identities out of a status, which needs no grant.
+    fn hide_shares(&self, status: &mut NodeStatus) {
+        if !self.access.administers(&self.admission.caller) {
+            let payer = self.access.payer(&self.admission.caller);
+            status.near_limits.retain(|near| near.identity.is_empty() || near.identity == payer.identity().as_str());
+        }
+    }
+
     async fn call<G: Gateway>(
         &self,
         gateway: &G,
         mut request: Request,
-        options: CallOptions,
+        mut options: CallOptions,
     ) -> Result<Response, Error> {
         // Errors and the audit log repeat the names.
         check_sizes(&mut request)?;
+        options.payer = self.access.payer(&self.admission.caller);
         let count = |(account, _): &(Arc<Account>, Counted)| self.access.count(account, Resource::Request);
         let mut counted = self.account.as_ref().map(count).transpose()?;
         if is_listing(&request)
@@ -97,6 +106,15 @@ impl Client {
         drop(needs);
         if let Request::ListRefusals(_) = request {
             return Ok(Response::ListRefusals(self.access.refusals()));
+        }
+        if matches!(request, Request::Status(_) | Request::Survey(_)) {
+            let mut response = gateway.call(request, options).await?;
+            match &mut response {
+                Response::Status(status) => self.hide_shares(status),
+                Response::Survey(surveyed) => surveyed.nodes.iter_mut().for_each(|status| self.hide_shares(status)),
+                _ => {}
+            }
+            return Ok(response);
         }
         let Some(mut changes) = changes else { return gateway.call(request, options).await };
         let asked = request.clone();
@@ -232,7 +250,9 @@ impl<G: Gateway> Gateway for Gate<G> {
     }
 
     fn status(&self) -> NodeStatus {
-        self.gateway.status()
+        let mut status = self.gateway.status();
+        self.client.iter().for_each(|client| client.hide_shares(&mut status));
+        status
     }
 
     fn readiness(&self) -> Result<(), String> {

@@ -1,4 +1,4 @@
-//! Lists the queues, locks or keys that a client's grants cover, if they do not cover all that it asks for.
+//! Lists the queues, locks, fences or keys that a client's grants cover, if they do not cover all that it asks for.
 //!
 //! The gate asks the node for ordinary pages, keeps the granted names, and skips ahead to the next grant. So the
 //! replicas know nothing of grants, and the cost grows with the grants and not with the names of others.
@@ -11,8 +11,8 @@
 //! - A page may consist of several reads, each of which is linearizable by itself.
 
 use trine_protocol::cache::{Keys, ListKeys};
-use trine_protocol::limits::{KEYS_MAX, LOCKS_SHOWN_MAX, NAME_BYTES_MAX, QUEUES_LISTED_MAX};
-use trine_protocol::lock::{ListLocks, LockPage};
+use trine_protocol::limits::{FENCES_LISTED_MAX, KEYS_MAX, LOCKS_SHOWN_MAX, NAME_BYTES_MAX, QUEUES_LISTED_MAX};
+use trine_protocol::lock::{FencePage, ListFences, ListLocks, LockPage};
 use trine_protocol::needs::{Action, Need};
 use trine_protocol::operations::answer;
 use trine_protocol::queue::{ListQueues, Queues};
@@ -52,10 +52,10 @@ impl Visible {
     ) -> Result<Response, Error> {
         request.check()?;
         let late = |_| Error::new(ErrorCode::DeadlineExceeded, ErrorCode::DeadlineExceeded.meaning());
-        tokio::time::timeout(options.deadline, self.answer((gateway, options), request)).await.map_err(late)?
+        tokio::time::timeout(options.deadline, self.answer((gateway, &options), request)).await.map_err(late)?
     }
 
-    async fn answer<G: Gateway>(&self, node: (&G, CallOptions), request: &Request) -> Result<Response, Error> {
+    async fn answer<G: Gateway>(&self, node: (&G, &CallOptions), request: &Request) -> Result<Response, Error> {
         Ok(match request {
             Request::ListQueues(list) => {
                 let (queues, more) = self.page(node, list, &list.after).await?;
@@ -64,6 +64,10 @@ impl Visible {
             Request::ListLocks(list) => {
                 let (locks, more) = self.page(node, list, &list.after).await?;
                 Response::ListLocks(LockPage { locks, more })
+            }
+            Request::ListFences(list) => {
+                let (fences, more) = self.page(node, list, &list.after).await?;
+                Response::ListFences(FencePage { fences, more })
             }
             Request::ListKeys(list) => {
                 let (keys, more) = self.page(node, list, &list.after).await?;
@@ -76,13 +80,14 @@ impl Visible {
     /// The granted items after this name, and whether more follow.
     async fn page<G: Gateway, L: Listing>(
         &self,
-        (gateway, options): (&G, CallOptions),
+        (gateway, options): (&G, &CallOptions),
         listing: &L,
         after: &str,
     ) -> Result<(Vec<L::Item>, bool), Error> {
         let (mut page, mut after) = (Vec::new(), after.to_owned());
         while let Some(from) = self.skip_ahead(&after) {
-            let (items, more) = L::items(answer::<L>(gateway.call(listing.after(from).into(), options).await?)?);
+            let (items, more) =
+                L::items(answer::<L>(gateway.call(listing.after(from).into(), options.clone()).await?)?);
             let Some(last) = items.last() else { break };
             after = L::name(last).to_owned();
             let is_granted = |item: &L::Item| missing(&self.grants, &[Need::On(self.action, L::name(item))]).is_none();
@@ -106,7 +111,7 @@ impl Visible {
 
 /// Whether the request lists names.
 pub(super) fn is_listing(request: &Request) -> bool {
-    matches!(request, Request::ListQueues(_) | Request::ListLocks(_) | Request::ListKeys(_))
+    matches!(request, Request::ListQueues(_) | Request::ListLocks(_) | Request::ListFences(_) | Request::ListKeys(_))
 }
 
 /// A cursor before this name, with hardly any name between the two.
@@ -157,5 +162,6 @@ macro_rules! listings {
 listings! {
     ListQueues: queues of trine_protocol::queue::QueueLine, QUEUES_LISTED_MAX, by queue;
     ListLocks: locks of trine_protocol::lock::LockView, LOCKS_SHOWN_MAX, by lock;
+    ListFences: fences of trine_protocol::lock::FenceView, FENCES_LISTED_MAX, by resource;
     ListKeys: keys of String, KEYS_MAX;
 }

@@ -20,6 +20,7 @@ use std::future::Future;
 use std::time::Duration;
 
 use futures_util::stream::{self, BoxStream, StreamExt};
+use trine_core::ledger::Payer;
 use trine_core::node::claim::Won;
 use trine_core::node::effect::SessionRef;
 use trine_protocol::cluster::NodeStatus;
@@ -33,17 +34,26 @@ use request_memory::RequestMemory;
 pub use pushes::{PushClients, Pushes};
 
 /// How a request is to be executed.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct CallOptions {
     /// The client's own session. Without one the node uses its own, and executes the request at most once per call.
     pub session: Option<SessionRef>,
     /// Time allowed for the request; after it the answer is `DeadlineExceeded`.
     pub deadline: Duration,
+    /// Who pays for what the request adds. The gate sets it.
+    pub payer: Payer,
+}
+
+impl CallOptions {
+    /// A request without a session that may take so long.
+    pub fn within(deadline: Duration) -> Self {
+        Self { session: None, deadline, payer: Payer::default() }
+    }
 }
 
 impl Default for CallOptions {
     fn default() -> Self {
-        Self { session: None, deadline: Duration::from_millis(trine_protocol::limits::DEADLINE_MS_DEFAULT.into()) }
+        Self::within(Duration::from_millis(trine_protocol::limits::DEADLINE_MS_DEFAULT.into()))
     }
 }
 

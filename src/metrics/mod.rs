@@ -9,7 +9,7 @@
 //! # Invariants
 //! - Only metrics in [`TABLE`] can be made: handles come from [`counter`], [`gauge`] and [`histogram`], which assert
 //!   that the table has the name with this kind and these labels.
-//! - Labels have few values, all known when the node starts. The name of a queue, lock or key is never a label.
+//! - Labels have few values, all known when the node starts, except for a bounded number of identities. The name of a queue, lock or key is never a label.
 //! - There are no metrics for features that Trine does not have: a line that is always zero would suggest that all is
 //!   well.
 //!

@@ -88,14 +88,14 @@ impl<G: Gateway> RestService<G> {
     async fn answer(&self, request: Request, options: CallOptions, retries: u32) -> Result<Response, Error> {
         // Only a client with its own memory quota has such a limit.
         let again = self.gateway.memory().map(|_| request.clone());
-        let mut answer = self.gateway.call(request, options).await;
+        let mut answer = self.gateway.call(request, options.clone()).await;
         for _ in 0..retries {
             let (Err(error), Some(request)) = (&answer, &again) else { break };
             if error.code != ErrorCode::TooManyInFlight {
                 break;
             }
             tokio::time::sleep(Duration::from_millis(error.retry_after_ms.into())).await;
-            answer = self.gateway.call(request.clone(), options).await;
+            answer = self.gateway.call(request.clone(), options.clone()).await;
         }
         answer
     }
@@ -139,7 +139,7 @@ impl<G: Gateway> RestService<G> {
 
     async fn call_with_retries(&self, request: Request, wait_ms: u32, retries: u32) -> Result<Response, Error> {
         let deadline = Duration::from_millis(self.options().deadline_ms + u64::from(wait_ms));
-        let answer = self.answer(request, CallOptions { session: None, deadline }, retries);
+        let answer = self.answer(request, CallOptions::within(deadline), retries);
         match tokio::time::timeout(deadline + Duration::from_millis(DEADLINE_GRACE_MS), answer).await {
             Ok(result) => result,
             Err(_) => Err(Error::new(ErrorCode::DeadlineExceeded, ErrorCode::DeadlineExceeded.meaning())),

@@ -51,6 +51,7 @@ impl Gateway for Bare {
             level: 1,
             build: Build::default(),
             security: Box::default(),
+            near_limits: Vec::new(),
         }
     }
 

@@ -25,6 +25,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use tokio::sync::Notify;
 use trine_core::ids::{Index, NodeId, Term};
+use trine_core::ledger::Payer;
 use trine_core::node::Roster;
 use trine_core::node::claim::Won;
 use trine_core::node::effect::{Input, PieceworkDone, RequestId, SessionRef};
@@ -48,6 +49,7 @@ pub(super) struct Queued {
     pub(super) id: RequestId,
     pub(super) session: Option<SessionRef>,
     pub(super) deadline_us: u64,
+    pub(super) payer: Payer,
     pub(super) request: Request,
 }
 
@@ -229,8 +231,8 @@ impl Inbox {
                 taken.push(Input::Peer { from, message });
             }
             taken.extend(inputs.clients.pop_front().map(|from_client| match from_client {
-                FromClient::Request(Queued { id, session, deadline_us, request }) => {
-                    Input::Request { id, session, deadline_us, request }
+                FromClient::Request(Queued { id, session, deadline_us, payer, request }) => {
+                    Input::Request { id, session, deadline_us, payer, request }
                 }
                 FromClient::Gone(id) => Input::Gone { id },
                 FromClient::Undelivered(won) => Input::Undelivered(won),
@@ -257,7 +259,13 @@ mod tests {
     }
 
     fn request(id: u64) -> Queued {
-        Queued { id: RequestId(id), session: None, deadline_us: 1, request: KeepAlive { group: 0 }.into() }
+        Queued {
+            id: RequestId(id),
+            session: None,
+            deadline_us: 1,
+            payer: Payer::default(),
+            request: KeepAlive { group: 0 }.into(),
+        }
     }
 
     fn names(inputs: &[Input]) -> Vec<String> {

@@ -16,6 +16,7 @@ use std::time::Duration;
 use ::metrics::Gauge;
 use trine_core::cache::{self, ByState};
 use trine_core::ids::{GroupId, NodeId, Now};
+use trine_core::ledger::Usage;
 use trine_core::node::Replica;
 use trine_core::{lock, queue, raft};
 use trine_protocol::cluster::{GroupStatus, Role};
@@ -36,11 +37,17 @@ pub(super) struct Sample {
     cache_memory_bytes: usize,
     /// Copies that clients hold, and notices to clients to drop copies.
     copies: (usize, u64),
+    pub(super) usage: Vec<Usage>,
 }
 
 impl Sample {
     pub(super) fn of(replica: &Replica, now: Now) -> Self {
-        let mut sample = Self { cache: replica.agent().stats(), copies: replica.copies(), ..Self::default() };
+        let mut sample = Self {
+            cache: replica.agent().stats(),
+            copies: replica.copies(),
+            usage: replica.usage(),
+            ..Self::default()
+        };
         if let Some(raft) = replica.raft() {
             sample.raft = raft.stats();
             sample.lags = raft.lags();

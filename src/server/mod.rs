@@ -36,6 +36,7 @@ mod room;
 mod roster_task;
 mod run;
 mod security;
+mod shares;
 mod standing;
 mod start;
 mod systemd;

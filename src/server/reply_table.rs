@@ -13,6 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use foldhash::HashMap;
 use tokio::sync::oneshot;
+use trine_core::ledger::{Identity, Ledger, Payer, Table};
 use trine_core::node::claim::{Claim, Won};
 use trine_core::node::effect::RequestId;
 use trine_protocol::{Error, ErrorCode, Request, Response};
@@ -34,12 +35,14 @@ type Outcome = Result<Response, Error>;
 #[derive(Debug, Default)]
 struct Entries {
     by_id: HashMap<u64, Entry>,
+    ledger: Ledger,
     bytes: usize,
 }
 
 #[derive(Debug)]
 struct Entry {
     caller: oneshot::Sender<Answered>,
+    identity: Identity,
     bytes: usize,
     claim: Option<Claim>,
 }
@@ -81,17 +84,24 @@ pub(super) struct ReplyHandle {
 
 impl ReplyTable {
     /// Adds an entry for a request, with its claim.
-    pub(super) fn register(self: &Arc<Self>, request: &Request, claim: Option<Claim>) -> Result<ReplyHandle, Error> {
+    pub(super) fn register(
+        self: &Arc<Self>,
+        request: &Request,
+        payer: &Payer,
+        claim: Option<Claim>,
+    ) -> Result<ReplyHandle, Error> {
         let bytes = request.effect().payload_bytes;
         let id = self.next.fetch_add(1, Ordering::Relaxed) + 1;
         let (caller, answer) = oneshot::channel();
         let mut entries = self.lock();
-        if entries.by_id.len() >= UNANSWERED_MAX || entries.bytes + bytes > UNANSWERED_BYTES_MAX {
+        entries.ledger.check_for(payer, Table::NodeRequests.at(entries.by_id.len(), UNANSWERED_MAX), 1)?;
+        if entries.bytes + bytes > UNANSWERED_BYTES_MAX {
             let message = "too many requests on this node wait for an answer";
             return Err(Error::new(ErrorCode::Overloaded, message).retry_after(RETRY_AFTER_MS));
         }
         entries.bytes += bytes;
-        entries.by_id.insert(id, Entry { caller, bytes, claim });
+        entries.ledger.add(Table::NodeRequests, payer.identity(), 1);
+        entries.by_id.insert(id, Entry { caller, identity: payer.identity().clone(), bytes, claim });
         metrics::node().requests_in_flight.set(entries.by_id.len() as f64);
         Ok(ReplyHandle { table: Arc::clone(self), id, answer, replica: None, is_answered: false })
     }
@@ -106,6 +116,7 @@ impl ReplyTable {
         let mut entries = self.lock();
         let entry = entries.by_id.remove(&id)?;
         entries.bytes -= entry.bytes;
+        entries.ledger.remove(Table::NodeRequests, &entry.identity, 1);
         metrics::node().requests_in_flight.set(entries.by_id.len() as f64);
         Some(entry)
     }
@@ -179,8 +190,8 @@ mod tests {
     #[tokio::test]
     async fn an_answer_finds_its_request_and_removes_its_entry() {
         let replies = Arc::new(ReplyTable::default());
-        let mut first = replies.register(&get(), None).unwrap();
-        let mut second = replies.register(&get(), None).unwrap();
+        let mut first = replies.register(&get(), Payer::NOBODY, None).unwrap();
+        let mut second = replies.register(&get(), Payer::NOBODY, None).unwrap();
         assert_ne!(first.id(), second.id());
         assert_eq!(replies.answer(second.id(), Err(Error::new(ErrorCode::NoLeader, ""))), None);
         assert_eq!(replies.answer(first.id(), Ok(Response::KeepAlive(Kept {}))), None);
@@ -194,7 +205,7 @@ mod tests {
     fn a_caller_that_goes_while_its_answer_is_on_its_way_is_reported() {
         let replies = Arc::new(ReplyTable::default());
         let inbox = Arc::new(Inbox::default());
-        let mut handle = replies.register(&get(), None).unwrap();
+        let mut handle = replies.register(&get(), Payer::NOBODY, None).unwrap();
         handle.tell(&inbox);
         let id = handle.id();
         let Entry { caller, claim, .. } = replies.remove(id.0).unwrap();
@@ -208,16 +219,18 @@ mod tests {
     #[test]
     fn requests_are_bounded_by_count_and_by_bytes() {
         let replies = Arc::new(ReplyTable::default());
-        let handles: Vec<ReplyHandle> = (0..UNANSWERED_MAX).map(|_| replies.register(&get(), None).unwrap()).collect();
-        assert_eq!(replies.register(&get(), None).unwrap_err().code, ErrorCode::Overloaded);
+        let handles: Vec<ReplyHandle> =
+            (0..UNANSWERED_MAX).map(|_| replies.register(&get(), Payer::NOBODY, None).unwrap()).collect();
+        assert_eq!(replies.register(&get(), Payer::NOBODY, None).unwrap_err().code, ErrorCode::Overloaded);
         drop(handles);
         assert_eq!(replies.count(), 0, "a caller that stops waiting removes its entry");
 
         let put = Request::from(Put { key: "k".into(), value: vec![0; 1024 * 1024].into(), ..Put::default() });
-        let handles: Vec<ReplyHandle> = (0..256).map(|_| replies.register(&put, None).unwrap()).collect();
-        assert_eq!(replies.register(&put, None).unwrap_err().code, ErrorCode::Overloaded);
-        assert!(replies.register(&get(), None).is_ok(), "a request without a payload still fits");
+        let handles: Vec<ReplyHandle> =
+            (0..256).map(|_| replies.register(&put, Payer::NOBODY, None).unwrap()).collect();
+        assert_eq!(replies.register(&put, Payer::NOBODY, None).unwrap_err().code, ErrorCode::Overloaded);
+        assert!(replies.register(&get(), Payer::NOBODY, None).is_ok(), "a request without a payload still fits");
         drop(handles);
-        assert!(replies.register(&put, None).is_ok());
+        assert!(replies.register(&put, Payer::NOBODY, None).is_ok());
     }
 }

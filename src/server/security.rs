@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
+use trine_core::ledger::Payer;
 use trine_protocol::cluster::Security;
 
 use crate::access::Access;
@@ -46,6 +47,11 @@ impl Protection {
             access: Some(Arc::clone(access)),
             outbox: outbox.clone(),
         }
+    }
+
+    /// The terms of an identity in the access file.
+    pub(super) fn payer_of(&self, identity: &str) -> Payer {
+        self.access.as_ref().map(|access| access.payer_of(identity)).unwrap_or_default()
     }
 
     pub(super) fn status(&self) -> Security {

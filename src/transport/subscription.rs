@@ -118,8 +118,10 @@ impl<G: Gateway> Subscriptions<G> {
         request.check()?;
         self.gateway.permit(&request.needs())?;
         if self.open.len() >= SUBSCRIPTIONS_MAX {
-            let message = format!("the connection has {SUBSCRIPTIONS_MAX} subscriptions, which is the limit");
-            return Err(Error::new(ErrorCode::Overloaded, message));
+            let message = format!(
+                "the connection has {SUBSCRIPTIONS_MAX} subscriptions, which is the limit: end one, or open another connection"
+            );
+            return Err(Error::new(ErrorCode::TooLarge, message).with_hint("subscriptions"));
         }
         if self.open.contains_key(&id) {
             let message = format!("subscription {id} is already open: each one needs its own request id");
@@ -208,7 +210,7 @@ impl<G: Gateway> Subscriptions<G> {
                 if !pause.is_zero() {
                     tokio::time::sleep(pause).await;
                 }
-                gateway.call(dequeue.into(), CallOptions { session: None, deadline: DEADLINE }).await
+                gateway.call(dequeue.into(), CallOptions::within(DEADLINE)).await
             };
             let result = stop.run_until_cancelled(polled).await;
             let ended = || Err(Error::new(ErrorCode::WaitCancelled, "the subscription has ended"));

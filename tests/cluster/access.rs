@@ -192,7 +192,7 @@ async fn each_command_is_done_with_exactly_the_grants_that_it_needs() {
 }
 
 /// The grants that each route needs with the example of its description.
-const ROUTES: [(&str, &[&str]); 55] = [
+const ROUTES: &[(&str, &[&str])] = &[
     ("/", &[]),
     ("/enqueue", &["queue:send queue:node1"]),
     ("/dequeue", &["queue:take queue:node1"]),
@@ -237,6 +237,9 @@ const ROUTES: [(&str, &[&str]); 55] = [
     ("/v1/lock/release", &["lock:hold report"]),
     ("/v1/lock/force-release", &["lock:force report"]),
     ("/v1/lock/fence", &["lock:hold disk"]),
+    ("/v1/lock/unfence", &["lock:hold disk"]),
+    ("/v1/lock/unfence-prefix", &["lock:force orders/2025-*"]),
+    ("/v1/lock/list-fences", &["lock:look orders/*"]),
     ("/v1/lock/explain", &["lock:look report"]),
     ("/v1/lock/list", &["lock:look rep*"]),
     ("/v1/cache/get", &["cache:read user:1"]),

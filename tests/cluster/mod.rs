@@ -70,6 +70,7 @@ mod redis_faults;
 mod refusals;
 mod rejoin;
 mod revoked;
+mod shares;
 mod shutdown;
 mod silence;
 mod sizes;

@@ -96,6 +96,7 @@ impl Fake {
             level: 1,
             build: trine_protocol::build::Build::default(),
             security: Box::default(),
+            near_limits: Vec::new(),
         };
         Self(Arc::new(Mutex::new(World {
             status,

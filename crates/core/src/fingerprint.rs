@@ -1,7 +1,7 @@
 //! Fingerprints of commands: a session keeps one for each sequence number, and so detects a number that is reused.
 //!
-//! A repeated command may differ in how long it waits, and in times that the leader or a later feature level writes in
-//! another way. None of these count. Fingerprints are stored, so their rules never change.
+//! From feature level 3 that is a [`digest`] of the whole command. Below, it is a [`Fingerprint`] of a few fields. Both
+//! are stored, so their rules never change.
 
 use serde::Serialize;
 use trine_protocol::Command;
@@ -9,6 +9,18 @@ use trine_protocol::queue::Enqueue;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::record;
+
+/// Set in every digest, and in no fingerprint.
+const DIGEST_BIT: u64 = 1 << 63;
+
+/// The digest of all bytes of a command.
+pub(crate) fn digest(command: &impl Serialize) -> u64 {
+    Fingerprint(0).all(command).0 | DIGEST_BIT
+}
+
+pub(crate) fn is_digest(stored: u64) -> bool {
+    stored & DIGEST_BIT != 0
+}
 
 pub(crate) struct Fingerprint(u64);
 

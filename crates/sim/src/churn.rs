@@ -220,7 +220,11 @@ impl Cluster {
         node.unanswered.insert(id);
         let deadline_us = node.clock.at(self.schedule.now_us()).mono_us + 1_000_000;
         let request = reshape.into();
-        self.handle(place, GroupId(0), Input::Request { id, session: None, deadline_us, request })
+        self.handle(
+            place,
+            GroupId(0),
+            Input::Request { id, session: None, deadline_us, payer: Default::default(), request },
+        )
     }
 
     /// Whether the members of every group match the roster, as the group's leader sees it.

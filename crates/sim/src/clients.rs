@@ -8,6 +8,7 @@ use super::cluster::{CLIENT_US, Cluster, Event, Phase, debug_short};
 use super::flights::{Sending, Step};
 use super::hazards::LATE_TASK;
 use trine_core::cache::Found;
+use trine_core::ledger::{Identity, Payer, Terms};
 use trine_core::node::effect::{Input, RequestId};
 
 /// How long a client waits beyond the deadline: a tick, the clock drift, and the way back.
@@ -94,7 +95,13 @@ impl Cluster {
             self.services.order.handed(place, boot, session.is_some(), number, queue);
         }
         let deadline_us = self.nodes[place].clock.at(self.schedule.now_us()).mono_us + self.swarm.deadline_us;
-        self.handle(place, group, Input::Request { id, session, deadline_us, request })
+        self.handle(place, group, Input::Request { id, session, deadline_us, payer: self.payer(), request })
+    }
+
+    /// In every third seed the clients have an identity, so that the ledgers count. It has no shares.
+    fn payer(&self) -> Payer {
+        let terms = || Terms { identity: Identity::named("team"), administers: true, ..Terms::default() };
+        if self.seed.is_multiple_of(3) { terms().into() } else { Payer::default() }
     }
 
     /// Sends an operation to the node that its client is connected to.

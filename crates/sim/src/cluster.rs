@@ -183,7 +183,7 @@ pub(crate) struct Cluster {
     pub(crate) hang_ups: HangUps,
     pub(crate) outsider: Outsider,
     pub(crate) load: LoadChecker,
-    seed: u64,
+    pub(crate) seed: u64,
 }
 
 impl Cluster {

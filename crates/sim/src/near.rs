@@ -216,7 +216,11 @@ impl Cluster {
                 }
                 let deadline_us = self.nodes[place].clock.at(now_us).mono_us + self.swarm.deadline_us;
                 self.nodes[place].unanswered.insert(id);
-                self.handle(place, group, Input::Request { id, session: None, deadline_us, request })
+                self.handle(
+                    place,
+                    group,
+                    Input::Request { id, session: None, deadline_us, payer: Default::default(), request },
+                )
             }
             NearEvent::RenewLeases { client } => {
                 self.renew_copy_leases(client);

@@ -45,6 +45,25 @@ class Jobs(OnMemory):
             with self.assertRaises(error):
                 await queue.send("x", headers=headers)
 
+    async def test_a_fence_is_listed_and_refuses_nothing_once_it_is_removed(self) -> None:
+        late = await self.job()
+        job = await self.successor(late)
+        one, two, three = (f"{self.tag}order-{number}" for number in (1, 2, 3))
+        await self.t.fence(one, job.token)
+        await self.t.fence(two, job.token, ttl=3600)
+        await self.t.fence(three, job.token, ttl=3600, if_delivery=job)
+        await self.t.fence(three, job.token)
+        listed = [(fence.resource, fence.token, fence.left_ms > 0) for fence in await self.t.fences(f"{self.tag}order-")]
+        self.assertEqual(listed, [(one, job.token, False), (two, job.token, True), (three, job.token, True)])
+        with self.assertRaises(trine.StaleToken):
+            await self.t.unfence(one, late.token)
+        self.assertEqual([await self.t.unfence(one, job.token), await self.t.unfence(one)], [job.token, 0])
+        self.assertEqual(await self.t.fence(one, late.token), 0)
+        self.assertEqual(await self.t.unfence_prefix(f"{self.tag}order-"), 3)
+        await self.t.fence(one, job.token, ttl=0.001)
+        while await self.t.fences(self.tag):
+            await asyncio.sleep(0.01)
+
     async def test_the_cluster_refuses_each_write_of_a_late_worker(self) -> None:
         late = await self.job()
         job = await self.successor(late)

@@ -88,6 +88,10 @@ def samples(tag: str) -> list[Any]:
         wire.Inspect(lock),
         wire.ForceRelease(lock),
         wire.Observe(lock, NEVER_ISSUED),
+        wire.FenceFor(lock, 1, 1),
+        wire.Unfence(lock, 1),
+        wire.UnfencePrefix(0, lock),
+        wire.ListFences(0, lock, lock),
         wire.Get(k),
         put,
         wire.Delete(k, {"Version": wire.Version(1, 1)}, False, if_token),
@@ -239,7 +243,7 @@ class Player:
             wire.MultiPut([put]),
             # With a second reason to refuse it, the error would depend on the node that has the key.
             wire.Put(key, value, fill=NEVER_ISSUED),
-            *(renew, fence, wire.ForceRelease(lock), put, add, delete),
+            *(renew, fence, wire.Unfence(fence.resource, one(0, token)), wire.ForceRelease(lock), put, add, delete),
         )
 
     def note(self, request: Any, answer: Any) -> object:
@@ -300,7 +304,7 @@ class SameRefusals(OnNodes):
 
         for kind, request in enumerate(samples(next(tags))):
             for path, value in parts(request):
-                if path not in NOT_COMPARED:
+                if path not in NOT_COMPARED and not (path == ("token",) and isinstance(request, (wire.FenceFor, wire.Unfence))):
                     await asyncio.gather(*(compare(kind, path, make) for make in edges(request, path, value)))
         self.assertFalse(differences, "the outcomes in memory, and on the nodes")
         self.assertLessEqual({"[]", "InvalidArgument", "TooLarge", "MalformedBody"}, seen)

@@ -69,8 +69,9 @@ use crate::limits::{
     CREDENTIALS_BYTES_MAX, DEADLINE_MS_DEFAULT, DEADLINE_MS_MAX, NAME_BYTES_MAX, SESSION_MS_MAX, SESSION_MS_MIN,
 };
 use crate::lock::{
-    Acquire, ClientExplained, ExplainClient, ExplainLock, Fence, Fenced, ForceRelease, ForceReleased, Granted, Inspect,
-    Inspected, ListLocks, LockExplained, LockPage, Release, Released, Renew,
+    Acquire, ClientExplained, ExplainClient, ExplainLock, Fence, FenceFor, FencePage, Fenced, FencedFor, ForceRelease,
+    ForceReleased, Granted, Inspect, Inspected, ListFences, ListLocks, LockExplained, LockPage, Release, Released,
+    Renew, Unfence, Unfenced,
 };
 use crate::operations::answer;
 use crate::placement::Ring;
@@ -228,6 +229,18 @@ answers! {
     /// Presents a token for a resource that cannot store tokens itself.
     fence(resource: impl Into<String>, token: u64) -> Fenced {
         Fence { resource: resource.into(), token }
+    }
+    /// The same for a fence that is removed after `ttl_ms` without an accepted token; 0 keeps it for ever.
+    fence_for(resource: impl Into<String>, token: u64, ttl_ms: u64) -> FencedFor {
+        FenceFor { resource: resource.into(), token, ttl_ms }
+    }
+    /// Removes a fence that accepts this token; with 0, any fence. The resource then accepts every token again.
+    unfence(resource: impl Into<String>, token: u64) -> Unfenced {
+        Unfence { resource: resource.into(), token }
+    }
+    /// Lists the fences of a group. [`crate::operations::list_fences`] lists those of all groups.
+    list_fences(group: u32, prefix: impl Into<String>, after: impl Into<String>) -> FencePage {
+        ListFences { group, prefix: prefix.into(), after: after.into() }
     }
     /// Returns the holders and waiters of a lock.
     explain_lock(lock: impl Into<String>) -> LockExplained {

@@ -54,6 +54,9 @@ pub struct HolderView {
     pub depth: u32,
     /// The holder's note.
     pub note: Bytes,
+    /// The identity to which the holder's name belongs; empty if there is none.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub identity: String,
 }
 
 /// A client that waits for a lock.
@@ -67,11 +70,15 @@ pub struct WaiterView {
     pub waited_ms: u64,
     /// Milliseconds until its wait times out; 0 if it never does.
     pub gives_up_in_ms: u64,
-    /// All locks that it wants at once.
+    /// All locks that it wants at once. The explanation of a lock leaves out the others for a client of another identity.
     pub locks: Vec<String>,
+    /// The identity to which the client's name belongs; empty if there is none.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub identity: String,
 }
 
-/// Returns the locks of one group that a client holds and waits for.
+/// Returns the locks of one group that a client holds and waits for. If the sender's identity has a client of this
+/// name, that one is meant. For an administrator, and otherwise, those of all identities are.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExplainClient {
     /// The group, 0 to groups - 1.

@@ -6,6 +6,7 @@
 //! The messages that explain the state of a lock are in `explain`.
 
 mod explain;
+mod fences;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -13,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::spec::specs;
 
 pub use explain::*;
+pub use fences::*;
 
 /// How a lock is shared. All holders of a lock, and all clients that wait for it at the same time, use the same mode.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -44,7 +46,7 @@ pub struct Acquire {
     /// Name of the lock, 1 to [`crate::limits::NAME_BYTES_MAX`] bytes.
     pub lock: String,
     /// Name of the client, 1 to [`crate::limits::NAME_BYTES_MAX`] bytes. The detection of deadlocks identifies clients
-    /// by it.
+    /// by it, within their identity.
     pub client: String,
     /// Lease in milliseconds of log time, counted from the grant, 1 to [`crate::limits::LEASE_MS_MAX`].
     pub lease_ms: u32,
@@ -230,7 +232,7 @@ pub struct ForceReleased {
 /// rejects lower ones. The check and the write after it are two steps, so a resource that checks tokens is safer.
 ///
 /// Errors: `StaleToken` if a higher token has been presented, which is the hint; `InvalidArgument` for a token that the
-/// group cannot have issued; `Overloaded` if there are too many resources.
+/// group cannot have issued; `TooLarge` with the hint `fences` if the group has no room for the fence of one more resource.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fence {
     /// Name of the resource, 1 to [`crate::limits::NAME_BYTES_MAX`] bytes. It is placed like a lock, and tokens are

@@ -28,10 +28,12 @@ use crate::error::{Error, ErrorCode};
 use crate::placement::partition_name;
 use crate::queue::{Delivery, Dequeue, QueueShown, ShowQueue};
 
+mod fences;
 mod manage;
 mod messages;
 mod queries;
 
+pub use fences::{list_fences, unfence_prefix};
 pub use manage::{Progress, Replaced, check_empty, declare, delete, purge, redrive, set_flow, undeclare};
 pub use messages::{Executed, Queue, Received, execute, plain};
 pub use queries::{Explanation, Page, cause_name, explain, list, peek, show};

@@ -10,7 +10,7 @@ use crate::spec::specs;
 ///
 /// Errors: `InvalidArgument` for partitioning a queue that has messages; `QueuePartitioned` for another number of
 /// partitions while one has a message; `VersionMismatch` if another client changes that number at the same time;
-/// `Overloaded` if the group has its maximum number of queues.
+/// `TooLarge` if the group has no room for one more queue.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Declare {
     /// Name of the queue.
@@ -57,7 +57,7 @@ pub enum Flow {
 
 /// Opens, pauses or drains a queue, and declares it if necessary.
 ///
-/// Errors: `Overloaded` if the group has its maximum number of queues.
+/// Errors: `TooLarge` if the group has no room for one more queue.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetFlow {
     /// Name of the queue.

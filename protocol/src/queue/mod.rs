@@ -39,8 +39,8 @@ pub use transact::*;
 /// Appends a message to a queue, and creates the queue if necessary. The answer comes once a majority of the group has
 /// the message on disk.
 ///
-/// Errors: `QueueFull` if the queue or the group is full; `QueueDraining`; `QueuePartitioned`; `Overloaded` if the
-/// group has its maximum number of queues or of deduplication ids.
+/// Errors: `QueueFull` if the queue or the group is full; `QueueDraining`; `QueuePartitioned`; `TooLarge` if the group
+/// has no room for one more queue; `Overloaded` if it has none for the deduplication id.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Enqueue {
     /// Name of the queue, 1 to [`crate::limits::NAME_BYTES_MAX`] bytes.

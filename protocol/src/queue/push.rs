@@ -9,7 +9,7 @@ use crate::spec::specs;
 /// Asks a node to push deliveries over this connection as soon as messages are ready. When the connection ends,
 /// unacknowledged deliveries return to the queue at once, unless the silence of either side has ended it.
 ///
-/// Errors: `Overloaded` if the connection has [`crate::limits::SUBSCRIPTIONS_MAX`] subscriptions.
+/// Errors: `TooLarge` if the connection has [`crate::limits::SUBSCRIPTIONS_MAX`] subscriptions.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Subscribe {
     /// Name of the queue.

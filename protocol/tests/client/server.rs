@@ -324,5 +324,6 @@ fn status(inner: &Inner) -> NodeStatus {
         level: 1,
         build: trine_protocol::build::Build::default(),
         security: Box::default(),
+        near_limits: Vec::new(),
     }
 }

@@ -10,6 +10,7 @@
 //! - If a script is stopped between `acquire` and its use of the token, the lock stays held until the lease expires.
 
 mod family;
+mod fences;
 mod front;
 mod keeper;
 mod queries;
@@ -94,6 +95,31 @@ pub(super) enum LockCommand {
         resource: String,
         /// Fencing token of the lock.
         token: u64,
+        /// Remove the fence after this time without an accepted token, such as 7d; 0 keeps it for ever.
+        #[arg(long, value_name = "TIME", value_parser = duration::milliseconds)]
+        ttl: Option<u64>,
+        #[command(flatten)]
+        client: ClientArgs,
+    },
+    /// Lists the fences, each with its highest token.
+    Fences {
+        /// List only resources whose names begin with this.
+        #[arg(default_value = "")]
+        prefix: String,
+        #[command(flatten)]
+        client: ClientArgs,
+    },
+    /// Removes a fence, so that its resource accepts any token again; exit code 3 if there is none.
+    Unfence {
+        /// Name of the resource.
+        #[arg(required_unless_present = "prefix")]
+        resource: Option<String>,
+        /// Remove the fence only if it accepts this token; exit code 4 if it does not.
+        #[arg(long, default_value_t = 0, hide_default_value = true)]
+        token: u64,
+        /// Remove the fences of all resources whose names begin with this.
+        #[arg(long, conflicts_with_all = ["resource", "token"])]
+        prefix: Option<String>,
         #[command(flatten)]
         client: ClientArgs,
     },
@@ -280,7 +306,12 @@ impl LockCommand {
                 queries::explain_client(&client, &of_client.unwrap_or_default()).await
             }
             Self::ForceRelease { lock, client } => queries::force_release(&client, &lock).await,
-            Self::Fence { resource, token, client } => queries::fence(&client, &resource, token).await,
+            Self::Fence { resource, token, ttl, client } => fences::fence(&client, &resource, token, ttl).await,
+            Self::Fences { prefix, client } => fences::list(&client, &prefix).await,
+            Self::Unfence { prefix: Some(prefix), client, .. } => fences::remove_all(&client, &prefix).await,
+            Self::Unfence { resource, token, client, .. } => {
+                fences::remove(&client, &resource.unwrap_or_default(), token).await
+            }
             Self::Run(args) => run::run(args).await,
             Self::Launch { parent, command } => keeper::launch(parent, &command),
             Self::Elect(args) => run::elect(args).await,

@@ -1,4 +1,4 @@
-//! Commands that show locks, and those of operators: `force-release` and `fence`.
+//! Commands that show locks, and `force-release`.
 
 use std::fmt::Write;
 
@@ -13,7 +13,7 @@ use crate::cli::{Exit, Failure, print, print_error, shown};
 use crate::printable::escaped;
 
 /// A duration for people.
-fn seconds(ms: u64) -> String {
+pub(super) fn seconds(ms: u64) -> String {
     format!("{}.{} s", ms / 1_000, ms % 1_000 / 100)
 }
 
@@ -73,10 +73,14 @@ fn table(all: &[LockView]) -> String {
         let waited = if view.waiters > 0 { seconds(view.waited_ms) } else { "-".to_owned() };
         [escaped(&view.lock).into_owned(), holder, token, held, lease, view.waiters.to_string(), waited]
     };
-    let head = ["LOCK", "HOLDER", "TOKEN", "HELD", "LEASE LEFT", "WAITERS", "FIRST WAITS"].map(str::to_owned);
-    let rows: Vec<[String; 7]> = std::iter::once(head).chain(all.iter().map(row)).collect();
+    columns(["LOCK", "HOLDER", "TOKEN", "HELD", "LEASE LEFT", "WAITERS", "FIRST WAITS"], all.iter().map(row))
+}
+
+/// Aligns rows under their heads.
+pub(super) fn columns<const N: usize>(head: [&str; N], rows: impl Iterator<Item = [String; N]>) -> String {
+    let rows: Vec<[String; N]> = std::iter::once(head.map(str::to_owned)).chain(rows).collect();
     let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
-    let widths: Vec<usize> = (0..7).map(width).collect();
+    let widths: Vec<usize> = (0..N).map(width).collect();
     let mut text = String::new();
     for row in &rows {
         let cells: Vec<String> =
@@ -141,15 +145,20 @@ fn mode_words(mode: Mode) -> String {
     }
 }
 
+/// A client, with the identity to which its name belongs.
+fn named(client: &str, identity: &str) -> String {
+    if identity.is_empty() { client.to_owned() } else { format!("{client} of {identity}") }
+}
+
 fn holder_words(holder: &HolderView) -> String {
-    let HolderView { client, token, mode, held_ms, lease_left_ms, session, depth, note } = holder;
+    let HolderView { client, token, mode, held_ms, lease_left_ms, session, depth, note, identity } = holder;
     let ends = match session {
         0 => format!("lease ends in {}", seconds(*lease_left_ms)),
         session => format!("until session {session} ends"),
     };
     let depth = if *depth > 1 { format!(", entered {depth} times") } else { String::new() };
     let note = if note.is_empty() { String::new() } else { format!(", note {:?}", String::from_utf8_lossy(note)) };
-    let client = escaped(client);
+    let client = escaped(&named(client, identity)).into_owned();
     format!("{client} for {}, token {token}, {ends}{}{depth}{note}", seconds(*held_ms), mode_words(*mode))
 }
 
@@ -161,7 +170,7 @@ fn waiter_words(waiter: &WaiterView, lock: &str, before: &[&str]) -> String {
     let others: Vec<&str> = waiter.locks.iter().map(String::as_str).filter(|other| *other != lock).collect();
     let others = if others.is_empty() { String::new() } else { format!(", together with {}", others.join(", ")) };
     let behind = if before.is_empty() { "first in line".to_owned() } else { format!("behind {}", before.join(", ")) };
-    let client = &waiter.client;
+    let client = named(&waiter.client, &waiter.identity);
     let waited = seconds(waiter.waited_ms);
     let words =
         format!("{client} has waited {waited} for {lock}{others}, {behind}, {gives_up}{}", mode_words(waiter.mode));
@@ -236,13 +245,6 @@ pub(super) async fn force_release(client: &ClientArgs, lock: &str) -> Result<Exi
     client.answer_data(format!("{} taken from {}", forced.token, shown(&forced.holders.join(", "))), &object)
 }
 
-/// Checks a token for a resource.
-pub(super) async fn fence(client: &ClientArgs, resource: &str, token: u64) -> Result<Exit, Failure> {
-    let fenced = client.connect().await?.fence(resource, token).await?;
-    let object = json!({ "status": "passed", "resource": resource, "fencing_token": token, "before": fenced.before });
-    client.answer(format!("passed, the highest token before was {}", fenced.before), &object)
-}
-
 // ------------------------------------------------------------------------------------------ JSON
 
 fn mode_json(mode: Mode) -> Value {
@@ -254,21 +256,29 @@ fn mode_json(mode: Mode) -> Value {
 }
 
 fn holder_json(holder: &HolderView) -> Value {
-    let HolderView { client, token, mode, held_ms, lease_left_ms, session, depth, note } = holder;
+    let HolderView { client, token, mode, held_ms, lease_left_ms, session, depth, note, identity } = holder;
     let mut object = json!({
         "client": client, "fencing_token": token, "mode": mode_json(*mode), "held_ms": held_ms,
         "lease_left_ms": lease_left_ms, "session": session, "depth": depth,
     });
     let (name, note) = text_member("note", note);
     object[name] = note;
+    with_identity(object, identity)
+}
+
+fn with_identity(mut object: Value, identity: &str) -> Value {
+    if !identity.is_empty() {
+        object["identity"] = identity.into();
+    }
     object
 }
 
 fn waiter_json(waiter: &WaiterView) -> Value {
-    let WaiterView { client, mode, waited_ms, gives_up_in_ms, locks } = waiter;
-    json!({
+    let WaiterView { client, mode, waited_ms, gives_up_in_ms, locks, identity } = waiter;
+    let object = json!({
         "client": client, "mode": mode_json(*mode), "waited_ms": waited_ms, "gives_up_in_ms": gives_up_in_ms, "locks": locks,
-    })
+    });
+    with_identity(object, identity)
 }
 
 fn previous_json(previous: &Previous) -> Value {

@@ -24,6 +24,7 @@ use crate::printable::escaped;
 use super::client::ClientArgs;
 use super::{Exit, Failure, nodes, print};
 
+mod limits;
 pub(super) mod majority;
 mod security;
 
@@ -63,7 +64,7 @@ pub(super) async fn run(args: StatusArgs) -> Result<Exit, Failure> {
         }
         print(format!("{object}\n").as_bytes())?;
     } else {
-        let notes = relayed(&through) + &expiring(&expiries, clock::wall_seconds());
+        let notes = limits::lines(&answers) + &relayed(&through) + &expiring(&expiries, clock::wall_seconds());
         print((text(&first, &answers, !expiries.is_empty()) + &notes).as_bytes())?;
     }
     let well = answers.values().all(|answer| answer.as_ref().is_ok_and(|status| why_not_ready(status).is_none()));
@@ -272,6 +273,9 @@ fn object(first: &NodeStatus, answers: &Answers, expiries: &Expiries) -> Value {
                 members.insert("level_max".into(), status.build.level_max.into());
                 members.insert("ready".into(), why_not_ready(status).is_none().into());
                 members.insert("security".into(), json!(status.security));
+                if !status.near_limits.is_empty() {
+                    members.insert("near_limits".into(), json!(status.near_limits));
+                }
                 members.insert("groups".into(), status.groups.iter().map(group).collect());
             }
             Err(error) => {

@@ -1,32 +1,40 @@
-//! Lists queues, locks and keys. Each group has a part of them, and a page is the first names of all parts.
+//! Lists queues, locks, fences and keys. Each group has a part of them, and a page is the first names of all parts.
 
 use std::collections::BTreeMap;
 
 use trine_protocol::cache::ListKeys;
-use trine_protocol::limits::{KEY_BYTES_MAX, KEYS_MAX, LOCKS_SHOWN_MAX, NAME_BYTES_MAX, QUEUES_LISTED_MAX};
-use trine_protocol::lock::ListLocks;
+use trine_protocol::limits::{
+    FENCES_LISTED_MAX, KEY_BYTES_MAX, KEYS_MAX, LOCKS_SHOWN_MAX, NAME_BYTES_MAX, QUEUES_LISTED_MAX,
+};
+use trine_protocol::lock::{ListFences, ListLocks};
 use trine_protocol::operations::mismatch;
 use trine_protocol::queue::ListQueues;
 use trine_protocol::{Error, Request, Response};
 
 use super::cache::KEY;
-use super::common::LOCK;
+use super::common::{LOCK, TOKEN};
 use super::input::Input;
 use super::json::Json;
-use super::locks::{HOLDER, TOTALS, holder};
+use super::locks::{HOLDER, IDENTITY, RESOURCE, TOTALS, holder};
 use super::node::Caller;
 use super::queries::{SUMMARY, summary};
-use super::shape::{Kind, Member, Shape, list, optional, range, required, text};
+use super::shape::{Kind, Member, NUMBER, Shape, list, optional, range, required, text};
 use super::{Answer, Route};
 
 /// Names on a page. With more than a group lists at once, some would be skipped.
 const PAGE_MAX: usize = 1_000;
 const _: () = assert!(PAGE_MAX <= KEYS_MAX && PAGE_MAX <= LOCKS_SHOWN_MAX && PAGE_MAX <= QUEUES_LISTED_MAX);
+const _: () = assert!(PAGE_MAX <= FENCES_LISTED_MAX);
 
 const COUNT_MAX: Member = optional("count_max", range(1, PAGE_MAX as u32), "The most names; by default 1,000.");
 const NEXT: Member = optional("next", Kind::Text, "Present if more follow.");
 const LOCK_SUMMARY: Shape =
     Shape::new("LockSummary", &[&[LOCK, optional("holder", HOLDER, "The oldest grant.")], TOTALS]);
+
+const FENCE_SUMMARY: Shape = Shape::new(
+    "FenceSummary",
+    &[&[RESOURCE, TOKEN, optional("left_ms", NUMBER, "The rest of its time to live, if it has one."), IDENTITY]],
+);
 
 const fn prefix(bytes_max: usize) -> Member {
     optional("prefix", text(bytes_max), "The start of the names.")
@@ -59,6 +67,17 @@ pub(super) const ROUTES: &[Route] = &[
         response: &Shape::new("LockPage", &[&[items(&Kind::Object(&LOCK_SUMMARY)), NEXT]]),
         handler: |caller, input| {
             Box::pin(page(caller, input, |group, prefix, after| ListLocks { group, prefix, after }.into()))
+        },
+    },
+    Route {
+        path: "/v1/lock/list-fences",
+        summary: "Lists the fences, each with its highest token.",
+        changes: false,
+        request: &Shape::new("ListFencesRequest", &[&[prefix(NAME_BYTES_MAX), after(NAME_BYTES_MAX), COUNT_MAX]]),
+        example: r#"{"prefix": "orders/"}"#,
+        response: &Shape::new("FencePage", &[&[items(&Kind::Object(&FENCE_SUMMARY)), NEXT]]),
+        handler: |caller, input| {
+            Box::pin(page(caller, input, |group, prefix, after| ListFences { group, prefix, after }.into()))
         },
     },
     Route {
@@ -105,6 +124,16 @@ fn add(items: &mut BTreeMap<String, Json>, response: Response) -> Result<bool, E
                 items.insert(
                     view.lock,
                     lock.number("holders_total", view.holders).number("waiters_total", view.waiters),
+                );
+            }
+            Ok(page.more)
+        }
+        Response::ListFences(page) => {
+            for view in page.fences {
+                let fence = Json::new().text("resource", &view.resource).number("token", view.token);
+                items.insert(
+                    view.resource,
+                    fence.number_if("left_ms", view.left_ms).text_if("identity", &view.identity),
                 );
             }
             Ok(page.more)

@@ -6,14 +6,15 @@ use trine_protocol::limits::{
     LEASE_MS_MAX, LEFT_BYTES_MAX, LOCK_DELAY_MS_MAX, LOCKS_TOGETHER_MAX, NOTE_BYTES_MAX, PERMITS_MAX,
 };
 use trine_protocol::lock::{
-    Acquire, Ending, ExplainLock, Fence, ForceRelease, Granted, HolderView, Mode, Previous, Release, Renew, WaiterView,
+    Acquire, Ending, ExplainLock, Fence, FenceFor, ForceRelease, Granted, HolderView, Mode, Previous, Release, Renew,
+    Unfence, WaiterView,
 };
-use trine_protocol::operations::{answer, ask};
+use trine_protocol::operations::{answer, ask, unfence_prefix};
 use trine_protocol::queue::Transact;
 
 use crate::rest::WAIT_MS_MAX;
 
-use super::common::{IF_DELIVERY, LOCK, NAME, TOKEN};
+use super::common::{IF_DELIVERY, LOCK, NAME, TOKEN, TTL_MS};
 use super::input::Input;
 use super::json::Json;
 use super::node::Caller;
@@ -23,6 +24,7 @@ use super::{Answer, Route};
 
 const ENDINGS: Words<Ending> =
     words!("Ending": Ending::Released => "released", Ending::Expired => "expired", Ending::Forced => "forced");
+pub(super) const IDENTITY: Member = optional("identity", Kind::Text, "Its identity in the access file, if it has one.");
 const CLIENT: Member = required("client", NAME, "Name of the client.");
 const LEASE_MS: Member = required("lease_ms", range(1, LEASE_MS_MAX), "Count it from before you sent the request.");
 const ALSO: Member = optional(
@@ -64,7 +66,7 @@ const GRANT: Shape = Shape::new(
 pub(super) const HOLDER: Kind = Kind::Object(&Shape::new(
     "Holder",
     &[
-        &[CLIENT],
+        &[CLIENT, IDENTITY],
         MODE,
         &[
             TOKEN,
@@ -77,7 +79,7 @@ pub(super) const HOLDER: Kind = Kind::Object(&Shape::new(
 const WAITER: Kind = Kind::Object(&Shape::new(
     "Waiter",
     &[
-        &[CLIENT],
+        &[CLIENT, IDENTITY],
         MODE,
         &[
             required("waited_ms", NUMBER, "How long it has waited."),
@@ -93,8 +95,9 @@ pub(super) const TOTALS: &[Member] = &[
 const OF_LOCK: Shape = Shape::new("LockRequest", &[&[LOCK]]);
 pub(super) const RENEW: Shape = Shape::new("RenewRequest", &[&[LOCK, CLIENT, TOKEN, LEASE_MS, ALSO]]);
 pub(super) const RELEASE: Shape = Shape::new("ReleaseRequest", &[&[LOCK, CLIENT, TOKEN, LEFT, ALSO]]);
-pub(super) const FENCE: &[Member] =
-    &[required("resource", NAME, "Name of the resource, in the group that gave the token."), TOKEN];
+pub(super) const RESOURCE: Member =
+    required("resource", NAME, "Name of the resource, in the group that gave the token.");
+pub(super) const FENCE: &[Member] = &[RESOURCE, TOKEN];
 
 pub(super) const ROUTES: &[Route] = &[
     Route {
@@ -155,12 +158,43 @@ pub(super) const ROUTES: &[Route] = &[
         path: "/v1/lock/fence",
         summary: "Presents a token for a resource. It gets `StaleToken` if a higher one was presented before.",
         changes: true,
-        request: &Shape::new("FenceRequest", &[FENCE, &[IF_DELIVERY]]),
+        request: &Shape::new(
+            "FenceRequest",
+            &[
+                FENCE,
+                &[IF_DELIVERY, optional("ttl_ms", TTL_MS, "The fence goes after so long without an accepted token.")],
+            ],
+        ),
         example: r#"{"resource": "disk", "token": 1}"#,
         response: &Shape::new("Fenced", &[&[required("before", NUMBER, "The highest token before; 0 for none.")]]),
-        handler: |caller, input| {
-            Box::pin(guarded(caller, Transact { fence: Some(read_fence(input)), ..Transact::default() }, input))
-        },
+        handler: |caller, input| Box::pin(fence(caller, input)),
+    },
+    Route {
+        path: "/v1/lock/unfence",
+        summary: "Removes a fence. Its resource then accepts any token again.",
+        changes: true,
+        request: &Shape::new(
+            "UnfenceRequest",
+            &[&[
+                RESOURCE,
+                optional("token", TOKEN.kind, "A token that the fence accepts. Without one, any fence goes."),
+            ]],
+        ),
+        example: r#"{"resource": "disk", "token": 1}"#,
+        response: &Shape::new(
+            "Unfenced",
+            &[&[optional("token", NUMBER, "The fence's token; absent if there was none.")]],
+        ),
+        handler: |caller, input| Box::pin(unfence(caller, input)),
+    },
+    Route {
+        path: "/v1/lock/unfence-prefix",
+        summary: "Removes the fences of all resources with a prefix.",
+        changes: true,
+        request: &Shape::new("UnfencePrefixRequest", &[&[required("prefix", NAME, "The start of the resources.")]]),
+        example: r#"{"prefix": "orders/2025-"}"#,
+        response: &Shape::new("PrefixUnfenced", &[&[required("removed", NUMBER, "The number of fences.")]]),
+        handler: |caller, input| Box::pin(unfence_all(caller, input)),
     },
     Route {
         path: "/v1/lock/explain",
@@ -220,6 +254,31 @@ pub(super) fn read_fence(input: &mut Input) -> Fence {
     Fence { resource: input.text("resource"), token: input.number("token") }
 }
 
+async fn fence(caller: Caller<'_>, input: &mut Input) -> Answer {
+    let (node, fence) = (caller.node, read_fence(input));
+    let timed = |ttl_ms| FenceFor { resource: fence.resource.clone(), token: fence.token, ttl_ms };
+    let timed = input.number_if("ttl_ms").map(timed);
+    if let Some(timed) = timed.clone().filter(|_| input.part("if_delivery").is_none()) {
+        return Ok(Json::new().number("before", ask(node, timed).await?.before).reply());
+    }
+    let reply = guarded(caller, Transact { fence: Some(fence), ..Transact::default() }, input).await?;
+    // A transaction has no field for the time to live.
+    if let Some(timed) = timed {
+        ask(node, timed).await?;
+    }
+    Ok(reply)
+}
+
+async fn unfence(caller: Caller<'_>, input: &mut Input) -> Answer {
+    let unfenced = ask(caller.node, Unfence { resource: input.text("resource"), token: input.number("token") }).await?;
+    Ok(Json::new().number_if("token", unfenced.token).reply())
+}
+
+async fn unfence_all(caller: Caller<'_>, input: &mut Input) -> Answer {
+    let groups = caller.node.status().groups.len() as u32;
+    Ok(Json::new().number("removed", unfence_prefix(caller.node, groups, &input.text("prefix")).await?).reply())
+}
+
 async fn renew(caller: Caller<'_>, input: &mut Input) -> Answer {
     Ok(grant(&ask(caller.node, read_renew(input)).await?).reply())
 }
@@ -271,6 +330,7 @@ fn client(name: &str, mode: Mode) -> Json {
 
 pub(super) fn holder(holder: &HolderView) -> Json {
     client(&holder.client, holder.mode)
+        .text_if("identity", &holder.identity)
         .number("token", holder.token)
         .number("held_ms", holder.held_ms)
         .number("lease_left_ms", holder.lease_left_ms)
@@ -279,6 +339,7 @@ pub(super) fn holder(holder: &HolderView) -> Json {
 
 fn waiter(waiter: &WaiterView) -> Json {
     client(&waiter.client, waiter.mode)
+        .text_if("identity", &waiter.identity)
         .number("waited_ms", waiter.waited_ms)
         .number_if("gives_up_in_ms", waiter.gives_up_in_ms)
         .texts("locks", &waiter.locks)

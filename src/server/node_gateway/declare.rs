@@ -11,6 +11,7 @@
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
+use trine_core::ledger::Payer;
 use trine_protocol::limits::{NAME_BYTES_MAX, PARTITIONS_MAX};
 use trine_protocol::operations::{Call, ask, call_each, check_empty, partition_count, partition_names};
 use trine_protocol::placement::partition_name;
@@ -42,16 +43,17 @@ impl Router {
     /// Runs in a task of its own, so that neither a disconnect nor the deadline leaves partitions closed.
     pub(super) async fn declare(self: Arc<Self>, change: Declaration, options: CallOptions) -> Result<Response, Error> {
         super::check(&change.request, &options)?;
+        let deadline = options.deadline;
         let task = tokio::spawn(async move { self.guard(change, options).await });
-        match tokio::time::timeout(options.deadline + GRACE, task).await {
+        match tokio::time::timeout(deadline + GRACE, task).await {
             Ok(Ok(result)) => result,
             Ok(Err(_)) => Err(Error::new(ErrorCode::OutcomeUnknown, "the node stopped before it answered")),
-            Err(_) => Err(super::late(options.deadline)),
+            Err(_) => Err(super::late(deadline)),
         }
     }
 
     async fn execute(&self, request: Request, options: CallOptions) -> Result<Response, Error> {
-        self.answer(self.submit(request, options), options.deadline).await
+        self.answer(self.submit(request, &options), options.deadline).await
     }
 
     async fn guard(&self, change: Declaration, options: CallOptions) -> Result<Response, Error> {
@@ -60,10 +62,11 @@ impl Router {
         if !names_fit || self.node.standing.located().level() < Command::Repartition.level() {
             return self.execute_if_empty(&queue, partitions, request, options).await;
         }
+        let steps = Steps { router: self, payer: options.payer.clone() };
         let mut retries = 1..ATTEMPTS_MAX;
         loop {
             // A queue without partitions begins too: a node may have died while it removed them.
-            let begun = match self.step(&queue, RepartitionStep::Begin { partitions }).await {
+            let begun = match steps.step(&queue, RepartitionStep::Begin { partitions }).await {
                 Ok(Repartitioned { token: 0, .. }) => return self.execute(request, options).await,
                 // The group's replica learns of a raised level a moment after the node.
                 Err(error) if error.code == ErrorCode::InvalidArgument => {
@@ -72,10 +75,10 @@ impl Router {
                 begun => begun?,
             };
             let prepared =
-                if begun.partitions == partitions { Ok(()) } else { self.prepare(&queue, begun, partitions).await };
+                if begun.partitions == partitions { Ok(()) } else { steps.prepare(&queue, begun, partitions).await };
             let Err(refusal) = prepared else {
                 let result = self.execute(request, options).await;
-                return match self.settle(&queue, begun.token).await {
+                return match steps.settle(&queue, begun.token).await {
                     Err(error) if result.is_ok() && !is_replaced(&error) => {
                         let why =
                             format!("some partitions of '{queue}' may still be closed, so declare it again: {error}");
@@ -85,7 +88,7 @@ impl Router {
                 };
             };
             // If another change has come in between, the refusal may be out of date.
-            let settled = self.settle(&queue, begun.token).await;
+            let settled = steps.settle(&queue, begun.token).await;
             if !settled.as_ref().is_err_and(is_replaced) || retries.next().is_none() {
                 return Err(refusal);
             }
@@ -107,7 +110,21 @@ impl Router {
         }
         self.execute(request, options).await
     }
+}
 
+/// The steps of one change. They have all rights, and the client pays for their marks.
+struct Steps<'a> {
+    router: &'a Router,
+    payer: Payer,
+}
+
+impl Call for Steps<'_> {
+    fn call(&self, request: Request) -> BoxFuture<'_, Result<Response, Error>> {
+        Box::pin(self.router.execute(request, CallOptions { payer: self.payer.clone(), ..CallOptions::default() }))
+    }
+}
+
+impl Steps<'_> {
     /// Closes all partitions, and allows the new number.
     async fn prepare(&self, queue: &str, begun: Repartitioned, target: u32) -> Result<(), Error> {
         let Repartitioned { token, partitions, widest } = begun;

@@ -40,6 +40,7 @@ use super::others::Others;
 use super::replicas::GroupHandle;
 use super::reply_table::{RETRY_AFTER_MS, ReplyHandle, ReplyTable};
 use super::security::Protection;
+use super::shares::{Level, ShareMetrics, near_limits};
 use super::standing::Standing;
 use super::{disk, hangs};
 
@@ -74,6 +75,7 @@ struct Router {
     replies: Arc<ReplyTable>,
     storage: Arc<StorageStats>,
     backups: Option<Arc<Backups>>,
+    shares: ShareMetrics,
     shutting_down: AtomicBool,
 }
 
@@ -124,6 +126,7 @@ impl NodeGateway {
             replies,
             storage,
             backups,
+            shares: ShareMetrics::default(),
             shutting_down: AtomicBool::new(false),
         };
         Self { router: Arc::new(router) }
@@ -140,10 +143,22 @@ impl NodeGateway {
         metrics::node().uptime_seconds.set(Duration::from_micros(passed_us).as_secs_f64());
         metrics::node().ready.set(if self.readiness().is_ok() { 1.0 } else { 0.0 });
         metrics::node().log_lines_dropped.absolute(crate::log_lines::dropped());
+        self.router.shares.update(&self.levels());
         disk::update_metrics(&self.router.storage);
         if let Some(backups) = &self.router.backups {
             backups.sweep();
         }
+    }
+
+    /// How full each table and each share is, in the groups as this node has them.
+    fn levels(&self) -> Vec<Level> {
+        let payer_of = |identity: &str| self.router.node.protection.payer_of(identity);
+        let mut levels = Vec::new();
+        for (group, handle) in (0..).zip(&self.router.groups) {
+            let usage = Arc::clone(&handle.health.borrow().usage);
+            levels.extend(usage.iter().filter_map(|usage| Level::of(group, usage, payer_of)));
+        }
+        levels
     }
 
     fn groups(&self) -> Vec<GroupStatus> {
@@ -162,17 +177,17 @@ impl NodeGateway {
 }
 
 impl Router {
-    fn submit(&self, request: Request, options: CallOptions) -> Submitted {
+    fn submit(&self, request: Request, options: &CallOptions) -> Submitted {
         self.try_submit(request, options).unwrap_or_else(|error| Submitted::Answered(Err(error)))
     }
 
-    fn try_submit(&self, mut request: Request, options: CallOptions) -> Result<Submitted, Error> {
+    fn try_submit(&self, mut request: Request, options: &CallOptions) -> Result<Submitted, Error> {
         if self.shutting_down.load(Ordering::Relaxed) {
             metrics::node().refuse(Refused::ShuttingDown);
             return Err(Error::new(ErrorCode::ShuttingDown, "the node is shutting down"));
         }
         request.cut_notes();
-        check(&request, &options)?;
+        check(&request, options)?;
         self.ring.check_colocated(&request)?;
         let group = self.ring.group_of_request(&request).ok_or_else(|| {
             let last = self.groups.len() - 1;
@@ -193,10 +208,11 @@ impl Router {
         }
         let claim = Claim::of(&request, options.session);
         let wins = claim.is_some() || matches!(request, Request::Acquire(_));
-        let registered = self.replies.register(&request, claim);
+        let registered = self.replies.register(&request, &options.payer, claim);
         let mut reply = registered.inspect_err(|_| metrics::node().refuse(Refused::Overloaded))?;
         let deadline_us = clock::mono_us().saturating_add(micros(options.deadline));
-        let queued = Queued { id: reply.id(), session: options.session, deadline_us, request };
+        let queued =
+            Queued { id: reply.id(), session: options.session, deadline_us, payer: options.payer.clone(), request };
         let inbox = &self.groups[group as usize].inbox;
         inbox.request(queued).map_err(|_| {
             metrics::node().refuse(Refused::Overloaded);
@@ -287,7 +303,7 @@ impl BackupSource for BackedUpNode {
     async fn request_checkpoint(&self, group: GroupId) -> Result<Index, Error> {
         let options = CallOptions::default();
         let request = Request::BackupReplica(BackupReplica { group: group.0, stale: true });
-        let submitted = self.0.submit(request, options);
+        let submitted = self.0.submit(request, &options);
         match self.0.answer(submitted, options.deadline).await? {
             Response::BackupReplica(begun) => Ok(begun.index),
             other => Err(Error::new(ErrorCode::Internal, format!("the answer is {other:?}"))),
@@ -309,11 +325,13 @@ impl Gateway for NodeGateway {
         let call = match request {
             Request::Status(_) => Call::One(Submitted::Answered(Ok(Response::Status(self.status())))),
             Request::Backup(backup) => {
-                Call::Backup(GroupId(backup.group), self.router.submit(backup.into(), options), Response::Backup)
+                Call::Backup(GroupId(backup.group), self.router.submit(backup.into(), &options), Response::Backup)
             }
-            Request::BackupReplica(backup) => {
-                Call::Backup(GroupId(backup.group), self.router.submit(backup.into(), options), Response::BackupReplica)
-            }
+            Request::BackupReplica(backup) => Call::Backup(
+                GroupId(backup.group),
+                self.router.submit(backup.into(), &options),
+                Response::BackupReplica,
+            ),
             Request::BackupRead(read) => Call::BackupRead(read),
             Request::Survey(_) => Call::Survey(Box::new(self.status())),
             // A node with an access file answers at its gate.
@@ -321,7 +339,7 @@ impl Gateway for NodeGateway {
                 let none = RefusalsListed { refusals: Vec::new() };
                 Call::One(Submitted::Answered(Ok(Response::ListRefusals(none))))
             }
-            whole @ (Request::MultiGet(_) | Request::MultiPut(_)) => match self.router.submit_batch(whole, options) {
+            whole @ (Request::MultiGet(_) | Request::MultiPut(_)) => match self.router.submit_batch(whole, &options) {
                 Ok(batch) => Call::Batch(batch),
                 Err(error) => Call::One(Submitted::Answered(Err(error))),
             },
@@ -335,7 +353,7 @@ impl Gateway for NodeGateway {
                 Call::Declare(Box::new(Declaration { queue, partitions: 1, request: undeclare.into() }))
             }
             requests!(Queue, Lock, Log, Read, Leader, Cache, Connection) => {
-                Call::One(self.router.submit(request, options))
+                Call::One(self.router.submit(request, &options))
             }
         };
         let router = Arc::clone(&self.router);
@@ -350,7 +368,7 @@ impl Gateway for NodeGateway {
                 Call::Batch(batch) => Box::pin(batch.join(&router, options.deadline)).await,
                 Call::Survey(own) => Box::pin(router.survey(*own)).await,
                 Call::Declare(change) => Box::pin(Arc::clone(&router).declare(*change, options)).await,
-                Call::DeletePrefix(delete) => Box::pin(router.delete_prefix(delete, options)).await,
+                Call::DeletePrefix(delete) => Box::pin(router.delete_prefix(delete, &options)).await,
             };
             let took_us = clock::mono_us().saturating_sub(started_us);
             metrics::node().answered(command, &result, Duration::from_micros(took_us));
@@ -396,6 +414,7 @@ impl Gateway for NodeGateway {
             level: roster.level(),
             build: identity.build.clone(),
             security: Box::new(protection.status()),
+            near_limits: near_limits(self.levels()),
         }
     }
 

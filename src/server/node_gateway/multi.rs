@@ -45,9 +45,9 @@ impl Tally {
 
 impl Router {
     /// Submits every part of a `MultiGet` or a `MultiPut`, or none if the whole request is out of range.
-    pub(super) fn submit_batch(&self, whole: Request, options: CallOptions) -> Result<Batch, Error> {
+    pub(super) fn submit_batch(&self, whole: Request, options: &CallOptions) -> Result<Batch, Error> {
         // The check comes first: a frame has room for millions of keys, and a part costs far more than its key.
-        super::check(&whole, &options)?;
+        super::check(&whole, options)?;
         let submit = |part: Request| self.submit(part, options);
         Ok(match whole {
             Request::MultiGet(get) => {
@@ -61,15 +61,16 @@ impl Router {
     }
 
     /// Deletes the keys, in all groups at the same time. A failure in one group stops no other.
-    pub(super) async fn delete_prefix(&self, delete: DeletePrefix, options: CallOptions) -> Result<Response, Error> {
-        super::check(&delete.clone().into(), &options)?;
+    pub(super) async fn delete_prefix(&self, delete: DeletePrefix, options: &CallOptions) -> Result<Response, Error> {
+        super::check(&delete.clone().into(), options)?;
         let began_us = clock::mono_us();
         let groups = (0..self.ring.groups()).map(|group| self.delete_prefix_in(group, &delete.prefix, options));
         let mut results: Vec<Result<u64, Error>> = join_all(groups).await;
         // A key leaves the log only when Redis has it, so in this order none is missed on its way.
         if let Some(redis) = &self.node.redis {
             let deadline = time_left(options.deadline, began_us);
-            let deleting = self.delete_prefix_in_redis(redis, &delete.prefix, CallOptions { deadline, ..options });
+            let options = CallOptions { deadline, ..options.clone() };
+            let deleting = self.delete_prefix_in_redis(redis, &delete.prefix, &options);
             let late =
                 |_| Err(Error::new(ErrorCode::DeadlineExceeded, "the keys in Redis were not all deleted in time"));
             results.push(tokio::time::timeout(deadline, deleting).await.unwrap_or_else(late));
@@ -79,33 +80,33 @@ impl Router {
     }
 
     /// Deletes the keys that only Redis has, like any other, so that their copies go too.
-    async fn delete_prefix_in_redis(&self, redis: &Server, prefix: &str, options: CallOptions) -> Result<u64, Error> {
+    async fn delete_prefix_in_redis(&self, redis: &Server, prefix: &str, options: &CallOptions) -> Result<u64, Error> {
         let began_us = clock::mono_us();
         let away = |error: MemoryError| Error::new(ErrorCode::MainMemoryAway, error.to_string()).retry_after(500);
         let mut scan = redis.scan(prefix).await.map_err(away)?;
         let mut tally = Tally::default();
         while let Some(page) = scan.page().await.map_err(away)? {
             for keys in page.chunks(MULTI_MAX) {
-                let options = CallOptions { deadline: time_left(options.deadline, began_us), ..options };
-                tally.add(self.delete_listed(keys, options).await);
+                let options = CallOptions { deadline: time_left(options.deadline, began_us), ..options.clone() };
+                tally.add(self.delete_listed(keys, &options).await);
             }
         }
         tally.end()
     }
 
     /// Deletes the keys of one group, page by page.
-    async fn delete_prefix_in(&self, group: u32, prefix: &str, options: CallOptions) -> Result<u64, Error> {
+    async fn delete_prefix_in(&self, group: u32, prefix: &str, options: &CallOptions) -> Result<u64, Error> {
         let began_us = clock::mono_us();
-        let remaining = || CallOptions { deadline: time_left(options.deadline, began_us), ..options };
+        let remaining = || CallOptions { deadline: time_left(options.deadline, began_us), ..options.clone() };
         let mut tally = Tally::default();
         let mut after = Some(String::new());
         while let Some(last) = after {
             let list = ListKeys { group, prefix: prefix.to_owned(), after: last };
             let options = remaining();
-            let submitted = self.submit(list.into(), options);
+            let submitted = self.submit(list.into(), &options);
             let page = answer::<ListKeys>(self.answer(submitted, options.deadline).await?)?;
             for keys in page.keys.chunks(MULTI_MAX) {
-                tally.add(self.delete_listed(keys, remaining()).await);
+                tally.add(self.delete_listed(keys, &remaining()).await);
             }
             after = page.keys.last().filter(|_| page.more).cloned();
         }
@@ -114,9 +115,9 @@ impl Router {
 
     /// Deletes keys, and returns for each whether it existed. Another client may have deleted a key since it was
     /// listed.
-    async fn delete_listed(&self, keys: &[String], options: CallOptions) -> Vec<Result<bool, Error>> {
+    async fn delete_listed(&self, keys: &[String], options: &CallOptions) -> Vec<Result<bool, Error>> {
         let began_us = clock::mono_us();
-        let submit = |key: &String, only_if, options| {
+        let submit = |key: &String, only_if, options: &CallOptions| {
             self.submit(Delete { key: key.clone(), only_if, through: true, ..Delete::default() }.into(), options)
         };
         let parts: Vec<Submitted> = keys.iter().map(|key| submit(key, OnlyIf::Present, options)).collect();
@@ -125,8 +126,8 @@ impl Router {
             let mut result = self.answer(part, time_left(options.deadline, began_us)).await;
             if matches!(&result, Err(error) if error.code == ErrorCode::OwnerAway) {
                 // The newest value is unknown, so the condition cannot be checked. A deletion needs no value.
-                let options = CallOptions { deadline: time_left(options.deadline, began_us), ..options };
-                result = self.answer(submit(key, OnlyIf::Anything, options), options.deadline).await;
+                let options = CallOptions { deadline: time_left(options.deadline, began_us), ..options.clone() };
+                result = self.answer(submit(key, OnlyIf::Anything, &options), options.deadline).await;
             }
             results.push(match result {
                 Ok(_) => Ok(true),

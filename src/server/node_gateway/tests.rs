@@ -159,23 +159,23 @@ async fn a_replica_that_says_nothing_does_not_hold_the_caller() {
 #[tokio::test]
 async fn what_no_group_needs_to_see_is_refused_at_the_door() {
     let bench = bench();
-    let plain = CallOptions::default();
-    assert_eq!(bench.code_now(OpenSession { group: GROUPS, timeout_ms: 0 }, plain), Some(ErrorCode::InvalidArgument));
-    assert_eq!(bench.code_now(KeepAlive { group: u32::MAX }, plain), Some(ErrorCode::InvalidArgument));
-    assert_eq!(bench.code_now(get(""), plain), Some(ErrorCode::InvalidArgument));
-    assert_eq!(bench.code_now(get(&"k".repeat(KEY_BYTES_MAX + 1)), plain), Some(ErrorCode::TooLarge));
+    let plain = CallOptions::default;
+    assert_eq!(bench.code_now(OpenSession { group: GROUPS, timeout_ms: 0 }, plain()), Some(ErrorCode::InvalidArgument));
+    assert_eq!(bench.code_now(KeepAlive { group: u32::MAX }, plain()), Some(ErrorCode::InvalidArgument));
+    assert_eq!(bench.code_now(get(""), plain()), Some(ErrorCode::InvalidArgument));
+    assert_eq!(bench.code_now(get(&"k".repeat(KEY_BYTES_MAX + 1)), plain()), Some(ErrorCode::TooLarge));
     let value = vec![0; VALUE_BYTES_MAX + 1].into();
-    assert_eq!(bench.code_now(Put { key: "k".into(), value, ..Put::default() }, plain), Some(ErrorCode::TooLarge));
+    assert_eq!(bench.code_now(Put { key: "k".into(), value, ..Put::default() }, plain()), Some(ErrorCode::TooLarge));
     let session = Some(SessionRef { session: 4, sequence: 0, acked_below: 0 });
-    assert_eq!(bench.code_now(get("k"), CallOptions { session, ..plain }), Some(ErrorCode::InvalidArgument));
+    assert_eq!(bench.code_now(get("k"), CallOptions { session, ..plain() }), Some(ErrorCode::InvalidArgument));
     assert!((0..GROUPS).all(|group| bench.inputs(group).is_empty()));
-    assert_eq!(bench.code_now(get(&"k".repeat(KEY_BYTES_MAX)), plain), None, "the longest key is allowed");
+    assert_eq!(bench.code_now(get(&"k".repeat(KEY_BYTES_MAX)), plain()), None, "the longest key is allowed");
 }
 
 #[tokio::test]
 async fn an_invalid_batch_gets_one_error_and_not_one_for_each_key() {
     let bench = bench();
-    let plain = CallOptions::default();
+    let plain = CallOptions::default;
     for (keys, code) in [
         (vec!["k".to_owned(); MULTI_MAX + 1], ErrorCode::InvalidArgument),
         (Vec::new(), ErrorCode::InvalidArgument),
@@ -183,8 +183,8 @@ async fn an_invalid_batch_gets_one_error_and_not_one_for_each_key() {
         (vec!["k".to_owned(), "k".repeat(KEY_BYTES_MAX + 1)], ErrorCode::TooLarge),
     ] {
         let puts = keys.iter().map(|key| Put { key: key.clone(), ..Put::default() }).collect();
-        assert_eq!(bench.code_now(MultiPut { puts }, plain), Some(code));
-        assert_eq!(bench.code_now(MultiGet { keys }, plain), Some(code));
+        assert_eq!(bench.code_now(MultiPut { puts }, plain()), Some(code));
+        assert_eq!(bench.code_now(MultiGet { keys }, plain()), Some(code));
     }
     assert!((0..GROUPS).all(|group| bench.inputs(group).is_empty()));
 }

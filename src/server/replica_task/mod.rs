@@ -28,6 +28,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 use trine_core::ids::{GroupId, Index, Now, ReplicaId};
+use trine_core::ledger::Usage;
 use trine_core::lock::EndedGrant;
 use trine_core::node::effect::{Checkpoint, Effects, Fetch, Input, Piecework, Write};
 use trine_core::node::redis::MainMemory;
@@ -144,6 +145,8 @@ pub(super) struct GroupHealth {
     /// Whether the group's state does not fit on this node's disk. The replica then helps no majority, and never learns
     /// of its removal.
     pub(super) lacks_room: bool,
+    /// How full the tables were at the last measurement.
+    pub(super) usage: Arc<[Usage]>,
 }
 
 /// Everything that a replica's effects act on.
@@ -311,12 +314,15 @@ impl<D: Disk> Shell<D> {
     /// Publishes the replica's health if it has changed and, if `measure` is set, updates its metrics.
     fn report<R: Replicated>(&mut self, replica: &R, measure: bool) {
         let now = clock::now();
+        let sample = measure.then(|| replica.sample(now));
+        let usage = sample.as_ref().map(|sample| sample.usage.as_slice().into());
         let health = GroupHealth {
             status: replica.status(now),
             drained: replica.is_drained(now),
             released: replica.is_released(),
             lost_entries: replica.lost_entries(),
             lacks_room: replica.lacks_room(),
+            usage: usage.unwrap_or_else(|| Arc::clone(&self.health.borrow().usage)),
         };
         self.health.send_if_modified(|known| {
             let changed = *known != health;
@@ -325,9 +331,9 @@ impl<D: Disk> Shell<D> {
             }
             changed
         });
-        if measure {
+        if let Some(sample) = sample {
             let lines = self.lines.by_state(self.group);
-            self.meter.measure(now, &self.health.borrow().status, lines, &replica.sample(now));
+            self.meter.measure(now, &self.health.borrow().status, lines, &sample);
         }
     }
 }
@@ -351,7 +357,14 @@ pub(super) fn not_started(group: GroupId) -> GroupHealth {
         change: String::new(),
         full: String::new(),
     };
-    GroupHealth { status, drained: false, released: false, lost_entries: Vec::new(), lacks_room: false }
+    GroupHealth {
+        status,
+        drained: false,
+        released: false,
+        lost_entries: Vec::new(),
+        lacks_room: false,
+        usage: Arc::default(),
+    }
 }
 
 #[cfg(test)]

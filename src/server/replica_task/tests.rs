@@ -160,7 +160,7 @@ async fn effects_are_performed_in_the_order_of_their_fields() {
     let mut place = None;
     let bench = start(|replies, lines| {
         lines.apply(GROUP, vec![LineChange::Lease(tag(), u64::MAX), line("old")]);
-        let entered = replies.register(&Request::from(Get { key: "k".into() }), None).unwrap();
+        let entered = replies.register(&Request::from(Get { key: "k".into() }), &Default::default(), None).unwrap();
         let message = raft::Message::new(1, raft::Body::TimeoutNow);
         let effects = Effects {
             retract: vec![LineChange::Drop("old".to_owned())],

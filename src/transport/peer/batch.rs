@@ -128,6 +128,7 @@ mod tests {
     fn forward() -> Arc<GroupMessage> {
         let request = Put { key: "k".into(), value: "v".into(), ..Put::default() }.into();
         Arc::new(GroupMessage::Forward(Forward {
+            payer: Default::default(),
             id: 1,
             session: 2,
             sequence: 3,

@@ -679,7 +679,7 @@ fn options(header: &RequestHeader) -> CallOptions {
         sequence: header.sequence,
         acked_below: header.acked_below,
     });
-    CallOptions { session, deadline: Duration::from_millis(remaining_ms.into()) }
+    CallOptions { session, ..CallOptions::within(Duration::from_millis(remaining_ms.into())) }
 }
 
 #[cfg(test)]

@@ -31,7 +31,7 @@ pub struct Config {
     pub waiting_max: usize,
     /// Keys for which one home knows transactions or sharers. Beyond it, readers may not keep what they read.
     pub directory_max: usize,
-    /// Bytes of keys and values in one group's main memory. A write beyond it gets `Overloaded`.
+    /// Bytes of keys and values in one group's main memory. A write beyond it is refused.
     pub memory_bytes_max: usize,
 }
 

@@ -5,19 +5,23 @@
 //! are one operation each, and the log carries their result.
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 use trine_protocol::cache::{OnlyIf, Version};
 use trine_protocol::lock::IfToken;
 use trine_protocol::{Error, ErrorCode};
 
+use crate::ledger::{Payer, Table};
+
 use super::message::Versioned;
 use super::steps::Steps;
 
+/// Bytes by which even the smallest owned value may grow without a look at the share.
+const FREE_GROWTH_BYTES: usize = 256;
+
 /// A client's write of a key.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Deserialize)]
 pub struct Mutation {
     /// The kind of write.
-    #[serde(rename = "what")]
     pub kind: MutationKind,
     /// The condition that the key must meet.
     pub only_if: OnlyIf,
@@ -28,8 +32,23 @@ pub struct Mutation {
     /// The grant of a lock that the write depends on.
     pub if_token: Option<IfToken>,
     /// Steps applied in the same entry as the write. If it is refused, so is the write.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     pub steps: Option<Steps>,
+    /// Who pays for the value and the steps.
+    #[serde(default)]
+    pub payer: Payer,
+}
+
+/// Leaves out the last fields while they have their defaults, for nodes that do not know them.
+impl Serialize for Mutation {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Self { kind, only_if, through, fill, if_token, steps, payer } = self;
+        match steps {
+            _ if !payer.is_nobody() => (kind, only_if, through, fill, if_token, steps, payer).serialize(serializer),
+            Some(steps) => (kind, only_if, through, fill, if_token, steps).serialize(serializer),
+            None => (kind, only_if, through, fill, if_token).serialize(serializer),
+        }
+    }
 }
 
 /// The kinds of mutation.
@@ -88,7 +107,15 @@ impl Mutation {
 
     /// An unconditional mutation of that kind.
     pub fn of(kind: MutationKind) -> Self {
-        Self { kind, only_if: OnlyIf::Anything, through: false, fill: 0, if_token: None, steps: None }
+        Self {
+            kind,
+            only_if: OnlyIf::Anything,
+            through: false,
+            fill: 0,
+            if_token: None,
+            steps: None,
+            payer: Payer::default(),
+        }
     }
 
     /// Whether its result depends on the key's current value.
@@ -103,6 +130,12 @@ impl Mutation {
             || self.if_token.is_some()
             || self.steps.is_some()
             || matches!(self.kind, MutationKind::Put { ttl_ms: 1.., .. })
+    }
+
+    /// Whether the home has to check the payer's share, although this node owns the line and got it with so many bytes.
+    /// A value may grow by a quarter without that: the home grants no ownership in the last fifth of a share.
+    pub fn outgrows(&self, owned_bytes: usize) -> bool {
+        self.payer.is_limited_in(Table::CacheBytes) && self.bytes() > owned_bytes + owned_bytes / 4 + FREE_GROWTH_BYTES
     }
 
     /// Bytes that it carries.

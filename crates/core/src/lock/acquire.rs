@@ -15,6 +15,7 @@ use super::stored::Record;
 use super::{Answer, Caller};
 use crate::bugs::{self, Bug};
 use crate::ids::At;
+use crate::ledger::Identity;
 
 impl State {
     pub(super) fn acquire(&mut self, at: At, by: Caller, acquire: &Acquire) -> Result<Answer, Error> {
@@ -28,7 +29,7 @@ impl State {
         let refusal = acquire.locks().find_map(|name| self.refusal(at, name, acquire));
         let Some(refusal) = refusal else {
             self.check_room(acquire)?;
-            return Ok(Answer::Granted(self.grant(at, by, acquire)));
+            return Ok(Answer::Granted(self.grant(at, by, self.ledger.identity(), acquire)));
         };
         self.counts.contended += 1;
         if acquire.wait_ms == 0 {
@@ -46,21 +47,22 @@ impl State {
             return Some(Error::new(ErrorCode::LockHeld, message).with_hint(acquire.client.as_str()));
         }
         let refuse = |message: String, hint: &str| Some(Error::new(ErrorCode::LockHeld, message).with_hint(hint));
-        if !lock.admits(acquire.mode, &acquire.client) {
-            let first = &lock.grants.first()?.client;
+        let sender = self.ledger.payer();
+        if !lock.admits(acquire.mode, &acquire.client, sender.identity()) {
+            let first = lock.grants.first()?.holder();
             let message = match acquire.mode {
                 Mode::Permits { count, of } => format!("fewer than {count} of the {of} permits of '{name}' are free"),
-                Mode::Exclusive | Mode::Shared => format!("lock '{name}' is held by '{first}'"),
+                Mode::Exclusive | Mode::Shared => format!("lock '{name}' is held by {}", first.shown_to(sender)),
             };
-            return refuse(message, first);
+            return refuse(message, first.hint_for(sender));
         }
         if lock.delayed_until_ms != 0 {
             return refuse(format!("lock '{name}' is delayed because its last holder did not release it"), "");
         }
         if !bugs::has(Bug::QueueJumped) && !lock.wait_queue.is_empty() {
-            let first = lock.wait_queue.first().map(|ticket| self.waiters.get(*ticket).acquire.client.as_str());
+            let first = lock.wait_queue.first().map(|ticket| self.waiters.get(*ticket).client());
             let message = format!("lock '{name}' has a wait queue of length {}", lock.wait_queue.len());
-            return refuse(message, first.unwrap_or_default());
+            return refuse(message, first.as_ref().map_or("", |first| first.hint_for(sender)));
         }
         None
     }
@@ -84,23 +86,22 @@ impl State {
         }
     }
 
-    /// Checks that there is room for the locks of this acquire that do not exist yet.
+    /// Checks that there is room for the locks of this acquire. An identity pays for each, also if the lock exists.
     fn check_room(&self, acquire: &Acquire) -> Result<(), Error> {
-        let new = acquire.locks().filter(|name| !self.locks.contains_key(*name)).count();
-        let locks_max = self.bounds.locks_max;
-        let existing = self.locks.len();
-        if existing + new > locks_max {
+        let is_paid = !self.ledger.payer().is_nobody();
+        let new = acquire.locks().filter(|name| is_paid || !self.locks.contains_key(*name)).count();
+        self.ledger.check_or(self.locks_fill(), new, || {
+            let (existing, locks_max) = (self.locks.len(), self.bounds.locks_max);
             let message = format!("the group has {existing} of at most {locks_max} locks and cannot take {new} more");
-            return Err(Error::new(ErrorCode::Overloaded, message));
-        }
-        Ok(())
+            Error::new(ErrorCode::Overloaded, message)
+        })
     }
 
     /// Grants all locks of an acquire. The caller has checked, in the same entry, that nothing
     /// prevents it.
-    pub(super) fn grant(&mut self, at: At, by: Caller, acquire: &Acquire) -> Granted {
+    pub(super) fn grant(&mut self, at: At, by: Caller, identity: Identity, acquire: &Acquire) -> Granted {
         let client: Arc<str> = acquire.client.as_str().into();
-        let extras = Extras::of(acquire, by.session);
+        let extras = Extras::of(acquire, by.session, identity);
         let deadline_ms =
             if acquire.through_session { NEVER_MS } else { at.stamp_ms.saturating_add(u64::from(acquire.lease_ms)) };
         let grant =
@@ -139,7 +140,8 @@ impl State {
             return Err(Error::new(ErrorCode::InvalidArgument, message));
         }
         if grant.depth() == u32::MAX {
-            return Err(Error::new(ErrorCode::Overloaded, format!("lock '{name}' was reentered too often")));
+            let code = if self.ledger.is_old_entry() { ErrorCode::Overloaded } else { ErrorCode::TooLarge };
+            return Err(Error::new(code, format!("lock '{name}' was reentered too often")));
         }
         let deadline_ms = match grant.deadline_ms {
             NEVER_MS => NEVER_MS,
@@ -189,10 +191,11 @@ impl State {
         let Some(first) = grants.first() else {
             return Err(Error::new(ErrorCode::LockNotHeld, format!("nobody holds lock '{name}'")));
         };
-        let mut own = grants.iter().filter(|grant| *grant.client == *client);
+        let sender = self.ledger.payer();
+        let is_meant = |grant: &Grant| grant.token == token || sender.knows(grant.identity());
+        let mut own = grants.iter().filter(|grant| *grant.client == *client && is_meant(grant));
         let Some(newest) = own.clone().map(|grant| grant.token).max() else {
-            let message = format!("lock '{name}' is held by '{}'", first.client);
-            return Err(Error::new(ErrorCode::LockHeldByOther, message));
+            return Err(self.held_by_other(name, first));
         };
         own.find(|grant| grant.token == token).ok_or_else(|| {
             if token < newest {
@@ -205,6 +208,11 @@ impl State {
         })
     }
 
+    pub(super) fn held_by_other(&self, name: &str, grant: &Grant) -> Error {
+        let message = format!("lock '{name}' is held by {}", grant.holder().shown_to(self.ledger.payer()));
+        Error::new(ErrorCode::LockHeldByOther, message)
+    }
+
     /// Whether this waiter is first in all its wait queues and can have all its locks.
     pub(super) fn can_be_granted(&mut self, at: At, ticket: u64) -> bool {
         let waiter = self.waiters.get(ticket);
@@ -213,8 +221,7 @@ impl State {
         }
         let acquire = waiter.acquire.clone();
         let first = |name: &str| self.locks.get(name).is_some_and(|lock| lock.wait_queue.first() == Some(&ticket));
-        let available =
-            acquire.locks().all(|name| first(name) && self.is_available(at, name, acquire.mode, &acquire.client));
+        let available = acquire.locks().all(|name| first(name) && self.is_available(at, name, waiter));
         self.retry_with_next_entry(at, &acquire);
         available
     }

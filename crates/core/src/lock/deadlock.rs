@@ -1,6 +1,6 @@
 //! Deadlock detection: would a client wait for itself?
 //!
-//! Clients are identified by name, so a client that waits for two things at once is assumed to need
+//! Clients are identified by identity and name, so a client that waits for two things at once is assumed to need
 //! both. The wait-for graph covers the whole group and is part of the replicated state. An acquire
 //! that would close a cycle is refused by its own log entry, on every replica alike, and the error
 //! names the cycle. Cycles therefore never exist, and only the paths from the new waiter need to be
@@ -34,35 +34,44 @@ use std::sync::Arc;
 use trine_protocol::lock::Mode;
 use trine_protocol::{Error, ErrorCode};
 
-use super::grant::{Lock, excludes};
+use super::client::{Client, STRANGER};
+use super::grant::{Grant, Lock, excludes};
 use super::state::State;
+use crate::ledger::Payer;
 
 /// A cycle of clients, each of which waits for the next.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Cycle {
     /// Each client with the lock that it waits for.
-    steps: Vec<(Arc<str>, Arc<str>)>,
+    steps: Vec<(Client, Arc<str>)>,
 }
 
 impl Cycle {
-    pub(super) fn error(&self) -> Error {
-        let first = self.steps.first().map_or("", |(client, _)| client);
-        let path: String = self.steps.iter().map(|(client, lock)| format!("{client}→{lock}→")).collect();
-        let steps: Vec<String> = self
-            .steps
-            .iter()
-            .enumerate()
-            .map(|(place, (client, lock))| {
-                let next = self.steps.get(place + 1).map_or(first, |(client, _)| client);
-                format!("'{client}' waits for '{lock}', which '{next}' holds or will get first")
-            })
-            .collect();
-        Error::new(ErrorCode::Deadlock, steps.join("; ")).with_hint(format!("{path}{first}"))
+    /// The error for the first client. Of the clients of other identities it shows neither names nor locks.
+    pub(super) fn error(&self, reader: &Payer) -> Error {
+        let is_known = |client: &Client| client.identity == *reader.identity() || reader.administers();
+        let shown = |client: &Client| if is_known(client) { client.shown_to(reader) } else { STRANGER.to_owned() };
+        let (mut sentences, mut path) = (Vec::new(), String::new());
+        for ((client, lock), (next, _)) in self.steps.iter().zip(self.steps.iter().cycle().skip(1)) {
+            if is_known(client) {
+                sentences.push(format!(
+                    "{} waits for '{lock}', which {} holds or will get first",
+                    shown(client),
+                    shown(next)
+                ));
+                path.extend([&*client.name, "→", lock, "→"]);
+            } else if is_known(next) {
+                sentences.push(format!("{STRANGER} waits for {}", shown(next)));
+                path += "?→";
+            }
+        }
+        path += self.steps.first().map_or("", |(client, _)| &client.name);
+        Error::new(ErrorCode::Deadlock, sentences.join("; ")).with_hint(path)
     }
 }
 
 /// How each client was reached: from which client, and over which lock.
-type Reached = BTreeMap<Arc<str>, (Arc<str>, Arc<str>)>;
+type Reached = BTreeMap<Client, (Client, Arc<str>)>;
 
 /// A search in progress.
 struct Walk {
@@ -77,13 +86,16 @@ struct Walk {
 impl State {
     /// The cycle that this waiter would close.
     pub(super) fn find_deadlock(&self, ticket: u64) -> Option<Cycle> {
-        let client: Arc<str> = self.waiters.get(ticket).acquire.client.as_str().into();
-        let holds_any =
-            self.by_client.range((Arc::clone(&client), Arc::from(""))..).next().is_some_and(|(of, _)| *of == client);
-        if !holds_any && self.waiters.tickets_of_client(&client).nth(1).is_none() {
+        let client = self.waiters.get(ticket).client();
+        let holds_any = self
+            .by_client
+            .range((Arc::clone(&client.name), Arc::from(""))..)
+            .next()
+            .is_some_and(|(of, _)| *of == client.name);
+        if !holds_any && self.tickets_of(&client).nth(1).is_none() {
             return None;
         }
-        let everybody = |_: &str| true;
+        let everybody = |_: &Client| true;
         let (reached, permits) = self.walk(&client, &everybody);
         if !reached.contains_key(&client) {
             return None;
@@ -91,7 +103,7 @@ impl State {
         if !permits {
             return Some(Cycle::of(&client, &reached));
         }
-        let stuck = self.find_stuck(reached.keys().cloned().chain([Arc::clone(&client)]).collect());
+        let stuck = self.find_stuck(reached.keys().cloned().chain([client.clone()]).collect());
         if !stuck.contains(&client) {
             return None;
         }
@@ -101,27 +113,28 @@ impl State {
 
     /// The clients that `from` waits for, directly or through others, if they are `interesting`.
     /// Also returns whether a semaphore is involved.
-    fn walk(&self, from: &Arc<str>, interesting: &dyn Fn(&str) -> bool) -> (Reached, bool) {
+    fn walk(&self, from: &Client, interesting: &dyn Fn(&Client) -> bool) -> (Reached, bool) {
         let mut walk = Walk { reached: Reached::new(), walked: BTreeSet::new(), tickets: VecDeque::new() };
-        let mut expanded = BTreeSet::from([Arc::clone(from)]);
+        let mut expanded = BTreeSet::from([from.clone()]);
         let mut seen = BTreeSet::new();
         let mut permits = false;
-        walk.tickets.extend(self.waiters.tickets_of_client(from));
+        walk.tickets.extend(self.tickets_of(from));
         while let Some(ticket) = walk.tickets.pop_front() {
             if !seen.insert(ticket) {
                 continue;
             }
-            let acquire = &self.waiters.get(ticket).acquire;
+            let waiter = self.waiters.get(ticket);
+            let acquire = &waiter.acquire;
             permits |= matches!(acquire.mode, Mode::Permits { .. });
             for name in acquire.locks() {
                 let Some((name, lock)) = self.locks.get_key_value(name) else { continue };
-                let mut found: Vec<Arc<str>> = Vec::new();
+                let mut found: Vec<Client> = Vec::new();
                 self.walk_wait_queue(name, lock, ticket, from, &mut walk, &mut found);
                 for other in found.into_iter().filter(|other| interesting(other)) {
-                    let by = (Arc::from(acquire.client.as_str()), Arc::clone(name));
-                    walk.reached.entry(Arc::clone(&other)).or_insert(by);
-                    if expanded.insert(Arc::clone(&other)) {
-                        walk.tickets.extend(self.waiters.tickets_of_client(&other));
+                    let by = (waiter.client(), Arc::clone(name));
+                    walk.reached.entry(other.clone()).or_insert(by);
+                    if expanded.insert(other.clone()) {
+                        walk.tickets.extend(self.tickets_of(&other));
                     }
                 }
             }
@@ -137,25 +150,26 @@ impl State {
         name: &Arc<str>,
         lock: &Lock,
         ticket: u64,
-        from: &Arc<str>,
+        from: &Client,
         walk: &mut Walk,
-        found: &mut Vec<Arc<str>>,
+        found: &mut Vec<Client>,
     ) {
-        let acquire = &self.waiters.get(ticket).acquire;
-        let mode = acquire.mode;
-        let shares = acquire.mode == Mode::Shared;
+        let waiter = self.waiters.get(ticket);
+        let (client, mode) = (waiter.client(), waiter.acquire.mode);
+        let shares = mode == Mode::Shared;
         // A client cannot share a lock with itself, so its own grants and earlier waits block it
         // too.
-        let own = |client: &str| shares && *client == *acquire.client;
+        let own = |other: &Client| shares && *other == client;
         for before in lock.wait_queue.range(..ticket).rev() {
-            let other = &self.waiters.get(*before).acquire;
-            if excludes(mode, other.mode) || own(&other.client) {
-                found.push(other.client.as_str().into());
+            let ahead = self.waiters.get(*before);
+            let other = ahead.client();
+            if excludes(mode, ahead.acquire.mode) || own(&other) {
+                found.push(other);
             } else {
                 walk.tickets.push_back(*before);
-                if *other.client != **from {
-                    let by = (Arc::from(acquire.client.as_str()), Arc::clone(name));
-                    walk.reached.entry(other.client.as_str().into()).or_insert(by);
+                if other != *from {
+                    let by = (waiter.client(), Arc::clone(name));
+                    walk.reached.entry(other).or_insert(by);
                 }
             }
             if !walk.walked.insert((Arc::clone(name), *before, shares)) {
@@ -163,20 +177,20 @@ impl State {
             }
         }
         if walk.walked.insert((Arc::clone(name), 0, shares)) {
-            let in_the_way = lock.grants.iter().filter(|grant| excludes(mode, grant.mode) || own(&grant.client));
-            found.extend(in_the_way.map(|grant| Arc::clone(&grant.client)));
+            let in_the_way = lock.grants.iter().filter(|grant| excludes(mode, grant.mode) || own(&grant.holder()));
+            found.extend(in_the_way.map(Grant::holder));
         }
     }
 }
 
 impl Cycle {
-    fn of(client: &Arc<str>, reached: &Reached) -> Self {
+    fn of(client: &Client, reached: &Reached) -> Self {
         let mut steps = Vec::new();
-        let mut at = Arc::clone(client);
+        let mut at = client.clone();
         loop {
             let (before, lock) = &reached[&at];
-            steps.push((Arc::clone(before), Arc::clone(lock)));
-            at = Arc::clone(before);
+            steps.push((before.clone(), Arc::clone(lock)));
+            at = before.clone();
             if at == *client {
                 break;
             }

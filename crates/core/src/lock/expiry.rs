@@ -19,6 +19,7 @@ use super::stored::Record;
 use super::wait::Waiter;
 use crate::bugs::{self, Bug};
 use crate::ids::At;
+use crate::ledger::Identity;
 
 /// To end a grant reads all holders of its lock. So many of them cost about as much as the grant itself.
 const HOLDERS_PER_STEP: usize = 128;
@@ -50,6 +51,7 @@ impl State {
     /// order.
     pub fn expire_part(&mut self, at: At, sessions: &[u64], steps_max: usize) -> usize {
         self.now_ms = at.stamp_ms;
+        self.expire_fences(at);
         // These cost no steps, because a restored replica has more of them than the others.
         let changed = std::mem::take(&mut self.retries).into_iter().map(|(_, lock)| lock).collect();
         let mut sweep = Sweep { steps_left: steps_max, changed };
@@ -70,7 +72,13 @@ impl State {
     /// The log time in milliseconds at which [`State::expire_part`] next has something to do.
     pub fn next_deadline_ms(&self) -> Option<u64> {
         let retry_ms = self.retries.first().map(|(since_ms, _)| *since_ms);
-        self.deadlines.first().map(|(deadline_ms, _)| *deadline_ms).into_iter().chain(retry_ms).min()
+        let fence_ms = self.fence_deadlines.first().map(|(expires_ms, _)| *expires_ms);
+        self.deadlines.first().map(|(deadline_ms, _)| *deadline_ms).into_iter().chain(retry_ms).chain(fence_ms).min()
+    }
+
+    /// Whether the last entry left a fence whose time to live was over.
+    pub fn has_overdue_fences(&self) -> bool {
+        self.fence_deadlines.first().is_some_and(|(expires_ms, _)| *expires_ms <= self.now_ms)
     }
 
     /// Whether the last entry left a lease, a wait or a delay that was due.
@@ -97,6 +105,7 @@ impl State {
                 sweep.spend(1);
                 self.touch(Record::Lock(Arc::clone(&lock)));
                 self.locks.get_mut(&lock).expect("a delayed lock is kept").delayed_until_ms = 0;
+                self.charge_delay(&lock, Identity::NOBODY);
                 sweep.changed.insert(lock);
             }
         }

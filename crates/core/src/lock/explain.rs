@@ -4,7 +4,6 @@
 //! Times are durations up to the log time that the caller passes, which is the leader's at the
 //! moment of the answer.
 
-use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -16,6 +15,7 @@ use trine_protocol::lock::{
 use super::grant::{Grant, Lock, NEVER_MS};
 use super::state::State;
 use super::wait::Waiter;
+use crate::ledger::{Identity, Payer};
 
 fn count(number: usize) -> u32 {
     u32::try_from(number).unwrap_or(u32::MAX)
@@ -32,6 +32,7 @@ impl Grant {
             session: self.session(),
             depth: self.depth(),
             note: self.note(),
+            identity: self.identity().to_string(),
         }
     }
 }
@@ -47,6 +48,7 @@ impl Waiter {
                 time_limit_ms => time_limit_ms.saturating_sub(now_ms).max(1),
             },
             locks: self.acquire.locks().map(str::to_owned).collect(),
+            identity: self.identity.to_string(),
         }
     }
 }
@@ -58,28 +60,41 @@ impl Lock {
 }
 
 impl State {
-    /// Explains the state of a lock.
-    pub fn explain_lock(&self, name: &str, now_ms: u64) -> LockExplained {
+    /// Explains the state of a lock. The reader does not learn which other locks the waiters of other identities want.
+    pub fn explain_lock(&self, reader: &Payer, name: &str, now_ms: u64) -> LockExplained {
         let mut explained = LockExplained { previous: self.previous(name), ..LockExplained::default() };
         let Some(lock) = self.locks.get(name) else { return explained };
         explained.holders = lock.holders(now_ms);
         explained.holders_total = count(lock.grants.len());
-        let waiters =
-            lock.wait_queue.iter().take(WAITERS_SHOWN_MAX).map(|ticket| self.waiters.get(*ticket).view(now_ms));
+        let waiters = lock.wait_queue.iter().take(WAITERS_SHOWN_MAX).map(|ticket| {
+            let waiter = self.waiters.get(*ticket);
+            let mut view = waiter.view(now_ms);
+            view.locks.retain(|lock| lock == name || reader.knows(&waiter.identity));
+            view
+        });
         explained.waiters = waiters.collect();
         explained.waiters_total = count(lock.wait_queue.len());
         explained.delayed_ms = lock.delayed_until_ms.saturating_sub(now_ms);
         explained
     }
 
-    /// Explains what a client holds and waits for.
-    pub fn explain_client(&self, client: &str, now_ms: u64) -> ClientExplained {
+    /// Explains what a client holds and waits for. If the reader's identity has a client of this name, that one is meant.
+    /// For an administrator, and otherwise, those of all identities are.
+    pub fn explain_client(&self, reader: &Payer, client: &str, now_ms: u64) -> ClientExplained {
+        let own = self.explain_clients(client, now_ms, &|identity| reader.knows(identity));
+        match own == ClientExplained::default() {
+            true => self.explain_clients(client, now_ms, &|_| true),
+            false => own,
+        }
+    }
+
+    fn explain_clients(&self, client: &str, now_ms: u64, is_meant: &dyn Fn(&Identity) -> bool) -> ClientExplained {
         let key: Arc<str> = client.into();
         let from = (Arc::clone(&key), Arc::from(""));
         let mut explained = ClientExplained::default();
         for (_, name) in self.by_client.range(from..).take_while(|(of, _)| *of == key) {
             let lock = &self.locks[name];
-            for grant in lock.grants.iter().filter(|grant| grant.client == key) {
+            for grant in lock.grants.iter().filter(|grant| grant.client == key && is_meant(grant.identity())) {
                 if explained.holds.len() < HOLDERS_SHOWN_MAX {
                     let lock_name = name.to_string();
                     let hold = grant.view(now_ms);
@@ -89,7 +104,7 @@ impl State {
         }
         for ticket in self.waiters.tickets_of_client(client) {
             let waiter = self.waiters.get(ticket);
-            for name in waiter.acquire.locks() {
+            for name in waiter.acquire.locks().filter(|_| is_meant(&waiter.identity)) {
                 if explained.waits.len() < WAITERS_SHOWN_MAX {
                     explained.waits.push(self.explain_wait(ticket, waiter, name, now_ms));
                 }
@@ -143,12 +158,14 @@ impl State {
         let Some(ticket) = self.waiters.find_by_command(session, sequence) else {
             return "it is no longer waiting".to_owned();
         };
-        let name = &self.waiters.get(ticket).acquire.lock;
+        let waiter = self.waiters.get(ticket);
+        let name = &waiter.acquire.lock;
         let Some(lock) = self.locks.get(name.as_str()) else { return format!("it waits for '{name}'") };
         let before = lock.wait_queue.range(..ticket).count();
-        let holders: BTreeSet<&str> = lock.grants.iter().map(|grant| &*grant.client).collect();
-        match holders.first() {
-            Some(holder) => format!("behind {before} others for lock '{name}', which '{holder}' holds"),
+        let reader =
+            if waiter.identity.is_nobody() { Payer::default() } else { Payer::named(waiter.identity.as_str()) };
+        match lock.grants.iter().map(Grant::holder).min().map(|holder| holder.shown_to(&reader)) {
+            Some(holder) => format!("behind {before} others for lock '{name}', which {holder} holds"),
             None => format!("behind {before} others for lock '{name}', which nobody holds"),
         }
     }

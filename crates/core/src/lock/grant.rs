@@ -9,6 +9,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use trine_protocol::lock::{Acquire, Mode};
 
+use crate::ledger::Identity;
+
 /// The deadline of grants and waits that have none.
 pub(super) const NEVER_MS: u64 = u64::MAX;
 
@@ -40,6 +42,9 @@ pub(super) struct Extras {
     pub(super) delay_ms: u32,
     /// A note from the holder.
     pub(super) note: Bytes,
+    /// The identity of the holder, which pays for the grant.
+    #[serde(default, skip_serializing_if = "Identity::is_nobody")]
+    pub(super) identity: Identity,
 }
 
 /// A [`Grant`] as stored in a record.
@@ -88,6 +93,11 @@ impl Grant {
         self.extras.as_ref().map(|extras| extras.note.clone()).unwrap_or_default()
     }
 
+    /// The identity of the holder.
+    pub fn identity(&self) -> &Identity {
+        self.extras.as_ref().map_or(Identity::NOBODY, |extras| &extras.identity)
+    }
+
     pub(super) fn delay_ms(&self) -> u64 {
         self.extras.as_ref().map_or(0, |extras| u64::from(extras.delay_ms))
     }
@@ -107,9 +117,9 @@ impl Grant {
 
 impl Extras {
     /// The extras that this acquire asks for, or None if there are none.
-    pub(super) fn of(acquire: &Acquire, session: u64) -> Option<Box<Self>> {
+    pub(super) fn of(acquire: &Acquire, session: u64, identity: Identity) -> Option<Box<Self>> {
         let session = if acquire.through_session { session } else { 0 };
-        let extras = Self { reentered: 0, session, delay_ms: acquire.delay_ms, note: acquire.note.clone() };
+        let extras = Self { reentered: 0, session, delay_ms: acquire.delay_ms, note: acquire.note.clone(), identity };
         (extras != Self::default()).then(|| Box::new(extras))
     }
 }
@@ -121,27 +131,28 @@ impl Lock {
     }
 
     /// Whether the current holders leave room for one more.
-    pub(super) fn admits(&self, mode: Mode, client: &str) -> bool {
+    pub(super) fn admits(&self, mode: Mode, client: &str, identity: &Identity) -> bool {
         // Avoid building a list in the common cases.
         match (mode, self.grants.as_slice()) {
             (_, []) => true,
             (Mode::Exclusive, _) => false,
             (_, grants) => {
-                admits(&grants.iter().map(|grant| (grant.mode, &*grant.client)).collect::<Vec<_>>(), mode, client)
+                let holders: Vec<_> = grants.iter().map(|it| (it.mode, (&*it.client, it.identity()))).collect();
+                admits(&holders, mode, &(client, identity))
             }
         }
     }
 }
 
 /// Whether these holders leave room for one more.
-pub(super) fn admits(grants: &[(Mode, &str)], mode: Mode, client: &str) -> bool {
-    let permits = |(mode, _): &(Mode, &str)| match mode {
+pub(super) fn admits<C: PartialEq>(grants: &[(Mode, C)], mode: Mode, client: &C) -> bool {
+    let permits = |(mode, _): &(Mode, C)| match mode {
         Mode::Permits { count, .. } => u64::from(*count),
         Mode::Exclusive | Mode::Shared => u64::from(u32::MAX),
     };
     match mode {
         Mode::Exclusive => grants.is_empty(),
-        Mode::Shared => grants.iter().all(|(held, holder)| *held == Mode::Shared && *holder != client),
+        Mode::Shared => grants.iter().all(|(held, holder)| *held == Mode::Shared && holder != client),
         Mode::Permits { count, of } => {
             let taken: u64 = grants.iter().map(permits).sum();
             taken + u64::from(count) <= u64::from(of)

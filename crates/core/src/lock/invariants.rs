@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use trine_protocol::lock::Mode;
 
-use super::grant::{Lock, NEVER_MS};
+use super::grant::{Grant, Lock, NEVER_MS};
 use super::state::{Due, State};
+use crate::ledger::{Ledger, Table};
 
 impl State {
     /// Asserts all invariants. Takes time in proportion to the number of locks, and more with
@@ -24,7 +25,11 @@ impl State {
             let mut others = Lock::default();
             for grant in &lock.grants {
                 assert!(grant.token > 0 && !grant.client.is_empty(), "lock {name}: {grant:?}");
-                assert!(others.admits(grant.mode, &grant.client), "lock {name}: {grant:?} beside {:?}", others.grants);
+                assert!(
+                    others.admits(grant.mode, &grant.client, grant.identity()),
+                    "lock {name}: {grant:?} beside {:?}",
+                    others.grants
+                );
                 assert!(others.grants.last().is_none_or(|last| last.token <= grant.token), "lock {name}: out of order");
                 assert!(
                     self.by_token.contains(&(grant.token, Arc::clone(name))),
@@ -59,6 +64,20 @@ impl State {
             "a client is indexed for a lock that it does not hold"
         );
         self.check_waiters();
+        self.check_ledger();
+    }
+
+    fn check_ledger(&self) {
+        let mut recount = Ledger::default();
+        let holders = self.locks.values().flat_map(|lock| &lock.grants).map(Grant::identity);
+        holders.chain(self.delayed_by.values()).for_each(|identity| recount.add(Table::Locks, identity, 1));
+        for (_, waiter) in self.waiters.iter() {
+            recount.add(Table::Locks, &waiter.identity, waiter.acquire.locks().count());
+            recount.add(Table::LockWaiters, &waiter.identity, 1);
+        }
+        for fill in [self.locks_fill(), self.waiters_fill()] {
+            assert!(self.ledger.usage(fill).eq(recount.usage(fill)), "the payers of {}", fill.table);
+        }
     }
 
     fn check_waiters(&self) {
@@ -81,7 +100,9 @@ impl State {
             let free = |name: &str| {
                 let lock = &self.locks[name];
                 let first = lock.wait_queue.first() == Some(ticket);
-                first && lock.delayed_until_ms == 0 && lock.admits(waiter.acquire.mode, &waiter.acquire.client)
+                first
+                    && lock.delayed_until_ms == 0
+                    && lock.admits(waiter.acquire.mode, &waiter.acquire.client, &waiter.identity)
             };
             let needless = waiter.acquire.locks().all(free) && !waiter.acquire.locks().any(is_scheduled);
             assert!(!needless || self.has_lapsed(waiter), "waiter {ticket} could already have its locks: {waiter:?}");

@@ -90,13 +90,14 @@
 //!
 //! # Caveats
 //!
-//! - Clients choose their own names, and the deadlock detection relies on them.
+//! - Clients choose their own names within their identity (`client`), and the deadlock detection relies on them.
 //! - A client that waits for several locks holds up everyone behind it in each wait queue. This is
 //!   the price for never being overtaken.
 //! - Waiting costs one log entry at the beginning, one at the end, and one every few seconds in
 //!   between.
 
 mod acquire;
+mod client;
 mod command;
 mod deadlock;
 mod expiry;
@@ -130,10 +131,10 @@ pub const WAITERS_MAX: usize = 100_000;
 /// detection walks the wait queue.
 pub const WAITERS_PER_LOCK_MAX: usize = 10_000;
 /// Maximum number of resources in a group whose highest token is kept. Further ones get
-/// `Overloaded`.
+/// `TooLarge`.
 pub const FENCES_MAX: usize = 100_000;
-/// Maximum number of previous grants that a group remembers; beyond it, the oldest is dropped. With
-/// the largest possible values they take 15 MB.
+/// Maximum number of previous grants that a group remembers; beyond it, the identity with the most loses
+/// its oldest. With the largest possible values they take 15 MB.
 pub const PREVIOUS_MAX: usize = 10_000;
 /// A waiter is dropped if its acquire is not sent again within the lease that it asks for, but not
 /// sooner than this. A failover takes up to 3 s.

@@ -32,12 +32,18 @@ impl Handle<Release> for State {
             }
             return Ok(Released { was_held: true, depth: depth - 1 });
         }
+        let sender = self.ledger.identity();
         let mut was_held = false;
         let mut changed = BTreeSet::new();
         for name in names() {
             let name: Arc<str> = name.as_str().into();
-            let chosen = |grant: &Grant| {
-                *grant.client == *release.client && (release.token == 0 || grant.token == release.token)
+            // Without a token, the sender means its own client of that name if there is one.
+            let is_named = |grant: &Grant| *grant.client == *release.client;
+            let is_own = |grant: &Grant| is_named(grant) && *grant.identity() == sender;
+            let has_own = self.locks.get(&name).is_some_and(|lock| lock.grants.iter().any(is_own));
+            let chosen = |grant: &Grant| match release.token {
+                0 if has_own => is_own(grant),
+                token => is_named(grant) && (token == 0 || grant.token == token),
             };
             let gone = self.end_grants(at, &name, Ending::Released, chosen);
             self.counts.released += gone.len() as u64;
@@ -71,14 +77,7 @@ impl State {
         if release.left.is_empty() {
             return self.forget(name);
         }
-        let previous = PreviousGrant {
-            ending: Ending::Released,
-            client: grant.client.to_string(),
-            token: grant.token,
-            left: release.left.to_vec(),
-            ended_ms: at.stamp_ms,
-        };
-        self.remember(name, previous);
+        self.remember(name, PreviousGrant::of(grant, Ending::Released, release.left.to_vec(), at.stamp_ms));
     }
 
     /// Checks that a release is allowed. Returns the number of releases that the grant needs, or 0 if the lock is not
@@ -90,8 +89,7 @@ impl State {
             return self.find_grant(name, &release.client, release.token).map(Grant::depth);
         }
         if !grants.iter().any(|grant| *grant.client == *release.client) {
-            let message = format!("lock '{name}' is held by '{}'", first.client);
-            return Err(Error::new(ErrorCode::LockHeldByOther, message));
+            return Err(self.held_by_other(name, first));
         }
         Ok(1)
     }

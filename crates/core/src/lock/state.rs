@@ -7,15 +7,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use trine_protocol::lock::{Ending, Granted, Mode};
+use trine_protocol::lock::{Acquire, Ending, Granted};
 use trine_protocol::{Error, ErrorCode};
 
+use super::fence::KeptFence;
 use super::grant::{Grant, Lock, NEVER_MS};
 use super::previous::{PreviousGrant, PreviousGrants};
 use super::stored::Record;
-use super::wait::Waiters;
+use super::wait::{Waiter, Waiters};
 use super::{Bounds, Counts, EndedGrant, EndedWait, MEASUREMENTS_MAX, Stats};
 use crate::ids::At;
+use crate::ledger::{Fill, Identity, Ledger, Table, Usage};
 
 /// Something that happens at a deadline.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -49,7 +51,13 @@ pub struct State {
     pub(super) ending_session: Option<u64>,
     pub(super) waiters: Waiters,
     pub(super) previous_grants: PreviousGrants,
-    pub(super) fences: BTreeMap<Arc<str>, u64>,
+    pub(super) fences: BTreeMap<Arc<str>, KeptFence>,
+    /// The log time at which each fence with a time to live ends.
+    pub(super) fence_deadlines: BTreeSet<(u64, Arc<str>)>,
+    /// Who pays for each delayed lock, if an identity does.
+    pub(super) delayed_by: BTreeMap<Arc<str>, Identity>,
+    /// An identity pays for a lock once for each of its grants, waits and delays.
+    pub(crate) ledger: Ledger,
     /// The token of the current entry, and the locks with a grant under that token that has already
     /// ended. The next grant of such a lock needs a different token.
     used_token: (u64, BTreeSet<Arc<str>>),
@@ -92,6 +100,32 @@ impl State {
         }
     }
 
+    /// How full the tables are, and with whose things.
+    pub fn usage(&self) -> impl Iterator<Item = Usage> {
+        [self.locks_fill(), self.waiters_fill(), self.fences_fill()]
+            .into_iter()
+            .flat_map(|fill| self.ledger.usage(fill))
+    }
+
+    pub(super) fn locks_fill(&self) -> Fill {
+        Table::Locks.at(self.locks.len(), self.bounds.locks_max)
+    }
+
+    pub(super) fn waiters_fill(&self) -> Fill {
+        Table::LockWaiters.at(self.waiters.len(), self.bounds.waiters_max)
+    }
+
+    /// Sets who pays for the delay of a lock; nobody if it has ended.
+    pub(super) fn charge_delay(&mut self, lock: &Arc<str>, identity: &Identity) {
+        if let Some(before) = self.delayed_by.remove(lock) {
+            self.ledger.remove(Table::Locks, &before, 1);
+        }
+        if !identity.is_nobody() {
+            self.ledger.add(Table::Locks, identity, 1);
+            self.delayed_by.insert(Arc::clone(lock), identity.clone());
+        }
+    }
+
     /// The counters so far.
     pub fn counts(&self) -> Counts {
         self.counts
@@ -126,6 +160,7 @@ impl State {
         assert!(grant.token >= last_token, "token {} after {last_token}", grant.token);
         self.touch(Record::Lock(Arc::clone(lock)));
         self.index_grant(lock, &grant);
+        self.ledger.add(Table::Locks, grant.identity(), 1);
         self.changed.insert(Arc::clone(lock));
         let lock = self.locks.entry(Arc::clone(lock)).or_default();
         if lock.grants.is_empty() {
@@ -181,6 +216,7 @@ impl State {
             if grant.token == at.token() {
                 self.mark_token_used(at, name);
             }
+            self.ledger.remove(Table::Locks, grant.identity(), 1);
             self.record_end(at, name, ending, grant);
         }
         self.remove_if_unused(name);
@@ -221,15 +257,14 @@ impl State {
         if ending == Ending::Released {
             return;
         }
-        let previous =
-            PreviousGrant { ending, client: grant.client.to_string(), token: grant.token, left: Vec::new(), ended_ms };
-        self.remember(name, previous);
+        self.remember(name, PreviousGrant::of(grant, ending, Vec::new(), ended_ms));
         if grant.delay_ms() > 0 {
             let lock = self.locks.get_mut(name).expect("the caller looked it up");
             let delayed_until_ms = lock.delayed_until_ms.max(ended_ms.saturating_add(grant.delay_ms()));
             self.deadlines.remove(&(lock.delayed_until_ms, Due::Delay(Arc::clone(name))));
             self.deadlines.insert((delayed_until_ms, Due::Delay(Arc::clone(name))));
             lock.delayed_until_ms = delayed_until_ms;
+            self.charge_delay(name, grant.identity());
         }
     }
 
@@ -254,9 +289,10 @@ impl State {
         }
     }
 
-    /// Whether a client could be granted a lock now, if it had no other waiters.
-    pub(super) fn is_available(&self, at: At, name: &str, mode: Mode, client: &str) -> bool {
-        let free = |lock: &Lock| lock.delayed_until_ms == 0 && lock.admits(mode, client);
+    /// Whether a waiter could be granted a lock now, if it had no other waiters.
+    pub(super) fn is_available(&self, at: At, name: &str, waiter: &Waiter) -> bool {
+        let Acquire { mode, client, .. } = &waiter.acquire;
+        let free = |lock: &Lock| lock.delayed_until_ms == 0 && lock.admits(*mode, client, &waiter.identity);
         !self.is_token_used(at, name, client) && self.locks.get(name).is_none_or(free)
     }
 

@@ -2,10 +2,12 @@
 //!
 //! ```text
 //! key    'l'  length of the name, u16 big-endian  the name       value  [ [grant...], delayed until ]    a lock that is held or delayed
-//! key    'l'  255 'f'  the resource                              value  its highest token
+//! key    'l'  255 'f'  the resource                              value  its highest token, or [ token, identity, time to live, end ]
 //! key    'l'  255 'p'  the lock                                  value  [ ending, client, token, left, ended ]
 //! key    'l'  255 'w'  ticket, u64 big-endian                    value  [ session, sequence, acquire, since, time limit, silence limit ]
 //! ```
+//!
+//! From feature level 3 the other values may end with the identity that pays.
 //!
 //! A name has at most 512 bytes, so the length of a name never begins with 255. Wait queues are
 //! rebuilt from the waiters. Values are MessagePack arrays: the order of the fields is part of the
@@ -15,11 +17,13 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::fence::KeptFence;
 use super::grant::{Grant, Lock, NEVER_MS, StoredGrant};
 use super::previous::PreviousGrant;
 use super::release::check_name;
 use super::state::{Due, State};
 use super::wait::Waiter;
+use crate::ledger::{Identity, Table};
 use crate::record::{self, BadRecord, Change, prefix};
 
 /// Identifies a record of this module.
@@ -39,6 +43,8 @@ const OTHER: u8 = 255;
 struct StoredLock {
     grants: Vec<StoredGrant>,
     delayed_until_ms: u64,
+    #[serde(default, skip_serializing_if = "Identity::is_nobody")]
+    delayed_by: Identity,
 }
 
 impl Record {
@@ -91,9 +97,12 @@ impl State {
                 let lock = self.locks.get(name)?;
                 let is_there = !lock.grants.is_empty() || lock.delayed_until_ms != 0;
                 let grants = lock.grants.iter().map(Grant::stored).collect();
-                is_there.then(|| record::encode(&StoredLock { grants, delayed_until_ms: lock.delayed_until_ms }))
+                let delayed_by = self.delayed_by.get(name).cloned().unwrap_or_default();
+                is_there.then(|| {
+                    record::encode(&StoredLock { grants, delayed_until_ms: lock.delayed_until_ms, delayed_by })
+                })
             }
-            Record::Fence(resource) => self.fences.get(resource).map(record::encode),
+            Record::Fence(resource) => self.fences.get(resource).map(KeptFence::encode),
             Record::Previous(lock) => self.previous_grants.get(lock).map(record::encode),
             Record::Waiter(ticket) => self.waiters.find(*ticket).map(record::encode),
         }
@@ -135,9 +144,10 @@ impl State {
             Record::Lock(name) => self.restore_lock(name, record::decode(key, value)?).map_err(bad)?,
             Record::Fence(resource) => {
                 check_name("resource", &resource).map_err(|error| bad(error.message))?;
-                if self.fences.insert(resource, record::decode(key, value)?).is_some() {
+                if self.fences.contains_key(&resource) {
                     return Err(bad("duplicate resource".into()));
                 }
+                self.add_fence(resource, KeptFence::decode(key, value)?);
             }
             Record::Previous(lock) => {
                 check_name("lock", &lock).map_err(|error| bad(error.message))?;
@@ -172,6 +182,7 @@ impl State {
         }
         if stored.delayed_until_ms != 0 {
             self.deadlines.insert((stored.delayed_until_ms, Due::Delay(Arc::clone(&name))));
+            self.charge_delay(&name, &stored.delayed_by);
         }
         let mut lock = Lock { delayed_until_ms: stored.delayed_until_ms, ..Lock::default() };
         for stored in stored.grants {
@@ -186,10 +197,11 @@ impl State {
             {
                 return Err(format!("token {token} is invalid or out of order"));
             }
-            if !lock.admits(mode, &grant.client) {
+            if !lock.admits(mode, &grant.client, grant.identity()) {
                 return Err(format!("'{}' cannot hold the lock together with the others", grant.client));
             }
             self.index_grant(&name, &grant);
+            self.ledger.add(Table::Locks, grant.identity(), 1);
             lock.grants.push(grant);
         }
         // Its waiters may already have created the lock.

@@ -17,12 +17,13 @@ use std::sync::Arc;
 
 use trine_protocol::lock::Mode;
 
+use super::client::Client;
 use super::state::State;
 
 /// A waiter that needs one of its locks.
 #[derive(Clone, Debug)]
 struct Claim {
-    client: Arc<str>,
+    client: Client,
     lock: Arc<str>,
     mode: Mode,
     /// Permits that earlier waits of the client ask for at the same semaphore. They count as held, since there may be
@@ -34,12 +35,12 @@ struct Claim {
 #[derive(Debug, Default)]
 struct Holders {
     /// For each holder: its permits, and the grants that are not shared.
-    grants: BTreeMap<Arc<str>, Held>,
+    grants: BTreeMap<Client, Held>,
     total: Held,
     /// Clients by the highest number of permits that may be taken for them to continue.
-    waiting: BTreeMap<u64, Vec<Arc<str>>>,
+    waiting: BTreeMap<u64, Vec<Client>>,
     /// Clients that share the lock, and wait until all holders do.
-    sharing: Vec<Arc<str>>,
+    sharing: Vec<Client>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -52,12 +53,12 @@ struct Held {
 #[derive(Debug, Default)]
 struct Search {
     /// The remaining clients, each with the number of claims that are not met.
-    remaining: BTreeMap<Arc<str>, usize>,
+    remaining: BTreeMap<Client, usize>,
     /// By client: the claims that are right behind it in a wait queue.
-    behind: BTreeMap<Arc<str>, Vec<Claim>>,
+    behind: BTreeMap<Client, Vec<Claim>>,
     locks: BTreeMap<Arc<str>, Holders>,
     /// Clients that wait for nothing.
-    free: Vec<Arc<str>>,
+    free: Vec<Client>,
 }
 
 /// The permits of a semaphore that a grant or a wait takes. Any other mode takes them all.
@@ -70,20 +71,20 @@ fn permits(mode: Mode) -> u64 {
 
 impl State {
     /// The clients among these that can never continue.
-    pub(super) fn find_stuck(&self, clients: BTreeSet<Arc<str>>) -> BTreeSet<Arc<str>> {
+    pub(super) fn find_stuck(&self, clients: BTreeSet<Client>) -> BTreeSet<Client> {
         let mut search = Search::default();
         let mut queues: BTreeMap<Arc<str>, BTreeSet<u64>> = BTreeMap::new();
         for client in &clients {
             let mut claims = 0;
-            for ticket in self.waiters.tickets_of_client(client) {
+            for ticket in self.tickets_of(client) {
                 for name in self.waiters.get(ticket).acquire.locks() {
                     let Some((name, _)) = self.locks.get_key_value(name) else { continue };
                     claims += usize::from(queues.entry(Arc::clone(name)).or_default().insert(ticket));
                 }
             }
-            search.remaining.insert(Arc::clone(client), claims);
+            search.remaining.insert(client.clone(), claims);
             if claims == 0 {
-                search.free.push(Arc::clone(client));
+                search.free.push(client.clone());
             }
         }
         for name in queues.keys() {
@@ -96,10 +97,10 @@ impl State {
         search.remaining.into_keys().collect()
     }
 
-    fn holders(&self, name: &str, clients: &BTreeSet<Arc<str>>) -> Holders {
+    fn holders(&self, name: &str, clients: &BTreeSet<Client>) -> Holders {
         let mut holders = Holders::default();
-        for grant in self.locks[name].grants.iter().filter(|grant| clients.contains(&grant.client)) {
-            let held = holders.grants.entry(Arc::clone(&grant.client)).or_default();
+        for grant in self.locks[name].grants.iter().filter(|grant| clients.contains(&grant.holder())) {
+            let held = holders.grants.entry(grant.holder()).or_default();
             for held in [held, &mut holders.total] {
                 held.permits += permits(grant.mode);
                 held.not_shared += u64::from(grant.mode != Mode::Shared);
@@ -111,18 +112,18 @@ impl State {
     /// Finds who is right before each waiter of a lock. The client's own waits do not count if both are for permits.
     fn line_up(&self, search: &mut Search, name: &Arc<str>, tickets: BTreeSet<u64>) {
         // The last waiter and the last one of another kind: a kind is a client, and whether it waits for permits.
-        let mut last: Option<(Arc<str>, bool)> = None;
-        let mut other: Option<(Arc<str>, bool)> = None;
-        let mut asked: BTreeMap<Arc<str>, u64> = BTreeMap::new();
+        let mut last: Option<(Client, bool)> = None;
+        let mut other: Option<(Client, bool)> = None;
+        let mut asked: BTreeMap<Client, u64> = BTreeMap::new();
         for ticket in tickets {
             let acquire = &self.waiters.get(ticket).acquire;
-            let client: Arc<str> = acquire.client.as_str().into();
-            let kind = (Arc::clone(&client), matches!(acquire.mode, Mode::Permits { .. }));
+            let client = self.waiters.get(ticket).client();
+            let kind = (client.clone(), matches!(acquire.mode, Mode::Permits { .. }));
             let is_own = kind.1 && last.as_ref() == Some(&kind);
             let before = if is_own { other.clone() } else { last.clone() };
             let own_before = if kind.1 { asked.get(&client).copied().unwrap_or(0) } else { 0 };
             if kind.1 {
-                *asked.entry(Arc::clone(&client)).or_default() += permits(acquire.mode);
+                *asked.entry(client.clone()).or_default() += permits(acquire.mode);
             }
             let claim = Claim { client, lock: Arc::clone(name), mode: acquire.mode, own_before };
             match before {
@@ -144,8 +145,8 @@ impl Search {
             for claim in self.behind.remove(&client).unwrap_or_default() {
                 self.wait_for_holders(claim);
             }
-            let held = state.by_client.range((Arc::clone(&client), Arc::from(""))..);
-            for (_, lock) in held.take_while(|(of, _)| *of == client) {
+            let held = state.by_client.range((Arc::clone(&client.name), Arc::from(""))..);
+            for (_, lock) in held.take_while(|(of, _)| *of == client.name) {
                 self.release(&client, lock);
             }
         }
@@ -170,12 +171,12 @@ impl Search {
     }
 
     /// Takes a client out of the holders of a lock, and wakes who has waited for that.
-    fn release(&mut self, client: &Arc<str>, lock: &Arc<str>) {
+    fn release(&mut self, client: &Client, lock: &Arc<str>) {
         let Some(holders) = self.locks.get_mut(lock) else { return };
         let Some(held) = holders.grants.remove(client) else { return };
         holders.total.permits -= held.permits;
         holders.total.not_shared -= held.not_shared;
-        let mut woken: Vec<Arc<str>> =
+        let mut woken: Vec<Client> =
             holders.waiting.split_off(&holders.total.permits).into_values().flatten().collect();
         if holders.total.not_shared == 0 {
             woken.append(&mut holders.sharing);
@@ -184,11 +185,11 @@ impl Search {
     }
 
     /// Notes that one claim of a client is met.
-    fn meet(&mut self, client: &Arc<str>) {
+    fn meet(&mut self, client: &Client) {
         let Some(claims) = self.remaining.get_mut(client) else { return };
         *claims -= 1;
         if *claims == 0 {
-            self.free.push(Arc::clone(client));
+            self.free.push(client.clone());
         }
     }
 }
@@ -203,7 +204,7 @@ pub(super) mod tests {
     use crate::lock::{Answer, Caller, Command, WAITERS_PER_LOCK_MAX};
 
     /// The same by the definition: looks at everybody again after each client that is removed.
-    fn by_definition(state: &State, mut stuck: BTreeSet<Arc<str>>) -> BTreeSet<Arc<str>> {
+    fn by_definition(state: &State, mut stuck: BTreeSet<Client>) -> BTreeSet<Client> {
         while let Some(free) = stuck.iter().find(|client| is_free(state, client, &stuck)).cloned() {
             stuck.remove(&free);
         }
@@ -211,34 +212,34 @@ pub(super) mod tests {
     }
 
     /// Whether a client would get all that it waits for if only the `stuck` clients held or waited for anything.
-    fn is_free(state: &State, client: &str, stuck: &BTreeSet<Arc<str>>) -> bool {
-        state.waiters.tickets_of_client(client).all(|ticket| {
+    fn is_free(state: &State, client: &Client, stuck: &BTreeSet<Client>) -> bool {
+        state.tickets_of(client).all(|ticket| {
             let acquire = &state.waiters.get(ticket).acquire;
             acquire.locks().all(|name| {
                 let Some(lock) = state.locks.get(name) else { return true };
-                let is_own = |mode: Mode, of: &str| {
-                    of == acquire.client && matches!((mode, acquire.mode), (Mode::Permits { .. }, Mode::Permits { .. }))
+                let is_own = |(mode, of): &(Mode, Client)| {
+                    of == client && matches!((mode, acquire.mode), (Mode::Permits { .. }, Mode::Permits { .. }))
                 };
-                let ahead = || lock.wait_queue.range(..ticket).map(|before| &state.waiters.get(*before).acquire);
-                let grants = lock.grants.iter().filter(|grant| stuck.contains(&grant.client));
-                let mut left: Vec<(Mode, &str)> = grants.map(|grant| (grant.mode, &*grant.client)).collect();
-                let own = ahead().filter(|other| is_own(other.mode, &other.client));
-                left.extend(own.map(|other| (other.mode, other.client.as_str())));
-                let in_the_way =
-                    ahead().any(|other| stuck.contains(other.client.as_str()) && !is_own(other.mode, &other.client));
-                admits(&left, acquire.mode, &acquire.client) && !in_the_way
+                let ahead = || {
+                    let waiters = lock.wait_queue.range(..ticket).map(|before| state.waiters.get(*before));
+                    waiters.map(|waiter| (waiter.acquire.mode, waiter.client()))
+                };
+                let grants = lock.grants.iter().map(|grant| (grant.mode, grant.holder()));
+                let left: Vec<_> = grants.filter(|(_, of)| stuck.contains(of)).chain(ahead().filter(is_own)).collect();
+                let in_the_way = ahead().any(|other| stuck.contains(&other.1) && !is_own(&other));
+                admits(&left, acquire.mode, client) && !in_the_way
             })
         })
     }
 
     /// Compares both for all clients of a state, and for all but each one of them.
     pub(in crate::lock) fn check_search(state: &State) {
-        let waiting = state.waiters.iter().map(|(_, waiter)| Arc::from(waiter.acquire.client.as_str()));
-        let holding = state.by_client.iter().map(|(client, _)| Arc::clone(client));
-        let all: BTreeSet<Arc<str>> = waiting.chain(holding).collect();
+        let waiting = state.waiters.iter().map(|(_, waiter)| waiter.client());
+        let holding = state.grants().map(|(_, grant)| grant.holder());
+        let all: BTreeSet<Client> = waiting.chain(holding).collect();
         let without = all.iter().map(|one| all.iter().filter(|client| *client != one).cloned().collect());
         for clients in std::iter::once(all.clone()).chain(without) {
-            let clients: BTreeSet<Arc<str>> = clients;
+            let clients: BTreeSet<Client> = clients;
             assert_eq!(state.find_stuck(clients.clone()), by_definition(state, clients.clone()), "of {clients:?}");
         }
     }

@@ -26,6 +26,7 @@ use super::stored::Record;
 use super::{ALIVE_MS_MAX, ALIVE_MS_MIN, Answer, Caller, EndedWait, MEASUREMENTS_MAX};
 use crate::bugs::{self, Bug};
 use crate::ids::At;
+use crate::ledger::{Identity, Table};
 
 /// An acquire that waits.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,6 +42,9 @@ pub(super) struct Waiter {
     pub(super) time_limit_ms: u64,
     /// Log time at which the waiter is dropped unless its acquire is sent again.
     pub(super) silence_limit_ms: u64,
+    /// The identity of its client, which pays for the wait.
+    #[serde(default, skip_serializing_if = "Identity::is_nobody")]
+    pub(super) identity: Identity,
 }
 
 impl Waiter {
@@ -147,6 +151,7 @@ impl State {
             );
             return Err(Error::new(ErrorCode::Overloaded, message).retry_after(1_000));
         }
+        self.ledger.check(self.waiters_fill(), 1)?;
         let time_limit_ms = match acquire.wait_ms {
             WAIT_MS_FOREVER => NEVER_MS,
             wait_ms => at.stamp_ms.saturating_add(u64::from(wait_ms)),
@@ -159,6 +164,7 @@ impl State {
             since_ms: at.stamp_ms,
             time_limit_ms,
             silence_limit_ms: at.stamp_ms.saturating_add(silent_ms),
+            identity: self.ledger.identity(),
         };
         let ticket = at.index;
         self.add_waiter(ticket, waiter);
@@ -166,7 +172,7 @@ impl State {
         if let Some(cycle) = cycle {
             self.remove_waiter(ticket, &mut BTreeSet::new());
             self.counts.deadlocks += 1;
-            return Err(cycle.error());
+            return Err(cycle.error(self.ledger.payer()));
         }
         self.retry_with_next_entry(at, acquire);
         self.counts.waited += 1;
@@ -181,6 +187,8 @@ impl State {
             let name = self.locks.get_key_value(name).map_or_else(|| Arc::from(name), |(name, _)| Arc::clone(name));
             self.locks.entry(name).or_default().wait_queue.insert(ticket);
         }
+        self.ledger.add(Table::LockWaiters, &waiter.identity, 1);
+        self.ledger.add(Table::Locks, &waiter.identity, waiter.acquire.locks().count());
         self.waiters.insert(ticket, waiter);
     }
 
@@ -188,6 +196,8 @@ impl State {
     pub(super) fn remove_waiter(&mut self, ticket: u64, changed: &mut BTreeSet<Arc<str>>) -> Waiter {
         self.touch(Record::Waiter(ticket));
         let waiter = self.waiters.remove(ticket);
+        self.ledger.remove(Table::LockWaiters, &waiter.identity, 1);
+        self.ledger.remove(Table::Locks, &waiter.identity, waiter.acquire.locks().count());
         self.deadlines.remove(&(waiter.due_ms(), Due::Wait(ticket)));
         for name in waiter.acquire.locks() {
             let Some((name, _)) = self.locks.get_key_value(name) else { continue };
@@ -206,8 +216,8 @@ impl State {
         let waiter = self.remove_waiter(ticket, changed);
         let due_ms = waiter.due_ms();
         assert!(due_ms > at.stamp_ms, "a grant at {} ms to a waiter that was due at {due_ms} ms", at.stamp_ms);
-        let Waiter { session, sequence, acquire, since_ms, .. } = waiter;
-        let granted = self.grant(at, Caller { session, sequence }, &acquire);
+        let Waiter { session, sequence, acquire, since_ms, identity, .. } = waiter;
+        let granted = self.grant(at, Caller { session, sequence }, identity, &acquire);
         if self.waited_ms.len() < MEASUREMENTS_MAX {
             self.waited_ms.push(at.stamp_ms.saturating_sub(since_ms));
         }

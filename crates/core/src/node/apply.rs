@@ -8,6 +8,7 @@ use trine_protocol::{Error, ErrorCode, Request, Response, error};
 
 use crate::cache::{self, Committed, Proposal};
 use crate::ids::{Index, NodeId};
+use crate::ledger::Payer;
 use crate::marks::{Rare, mark};
 use crate::raft::Entry;
 use crate::{lock, queue, record};
@@ -35,6 +36,7 @@ pub(crate) struct Read {
     /// The node that forwarded it, None for this one.
     pub(crate) node: Option<NodeId>,
     pub(crate) id: u64,
+    pub(crate) payer: Payer,
     pub(crate) request: Request,
 }
 

@@ -8,6 +8,7 @@ use trine_protocol::{Error, Push, Request, Response};
 
 use crate::cache::{JournalRecord, LineChange};
 use crate::ids::{GroupId, Index, NodeId, Term};
+use crate::ledger::Payer;
 use crate::raft::{self, Piece, PieceWanted, Snapshot, SnapshotMeta, Stage};
 use crate::record::Change;
 
@@ -41,7 +42,7 @@ pub enum Input {
     Peer { from: NodeId, message: GroupMessage },
     /// A request of a client of this node. It is answered exactly once, at `deadline_us` of the monotonic clock at the
     /// latest.
-    Request { id: RequestId, session: Option<SessionRef>, deadline_us: u64, request: Request },
+    Request { id: RequestId, session: Option<SessionRef>, deadline_us: u64, payer: Payer, request: Request },
     /// The client's connection has closed. The request is still answered once.
     Gone { id: RequestId },
     /// No client received this answer. The replica gives back the messages, locks or fill right in it.

@@ -7,6 +7,7 @@ use trine_protocol::{Error, Request, Response};
 
 use crate::cache::BusMessage;
 use crate::ids::GroupId;
+use crate::ledger::Payer;
 use crate::raft;
 
 use crate::node::membership::roster::Addresses;
@@ -51,6 +52,9 @@ pub struct Forward {
     /// Position among the commands that the node sends. Commands without one are accepted in any order.
     #[serde(default)]
     pub at: Position,
+    /// Who pays for it, from feature level 3.
+    #[serde(default, skip_serializing_if = "Payer::is_nobody")]
+    pub payer: Payer,
 }
 
 /// The answer to a [`Forward`].

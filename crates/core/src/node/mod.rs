@@ -71,7 +71,7 @@ use leader::Leadership;
 pub use leader::job_waits::JOB_WAITS_MAX;
 pub use leader::waiting_dequeues::POLLS_MAX;
 pub use machine::body::body_key;
-pub use machine::command::{Answer, Command, Once, Operation, Outcome, Stored};
+pub use machine::command::{Answer, Command, Once, Operation, Outcome, Sent, Stored};
 pub use machine::session::{SESSION_TIMEOUT_MS, SESSIONS_MAX, WINDOW_MAX};
 pub use machine::{Machine, rehearsal, session_id};
 use membership::founding::Gathering;
@@ -292,8 +292,8 @@ impl Replica {
         match input {
             Input::Tick => self.tick(step),
             Input::Peer { from, message } => self.peer(step, from, message),
-            Input::Request { id, session, deadline_us, request } => {
-                self.request(step, id, session, deadline_us, request);
+            Input::Request { id, session, deadline_us, payer, request } => {
+                self.request(step, id, session, deadline_us, payer, request);
             }
             Input::Gone { id } => self.client_gone(step, id),
             Input::Undelivered(won) => self.take_back(step, won),

@@ -4,6 +4,7 @@ use trine_protocol::cluster::{GroupStatus, Role};
 
 use crate::cache::Agent;
 use crate::ids::{Now, ReplicaId};
+use crate::ledger::Usage;
 use crate::lock;
 use crate::raft::{self, Raft};
 
@@ -38,6 +39,18 @@ impl Replica {
     /// The wait time of each grant since the last call, in milliseconds, for metrics.
     pub fn take_waited(&mut self) -> Vec<u64> {
         self.member.machine.take_waited()
+    }
+
+    /// How full the group's tables are as far as this node has them, and with whose things.
+    pub fn usage(&self) -> Vec<Usage> {
+        let mut usage: Vec<Usage> = self.requests.usage(self.setup.timing.pending_max).collect();
+        usage.extend(
+            self.machine().into_iter().flat_map(|machine| machine.usage(self.setup.timing.cache.memory_bytes_max)),
+        );
+        if let Some(leadership) = &self.member.leadership {
+            usage.extend(leadership.dequeues.usage().chain(leadership.lock_waits.usage()));
+        }
+        usage
     }
 
     /// The group's status on this node.

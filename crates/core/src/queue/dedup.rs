@@ -17,6 +17,7 @@ use super::queries::Instants;
 use super::stored::{self, Kind};
 use super::tracked::Tracked;
 use crate::ids::Index;
+use crate::ledger::{Fill, Identity, Ledger, Table};
 use crate::record::{self, BadRecord, Change};
 
 /// Remembered ids of one group; a message with one more gets `Overloaded`. Each takes about 300 bytes.
@@ -31,6 +32,21 @@ pub(super) struct Remembered {
     pub(super) until_ms: u64,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) by_log: bool,
+    /// Who pays for it. See [`Remembered::encode`].
+    #[serde(default, skip_serializing)]
+    pub(super) identity: Identity,
+}
+
+impl Remembered {
+    /// A record knows its fields by their positions, so `by_log` cannot be left out if `identity` follows.
+    fn encode(&self) -> Vec<u8> {
+        let Self { queue, id, until_ms, by_log, identity } = self;
+        if identity.is_nobody() {
+            record::encode(self)
+        } else {
+            record::encode(&(queue, id, until_ms, by_log, identity))
+        }
+    }
 }
 
 /// The remembered ids of one group.
@@ -54,20 +70,24 @@ impl Dedup {
         self.by_name.get(&(queue.to_owned(), id.to_owned())).copied()
     }
 
-    pub(super) fn check_room(&self, id: &str) -> Result<(), Error> {
-        if id.is_empty() || self.by_message.len() < DEDUP_IDS_MAX {
-            return Ok(());
-        }
-        let message = format!("the group remembers {DEDUP_IDS_MAX} ids of messages, as many as it may");
-        Err(Error::new(ErrorCode::Overloaded, message).retry_after(1_000))
+    pub(super) fn fill(&self) -> Fill {
+        Table::DedupIds.at(self.by_message.len(), DEDUP_IDS_MAX)
     }
 
-    pub(super) fn remember(&mut self, message: Index, remembered: Remembered) {
-        self.index(message, &remembered);
+    pub(super) fn check_room(&self, ledger: &Ledger, id: &str) -> Result<(), Error> {
+        ledger.check_or(self.fill(), usize::from(!id.is_empty()), || {
+            let message = format!("the group remembers {DEDUP_IDS_MAX} ids of messages, as many as it may");
+            Error::new(ErrorCode::Overloaded, message).retry_after(1_000)
+        })
+    }
+
+    pub(super) fn remember(&mut self, ledger: &mut Ledger, message: Index, remembered: Remembered) {
+        self.index(ledger, message, &remembered);
         self.by_message.insert(message, remembered);
     }
 
-    fn index(&mut self, message: Index, remembered: &Remembered) {
+    fn index(&mut self, ledger: &mut Ledger, message: Index, remembered: &Remembered) {
+        ledger.add(Table::DedupIds, &remembered.identity, 1);
         self.by_name.insert((remembered.queue.clone(), remembered.id.clone()), message);
         self.due(remembered.by_log).insert((remembered.until_ms, message));
     }
@@ -77,34 +97,35 @@ impl Dedup {
     }
 
     /// Forgets up to `count_max` ids of each clock whose window has ended.
-    pub(super) fn forget(&mut self, now: Instants, count_max: usize) {
-        self.forget_by(false, now.span_ms, count_max);
-        self.forget_by(true, now.stamp_ms, count_max);
+    pub(super) fn forget(&mut self, ledger: &mut Ledger, now: Instants, count_max: usize) {
+        self.forget_by(ledger, false, now.span_ms, count_max);
+        self.forget_by(ledger, true, now.stamp_ms, count_max);
     }
 
-    fn forget_by(&mut self, by_log: bool, now_ms: u64, count_max: usize) {
+    fn forget_by(&mut self, ledger: &mut Ledger, by_log: bool, now_ms: u64, count_max: usize) {
         for _ in 0..count_max {
             let due = self.due(by_log);
             let Some(&(_, message)) = due.first().filter(|(until_ms, _)| *until_ms <= now_ms) else {
                 return;
             };
-            self.remove(message);
+            self.remove(ledger, message);
         }
     }
 
     /// Forgets up to `count_max` ids of a queue. Returns whether more may be left.
-    pub(super) fn forget_queue(&mut self, queue: &str, count_max: usize) -> bool {
+    pub(super) fn forget_queue(&mut self, ledger: &mut Ledger, queue: &str, count_max: usize) -> bool {
         let ids = self.by_name.range((queue.to_owned(), String::new())..).take_while(|((name, _), _)| name == queue);
         let messages: Vec<Index> = ids.map(|(_, message)| *message).take(count_max).collect();
-        messages.iter().for_each(|message| self.remove(*message));
+        messages.iter().for_each(|message| self.remove(ledger, *message));
         messages.len() == count_max
     }
 
-    fn remove(&mut self, message: Index) {
-        let Remembered { queue, id, until_ms, by_log } =
+    fn remove(&mut self, ledger: &mut Ledger, message: Index) {
+        let Remembered { queue, id, until_ms, by_log, identity } =
             self.by_message.remove(&message).expect("the id is remembered");
         self.due(by_log).remove(&(until_ms, message));
         self.by_name.remove(&(queue, id));
+        ledger.remove(Table::DedupIds, &identity, 1);
     }
 
     /// When the next id is forgotten, in log time or in span time.
@@ -118,18 +139,24 @@ impl Dedup {
     }
 
     pub(super) fn take_changes(&mut self) -> Vec<Change> {
-        self.by_message.take_changes(|message| stored::message_key(Kind::Dedup, *message), record::encode)
+        self.by_message.take_changes(|message| stored::message_key(Kind::Dedup, *message), Remembered::encode)
     }
 
     pub(super) fn records(&self) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> {
-        self.by_message.records(|message| stored::message_key(Kind::Dedup, *message), record::encode)
+        self.by_message.records(|message| stored::message_key(Kind::Dedup, *message), Remembered::encode)
     }
 
-    pub(super) fn restore(&mut self, key: &[u8], message: Index, remembered: Remembered) -> Result<(), BadRecord> {
+    pub(super) fn restore(
+        &mut self,
+        ledger: &mut Ledger,
+        key: &[u8],
+        message: Index,
+        remembered: Remembered,
+    ) -> Result<(), BadRecord> {
         if self.by_name.contains_key(&(remembered.queue.clone(), remembered.id.clone())) {
             return Err(BadRecord { key: key.to_vec(), why: format!("id '{}' is there twice", remembered.id) });
         }
-        self.index(message, &remembered);
+        self.index(ledger, message, &remembered);
         self.by_message.restore(message, remembered);
         Ok(())
     }
@@ -138,7 +165,7 @@ impl Dedup {
     pub(super) fn check_invariants(&self) {
         assert_eq!(self.by_name.len(), self.by_message.len(), "ids by name and by message");
         assert_eq!(self.due.len() + self.due_by_log.len(), self.by_message.len(), "ids that are forgotten some time");
-        for (message, Remembered { queue, id, until_ms, by_log }) in self.by_message.iter() {
+        for (message, Remembered { queue, id, until_ms, by_log, .. }) in self.by_message.iter() {
             assert_eq!(self.by_name.get(&(queue.clone(), id.clone())), Some(message), "id {id} of queue {queue}");
             let due = if *by_log { &self.due_by_log } else { &self.due };
             assert!(due.contains(&(*until_ms, *message)), "id {id} of queue {queue} is remembered for ever");
@@ -152,16 +179,22 @@ mod tests {
 
     #[test]
     fn an_id_that_is_forgotten_makes_room_for_another() {
-        let mut dedup = Dedup::default();
-        let remembered = Remembered { queue: String::new(), id: String::new(), until_ms: 5, by_log: false };
-        dedup.remember(0, remembered.clone());
+        let (mut dedup, mut ledger) = (Dedup::default(), Ledger::default());
+        let remembered = Remembered {
+            queue: String::new(),
+            id: String::new(),
+            until_ms: 5,
+            by_log: false,
+            identity: Identity::default(),
+        };
+        dedup.remember(&mut ledger, 0, remembered.clone());
         // The others only take room, so they need no index.
         for message in 1..DEDUP_IDS_MAX as u64 {
             dedup.by_message.restore(message, remembered.clone());
         }
-        assert_eq!(dedup.check_room("id").unwrap_err().code, ErrorCode::Overloaded);
-        assert_eq!(dedup.check_room(""), Ok(()), "a message without an id needs no room");
-        dedup.forget(Instants { stamp_ms: 0, span_ms: 5 }, 1);
-        assert_eq!(dedup.check_room("id"), Ok(()));
+        assert_eq!(dedup.check_room(&ledger, "id").unwrap_err().code, ErrorCode::Overloaded);
+        assert_eq!(dedup.check_room(&ledger, ""), Ok(()), "a message without an id needs no room");
+        dedup.forget(&mut ledger, Instants { stamp_ms: 0, span_ms: 5 }, 1);
+        assert_eq!(dedup.check_room(&ledger, "id"), Ok(()));
     }
 }

@@ -28,12 +28,13 @@ impl State {
             self.counts.duplicates += 1;
             return Ok(Answer::Enqueued { id: first, duplicate: true });
         }
-        let slot = self.queues.find_or_create(&enqueue.queue);
+        let slot = self.open_queue(&enqueue.queue);
         let id = at.index;
         let bytes = enqueue.body.len() as u32;
         self.make_room(slot, u64::from(bytes));
         self.mark_dirty(id);
         self.messages.insert(id, Message { digest: Digest::of(&enqueue.body), enqueued_ms: at.stamp_ms, bytes, slot });
+        self.charge_message(id, self.ledger.identity());
         self.queues[slot].bytes += u64::from(bytes);
         self.gauges.bytes += u64::from(bytes);
         self.counts.enqueued += 1;
@@ -60,27 +61,15 @@ impl State {
             if let Some(first) = self.dedup.find(&enqueue.queue, &options.dedup_id) {
                 return Ok(Some(first));
             }
-            self.dedup.check_room(&options.dedup_id)?;
+            self.dedup.check_room(&self.ledger, &options.dedup_id)?;
         }
         self.check_partition_of(&enqueue.queue, enqueue.options.as_ref().map_or("", |options| &options.key))?;
-        if self.messages.len() >= self.limits.messages_max {
-            let message = format!("the group holds {} messages, as many as it may", self.limits.messages_max);
-            return Err(Error::new(ErrorCode::QueueFull, message));
-        }
+        self.check_room_for_message(enqueue.body.len())?;
         match self.queues.find(&enqueue.queue) {
             Some(slot) => self.check_queue_accepts(slot, enqueue)?,
             None => self.check_room_for_queue()?,
         }
         Ok(None)
-    }
-
-    /// Rejects one more queue if the group has as many as it may.
-    pub(super) fn check_room_for_queue(&self) -> Result<(), Error> {
-        if self.queues.len() < self.limits.queues_max {
-            return Ok(());
-        }
-        let message = format!("the group has {} queues, as many as it may", self.limits.queues_max);
-        Err(Error::new(ErrorCode::Overloaded, message))
     }
 
     /// Checks the queue's flow and the limits of its policy.
@@ -192,8 +181,9 @@ impl State {
                 id: options.dedup_id.clone(),
                 until_ms: self.span_now_ms(at).saturating_add(window_ms.into()),
                 by_log: self.before_gap,
+                identity: self.ledger.identity(),
             };
-            self.dedup.remember(id, remembered);
+            self.dedup.remember(&mut self.ledger, id, remembered);
         }
         let (now_ms, date_ms) = (self.span_now_ms(at), self.date_ms(at.span_ms));
         let Some(mut attributes) = Attributes::from_options(options, now_ms, self.before_gap, date_ms) else {

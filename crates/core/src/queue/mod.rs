@@ -92,6 +92,7 @@ mod nack;
 mod order;
 mod partitions;
 mod passes;
+mod payers;
 mod policy;
 mod queries;
 mod queues;
@@ -127,7 +128,7 @@ pub use stored::TRANSITION_PREFIX;
 
 /// Messages in all queues of one group; one more gets `QueueFull`. Bounds the memory that a backlog takes.
 pub const MESSAGES_MAX: usize = 10_000_000;
-/// Queues of one group; a message for one more gets `Overloaded`. Each takes less than half a KiB besides its name and
+/// Queues of one group; a message for one more gets `TooLarge`. Each takes less than half a KiB besides its name and
 /// messages.
 pub const QUEUES_MAX: usize = 100_000;
 

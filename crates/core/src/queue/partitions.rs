@@ -25,7 +25,8 @@
 //! - A name without a mark behaves as before feature level 3, also a plain queue that is called `foo#1`.
 //!
 //! # Caveats
-//! - A group keeps [`MARKS_MAX`] marks and evicts the oldest. An evicted partition accepts messages like any queue.
+//! - A group keeps [`MARKS_MAX`] marks and evicts the oldest of the identity that has the most. An evicted partition
+//!   accepts messages like any queue.
 //! - Declaring a retired partition with one partition makes it a plain queue, until a change aims at a number that includes it.
 
 use std::sync::Arc;
@@ -38,6 +39,7 @@ use trine_protocol::{Error, ErrorCode};
 use super::state::State;
 use super::{Handle, Progress};
 use crate::ids::{At, Index};
+use crate::ledger::{Identity, Table};
 
 /// Marks of one group. Each takes about 100 bytes besides its name. Replicas must agree on it: another number needs a
 /// new feature level.
@@ -47,12 +49,15 @@ const RETRY_AFTER_MS: u32 = 20;
 
 /// The traces of changes at one name, as they are stored. A partition may have partitions itself, so a name can have
 /// both parts.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Mark {
     /// The entry that wrote the mark last.
     written: Index,
     queue: Option<QueueMark>,
     partition: Option<PartitionMark>,
+    /// Who paid for that entry.
+    #[serde(default, skip_serializing_if = "Identity::is_nobody")]
+    pub(super) identity: Identity,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -88,7 +93,7 @@ impl Handle<Repartition> for State {
     fn handle(&mut self, at: At, request: &Repartition, _: Progress) -> Result<Repartitioned, Error> {
         request.check()?;
         let name = request.queue.as_str();
-        let mut mark = self.marks.find(name).copied().unwrap_or_default();
+        let mut mark = self.marks.find(name).cloned().unwrap_or_default();
         let (messages, partitions) = self.size_of(name);
         let mut queue = mark.queue.unwrap_or_default();
         match request.step {
@@ -145,10 +150,16 @@ impl State {
     }
 
     fn write_mark(&mut self, at: At, name: &str, mark: Mark) {
-        self.marks.insert(name.into(), Mark { written: at.index, ..mark });
+        let identity = self.ledger.identity();
+        self.ledger.remove(Table::Marks, &mark.identity, 1);
+        self.ledger.add(Table::Marks, &identity, 1);
+        self.marks.insert(name.into(), Mark { written: at.index, identity, ..mark });
         if self.marks.len() > MARKS_MAX {
-            let oldest = self.marks.iter().min_by_key(|(_, mark)| mark.written).map(|(name, _)| Arc::clone(name));
+            let largest = self.ledger.largest(Table::Marks, self.marks.len());
+            let own = self.marks.iter().filter(|(_, mark)| mark.identity == largest);
+            let oldest = own.min_by_key(|(_, mark)| mark.written).map(|(name, _)| Arc::clone(name));
             self.marks.remove(&oldest.expect("there are marks"));
+            self.ledger.remove(Table::Marks, &largest, 1);
         }
     }
 
@@ -162,7 +173,7 @@ impl State {
 
     /// Makes a retired partition a plain queue.
     pub(super) fn revive_partition(&mut self, name: &str) {
-        if let Some(mut mark) = self.marks.find(name).copied()
+        if let Some(mut mark) = self.marks.find(name).cloned()
             && let Some(part) = mark.partition.as_mut().filter(|part| part.phase == Phase::Retired)
         {
             part.phase = Phase::Plain;
@@ -218,6 +229,18 @@ fn replaced(queue: &str) -> Error {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_identity_with_the_most_marks_loses_its_own() {
+        let mut state = State::default();
+        for index in 1..=MARKS_MAX as u64 + 1 {
+            state.ledger.set_payer(Some(crate::ledger::Payer::named(if index == 1 { "b" } else { "a" })));
+            let at = At { index, stamp_ms: 0, span_ms: 0, generation: 0, token_floor: 0 };
+            let step = RepartitionStep::Settle { token: 1, partitions: 1 };
+            state.handle(at, &Repartition { queue: format!("q{index}#0"), step }, Progress::new(at)).unwrap();
+        }
+        assert!(state.check_not_retired("q1#0").is_err() && state.check_not_retired("q2#0").is_ok());
+    }
 
     #[test]
     fn the_oldest_mark_is_evicted() {

@@ -95,7 +95,7 @@ impl State {
         features.flow = Flow::Open;
         let previous = std::mem::take(&mut features.policy);
         self.policy_changed(slot, &previous);
-        self.queues.remove_if_unused(slot);
+        self.close_queue_if_unused(slot);
         true
     }
 
@@ -110,7 +110,7 @@ impl State {
 
     /// Returns whether this is the queue's first declaration.
     pub(super) fn set_declaration(&mut self, name: &str, mut policy: Policy, flow: Flow, gradual: bool) -> bool {
-        let slot = self.queues.find_or_create(name);
+        let slot = self.open_queue(name);
         suit_policy(&mut policy, self.queues[slot].limits());
         let key = Arc::clone(&self.queues[slot].name);
         if !gradual {

@@ -223,15 +223,13 @@ impl Queues {
         slot
     }
 
-    /// Frees the slot of a queue that is unused.
-    pub(super) fn remove_if_unused(&mut self, slot: Slot) {
-        let queue = &self[slot];
-        if queue.is_unused() {
-            let name = Arc::clone(&queue.name);
-            self.by_name.remove(&name);
-            self.slots[slot as usize] = None;
-            self.free.push(slot);
-        }
+    /// Frees the slot of a queue that is unused, and returns its name for the ledger.
+    #[must_use]
+    pub(super) fn remove_if_unused(&mut self, slot: Slot) -> Option<Arc<str>> {
+        let queue = self.slots[slot as usize].take_if(|queue| queue.is_unused())?;
+        self.by_name.remove(&queue.name);
+        self.free.push(slot);
+        Some(queue.name)
     }
 
     /// The name of a queue; None if the slot is free.

@@ -12,12 +12,14 @@ use super::attributes::Attributes;
 use super::dedup::Remembered;
 use super::delivery::BodyKey;
 use super::order::Rebuild;
+use super::partitions::Mark;
 use super::policy::StoredQueue;
 use super::queues::Features;
 use super::state::State;
 use super::stored::{self, Kind, StoredBucket, StoredMessage};
 use super::table::{Digest, Message, Slot, bit_of, bucket_of, ids_of};
 use crate::ids::Index;
+use crate::ledger::Table;
 use crate::record::{self, BadRecord, Change};
 
 /// A bucket that has changed since its record was written.
@@ -73,6 +75,7 @@ impl State {
         // The keys begin with the length of the name, so their order differs from that of the entries.
         passes.sort_unstable_by(|one, other| one.key.cmp(&other.key));
         changes.extend(passes);
+        changes.extend(self.payers.of_queues.take_changes(|name| stored::payer_key(name), record::encode));
         changes.extend(self.declarations.take_changes(|name| stored::queue_key(name), record::encode));
         changes.extend(self.marks.take_changes(|name| stored::mark_key(name), record::encode));
         changes.extend(self.jobs.take_changes());
@@ -90,6 +93,7 @@ impl State {
         let mut passes: Vec<(Vec<u8>, Vec<u8>)> = passes.collect();
         passes.sort_unstable();
         records.extend(passes);
+        records.extend(self.payers.of_queues.records(|name| stored::payer_key(name), record::encode));
         records.extend(self.declarations.records(|name| stored::queue_key(name), record::encode));
         records.extend(self.marks.records(|name| stored::mark_key(name), record::encode));
         records.extend(self.jobs.records());
@@ -98,7 +102,8 @@ impl State {
 
     /// The value of a bucket's record.
     fn encode(&self, bucket: u64) -> Vec<u8> {
-        let mut record = StoredBucket::default();
+        let payers = self.payers.of_buckets.get(&bucket).cloned().unwrap_or_default();
+        let mut record = StoredBucket { payers, ..StoredBucket::default() };
         let mut slots: Vec<Slot> = Vec::new();
         for id in ids_of(bucket, self.messages.live_bits(bucket)) {
             let message = &self.messages[id];
@@ -141,7 +146,7 @@ impl State {
             }
             Kind::Dedup => {
                 let remembered: Remembered = record::decode(key, value)?;
-                self.dedup.restore(key, stored::message_id(key)?, remembered)
+                self.dedup.restore(&mut self.ledger, key, stored::message_id(key)?, remembered)
             }
             Kind::Pass => {
                 let (queue, tenant) = stored::pass_entry(key)?;
@@ -151,7 +156,14 @@ impl State {
             Kind::Job => self.jobs.restore(key, value),
             Kind::Mark => {
                 let name = stored::queue_name(key)?.into();
-                self.marks.restore(name, record::decode(key, value)?).then_some(()).ok_or_else(duplicate)
+                let mark: Mark = record::decode(key, value)?;
+                self.ledger.add(Table::Marks, &mark.identity, 1);
+                self.marks.restore(name, mark).then_some(()).ok_or_else(duplicate)
+            }
+            Kind::Payer => {
+                let (name, identity) = (stored::queue_name(key)?.into(), record::decode(key, value)?);
+                self.ledger.add(Table::Queues, &identity, 1);
+                self.payers.of_queues.restore(name, identity).then_some(()).ok_or_else(duplicate)
             }
             Kind::Queue => {
                 let declared: StoredQueue = record::decode(key, value)?;
@@ -170,7 +182,8 @@ impl State {
             let slot = self.queues.find_or_create(&record.queues[usize::from(message.queue)]);
             self.restore_message(stored::id_of(bucket, message.offset), slot, message);
         }
-        Ok(())
+        let bad = || BadRecord { key: key.to_vec(), why: "a payer of no message".into() };
+        self.restore_payers(bucket, record.payers).then_some(()).ok_or_else(bad)
     }
 
     fn restore_message(&mut self, id: Index, slot: Slot, stored: StoredMessage) {

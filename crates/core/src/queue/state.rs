@@ -17,6 +17,7 @@ use super::delivery::BodyKey;
 use super::jobs::Jobs;
 use super::partitions::Mark;
 use super::passes::Passes;
+use super::payers::Payers;
 use super::policy::StoredQueue;
 use super::queries::Counts;
 use super::queues::{Queue, Queues};
@@ -26,6 +27,7 @@ use super::tracked::Tracked;
 use super::transition::Transition;
 use super::{Answer, BATCH_BYTES_MAX, Command, MESSAGES_MAX, QUEUES_MAX};
 use crate::ids::{At, Index};
+use crate::ledger::Ledger;
 
 /// All queues of one group. Every replica applies the same commands to it and gets the same answers.
 #[derive(Clone, Debug, Default)]
@@ -49,6 +51,7 @@ pub struct State {
     pub(super) passes: Passes,
     pub(super) dedup: Dedup,
     pub(super) jobs: Jobs,
+    pub(super) payers: Payers,
     /// By how many milliseconds the date is ahead of span time; None while the log does not know dates.
     pub(super) date_ahead_ms: Option<i64>,
     /// Whether the current entry was proposed after an outage of all replicas that span time does not include yet.
@@ -59,6 +62,7 @@ pub struct State {
     pub(super) timers: Timers,
     pub(super) by_body: BTreeSet<BodyKey>,
     pub(super) gauges: Gauges,
+    pub(super) ledger: Ledger,
 
     /// Counters since the start, for metrics. `gauges` say what is there now.
     pub(super) counts: Counts,
@@ -218,6 +222,7 @@ impl State {
         }
         self.leave_state(slot, id);
         self.messages.remove(id);
+        self.refund_message(id, message.bytes);
         let queue = &mut self.queues[slot];
         queue.deliveries.remove(&id);
         queue.bytes -= u64::from(message.bytes);
@@ -228,7 +233,7 @@ impl State {
         if let Some((by_log, expires_ms)) = attributes.as_ref().and_then(|it| Some((it.by_log, it.expires_ms?))) {
             self.timers.expiries(by_log).remove(&(expires_ms, id));
         }
-        self.queues.remove_if_unused(slot);
+        self.close_queue_if_unused(slot);
     }
 }
 

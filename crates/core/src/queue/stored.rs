@@ -9,6 +9,7 @@
 //! ```text
 //! key    'q'  bucket, u64 big-endian                  64 * bucket is the first index
 //! value  [ [queue name, ...], [message, ...] ]        MessagePack, messages in the order of their ids
+//!        a third field, if any message has a payer: [ [identity, its messages as bits], ... ]
 //! message  [ offset in the bucket, position of the name, digest high, digest low, bytes, enqueued_ms, delivery or nil ]
 //! delivery [ token, deadline_ms or nil, count, details ]    nil deadline: ready again after a timeout, or dead
 //! details  [ void, consumer, since_ms, snoozed ]            left out if there are none
@@ -20,6 +21,7 @@
 //! 'q' 'a'  id, u64 big-endian                                 options and history of a message
 //! 'q' 'd'  id, u64 big-endian                                 the deduplication id of a message, and when it is forgotten
 //! 'q' 'f'  length of the name, u16 big-endian, name, tenant   the pass of a tenant in a queue with a fair share
+//! 'q' 'i'  name                                               the identity that pays for a queue, from feature level 3
 //! 'q' 'p'  name                                               a declaration: policy and flow
 //! 'q' 'r'  name                                               the mark of a change of partitions, from feature level 3
 //! 'q' 'x'  letter of a table, its key                         see `jobs`, from feature level 3
@@ -35,6 +37,7 @@ use serde::{Deserialize, Serialize};
 use trine_protocol::limits::{NAME_BYTES_MAX, VALUE_BYTES_MAX};
 
 use super::delivery::Delivery;
+use super::payers::BucketPayers;
 use super::table::{BUCKET_INDICES, Digest};
 use crate::ids::Index;
 use crate::record::{self, BadRecord};
@@ -56,6 +59,8 @@ pub(super) enum Kind {
     Dedup,
     /// The pass of a tenant.
     Pass,
+    /// The identity that pays for a queue.
+    Payer,
     /// A declaration.
     Queue,
     /// The mark of a change of partitions.
@@ -71,6 +76,7 @@ impl Kind {
             Self::Attributes => b'a',
             Self::Dedup => b'd',
             Self::Pass => b'f',
+            Self::Payer => b'i',
             Self::Queue => b'p',
             Self::Mark => b'r',
             Self::Job => b'x',
@@ -84,7 +90,8 @@ pub(super) fn kind_of(key: &[u8]) -> Result<Kind, BadRecord> {
         // Too short for any record. Reading it as a bucket gives an error that says what the key should look like.
         _ => return Ok(Kind::Bucket),
     };
-    let all = [Kind::Bucket, Kind::Attributes, Kind::Dedup, Kind::Pass, Kind::Queue, Kind::Mark, Kind::Job];
+    let all =
+        [Kind::Bucket, Kind::Attributes, Kind::Dedup, Kind::Pass, Kind::Payer, Kind::Queue, Kind::Mark, Kind::Job];
     let known = all.into_iter().find(|kind| kind.letter() == letter);
     known.ok_or_else(|| BadRecord { key: key.to_vec(), why: format!("no record of a queue begins with {letter}") })
 }
@@ -104,6 +111,11 @@ pub(super) fn message_id(key: &[u8]) -> Result<Index, BadRecord> {
 /// The key of a declaration.
 pub(super) fn queue_key(name: &str) -> Vec<u8> {
     [&[record::prefix::QUEUE, Kind::Queue.letter()], name.as_bytes()].concat()
+}
+
+/// The key of a queue's payer.
+pub(super) fn payer_key(name: &str) -> Vec<u8> {
+    [&[record::prefix::QUEUE, Kind::Payer.letter()], name.as_bytes()].concat()
 }
 
 /// The key of a mark.
@@ -146,6 +158,8 @@ pub(super) struct StoredBucket {
     pub queues: Vec<String>,
     /// The live messages, in the order of their ids.
     pub messages: Vec<StoredMessage>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub payers: BucketPayers,
 }
 
 /// One message in the record of a bucket.

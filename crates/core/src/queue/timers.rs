@@ -89,7 +89,7 @@ impl State {
             let Some((_, oldest)) = first_due(&self.timers.ages, stamp_ms) else { break };
             self.expire_message(oldest, DeadReason::TooOld, span_ms);
         }
-        self.dedup.forget(now, DUE_MAX);
+        self.dedup.forget(&mut self.ledger, now, DUE_MAX);
         self.drop_overfull();
         self.continue_transitions();
         self.expire_jobs();

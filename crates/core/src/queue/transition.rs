@@ -74,7 +74,7 @@ impl State {
         let Some((name, _)) = self.transitions.iter().next() else { return };
         let slot = self.queues.find(name).expect("a queue in transition is kept");
         self.advance_transition(slot);
-        self.queues.remove_if_unused(slot);
+        self.close_queue_if_unused(slot);
     }
 
     /// Whether a message is in the lanes only because the transition has not reached its key yet.

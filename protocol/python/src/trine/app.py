@@ -45,7 +45,7 @@ ENDPOINTS = "127.0.0.1:4101,127.0.0.1:4102,127.0.0.1:4103"
 # The commands that `call` does not send for the body of a lost lock or job.
 WRITES: set[type] = {
     wire.Enqueue, wire.Ack, wire.AckMany, wire.HandOff, wire.Transact, wire.Put, wire.Add, wire.Delete, wire.MultiPut, wire.DeletePrefix,
-    wire.Submit, wire.CancelJob,
+    wire.Submit, wire.CancelJob, wire.Unfence, wire.UnfencePrefix,
 }
 
 
@@ -183,20 +183,56 @@ class Trine:
         """An election, which is a lock whose holder publishes a note."""
         return Election(self._caller, name)
 
-    async def fence(self, resource: str, token: int, *, if_delivery: Job | None = None) -> int:
+    async def fence(self, resource: str, token: int, *, if_delivery: Job | None = None, ttl: Duration | None = None) -> int:
         """Presents a token for a resource that cannot store tokens itself. Returns the highest one so far; `StaleToken` if that is higher.
 
         resource: A name in the group of the lock or job.
         token: The `token` of a lock or job.
         if_delivery: A job that has to be this worker's at that time. Otherwise the error is `StaleReceipt`.
+        ttl: The fence is removed after this time without an accepted token, and then refuses nothing; 0 for never. None leaves it as it is.
         """
         before_write()
         fence = wire.Fence(resource, token)
+        timed = None if ttl is None else wire.FenceFor(resource, token, ms(ttl))
         if if_delivery:
             fenced = (await self._caller.call(wire.Transact(if_delivery._named, fence=fence))).fenced
             assert fenced
+            if timed:  # a transaction has no field for the time to live
+                await self._caller.call(timed)
             return fenced.before
+        if timed:
+            return (await self._caller.call(timed)).before
         return (await self._caller.call(fence)).before
+
+    async def unfence(self, resource: str, token: int = 0) -> int:
+        """Removes a fence, so that its resource accepts any token again. Returns the fence's token, or 0 if there was none.
+
+        token: A token that the fence accepts; otherwise the error is `StaleToken`. 0 removes any fence, and needs `lock:force`.
+        """
+        before_write()
+        return (await self._caller.call(wire.Unfence(resource, token))).token
+
+    async def unfence_prefix(self, prefix: str) -> int:
+        """Removes the fences of all resources that begin so. Returns their number."""
+        before_write()
+        total = 0
+        for group in range(await self._caller.groups()):
+            more = True
+            while more:
+                removed, more = await self._caller.call(wire.UnfencePrefix(group, prefix))
+                total += removed
+        return total
+
+    async def fences(self, prefix: str = "") -> list[wire.FenceView]:
+        """The fences of the resources that begin so, ordered by resource. Each has `resource`, `token`, `left_ms` and `identity`."""
+        found: list[wire.FenceView] = []
+        for group in range(await self._caller.groups()):
+            after, more = "", True
+            while more:
+                page, more = await self._caller.call(wire.ListFences(group, prefix, after))
+                found += page
+                after = page[-1].resource if page else ""
+        return sorted(found)
 
     def task(
         self, *, queue: str = "tasks", name: str = "", timeout: Duration | None = None, keep: Duration | None = None, **options: Unpack[JobOptions]

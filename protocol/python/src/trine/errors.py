@@ -122,7 +122,7 @@ class InvalidArgument(Refused):
 
 
 class TooLarge(Refused):
-    """A name, key or value is over its limit."""
+    """A name, key or value is over its limit, or a table is full that does not empty by itself; the hint then names the table."""
 
     code = 21
 

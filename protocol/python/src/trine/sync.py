@@ -821,14 +821,33 @@ class Trine(Twin):
         answer: Election = self._wrap(self._it.election(name))
         return answer
 
-    def fence(self, resource: str, token: int, *, if_delivery: Job | None=None) -> int:
+    def fence(self, resource: str, token: int, *, if_delivery: Job | None=None, ttl: Duration | None=None) -> int:
         """Presents a token for a resource that cannot store tokens itself. Returns the highest one so far; `StaleToken` if that is higher.
 
         resource: A name in the group of the lock or job.
         token: The `token` of a lock or job.
         if_delivery: A job that has to be this worker's at that time. Otherwise the error is `StaleReceipt`.
+        ttl: The fence is removed after this time without an accepted token, and then refuses nothing; 0 for never. None leaves it as it is.
         """
-        answer: int = self._wait(self._it.fence(resource, token, if_delivery=bare(if_delivery)))
+        answer: int = self._wait(self._it.fence(resource, token, if_delivery=bare(if_delivery), ttl=ttl))
+        return answer
+
+    def unfence(self, resource: str, token: int=0) -> int:
+        """Removes a fence, so that its resource accepts any token again. Returns the fence's token, or 0 if there was none.
+
+        token: A token that the fence accepts; otherwise the error is `StaleToken`. 0 removes any fence, and needs `lock:force`.
+        """
+        answer: int = self._wait(self._it.unfence(resource, token))
+        return answer
+
+    def unfence_prefix(self, prefix: str) -> int:
+        """Removes the fences of all resources that begin so. Returns their number."""
+        answer: int = self._wait(self._it.unfence_prefix(prefix))
+        return answer
+
+    def fences(self, prefix: str='') -> list[wire.FenceView]:
+        """The fences of the resources that begin so, ordered by resource. Each has `resource`, `token`, `left_ms` and `identity`."""
+        answer: list[wire.FenceView] = self._wait(self._it.fences(prefix))
         return answer
 
     def task(

@@ -25,7 +25,7 @@ VALUE_BYTES_MAX = 1_048_576
 KEY_BYTES_MAX = 1_024
 # Bytes of a cache value's content type; above it TooLarge.
 CONTENT_TYPE_BYTES_MAX = 127
-# Longest time to live of a cache key in milliseconds, ten years; above it InvalidArgument.
+# Longest time to live of a cache key or a fence in milliseconds, ten years; above it InvalidArgument.
 TTL_MS_MAX = 315_360_000_000
 # Longest right to fill a cache key in milliseconds; above it InvalidArgument.
 FILL_MS_MAX = 300_000
@@ -70,6 +70,8 @@ HOLDERS_SHOWN_MAX = 64
 WAITERS_SHOWN_MAX = 64
 # Locks in one answer to a listing.
 LOCKS_SHOWN_MAX = 1_000
+# Fences in one answer to a listing.
+FENCES_LISTED_MAX = 1_000
 # Longest visibility timeout in milliseconds, 12 hours; above it InvalidArgument.
 VISIBILITY_MS_MAX = 43_200_000
 # Visibility timeout in milliseconds if the request gives none.
@@ -152,7 +154,7 @@ SCHEDULE_LATE_MS = 5_000
 SCHEDULES_LISTED_MAX = 1_000
 # Deliveries that a subscription may have outstanding; above it InvalidArgument.
 CREDIT_MAX = 4_096
-# Subscriptions per connection; above it Overloaded.
+# Subscriptions per connection; above it TooLarge.
 SUBSCRIPTIONS_MAX = 64
 # Items of any list in a request; above it InvalidArgument, before an item is decoded. Some lists have a lower limit.
 LIST_MAX = 256
@@ -314,10 +316,11 @@ class Error(NamedTuple):
     code: The code. A client treats an unknown one as 99, Internal.
     message: The fault and its remedy, for people to read. The text may change at any time.
     retry_after_ms: When a retry makes sense, in milliseconds; 0 if unknown.
-    hint: With NotLeader the leader's client address, if known; with LockHeld the holder; with Deadlock the cycle; with
-        StaleToken of a write or a fence the newer token; with OwnerAway and NotWrittenHere a node's name; with
-        VersionMismatch and ConditionFailed the current version, if there is one; stored with an error of the outcome
-        NotDone that a session keeps; otherwise empty.
+    hint: With NotLeader the leader's client address, if known; with LockHeld the holder, unless it is of another
+        identity; with TooLarge the table that is full, if one is; with Deadlock the cycle; with StaleToken of a write
+        or a fence the newer token; with OwnerAway and NotWrittenHere a node's name; with VersionMismatch and
+        ConditionFailed the current version, if there is one; stored with an error of the outcome NotDone that a session
+        keeps; otherwise empty.
     """
 
     code: int
@@ -423,6 +426,23 @@ class Security(NamedTuple):
     notices: Sequence[str] = ()
 
 
+class NearLimit(NamedTuple):
+    """A table of a group that is nearly full, or an identity's share of it.
+
+    group: The group.
+    table: The table, such as fences.
+    identity: The identity; empty for the table as a whole.
+    used: How much it has.
+    max: How much it may have.
+    """
+
+    group: int
+    table: str
+    identity: str
+    used: int
+    max: int
+
+
 class NodeStatus(NamedTuple):
     """Answer to Status.
 
@@ -439,6 +459,8 @@ class NodeStatus(NamedTuple):
     level: The cluster's feature level, as this node knows it; 0 if the node does not say.
     build: The feature levels that the node reads. Version 0.1.0, which reads level 1, leaves it out.
     security: How the node is protected.
+    near_limits: The tables and shares that are at least four fifths full, the fullest first. An identity sees only its
+        own shares, unless it administers the cluster.
     """
 
     node: str
@@ -453,6 +475,7 @@ class NodeStatus(NamedTuple):
     level: int = 0
     build: Build = Build(0, 0, "")
     security: Security = Security("", "", False, 0, ())
+    near_limits: Sequence[NearLimit] = ()
 
 
 class OpenSession(NamedTuple):
@@ -2404,7 +2427,8 @@ class Acquire(NamedTuple):
     available, the request waits in line for wait_ms, and is answered as soon as the lock is granted.
 
     lock: Name of the lock, 1 to NAME_BYTES_MAX bytes.
-    client: Name of the client, 1 to NAME_BYTES_MAX bytes. The detection of deadlocks identifies clients by it.
+    client: Name of the client, 1 to NAME_BYTES_MAX bytes. The detection of deadlocks identifies clients by it, within
+        their identity.
     lease_ms: Lease in milliseconds of log time, counted from the grant, 1 to LEASE_MS_MAX.
     mode: The mode.
     wait_ms: Milliseconds of log time to wait for the grant; 0 to not wait, WAIT_MS_FOREVER to wait without a limit.
@@ -2591,6 +2615,7 @@ class HolderView(NamedTuple):
     session: The session that the grant ends with; 0 if it has a lease.
     depth: How many releases the grant needs: 1, and 1 more for each reentry.
     note: The holder's note.
+    identity: The identity to which the holder's name belongs; empty if there is none.
     """
 
     client: str
@@ -2601,6 +2626,7 @@ class HolderView(NamedTuple):
     session: int
     depth: int
     note: bytes
+    identity: str = ""
 
 
 class WaiterView(NamedTuple):
@@ -2610,7 +2636,9 @@ class WaiterView(NamedTuple):
     mode: The requested mode.
     waited_ms: Milliseconds since it began to wait.
     gives_up_in_ms: Milliseconds until its wait times out; 0 if it never does.
-    locks: All locks that it wants at once.
+    locks: All locks that it wants at once. The explanation of a lock leaves out the others for a client of another
+        identity.
+    identity: The identity to which the client's name belongs; empty if there is none.
     """
 
     client: str
@@ -2618,6 +2646,7 @@ class WaiterView(NamedTuple):
     waited_ms: int
     gives_up_in_ms: int
     locks: Sequence[str]
+    identity: str = ""
 
 
 class LockExplained(NamedTuple):
@@ -2642,7 +2671,8 @@ class LockExplained(NamedTuple):
 
 
 class ExplainClient(NamedTuple):
-    """Returns the locks of one group that a client holds and waits for.
+    """Returns the locks of one group that a client holds and waits for. If the sender's identity has a client of this
+    name, that one is meant. For an administrator, and otherwise, those of all identities are.
 
     group: The group, 0 to groups - 1.
     client: The client.
@@ -2773,6 +2803,131 @@ class Observed(NamedTuple):
     client: str
     token: int
     note: bytes
+
+
+class FenceFor(NamedTuple):
+    """Presents a token like Fence, and sets the fence's time to live. Each accepted token restarts that time, also one
+    of a plain Fence.
+
+    resource: Name of the resource, as in Fence.
+    token: The token of the grant, at least 1.
+    ttl_ms: The fence is removed after this many milliseconds of log time without an accepted token, at most TTL_MS_MAX;
+        0 keeps it for ever.
+    """
+
+    resource: str
+    token: int
+    ttl_ms: int
+
+    def answer(self, raw: object) -> FencedFor:
+        """Reads the answer to this command."""
+        answer: FencedFor = READERS[FencedFor](raw)
+        return answer
+
+
+class FencedFor(NamedTuple):
+    """Answer to FenceFor.
+
+    before: The highest token presented before; 0 if there was none.
+    """
+
+    before: int
+
+
+class Unfence(NamedTuple):
+    """Removes the fence of a resource, which then accepts any token again.
+
+    resource: Name of the resource.
+    token: A token that the fence accepts. 0 removes the fence whatever its token is, and needs lock:force.
+    """
+
+    resource: str
+    token: int = 0
+
+    def answer(self, raw: object) -> Unfenced:
+        """Reads the answer to this command."""
+        answer: Unfenced = READERS[Unfenced](raw)
+        return answer
+
+
+class Unfenced(NamedTuple):
+    """Answer to Unfence.
+
+    token: The token of the removed fence; 0 if there was none, which is not an error.
+    """
+
+    token: int
+
+
+class UnfencePrefix(NamedTuple):
+    """Removes the first fences of one group whose resources begin with a prefix. Repeat it while there are more.
+
+    group: The group, 0 to groups - 1.
+    prefix: The common start of the resources, 1 to NAME_BYTES_MAX bytes.
+    """
+
+    group: int
+    prefix: str
+
+    def answer(self, raw: object) -> PrefixUnfenced:
+        """Reads the answer to this command."""
+        answer: PrefixUnfenced = READERS[PrefixUnfenced](raw)
+        return answer
+
+
+class PrefixUnfenced(NamedTuple):
+    """Answer to UnfencePrefix.
+
+    removed: Number of removed fences.
+    more: Whether more fences have the prefix.
+    """
+
+    removed: int
+    more: bool
+
+
+class ListFences(NamedTuple):
+    """Lists the fences of one group, ordered by resource.
+
+    group: The group, 0 to groups - 1.
+    prefix: The common start of the resources, or empty for all. At most NAME_BYTES_MAX bytes.
+    after: Lists only resources after this one; empty to start at the first.
+    """
+
+    group: int
+    prefix: str
+    after: str
+
+    def answer(self, raw: object) -> FencePage:
+        """Reads the answer to this command."""
+        answer: FencePage = READERS[FencePage](raw)
+        return answer
+
+
+class FenceView(NamedTuple):
+    """A fence in a list.
+
+    resource: The resource.
+    token: The highest token presented.
+    left_ms: Milliseconds until its time to live ends; 0 if it has none.
+    identity: The identity in whose share it counts; empty if there is none.
+    """
+
+    resource: str
+    token: int
+    left_ms: int
+    identity: str
+
+
+class FencePage(NamedTuple):
+    """Answer to ListFences.
+
+    fences: At most FENCES_LISTED_MAX.
+    more: Whether more fences follow.
+    """
+
+    fences: Sequence[FenceView]
+    more: bool
 
 
 class Get(NamedTuple):
@@ -3243,7 +3398,8 @@ READERS[NodeAddresses] = struct(NodeAddresses, text, text, text, text, case, int
 READERS[GroupStatus] = struct(GroupStatus, integer, case, integer, optional(text), optional(text), integer, integer, integer, boolean, boolean, text, listed(text), listed(text), text, text)
 READERS[Build] = struct(Build, integer, integer, text)
 READERS[Security] = struct(Security, text, text, boolean, integer, listed(text))
-READERS[NodeStatus] = struct(NodeStatus, text, integer, integer, text, integer, listed(READERS[NodeAddresses]), listed(READERS[GroupStatus]), integer, text, integer, READERS[Build], READERS[Security])
+READERS[NearLimit] = struct(NearLimit, integer, text, text, integer, integer)
+READERS[NodeStatus] = struct(NodeStatus, text, integer, integer, text, integer, listed(READERS[NodeAddresses]), listed(READERS[GroupStatus]), integer, text, integer, READERS[Build], READERS[Security], listed(READERS[NearLimit]))
 READERS[OpenSession] = struct(OpenSession, integer, integer)
 READERS[SessionOpened] = struct(SessionOpened, integer, integer)
 READERS[KeepAlive] = struct(KeepAlive, integer)
@@ -3381,8 +3537,8 @@ READERS[Cancelled] = struct(Cancelled, boolean, integer)
 READERS[ForceRelease] = struct(ForceRelease, text)
 READERS[ForceReleased] = struct(ForceReleased, listed(text), integer)
 READERS[ExplainLock] = struct(ExplainLock, text)
-READERS[HolderView] = struct(HolderView, text, integer, case, integer, integer, integer, integer, data)
-READERS[WaiterView] = struct(WaiterView, text, case, integer, integer, listed(text))
+READERS[HolderView] = struct(HolderView, text, integer, case, integer, integer, integer, integer, data, text)
+READERS[WaiterView] = struct(WaiterView, text, case, integer, integer, listed(text), text)
 READERS[LockExplained] = struct(LockExplained, integer, listed(READERS[HolderView]), integer, listed(READERS[WaiterView]), integer, integer, optional(READERS[Previous]))
 READERS[ExplainClient] = struct(ExplainClient, integer, text)
 READERS[ClientHold] = struct(ClientHold, text, READERS[HolderView], integer)
@@ -3393,6 +3549,15 @@ READERS[LockView] = struct(LockView, text, optional(READERS[HolderView]), intege
 READERS[LockPage] = struct(LockPage, listed(READERS[LockView]), boolean)
 READERS[Observe] = struct(Observe, text, integer)
 READERS[Observed] = struct(Observed, text, integer, data)
+READERS[FenceFor] = struct(FenceFor, text, integer, integer)
+READERS[FencedFor] = struct(FencedFor, integer)
+READERS[Unfence] = struct(Unfence, text, integer)
+READERS[Unfenced] = struct(Unfenced, integer)
+READERS[UnfencePrefix] = struct(UnfencePrefix, integer, text)
+READERS[PrefixUnfenced] = struct(PrefixUnfenced, integer, boolean)
+READERS[ListFences] = struct(ListFences, integer, text, text)
+READERS[FenceView] = struct(FenceView, text, integer, integer, text)
+READERS[FencePage] = struct(FencePage, listed(READERS[FenceView]), boolean)
 READERS[Get] = struct(Get, text)
 READERS[Got] = struct(Got, optional(data), READERS[Version], case, case, text)
 READERS[Written] = struct(Written, READERS[Version])
@@ -3494,6 +3659,10 @@ COMMANDS: dict[type, Command] = {
     ExplainClient: Command(0x0309, "ExplainClient", "lock", "Freely"),
     ListLocks: Command(0x030a, "ListLocks", "lock", "Freely"),
     Observe: Command(0x030b, "Observe", "lock", "Freely"),
+    FenceFor: Command(0x030c, "FenceFor", "lock", "Freely"),
+    Unfence: Command(0x030d, "Unfence", "lock", "InSession"),
+    UnfencePrefix: Command(0x030e, "UnfencePrefix", "lock", "InSession"),
+    ListFences: Command(0x030f, "ListFences", "lock", "Freely"),
     Get: Command(0x0401, "Get", "cache", "Freely"),
     Put: Command(0x0402, "Put", "cache", "Never"),
     Delete: Command(0x0403, "Delete", "cache", "Never"),

@@ -5,8 +5,9 @@ use trine_protocol::command::RequestHeader;
 use trine_protocol::limits::WAIT_MS_FOREVER;
 use trine_protocol::lock::{
     Acquire, Cancel, Cancelled, ClientExplained, ClientHold, ClientWait, Ending, ExplainClient, ExplainLock, Fence,
-    Fenced, ForceRelease, ForceReleased, Granted, HolderView, Inspect, ListLocks, LockExplained, LockPage, LockView,
-    Mode, Observe, Observed, Previous, Release, Released, Renew, WaiterView,
+    FenceFor, FencePage, FenceView, Fenced, FencedFor, ForceRelease, ForceReleased, Granted, HolderView, Inspect,
+    ListFences, ListLocks, LockExplained, LockPage, LockView, Mode, Observe, Observed, PrefixUnfenced, Previous,
+    Release, Released, Renew, Unfence, UnfencePrefix, Unfenced, WaiterView,
 };
 use trine_protocol::{Request, Response};
 
@@ -72,6 +73,10 @@ pub(super) fn requests(header: RequestHeader, read: RequestHeader) -> Vec<(&'sta
         ("explain client", read, ExplainClient { group: 2, client: client() }.into()),
         ("list locks", read, ListLocks { group: 2, prefix: "billing/".into(), after: lock() }.into()),
         ("observe", read, Observe { lock: lock(), seen: u64::MAX }.into()),
+        ("fence for", read, FenceFor { resource: "billing/disk".into(), token: 99, ttl_ms: 60_000 }.into()),
+        ("unfence", header, Unfence { resource: "billing/disk".into(), token: 99 }.into()),
+        ("unfence prefix", header, UnfencePrefix { group: 2, prefix: "billing/".into() }.into()),
+        ("list fences", read, ListFences { group: 2, prefix: "billing/".into(), after: lock() }.into()),
     ]
 }
 
@@ -93,6 +98,7 @@ answers! {
         session: 0,
         depth: 1,
         note: note(),
+        identity: String::new(),
     };
     let waiter = || WaiterView {
         client: "c2".into(),
@@ -100,6 +106,7 @@ answers! {
         waited_ms: 700,
         gives_up_in_ms: 0,
         locks: vec![lock(), "billing/8".into()],
+        identity: String::new(),
     };
     let explained = LockExplained {
         group: 2,
@@ -110,6 +117,12 @@ answers! {
         delayed_ms: 0,
         previous: Some(previous(Ending::Expired)),
     };
+    let of_identities = LockExplained {
+        holders: vec![HolderView { identity: "billing".into(), ..holder() }],
+        waiters: vec![WaiterView { identity: "reports".into(), ..waiter() }],
+        ..explained.clone()
+    };
+    let fence = FenceView { resource: "billing/disk".into(), token: 99, left_ms: 500, identity: "billing".into() };
     let wait =
         ClientWait { lock: lock(), wait: waiter(), behind: vec!["c3".into()], holders: vec![holder()], delayed_ms: 0 };
     let view = LockView { lock: lock(), holder: Some(holder()), holders: 1, waiters: 1, waited_ms: 700 };
@@ -139,5 +152,10 @@ answers! {
         ),
         ("answer to list locks", Response::ListLocks(LockPage { locks: vec![view, free], more: true })),
         ("answer to observe", Response::Observe(Observed { client: "c1".into(), token: 99, note: note() })),
+        ("answer to fence for", Response::FenceFor(FencedFor { before: 90 })),
+        ("answer to unfence", Response::Unfence(Unfenced { token: 99 })),
+        ("answer to unfence prefix", Response::UnfencePrefix(PrefixUnfenced { removed: 128, more: true })),
+        ("answer to list fences", Response::ListFences(FencePage { fences: vec![fence], more: true })),
+        ("answer to explain lock, with identities", Response::ExplainLock(of_identities)),
     ]
 }

@@ -406,6 +406,11 @@ fn new_node() -> NewNode {
     }
 }
 
+fn near_limit() -> trine_protocol::cluster::NearLimit {
+    let (table, identity) = ("fences".into(), "billing".into());
+    trine_protocol::cluster::NearLimit { group: 2, table, identity, used: 24_000, max: 25_000 }
+}
+
 fn status() -> NodeStatus {
     let node = |number: u16| NodeAddresses {
         incarnation: number.into(),
@@ -449,6 +454,7 @@ fn status() -> NodeStatus {
         outside: String::new(),
         level: 2,
         build: Build { level_min: 1, level_max: 2, version: "0.1.1".into() },
+        near_limits: vec![near_limit()],
         security: Box::new(trine_protocol::cluster::Security {
             warning: String::new(),
             access_digest: "sha256:9f".into(),

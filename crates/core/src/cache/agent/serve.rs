@@ -185,7 +185,9 @@ impl Agent {
             }
             CacheOperation::Write(_) if owned.leaving => return false,
             CacheOperation::Write(mutation)
-                if mutation.is_write_through() || self.dirty.exceeds(self.config.dirty_bytes_max, mutation) =>
+                if mutation.is_write_through()
+                    || mutation.outgrows(owned.first_bytes)
+                    || self.dirty.exceeds(self.config.dirty_bytes_max, mutation) =>
             {
                 self.leave(turn, key, None);
                 return false;

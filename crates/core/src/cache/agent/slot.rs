@@ -121,6 +121,8 @@ pub(super) struct Owned {
     pub(super) epoch: Index,
     /// The value that readers see. It is durable in the journal, or in the log entry that began the ownership.
     pub(super) value: Versioned,
+    /// Bytes of the value with which the ownership began.
+    pub(super) first_bytes: usize,
     /// Main memory has the local writes up to this count.
     pub(super) stored_count: u64,
     /// Writes whose journal record is not flushed yet, oldest first. Readers do not see them.
@@ -170,6 +172,7 @@ impl Owned {
     pub(super) fn new(value: Versioned, now_us: u64) -> Self {
         Self {
             epoch: value.version.epoch,
+            first_bytes: value.bytes(),
             value,
             stored_count: 0,
             unflushed: VecDeque::new(),

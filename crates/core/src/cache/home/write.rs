@@ -19,6 +19,7 @@ use crate::cache::memory::{Command, Own, Remove};
 use crate::cache::message::ToNode;
 use crate::cache::mutation::{Mutation, MutationKind, NewValue};
 use crate::ids::NodeId;
+use crate::ledger::{Payer, Table};
 use crate::marks::{Rare, mark};
 
 use super::directory::{BusRequest, EndingOwnership, Phase, RequestKind, Sharer, Transaction};
@@ -31,6 +32,7 @@ pub(super) fn was_refused(key: &str, mutation: &Mutation) -> Error {
         return fill_rights::is_over(key);
     }
     let (code, what) = match mutation.kind {
+        _ if !mutation.depends_on_value() => (ErrorCode::TooLarge, "main memory had no room for the value"),
         MutationKind::Add(_) => (ErrorCode::NotANumber, "the value was not a number"),
         MutationKind::Put { .. } | MutationKind::Delete => {
             (ErrorCode::ConditionFailed, "the write's condition did not hold")
@@ -118,9 +120,11 @@ impl Home {
         ending: Option<EndingOwnership>,
     ) {
         let RequestKind::Write { write, acked_below, mutation, .. } = &request.kind else { return };
-        if let Err(error) = self.check_room(turn, key, &new) {
-            return self.refuse(turn, key, &request, error);
-        }
+        let is_nearly_full = match self.check_room(turn, key, &new, &mutation.payer) {
+            Ok(is_nearly_full) => is_nearly_full,
+            Err(error) if error.code == ErrorCode::Overloaded => return self.refuse(turn, key, &request, error),
+            Err(error) => return self.refuse_write(turn, key, request, error),
+        };
         let Some(incarnation) = self.leases.get(request.node).map(|lease| lease.incarnation) else { return };
         let acked_below = *acked_below;
         let own = Own {
@@ -132,11 +136,12 @@ impl Home {
             replaces: ending.map(|ending| ending.owner.epoch),
             content_type: new.content_type,
             expires: new.expires,
-            through: mutation.is_write_through(),
+            through: mutation.is_write_through() || is_nearly_full,
             sum: new.sum,
             refused: false,
             if_token: mutation.if_token.clone(),
             steps: mutation.steps.clone(),
+            payer: mutation.payer.clone(),
         };
         let transaction = self.invalidate(turn, key, request, ending);
         let waits = own.steps.is_some() && !bugs::has(Bug::StepsBeforeCopiesAreGone);
@@ -148,17 +153,28 @@ impl Home {
         }
     }
 
-    /// Whether main memory has room for a key's new value. One that is no larger than the old value always fits.
-    fn check_room(&self, turn: &HomeTurn<'_>, key: &str, new: &NewValue) -> Result<(), Error> {
-        let bytes_max = self.config.memory_bytes_max;
-        let old = turn.memory.cell(key).filter(|cell| cell.stored.value.is_some());
+    /// Checks that main memory has room for a key's new value. One that is no larger than the old value always fits.
+    /// Returns whether the payer is in the last fifth of its share, where no node may let its values grow unseen.
+    fn check_room(&self, turn: &HomeTurn<'_>, key: &str, new: &NewValue, payer: &Payer) -> Result<bool, Error> {
+        let memory = turn.memory;
+        let old = memory.cell(key).filter(|cell| cell.stored.value.is_some());
         let old_bytes = old.map_or(0, |cell| key.len() + cell.stored.bytes());
         let new_bytes = new.value.as_ref().map_or(0, |_| key.len() + new.bytes());
-        if new_bytes <= old_bytes || turn.memory.bytes() - old_bytes + new_bytes <= bytes_max {
-            return Ok(());
+        let mut fill = Table::CacheBytes.at(memory.bytes(), self.config.memory_bytes_max);
+        let mut more = new_bytes.saturating_sub(old_bytes);
+        if more > 0 {
+            if old.is_some_and(|cell| cell.identity != *payer.identity()) {
+                // The writer takes the whole value over.
+                (fill.used, more) = (fill.used - old_bytes as u64, new_bytes);
+            }
+            memory.ledger.check_for(payer, fill, more).map_err(|error| match memory.is_backed_by_redis() {
+                // Values leave main memory as soon as Redis has them.
+                true => Error::new(ErrorCode::Overloaded, error.message).retry_after(1_000),
+                false => error,
+            })?;
         }
-        let what = format!("main memory of this group is full ({bytes_max} bytes)");
-        Err(Error::new(ErrorCode::Overloaded, what).retry_after(1_000))
+        let own = memory.ledger.of(Table::CacheBytes, payer.identity());
+        Ok(payer.is_limited_in(Table::CacheBytes) && own + more as u64 > payer.share(own, fill) / 5 * 4)
     }
 
     /// Begins a transaction that ends when no copy is left and its command is applied. Returns its number.

@@ -18,6 +18,7 @@ use trine_protocol::cache::Version;
 use trine_protocol::lock::IfToken;
 
 use crate::ids::{At, Incarnation, Index, NodeId};
+use crate::ledger::{Identity, Ledger, Payer, Table};
 use crate::record::{self, BadRecord, Change, prefix};
 
 use redis::RedisBacking;
@@ -107,6 +108,9 @@ pub struct Own {
     /// Steps applied in the same entry as the write. If it is refused, so is the write.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub steps: Option<Steps>,
+    /// Who pays for it. The entry has the payer beside the command.
+    #[serde(skip)]
+    pub payer: Payer,
 }
 
 /// See [`Command::WriteBack`].
@@ -168,6 +172,7 @@ impl Own {
             refused: true,
             if_token: None,
             steps: None,
+            payer: Payer::default(),
         }
     }
 }
@@ -191,6 +196,9 @@ pub struct Cell {
     /// Redis has the value, if the group uses one. Main memory keeps it only to delete it there when it expires.
     #[serde(default)]
     pub flushed: bool,
+    /// Who pays for the key and its value.
+    #[serde(default, skip_serializing_if = "Identity::is_nobody")]
+    pub identity: Identity,
 }
 
 /// The result of a command.
@@ -260,6 +268,7 @@ pub struct Memory {
     changed_cells: BTreeSet<String>,
     changed_members: BTreeSet<NodeId>,
     redis: RedisBacking,
+    pub(crate) ledger: Ledger,
 }
 
 impl Memory {
@@ -321,7 +330,11 @@ impl Memory {
             content_type: own.content_type.clone(),
             expires_ms,
         };
-        self.put(&own.key, Cell { stored, writer: own.node, owner, flushed: false });
+        // A value that does not grow was not checked against the writer's share, so its payer stays.
+        let old =
+            self.cells.get(&own.key).filter(|old| old.stored.value.is_some() && stored.bytes() <= old.stored.bytes());
+        let identity = old.map_or_else(|| self.ledger.identity(), |old| old.identity.clone());
+        self.put(&own.key, Cell { stored, writer: own.node, owner, flushed: false, identity });
         if owns && sum.is_none() { Applied::Owned(index) } else { Applied::Wrote { index, sum } }
     }
 
@@ -359,9 +372,9 @@ impl Memory {
     fn remove_expired(&mut self, index: Index, remove: &Remove) -> Applied {
         let is_meant = |cell: &&Cell| cell.owner.is_none() && cell.stored.version == remove.version;
         let Some(cell) = self.cells.get(&remove.key).filter(is_meant) else { return Applied::Void };
-        let writer = cell.writer;
+        let (writer, identity) = (cell.writer, cell.identity.clone());
         let stored = Versioned::new(Version { epoch: index, count: 0 }, None);
-        self.put(&remove.key, Cell { stored, writer, owner: None, flushed: false });
+        self.put(&remove.key, Cell { stored, writer, owner: None, flushed: false, identity });
         Applied::Removed
     }
 
@@ -383,6 +396,7 @@ impl Memory {
 
     fn insert(&mut self, key: &str, cell: Cell) {
         self.bytes += size(key, &cell);
+        self.ledger.add(Table::CacheBytes, &cell.identity, size(key, &cell));
         if cell.stored.expires_ms > 0 && !cell.flushed {
             self.expiring.insert((cell.stored.expires_ms, key.to_owned()));
         }
@@ -394,6 +408,7 @@ impl Memory {
         let Some(old) = self.cells.remove(key) else { return };
         self.redis.removed(key, &old);
         self.bytes -= size(key, &old);
+        self.ledger.remove(Table::CacheBytes, &old.identity, size(key, &old));
         if old.stored.expires_ms > 0 && !old.flushed {
             self.expiring.remove(&(old.stored.expires_ms, key.to_owned()));
         }

@@ -5,11 +5,14 @@ use std::error::Error;
 use std::fmt::Write as _;
 
 use trine_protocol::limits::WAIT_MS_FOREVER;
-use trine_protocol::lock::{Acquire, Cancel, Fence, ForceRelease, Mode, Release, Renew};
+use trine_protocol::lock::{
+    Acquire, Cancel, Fence, FenceFor, ForceRelease, ListFences, Mode, Release, Renew, Unfence, UnfencePrefix,
+};
 
 use super::disk::Disk;
 use super::show::{self, line, parse_token, token};
 use crate::ids::At;
+use crate::ledger::{Identity, Payer, Table, Terms};
 use crate::lock::{Caller, Command, State};
 
 /// A command of a script. A name such as `x@600` stands for 600 times `x`. Tokens of other
@@ -70,8 +73,38 @@ enum Step {
     Back { lock: String, client: String, token: String },
     /// `force LOCK`
     Force(String),
-    /// `fence RESOURCE TOKEN`
-    Fence { resource: String, token: String },
+    /// `fence RESOURCE TOKEN [ttl=]`
+    Fence {
+        resource: String,
+        token: String,
+        #[arg(key)]
+        ttl: Option<u64>,
+    },
+    /// `unfence RESOURCE TOKEN`
+    Unfence { resource: String, token: String },
+    /// `clear PREFIX`: removes fences.
+    Clear(String),
+    /// `fences [PREFIX] [after=]`
+    Fences {
+        prefix: Option<String>,
+        #[arg(key)]
+        after: Option<String>,
+    },
+    /// `identity NAME [locks=] [waiters=] [fences=] [ttl=]`: sets the sender of the next commands, and its shares. `admin`
+    /// administers the cluster, and `nobody` is a client without an access file. Before it, entries are of feature level 2.
+    Identity {
+        name: String,
+        #[arg(key)]
+        locks: Option<u64>,
+        #[arg(key)]
+        waiters: Option<u64>,
+        #[arg(key)]
+        fences: Option<u64>,
+        #[arg(key)]
+        ttl: Option<u64>,
+    },
+    /// `usage`: shows what each identity pays for.
+    Usage,
     /// `again SESSION:SEQUENCE`: sends the acquire again.
     Again(String),
     /// `up SESSION:SEQUENCE`: abandons the command.
@@ -140,12 +173,13 @@ struct Runner {
     at: At,
     /// Sessions that end with the next entry.
     ending: Vec<u64>,
+    payer: Option<Payer>,
 }
 
 impl Runner {
     fn new() -> Self {
         let at = At { index: 0, stamp_ms: 0, span_ms: 0, generation: 0, token_floor: 0 };
-        Self { state: State::default(), disk: Disk::default(), at, ending: Vec::new() }
+        Self { state: State::default(), disk: Disk::default(), at, ending: Vec::new(), payer: None }
     }
 
     /// Applies the next log entry: first its time, then its command.
@@ -157,7 +191,9 @@ impl Runner {
             writeln!(output, "{}: {expired} expired", self.at.index).unwrap();
         }
         output += &self.ended_waits();
+        self.state.ledger.set_payer(self.payer.clone());
         output += &act(&mut self.state, self.at);
+        self.state.ledger.set_payer(None);
         output + &self.ended_waits()
     }
 
@@ -177,13 +213,14 @@ impl Runner {
     /// Runs a command that is not a log entry.
     fn look(&mut self, step: &Step) -> Result<String, Box<dyn Error>> {
         let now_ms = self.at.stamp_ms;
+        let reader = self.payer.as_ref().unwrap_or(Payer::NOBODY);
         Ok(match step {
             Step::Held => {
                 let all: String = self.state.grants().map(|(lock, held)| line("", lock, held)).collect();
                 if all.is_empty() { "no lock is held\n".into() } else { all }
             }
             Step::Line(lock) => {
-                let explained = self.state.explain_lock(lock, now_ms);
+                let explained = self.state.explain_lock(reader, lock, now_ms);
                 let all: String = explained.waiters.iter().map(show::waiter).collect();
                 if all.is_empty() { "nobody waits\n".into() } else { all }
             }
@@ -195,13 +232,18 @@ impl Runner {
                 Ok(()) => "it holds\n".into(),
                 Err(error) => format!("{}\n", show::error(&error)),
             },
-            Step::Explain(lock) => show::explained(&self.state.explain_lock(lock, now_ms)),
-            Step::Client(client) => show::client(&self.state.explain_client(client, now_ms)),
+            Step::Explain(lock) => show::explained(&self.state.explain_lock(reader, lock, now_ms)),
+            Step::Client(client) => show::client(&self.state.explain_client(reader, client, now_ms)),
             Step::Ls { prefix, after } => {
                 let prefix = prefix.as_deref().unwrap_or("");
                 let after = after.as_deref().unwrap_or("");
                 show::page(&self.state.list_locks(prefix, after, now_ms))
             }
+            Step::Fences { prefix, after } => {
+                let (prefix, after) = (prefix.clone().unwrap_or_default(), after.clone().unwrap_or_default());
+                show::fences(&self.state.list_fences(&ListFences { group: 0, prefix, after }, now_ms))
+            }
+            Step::Usage => show::usage(self.state.usage()),
             Step::Standing(command) => {
                 let Caller { session, sequence } = caller(command)?;
                 format!("{}\n", self.state.describe_wait(session, sequence))
@@ -231,6 +273,13 @@ impl Runner {
                 bounds.waiters_per_lock_max = line.unwrap_or(bounds.waiters_per_lock_max);
                 bounds.fences_max = fences.unwrap_or(bounds.fences_max);
                 bounds.previous_max = past.unwrap_or(bounds.previous_max);
+            }
+            Step::Identity { name, .. } if name == "nobody" => self.payer = Some(Payer::default()),
+            Step::Identity { name, locks, waiters, fences, ttl } => {
+                let shares = [(Table::Locks, locks), (Table::LockWaiters, waiters), (Table::Fences, fences)];
+                let shares = shares.into_iter().filter_map(|(table, share)| Some((table as u8, (*share)?))).collect();
+                let (identity, administers) = (Identity::named(name), name == "admin");
+                self.payer = Some(Terms { identity, administers, shares, fence_ttl_ms: ttl.unwrap_or(0) }.into());
             }
             Step::Restart => {
                 self.disk.checkpoint(&mut self.state);
@@ -343,7 +392,20 @@ impl goldenscript::Runner for Runner {
                 }))
             }
             Step::Force(lock) => self.command(None, &Command::ForceRelease(ForceRelease { lock: expand(lock) })),
-            Step::Fence { resource, token } => {
+            Step::Fence { resource, token, ttl: Some(ttl_ms) } => self.command(
+                None,
+                &Command::FenceFor(FenceFor {
+                    resource: expand(resource),
+                    token: parse_token(token)?,
+                    ttl_ms: *ttl_ms,
+                }),
+            ),
+            Step::Unfence { resource, token } => self
+                .command(None, &Command::Unfence(Unfence { resource: expand(resource), token: parse_token(token)? })),
+            Step::Clear(prefix) => {
+                self.command(None, &Command::UnfencePrefix(UnfencePrefix { group: 0, prefix: expand(prefix) }))
+            }
+            Step::Fence { resource, token, ttl: None } => {
                 let resource = expand(resource);
                 let token = parse_token(token)?;
                 self.command(None, &Command::Fence(Fence { resource, token }))

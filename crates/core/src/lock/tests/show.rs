@@ -67,6 +67,12 @@ pub(super) fn result(result: &Result<Answer, Error>) -> String {
             (true, 0) => "released".into(),
             (true, depth) => format!("left, {depth} times to go"),
         },
+        Ok(Answer::FencedFor(fenced)) => format!("passes, the highest before was {}", token(fenced.before)),
+        Ok(Answer::Unfenced(unfenced)) if unfenced.token == 0 => "had no fence".into(),
+        Ok(Answer::Unfenced(unfenced)) => format!("removed, the highest was {}", token(unfenced.token)),
+        Ok(Answer::PrefixUnfenced(part)) => {
+            format!("removed {}{}", part.removed, if part.more { ", more" } else { "" })
+        }
         Ok(Answer::Waiting) => "waits".into(),
         Ok(Answer::Cancelled(cancelled)) if cancelled.was_waiting => "cancelled".into(),
         Ok(Answer::Cancelled(_)) => "was not waiting".into(),
@@ -177,4 +183,22 @@ pub(super) fn stats(stats: &Stats) -> String {
     format!(
         "{held} held, the oldest since {oldest_granted_ms:?} ms; {waiting} wait, the first since {oldest_waiting_ms:?} ms; {fences} fences\n"
     )
+}
+
+pub(super) fn fences(page: &trine_protocol::lock::FencePage) -> String {
+    let mut text = String::new();
+    for fence in &page.fences {
+        let left = if fence.left_ms == 0 { String::new() } else { format!(", {} ms left", fence.left_ms) };
+        let of = if fence.identity.is_empty() { String::new() } else { format!(", of {}", fence.identity) };
+        writeln!(text, "{}: token {}{left}{of}", fence.resource, token(fence.token)).unwrap();
+    }
+    if text.is_empty() { "no fences\n".into() } else { text }
+}
+
+pub(super) fn usage(usage: impl Iterator<Item = crate::ledger::Usage>) -> String {
+    let mut text = String::new();
+    for part in usage.filter(|part| !part.identity.is_nobody()) {
+        writeln!(text, "{} pays for {} {}", part.identity, part.own, part.fill.table).unwrap();
+    }
+    if text.is_empty() { "no identity pays\n".into() } else { text }
 }

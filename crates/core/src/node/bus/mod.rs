@@ -20,6 +20,7 @@ use crate::cache::{
     MutationKind, Proposal, Steps, ToHome, ToNode,
 };
 use crate::ids::NodeId;
+use crate::ledger::Payer;
 use crate::marks::{Rare, mark};
 use crate::record;
 
@@ -170,9 +171,13 @@ impl Replica {
     /// Proposes the home's commands.
     pub(crate) fn propose_for_home(&mut self, step: &mut Step) {
         while let Some(proposal) = step.propose.pop_front() {
-            let command = match log_command(&proposal) {
-                Command::Once(once) => self.with_times(step.now, once),
-                other => other,
+            // A write that takes ownership runs in its writer's session, so that it is executed once.
+            let command = match (&proposal.command, proposal.write) {
+                (cache::Command::Own(own), Some((write, acked_below))) => {
+                    let once = Once::new(write.session, write.sequence, acked_below, Operation::Own(own.clone()));
+                    self.entry_for(step.now, own.payer.clone(), once)
+                }
+                (command, _) => Command::Bus(command.clone()),
             };
             let member = &mut self.member;
             match (member.raft.propose(step.now, record::encode(&command).into()), &mut member.leadership) {
@@ -192,17 +197,17 @@ impl Replica {
 
 /// The key and the operation of a client's request to the cache.
 #[deny(clippy::wildcard_enum_match_arm)]
-pub(crate) fn operation_of(request: &Request) -> Option<(String, cache::CacheOperation)> {
+pub(crate) fn operation_of(request: &Request, payer: Payer) -> Option<(String, cache::CacheOperation)> {
     let (key, operation) = match request {
         Request::Get(get) => (&get.key, cache::CacheOperation::Get),
         Request::GetCopy(get) => (&get.key, cache::CacheOperation::Get),
         Request::GetOrFill(get) => (&get.key, cache::CacheOperation::GetOrFill(get.lease_ms)),
-        Request::Put(put) => return Some(write(CacheWrite::Put(put.clone()), None)),
-        Request::Delete(delete) => return Some(write(CacheWrite::Delete(delete.clone()), None)),
-        Request::Add(add) => return Some(write(CacheWrite::Add(add.clone()), None)),
+        Request::Put(put) => return Some(write(CacheWrite::Put(put.clone()), None, payer)),
+        Request::Delete(delete) => return Some(write(CacheWrite::Delete(delete.clone()), None, payer)),
+        Request::Add(add) => return Some(write(CacheWrite::Add(add.clone()), None, payer)),
         Request::Transact(transact) => {
             let mut steps = Box::new(transact.clone());
-            return Some(write(*steps.write.take()?, Some(Steps(steps))));
+            return Some(write(*steps.write.take()?, Some(Steps(steps)), payer));
         }
         Request::WriteBack(write_back) => (&write_back.key, cache::CacheOperation::WriteBack),
         // `ask_cache` answers these, and the node splits the others by group.
@@ -215,33 +220,18 @@ pub(crate) fn operation_of(request: &Request) -> Option<(String, cache::CacheOpe
     Some((key.clone(), operation))
 }
 
-fn write(write: CacheWrite, steps: Option<Steps>) -> (String, cache::CacheOperation) {
+fn write(write: CacheWrite, steps: Option<Steps>, payer: Payer) -> (String, cache::CacheOperation) {
     let (key, mutation) = match write {
         CacheWrite::Put(Put { key, value, only_if, ttl_ms, through, content_type, fill, if_token }) => {
             let kind = MutationKind::Put { value, content_type, ttl_ms };
-            (key, Mutation { kind, only_if, through, fill, if_token, steps })
+            (key, Mutation { kind, only_if, through, fill, if_token, steps, payer })
         }
         CacheWrite::Delete(Delete { key, only_if, through, if_token }) => {
-            (key, Mutation { only_if, through, if_token, steps, ..Mutation::delete() })
+            (key, Mutation { only_if, through, if_token, steps, payer, ..Mutation::delete() })
         }
         CacheWrite::Add(Add { key, by, through, if_token }) => {
-            (key, Mutation { through, if_token, steps, ..Mutation::of(MutationKind::Add(by)) })
+            (key, Mutation { through, if_token, steps, payer, ..Mutation::of(MutationKind::Add(by)) })
         }
     };
     (key, cache::CacheOperation::Write(mutation))
-}
-
-/// The log entry for a command of the home. A write that takes ownership runs in its writer's session, so that it is
-/// executed once.
-fn log_command(proposal: &Proposal) -> Command {
-    match (&proposal.command, proposal.write) {
-        (crate::cache::Command::Own(own), Some((write, acked_below))) => Command::Once(Once {
-            session: write.session,
-            sequence: write.sequence,
-            acked_below,
-            operation: Operation::Own(own.clone()),
-            rehearsed: false,
-        }),
-        (command, _) => Command::Bus(command.clone()),
-    }
 }

@@ -29,13 +29,15 @@ use trine_protocol::lock::{Acquire, Cancel};
 use trine_protocol::{Error, ErrorCode, Request, Response};
 
 use crate::ids::NodeId;
+use crate::ledger::{Fill, Ledger, Payer, Table, Usage};
 use crate::lock::{self, ALIVE_MS_MAX, ALIVE_MS_MIN};
 
 use crate::node::leader::abandoned_acquires::Asked;
 use crate::node::machine::command::{Answer, Once, Operation};
 use crate::node::{Replica, Step, claim};
 
-/// Requests that one leader remembers. Further ones learn their result only when they are resent.
+/// Acquires that one leader remembers, and observers. A further acquire learns its result only when it is resent; a
+/// further observer gets `Overloaded`.
 const PARKED_MAX: usize = 200_000;
 /// How often a node repeats the request of an observer.
 const OBSERVE_AGAIN_US: u64 = 5_000_000;
@@ -46,6 +48,16 @@ const WAY_MS: u32 = 500;
 /// Whom to answer: the node that forwarded the request (None for this one), and the node's number for it.
 pub(crate) type ReplyTo = (Option<NodeId>, u64);
 
+/// A request that waits for a lock's next holder.
+#[derive(Debug)]
+pub(super) struct Observer {
+    pub(super) payer: Payer,
+    /// The token that it has seen.
+    pub(super) seen: u64,
+    /// When it asked.
+    pub(super) since_us: u64,
+}
+
 /// The waiting requests that a leader remembers.
 #[derive(Debug, Default)]
 pub(crate) struct LockWaits {
@@ -53,8 +65,9 @@ pub(crate) struct LockWaits {
     acquires: BTreeMap<(u64, u64), (ReplyTo, Cancel)>,
     /// The askers of the newest acquires, waiting or not.
     pub(crate) asked: Asked,
-    /// Observers, by lock: the token that each has seen, and when it asked.
-    observers: BTreeMap<Arc<str>, BTreeMap<ReplyTo, (u64, u64)>>,
+    /// Observers, by lock.
+    observers: BTreeMap<Arc<str>, BTreeMap<ReplyTo, Observer>>,
+    ledger: Ledger,
     observing: usize,
     swept_us: u64,
 }
@@ -65,9 +78,31 @@ impl LockWaits {
         self.acquires.get(&command).map(|(reply_to, _)| *reply_to)
     }
 
-    fn take_observers(&mut self, lock: &str) -> BTreeMap<ReplyTo, (u64, u64)> {
+    fn fill(&self) -> Fill {
+        Table::Observers.at(self.observing, PARKED_MAX)
+    }
+
+    pub(crate) fn usage(&self) -> impl Iterator<Item = Usage> {
+        self.ledger.usage(self.fill())
+    }
+
+    /// Remembers an observer, or notes that it has asked again.
+    fn park(&mut self, lock: &str, reply_to: ReplyTo, observer: Observer) -> Result<(), Error> {
+        if let Some(parked) = self.observers.get_mut(lock).and_then(|observers| observers.get_mut(&reply_to)) {
+            (parked.seen, parked.since_us) = (observer.seen, observer.since_us);
+            return Ok(());
+        }
+        self.ledger.check_for(&observer.payer, self.fill(), 1)?;
+        self.ledger.add(Table::Observers, observer.payer.identity(), 1);
+        self.observing += 1;
+        self.observers.entry(lock.into()).or_default().insert(reply_to, observer);
+        Ok(())
+    }
+
+    fn take_observers(&mut self, lock: &str) -> BTreeMap<ReplyTo, Observer> {
         let observers = self.observers.remove(lock).unwrap_or_default();
         self.observing -= observers.len();
+        observers.values().for_each(|observer| self.ledger.remove(Table::Observers, observer.payer.identity(), 1));
         observers
     }
 
@@ -75,7 +110,11 @@ impl LockWaits {
     fn sweep(&mut self, now_us: u64) {
         self.swept_us = now_us;
         for observers in self.observers.values_mut() {
-            observers.retain(|_, (_, since_us)| *since_us + 3 * OBSERVE_AGAIN_US > now_us);
+            observers.retain(|_, observer| {
+                let is_silent = observer.since_us + 3 * OBSERVE_AGAIN_US <= now_us;
+                self.ledger.remove(Table::Observers, observer.payer.identity(), usize::from(is_silent));
+                !is_silent
+            });
         }
         self.observers.retain(|_, observers| !observers.is_empty());
         self.observing = self.observers.values().map(BTreeMap::len).sum();
@@ -148,24 +187,22 @@ impl Replica {
             else {
                 return;
             };
-            for ((node, id), (seen, since_us)) in leadership.lock_waits.take_observers(&lock) {
-                self.observe(step, (node, id), &lock, seen, since_us);
+            for (reply_to, observer) in leadership.lock_waits.take_observers(&lock) {
+                self.observe(step, reply_to, &lock, observer);
             }
         }
     }
 
     /// Answers an observer if the lock's holder is not the one that it has seen; otherwise parks it until the holder
     /// changes.
-    pub(super) fn observe(&mut self, step: &mut Step, reply_to: ReplyTo, lock: &str, seen: u64, since_us: u64) {
+    pub(super) fn observe(&mut self, step: &mut Step, reply_to: ReplyTo, lock: &str, observer: Observer) {
         let observed = self.member.machine.lock().observe(lock);
-        if observed.token != seen {
+        if observed.token != observer.seen {
             return self.answer(step, reply_to.0, reply_to.1, Ok(Response::Observe(observed)));
         }
         let Some(leadership) = &mut self.member.leadership else { return };
-        let waits = &mut leadership.lock_waits;
-        if waits.observing < PARKED_MAX {
-            let new = waits.observers.entry(lock.into()).or_default().insert(reply_to, (seen, since_us)).is_none();
-            waits.observing += usize::from(new);
+        if let Err(error) = leadership.lock_waits.park(lock, reply_to, observer) {
+            self.answer(step, reply_to.0, reply_to.1, Err(error));
         }
     }
 

@@ -19,6 +19,7 @@ use crate::level;
 use crate::queue::Instants;
 
 use crate::node::apply::{FetchFor, Read};
+use crate::node::leader::lock_waits::Observer;
 use crate::node::machine::body::{Content, Contents};
 use crate::node::{Replica, Step};
 
@@ -66,7 +67,7 @@ impl Replica {
     pub(crate) fn answer_read(&mut self, step: &mut Step, ticket: u64) {
         let now = self.instants(step);
         let Some(leadership) = &mut self.member.leadership else { return };
-        let Some(Read { node, id, request }) = leadership.reads.remove(&ticket) else { return };
+        let Some(Read { node, id, payer, request }) = leadership.reads.remove(&ticket) else { return };
         let (dequeues, now_us, group) = (&leadership.dequeues, step.now.mono_us, self.setup.group.0);
         let machine = &self.member.machine;
         let (queues, locks) = (machine.queue(), machine.lock());
@@ -122,17 +123,22 @@ impl Replica {
                 let client = held.map(|held| held.client.to_string()).unwrap_or_default();
                 Response::Inspect(Inspected { client, token: held.map_or(0, |held| held.token) })
             }
-            Request::ExplainLock(explain) => {
-                Response::ExplainLock(LockExplained { group, ..locks.explain_lock(&explain.lock, now.stamp_ms) })
+            Request::ExplainLock(explain) => Response::ExplainLock(LockExplained {
+                group,
+                ..locks.explain_lock(&payer, &explain.lock, now.stamp_ms)
+            }),
+            Request::ExplainClient(it) => {
+                Response::ExplainClient(locks.explain_client(&payer, &it.client, now.stamp_ms))
             }
-            Request::ExplainClient(it) => Response::ExplainClient(locks.explain_client(&it.client, now.stamp_ms)),
             Request::ListLocks(list) => Response::ListLocks(locks.list_locks(&list.prefix, &list.after, now.stamp_ms)),
+            Request::ListFences(list) => Response::ListFences(locks.list_fences(list, now.stamp_ms)),
             Request::Observe(observe) => {
                 if locks.observe(&observe.lock).token == observe.seen {
                     let what = format!("the holder of '{}' is the one that was seen", observe.lock);
                     self.answer(step, node, id, Err(Error::new(ErrorCode::StillWaiting, what)));
                 }
-                return self.observe(step, (node, id), &observe.lock, observe.seen, now_us);
+                let observer = Observer { payer, seen: observe.seen, since_us: now_us };
+                return self.observe(step, (node, id), &observe.lock, observer);
             }
             Request::ListKeys(list) => {
                 let (keys, more) = page(machine.memory().keys(&list.prefix, &list.after).cloned(), KEYS_MAX);

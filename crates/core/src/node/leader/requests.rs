@@ -13,6 +13,7 @@ use trine_protocol::{Error, ErrorCode, Request, Response, requests};
 
 use crate::bugs::{self, Bug};
 use crate::ids::{NodeId, Now};
+use crate::ledger::Payer;
 use crate::level;
 use crate::marks::{Rare, mark};
 use crate::raft::{Entry, ProposeError};
@@ -20,7 +21,7 @@ use crate::record;
 
 use crate::node::apply::{Read, Waiter};
 use crate::node::leader::reads::not_for_the_leader;
-use crate::node::machine::command::{Command, Once, Operation, Outcome};
+use crate::node::machine::command::{Command, Once, Operation, Outcome, Sent};
 use crate::node::message::{Answer, Forward, GroupMessage};
 use crate::node::{Replica, Step};
 
@@ -35,13 +36,16 @@ impl Replica {
 
     /// Proposes a client's command.
     fn propose(&mut self, step: &mut Step, forward: Forward, from: Option<NodeId>) {
-        let Forward { id, session, sequence, acked_below, mut request, at } = forward;
+        let Forward { id, session, sequence, acked_below, mut request, at, payer } = forward;
         let checked = self.check_level_of_forwarded(&mut request).and_then(|()| self.check_calendar(step, &request));
         let number = self.number_in_log(step, (from, id), (session, sequence), &mut request);
         let sequence = number.as_ref().map_or(sequence, |number| number.unwrap_or_default());
         let rehearsed = self.rehearses();
         let level = self.roster.level();
         let command = match request {
+            Request::OpenSession(open) if session != 0 && !payer.is_nobody() => {
+                Some(Command::OpenSessionBy(session, open.timeout_ms, payer))
+            }
             Request::OpenSession(open) if session != 0 && level >= level::OWNED_SESSIONS => {
                 Some(Command::OpenSessionAs(session, open.timeout_ms))
             }
@@ -49,8 +53,8 @@ impl Replica {
             Request::OpenSession(open) => Some(Command::OpenSessionFor(open.timeout_ms)),
             request => Operation::of(request)
                 .map(|operation| operation.at_level(level))
-                .map(|operation| Once { session, sequence, acked_below, operation, rehearsed })
-                .map(|once| self.with_times(step.now, once)),
+                .map(|operation| Once { rehearsed, ..Once::new(session, sequence, acked_below, operation) })
+                .map(|once| self.entry_for(step.now, payer, once)),
         };
         let Some(command) = command else {
             let error = Error::new(ErrorCode::InvalidArgument, "this command does not go through the log");
@@ -107,13 +111,23 @@ impl Replica {
         }
     }
 
-    /// The entry for a session's command, with its times converted to the log's clock.
-    pub(crate) fn with_times(&self, now: Now, mut once: Once) -> Command {
+    /// The entry for a session's command, with its payer, and its times converted to the log's clock.
+    pub(crate) fn entry_for(&self, now: Now, payer: Payer, mut once: Once) -> Command {
+        // A node that sends a payer knows of the level before this one does.
+        if self.roster.level() >= level::SHARES || !payer.is_nobody() || once.rehearsed {
+            once.sent = Some(Sent { payer, digest: None });
+        }
         let gap_ms = self.member.raft.awaits_gap().then(|| self.member.raft.uncounted_ms(now));
         let knows = self.roster.level() >= level::COUNTS_GAPS && !bugs::has(Bug::OutageGuessed);
         let gap_ms = gap_ms.filter(|_| knows && once.operation.effect().has_spans);
         if let Some(options) = options_of(&mut once.operation) {
-            self.convert_times(now, options, gap_ms.is_some());
+            let mut converted = options.clone();
+            self.convert_times(now, &mut converted, gap_ms.is_some());
+            if converted != *options {
+                // The next copy of this command is converted at another time.
+                once.sent = once.sent.map(|sent| Sent { digest: Some(once.operation.digest()), ..sent });
+                *options_of(&mut once.operation).expect("it has options") = converted;
+            }
         }
         match gap_ms {
             None => Command::Once(once),
@@ -164,7 +178,7 @@ impl Replica {
     /// Answers a request without a log entry, some at once and some after a majority has confirmed the lead.
     #[deny(clippy::wildcard_enum_match_arm)]
     fn answer_as_leader(&mut self, step: &mut Step, forward: Forward, from: Option<NodeId>) {
-        let Forward { id, request, at, .. } = forward;
+        let Forward { id, request, at, payer, .. } = forward;
         let sender = from.unwrap_or(self.setup.node);
         let leads = self.leads();
         let Some(leadership) = self.member.leadership.as_mut().filter(|_| leads) else {
@@ -184,8 +198,8 @@ impl Replica {
                 let result = self.evacuate(step, &evacuate.node);
                 self.answer(step, from, id, result);
             }
-            Request::Dequeue(dequeue) => self.wait_for_messages(step, from, id, dequeue),
-            requests!(Read) => self.confirm_read(step, Read { node: from, id, request }),
+            Request::Dequeue(dequeue) => self.wait_for_messages(step, from, id, &payer, dequeue),
+            requests!(Read) => self.confirm_read(step, Read { node: from, id, payer, request }),
             requests!(Queue, Lock, Log, Cache, Node, Connection) => {
                 self.answer(step, from, id, Err(not_for_the_leader(&request)));
             }

@@ -30,9 +30,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use trine_protocol::queue::{Dequeue, Dequeued};
-use trine_protocol::{Error, ErrorCode, Response};
+use trine_protocol::{Error, Response};
 
 use crate::ids::NodeId;
+use crate::ledger::{Fill, Identity, Ledger, Payer, Table, Usage};
 use crate::marks::{Rare, mark};
 use crate::queue::{DeliveredMessage, Demand};
 use crate::record;
@@ -48,6 +49,7 @@ pub const POLLS_MAX: usize = 65_536;
 struct WaitingDequeue {
     node: Option<NodeId>,
     id: u64,
+    identity: Identity,
     dequeue: Dequeue,
     since_us: u64,
     until_us: u64,
@@ -83,6 +85,7 @@ pub(crate) struct WaitingDequeues {
     unserved: BTreeSet<String>,
     next_ticket: u64,
     swept_us: u64,
+    ledger: Ledger,
 }
 
 impl WaitingDequeues {
@@ -90,7 +93,16 @@ impl WaitingDequeues {
         self.by_ticket.len()
     }
 
+    fn fill(&self) -> Fill {
+        Table::Dequeues.at(self.len(), POLLS_MAX)
+    }
+
+    pub(crate) fn usage(&self) -> impl Iterator<Item = Usage> {
+        self.ledger.usage(self.fill())
+    }
+
     fn park(&mut self, poll: WaitingDequeue) {
+        self.ledger.add(Table::Dequeues, &poll.identity, 1);
         self.next_ticket += 1;
         let ticket = self.next_ticket;
         self.by_origin.insert((poll.node, poll.id), ticket);
@@ -101,6 +113,7 @@ impl WaitingDequeues {
 
     fn remove(&mut self, ticket: u64) -> Option<WaitingDequeue> {
         let poll = self.by_ticket.remove(&ticket)?;
+        self.ledger.remove(Table::Dequeues, &poll.identity, 1);
         self.by_origin.remove(&(poll.node, poll.id));
         self.by_deadline.remove(&(poll.until_us, ticket));
         if let Some(tickets) = self.by_queue.get_mut(&poll.dequeue.queue) {
@@ -187,7 +200,14 @@ impl WaitingDequeues {
 
 impl Replica {
     /// Lets a dequeue wait, and proposes it at once if there is a message for it.
-    pub(crate) fn wait_for_messages(&mut self, step: &mut Step, node: Option<NodeId>, id: u64, dequeue: Dequeue) {
+    pub(crate) fn wait_for_messages(
+        &mut self,
+        step: &mut Step,
+        node: Option<NodeId>,
+        id: u64,
+        payer: &Payer,
+        dequeue: Dequeue,
+    ) {
         let Some(leadership) = &mut self.member.leadership else { return };
         let since_us = step.now.mono_us;
         // A wait of 1 ms is over at once.
@@ -203,12 +223,13 @@ impl Replica {
         if leadership.dequeues.is_late((node, id), since_us) {
             return mark(Rare::LateDequeue);
         }
-        if leadership.dequeues.len() >= POLLS_MAX {
-            let what = format!("{POLLS_MAX} dequeues wait at the leader of {}, as many as may", self.setup.group);
-            return self.answer(step, node, id, Err(Error::new(ErrorCode::Overloaded, what).retry_after(100)));
+        if let Err(error) = leadership.dequeues.ledger.check_for(payer, leadership.dequeues.fill(), 1) {
+            return self.answer(step, node, id, Err(error));
         }
         let queue = dequeue.queue.clone();
-        let poll = WaitingDequeue { node, id, dequeue, since_us, until_us, heard_us: since_us, proposed: false };
+        let identity = payer.identity().clone();
+        let poll =
+            WaitingDequeue { node, id, identity, dequeue, since_us, until_us, heard_us: since_us, proposed: false };
         leadership.dequeues.park(poll);
         self.serve_dequeues(step, &queue);
     }
@@ -315,6 +336,7 @@ mod tests {
         WaitingDequeue {
             node: None,
             id,
+            identity: Identity::default(),
             dequeue,
             since_us: id * 1_000,
             until_us: 1_000_000,

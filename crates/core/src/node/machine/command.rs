@@ -4,18 +4,21 @@
 
 #![deny(clippy::wildcard_enum_match_arm)]
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 use trine_protocol::cluster::{Reshape, Reshaping};
+use trine_protocol::lock::Acquire;
 use trine_protocol::queue::{Dequeue, Enqueue, HandOff, Transact};
 use trine_protocol::spec::{Effect, Spec};
 use trine_protocol::{Command as Row, Error, Request, requests};
 
-use crate::fingerprint::Fingerprint;
+use crate::fingerprint::{self, Fingerprint};
 use crate::ids::{Index, NodeId};
+use crate::ledger::Payer;
 use crate::raft::Entry;
 use crate::record::{self, BadRecord};
 use crate::{cache, level, lock, queue};
 
+use crate::node::machine::session_id;
 use crate::node::membership::roster::{Addresses, Roster};
 
 /// The content of a log entry.
@@ -53,6 +56,8 @@ pub enum Command {
     Move(NodeId, Addresses),
     /// A schedule sends its message, or learns its next instant.
     Fire(Box<queue::Firing>),
+    /// Like [`Command::OpenSessionAs`], for an identity.
+    OpenSessionBy(u64, u32, Payer),
 }
 
 /// See [`Command::Once`].
@@ -66,9 +71,34 @@ pub struct Once {
     pub acked_below: u64,
     /// The operation to execute.
     pub operation: Operation,
+    /// Present from feature level 3.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sent: Option<Sent>,
     /// A field that only the next version reads: see [`rehearsal`](crate::node::rehearsal).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub rehearsed: bool,
+}
+
+/// Who sent a command, and in which form.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+pub struct Sent {
+    /// Who pays for what the command adds.
+    #[serde(default)]
+    pub payer: Payer,
+    /// The digest of the operation as the client sent it, if the leader has converted its times.
+    #[serde(default)]
+    pub digest: Option<u64>,
+}
+
+/// Leaves out the last fields while they have their defaults.
+impl Serialize for Sent {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        match self {
+            Self { payer, digest: Some(digest) } => (payer, digest).serialize(serializer),
+            Self { payer, .. } if payer.is_nobody() => [0_u8; 0].serialize(serializer),
+            Self { payer, .. } => (payer,).serialize(serializer),
+        }
+    }
 }
 
 /// The operation of a session's command.
@@ -165,6 +195,7 @@ impl Command {
             Self::Date(_) => level::DATES,
             Self::Rehearse => level::REHEARSAL,
             Self::Once(once) => once.level(),
+            Self::OpenSessionBy(..) => level::SHARES,
             Self::OpenSessionAs(..) => level::OWNED_SESSIONS,
             Self::OnceBeforeGap(once, _) => once.level().max(level::COUNTS_GAPS),
             Self::Tick | Self::OpenSession | Self::OpenSessionFor(_) | Self::Bus(_) | Self::Poll(_) => level::FIRST,
@@ -173,7 +204,37 @@ impl Command {
 }
 
 impl Once {
+    /// A command as the first feature level writes it.
+    pub fn new(session: u64, sequence: u64, acked_below: u64, operation: Operation) -> Self {
+        Self { session, sequence, acked_below, operation, sent: None, rehearsed: false }
+    }
+
+    /// The value by which the session will recognise this command. A node never reuses a sequence, so from feature
+    /// level 3 its own sessions keep none.
+    pub(crate) fn print(&self) -> Option<u64> {
+        match &self.sent {
+            None => self.operation.fingerprint().map(u64::from),
+            Some(_) if session_id::is_of_node(self.session) => None,
+            Some(sent) => Some(sent.digest.unwrap_or_else(|| self.operation.digest())),
+        }
+    }
+
+    /// Whether the session's value for this sequence is known to be that of another command. The value decides by which
+    /// rule: it may be from before an upgrade.
+    pub(crate) fn differs_from(&self, stored: u64) -> bool {
+        let print = match fingerprint::is_digest(stored) {
+            true => self.sent.as_ref().and_then(|_| self.print()),
+            false => self.operation.fingerprint().map(u64::from),
+        };
+        print.is_some_and(|print| print != stored)
+    }
+
     fn level(&self) -> u32 {
+        let of_sent = if self.sent.is_some() { level::SHARES } else { level::FIRST };
+        self.level_of_operation().max(of_sent)
+    }
+
+    fn level_of_operation(&self) -> u32 {
         match &self.operation {
             _ if self.rehearsed => level::REHEARSAL,
             Operation::Queue(queue::Command::DeclareGradual(_)) => level::GRADUAL,
@@ -214,7 +275,16 @@ impl Operation {
         self
     }
 
-    /// The fingerprint of a client's command. None for a cache write: its node numbers the write, and changes it until
+    /// The digest of all bytes of a client's command. Only the wait of an acquire does not count: a client that repeats
+    /// the command may send the time that is left.
+    pub(crate) fn digest(&self) -> u64 {
+        if let Self::Lock(lock::Command::Acquire(acquire @ Acquire { wait_ms: 1.., .. })) = self {
+            return Self::Lock(lock::Command::Acquire(Acquire { wait_ms: 0, ..acquire.clone() })).digest();
+        }
+        fingerprint::digest(self)
+    }
+
+    /// The fingerprint of a client's command below feature level 3. None for a cache write: its node numbers the write, and changes it until
     /// it succeeds.
     pub(crate) fn fingerprint(&self) -> Option<u32> {
         let print = match self {

@@ -30,6 +30,7 @@ use trine_protocol::{Error, ErrorCode};
 
 use crate::bugs::{self, Bug};
 use crate::ids::{At, Index};
+use crate::ledger::{Payer, Table, Usage};
 use crate::raft::{Entry, SnapshotMeta};
 use crate::record::{self, BadRecord, Change, prefix};
 use crate::{cache, level, lock, queue};
@@ -150,6 +151,9 @@ impl Machine {
                 Outcome::Session(self.sessions.open(at, at.index, *timeout_ms, false))
             }
             Command::OpenSessionAs(id, timeout_ms) => Outcome::Session(self.sessions.open(at, *id, *timeout_ms, true)),
+            Command::OpenSessionBy(id, timeout_ms, payer) => {
+                Outcome::Session(self.paid_by(Some(payer), |machine| machine.sessions.open(at, *id, *timeout_ms, true)))
+            }
             Command::Once(once) => self.once(at, once),
             Command::OnceBeforeGap(once, _) => {
                 self.queue.expect_gap(true);
@@ -229,7 +233,9 @@ impl Machine {
     /// Whether the last entry left work that was due by log time.
     pub(crate) fn is_behind(&self) -> bool {
         let deadlines = [self.sessions.next_deadline_ms(), self.queue.next_deadline_ms()];
-        self.lock.is_behind() || deadlines.into_iter().flatten().any(|due_ms| due_ms <= self.applied.stamp_ms)
+        self.lock.is_behind()
+            || self.lock.has_overdue_fences()
+            || deadlines.into_iter().flatten().any(|due_ms| due_ms <= self.applied.stamp_ms)
     }
 
     /// Resumes a repeated command if it is unfinished, and returns its new result.
@@ -242,7 +248,31 @@ impl Machine {
         Some(result)
     }
 
+    /// Executes an entry for its payer; None if the entry is from below feature level 3.
+    fn paid_by<T>(&mut self, payer: Option<&Payer>, execute: impl FnOnce(&mut Self) -> T) -> T {
+        self.set_payer(payer);
+        let result = execute(self);
+        self.set_payer(None);
+        result
+    }
+
+    fn set_payer(&mut self, payer: Option<&Payer>) {
+        for ledger in [&mut self.sessions.ledger, self.queue.ledger(), &mut self.lock.ledger, &mut self.memory.ledger] {
+            ledger.set_payer(payer.cloned());
+        }
+    }
+
+    /// How full the tables are, and with whose things. The cache's main memory may hold so many bytes.
+    pub fn usage(&self, memory_bytes_max: usize) -> impl Iterator<Item = Usage> {
+        let memory = self.memory.ledger.usage(Table::CacheBytes.at(self.memory.bytes(), memory_bytes_max));
+        self.queue.usage().chain(self.lock.usage()).chain(self.sessions.usage()).chain(memory)
+    }
+
     fn once(&mut self, at: At, once: &Once) -> Outcome {
+        self.paid_by(once.sent.as_ref().map(|sent| &sent.payer), |machine| machine.execute_once(at, once))
+    }
+
+    fn execute_once(&mut self, at: At, once: &Once) -> Outcome {
         if once.rehearsed {
             self.rehearsals.count();
         }
@@ -251,7 +281,13 @@ impl Machine {
         for (session, sequence) in self.sessions.take_abandoned() {
             self.lock.abandon_wait(at, lock::Caller { session, sequence });
         }
-        let print = || once.operation.fingerprint();
+        let admission = match admission {
+            Admission::New => match self.sessions.check_share(once.session, once.operation.has_large_answer()) {
+                Ok(()) => Admission::New,
+                Err(error) => Admission::Refused(error),
+            },
+            other => other,
+        };
         let outcome = match admission {
             Admission::Refused(error) => Outcome::Once { result: Err(error), repeated: false },
             Admission::Repeated(result) => {
@@ -260,8 +296,9 @@ impl Machine {
                 }
                 // A refusal changes the answer, and not the state: a version that does not check may apply the same
                 // entry.
+                let print = self.sessions.print(once.session, once.sequence);
                 let result = match result {
-                    _ if self.sessions.is_of_another(once.session, once.sequence, print) => Err(another_has_it(once)),
+                    _ if print.is_some_and(|print| once.differs_from(print)) => Err(another_has_it(once)),
                     Ok(answer) if !once.operation.can_have(&answer) => Err(another_has_it(once)),
                     result => self.resume(at, once).unwrap_or(result),
                 };
@@ -272,7 +309,7 @@ impl Machine {
                 // Void means that the line had changed, so nothing happened. The writer may retry under the same
                 // number.
                 if result != Ok(Answer::Own(cache::Applied::Void)) {
-                    self.sessions.store_result(once.session, once.sequence, result.clone(), print);
+                    self.sessions.store_result(once.session, once.sequence, result.clone(), || once.print());
                 }
                 if let Some(progress) = self.queue.take_unfinished() {
                     self.sessions.set_unfinished(once.session, once.sequence, Some(progress));

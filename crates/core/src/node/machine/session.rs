@@ -15,7 +15,7 @@
 //! # Caveats
 //! - If many sessions are due at once, they expire one after the other, and a command still renews one whose turn has
 //!   not come.
-//! - If a client uses a sequence for two commands, the second is refused: the table keeps a fingerprint of the first. A
+//! - If a client uses a sequence for two commands, the second is refused: the table keeps a digest of the first. A
 //!   session from before feature level 2 has none, and refuses the second only if the result cannot be its own
 //!   (`Operation::can_have`).
 
@@ -27,6 +27,7 @@ use trine_protocol::queue::Attributes;
 use trine_protocol::{Error, ErrorCode};
 
 use crate::ids::At;
+use crate::ledger::{Fill, Identity, Ledger, Table, Usage};
 use crate::marks::{Rare, mark};
 use crate::record::{self, BadRecord, Change, prefix};
 use crate::{lock, queue};
@@ -46,6 +47,11 @@ pub const WINDOW_MAX: usize = 65_536;
 /// Bytes of the results kept for one session. Above this, the leader refuses commands whose results can be large. Those
 /// that are already on their way may still exceed it.
 const KEPT_BYTES_MAX: usize = 32 * 1024 * 1024;
+/// Bytes of the results kept for the sessions of all identities. Sessions without an identity do not count.
+const ANSWER_BYTES_MAX: usize = 1024 * 1024 * 1024;
+/// A session with fewer bytes of results takes small commands even if its identity has its share. So a client that
+/// acknowledges its answers keeps its session and its locks.
+const FEW_BYTES: usize = 4096;
 /// The fixed cost of a result, besides its contents.
 const RESULT_BYTES: usize = 64;
 /// Dropping this many results costs about as much as expiring a lease.
@@ -59,12 +65,15 @@ struct Session {
     /// The session expires after this many milliseconds without a command.
     #[serde(default = "usual_timeout_ms")]
     timeout_ms: u32,
-    /// The commands of these results, by `Operation::fingerprint`. None in a session from before feature level 2.
+    /// The commands of these results, by `Once::print`. None in a session from before feature level 2.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    prints: Option<BTreeMap<u64, u32>>,
+    prints: Option<BTreeMap<u64, u64>>,
     /// The commands whose results are not final. See [`Session::encode`].
     #[serde(default, skip_serializing)]
     unfinished: BTreeMap<u64, queue::Progress>,
+    /// Who pays for the session and its results.
+    #[serde(default, skip_serializing)]
+    identity: Identity,
     /// The sum of the results' bytes.
     #[serde(skip)]
     bytes: usize,
@@ -77,8 +86,11 @@ fn usual_timeout_ms() -> u32 {
 impl Session {
     /// A record knows its fields by their positions, so `prints` cannot be left out if `unfinished` follows.
     fn encode(&self) -> Vec<u8> {
-        let Self { used_ms, acked_below, results, timeout_ms, prints, unfinished, bytes: _ } = self;
+        let Self { used_ms, acked_below, results, timeout_ms, prints, unfinished, identity, bytes: _ } = self;
         match unfinished.is_empty() {
+            _ if !identity.is_nobody() => {
+                record::encode(&(used_ms, acked_below, results, timeout_ms, prints, unfinished, identity))
+            }
             true => record::encode(self),
             false => record::encode(&(used_ms, acked_below, results, timeout_ms, prints, unfinished)),
         }
@@ -88,10 +100,12 @@ impl Session {
         self.used_ms.saturating_add(u64::from(self.timeout_ms))
     }
 
-    fn store(&mut self, sequence: u64, result: Stored) {
+    fn store(&mut self, ledger: &mut Ledger, sequence: u64, result: Stored) {
         self.bytes += bytes_of(&result);
+        ledger.add(Table::AnswerBytes, &self.identity, bytes_of(&result));
         if let Some(before) = self.results.insert(sequence, result) {
             self.bytes -= bytes_of(&before);
+            ledger.remove(Table::AnswerBytes, &self.identity, bytes_of(&before));
         }
     }
 }
@@ -123,6 +137,7 @@ pub struct Sessions {
     changed: BTreeSet<u64>,
     /// Commands that still waited for their result when the client abandoned them.
     abandoned: Vec<(u64, u64)>,
+    pub(super) ledger: Ledger,
 }
 
 /// Whether a command should be executed.
@@ -150,13 +165,16 @@ impl Sessions {
             }
             return Ok(id);
         }
-        if self.table.len() >= SESSIONS_MAX {
+        self.ledger.check_or(self.fill(), 1, || {
             let what = format!("the group has {SESSIONS_MAX} sessions; unused ones end after {SESSION_TIMEOUT_MS} ms");
-            return Err(Error::new(ErrorCode::Overloaded, what).retry_after(1_000));
-        }
+            Error::new(ErrorCode::Overloaded, what).retry_after(1_000)
+        })?;
+        let identity = self.ledger.identity();
+        self.ledger.add(Table::Sessions, &identity, 1);
         let timeout_ms = if timeout_ms == 0 { SESSION_TIMEOUT_MS } else { timeout_ms };
         let prints = prints.then(BTreeMap::new);
-        let session = Session { used_ms: at.stamp_ms, acked_below: 1, timeout_ms, prints, ..Session::default() };
+        let session =
+            Session { used_ms: at.stamp_ms, acked_below: 1, timeout_ms, prints, identity, ..Session::default() };
         self.by_end.insert((session.ends_ms(), id));
         self.table.insert(id, session);
         self.changed.insert(id);
@@ -182,6 +200,7 @@ impl Sessions {
             // One by one: usually a single result goes, and splitting the maps would allocate for every command.
             let mut forget = |sequence: u64, stored: &Stored| {
                 session.bytes -= bytes_of(stored);
+                self.ledger.remove(Table::AnswerBytes, &session.identity, bytes_of(stored));
                 if matches!(stored, Ok(Answer::Lock(lock::Answer::Waiting))) {
                     self.abandoned.push((id, sequence));
                 }
@@ -219,9 +238,9 @@ impl Sessions {
     }
 
     /// Stores the result of a new command, and its fingerprint.
-    pub fn store_result(&mut self, id: u64, sequence: u64, result: Stored, print: impl FnOnce() -> Option<u32>) {
+    pub fn store_result(&mut self, id: u64, sequence: u64, result: Stored, print: impl FnOnce() -> Option<u64>) {
         let Some(session) = self.table.get_mut(&id) else { return };
-        session.store(sequence, result);
+        session.store(&mut self.ledger, sequence, result);
         if let Some(prints) = &mut session.prints
             && let Some(print) = print()
         {
@@ -243,10 +262,34 @@ impl Sessions {
         };
     }
 
-    /// Whether a sequence is known to belong to another command than the one with this fingerprint.
-    pub fn is_of_another(&self, id: u64, sequence: u64, print: impl FnOnce() -> Option<u32>) -> bool {
-        let stored = self.table.get(&id).and_then(|session| session.prints.as_ref()?.get(&sequence));
-        stored.is_some_and(|stored| print().is_some_and(|print| print != *stored))
+    /// The fingerprint of the command that has this sequence, if the session keeps one.
+    pub fn print(&self, id: u64, sequence: u64) -> Option<u64> {
+        self.table.get(&id)?.prints.as_ref()?.get(&sequence).copied()
+    }
+
+    fn fill(&self) -> Fill {
+        Table::Sessions.at(self.table.len(), SESSIONS_MAX)
+    }
+
+    fn answers_fill(&self) -> Fill {
+        Fill { table: Table::AnswerBytes, used: self.ledger.sum(Table::AnswerBytes), max: ANSWER_BYTES_MAX as u64 }
+    }
+
+    /// How full the tables are, and with whose things.
+    pub fn usage(&self) -> impl Iterator<Item = Usage> {
+        [self.fill(), self.answers_fill()].into_iter().flat_map(|fill| self.ledger.usage(fill))
+    }
+
+    /// Checks that the payer's share has room for the result of a new command.
+    ///
+    /// # Errors
+    /// `Overloaded` until its clients acknowledge results, or their sessions expire.
+    pub fn check_share(&self, id: u64, is_large: bool) -> Result<(), Error> {
+        let is_counted = |session: &Session| !session.identity.is_nobody() && (is_large || session.bytes >= FEW_BYTES);
+        if self.ledger.payer().is_nobody() || !self.table.get(&id).is_some_and(is_counted) {
+            return Ok(());
+        }
+        self.ledger.check(self.answers_fill(), RESULT_BYTES)
     }
 
     /// Checks that a session has room for another large result. A command that was executed gets its result again in
@@ -271,7 +314,7 @@ impl Sessions {
     pub fn replace_result(&mut self, id: u64, sequence: u64, result: Stored) {
         let session = self.table.get_mut(&id).filter(|session| session.results.contains_key(&sequence));
         if let Some(session) = session {
-            session.store(sequence, result);
+            session.store(&mut self.ledger, sequence, result);
             self.changed.insert(id);
         }
     }
@@ -287,7 +330,7 @@ impl Sessions {
         let Some(session) = self.table.get_mut(&id) else { return };
         let known = sequence < session.acked_below || session.results.contains_key(&sequence);
         if !known && session.results.len() < WINDOW_MAX {
-            session.store(sequence, result);
+            session.store(&mut self.ledger, sequence, result);
         }
     }
 
@@ -315,6 +358,8 @@ impl Sessions {
         for id in ids {
             let Some(session) = self.table.remove(id) else { continue };
             mark(Rare::SessionExpired);
+            self.ledger.remove(Table::Sessions, &session.identity, 1);
+            self.ledger.remove(Table::AnswerBytes, &session.identity, session.bytes);
             self.by_end.remove(&(session.ends_ms(), *id));
             self.changed.insert(*id);
         }
@@ -369,6 +414,8 @@ impl Sessions {
         let id = id.ok_or_else(|| BadRecord { key: bytes.to_vec(), why: "no session id".to_owned() })?;
         let mut session: Session = record::decode(bytes, value)?;
         session.bytes = session.results.values().map(bytes_of).sum();
+        self.ledger.add(Table::Sessions, &session.identity, 1);
+        self.ledger.add(Table::AnswerBytes, &session.identity, session.bytes);
         self.by_end.insert((session.ends_ms(), id));
         self.table.insert(id, session);
         Ok(())

@@ -80,6 +80,11 @@ pub fn new(random: u64, owner: Owner) -> u64 {
     }
 }
 
+/// Whether a node has opened the session for itself.
+pub(crate) fn is_of_node(session: u64) -> bool {
+    session >= WIDE && session & ((1 << OWNER_BITS) - 1) == OF_NODE
+}
+
 /// The error for a session that does not exist, or has another owner.
 pub(crate) fn expired(session: u64) -> Error {
     Error::new(ErrorCode::SessionExpired, format!("session {session} has ended or never was; open another"))

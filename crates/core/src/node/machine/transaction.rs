@@ -63,6 +63,8 @@ impl Machine {
         if let Some(fence) = fence {
             self.lock.apply(at, by, &lock::Command::Fence(fence.clone())).expect("its token was checked");
         }
+        // The acknowledgement may remove the queue that the next message then creates anew.
+        self.queue.ledger().waive_shares();
         let acked = match ack {
             Some(ack) => {
                 let which = AckWhich::Receipt { id: ack.receipt.id, token: ack.receipt.token };

@@ -39,6 +39,8 @@ use trine_protocol::command::AnsweredBy;
 use trine_protocol::{Error, ErrorCode, Request, Response};
 
 use crate::ids::{NodeId, Term};
+use crate::ledger::{Payer, Usage};
+use crate::level;
 use crate::marks::{Rare, mark};
 
 use crate::node::bus::operation_of;
@@ -81,6 +83,11 @@ impl ClientRequests {
         self.table.is_settled()
     }
 
+    /// How many requests have no answer, and whose they are.
+    pub(crate) fn usage(&self, pending_max: usize) -> impl Iterator<Item = Usage> {
+        self.table.usage(pending_max)
+    }
+
     /// Notes that the leader is gone, or may not have put all requests into the log.
     pub(crate) fn lost_leader(&mut self) {
         self.interrupted = true;
@@ -114,9 +121,10 @@ impl Replica {
         client: RequestId,
         session: Option<SessionRef>,
         deadline_us: u64,
+        payer: Payer,
         mut request: Request,
     ) {
-        if let Err(error) = self.check_room(&request).and_then(|()| self.check_growth(&request)) {
+        if let Err(error) = self.check_room(&payer, &request).and_then(|()| self.check_growth(&request)) {
             return step.effects.reply.push((client, Err(error)));
         }
         match request {
@@ -130,8 +138,8 @@ impl Replica {
         }
         waits::cap(&mut request, deadline_us.saturating_sub(step.now.mono_us));
         let asked = match request.answered_by() {
-            AnsweredBy::Cache => self.ask_cache(step, client, deadline_us, request),
-            AnsweredBy::Leader | AnsweredBy::Log => self.ask_leader(step, client, session, deadline_us, request),
+            AnsweredBy::Cache => self.ask_cache(step, client, deadline_us, payer, request),
+            AnsweredBy::Leader | AnsweredBy::Log => self.ask_leader(step, client, session, deadline_us, payer, request),
             AnsweredBy::Connection | AnsweredBy::Node => Err(not_for_a_group()),
         };
         if let Err(error) = asked {
@@ -140,17 +148,17 @@ impl Replica {
     }
 
     /// Rejects a request if this node is draining or has too many of them.
-    fn check_room(&self, request: &Request) -> Result<(), Error> {
+    fn check_room(&self, payer: &Payer, request: &Request) -> Result<(), Error> {
         if self.draining_since_us.is_some() {
             return Err(Error::new(ErrorCode::ShuttingDown, format!("{} is about to stop", self.setup.node)));
         }
-        let beside = self.requests.table.beside(request);
-        if beside >= self.setup.timing.pending_max {
-            mark(Rare::NodeOverloaded);
-            let what = format!("{beside} requests of {} wait already", self.setup.group);
-            return Err(Error::new(ErrorCode::Overloaded, what).retry_after(100));
-        }
-        Ok(())
+        let room = self.requests.table.check_room(payer, request, self.setup.timing.pending_max);
+        room.inspect_err(|_| mark(Rare::NodeOverloaded))
+    }
+
+    /// The payer as other nodes are told: below feature level 3 some of them cannot read one.
+    fn to_send(&self, payer: &Payer) -> Payer {
+        if self.roster.level() >= level::SHARES { payer.clone() } else { Payer::default() }
     }
 
     /// Lets this node's cache answer a request, at once or after it has asked the home.
@@ -159,6 +167,7 @@ impl Replica {
         step: &mut Step,
         client: RequestId,
         deadline_us: u64,
+        payer: Payer,
         mut request: Request,
     ) -> Result<(), Error> {
         self.check_level_of(&mut request)?;
@@ -167,14 +176,14 @@ impl Replica {
             Request::DropCopies(drop) => self.drop_copies(step, drop),
             Request::Explain(explain) => Response::Explain(self.explain(step, &explain.key)),
             Request::WriteBackAll(_) => {
-                let caller = self.requests.table.insert(Some(client), deadline_us, Kind::Cache(CacheReply::Plain));
+                let caller = self.requests.table.insert_for(client, payer, deadline_us, Kind::Cache(CacheReply::Plain));
                 self.with_agent(step, |agent, turn| agent.write_back_all(turn, caller));
                 return Ok(());
             }
             _ => {
-                let (key, operation) = operation_of(&request).ok_or_else(not_for_a_group)?;
+                let (key, operation) = operation_of(&request, self.to_send(&payer)).ok_or_else(not_for_a_group)?;
                 let reply = CacheReply::to(request);
-                let caller = self.requests.table.insert(Some(client), deadline_us, Kind::Cache(reply));
+                let caller = self.requests.table.insert_for(client, payer, deadline_us, Kind::Cache(reply));
                 self.begin_operation(step, caller, &key, operation);
                 return Ok(());
             }
@@ -190,6 +199,7 @@ impl Replica {
         client: RequestId,
         session: Option<SessionRef>,
         deadline_us: u64,
+        payer: Payer,
         mut request: Request,
     ) -> Result<(), Error> {
         match session {
@@ -215,7 +225,7 @@ impl Replica {
         };
         let clients_acquire = session.filter(|_| matches!(request, Request::Acquire(_)));
         let sent = LeaderRequest::new(request, slot, own_session, now_us);
-        let id = self.requests.table.insert(Some(client), deadline_us, Kind::Leader(sent));
+        let id = self.requests.table.insert_for(client, payer, deadline_us, Kind::Leader(sent));
         if let Some(SessionRef { session, sequence, .. }) = clients_acquire {
             self.requests.abandoned_acquires.asked((session, sequence));
         }

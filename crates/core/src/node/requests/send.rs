@@ -4,6 +4,7 @@ use trine_protocol::Request;
 
 use crate::bugs::{self, Bug};
 use crate::ids::{NodeId, Term};
+use crate::ledger::Payer;
 use crate::node::message::{Forward, GroupMessage};
 use crate::node::{Replica, Step, claim};
 
@@ -16,7 +17,7 @@ use super::waits::{resend_us, waits_for_lock};
 impl ClientRequests {
     /// The message that brings a request to the leader, in its session and at its position of the stream. None if one
     /// of them is missing: the request is sent as soon as it is there.
-    fn forward(&mut self, id: u64, now_us: u64, shortest_us: u64) -> Option<Forward> {
+    fn forward(&mut self, id: u64, payer: Payer, now_us: u64, shortest_us: u64) -> Option<Forward> {
         let sent = self.table.for_leader_mut(id)?;
         let renumbered = bugs::has(Bug::RepeatedUnderANewNumber) && sent.sends > 0 && sent.own_session;
         if sent.slot.is_none() || renumbered {
@@ -30,7 +31,7 @@ impl ClientRequests {
         sent.sends += 1;
         let acked_below = if sent.own_session { self.sessions.acked_below(slot.session) } else { slot.acked_below };
         let SessionSlot { session, sequence, .. } = slot;
-        let forward = Forward { id, session, sequence, acked_below, request: sent.request.clone(), at };
+        let forward = Forward { id, session, sequence, acked_below, request: sent.request.clone(), at, payer };
         self.table.send_at(id, again_us);
         Some(forward)
     }
@@ -41,7 +42,8 @@ impl Replica {
     pub(super) fn dispatch(&mut self, step: &mut Step, id: u64) {
         let Some((leader, _)) = self.leader() else { return };
         let shortest_us = self.setup.timing.resend_us;
-        let Some(forward) = self.requests.forward(id, step.now.mono_us, shortest_us) else { return };
+        let payer = self.to_send(self.requests.table.payer(id));
+        let Some(forward) = self.requests.forward(id, payer, step.now.mono_us, shortest_us) else { return };
         if leader == self.setup.node {
             self.handle_forward(step, forward, None);
         } else {
@@ -112,7 +114,7 @@ impl Replica {
     pub(crate) fn ask_in_session_of(&mut self, step: &mut Step, session: u64, request: Request) {
         let slot = SessionSlot { session, sequence: 0, acked_below: 0 };
         let sent = LeaderRequest::new(request, Some(slot), false, step.now.mono_us);
-        let id = self.requests.table.insert(None, step.now.mono_us + UNDO_US, Kind::Leader(sent));
+        let id = self.requests.table.insert_own(step.now.mono_us + UNDO_US, Kind::Leader(sent));
         self.dispatch(step, id);
     }
 
@@ -131,6 +133,6 @@ impl Replica {
         let now_us = step.now.mono_us;
         let patience_us = if claim::undoes(&request) { UNDO_US } else { 4 * self.setup.timing.resend_us };
         let sent = LeaderRequest::new(request, slot, true, now_us);
-        self.requests.table.insert(None, now_us + patience_us, Kind::Leader(sent))
+        self.requests.table.insert_own(now_us + patience_us, Kind::Leader(sent))
     }
 }

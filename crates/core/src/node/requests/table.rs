@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use trine_protocol::Request;
 use trine_protocol::command::AnsweredBy;
+use trine_protocol::{Error, Request};
 
+use crate::ledger::{self, Fill, Ledger, Payer, Usage};
 use crate::node::effect::RequestId;
 use crate::node::message::Position;
 use crate::node::requests::claim;
@@ -24,12 +25,14 @@ pub(super) struct Table {
     by_send: BTreeSet<(u64, u64)>,
     /// Those that can win something, by their clients' numbers: see `gone`.
     by_client: BTreeMap<RequestId, u64>,
+    ledger: Ledger,
 }
 
 #[derive(Debug)]
 pub(super) struct Entry {
     /// None for a command of the node itself, and for a request that its client has abandoned.
     pub(super) client: Option<RequestId>,
+    payer: Payer,
     deadline_us: u64,
     pub(super) kind: Kind,
 }
@@ -44,6 +47,13 @@ pub(super) enum Kind {
 }
 
 impl Kind {
+    fn table(&self) -> ledger::Table {
+        match self {
+            Self::Leader(sent) if sent.request.effect().waits => ledger::Table::Waits,
+            _ => ledger::Table::Requests,
+        }
+    }
+
     /// Whether the request can win something that has to go back if its client is gone.
     fn wins(&self) -> bool {
         match self {
@@ -117,13 +127,19 @@ impl Table {
         })
     }
 
-    /// How many requests count against the same limit as this one. Long waits have a separate limit.
-    pub(super) fn beside(&self, request: &Request) -> usize {
-        if request.effect().waits && request.answered_by() != AnsweredBy::Cache {
-            self.long
-        } else {
-            self.entries.len() - self.long
-        }
+    /// The long waits, and the other requests. Each have a limit of their own.
+    fn fills(&self, max: usize) -> [Fill; 2] {
+        [ledger::Table::Waits.at(self.long, max), ledger::Table::Requests.at(self.entries.len() - self.long, max)]
+    }
+
+    pub(super) fn check_room(&self, payer: &Payer, request: &Request, max: usize) -> Result<(), Error> {
+        let [waits, others] = self.fills(max);
+        let is_long = request.effect().waits && request.answered_by() != AnsweredBy::Cache;
+        self.ledger.check_for(payer, if is_long { waits } else { others }, 1)
+    }
+
+    pub(super) fn usage(&self, max: usize) -> impl Iterator<Item = Usage> {
+        self.fills(max).into_iter().flat_map(|fill| self.ledger.usage(fill))
     }
 
     /// A number that no other request of this node has had since its start.
@@ -131,7 +147,23 @@ impl Table {
         self.last_id + 1
     }
 
-    pub(super) fn insert(&mut self, client: Option<RequestId>, deadline_us: u64, kind: Kind) -> u64 {
+    /// Adds a command of the node itself.
+    pub(super) fn insert_own(&mut self, deadline_us: u64, kind: Kind) -> u64 {
+        self.insert(None, Payer::default(), deadline_us, kind)
+    }
+
+    /// Adds a client's request.
+    pub(super) fn insert_for(&mut self, client: RequestId, payer: Payer, deadline_us: u64, kind: Kind) -> u64 {
+        self.insert(Some(client), payer, deadline_us, kind)
+    }
+
+    /// Who pays for the request with this id.
+    pub(super) fn payer(&self, id: u64) -> &Payer {
+        self.entries.get(&id).map_or(Payer::NOBODY, |entry| &entry.payer)
+    }
+
+    fn insert(&mut self, client: Option<RequestId>, payer: Payer, deadline_us: u64, kind: Kind) -> u64 {
+        self.ledger.add(kind.table(), payer.identity(), 1);
         self.last_id += 1;
         let id = self.last_id;
         self.by_deadline.insert((deadline_us, id));
@@ -142,12 +174,13 @@ impl Table {
         if let Some(client) = client.filter(|_| kind.wins()) {
             self.by_client.insert(client, id);
         }
-        self.entries.insert(id, Box::new(Entry { client, deadline_us, kind }));
+        self.entries.insert(id, Box::new(Entry { client, payer, deadline_us, kind }));
         id
     }
 
     pub(super) fn remove(&mut self, id: u64) -> Option<Entry> {
         let entry = self.entries.remove(&id)?;
+        self.ledger.remove(entry.kind.table(), entry.payer.identity(), 1);
         self.by_deadline.remove(&(entry.deadline_us, id));
         if let Kind::Leader(sent) = &entry.kind {
             self.by_send.remove(&(sent.send_us, id));

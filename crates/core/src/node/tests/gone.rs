@@ -104,7 +104,7 @@ impl Alone {
         let session = Some(SessionRef { session, sequence: 1, acked_below: 1 });
         let deadline_us = self.now.mono_us + 60_000_000;
         let request = acquire("c", LONG_MS).into();
-        self.handle(Input::Request { id: RequestId(id), session, deadline_us, request });
+        self.handle(Input::Request { id: RequestId(id), session, deadline_us, payer: Default::default(), request });
         self.wait();
     }
 
@@ -178,7 +178,7 @@ fn what_the_leader_grants_to_a_client_that_has_gone_goes_back() {
     follower.answer(open[0].id, Ok(Response::OpenSession(opened)));
     let request = dequeue(LONG_MS).into();
     let deadline_us = follower.now.mono_us + 60_000_000;
-    let input = Input::Request { id: RequestId(1), session: None, deadline_us, request };
+    let input = Input::Request { id: RequestId(1), session: None, deadline_us, payer: Default::default(), request };
     let first = sent(&follower.replica.handle(follower.now, input), asked);
     let left = follower.replica.handle(follower.now, Input::Gone { id: RequestId(1) });
     let last = sent(&left, asked);
@@ -208,7 +208,7 @@ fn what_a_leader_granted_while_it_was_out_of_sight_goes_back() {
     follower.answer(open[0].id, Ok(Response::OpenSession(opened)));
     let request = dequeue(LONG_MS).into();
     let deadline_us = follower.now.mono_us + 60_000_000;
-    let input = Input::Request { id: RequestId(1), session: None, deadline_us, request };
+    let input = Input::Request { id: RequestId(1), session: None, deadline_us, payer: Default::default(), request };
     let first = sent(&follower.replica.handle(follower.now, input), |request| matches!(request, Request::Dequeue(_)));
     follower.replica.handle(follower.now, Input::Gone { id: RequestId(1) });
     follower.wait(2 * Timing::default().election_us_max);
@@ -249,7 +249,7 @@ fn a_cancellation_that_an_overloaded_leader_refuses_is_sent_again() {
     let mut follower = Follower::new();
     let request = acquire("impatient", LONG_MS).into();
     let deadline_us = follower.now.mono_us + 60_000_000;
-    let input = Input::Request { id: RequestId(1), session: None, deadline_us, request };
+    let input = Input::Request { id: RequestId(1), session: None, deadline_us, payer: Default::default(), request };
     let open = sent(&follower.replica.handle(follower.now, input), opens);
     let opened = trine_protocol::cluster::SessionOpened { session: 77, timeout_ms: 60_000 };
     let waits = sent(&follower.receive(answer(open[0].id, Ok(Response::OpenSession(opened)))), acquires);
@@ -270,7 +270,7 @@ fn a_cancellation_that_an_overloaded_leader_refuses_is_sent_again() {
 /// A dequeue that another node forwards.
 fn forwarded(id: u64) -> Forward {
     let request = dequeue(LONG_MS).into();
-    Forward { id, session: 0, sequence: 0, acked_below: 0, request, at: Default::default() }
+    Forward { id, session: 0, sequence: 0, acked_below: 0, request, at: Default::default(), payer: Default::default() }
 }
 
 #[test]
@@ -303,7 +303,15 @@ impl Alone {
     fn waiter_of_another_node(&mut self, id: u64) -> u64 {
         let (session, other) = (self.session(id), NodeId::numbered(2));
         let request = acquire("c", LONG_MS).into();
-        let forward = Forward { id, session, sequence: 1, acked_below: 1, request, at: Default::default() };
+        let forward = Forward {
+            id,
+            session,
+            sequence: 1,
+            acked_below: 1,
+            request,
+            at: Default::default(),
+            payer: Default::default(),
+        };
         self.replica.handle_forward(&mut Step::new(self.now), forward, Some(other));
         self.replica.member.leadership.as_mut().expect("it leads").heard_us.insert(other, self.now.mono_us);
         self.wait();
@@ -345,7 +353,15 @@ impl Alone {
     /// Another node forwards a request for the first command of this session: the acquire, or its cancellation.
     fn hears(&mut self, node: usize, id: u64, session: u64, request: Request) {
         let sequence = u64::from(matches!(request, Request::Acquire(_)));
-        let forward = Forward { id, session, sequence, acked_below: 0, request, at: Default::default() };
+        let forward = Forward {
+            id,
+            session,
+            sequence,
+            acked_below: 0,
+            request,
+            at: Default::default(),
+            payer: Default::default(),
+        };
         self.replica.handle_forward(&mut Step::new(self.now), forward, Some(NodeId::numbered(node)));
         self.wait();
     }
@@ -432,7 +448,10 @@ fn a_node_asks_no_leader_to_release_what_the_client_may_have_got_elsewhere() {
     let mut follower = Follower::new();
     let session = Some(SessionRef { session: 5, sequence: 1, acked_below: 1 });
     let deadline_us = follower.now.mono_us + 60_000_000;
-    follower.replica.handle(follower.now, Input::Request { id: RequestId(1), session, deadline_us, request: asks() });
+    follower.replica.handle(
+        follower.now,
+        Input::Request { id: RequestId(1), session, deadline_us, payer: Default::default(), request: asks() },
+    );
     follower.replica.handle(follower.now, Input::Gone { id: RequestId(1) });
     follower.now.mono_us += 500_000;
     let tick = follower.replica.handle(follower.now, Input::Tick);

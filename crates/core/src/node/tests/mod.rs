@@ -80,7 +80,10 @@ impl Follower {
     fn request(&mut self, id: u64, session: Option<SessionRef>) -> Vec<Forward> {
         let request = Enqueue { queue: "q".into(), body: "body".into(), ..Enqueue::default() }.into();
         let deadline_us = self.now.mono_us + 60_000_000;
-        forwards(&self.replica.handle(self.now, Input::Request { id: RequestId(id), session, deadline_us, request }))
+        forwards(&self.replica.handle(
+            self.now,
+            Input::Request { id: RequestId(id), session, deadline_us, payer: Default::default(), request },
+        ))
     }
 
     /// Lets time pass.
@@ -303,7 +306,13 @@ impl Alone {
     fn request(&mut self, id: u64, request: impl Into<Request>) {
         let deadline_us = self.now.mono_us + 60_000_000;
         let request = request.into();
-        self.handle(Input::Request { id: RequestId(id), session: None, deadline_us, request });
+        self.handle(Input::Request {
+            id: RequestId(id),
+            session: None,
+            deadline_us,
+            payer: Default::default(),
+            request,
+        });
         self.wait();
     }
 
@@ -344,6 +353,24 @@ fn the_date_of_a_message_is_a_delay_while_the_log_knows_no_date() {
     let at_ms = alone.now.wall_ms + 5_000;
     let (ready_ms, _, date_ms) = times_in_log(&mut alone, EnqueueOptions { at_ms, ..EnqueueOptions::default() });
     assert_eq!((ready_ms, date_ms), (at_ms, 0));
+}
+
+#[test]
+fn a_command_is_recognised_although_the_leader_converts_its_times_anew() {
+    let mut alone = Alone::unsettled(Recovered::default(), 7_000_000);
+    alone.replica.roster.raised = Some(roster::Raised { level: 3, version: String::new() });
+    let options = EnqueueOptions { at_ms: alone.now.wall_ms + 5_000, ..EnqueueOptions::default() };
+    let enqueue = Enqueue { queue: "q".into(), options: Some(Box::new(options)), ..Enqueue::default() };
+    let once = Once::new(7, 1, 1, Operation::Queue(queue::Command::Enqueue(enqueue)));
+    let [first, second] = [0, 1_000].map(|later_ms| {
+        let now = Now { mono_us: alone.now.mono_us + later_ms * 1_000, wall_ms: alone.now.wall_ms + later_ms };
+        match alone.replica.entry_for(now, Default::default(), once.clone()) {
+            Command::Once(once) | Command::OnceBeforeGap(once, _) => once,
+            other => panic!("{other:?}"),
+        }
+    });
+    assert_ne!(first.operation, second.operation);
+    assert!(!second.differs_from(first.print().expect("a digest")));
 }
 
 /// A leader that has just started after an hour in which it was down.

@@ -16,7 +16,13 @@ fn a_full_queue_stays_the_answer_to_its_sequence_and_says_so() {
     let send = |alone: &mut Alone, sequence: Option<u64>| {
         let session = sequence.map(|sequence| SessionRef { session: opened.session, sequence, acked_below: 1 });
         let request = Enqueue { queue: "q".into(), body: "second".into(), ..Enqueue::default() }.into();
-        alone.handle(Input::Request { id: RequestId(4), session, deadline_us: u64::MAX, request });
+        alone.handle(Input::Request {
+            id: RequestId(4),
+            session,
+            deadline_us: u64::MAX,
+            payer: Default::default(),
+            request,
+        });
         alone.wait();
         alone.replies.remove(&RequestId(4)).expect("an answer").err().map(|error| (error.code, error.hint))
     };

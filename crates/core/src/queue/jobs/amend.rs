@@ -28,7 +28,7 @@ impl Handle<Amend> for State {
             }
         }
         limits.check(&policy)?;
-        let slot = self.queues.find_or_create(name);
+        let slot = self.open_queue(name);
         self.set_limits(slot, limits);
         let made = self.set_declaration(name, policy, flow, true);
         Ok(Amended { made, policy: Box::new(self.queues[slot].policy().clone()), limits })

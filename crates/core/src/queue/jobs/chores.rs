@@ -115,7 +115,7 @@ impl State {
             self.remove_message(id, JobState::Removed);
             self.counts.purged += 1;
         }
-        let ids_are_left = self.dedup.forget_queue(queue, changes_max);
+        let ids_are_left = self.dedup.forget_queue(&mut self.ledger, queue, changes_max);
         let gates = self.next_gates(queue, None);
         let gates_are_left = gates.len() == changes_max;
         gates.into_iter().for_each(|(key, gate)| self.set_gate(key, Gate { closed: gate.closed, ..Gate::default() }));

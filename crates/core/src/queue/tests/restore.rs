@@ -18,7 +18,7 @@ fn message(offset: u8) -> StoredMessage {
 }
 
 fn bucket(messages: Vec<StoredMessage>) -> StoredBucket {
-    StoredBucket { queues: vec!["orders".into()], messages }
+    StoredBucket { queues: vec!["orders".into()], messages, payers: Vec::new() }
 }
 
 /// Why the record is refused.
@@ -225,9 +225,9 @@ fn a_record_that_would_break_an_invariant_is_refused() {
             StoredMessage { delivery: Some(Delivery { token, deadline_ms: None, count, details: None }), ..message(3) };
         assert_eq!(refusal(&bucket_key(1), &bucket(vec![never])), "message 3 has a delivery that never was");
     }
-    let nameless = StoredBucket { queues: vec![String::new()], messages: vec![message(3)] };
+    let nameless = StoredBucket { queues: vec![String::new()], messages: vec![message(3)], payers: Vec::new() };
     assert_eq!(refusal(&bucket_key(1), &nameless), "a queue's name has 0 bytes");
-    let long = StoredBucket { queues: vec!["x".repeat(513)], messages: vec![message(3)] };
+    let long = StoredBucket { queues: vec!["x".repeat(513)], messages: vec![message(3)], payers: Vec::new() };
     assert_eq!(refusal(&bucket_key(1), &long), "a queue's name has 513 bytes");
 }
 
@@ -245,7 +245,11 @@ fn the_largest_record_stays_below_64_kib() {
         let delivery = delivery.clone();
         StoredMessage { offset, queue: offset, digest_high, digest_low, bytes, enqueued_ms, delivery }
     };
-    let record = StoredBucket { queues: (0..64).map(name).collect(), messages: (0..64).map(largest).collect() };
+    let record = StoredBucket {
+        queues: (0..64).map(name).collect(),
+        messages: (0..64).map(largest).collect(),
+        payers: Vec::new(),
+    };
     let value = encode(&record);
     assert!(value.len() <= 43 * 1024, "{} bytes", value.len());
     let mut state = State::default();

@@ -179,6 +179,7 @@ fn name_of(key: &[u8]) -> String {
             format!("pass of '{tenant}' in {queue}")
         }
         Kind::Job => format!("row of table {}", char::from(key[2])),
+        Kind::Payer => format!("payer of {}", stored::queue_name(key).unwrap()),
         Kind::Mark => format!("mark of {}", stored::queue_name(key).unwrap()),
         Kind::Queue => format!("declaration of {}", stored::queue_name(key).unwrap()),
     }

@@ -15,6 +15,7 @@ U64_MAX = 2**64 - 1
 # A text has one byte at least and so many at most, unless its field is in `MAY_BE_EMPTY`.
 BYTES_MAX = {
     **dict.fromkeys(["queue", "lock", "also", "client", "resource"], wire.NAME_BYTES_MAX),
+    **dict.fromkeys(["UnfencePrefix.prefix", "ListFences.prefix", "ListFences.after"], wire.NAME_BYTES_MAX),
     **dict.fromkeys(["key", "keys", "prefix", "after"], wire.KEY_BYTES_MAX),
     **dict.fromkeys(["EnqueueOptions.key", "RedriveFilter.key"], wire.ORDER_KEY_BYTES_MAX),
     **dict.fromkeys(["body", "value", "Body"], wire.VALUE_BYTES_MAX),
@@ -34,13 +35,13 @@ BYTES_MAX = {
 MAY_BE_EMPTY = {
     "EnqueueOptions.key", "RedriveFilter.key", "ListKeys.prefix", "Header.value", "after", "body", "value", "Body", "consumer", "tenant",
     "dedup_id", "content_type", "note", "left", "Schedule.body", "ListSchedules.schedule", "after_schedule", "after_queue", "queue_prefix",
-    "source", "cron", "zone",
+    "source", "cron", "zone", "ListFences.prefix", "ListFences.after",
 }
 # The lowest and the highest value of a number, or length of a list.
 BOUNDS = {
     **dict.fromkeys(["visibility_ms", "Nack.delay_ms", "ms", "step_ms", "first_ms", "max_ms"], (0, wire.VISIBILITY_MS_MAX)),
     **dict.fromkeys(["Dequeue.count_max", "Peek.count_max", "ids"], (0, wire.BATCH_MAX)),
-    **dict.fromkeys(["IfToken.token", "Fence.token"], (1, U64_MAX)),
+    **dict.fromkeys(["IfToken.token", "Fence.token", "FenceFor.token"], (1, U64_MAX)),
     **dict.fromkeys(["keys", "puts"], (1, wire.MULTI_MAX)),
     **dict.fromkeys(["Permits.count", "Permits.of"], (1, wire.PERMITS_MAX)),
     "priority": (0, wire.PRIORITY_MAX),
@@ -61,7 +62,7 @@ BOUNDS = {
     "Acquire.delay_ms": (0, wire.LOCK_DELAY_MS_MAX),
     "also": (0, wire.LOCKS_TOGETHER_MAX - 1),
     "GetOrFill.lease_ms": (1, wire.FILL_MS_MAX),
-    "Put.ttl_ms": (0, wire.TTL_MS_MAX),
+    **dict.fromkeys(["Put.ttl_ms", "FenceFor.ttl_ms"], (0, wire.TTL_MS_MAX)),
 }
 
 

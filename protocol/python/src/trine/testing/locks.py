@@ -29,6 +29,13 @@ def _fit(request: wire.Acquire, others: Sequence[Grant]) -> bool:
     return all(request.mode == other.mode == "Shared" and other.client != request.client for other in others)
 
 
+@dataclass
+class KeptFence:
+    token: int
+    ttl_ms: int
+    accepted: int
+
+
 class Locks:
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -36,7 +43,7 @@ class Locks:
         self._line: list[wire.Acquire] = []
         self._previous: dict[str, wire.Previous] = {}
         self._delayed: dict[str, int] = {}
-        self._fences: dict[str, int] = {}
+        self._fences: dict[str, KeptFence] = {}
 
     def next_due(self) -> int | None:
         """When something happens by itself."""
@@ -172,18 +179,49 @@ class Locks:
             self._end(grant, "Forced", b"")
         return wire.ForceReleased([grant.client for grant in active], self._clock.index())
 
-    def check_fence(self, request: wire.Fence) -> int:
+    def check_fence(self, request: wire.Fence | wire.FenceFor | wire.Unfence) -> int:
         if request.token > self._clock.last_index + 1:
             raise InvalidArgument(f"token {request.token} was never issued: present that of a lock or job")
-        before = self._fences.get(request.resource, 0)
+        before = fence.token if (fence := self._live_fences().get(request.resource)) else 0
         if before > request.token:
             raise StaleToken(f"resource '{request.resource}' has seen the later token {before}", 0, str(before))
         return before
 
     def Fence(self, request: wire.Fence) -> wire.Fenced:
+        fence = self._live_fences().get(request.resource)
+        return wire.Fenced(self.FenceFor(wire.FenceFor(request.resource, request.token, fence.ttl_ms if fence else 0)).before)
+
+    def FenceFor(self, request: wire.FenceFor) -> wire.FencedFor:
         before = self.check_fence(request)
-        self._fences[request.resource] = request.token
-        return wire.Fenced(before)
+        self._fences[request.resource] = KeptFence(request.token, request.ttl_ms, self._clock.now())
+        return wire.FencedFor(before)
+
+    def Unfence(self, request: wire.Unfence) -> wire.Unfenced:
+        if request.token:
+            self.check_fence(request)
+        fence = self._live_fences().pop(request.resource, None)
+        return wire.Unfenced(fence.token if fence else 0)
+
+    def UnfencePrefix(self, request: wire.UnfencePrefix) -> wire.PrefixUnfenced:
+        resources = [resource for resource in self._live_fences() if resource.startswith(request.prefix)]
+        for resource in resources:
+            del self._fences[resource]
+        return wire.PrefixUnfenced(len(resources), False)
+
+    def ListFences(self, request: wire.ListFences) -> wire.FencePage:
+        now = self._clock.now()
+        views = sorted(
+            wire.FenceView(resource, fence.token, max(fence.accepted + fence.ttl_ms - now, 1) if fence.ttl_ms else 0, "")
+            for resource, fence in self._live_fences().items()
+            if resource.startswith(request.prefix) and resource > request.after
+        )
+        return wire.FencePage(views[: wire.FENCES_LISTED_MAX], len(views) > wire.FENCES_LISTED_MAX)
+
+    def _live_fences(self) -> dict[str, KeptFence]:
+        """The fences, after those whose time to live is over have gone."""
+        now = self._clock.now()
+        self._fences = {resource: fence for resource, fence in self._fences.items() if not fence.ttl_ms or now < fence.accepted + fence.ttl_ms}
+        return self._fences
 
     def Inspect(self, request: wire.Inspect) -> wire.Inspected:
         active = self._active(request.lock)

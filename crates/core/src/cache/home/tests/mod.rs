@@ -234,7 +234,7 @@ fn main_memory_takes_what_it_has_room_for_and_refuses_the_rest() {
     scene.home = Home::new(NodeId::numbered(0), 1, config, scene.now_us);
     let tag = scene.registers(1).expect("a lease");
     let refused =
-        |said: &[ToNode]| matches!(said, [ToNode::WriteFailed { error, .. }] if error.code == ErrorCode::Overloaded);
+        |said: &[ToNode]| matches!(said, [ToNode::WriteFailed { error, .. }] if error.code == ErrorCode::TooLarge);
     let full = writes(&mut scene, tag, 1, "0123456789");
     assert!(refused(&full), "eleven bytes: {full:?}");
     let fits = writes(&mut scene, tag, 2, "012345678");

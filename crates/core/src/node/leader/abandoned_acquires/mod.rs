@@ -156,7 +156,7 @@ impl Replica {
         mark(Rare::SilentWaiterPassedOver);
         let sequence = cancel.sequence | BY_NODE;
         let operation = Operation::Lock(lock::Command::Cancel(cancel));
-        let command = Command::Once(Once { session, sequence, acked_below: 0, operation, rehearsed: false });
+        let command = Command::Once(Once::new(session, sequence, 0, operation));
         self.member.raft.propose(step.now, record::encode(&command).into()).is_ok()
     }
 

@@ -1,6 +1,7 @@
 //! Sessions and locks together: waits that are cancelled, abandoned, or expire with their session; and writes that
 //! require a grant.
 
+mod shares;
 mod stored_bytes;
 
 use trine_protocol::limits::DEDUP_WINDOW_MS_DEFAULT;
@@ -46,7 +47,7 @@ impl Bench {
     }
 
     fn once(&mut self, (session, sequence): (u64, u64), acked_below: u64, operation: Operation) -> Stored {
-        match self.entry(&Command::Once(Once { session, sequence, acked_below, operation, rehearsed: false })) {
+        match self.entry(&Command::Once(Once::new(session, sequence, acked_below, operation))) {
             Outcome::Once { result, .. } => result,
             other => panic!("{other:?}"),
         }
@@ -164,7 +165,7 @@ fn a_deduplication_id_lasts_as_long_if_a_gap_is_counted_after_it() {
     let enqueue = Enqueue { queue: "q".into(), body: "m".into(), options, ..Enqueue::default() };
     let once = |sequence| {
         let operation = Operation::Queue(queue::Command::Enqueue(enqueue.clone()));
-        Once { session, sequence, acked_below: 1, operation, rehearsed: false }
+        Once::new(session, sequence, 1, operation)
     };
     bench.entry(&Command::OnceBeforeGap(once(1), 0));
     bench.span_ms += 3_600_000;
@@ -187,7 +188,7 @@ fn delays_and_times_to_live_last_as_long_if_a_gap_is_counted_after_them() {
     let options = EnqueueOptions { delay_ms: 1_000, ttl_ms: 3_000, ..EnqueueOptions::default() };
     let enqueue = Enqueue { queue: "q".into(), options: Some(Box::new(options)), ..Enqueue::default() };
     let operation = Operation::Queue(queue::Command::Enqueue(enqueue));
-    let once = Once { session, sequence: 1, acked_below: 1, operation, rehearsed: false };
+    let once = Once::new(session, 1, 1, operation);
     bench.entry(&Command::OnceBeforeGap(once, 0));
     bench.span_ms += 3_600_000;
     let mut seen = Vec::new();

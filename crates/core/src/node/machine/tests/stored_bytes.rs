@@ -57,7 +57,7 @@ fn hex(bytes: &[u8]) -> String {
 }
 
 fn stored() -> String {
-    let once = |(sequence, operation)| Once { session: 1, sequence, acked_below: 1, operation, rehearsed: false };
+    let once = |(sequence, operation)| Once::new(1, sequence, 1, operation);
     let commands = [Command::OpenSession].into_iter().chain((1..).zip(operations()).map(once).map(Command::Once));
     let mut machine = Machine::new(0);
     let mut text = String::new();

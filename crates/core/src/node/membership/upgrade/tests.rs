@@ -62,8 +62,10 @@ fn asked(replica: &mut Replica, to: u32) -> Result<(), String> {
     let mut request = Reshape { change: Reshaping::Upgrade(to), at_version: None }.into();
     let checked = replica.check_level_of(&mut request).map_err(|error| error.message);
     let deadline_us = NOW.mono_us + 1_000_000;
-    let effects =
-        replica.handle(NOW, Input::Request { id: RequestId(u64::from(to)), session: None, deadline_us, request });
+    let effects = replica.handle(
+        NOW,
+        Input::Request { id: RequestId(u64::from(to)), session: None, deadline_us, payer: Default::default(), request },
+    );
     assert_eq!(effects.reply.is_empty(), checked.is_ok(), "what is refused is answered at once");
     checked
 }
@@ -103,7 +105,13 @@ fn only_a_node_that_is_up_to_date_refuses_a_command_of_a_higher_level_for_good()
     let transact = || Request::from(trine_protocol::queue::Transact::default());
     let refusal = |replica: &mut Replica| {
         let session = Some(SessionRef { session: 3, sequence: 1, acked_below: 1 });
-        let input = Input::Request { id: RequestId(1), session, deadline_us: 2 * NOW.mono_us, request: transact() };
+        let input = Input::Request {
+            id: RequestId(1),
+            session,
+            deadline_us: 2 * NOW.mono_us,
+            payer: Default::default(),
+            request: transact(),
+        };
         replica.handle(NOW, input).reply.remove(0).1.unwrap_err().code
     };
     let mut replica = follower(level::this_build(false));

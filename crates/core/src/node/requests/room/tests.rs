@@ -29,7 +29,13 @@ fn short(nodes: &[usize]) -> Input {
 /// The error with which a request is answered at once, if it is.
 fn refusal(replica: &mut Replica, request: impl Into<Request>) -> Option<Error> {
     let deadline_us = NOW.mono_us + 1_000_000;
-    let input = Input::Request { id: RequestId(1), session: None, deadline_us, request: request.into() };
+    let input = Input::Request {
+        id: RequestId(1),
+        session: None,
+        deadline_us,
+        payer: Default::default(),
+        request: request.into(),
+    };
     replica.handle(NOW, input).reply.pop().and_then(|(_, result)| result.err())
 }
 

@@ -121,7 +121,7 @@ impl Full {
 
     fn once(&mut self, by: Numbers, acked_below: u64, operation: Operation) -> (command::Answer, Duration) {
         let Numbers { session, sequence } = by;
-        let once = Once { session, sequence, acked_below, operation, rehearsed: false };
+        let once = Once::new(session, sequence, acked_below, operation);
         match self.apply(&Command::Once(once)) {
             (Outcome::Once { result: Ok(answer), .. }, took) => (answer, took),
             (other, _) => panic!("{other:?}"),

@@ -74,7 +74,7 @@ fn a_session_that_has_lost_some_of_its_locks_cannot_be_kept_alive() {
     let mut group = Full::empty(level::GRADUAL);
     let session = group.hold_in_session(MANY);
     group.now_ms += 1;
-    let once = Once { session, sequence: MANY + 1, acked_below: 1, operation: Operation::KeepAlive, rehearsed: false };
+    let once = Once::new(session, MANY + 1, 1, Operation::KeepAlive);
     let (outcome, _) = group.apply(&Command::Once(once));
     assert!(matches!(outcome, Outcome::Once { result: Err(error), .. } if error.code == ErrorCode::SessionExpired));
     assert_eq!(group.machine.lock().stats().held, MANY - lock::ENDINGS_MAX as u64);

@@ -1,0 +1,28 @@
+//! The tables and shares that are nearly full.
+
+use std::collections::BTreeMap;
+
+use trine_protocol::cluster::NearLimit;
+
+use super::Answers;
+use crate::printable::escaped;
+
+/// A line for each. Every replica of a group reports its tables, so the highest number counts.
+pub(super) fn lines(answers: &Answers) -> String {
+    let mut fullest: BTreeMap<_, &NearLimit> = BTreeMap::new();
+    for near in answers.values().flatten().flat_map(|status| &status.near_limits) {
+        let known = fullest.entry((&near.identity, &near.table, near.group)).or_insert(near);
+        if near.used > known.used {
+            *known = near;
+        }
+    }
+    let line = |NearLimit { group, table, identity, used, max }: &NearLimit| {
+        let (table, identity) = (escaped(table), escaped(identity));
+        match identity.is_empty() {
+            true => format!("near a limit: group {group} has {used} of {max} {table}\n"),
+            false => format!("near a limit: '{identity}' has {used} of its share of {max} {table} in group {group}\n"),
+        }
+    };
+    let lines: String = fullest.into_values().map(line).collect();
+    if lines.is_empty() { lines } else { format!("\n{lines}") }
+}
