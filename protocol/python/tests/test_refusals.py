@@ -24,6 +24,8 @@ STEPS = 150
 # Nothing with this span ends while a test runs.
 LONG_MS = 3_600_000
 NEVER_ISSUED = 2**62
+# The memory has no fair shares, so a history has one tenant.
+TENANT = "ann"
 
 Path = tuple[Any, ...]
 
@@ -186,21 +188,21 @@ class Player:
     def draw_of_jobs(self) -> Any:
         one, rarely, tag = self.one, self.rarely, self.tag
         queue, delivery, (of_job, job), join = tag + one("a", "a", "a", "b", "b#0"), one(*self.receipts[-2:]), one(*self.jobs[-4:]), self.joins[-1]
-        options = wire.EnqueueOptions(0, one("", "", "a"), one("", "ann"), rarely(LONG_MS) or 0, dedup_id=rarely("d") or "", max_deliveries=one(0, 1))
+        options = wire.EnqueueOptions(0, one("", "", "a"), TENANT, rarely(LONG_MS) or 0, dedup_id=rarely("d") or "", max_deliveries=one(0, 1))
         plain = wire.Submit(wire.Enqueue(queue, one(b"m", b"longer"), None, options), (), rarely(delivery), keep_ms=one(0, LONG_MS))
         unique = plain._replace(unique=wire.Unique(one("u", "v"), one(False, True)))
         rule = wire.Join(one(0, 1, 2), one("Fail", "Count", "Wait"), one("Fail", "Count"), LONG_MS)
         which = one((of_job, {"Id": job}), (of_job, {"Id": job}), (queue, {"Unique": one("u", "v")}))
-        by = one("Queue", "Key", "Tenant")
+        by, bare = one("Queue", "Key", "Tenant"), wire.EnqueueOptions(tenant=TENANT)
         limit = one({"Rate": wire.Rate(one(0, 1), 10 * LONG_MS)}, {"InFlightMax": one(0, 1, 2)}, {"LimitBy": by})
         return one(
             *[unique, wire.Dequeue(f"{tag}a", LONG_MS), wire.ShowJob(*which)] * 4,
-            *[wire.Submit(wire.Enqueue(f"{tag}a", b"member"), member=wire.Member(*join, one(0, 0, 1)))] * 3,
+            *[wire.Submit(wire.Enqueue(f"{tag}a", b"member", None, bare), member=wire.Member(*join, one(0, 0, 1)))] * 3,
             *[wire.Ack(delivery.queue, {"Receipt": delivery.receipt}), wire.CancelJob(*which), wire.RunJob(*which), wire.ListMembers(*join)] * 2,
-            wire.Submit(wire.Enqueue(f"{tag}a", b"join"), unique=rarely(wire.Unique("u")), join=rule),
+            wire.Submit(wire.Enqueue(f"{tag}a", b"join", None, bare), unique=rarely(wire.Unique("u")), join=rule),
             plain,
             wire.Snooze(delivery.queue, delivery.receipt, one(0, LONG_MS), bool(rarely(True))),
-            wire.Hold(queue, by, {"Queue": "", "Key": "a", "Tenant": "ann"}[by], one(0, 0, LONG_MS)),
+            wire.Hold(queue, by, {"Queue": "", "Key": "a", "Tenant": TENANT}[by], one(0, 0, LONG_MS)),
             wire.Amend(queue, [limit]),
             wire.DeleteQueue(queue),
         )
@@ -212,7 +214,7 @@ class Player:
         delivery = rarely(delivery._replace(receipt=delivery.receipt._replace(token=one(1, NEVER_ISSUED)))) or delivery
         client, also = rarely("bob") or client, rarely([tag + one("l", "m")]) or ()
         if_token, fence = rarely(wire.IfToken(lock, token)), wire.Fence(f"{tag}r", token)
-        options = wire.EnqueueOptions(key=one("", "", "a", "b"), dedup_id=rarely("d") or "", max_deliveries=one(0, 1))
+        options = wire.EnqueueOptions(key=one("", "", "a", "b"), tenant=TENANT, dedup_id=rarely("d") or "", max_deliveries=one(0, 1))
         enqueue = wire.Enqueue(queue, one(b"m", b"longer"), if_token, options)
         policy = wire.Policy(messages_max=one(0, 2), bytes_max=one(0, 5, 9), overflow=one("Reject", "DropOldest"))
         release, renew = wire.Release(lock, client, one(token, token, 0), b"", also), wire.Renew(lock, client, one(token, token, 0), LONG_MS, also)
