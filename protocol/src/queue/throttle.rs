@@ -114,7 +114,7 @@ pub struct Amended {
 /// Puts a delivery off: the message comes again after a delay, and the delivery does not count as an attempt. The
 /// message holds its key meanwhile. Needs feature level 3.
 ///
-/// Errors: those of [`super::Extend`].
+/// Errors: those of [`super::Extend`]; with `hold`, those of [`Hold`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Snooze {
     /// Name of the queue.

@@ -49,9 +49,15 @@ tables! {
     13 Waits "waits", "waiting requests for this group on this node", Overloaded 100, "wait for less at once";
     14 Requests "requests", "requests for this group on this node", Overloaded 100, "send less at once";
     15 NodeRequests "node_requests", "unanswered requests on this node", Overloaded 100, "send less at once";
+    18 Schedules "schedules", "schedules in this group", TooLarge 0, "remove schedules";
+    19 ScheduleBytes "schedule_bytes", "bytes of messages in this group's schedules", TooLarge 0, "remove schedules or shorten their messages";
+    20 JoinMembers "join_members", "members of joins in this group", QueueFull 1_000, "finish or cancel joins";
+    21 Gates "limited_keys", "keys and tenants in this group that wait for their rate or are held", Overloaded 1_000, "wait for rates and holds to end";
+    22 JobWaits "job_waits", "requests that wait for a job at this group's leader", Overloaded 1_000, "wait for fewer jobs at once";
     // These evict and never refuse.
     16 Marks "marks", "marks of partitions in this group", Internal 0, "";
     17 PreviousGrants "previous_grants", "previous grants in this group", Internal 0, "";
+    23 Endings "endings", "ends of jobs in this group", Internal 0, "";
 }
 
 impl Table {

@@ -48,7 +48,9 @@ impl Replica {
             self.machine().into_iter().flat_map(|machine| machine.usage(self.setup.timing.cache.memory_bytes_max)),
         );
         if let Some(leadership) = &self.member.leadership {
-            usage.extend(leadership.dequeues.usage().chain(leadership.lock_waits.usage()));
+            usage.extend(
+                leadership.dequeues.usage().chain(leadership.lock_waits.usage()).chain(leadership.job_waits.usage()),
+            );
         }
         usage
     }

@@ -33,7 +33,7 @@ impl State {
     /// How full the tables are, and with whose things.
     pub fn usage(&self) -> impl Iterator<Item = Usage> {
         let fills = [self.messages_fill(), self.bytes_fill(), self.queues_fill(), self.dedup.fill()];
-        fills.into_iter().flat_map(|fill| self.ledger.usage(fill))
+        fills.into_iter().flat_map(|fill| self.ledger.usage(fill)).chain(self.job_usage())
     }
 
     fn messages_fill(&self) -> Fill {
@@ -76,6 +76,12 @@ impl State {
             Some((_, bits)) => *bits |= bit_of(id),
             None => payers.insert(payers.partition_point(|(other, _)| *other < identity), (identity, bit_of(id))),
         }
+    }
+
+    /// The identity that pays for a message.
+    pub(super) fn sender_of(&self, id: Index) -> Identity {
+        let mut payers = self.payers.of_buckets.get(&bucket_of(id)).into_iter().flatten();
+        payers.find(|(_, bits)| bits & bit_of(id) != 0).map(|(identity, _)| identity.clone()).unwrap_or_default()
     }
 
     /// Refunds a message with a body of this size that was removed.

@@ -10,6 +10,7 @@ use trine_protocol::queue::{JobShown, JobState, ShowJob, WhichJob};
 use trine_protocol::{Error, ErrorCode, Response};
 
 use crate::ids::Index;
+use crate::ledger::{Fill, Identity, Ledger, Payer, Table, Usage};
 
 use crate::node::leader::lock_waits::ReplyTo;
 use crate::node::{Replica, Step};
@@ -20,15 +21,36 @@ pub const JOB_WAITS_MAX: usize = 200_000;
 /// The waiting requests.
 #[derive(Debug, Default)]
 pub(crate) struct JobWaits {
-    /// By job: its queue, and when the wait is over.
-    by_job: BTreeMap<(Index, ReplyTo), (String, u64)>,
+    /// By job: its queue, when the wait is over, and who asks.
+    by_job: BTreeMap<(Index, ReplyTo), (String, u64, Identity)>,
     by_deadline: BTreeSet<(u64, Index, ReplyTo)>,
+    ledger: Ledger,
 }
 
 impl JobWaits {
+    fn fill(&self) -> Fill {
+        Table::JobWaits.at(self.by_job.len(), JOB_WAITS_MAX)
+    }
+
+    pub(crate) fn usage(&self) -> impl Iterator<Item = Usage> {
+        self.ledger.usage(self.fill())
+    }
+
+    /// Remembers a request, unless this is a repetition.
+    fn park(&mut self, key: (Index, ReplyTo), payer: &Payer, queue: &str, until_us: u64) -> Result<(), Error> {
+        if !self.by_job.contains_key(&key) {
+            self.ledger.check_for(payer, self.fill(), 1)?;
+            self.ledger.add(Table::JobWaits, payer.identity(), 1);
+            self.by_job.insert(key, (queue.to_owned(), until_us, payer.identity().clone()));
+            self.by_deadline.insert((until_us, key.0, key.1));
+        }
+        Ok(())
+    }
+
     /// Removes a request, and returns its queue.
     fn remove(&mut self, job: Index, reply_to: ReplyTo) -> Option<String> {
-        let (queue, until_us) = self.by_job.remove(&(job, reply_to))?;
+        let (queue, until_us, identity) = self.by_job.remove(&(job, reply_to))?;
+        self.ledger.remove(Table::JobWaits, &identity, 1);
         self.by_deadline.remove(&(until_us, job, reply_to));
         Some(queue)
     }
@@ -36,25 +58,15 @@ impl JobWaits {
 
 impl Replica {
     /// Answers with the state of a job, or lets the request wait for its end.
-    pub(super) fn show_job(&mut self, step: &mut Step, reply_to: ReplyTo, show: &ShowJob) {
+    pub(super) fn show_job(&mut self, step: &mut Step, reply_to: ReplyTo, payer: &Payer, show: &ShowJob) {
         let mut result = self.member.machine.queue().show_job(self.instants(step), &show.queue, &show.job);
         if let Some((shown, leadership)) = result.as_ref().ok().zip(self.member.leadership.as_mut())
             && show.wait_ms > 0
             && !shown.state.has_ended()
         {
-            let (waits, job) = (&mut leadership.job_waits, shown.id);
             let until_us = step.now.mono_us + u64::from(show.wait_ms) * 1_000;
-            if waits.by_job.len() < JOB_WAITS_MAX && !waits.by_job.contains_key(&(job, reply_to)) {
-                waits.by_job.insert((job, reply_to), (show.queue.clone(), until_us));
-                waits.by_deadline.insert((until_us, job, reply_to));
-            }
-            result = Err(match waits.by_job.contains_key(&(job, reply_to)) {
-                true => Error::new(ErrorCode::StillWaiting, format!("job {job} is {}", shown.state.name())),
-                false => {
-                    let why = format!("{JOB_WAITS_MAX} requests wait for jobs of {}, as many as may", self.setup.group);
-                    Error::new(ErrorCode::Overloaded, why).retry_after(100)
-                }
-            });
+            let waits = Error::new(ErrorCode::StillWaiting, format!("job {} is {}", shown.id, shown.state.name()));
+            result = leadership.job_waits.park((shown.id, reply_to), payer, &show.queue, until_us).and(Err(waits));
         }
         self.answer_job(step, reply_to, result);
     }

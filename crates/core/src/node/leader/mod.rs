@@ -50,7 +50,7 @@ pub(crate) struct Leadership {
     /// Requests that wait for a lock to change hands.
     pub(crate) lock_waits: LockWaits,
     /// Requests that wait for a job to end.
-    job_waits: job_waits::JobWaits,
+    pub(crate) job_waits: job_waits::JobWaits,
     firings: schedules::Firings,
     /// How far this leader has accepted the commands of each node.
     pub(crate) streams: Incoming,

@@ -107,7 +107,7 @@ impl Replica {
                 }
                 Err(error) => return self.answer(step, node, id, Err(error)),
             },
-            Request::ShowJob(show) => return self.show_job(step, (node, id), show),
+            Request::ShowJob(show) => return self.show_job(step, (node, id), &payer, show),
             Request::ListMembers(list) => {
                 let result = queues.list_members(list).map(Response::ListMembers);
                 return self.answer(step, node, id, result);

@@ -7,7 +7,7 @@ use trine_protocol::queue::{DeleteQueue, JobState, LimitBy, MessageState, QueueD
 use trine_protocol::{Error, ErrorCode};
 
 use super::gates::{Gate, GateKey, spacing_us};
-use super::timed::Due;
+use super::timed::Row;
 use crate::ids::{At, Index};
 use crate::queue::state::State;
 use crate::queue::table::Slot;
@@ -37,7 +37,7 @@ pub(super) struct Chore {
     gate: Option<GateKey>,
 }
 
-impl Due for Chore {
+impl Row for Chore {
     fn due_ms(&self) -> Option<u64> {
         Some(self.due_ms)
     }
@@ -104,7 +104,7 @@ impl State {
         let first = || Bound::Included((queue.to_owned(), LimitBy::Queue, String::new()));
         let gates = self.jobs.gates.range((after.map_or_else(first, Bound::Excluded), Bound::Unbounded));
         let of_queue = gates.take_while(|((name, ..), _)| name == queue).take(self.limits.budget.changes_max);
-        of_queue.map(|(key, gate)| (key.clone(), *gate)).collect()
+        of_queue.map(|(key, gate)| (key.clone(), gate.clone())).collect()
     }
 
     fn delete_part(&mut self, queue: &str) -> bool {

@@ -13,8 +13,9 @@ use serde::{Deserialize, Serialize};
 use trine_protocol::queue::{Held, Hold, LimitBy, Rate, Snooze, Snoozed};
 use trine_protocol::{Error, ErrorCode};
 
-use super::timed::Due;
+use super::timed::Row;
 use crate::ids::{At, Index};
+use crate::ledger::{Fill, Identity, Table};
 use crate::queue::order::{Pass, tenant_of};
 use crate::queue::state::State;
 use crate::queue::table::Slot;
@@ -29,7 +30,7 @@ const SLACK_US_MAX: u64 = 250_000;
 pub(super) type GateKey = (String, LimitBy, String);
 
 /// Times are log time.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Gate {
     /// When the rate allows the next delivery.
     pub(super) rate_us: u64,
@@ -37,6 +38,8 @@ pub(super) struct Gate {
     pub(super) held_ms: u64,
     /// Stored, because an entry opens only so many gates.
     pub(super) closed: bool,
+    /// Who has asked for its first hold, or sent its first message.
+    pub(super) identity: Identity,
 }
 
 impl Gate {
@@ -45,7 +48,13 @@ impl Gate {
     }
 }
 
-impl Due for Gate {
+impl Row for Gate {
+    const TABLES: &[Table] = &[Table::Gates];
+
+    fn identity(&self) -> &Identity {
+        &self.identity
+    }
+
     /// An open gate is removed once its slack is over, at a full second, so that one entry removes many.
     fn due_ms(&self) -> Option<u64> {
         let removed_ms = (self.opens_ms() + SLACK_US_MAX / 1_000).next_multiple_of(1_000);
@@ -84,6 +93,9 @@ impl Handle<Snooze> for State {
         let slot = self.find_in_flight(&snooze.queue, snooze.receipt)?;
         let held = (snooze.hold && snooze.delay_ms > 0).then(|| self.peers_of(slot, id));
         if let Some(key) = held.clone() {
+            if self.jobs.gates.get(&key).is_none() {
+                self.check_room_for_gate()?;
+            }
             self.hold(key, snooze.delay_ms);
         }
         self.undo_delivery(slot, id).snoozed = true;
@@ -98,9 +110,14 @@ impl Handle<Snooze> for State {
 }
 
 impl State {
+    /// A gate as it is, or a new one for which this identity pays.
+    fn gate(&self, key: &GateKey, identity: Identity) -> Gate {
+        self.jobs.gates.get(key).cloned().unwrap_or(Gate { identity, ..Gate::default() })
+    }
+
     /// Returns the log time at which the hold ends.
     fn hold(&mut self, key: GateKey, for_ms: u64) -> u64 {
-        let gate = self.jobs.gates.get(&key).copied().unwrap_or_default();
+        let gate = self.gate(&key, self.ledger.identity());
         let held_ms = if for_ms == 0 { 0 } else { gate.held_ms.max(self.jobs.now.stamp_ms.saturating_add(for_ms)) };
         self.set_gate(key, Gate { held_ms, ..gate });
         held_ms
@@ -127,14 +144,14 @@ impl State {
 
     /// Stores a gate, closed or open according to its times, and lets the order of its queue follow.
     pub(super) fn set_gate(&mut self, key: GateKey, gate: Gate) {
-        let closed = gate.opens_ms() > self.jobs.now.stamp_ms;
+        let (was_closed, closed) = (gate.closed, gate.opens_ms() > self.jobs.now.stamp_ms);
         if gate.opens_ms() == 0 {
             self.jobs.gates.remove(&key);
         } else {
             self.jobs.gates.insert(key.clone(), Gate { closed, ..gate });
         }
         let (queue, by, subject) = &key;
-        let Some(slot) = self.queues.find(queue).filter(|_| closed != gate.closed) else { return };
+        let Some(slot) = self.queues.find(queue).filter(|_| closed != was_closed) else { return };
         match by {
             LimitBy::Queue => self.note_refilled(slot),
             _ if self.queues[slot].features.is_none() => {}
@@ -144,7 +161,7 @@ impl State {
     }
 
     pub(super) fn gate_is_due(&mut self, key: &GateKey) {
-        let gate = *self.jobs.gates.get(key).expect("a gate that is due exists");
+        let gate = self.jobs.gates.get(key).expect("a gate that is due exists").clone();
         self.set_gate(key.clone(), if gate.closed { gate } else { Gate::default() });
     }
 
@@ -211,7 +228,7 @@ impl State {
             return;
         };
         let (interval_us, slack_us) = spacing_us(rate);
-        let gate = self.jobs.gates.get(&key).copied().unwrap_or_default();
+        let gate = self.gate(&key, self.sender_of(id));
         let earliest_us = self.jobs.now.stamp_ms.saturating_mul(1_000).saturating_sub(slack_us);
         self.set_gate(key, Gate { rate_us: gate.rate_us.max(earliest_us).saturating_add(interval_us), ..gate });
     }
@@ -247,10 +264,10 @@ impl State {
     }
 
     fn check_room_for_gate(&self) -> Result<(), Error> {
-        if self.jobs.gates.len() < GATES_MAX {
-            return Ok(());
-        }
-        let why = format!("{GATES_MAX} keys and tenants of the group wait for their rate or are held, as many as may");
-        Err(Error::new(ErrorCode::Overloaded, why).retry_after(1_000))
+        self.jobs.gates.ledger.check_for(self.ledger.payer(), self.gates_fill(), 1)
+    }
+
+    pub(super) fn gates_fill(&self) -> Fill {
+        Table::Gates.at(self.jobs.gates.len(), GATES_MAX)
     }
 }

@@ -22,8 +22,9 @@ use trine_protocol::queue::{
 use trine_protocol::{Error, ErrorCode};
 
 use super::one::no_such_job;
-use super::timed::Due;
+use super::timed::Row;
 use crate::ids::Index;
+use crate::ledger::{Fill, Identity, Table};
 use crate::queue::state::State;
 
 /// Members of all joins of one group; one more gets `QueueFull`. A member counts until its join has left the queue.
@@ -57,9 +58,16 @@ pub(super) struct MemberState {
     queue: String,
     /// `Gone` while the member is in its queue.
     end: JobState,
+    identity: Identity,
 }
 
-impl Due for MemberState {}
+impl Row for MemberState {
+    const TABLES: &[Table] = &[Table::JoinMembers];
+
+    fn identity(&self) -> &Identity {
+        &self.identity
+    }
+}
 
 impl JoinState {
     fn is_complete(&self) -> bool {
@@ -78,7 +86,7 @@ impl JoinState {
     }
 }
 
-impl Due for JoinState {
+impl Row for JoinState {
     fn due_ms(&self) -> Option<u64> {
         let open_ms = if self.rule.open_ms == 0 { JOIN_OPEN_MS_DEFAULT } else { self.rule.open_ms };
         match self.phase {
@@ -115,17 +123,21 @@ impl State {
             return Err(Error::new(ErrorCode::InvalidArgument, why));
         }
         let first = self.jobs.members.get(&(*id, *place)).map(|member| member.id);
-        if first.is_none() && self.jobs.members.len() >= JOIN_MEMBERS_PER_GROUP_MAX {
-            let why = format!("the joins of the group have {JOIN_MEMBERS_PER_GROUP_MAX} members, as many as they may");
-            return Err(Error::new(ErrorCode::QueueFull, why).retry_after(1_000));
+        if first.is_none() {
+            self.jobs.members.ledger.check_for(self.ledger.payer(), self.members_fill(), 1)?;
         }
         Ok(first)
     }
 
+    pub(super) fn members_fill(&self) -> Fill {
+        Table::JoinMembers.at(self.jobs.members.len(), JOIN_MEMBERS_PER_GROUP_MAX)
+    }
+
     pub(super) fn add_member(&mut self, member: &Member, id: Index, queue: &str) {
-        self.jobs
-            .members
-            .insert((member.id, member.place), MemberState { id, queue: queue.to_owned(), end: JobState::Gone });
+        self.jobs.members.insert(
+            (member.id, member.place),
+            MemberState { id, queue: queue.to_owned(), end: JobState::Gone, identity: self.ledger.identity() },
+        );
         let now_ms = self.jobs.now.stamp_ms;
         self.jobs.joins.update(&member.id, |join| {
             join.line.sent += 1;

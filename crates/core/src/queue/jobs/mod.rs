@@ -41,6 +41,7 @@ use super::queries::Instants;
 use super::state::State;
 use super::table::Slot;
 use crate::ids::Index;
+use crate::ledger::Usage;
 use crate::record::{BadRecord, Change};
 
 pub(super) use amend::suit_policy;
@@ -55,7 +56,7 @@ pub use one::ENDINGS_MAX;
 use one::Ending;
 use schedules::StoredSchedule;
 pub use schedules::{Firing, SCHEDULE_BYTES_MAX, SCHEDULES_MAX, ScheduleKey};
-use timed::{Due, Records, Timed};
+use timed::{Records, Row, Timed};
 
 /// The side tables.
 #[derive(Clone, Debug, Default)]
@@ -94,8 +95,8 @@ struct Job {
     member: Option<(Index, u32)>,
 }
 
-impl Due for Job {}
-impl Due for QueueLimits {}
+impl Row for Job {}
+impl Row for QueueLimits {}
 
 /// Each table with its letter, in the order of the letters.
 macro_rules! tables {
@@ -179,6 +180,14 @@ impl State {
         let [unique_keys, endings, joins, gates, schedules] =
             [uniques.len(), endings.len(), joins.len(), gates.len(), schedules.len()].map(|rows| rows as u64);
         JobTotals { unique_keys, endings, joins, gates, schedules }
+    }
+
+    /// How full the side tables are, and with whose rows.
+    pub(super) fn job_usage(&self) -> impl Iterator<Item = Usage> {
+        let of_schedules = self.schedule_fills().into_iter().flat_map(|fill| self.jobs.schedules.ledger.usage(fill));
+        of_schedules
+            .chain(self.jobs.members.ledger.usage(self.members_fill()))
+            .chain(self.jobs.gates.ledger.usage(self.gates_fill()))
     }
 
     /// Handles the rows that are due.

@@ -8,14 +8,15 @@ use trine_protocol::limits::ENDING_MS_DEFAULT;
 use trine_protocol::queue::{About, CancelJob, JobCancelled, JobReadied, JobShown, JobState, RunJob, WhichJob};
 use trine_protocol::{Error, ErrorCode};
 
-use super::timed::Due;
+use super::timed::Row;
 use crate::ids::{At, Index};
+use crate::ledger::{Identity, Table};
 use crate::queue::queries::Instants;
 use crate::queue::queues::STATES;
 use crate::queue::state::State;
 use crate::queue::{Demand, Handle, Progress};
 
-/// Endings of one group. One more evicts the one that expires first.
+/// Endings of one group. One more evicts the one that expires first, of the identity that has the most.
 pub const ENDINGS_MAX: usize = 1_000_000;
 
 /// How a job has left its queue.
@@ -26,9 +27,18 @@ pub(super) struct Ending {
     pub(super) replaced_by: Index,
     /// Log time at which the ending is forgotten.
     until_ms: u64,
+    /// The sender of the job.
+    identity: Identity,
 }
 
-impl Due for Ending {
+impl Row for Ending {
+    const TABLES: &[Table] = &[Table::Endings];
+    const IS_EVICTED: bool = true;
+
+    fn identity(&self) -> &Identity {
+        &self.identity
+    }
+
     fn due_ms(&self) -> Option<u64> {
         Some(self.until_ms)
     }
@@ -151,14 +161,12 @@ impl State {
         if keep_ms == 0 {
             return;
         }
-        if self.jobs.endings.len() >= ENDINGS_MAX
-            && let Some(first) = self.jobs.endings.first_due(u64::MAX)
-        {
-            self.jobs.endings.remove(&first);
+        if self.jobs.endings.len() >= ENDINGS_MAX {
+            self.jobs.endings.evict(Table::Endings);
         }
         let queue = self.queues[self.messages[id].slot].name.to_string();
         let until_ms = self.jobs.now.stamp_ms.saturating_add(keep_ms);
-        self.jobs.endings.insert(id, Ending { queue, state, replaced_by: 0, until_ms });
+        self.jobs.endings.insert(id, Ending { queue, state, replaced_by: 0, until_ms, identity: self.sender_of(id) });
     }
 }
 

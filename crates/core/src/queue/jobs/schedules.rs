@@ -27,8 +27,9 @@ use trine_protocol::queue::{
 use trine_protocol::{Error, ErrorCode};
 
 use super::Calendar;
-use super::timed::Due;
+use super::timed::Row;
 use crate::ids::{At, Index};
+use crate::ledger::{Fill, Identity, Payer, Table};
 use crate::queue::state::State;
 use crate::queue::{Handle, Progress};
 
@@ -60,9 +61,21 @@ pub(super) struct StoredSchedule {
     /// When to try again after trouble.
     retry_ms: u64,
     runs: Runs,
+    /// Who has put it last, with the shares of that time. It pays for the messages too.
+    payer: Payer,
 }
 
-impl Due for StoredSchedule {
+impl Row for StoredSchedule {
+    const TABLES: &[Table] = &[Table::Schedules, Table::ScheduleBytes];
+
+    fn identity(&self) -> &Identity {
+        self.payer.identity()
+    }
+
+    fn amount(&self, table: Table) -> usize {
+        if table == Table::ScheduleBytes { self.bytes() } else { 1 }
+    }
+
     fn due_ms(&self) -> Option<u64> {
         (!self.paused).then(|| self.next_ms.max(self.retry_ms))
     }
@@ -123,25 +136,29 @@ impl Handle<PutSchedule> for State {
         let key = (put.schedule.clone(), put.queue.clone());
         let before = self.jobs.schedules.get(&key);
         let made = before.is_none();
-        if before.is_some_and(|before| before.definition == *put.definition) {
-            return Ok(SchedulePut { made, changed: false });
+        let (payer, changed) = (self.ledger.payer(), before.is_none_or(|before| before.definition != *put.definition));
+        if before.is_some_and(|before| !changed && before.payer == *payer) {
+            return Ok(SchedulePut { made, changed });
         }
         let before = before.cloned().unwrap_or_default();
-        let (bytes_before, is_retimed) = (before.bytes(), before.definition.timing != put.definition.timing);
-        let mut schedule = StoredSchedule { definition: (*put.definition).clone(), revision: at.index, ..before };
-        let bytes = self.jobs.schedule_bytes - bytes_before + schedule.bytes();
-        if (made && self.jobs.schedules.len() >= SCHEDULES_MAX) || bytes > SCHEDULE_BYTES_MAX {
-            let why = format!(
-                "a group keeps {SCHEDULES_MAX} schedules with {SCHEDULE_BYTES_MAX} bytes of messages at most: remove some"
-            );
-            return Err(Error::new(ErrorCode::InvalidArgument, why));
+        let is_retimed = before.definition.timing != put.definition.timing;
+        let definition = (*put.definition).clone();
+        let mut schedule = StoredSchedule { definition, revision: at.index, payer: payer.clone(), ..before.clone() };
+        // Another identity that takes the schedule over pays for all of it.
+        let is_own = !made && before.identity() == payer.identity();
+        for fill in self.schedule_fills() {
+            let old = if made { 0 } else { before.amount(fill.table) };
+            let (kept, freed) = if is_own { (old, 0) } else { (0, old as u64) };
+            let more = schedule.amount(fill.table).saturating_sub(kept);
+            self.jobs.schedules.ledger.check_for(payer, Fill { used: fill.used - freed, ..fill }, more)?;
         }
+        let bytes = self.jobs.schedule_bytes - before.bytes() + schedule.bytes();
         if is_retimed {
             schedule.restart(self.known_date_ms(at));
         }
         self.jobs.schedule_bytes = bytes;
         self.jobs.schedules.insert(key, schedule);
-        Ok(SchedulePut { made, changed: true })
+        Ok(SchedulePut { made, changed })
     }
 }
 
@@ -166,6 +183,11 @@ impl Handle<ChangeSchedule> for State {
 }
 
 impl State {
+    pub(super) fn schedule_fills(&self) -> [Fill; 2] {
+        let bytes = Table::ScheduleBytes.at(self.jobs.schedule_bytes, SCHEDULE_BYTES_MAX);
+        [Table::Schedules.at(self.jobs.schedules.len(), SCHEDULES_MAX), bytes]
+    }
+
     /// The date of an entry, unless span time lacks an outage or the log has no date yet.
     fn known_date_ms(&self, at: At) -> Option<u64> {
         self.date_ms(at.span_ms).filter(|_| !self.before_gap)
@@ -220,13 +242,15 @@ impl State {
 
     /// Applies the leader's decision. If the queue refuses the message, the instant stays due.
     pub fn fire(&mut self, at: At, firing: &Firing) {
-        if self.jobs.schedules.get(&firing.key).is_none_or(|schedule| schedule.revision != firing.revision) {
+        let Some(schedule) = self.jobs.schedules.get(&firing.key).filter(|it| it.revision == firing.revision) else {
             return;
-        }
+        };
+        self.ledger.set_payer(Some(schedule.payer.clone()));
         let sent = match firing.trouble.as_str() {
             "" => firing.job.as_ref().map(|job| self.submit(at, job)).transpose().map_err(|error| error.message),
             trouble => Err(trouble.to_owned()),
         };
+        self.ledger.set_payer(None);
         let now_ms = self.date_ms(at.span_ms).unwrap_or(at.span_ms);
         let counts = &mut self.counts;
         self.jobs.schedules.update(&firing.key, |schedule| {

@@ -59,6 +59,7 @@ impl State {
         if let Some(old) = holder.filter(drops)
             && self.check_enqueue(&enqueue)?.is_none()
         {
+            self.ledger.waive_shares();
             self.replace(old, at.index);
         }
         let Answer::Enqueued { id, duplicate } = self.enqueue(at, &enqueue)? else {

@@ -1,4 +1,5 @@
 //! A side table: a map with a record for each row, and with the rows that wait for a time in the order of that time.
+//! The table also counts the rows that each identity pays for.
 
 use std::collections::BTreeSet;
 use std::ops::RangeBounds;
@@ -6,15 +7,31 @@ use std::ops::RangeBounds;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::ledger::{Identity, Ledger, Table};
 use crate::queue::stored::Kind;
 use crate::queue::tracked::Tracked;
 use crate::record::{self, BadRecord, Change, prefix};
 
 /// A row of a side table.
-pub(super) trait Due {
+pub(super) trait Row {
+    /// The shared tables that it counts in.
+    const TABLES: &[Table] = &[];
+    /// Whether a full table evicts rows: see [`Timed::evict`].
+    const IS_EVICTED: bool = false;
+
     /// When the row needs to be handled, if ever.
     fn due_ms(&self) -> Option<u64> {
         None
+    }
+
+    /// Who pays for it. [`Timed::update`] must change neither this nor its amounts.
+    fn identity(&self) -> &Identity {
+        Identity::NOBODY
+    }
+
+    /// How much it counts in one of its tables.
+    fn amount(&self, _: Table) -> usize {
+        1
     }
 }
 
@@ -23,15 +40,23 @@ pub(super) trait Due {
 pub(super) struct Timed<K, V> {
     rows: Tracked<K, V>,
     due: BTreeSet<(u64, K)>,
+    /// The same for each identity, if rows are evicted.
+    due_by_identity: BTreeSet<(Identity, u64, K)>,
+    pub(super) ledger: Ledger,
 }
 
 impl<K, V> Default for Timed<K, V> {
     fn default() -> Self {
-        Self { rows: Tracked::default(), due: BTreeSet::new() }
+        Self {
+            rows: Tracked::default(),
+            due: BTreeSet::new(),
+            due_by_identity: BTreeSet::new(),
+            ledger: Ledger::default(),
+        }
     }
 }
 
-impl<K: Ord + Clone, V: Due> Timed<K, V> {
+impl<K: Ord + Clone, V: Row> Timed<K, V> {
     pub(super) fn len(&self) -> usize {
         self.rows.len()
     }
@@ -50,14 +75,37 @@ impl<K: Ord + Clone, V: Due> Timed<K, V> {
     }
 
     pub(super) fn insert(&mut self, key: K, row: V) {
-        self.reindex(&key, self.get(&key).and_then(V::due_ms), row.due_ms());
+        self.remove(&key);
+        self.index(&key, &row);
         self.rows.insert(key, row);
+    }
+
+    fn index(&mut self, key: &K, row: &V) {
+        self.reindex(key, None, row.due_ms());
+        V::TABLES.iter().for_each(|table| self.ledger.add(*table, row.identity(), row.amount(*table)));
+        let evicted_ms = row.due_ms().filter(|_| V::IS_EVICTED);
+        self.due_by_identity.extend(evicted_ms.map(|due_ms| (row.identity().clone(), due_ms, key.clone())));
     }
 
     pub(super) fn remove(&mut self, key: &K) -> Option<V> {
         let row = self.rows.remove(key)?;
         self.reindex(key, row.due_ms(), None);
+        V::TABLES.iter().for_each(|table| self.ledger.remove(*table, row.identity(), row.amount(*table)));
+        if let Some(due_ms) = row.due_ms().filter(|_| V::IS_EVICTED) {
+            self.due_by_identity.remove(&(row.identity().clone(), due_ms, key.clone()));
+        }
         Some(row)
+    }
+
+    /// Removes the row that is due first, among those of the identity that has the most.
+    pub(super) fn evict(&mut self, table: Table)
+    where
+        K: Default,
+    {
+        let from = (self.ledger.largest(table, self.len()), 0, K::default());
+        if let Some((_, _, key)) = self.due_by_identity.range(from..).next().cloned() {
+            self.remove(&key);
+        }
     }
 
     /// Changes a row, if it exists.
@@ -109,7 +157,7 @@ pub(super) fn record_key(letter: u8, key: &impl Serialize) -> Vec<u8> {
 impl<K, V> Records for Timed<K, V>
 where
     K: Ord + Clone + Serialize + DeserializeOwned,
-    V: Due + Serialize + DeserializeOwned,
+    V: Row + Serialize + DeserializeOwned,
 {
     fn is_empty(&self) -> bool {
         self.len() == 0
@@ -130,8 +178,38 @@ where
 
     fn restore(&mut self, key: &[u8], value: &[u8]) -> Result<(), BadRecord> {
         let (name, row): (K, V) = (record::decode(key, &key[3..])?, record::decode(key, value)?);
-        self.reindex(&name, None, row.due_ms());
+        self.index(&name, &row);
         let twice = || BadRecord { key: key.to_vec(), why: "the record is there twice".into() };
         self.rows.restore(name, row).then_some(()).ok_or_else(twice)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    struct Kept(Identity, u64);
+
+    impl Row for Kept {
+        const TABLES: &[Table] = &[Table::Endings];
+        const IS_EVICTED: bool = true;
+
+        fn due_ms(&self) -> Option<u64> {
+            Some(self.1)
+        }
+
+        fn identity(&self) -> &Identity {
+            &self.0
+        }
+    }
+
+    #[test]
+    fn the_identity_with_the_most_rows_loses_the_one_that_is_due_first() {
+        let mut table = Timed::<u64, Kept>::default();
+        for (key, identity, due_ms) in [(1, "", 1), (2, "a", 2), (3, "b", 9), (4, "b", 7), (5, "b", 8)] {
+            table.insert(key, Kept(Identity::named(identity), due_ms));
+        }
+        table.evict(Table::Endings);
+        assert_eq!(Vec::from_iter(table.all_due(9).copied()), [1, 2, 5, 3]);
     }
 }
