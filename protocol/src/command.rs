@@ -376,6 +376,7 @@ commands! {
         0x040e GetCopy: cache -> CopyGot, Freely, level 1;
         0x040f KeepCopies: cache -> CopiesKept, Freely, level 1;
         0x0410 DropCopies: cache -> CopiesDropped, Freely, level 1;
+        0x0411 AddExpiring: cache -> Added, Never, level 3;
     }
     Node by Node {
         0x0101 Status: cluster -> NodeStatus, Freely, level 1;

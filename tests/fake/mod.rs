@@ -182,7 +182,11 @@ impl World {
             Request::Backup(_) | Request::BackupReplica(_) | Request::BackupRead(_) | Request::WriteBackAll(_) => {
                 return refuse(ErrorCode::InvalidArgument);
             }
-            Request::Add(_) | Request::GetOrFill(_) | Request::MultiGet(_) | Request::MultiPut(_) => {
+            Request::Add(_)
+            | Request::AddExpiring(_)
+            | Request::GetOrFill(_)
+            | Request::MultiGet(_)
+            | Request::MultiPut(_) => {
                 return refuse(ErrorCode::InvalidArgument);
             }
             Request::Explain(_) | Request::Evacuate(_) => return refuse(ErrorCode::InvalidArgument),

@@ -165,7 +165,24 @@ pub struct Add {
     pub if_token: Option<IfToken>,
 }
 
-/// Answer to [`Add`].
+/// An [`Add`] to a counter that expires. The time to live starts if the key is missing or has none, and later additions
+/// leave it, so the counter counts one fixed window. Always a write-through. Needs feature level 3.
+///
+/// Errors: those of [`Add`].
+#[derive(Clone, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct AddExpiring {
+    /// 1 to [`crate::limits::KEY_BYTES_MAX`] bytes.
+    pub key: String,
+    /// The amount to add; may be negative.
+    pub by: i64,
+    /// 1 to [`crate::limits::TTL_MS_MAX`] milliseconds of log time.
+    pub ttl_ms: u64,
+    /// The lock grant that must be active, if any.
+    #[serde(default)]
+    pub if_token: Option<IfToken>,
+}
+
+/// Answer to [`Add`] and [`AddExpiring`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Added {
     /// The new number.
@@ -440,6 +457,12 @@ specs! {
     // The answer has the sum.
     Add { key, by, through, if_token } {
         check: [validate::key(key), validate::if_token(if_token.as_ref())],
+        needs: [On(CacheRead, key), On(Action::CacheWrite, key), if_token],
+        place: Names,
+        effect: Effect { if_token: if_token.as_ref(), grows: Some(Growth::Other), ..Effect::NONE },
+    }
+    AddExpiring { key, by, ttl_ms, if_token } {
+        check: [validate::key(key), in_range("ttl_ms", *ttl_ms, 1, TTL_MS_MAX), validate::if_token(if_token.as_ref())],
         needs: [On(CacheRead, key), On(Action::CacheWrite, key), if_token],
         place: Names,
         effect: Effect { if_token: if_token.as_ref(), grows: Some(Growth::Other), ..Effect::NONE },

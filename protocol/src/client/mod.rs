@@ -59,8 +59,9 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::cache::{
-    Add, Added, Delete, DeletePrefix, DeletedPrefix, Evacuate, Evacuated, Explain, Explained, Filling, Get, GetOrFill,
-    Got, Keys, ListKeys, MultiGet, MultiGot, MultiPut, MultiWritten, OnlyIf, Put, WriteBack, Written, WrittenBack,
+    Add, AddExpiring, Added, Delete, DeletePrefix, DeletedPrefix, Evacuate, Evacuated, Explain, Explained, Filling,
+    Get, GetOrFill, Got, Keys, ListKeys, MultiGet, MultiGot, MultiPut, MultiWritten, OnlyIf, Put, WriteBack, Written,
+    WrittenBack,
 };
 use crate::cluster::{NodeStatus, Status, Transfer, Transferring};
 use crate::command::{Request, Response, Rpc};
@@ -285,6 +286,10 @@ answers! {
     /// Adds to the number in a key.
     add(key: impl Into<String>, by: i64) -> Added {
         Add { key: key.into(), by, ..Add::default() }
+    }
+    /// Adds to a counter that expires `ttl_ms` after its first addition.
+    add_for(key: impl Into<String>, by: i64, ttl_ms: u64) -> Added {
+        AddExpiring { key: key.into(), by, ttl_ms, if_token: None }
     }
     /// Reads a key, or gets the right to fill it, or waits for whoever has that right.
     get_or_fill(key: impl Into<String>, lease_ms: u32) -> Filling {

@@ -67,6 +67,13 @@ pub enum MutationKind {
     Delete,
     /// The sum of the key's number and this one.
     Add(i64),
+    /// The same, and a key that does not expire gets a time to live. From feature level 3.
+    AddExpiring {
+        /// The amount.
+        by: i64,
+        /// The time to live in milliseconds.
+        ttl_ms: u64,
+    },
 }
 
 /// When a value expires.
@@ -120,7 +127,7 @@ impl Mutation {
 
     /// Whether its result depends on the key's current value.
     pub fn depends_on_value(&self) -> bool {
-        self.only_if != OnlyIf::Anything || matches!(self.kind, MutationKind::Add(_))
+        self.only_if != OnlyIf::Anything || matches!(self.kind, MutationKind::Add(_) | MutationKind::AddExpiring { .. })
     }
 
     /// Whether the key must have no owner afterwards: such a write always goes to the home.
@@ -129,7 +136,7 @@ impl Mutation {
             || self.fill > 0
             || self.if_token.is_some()
             || self.steps.is_some()
-            || matches!(self.kind, MutationKind::Put { ttl_ms: 1.., .. })
+            || matches!(self.kind, MutationKind::Put { ttl_ms: 1.., .. } | MutationKind::AddExpiring { .. })
     }
 
     /// Whether the home has to check the payer's share, although this node owns the line and got it with so many bytes.
@@ -142,7 +149,7 @@ impl Mutation {
     pub fn bytes(&self) -> usize {
         let own = match &self.kind {
             MutationKind::Put { value, content_type, .. } => value.len() + content_type.len(),
-            MutationKind::Delete | MutationKind::Add(_) => 0,
+            MutationKind::Delete | MutationKind::Add(_) | MutationKind::AddExpiring { .. } => 0,
         };
         own + self.steps.as_ref().map_or(0, |steps| steps.0.payload_bytes())
     }
@@ -163,9 +170,13 @@ impl Mutation {
             MutationKind::Delete => {
                 NewValue { value: None, content_type: String::new(), expires: Expires::Never, sum: None }
             }
-            MutationKind::Add(by) => {
+            MutationKind::Add(by) | MutationKind::AddExpiring { by, .. } => {
                 let sum = add(key, current, *by)?;
-                let expires = if current.expires_ms == 0 { Expires::Never } else { Expires::At(current.expires_ms) };
+                let expires = match (current.expires_ms, &self.kind) {
+                    (0, MutationKind::AddExpiring { ttl_ms, .. }) => Expires::In(*ttl_ms),
+                    (0, _) => Expires::Never,
+                    (expires_ms, _) => Expires::At(expires_ms),
+                };
                 NewValue { value: Some(decimal(sum)), content_type: String::new(), expires, sum: Some(sum) }
             }
         })
@@ -275,6 +286,16 @@ mod tests {
                 "{value} and {by}"
             );
         }
+    }
+
+    #[test]
+    fn an_expiring_counter_keeps_the_end_of_its_window() {
+        let add = Mutation::of(MutationKind::AddExpiring { by: 2, ttl_ms: 50 });
+        let new = |there| add.apply_to("k", &there).map(|new| (new.sum, new.expires));
+        assert_eq!(new(current(None)), Ok((Some(2), Expires::In(50))));
+        assert_eq!(new(current(Some("1"))), Ok((Some(3), Expires::In(50))));
+        assert_eq!(new(Versioned { expires_ms: 900, ..current(Some("1")) }), Ok((Some(3), Expires::At(900))));
+        assert!(add.is_write_through() && add.depends_on_value());
     }
 
     #[test]

@@ -3018,7 +3018,7 @@ class AllWrittenBack(NamedTuple):
 
 
 class Added(NamedTuple):
-    """Answer to Add.
+    """Answer to Add and AddExpiring.
 
     sum: The new number.
     version: The version of this write.
@@ -3359,6 +3359,27 @@ class CopiesDropped(NamedTuple):
     """Answer to DropCopies."""
 
 
+class AddExpiring(NamedTuple):
+    """An Add to a counter that expires. The time to live starts if the key is missing or has none, and later additions
+    leave it, so the counter counts one fixed window. Always a write-through. Needs feature level 3.
+
+    key: 1 to KEY_BYTES_MAX bytes.
+    by: The amount to add; may be negative.
+    ttl_ms: 1 to TTL_MS_MAX milliseconds of log time.
+    if_token: The lock grant that must be active, if any.
+    """
+
+    key: str
+    by: int
+    ttl_ms: int
+    if_token: IfToken | None = None
+
+    def answer(self, raw: object) -> Added:
+        """Reads the answer to this command."""
+        answer: Added = READERS[Added](raw)
+        return answer
+
+
 class Pushed(NamedTuple):
     """Deliveries of a subscription, each hidden from others for its visibility timeout from now on, or its end.
 
@@ -3589,6 +3610,7 @@ READERS[KeepCopies] = struct(KeepCopies, integer, integer, integer)
 READERS[CopiesKept] = struct(CopiesKept, optional(READERS[CopyLease]))
 READERS[DropCopies] = struct(DropCopies, integer, integer, integer)
 READERS[CopiesDropped] = struct(CopiesDropped)
+READERS[AddExpiring] = struct(AddExpiring, text, integer, integer, optional(READERS[IfToken]))
 READERS[Pushed] = struct(Pushed, integer, listed(READERS[Delivery]), optional(READERS[Error]))
 READERS[CopiesGone] = struct(CopiesGone, integer, integer, listed(text))
 
@@ -3679,4 +3701,5 @@ COMMANDS: dict[type, Command] = {
     GetCopy: Command(0x040e, "GetCopy", "cache", "Freely"),
     KeepCopies: Command(0x040f, "KeepCopies", "cache", "Freely"),
     DropCopies: Command(0x0410, "DropCopies", "cache", "Freely"),
+    AddExpiring: Command(0x0411, "AddExpiring", "cache", "Never"),
 }

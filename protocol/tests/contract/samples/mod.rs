@@ -5,10 +5,10 @@ use bytes::{Bytes, BytesMut};
 use tokio_util::codec::Decoder;
 use trine_protocol::build::Build;
 use trine_protocol::cache::{
-    Add, Added, AllWrittenBack, CopiesDropped, CopiesGone, CopiesKept, CopyGot, CopyLease, Delete, DeletePrefix,
-    DeletedPrefix, DropCopies, Evacuate, Evacuated, Explain, Explained, Filling, Get, GetCopy, GetOrFill, Got,
-    HomeView, KeepCopies, Keys, LineState, ListKeys, MultiGet, MultiGot, MultiPut, MultiWritten, OnlyIf, Put, Source,
-    Transition, Version, WriteBack, WriteBackAll, Written, WrittenBack,
+    Add, AddExpiring, Added, AllWrittenBack, CopiesDropped, CopiesGone, CopiesKept, CopyGot, CopyLease, Delete,
+    DeletePrefix, DeletedPrefix, DropCopies, Evacuate, Evacuated, Explain, Explained, Filling, Get, GetCopy, GetOrFill,
+    Got, HomeView, KeepCopies, Keys, LineState, ListKeys, MultiGet, MultiGot, MultiPut, MultiWritten, OnlyIf, Put,
+    Source, Transition, Version, WriteBack, WriteBackAll, Written, WrittenBack,
 };
 use trine_protocol::cluster::{
     Backup, BackupBegun, BackupPart, BackupRead, BackupReplica, BackupStands, GroupStatus, KeepAlive, Kept,
@@ -236,6 +236,7 @@ fn requests() -> Vec<(String, RequestHeader, Request)> {
             Delete { key: text("user:123"), only_if: OnlyIf::Present, through: true, ..Delete::default() }.into(),
         ),
         ("add", cache, Add { key: text("visits"), by: -3, through: true, ..Add::default() }.into()),
+        ("add expiring", cache, AddExpiring { key: text("visits"), by: 1, ttl_ms: 60_000, if_token: None }.into()),
         ("get or fill", cache, GetOrFill { key: text("user:123"), lease_ms: 2_000 }.into()),
         ("multi-get", cache, MultiGet { keys: vec![text("a"), text("b")] }.into()),
         ("multi-put", cache, MultiPut { puts: vec![put.clone(), Put { key: text("b"), ..put }] }.into()),
@@ -345,6 +346,7 @@ answers! {
         ("answer to renew", Response::Renew(Granted { token: 99, lease_ms: 10_000, ..Granted::default() })),
         ("answer to get", Response::Get(got.clone())),
         ("answer to add", Response::Add(Added { sum: -3, version })),
+        ("answer to add expiring", Response::AddExpiring(Added { sum: 1, version })),
         ("answer to get or fill, there", Response::GetOrFill(Filling::found(got.clone()))),
         ("answer to get or fill, to be filled", Response::GetOrFill(Filling::yours(5 << 32 | 7))),
         ("answer to multi-get", Response::MultiGet(MultiGot { results: vec![Ok(got.clone()), Err(away.clone())] })),

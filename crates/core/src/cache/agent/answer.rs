@@ -161,7 +161,7 @@ impl Agent {
             let (value, content_type) = match kind {
                 MutationKind::Put { value, content_type, .. } => (Some(value), content_type),
                 MutationKind::Delete => (None, String::new()),
-                MutationKind::Add(_) => (grant.sum.map(decimal), String::new()),
+                MutationKind::Add(_) | MutationKind::AddExpiring { .. } => (grant.sum.map(decimal), String::new()),
             };
             self.own(turn, key, Versioned { content_type, ..Versioned::new(version, value) });
         }

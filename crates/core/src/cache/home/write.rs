@@ -33,7 +33,9 @@ pub(super) fn was_refused(key: &str, mutation: &Mutation) -> Error {
     }
     let (code, what) = match mutation.kind {
         _ if !mutation.depends_on_value() => (ErrorCode::TooLarge, "main memory had no room for the value"),
-        MutationKind::Add(_) => (ErrorCode::NotANumber, "the value was not a number"),
+        MutationKind::Add(_) | MutationKind::AddExpiring { .. } => {
+            (ErrorCode::NotANumber, "the value was not a number")
+        }
         MutationKind::Put { .. } | MutationKind::Delete => {
             (ErrorCode::ConditionFailed, "the write's condition did not hold")
         }

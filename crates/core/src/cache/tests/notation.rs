@@ -105,7 +105,7 @@ fn written(mutation: &Mutation) -> String {
     let what = match &mutation.kind {
         MutationKind::Put { value: new, .. } => value(Some(new)),
         MutationKind::Delete => value(None),
-        MutationKind::Add(by) => format!("{by:+}"),
+        MutationKind::Add(by) | MutationKind::AddExpiring { by, .. } => format!("{by:+}"),
     };
     let only_if = match mutation.only_if {
         OnlyIf::Anything => String::new(),

@@ -11,7 +11,7 @@
 pub(super) mod client_copies;
 pub mod redis;
 
-use trine_protocol::cache::{Add, Delete, Evacuated, Explained, Put};
+use trine_protocol::cache::{Add, AddExpiring, Delete, Evacuated, Explained, Put};
 use trine_protocol::queue::CacheWrite;
 use trine_protocol::{Error, ErrorCode, Request, Response, requests};
 
@@ -205,6 +205,10 @@ pub(crate) fn operation_of(request: &Request, payer: Payer) -> Option<(String, c
         Request::Put(put) => return Some(write(CacheWrite::Put(put.clone()), None, payer)),
         Request::Delete(delete) => return Some(write(CacheWrite::Delete(delete.clone()), None, payer)),
         Request::Add(add) => return Some(write(CacheWrite::Add(add.clone()), None, payer)),
+        Request::AddExpiring(AddExpiring { key, by, ttl_ms, if_token }) => {
+            let add = Mutation::of(MutationKind::AddExpiring { by: *by, ttl_ms: *ttl_ms });
+            (key, cache::CacheOperation::Write(Mutation { if_token: if_token.clone(), payer, ..add }))
+        }
         Request::Transact(transact) => {
             let mut steps = Box::new(transact.clone());
             return Some(write(*steps.write.take()?, Some(Steps(steps)), payer));

@@ -39,8 +39,8 @@ impl Claim {
             // A command that wins something is in one of the sections `Log` and `Cache`, so each of their rows decides
             // here.
             OpenSession(_) | KeepAlive(_) | Reshape(_) | Enqueue(_) | HandOff(_) | Transact(_) | Renew(_) | Get(_)
-            | Put(_) | Delete(_) | WriteBack(_) | WriteBackAll(_) | Add(_) | MultiGet(_) | MultiPut(_)
-            | DeletePrefix(_) | Explain(_) | GetCopy(_) | KeepCopies(_) | DropCopies(_) => return None,
+            | Put(_) | Delete(_) | WriteBack(_) | WriteBackAll(_) | Add(_) | AddExpiring(_) | MultiGet(_)
+            | MultiPut(_) | DeletePrefix(_) | Explain(_) | GetCopy(_) | KeepCopies(_) | DropCopies(_) => return None,
             requests!(Queue, Lock, Read, Leader, Node, Connection) => return None,
         })
     }

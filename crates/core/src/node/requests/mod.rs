@@ -242,6 +242,7 @@ impl Replica {
         self.note_grant(client, &entry, &result);
         let result = match (result, &entry.kind) {
             (Ok(Response::Put(written)), Kind::Cache(CacheReply::Delete)) => Ok(Response::Delete(written)),
+            (Ok(Response::Add(added)), Kind::Cache(CacheReply::AddExpiring)) => Ok(Response::AddExpiring(added)),
             (Ok(Response::Get(got)), Kind::Cache(CacheReply::Copy { client, key })) => {
                 Ok(self.got_copy(step, *client, key, got))
             }

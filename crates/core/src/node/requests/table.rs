@@ -68,6 +68,8 @@ impl Kind {
 pub(super) enum CacheReply {
     /// Unchanged.
     Plain,
+    /// The cache answers every addition alike.
+    AddExpiring,
     /// The cache treats a delete as a write.
     Delete,
     /// A read by the client with this number, which wants to keep a copy.
@@ -81,6 +83,7 @@ impl CacheReply {
         match request {
             Request::Delete(_) => Self::Delete,
             Request::GetCopy(get) => Self::Copy { client: get.copies, key: get.key },
+            Request::AddExpiring(_) => Self::AddExpiring,
             Request::GetOrFill(_) => Self::Fill,
             _ => Self::Plain,
         }

@@ -9,6 +9,7 @@ SHAPES: dict[str, Any] = {
     "AckWhich": {"cases": {"Receipt": {"fields": {"id": "u64", "token": "u64"}}, "Body": "bytes"}},
     "Acquire": {"fields": {"lock": "text", "client": "text", "lease_ms": "u32", "mode": "Mode", "wait_ms": "u32", "also": {"list": "text"}, "reenter": "u64", "through_session": "bool", "delay_ms": "u32", "note": "bytes"}},
     "Add": {"fields": {"key": "text", "by": "i64", "through": "bool", "if_token": {"optional": "IfToken"}}},
+    "AddExpiring": {"fields": {"key": "text", "by": "i64", "ttl_ms": "u64", "if_token": {"optional": "IfToken"}}},
     "Amend": {"fields": {"queue": "text", "settings": {"list": "Setting"}}},
     "BackOff": {"cases": {"None": None, "Fixed": {"fields": {"ms": "u32"}}, "Linear": {"fields": {"step_ms": "u32", "max_ms": "u32"}}, "Exponential": {"fields": {"first_ms": "u32", "max_ms": "u32", "jitter_percent": "u32"}}}},
     "Backup": {"fields": {"group": "u32"}},
