@@ -284,6 +284,20 @@ groups:
         annotations:
           summary: "Queues of group {{ $labels.group }} are full"
           description: "More than one message in ten seconds gets QueueFull. `trine queue show` says which limit is reached; dead messages count too."
+      - alert: TrineScheduleMissed
+        expr: 'max by (group) (increase(trine_schedule_missed_total[15m])) > 0'
+        for: 0m
+        labels: { severity: warning }
+        annotations:
+          summary: "Schedules of group {{ $labels.group }} have missed instants"
+          description: "The group had no leader, or a queue refused messages. `trine schedule ls` says which; `trine schedule run` makes up for one."
+      - alert: TrineScheduleRefused
+        expr: 'max by (group) (rate(trine_schedule_refused_total[1m])) > 0'
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "A queue of group {{ $labels.group }} refuses the messages of its schedule"
+          description: "The queue is full or draining, and the leader keeps trying. `trine schedule ls` has the reason."
   - name: trine-lock
     rules:
       - alert: TrineLockHeldLong

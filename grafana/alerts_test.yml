@@ -947,6 +947,50 @@ tests:
       - eval_time: 20m
         alertname: TrineQueueRefuses
         exp_alerts: []
+  - name: TrineScheduleMissed fires
+    interval: 15s
+    input_series:
+      - series: 'trine_schedule_missed_total{node="node1",group="0"}'
+        values: "0x70 1x10"
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: TrineScheduleMissed
+        exp_alerts:
+          - exp_labels: { group: "0", severity: "warning" }
+            exp_annotations:
+              summary: "Schedules of group 0 have missed instants"
+              description: "The group had no leader, or a queue refused messages. `trine schedule ls` says which; `trine schedule run` makes up for one."
+  - name: TrineScheduleMissed is quiet next to its threshold
+    interval: 15s
+    input_series:
+      - series: 'trine_schedule_missed_total{node="node1",group="0"}'
+        values: "1x80"
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: TrineScheduleMissed
+        exp_alerts: []
+  - name: TrineScheduleRefused fires
+    interval: 15s
+    input_series:
+      - series: 'trine_schedule_refused_total{node="node1",group="0"}'
+        values: "0+1x80"
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: TrineScheduleRefused
+        exp_alerts:
+          - exp_labels: { group: "0", severity: "warning" }
+            exp_annotations:
+              summary: "A queue of group 0 refuses the messages of its schedule"
+              description: "The queue is full or draining, and the leader keeps trying. `trine schedule ls` has the reason."
+  - name: TrineScheduleRefused is quiet next to its threshold
+    interval: 15s
+    input_series:
+      - series: 'trine_schedule_refused_total{node="node1",group="0"}'
+        values: "0x72 1x8"
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: TrineScheduleRefused
+        exp_alerts: []
   - name: TrineLockHeldLong fires
     interval: 15s
     input_series:

@@ -1,4 +1,4 @@
-//! Lists the queues, locks, fences or keys that a client's grants cover, if they do not cover all that it asks for.
+//! Lists the queues, schedules, locks, fences or keys that a client's grants cover, if they cover only a part.
 //!
 //! The gate asks the node for ordinary pages, keeps the granted names, and skips ahead to the next grant. So the
 //! replicas know nothing of grants, and the cost grows with the grants and not with the names of others.
@@ -10,12 +10,16 @@
 //! # Caveats
 //! - A page may consist of several reads, each of which is linearizable by itself.
 
+use std::collections::BTreeMap;
+
 use trine_protocol::cache::{Keys, ListKeys};
-use trine_protocol::limits::{FENCES_LISTED_MAX, KEYS_MAX, LOCKS_SHOWN_MAX, NAME_BYTES_MAX, QUEUES_LISTED_MAX};
+use trine_protocol::limits::{
+    FENCES_LISTED_MAX, KEYS_MAX, LOCKS_SHOWN_MAX, NAME_BYTES_MAX, QUEUES_LISTED_MAX, SCHEDULES_LISTED_MAX,
+};
 use trine_protocol::lock::{FencePage, ListFences, ListLocks, LockPage};
 use trine_protocol::needs::{Action, Need};
 use trine_protocol::operations::answer;
-use trine_protocol::queue::{ListQueues, Queues};
+use trine_protocol::queue::{ListQueues, ListSchedules, Queues, Schedules};
 use trine_protocol::{Error, ErrorCode, Request, Response, Rpc};
 
 use crate::gateway::{CallOptions, Gateway};
@@ -73,6 +77,7 @@ impl Visible {
                 let (keys, more) = self.page(node, list, &list.after).await?;
                 Response::ListKeys(Keys { keys, more })
             }
+            Request::ListSchedules(list) => Response::ListSchedules(self.schedules(node, list).await?),
             other => return Err(Error::new(ErrorCode::Internal, format!("{} is no listing", other.command().name()))),
         })
     }
@@ -101,6 +106,37 @@ impl Visible {
         Ok((page, more))
     }
 
+    /// Schedules are granted by their queue and ordered by their own name, so each range is listed by itself.
+    async fn schedules<G: Gateway>(
+        &self,
+        (gateway, options): (&G, &CallOptions),
+        list: &ListSchedules,
+    ) -> Result<Schedules, Error> {
+        let mut all = BTreeMap::new();
+        for range in &self.ranges {
+            // One of the two begins with the other, so the greater one is the narrower.
+            let queue_prefix = range.first().max(list.queue_prefix.as_str()).to_owned();
+            let (mut list, mut granted) = (ListSchedules { queue_prefix, ..list.clone() }, 0);
+            let mut more = list.queue_prefix.len() <= NAME_BYTES_MAX;
+            while more && granted <= SCHEDULES_LISTED_MAX {
+                let page = answer::<ListSchedules>(gateway.call(list.clone().into(), options.clone()).await?)?;
+                more = page.more;
+                for line in page.schedules {
+                    (list.after_schedule, list.after_queue) = (line.schedule.clone(), line.queue.clone());
+                    if missing(&self.grants, &[Need::On(self.action, &line.queue)]).is_none() {
+                        granted += 1;
+                        all.insert((line.schedule.clone(), line.queue.clone()), line);
+                    }
+                }
+            }
+            while all.len() > SCHEDULES_LISTED_MAX + 1 {
+                all.pop_last();
+            }
+        }
+        let more = all.len() > SCHEDULES_LISTED_MAX;
+        Ok(Schedules { schedules: all.into_values().take(SCHEDULES_LISTED_MAX).collect(), more })
+    }
+
     /// A cursor with the same granted names behind it as `after`, and few others. None if no granted name can follow.
     fn skip_ahead(&self, after: &str) -> Option<String> {
         let is_ahead = |range: &&Names| after < range.first() || range.have_all(after);
@@ -111,7 +147,14 @@ impl Visible {
 
 /// Whether the request lists names.
 pub(super) fn is_listing(request: &Request) -> bool {
-    matches!(request, Request::ListQueues(_) | Request::ListLocks(_) | Request::ListFences(_) | Request::ListKeys(_))
+    matches!(
+        request,
+        Request::ListQueues(_)
+            | Request::ListLocks(_)
+            | Request::ListFences(_)
+            | Request::ListKeys(_)
+            | Request::ListSchedules(_)
+    )
 }
 
 /// A cursor before this name, with hardly any name between the two.

@@ -3,6 +3,7 @@
 use clap::Subcommand;
 use serde_json::{Map, Value, json};
 use trine_protocol::cache::{Add, Delete, OnlyIf, Put, Source, Version};
+use trine_protocol::limits::TTL_MS_MAX;
 use trine_protocol::lock::IfToken;
 use trine_protocol::queue::{CacheWrite, Transact, Transacted};
 
@@ -63,6 +64,9 @@ pub(super) enum CacheCommand {
         /// Amount to add; may be negative.
         #[arg(default_value_t = 1, allow_negative_numbers = true)]
         by: i64,
+        /// Let the key expire this long after the addition that finds it missing or without a time to live, such as 1m.
+        #[arg(long, value_name = "TIME", value_parser = duration::within::<u64>(1..=TTL_MS_MAX), conflicts_with = "if_delivery")]
+        ttl: Option<u64>,
         #[command(flatten)]
         if_delivery: IfDelivery,
         #[command(flatten)]
@@ -137,12 +141,16 @@ impl CacheCommand {
                 let written = write(&client, &if_delivery, CacheWrite::Delete(delete)).await?;
                 done(&client, "deleted", &key, written.version.unwrap_or_default())
             }
-            Self::Add { key, by, if_delivery, client } => {
-                let add = Add { key: key.clone(), by, ..Add::default() };
-                let added = write(&client, &if_delivery, CacheWrite::Add(add)).await?;
-                let sum = added.sum.unwrap_or_default();
-                let version = added.version.unwrap_or_default().to_string();
-                client.answer(sum.to_string(), &json!({ "key": key, "sum": sum, "version": version }))
+            Self::Add { key, by, ttl, if_delivery, client } => {
+                let (sum, version) = if let Some(ttl_ms) = ttl {
+                    let added = client.connect().await?.add_for(key.as_str(), by, ttl_ms).await?;
+                    (added.sum, added.version)
+                } else {
+                    let add = Add { key: key.clone(), by, ..Add::default() };
+                    let added = write(&client, &if_delivery, CacheWrite::Add(add)).await?;
+                    (added.sum.unwrap_or_default(), added.version.unwrap_or_default())
+                };
+                client.answer(sum.to_string(), &json!({ "key": key, "sum": sum, "version": version.to_string() }))
             }
             Self::Ls { prefix, client } => {
                 let keys = list(&client, &prefix).await?;

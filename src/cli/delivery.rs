@@ -13,7 +13,7 @@ use crate::rest::receipt;
 pub(super) struct IfDelivery {
     /// Do it only if this delivery, as `queue pull` printed it, could still be acknowledged.
     #[arg(long, value_name = "QUEUE:RECEIPT", value_parser = delivery)]
-    if_delivery: Option<QueueReceipt>,
+    pub(super) if_delivery: Option<QueueReceipt>,
 }
 
 impl IfDelivery {

@@ -62,7 +62,7 @@ fn times(number: &str, unit: u64) -> Option<u64> {
 }
 
 /// Milliseconds as [`milliseconds`] reads them.
-fn text_of(ms: u64) -> String {
+pub(super) fn text_of(ms: u64) -> String {
     let (unit, unit_ms) =
         UNITS.iter().rev().find(|(_, unit_ms)| ms >= *unit_ms && ms % unit_ms == 0).unwrap_or(&UNITS[0]);
     format!("{}{unit}", ms / unit_ms)

@@ -28,6 +28,7 @@ mod output;
 mod queue;
 mod recover;
 mod restore;
+mod schedule;
 mod serve;
 mod signals;
 mod status;
@@ -83,6 +84,9 @@ enum Command {
     /// Sends and receives messages, and manages queues.
     #[command(subcommand)]
     Queue(queue::QueueCommand),
+    /// Sends messages at recurring instants.
+    #[command(subcommand)]
+    Schedule(schedule::ScheduleCommand),
     /// Acquires and releases locks, and shows who holds them.
     #[command(subcommand)]
     Lock(lock::LockCommand),
@@ -141,7 +145,9 @@ impl Failure {
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
         let exit = match (error.code, error.code.outcome()) {
-            (ErrorCode::NotInFlight | ErrorCode::LockNotHeld, _) => Exit::Nothing,
+            (ErrorCode::NotInFlight | ErrorCode::LockNotHeld | ErrorCode::NoSuchJob | ErrorCode::NoSuchSchedule, _) => {
+                Exit::Nothing
+            }
             (_, Outcome::Refused) => Exit::Refused,
             (_, Outcome::NotDone) => Exit::NotDone,
             (_, Outcome::Unknown) => Exit::Unknown,
@@ -185,6 +191,7 @@ fn run(arguments: Vec<OsString>) -> ExitCode {
         }
         Command::Cache(command) => in_one_thread(Box::pin(command.run())),
         Command::Queue(command) => in_one_thread(Box::pin(command.run())),
+        Command::Schedule(command) => in_one_thread(Box::pin(command.run())),
         Command::Lock(command) => in_one_thread(Box::pin(command.run())),
         Command::Cluster(command) => in_one_thread(Box::pin(command.run())),
         Command::Access(command) => in_one_thread(Box::pin(command.run())),

@@ -91,6 +91,20 @@ handles! {
         purged: total "trine_queue_purged_total",
         refused: total "trine_queue_refused_total",
         duplicates: total "trine_queue_duplicates_total",
+        cancelled: total "trine_queue_cancelled_total",
+        replaced: total "trine_queue_replaced_total",
+        snoozed: total "trine_queue_snoozed_total",
+        joined: total "trine_queue_joined_total",
+        dead_removed: total "trine_queue_dead_removed_total",
+        unique_keys: gauge "trine_queue_unique_keys",
+        endings: gauge "trine_queue_endings",
+        joins: gauge "trine_queue_joins",
+        limited: gauge "trine_queue_limited",
+        schedules: gauge "trine_schedules",
+        schedule_sent: total "trine_schedule_sent_total",
+        schedule_skipped: total "trine_schedule_skipped_total",
+        schedule_missed: total "trine_schedule_missed_total",
+        schedule_refused: total "trine_schedule_refused_total",
     }
 }
 

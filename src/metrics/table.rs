@@ -145,6 +145,20 @@ table! {
     "trine_queue_purged_total" Counter "messages" ["group"] "Messages that an operator purged.";
     "trine_queue_refused_total" Counter "messages" ["group"] "Messages refused because their queue or the group was full.";
     "trine_queue_duplicates_total" Counter "messages" ["group"] "Messages ignored because their id was already known.";
+    "trine_queue_cancelled_total" Counter "jobs" ["group"] "Jobs that were cancelled.";
+    "trine_queue_replaced_total" Counter "jobs" ["group"] "Jobs that a later one with their unique key has replaced.";
+    "trine_queue_snoozed_total" Counter "deliveries" ["group"] "Deliveries that were put off without an attempt.";
+    "trine_queue_joined_total" Counter "joins" ["group"] "Joins whose wait has ended without a failure.";
+    "trine_queue_dead_removed_total" Counter "messages" ["group"] "Dead messages that were removed for their age.";
+    "trine_queue_unique_keys" Gauge "keys" ["group"] "Unique keys that a job holds.";
+    "trine_queue_endings" Gauge "jobs" ["group"] "Jobs whose end is remembered.";
+    "trine_queue_joins" Gauge "joins" ["group"] "Joins in their queues, also those that no longer wait.";
+    "trine_queue_limited" Gauge "keys" ["group"] "Queues, keys and tenants that have used their rate or are held.";
+    "trine_schedules" Gauge "schedules" ["group"] "Schedules of the group's queues.";
+    "trine_schedule_sent_total" Counter "messages" ["group"] "Messages that schedules have sent.";
+    "trine_schedule_skipped_total" Counter "instants" ["group"] "Instants that were skipped because the last job was unfinished.";
+    "trine_schedule_missed_total" Counter "instants" ["group"] "Instants that got no message because of an outage.";
+    "trine_schedule_refused_total" Counter "attempts" ["group"] "Attempts of schedules that their queue has refused.";
     // Locks, as this node has applied them.
     "trine_locks_held" Gauge "locks" ["group"] "Locks of the group that are held.";
     "trine_lock_oldest_held_seconds" Gauge "seconds" ["group"] "How long the oldest holder has held its lock, in log time; 0 if no lock is held.";

@@ -57,6 +57,7 @@ mod docs;
 mod encoding;
 mod host;
 mod io;
+pub(crate) mod missing;
 mod node;
 mod origin;
 mod problem;

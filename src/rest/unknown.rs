@@ -71,7 +71,7 @@ fn nearest(name: &str, fields: &[Field]) -> Option<&'static str> {
 }
 
 /// Finds the name that a misspelt or shortened one probably means.
-pub(super) fn nearest_of(name: &str, names: &mut dyn Iterator<Item = &'static str>) -> Option<&'static str> {
+pub(super) fn nearest_of<'a>(name: &str, names: &mut dyn Iterator<Item = &'a str>) -> Option<&'a str> {
     if name.is_empty() {
         return None;
     }

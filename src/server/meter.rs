@@ -134,6 +134,20 @@ impl Meter {
         queue.purged.update(totals.counts.purged);
         queue.refused.update(totals.counts.refused);
         queue.duplicates.update(totals.counts.duplicates);
+        queue.cancelled.update(totals.counts.cancelled);
+        queue.replaced.update(totals.counts.replaced);
+        queue.snoozed.update(totals.counts.snoozed);
+        queue.joined.update(totals.counts.joined);
+        queue.dead_removed.update(totals.counts.dead_removed);
+        queue.unique_keys.set(totals.jobs.unique_keys as f64);
+        queue.endings.set(totals.jobs.endings as f64);
+        queue.joins.set(totals.jobs.joins as f64);
+        queue.limited.set(totals.jobs.gates as f64);
+        queue.schedules.set(totals.jobs.schedules as f64);
+        queue.schedule_sent.update(totals.counts.schedule_sent);
+        queue.schedule_skipped.update(totals.counts.schedule_skipped);
+        queue.schedule_missed.update(totals.counts.schedule_missed);
+        queue.schedule_refused.update(totals.counts.schedule_refused);
     }
 
     fn measure_lock(&mut self, sample: &Sample) {

@@ -1,5 +1,5 @@
 //! The subcommands that are clients, run as a user runs them: their output, and the exit codes that scripts rely on.
-//! They talk to a fake node over the real protocol.
+//! Most talk to a fake node over the real protocol.
 
 use std::net::SocketAddr;
 use std::process::Stdio;
@@ -22,6 +22,7 @@ use trine_testkit::process;
 use crate::fake::Fake;
 
 mod generated;
+mod jobs;
 mod nodes;
 mod pipes;
 mod queues;

@@ -20,6 +20,7 @@
 //! | `gone` | what clients that died or hung up had waited for is for the next living one |
 //! | `hangs` | a node says that its disk does not answer; a log that nobody reads stops nothing |
 //! | `hits` | read hits send nothing, end with the bus lease, and are never stale |
+//! | `jobs` | unique keys, cancels, snoozes, rates, joins, results, deletions and schedules outlive a leader that dies under them |
 //! | `locks` | waiters are served in order across nodes and leaders; cycles are refused; so are expired holders, by queue and cache |
 //! | `membership` | nodes are added, removed and replaced under load; one command lets a node without its disk in again; unsafe changes are refused |
 //! | `near` | copies in clients are never stale and end with their lease |
@@ -55,6 +56,7 @@ mod full;
 mod gone;
 mod hangs;
 mod hits;
+mod jobs;
 mod load;
 mod locks;
 mod membership;

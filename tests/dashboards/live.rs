@@ -33,6 +33,7 @@ const RATE_INTERVAL: &str = "8s";
 /// Panels that may show only zeros in a run without faults, and why.
 const QUIET: &[(&str, &str)] = &[
     ("Refused because full", "no queue of the run is full"),
+    ("Schedules in trouble", "no group is without a leader for long, and no queue is full"),
     ("Evictions", "no group has more than 64 MiB of lines"),
     ("Copies in clients", "no client of the run keeps copies"),
     ("Notices to clients", "no client of the run keeps copies"),

@@ -6,7 +6,9 @@ use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use trine_protocol::Error;
 use trine_protocol::client::{Client, SubscriptionConfig};
-use trine_protocol::queue::{EnqueueOptions, MessageState, Redrive};
+use trine_protocol::queue::{
+    Enqueue, EnqueueOptions, MessageState, Rate, Redrive, Schedule, Setting, Submit, Timing, Unique,
+};
 
 /// A few messages of this size make a checkpoint due.
 const LARGE_BYTES: usize = 1_000_000;
@@ -29,6 +31,7 @@ pub(crate) async fn work(clients: Vec<Client>, address: SocketAddr) {
             // If this fails, the messages that were delivered come again.
             let _ = queue_round(one, round).await;
             let _ = special_round(two, round).await;
+            let _ = job_round(three).await;
             tokio::time::sleep(PAUSE).await;
         }
     };
@@ -95,6 +98,33 @@ async fn special_round(client: &Client, round: u64) -> Result<(), Error> {
         }
         client.redrive(Redrive { queue: name.clone(), count_max: 1, ..Redrive::default() }).await?;
         client.purge(&name, Some(MessageState::Ready)).await?;
+    }
+    Ok(())
+}
+
+/// Jobs that are unique, replaced, cancelled, joined, put off, limited or long dead, and schedules.
+async fn job_round(client: &Client) -> Result<(), Error> {
+    let job = |queue: &str| Submit::new(Enqueue { queue: queue.into(), ..Enqueue::default() });
+    for key in ["stays", "leaves"] {
+        let unique = Some(Unique { key: key.into(), replace: true, latest_ms: 0 });
+        client.submit(Submit { unique, ..job("unique") }).await?;
+    }
+    client.cancel_job("unique", "leaves").await?;
+    client.join(job("joins"), Vec::new()).await?;
+    client.amend("joins", vec![Setting::DeadMsMax(1)]).await?;
+    client.amend("slow", vec![Setting::Rate(Rate { count: 1, per_ms: 600_000 })]).await?;
+    client.enqueue("slow", "waits").await?;
+    client.dequeue("slow", 30_000, 1).await?;
+    for (name, skip_if_unfinished) in [("sends", false), ("skips", true)] {
+        let timing = Timing { every_ms: 1_000, ..Timing::default() };
+        client.put_schedule(name, "scheduled", Schedule { timing, skip_if_unfinished, ..Schedule::default() }).await?;
+    }
+    client.enqueue("joins", "dies").await?;
+    for delivery in client.dequeue("joins", 30_000, 1).await?.deliveries {
+        client.snooze("joins", &delivery, 0, false).await?;
+    }
+    for delivery in client.dequeue("joins", 30_000, 1).await?.deliveries {
+        client.reject("joins", &delivery, "no JSON").await?;
     }
     Ok(())
 }

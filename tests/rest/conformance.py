@@ -27,9 +27,9 @@ import schemathesis
 
 @schemathesis.hook
 def before_call(context, case, kwargs):
-    longest = 30_000 if case.path == "/v1/queue/receive" else 55_000
+    longest = 30_000 if case.path in ("/v1/queue/receive", "/v1/queue/result") else 55_000
     if isinstance(case.body, dict):
-        wait = case.body.get("wait_ms", 10_000 if case.path == "/v1/cache/fill" else 0)
+        wait = case.body.get("wait_ms", 10_000 if case.path in ("/v1/cache/fill", "/v1/queue/result") else 0)
         if type(wait) in (int, float) and 100 < wait <= longest and wait == int(wait):
             case.body["wait_ms"] = 100
 """

@@ -333,7 +333,8 @@ answers! {
     }
 }
 
-// `queues` uses the macro `answers`, which must be defined before it.
+// These use the macro `answers`, which must be defined before them.
+mod jobs;
 mod queues;
 
 impl Client {

@@ -12,8 +12,8 @@ use tokio::time::{Instant, timeout};
 use super::{Client, clock};
 use crate::command::{Request, Response};
 use crate::error::{Error, ErrorCode};
-use crate::operations::{self, Call, Queue, Taken};
-use crate::queue::{Delivery, Dequeue, Enqueue, EnqueueOptions, Enqueued, Policy, Receipt, Transact};
+use crate::operations::{self, Call, Queue, Sent, Taken};
+use crate::queue::{Delivery, Dequeue, Enqueue, EnqueueOptions, Enqueued, Policy, Receipt, Submit, Transact};
 
 /// Longest single wait at all partitions, so that a consumer that gives up leaves few requests behind.
 const ROUND: Duration = Duration::from_secs(2);
@@ -152,6 +152,14 @@ impl Partitioned {
     pub async fn enqueue(&self, body: impl Into<Bytes>, options: EnqueueOptions) -> Result<Enqueued, Error> {
         let enqueue = Enqueue { body: body.into(), options: Some(Box::new(options)), ..Enqueue::default() };
         self.queue.send(&self.client, &Transact::enqueue(enqueue, Vec::new()), operations::plain).await?.enqueued()
+    }
+
+    /// Sends a job to its partition. Ignores the name of the queue in the job.
+    ///
+    /// # Errors
+    /// Those of `submit`.
+    pub async fn submit(&self, job: &Submit) -> Result<Sent, Error> {
+        self.queue.submit(&self.client, job).await
     }
 
     /// Takes messages from one partition and returns its name with them: see [`Queue::receive`].

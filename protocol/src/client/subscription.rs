@@ -70,6 +70,7 @@ pub struct Subscription {
 enum Done {
     Ack(Receipt, oneshot::Sender<Result<(), Error>>),
     Nack(Receipt, Option<u32>, String, oneshot::Sender<Result<(), Error>>),
+    Snooze(Receipt, u64, bool, oneshot::Sender<Result<(), Error>>),
     Transact(Receipt, Box<Transact>, oneshot::Sender<Result<Transacted, Error>>),
     Close(oneshot::Sender<()>),
 }
@@ -120,6 +121,14 @@ impl Subscription {
     /// Those of [`Subscription::ack`].
     pub async fn nack(&self, delivery: &Delivery, delay_ms: Option<u32>, reason: &str) -> Result<(), Error> {
         self.tell(|reply| Done::Nack(delivery.receipt(), delay_ms, reason.to_owned(), reply)).await
+    }
+
+    /// Puts a delivery off without using an attempt: see [`Client::snooze`]. If that fails, the delivery is not extended any more.
+    ///
+    /// # Errors
+    /// Those of [`Subscription::ack`].
+    pub async fn snooze(&self, delivery: &Delivery, delay_ms: u64, hold: bool) -> Result<(), Error> {
+        self.tell(|reply| Done::Snooze(delivery.receipt(), delay_ms, hold, reply)).await
     }
 
     /// Acknowledges a delivery together with the other steps of a transaction, whose `ack` it sets. If that fails, the delivery is not
@@ -318,6 +327,19 @@ impl Worker {
                 self.give_back(stream, receipt, delay_ms, reason, reply);
                 false
             }
+            Some(Done::Snooze(receipt, delay_ms, hold, reply)) => {
+                let (credit, client, queue) = (self.settle(receipt).into(), self.client.clone(), self.queue.clone());
+                let credit = credit_for(stream, credit);
+                self.settling.spawn(async move {
+                    let result = client.snooze(queue, receipt, delay_ms, hold).await;
+                    // Earlier credit could bring a message that the hold is meant for.
+                    if let Some(credit) = credit {
+                        tokio::spawn(credit);
+                    }
+                    drop(reply.send(result.map(drop)));
+                });
+                false
+            }
             Some(Done::Transact(receipt, steps, reply)) => {
                 give_credit(stream, self.settle(receipt).into());
                 let client = self.client.clone();
@@ -424,12 +446,19 @@ fn refusal(refused: &[RefusedReceipt], place: usize, receipt: Receipt) -> Result
 }
 
 fn give_credit(stream: Option<&Stream>, more: u32) {
-    let Some(stream) = stream.filter(|_| more > 0) else { return };
+    if let Some(credit) = credit_for(stream, more) {
+        tokio::spawn(credit);
+    }
+}
+
+/// The call that grants this credit, if there is some and a stream.
+fn credit_for(stream: Option<&Stream>, more: u32) -> Option<impl Future<Output = ()> + Send + use<>> {
+    let stream = stream.filter(|_| more > 0)?;
     let connection = stream.connection.clone();
     let subscription = stream.subscription;
-    tokio::spawn(async move {
+    Some(async move {
         let until = clock::now() + Duration::from_secs(5);
         // If this fails, the connection is lost, and the next one starts with the full credit.
         let _ = connection.call(RequestHeader::default(), &Credit { subscription, more }.into(), until).await;
-    });
+    })
 }

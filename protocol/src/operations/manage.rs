@@ -1,10 +1,13 @@
 //! Changes a whole queue, with all its partitions.
 
 use super::{Call, ask, call_each, count_in_refusal, count_of, partition_names, show_one};
+use crate::cluster::Status;
+use crate::command::Command;
 use crate::error::{Error, ErrorCode};
 use crate::limits::REDRIVE_MAX;
 use crate::queue::{
-    Declare, Flow, MessageState, Policy, Purge, QueueShown, Redrive, RedriveFilter, SetFlow, Undeclare,
+    Amend, Amended, Declare, DeleteQueue, Flow, MessageState, Policy, Purge, QueueLimits, QueueShown, Redrive,
+    RedriveFilter, SetFlow, Setting, Undeclare,
 };
 
 /// The result of [`declare`].
@@ -25,6 +28,15 @@ pub struct Progress {
     pub more: bool,
 }
 
+/// The result of [`delete`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Deleted {
+    /// Whether the queue had messages or a declaration.
+    pub existed: bool,
+    /// With `more`, the queue is not gone yet: repeat the operation.
+    pub progress: Progress,
+}
+
 impl Progress {
     /// The error of a step. After the first messages, no error may claim that nothing was done.
     fn stopped_by(self, error: Error) -> Error {
@@ -36,29 +48,93 @@ impl Progress {
 }
 
 /// Declares a queue and its partitions, or replaces their policy. The number of partitions may change while the queue
-/// is empty.
+/// is empty. The limits stay, and new partitions get them too.
 ///
 /// # Errors
 /// Those of `Declare` and of [`check_empty`].
 pub async fn declare(node: &dyn Call, queue: &str, policy: &Policy) -> Result<Replaced, Error> {
+    declare_with_limits(node, queue, policy, None).await
+}
+
+/// The same, and replaces the limits if some are given. Only limits that are not the default need feature level 3.
+///
+/// # Errors
+/// Those of [`declare`] and of `Amend`.
+pub async fn declare_with_limits(
+    node: &dyn Call,
+    queue: &str,
+    policy: &Policy,
+    limits: Option<QueueLimits>,
+) -> Result<Replaced, Error> {
     let declare = Declare { queue: queue.to_owned(), policy: policy.clone() };
     // A policy that only the queue itself would refuse must not leave partitions behind.
     declare.check()?;
     let before = show_one(node, queue).await;
+    let old_limits = before.as_ref().ok().map(|shown| shown.limits.unwrap_or_default());
+    let new_limits = limits.or(old_limits).unwrap_or_default();
+    new_limits.check(policy)?;
     let count = managed_count(node, queue, &before).await?;
     if count != policy.partitions.max(1) {
         check_empty(node, queue, count).await?;
     }
+    let has_limits = new_limits != QueueLimits::default();
+    let changes_limits = match old_limits {
+        // A client that cannot see the limits of the queue lifts them all the same.
+        None => limits.is_some() && (has_limits || has_level_of(node, Command::Amend).await?),
+        Some(old_limits) => old_limits != new_limits,
+    };
+    // The new limits come first, unless they suit only a queue that has lost its partitions.
+    let is_first = new_limits.check(&Policy { partitions: count, ..Policy::default() }).is_ok();
+    let settings = new_limits.settings();
+    let mut made = changes_limits && is_first && amend_all(node, queue, &settings).await?.made;
     let (old, new) = (partition_names(queue, count), partition_names(queue, policy.partitions));
-    // The partitions come first, so that no client finds the queue without their policy and flow.
+    // The partitions come first, so that no client finds the queue without their policy, limits and flow.
     call_each(node, &new, |queue| Declare { queue, policy: Policy { partitions: 0, ..policy.clone() } }.into()).await?;
     let flow = before.as_ref().map_or(Flow::Open, |shown| shown.line.flow);
     if flow != Flow::Open {
         call_each(node, new.get(old.len()..).unwrap_or_default(), |queue| SetFlow { queue, flow }.into()).await?;
     }
-    let made = ask(node, declare).await?.made;
+    if has_limits {
+        call_each(node, &new, |queue| Amend { queue, settings: settings.clone() }.into()).await?;
+    }
+    made |= ask(node, declare).await?.made;
     call_each(node, old.get(new.len()..).unwrap_or_default(), |queue| Undeclare { queue }.into()).await?;
+    if changes_limits && !is_first {
+        amend_all(node, queue, &settings).await?;
+    }
     Ok(Replaced { made, before })
+}
+
+/// Whether the cluster has the feature level of a command.
+async fn has_level_of(node: &dyn Call, command: Command) -> Result<bool, Error> {
+    Ok(ask(node, Status {}).await?.level >= command.level())
+}
+
+/// Changes some settings of a queue and its partitions, and keeps the others. Declares the queue if necessary. Below
+/// feature level 3 this reads the policy and declares it again, so a change by another client in between is lost.
+///
+/// # Errors
+/// Those of `Amend`; below feature level 3, those of `ShowQueue` and [`declare`].
+pub async fn amend(node: &dyn Call, queue: &str, settings: &[Setting]) -> Result<Amended, Error> {
+    if has_level_of(node, Command::Amend).await? {
+        return amend_all(node, queue, settings).await;
+    }
+    let (mut policy, mut limits) = (show_one(node, queue).await?.policy.unwrap_or_default(), QueueLimits::default());
+    settings.iter().for_each(|setting| setting.apply(&mut policy, &mut limits));
+    let made = declare_with_limits(node, queue, &policy, Some(limits)).await?.made;
+    Ok(Amended { made, policy, limits })
+}
+
+async fn amend_all(node: &dyn Call, queue: &str, settings: &[Setting]) -> Result<Amended, Error> {
+    let amend = |queue| Amend { queue, settings: settings.to_vec() };
+    // The queue itself comes first: it refuses what does not suit partitions, and tells their number.
+    let amended = ask(node, amend(queue.to_owned())).await?;
+    if let Err(error) = call_each(node, &partition_names(queue, amended.policy.partitions), |it| amend(it).into()).await
+    {
+        let why = format!("some partitions of '{queue}' may lack the change, so repeat it: {error}");
+        return Err(Error::new(ErrorCode::OutcomeUnknown, why));
+    }
+    Ok(amended)
 }
 
 /// Removes the declaration of a queue, and its partitions if they are empty. Returns whether the queue was declared.
@@ -140,21 +216,66 @@ pub async fn purge(
     Ok(purge_and_count(node, queue, state, has_time).await?.0)
 }
 
-/// Removes all messages like [`purge`], and then the declaration.
+/// Deletes a queue with its messages and partitions, and stays until that is done or `has_time` returns false. From
+/// feature level 3, the deduplication ids and holds go too, and the cluster finishes each partition by itself.
 ///
 /// # Errors
-/// Those of [`purge`] and of `Undeclare`.
-pub async fn delete(node: &dyn Call, queue: &str, has_time: &(dyn Fn() -> bool + Sync)) -> Result<Progress, Error> {
-    let (progress, count) = purge_and_count(node, queue, None, has_time).await?;
-    if progress.more {
-        return Ok(progress);
+/// Those of `DeleteQueue` and `Undeclare`; `OutcomeUnknown` if some messages are removed already.
+pub async fn delete(node: &dyn Call, queue: &str, has_time: &(dyn Fn() -> bool + Sync)) -> Result<Deleted, Error> {
+    let is_one_step = has_level_of(node, Command::DeleteQueue).await?;
+    let mut deleted = Deleted::default();
+    let count = if is_one_step {
+        match delete_each(node, &[queue.to_owned()], has_time, &mut deleted).await {
+            Ok(()) => return Ok(deleted),
+            Err(error) => count_in_refusal(&error).ok_or(error)?,
+        }
+    } else {
+        let (progress, count) = purge_and_count(node, queue, None, has_time).await?;
+        deleted = Deleted { existed: progress.messages > 0, progress };
+        count
+    };
+    if is_one_step {
+        delete_each(node, &partition_names(queue, count), has_time, &mut deleted).await?;
     }
-    match remove_declarations(node, queue, count).await {
-        Ok(_) => Ok(progress),
-        // A message has arrived since the purge.
-        Err(error) if error.code == ErrorCode::QueuePartitioned => Ok(Progress { more: true, ..progress }),
-        Err(error) => Err(progress.stopped_by(error)),
+    if !deleted.progress.more {
+        match remove_declarations(node, queue, count).await {
+            Ok(was_declared) => deleted.existed |= was_declared,
+            // A message has arrived in the meantime.
+            Err(error) if error.code == ErrorCode::QueuePartitioned => deleted.progress.more = true,
+            Err(error) => return Err(deleted.progress.stopped_by(error)),
+        }
     }
+    Ok(deleted)
+}
+
+/// Starts to delete each of these queues, and then waits for one after the other.
+async fn delete_each(
+    node: &dyn Call,
+    queues: &[String],
+    has_time: &(dyn Fn() -> bool + Sync),
+    deleted: &mut Deleted,
+) -> Result<(), Error> {
+    let mut begun = Vec::new();
+    for queue in queues {
+        let result = ask(node, DeleteQueue { queue: queue.clone() }).await;
+        let first = result.map_err(|error| deleted.progress.stopped_by(error))?;
+        deleted.existed |= first.existed;
+        deleted.progress.messages += first.messages;
+        begun.push(first.messages);
+    }
+    for (queue, mut left) in queues.iter().zip(begun) {
+        // Each repetition does a part of the work, and tells what was left. That grows only if the queue was gone.
+        while left > 0 {
+            if !has_time() {
+                deleted.progress.more = true;
+                return Ok(());
+            }
+            let result = ask(node, DeleteQueue { queue: queue.clone() }).await;
+            let messages = result.map_err(|error| deleted.progress.stopped_by(error))?.messages;
+            left = if messages < left { messages } else { 0 };
+        }
+    }
+    Ok(())
 }
 
 async fn purge_and_count(

@@ -9,7 +9,9 @@ use super::{Call, Taken, ask, count_in_refusal, mismatch, partition_count, parti
 use crate::command::{Request, Response};
 use crate::error::{Error, ErrorCode};
 use crate::placement::{partition, partition_name, partition_of};
-use crate::queue::{Ack, AckWhich, Acked, CacheWrite, Delivery, Dequeue, Enqueued, Transact, Transacted};
+use crate::queue::{
+    Ack, AckWhich, Acked, CacheWrite, Delivery, Dequeue, Durability, Enqueued, Submit, Submitted, Transact, Transacted,
+};
 
 /// How often an operation starts over with another number of partitions. One change of that number takes two.
 const RESTARTS_MAX: u32 = 4;
@@ -43,6 +45,19 @@ impl Executed {
     pub fn enqueued(&self) -> Result<Enqueued, Error> {
         self.steps.enqueued.ok_or_else(|| Error::new(ErrorCode::Internal, "the node's answer names no message"))
     }
+}
+
+/// The result of [`Queue::submit`].
+#[derive(Clone, Debug)]
+pub struct Sent {
+    /// The queue or partition that the job's id belongs to.
+    pub queue: String,
+    /// The partition, if the queue has several.
+    pub partition: Option<u32>,
+    /// The answer of its group.
+    pub submitted: Submitted,
+    /// As in [`Enqueued::reached`], for a job that is a plain message.
+    pub reached: Option<Durability>,
 }
 
 /// The result of [`Queue::receive`].
@@ -130,6 +145,48 @@ impl Queue {
         self.with_count(node, attempt).await
     }
 
+    /// Sends a job to this queue. A job that is a plain message needs no higher feature level than that message.
+    ///
+    /// # Errors
+    /// Those of `Submit`.
+    pub async fn submit(&self, node: &dyn Call, job: &Submit) -> Result<Sent, Error> {
+        if job.is_plain() {
+            let message = Transact::enqueue(job.enqueue.clone(), job.headers.clone());
+            let done = self.send(node, &Transact { if_delivery: job.if_delivery.clone(), ..message }, plain).await?;
+            let (Enqueued { id, duplicate, reached }, partition) = (done.enqueued()?, done.partition);
+            let submitted = Submitted { id, duplicate, ..Submitted::default() };
+            return Ok(Sent { queue: self.name_of(partition), partition, submitted, reached });
+        }
+        let attempt = move |_: u32| {
+            let (job, partition) = self.address_job(job);
+            let queue = job.enqueue.queue.clone();
+            async move { ask(node, job).await.map(|submitted| Sent { queue, partition, submitted, reached: None }) }
+        };
+        self.with_count(node, attempt).await
+    }
+
+    /// Addresses a job to its partition, by the number that the queue had last.
+    pub(super) fn address_job(&self, job: &Submit) -> (Submit, Option<u32>) {
+        let number = self.choose(job.partition_key(), self.partitions.load(Relaxed));
+        let mut job = job.clone();
+        job.enqueue.queue = self.name_of(number);
+        (job, number)
+    }
+
+    /// The partition for a text as that of [`Submit::partition_key`], if there are several.
+    fn choose(&self, key: Option<&str>, count: u32) -> Option<u32> {
+        (count > 1).then(|| match key {
+            // Partition 0 is in the group of the queue's own name, like the other names.
+            Some("") => 0,
+            Some(key) => partition_of(key, count),
+            None => self.next_to.fetch_add(1, Relaxed) % count,
+        })
+    }
+
+    fn name_of(&self, partition: Option<u32>) -> String {
+        partition.map_or_else(|| self.name.clone(), |number| partition_name(&self.name, number))
+    }
+
     /// Sends messages in their order, and returns the result of each.
     ///
     /// # Errors
@@ -161,13 +218,8 @@ impl Queue {
         // A duplicate has to reach the partition of the first message.
         let key =
             enqueue.options.iter().flat_map(|options| [&options.key, &options.dedup_id]).find(|it| !it.is_empty());
-        let number = (count > 1).then(|| match key {
-            Some(key) => partition_of(key, count),
-            // Partition 0 is in the group of the queue's own name, like the other names.
-            None if has_condition || has_other_steps => 0,
-            None => self.next_to.fetch_add(1, Relaxed) % count,
-        });
-        enqueue.queue = number.map_or_else(|| self.name.clone(), |number| partition_name(&self.name, number));
+        let number = self.choose(key.map(String::as_str).or((has_condition || has_other_steps).then_some("")), count);
+        enqueue.queue = self.name_of(number);
         (steps, number)
     }
 

@@ -11,9 +11,11 @@
 //!
 //! | file | operations |
 //! | --- | --- |
-//! | `messages` | [`Queue`]: send, receive, acknowledge by body |
-//! | `manage` | [`declare`], [`undeclare`], [`delete`], [`set_flow`], [`purge`], [`redrive`] |
+//! | `messages` | [`Queue`]: send, submit, receive, acknowledge by body |
+//! | `manage` | [`declare`], [`amend`], [`undeclare`], [`delete`], [`set_flow`], [`purge`], [`redrive`] |
 //! | `queries` | [`show`], [`list`], [`peek`], [`explain`] |
+//! | `jobs` | [`show_job`], [`await_job`], [`cancel_job`], [`run_job`], [`join`], [`members`], [`hold`] |
+//! | `schedules` | [`put_schedule`], [`schedules()`], [`show_schedule`], [`run_schedule`], [`change_schedule`] |
 //!
 //! # Caveats
 //! - An operation on several partitions is not atomic. Repeat one that fails half-way.
@@ -29,14 +31,24 @@ use crate::placement::partition_name;
 use crate::queue::{Delivery, Dequeue, QueueShown, ShowQueue};
 
 mod fences;
+mod jobs;
 mod manage;
 mod messages;
 mod queries;
+mod schedules;
 
 pub use fences::{list_fences, unfence_prefix};
-pub use manage::{Progress, Replaced, check_empty, declare, delete, purge, redrive, set_flow, undeclare};
-pub use messages::{Executed, Queue, Received, execute, plain};
-pub use queries::{Explanation, Page, cause_name, explain, list, peek, show};
+pub use jobs::{
+    Found, Job, Joined, MemberPage, PROGRESS_MS_DEFAULT, PROGRESS_TYPE, RESULT_MS_DEFAULT, RESULT_TYPE, await_job,
+    cancel_job, hold, join, members, progress_steps, result_steps, run_job, show_job,
+};
+pub use manage::{
+    Deleted, Progress, Replaced, amend, check_empty, declare, declare_with_limits, delete, purge, redrive, set_flow,
+    undeclare,
+};
+pub use messages::{Executed, Queue, Received, Sent, execute, plain};
+pub use queries::{AnyCause, Explanation, Page, cause_name, explain, list, peek, show};
+pub use schedules::{Scheduled, change_schedule, put_schedule, run_schedule, schedule_page, schedules, show_schedule};
 
 /// Deliveries, and the name of the queue or partition that they are from.
 pub type Taken = (String, Vec<Delivery>);

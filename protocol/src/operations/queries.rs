@@ -4,7 +4,8 @@ use super::{Call, answer, ask, call_each, count_in_refusal, count_of, partition_
 use crate::error::{Error, Outcome};
 use crate::placement::partition_name;
 use crate::queue::{
-    About, Cause, ExplainQueue, ExplainedQueue, ListQueues, Peek, PeekedMessage, QueueLine, QueueShown, ShowQueue,
+    About, Cause, ExplainQueue, ExplainedQueue, FurtherCause, ListQueues, Peek, PeekedMessage, QueueLine, QueueShown,
+    ShowQueue,
 };
 
 /// A page of messages from one partition.
@@ -27,6 +28,46 @@ pub struct Explanation {
     pub partition: Option<u32>,
     /// The answer of its group.
     pub explained: ExplainedQueue,
+}
+
+/// A cause of either list in [`ExplainedQueue`]. It displays as its sentence.
+#[derive(Clone, Copy, Debug)]
+pub enum AnyCause<'a> {
+    /// One with fields.
+    Typed(&'a Cause),
+    /// One in words.
+    Further(&'a FurtherCause),
+}
+
+impl AnyCause<'_> {
+    /// Its name, such as `HeldByKey` or `Rate`.
+    pub fn name(self) -> String {
+        match self {
+            Self::Typed(cause) => cause_name(cause),
+            Self::Further(cause) => cause.kind.clone(),
+        }
+    }
+}
+
+impl std::fmt::Display for AnyCause<'_> {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Typed(cause) => write!(formatter, "{cause}"),
+            Self::Further(cause) => formatter.write_str(&cause.sentence),
+        }
+    }
+}
+
+impl Explanation {
+    /// All causes, the most important one first.
+    pub fn causes(&self) -> Vec<AnyCause<'_>> {
+        let ExplainedQueue { summary, causes, further } = &self.explained;
+        let mut all = Vec::from_iter(causes.iter().map(AnyCause::Typed).chain(further.iter().map(AnyCause::Further)));
+        if further.first().is_some_and(|first| first.sentence == *summary) {
+            all.rotate_right(further.len());
+        }
+        all
+    }
 }
 
 /// Shows a queue, with the messages of all its partitions counted.

@@ -130,6 +130,19 @@ impl Ring {
         self.group_of(placement_key(key))
     }
 
+    /// The cache key with the progress or the result of a job, such as `{mail}:job:41`. It is in the group of the job's
+    /// queue or partition. Programs find each other's results by it, so it never changes.
+    pub fn record_key(&self, queue: &str, id: u64) -> String {
+        let (whole, number) = partition(queue).unwrap_or((queue, 0));
+        let key = placement_key(whole);
+        if number == 0 && !key.contains('}') {
+            return format!("{{{key}}}:job:{id}");
+        }
+        let (stem, group) = (key.replace('}', ")"), self.group_of_queue(queue));
+        let mut keys = (0_u64..).map(|attempt| format!("{{{stem}#{number}.{attempt}}}:job:{id}"));
+        keys.find(|key| self.group_of_key(key) == group).expect("every group has a share of the ring")
+    }
+
     /// The group of a lock.
     pub fn group_of_lock(&self, lock: &str) -> u32 {
         self.group_of(lock_placement_key(lock))

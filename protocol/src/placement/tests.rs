@@ -90,3 +90,16 @@ fn positions_are_looked_up_as_the_contract_says() {
         assert_eq!(ring.group_of(&name), expected, "{name}");
     }
 }
+
+/// The keys are those of the Python package.
+#[test]
+fn the_record_of_a_job_is_in_the_group_of_its_queue() {
+    let ring = Ring::new(3).unwrap();
+    for (queue, tag) in
+        [("mail", "mail"), ("mail#0", "mail"), ("mail#1", "mail#1.0"), ("{a}x#2", "a#2.0"), ("a}b", "a)b#0.3")]
+    {
+        let key = ring.record_key(queue, 41);
+        assert_eq!(key, format!("{{{tag}}}:job:41"));
+        assert_eq!(ring.group_of_key(&key), ring.group_of_queue(queue), "{queue}");
+    }
+}

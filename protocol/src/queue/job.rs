@@ -318,6 +318,18 @@ impl From<MessageState> for JobState {
     }
 }
 
+impl From<u64> for WhichJob {
+    fn from(id: u64) -> Self {
+        Self::Id(id)
+    }
+}
+
+impl From<&str> for WhichJob {
+    fn from(unique_key: &str) -> Self {
+        Self::Unique(unique_key.to_owned())
+    }
+}
+
 impl fmt::Display for WhichJob {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -353,6 +365,11 @@ impl Submit {
     /// A job with this message and no other option.
     pub fn new(enqueue: Enqueue) -> Self {
         Self { enqueue, ..Self::default() }
+    }
+
+    /// Whether an enqueue or a transaction says the same, which a cluster below feature level 3 accepts too.
+    pub fn is_plain(&self) -> bool {
+        self.unique.is_none() && self.keep_ms == 0 && self.join.is_none() && self.member.is_none()
     }
 
     /// The text that chooses the job's partition. Empty for the first partition, which is in the group of the queue's

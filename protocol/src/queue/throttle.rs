@@ -179,7 +179,28 @@ pub struct QueueDeleted {
     pub messages: u64,
 }
 
+impl LimitBy {
+    /// The word for it in lower case, such as `key`.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Queue => "queue",
+            Self::Key => "key",
+            Self::Tenant => "tenant",
+        }
+    }
+}
+
 impl QueueLimits {
+    /// Gives a policy the settings that these limits rest on: the order of keys counts their flights, and the lanes of
+    /// a fair queue know tenants.
+    pub fn suit(&self, policy: &mut Policy) {
+        match self.by {
+            LimitBy::Key if self.in_flight_max > 0 => policy.key_in_flight_max = self.in_flight_max,
+            LimitBy::Tenant => policy.fair = true,
+            LimitBy::Key | LimitBy::Queue => {}
+        }
+    }
+
     /// Whether there is a rate or a maximum in flight.
     pub fn limit_deliveries(&self) -> bool {
         self.rate.is_some() || self.in_flight_max > 0

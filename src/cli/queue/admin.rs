@@ -1,17 +1,57 @@
-//! Commands that change a whole queue: undeclare, pause, drain, purge and redrive.
+//! Commands that change a whole queue: undeclare, rm, pause, drain, purge and redrive.
 
 use clap::{Args, ValueEnum};
 use serde_json::json;
+use trine_protocol::client::Client;
 use trine_protocol::limits::REDRIVE_MAX;
-use trine_protocol::operations;
+use trine_protocol::operations::{self, Deleted};
 use trine_protocol::queue::{DeadReason, Flow, MessageState, Redrive, RedriveFilter};
 
 use crate::cli::client::ClientArgs;
-use crate::cli::{Exit, Failure};
+use crate::cli::{Exit, Failure, print_error};
+use crate::rest::missing;
+
+/// The failure for a queue that does not exist.
+pub(super) async fn no_queue(connected: &Client, queue: &str) -> Failure {
+    Failure::new(Exit::Nothing, missing::no_queue(connected, connected.ring().groups(), queue).await)
+}
+
+/// Says so if the queue does not exist. That is no failure: a script may pause a queue before its first message, and an
+/// undeclared queue ends with its last one.
+async fn warn_if_missing(connected: &Client, queue: &str) {
+    if let Some(warning) = missing::if_no_queue(connected, connected.ring().groups(), queue).await {
+        print_error(&warning);
+    }
+}
+
+pub(super) async fn remove(client: &ClientArgs, queue: &str) -> Result<Exit, Failure> {
+    let connected = client.connect().await?;
+    let Deleted { existed, progress } = connected.delete_queue(queue).await?;
+    if !existed {
+        return Err(no_queue(&connected, queue).await);
+    }
+    let messages = progress.messages;
+    if progress.more {
+        let line = format!(
+            "{messages} messages are deleted, but new ones keep the partitions of '{queue}': stop its producers, and repeat the command"
+        );
+        return Err(Failure::new(Exit::Incomplete, line));
+    }
+    // A client that may not list schedules gets no such warning.
+    let schedules = connected.schedules(queue).await.unwrap_or_default();
+    for line in schedules.iter().filter(|line| line.queue == queue && !line.paused) {
+        print_error(&format!("the schedule '{}' still sends to this queue", line.schedule));
+    }
+    let json = json!({ "status": "deleted", "queue": queue, "messages": messages });
+    client.answer(format!("deleted {queue} with {messages} messages"), &json)
+}
 
 pub(super) async fn undeclare(client: &ClientArgs, queue: &str) -> Result<Exit, Failure> {
-    if !operations::undeclare(&client.connect().await?, queue).await? {
-        return Err(Failure::new(Exit::Nothing, format!("queue '{queue}' is not declared")));
+    let connected = client.connect().await?;
+    if !operations::undeclare(&connected, queue).await? {
+        let missing = missing::if_no_queue(&connected, connected.ring().groups(), queue).await;
+        let more = missing.map(|sentence| format!(": {sentence}")).unwrap_or_default();
+        return Err(Failure::new(Exit::Nothing, format!("queue '{queue}' is not declared{more}")));
     }
     client.answer("undeclared", &json!({ "status": "undeclared", "queue": queue }))
 }
@@ -25,7 +65,9 @@ pub(super) async fn drain(client: &ClientArgs, queue: &str, off: bool) -> Result
 }
 
 async fn set_flow(client: &ClientArgs, queue: &str, flow: Flow) -> Result<Exit, Failure> {
-    operations::set_flow(&client.connect().await?, queue, flow).await?;
+    let connected = client.connect().await?;
+    warn_if_missing(&connected, queue).await;
+    operations::set_flow(&connected, queue, flow).await?;
     let name = super::queries::flow_name(flow);
     client.answer(name, &json!({ "status": name, "queue": queue }))
 }
@@ -40,7 +82,11 @@ pub(super) async fn purge(
         let line = "this deletes the messages for good: repeat the command with --accept-loss to confirm";
         return Err(Failure::new(Exit::Usage, line));
     }
-    let all = operations::purge(&client.connect().await?, queue, state, &|| true).await?.messages;
+    let connected = client.connect().await?;
+    let all = operations::purge(&connected, queue, state, &|| true).await?.messages;
+    if all == 0 {
+        warn_if_missing(&connected, queue).await;
+    }
     client.answer(format!("purged {all}"), &json!({ "status": "purged", "queue": queue, "messages": all }))
 }
 
@@ -91,7 +137,11 @@ impl RedriveArgs {
         let filter = RedriveFilter { reason, key, tenant, ids };
         let filter = (filter != RedriveFilter::default()).then_some(filter);
         let redrive = Redrive { queue: queue.clone(), filter, count_max: count, per_second };
-        let redriven = operations::redrive(&client.connect().await?, &redrive).await?;
+        let connected = client.connect().await?;
+        let redriven = operations::redrive(&connected, &redrive).await?;
+        if redriven.messages == 0 {
+            warn_if_missing(&connected, &queue).await;
+        }
         let more = if redriven.more { ", and there are more" } else { "" };
         client.answer(
             format!("redriven {}{more}", redriven.messages),

@@ -8,15 +8,16 @@ use std::time::Duration;
 
 use rustix::fs::{FileType, fstat};
 use rustix::io::ioctl_fionread;
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 use trine_protocol::operations::{Queue, Received};
-use trine_protocol::placement::partition_name;
-use trine_protocol::queue::{Delivery, Dequeue, Enqueue, Header, QueueReceipt, Transact};
+use trine_protocol::queue::{Delivery, Dequeue, QueueReceipt, Submit};
 
 use crate::cli::client::{ClientArgs, text_member};
-use crate::cli::delivery::{IfDelivery, headers_json};
+use crate::cli::delivery::headers_json;
 use crate::cli::{Exit, Failure, has_reader, print_data, shown_body};
 use crate::rest::receipt;
+
+use super::jobs::{sent_id, sent_json};
 
 /// Longest time that a reader gets to read a message. After that, the message counts as read, because a slow reader
 /// would otherwise get it a second time.
@@ -30,23 +31,11 @@ pub(super) fn read_receipt(queue: &str, text: &str) -> Result<QueueReceipt, Fail
     receipt::read_in(queue, text).ok_or_else(|| Failure::new(Exit::Usage, format!("'{text}' is not a receipt")))
 }
 
-pub(super) async fn push(
-    enqueue: Enqueue,
-    headers: &[Header],
-    if_delivery: &IfDelivery,
-    client: &ClientArgs,
-) -> Result<Exit, Failure> {
-    let queue = enqueue.queue.clone();
-    let sent = if_delivery.run(&client.connect().await?, Transact::enqueue(enqueue, headers.to_vec())).await?;
-    let queue = sent.partition.map(|number| partition_name(&queue, number)).unwrap_or(queue);
-    let enqueued = sent.enqueued()?;
-    let status = if enqueued.duplicate { "duplicate" } else { "enqueued" };
-    let mut json = json!({ "status": status, "queue": queue, "id": enqueued.id });
-    if let (Some(reached), Value::Object(object)) = (enqueued.reached, &mut json) {
-        object.insert("replicas".into(), reached.replicas.into());
-        object.insert("flushed".into(), reached.flushed.into());
-    }
-    client.answer(enqueued.id.to_string(), &json)
+pub(super) async fn push(job: Submit, client: &ClientArgs) -> Result<Exit, Failure> {
+    let is_plain = job.is_plain();
+    let sent = client.connect().await?.submit(job).await?;
+    // Scripts read the id of a plain message as a number, also if its queue has partitions.
+    client.answer(if is_plain { sent.submitted.id.to_string() } else { sent_id(&sent) }, &sent_json(&sent))
 }
 
 pub(super) async fn pull(dequeue: Dequeue, ack: bool, client: &ClientArgs) -> Result<Exit, Failure> {

@@ -3,24 +3,29 @@
 //! Each command is an adapter of [`trine_protocol::operations`]: it parses arguments and prints the result.
 //!
 //! The arguments are here. Commands for messages and deliveries are in `messages`, `declare` and `set` in `policy`,
-//! other commands that change a whole queue in `admin`, and commands that only read in `queries`. Receipts look the
-//! same as in REST, so a message that was received here can be acknowledged there, and the other way round.
+//! other commands that change a whole queue in `admin`, those on one job in `jobs`, and commands that only read in
+//! `queries`. Receipts look the same as in REST, so a message that was received here can be acknowledged there, and the
+//! other way round.
 
 mod admin;
+mod jobs;
 mod messages;
 mod policy;
 mod queries;
 
 use clap::Subcommand;
 use serde_json::json;
-use trine_protocol::limits::{BATCH_MAX, PRIORITY_MAX, WAIT_MS_MAX};
+use trine_protocol::limits::{BATCH_MAX, PRIORITY_MAX, TTL_MS_MAX, WAIT_MS_MAX};
 use trine_protocol::lock::IfToken;
-use trine_protocol::operations::Queue;
-use trine_protocol::queue::{AckWhich, Dequeue, Enqueue, EnqueueOptions, Header, MessageState, QueueReceipt, Receipt};
+use trine_protocol::operations::{Queue, RESULT_MS_DEFAULT};
+use trine_protocol::queue::{
+    AckWhich, Dequeue, Enqueue, EnqueueOptions, Header, MessageState, QueueReceipt, Receipt, Submit,
+};
 
 use super::client::{ClientArgs, value_or_input};
 use super::delivery::{self, IfDelivery};
 use super::{Exit, Failure, duration};
+pub(super) use jobs::{sent_id, sent_json};
 use messages::read_receipt;
 
 #[derive(Debug, Subcommand)]
@@ -39,7 +44,9 @@ pub(super) enum QueueCommand {
         #[arg(long = "header", value_name = "NAME=VALUE", value_parser = delivery::header)]
         headers: Vec<Header>,
         #[command(flatten)]
-        options: PushOptions,
+        options: Box<PushOptions>,
+        #[command(flatten)]
+        job: jobs::JobOptions,
         #[command(flatten)]
         client: ClientArgs,
     },
@@ -93,6 +100,8 @@ pub(super) enum QueueCommand {
         #[command(flatten)]
         client: ClientArgs,
     },
+    #[command(flatten)]
+    Job(jobs::JobCommand),
     /// Lists all queues.
     Ls {
         #[command(flatten)]
@@ -135,11 +144,17 @@ pub(super) enum QueueCommand {
     Declare(Box<policy::DeclareArgs>),
     /// Changes the named settings of a queue's policy and prints them on standard error. The others stay.
     ///
-    /// The command reads the policy and declares it again. If another client changes the policy in between, that change
-    /// is lost.
+    /// With --partitions, and below feature level 3, the command reads the policy and declares it again. If another
+    /// client changes the policy in between, that change is lost.
     Set(Box<policy::SetArgs>),
     /// Removes the policy of a queue. Its messages stay; a queue with partitions has to be empty.
     Undeclare {
+        queue: String,
+        #[command(flatten)]
+        client: ClientArgs,
+    },
+    /// Deletes a queue for good: its messages, policy, partitions and deduplication ids. Its schedules stay.
+    Rm {
         queue: String,
         #[command(flatten)]
         client: ClientArgs,
@@ -189,6 +204,12 @@ pub(super) enum QueueCommand {
         /// `-`.
         #[arg(long)]
         message: Option<String>,
+        /// Store this as the job's result in the same step, or for `-` what is piped in. Python reads it as JSON.
+        #[arg(long, conflicts_with = "message")]
+        result: Option<String>,
+        /// How long the result stays; by default an hour, 0 for ever.
+        #[arg(long, value_name = "TIME", value_parser = duration::within::<u64>(0..=TTL_MS_MAX), requires = "result")]
+        keep: Option<u64>,
         #[command(flatten)]
         client: ClientArgs,
     },
@@ -231,7 +252,7 @@ impl Wait {
 }
 
 /// Optional properties of a message.
-#[derive(Debug, clap::Args)]
+#[derive(Clone, Debug, clap::Args)]
 pub(super) struct PushOptions {
     /// Priority; messages with a higher one are delivered first.
     #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u8).range(0..=i64::from(PRIORITY_MAX)))]
@@ -260,10 +281,11 @@ pub(super) struct PushOptions {
 }
 
 impl PushOptions {
-    fn into_wire(self) -> EnqueueOptions {
-        let Self { priority, key, tenant, delay_ms, delay, ttl_ms, ttl, dedup_id } = self;
+    pub(super) fn to_wire(&self) -> Option<Box<EnqueueOptions>> {
+        let Self { priority, key, tenant, delay_ms, delay, ttl_ms, ttl, dedup_id } = self.clone();
         let (delay_ms, ttl_ms) = (delay.unwrap_or(delay_ms), ttl.unwrap_or(ttl_ms));
-        EnqueueOptions { priority, key, tenant, delay_ms, ttl_ms, dedup_id, ..EnqueueOptions::default() }
+        let options = EnqueueOptions { priority, key, tenant, delay_ms, ttl_ms, dedup_id, ..EnqueueOptions::default() };
+        (options != EnqueueOptions::default()).then(|| Box::new(options))
     }
 }
 
@@ -290,11 +312,10 @@ impl State {
 impl QueueCommand {
     pub(super) async fn run(self) -> Result<Exit, Failure> {
         match self {
-            Self::Push { queue, message, if_token, if_delivery, headers, options, client } => {
-                let body = value_or_input(message)?;
-                let options = options.into_wire();
-                let options = (options != EnqueueOptions::default()).then(|| Box::new(options));
-                messages::push(Enqueue { queue, body, if_token, options }, &headers, &if_delivery, &client).await
+            Self::Push { queue, message, if_token, if_delivery, headers, options, job, client } => {
+                let job =
+                    job.job(Enqueue { queue, body: value_or_input(message)?, if_token, options: options.to_wire() });
+                messages::push(Submit { headers, if_delivery: if_delivery.if_delivery, ..job }, &client).await
             }
             Self::Pull { queue, count, visibility, wait, consumer, ack, client } => {
                 let (visibility_ms, wait_ms) = (visibility.ms(), wait.ms());
@@ -318,6 +339,8 @@ impl QueueCommand {
                 let json = json!({ "status": "extended", "queue": queue, "id": receipt.id });
                 client.answer(format!("extended {}", receipt.id), &json)
             }
+            Self::Job(command) => command.run().await,
+            Self::Rm { queue, client } => admin::remove(&client, &queue).await,
             Self::Ls { client } => queries::list(&client).await,
             Self::Show { queue, client } => queries::show(&client, &queue).await,
             Self::Peek { queue, state, count, after, client } => {
@@ -335,20 +358,25 @@ impl QueueCommand {
             Self::Purge { queue, state, accept_loss, client } => {
                 admin::purge(&client, &queue, state.map(State::to_wire), accept_loss).await
             }
-            Self::Ack { queue, receipt, message, client } => {
-                let acked = match receipt {
-                    Some(receipt) => {
-                        let QueueReceipt { queue, receipt: Receipt { id, token } } = read_receipt(&queue, &receipt)?;
-                        client.connect().await?.ack(queue.as_str(), AckWhich::Receipt { id, token }).await?
+            Self::Ack { queue, receipt, message, result, keep, client } => {
+                let delivery = receipt.map(|receipt| read_receipt(&queue, &receipt)).transpose()?;
+                let id = match (delivery, result) {
+                    (Some(QueueReceipt { queue, receipt }), Some(result)) => {
+                        let (result, keep_ms) = (value_or_input(Some(result))?, keep.unwrap_or(RESULT_MS_DEFAULT));
+                        client.connect().await?.ack_result(&queue, receipt, result, keep_ms).await?;
+                        receipt.id
                     }
-                    None => {
+                    (Some(QueueReceipt { queue, receipt: Receipt { id, token } }), None) => {
+                        client.connect().await?.ack(queue.as_str(), AckWhich::Receipt { id, token }).await?.id
+                    }
+                    (None, _) => {
                         let text = value_or_input(message)?;
-                        Queue::new(queue.as_str()).ack_body(&client.connect().await?, &text).await?
+                        Queue::new(queue.as_str()).ack_body(&client.connect().await?, &text).await?.id
                     }
                 };
                 client.answer(
-                    format!("acknowledged {}", acked.id),
-                    &json!({ "status": "acknowledged", "queue": queue, "id": acked.id }),
+                    format!("acknowledged {id}"),
+                    &json!({ "status": "acknowledged", "queue": queue, "id": id }),
                 )
             }
         }

@@ -1,16 +1,21 @@
-//! The policy of a queue: `declare`, `set`, and how it is printed.
+//! The policy and the limits of a queue: `declare`, `set`, and how they are printed.
 
 use std::num::ParseIntError;
 
-use clap::Args;
+use clap::{Args, ValueEnum};
 use serde_json::{Map, Value, json};
+use trine_protocol::limits::{RATE_COUNT_MAX, RATE_PERIOD_MS_MAX, RATE_PERIOD_MS_MIN, TTL_MS_MAX};
 use trine_protocol::operations::{self, Replaced};
-use trine_protocol::queue::{BackOff, Expired, Overflow, Policy, TenantWeight};
+use trine_protocol::queue::{
+    BackOff, Expired, LimitBy, Overflow, Policy, QueueLimits, QueueShown, Rate, Setting, TenantWeight,
+};
 
 use crate::cli::client::ClientArgs;
 use crate::cli::{Exit, Failure, duration, print_error, shown};
 use crate::log_lines;
 use crate::printable::escaped;
+
+use super::admin::no_queue;
 
 /// The settings that a command line names.
 #[derive(Debug, Args)]
@@ -71,6 +76,50 @@ struct Settings {
     /// Split the queue into this many partitions, spread over the groups; 0 for no split.
     #[arg(long)]
     partitions: Option<u32>,
+    /// Most deliveries in a period, over all consumers, such as 10/s, 100/m or 5/10s; 0 for no limit.
+    #[arg(long, value_name = "COUNT/PERIOD", value_parser = rate)]
+    rate: Option<Rate>,
+    /// Most messages in flight, over all consumers; 0 for no limit.
+    #[arg(long)]
+    in_flight_max: Option<u32>,
+    /// Whom --rate and --in-flight-max count for; by default the whole queue.
+    #[arg(long, value_enum)]
+    limit_by: Option<By>,
+    /// Delete a dead message after this time, such as 7d; 0 for never.
+    #[arg(long, value_name = "TIME", value_parser = duration::within::<u64>(0..=TTL_MS_MAX))]
+    dead_max_age: Option<u64>,
+}
+
+/// The messages that share a limit.
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum By {
+    Queue,
+    Key,
+    Tenant,
+}
+
+fn rate(text: &str) -> Result<Rate, String> {
+    if text == "0" {
+        return Ok(Rate::default());
+    }
+    let wrong =
+        || format!("'{text}' is not a rate of up to {RATE_COUNT_MAX} in a period, such as 10/s, 100/m or 5/10s");
+    let (count, period) = text.split_once('/').ok_or_else(wrong)?;
+    let count = count.parse().ok().filter(|count| *count <= RATE_COUNT_MAX).ok_or_else(wrong)?;
+    let period = match period {
+        "s" | "sec" | "second" => "1s",
+        "m" | "min" | "minute" => "1m",
+        "h" | "hour" => "1h",
+        "d" | "day" => "1d",
+        period => period,
+    };
+    Ok(Rate { count, per_ms: duration::within(RATE_PERIOD_MS_MIN.into()..=RATE_PERIOD_MS_MAX.into())(period)? })
+}
+
+fn rate_text(rate: Option<Rate>) -> String {
+    let Some(Rate { count, per_ms }) = rate else { return "0".to_owned() };
+    let period = duration::text_of(per_ms.into());
+    format!("{count}/{}", period.strip_prefix('1').filter(|unit| unit.len() == 1).unwrap_or(&period))
 }
 
 fn back_off(text: &str) -> Result<BackOff, String> {
@@ -96,30 +145,45 @@ fn weight(text: &str) -> Result<TenantWeight, String> {
 }
 
 impl Settings {
-    /// This policy with the named settings changed. The weights of tenants that are not named stay.
-    fn change(self, policy: Policy) -> Policy {
+    /// The named settings, without the number of partitions. The weights of tenants that are not named stay.
+    fn named(&self) -> Vec<Setting> {
         let overflow = |drop_oldest| if drop_oldest { Overflow::DropOldest } else { Overflow::Reject };
         let expired = |bury_expired| if bury_expired { Expired::Bury } else { Expired::Drop };
-        let mut weights = policy.weights;
-        weights.retain(|old| self.weights.iter().all(|new| new.tenant != old.tenant));
-        weights.extend(self.weights);
-        Policy {
-            max_deliveries: self.max_deliveries.unwrap_or(policy.max_deliveries),
-            back_off: self.back_off.unwrap_or(policy.back_off),
-            visibility_ms: self.visibility.or(self.visibility_ms).unwrap_or(policy.visibility_ms),
-            messages_max: self.messages_max.unwrap_or(policy.messages_max),
-            bytes_max: self.bytes_max.unwrap_or(policy.bytes_max),
-            age_ms_max: self.age_max.or(self.age_ms_max).unwrap_or(policy.age_ms_max),
-            overflow: self.drop_oldest.map_or(policy.overflow, overflow),
-            expired: self.bury_expired.map_or(policy.expired, expired),
-            dedup_window_ms: self.dedup_window.or(self.dedup_window_ms).unwrap_or(policy.dedup_window_ms),
-            ageing_ms: self.ageing.or(self.ageing_ms).unwrap_or(policy.ageing_ms),
-            key_in_flight_max: self.key_in_flight_max.unwrap_or(policy.key_in_flight_max),
-            fair: self.fair.unwrap_or(policy.fair),
-            weights,
-            partitions: self.partitions.unwrap_or(policy.partitions),
-        }
+        let by = |by| match by {
+            By::Queue => LimitBy::Queue,
+            By::Key => LimitBy::Key,
+            By::Tenant => LimitBy::Tenant,
+        };
+        let given = [
+            self.max_deliveries.map(Setting::MaxDeliveries),
+            self.back_off.map(Setting::BackOff),
+            self.visibility.or(self.visibility_ms).map(Setting::VisibilityMs),
+            self.messages_max.map(Setting::MessagesMax),
+            self.bytes_max.map(Setting::BytesMax),
+            self.age_max.or(self.age_ms_max).map(Setting::AgeMsMax),
+            self.drop_oldest.map(overflow).map(Setting::Overflow),
+            self.bury_expired.map(expired).map(Setting::Expired),
+            self.dedup_window.or(self.dedup_window_ms).map(Setting::DedupWindowMs),
+            self.ageing.or(self.ageing_ms).map(Setting::AgeingMs),
+            self.key_in_flight_max.map(Setting::KeyInFlightMax),
+            self.fair.map(Setting::Fair),
+            self.rate.map(Setting::Rate),
+            self.in_flight_max.map(Setting::InFlightMax),
+            self.limit_by.map(by).map(Setting::LimitBy),
+            self.dead_max_age.map(Setting::DeadMsMax),
+        ];
+        given.into_iter().flatten().chain(self.weights.iter().cloned().map(Setting::Weight)).collect()
     }
+
+    /// This policy and these limits with the named settings changed.
+    fn change(&self, (mut policy, mut limits): (Policy, QueueLimits)) -> (Policy, QueueLimits) {
+        self.named().iter().for_each(|setting| setting.apply(&mut policy, &mut limits));
+        (Policy { partitions: self.partitions.unwrap_or(policy.partitions), ..policy }, limits)
+    }
+}
+
+fn settings_of(shown: QueueShown) -> (Policy, QueueLimits) {
+    (*shown.policy.unwrap_or_default(), shown.limits.unwrap_or_default())
 }
 
 /// A queue, and its whole policy.
@@ -136,8 +200,11 @@ pub(in crate::cli) struct DeclareArgs {
 impl DeclareArgs {
     pub(super) async fn run(self) -> Result<Exit, Failure> {
         let Self { queue, settings, client } = self;
-        let policy = settings.change(Policy::default());
-        let Replaced { made, before } = operations::declare(&client.connect().await?, &queue, &policy).await?;
+        let (mut policy, limits) = settings.change(Default::default());
+        let connected = client.connect().await?;
+        let Replaced { made, before } =
+            operations::declare_with_limits(&connected, &queue, &policy, Some(limits)).await?;
+        limits.suit(&mut policy);
         let (text, json) = if policy.partitions > 1 {
             let names = operations::partition_names(&queue, policy.partitions);
             let lines: Vec<_> = names.iter().map(|name| shown(name)).collect();
@@ -146,7 +213,8 @@ impl DeclareArgs {
             ("declared".to_owned(), json!({ "status": "declared", "queue": queue, "made": made }))
         };
         match before {
-            Ok(before) => before.policy.iter().for_each(|before| print_changes(before, &policy)),
+            Ok(before) if before.policy.is_none() => {}
+            Ok(before) => print_changes(&settings_of(before), &(policy, limits)),
             Err(error) => print_error(&format!("cannot say which settings changed: {error}")),
         }
         client.answer_data(text, &json)
@@ -170,11 +238,18 @@ impl SetArgs {
         let connected = client.connect().await?;
         let shown = connected.show_queue(queue.as_str()).await?;
         if shown.line.queue.is_empty() {
-            return Err(Failure::new(Exit::Nothing, format!("there is no queue '{queue}'")));
+            return Err(no_queue(&connected, &queue).await);
         }
-        let before = shown.policy.as_deref().cloned().unwrap_or_default();
-        let after = settings.change(before.clone());
-        operations::declare(&connected, &queue, &after).await?;
+        let before = settings_of(shown);
+        let after = if settings.partitions.is_some() {
+            let (mut policy, limits) = settings.change(before.clone());
+            operations::declare_with_limits(&connected, &queue, &policy, Some(limits)).await?;
+            limits.suit(&mut policy);
+            (policy, limits)
+        } else {
+            let amended = connected.amend(&queue, settings.named()).await?;
+            (*amended.policy, amended.limits)
+        };
         print_changes(&before, &after);
         client.answer("set", &json!({ "status": "set", "queue": queue }))
     }
@@ -213,8 +288,9 @@ fn back_off_json(back_off: BackOff) -> Value {
 }
 
 /// Prints the settings that differ on standard error, one per line.
-pub(super) fn print_changes(before: &Policy, after: &Policy) {
-    for ((option, old), (_, new)) in options(before).into_iter().zip(options(after)) {
+fn print_changes(before: &(Policy, QueueLimits), after: &(Policy, QueueLimits)) {
+    let all = |(policy, limits): &(Policy, QueueLimits)| [options(policy), limit_options(*limits).into()].concat();
+    for ((option, old), (_, new)) in all(before).into_iter().zip(all(after)) {
         if old != new {
             log_lines::print(format!("{option} {old} -> {new}"));
         }
@@ -233,6 +309,26 @@ fn options(policy: &Policy) -> Vec<(String, String)> {
     settings.map(option).collect()
 }
 
+/// The same for limits.
+fn limit_options(QueueLimits { rate, in_flight_max, by, dead_ms_max }: QueueLimits) -> [(String, String); 4] {
+    let dead_max_age = if dead_ms_max == 0 { "0".to_owned() } else { duration::text_of(dead_ms_max) };
+    [
+        ("rate".to_owned(), rate_text(rate)),
+        ("in-flight-max".to_owned(), in_flight_max.to_string()),
+        ("limit-by".to_owned(), by.name().to_owned()),
+        ("dead-max-age".to_owned(), dead_max_age),
+    ]
+}
+
+pub(super) fn limits_text(limits: QueueLimits) -> String {
+    let named = limit_options(limits).into_iter().filter(|(_, value)| value != "0");
+    Vec::from_iter(named.map(|(option, value)| format!("{option} {value}"))).join(", ")
+}
+
+pub(super) fn limits_json(QueueLimits { rate, in_flight_max, by, dead_ms_max }: QueueLimits) -> Value {
+    json!({ "rate": rate, "in_flight_max": in_flight_max, "limit_by": by.name(), "dead_ms_max": dead_ms_max })
+}
+
 fn back_off_text(back_off: BackOff) -> String {
     match back_off {
         BackOff::None => "0".to_owned(),
@@ -248,4 +344,21 @@ fn weights_text(policy: &Policy) -> String {
     let mut weights: Vec<String> = weights.collect();
     weights.sort_unstable();
     if weights.is_empty() { "none".to_owned() } else { weights.join(" ") }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rates_are_read_as_they_are_printed() {
+        for (text, count, per_ms) in [("10/s", 10, 1_000), ("5/10s", 5, 10_000), ("1/d", 1, 86_400_000)] {
+            assert_eq!(rate(text), Ok(Rate { count, per_ms }));
+            assert_eq!(rate_text(rate(text).ok()), text);
+        }
+        assert_eq!((rate("100/minute"), rate("0")), (rate("100/m"), Ok(Rate::default())));
+        for wrong in ["", "10", "/s", "10/", "-1/s", "1.5/s", "10/x", "10/5ms", "1/32d", "100001/s"] {
+            assert!(rate(wrong).is_err(), "{wrong}");
+        }
+    }
 }

@@ -1,7 +1,7 @@
 //! Commands that read queues and messages and change nothing.
 
 use serde_json::{Map, Value, json};
-use trine_protocol::operations::{self, Explanation, Page, cause_name};
+use trine_protocol::operations::{self, AnyCause, Explanation, Page};
 use trine_protocol::queue::{
     About, Attempt, AttemptEnd, Cause, DeadReason, Flow, MessageState, Peek, PeekedMessage, QueueLine,
 };
@@ -11,7 +11,8 @@ use crate::cli::delivery::headers_json;
 use crate::cli::{Exit, Failure, print, print_data, shown_body};
 use crate::printable::escaped;
 
-use super::policy::settings_json;
+use super::admin::no_queue;
+use super::policy::{limits_json, limits_text, settings_json};
 
 pub(super) fn state_name(state: MessageState) -> &'static str {
     match state {
@@ -74,9 +75,10 @@ pub(super) async fn list(client: &ClientArgs) -> Result<Exit, Failure> {
 }
 
 pub(super) async fn show(client: &ClientArgs, queue: &str) -> Result<Exit, Failure> {
-    let shown = operations::show(&client.connect().await?, queue).await?;
+    let connected = client.connect().await?;
+    let shown = operations::show(&connected, queue).await?;
     if shown.line.queue.is_empty() {
-        return Err(Failure::new(Exit::Nothing, format!("there is no queue '{queue}'")));
+        return Err(no_queue(&connected, queue).await);
     }
     let policy = shown.policy.as_ref().map(|policy| format!("{policy:?}"));
     let mut json = line_json(&shown.line);
@@ -84,9 +86,11 @@ pub(super) async fn show(client: &ClientArgs, queue: &str) -> Result<Exit, Failu
         object.insert("group".into(), shown.group.into());
         object.insert("policy".into(), policy.clone().into());
         object.insert("policy_settings".into(), shown.policy.as_deref().map(settings_json).into());
+        object.insert("limits".into(), shown.limits.map(limits_json).into());
     }
     let policy = policy.unwrap_or_else(|| "not declared".to_owned());
-    client.answer_lines(format!("{}group {}\n{policy}", line_text(&shown.line), shown.group), &json)
+    let limits = shown.limits.map(|limits| format!("\n{}", limits_text(limits))).unwrap_or_default();
+    client.answer_lines(format!("{}group {}\n{policy}{limits}", line_text(&shown.line), shown.group), &json)
 }
 
 pub(super) async fn peek(
@@ -121,14 +125,14 @@ pub(super) async fn peek(
 }
 
 /// An object with the number of the partition that it is about, if there is one.
-fn with_partition(mut object: Value, partition: Option<u32>) -> Value {
+pub(super) fn with_partition(mut object: Value, partition: Option<u32>) -> Value {
     if let Some(number) = partition {
         object["partition"] = number.into();
     }
     object
 }
 
-fn message_json(message: &PeekedMessage) -> Value {
+pub(super) fn message_json(message: &PeekedMessage) -> Value {
     let mut object = Map::from_iter([text_member("message", &message.body)]);
     let attempts: Vec<String> = message.history.iter().map(|attempt| format!("{attempt:?}")).collect();
     let fields = json!({
@@ -192,20 +196,21 @@ pub(super) async fn explain(
     let all = operations::explain(&client.connect().await?, queue, &about).await?;
     let (mut summaries, mut lines) = (Vec::new(), Vec::new());
     let (mut names, mut sentences, mut details) = (Vec::new(), Vec::new(), Vec::new());
-    for Explanation { queue: name, partition, explained } in all {
+    for explanation in &all {
+        let (Explanation { queue: name, partition, explained }, causes) = (explanation, explanation.causes());
         let prefix = if partition.is_some() { format!("{name}: ") } else { String::new() };
         let summary = format!("{prefix}{}", explained.summary);
-        if explained.causes.is_empty() {
+        if explained.causes.is_empty() && causes.first().is_none_or(|first| first.to_string() != explained.summary) {
             lines.push(escaped(&summary).into_owned());
         }
         summaries.push(summary);
-        for cause in &explained.causes {
+        for cause in causes {
             let sentence = format!("{prefix}{cause}");
             // A sentence may quote a key, a consumer or a reason.
             lines.push(escaped(&sentence).into_owned());
             sentences.push(sentence);
-            names.push(cause_name(cause));
-            details.push(with_partition(cause_json(cause), partition));
+            names.push(cause.name());
+            details.push(with_partition(cause_json(cause), *partition));
         }
     }
     client.answer_lines(
@@ -215,8 +220,12 @@ pub(super) async fn explain(
 }
 
 /// The name of a cause under `cause`, and its fields.
-fn cause_json(cause: &Cause) -> Value {
-    let mut object = Map::from_iter([("cause".to_owned(), cause_name(cause).into())]);
+fn cause_json(any: AnyCause<'_>) -> Value {
+    let cause = match any {
+        AnyCause::Typed(cause) => cause,
+        AnyCause::Further(cause) => return json!({ "cause": cause.kind, "ends_in_ms": cause.ends_in_ms }),
+    };
+    let mut object = Map::from_iter([("cause".to_owned(), any.name().into())]);
     // A cause with fields is serialised as `{ NAME: { FIELD: VALUE } }`, one without as its name.
     if let Ok(Value::Object(named)) = serde_json::to_value(cause) {
         object.extend(named.into_iter().filter_map(|(_, fields)| fields.as_object().cloned()).flatten());

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use trine_core::node::claim::Won;
-use trine_protocol::cache::{Add, Delete, DeletePrefix, Get, GetOrFill, Got, MultiGet, OnlyIf, Put, Version};
+use trine_protocol::cache::{
+    Add, AddExpiring, Delete, DeletePrefix, Get, GetOrFill, Got, MultiGet, OnlyIf, Put, Version,
+};
 use trine_protocol::limits::{CONTENT_TYPE_BYTES_MAX, FILL_MS_MAX, KEY_BYTES_MAX, MULTI_MAX};
 use trine_protocol::operations::{answer, ask};
 use trine_protocol::queue::{CacheWrite, Transact};
@@ -100,10 +102,22 @@ pub(super) const ROUTES: &[Route] = &[
         path: "/v1/cache/add",
         summary: "Adds to the decimal number in a key. A missing key counts as 0.",
         changes: true,
-        request: &Shape::new("AddRequest", &[ADD, ALONE]),
+        request: &Shape::new(
+            "AddRequest",
+            &[
+                ADD,
+                ALONE,
+                &[optional(
+                    "ttl_ms",
+                    TTL_MS,
+                    "The time to live, if the key is missing or has none. Later additions leave it.",
+                )],
+            ],
+        )
+        .with(Rule::NotBoth("ttl_ms", "if_delivery")),
         example: r#"{"key": "visits", "by": 1}"#,
         response: &Shape::new("Added", &[&[VERSION, required("sum", SIGNED, "The new number.")]]),
-        handler: |caller, input| Box::pin(guarded(caller, Transact::write(read_add(input)), input)),
+        handler: |caller, input| Box::pin(add(caller, input)),
     },
     Route {
         path: "/v1/cache/fill",
@@ -193,6 +207,16 @@ fn entry(got: &Got, encoding: Encoding) -> Option<Json> {
 async fn get(caller: Caller<'_>, input: &mut Input) -> Answer {
     let got = ask(caller.node, Get { key: input.text("key") }).await?;
     Ok(Json::new().object("entry", entry(&got, Encoding::read(input))).reply())
+}
+
+async fn add(caller: Caller<'_>, input: &mut Input) -> Answer {
+    match (read_add(input), input.number_if("ttl_ms")) {
+        (CacheWrite::Add(Add { key, by, if_token, through: _ }), Some(ttl_ms)) => {
+            let added = ask(caller.node, AddExpiring { key, by, ttl_ms, if_token }).await?;
+            Ok(Json::new().text("version", &added.version.to_string()).number("sum", added.sum).reply())
+        }
+        (add, _) => guarded(caller, Transact::write(add), input).await,
+    }
 }
 
 async fn get_batch(caller: Caller<'_>, input: &mut Input) -> Answer {

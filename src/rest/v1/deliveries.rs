@@ -4,13 +4,17 @@ use std::collections::BTreeMap;
 
 use trine_core::node::claim::Won;
 use trine_protocol::limits::{BATCH_MAX, CONSUMER_BYTES_MAX, VALUE_BYTES_MAX, VISIBILITY_MS_MAX, WAIT_MS_MAX};
-use trine_protocol::operations::{self, Queue, Received, ask};
-use trine_protocol::queue::{Ack, AckMany, AckWhich, Attributes, Delivery, Dequeue, Extend, Nack, QueueReceipt};
+use trine_protocol::operations::{self, Queue, RESULT_MS_DEFAULT, Received, ask};
+use trine_protocol::queue::{
+    Ack, AckMany, AckWhich, Attributes, CacheWrite, Delivery, Dequeue, Extend, Nack, QueueReceipt,
+};
 use trine_protocol::{Error, ErrorCode};
 
 use crate::rest::receipt;
 
-use super::common::{DATA, ENCODING, Encoding, FAILED, ID, IF_TOKEN, QUEUE, RECEIPT, RECEIPT_TEXT, delivery, if_token};
+use super::common::{
+    DATA, ENCODING, Encoding, FAILED, ID, IF_TOKEN, QUEUE, RECEIPT, RECEIPT_TEXT, TTL_MS, data, delivery, if_token,
+};
 use super::error::{self, ERROR};
 use super::input::Input;
 use super::json::Json;
@@ -46,6 +50,13 @@ const DELIVERED: Shape = Shape::new(
         CONTENT,
     ],
 );
+const OUTCOME: Shape = Shape::new(
+    "JobResult",
+    &[&[
+        required("value", DATA, "Python reads it as JSON."),
+        optional("keep_ms", TTL_MS, "How long it stays; by default an hour."),
+    ]],
+);
 const RECEIPTS: Kind = Kind::List { of: &RECEIPT_TEXT, min: 1, max: BATCH_MAX as usize };
 const RESULT: Shape = Shape::new("AckResult", &[&[optional("id", NUMBER, "The id of the removed message."), ERROR]]);
 
@@ -76,7 +87,15 @@ pub(super) const ROUTES: &[Route] = &[
         path: "/v1/queue/ack",
         summary: "Acknowledges a delivery, which removes its message.",
         changes: true,
-        request: &Shape::new("AckRequest", &[&[QUEUE, RECEIPT, IF_TOKEN]]),
+        request: &Shape::new(
+            "AckRequest",
+            &[&[
+                QUEUE,
+                RECEIPT,
+                IF_TOKEN,
+                optional("result", Kind::Object(&OUTCOME), "Stored in the same step, for `/v1/queue/result`."),
+            ]],
+        ),
         example: r#"{"queue": "jobs", "receipt": "a-c"}"#,
         response: &Shape::new("Acked", &[&[ID]]),
         handler: |caller, input| Box::pin(ack(caller, input)),
@@ -153,10 +172,20 @@ async fn receive(caller: Caller<'_>, input: &mut Input) -> Answer {
 }
 
 async fn ack(caller: Caller<'_>, input: &mut Input) -> Answer {
-    let QueueReceipt { queue, receipt } = delivery(input);
-    let which = AckWhich::Receipt { id: receipt.id, token: receipt.token };
-    let acked = ask(caller.node, Ack { queue, which, if_token: if_token(input) }).await?;
-    Ok(Json::new().number("id", acked.id).reply())
+    let (delivery, if_token) = (delivery(input), if_token(input));
+    let receipt = delivery.receipt;
+    if let Some(result) = input.part("result") {
+        let keep_ms = result.number_if("keep_ms").unwrap_or(RESULT_MS_DEFAULT);
+        let mut steps = operations::result_steps(&caller.ring()?, delivery, data(result, "value")?, keep_ms);
+        if let Some(CacheWrite::Put(put)) = steps.write.as_deref_mut() {
+            put.if_token = if_token;
+        }
+        ask(caller.node, steps).await?;
+    } else {
+        let which = AckWhich::Receipt { id: receipt.id, token: receipt.token };
+        ask(caller.node, Ack { queue: delivery.queue, which, if_token }).await?;
+    }
+    Ok(Json::new().number("id", receipt.id).reply())
 }
 
 async fn ack_batch(caller: Caller<'_>, input: &mut Input) -> Answer {

@@ -99,7 +99,7 @@ async fn page(caller: Caller<'_>, input: &mut Input, request: fn(u32, String, St
     let (mut items, mut more) = (BTreeMap::new(), false);
     let mut share = caller.node.share();
     // One group at a time, so that only one page is kept while the request waits.
-    for group in 0..caller.node.status().groups.len() as u32 {
+    for group in 0..caller.groups() {
         share.hold(items.iter().map(|(name, item): (&String, &Json)| name.len() + item.bytes()).sum())?;
         more |= add(&mut items, caller.call(request(group, prefix.clone(), after.clone())).await?)?;
         while items.len() > count_max {

@@ -1,4 +1,4 @@
-//! The complete API: `/v1/queue/...`, `/v1/lock/...`, `/v1/cache/...` and `/v1/transact`.
+//! The complete API: `/v1/queue/...`, `/v1/schedule/...`, `/v1/lock/...`, `/v1/cache/...` and `/v1/transact`.
 //!
 //! Every route is a `POST` of one JSON object, and is answered with one. A [`Route`] has the [`Shape`] of both: `check`
 //! validates a request against it, and `describe` writes it as JSON Schema. To add a route, add its row and its handler
@@ -26,6 +26,7 @@ mod deliveries;
 pub(super) mod describe;
 pub(super) mod error;
 mod input;
+mod jobs;
 mod json;
 mod lists;
 mod locks;
@@ -33,6 +34,7 @@ mod manage;
 mod node;
 mod policy;
 mod queries;
+mod schedules;
 mod send;
 mod shape;
 mod trace;
@@ -68,7 +70,9 @@ const TABLE: &[&[Route]] = &[
     send::ROUTES,
     deliveries::ROUTES,
     queries::ROUTES,
+    jobs::ROUTES,
     manage::ROUTES,
+    schedules::ROUTES,
     locks::ROUTES,
     cache::ROUTES,
     lists::ROUTES,

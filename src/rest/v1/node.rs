@@ -4,6 +4,7 @@ use futures_util::future::BoxFuture;
 use hyper::HeaderMap;
 use trine_protocol::cluster::NodeStatus;
 use trine_protocol::operations::Call;
+use trine_protocol::placement::Ring;
 use trine_protocol::{Error, Request, Response};
 
 use crate::clock;
@@ -49,6 +50,14 @@ pub(super) struct Caller<'a> {
 impl<'a> Caller<'a> {
     pub(super) fn call(self, request: Request) -> Pending<'a> {
         self.node.call_waiting(request, 0)
+    }
+
+    pub(super) fn groups(self) -> u32 {
+        self.node.status().groups.len() as u32
+    }
+
+    pub(super) fn ring(self) -> Result<Ring, Error> {
+        Ring::new(self.groups())
     }
 
     /// Tells whether a handler that starts now may still start another request.

@@ -1,14 +1,14 @@
-//! The policy of a queue. A policy from `show` can be declared again as it is.
+//! The policy and the limits of a queue. Those from `show` can be declared again as they are.
 
 use trine_protocol::limits::{
-    DEDUP_WINDOW_MS_MAX, KEY_IN_FLIGHT_MAX, PARTITIONS_MAX, TENANT_BYTES_MAX, VISIBILITY_MS_MAX, WEIGHT_MAX,
-    WEIGHTS_MAX,
+    DEDUP_WINDOW_MS_MAX, KEY_IN_FLIGHT_MAX, PARTITIONS_MAX, RATE_COUNT_MAX, RATE_PERIOD_MS_MAX, RATE_PERIOD_MS_MIN,
+    TENANT_BYTES_MAX, TTL_MS_MAX, VISIBILITY_MS_MAX, WEIGHT_MAX, WEIGHTS_MAX,
 };
-use trine_protocol::queue::{BackOff, Expired, Overflow, Policy, TenantWeight};
+use trine_protocol::queue::{BackOff, Expired, LimitBy, Overflow, Policy, QueueLimits, Rate, Setting, TenantWeight};
 
 use super::input::Input;
 use super::json::Json;
-use super::shape::{Kind, Member, POSITIVE, Rule, Shape, Words, optional, range, required, text, words};
+use super::shape::{Kind, Member, NUMBER, POSITIVE, Rule, Shape, Words, optional, range, required, text, words};
 
 const OVERFLOWS: Words<Overflow> =
     words!("Overflow": Overflow::Reject => "reject", Overflow::DropOldest => "drop_oldest");
@@ -59,6 +59,44 @@ pub(super) const POLICY: Kind = Kind::Object(&Shape::new(
     ]],
 ));
 
+pub(super) const LIMIT_BY: Words<LimitBy> =
+    words!("LimitBy": LimitBy::Queue => "queue", LimitBy::Key => "key", LimitBy::Tenant => "tenant");
+const RATE: Shape = Shape::new(
+    "Rate",
+    &[&[
+        required("count", range(0, RATE_COUNT_MAX), "The most deliveries in any period; 0 for no limit."),
+        optional("per_ms", range(RATE_PERIOD_MS_MIN, RATE_PERIOD_MS_MAX), "The period; by default 1,000."),
+    ]],
+);
+const OF_LIMITS: &[Member] = &[
+    optional("rate", Kind::Object(&RATE), "The highest rate of deliveries, over all consumers."),
+    optional("in_flight_max", range(0, u32::MAX), "The most messages in flight; 0 for no limit."),
+    optional("limit_by", LIMIT_BY.kind, "Whom those two count for; by default `queue`."),
+    optional(
+        "dead_ms_max",
+        Kind::Integer { min: 0, max: TTL_MS_MAX as i64 },
+        "How long dead letters stay; 0 for ever.",
+    ),
+];
+pub(super) const LIMITS: Kind = Kind::Object(&Shape::new("Limits", &[OF_LIMITS]));
+/// As in [`POLICY`], but each may also go back to its default.
+const OF_POLICY: &[Member] = &[
+    optional("max_deliveries", range(0, u32::MAX), "As in a policy; 0 for no limit."),
+    BACK_OFF,
+    optional("visibility_ms", range(0, VISIBILITY_MS_MAX), "As in a policy; 0 for the default."),
+    optional("messages_max", NUMBER, "As in a policy; 0 for no limit."),
+    optional("bytes_max", NUMBER, "As in a policy; 0 for no limit."),
+    optional("age_ms_max", NUMBER, "As in a policy; 0 for no limit."),
+    optional("overflow", OVERFLOWS.kind, "As in a policy."),
+    optional("expired", EXPIRIES.kind, "As in a policy."),
+    optional("dedup_window_ms", range(0, DEDUP_WINDOW_MS_MAX), "As in a policy; 0 for the default."),
+    optional("ageing_ms", range(0, u32::MAX), "As in a policy; 0 for never."),
+    optional("key_in_flight_max", range(0, KEY_IN_FLIGHT_MAX), "As in a policy; 0 for the default."),
+    optional("fair", Kind::Flag, "As in a policy."),
+    optional("weights", WEIGHTS, "The weights of these tenants. The others stay."),
+];
+pub(super) const SETTINGS: Kind = Kind::Object(&Shape::new("Settings", &[OF_POLICY, OF_LIMITS]).with(Rule::AtLeastOne));
+
 pub(super) fn back_off(input: &mut Input) -> Option<BackOff> {
     let given = input.part("back_off")?;
     if let Some(linear) = given.part("linear") {
@@ -69,26 +107,48 @@ pub(super) fn back_off(input: &mut Input) -> Option<BackOff> {
     Some(BackOff::Exponential { first_ms, max_ms, jitter_percent: growing.number("jitter_percent") })
 }
 
-pub(super) fn read(input: &mut Input) -> Policy {
+/// Reads those members of a policy, of limits or of settings that are present.
+pub(super) fn settings(input: &mut Input) -> Vec<Setting> {
+    let rate =
+        |rate: &mut Input| Rate { count: rate.number("count"), per_ms: rate.number_if("per_ms").unwrap_or(1_000) };
     let weight = |(tenant, weight): &mut (String, Input)| {
-        Some(TenantWeight { tenant: tenant.clone(), weight: weight.take_number()? })
+        weight.take_number().map(|weight| Setting::Weight(TenantWeight { tenant: tenant.clone(), weight }))
     };
-    Policy {
-        max_deliveries: input.number("max_deliveries"),
-        back_off: back_off(input).unwrap_or_default(),
-        visibility_ms: input.number("visibility_ms"),
-        messages_max: input.number("messages_max"),
-        bytes_max: input.number("bytes_max"),
-        age_ms_max: input.number("age_ms_max"),
-        overflow: input.choice("overflow", &OVERFLOWS).unwrap_or_default(),
-        expired: input.choice("expired", &EXPIRIES).unwrap_or_default(),
-        dedup_window_ms: input.number("dedup_window_ms"),
-        ageing_ms: input.number("ageing_ms"),
-        key_in_flight_max: input.number("key_in_flight_max"),
-        fair: input.flag("fair"),
-        weights: input.entries("weights").iter_mut().filter_map(weight).collect(),
-        partitions: input.number("partitions"),
-    }
+    let given = [
+        input.number_if("max_deliveries").map(Setting::MaxDeliveries),
+        back_off(input).map(Setting::BackOff),
+        input.number_if("visibility_ms").map(Setting::VisibilityMs),
+        input.number_if("messages_max").map(Setting::MessagesMax),
+        input.number_if("bytes_max").map(Setting::BytesMax),
+        input.number_if("age_ms_max").map(Setting::AgeMsMax),
+        input.choice("overflow", &OVERFLOWS).map(Setting::Overflow),
+        input.choice("expired", &EXPIRIES).map(Setting::Expired),
+        input.number_if("dedup_window_ms").map(Setting::DedupWindowMs),
+        input.number_if("ageing_ms").map(Setting::AgeingMs),
+        input.number_if("key_in_flight_max").map(Setting::KeyInFlightMax),
+        input.flag_if("fair").map(Setting::Fair),
+        input.part("rate").map(rate).map(Setting::Rate),
+        input.number_if("in_flight_max").map(Setting::InFlightMax),
+        input.choice("limit_by", &LIMIT_BY).map(Setting::LimitBy),
+        input.number_if("dead_ms_max").map(Setting::DeadMsMax),
+    ];
+    given.into_iter().chain(input.entries("weights").iter_mut().map(weight)).flatten().collect()
+}
+
+/// Reads a policy or limits, with the default for each member that is absent.
+pub(super) fn read(input: &mut Input) -> (Policy, QueueLimits) {
+    let (mut policy, mut limits) =
+        (Policy { partitions: input.number("partitions"), ..Policy::default() }, QueueLimits::default());
+    settings(input).iter().for_each(|setting| setting.apply(&mut policy, &mut limits));
+    (policy, limits)
+}
+
+pub(super) fn show_limits(limits: QueueLimits) -> Json {
+    Json::new()
+        .object("rate", limits.rate.map(|rate| Json::new().number("count", rate.count).number("per_ms", rate.per_ms)))
+        .number_if("in_flight_max", limits.in_flight_max)
+        .text("limit_by", LIMIT_BY.of(limits.by))
+        .number_if("dead_ms_max", limits.dead_ms_max)
 }
 
 pub(super) fn show(policy: &Policy) -> Json {

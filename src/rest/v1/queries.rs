@@ -1,7 +1,7 @@
 //! Looks into a queue without changing it.
 
 use trine_protocol::limits::BATCH_MAX;
-use trine_protocol::operations::{self, Explanation, cause_name};
+use trine_protocol::operations;
 use trine_protocol::queue::{About, AttemptEnd, DeadReason, Flow, MessageState, Peek, PeekedMessage, QueueLine};
 
 use super::common::{ENCODING, Encoding, ID, OF_QUEUE, PAIR, PARTITION, QUEUE, pair};
@@ -9,7 +9,7 @@ use super::deliveries::{CONSUMER, CONTENT, content};
 use super::input::Input;
 use super::json::Json;
 use super::node::Caller;
-use super::policy::{self, POLICY};
+use super::policy::{self, LIMITS, POLICY};
 use super::shape::{Kind, Member, NUMBER, Rule, Shape, Words, list, optional, range, required, words};
 use super::{Answer, Route};
 
@@ -61,21 +61,15 @@ const ATTEMPT: Shape = Shape::new(
         required("ended_ms", NUMBER, "Milliseconds since 1970."),
     ]],
 );
-const MESSAGE: Shape = Shape::new(
-    "PeekedMessage",
-    &[
-        &[ID],
-        CONTENT,
-        &[
-            required("deliveries", NUMBER, "How often it has been delivered."),
-            required("age_ms", NUMBER, "Its time in the queue."),
-            optional("due_in_ms", NUMBER, "Until it is ready, if it is delayed or in flight."),
-            optional("consumer", Kind::Text, "Who has it, or had it last."),
-            optional("dead", Kind::Object(&DEATH), "Present if it is a dead letter."),
-            required("history", list(&Kind::Object(&ATTEMPT)), "Its last failed deliveries, if it can die of them."),
-        ],
-    ],
-);
+pub(super) const COURSE: &[Member] = &[
+    required("deliveries", NUMBER, "How often it has been delivered."),
+    required("age_ms", NUMBER, "Its time in the queue."),
+    optional("due_in_ms", NUMBER, "Until it is ready, if it is delayed or in flight."),
+    optional("consumer", Kind::Text, "Who has it, or had it last."),
+    optional("dead", Kind::Object(&DEATH), "Present if it is a dead letter."),
+    required("history", list(&Kind::Object(&ATTEMPT)), "Its last failed deliveries, if it can die of them."),
+];
+const MESSAGE: Shape = Shape::new("PeekedMessage", &[&[ID], CONTENT, COURSE]);
 const CAUSE: Shape = Shape::new(
     "Cause",
     &[&[
@@ -117,7 +111,16 @@ pub(super) const ROUTES: &[Route] = &[
         changes: false,
         request: &OF_QUEUE,
         example: r#"{"queue": "jobs"}"#,
-        response: &Shape::new("QueueShown", &[SUMMARY, &[optional("policy", POLICY, "Present if it is declared.")]]),
+        response: &Shape::new(
+            "QueueShown",
+            &[
+                SUMMARY,
+                &[
+                    optional("policy", POLICY, "Present if it is declared."),
+                    optional("limits", LIMITS, "Present if it has some."),
+                ],
+            ],
+        ),
         handler: |caller, input| Box::pin(show(caller, input)),
     },
     Route {
@@ -155,6 +158,11 @@ async fn peek(caller: Caller<'_>, input: &mut Input) -> Answer {
 }
 
 fn message(message: &PeekedMessage, encoding: Encoding) -> Json {
+    course(content(Json::new().number("id", message.id), encoding.show(&message.body), &message.attributes), message)
+}
+
+/// Adds the members of [`COURSE`].
+pub(super) fn course(object: Json, message: &PeekedMessage) -> Json {
     let dead = message.dead.as_ref().map(|dead| {
         let reason = Json::new().text("reason", REASONS.of(dead.reason));
         reason.text_if("note", &dead.note).number("since_ms", dead.since_ms)
@@ -166,7 +174,7 @@ fn message(message: &PeekedMessage, encoding: Encoding) -> Json {
         };
         end.text_if("consumer", &attempt.consumer).number("ended_ms", attempt.ended_ms)
     });
-    content(Json::new().number("id", message.id), encoding.show(&message.body), &message.attributes)
+    object
         .number("deliveries", message.deliveries)
         .number("age_ms", message.age_ms)
         .number_if("due_in_ms", message.due_in_ms)
@@ -194,7 +202,10 @@ async fn show(caller: Caller<'_>, input: &mut Input) -> Answer {
     let queue = input.text("queue");
     let shown = operations::show(caller.node, &queue).await?;
     let all = QueueLine { queue, ..shown.line };
-    Ok(summary(&all).object("policy", shown.policy.as_deref().map(policy::show)).reply())
+    Ok(summary(&all)
+        .object("policy", shown.policy.as_deref().map(policy::show))
+        .object("limits", shown.limits.map(policy::show_limits))
+        .reply())
 }
 
 async fn explain(caller: Caller<'_>, input: &mut Input) -> Answer {
@@ -205,9 +216,9 @@ async fn explain(caller: Caller<'_>, input: &mut Input) -> Answer {
         (None, consumer) => About::Consumer(consumer),
     };
     let mut causes = Vec::new();
-    for Explanation { queue, explained, .. } in operations::explain(caller.node, &queue, &about).await? {
-        for cause in explained.causes {
-            let named = Json::new().text("queue", &queue).text("name", &cause_name(&cause));
+    for explanation in operations::explain(caller.node, &queue, &about).await? {
+        for cause in explanation.causes() {
+            let named = Json::new().text("queue", &explanation.queue).text("name", &cause.name());
             causes.push(named.text("sentence", &cause.to_string()));
         }
     }

@@ -1,22 +1,26 @@
 //! Sends messages.
 
+use trine_protocol::Error;
 use trine_protocol::limits::{
-    BATCH_MAX, DEDUP_ID_BYTES_MAX, HEADERS_BYTES_MAX, HEADERS_MAX, ORDER_KEY_BYTES_MAX, PRIORITY_MAX, TENANT_BYTES_MAX,
+    BATCH_MAX, DEDUP_ID_BYTES_MAX, HEADERS_BYTES_MAX, HEADERS_MAX, JOIN_MEMBERS_MAX, ORDER_KEY_BYTES_MAX, PRIORITY_MAX,
+    TENANT_BYTES_MAX, UNIQUE_KEY_BYTES_MAX,
 };
 use trine_protocol::lock::IfToken;
-use trine_protocol::operations::{Queue, execute, plain};
-use trine_protocol::queue::{Enqueue, EnqueueOptions, Header, Transact};
-use trine_protocol::{Error, ErrorCode};
+use trine_protocol::operations::{Queue, Sent, plain};
+use trine_protocol::queue::{
+    self, Enqueue, EnqueueOptions, Header, Join, OnCancelled, OnDead, Submit, Transact, Unique,
+};
 
 use crate::rest::reply::Failure;
 
 use super::common::{DATA, FAILED, ID, IF_DELIVERY, IF_TOKEN, PARTITION, QUEUE, TTL_MS, data, if_delivery, if_token};
 use super::error::{self, ERROR};
 use super::input::Input;
+use super::json::Json;
 use super::node::Caller;
 use super::policy::{BACK_OFF, MAX_DELIVERIES, back_off};
-use super::shape::{Kind, Member, NUMBER, Shape, list, name, optional, range, required, text};
-use super::transact::{show, show_sent};
+use super::shape::{Kind, Member, NUMBER, Shape, Words, list, name, optional, range, required, text, words};
+use super::transact::show;
 use super::{Answer, Route, trace};
 
 /// The feature level from which messages have headers.
@@ -43,12 +47,50 @@ pub(super) const MESSAGE: &[Member] = &[
     MAX_DELIVERIES,
     BACK_OFF,
 ];
+pub(super) const UNIQUE_KEY: Kind = name(UNIQUE_KEY_BYTES_MAX);
+const UNIQUE_RULE: Shape = Shape::new(
+    "Unique",
+    &[&[
+        required("key", UNIQUE_KEY, "One job of the queue holds it, until that job is done, dead or cancelled."),
+        optional("replace", Kind::Flag, "Takes the place of the holder, if that still waits."),
+        optional("latest_ms", TTL_MS, "With `replace`: the longest delay after the first of the replaced jobs."),
+    ]],
+);
+pub(super) const UNIQUE: Member = optional("unique", Kind::Object(&UNIQUE_RULE), "Makes the job unique.");
+pub(super) const KEEP_MS: Member = optional("keep_ms", TTL_MS, "How long the queue remembers how the job has ended.");
+const ON_DEAD: Words<OnDead> =
+    words!("OnDead": OnDead::Fail => "fail", OnDead::Count => "count", OnDead::Wait => "wait");
+const ON_CANCELLED: Words<OnCancelled> =
+    words!("OnCancelled": OnCancelled::Fail => "fail", OnCancelled::Count => "count");
+pub(super) const JOIN_RULE: &[Member] = &[
+    optional("on_dead", ON_DEAD.kind, "How a dead member counts; by default `fail`, which makes the join dead."),
+    optional("on_cancelled", ON_CANCELLED.kind, "The same for a cancelled one."),
+    optional("open_ms", range(1, u32::MAX), "The join fails if a missing member takes longer; by default 60,000."),
+];
+const JOIN: Shape =
+    Shape::new("Join", &[&[required("members", range(0, JOIN_MEMBERS_MAX), "The number of members.")], JOIN_RULE]);
+const PLACE: Shape = Shape::new(
+    "PlaceInJoin",
+    &[&[
+        required("queue", QUEUE.kind, "The queue of the join, with its partition if it has one, as in `jobs#0`."),
+        required("id", NUMBER, "The id of the join."),
+        required("place", range(0, JOIN_MEMBERS_MAX - 1), "From 0. A second job for a place is a duplicate."),
+    ]],
+);
+const JOB: &[Member] = &[
+    UNIQUE,
+    KEEP_MS,
+    optional("join", Kind::Object(&JOIN), "Makes the job wait for members that you send next."),
+    optional("member", Kind::Object(&PLACE), "Makes the job a member of such a join."),
+];
 pub(super) const SENT: Shape = Shape::new(
     "Sent",
     &[&[
         ID,
-        required("duplicate", Kind::Flag, "Whether an earlier message has this `dedup_id`; `id` is then its id."),
+        required("duplicate", Kind::Flag, "Whether `id` is that of an earlier message with this `dedup_id` or key."),
         PARTITION,
+        optional("running", Kind::Flag, "Present if that earlier job is running."),
+        optional("replaced", NUMBER, "The id of the job that this one has replaced."),
     ]],
 );
 const MESSAGES: Kind =
@@ -60,7 +102,7 @@ pub(super) const ROUTES: &[Route] = &[
         path: "/v1/queue/send",
         summary: "Appends a message. The answer comes when a majority has it on disk.",
         changes: true,
-        request: &Shape::new("SendRequest", &[&[QUEUE], MESSAGE, &[IF_TOKEN, IF_DELIVERY]]),
+        request: &Shape::new("SendRequest", &[&[QUEUE], MESSAGE, JOB, &[IF_TOKEN, IF_DELIVERY]]),
         example: r#"{"queue": "jobs", "body": {"json": {"order": 17}}, "priority": 3}"#,
         response: &SENT,
         handler: |caller, input| Box::pin(send(caller, input)),
@@ -113,10 +155,45 @@ pub(super) fn read(
     Ok(Transact::enqueue(Enqueue { queue, body: data(input, "body")?, if_token, options }, headers))
 }
 
+/// Reads the members of [`JOIN_RULE`].
+pub(super) fn read_join_rule(input: &mut Input) -> Join {
+    Join {
+        members: input.number("members"),
+        on_dead: input.choice("on_dead", &ON_DEAD).unwrap_or_default(),
+        on_cancelled: input.choice("on_cancelled", &ON_CANCELLED).unwrap_or_default(),
+        open_ms: input.number("open_ms"),
+    }
+}
+
+/// Reads the members of [`MESSAGE`] and [`JOB`], and the conditions.
+pub(super) fn read_job(queue: String, trace: &[Header], input: &mut Input) -> Result<Submit, Failure> {
+    let Transact { enqueue, headers, .. } = read(queue, if_token(input), trace, input)?;
+    let unique =
+        |it: &mut Input| Unique { key: it.text("key"), replace: it.flag("replace"), latest_ms: it.number("latest_ms") };
+    let member =
+        |it: &mut Input| queue::Member { queue: it.text("queue"), id: it.number("id"), place: it.number("place") };
+    Ok(Submit {
+        enqueue: *enqueue.unwrap_or_default(),
+        headers,
+        if_delivery: if_delivery(input),
+        unique: input.part("unique").map(unique),
+        keep_ms: input.number("keep_ms"),
+        join: input.part("join").map(read_join_rule),
+        member: input.part("member").map(member),
+    })
+}
+
+/// Writes [`SENT`].
+pub(super) fn show_job(Sent { partition, submitted, .. }: &Sent) -> Json {
+    let sent = Json::new().number("id", submitted.id).flag("duplicate", submitted.duplicate);
+    let sent = sent.maybe("partition", partition.map(i128::from)).number_if("replaced", submitted.replaced);
+    if submitted.running { sent.flag("running", true) } else { sent }
+}
+
 async fn send(caller: Caller<'_>, input: &mut Input) -> Answer {
-    let message = read(input.text("queue"), if_token(input), &trace(caller), input)?;
-    let done = execute(caller.node, Transact { if_delivery: if_delivery(input), ..message }, plain).await?;
-    Ok(show_sent(&done).ok_or_else(|| Error::new(ErrorCode::Internal, "the node's answer names no message"))?.reply())
+    let job = read_job(input.text("queue"), &trace(caller), input)?;
+    let sent = Queue::new(job.enqueue.queue.as_str()).submit(caller.node, &job).await?;
+    Ok(show_job(&sent).reply())
 }
 
 async fn send_batch(caller: Caller<'_>, input: &mut Input) -> Answer {

@@ -92,7 +92,7 @@ pub(super) async fn guarded(caller: Caller<'_>, step: Transact, input: &mut Inpu
     Ok(show(&execute(caller.node, steps, plain).await?).reply())
 }
 
-pub(super) fn show_sent(done: &Executed) -> Option<Json> {
+fn show_sent(done: &Executed) -> Option<Json> {
     let enqueued = done.steps.enqueued.as_ref()?;
     let sent = Json::new().number("id", enqueued.id).flag("duplicate", enqueued.duplicate);
     Some(sent.maybe("partition", done.partition.map(i128::from)))

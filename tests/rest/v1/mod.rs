@@ -6,6 +6,7 @@ mod input;
 mod jobs;
 mod locks;
 mod queues;
+mod verbs;
 
 use std::cell::Cell;
 use std::io::{Read, Write};

@@ -9,7 +9,6 @@ use serde::{Deserialize, Serialize};
 use trine_protocol::queue::{Declare, Declared, Flow, FlowSet, Policy, QueueLimits, SetFlow, Undeclare, Undeclared};
 use trine_protocol::{Error, ErrorCode};
 
-use super::jobs::suit_policy;
 use super::state::{State, check_name};
 use super::table::Slot;
 use super::{Handle, Progress};
@@ -111,7 +110,7 @@ impl State {
     /// Returns whether this is the queue's first declaration.
     pub(super) fn set_declaration(&mut self, name: &str, mut policy: Policy, flow: Flow, gradual: bool) -> bool {
         let slot = self.open_queue(name);
-        suit_policy(&mut policy, self.queues[slot].limits());
+        self.queues[slot].limits().suit(&mut policy);
         let key = Arc::clone(&self.queues[slot].name);
         if !gradual {
             // The next message drops the rest. The record also relies on this: it has the second flag only behind the

@@ -120,6 +120,8 @@ pub(super) struct Call<'a> {
     maybe_done: bool,
     /// A stored error ends the call, and is returned with its hint.
     in_batch: bool,
+    /// A cache request goes to another node if the chosen one does not answer.
+    cache_any: bool,
     backoff: Backoff,
     /// Number of endpoints tried in a row without a wait.
     hops: usize,
@@ -140,6 +142,7 @@ impl<'a> Call<'a> {
             sequenced: None,
             maybe_done: false,
             in_batch: false,
+            cache_any: shared.config.cache_any,
             backoff: Backoff::default(),
             hops: 0,
         }
@@ -148,6 +151,11 @@ impl<'a> Call<'a> {
     /// Leaves a stored error to the caller, who knows whether another attempt would come after later commands.
     pub(super) fn in_batch(self) -> Self {
         Self { in_batch: true, ..self }
+    }
+
+    /// Lets any node's cache answer, whatever the configuration says.
+    pub(super) fn anywhere(self) -> Self {
+        Self { cache_any: true, ..self }
     }
 
     /// Gives the call as much time again as it had at first.
@@ -223,8 +231,7 @@ impl<'a> Call<'a> {
     }
 
     async fn attempt(&mut self, target: &Arc<Endpoint>) -> Result<Response, Failure> {
-        let connection = match self.cache.is_some() && !self.shared.config.cache_any && Arc::ptr_eq(target, self.chosen)
-        {
+        let connection = match self.cache.is_some() && !self.cache_any && Arc::ptr_eq(target, self.chosen) {
             true => self.shared.connection_to_chosen(target, self.until).await,
             false => self.shared.connection(target, self.until).await,
         };
@@ -290,11 +297,11 @@ impl<'a> Call<'a> {
             routes.forget(self.group, target);
             self.shared.refresh_members();
             // With `cache_any`, a node that is only down must not keep the request from the next endpoint.
-            let moved = routes.moved(target).filter(|moved| !(self.shared.config.cache_any && moved.is_gone()));
+            let moved = routes.moved(target).filter(|moved| !(self.cache_any && moved.is_gone()));
             let moved = moved.filter(|_| Arc::ptr_eq(target, self.chosen));
             match (failure, self.group, &mut self.cache) {
                 (_, _, Some(cache)) if moved.is_some() => *cache = moved.unwrap_or_else(|| target.clone()),
-                (_, _, Some(cache)) if self.shared.config.cache_any => {
+                (_, _, Some(cache)) if self.cache_any => {
                     let place = endpoints.iter().position(|endpoint| Arc::ptr_eq(endpoint, cache));
                     *cache = endpoints[place.map_or(0, |place| (place + 1) % endpoints.len())].clone();
                 }

@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 use trine_protocol::limits::VISIBILITY_MS_MAX;
-use trine_protocol::operations::{self, Explanation, ask, cause_name};
+use trine_protocol::operations::{self, Explanation, ask};
 use trine_protocol::queue::{About, Extend, Nack, Receipt};
 use trine_protocol::{Error, ErrorCode};
 
@@ -243,11 +243,12 @@ pub(crate) async fn explain<G: Gateway>(service: &RestService<G>, mut arguments:
         (None, None) => About::Queue,
     };
     let (mut summaries, mut causes) = (Vec::new(), Vec::new());
-    for Explanation { queue, partition, explained } in operations::explain(service, &queue, &about).await? {
+    for explanation in operations::explain(service, &queue, &about).await? {
+        let Explanation { queue, partition, explained } = &explanation;
         let prefix = partition.map(|_| format!("{queue}: ")).unwrap_or_default();
         summaries.push(format!("{prefix}{}", explained.summary));
-        for cause in &explained.causes {
-            causes.push(CauseBody { name: cause_name(cause), sentence: format!("{prefix}{cause}") });
+        for cause in explanation.causes() {
+            causes.push(CauseBody { name: cause.name(), sentence: format!("{prefix}{cause}") });
         }
     }
     Ok(Reply::ok(&ExplainedBody { node: &node, queue: &queue, summary: &summaries.join("; "), causes }).no_store())

@@ -1,7 +1,7 @@
 //! Amend: changes some settings of a queue in one entry, so that no client has to read and write the whole policy.
 
 use trine_protocol::Error;
-use trine_protocol::queue::{Amend, Amended, LimitBy, Policy, QueueLimits, Setting};
+use trine_protocol::queue::{Amend, Amended, LimitBy, QueueLimits, Setting};
 
 use super::chores::ChoreKind;
 use crate::ids::At;
@@ -32,16 +32,6 @@ impl Handle<Amend> for State {
         self.set_limits(slot, limits);
         let made = self.set_declaration(name, policy, flow, true);
         Ok(Amended { made, policy: Box::new(self.queues[slot].policy().clone()), limits })
-    }
-}
-
-/// Gives a policy the settings that limits rest on: the order of keys counts their flights, and the lanes of a fair queue
-/// know tenants.
-pub(in crate::queue) fn suit_policy(policy: &mut Policy, limits: QueueLimits) {
-    match limits.by {
-        LimitBy::Key if limits.in_flight_max > 0 => policy.key_in_flight_max = limits.in_flight_max,
-        LimitBy::Tenant => policy.fair = true,
-        LimitBy::Key | LimitBy::Queue => {}
     }
 }
 

@@ -44,7 +44,6 @@ use crate::ids::Index;
 use crate::ledger::Usage;
 use crate::record::{BadRecord, Change};
 
-pub(super) use amend::suit_policy;
 pub use calendar::Calendar;
 use chores::{Chore, ChoreKind};
 pub use gates::GATES_MAX;

@@ -1,0 +1,276 @@
+//! `trine schedule`: messages that the cluster sends at recurring instants.
+//!
+//! Text shows an instant on the clock of its schedule's zone. JSON has that too, and milliseconds since 1970.
+
+use clap::{Args, Subcommand, ValueEnum};
+use jiff::tz::TimeZone;
+use jiff::{Timestamp, ZonedDateTime};
+use serde_json::{Value, json};
+use trine_core::queue::Calendar;
+use trine_protocol::Error;
+use trine_protocol::client::Client;
+use trine_protocol::limits::{EVERY_MS_MIN, TTL_MS_MAX};
+use trine_protocol::operations::Scheduled;
+use trine_protocol::queue::{CatchUp, Header, Runs, Schedule, ScheduleChange, ScheduleLine, ScheduleShown, Timing};
+
+use crate::printable::escaped;
+use crate::rest::missing;
+
+use super::client::{ClientArgs, text_member, value_or_input};
+use super::delivery::{self, headers_json};
+use super::queue::{PushOptions, sent_id, sent_json};
+use super::{Exit, Failure, duration};
+
+#[derive(Debug, Subcommand)]
+pub(super) enum ScheduleCommand {
+    /// Creates a schedule, replaces it, or moves it to another queue. Prints its next instant.
+    Put(Box<PutArgs>),
+    /// Lists the schedules, each with its next and its last instant.
+    Ls {
+        /// List only those of the queues whose names begin with this.
+        #[arg(long, value_name = "PREFIX", default_value = "")]
+        queue: String,
+        #[command(flatten)]
+        client: ClientArgs,
+    },
+    /// Shows a schedule with its message and its next five instants.
+    Show(Named),
+    /// Sends the message of a schedule now, and prints its id. The instants stay as they are.
+    Run(Named),
+    /// Stops a schedule until it is resumed.
+    Pause(Named),
+    /// Lets a paused schedule send again, from its next instant on.
+    Resume(Named),
+    /// Removes a schedule. The messages that it has sent stay.
+    Rm(Named),
+}
+
+/// Names one schedule.
+#[derive(Debug, Args)]
+pub(super) struct Named {
+    name: String,
+    /// Its queue; needed only if several queues have a schedule of this name.
+    #[arg(long)]
+    queue: Option<String>,
+    #[command(flatten)]
+    client: ClientArgs,
+}
+
+/// The messages for the instants of an outage.
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum MakeUp {
+    One,
+    Skip,
+}
+
+/// A schedule.
+#[derive(Debug, Args)]
+pub(super) struct PutArgs {
+    name: String,
+    /// Minute, hour, day, month and weekday, as in '0 3 * * MON-FRI'; with a second before them; or a word such as @daily.
+    #[arg(required_unless_present = "every", conflicts_with = "every")]
+    cron: Option<String>,
+    /// Instead of an expression: each multiple of this time since 1970, such as 5m.
+    #[arg(long, value_name = "TIME", value_parser = duration::within::<u64>(EVERY_MS_MIN..=TTL_MS_MAX))]
+    every: Option<u64>,
+    /// The time zone of the expression, such as Europe/Berlin; by default UTC.
+    #[arg(long, value_name = "ZONE", conflicts_with = "every")]
+    tz: Option<String>,
+    /// The queue that gets the messages.
+    #[arg(long)]
+    queue: String,
+    /// The message, or for `-` what is piped in; by default it is empty.
+    #[arg(long, default_value = "")]
+    message: String,
+    /// A header of each message; may be repeated.
+    #[arg(long = "header", value_name = "NAME=VALUE", value_parser = delivery::header)]
+    headers: Vec<Header>,
+    /// After an outage, send one message for all missed instants, or skip them.
+    #[arg(long, value_enum, default_value_t = MakeUp::One)]
+    catch_up: MakeUp,
+    /// Skip an instant while the last job is unfinished.
+    #[arg(long)]
+    skip_if_unfinished: bool,
+    /// Remember for this long how each job has ended.
+    #[arg(long, value_name = "TIME", value_parser = duration::within::<u64>(0..=TTL_MS_MAX))]
+    keep: Option<u64>,
+    /// The program that owns the schedule. A put moves only a schedule of the same source.
+    #[arg(long, default_value = "")]
+    source: String,
+    #[command(flatten)]
+    options: PushOptions,
+    #[command(flatten)]
+    client: ClientArgs,
+}
+
+impl PutArgs {
+    async fn run(self) -> Result<Exit, Failure> {
+        let Self { name, queue, client, .. } = &self;
+        let (cron, zone) = (self.cron.clone().unwrap_or_default(), self.tz.clone().unwrap_or_default());
+        let definition = Schedule {
+            timing: Timing { cron, zone, every_ms: self.every.unwrap_or(0) },
+            body: value_or_input(Some(self.message.clone()))?,
+            headers: self.headers.clone(),
+            options: self.options.to_wire(),
+            keep_ms: self.keep.unwrap_or(0),
+            catch_up: match self.catch_up {
+                MakeUp::One => CatchUp::One,
+                MakeUp::Skip => CatchUp::Skip,
+            },
+            skip_if_unfinished: self.skip_if_unfinished,
+            source: self.source.clone(),
+        };
+        let connected = client.connect().await?;
+        let Scheduled { put, moved_from } = connected.put_schedule(name, queue, definition).await?;
+        let (status, mut text) = match (moved_from.is_empty(), put.made, put.changed) {
+            (false, ..) => ("moved", format!("moved {name} from queue {} to {queue}", moved_from.join(", "))),
+            (_, true, _) => ("created", format!("created {name}")),
+            (_, _, true) => ("changed", format!("changed {name}")),
+            _ => ("unchanged", format!("unchanged {name}")),
+        };
+        let mut json = json!({ "schedule": name, "queue": queue });
+        // The schedule is put, so a failure here is none of the command.
+        if let Ok(shown) = connected.show_schedule(name, Some(queue.as_str())).await {
+            text += &format!(", {}", next_text(&shown.line));
+            json = line_json(&shown.line);
+        }
+        (json["status"], json["moved_from"]) = (status.into(), moved_from.into());
+        client.answer(text, &json)
+    }
+}
+
+impl ScheduleCommand {
+    pub(super) async fn run(self) -> Result<Exit, Failure> {
+        match self {
+            Self::Put(put) => put.run().await,
+            Self::Ls { queue, client } => {
+                for line in &client.connect().await?.schedules(&queue).await? {
+                    client.answer_lines(line_text(line), &line_json(line))?;
+                }
+                Ok(Exit::Done)
+            }
+            Self::Show(named) => {
+                let connected = named.client.connect().await?;
+                let shown = connected.show_schedule(&named.name, named.queue.as_deref()).await;
+                show(&named.client, &named.found(&connected, shown).await?)
+            }
+            Self::Run(named) => {
+                let connected = named.client.connect().await?;
+                let sent = connected.run_schedule(&named.name, named.queue.as_deref()).await;
+                let sent = named.found(&connected, sent).await?;
+                if sent.submitted.duplicate {
+                    super::print_error(&format!("nothing was sent, because job {} is unfinished", sent_id(&sent)));
+                }
+                named.client.answer(sent_id(&sent), &sent_json(&sent))
+            }
+            Self::Pause(named) => named.change(ScheduleChange::Pause, "paused").await,
+            Self::Resume(named) => named.change(ScheduleChange::Resume, "resumed").await,
+            Self::Rm(named) => named.change(ScheduleChange::Remove, "removed").await,
+        }
+    }
+}
+
+impl Named {
+    /// The result, or its error with the nearest name.
+    async fn found<T>(&self, connected: &Client, result: Result<T, Error>) -> Result<T, Error> {
+        match result {
+            Err(error) => {
+                Err(missing::with_near_schedule(connected, connected.ring().groups(), &self.name, error).await)
+            }
+            found => found,
+        }
+    }
+
+    async fn change(&self, change: ScheduleChange, status: &str) -> Result<Exit, Failure> {
+        let connected = self.client.connect().await?;
+        let changed = connected.change_schedule(&self.name, self.queue.as_deref(), change).await;
+        let (queue, was_paused) = self.found(&connected, changed).await?;
+        let json = json!({ "status": status, "schedule": self.name, "queue": queue, "was_paused": was_paused });
+        self.client.answer(format!("{status} {}", self.name), &json)
+    }
+}
+
+/// An instant in RFC 3339, with the offset of the schedule's zone. None for 0.
+fn instant(timing: &Timing, ms: u64) -> Option<String> {
+    let zone = match Calendar::of(timing) {
+        Ok(Calendar::Cron(_, zone)) => zone,
+        _ => TimeZone::UTC,
+    };
+    let at = Timestamp::from_millisecond(i64::try_from(ms).ok().filter(|ms| *ms > 0)?).ok()?;
+    Some(ZonedDateTime::new(at, zone).strftime("%Y-%m-%dT%H:%M:%S%.f%:z").to_string())
+}
+
+fn next_text(line: &ScheduleLine) -> String {
+    match instant(&line.timing, line.next_ms) {
+        _ if line.paused => "paused".to_owned(),
+        Some(next) => format!("next {next}"),
+        None => "no next instant yet".to_owned(),
+    }
+}
+
+fn line_text(line: &ScheduleLine) -> String {
+    let ScheduleLine { schedule, queue, timing, source, runs, .. } = line;
+    let when = match timing.every_ms {
+        0 => format!("{} {}", timing.cron, timing.zone),
+        every_ms => format!("every {}", duration::text_of(every_ms)),
+    };
+    let mut words = vec![next_text(line)];
+    words.extend(instant(timing, runs.last_ms).map(|last| format!("last {last} as job {}", runs.last_id)));
+    words.push(format!("{} sent, {} skipped, {} missed", runs.sent, runs.skipped, runs.missed));
+    words.extend((!source.is_empty()).then(|| format!("from {source}")));
+    words.extend((!runs.trouble.is_empty()).then(|| format!("REFUSED: {}", runs.trouble)));
+    [schedule.as_str(), queue.as_str(), when.trim_end(), words.join(", ").as_str()].map(escaped).join("\t")
+}
+
+fn line_json(line: &ScheduleLine) -> Value {
+    let ScheduleLine { schedule, queue, timing, source, paused, next_ms, runs } = line;
+    let Runs { last_ms, last_id, sent, skipped, missed, trouble } = runs;
+    json!({
+        "schedule": schedule, "queue": queue, "cron": timing.cron, "zone": timing.zone, "every_ms": timing.every_ms,
+        "source": source, "paused": paused, "next": instant(timing, *next_ms), "next_ms": next_ms,
+        "last": instant(timing, *last_ms), "last_ms": last_ms, "last_id": last_id,
+        "sent": sent, "skipped": skipped, "missed": missed, "trouble": trouble,
+    })
+}
+
+fn show(client: &ClientArgs, ScheduleShown { line, definition, upcoming_ms }: &ScheduleShown) -> Result<Exit, Failure> {
+    let upcoming = Vec::from_iter(upcoming_ms.iter().filter_map(|ms| instant(&line.timing, *ms)));
+    let (catch_up, after_outage) = match definition.catch_up {
+        CatchUp::One => ("one", "one message makes up for an outage"),
+        CatchUp::Skip => ("skip", "the instants of an outage are skipped"),
+    };
+    let overlap = if definition.skip_if_unfinished { "; it skips while the last job is unfinished" } else { "" };
+    let message = format!("message {}", escaped(&String::from_utf8_lossy(&definition.body)));
+    let lines = [vec![line_text(line), message, format!("{after_outage}{overlap}")], upcoming.clone()].concat();
+    let mut json = line_json(line);
+    let (name, body) = text_member("message", &definition.body);
+    json[name] = body;
+    let options = definition.options.as_deref().cloned().unwrap_or_default();
+    let more = json!({
+        "headers": headers_json(&definition.headers), "priority": options.priority, "key": options.key,
+        "tenant": options.tenant, "delay_ms": options.delay_ms, "ttl_ms": options.ttl_ms, "keep_ms": definition.keep_ms,
+        "catch_up": catch_up, "skip_if_unfinished": definition.skip_if_unfinished,
+        "upcoming": upcoming, "upcoming_ms": upcoming_ms,
+    });
+    for (name, value) in more.as_object().into_iter().flatten() {
+        json[name] = value.clone();
+    }
+    client.answer_lines(lines.join("\n"), &json)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_instant_is_shown_on_the_clock_of_its_schedule() {
+        let timing = |cron: &str, zone: &str| Timing { cron: cron.into(), zone: zone.into(), every_ms: 0 };
+        let (winter_ms, summer_ms) = (1_798_761_600_000, 1_814_400_000_000);
+        assert_eq!(instant(&timing("@daily", "Europe/Berlin"), winter_ms).unwrap(), "2027-01-01T01:00:00+01:00");
+        assert_eq!(instant(&timing("@daily", "Europe/Berlin"), summer_ms).unwrap(), "2027-07-01T02:00:00+02:00");
+        assert_eq!(instant(&timing("TZ=Asia/Kolkata @daily", ""), winter_ms).unwrap(), "2027-01-01T05:30:00+05:30");
+        let every = Timing { every_ms: 250, ..Timing::default() };
+        assert_eq!(instant(&every, winter_ms + 250).unwrap(), "2027-01-01T00:00:00.25+00:00");
+        assert_eq!([instant(&every, 0), instant(&every, u64::MAX)], [None, None]);
+    }
+}

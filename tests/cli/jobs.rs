@@ -1,0 +1,158 @@
+//! `trine schedule`, and the commands of `trine queue` for jobs and limits. These talk to a real node.
+
+use serde_json::json;
+use trine_testkit::process::Process;
+use trine_testkit::sandbox::Sandbox;
+
+use super::{DONE, Ended, NOT_DONE, NOTHING, REFUSED, trine};
+
+struct Real {
+    // Dropped first: the node ends before its folder is removed.
+    _up: Process,
+    sandbox: Sandbox,
+}
+
+impl Real {
+    async fn start() -> Self {
+        let sandbox = Sandbox::new(crate::TRINE);
+        let up = sandbox.up(&["--nodes", "1"]);
+        sandbox.ready(&[1]).await;
+        Self { _up: up, sandbox }
+    }
+
+    async fn trine(&self, line: &str) -> Ended {
+        trine(&self.sandbox.endpoints(&[1]), line, b"").await
+    }
+
+    /// The output of a command that succeeds.
+    async fn ok(&self, line: &str) -> String {
+        let ended = self.trine(line).await;
+        assert_eq!(ended.code, DONE, "{line}: {ended:?}");
+        ended.text().trim_end().to_owned()
+    }
+
+    async fn pull(&self, queue: &str) -> String {
+        let pulled = self.ok(&format!("queue pull {queue} --wait 20s --visibility 10m")).await;
+        pulled.split('\t').next().unwrap().to_owned()
+    }
+}
+
+#[tokio::test]
+async fn the_exit_code_of_result_tells_how_a_job_has_ended() {
+    let node = Real::start().await;
+    let debounce = "queue push q m --unique k --replace --delay 1h --latest 2h";
+    let (old, id) = (node.ok(debounce).await, node.ok(debounce).await);
+    assert_eq!(node.ok("queue push q m --unique k").await, id);
+    node.trine(&format!("queue result q {old}")).await.fails(REFUSED, &["replaced", &id]);
+    node.trine("queue result q --unique k --wait 50ms").await.fails(NOT_DONE, &["delayed"]);
+    assert_eq!(node.ok("queue run q --unique k").await, format!("readied {id}, which was delayed"));
+    node.ok(&format!("queue snooze q {} --delay 1ms", node.pull("q").await)).await;
+    let receipt = node.pull("q").await;
+    node.ok(&format!("queue progress q {receipt} 7")).await;
+    let state = node.trine(&format!("queue state q {id} --json")).await.json();
+    assert_eq!(
+        [&state["state"], &state["progress"], &state["deliveries"]],
+        [&json!("running"), &json!("7"), &json!(1)]
+    );
+    let (wait, ack) = (format!("queue result q {id}"), format!("queue ack q {receipt} --result 42"));
+    assert_eq!(tokio::join!(node.ok(&wait), node.ok(&ack)).0, "42");
+
+    let id = node.ok("queue push q m --keep 1h").await;
+    node.ok(&format!("queue nack q {} --reject --reason broken", node.pull("q").await)).await;
+    node.trine(&format!("queue result q {id}")).await.fails(REFUSED, &["dead", "broken"]);
+    assert!(node.ok("queue explain q").await.contains("1 message is dead"));
+    node.ok(&format!("queue run q {id}")).await;
+    node.ok("queue pull q --ack").await;
+    assert_eq!(node.ok(&format!("queue result q {id}")).await, "");
+    node.trine(&format!("queue cancel q {id}")).await.fails(NOTHING, &["done"]);
+
+    let id = node.ok("queue push q m").await;
+    node.ok(&format!("queue cancel q {id}")).await;
+    node.trine(&format!("queue result q {id}")).await.fails(REFUSED, &["cancelled"]);
+    node.trine("queue result q 999999").await.fails(NOTHING, &["gone"]);
+    node.trine("queue state q index:42").await.rejects_arguments("--unique");
+    node.trine("queue push q m --replace").await.rejects_arguments("--unique");
+}
+
+#[tokio::test]
+async fn a_join_takes_its_members_from_a_pipe() {
+    let node = Real::start().await;
+    let line = "queue join {t}sums sum --members-queue {t}parts --unique k";
+    let joined = trine(&node.sandbox.endpoints(&[1]), line, b"1\n2\n").await;
+    let id = joined.text().trim();
+    assert_eq!(node.ok(&format!("{line} 1 2")).await, id);
+    for result in ["10", "20"] {
+        assert!(
+            node.ok(&format!("queue state {{t}}sums {id}")).await.starts_with("delayed\nit waits for the 2 members")
+        );
+        node.ok(&format!("queue ack {{t}}parts {} --result {result}", node.pull("{t}parts").await)).await;
+    }
+    node.pull("{t}sums").await;
+    let members = node.ok(&format!("queue members {{t}}sums {id}")).await;
+    assert_eq!(
+        Vec::from_iter(members.lines().filter_map(|line| line.splitn(3, '\t').nth(2))),
+        ["done\t10", "done\t20"]
+    );
+}
+
+#[tokio::test]
+async fn limits_are_declared_changed_and_explained_and_go_with_their_queue() {
+    let node = Real::start().await;
+    let declare = "queue declare mail --rate 1/h --in-flight-max 2 --limit-by key --dead-max-age 7d";
+    for _ in 0..2 {
+        assert_eq!(node.trine(declare).await.errors, "");
+    }
+    assert_eq!(node.trine("queue set mail --rate 2/h").await.errors, "rate 1/h -> 2/h\n");
+    assert!(node.ok("queue show mail").await.ends_with("\nrate 2/h, in-flight-max 2, limit-by key, dead-max-age 7d"));
+    for id in ["a", "b"] {
+        node.ok(&format!("queue push mail m --key ada --dedup-id {id}")).await;
+    }
+    node.ok("queue pull mail --ack").await;
+    assert!(node.ok("queue explain mail").await.starts_with("key 'ada' has a rate of 2 an hour"));
+    assert_eq!(node.ok("queue hold mail --key ada --for 2h").await, "held for 2h");
+    assert_eq!(node.trine("queue explain mail --json").await.json()["details"][0]["cause"], "Held");
+
+    for line in ["queue purge mial --accept-loss", "queue redrive mial", "queue pause mial"] {
+        let ended = node.trine(line).await;
+        assert_eq!(
+            (ended.code, ended.errors.as_str()),
+            (DONE, "trine: there is no queue 'mial'; did you mean 'mail'?\n")
+        );
+    }
+    node.ok("queue rm mial").await;
+    node.trine("queue rm mial").await.fails(NOTHING, &["did you mean 'mail'"]);
+    assert_eq!(node.ok("queue rm mail").await, "deleted mail with 1 messages");
+    assert_eq!(node.trine("queue push mail m --key ada --dedup-id a --json").await.json()["status"], "enqueued");
+    node.ok("queue pull mail --ack").await;
+
+    node.ok("queue declare mail --rate 10/s").await;
+    node.trine("queue set mail --partitions 2").await.fails(REFUSED, &["limit by key"]);
+    assert_eq!(node.trine("queue declare mail --partitions 2").await.errors, "partitions 0 -> 2\nrate 10/s -> 0\n");
+    let id = node.ok("queue push mail m --unique k").await;
+    assert_eq!(node.ok(&format!("queue cancel mail {id}")).await, format!("cancelled {id}, which was waiting"));
+    assert_eq!([node.ok("cache add n --ttl 1h").await, node.ok("cache add n 2 --ttl 1h").await], ["1", "3"]);
+}
+
+#[tokio::test]
+async fn schedules_are_put_listed_run_paused_and_removed() {
+    let node = Real::start().await;
+    let put = "schedule put yearly @yearly --tz Asia/Jakarta --message m --skip-if-unfinished --queue";
+    let created = node.ok(&format!("{put} a")).await;
+    assert!(created.starts_with("created yearly, next ") && created.ends_with("-01-01T00:00:00+07:00"), "{created}");
+    assert!(node.ok(&format!("{put} a")).await.starts_with("unchanged"));
+    assert!(node.ok(&format!("{put} b")).await.starts_with("moved yearly from queue a to b"));
+    assert_eq!(node.ok("schedule run yearly").await, node.ok("schedule run yearly").await);
+    assert!(node.trine("queue rm b").await.errors.contains("'yearly' still sends"));
+    assert_eq!(node.trine("schedule show yearly --json").await.json()["upcoming"].as_array().unwrap().len(), 5);
+
+    node.ok("schedule put often --every 100ms --queue c --message tick").await;
+    assert_eq!(node.ok("queue pull c --wait 20s --ack").await, "tick");
+    node.ok("schedule pause often").await;
+    assert!(node.ok("schedule ls").await.starts_with("often\tc\tevery 100ms\tpaused, last "));
+    assert_eq!(node.trine("schedule resume often --json").await.json()["was_paused"], true);
+    node.trine("schedule rm oftn").await.fails(NOTHING, &["did you mean 'often'"]);
+    node.ok("schedule rm often").await;
+    assert_eq!(node.trine("schedule ls --json").await.json()["schedule"], "yearly");
+    node.trine("schedule put x tomorrow --queue a").await.fails(REFUSED, &["0 3 * * MON-FRI"]);
+    node.trine("schedule put x --queue a").await.rejects_arguments("CRON");
+}

@@ -1,0 +1,223 @@
+//! Unique jobs, cancelling, snoozing, rates, joins, results, deleting and schedules, each with a leader that dies at
+//! the worst moment. All queues have one tag, so one death hits every verb of a test.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use trine_protocol::ErrorCode;
+use trine_protocol::client::{Client, SubscriptionConfig};
+use trine_protocol::operations::{self, Sent};
+use trine_protocol::queue::{
+    CANCELLED, Delivery, Dequeue, Enqueue, EnqueueOptions, INSTANT_HEADER, JobState, Join, Member, Rate, Schedule,
+    ScheduleChange, Setting, Submit, Timing, Unique,
+};
+use trine_testkit::clients::drain;
+use trine_testkit::cluster::{Cluster, others};
+use trine_testkit::wait;
+
+use crate::TRINE;
+
+const HOUR_MS: u64 = 3_600_000;
+
+/// Three nodes, the leader of the tag `{t}`, and a client that knows all three.
+struct Doomed {
+    cluster: Cluster,
+    leader: usize,
+    client: Client,
+}
+
+impl Doomed {
+    async fn start() -> Self {
+        let cluster = Cluster::start(TRINE).await;
+        let group = cluster.sandbox.client(1).await.ring().group_of_queue("{t}");
+        let leader = cluster.sandbox.leader(group).await;
+        // The client's own cache is that of the leader too.
+        let client = cluster.sandbox.patient_client(&[vec![leader], others(leader)].concat()).await;
+        Self { cluster, leader, client }
+    }
+
+    fn kill(&mut self) {
+        self.cluster.node(self.leader).kill();
+    }
+}
+
+fn job(queue: &str, body: &str) -> Submit {
+    Submit::new(Enqueue { queue: queue.into(), body: body.to_owned().into(), ..Enqueue::default() })
+}
+
+fn unique(key: &str, replace: bool, job: Submit) -> Submit {
+    Submit { unique: Some(Unique { key: key.into(), replace, latest_ms: 0 }), ..job }
+}
+
+fn with(options: EnqueueOptions, mut job: Submit) -> Submit {
+    job.enqueue.options = Some(Box::new(options));
+    job
+}
+
+/// Waits for the next message, and keeps it for longer than any test takes.
+async fn take(client: &Client, queue: &str) -> Delivery {
+    let dequeue = Dequeue { queue: queue.into(), visibility_ms: 600_000, wait_ms: 1_000, ..Dequeue::default() };
+    wait::until("a message", wait::PATIENCE, async || client.dequeue_with(dequeue.clone()).await.ok()?.deliveries.pop())
+        .await
+}
+
+async fn state(client: &Client, queue: &str, id: u64) -> JobState {
+    client.job(queue, id).await.expect("a state").shown.state
+}
+
+/// Sends a job 200 times, from several tasks.
+async fn crowd(client: &Client, job: Submit) -> Vec<Sent> {
+    let sender = async |_| {
+        let mut all = Vec::new();
+        for _ in 0..50 {
+            all.push(client.submit(job.clone()).await.expect("a retry in a session"));
+        }
+        all
+    };
+    join_all((0..4).map(sender)).await.concat()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn unique_and_replaced_jobs_stay_single_if_the_leader_dies_under_their_senders() {
+    let mut doomed = Doomed::start().await;
+    let client = doomed.client.clone();
+    let later = EnqueueOptions { delay_ms: HOUR_MS, ..EnqueueOptions::default() };
+    let kill = async {
+        while client.job("{t}debounced", "k").await.expect("a state").shown.id == 0 {}
+        doomed.kill();
+    };
+    let (once, debounced, ()) = tokio::join!(
+        crowd(&client, unique("k", false, job("{t}once", "m"))),
+        crowd(&client, unique("k", true, with(later, job("{t}debounced", "m")))),
+        kill,
+    );
+    assert_eq!(once.iter().filter(|sent| !sent.submitted.duplicate).count(), 1);
+    assert_eq!(BTreeSet::from_iter(once.iter().map(|sent| sent.submitted.id)).len(), 1);
+    assert_eq!(drain(&client, "{t}once").await.len(), 1);
+
+    // Each job has replaced the one before it, so none was stored twice.
+    let mut chain = Vec::from_iter(debounced.iter().map(|sent| (sent.submitted.replaced, sent.submitted.id)));
+    chain.sort_unstable();
+    assert!(chain[0].0 == 0 && chain.windows(2).all(|pair| pair[0].1 == pair[1].0), "{chain:?}");
+    assert_eq!(client.show_queue("{t}debounced").await.unwrap().line.delayed, 1);
+    assert_eq!(client.run_job("{t}debounced", "k").await.unwrap().answer.id, chain[199].1);
+    assert_eq!(client.job("{t}debounced", chain[0].1).await.unwrap().shown.replaced_by, chain[1].1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cancel_a_snooze_and_a_used_rate_outlive_the_leader() {
+    let mut doomed = Doomed::start().await;
+    let client = doomed.client.clone();
+    client.amend("{t}slow", vec![Setting::Rate(Rate { count: 1, per_ms: HOUR_MS as u32 })]).await.unwrap();
+    client.amend("{t}snoozed", vec![Setting::MaxDeliveries(1)]).await.unwrap();
+    for queue in ["{t}cancelled", "{t}snoozed", "{t}snoozed", "{t}slow", "{t}slow"] {
+        client.enqueue(queue, "m").await.unwrap();
+    }
+    let (running, snoozed) = (take(&client, "{t}cancelled").await, take(&client, "{t}snoozed").await);
+    take(&client, "{t}slow").await;
+    // The commands are on their way when the leader dies.
+    let (cancel, snooze, ()) = tokio::join!(
+        biased;
+        client.cancel_job("{t}cancelled", running.id),
+        client.snooze("{t}snoozed", &snoozed, HOUR_MS, false),
+        async { doomed.kill() },
+    );
+    assert_eq!((cancel.unwrap().answer.was, snooze.unwrap().held), (JobState::Running, None));
+
+    let late = client.ack_result("{t}cancelled", &running, "1", 0).await.unwrap_err();
+    assert_eq!(late.hint, CANCELLED, "{late}");
+    let cancelled = client.job("{t}cancelled", running.id).await.unwrap();
+    assert_eq!((cancelled.shown.state, cancelled.result), (JobState::Cancelled, None));
+
+    // With a credit of 1, the second delivery needs the credit of the first.
+    let config = SubscriptionConfig { credit: 1, ..SubscriptionConfig::new("worker") };
+    let mut deliveries = client.subscribe("{t}snoozed", config).unwrap();
+    let other = deliveries.next().await.unwrap().unwrap();
+    deliveries.snooze(&other, HOUR_MS, false).await.unwrap();
+    assert_eq!(client.run_job("{t}snoozed", snoozed.id).await.unwrap().answer.was, JobState::Delayed);
+    let again = tokio::time::timeout(wait::PATIENCE, deliveries.next()).await.expect("credit").unwrap().unwrap();
+    assert_eq!((again.id, again.deliveries), (snoozed.id, 1));
+
+    assert!(client.dequeue("{t}slow", 1_000, 1).await.unwrap().deliveries.is_empty());
+    client.amend("{t}slow", vec![Setting::Rate(Rate { count: 100, per_ms: 1_000 })]).await.unwrap();
+    take(&client, "{t}slow").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_join_runs_once_and_its_result_is_awaited_although_sender_and_leader_die() {
+    let mut doomed = Doomed::start().await;
+    let client = doomed.client.clone();
+    let (sum, parts) = (unique("sum", false, job("{t}sums", "sum")), ["1", "2", "3"].map(|body| job("{t}parts", body)));
+    // The first sender stops after one member.
+    let join = Some(Join { members: 3, ..Join::default() });
+    let id = client.submit(Submit { join, ..sum.clone() }).await.unwrap().submitted.id;
+    let member = Some(Member { queue: "{t}sums".into(), id, place: 0 });
+    client.submit(Submit { member, ..parts[0].clone() }).await.unwrap();
+    let waiter = client.clone();
+    let awaited = tokio::spawn(async move { waiter.job_result("{t}sums", id, Duration::MAX).await });
+    let joined = client.join(sum, parts.into()).await.unwrap();
+    let duplicates = Vec::from_iter(joined.members.iter().map(|sent| sent.submitted.duplicate));
+    assert_eq!((joined.join.submitted.id, duplicates), (id, vec![true, false, false]));
+    for _ in 0..2 {
+        let part = take(&client, "{t}parts").await;
+        client.ack_result("{t}parts", &part, part.body.clone(), 0).await.unwrap();
+    }
+    let last = take(&client, "{t}parts").await;
+    assert_eq!(state(&client, "{t}sums", id).await, JobState::Delayed);
+    let (acked, ()) = tokio::join!(biased; client.ack("{t}parts", &last), async { doomed.kill() });
+    acked.unwrap();
+
+    let released = take(&client, "{t}sums").await;
+    let members = client.members("{t}sums", released.id).await.unwrap();
+    let results = Vec::from_iter(members.into_iter().map(|(line, result)| (line.state, result)));
+    assert_eq!(results, [Some("1".into()), Some("2".into()), None].map(|result| (JobState::Done, result)));
+    assert!(!awaited.is_finished(), "{:?}", awaited.await);
+    client.ack_result("{t}sums", &released, "6", 0).await.unwrap();
+    let done = awaited.await.unwrap().unwrap();
+    assert_eq!((done.shown.state, done.result), (JobState::Done, Some("6".into())));
+    assert!(drain(&client, "{t}sums").await.is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_deletion_is_finished_by_the_next_leader() {
+    let mut doomed = Doomed::start().await;
+    let client = doomed.client.clone();
+    let message = |number: u32| {
+        with(EnqueueOptions { dedup_id: number.to_string(), ..EnqueueOptions::default() }, job("{t}old", "m")).enqueue
+    };
+    assert!(client.enqueue_many((0..10_000).map(message).collect()).await.iter().all(Result::is_ok));
+    let begun = operations::delete(&client, "{t}old", &|| false).await.unwrap();
+    doomed.kill();
+    assert_eq!((begun.existed, begun.progress.messages, begun.progress.more), (true, 10_000, true));
+
+    let sent = wait::until("the end of the deletion", wait::PATIENCE, async || {
+        let sent = client.submit(Submit::new(message(9_999))).await;
+        sent.inspect_err(|error| assert_eq!(error.code, ErrorCode::QueueDraining)).ok()
+    });
+    assert!(!sent.await.submitted.duplicate);
+    assert_eq!(drain(&client, "{t}old").await.len(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_schedule_sends_each_instant_once_if_the_leader_dies_at_one() {
+    const EVERY_MS: u64 = 100;
+    let mut doomed = Doomed::start().await;
+    let client = doomed.client.clone();
+    let timing = Timing { every_ms: EVERY_MS, ..Timing::default() };
+    client.put_schedule("tick", "{t}ticks", Schedule { timing, ..Schedule::default() }).await.unwrap();
+    let runs = async || client.show_schedule("tick", Some("{t}ticks")).await.expect("the schedule").line.runs;
+    // The leader has just sent an instant, which the others may not know to be committed.
+    while runs().await.sent < 3 {}
+    doomed.kill();
+    let at_takeover = runs().await.sent;
+    wait::until("more instants", wait::PATIENCE, async || (runs().await.sent > at_takeover + 30).then_some(())).await;
+    client.change_schedule("tick", None, ScheduleChange::Pause).await.unwrap();
+
+    let (runs, sent) = (runs().await, drain(&client, "{t}ticks").await);
+    let instants = Vec::from_iter(sent.iter().map(|one| one.header(INSTANT_HEADER).unwrap().parse::<u64>().unwrap()));
+    assert!(instants.windows(2).all(|pair| pair[0] < pair[1]), "{instants:?}");
+    // On a busy machine, a takeover may take long enough to count as an outage.
+    let all = (instants[instants.len() - 1] - instants[0]) / EVERY_MS + 1;
+    assert_eq!((instants.len() as u64, all), (runs.sent, runs.sent + runs.missed), "{instants:?}");
+}
