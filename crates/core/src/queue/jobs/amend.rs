@@ -13,8 +13,11 @@ impl Handle<Amend> for State {
     fn handle(&mut self, _: At, amend: &Amend, _: Progress) -> Result<Amended, Error> {
         amend.check()?;
         let name = amend.queue.as_str();
-        self.check_not_retired(name)?;
         let queue = self.find_or_check_room(name)?.map(|slot| &self.queues[slot]);
+        // A removed partition that is declared again is about to return, and needs its limits before that.
+        if !queue.is_some_and(|queue| queue.is_declared()) {
+            self.check_not_retired(name)?;
+        }
         let (mut policy, mut limits) = queue.map(|queue| (queue.policy().clone(), queue.limits())).unwrap_or_default();
         let flow = queue.map(|queue| queue.flow()).unwrap_or_default();
         // The maximum of a key that came from the limits goes with them.
