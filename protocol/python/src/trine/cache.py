@@ -101,9 +101,16 @@ class Cache:
         if errors:
             raise errors[0]
 
-    async def add(self, key: str, by: int = 1, *, if_token: Held | None = None, if_delivery: Job | None = None) -> int:
-        """Adds to the number in a key, which is 0 if the key does not exist. Returns the sum."""
+    async def add(self, key: str, by: int = 1, *, ttl: Duration = 0, if_token: Held | None = None, if_delivery: Job | None = None) -> int:
+        """Adds to the number in a key, which is 0 if the key does not exist. Returns the sum.
+
+        ttl: A time to live that starts if the key is new or has none, so the counter counts one fixed window. Not with `if_delivery`.
+        """
         before_write()
+        if ms(ttl):
+            if if_delivery:
+                raise ValueError("a counter that expires takes no `if_delivery`: set it with a `ttl` first, which `add` keeps")
+            return (await self._caller.call(wire.AddExpiring(key, by, ms(ttl), if_token_of(if_token)))).sum
         add = wire.Add(key, by, False, if_token_of(if_token))
         if if_delivery:
             total = (await self._caller.call(wire.Transact(if_delivery._named, write={"Add": add}))).sum

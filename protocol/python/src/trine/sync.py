@@ -71,9 +71,12 @@ class Cache(Twin):
         """Writes several keys, each for itself. Raises the first error; the others may be written all the same."""
         self._wait(self._it.set_many(values, ttl=ttl))
 
-    def add(self, key: str, by: int=1, *, if_token: Held | None=None, if_delivery: Job | None=None) -> int:
-        """Adds to the number in a key, which is 0 if the key does not exist. Returns the sum."""
-        answer: int = self._wait(self._it.add(key, by, if_token=bare(if_token), if_delivery=bare(if_delivery)))
+    def add(self, key: str, by: int=1, *, ttl: Duration=0, if_token: Held | None=None, if_delivery: Job | None=None) -> int:
+        """Adds to the number in a key, which is 0 if the key does not exist. Returns the sum.
+
+        ttl: A time to live that starts if the key is new or has none, so the counter counts one fixed window. Not with `if_delivery`.
+        """
+        answer: int = self._wait(self._it.add(key, by, ttl=ttl, if_token=bare(if_token), if_delivery=bare(if_delivery)))
         return answer
 
     def delete(

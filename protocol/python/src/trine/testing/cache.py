@@ -106,6 +106,12 @@ class Keys:
         version = self._write(request.key, str(total).encode(), value.expires if value else None, value.content_type if value else "")
         return wire.Added(total, version)
 
+    def AddExpiring(self, request: wire.AddExpiring) -> wire.Added:
+        added = self.Add(wire.Add(request.key, request.by, True, request.if_token))
+        value = self._values[request.key]
+        value.expires = value.expires or self._clock.now() + request.ttl_ms
+        return added
+
     def GetOrFill(self, request: wire.GetOrFill) -> wire.Filling:
         if self._value(request.key):
             return wire.Filling(self.Get(wire.Get(request.key)), 0)
