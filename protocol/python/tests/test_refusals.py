@@ -98,6 +98,7 @@ def samples(tag: str) -> list[Any]:
         put,
         wire.Delete(k, {"Version": wire.Version(1, 1)}, False, if_token),
         wire.Add(k, 1),
+        wire.AddExpiring(k, 1, 1, if_token),
         wire.GetOrFill(k, 1),
         wire.MultiGet([k]),
         wire.MultiPut([wire.Put(k, b"v", if_token=if_token)]),

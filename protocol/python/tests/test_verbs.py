@@ -243,6 +243,14 @@ class Verbs(WithWorker):
         with self.assertRaisesRegex(TypeError, "a limit belongs to a queue"):
             self.t.task(rate="10/s")(print)  # type: ignore[call-arg]
 
+    async def test_a_counter_keeps_the_time_to_live_that_it_got_first(self) -> None:
+        cache, long, short = self.t.cache, f"{self.tag}long", f"{self.tag}short"
+        self.assertEqual([await cache.add(long, ttl=HOUR), await cache.add(long, 2, ttl=0.001)], [1, 3])
+        self.assertEqual([await cache.add(short), await cache.add(short, ttl=0.05)], [1, 2])
+        while await cache.get(short):
+            await asyncio.sleep(0.02)
+        self.assertEqual(await cache.get(long), b"3")
+
     async def test_dead_messages_stay_for_their_time(self) -> None:
         queue = self.queue
         await queue.amend(dead_ms_max=1)

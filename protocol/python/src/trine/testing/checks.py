@@ -61,6 +61,7 @@ BOUNDS = {
     "lease_ms": (1, wire.LEASE_MS_MAX),
     "Acquire.delay_ms": (0, wire.LOCK_DELAY_MS_MAX),
     "also": (0, wire.LOCKS_TOGETHER_MAX - 1),
+    "AddExpiring.ttl_ms": (1, wire.TTL_MS_MAX),
     "GetOrFill.lease_ms": (1, wire.FILL_MS_MAX),
     **dict.fromkeys(["Put.ttl_ms", "FenceFor.ttl_ms"], (0, wire.TTL_MS_MAX)),
 }
