@@ -22,8 +22,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use trine_protocol::lock::Previous;
-use trine_protocol::queue::Attributes;
+use trine_protocol::queue::{AckedMany, GivenBack};
 use trine_protocol::{Error, ErrorCode};
 
 use crate::ids::At;
@@ -54,6 +53,14 @@ const ANSWER_BYTES_MAX: usize = 1024 * 1024 * 1024;
 const FEW_BYTES: usize = 4096;
 /// The fixed cost of a result, besides its contents.
 const RESULT_BYTES: usize = 64;
+/// The same for a delivery or a holder in a result.
+const ITEM_BYTES: usize = 32;
+/// The same for the attributes of a delivery, or a previous grant.
+const DETAILS_BYTES: usize = 96;
+/// The cost of a refused receipt.
+const REFUSED_BYTES: usize = 8;
+/// The cost of an error's message. A long one repeats the hint, which counts too.
+const MESSAGE_BYTES: usize = 256;
 /// Dropping this many results costs about as much as expiring a lease.
 const RESULTS_PER_STEP: usize = 64;
 
@@ -110,20 +117,27 @@ impl Session {
     }
 }
 
-/// About how much memory a result takes.
+/// About how much memory a result takes. Replicas refuse commands by this number, so it must be the same in every build:
+/// it uses neither the size of a type nor the wording of an error, and another rule needs a new feature level.
 fn bytes_of(result: &Stored) -> usize {
     let variable = match result {
         Ok(Answer::Queue(queue::Answer::Delivered(messages))) => {
             let attributes = messages.iter().filter_map(|message| message.attributes.as_ref());
-            let attributes = attributes.map(|it| size_of::<Attributes>() + it.key.len() + it.tenant.len());
-            messages.len() * size_of::<queue::DeliveredMessage>() + attributes.sum::<usize>()
+            let attributes = attributes.map(|it| DETAILS_BYTES + it.key.len() + it.tenant.len());
+            messages.len() * ITEM_BYTES + attributes.sum::<usize>()
         }
+        Ok(Answer::Queue(
+            queue::Answer::AckedMany(AckedMany { refused, .. }) | queue::Answer::GivenBack(GivenBack { refused, .. }),
+        )) => refused.len() * REFUSED_BYTES,
         Ok(Answer::Lock(lock::Answer::Granted(granted))) => {
             let previous = granted.previous.iter();
-            previous.map(|it| size_of::<Previous>() + it.lock.len() + it.client.len() + it.left.len()).sum()
+            previous.map(|it| DETAILS_BYTES + it.lock.len() + it.client.len() + it.left.len()).sum()
+        }
+        Ok(Answer::Lock(lock::Answer::ForceReleased(forced))) => {
+            forced.holders.iter().map(|holder| ITEM_BYTES + holder.len()).sum()
         }
         Ok(_) => 0,
-        Err(error) => error.message.len() + error.hint.len(),
+        Err(error) => MESSAGE_BYTES + error.hint.len(),
     };
     RESULT_BYTES + variable
 }
@@ -428,6 +442,9 @@ fn key(id: u64) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
+    use trine_protocol::lock::ForceReleased;
+    use trine_protocol::queue::{Attributes, RefusedReceipt};
+
     use super::*;
 
     fn at(index: u64, stamp_ms: u64) -> At {
@@ -492,6 +509,22 @@ mod tests {
         assert_eq!(sessions.check_room(id, sequence + 2, 1).map_err(|error| error.code), Err(ErrorCode::Overloaded));
         sessions.admit(at(8, 1_000), id, sequence + 2, sequence + 2);
         assert_eq!(sessions.table[&id].bytes, 0);
+    }
+
+    #[test]
+    fn the_cost_of_a_result_counts_its_lists_and_is_the_same_in_every_build() {
+        let error = |message: &str| Err(Error::new(ErrorCode::Deadlock, message).with_hint("a→l→a"));
+        assert_eq!([bytes_of(&error("")), bytes_of(&error("the wording of another version"))], [329, 329]);
+        let attributes = Some(Box::new(Attributes { key: "key".into(), ..Attributes::default() }));
+        let message = queue::DeliveredMessage { id: 1, token: 2, deliveries: 1, attributes };
+        let refused = || vec![RefusedReceipt { place: 0, code: ErrorCode::NotInFlight }; 256];
+        let results = [
+            Answer::Queue(queue::Answer::Delivered(vec![message; 2])),
+            Answer::Queue(queue::Answer::AckedMany(AckedMany { refused: refused() })),
+            Answer::Queue(queue::Answer::GivenBack(GivenBack { refused: refused() })),
+            Answer::Lock(lock::Answer::ForceReleased(ForceReleased { holders: vec!["w1".into(); 10], token: 1 })),
+        ];
+        assert_eq!(results.map(|answer| bytes_of(&Ok(answer))), [326, 2_112, 2_112, 404]);
     }
 
     #[test]
