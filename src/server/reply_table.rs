@@ -217,6 +217,25 @@ mod tests {
     }
 
     #[test]
+    fn an_identity_has_a_share_of_the_unanswered_requests_of_a_node() {
+        let replies = Arc::new(ReplyTable::default());
+        let [a, b] = ["a", "b"].map(Payer::named);
+        let register = |payer: &Payer| replies.register(&get(), payer, None);
+        let mut handles: Vec<ReplyHandle> = (0..UNANSWERED_MAX / 4).map(|_| register(&a).unwrap()).collect();
+        let error = register(&a).unwrap_err();
+        assert_eq!(error.code, ErrorCode::Overloaded);
+        assert!(error.message.contains("raise shares.node_requests of [identity.a]"), "{error}");
+        assert!(register(&b).is_ok());
+        // One request is answered, and the caller of another stops waiting.
+        replies.answer(handles[0].id(), Ok(Response::KeepAlive(Kept {})));
+        handles.pop();
+        handles.extend([register(&a).unwrap(), register(&a).unwrap()]);
+        assert!(register(&a).is_err());
+        drop(handles);
+        assert_eq!(replies.lock().ledger, Ledger::default());
+    }
+
+    #[test]
     fn requests_are_bounded_by_count_and_by_bytes() {
         let replies = Arc::new(ReplyTable::default());
         let handles: Vec<ReplyHandle> =
