@@ -122,15 +122,15 @@ impl Client {
         let mut waits = pin!(async { tokio::time::sleep(WAITS_AFTER).await });
         loop {
             tokio::select! {
-                            biased;
-                            result = &mut called => return result,
-                            // Returning drops the call, which cancels its wait.
-                            Ok(()) = changes.changed() => {
-             self.admission.check(&self.access.rules())?;
-             self.permit(&asked.needs())?;
+                biased;
+                result = &mut called => return result,
+                // Returning drops the call, which cancels its wait.
+                Ok(()) = changes.changed() => {
+                    self.admission.check(&self.access.rules())?;
+                    self.permit(&asked.needs())?;
+                }
+                () = &mut waits, if counted.is_some() => counted = None,
             }
-                            () = &mut waits, if counted.is_some() => counted = None,
-                        }
         }
     }
 }
