@@ -111,6 +111,22 @@ impl Share {
         Ok(())
     }
 
+    /// Checks that the client's own limit has room for a share of this size if the client has nothing else.
+    ///
+    /// # Errors
+    /// `TooLarge`, because waiting does not help.
+    pub(crate) fn check_fits(&self, bytes: usize) -> Result<(), Error> {
+        let Some(Bound { bytes_max, owner, remedy, .. }) = self.own.as_ref().map(|own| &*own.0) else { return Ok(()) };
+        let bytes_max = bytes_max.load(Relaxed);
+        if bytes <= bytes_max {
+            return Ok(());
+        }
+        let what = format!(
+            "this request or its answer needs more than all {bytes_max} bytes that {owner} has for them: {remedy}"
+        );
+        Err(Error::new(ErrorCode::TooLarge, what))
+    }
+
     /// Ties the share to these bytes: it is released with their last clone.
     pub(crate) fn keep(self, bytes: Bytes) -> Bytes {
         Bytes::from_owner(Kept { bytes, _share: self })

@@ -143,9 +143,9 @@ impl Reply {
     /// The same, which takes memory until the client has read it.
     ///
     /// # Errors
-    /// `Overloaded`, or `OutcomeUnknown` if the request has changed something for good.
+    /// Those of [`Room::keep`], or `OutcomeUnknown` if the request has changed something for good.
     pub(crate) fn within(self, room: Room) -> Result<Self, Error> {
-        match (room.keep(self.body), self.effect) {
+        match (room.keep(self.body, matches!(self.effect, Effect::Won(_))), self.effect) {
             (Ok(body), effect) => Ok(Self { body, effect, ..self }),
             (Err(error), Effect::None | Effect::Won(_)) => Err(error),
             (Err(_), Effect::Lasting) => {

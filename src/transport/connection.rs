@@ -72,6 +72,11 @@ pub struct Connection<S> {
     unflushed: bool,
 }
 
+/// The size of the share of a connection that keeps so many bytes.
+fn charged(bytes: usize) -> usize {
+    bytes.saturating_sub(FREE_BYTES).next_multiple_of(STEP_BYTES)
+}
+
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// Wraps a new stream. The first frame read from it must belong to a handshake.
     pub fn new(stream: S) -> Self {
@@ -126,12 +131,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// `Overloaded` if the memory of the node or the client is exhausted.
     pub fn make_room(&mut self, waiting_bytes: usize) -> Result<(), Error> {
         let bytes = self.incoming.len() + self.outgoing.len() - self.sent + waiting_bytes;
-        self.share.resize(bytes.saturating_sub(FREE_BYTES).next_multiple_of(STEP_BYTES))
+        self.share.resize(charged(bytes))
     }
 
-    /// Discards the frame that is arriving, and frees its memory. Returns its id and its command, or None if they have
-    /// not arrived yet.
-    pub fn skip_frame(&mut self) -> Option<(u64, u16)> {
+    /// The error for one request or answer of this size that has found no room: a final one if it never will.
+    pub(super) fn refusal(&self, bytes: usize, no_room: Error) -> Error {
+        self.share.check_fits(charged(bytes)).err().unwrap_or(no_room)
+    }
+
+    /// Discards the frame that is arriving, and frees its memory. Returns its id, its command and its length, or None if
+    /// they have not arrived yet.
+    pub fn skip_frame(&mut self) -> Option<(u64, u16, usize)> {
         self.skip();
         let mut head = self.incoming.get(..LENGTH_BYTES + HEADER_BYTES).filter(|_| self.to_skip == 0)?;
         let length = head.get_u32() as usize;
@@ -139,7 +149,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let (id, command) = (head.get_u64(), head.get_u16());
         self.to_skip = LENGTH_BYTES + length;
         self.skip();
-        Some((id, command))
+        Some((id, command, length))
     }
 
     fn skip(&mut self) {

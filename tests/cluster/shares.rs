@@ -10,7 +10,7 @@ use serde_json::json;
 use sha2::{Digest, Sha256};
 use tokio::net::TcpStream;
 use trine::transport::Connection;
-use trine_protocol::cache::Put;
+use trine_protocol::cache::{Get, Put};
 use trine_protocol::cluster::{OpenSession, Status};
 use trine_protocol::command::RequestHeader;
 use trine_protocol::frame::{Frame, Kind};
@@ -29,15 +29,19 @@ use crate::TRINE;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Three nodes. Each identity has its own name as its token; `a` has these shares, and `b` the defaults.
+/// Three nodes. Each identity has its own name as its token; `a` has these shares, and `b` the defaults. `small` has
+/// little memory for its requests.
 fn start(sandbox: &Sandbox, shares: &str) -> Process {
     let mut file = String::from("[identity.anyone]\nmay = [\"node:metrics\", \"lock:* rest/*\"]\n");
-    for (identity, grant, shares) in [("a", "", shares), ("b", "", ""), ("admin", ", \"cluster:*\"", "")] {
+    for (identity, grant, shares) in
+        [("a", "", shares), ("b", "", ""), ("admin", ", \"cluster:*\"", ""), ("small", "", "")]
+    {
         let digest = Sha256::digest(identity).iter().fold(String::new(), |text, byte| format!("{text}{byte:02x}"));
         let may = format!("[\"queue:* *\", \"lock:* *\", \"cache:* *\"{grant}]");
         writeln!(file, "[identity.{identity}]\ntokens = [\"sha256:{digest}\"]\nmay = {may}\nshares = {{ {shares} }}")
             .expect("a string");
     }
+    file += "bytes_max = 100_000\n";
     let path = sandbox.folder().join("access.toml");
     std::fs::write(&path, file).expect("the access file");
     let _ = std::fs::remove_file(sandbox.folder().join("up.log"));
@@ -194,6 +198,24 @@ async fn waiting_requests_have_shares() {
         let brief = Dequeue { queue: tag, wait_ms: 20, ..Dequeue::default() };
         b.call(brief).await.expect("b may wait");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn what_is_larger_than_the_memory_of_its_identity_is_refused_for_good() {
+    let sandbox = Sandbox::new(TRINE);
+    let _up = start(&sandbox, "");
+    let (mut small, mut b) = (Sender::of(&sandbox, "small").await, Sender::of(&sandbox, "b").await);
+    b.call(put("large".into(), 1_000_000)).await.expect("b has the default");
+    let large: [Request; 3] =
+        [put("k".into(), 130_000).into(), put("k".into(), 1_000_000).into(), Get { key: "large".into() }.into()];
+    for request in large {
+        let error = small.call(request).await.map(drop).expect_err("it never fits");
+        assert!(
+            error.code == ErrorCode::TooLarge && error.message.contains("bytes_max of [identity.small]"),
+            "{error}"
+        );
+    }
+    small.call(put("k".into(), 50_000)).await.expect("the connection goes on");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -71,20 +71,22 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> ClientTask<G, S> {
             && let Err(error) = self.make_room(frame.wire_bytes())
         {
             metrics::node().refuse(Refused::TooManyBytes);
-            frame = Frame::error(answer.id, answer.command, &self.without_answer(&mut answer, error));
+            let error = self.without_answer(&mut answer, frame.wire_bytes(), error);
+            frame = Frame::error(answer.id, answer.command, &error);
         }
         self.answers.wait(frame, answer.won);
         self.fill_buffer();
     }
 
     /// The error for a client whose answer finds no memory. The client's winnings go back.
-    fn without_answer(&self, answer: &mut Completion, error: Error) -> Error {
+    fn without_answer(&self, answer: &mut Completion, bytes: usize, error: Error) -> Error {
         if let Some(won) = answer.won.take() {
             self.gateway.take_back(won);
+            // The next winnings may be smaller.
             return error;
         }
         match Command::from_code(answer.command).map(Command::repeat) {
-            Some(Repeat::Freely) => error,
+            Some(Repeat::Freely) => self.connection.refusal(bytes, error),
             _ => Error::new(ErrorCode::OutcomeUnknown, format!("there is no memory for the answer: {}", error.message)),
         }
     }

@@ -21,7 +21,8 @@
 //!   more than [`IN_FLIGHT_BYTES_MAX`] of its requests are in flight.
 //! - Everything that the node keeps for a connection counts against the request memory: both buffers, requests in
 //!   flight, and waiting answers. A request that finds no memory gets `Overloaded`, and the rest of its frame is
-//!   skipped. So does a request whose answer finds no room, and its winnings go back.
+//!   skipped. So does a request whose answer finds no room, and its winnings go back. A request or a read's answer that
+//!   is larger than all the memory of its identity gets `TooLarge`.
 //! - A client at its limit of requests in flight is read again after a pause, which grows while the client stays at the
 //!   limit. So its refusals cost others little time.
 //! - While others use the node too, a client whose identity has reached its fair share is read again once one of its
@@ -414,10 +415,10 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> ClientTask<G, S> {
     fn check_memory(&mut self) {
         if let Err(error) = self.make_room(0)
             && !self.is_full
-            && let Some((id, command)) = self.connection.skip_frame()
+            && let Some((id, command, length)) = self.connection.skip_frame()
         {
             metrics::node().refuse(Refused::TooManyBytes);
-            self.put(&Frame::error(id, command, &error));
+            self.put(&Frame::error(id, command, &self.connection.refusal(length, error)));
         }
     }
 
@@ -439,8 +440,10 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> ClientTask<G, S> {
 
     /// Decodes and checks a request. Also returns the bytes that it takes, for which there is room.
     fn decode(&mut self, frame: &Frame) -> Result<(RequestHeader, Request, usize), Error> {
-        let mut make_room =
-            |bytes| self.make_room(bytes).inspect_err(|_| metrics::node().refuse(Refused::TooManyBytes));
+        let mut make_room = |bytes| {
+            let made = self.make_room(bytes).inspect_err(|_| metrics::node().refuse(Refused::TooManyBytes));
+            made.map_err(|error| self.connection.refusal(bytes, error))
+        };
         let mut bytes = frame.body.len() + REQUEST_BYTES;
         make_room(bytes)?;
         let (header, mut request, items) = codec::decode_request_with_items(frame.command, &frame.body)?;
