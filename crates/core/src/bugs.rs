@@ -130,6 +130,22 @@ bugs! {
         PurgeSparesFlights,
     }
 
+    /// Bugs of the verbs of jobs.
+    JOBS {
+        /// A schedule sends its instants again whenever the date is set back.
+        InstantsRepeatedAfterSetBack,
+        /// A job that runs does not hold its unique key.
+        UniqueKeyFreedAtDelivery,
+        /// A limit saves a whole period of its rate up, and spends it at once.
+        RateSavedUp,
+        /// A limit that has used its rate opens at a full second.
+        RateOpensLate,
+        /// A join fires when the members that were sent so far have finished.
+        JoinFiresBeforeAllAreSent,
+        /// A write that depends on a delivery is executed although the job was cancelled.
+        CancelledJobWrites,
+    }
+
     /// Bugs of locks.
     LOCK {
         /// A free lock goes to the first waiter, even if the time of that waiter is over.

@@ -4,6 +4,8 @@
 //! can be acquired again. Each task repeats its question until it gets the answer. It has to get it in
 //! time: that is the check of liveness.
 
+use std::collections::BTreeMap;
+
 use trine_protocol::Response;
 use trine_protocol::cache::{Get, LineState};
 use trine_protocol::lock::{Acquire, Release};
@@ -14,8 +16,8 @@ use super::network::NodeIndex;
 use super::outsider;
 use super::swarm::Swarm;
 use super::workload::queue::revive;
-use super::workload::{PlannedRequest, name};
-use trine_core::ids::GroupId;
+use super::workload::{PlannedRequest, name, verbs};
+use trine_core::ids::{GroupId, Index};
 
 /// The visibility timeout while a queue is drained. If an answer is lost, its messages are delivered again after it.
 const DRAIN_VISIBILITY_MS: u32 = 3_000;
@@ -31,6 +33,10 @@ enum Question {
         key: String,
     },
     Drain {
+        queue: String,
+    },
+    /// Takes once from a queue that schedules may keep filling. Its checker judges the answer.
+    Sample {
         queue: String,
     },
     /// Opens a queue that may be paused, then revives its dead messages.
@@ -69,6 +75,8 @@ struct Task {
 pub(crate) struct Audit {
     tasks: Vec<Task>,
     begun_us: u64,
+    /// The last committed entry of each group with schedules when all questions were answered. Such a log never rests.
+    pub(crate) ends: BTreeMap<GroupId, Index>,
 }
 
 impl Audit {
@@ -99,7 +107,12 @@ impl Audit {
             let key = name('k', group, swarm.names_per_group);
             Task { place: up[0], group, questions: vec![Question::Cache { key }] }
         });
-        Self { tasks: reads.chain(drains).chain(shared).chain(probes).collect(), begun_us }
+        let samples = verbs::groups(swarm).map(|group| {
+            let questions = verbs::queues(group).map(|queue| Question::Sample { queue }).collect();
+            Task { place: up[0], group, questions }
+        });
+        let tasks = reads.chain(drains).chain(shared).chain(probes).chain(samples).collect();
+        Self { tasks, begun_us, ends: BTreeMap::new() }
     }
 
     pub(crate) fn tasks(&self) -> usize {
@@ -128,7 +141,7 @@ impl Audit {
         let client = format!("audit-{task}");
         let request = match questions.last()?.clone() {
             Question::Read { key } | Question::Cache { key } => Get { key }.into(),
-            Question::Drain { queue } => {
+            Question::Drain { queue } | Question::Sample { queue } => {
                 Dequeue { queue, visibility_ms: DRAIN_VISIBILITY_MS, count_max: 64, ..Dequeue::default() }.into()
             }
             Question::Open { queue } => SetFlow { queue, flow: Flow::Open }.into(),
@@ -196,7 +209,8 @@ impl Audit {
                 questions.pop();
                 questions.push(Question::Drain { queue });
             }
-            (Some(Question::Finish { .. }), Response::AckMany(_)) => drop(questions.pop()),
+            (Some(Question::Finish { .. }), Response::AckMany(_))
+            | (Some(Question::Sample { .. }), Response::Dequeue(_)) => drop(questions.pop()),
             (Some(Question::Take { lock }), Response::Acquire(granted)) => {
                 questions.pop();
                 questions.push(Question::Free { lock, token: granted.token });

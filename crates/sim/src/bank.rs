@@ -104,6 +104,12 @@ bank! {
     PriorityIgnored 2 10 managed_queues "bull 1775: priorities are ignored";
     LimitNotKept 2 10 managed_queues "nats-server 2314: a limit that refuses nothing";
     PurgeSparesFlights 0 10 managed_queues "RabbitMQ's queue.purge: unacknowledged messages stay";
+    InstantsRepeatedAfterSetBack 33 10 verbs_and_clocks "cron daemons before Vixie's: a job runs twice when the clock is set back";
+    UniqueKeyFreedAtDelivery 3 10 verbs "a lock that is released when its job starts, and not when it ends";
+    RateSavedUp 0 10 steady_verbs "a token bucket that is full after a pause lets twice the rate through";
+    RateOpensLate 0 10 steady_verbs "a limiter that is polled once a second";
+    JoinFiresBeforeAllAreSent 0 10 steady_verbs "a batch whose first jobs finish before its last ones are added";
+    CancelledJobWrites 1 10 verbs "Celery's revoke: a task that has started runs to its end";
     LapsedWaiterGranted 0 10 long_wait_queues "etcd 9921, 11456: a lock granted on a lease that expired during the wait";
     QueueJumped 2 10 long_wait_queues "Hazelcast: no fairness (its own documentation)";
     DeadlocksNotSearched 2 10 long_wait_queues "no lock service detects it: two clients that wait for each other";
@@ -200,6 +206,30 @@ fn bookmarks(swarm: &mut Swarm) {
     busy_queues(swarm);
     swarm.weights = [8, 2, 4];
     swarm.transactions = true;
+}
+
+/// Busy clients use the verbs of jobs in one group.
+fn verbs(swarm: &mut Swarm) {
+    swarm.verbs = true;
+    swarm.groups = 1;
+    swarm.clients = swarm.clients.max(5);
+    swarm.think_us_max = 50_000;
+}
+
+/// As [`verbs`], with wall clocks that jump by up to two minutes, and no other fault of a process but restarts of all.
+fn verbs_and_clocks(swarm: &mut Swarm) {
+    verbs(swarm);
+    swarm.process = ProcessFaults { wall_jump: Some(4_000_000), blackout: Some(5_000_000), ..ProcessFaults::none() };
+}
+
+/// As [`verbs`] without any fault, so that clients that wait must be served in time.
+fn steady_verbs(swarm: &mut Swarm) {
+    steady(swarm);
+    verbs(swarm);
+    swarm.requests_per_client = 1;
+    swarm.bounds.append_bytes_max = 1_000_000;
+    swarm.bounds.uncommitted_bytes_max = 1_000_000;
+    swarm.bounds.in_flight_max = 64;
 }
 
 /// Wall clocks that are an hour ahead again and again, and no other fault.

@@ -130,9 +130,10 @@ impl Cluster {
 
     /// A client, or a task of the audit, begins its next operation.
     pub(crate) fn wake(&mut self, client: usize) {
+        let now_us = self.schedule.now_us();
         let mut planned = match client.checked_sub(self.workload.clients()) {
             None if self.phase == Phase::Faulty => {
-                self.next_shared_request().unwrap_or_else(|| self.workload.next(&mut self.random, client))
+                self.next_shared_request().unwrap_or_else(|| self.workload.next(&mut self.random, now_us, client))
             }
             None => return,
             Some(task) => match self.audit.as_ref().and_then(|audit| audit.next(task)) {
@@ -140,7 +141,6 @@ impl Cluster {
                 None => return,
             },
         };
-        let now_us = self.schedule.now_us();
         let hangs_up = self.plans_hang_up(&mut planned);
         let request = self.near_request(client, planned.request);
         let operation = self.flights.begin(now_us, client, planned.group, request, planned.session);

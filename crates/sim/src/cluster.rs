@@ -10,7 +10,7 @@ use trine_protocol::{Error, Response};
 
 use super::audit::Audit;
 use super::checker::load::LoadChecker;
-use super::checker::raft::RaftChecker;
+use super::checker::raft::{COMPARED_EVERY, RaftChecker, hash_of};
 use super::checker::{Check, Services};
 use super::counts::Counts;
 use super::disk::{Finished, NodeDisk, Thread};
@@ -196,6 +196,7 @@ impl Cluster {
             None => {
                 swarm.choose_old_copies(seed);
                 swarm.choose_transactions(seed);
+                swarm.choose_verbs(seed);
                 swarm.choose_hazards(seed);
                 swarm.choose_mistakes(seed);
             }
@@ -216,7 +217,7 @@ impl Cluster {
             network: Network::new(places, swarm.network.clone()),
             workload: Workload::new(&swarm),
             load: LoadChecker::new(swarm.sessions),
-            services: Services::new(swarm.wall_error_ms * 1_000),
+            services: Services::new(&swarm),
             options: Options { faulty_us: options.faulty_us + swarm.long_fault_us(), ..options.clone() },
             swarm,
             random,
@@ -586,24 +587,18 @@ impl Cluster {
     }
 
     /// Replicas that have applied the same index have the same state. Each is checked once at an index after each
-    /// start. To save time, only every 16th index is checked before everything has healed.
+    /// start.
     fn compare_states(&mut self, place: NodeIndex, group: GroupId) -> Check {
         let Node { replicas, compared, .. } = &mut self.nodes[place];
         let Some(machine) = replicas.get(&group).and_then(Replica::machine) else { return Ok(()) };
         let index = machine.applied().index;
-        if index == 0 || (self.phase == Phase::Faulty && index % 16 != 0) {
+        if index == 0 || (self.phase == Phase::Faulty && index % COMPARED_EVERY != 0) {
             return Ok(());
         }
         if compared.insert(group, index) == Some(index) {
             return Ok(());
         }
-        let mut hash = xxhash_rust::xxh64::Xxh64::new(index);
-        for (key, value) in machine.records() {
-            hash.update(&(key.len() as u64).to_le_bytes());
-            hash.update(&key);
-            hash.update(&value);
-        }
-        self.consensus.state(group, place, index, hash.digest())
+        self.consensus.state(group, place, index, hash_of(index, &machine.records()))
     }
 }
 

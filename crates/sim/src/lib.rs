@@ -36,6 +36,8 @@
 //! - One seed in four runs two versions of Trine in one cluster, and installs them node by node (`versions`).
 //! - In two seeds of three, workers use transactions: bookmarks under a delivery, hand-offs with headers and a cache
 //!   write.
+//! - In one seed of three, clients use the verbs of jobs: unique keys, joins whose senders die half-way, cancels with
+//!   late writes, waits for a job, snoozes, holds, rates and maximums, deletions, and schedules with pauses.
 //!
 //! It also draws [`Hazards`], the faults around the replicas:
 //!
@@ -64,6 +66,9 @@
 //! - For all: a refused command never takes effect.
 //! - For transactions: all steps happen in one entry or none does, a write depends on the newest delivery, and headers
 //!   stay with their message.
+//! - For the verbs of jobs, with every committed entry (`checker::verbs`): one message for each instant of a schedule,
+//!   and one holder of a unique key. No rate is exceeded, and none is under-used by more than a tenth while a consumer
+//!   asks. A join fires once, when its members have finished. Nothing of a cancelled job is written.
 //! - For load: no step is busy with the state for an election timeout, no command is proposed while it is under way,
 //!   and no wait holds back the results of short commands.
 //! - At the end: every node reads what Redis has, a new key can be cached, and, in seeds without faults, no lock is

@@ -5,6 +5,7 @@ use super::audit::Audit;
 use super::checker::{Check, Operation, Verdict};
 use super::cluster::{Cluster, Event, Phase, debug_short};
 use super::network::NodeIndex;
+use super::workload::verbs;
 use trine_core::ids::GroupId;
 use trine_core::node::Replica;
 use trine_core::raft::Role;
@@ -36,6 +37,9 @@ impl Cluster {
     pub(crate) fn check_progress(&mut self) -> Check {
         let late = self.now_us() > self.options.faulty_us + self.healing_us_max();
         self.make_room_in_redis();
+        if let Some(audit) = self.audit.as_mut().filter(|audit| audit.is_done() && audit.ends.is_empty()) {
+            audit.ends = verbs::groups(&self.swarm).map(|group| (group, self.consensus.committed(group))).collect();
+        }
         match self.phase {
             Phase::Healing if self.flights.is_empty() && self.operator.is_idle() && self.is_roster_right() => {
                 self.restore_if_due()?;
@@ -81,13 +85,17 @@ impl Cluster {
         Ok(())
     }
 
-    /// Whether every replica that can be reached has applied everything that is committed.
+    /// Whether every replica that can be reached has applied everything that is committed, or was at the audit's end.
     fn are_replicas_caught_up(&self) -> Result<bool, String> {
         for group in (0..self.swarm.groups).map(GroupId) {
+            let end = self.audit.as_ref().and_then(|audit| audit.ends.get(&group).copied());
             let committed = self.consensus.committed(group);
             let heard = (0..self.nodes.len()).filter(|place| !self.is_stranded(*place));
             let machines = heard.filter_map(|place| self.nodes[place].replicas.get(&group)?.machine());
-            if machines.into_iter().any(|machine| machine.applied().index != committed) {
+            if machines
+                .into_iter()
+                .any(|machine| !(end.unwrap_or(committed)..=committed).contains(&machine.applied().index))
+            {
                 return Ok(false);
             }
         }

@@ -48,8 +48,9 @@ impl Cluster {
         }
         let groups = (0..self.swarm.groups).map(GroupId);
         let backup = groups.map(|group| self.back_up(&disks, group)).collect::<Result<Vec<_>, _>>()?;
-        for (group, Snapshot { meta, .. }) in (0..).map(GroupId).zip(&backup) {
-            self.consensus.restored(group, meta.index, meta.term)?;
+        for (group, snapshot) in (0..).map(GroupId).zip(&backup) {
+            self.consensus.restored(group, snapshot.meta.index, snapshot.meta.term)?;
+            self.services.verbs.restored(group, snapshot)?;
         }
         for (place, node) in self.nodes.iter_mut().enumerate() {
             (node.absent, node.lost) = (place >= self.swarm.nodes, false);
@@ -67,13 +68,14 @@ impl Cluster {
     }
 
     /// The state with which a group begins in the restored cluster.
-    fn back_up(&self, disks: &Disks, group: GroupId) -> Result<Snapshot, String> {
+    fn back_up(&mut self, disks: &Disks, group: GroupId) -> Result<Snapshot, String> {
         let newness = |place: &NodeIndex| {
             let node = &self.nodes[*place];
             disks[place][&group].newness(ReplicaId::of(node.id, node.incarnation, node.joins))
         };
         let newest = disks.keys().copied().max_by_key(newness).ok_or("no node has a disk")?;
         let found = &disks[&newest][&group];
+        self.services.verbs.backed_up(self.schedule.now_us(), group, &found.entries)?;
         let generation = (GENERATION_KEY.to_vec(), Bytes::from(record::encode(&GENERATION)));
         let mut records = [generation].into_iter().chain(found.state.iter().cloned());
         let mut salvaged = Salvaged::new(found, &mut records).map_err(|bad| bad.to_string())?;

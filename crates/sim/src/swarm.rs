@@ -23,6 +23,8 @@ const MANAGED_STREAM: u64 = 2_226_479 << 20;
 const OLD_COPIES_STREAM: u64 = 0x01d_c0b1e5;
 /// The same for transactions.
 const TRANSACTIONS_STREAM: u64 = 7_310_017 << 20;
+/// The same for the verbs of jobs.
+const VERBS_STREAM: u64 = 4_417_903 << 20;
 
 /// A caller's overrides for a run.
 #[derive(Clone, Debug)]
@@ -94,6 +96,8 @@ pub struct Swarm {
     pub two_versions: bool,
     /// Whether workers write bookmarks under their deliveries, and hand off with headers and cache writes.
     pub transactions: bool,
+    /// Whether clients use unique jobs, joins, cancels, limits and schedules.
+    pub verbs: bool,
     /// Faults around the replicas.
     pub hazards: Hazards,
     /// The operator's mistakes. None if nodes are always started right, on directories of an older version.
@@ -229,6 +233,7 @@ impl Swarm {
             wall_error_ms: WALL_ERROR_MS_MAX,
             two_versions: false,
             transactions: false,
+            verbs: false,
             hazards: Hazards::default(),
             mistakes: None,
         };
@@ -250,6 +255,16 @@ impl Swarm {
     /// Gives two seeds in three transactions. A random stream of its own decides, as for managed queues.
     pub fn choose_transactions(&mut self, seed: u64) {
         self.transactions = split_mix(&mut (seed ^ TRANSACTIONS_STREAM)) % 3 != 0;
+    }
+
+    /// Gives one seed in three the verbs of jobs. A random stream of its own decides, as for managed queues.
+    pub fn choose_verbs(&mut self, seed: u64) {
+        self.verbs = split_mix(&mut (seed ^ VERBS_STREAM)) % 3 == 0;
+        if self.verbs {
+            // Only a busy queue reaches its rate.
+            self.clients = self.clients.max(4);
+            self.think_us_max = self.think_us_max.min(100_000);
+        }
     }
 
     /// Lets nodes come back on old copies of their disks, in half of the seeds with an operator. A random stream of its

@@ -66,6 +66,9 @@ impl State {
     /// # Errors
     /// `StaleReceipt`, `QueuePartitioned`.
     pub fn check_delivery(&self, QueueReceipt { queue, receipt }: &QueueReceipt) -> Result<(), Error> {
+        if bugs::has(Bug::CancelledJobWrites) && self.was_cancelled(queue, receipt.id) {
+            return Ok(());
+        }
         self.check_receipt(queue, *receipt).map_err(|error| match error.code {
             ErrorCode::NotInFlight => Error { code: ErrorCode::StaleReceipt, ..error },
             _ => error,

@@ -37,6 +37,8 @@ struct Lane {
     order: BTreeSet<(u64, String)>,
     /// The others, which have reached a limit.
     sitting_out: BTreeSet<String>,
+    /// Number of their messages.
+    sitting_messages: u64,
 }
 
 /// The messages of one queue that may be delivered now.
@@ -90,6 +92,7 @@ impl Lanes {
             lane.tenants.insert(tenant.to_owned(), Bitmap::default());
         }
         lane.tenants.get_mut(tenant).expect("put in above").insert(id);
+        lane.sitting_messages += u64::from(lane.sitting_out.contains(tenant));
     }
 
     pub(super) fn remove(&mut self, priority: u8, share: Option<(&str, u64)>, id: Index) {
@@ -98,6 +101,7 @@ impl Lanes {
         if let Some((tenant, pass)) = share {
             let bits = lane.tenants.get_mut(tenant).expect("a message with a fair share has a tenant");
             assert!(bits.remove(id), "message {id} is not with its tenant");
+            lane.sitting_messages -= u64::from(lane.sitting_out.contains(tenant));
             if bits.len() == 0 {
                 lane.tenants.remove(tenant);
                 assert!(
@@ -129,17 +133,20 @@ impl Lanes {
         for lane in self.lanes.values_mut() {
             if has_turn && lane.sitting_out.remove(tenant) {
                 lane.order.insert((pass, tenant.to_owned()));
+                lane.sitting_messages -= lane.tenants[tenant].len();
             } else if !has_turn && lane.order.remove(&(pass, tenant.to_owned())) {
                 lane.sitting_out.insert(tenant.to_owned());
+                lane.sitting_messages += lane.tenants[tenant].len();
             }
         }
     }
 
     /// How many messages can be delivered. Where tenants have limits, each counts for one.
     pub(super) fn in_turn(&self, by_turns_only: bool) -> u64 {
-        let of_lane = |lane: &Lane| match by_turns_only || !lane.sitting_out.is_empty() {
+        let of_lane = |lane: &Lane| match by_turns_only {
             true => lane.order.len() as u64,
-            false => lane.messages.len(),
+            false if lane.next(false).is_none() => 0,
+            false => lane.messages.len() - lane.sitting_messages,
         };
         self.lanes.values().map(of_lane).sum()
     }

@@ -2,7 +2,7 @@
 //!
 //! The checkers of queues, locks and the cache judge what *clients* saw: when an operation was first sent, when its
 //! verdict came, and what it was. They know nothing of the implementation. [`raft`] and [`bus`] look inside the
-//! replicas after each step. Every checker reports a violation as soon as it happens, so that a trace ends where the
+//! replicas after each step, and [`verbs`] reads the committed log. Every checker reports a violation as soon as it happens, so that a trace ends where the
 //! bug shows.
 //!
 //! Values are unique: each enqueue and each put writes a value that no other one writes. That replaces most of the
@@ -22,6 +22,7 @@ pub(crate) mod queue;
 pub(crate) mod raft;
 mod received;
 mod transactions;
+pub(crate) mod verbs;
 
 use trine_protocol::{ErrorCode, Request, Response};
 
@@ -32,6 +33,7 @@ use trine_core::raft::Entry;
 use trine_protocol::lock::{Granted, Released};
 use trine_protocol::queue::{HandOff, LockStep};
 
+use crate::swarm::Swarm;
 use received::Fate;
 
 /// The result of a check; an error says what is wrong.
@@ -95,18 +97,20 @@ pub(crate) struct Services {
     pub(crate) order: order::OrderChecker,
     pub(crate) lock: lock::LockChecker,
     pub(crate) cache: cache::CacheChecker,
+    pub(crate) verbs: verbs::VerbsChecker,
     transactions: transactions::TransactionChecker,
     deliveries: received::Deliveries,
 }
 
 impl Services {
-    /// Creates checkers for a cluster whose wall clocks are wrong by at most `wall_error_us`.
-    pub(crate) fn new(wall_error_us: u64) -> Self {
-        Self { managed: managed::ManagedChecker::new(wall_error_us), ..Self::default() }
+    pub(crate) fn new(swarm: &Swarm) -> Self {
+        let managed = managed::ManagedChecker::new(swarm.wall_error_ms * 1_000);
+        Self { managed, verbs: verbs::VerbsChecker::new(swarm), ..Self::default() }
     }
 
     /// A node writes entries. Clients do not see which deliveries nodes give back.
     pub(crate) fn wrote(&mut self, group: GroupId, entries: &[Entry]) -> Check {
+        self.verbs.wrote(group, entries);
         let has = |entry: &Entry, word: &[u8]| entry.data.windows(word.len()).any(|part| part == word);
         for entry in entries.iter().filter(|entry| has(entry, GIVE_BACK) || has(entry, GONE.as_bytes())) {
             let Ok(Some(Command::Once(Once { operation: Entered::Queue(command), .. }))) =
@@ -131,6 +135,9 @@ impl Services {
 
     /// A client sends an operation for the first time.
     pub(crate) fn sent(&mut self, operation: &Operation) {
+        if verbs::queue_of(&operation.request).is_some() {
+            return;
+        }
         if let Request::Transact(transact) = &operation.request {
             self.transactions.sent(transact);
             return transactions::parts(operation, transact, &Verdict::Unknown)
@@ -156,14 +163,17 @@ impl Services {
         {
             return Err(format!("{:?} was answered by {response:?}", operation.request));
         }
+        let deliveries = match verdict {
+            Verdict::Answered(Response::Dequeue(got)) => got.deliveries.as_slice(),
+            _ => &[],
+        };
+        deliveries.iter().try_for_each(|one| self.deliveries.note(operation.group, one.receipt(), Fate::Received))?;
+        if let Some(queue) = verbs::queue_of(&operation.request) {
+            return self.verbs.ended(now_us, operation, queue, verdict);
+        }
         self.transactions.ended(operation, verdict)?;
-        if let Verdict::Answered(Response::Dequeue(got)) = verdict {
-            for delivery in &got.deliveries {
-                self.deliveries.note(operation.group, delivery.receipt(), Fate::Received)?;
-            }
-            for (key, version) in got.deliveries.iter().filter_map(|one| self.transactions.take_write_of(one)) {
-                self.cache.completed(operation.group, key, version);
-            }
+        for (key, version) in deliveries.iter().filter_map(|one| self.transactions.take_write_of(one)) {
+            self.cache.completed(operation.group, key, version);
         }
         if let Request::Transact(transact) = &operation.request {
             let parts = transactions::parts(operation, transact, verdict);

@@ -11,12 +11,26 @@
 
 use std::collections::BTreeMap;
 
-use xxhash_rust::xxh64::xxh64;
+use xxhash_rust::xxh64::{Xxh64, xxh64};
 
 use super::Check;
 use crate::network::NodeIndex;
 use trine_core::ids::{GroupId, Index, Term};
 use trine_core::raft::{Entry, HardState};
+
+/// While faults strike, states are compared at the multiples of this index only, to save time.
+pub(crate) const COMPARED_EVERY: Index = 16;
+
+/// The hash of a state with these records at this index.
+pub(crate) fn hash_of(index: Index, records: &[(Vec<u8>, Vec<u8>)]) -> u64 {
+    let mut hash = Xxh64::new(index);
+    for (key, value) in records {
+        hash.update(&(key.len() as u64).to_le_bytes());
+        hash.update(key);
+        hash.update(value);
+    }
+    hash.digest()
+}
 
 /// An entry without its data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -188,6 +202,11 @@ impl RaftChecker {
     /// The highest index that any replica has shown as committed.
     pub(crate) fn committed(&self, group: GroupId) -> Index {
         self.groups.get(&group).map_or(0, |group| group.committed.len() as Index)
+    }
+
+    /// The term of an entry, if a replica has shown it as committed.
+    pub(crate) fn committed_term(&self, group: GroupId, index: Index) -> Option<Term> {
+        Some(self.groups.get(&group)?.committed.get(index as usize - 1)?.0.term)
     }
 
     /// The number of terms that had a leader, over all groups.

@@ -4,7 +4,8 @@
 //! it acknowledges its deliveries (mostly; sometimes twice), renews and releases its locks, and reads and writes a few
 //! hot keys.
 //!
-//! This file has the plain queues and the cache. The submodules have locks, holders, job queues and managed queues.
+//! This file has the plain queues and the cache. The submodules have locks, holders, job queues, managed queues and the
+//! verbs of jobs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,6 +29,7 @@ use trine_core::node::effect::SessionRef;
 use trine_core::random::Random;
 
 pub(crate) mod queue;
+pub(crate) mod verbs;
 
 /// The most deliveries, locks and so on that a client remembers. It forgets the oldest, like a consumer that has died.
 const IN_HAND_MAX: usize = 8;
@@ -51,6 +53,8 @@ pub(crate) struct Workload {
     values: u64,
     /// The clients' view of managed queues, if the seed has any.
     managed: Option<managed::Known>,
+    /// Their view of the queues for the verbs of jobs, if the seed has any.
+    verbs: Option<verbs::Known>,
     transactions: bool,
     /// The clients from this number on are holders.
     first_holder: usize,
@@ -71,6 +75,8 @@ struct Client {
     jobs: Vec<(GroupId, String, Delivery)>,
     /// Deliveries from managed queues.
     managed: Vec<(GroupId, String, Delivery)>,
+    /// Deliveries from the queues for the verbs.
+    running: Vec<(GroupId, String, Delivery)>,
     /// The last version of each key that it saw.
     versions: BTreeMap<(GroupId, String), Version>,
     /// Keys that it may fill, with the tokens of the fill leases.
@@ -100,6 +106,7 @@ impl Workload {
             unknown_acquires: Vec::new(),
             jobs: Vec::new(),
             managed: Vec::new(),
+            running: Vec::new(),
             versions: BTreeMap::new(),
             fills: Vec::new(),
         };
@@ -111,6 +118,7 @@ impl Workload {
             weights: swarm.weights,
             values: 0,
             managed: swarm.managed.then(managed::Known::default),
+            verbs: swarm.verbs.then(verbs::Known::default),
             transactions: swarm.transactions,
             first_holder: swarm.clients - swarm.hazards.long_fault.map_or(0, |_| HOLDERS),
             holds: 0,
@@ -132,7 +140,7 @@ impl Workload {
     }
 
     /// Draws the client's next request.
-    pub(crate) fn next(&mut self, random: &mut Random, client: usize) -> PlannedRequest {
+    pub(crate) fn next(&mut self, random: &mut Random, now_us: u64, client: usize) -> PlannedRequest {
         let group = GroupId(random.below(u64::from(self.groups)) as u32);
         if client >= self.first_holder {
             return self.next_holder_request(random, client, group);
@@ -150,6 +158,7 @@ impl Workload {
             _ if self.clients[client].sessions.is_some() && random.chance(20) => {
                 (group, KeepAlive { group: group.0 }.into())
             }
+            _ if self.verbs.is_some() && random.chance(700) => self.next_verb(random, now_us, client, group),
             _ if self.managed.is_some() && drawn < queue && random.chance(500) => {
                 self.next_managed_queue_request(random, client, group)
             }
@@ -164,8 +173,7 @@ impl Workload {
 
     /// The session for a request. Cache requests have none, because the node asked is the cache itself.
     fn session(&mut self, client: usize, group: GroupId, request: &Request) -> Option<SessionRef> {
-        let waits = matches!(request, Request::Dequeue(dequeue) if dequeue.wait_ms > 0);
-        if request.answered_by() == AnsweredBy::Cache || waits {
+        if request.answered_by() == AnsweredBy::Cache || request.wait_ms() > 0 {
             return None;
         }
         let session = self.clients[client].sessions.as_mut()?.get_mut(&group)?;
@@ -269,6 +277,7 @@ impl Workload {
             }
         }
         let Verdict::Answered(response) = verdict else { return };
+        self.verbs.iter_mut().for_each(|known| known.answered(operation, response));
         match (&operation.request, response) {
             (_, Response::OpenSession(opened)) => {
                 let session = OwnSession {
@@ -284,6 +293,7 @@ impl Workload {
                 let in_hand = match dequeue.queue.chars().next() {
                     Some('j') => &mut client.jobs,
                     Some('m') => &mut client.managed,
+                    _ if verbs::has_verbs(&dequeue.queue) => &mut client.running,
                     _ => &mut client.deliveries,
                 };
                 in_hand.extend(held.map(|of| (operation.group, dequeue.queue.clone(), of.clone())));
@@ -305,6 +315,7 @@ impl Workload {
         forget_oldest(&mut client.fills);
         forget_oldest(&mut client.jobs);
         forget_oldest(&mut client.managed);
+        forget_oldest(&mut client.running);
         forget_oldest(&mut client.deliveries);
         forget_oldest(&mut client.locks);
     }

@@ -14,6 +14,7 @@ use trine_protocol::queue::{Held, Hold, LimitBy, Rate, Snooze, Snoozed};
 use trine_protocol::{Error, ErrorCode};
 
 use super::timed::Row;
+use crate::bugs::{self, Bug};
 use crate::ids::{At, Index};
 use crate::ledger::{Fill, Identity, Table};
 use crate::queue::order::{Pass, tenant_of};
@@ -58,7 +59,7 @@ impl Row for Gate {
     /// An open gate is removed once its slack is over, at a full second, so that one entry removes many.
     fn due_ms(&self) -> Option<u64> {
         let removed_ms = (self.opens_ms() + SLACK_US_MAX / 1_000).next_multiple_of(1_000);
-        Some(if self.closed { self.opens_ms() } else { removed_ms })
+        Some(if self.closed && !bugs::has(Bug::RateOpensLate) { self.opens_ms() } else { removed_ms })
     }
 }
 
@@ -228,6 +229,7 @@ impl State {
             return;
         };
         let (interval_us, slack_us) = spacing_us(rate);
+        let slack_us = if bugs::has(Bug::RateSavedUp) { u64::from(rate.per_ms) * 1_000 } else { slack_us };
         let gate = self.gate(&key, self.sender_of(id));
         let earliest_us = self.jobs.now.stamp_ms.saturating_mul(1_000).saturating_sub(slack_us);
         self.set_gate(key, Gate { rate_us: gate.rate_us.max(earliest_us).saturating_add(interval_us), ..gate });

@@ -23,6 +23,7 @@ use trine_protocol::{Error, ErrorCode};
 
 use super::one::no_such_job;
 use super::timed::Row;
+use crate::bugs::{self, Bug};
 use crate::ids::Index;
 use crate::ledger::{Fill, Identity, Table};
 use crate::queue::state::State;
@@ -72,7 +73,8 @@ impl Row for MemberState {
 impl JoinState {
     fn is_complete(&self) -> bool {
         let JoinLine { members, sent, unfinished, dead, done: _ } = self.line;
-        sent == members && unfinished == 0 && (dead == 0 || self.rule.on_dead == OnDead::Count)
+        let has_all = sent == members || (sent > 0 && bugs::has(Bug::JoinFiresBeforeAllAreSent));
+        has_all && unfinished == 0 && (dead == 0 || self.rule.on_dead == OnDead::Count)
     }
 
     pub(super) fn waits(&self) -> bool {

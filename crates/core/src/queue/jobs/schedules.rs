@@ -28,6 +28,7 @@ use trine_protocol::{Error, ErrorCode};
 
 use super::Calendar;
 use super::timed::Row;
+use crate::bugs::{self, Bug};
 use crate::ids::{At, Index};
 use crate::ledger::{Fill, Identity, Payer, Table};
 use crate::queue::state::State;
@@ -54,8 +55,10 @@ pub(super) struct StoredSchedule {
     paused: bool,
     /// The entry that has changed it last.
     revision: Index,
-    /// No instant up to this one is sent any more; 0 if the log did not know the date.
+    /// No instant up to this one is sent any more.
     through_ms: u64,
+    /// The log did not know the date of its last restart, so no instant before the next firing counts as missed.
+    is_undated: bool,
     /// The first instant after `through_ms`; 0 until a leader has computed it.
     next_ms: u64,
     /// When to try again after trouble.
@@ -89,16 +92,19 @@ impl StoredSchedule {
     /// Goes on with the first instant after this date.
     fn restart(&mut self, date_ms: Option<u64>) {
         (self.through_ms, self.next_ms, self.retry_ms) = (self.through_ms.max(date_ms.unwrap_or(0)), 0, 0);
+        self.is_undated = date_ms.is_none();
         self.runs.trouble.clear();
     }
 
     fn is_set_back(&self, now_ms: u64) -> bool {
-        self.through_ms > now_ms.saturating_add(SET_BACK_MS)
+        let set_back_ms = if bugs::has(Bug::InstantsRepeatedAfterSetBack) { 0 } else { SET_BACK_MS };
+        self.through_ms > now_ms.saturating_add(set_back_ms)
     }
 
     /// The date after which its next instant comes.
     fn after_ms(&self, now_ms: u64) -> u64 {
-        if self.through_ms == 0 || self.is_set_back(now_ms) { now_ms } else { self.through_ms }
+        let is_over = self.is_set_back(now_ms) || (self.is_undated && self.through_ms < now_ms);
+        if is_over { now_ms } else { self.through_ms }
     }
 
     fn line(&self, (schedule, queue): &ScheduleKey) -> ScheduleLine {
@@ -174,8 +180,6 @@ impl Handle<ChangeSchedule> for State {
             self.jobs.schedules.update(&key, |schedule| {
                 (schedule.paused, schedule.revision) = (paused, at.index);
                 schedule.restart(date_ms);
-                // Without a date, the instants of the pause must not look missed.
-                schedule.through_ms = if date_ms.is_some() { schedule.through_ms } else { 0 };
             });
         }
         Ok(ScheduleChanged { was_paused })
@@ -204,10 +208,10 @@ impl State {
         self.jobs.schedules.all_due(now_ms)
     }
 
-    /// The schedules after this one, each with whether it is far ahead of this date.
+    /// The schedules after this one, each with whether its instants or its next try are far ahead of this date.
     pub fn schedules_ahead(&self, after: ScheduleKey, now_ms: u64) -> impl Iterator<Item = (&ScheduleKey, bool)> {
         let schedules = self.jobs.schedules.range((Bound::Excluded(after), Bound::Unbounded));
-        schedules.map(move |(key, schedule)| (key, schedule.is_set_back(now_ms)))
+        schedules.map(move |(key, it)| (key, it.is_set_back(now_ms) || it.retry_ms > now_ms.saturating_add(RETRY_MS.1)))
     }
 
     /// Decides about a schedule that is due, or far ahead. The leader has been able to send since `awake_ms`.
@@ -276,6 +280,7 @@ impl State {
             runs.missed += firing.missed;
             counts.schedule_missed += firing.missed;
             runs.trouble.clear();
+            schedule.is_undated = false;
             (schedule.through_ms, schedule.next_ms, schedule.retry_ms) = (firing.through_ms, firing.next_ms, 0);
         });
     }

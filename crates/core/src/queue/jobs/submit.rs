@@ -15,6 +15,7 @@ use trine_protocol::queue::{Enqueue, JobState, Overflow, Submit, Submitted, Uniq
 
 use super::Job;
 use super::joins::FOR_MEMBERS_MS;
+use crate::bugs::{self, Bug};
 use crate::ids::{At, Index};
 use crate::queue::state::State;
 use crate::queue::{Answer, Handle, Progress};
@@ -39,6 +40,8 @@ impl State {
             return Ok(self.duplicate_of(first));
         }
         let holder = unique.as_ref().and_then(|unique| self.unique_holder(&enqueue.queue, &unique.key));
+        let is_freed = |id| bugs::has(Bug::UniqueKeyFreedAtDelivery) && self.live_state(id) == Some(JobState::Running);
+        let holder = holder.filter(|id| !is_freed(*id));
         let first_ms = holder.and_then(|id| self.jobs.jobs.get(&id)).map_or(at.stamp_ms, |job| job.first_ms);
         let left_ms = unique
             .as_ref()

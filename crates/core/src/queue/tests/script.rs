@@ -409,6 +409,8 @@ impl Runner {
             }
             Step::Plan(name, queue) => self.planned = self.state.plan_firing(&(name, queue), now_ms, 0),
             Step::FirePlanned => output = self.planned.take().map(|firing| self.fire(&firing)).ok_or("no plan")?,
+            Step::Gap(before_gap) => self.state.expect_gap(before_gap),
+            Step::Deliverable(queue) => output = format!("{} deliverable\n", self.state.deliverable(&queue)),
             Step::Date(ahead_ms) => self.state.set_date_ahead(ahead_ms),
             Step::Schedules => output
                 .extend(self.state.list_schedules(&ListSchedules::default()).schedules.iter().map(job_steps::line)),

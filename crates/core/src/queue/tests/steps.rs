@@ -147,6 +147,10 @@ pub(super) enum Step {
     FirePlanned,
     /// `date MS`: the date is so far ahead of span time.
     Date(i64),
+    /// `gap BOOL`: whether span time lacks an outage of all replicas.
+    Gap(bool),
+    /// `deliverable QUEUE`: the messages that the leader counts for the dequeues that wait.
+    Deliverable(String),
     /// `schedules`: lists them.
     Schedules,
     /// `state QUEUE JOB`

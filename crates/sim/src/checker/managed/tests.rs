@@ -5,7 +5,6 @@ use trine_protocol::queue::{
     SetFlow, ShowQueue,
 };
 
-use super::super::Services;
 use super::super::history::History;
 use super::*;
 
@@ -19,7 +18,7 @@ const BURIES: &str = "m2";
 /// A history in a cluster whose wall clocks are wrong by up to 0.1 s.
 fn history() -> History {
     let mut history = History::new();
-    history.services = Services::new(100_000);
+    history.services.managed = ManagedChecker::new(100_000);
     history
 }
 

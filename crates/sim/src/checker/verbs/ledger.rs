@@ -1,0 +1,518 @@
+//! The model of jobs: it follows the commands that have succeeded and the times of the log, and checks each answer.
+//!
+//! It keeps no index and no count. It searches the jobs for the holder of a key and for the members of a join.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use trine_core::ids::{Index, Term};
+use trine_core::queue::{Answer, Command, DeliveredMessage};
+use trine_core::raft::Entry;
+use trine_protocol::queue::{
+    AckWhich, Dequeue, Header, JobState, Join, LimitBy, OnCancelled, OnDead, Receipt, Submit, Submitted, WhichJob,
+};
+
+use super::limits::{Load, Throttle};
+use super::schedules::Schedules;
+use super::witness::{Applied, Event};
+use crate::checker::{Check, Operation};
+use crate::workload::verbs::{DELIVERIES_MAX, is_judged};
+
+/// The times of an entry.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Now {
+    index: Index,
+    term: Term,
+    pub(super) stamp_ms: u64,
+    pub(super) span_ms: u64,
+    /// Whether its delays count in log time.
+    pub(super) by_log: bool,
+    /// The true time of its commit.
+    true_us: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum State {
+    Ready,
+    Scheduled { until_ms: u64, by_log: bool },
+    Joining,
+    Running { until_ms: u64 },
+    BackingOff { until_ms: u64 },
+    Dead,
+    Left(JobState),
+}
+
+#[derive(Debug)]
+pub(super) struct Job {
+    pub(super) queue: String,
+    pub(super) body: Bytes,
+    pub(super) headers: Vec<Header>,
+    pub(super) key: String,
+    tenant: String,
+    unique: Option<String>,
+    /// When the first of the jobs was sent that this one has replaced.
+    first_ms: u64,
+    pub(super) is_kept: bool,
+    /// The join that waits for it.
+    member_of: Option<Index>,
+    join: Option<Joining>,
+    pub(super) state: State,
+    attempts: u32,
+    /// The token of the receipt that is valid.
+    token: Option<u64>,
+    /// The tokens of all its deliveries.
+    pub(super) tokens: Vec<u64>,
+    /// Its states, each with the true time of its beginning.
+    pub(super) history: Vec<(u64, JobState)>,
+}
+
+#[derive(Debug)]
+struct Joining {
+    rule: Join,
+    places: BTreeMap<u32, Index>,
+    /// The log time of its start, its redrive or its last member.
+    heard_ms: u64,
+    /// A member has ended in a way that fails the join.
+    is_broken: bool,
+    /// It has died while it waited.
+    has_failed: bool,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Ledger {
+    now: Now,
+    jobs: BTreeMap<Index, Job>,
+    /// The jobs that are in a queue.
+    live: BTreeSet<Index>,
+    throttles: BTreeMap<String, Throttle>,
+    schedules: Schedules,
+    /// The answer to each `Submit`, by its body.
+    pub(super) answers: BTreeMap<Bytes, Submitted>,
+    /// The bodies whose senders were told that nothing happened.
+    refused: BTreeSet<Bytes>,
+    /// The time within which a client that waits is served, if the world promises one.
+    patience_us: Option<u64>,
+    /// The true time from which each queue has owed a delivery without a break.
+    owing_us: BTreeMap<String, u64>,
+    /// The true time of the first commit of this term.
+    led_since_us: u64,
+}
+
+impl Job {
+    pub(super) fn state(&self) -> JobState {
+        match self.state {
+            State::Ready => JobState::Waiting,
+            State::Scheduled { .. } | State::Joining | State::BackingOff { .. } => JobState::Delayed,
+            State::Running { .. } => JobState::Running,
+            State::Dead => JobState::Dead,
+            State::Left(end) => end,
+        }
+    }
+
+    /// Its queue, and its key and tenant if it has them.
+    pub(super) fn subjects(&self) -> impl Iterator<Item = (LimitBy, &str)> {
+        let named = [(LimitBy::Key, self.key.as_str()), (LimitBy::Tenant, self.tenant.as_str())];
+        named.into_iter().filter(|(_, name)| !name.is_empty()).chain([(LimitBy::Queue, "")])
+    }
+}
+
+fn expect<T: PartialEq + std::fmt::Debug>(answer: T, right: T) -> Check {
+    if answer == right { Ok(()) } else { Err(format!("the answer is {answer:?}, and {right:?} is right")) }
+}
+
+impl Ledger {
+    pub(super) fn new(patience_us: Option<u64>) -> Self {
+        Self { patience_us, ..Self::default() }
+    }
+
+    pub(super) fn job(&self, id: Index) -> Result<&Job, String> {
+        self.jobs.get(&id).ok_or_else(|| format!("no entry has made job {id}"))
+    }
+
+    fn job_mut(&mut self, id: Index) -> &mut Job {
+        self.jobs.get_mut(&id).expect("the job was looked up before")
+    }
+
+    fn in_queue<'a>(&'a self, queue: &'a str) -> impl Iterator<Item = (Index, &'a Job)> {
+        self.live.iter().map(|id| (*id, &self.jobs[id])).filter(move |(_, job)| job.queue == queue)
+    }
+
+    fn ids(&self, queue: &str, wanted: impl Fn(&Job) -> bool) -> Vec<Index> {
+        self.in_queue(queue).filter(|(_, job)| wanted(job)).map(|(id, _)| id).collect()
+    }
+
+    fn holder(&self, queue: &str, key: &str) -> Option<Index> {
+        self.ids(queue, |job| job.unique.as_deref() == Some(key) && job.state != State::Dead).pop()
+    }
+
+    fn holder_for(&self, submit: &Submit) -> Option<Index> {
+        self.holder(&submit.enqueue.queue, &submit.unique.as_ref()?.key)
+    }
+
+    /// A sender was told that its job was not stored.
+    pub(super) fn refused(&mut self, body: &Bytes) -> Check {
+        self.refused.insert(body.clone());
+        self.answers.get(body).map_or(Ok(()), |answer| Err(format!("{body:?} was refused, and executed: {answer:?}")))
+    }
+
+    /// The true time from which a queue has owed a delivery without a break.
+    pub(super) fn servable_since_us(&self, queue: &str) -> Option<u64> {
+        self.owing_us.get(queue).copied()
+    }
+
+    /// An operation whose answer was due at this true time has not waited until now.
+    pub(super) fn check_patience(&self, now_us: u64, operation: &Operation, due_us: Option<u64>) -> Check {
+        let due_us = due_us.map(|due_us| due_us.max(operation.sent_us).max(self.led_since_us));
+        match due_us.zip(self.patience_us).filter(|(due_us, patience_us)| due_us + patience_us < now_us) {
+            Some((due_us, _)) => Err(format!("it waits until {now_us} us, and could be served from {due_us} us")),
+            None => Ok(()),
+        }
+    }
+
+    pub(super) fn apply(&mut self, true_us: u64, entry: &Entry, applied: &Applied) -> Check {
+        let Entry { index, term, stamp_ms, span_ms, .. } = *entry;
+        let now = Now { index, term, stamp_ms, span_ms, by_log: applied.by_log, true_us };
+        if std::mem::replace(&mut self.now, now).term != term {
+            self.led_since_us = true_us;
+            self.schedules.begin_term(now);
+        }
+        self.pass_time();
+        match &applied.event {
+            Event::Queue(command, answer) => {
+                self.command(command, answer).map_err(|what| format!("{what}: {command:?}"))?
+            }
+            Event::Write(of) if is_judged(&of.queue) => self.check_receipt(of.receipt)?,
+            Event::Fire(firing, sent) if is_judged(&firing.key.1) => {
+                let is_held = firing.job.as_ref().is_some_and(|job| self.holder_for(job).is_some());
+                self.schedules.fire(now, firing, *sent, is_held)?;
+                if let Some(job) = firing.job.as_ref().filter(|_| *sent) {
+                    self.submit(job, Submitted { id: index, ..Submitted::default() })?;
+                }
+            }
+            Event::Date(ahead_ms) => self.schedules.set_date(now, *ahead_ms),
+            Event::Write(_) | Event::Fire(..) | Event::Nothing => {}
+        }
+        if self.patience_us.is_none() {
+            return Ok(());
+        }
+        self.note_debts();
+        self.schedules.check_alive(now)
+    }
+
+    fn note_debts(&mut self) {
+        let Now { stamp_ms, true_us, .. } = self.now;
+        let owing = self.throttles.keys().filter_map(|queue| {
+            let since_us = match self.owes(queue)?.0.saturating_sub(stamp_ms) {
+                0 => self.owing_us.get(queue).map_or(true_us, |since_us| true_us.min(*since_us)),
+                wait_ms => true_us + wait_ms * 1_010,
+            };
+            Some((queue.clone(), since_us))
+        });
+        self.owing_us = owing.collect();
+    }
+
+    fn owes(&self, queue: &str) -> Option<(u64, Index)> {
+        self.throttles.get(queue)?.owes(&Vec::from_iter(self.in_queue(queue)))
+    }
+
+    /// Moves a job to a state, and tells its join.
+    fn set(&mut self, id: Index, state: State) {
+        let true_us = self.now.true_us;
+        let job = self.job_mut(id);
+        let was_dead = std::mem::replace(&mut job.state, state) == State::Dead;
+        job.history.push((true_us, job.state()));
+        if let Some(join) = job.member_of.and_then(|id| self.job_mut(id).join.as_mut()) {
+            let Join { on_dead, on_cancelled, .. } = join.rule;
+            join.is_broken |= match state {
+                State::Dead => on_dead == OnDead::Fail,
+                State::Left(JobState::Done) => false,
+                State::Left(_) => on_cancelled == OnCancelled::Fail && !(was_dead && on_dead == OnDead::Count),
+                _ => false,
+            };
+        }
+        if let State::Left(_) = state {
+            self.job_mut(id).token = None;
+            self.live.remove(&id);
+        }
+    }
+
+    /// Ends the deliveries, delays and joins that are due.
+    fn pass_time(&mut self) {
+        let Now { stamp_ms, span_ms, .. } = self.now;
+        let due = self.live.iter().filter_map(|id| {
+            let job = &self.jobs[id];
+            let (until_ms, now_ms, next) = match job.state {
+                State::Running { until_ms } if job.attempts >= DELIVERIES_MAX => (until_ms, stamp_ms, State::Dead),
+                State::Running { until_ms } | State::BackingOff { until_ms } => (until_ms, stamp_ms, State::Ready),
+                State::Scheduled { until_ms, by_log } => {
+                    (until_ms, if by_log { stamp_ms } else { span_ms }, State::Ready)
+                }
+                _ => return None,
+            };
+            (until_ms <= now_ms).then_some((*id, next))
+        });
+        for (id, state) in Vec::from_iter(due) {
+            self.set(id, state);
+        }
+        while let Some((id, state)) = self.live.iter().find_map(|id| Some((*id, self.end_of_join(&self.jobs[id])?))) {
+            self.job_mut(id).join.as_mut().expect("it is a join").has_failed = state == State::Dead;
+            self.set(id, state);
+        }
+    }
+
+    /// The next state of a join that waits no longer.
+    fn end_of_join(&self, job: &Job) -> Option<State> {
+        let join = job.join.as_ref().filter(|_| job.state == State::Joining)?;
+        let has_finished = |id: &Index| match self.jobs[id].state {
+            State::Left(_) => true,
+            state => state == State::Dead && join.rule.on_dead == OnDead::Count,
+        };
+        if join.is_broken {
+            Some(State::Dead)
+        } else if join.places.len() < join.rule.members as usize {
+            (join.heard_ms + u64::from(join.rule.open_ms) <= self.now.stamp_ms).then_some(State::Dead)
+        } else {
+            join.places.values().all(has_finished).then_some(State::Ready)
+        }
+    }
+
+    fn check_receipt(&self, Receipt { id, token }: Receipt) -> Check {
+        let job = self.job(id)?;
+        if job.token == Some(token) {
+            return Ok(());
+        }
+        Err(format!(
+            "a write under token {token} is accepted, and job {id} is {} with {:?}",
+            job.state().name(),
+            job.token
+        ))
+    }
+
+    /// Ends a delivery. The job comes again after this delay.
+    fn put_back(&mut self, receipt: Receipt, counts: bool, delay_ms: u64, dies: bool) -> Check {
+        self.check_receipt(receipt)?;
+        let until_ms = self.now.stamp_ms + delay_ms;
+        let job = self.job_mut(receipt.id);
+        expect(JobState::Running, job.state())?;
+        job.token = None;
+        job.attempts -= u32::from(!counts);
+        let state = match delay_ms {
+            _ if dies || job.attempts >= DELIVERIES_MAX => State::Dead,
+            0 => State::Ready,
+            _ => State::BackingOff { until_ms },
+        };
+        self.set(receipt.id, state);
+        Ok(())
+    }
+
+    /// Lets a dead job live again, unless another one holds its unique key.
+    fn revive(&mut self, id: Index) -> bool {
+        let Job { queue, unique, .. } = &self.jobs[&id];
+        if unique.as_ref().is_some_and(|key| self.holder(queue, key).is_some()) {
+            return false;
+        }
+        let now_ms = self.now.stamp_ms;
+        let job = self.job_mut(id);
+        (job.token, job.attempts) = (None, 0);
+        let mut state = State::Ready;
+        if let Some(join) = job.join.as_mut().filter(|join| join.has_failed) {
+            (join.has_failed, join.is_broken, join.heard_ms, state) = (false, false, now_ms, State::Joining);
+        }
+        self.set(id, state);
+        true
+    }
+
+    /// Checks the id and the earlier state in the answer to a command on one job.
+    fn check_found(&self, queue: &str, job: &WhichJob, id: Index, was: JobState) -> Check {
+        let right = match job {
+            WhichJob::Id(id) => Some(*id),
+            WhichJob::Unique(key) => self.holder(queue, key),
+        };
+        expect((Some(id), was), (right, self.job(id)?.state()))
+    }
+
+    fn remove(&mut self, queue: &str, messages: u64, wanted: impl Fn(&Job) -> bool) -> Check {
+        let ids = self.ids(queue, wanted);
+        ids.iter().for_each(|id| self.set(*id, State::Left(JobState::Removed)));
+        expect(messages, ids.len() as u64)
+    }
+
+    fn throttle(&mut self, queue: &str) -> &mut Throttle {
+        self.throttles.entry(queue.to_owned()).or_default()
+    }
+
+    fn command(&mut self, command: &Command, answer: &Answer) -> Check {
+        let now = self.now;
+        match (command, answer) {
+            (Command::Submit(it), Answer::Submitted(got)) if is_judged(&it.enqueue.queue) => {
+                if self.refused.contains(&it.enqueue.body)
+                    || self.answers.insert(it.enqueue.body.clone(), *got).is_some()
+                {
+                    return Err("it was refused or executed before".to_owned());
+                }
+                self.submit(it, *got)?;
+            }
+            (Command::Dequeue(it), Answer::Delivered(got)) if is_judged(&it.queue) => self.dequeue(it, got)?,
+            (Command::Ack(it), Answer::Acked(_)) if is_judged(&it.queue) => {
+                let AckWhich::Receipt { id, token } = it.which else { return Err("no client sends it".to_owned()) };
+                self.check_receipt(Receipt { id, token })?;
+                self.set(id, State::Left(JobState::Done));
+            }
+            (Command::Nack(it), _) if is_judged(&it.queue) => {
+                self.put_back(it.receipt, true, it.delay_ms.unwrap_or(0).into(), it.reject)?;
+            }
+            (Command::GiveBack(it), Answer::GivenBack(got)) if is_judged(&it.queue) => {
+                let mut taken =
+                    (0..).zip(&it.receipts).filter(|(place, _)| got.refused.iter().all(|no| no.place != *place));
+                taken.try_for_each(|(_, receipt)| self.put_back(*receipt, false, 0, false))?;
+            }
+            (Command::Snooze(it), Answer::Snoozed(got)) if is_judged(&it.queue) => {
+                self.put_back(it.receipt, false, it.delay_ms, false)?;
+                expect(got.held.is_some(), it.hold && it.delay_ms > 0)?;
+                let held = self.jobs[&it.receipt.id].subjects().find(|(by, _)| Some(*by) == got.held);
+                if let Some(subject) = held.map(|(by, name)| (by, name.to_owned())) {
+                    self.throttle(&it.queue).hold(subject, now.stamp_ms, it.delay_ms);
+                }
+            }
+            (Command::CancelJob(it), Answer::JobCancelled(got)) if is_judged(&it.queue) => {
+                self.check_found(&it.queue, &it.job, got.id, got.was)?;
+                if got.was != JobState::Cancelled {
+                    self.set(got.id, State::Left(JobState::Cancelled));
+                }
+            }
+            (Command::RunJob(it), Answer::JobReadied(got)) if is_judged(&it.queue) => {
+                self.check_found(&it.queue, &it.job, got.id, got.was)?;
+                if got.was == JobState::Dead && !self.revive(got.id) {
+                    return Err("another job holds its unique key".to_owned());
+                }
+                if got.was != JobState::Running {
+                    self.set(got.id, State::Ready);
+                }
+            }
+            (Command::Redrive(it), Answer::Redriven(got)) if is_judged(&it.queue) => {
+                let dead = self.ids(&it.queue, |job| job.state == State::Dead);
+                expect(got.messages as usize, dead.into_iter().filter(|id| self.revive(*id)).count())?;
+            }
+            (Command::Purge(it), Answer::Purged(got)) if is_judged(&it.queue) => {
+                self.remove(&it.queue, got.messages.into(), |job| {
+                    it.state.is_none_or(|of| job.state() == JobState::from(of))
+                })?;
+            }
+            (Command::DeleteQueue(it), Answer::QueueDeleted(got)) if is_judged(&it.queue) => {
+                self.remove(&it.queue, got.messages, |_| true)?;
+                *self.throttle(&it.queue) = Throttle::default();
+            }
+            (Command::Amend(it), _) if is_judged(&it.queue) => self.throttle(&it.queue).amend(&it.settings),
+            (Command::Hold(it), _) if is_judged(&it.queue) => {
+                self.throttle(&it.queue).hold((it.by, it.subject.clone()), now.stamp_ms, it.for_ms);
+            }
+            (Command::PutSchedule(it), _) if is_judged(&it.queue) => self.schedules.put(now, it),
+            (Command::ChangeSchedule(it), _) => self.schedules.change(now, it),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn dequeue(&mut self, dequeue: &Dequeue, messages: &[DeliveredMessage]) -> Check {
+        let (queue, now_ms) = (dequeue.queue.as_str(), self.now.stamp_ms);
+        for DeliveredMessage { id, token, .. } in messages {
+            let job = self.job(*id)?;
+            if job.state != State::Ready || job.queue != queue {
+                return Err(format!("job {id} is delivered, and is {:?} in {}", job.state, job.queue));
+            }
+            let mut throttle = self.throttles.get(queue).cloned().unwrap_or_default();
+            let load = Load::of(self.in_queue(queue).map(|(_, job)| job));
+            throttle.deliver(job, &load, now_ms).map_err(|what| format!("job {id} is delivered {what}"))?;
+            *self.throttle(queue) = throttle;
+            let job = self.job_mut(*id);
+            job.attempts += 1;
+            job.token = Some(*token);
+            job.tokens.push(*token);
+            self.set(*id, State::Running { until_ms: now_ms + u64::from(dequeue.visibility_ms) });
+            self.owing_us.remove(queue);
+        }
+        let is_short = messages.len() < dequeue.count_max.max(1) as usize;
+        match is_short.then(|| self.owes(queue)).flatten().filter(|(from_ms, _)| *from_ms <= now_ms) {
+            Some((from_ms, id)) => {
+                Err(format!("job {id} is left waiting, and every limit allows it since {from_ms} ms"))
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// The right answer to a `Submit` that is not refused. `left_ms` is the time that a job has to replace another.
+    fn answer_to(&self, submit: &Submit, left_ms: Option<u64>) -> Result<Submitted, String> {
+        let duplicate = |id: Index| Submitted {
+            id,
+            duplicate: true,
+            running: self.jobs[&id].state() == JobState::Running,
+            replaced: 0,
+        };
+        if let Some(member) = &submit.member {
+            let join = self.job(member.id)?.join.as_ref().filter(|_| self.live.contains(&member.id));
+            if let Some(first) = join.ok_or("its join is gone")?.places.get(&member.place) {
+                return Ok(duplicate(*first));
+            }
+        }
+        let new = Submitted { id: self.now.index, ..Submitted::default() };
+        let Some(id) = self.holder_for(submit) else { return Ok(new) };
+        let holder = &self.jobs[&id];
+        let is_last = || self.ids(&holder.queue, |job| job.state == State::Ready).pop() == Some(id);
+        let is_replaced = left_ms.filter(|_| holder.join.is_none()).is_some_and(|left_ms| match holder.state() {
+            JobState::Waiting => left_ms > 0 || is_last(),
+            state => state == JobState::Delayed,
+        });
+        Ok(if is_replaced { Submitted { replaced: id, ..new } } else { duplicate(id) })
+    }
+
+    fn submit(&mut self, submit: &Submit, answer: Submitted) -> Check {
+        let Submit { enqueue, headers, if_delivery, unique, keep_ms, join, member } = submit;
+        let Now { index, stamp_ms, span_ms, by_log, .. } = self.now;
+        if_delivery.as_ref().map_or(Ok(()), |of| self.check_receipt(of.receipt))?;
+        let first_ms = self.holder_for(submit).map_or(stamp_ms, |id| self.jobs[&id].first_ms);
+        let left_ms =
+            unique.as_ref().filter(|it| it.replace).map(|it| (first_ms + it.latest_ms).saturating_sub(stamp_ms));
+        expect(answer, self.answer_to(submit, left_ms)?)?;
+        if answer.duplicate {
+            return Ok(());
+        }
+        if answer.replaced > 0 {
+            self.set(answer.replaced, State::Left(JobState::Replaced));
+        }
+        if let Some(member) = member {
+            let join = self.job_mut(member.id).join.as_mut().expect("the answer was checked");
+            join.places.insert(member.place, index);
+            join.heard_ms = stamp_ms;
+        }
+        let options = enqueue.options.as_deref().cloned().unwrap_or_default();
+        let state = match options.delay_ms.min(left_ms.unwrap_or(u64::MAX)) {
+            _ if join.is_some() => State::Joining,
+            0 => State::Ready,
+            delay_ms => State::Scheduled { until_ms: delay_ms + if by_log { stamp_ms } else { span_ms }, by_log },
+        };
+        let joining =
+            |rule| Joining { rule, places: BTreeMap::new(), heard_ms: stamp_ms, is_broken: false, has_failed: false };
+        let job = Job {
+            queue: enqueue.queue.clone(),
+            body: enqueue.body.clone(),
+            headers: headers.clone(),
+            key: options.key,
+            tenant: options.tenant,
+            unique: unique.as_ref().map(|unique| unique.key.clone()),
+            first_ms,
+            is_kept: *keep_ms > 0,
+            member_of: member.as_ref().map(|member| member.id),
+            join: join.map(joining),
+            state,
+            attempts: 0,
+            token: None,
+            tokens: Vec::new(),
+            history: Vec::new(),
+        };
+        self.throttle(&enqueue.queue);
+        self.jobs.insert(index, job);
+        self.live.insert(index);
+        self.set(index, state);
+        Ok(())
+    }
+}

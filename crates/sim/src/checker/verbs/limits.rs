@@ -1,0 +1,110 @@
+//! The model of one queue's rate, holds and maximums in flight.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use trine_protocol::queue::{LimitBy, Policy, QueueLimits, Rate, Setting};
+
+use super::ledger::{Job, State};
+use crate::checker::Check;
+
+/// A consumer that is this late, as after two looks of the leader at its timers, loses nothing of the rate.
+const LATE_US: u64 = 40_000;
+
+/// The queue, a key or a tenant.
+type Subject = (LimitBy, String);
+
+/// Times are log time.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Throttle {
+    limits: QueueLimits,
+    /// When each hold ends.
+    held_ms: BTreeMap<Subject, u64>,
+    /// The deliveries under the current rate.
+    delivered_ms: BTreeMap<Subject, Vec<u64>>,
+    /// When the next delivery is due at nine tenths of the rate.
+    owed_us: BTreeMap<Subject, u64>,
+}
+
+/// The messages of a queue that count for its maximums.
+#[derive(Debug)]
+pub(super) struct Load<'a>(BTreeMap<(LimitBy, &'a str), u32>);
+
+impl<'a> Load<'a> {
+    pub(super) fn of(jobs: impl Iterator<Item = &'a Job>) -> Self {
+        let mut load = BTreeMap::new();
+        for job in jobs {
+            let counts = |by: &LimitBy| match job.state {
+                State::Running { .. } => true,
+                State::BackingOff { .. } => *by == LimitBy::Key,
+                _ => false,
+            };
+            job.subjects().filter(|(by, _)| counts(by)).for_each(|subject| *load.entry(subject).or_default() += 1);
+        }
+        Self(load)
+    }
+}
+
+impl Throttle {
+    pub(super) fn amend(&mut self, settings: &[Setting]) {
+        let before = self.limits;
+        settings.iter().for_each(|setting| setting.apply(&mut Policy::default(), &mut self.limits));
+        if (before.rate, before.by) != (self.limits.rate, self.limits.by) {
+            self.delivered_ms.clear();
+        }
+    }
+
+    pub(super) fn hold(&mut self, subject: Subject, now_ms: u64, for_ms: u64) {
+        let held_ms = self.held_ms.entry(subject).or_default();
+        *held_ms = if for_ms == 0 { 0 } else { (now_ms + for_ms).max(*held_ms) };
+    }
+
+    /// The maximum that keeps a job waiting, if one does.
+    fn full(&self, job: &Job, load: &Load<'_>) -> Option<LimitBy> {
+        let is_full = |(by, name): &(LimitBy, &str)| {
+            let declared = if self.limits.by == *by { self.limits.in_flight_max } else { 0 };
+            let max = if *by == LimitBy::Key { declared.max(1) } else { declared };
+            max > 0 && load.0.get(&(*by, *name)).is_some_and(|count| *count >= max)
+        };
+        job.subjects().find(is_full).map(|(by, _)| by)
+    }
+
+    /// The latest of a job's times in this table.
+    fn latest(times: &BTreeMap<Subject, u64>, job: &Job) -> u64 {
+        job.subjects().filter_map(|(by, name)| times.get(&(by, name.to_owned()))).max().copied().unwrap_or(0)
+    }
+
+    /// Checks a delivery, and counts it.
+    pub(super) fn deliver(&mut self, job: &Job, load: &Load<'_>, now_ms: u64) -> Check {
+        if let Some(by) = self.full(job, load) {
+            return Err(format!("beyond the maximum in flight by {by:?}, with {:?}", self.limits));
+        }
+        let held_ms = Self::latest(&self.held_ms, job);
+        if held_ms > now_ms {
+            return Err(format!("in a hold until {held_ms} ms"));
+        }
+        let subject = job.subjects().find(|(by, _)| *by == self.limits.by).map(|(by, name)| (by, name.to_owned()));
+        let Some((Rate { count, per_ms }, subject)) = self.limits.rate.zip(subject) else { return Ok(()) };
+        let (now_us, per_ms) = (now_ms * 1_000, u64::from(per_ms));
+        let owed_us = self.owed_us.entry(subject.clone()).or_default();
+        *owed_us = (*owed_us).clamp(now_us.saturating_sub(LATE_US), now_us) + per_ms * 10_000 / (9 * u64::from(count));
+        let delivered_ms = self.delivered_ms.entry(subject).or_default();
+        delivered_ms.retain(|at_ms| at_ms + per_ms > now_ms);
+        delivered_ms.push(now_ms);
+        if delivered_ms.len() > count as usize {
+            return Err(format!("beyond the rate of {count} in {per_ms} ms: at {delivered_ms:?}"));
+        }
+        Ok(())
+    }
+
+    /// The time from which the queue owes a delivery if no entry comes, and the job. `jobs` are in the order of their
+    /// ids.
+    pub(super) fn owes(&self, jobs: &[(u64, &Job)]) -> Option<(u64, u64)> {
+        let load = Load::of(jobs.iter().map(|(_, job)| *job));
+        let mut keys = BTreeSet::new();
+        let ready = jobs.iter().filter(|(_, job)| job.state == State::Ready);
+        let first = ready.filter(|(_, job)| job.key.is_empty() || keys.insert(job.key.as_str()));
+        let from_ms =
+            |job: &Job| Self::latest(&self.held_ms, job).max(Self::latest(&self.owed_us, job).div_ceil(1_000));
+        first.filter(|(_, job)| self.full(job, &load).is_none()).map(|(id, job)| (from_ms(job), *id)).min()
+    }
+}

@@ -1,0 +1,185 @@
+//! Checks the verbs of a job queue: unique keys, cancels, joins, limits and schedules.
+//!
+//! No client sees every delivery, and rates count in log time. So this checker reads the committed log. A state machine
+//! of its own (`witness`) tells the answer to each entry, also if no client received it. A model that shares no code
+//! with the queues (`ledger`, `limits`, `schedules`) says whether that answer is right, and clients must see the same.
+//!
+//! - Each instant of a schedule makes one message, unless a pause, an outage or an unfinished job excuses it.
+//! - One job holds a unique key, and a second sender learns its id.
+//! - No rate, hold or maximum is exceeded. No dequeue is refused at nine tenths of the rate.
+//! - A join is delivered when its members have finished, and no sooner.
+//! - Nothing is accepted under the receipt of a cancelled job.
+//! - In a world without faults, a client that waits for a message or for the end of a job is served in time.
+//!
+//! # Caveats
+//! - The model has no budget. If an entry comes near its budget, the model gives that group up.
+//! - The model leaves out the [wild](crate::workload::verbs) queues. The checks of the witness cover them.
+
+mod ledger;
+mod limits;
+mod schedules;
+mod witness;
+
+use std::collections::BTreeMap;
+
+use trine_core::ids::{GroupId, Index, Term};
+use trine_core::raft::{Entry, Snapshot};
+use trine_protocol::queue::{JobState, ShowJob, WhichJob};
+use trine_protocol::{Request, Response};
+
+use super::raft::RaftChecker;
+use super::{Check, Operation, Verdict, lasts_us};
+use crate::swarm::Swarm;
+use crate::workload::verbs::{self, is_judged};
+use ledger::Ledger;
+use witness::Witness;
+
+/// The groups that have such queues.
+#[derive(Debug, Default)]
+pub(crate) struct VerbsChecker {
+    groups: BTreeMap<GroupId, Group>,
+}
+
+#[derive(Debug)]
+struct Group {
+    /// The entries that some node has written, and that the witness has not applied.
+    written: BTreeMap<(Index, Term), Entry>,
+    witness: Witness,
+    /// None after the model has given up.
+    ledger: Option<Ledger>,
+}
+
+/// The queue of a request, if it is one for the verbs.
+pub(crate) fn queue_of(request: &Request) -> Option<&str> {
+    let queue = match request {
+        Request::Submit(it) => &it.enqueue.queue,
+        Request::Dequeue(it) => &it.queue,
+        Request::Ack(it) => &it.queue,
+        Request::Nack(it) => &it.queue,
+        Request::Redrive(it) => &it.queue,
+        Request::ShowJob(it) => &it.queue,
+        Request::CancelJob(it) => &it.queue,
+        _ => return None,
+    };
+    verbs::has_verbs(queue).then_some(queue)
+}
+
+/// The time within which a client that waits is served. None if a fault or a small limit may delay that.
+fn patience_us(swarm: &Swarm) -> Option<u64> {
+    let Swarm { hazards, bounds, network, disk, .. } = swarm;
+    let is_calm = hazards.steady && hazards.long_fault.is_none() && hazards.entry_us + hazards.late_task_per_mille == 0;
+    let is_roomy = bounds.append_bytes_max.min(bounds.uncommitted_bytes_max) >= 1_000_000 && bounds.in_flight_max > 4;
+    (is_calm && is_roomy).then_some(300_000 + 12 * (network.delay_us.1 + disk.sync_us.1))
+}
+
+impl VerbsChecker {
+    pub(crate) fn new(swarm: &Swarm) -> Self {
+        let group = |group| {
+            let ledger = Some(Ledger::new(patience_us(swarm)));
+            (group, Group { written: BTreeMap::new(), witness: Witness::new(group), ledger })
+        };
+        Self { groups: verbs::groups(swarm).map(group).collect() }
+    }
+
+    /// A node writes entries.
+    pub(super) fn wrote(&mut self, group: GroupId, entries: &[Entry]) {
+        let Some(Group { written, witness, .. }) = self.groups.get_mut(&group) else { return };
+        let new = entries.iter().filter(|entry| entry.index > witness.index());
+        written.extend(new.map(|entry| ((entry.index, entry.term), entry.clone())));
+    }
+
+    /// Judges the entries that were committed since the last call.
+    pub(crate) fn follow(&mut self, now_us: u64, id: GroupId, consensus: &mut RaftChecker) -> Check {
+        let Some(group) = self.groups.get_mut(&id) else { return Ok(()) };
+        loop {
+            let index = group.witness.index() + 1;
+            let Some(term) = consensus.committed_term(id, index) else { return Ok(()) };
+            let entry = group.written.remove(&(index, term));
+            let entry = entry.ok_or_else(|| format!("{id}: entry {index} is committed, and no node has written it"))?;
+            group.apply(now_us, id, &entry)?;
+            group.witness.compare(consensus)?;
+        }
+    }
+
+    /// A backup takes these entries of a node's log for committed.
+    pub(crate) fn backed_up(&mut self, now_us: u64, id: GroupId, entries: &[Entry]) -> Check {
+        let Some(group) = self.groups.get_mut(&id) else { return Ok(()) };
+        let through = group.witness.index();
+        entries.iter().filter(|entry| entry.index > through).try_for_each(|entry| group.apply(now_us, id, entry))
+    }
+
+    /// A group begins again with this state. The model goes on: a restore keeps every job, limit and schedule.
+    pub(crate) fn restored(&mut self, id: GroupId, backup: &Snapshot) -> Check {
+        let Some(group) = self.groups.get_mut(&id) else { return Ok(()) };
+        group.written.clear();
+        group.witness.restore(backup)
+    }
+
+    /// A client has the verdict of an operation on this queue.
+    pub(super) fn ended(&mut self, now_us: u64, operation: &Operation, queue: &str, verdict: &Verdict) -> Check {
+        let ledger = self.groups.get_mut(&operation.group).and_then(|group| group.ledger.as_mut());
+        let Some(ledger) = ledger.filter(|_| is_judged(queue)) else { return Ok(()) };
+        check_verdict(ledger, now_us, operation, verdict)
+            .map_err(|what| format!("queue {queue}, operation {}: {what}", operation.number))
+    }
+}
+
+impl Group {
+    fn apply(&mut self, now_us: u64, id: GroupId, entry: &Entry) -> Check {
+        let at = |what| format!("{id}, entry {} at {} ms: {what}", entry.index, entry.stamp_ms);
+        let applied = self.witness.apply(entry).map_err(at)?;
+        self.ledger.take_if(|_| applied.is_near_budget());
+        self.ledger.as_mut().map_or(Ok(()), |ledger| ledger.apply(now_us, entry, &applied)).map_err(at)?;
+        self.witness.check(&applied).map_err(at)
+    }
+}
+
+/// A client sees what the log says.
+fn check_verdict(ledger: &mut Ledger, now_us: u64, operation: &Operation, verdict: &Verdict) -> Check {
+    let response = match (&operation.request, verdict) {
+        (Request::Submit(submit), Verdict::NotExecuted(_)) => return ledger.refused(&submit.enqueue.body),
+        (_, Verdict::NotExecuted(_) | Verdict::Unknown) => return Ok(()),
+        (_, Verdict::Answered(response)) => response,
+    };
+    let is_right = match (&operation.request, response) {
+        (Request::Submit(submit), Response::Submit(got)) => ledger.answers.get(&submit.enqueue.body) == Some(got),
+        (_, Response::CancelJob(got)) => ledger.job(got.id)?.state() == JobState::Cancelled,
+        (Request::ShowJob(show), Response::ShowJob(got)) => {
+            return check_shown(ledger, now_us, operation, show, got.id, got.state);
+        }
+        (Request::Dequeue(dequeue), Response::Dequeue(got)) if got.deliveries.is_empty() => {
+            let ready_us = ledger.servable_since_us(&dequeue.queue).filter(|_| dequeue.wait_ms > 0);
+            return ledger.check_patience(now_us, operation, ready_us);
+        }
+        (_, Response::Dequeue(got)) => got.deliveries.iter().all(|one| {
+            let job = ledger.job(one.id);
+            job.is_ok_and(|job| job.tokens.contains(&one.token) && job.body == one.body && job.headers == one.headers())
+        }),
+        _ => true,
+    };
+    if is_right { Ok(()) } else { Err(format!("the log does not say {response:?}")) }
+}
+
+/// The job was in this state while the request was under way, and a wait ends with the job.
+fn check_shown(ledger: &Ledger, now_us: u64, operation: &Operation, show: &ShowJob, id: u64, shown: JobState) -> Check {
+    if id == 0 && matches!(show.job, WhichJob::Unique(_)) {
+        return Ok(());
+    }
+    let job = ledger.job(id)?;
+    if job.queue != show.queue {
+        return if shown == JobState::Gone { Ok(()) } else { Err(format!("job {id} of {} is shown", job.queue)) };
+    }
+    let history = &job.history;
+    let since_sent = &history[history.partition_point(|(at_us, _)| *at_us < operation.sent_us).max(1) - 1..];
+    let was = |state| since_sent.iter().any(|(_, other)| *other == state);
+    let is_forgotten = matches!(job.state(), JobState::Done | JobState::Removed) && !job.is_kept;
+    if !was(shown) && !(shown == JobState::Gone && is_forgotten) {
+        return Err(format!("job {id} is shown as {shown:?}, and was {history:?}"));
+    }
+    // A job may die and be redriven in one entry.
+    if !shown.has_ended() && !was(JobState::Dead) && now_us < operation.sent_us + lasts_us(show.wait_ms) {
+        return Err(format!("the wait for job {id} ends early, with {shown:?}"));
+    }
+    let ended_us = history.last().filter(|(_, state)| state.has_ended()).map(|(at_us, _)| *at_us);
+    ledger.check_patience(now_us, operation, ended_us)
+}

@@ -1,0 +1,171 @@
+//! A state machine beside the cluster, which applies each committed entry of a group once.
+//!
+//! - It is restored from its own records again and again, and must keep the state of the replicas.
+//! - The invariants of its queues hold.
+//! - A dequeue takes what the leader would count as deliverable. Otherwise the leader proposes it without end.
+//! - The leader is told when a queue has more to deliver than it counted. Otherwise consumers wait in vain.
+
+use std::collections::BTreeMap;
+
+use trine_core::cache::{Applied as Written, Own, Steps, WriteDone};
+use trine_core::ids::{GroupId, Index};
+use trine_core::node::{Answer, Command, Machine, Operation, Outcome};
+use trine_core::queue::{self, Firing};
+use trine_core::raft::{Entry, Snapshot};
+use trine_core::record;
+use trine_protocol::queue::QueueReceipt;
+
+use crate::checker::Check;
+use crate::checker::raft::{COMPARED_EVERY, RaftChecker, hash_of};
+use crate::cluster::GENERATION;
+use crate::network::NodeIndex;
+use crate::workload::verbs;
+
+/// Entries between two restores; a multiple of [`COMPARED_EVERY`].
+const RESTORED_EVERY: Index = 4 * COMPARED_EVERY;
+/// The messages that one entry changes at most.
+const CHANGES_MAX: u64 = 256;
+/// The number of the witness in a report that names nodes.
+const PLACE: NodeIndex = 99;
+
+/// The effect of an entry, as its sender learns it.
+#[derive(Debug)]
+pub(super) enum Event {
+    /// A command for a queue has succeeded.
+    Queue(Box<queue::Command>, queue::Answer),
+    /// A cache write under this delivery has succeeded.
+    Write(QueueReceipt),
+    /// An entry of a schedule, and whether a message has come of it.
+    Fire(Box<Firing>, bool),
+    /// The date is so far ahead of span time.
+    Date(i64),
+    /// A refusal, a duplicate, or something that is not about queues.
+    Nothing,
+}
+
+/// An entry that was applied.
+#[derive(Debug)]
+pub(super) struct Applied {
+    pub(super) event: Event,
+    /// Whether its delays count in log time.
+    pub(super) by_log: bool,
+    /// The deliveries of all queues that have timed out with it.
+    pub(super) timed_out: u64,
+}
+
+impl Applied {
+    /// Whether it may have left work to the next entries. Timeouts share their budget with back-offs.
+    pub(super) fn is_near_budget(&self) -> bool {
+        let changed = match &self.event {
+            Event::Queue(_, queue::Answer::QueueDeleted(it)) => it.messages,
+            Event::Queue(_, queue::Answer::Redriven(it)) => it.messages.into(),
+            Event::Queue(_, queue::Answer::Purged(it)) => it.messages.into(),
+            _ => 0,
+        };
+        changed.max(2 * self.timed_out) >= CHANGES_MAX
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Witness {
+    group: GroupId,
+    machine: Machine,
+    /// For each queue, the messages that a leader has counted on and that no dequeue has taken since.
+    counted: BTreeMap<String, u64>,
+}
+
+impl Witness {
+    pub(super) fn new(group: GroupId) -> Self {
+        Self { group, machine: Machine::new(GENERATION), counted: verbs::queues(group).map(|it| (it, 0)).collect() }
+    }
+
+    /// The last entry that it has applied.
+    pub(super) fn index(&self) -> Index {
+        self.machine.applied().index
+    }
+
+    pub(super) fn apply(&mut self, entry: &Entry) -> Result<Applied, String> {
+        let command = Command::read(entry, u32::MAX).map_err(|bad| bad.to_string())?;
+        let timed_out = |machine: &Machine| machine.queue().totals().counts.timed_out;
+        let before = timed_out(&self.machine);
+        let outcome = self.machine.apply(entry, command.as_ref());
+        let by_log = matches!(command, Some(Command::OnceBeforeGap(..)));
+        let event = match (command, outcome) {
+            (
+                Some(Command::Once(once) | Command::OnceBeforeGap(once, _)),
+                Outcome::Once { result: Ok(answer), repeated: false },
+            ) => event_of(once.operation, answer),
+            (Some(Command::Poll(dequeue)), Outcome::Polled(Ok(messages))) => {
+                Event::Queue(Box::new(queue::Command::Dequeue(dequeue)), queue::Answer::Delivered(messages))
+            }
+            (Some(Command::Fire(firing)), _) => Event::Fire(firing, self.machine.queue().is_live(entry.index)),
+            (Some(Command::Date(ahead_ms)), _) => Event::Date(ahead_ms),
+            _ => Event::Nothing,
+        };
+        Ok(Applied { event, by_log, timed_out: timed_out(&self.machine) - before })
+    }
+
+    /// Checks what the last entry tells the dequeues that wait.
+    pub(super) fn check(&mut self, applied: &Applied) -> Check {
+        let refilled = self.machine.take_refilled_queues(true);
+        let queues = self.machine.queue();
+        // A change of a deep queue's policy goes on in the next entry.
+        let is_busy = queues.next_deadline_ms() == Some(0);
+        for (name, counted) in &mut self.counted {
+            let deliverable = queues.deliverable(name);
+            if let Event::Queue(command, queue::Answer::Delivered(messages)) = &applied.event
+                && let queue::Command::Dequeue(dequeue) = &**command
+                && dequeue.queue == *name
+            {
+                *counted = counted.saturating_sub(messages.len() as u64);
+                if messages.len() < dequeue.count_max.max(1) as usize && deliverable > 0 && !is_busy {
+                    return Err(format!("a dequeue leaves {deliverable} deliverable messages in {name}"));
+                }
+            }
+            if refilled.iter().any(|queue| **queue == **name) {
+                *counted = deliverable;
+            } else if deliverable > *counted {
+                return Err(format!("{name} can deliver {deliverable} messages, and the leader knows of {counted}"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Compares the state with that of the replicas, and restores it, if either is due.
+    pub(super) fn compare(&mut self, consensus: &mut RaftChecker) -> Check {
+        let index = self.index();
+        if !index.is_multiple_of(COMPARED_EVERY) {
+            return Ok(());
+        }
+        self.machine.queue().check_invariants();
+        let records = self.machine.records();
+        consensus.state(self.group, PLACE, index, hash_of(index, &records))?;
+        if index.is_multiple_of(RESTORED_EVERY) {
+            let restored = Machine::restore(GENERATION, self.machine.applied().clone(), records.into_iter());
+            self.machine = restored.map_err(|bad| bad.to_string())?;
+        }
+        Ok(())
+    }
+
+    /// Goes on with the state of a backup.
+    pub(super) fn restore(&mut self, Snapshot { meta, data, .. }: &Snapshot) -> Check {
+        if meta.index != self.index() {
+            return Err(format!("{}: the backup ends at {}, its log at {}", self.group, meta.index, self.index()));
+        }
+        let records = record::decode_records(data).map_err(|bad| bad.to_string())?;
+        self.machine =
+            Machine::restore(GENERATION, meta.clone(), records.into_iter()).map_err(|bad| bad.to_string())?;
+        Ok(())
+    }
+}
+
+fn event_of(operation: Operation, answer: Answer) -> Event {
+    match (operation, answer) {
+        (Operation::Queue(command), Answer::Queue(answer)) => Event::Queue(Box::new(command), answer),
+        (
+            Operation::Own(Own { steps: Some(Steps(transact)), .. }),
+            Answer::Own(Written::Transacted(WriteDone { steps: Some(_), .. })),
+        ) => transact.if_delivery.map_or(Event::Nothing, Event::Write),
+        _ => Event::Nothing,
+    }
+}
