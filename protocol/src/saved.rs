@@ -38,6 +38,10 @@ pub fn compared(secret: &[u8]) -> Cow<'_, [u8]> {
     }
 }
 
+/// Replaces the errors of a PEM parser. They quote the file, a whole key if that is on one line, and every client may
+/// read in a node's status why the node refuses its files.
+pub const PEM_EXPECTED: &str = "expected whole blocks of PEM, with `-----BEGIN` and `-----END` on lines of their own";
+
 /// A PEM file as a strict parser needs it, which would skip a block whose first line has anything before the dashes.
 pub fn pem(bytes: Vec<u8>) -> String {
     // `cat` joins two lines if a file lacks its last line break.

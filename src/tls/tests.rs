@@ -156,6 +156,25 @@ fn certificates_are_read_as_editors_save_them() {
 }
 
 #[test]
+fn an_error_does_not_quote_a_key_that_has_lost_its_line_breaks() {
+    let authority = Authority::new("main");
+    let whole = authority.node(NODE);
+    let begin = whole.find("-----BEGIN PRIVATE KEY").unwrap();
+    let key = whole[begin..].split_inclusive("-----END PRIVATE KEY-----").next().unwrap();
+    let folder = tempfile::tempdir().unwrap();
+    fs::write(folder.path().join("ca.crt"), authority.pem()).unwrap();
+    fs::write(folder.path().join("tls.crt"), whole.replace(key, "")).unwrap();
+    for flat in [key.replace('\n', " "), key.replace('\n', "\\n"), format!("\"{}\"", key.replace('\n', ""))] {
+        fs::write(folder.path().join("tls.key"), &flat).unwrap();
+        for files in [Files::in_one(whole.replace(key, &flat)), Files::read(folder.path()).unwrap()] {
+            let why = files.certificates().unwrap_err();
+            let (what, expected) = why.split_once(": ").unwrap();
+            assert!(what.contains("key") && expected == trine_protocol::saved::PEM_EXPECTED, "{why}");
+        }
+    }
+}
+
+#[test]
 fn a_part_of_an_identity_is_an_error() {
     let authority = Authority::new("main");
     let whole = authority.client("billing");

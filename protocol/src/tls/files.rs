@@ -102,7 +102,7 @@ impl Files {
             return Certificates::new(authorities, None);
         }
         let key = PrivateKeyDer::from_pem_slice(&self.key)
-            .map_err(|error| format!("there is no key for the certificate: {error}"))?;
+            .map_err(|_| format!("there is no key for the certificate: {}", saved::PEM_EXPECTED))?;
         Certificates::new(authorities, Some((chain, key)))
     }
 
@@ -123,7 +123,7 @@ impl fmt::Debug for Files {
 
 fn parse(text: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
     let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text).collect();
-    certificates.map_err(|error| format!("a certificate is not in PEM: {error}"))
+    certificates.map_err(|_| format!("a certificate or key is not in PEM: {}", saved::PEM_EXPECTED))
 }
 
 fn contents(path: &Path) -> Result<Vec<u8>, String> {

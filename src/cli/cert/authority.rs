@@ -49,13 +49,14 @@ impl Authority {
     fn parse(text: &str) -> Result<Self, Box<dyn Error>> {
         let mut certificates = certificates(text);
         let certificate = certificates.next().ok_or(FOREIGN)?;
-        let own = CertificateDer::from_pem_slice(certificate.as_bytes())?;
+        let own = CertificateDer::from_pem_slice(certificate.as_bytes()).map_err(|_| saved::PEM_EXPECTED)?;
         let about = Certificate::read(&own)?;
         let cluster = about.subject.strip_suffix(DOMAIN).and_then(|name| name.strip_suffix('.')).ok_or(FOREIGN)?;
         if about.ends <= clock::wall_seconds() {
             return Err(format!("the authority ended on {}: make a new one", date(about.ends)).into());
         }
-        let key = KeyPair::try_from(&PrivateKeyDer::from_pem_slice(text.as_bytes())?)?;
+        let key = PrivateKeyDer::from_pem_slice(text.as_bytes());
+        let key = KeyPair::try_from(&key.map_err(|_| format!("there is no private key: {}", saved::PEM_EXPECTED))?)?;
         let is_own = |params: &CertificateParams| {
             params.self_signed(&key).is_ok_and(|signed| Certificate::names_as_issuer(signed.der(), &own))
         };
