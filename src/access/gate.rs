@@ -69,6 +69,14 @@ impl Client {
         })
     }
 
+    /// The needs of a request. A backup begins with a write-back, which changes no value, so its grant will do too.
+    fn needs<'a>(&self, request: &'a Request) -> Vec<Need<'a>> {
+        let (own, backup) = (request.needs(), [Need::Somewhere(Action::ClusterBackup)]);
+        let backs_up =
+            request.command() == Command::WriteBackAll && self.access.allows(&self.admission.caller, &backup);
+        if backs_up { backup.to_vec() } else { own }
+    }
+
     /// Takes the shares of other identities out of a status, which needs no grant.
     fn hide_shares(&self, status: &mut NodeStatus) {
         if !self.access.administers(&self.admission.caller) {
@@ -98,7 +106,7 @@ impl Client {
         }
         // Subscribes before the grants are checked, so that no change falls between the two.
         let changes = request.effect().waits.then(|| self.access.changes());
-        let needs = request.needs();
+        let needs = self.needs(&request);
         self.permit(&needs)?;
         if needs.iter().any(is_administration) && request.command() != Command::BackupRead {
             self.access.note_administration(&self.admission.caller, request.command().name(), &needs);
@@ -127,7 +135,7 @@ impl Client {
                 // Returning drops the call, which cancels its wait.
                 Ok(()) = changes.changed() => {
                     self.admission.check(&self.access.rules())?;
-                    self.permit(&asked.needs())?;
+                    self.permit(&self.needs(&asked))?;
                 }
                 () = &mut waits, if counted.is_some() => counted = None,
             }

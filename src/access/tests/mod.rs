@@ -105,6 +105,15 @@ fn each_command_passes_with_exactly_what_it_needs() {
 }
 
 #[test]
+fn the_grant_for_backups_writes_dirty_lines_back_and_deletes_nothing() {
+    let gate = Gate::new(Behind::default(), Some(access("enforce", &["cluster:backup".to_owned()])));
+    for request in requests().into_iter().filter(|request| request.command().name().starts_with("Delete")) {
+        assert_eq!(call(&gate, request), ErrorCode::Forbidden);
+    }
+    assert_eq!(call(&gate, trine_protocol::cache::WriteBackAll { group: 0 }.into()), ErrorCode::NotReady);
+}
+
+#[test]
 fn a_hit_needs_the_grant_for_its_key() {
     for (key, reaches) in [("own", 1), ("foreign", 0)] {
         let behind = Behind::default();
@@ -117,7 +126,7 @@ fn a_hit_needs_the_grant_for_its_key() {
 #[test]
 fn other_grants_do_not_help() {
     for request in requests().into_iter().filter(|request| !request.needs().is_empty()) {
-        let needed: Vec<Action> = request
+        let mut needed: Vec<Action> = request
             .needs()
             .iter()
             .filter_map(|need| match need {
@@ -128,6 +137,7 @@ fn other_grants_do_not_help() {
         if needed.is_empty() {
             continue;
         }
+        needed.extend((request.command() == Command::WriteBackAll).then_some(Action::ClusterBackup));
         let others = Action::ALL.iter().filter(|action| !needed.contains(action));
         let all = |action: &Action| if action.has_names() { format!("{action} *") } else { action.to_string() };
         let gate = Gate::new(Behind::default(), Some(access("enforce", &others.map(all).collect::<Vec<_>>())));
