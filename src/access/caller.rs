@@ -102,7 +102,7 @@ pub(crate) struct Access {
     complaint: Mutex<Option<String>>,
     listed: Listed,
     accounts: Accounts,
-    refusals: Refusals,
+    refusals: Arc<Refusals>,
 }
 
 impl Access {
@@ -125,7 +125,8 @@ impl Access {
     }
 
     fn without_file(secret: Secret, rules: Rules) -> Self {
-        let listed = Listed::default();
+        let refusals = Arc::new(Refusals::default());
+        let listed = Listed::new(Arc::<Refusals>::clone(&refusals));
         listed.replace(rules.lists.clone());
         Self {
             path: None,
@@ -134,7 +135,7 @@ impl Access {
             complaint: Mutex::default(),
             listed,
             accounts: Accounts::default(),
-            refusals: Refusals::default(),
+            refusals,
         }
     }
 

@@ -20,9 +20,13 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use serde_json::{Value, json};
 use trine_protocol::cluster::RefusalView;
 use trine_protocol::limits::{KEY_BYTES_MAX, NAME_BYTES_MAX};
+use trine_protocol::tls::Name;
 
 use crate::clock;
 use crate::printable::{cut, escaped_json};
+use crate::tls::{Owner, Witness};
+
+use super::file::ANYONE;
 
 /// Bytes of one identity's refusals that a node keeps, and so writes in a minute: about 150 with short names.
 const REFUSALS_BYTES_MAX: usize = 32 * 1024;
@@ -112,6 +116,16 @@ impl Refusals {
     fn shares(&self) -> MutexGuard<'_, Shares> {
         // No change can panic halfway.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Witness for Refusals {
+    fn refused(&self, owner: Option<&Owner>, why: &str) {
+        let Some(Owner { name, title, key, .. }) = owner else {
+            return self.note(ANYONE, format!("log in: {why}"), true);
+        };
+        let identity = if let Name::Client(identity) = name { identity } else { title };
+        self.note(identity, format!("log in with the key {key}: {why}"), true);
     }
 }
 

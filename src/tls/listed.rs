@@ -9,6 +9,7 @@
 //! - A certificate that merely expires keeps its connections.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::future::poll_fn;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -64,6 +65,13 @@ impl Lists {
     /// # Errors
     /// The reason for the refusal.
     pub(crate) fn judge(&self, own: &Certificates, shown: &[CertificateDer<'_>], side: Side) -> Result<Owner, String> {
+        let owner = self.identify(own, shown, side)?;
+        self.check(&owner)?;
+        Ok(owner)
+    }
+
+    /// The owner of these certificates, even if its key is revoked.
+    fn identify(&self, own: &Certificates, shown: &[CertificateDer<'_>], side: Side) -> Result<Owner, String> {
         let leaf = shown.first().ok_or("no certificate was shown")?;
         let certificate = Certificate::read(leaf)?;
         let now = clock::wall_seconds();
@@ -85,9 +93,7 @@ impl Lists {
         if let Some(spelled) = spelled.as_ref().filter(|spelled| self.capitalised.contains(*spelled)) {
             name = Name::Client(spelled.clone());
         }
-        let owner = Owner { name, title, key: key_digest(leaf)?, listed_as, spelled };
-        self.check(&owner)?;
-        Ok(owner)
+        Ok(Owner { name, title, key: key_digest(leaf)?, listed_as, spelled })
     }
 
     /// The entry for a certificate without a Trine identity.
@@ -121,10 +127,17 @@ impl Lists {
     }
 }
 
+/// Records the certificates that a node refuses at its ports.
+pub(crate) trait Witness: fmt::Debug + Send + Sync {
+    /// The owner is None if no trusted authority vouches for it.
+    fn refused(&self, owner: Option<&Owner>, why: &str);
+}
+
 /// The lists in effect, and the connections that depend on them. Clones share both.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Listed {
     registry: Arc<Mutex<Registry>>,
+    witness: Option<Arc<dyn Witness>>,
 }
 
 #[derive(Debug, Default)]
@@ -174,6 +187,10 @@ pub(crate) struct Pass {
 }
 
 impl Listed {
+    pub(crate) fn new(witness: Arc<dyn Witness>) -> Self {
+        Self { witness: Some(witness), ..Self::default() }
+    }
+
     fn registry(&self) -> MutexGuard<'_, Registry> {
         self.registry.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -207,10 +224,12 @@ impl Listed {
     pub(super) fn admit(&self, own: &Certificates, shown: &[CertificateDer<'_>], side: Side) -> Result<Pass, String> {
         // Signatures take time, so they are checked without the lock, and the lists may change meanwhile.
         let lists = Arc::clone(&self.registry().lists);
-        let owner = lists.judge(own, shown, side)?;
+        let witness = self.witness.as_ref().filter(|_| matches!(side, Side::Connects));
+        let refused = |owner: Option<&Owner>, why: &str| witness.iter().for_each(|it| it.refused(owner, why));
+        let owner = lists.identify(own, shown, side).inspect_err(|why| refused(None, why))?;
         let chain = shown.iter().map(|certificate| certificate.clone().into_owned()).collect();
         let mut registry = self.registry();
-        registry.lists.check(&owner)?;
+        registry.lists.check(&owner).inspect_err(|why| refused(Some(&owner), why))?;
         let (admitted, task) = (clock::wall_seconds(), AtomicWaker::new());
         let open = Arc::new(Open { owner, chain, side, admitted, withdrawal: OnceLock::new(), task });
         registry.passes += 1;

@@ -45,7 +45,7 @@ pub use door::{Door, Port};
 pub use stream::{Secured, Socket, Stream};
 
 pub(crate) use door::{First, PLAIN_REFUSED};
-pub(crate) use listed::{Listed, Lists, Owner, Pass, key_digest, withdrawal};
+pub(crate) use listed::{Listed, Lists, Owner, Pass, Witness, key_digest, withdrawal};
 pub(crate) use proof::Proof;
 
 /// Time between two reads of the files. Their contents are compared, because their timestamps are unreliable. A

@@ -259,6 +259,12 @@ async fn a_revoked_key_loses_its_connections_and_gets_no_new_one() {
     assert!(status("stolen.pem").printed.contains("is revoked"));
     let asked = sandbox.run(["access", "refusals", "--endpoints", &first, "--tls-dir", "billing.pem"]);
     assert!(asked.printed.contains("node1 refused: Forbidden"), "{}", asked.printed);
+    let refusals = || sandbox.run(["access", "refusals", "--json", "--endpoints", &first, "--tls-dir", "node1.pem"]);
+    for (identity, key) in [("billing", &keys[0]), ("node3 of cluster main", &keys[1])] {
+        let words = [format!("\"identity\":\"{identity}\""), format!("log in with the key {key}")];
+        let is_listed = || refusals().printed.lines().any(|line| words.iter().all(|word| line.contains(word)));
+        wait::until("the revoked key among the refusals", READY_WITHIN, async || is_listed().then_some(())).await;
+    }
     assert!(status("billing.pem").printed.contains("the access files differ"));
     assert_eq!(sandbox.run(["cert", "show", "stolen.pem", "--access", "access.toml"]).code, 4);
 
