@@ -22,7 +22,7 @@ use crate::tls::{Listed, Proof};
 use super::account::{Account, Accounts, Counted, Resource};
 use super::file::{ANYONE, Mode, administers, missing, refusal, without_names};
 use super::listing::Visible;
-use super::refusals::Refusals;
+use super::refusals::{Refusals, change_of};
 use super::{Digest, Grant, Rules};
 
 /// Time between two reads of the access file. A change takes effect at the second read that finds it, which leaves
@@ -351,9 +351,9 @@ impl Access {
     }
 
     /// Writes an administrator's action to the audit log.
-    pub(super) fn note_administration(&self, caller: &Caller, command: &'static str, needs: &[Need<'_>]) {
+    pub(super) fn note_administration(&self, caller: &Caller, request: &Request, needs: &[Need<'_>]) {
         let needs: Vec<String> = needs.iter().map(ToString::to_string).collect();
-        self.refusals.note_action(caller.name(), command, &needs);
+        self.refusals.note_action(caller.name(), request.command().name(), &needs, change_of(request));
     }
 }
 

@@ -109,7 +109,7 @@ impl Client {
         let needs = self.needs(&request);
         self.permit(&needs)?;
         if needs.iter().any(is_administration) && request.command() != Command::BackupRead {
-            self.access.note_administration(&self.admission.caller, request.command().name(), &needs);
+            self.access.note_administration(&self.admission.caller, &request, &needs);
         }
         drop(needs);
         if let Request::ListRefusals(_) = request {

@@ -18,6 +18,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use serde_json::{Value, json};
+use trine_protocol::Request;
 use trine_protocol::cluster::RefusalView;
 use trine_protocol::limits::{KEY_BYTES_MAX, NAME_BYTES_MAX};
 use trine_protocol::tls::Name;
@@ -85,8 +86,8 @@ impl Refusals {
     }
 
     /// Writes an administrator's action at once, or counts it.
-    pub(super) fn note_action(&self, identity: &str, command: &'static str, needs: &[String]) {
-        self.write_all(|shares| shares.act(clock::wall_ms(), identity, command, needs));
+    pub(super) fn note_action(&self, identity: &str, command: &'static str, needs: &[String], change: Option<Value>) {
+        self.write_all(|shares| shares.act(clock::wall_ms(), identity, command, needs, change));
     }
 
     /// Writes an event that no client can cause.
@@ -126,6 +127,16 @@ impl Witness for Refusals {
         };
         let identity = if let Name::Client(identity) = name { identity } else { title };
         self.note(identity, format!("log in with the key {key}: {why}"), true);
+    }
+}
+
+/// What a request changes in the cluster. Its need names no node.
+pub(super) fn change_of(request: &Request) -> Option<Value> {
+    match request {
+        Request::Reshape(reshape) => Some(json!(reshape.change)),
+        Request::Transfer(transfer) => Some(json!(transfer)),
+        Request::Evacuate(evacuate) => Some(json!(evacuate)),
+        _ => None,
     }
 }
 
@@ -171,7 +182,14 @@ impl Shares {
         }
     }
 
-    fn act(&mut self, now_ms: u64, identity: &str, command: &'static str, needs: &[String]) -> Vec<Value> {
+    fn act(
+        &mut self,
+        now_ms: u64,
+        identity: &str,
+        command: &'static str,
+        needs: &[String],
+        change: Option<Value>,
+    ) -> Vec<Value> {
         let minute = now_ms / MINUTE_MS;
         let (share, identity) = self.share(minute, identity);
         let mut events = Vec::new();
@@ -180,7 +198,11 @@ impl Shares {
             (share.actions_minute, share.actions_bytes) = (minute, 0);
         }
         if share.actions_bytes < ACTIONS_BYTES_MAX {
-            let event = action(&identity, command, needs, 0);
+            let mut event = action(&identity, command, needs, 0);
+            if let Some(change) = change {
+                share.actions_bytes += line(&change).len();
+                event["change"] = change;
+            }
             share.actions_bytes += EVENT_BYTES + line(&json!([identity, needs])).len();
             events.push(event);
         } else {
@@ -299,16 +321,23 @@ mod tests {
         let needs = ["queue:manage 'a/orders'".to_owned()];
         for stops in [true, false] {
             let mut shares = Shares::default();
-            let written: Vec<Value> = (0..5_000).flat_map(|_| shares.act(0, "a", "Declare", &needs)).collect();
+            let written: Vec<Value> = (0..5_000).flat_map(|_| shares.act(0, "a", "Declare", &needs, None)).collect();
             assert!(
                 written.len() > 1_000 && written.iter().map(|it| line(it).len()).sum::<usize>() <= ACTIONS_BYTES_MAX
             );
-            assert!(shares.act(0, "a", "Purge", &needs).is_empty() && shares.due(Some(0)).is_empty());
-            assert_eq!(shares.act(0, "b", "Purge", &needs).len(), 1);
-            let later = if stops { shares.due(None) } else { shares.act(MINUTE_MS, "a", "Purge", &needs) };
+            assert!(shares.act(0, "a", "Purge", &needs, None).is_empty() && shares.due(Some(0)).is_empty());
+            assert_eq!(shares.act(0, "b", "Purge", &needs, None).len(), 1);
+            let later = if stops { shares.due(None) } else { shares.act(MINUTE_MS, "a", "Purge", &needs, None) };
             assert_eq!(later[0], action("a", "Declare", &[], 5_000 - written.len() as u64));
             assert_eq!((&later[1], later.len()), (&action("a", "Purge", &[], 1), if stops { 2 } else { 3 }));
         }
+    }
+
+    #[test]
+    fn a_change_of_the_cluster_names_its_node() {
+        let change = |node: &str| change_of(&trine_protocol::cluster::Transfer { group: 1, node: node.into() }.into());
+        let events = Shares::default().act(0, "root", "Transfer", &[], change("node2"));
+        assert_eq!(events[0]["change"], json!({ "group": 1, "node": "node2" }));
     }
 
     #[test]
