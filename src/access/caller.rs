@@ -11,7 +11,7 @@ use trine_core::ledger::Payer;
 use trine_core::node::session_id::Owner;
 use trine_protocol::cluster::RefusalsListed;
 use trine_protocol::needs::{Action, Need};
-use trine_protocol::saved::compared;
+use trine_protocol::saved::{compared, visible};
 use trine_protocol::{Error, ErrorCode, Request};
 
 use crate::config::Secret;
@@ -392,6 +392,10 @@ impl Admission {
 
 /// The identity that has this token, and the digest by which the file lists it: that of its exact or its visible bytes.
 fn owner<'a>(rules: &'a Rules, token: &[u8]) -> Option<(&'a str, Digest)> {
+    // A script that hashes an unset variable writes the digest of a blank token into the file.
+    if visible(&String::from_utf8_lossy(token)).is_empty() {
+        return None;
+    }
     let find = |token: &[u8]| {
         let digest = Digest::of(token);
         rules.owner(&digest).map(|name| (name, digest))

@@ -36,6 +36,15 @@ fn invisible_characters_around_a_token_or_the_secret_do_not_count() {
 }
 
 #[test]
+fn a_blank_token_is_nobodys_even_if_the_file_lists_it() {
+    let file = format!("[identity.a]\ntokens = [\"{}\", \"{}\"]", Digest::of(b""), Digest::of(b"\n"));
+    let access = access("sesame", Rules::parse(&file).unwrap());
+    for secret in ["", "\n"] {
+        assert!(admit(&access, &Proof::Nothing, secret).is_none(), "{secret:?}");
+    }
+}
+
+#[test]
 fn whoever_was_only_tolerated_leaves_when_the_file_is_enforced() {
     let access = access("", rules("observe", "billing", &[]));
     let clients =
