@@ -231,6 +231,20 @@ impl Rules {
         Ok(Self { mode: written.mode, identities, lists, digest: Digest::of(text.as_bytes()) })
     }
 
+    /// The entries that are valid, but most likely not what their author means.
+    pub(crate) fn doubts(&self) -> Vec<String> {
+        let blank = ["", "\n", "\r\n"].map(|token| Digest::of(token.as_bytes()));
+        let mut doubts = Vec::new();
+        for (name, identity) in &self.identities {
+            if identity.tokens.iter().any(|token| blank.iter().any(|blank| blank.is(token))) {
+                doubts.push(format!("'{name}' has the digest of an empty token, which lets nobody in"));
+            }
+            let lists = identity.may.iter().filter(|grant| grant.looks_like_a_list());
+            doubts.extend(lists.map(|grant| format!("{grant} of '{name}' is one name: several need a grant each")));
+        }
+        doubts
+    }
+
     /// The identity that has this token.
     pub(super) fn owner(&self, token: &Digest) -> Option<&str> {
         let mut owner = None;
@@ -340,6 +354,9 @@ fn check_name(name: &str) -> Result<(), String> {
 fn without_values(message: &str) -> String {
     let first = message.lines().next().unwrap_or_default();
     match first.split_once(", expected ") {
+        Some((what, "usize" | "u64")) if what.starts_with("invalid") => {
+            "expected a whole number without a sign, a unit or quotes".to_owned()
+        }
         Some((what, expected)) if what.starts_with("invalid") => format!("expected {expected}"),
         Some((what @ ("unknown field `mode`" | "unknown field `revoked`"), _)) => {
             format!("{what} in a table: it belongs at the top of the file, before the first identity")
@@ -394,6 +411,19 @@ mod tests {
     }
 
     #[test]
+    fn a_list_of_names_and_an_empty_token_are_doubted() {
+        let doubts = |line: &str| Rules::parse(&format!("[identity.a]\n{line}\n")).unwrap().doubts();
+        assert!(doubts(&format!("tokens = [\"{TOKEN}\"]\nmay = [\"queue:send,take a*\", \"cluster:*\"]")).is_empty());
+        for (line, words) in [
+            ("may = [\"queue:send a,b\"]".to_owned(), "'a,b' of 'a' is one name"),
+            ("may = [\"lock:hold a b*\"]".to_owned(), "'a b*' of 'a' is one name"),
+            (format!("tokens = [\"{}\"]", Digest::of(b"\n")), "empty token"),
+        ] {
+            assert!(doubts(&line).concat().contains(words), "{line}");
+        }
+    }
+
+    #[test]
     fn a_token_among_the_grants_stays_secret() {
         let token = crate::access::new_token().unwrap();
         let error = Rules::parse(&format!("[identity.a]\nmay = [\"{token}\"]\n")).unwrap_err();
@@ -434,7 +464,9 @@ mod tests {
             ("[identity.a]\nshares = { sesame = 1 }\n", "line 2: ", "one of messages,"),
             ("[shares]\nmarks = 1\n", "line 2: ", "fences"),
             ("[identity.a]\nfence_ttl_ms = 999999999999999\n", "line 2: ", "at most"),
-            ("[identity.a]\nrequests_max = -1\n", "line 2: ", "expected"),
+            ("[identity.a]\nrequests_max = -1\n", "line 2: ", "whole number"),
+            ("[shares]\nmessage_bytes = \"1GB\"\n", "line 2: ", "whole number"),
+            ("[identity.a]\nmay = [\"queue:send, take a\"]\n", "line 2: ", "no space"),
             ("[identity.\"a:b\"]\n", "'a:b' is no name", ""),
         ] {
             let error = Rules::parse(text).unwrap_err();

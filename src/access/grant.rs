@@ -77,6 +77,11 @@ impl Grant {
         }
     }
 
+    /// Whether its name has a comma or a space. Names may, but the author more likely means several.
+    pub(super) fn looks_like_a_list(&self) -> bool {
+        self.names.first().contains([',', ' '])
+    }
+
     /// Ranges that contain every name on which the grant allows the action.
     pub(super) fn ranges(&self, action: Action) -> Vec<Names> {
         match &self.names {
@@ -108,6 +113,9 @@ impl FromStr for Grant {
         let Some((service, listed)) = what.split_once(':') else {
             return Err(format!("'{text}' is no grant: expected SERVICE:ACTION NAME, such as 'queue:take orders'"));
         };
+        if listed.ends_with(',') {
+            return Err(format!("'{text}' lacks an action after a comma: no space stands between actions"));
+        }
         let known: Vec<Action> = Action::ALL.iter().copied().filter(|action| action.service() == service).collect();
         let Some(first) = known.first() else {
             return Err(format!("'{service}' is no service: expected queue, lock, cache, cluster or node"));

@@ -55,6 +55,7 @@ impl AccessCommand {
         match self {
             Self::Check { file } => {
                 let rules = read(&file)?;
+                rules.doubts().iter().for_each(|doubt| print_error(&format!("warning: {doubt}")));
                 let count = rules.identities.len();
                 print(format!("{}: fine, {count} identities, {}\n", file.display(), rules.digest).as_bytes())?;
                 Ok(Exit::Done)
