@@ -238,8 +238,11 @@ const fn standing(standing: NodeStanding) -> &'static str {
 /// Writes rows with columns as wide as their widest cell, without trailing spaces.
 pub(super) fn table(out: &mut String, rows: &[Vec<String>]) {
     let rows: Vec<Vec<_>> = rows.iter().map(|row| row.iter().map(|cell| escaped(cell)).collect()).collect();
-    let widths: Vec<usize> =
-        (0..rows[0].len()).map(|column| rows.iter().map(|row| row[column].len()).max().unwrap_or(0)).collect();
+    // A longer cell shifts only its own row, so that one client's long name leaves the other rows readable.
+    const ALIGNED_MAX: usize = 100;
+    let lengths = |column: usize| rows.iter().map(move |row| row[column].chars().count());
+    let width = |column| lengths(column).filter(|length| *length <= ALIGNED_MAX).max().unwrap_or(0);
+    let widths: Vec<usize> = (0..rows[0].len()).map(width).collect();
     for row in &rows {
         let cells: Vec<String> = row.iter().zip(&widths).map(|(cell, width)| format!("{cell:width$}")).collect();
         writeln!(out, "{}", cells.join("  ").trim_end()).expect("writing to a string does not fail");
@@ -324,6 +327,9 @@ mod tests {
         let mut out = String::new();
         table(&mut out, &[vec!["a".into(), "bb".into()], vec!["ccc".into(), "d".into()]]);
         assert_eq!(out, "a    bb\nccc  d\n");
+        let (mut out, long) = (String::new(), "x".repeat(512));
+        table(&mut out, &[vec!["ä".into(), "b".into()], vec![long.clone(), "c".into()]]);
+        assert_eq!(out, format!("ä  b\n{long}  c\n"));
         let spelled = [0, 59_999, 60_000, 3_599_000, 3_600_000, 86_400_000, 180_000_000].map(duration);
         assert_eq!(spelled, ["0s", "59s", "1m00s", "59m59s", "1h00m", "1d00h", "2d02h"]);
     }
