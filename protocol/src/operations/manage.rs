@@ -4,11 +4,12 @@ use super::{Call, ask, call_each, count_in_refusal, count_of, partition_names, s
 use crate::cluster::Status;
 use crate::command::Command;
 use crate::error::{Error, ErrorCode};
-use crate::limits::REDRIVE_MAX;
+use crate::limits::{NAME_BYTES_MAX, REDRIVE_MAX};
 use crate::queue::{
     Amend, Amended, Declare, DeleteQueue, Flow, MessageState, Policy, Purge, QueueLimits, QueueShown, Redrive,
     RedriveFilter, SetFlow, Setting, Undeclare,
 };
+use crate::validate;
 
 /// The result of [`declare`].
 #[derive(Clone, Debug)]
@@ -69,6 +70,8 @@ pub async fn declare_with_limits(
     let declare = Declare { queue: queue.to_owned(), policy: policy.clone() };
     // A policy that only the queue itself would refuse must not leave partitions behind.
     declare.check()?;
+    let new = partition_names(queue, policy.partitions);
+    validate::at_most("the name of the last partition", new.last().map_or(0, String::len), NAME_BYTES_MAX)?;
     let before = show_one(node, queue).await;
     let old_limits = before.as_ref().ok().map(|shown| shown.limits.unwrap_or_default());
     let new_limits = limits.or(old_limits).unwrap_or_default();
@@ -87,7 +90,7 @@ pub async fn declare_with_limits(
     let is_first = new_limits.check(&Policy { partitions: count, ..Policy::default() }).is_ok();
     let settings = new_limits.settings();
     let mut made = changes_limits && is_first && amend_all(node, queue, &settings).await?.made;
-    let (old, new) = (partition_names(queue, count), partition_names(queue, policy.partitions));
+    let old = partition_names(queue, count);
     // The partitions come first, so that no client finds the queue without their policy, limits and flow.
     call_each(node, &new, |queue| Declare { queue, policy: Policy { partitions: 0, ..policy.clone() } }.into()).await?;
     let flow = before.as_ref().map_or(Flow::Open, |shown| shown.line.flow);

@@ -66,3 +66,12 @@ async fn what_a_second_partition_delivers_is_given_back_before_the_program_ends(
     back.answer(Response::GiveBack(GivenBack::default()));
     settled.await;
 }
+
+#[tokio::test]
+async fn a_name_without_room_for_its_partitions_is_refused_with_that_reason() {
+    let server = Server::start(Manner::default()).await;
+    let client = Client::connect(config(&[&server])).await.unwrap();
+    let policy = Policy { partitions: 12, ..Policy::default() };
+    let error = trine_protocol::operations::declare(&client, &"q".repeat(510), &policy).await.unwrap_err();
+    assert_eq!(error.message, "the name of the last partition has 513 bytes, 512 are allowed");
+}
