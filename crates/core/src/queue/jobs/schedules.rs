@@ -19,7 +19,7 @@ use std::ops::Bound;
 
 use serde::{Deserialize, Serialize};
 use trine_protocol::limits::{SCHEDULE_LATE_MS, SCHEDULES_LISTED_MAX};
-use trine_protocol::placement::partition_name;
+use trine_protocol::placement::{partition_name, partition_of};
 use trine_protocol::queue::{
     CatchUp, ChangeSchedule, Header, ListSchedules, PutSchedule, Runs, Schedule, ScheduleChange, ScheduleChanged,
     ScheduleLine, SchedulePut, ScheduleShown, Schedules, Submit,
@@ -132,13 +132,14 @@ pub struct Firing {
     through_ms: u64,
     next_ms: u64,
     missed: u64,
-    /// Why this leader cannot tell the next instant; empty if it can.
+    /// Why this leader cannot tell the next instant or address the message; empty if it can.
     trouble: String,
 }
 
 impl Handle<PutSchedule> for State {
     fn handle(&mut self, at: At, put: &PutSchedule, _: Progress) -> Result<SchedulePut, Error> {
         put.check()?;
+        self.destination(&put.queue, &put.definition)?;
         let key = (put.schedule.clone(), put.queue.clone());
         let before = self.jobs.schedules.get(&key);
         let made = before.is_none();
@@ -226,7 +227,9 @@ impl State {
                 let is_missed =
                     instant_ms + SCHEDULE_LATE_MS < hindered_until_ms || instant_ms + BEHIND_MS_MAX < now_ms;
                 let sends = !is_missed || definition.catch_up == CatchUp::One;
-                firing.job = sends.then(|| definition.job(&self.first_partition(&key.1), &key.0, Some(*instant_ms)));
+                if sends {
+                    firing.job = Some(definition.job(&self.destination(&key.1, definition)?, &key.0, Some(*instant_ms)));
+                }
                 firing.through_ms = if is_missed { now_ms } else { *instant_ms };
                 firing.missed = if is_missed { calendar.count(*instant_ms, now_ms) + u64::from(!sends) } else { 0 };
             }
@@ -238,10 +241,23 @@ impl State {
         })
     }
 
-    /// The partition that is in the group of a queue's name, or the queue itself.
-    fn first_partition(&self, queue: &str) -> String {
-        let is_partitioned = self.queues.find(queue).is_some_and(|slot| self.queues[slot].policy().partitions > 1);
-        if is_partitioned { partition_name(queue, 0) } else { queue.to_owned() }
+    /// The queue that gets the messages of a schedule, or its first partition: only that one is sure to be in this group.
+    /// A key of another partition is refused, because its order and its limit hold only within one partition.
+    fn destination(&self, queue: &str, definition: &Schedule) -> Result<String, Error> {
+        let count = self.queues.find(queue).map_or(0, |slot| self.queues[slot].policy().partitions);
+        if count <= 1 {
+            return Ok(queue.to_owned());
+        }
+        let key = definition.options.as_ref().map_or("", |options| &options.key);
+        let number = if key.is_empty() { 0 } else { partition_of(key, count) };
+        let name = partition_name(queue, number);
+        if number == 0 {
+            return Ok(name);
+        }
+        let why = format!(
+            "a schedule of '{queue}' sends to the first partition, and the key '{key}' belongs to '{name}': name that as the queue, or leave the key out"
+        );
+        Err(Error::new(ErrorCode::InvalidArgument, why))
     }
 
     /// Applies the leader's decision. If the queue refuses the message, the instant stays due.
