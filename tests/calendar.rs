@@ -103,6 +103,7 @@ fn what_names_no_instant_is_refused() {
         "60 * * * *",
         "*/0 * * * *",
         "0 0 30 2 *",
+        "* * * 31 2,4,6,9,11 *",
         "@reboot",
         "@every 5m",
         "0 0 * * ß",
@@ -112,8 +113,16 @@ fn what_names_no_instant_is_refused() {
     for (cron, zone) in
         wrong.map(|cron| (cron, "")).into_iter().chain([("@daily", "Berlin"), ("TZ=UTC @daily", "Asia/Tokyo")])
     {
-        let result = calendar(cron, zone).and_then(|calendar| calendar.after(YEARS_MS.0));
+        let result = calendar(cron, zone).and_then(|calendar| calendar.check());
         assert_eq!(result.map_err(|error| error.code), Err(ErrorCode::InvalidArgument), "{cron} in {zone}");
+    }
+}
+
+#[test]
+fn the_rarest_instants_pass_the_check() {
+    for weekday in 0..7 {
+        let cron = format!("0 0 29 2 +{weekday}");
+        assert_eq!(calendar(&cron, "America/New_York").unwrap().check(), Ok(()), "{cron}");
     }
 }
 
@@ -127,7 +136,7 @@ fn no_expression_makes_the_parser_panic() {
         let mut fields = ["0", "0", "*", "*", "*"].map(str::to_owned);
         fields[random.below(5) as usize] =
             (0..=random.below(4)).map(|_| parts[random.below(parts.len() as u64) as usize]).collect();
-        read += usize::from(calendar(&fields.join(" "), "").is_ok());
+        read += usize::from(calendar(&fields.join(" "), "").and_then(|calendar| calendar.check()).is_ok());
     }
     assert!((500..19_000).contains(&read), "{read}");
 }

@@ -33,9 +33,9 @@ pub(crate) struct Firings {
 
 impl Replica {
     /// Refuses a schedule whose instants this node cannot tell.
-    pub(super) fn check_calendar(&self, step: &Step, request: &Request) -> Result<(), Error> {
+    pub(super) fn check_calendar(request: &Request) -> Result<(), Error> {
         let Request::PutSchedule(put) = request else { return Ok(()) };
-        Calendar::of(&put.definition.timing)?.after(self.wall_date_ms(step)).map(drop)
+        Calendar::of(&put.definition.timing)?.check()
     }
 
     /// This node's date, whether or not it can be relied on.

@@ -15,6 +15,8 @@ use trine_protocol::{Error, ErrorCode};
 
 /// Instants of a cron expression that one call of [`Calendar::count`] goes through.
 const COUNTED_MAX: usize = 100;
+/// 1 January 4960. The days of the week repeat after 28 years, and the library's search ends with the year 5000.
+const LAST_YEARS_MS: u64 = 94_355_280_000_000;
 
 /// A [`Timing`] that was read.
 #[derive(Clone, Debug)]
@@ -88,6 +90,17 @@ impl Calendar {
         };
         let never = || wrong("the schedule names no time that will come, such as the 30th of February".to_owned());
         next_ms.filter(|next_ms| *next_ms > after_ms).ok_or_else(never)
+    }
+
+    /// Refuses a calendar without instants. A search from today would keep the leader busy with 3,000 years of days.
+    ///
+    /// # Errors
+    /// `InvalidArgument`.
+    pub fn check(&self) -> Result<(), Error> {
+        match self {
+            Self::Every(_) => Ok(()),
+            Self::Cron(..) => self.after(LAST_YEARS_MS).map(drop),
+        }
     }
 
     /// The instants after this one.
