@@ -69,6 +69,12 @@ class WithSchedules(WithWorker):
 
 
 class Schedules(WithSchedules):
+    async def test_a_key_of_another_partition_is_refused(self) -> None:
+        await self.queue.declare(partitions=3)
+        with self.assertRaisesRegex(errors.InvalidArgument, f"belongs to '{self.queue.name}#2'"):
+            await self.t.schedules.put(f"{self.tag}s", self.queue.prepare(1, key="a"), OLD)
+        self.assertTrue(await self.t.schedules.put(f"{self.tag}s", self.queue.prepare(1, key="b"), OLD))
+
     async def test_a_schedule_is_put_listed_run_paused_and_removed(self) -> None:
         schedules, name, message = self.t.schedules, f"{self.tag}s", self.queue.prepare({"a": 1}, priority=3, headers={"h": "v"})
         self.assertEqual([await schedules.put(name, message, OLD, tz="Asia/Jakarta", skip_if_unfinished=True) for _ in range(2)], [True, False])

@@ -56,7 +56,7 @@ class Memory:
         self.clock = Clock()
         self.locks = Locks(self.clock)
         self.queues = Jobs(self.clock, self.locks)
-        self.schedules = Schedules()
+        self.schedules = Schedules(self.queues)
         self.keys = Keys(self.clock, self.locks)
         # Sync functions reach this cluster through an event loop in another thread.
         self._mutex = threading.RLock()

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 from .. import wire
-from ..errors import NoSuchSchedule
+from ..errors import InvalidArgument, NoSuchSchedule
+from ..placement import hashed
+from .queues import Queues
 
 
 class Schedules:
-    def __init__(self) -> None:
+    def __init__(self, queues: Queues) -> None:
+        self._queues = queues
         # By name and queue: the definition, and whether it is paused.
         self._all: dict[tuple[str, str], tuple[wire.Schedule, bool]] = {}
 
@@ -21,6 +24,10 @@ class Schedules:
         return wire.ScheduleLine(name, queue, definition.timing, definition.source, paused, 0, wire.Runs(0, 0, 0, 0, 0, ""))
 
     def PutSchedule(self, request: wire.PutSchedule) -> wire.SchedulePut:
+        options, policy = request.definition.options, self._queues.ShowQueue(wire.ShowQueue(request.queue)).policy
+        if options and options.key and policy and (number := hashed(options.key) % max(1, policy.partitions)):
+            why = f"a schedule of '{request.queue}' sends to the first partition, and the key '{options.key}' belongs to '{request.queue}#{number}'"
+            raise InvalidArgument(f"{why}: name that as the queue, or leave the key out")
         before, paused = self._all.get((request.schedule, request.queue), (None, False))
         self._all[request.schedule, request.queue] = (request.definition, paused)
         return wire.SchedulePut(before is None, before != request.definition)
