@@ -228,7 +228,8 @@ impl State {
                     instant_ms + SCHEDULE_LATE_MS < hindered_until_ms || instant_ms + BEHIND_MS_MAX < now_ms;
                 let sends = !is_missed || definition.catch_up == CatchUp::One;
                 if sends {
-                    firing.job = Some(definition.job(&self.destination(&key.1, definition)?, &key.0, Some(*instant_ms)));
+                    firing.job =
+                        Some(definition.job(&self.destination(&key.1, definition)?, &key.0, Some(*instant_ms)));
                 }
                 firing.through_ms = if is_missed { now_ms } else { *instant_ms };
                 firing.missed = if is_missed { calendar.count(*instant_ms, now_ms) + u64::from(!sends) } else { 0 };
