@@ -89,11 +89,27 @@ fn the_spellings_that_people_paste_are_read() {
         (" 00\t03  * * mon-fri\r\n", "0 3 * * 1-5"),
         ("0 0 12 ? * MON", "0 12 * * 1"),
         ("5/20 * * * *", "5,25,45 * * * *"),
+        ("*/60 */24 * * *", "0 0 * * *"),
+        ("0 9 * January,may,december Monday-FRIDAY", "0 9 * 1,5,12 1-5"),
     ] {
         assert_eq!(first(pasted, ""), first(plain, "UTC"), "{pasted}");
     }
     assert_eq!(first("CRON_TZ=Asia/Jakarta 0 7 * * *", ""), first("0 0 * * *", ""));
     assert_eq!(first("0 7 * * *", "asia/jakarta"), first("0 0 * * *", ""));
+}
+
+#[test]
+fn an_expression_that_cannot_mean_what_it_seems_to_is_refused_with_advice() {
+    for (cron, advice) in [
+        ("*/90 * * * *", "the minute starts over after 60"),
+        ("*/90 * * * * *", "the second starts over after 60"),
+        ("TZ=UTC 0 1,*/36 * * *", "the hour starts over after 24"),
+        ("0 0 */45 * *", "the day starts over after 31"),
+        ("0 22-2 * * *", "22-23,0-2"),
+    ] {
+        let error = calendar(cron, "").unwrap_err();
+        assert!(error.code == ErrorCode::InvalidArgument && error.to_string().contains(advice), "{cron}: {error}");
+    }
 }
 
 #[test]

@@ -18,6 +18,14 @@ const COUNTED_MAX: usize = 100;
 /// 1 January 4960. The days of the week repeat after 28 years, and the library's search ends with the year 5000.
 const LAST_YEARS_MS: u64 = 94_355_280_000_000;
 
+/// The fields of an expression from the last to the first, and the number of values of each.
+static FIELDS: [(&str, u32); 6] =
+    [("weekday", 7), ("month", 12), ("day", 31), ("hour", 24), ("minute", 60), ("second", 60)];
+
+/// The names that the parser knows only by their first three letters.
+static NAMES: &str = "monday tuesday wednesday thursday friday saturday sunday \
+    january february march april june july august september october november december";
+
 /// A [`Timing`] that was read.
 #[derive(Clone, Debug)]
 pub enum Calendar {
@@ -29,6 +37,19 @@ pub enum Calendar {
 
 fn wrong(why: String) -> Error {
     Error::new(ErrorCode::InvalidArgument, why)
+}
+
+/// Refuses a step that is longer than its field. The parser would run `*/90 * * * *` each hour.
+fn check_steps(words: &[&str]) -> Result<(), Error> {
+    for (word, (field, values)) in words.iter().rev().zip(FIELDS) {
+        let mut steps = word.split(',').filter_map(|part| part.split_once('/')?.1.parse::<u32>().ok());
+        if let Some(step) = steps.find(|step| *step > values) {
+            return Err(wrong(format!(
+                "the step {step} is too long: the {field} starts over after {values}. Give an interval in place of an expression"
+            )));
+        }
+    }
+    Ok(())
 }
 
 impl Calendar {
@@ -62,15 +83,23 @@ impl Calendar {
             "@midnight" => parser.parse("@daily").map_err(|error| error.to_string()),
             word if word.starts_with("@every") => Err("give an interval in place of an expression".to_owned()),
             _ if !expression.is_ascii() => Err("it has a character that is not ASCII".to_owned()),
-            _ => parser.parse(&expression).map_err(|error| error.to_string()),
+            lower => {
+                let short = NAMES.split(' ').fold(lower.to_owned(), |text, name| text.replace(name, &name[..3]));
+                parser.parse(&short).map_err(|error| error.to_string())
+            }
         };
         let cron = parsed.map_err(|why| {
-            let form = "minute, hour, day, month and weekday, as in '0 3 * * MON-FRI', or a word such as @daily";
+            let form = if why.contains("Range out of bounds") {
+                "each range upwards and within its field, such as 22-23,0-2 for the hours around midnight"
+            } else {
+                "minute, hour, day, month and weekday, as in '0 3 * * MON-FRI', or a word such as @daily"
+            };
             wrong(format!(
                 "cannot read the cron expression '{expression}' ({}). Write {form}",
                 why.trim_end_matches('.')
             ))
         })?;
+        check_steps(&words)?;
         Ok(Self::Cron(Box::new(cron), zone))
     }
 
