@@ -66,6 +66,22 @@ class Verbs(WithWorker):
         with self.assertRaisesRegex(ValueError, "add `unique`"):
             await queue.send("e", replace=True)
 
+    async def test_a_change_during_a_run_can_be_sent_behind_it(self) -> None:
+        async def change(text: str) -> None:
+            unique = "page"
+            while (sent := await self.queue.send(text, unique=unique, replace=True, key="page")).duplicate:
+                unique += f":after:{sent.id}"
+
+        await change("a")
+        for running, burst in [("a", "bc"), ("c", "de"), ("e", "")]:
+            job = await taken(self.queue)
+            self.assertEqual(job.body, running.encode())
+            for text in burst:
+                await change(text)
+            self.assertIsNone(await self.queue.get(wait=0))
+            await job.ack()
+        self.assertIsNone(await self.queue.get(wait=0))
+
     async def test_a_debounced_job_has_the_last_arguments_and_a_latest_time(self) -> None:
         @self.t.task(queue=self.queue.name, unique="index:{page}:{site}", replace=True, delay=HOUR, keep=60)
         async def index(page: int, text: str, site: str = "a:b") -> str:
@@ -242,6 +258,13 @@ class Verbs(WithWorker):
                 await queue.amend(**settings)
         with self.assertRaisesRegex(TypeError, "a limit belongs to a queue"):
             self.t.task(rate="10/s")(print)  # type: ignore[call-arg]
+
+    async def test_a_rate_is_spelt_as_on_the_command_line_and_a_duration_is_no_text(self) -> None:
+        for rate, per_ms in [("3/second", 1000), ("3/minute", 60_000), ("3/hour", 3_600_000), ("3/day", 86_400_000)]:
+            self.assertEqual((await self.queue.amend(rate=rate)).limits.rate, (3, per_ms))
+        text: Any = "5m"
+        with self.assertRaisesRegex(TypeError, "seconds or a timedelta, not '5m'"):
+            await self.t.schedules.put("often", self.queue.prepare("a"), every=text)
 
     async def test_a_counter_keeps_the_time_to_live_that_it_got_first(self) -> None:
         cache, long, short = self.t.cache, f"{self.tag}long", f"{self.tag}short"

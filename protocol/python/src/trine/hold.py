@@ -31,6 +31,8 @@ Duration: TypeAlias = float | timedelta
 
 def ms(duration: Duration) -> int:
     seconds = duration.total_seconds() if isinstance(duration, timedelta) else duration
+    if isinstance(seconds, (str, bytes)):
+        raise TypeError(f"a duration is a number of seconds or a timedelta, not {duration!r:.100}")
     if seconds < 0:
         raise ValueError(f"a duration is not negative, as {duration} is")
     # A duration below a millisecond must not become 0.

@@ -14,7 +14,11 @@ LimitBy: TypeAlias = Literal["queue", "key", "tenant"]
 
 # The settings that are no part of a policy.
 LIMITS = ("rate", "in_flight_max", "limit_by", "dead_ms_max")
-UNITS_MS = {"s": 1000, "m": 60_000, "min": 60_000, "h": 3_600_000, "d": 86_400_000}
+UNITS_MS = {
+    name: unit_ms
+    for names, unit_ms in [("s sec second", 1000), ("m min minute", 60_000), ("h hour", 3_600_000), ("d day", 86_400_000)]
+    for name in names.split()
+}
 
 
 class Settings(TypedDict, total=False):
