@@ -111,7 +111,7 @@ impl PutArgs {
             timing: Timing { cron, zone, every_ms: self.every.unwrap_or(0) },
             body: value_or_input(Some(self.message.clone()))?,
             headers: self.headers.clone(),
-            options: self.options.to_wire(),
+            options: self.options.to_wire(String::new()),
             keep_ms: self.keep.unwrap_or(0),
             catch_up: match self.catch_up {
                 MakeUp::One => CatchUp::One,

@@ -75,6 +75,28 @@ async fn the_exit_code_of_result_tells_how_a_job_has_ended() {
 }
 
 #[tokio::test]
+async fn a_command_that_leaves_a_job_as_it_is_says_so() {
+    let node = Real::start().await;
+    let push = "queue push mail m --unique k --replace";
+    let first = node.ok(push).await;
+    let receipt = node.pull("mail").await;
+    assert_eq!(node.trine(push).await.errors, format!("trine: nothing was sent, because job {first} is running\n"));
+
+    node.ok(&format!("queue nack mail {receipt} --reject")).await;
+    node.trine("queue result mail --unique k").await.fails(NOTHING, &["by its id"]);
+    let second = node.ok(push).await;
+    assert!(node.trine("queue redrive mail").await.errors.starts_with("trine: 1 still dead"));
+    let cancel = format!("queue cancel mail {second}");
+    node.ok(&cancel).await;
+    assert_eq!(node.ok(&cancel).await, format!("cancelled {second}, which was cancelled already"));
+    let redriven = node.trine("queue redrive mail").await;
+    assert_eq!((redriven.text(), redriven.errors.as_str()), ("redriven 1\n", ""));
+
+    assert!(node.trine("queue hold mial --for 1h").await.errors.contains("did you mean 'mail'"));
+    node.trine("schedule put x @daily --queue mail --dedup-id a").await.rejects_arguments("--dedup-id");
+}
+
+#[tokio::test]
 async fn a_join_takes_its_members_from_a_pipe() {
     let node = Real::start().await;
     let line = "queue join {t}sums sum --members-queue {t}parts --unique k";

@@ -18,7 +18,7 @@ pub(super) async fn no_queue(connected: &Client, queue: &str) -> Failure {
 
 /// Says so if the queue does not exist. That is no failure: a script may pause a queue before its first message, and an
 /// undeclared queue ends with its last one.
-async fn warn_if_missing(connected: &Client, queue: &str) {
+pub(super) async fn warn_if_missing(connected: &Client, queue: &str) {
     if let Some(warning) = missing::if_no_queue(connected, connected.ring().groups(), queue).await {
         print_error(&warning);
     }
@@ -141,6 +141,15 @@ impl RedriveArgs {
         let redriven = operations::redrive(&connected, &redrive).await?;
         if redriven.messages == 0 {
             warn_if_missing(&connected, &queue).await;
+        }
+        // A client that may not look at the queue gets no such warning.
+        if redrive.filter.is_none()
+            && !redriven.more
+            && let Ok(shown) = operations::show(&connected, &queue).await
+            && shown.line.dead > 0
+        {
+            let dead = shown.line.dead;
+            print_error(&format!("{dead} still dead: a job stays dead while another one holds its unique key"));
         }
         let more = if redriven.more { ", and there are more" } else { "" };
         client.answer(

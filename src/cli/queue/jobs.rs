@@ -18,6 +18,7 @@ use crate::cli::client::{ClientArgs, text_member, value_or_input};
 use crate::cli::{Exit, Failure, duration, print_data, shown_body};
 use crate::printable::escaped;
 
+use super::admin::warn_if_missing;
 use super::messages::read_receipt;
 use super::queries::{message_json, with_partition};
 
@@ -67,7 +68,7 @@ pub(in crate::cli) enum JobCommand {
     /// Stops the deliveries of a queue, a key or a tenant for a time.
     Hold {
         queue: String,
-        /// The time, such as 30s. A longer hold stays; 0 ends any.
+        /// The time, such as 30s. A longer hold stays. 0 ends the hold; that of a key or tenant needs its option.
         #[arg(long = "for", value_name = "TIME", value_parser = duration::within::<u64>(0..=TTL_MS_MAX))]
         for_ms: u64,
         /// Hold only the messages with this key.
@@ -143,7 +144,8 @@ impl JobArgs {
         let (id, was) = (answer.0, answer.1.name());
         let partition = partition.or(self.id.and_then(|id| id.1));
         let json = with_partition(json!({ "status": status, "queue": queue, "id": id, "was": was }), partition);
-        self.client.answer(format!("{status} {}, which was {was}", Id(id, partition).text()), &json)
+        let already = if status == was { " already" } else { "" };
+        self.client.answer(format!("{status} {}, which was {was}{already}", Id(id, partition).text()), &json)
     }
 }
 
@@ -307,7 +309,9 @@ impl JobCommand {
                 let of = key.map(|key| (LimitBy::Key, key)).or(tenant.map(|tenant| (LimitBy::Tenant, tenant)));
                 let (by, subject) = of.unwrap_or_default();
                 let hold = Hold { queue: queue.clone(), by, subject, for_ms };
-                let left_ms = client.connect().await?.hold(hold).await?.left_ms;
+                let connected = client.connect().await?;
+                warn_if_missing(&connected, &queue).await;
+                let left_ms = connected.hold(hold).await?.left_ms;
                 let (status, text) = match left_ms {
                     0 => ("free", "free".to_owned()),
                     _ => ("held", format!("held for {}", duration::text_of(left_ms))),

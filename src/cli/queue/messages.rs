@@ -14,7 +14,7 @@ use trine_protocol::queue::{Delivery, Dequeue, QueueReceipt, Submit};
 
 use crate::cli::client::{ClientArgs, text_member};
 use crate::cli::delivery::headers_json;
-use crate::cli::{Exit, Failure, has_reader, print_data, shown_body};
+use crate::cli::{Exit, Failure, has_reader, print_data, print_error, shown_body};
 use crate::rest::receipt;
 
 use super::jobs::{sent_id, sent_json};
@@ -33,7 +33,12 @@ pub(super) fn read_receipt(queue: &str, text: &str) -> Result<QueueReceipt, Fail
 
 pub(super) async fn push(job: Submit, client: &ClientArgs) -> Result<Exit, Failure> {
     let is_plain = job.is_plain();
+    let replaces = job.unique.as_ref().is_some_and(|unique| unique.replace);
     let sent = client.connect().await?.submit(job).await?;
+    if replaces && sent.submitted.duplicate {
+        let why = if sent.submitted.running { "is running" } else { "cannot be replaced" };
+        print_error(&format!("nothing was sent, because job {} {why}", sent_id(&sent)));
+    }
     // Scripts read the id of a plain message as a number, also if its queue has partitions.
     client.answer(if is_plain { sent.submitted.id.to_string() } else { sent_id(&sent) }, &sent_json(&sent))
 }

@@ -45,6 +45,9 @@ pub(super) enum QueueCommand {
         headers: Vec<Header>,
         #[command(flatten)]
         options: Box<PushOptions>,
+        /// Deduplication id; a second message with the same id is dropped.
+        #[arg(long, default_value = "")]
+        dedup_id: String,
         #[command(flatten)]
         job: jobs::JobOptions,
         #[command(flatten)]
@@ -275,14 +278,11 @@ pub(super) struct PushOptions {
     /// The same with a unit, such as 30s or 1h30m.
     #[arg(long, value_name = "TIME", value_parser = duration::milliseconds, conflicts_with = "ttl_ms")]
     ttl: Option<u64>,
-    /// Deduplication id; a second message with the same id is dropped.
-    #[arg(long, default_value = "")]
-    dedup_id: String,
 }
 
 impl PushOptions {
-    pub(super) fn to_wire(&self) -> Option<Box<EnqueueOptions>> {
-        let Self { priority, key, tenant, delay_ms, delay, ttl_ms, ttl, dedup_id } = self.clone();
+    pub(super) fn to_wire(&self, dedup_id: String) -> Option<Box<EnqueueOptions>> {
+        let Self { priority, key, tenant, delay_ms, delay, ttl_ms, ttl } = self.clone();
         let (delay_ms, ttl_ms) = (delay.unwrap_or(delay_ms), ttl.unwrap_or(ttl_ms));
         let options = EnqueueOptions { priority, key, tenant, delay_ms, ttl_ms, dedup_id, ..EnqueueOptions::default() };
         (options != EnqueueOptions::default()).then(|| Box::new(options))
@@ -312,9 +312,13 @@ impl State {
 impl QueueCommand {
     pub(super) async fn run(self) -> Result<Exit, Failure> {
         match self {
-            Self::Push { queue, message, if_token, if_delivery, headers, options, job, client } => {
-                let job =
-                    job.job(Enqueue { queue, body: value_or_input(message)?, if_token, options: options.to_wire() });
+            Self::Push { queue, message, if_token, if_delivery, headers, options, dedup_id, job, client } => {
+                let job = job.job(Enqueue {
+                    queue,
+                    body: value_or_input(message)?,
+                    if_token,
+                    options: options.to_wire(dedup_id),
+                });
                 messages::push(Submit { headers, if_delivery: if_delivery.if_delivery, ..job }, &client).await
             }
             Self::Pull { queue, count, visibility, wait, consumer, ack, client } => {

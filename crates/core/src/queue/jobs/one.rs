@@ -148,7 +148,7 @@ impl State {
             JobState::Cancelled => "it was cancelled".to_owned(),
             JobState::Replaced => format!("job {replaced_by} has replaced it"),
             JobState::Removed => "it has expired, or was dropped or purged".to_owned(),
-            _ if id == 0 => "no job holds this unique key".to_owned(),
+            _ if id == 0 => "no job holds this unique key; one that is done or dead is found by its id".to_owned(),
             _ => "it is not in the queue: it never was, or it has ended and was not kept".to_owned(),
         };
         JobShown { id, state, summary, replaced_by, ..JobShown::default() }
