@@ -21,6 +21,7 @@ use crate::tls::{Listed, Proof};
 
 use super::account::{Account, Accounts, Counted, Resource};
 use super::file::{ANYONE, Mode, administers, missing, refusal, without_names};
+use super::fill_rights::FillRights;
 use super::listing::Visible;
 use super::refusals::{Refusals, change_of};
 use super::{Digest, Grant, Rules};
@@ -102,6 +103,7 @@ pub(crate) struct Access {
     complaint: Mutex<Option<String>>,
     listed: Listed,
     accounts: Accounts,
+    pub(super) fill_rights: FillRights,
     refusals: Arc<Refusals>,
 }
 
@@ -135,6 +137,7 @@ impl Access {
             complaint: Mutex::default(),
             listed,
             accounts: Accounts::default(),
+            fill_rights: FillRights::default(),
             refusals,
         }
     }

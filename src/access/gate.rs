@@ -14,6 +14,7 @@ use trine_protocol::cluster::NodeStatus;
 use trine_protocol::needs::{Action, Need};
 use trine_protocol::{Command, Error, ErrorCode, Request, Response};
 
+use crate::clock;
 use crate::gateway::request_memory::RequestMemory;
 use crate::gateway::{CallOptions, Credentials, Gateway, Pushes, check_sizes};
 
@@ -85,6 +86,27 @@ impl Client {
         }
     }
 
+    /// Counts the right to fill in an answer, and takes it back if the identity has its share.
+    fn count_fill(&self, gateway: &impl Gateway, request: &Request, response: Response) -> Result<Response, Error> {
+        if let (Request::GetOrFill(get), Response::GetOrFill(filling), Some((account, _))) =
+            (request, &response, &self.account)
+            && filling.token != 0
+            && let Err(error) =
+                self.access.fill_rights.add(account.identity(), &get.key, clock::mono_us(), get.lease_ms)
+            && self.access.rules().mode == Mode::Enforce
+        {
+            gateway.take_back(Won::Fill { key: get.key.clone(), token: filling.token });
+            return Err(error);
+        }
+        Ok(response)
+    }
+
+    fn uncount_fill(&self, key: &str) {
+        if let Some((account, _)) = &self.account {
+            self.access.fill_rights.remove(account.identity(), key);
+        }
+    }
+
     async fn call<G: Gateway>(
         &self,
         gateway: &G,
@@ -124,6 +146,11 @@ impl Client {
             }
             return Ok(response);
         }
+        if let Request::Put(put) = &request
+            && put.fill != 0
+        {
+            self.uncount_fill(&put.key);
+        }
         let Some(mut changes) = changes else { return gateway.call(request, options).await };
         let asked = request.clone();
         let mut called = pin!(gateway.call(request, options));
@@ -131,7 +158,7 @@ impl Client {
         loop {
             tokio::select! {
                 biased;
-                result = &mut called => return result,
+                result = &mut called => return self.count_fill(gateway, &asked, result?),
                 // Returning drops the call, which cancels its wait.
                 Ok(()) = changes.changed() => {
                     self.admission.check(&self.access.rules())?;
@@ -195,6 +222,9 @@ impl<G: Gateway> Gateway for Gate<G> {
     }
 
     fn take_back(&self, won: Won) {
+        if let (Some(client), Won::Fill { key, .. }) = (&self.client, &won) {
+            client.uncount_fill(key);
+        }
         self.gateway.take_back(won);
     }
 

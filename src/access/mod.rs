@@ -30,6 +30,7 @@
 mod account;
 mod caller;
 mod file;
+mod fill_rights;
 mod gate;
 mod grant;
 mod listing;

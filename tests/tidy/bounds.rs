@@ -10,6 +10,7 @@ use super::source::{blank, is_test_file, without_tests, words};
 /// The files and folders with tables that requests can grow, and the bounds of those tables.
 const BOUNDS: &[(&str, &[&str])] = &[
     ("src/access/account.rs", &["CONNECTIONS_MAX"]),
+    ("src/access/fill_rights.rs", &["FILL_RIGHTS_MAX"]),
     ("src/access/refusals.rs", &["REFUSALS_BYTES_MAX", "AUDITED_MAX"]),
     ("src/gateway/connection_slots.rs", &["CONNECTIONS_MAX"]),
     ("src/gateway/pushes.rs", &["CONNECTIONS_MAX", "PUSHES_MAX"]),
