@@ -278,6 +278,13 @@ pub async fn members(node: &dyn Call, ring: &Ring, list: ListMembers) -> Result<
     let records = ask(node, MultiGet { keys }).await?.results;
     let mut members = Vec::new();
     for (line, record) in listed.members.into_iter().zip(records) {
+        let record = match record {
+            // A caller repeats a request that failed during a takeover, but not one key of it.
+            Err(error) if error.code.outcome() == crate::error::Outcome::NotDone => {
+                ask(node, Get { key: ring.record_key(&line.queue, line.id) }).await
+            }
+            record => record,
+        };
         match record {
             Ok(record) => members.push((line, value_of(&record, RESULT_TYPE))),
             Err(error) if error.code == ErrorCode::TooLarge && !members.is_empty() => break,
