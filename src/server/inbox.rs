@@ -55,6 +55,7 @@ pub(super) struct Queued {
 
 /// An input from this node's clients; these keep their order.
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "most inputs are requests, and a box would allocate for each")]
 enum FromClient {
     Request(Queued),
     /// The caller no longer waits for this answer.

@@ -247,7 +247,7 @@ async fn short_items_count_with_their_memory_and_a_long_name_reaches_no_gateway(
     let keys = |key: &str| trine_protocol::cache::MultiGet { keys: vec![key.to_owned(); 256] };
     client.put(1, keys("a"));
     client.put(2, keys("b"));
-    client.put(3, get(&"k".repeat(1_025)));
+    client.put(3, get("k".repeat(1_025)));
     client.flush().await;
     assert_eq!(answer(&mut client).await, (2, Some(ErrorCode::Overloaded)), "each frame has half a kilobyte");
     assert_eq!(answer(&mut client).await, (3, Some(ErrorCode::TooLarge)));

@@ -59,6 +59,7 @@ pub(crate) struct Operation {
 
 /// The outcome as the client sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::large_enum_variant, reason = "most verdicts are answers")]
 pub(crate) enum Verdict {
     /// It was executed, and this is the answer.
     Answered(Response),

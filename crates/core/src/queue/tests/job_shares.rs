@@ -51,7 +51,8 @@ fn an_identity_at_its_share_is_named_and_others_go_on() {
         Command::Hold(Hold { queue: "q".into(), by: LimitBy::Key, subject: number.to_string(), for_ms: 9 })
     };
     let member = |place| Command::Submit(Submit { member: Some(Member { queue: "q".into(), id: 1, place }), ..job() });
-    let tables: [(Table, ErrorCode, &dyn Fn(u32) -> Command); 4] = [
+    type Make<'a> = &'a dyn Fn(u32) -> Command;
+    let tables: [(Table, ErrorCode, Make<'_>); 4] = [
         (Table::Schedules, ErrorCode::TooLarge, &put),
         (Table::ScheduleBytes, ErrorCode::TooLarge, &put),
         (Table::Gates, ErrorCode::Overloaded, &hold),

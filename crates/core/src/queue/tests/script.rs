@@ -239,6 +239,7 @@ fn page(messages: &[PeekedMessage], more: bool) -> String {
 }
 
 /// A step is a log entry, or a query of the state.
+#[expect(clippy::large_enum_variant, reason = "most steps are entries")]
 enum What {
     Entry(Option<Command>),
     Look(String),

@@ -15,6 +15,7 @@ use crate::queue::state::{Budget, Limits};
 use crate::queue::{Answer, Command, Progress, State};
 
 #[derive(Clone, Debug)]
+#[expect(clippy::large_enum_variant, reason = "most steps are commands")]
 enum Op {
     Command(Command),
     /// Uses the receipt of an earlier delivery.

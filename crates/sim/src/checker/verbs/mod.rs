@@ -173,7 +173,7 @@ fn check_shown(ledger: &Ledger, now_us: u64, operation: &Operation, show: &ShowJ
     let since_sent = &history[history.partition_point(|(at_us, _)| *at_us < operation.sent_us).max(1) - 1..];
     let was = |state| since_sent.iter().any(|(_, other)| *other == state);
     let is_forgotten = matches!(job.state(), JobState::Done | JobState::Removed) && !job.is_kept;
-    if !was(shown) && !(shown == JobState::Gone && is_forgotten) {
+    if !(was(shown) || (shown == JobState::Gone && is_forgotten)) {
         return Err(format!("job {id} is shown as {shown:?}, and was {history:?}"));
     }
     // A job may die and be redriven in one entry.
