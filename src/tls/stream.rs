@@ -23,7 +23,7 @@ pub enum Stream<S> {
 }
 
 /// A stream with TLS, which fails once the other side's certificate is revoked. After that error, which
-/// [`withdrawal`](super::withdrawal) explains, the owner may still write a goodbye and shut the stream down.
+/// `withdrawal` explains, the owner may still write a goodbye and shut the stream down.
 #[derive(Debug)]
 pub struct Secured<S> {
     stream: TlsStream<S>,

@@ -31,8 +31,13 @@ pub(crate) async fn work(clients: Vec<Client>, address: SocketAddr) {
             // If this fails, the messages that were delivered come again.
             let _ = queue_round(one, round).await;
             let _ = special_round(two, round).await;
-            let _ = job_round(three).await;
             tokio::time::sleep(PAUSE).await;
+        }
+    };
+    let jobs = async {
+        loop {
+            let _ = job_round(three).await;
+            tokio::time::sleep(50 * PAUSE).await;
         }
     };
     let locks = async {
@@ -55,7 +60,7 @@ pub(crate) async fn work(clients: Vec<Client>, address: SocketAddr) {
             tokio::time::sleep(10 * PAUSE).await;
         }
     };
-    tokio::join!(queues, locks, cache, strangers);
+    tokio::join!(queues, jobs, locks, cache, strangers);
     drop(consumer);
 }
 
@@ -103,7 +108,7 @@ async fn special_round(client: &Client, round: u64) -> Result<(), Error> {
 }
 
 /// Jobs that are unique, replaced, cancelled, joined, put off, limited or long dead, and schedules.
-async fn job_round(client: &Client) -> Result<(), Error> {
+pub(crate) async fn job_round(client: &Client) -> Result<(), Error> {
     let job = |queue: &str| Submit::new(Enqueue { queue: queue.into(), ..Enqueue::default() });
     for key in ["stays", "leaves"] {
         let unique = Some(Unique { key: key.into(), replace: true, latest_ms: 0 });

@@ -6,7 +6,7 @@
 
 mod grafana;
 mod live;
-mod load;
+pub(crate) mod load;
 mod rules;
 
 use std::collections::BTreeSet;

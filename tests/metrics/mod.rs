@@ -130,7 +130,7 @@ async fn every_metric_is_there_and_what_is_worked_with_is_counted() {
     work(&client, &sandbox.patient_client(&[2]).await).await;
     let subscription = work_of_queues(&client).await;
     // Nodes update the gauges of groups about once a second.
-    let sums = wait::until("the gauges to be set", PATIENCE, async || {
+    let mut sums = wait::until("the gauges to be set", PATIENCE, async || {
         let sums = scrape(&sandbox);
         let gauges = ["trine_locks_held", "trine_queue_ready", "trine_queue_in_flight"].map(|name| sums[name]);
         let counted = [
@@ -144,6 +144,16 @@ async fn every_metric_is_there_and_what_is_worked_with_is_counted() {
     })
     .await;
     drop(subscription);
+    // Afterwards, because jobs would change the gauges above.
+    let jobs = wait::until("the metrics of jobs", PATIENCE, async || {
+        crate::dashboards::load::job_round(&client).await.unwrap();
+        let sums = scrape(&sandbox);
+        let last = ["trine_queue_dead_removed_total", "trine_schedule_skipped_total", "trine_queue_joins"];
+        last.iter().all(|name| sums[*name] > 0.0).then_some(sums)
+    });
+    for (name, value) in jobs.await {
+        sums.entry(name).and_modify(|sum| *sum = sum.max(value));
+    }
     // Metrics that stay at zero in a few seconds of a healthy cluster.
     let quiet = [
         "trine_clock_pauses_total",
@@ -173,6 +183,8 @@ async fn every_metric_is_there_and_what_is_worked_with_is_counted() {
         "trine_cache_writes_lost_total",
         "trine_cache_coherence_violations_total",
         "trine_bus_lease_lapses_total",
+        "trine_schedule_missed_total",
+        "trine_schedule_refused_total",
     ];
     for metric in TABLE {
         let name = match metric.kind {
