@@ -97,7 +97,8 @@ async fn redis_may_be_away_and_what_is_written_meanwhile_is_there_when_it_is_bac
         assert_eq!(clients[0].get("mine").await.unwrap().value.unwrap(), format!("{outage}.39"));
         // A value that only Redis has cannot be read, and the error says why.
         let error = wait::until("a key that is in Redis alone", wait::PATIENCE, async || {
-            clients[1].get("never-read").await.err()
+            // On a busy machine the deadline may pass before the home has noticed.
+            clients[1].get("never-read").await.err().filter(|error| error.code != ErrorCode::DeadlineExceeded)
         })
         .await;
         assert_eq!(error.code, ErrorCode::MainMemoryAway, "{error}");

@@ -78,7 +78,7 @@ async fn queue_round(client: &Client, round: u64) -> Result<(), Error> {
             client.enqueue(&forgotten, "comes again").await?;
             client.dequeue(&forgotten, 300, 1).await?;
         }
-        if round % 64 == 0 {
+        if round % 16 == 0 {
             let large = format!("large-{name}");
             client.enqueue(&large, vec![7; LARGE_BYTES]).await?;
             for delivery in client.dequeue(&large, 30_000, 1).await?.deliveries {
