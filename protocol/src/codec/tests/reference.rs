@@ -61,6 +61,10 @@ fn assert_same<T: DeserializeOwned + PartialEq + Debug>(body: &[u8]) -> bool {
     let read = decode::<T>("Thing", body);
     let expected = decode_by_reference::<T>("Thing", body);
     match (&read, &expected) {
+        // The decoder refuses a list that claims more items than there are bytes before it reads the first one.
+        (Err(error), Err(reference)) if error.message.ends_with("the body ends too early") => {
+            assert_eq!(error.code, reference.code, "{body:02x?}");
+        }
         (Err(error), Err(reference)) if reference.message.ends_with(REWORDED) => {
             let place = reference.message.strip_suffix(REWORDED).unwrap();
             assert!(error.message.starts_with(place), "{body:02x?}: {error} instead of {reference}");
