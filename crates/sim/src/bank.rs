@@ -71,7 +71,7 @@ bank! {
     EarlierTermCommittedByCount 2872 10 short_reigns "LogCabin 44: figure 8 of the paper";
     CommitBeyondWhatIsProven 1 10 as_drawn "Raft, figure 2: the index of the last new entry";
     AppendCutsWithoutConflict 0 10 as_drawn "camunda 14509: an old append cut off what was acknowledged";
-    CompletionSpeaksForLaterEntries 12 10 as_drawn "etcd: ABA of asynchronous storage writes; Ra 3.1.8";
+    CompletionSpeaksForLaterEntries 38 10 as_drawn "etcd: ABA of asynchronous storage writes; Ra 3.1.8";
     DeposedLeaderFollowed 377 10 as_drawn "Raft, figure 2: reply false where the term is older";
     LeaderLeaseFromAnswer 38 10 as_drawn "sofa-jraft 34: a lease counted from the answer";
     LeaderLeaseKeptInTransfer 10 10 as_drawn "openraft 1748: a lease kept while leadership goes";
@@ -80,7 +80,7 @@ bank! {
     JointLeftEarly 4 10 cut_changes "camunda 60086: the joint state left before it was committed";
     MembershipKeptWhenCut 95 10 as_drawn "NATS: a membership that was cut off, and stayed";
     ReadBeforeNoOp 172 10 short_reigns_read "redisraft 22, etcd 7331: a read before the term's own entry";
-    OldCopyTaken 5 10 old_disks "Raft, figure 2: state on stable storage that went back in time";
+    OldCopyTaken 12 10 old_disks "Raft, figure 2: state on stable storage that went back in time";
     CommandsTakenOutOfOrder 23 10 as_drawn "Trine itself: a lost command is resent behind later ones";
     RepeatedUnderANewNumber 2 10 as_drawn "iggy 3959: no client keeps its number, so no retry is recognised";
     SessionsLeftOutOfSnapshots 6 10 as_drawn "copycat 14: sessions missing from the snapshot";
@@ -122,7 +122,7 @@ bank! {
     LeaseBeforeJoin 19 10 as_drawn "Trine's model of sharing: a sharer that a new home does not know";
     BusLeaseFromAnswer 1323 10 as_drawn "Gray and Cheriton, 1989: the holder counts from before it asked";
     LapsedLeaseRenewed 29 10 as_drawn "etcd 9921: an expired lease is renewed";
-    LinesKeptAcrossLeases 3 10 as_drawn "Redisson's local cache: entries are kept across a reconnect";
+    LinesKeptAcrossLeases 2 10 as_drawn "Redisson's local cache: entries are kept across a reconnect";
     WriteBeforeCopiesAreGone 11 10 as_drawn "Hazelcast 25304: writes do not wait for invalidations";
     InvalidationOnlyAcknowledged 2 10 as_drawn "MESI: a snoop answered before the line is gone";
     FillInstalledAfterInvalidation 4 10 as_drawn "Ignite 627; Redis' placeholder rule";
@@ -160,7 +160,7 @@ bank! {
     ReadHidesOutsideWrite 0 10 shared_redis "Trine itself: a copy stays stale after another node has read the new value";
     OutsideVersionRepeats 0 10 shared_redis "Trine 0.1.0: a compare-and-swap overwrites what its caller never saw";
     DeletionsWaitBehindValues 0 10 full_redis "Trine 0.1.0: the head of a line blocks it";
-    CheckpointErrorSwallowed 0 10 full_disks "PostgreSQL, 2018: a failed fsync, and a checkpoint that succeeds";
+    CheckpointErrorSwallowed 2 10 full_disks "PostgreSQL, 2018: a failed fsync, and a checkpoint that succeeds";
     FoundersFromFlags 1 10 other_flags "puppet-confluent 84: nodes without their list of servers each serve alone";
     FoundingsNotCompared 1 10 lost_disks "bootkube 357: etcd comes back with empty volumes";
     TokensBeginAgain 1 10 lost_disks "Trine 0.1.1: two empty nodes of three give token 7 after token 26";
