@@ -32,6 +32,8 @@ const POLL_EVERY: Duration = Duration::from_millis(200);
 /// How long a finished change waits for followers to learn of it. A follower that takes longer is cut off or far
 /// behind.
 const FOLLOWERS_WITHIN: Duration = Duration::from_secs(5);
+/// How long a transfer may take before it is asked for again.
+const TRANSFER_AGAIN_AFTER: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Subcommand)]
 pub(super) enum ClusterCommand {
@@ -238,7 +240,14 @@ impl Wait {
             let up = answers.iter().filter_map(|(name, it)| Some((name, it.as_ref().ok()?)));
             up.filter_map(leads).next().ok_or_else(|| format!("{node} to lead group {group}"))
         };
-        let reached = self.until(&client, 0, done).await?;
+        let mut leading = std::pin::pin!(self.until(&client, 0, done));
+        let reached = loop {
+            match tokio::time::timeout(TRANSFER_AGAIN_AFTER, &mut leading).await {
+                Ok(reached) => break reached?,
+                // A leader gives up a transfer that takes longer than an election. The wait reports a lasting failure.
+                Err(_) => drop(client.transfer(group, node).await),
+            }
+        };
         let detail = format!("it leads group {group}");
         self.report(node, &reached, &Wording { done: "transferred", detail: &detail, begun: "transferring" })
     }
