@@ -63,7 +63,7 @@ impl Machine {
         if let Some(fence) = fence {
             self.lock.apply(at, by, &lock::Command::Fence(fence.clone())).expect("its token was checked");
         }
-        // The acknowledgement may remove the queue that the next message then creates anew.
+        // If the acknowledgement removes the queue, the enqueue creates that queue again.
         self.queue.ledger().waive_shares();
         let acked = match ack {
             Some(ack) => {

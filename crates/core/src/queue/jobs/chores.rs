@@ -30,7 +30,7 @@ pub(super) enum ChoreKind {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Chore {
-    /// Log time. A chore that goes on is due anew, so that long chores take turns.
+    /// Log time. An unfinished chore gets the current time, so that long chores take turns.
     due_ms: u64,
     /// The last message and the last gate that it has looked at.
     message: Index,

@@ -74,7 +74,7 @@ class Jobs(Queues):
             if job.end:
                 del self._joins[identity]
             elif job.due == FOR_MEMBERS:
-                # A join that was redriven waits anew.
+                # A redriven join waits for its members again.
                 join.heard = now if job.dead else join.heard
                 why, line = join.failure(now), join.line()
                 if why and not job.dead:
