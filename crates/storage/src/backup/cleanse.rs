@@ -119,8 +119,7 @@ mod tests {
     #[test]
     fn a_deletion_that_redis_lacks_is_kept() {
         let stored = Versioned::new(Version { epoch: 5, count: 0 }, None);
-        let cell =
-            Cell { stored, writer: NodeId::numbered(1), owner: None, flushed: false, identity: Default::default() };
+        let cell = Cell::new(stored, NodeId::numbered(1));
         let deleted = put(b"ckey", &record::encode(&cell));
         let mut survey = Survey::default();
         assert_eq!(survey.cleanse(deleted.clone()), Ok(Some(Change { value: None, ..deleted.clone() })));

@@ -94,11 +94,9 @@ impl Home {
         }
         let mut keys = 0;
         let mut incarnations = BTreeSet::new();
-        for (_, cell) in turn.memory.cells() {
-            if let Some(owner) = cell.owner.filter(|owner| owner.node == node) {
-                keys += 1;
-                incarnations.insert(owner.incarnation);
-            }
+        for (_, owner) in turn.memory.owners().filter(|(_, owner)| owner.node == node) {
+            keys += 1;
+            incarnations.insert(owner.incarnation);
         }
         if let Some(incarnation) = incarnations.pop_first()
             && self.releasing.insert(node)

@@ -160,7 +160,7 @@ impl Home {
     fn check_room(&self, turn: &HomeTurn<'_>, key: &str, new: &NewValue, payer: &Payer) -> Result<bool, Error> {
         let memory = turn.memory;
         let old = memory.cell(key).filter(|cell| cell.stored.value.is_some());
-        let old_bytes = old.map_or(0, |cell| key.len() + cell.stored.bytes());
+        let old_bytes = old.as_ref().map_or(0, |cell| key.len() + cell.bytes());
         let new_bytes = new.value.as_ref().map_or(0, |_| key.len() + new.bytes());
         let mut fill = Table::CacheBytes.at(memory.bytes(), self.config.memory_bytes_max);
         let mut more = new_bytes.saturating_sub(old_bytes);

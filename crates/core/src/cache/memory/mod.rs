@@ -6,7 +6,10 @@
 //!
 //! If the group's values are in Redis, main memory has only what Redis may lack: see [`Memory::is_backed_by_redis`].
 
+mod cell;
+mod packed;
 mod redis;
+mod table;
 #[cfg(test)]
 mod tests;
 
@@ -18,13 +21,16 @@ use trine_protocol::cache::Version;
 use trine_protocol::lock::IfToken;
 
 use crate::ids::{At, Incarnation, Index, NodeId};
-use crate::ledger::{Identity, Ledger, Payer, Table};
+use crate::ledger::{Ledger, Payer, Table};
 use crate::record::{self, BadRecord, Change, prefix};
 
+pub use cell::{Cell, Filed, Owner, Summary};
+use packed::Packed;
 use redis::RedisBacking;
 pub use redis::{Lacking, REDIS_KEY};
+use table::{Cells, Entry};
 
-use super::message::{OwnerMark, Versioned, WriteId};
+use super::message::{Versioned, WriteId};
 use super::mutation::Expires;
 use super::steps::{Steps, StepsDone};
 
@@ -139,22 +145,6 @@ pub struct Remove {
     pub version: Version,
 }
 
-/// The node that may write a key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Owner {
-    /// The node.
-    pub node: NodeId,
-    /// The data directory that its journal is in.
-    pub incarnation: Incarnation,
-    /// Index of the entry that made it the owner.
-    pub epoch: Index,
-    /// The write that the entry carried.
-    pub write: WriteId,
-    /// The write's sum, if it was an addition.
-    #[serde(default)]
-    pub sum: Option<i64>,
-}
-
 impl Own {
     /// Refuses a write, unless it was done before.
     pub fn refusal(key: String, node: NodeId, incarnation: Incarnation, write: WriteId) -> Self {
@@ -175,30 +165,6 @@ impl Own {
             payer: Payer::default(),
         }
     }
-}
-
-impl Owner {
-    /// Identifies this ownership in a snoop.
-    pub fn mark(&self) -> OwnerMark {
-        OwnerMark { epoch: self.epoch, write: self.write, sum: self.sum }
-    }
-}
-
-/// A key in main memory.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Cell {
-    /// The last value written back; older than the owner's, if there is an owner.
-    pub stored: Versioned,
-    /// The node that wrote it.
-    pub writer: NodeId,
-    /// The node that may write the key.
-    pub owner: Option<Owner>,
-    /// Redis has the value, if the group uses one. Main memory keeps it only to delete it there when it expires.
-    #[serde(default)]
-    pub flushed: bool,
-    /// Who pays for the key and its value.
-    #[serde(default, skip_serializing_if = "Identity::is_nobody")]
-    pub identity: Identity,
 }
 
 /// The result of a command.
@@ -259,13 +225,14 @@ impl Applied {
 /// Main memory of one group.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Memory {
-    cells: BTreeMap<String, Cell>,
+    cells: Cells,
     members: BTreeMap<NodeId, Incarnation>,
     bytes: usize,
     applied: Index,
     /// The values that expire, by time, without those that Redis has.
     expiring: BTreeSet<(u64, String)>,
-    changed_cells: BTreeSet<String>,
+    /// The changes since the last checkpoint, oldest first. Each shares its allocation with the table.
+    changed_cells: Vec<Packed>,
     changed_members: BTreeSet<NodeId>,
     redis: RedisBacking,
     pub(crate) ledger: Ledger,
@@ -331,26 +298,26 @@ impl Memory {
             expires_ms,
         };
         // A value that does not grow was not checked against the writer's share, so its payer stays.
-        let old =
-            self.cells.get(&own.key).filter(|old| old.stored.value.is_some() && stored.bytes() <= old.stored.bytes());
-        let identity = old.map_or_else(|| self.ledger.identity(), |old| old.identity.clone());
-        self.put(&own.key, Cell { stored, writer: own.node, owner, flushed: false, identity });
+        let size = own.key.len() + stored.bytes();
+        let old = self.cells.get(&own.key).map(Packed::parts).filter(|old| old.has_value() && size <= old.size());
+        let identity = old.map_or_else(|| self.ledger.identity(), |old| old.identity());
+        self.put(&own.key, Cell { owner, identity, ..Cell::new(stored, own.node) });
         if owns && sum.is_none() { Applied::Owned(index) } else { Applied::Wrote { index, sum } }
     }
 
     fn write_back(&mut self, write_back: &WriteBack) -> Applied {
-        let Some(cell) = self.cells.get(&write_back.key) else { return Applied::Void };
+        let Some(mut cell) = self.cell(&write_back.key) else { return Applied::Void };
         let is_current = |owner: &Owner| {
             (owner.node, owner.incarnation, owner.epoch) == (write_back.node, write_back.incarnation, write_back.epoch)
         };
         if !cell.owner.as_ref().is_some_and(is_current) {
             return Applied::Void;
         }
-        let mut cell = cell.clone();
         if let Some(dirty) = &write_back.dirty
             && dirty.version > cell.stored.version
         {
             cell.stored = dirty.clone();
+            cell.filed = None;
             cell.writer = write_back.node;
         }
         if write_back.end {
@@ -363,55 +330,72 @@ impl Memory {
     fn release(&mut self, node: NodeId, incarnation: Incarnation) -> Applied {
         let keys: Vec<String> = self.owned_by(node, incarnation).take(RELEASED_MAX).cloned().collect();
         for key in keys {
-            let cell = Cell { owner: None, ..self.cells[&key].clone() };
-            self.put(&key, cell);
+            let cell = self.cell(&key).expect("an owned key has a cell");
+            self.put(&key, Cell { owner: None, ..cell });
         }
         Applied::Released
     }
 
     fn remove_expired(&mut self, index: Index, remove: &Remove) -> Applied {
-        let is_meant = |cell: &&Cell| cell.owner.is_none() && cell.stored.version == remove.version;
-        let Some(cell) = self.cells.get(&remove.key).filter(is_meant) else { return Applied::Void };
-        let (writer, identity) = (cell.writer, cell.identity.clone());
+        let is_meant = |cell: &Cell| cell.owner.is_none() && cell.stored.version == remove.version;
+        let Some(cell) = self.cell(&remove.key).filter(is_meant) else { return Applied::Void };
         let stored = Versioned::new(Version { epoch: index, count: 0 }, None);
-        self.put(&remove.key, Cell { stored, writer, owner: None, flushed: false, identity });
+        self.put(&remove.key, Cell { identity: cell.identity, ..Cell::new(stored, cell.writer) });
         Applied::Removed
+    }
+
+    /// The keys that have an owner, in order.
+    pub fn owners(&self) -> impl Iterator<Item = (&String, &Owner)> {
+        self.cells.owners().iter()
     }
 
     /// The keys that this incarnation of a node owns.
     pub fn owned_by(&self, node: NodeId, incarnation: Incarnation) -> impl Iterator<Item = &String> {
-        let owns = move |cell: &Cell| cell.owner.is_some_and(|it| (it.node, it.incarnation) == (node, incarnation));
-        self.cells.iter().filter(move |(_, cell)| owns(cell)).map(|(key, _)| key)
+        self.owners().filter(move |(_, it)| (it.node, it.incarnation) == (node, incarnation)).map(|(key, _)| key)
     }
 
+    /// Sets a key's cell. The value is copied, so it keeps no entry of the log alive.
     fn put(&mut self, key: &str, cell: Cell) {
-        self.changed_cells.insert(key.to_owned());
-        self.remove(key);
         // A deleted key without an owner leaves nothing: the version of its absence is the log's index. But Redis must
         // be told of it.
-        if cell.stored.value.is_some() || cell.owner.is_some() || self.redis.is_enabled() {
-            self.insert(key, cell);
+        if cell.stored.value.is_none() && cell.owner.is_none() && !self.redis.is_enabled() {
+            return self.remove(key);
         }
+        self.change(key, (Packed::new(key, &cell), cell.owner));
     }
 
-    fn insert(&mut self, key: &str, cell: Cell) {
-        self.bytes += size(key, &cell);
-        self.ledger.add(Table::CacheBytes, &cell.identity, size(key, &cell));
-        if cell.stored.expires_ms > 0 && !cell.flushed {
-            self.expiring.insert((cell.stored.expires_ms, key.to_owned()));
-        }
-        self.redis.inserted(key, &cell);
-        self.cells.insert(key.to_owned(), cell);
-    }
-
+    /// Removes a key's cell, and tells Redis nothing.
     fn remove(&mut self, key: &str) {
-        let Some(old) = self.cells.remove(key) else { return };
-        self.redis.removed(key, &old);
-        self.bytes -= size(key, &old);
-        self.ledger.remove(Table::CacheBytes, &old.identity, size(key, &old));
-        if old.stored.expires_ms > 0 && !old.flushed {
-            self.expiring.remove(&(old.stored.expires_ms, key.to_owned()));
+        self.change(key, (Packed::gone(key), None));
+    }
+
+    fn change(&mut self, key: &str, entry: Entry) {
+        self.changed_cells.push(entry.0.clone());
+        self.set(key, entry);
+    }
+
+    /// Changes the table, and all that is derived from it. Returns the old cell.
+    fn set(&mut self, key: &str, (new, owner): Entry) -> Option<Packed> {
+        let old = self.cells.set(key, (new.clone(), owner));
+        if let Some((old, owner)) = &old {
+            let old = old.parts();
+            self.bytes -= old.size();
+            self.ledger.remove(Table::CacheBytes, &old.identity(), old.size());
+            if old.expires_ms > 0 && !old.is_flushed() {
+                self.expiring.remove(&(old.expires_ms, key.to_owned()));
+            }
+            self.redis.removed(key, &old, owner.is_some());
         }
+        if !new.is_gone() {
+            let new = new.parts();
+            self.bytes += new.size();
+            self.ledger.add(Table::CacheBytes, &new.identity(), new.size());
+            if new.expires_ms > 0 && !new.is_flushed() {
+                self.expiring.insert((new.expires_ms, key.to_owned()));
+            }
+            self.redis.inserted(key, &new, owner.is_some());
+        }
+        old.map(|(old, _)| old)
     }
 
     /// The keys that have expired at this instant of log time, the longest overdue first, without those that Redis has.
@@ -422,32 +406,54 @@ impl Memory {
     }
 
     /// The keys that begin with `prefix` and come after `after`, in order. Includes deleted keys that have an owner.
-    pub fn keys<'a>(&'a self, prefix: &'a str, after: &'a str) -> impl Iterator<Item = &'a String> {
-        let from = after.max(prefix).to_owned();
+    pub fn keys<'a>(&'a self, prefix: &'a str, after: &'a str) -> impl Iterator<Item = &'a str> {
         // A group that was restored without its Redis keeps the deletions that Redis lacks.
-        let is_listed = |cell: &Cell| cell.stored.value.is_some() || cell.owner.is_some() || self.is_backed_by_redis();
-        let keys = self.cells.range(from..).filter(move |(_, cell)| is_listed(cell)).map(|(key, _)| key);
-        let later = keys.filter(move |key| after.is_empty() || key.as_str() > after);
-        later.take_while(move |key| key.starts_with(prefix))
+        let is_listed = |key, cell: &Summary| cell.has_value || self.owner(key).is_some() || self.is_backed_by_redis();
+        let cells = self.walk(after.max(prefix)).take_while(move |(key, _)| key.starts_with(prefix));
+        cells.filter(move |(key, cell)| (after.is_empty() || *key > after) && is_listed(*key, cell)).map(|(key, _)| key)
+    }
+
+    /// The cells from this key on, in order. No value is copied.
+    pub fn walk<'a>(&'a self, from: &str) -> impl Iterator<Item = (&'a str, Summary)> + use<'a> {
+        self.cells.from(from).map(|packed| (packed.key(), packed.parts().summary()))
     }
 
     /// A key's cell, if it exists or is owned.
-    pub fn cell(&self, key: &str) -> Option<&Cell> {
-        self.cells.get(key)
+    pub fn cell(&self, key: &str) -> Option<Cell> {
+        self.cells.cell(key)
+    }
+
+    /// The same without a copy of the value.
+    pub fn summary(&self, key: &str) -> Option<Summary> {
+        self.cells.get(key).map(|packed| packed.parts().summary())
     }
 
     /// The owner of a key.
     pub fn owner(&self, key: &str) -> Option<&Owner> {
-        self.cells.get(key).and_then(|cell| cell.owner.as_ref())
+        self.cells.owner(key)
     }
 
     /// The value of a key in main memory. An absence has a version too: the log's index, above all earlier versions of
     /// the key.
     pub fn stored(&self, key: &str) -> Versioned {
         match self.cells.get(key) {
-            Some(cell) if cell.stored.value.is_some() => cell.stored.clone(),
-            _ => Versioned::new(Version { epoch: self.applied, count: 0 }, None),
+            Some(packed) if packed.parts().has_value() => packed.stored(),
+            _ => Versioned::new(self.version_of_absence(), None),
         }
+    }
+
+    /// The version of [`Memory::stored`].
+    pub fn version(&self, key: &str) -> Version {
+        self.summary(key).filter(|cell| cell.has_value).map_or(self.version_of_absence(), |cell| cell.version)
+    }
+
+    fn version_of_absence(&self) -> Version {
+        Version { epoch: self.applied, count: 0 }
+    }
+
+    /// The number of cells.
+    pub fn count(&self) -> usize {
+        self.cells.len()
     }
 
     /// How far the log is applied.
@@ -466,16 +472,17 @@ impl Memory {
     }
 
     /// Every key in order.
-    pub fn cells(&self) -> impl Iterator<Item = (&String, &Cell)> {
-        self.cells.iter()
+    pub fn cells(&self) -> impl Iterator<Item = (&str, Cell)> {
+        self.cells.from("").map(|packed| (packed.key(), self.cells.unpack(packed)))
     }
 
     /// The records that changed since the last call.
     pub fn take_changes(&mut self) -> Vec<Change> {
         let redis = self.redis.take_change();
-        let cells = std::mem::take(&mut self.changed_cells)
-            .into_iter()
-            .map(|key| Change { value: self.cells.get(&key).map(record::encode), key: cell_key(&key) });
+        let cells = BTreeSet::from_iter(std::mem::take(&mut self.changed_cells)).into_iter().map(|changed| Change {
+            key: cell_key(changed.key()),
+            value: self.cells.cell(changed.key()).as_ref().map(record::encode),
+        });
         let members = std::mem::take(&mut self.changed_members)
             .into_iter()
             .map(|node| Change { key: member_key(node), value: self.members.get(&node).map(record::encode) });
@@ -485,7 +492,7 @@ impl Memory {
     /// All records.
     pub fn records(&self) -> Vec<(Vec<u8>, Vec<u8>)> {
         let members = self.members.iter().map(|(node, incarnation)| (member_key(*node), record::encode(incarnation)));
-        let cells = self.cells.iter().map(|(key, cell)| (cell_key(key), record::encode(cell)));
+        let cells = self.cells().map(|(key, cell)| (cell_key(key), record::encode(&cell)));
         self.redis.record().into_iter().chain(members).chain(cells).collect()
     }
 
@@ -504,7 +511,8 @@ impl Memory {
             let node = name.parse::<NodeId>().map_err(|why| bad(&why))?;
             self.members.insert(node, record::decode(key, value)?);
         } else {
-            self.insert(name, record::decode(key, value)?);
+            let cell: Cell = record::decode(key, value)?;
+            self.set(name, (Packed::new(name, &cell), cell.owner));
         }
         Ok(())
     }
@@ -512,10 +520,6 @@ impl Memory {
 
 fn overdue(expiring: &BTreeSet<(u64, String)>, log_ms: u64) -> impl Iterator<Item = &String> {
     expiring.iter().take_while(move |(expires_ms, _)| *expires_ms <= log_ms).map(|(_, key)| key)
-}
-
-fn size(key: &str, cell: &Cell) -> usize {
-    key.len() + cell.stored.bytes()
 }
 
 fn cell_key(key: &str) -> Vec<u8> {

@@ -15,6 +15,7 @@ use trine_protocol::cache::Version;
 use crate::bugs::{self, Bug};
 use crate::record::{self, Change, prefix};
 
+use super::packed::Parts;
 use super::{Applied, Cell, Memory, Remove, overdue};
 
 /// The record that says that the group uses Redis. It sorts between the generation and the members of the bus.
@@ -47,31 +48,31 @@ impl RedisBacking {
         self.enabled
     }
 
-    fn lacks(&self, cell: &Cell) -> bool {
-        self.enabled && cell.owner.is_none() && !cell.flushed
+    fn lacks(&self, is_flushed: bool, is_owned: bool) -> bool {
+        self.enabled && !is_owned && !is_flushed
     }
 
-    fn unflushed(&mut self, cell: &Cell) -> &mut BTreeSet<(Version, String)> {
-        if cell.stored.value.is_some() { &mut self.values } else { &mut self.deletions }
+    fn unflushed(&mut self, cell: &Parts<'_>) -> &mut BTreeSet<(Version, String)> {
+        if cell.has_value() { &mut self.values } else { &mut self.deletions }
     }
 
     /// A cell is in main memory now.
-    pub(super) fn inserted(&mut self, key: &str, cell: &Cell) {
-        if self.lacks(cell) {
-            self.unflushed(cell).insert((cell.stored.version, key.to_owned()));
+    pub(super) fn inserted(&mut self, key: &str, cell: &Parts<'_>, is_owned: bool) {
+        if self.lacks(cell.is_flushed(), is_owned) {
+            self.unflushed(cell).insert((cell.version, key.to_owned()));
         }
-        if cell.flushed {
-            self.expiring.insert((cell.stored.expires_ms, key.to_owned()));
+        if cell.is_flushed() {
+            self.expiring.insert((cell.expires_ms, key.to_owned()));
         }
     }
 
     /// A cell is not in main memory any more.
-    pub(super) fn removed(&mut self, key: &str, cell: &Cell) {
-        if self.lacks(cell) {
-            self.unflushed(cell).remove(&(cell.stored.version, key.to_owned()));
+    pub(super) fn removed(&mut self, key: &str, cell: &Parts<'_>, is_owned: bool) {
+        if self.lacks(cell.is_flushed(), is_owned) {
+            self.unflushed(cell).remove(&(cell.version, key.to_owned()));
         }
-        if cell.flushed {
-            self.expiring.remove(&(cell.stored.expires_ms, key.to_owned()));
+        if cell.is_flushed() {
+            self.expiring.remove(&(cell.expires_ms, key.to_owned()));
         }
     }
 
@@ -96,19 +97,22 @@ impl Memory {
         &'a self,
         lacking: Lacking,
         after: Option<&(Version, String)>,
-    ) -> impl Iterator<Item = (&'a String, &'a Cell)> + use<'a> {
+    ) -> impl Iterator<Item = (&'a String, Cell)> + use<'a> {
         let keys = match lacking {
             Lacking::Value => &self.redis.values,
             Lacking::Deletion => &self.redis.deletions,
         };
         let from = after.cloned().map_or(Bound::Unbounded, Bound::Excluded);
-        keys.range((from, Bound::Unbounded)).map(|(_, key)| (key, &self.cells[key]))
+        keys.range((from, Bound::Unbounded)).filter_map(|(_, key)| Some((key, self.cell(key)?)))
     }
 
     /// Whether main memory has the last word on a key; otherwise Redis has.
     pub fn is_authoritative(&self, key: &str) -> bool {
         !self.redis.enabled
-            || self.cells.get(key).is_some_and(|cell| !cell.flushed || bugs::has(Bug::ExpiringKeyIgnoresRedis))
+            || self
+                .cells
+                .get(key)
+                .is_some_and(|cell| !cell.parts().is_flushed() || bugs::has(Bug::ExpiringKeyIgnoresRedis))
     }
 
     /// The keys whose value has expired at this instant of log time and is in Redis, the longest overdue first.
@@ -120,20 +124,21 @@ impl Memory {
         if !self.redis.enabled {
             self.redis.enabled = true;
             self.redis.changed = true;
-            for (key, cell) in &self.cells {
-                self.redis.inserted(key, cell);
+            for cell in self.cells.from("") {
+                self.redis.inserted(cell.key(), &cell.parts(), self.cells.owner(cell.key()).is_some());
             }
         }
         Applied::Noted
     }
 
     pub(super) fn flushed(&mut self, flushed: &Remove) -> Applied {
-        let is_meant = |cell: &&Cell| self.redis.lacks(cell) && cell.stored.version == flushed.version;
-        let Some(cell) = self.cells.get(&flushed.key).filter(is_meant).cloned() else { return Applied::Void };
-        self.changed_cells.insert(flushed.key.clone());
-        self.remove(&flushed.key);
-        if cell.stored.expires_ms > 0 {
-            self.insert(&flushed.key, Cell { flushed: true, ..cell });
+        let is_meant = |cell: &Cell| {
+            self.redis.lacks(cell.flushed, cell.owner.is_some()) && cell.stored.version == flushed.version
+        };
+        let Some(cell) = self.cell(&flushed.key).filter(is_meant) else { return Applied::Void };
+        match cell.stored.expires_ms {
+            0 => self.remove(&flushed.key),
+            _ => self.put(&flushed.key, Cell { flushed: true, ..cell }),
         }
         Applied::Noted
     }

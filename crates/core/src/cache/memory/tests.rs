@@ -47,7 +47,7 @@ impl Kept {
         }
         restored.advance(index);
         assert_eq!(restored, self.memory, "after {command:?}");
-        let bytes: usize = self.memory.cells().map(|(key, cell)| size(key, cell)).sum();
+        let bytes: usize = self.memory.cells().map(|(key, cell)| key.len() + cell.bytes()).sum();
         assert_eq!(self.memory.bytes(), bytes, "after {command:?}");
         applied
     }
@@ -106,4 +106,38 @@ fn a_release_ends_the_ownerships_of_that_life_alone() {
     assert_eq!(kept.memory.owned_by(one, life).next(), None);
     assert_eq!(kept.value("k0000").as_deref(), Some("one"), "the values stay");
     assert!(kept.memory.owner("other").is_some());
+}
+
+#[test]
+fn each_field_of_a_cell_survives_the_table_and_the_record() {
+    for (fields, length) in (0..128_u8).zip([0, 1, 127, 128, 255, 256, 20_000].into_iter().cycle()) {
+        let has = |bit: u8| fields & (1 << bit) != 0;
+        let key = "k".repeat(length % 600);
+        let filed = (has(0) && has(1)).then_some(Filed { number: 1 << 40, bytes: 9_000 });
+        let stored = Versioned {
+            version: Version { epoch: u64::MAX, count: length as u64 },
+            value: has(0).then(|| vec![0x80; if filed.is_some() { 0 } else { length }].into()),
+            content_type: if has(2) { "text/é".into() } else { String::new() },
+            expires_ms: if has(3) { 1 << 41 } else { 0 },
+        };
+        let identity = crate::ledger::Identity::named(if has(4) { "billing" } else { "" });
+        let cell = Cell { identity, flushed: has(5), evictable: has(6), filed, ..Cell::new(stored, node(1).0) };
+        let packed = Packed::new(&key, &cell);
+        assert_eq!((packed.key(), packed.cell(None), packed.is_gone()), (key.as_str(), cell.clone(), false));
+        let size = key.len() + cell.bytes();
+        let summary = Summary { version: cell.stored.version, size, evictable: has(6), has_value: has(0) };
+        assert_eq!(packed.parts().summary(), summary);
+        assert_eq!(record::decode::<Cell>(b"", &record::encode(&cell)), Ok(cell));
+    }
+}
+
+#[test]
+fn a_walk_begins_at_a_key_and_goes_on_in_order() {
+    let mut kept = Kept::default();
+    for (index, key) in (1..).zip(["b", "ab", "c", "a", "bb"]) {
+        kept.apply(index, &own(key, 1, (key != "bb").then_some("value"), None));
+    }
+    let walked = kept.memory.walk("ab").map(|(key, cell)| (key, cell.version.epoch, cell.size));
+    assert_eq!(walked.collect::<Vec<_>>(), [("ab", 2, 7), ("b", 1, 6), ("bb", 5, 2), ("c", 3, 6)]);
+    assert_eq!(kept.memory.keys("b", "b").collect::<Vec<_>>(), ["bb"]);
 }

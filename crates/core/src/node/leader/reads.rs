@@ -141,7 +141,7 @@ impl Replica {
                 return self.observe(step, (node, id), &observe.lock, observer);
             }
             Request::ListKeys(list) => {
-                let (keys, more) = page(machine.memory().keys(&list.prefix, &list.after).cloned(), KEYS_MAX);
+                let (keys, more) = page(machine.memory().keys(&list.prefix, &list.after).map(str::to_owned), KEYS_MAX);
                 Response::ListKeys(Keys { keys, more })
             }
             requests!(Queue, Lock, Log, Leader, Cache, Node, Connection) => {

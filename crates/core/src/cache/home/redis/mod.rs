@@ -283,7 +283,7 @@ impl Home {
                 self.fetch_failed(turn, key, request, away(format!("Redis does not give key '{key}': {why}")));
             }
             Ok(fetched) => {
-                let newest = newest_of(fetched, entry.copied, turn.memory.cell(key));
+                let newest = newest_of(fetched, entry.copied, turn.memory.cell(key).as_ref());
                 let is_news = !entry.sharers.is_empty() && entry.copied != Some(CopiedValue::of(&newest));
                 let reads = matches!(request.kind, RequestKind::Read | RequestKind::FillRight { .. });
                 entry.fetched = Some(newest);

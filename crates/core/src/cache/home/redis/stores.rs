@@ -110,7 +110,7 @@ impl Home {
             self.redis.walk(lacking).after = Some((version, key.clone()));
             if !self.redis.is_under_way(key) {
                 self.redis.storing.insert(key.clone(), version);
-                turn.out.redis.push(RedisCall::Store { key: key.clone(), value: cell.stored.clone() });
+                turn.out.redis.push(RedisCall::Store { key: key.clone(), value: cell.stored });
             }
         }
     }
