@@ -4,6 +4,7 @@ pub mod access;
 pub mod cli;
 pub mod clock;
 pub mod config;
+mod findings;
 pub mod fuzz;
 pub mod gateway;
 mod log_lines;

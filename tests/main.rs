@@ -7,6 +7,7 @@ mod calendar;
 mod cli;
 mod cluster;
 mod compose;
+mod console;
 mod dashboards;
 mod docs;
 mod fake;

@@ -16,6 +16,7 @@ use trine_protocol::{Error, ErrorCode, Request};
 
 use crate::config::Secret;
 use crate::gateway::Credentials;
+use crate::gateway::inquiry::{Granted, Rights};
 use crate::metrics::{self, Refused};
 use crate::tls::{Listed, Proof};
 
@@ -338,6 +339,21 @@ impl Access {
     /// Whether the caller's grants cover all these needs. Records no refusal.
     pub(super) fn allows(&self, caller: &Caller, needs: &[Need<'_>]) -> bool {
         self.may_do_everything(caller) || missing(grants(&self.rules(), caller), needs).is_none()
+    }
+
+    /// The caller's name, and each action of its grants.
+    pub(super) fn rights(&self, caller: &Caller) -> Rights {
+        let rules = self.rules();
+        let granted = |need| match need {
+            Need::Session => None,
+            Need::Somewhere(action) => Some(Granted { action, name: String::new(), is_prefix: true }),
+            Need::On(action, name) => Some(Granted { action, name: name.to_owned(), is_prefix: false }),
+            Need::OnAll(action, name) => Some(Granted { action, name: name.to_owned(), is_prefix: true }),
+        };
+        let is_restricted = !self.may_do_everything(caller) && rules.mode == Mode::Enforce;
+        let granted =
+            is_restricted.then(|| grants(&rules, caller).iter().flat_map(Grant::needs).filter_map(granted).collect());
+        Rights { identity: caller.name().to_owned(), granted }
     }
 
     fn may_do_everything(&self, caller: &Caller) -> bool {

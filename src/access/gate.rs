@@ -5,7 +5,7 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use futures_util::future::Either;
+use futures_util::future::{BoxFuture, Either};
 use futures_util::stream::{self, BoxStream, StreamExt};
 use trine_core::node::claim::Won;
 use trine_core::node::effect::SessionRef;
@@ -15,6 +15,7 @@ use trine_protocol::needs::{Action, Need};
 use trine_protocol::{Command, Error, ErrorCode, Request, Response};
 
 use crate::clock;
+use crate::gateway::inquiry::{Question, Report, Rights};
 use crate::gateway::request_memory::RequestMemory;
 use crate::gateway::{CallOptions, Credentials, Gateway, Pushes, check_sizes};
 
@@ -291,6 +292,20 @@ impl<G: Gateway> Gateway for Gate<G> {
         let mut status = self.gateway.status();
         self.client.iter().for_each(|client| client.hide_shares(&mut status));
         status
+    }
+
+    fn inquire(&self, question: Question) -> BoxFuture<'_, Result<Vec<Report>, Error>> {
+        let Some(client) = &self.client else { return self.gateway.inquire(question) };
+        Box::pin(async move {
+            client.permit(&question.needs())?;
+            let mut reports = self.gateway.inquire(question).await?;
+            reports.iter_mut().for_each(|report| client.hide_shares(&mut report.status));
+            Ok(reports)
+        })
+    }
+
+    fn rights(&self) -> Rights {
+        self.client.as_ref().map(|client| client.access.rights(&client.admission.caller)).unwrap_or_default()
     }
 
     fn readiness(&self) -> Result<(), String> {

@@ -21,8 +21,10 @@ use trine_protocol::{Error, ErrorCode};
 
 use crate::clock;
 
+use crate::findings::{Answers, majority};
+
 use super::client::ClientArgs;
-use super::status::{self, Answers, StatusArgs};
+use super::status::{self, StatusArgs};
 use super::{Exit, Failure, nodes};
 
 /// Attempts to make a change while others change the list of nodes too.
@@ -276,7 +278,7 @@ impl Wait {
                 }
                 Err(error) => {
                     let answers = status::ask(client, &self.client).await.ok();
-                    let way_out = answers.and_then(|(_, answers)| status::majority::advice(&answers));
+                    let way_out = answers.and_then(|(_, answers)| majority::advice(&answers));
                     let Failure { exit, line } = error.into();
                     return Err(Failure {
                         exit,

@@ -7,8 +7,9 @@ use clap::Args;
 use serde_json::json;
 use trine_protocol::cluster::NodeStatus;
 
+use crate::findings::why_not_ready;
+
 use super::client::ClientArgs;
-use super::status::why_not_ready;
 use super::{Exit, Failure};
 
 #[derive(Debug, Args)]

@@ -11,6 +11,7 @@
 //! end needs them, `connection_slots` because two do, and [`request_memory`] because they share it.
 
 pub(crate) mod connection_slots;
+pub mod inquiry;
 pub mod keepalive;
 pub mod log_limit;
 mod pushes;
@@ -19,6 +20,7 @@ pub mod request_memory;
 use std::future::Future;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use trine_core::ledger::Payer;
 use trine_core::node::claim::Won;
@@ -29,6 +31,7 @@ use trine_protocol::{Error, Request, Response};
 
 use crate::tls::Proof;
 
+use inquiry::{Question, Report, Rights};
 use request_memory::RequestMemory;
 
 pub use pushes::{PushClients, Pushes};
@@ -148,6 +151,17 @@ pub trait Gateway: Clone + Send + Sync + 'static {
     fn listen(&self, client: u64) -> Option<Pushes>;
     /// The node's status, without a message to any other node.
     fn status(&self) -> NodeStatus;
+    /// Asks every node. The report of this one comes first, and a node that does not answer within a second has none.
+    ///
+    /// # Errors
+    /// `Forbidden`; `Overloaded` if too many inquiries are running.
+    fn inquire(&self, _question: Question) -> BoxFuture<'_, Result<Vec<Report>, Error>> {
+        Box::pin(std::future::ready(Ok(vec![self.status().into()])))
+    }
+    /// Who the client is, and what it may do.
+    fn rights(&self) -> Rights {
+        Rights::default()
+    }
     /// Whether the node can serve every kind of request.
     ///
     /// # Errors

@@ -37,6 +37,7 @@ pub use node::{
     Direction, NodeMetrics, ProcessMetrics, Refused, StorageMetrics, node, peer_clock_ahead, peer_connected, process,
     storage,
 };
+pub(crate) use table::REQUEST as REQUEST_SECONDS;
 pub use table::{Metric, MetricKind, TABLE};
 
 static HANDLE: OnceLock<Option<PrometheusHandle>> = OnceLock::new();

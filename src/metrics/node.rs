@@ -1,13 +1,14 @@
 //! Handles of the metrics that belong to the whole node: requests, connections, storage, the process.
 
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use metrics::{Counter, Gauge, Histogram};
 use trine_protocol::error::Outcome;
 use trine_protocol::{Command, Error};
 
-use super::{counter, gauge, histogram};
+use super::{REQUEST_SECONDS, counter, gauge, histogram};
 
 /// Why a connection or a request was refused: the values of the label of `trine_refused_total`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -89,6 +90,8 @@ impl Direction {
 pub struct NodeMetrics {
     requests: Vec<[Counter; 4]>,
     request_seconds: Vec<Histogram>,
+    /// The same buckets, and one for slower answers. The recorder gives its own only as a part of the text of all metrics.
+    answers: Vec<[AtomicU64; REQUEST_SECONDS.len() + 1]>,
     refused: Vec<Counter>,
     /// Hits by state: M, E, S.
     pub cache_hits: [Counter; 3],
@@ -151,6 +154,7 @@ impl NodeMetrics {
         Self {
             requests: Command::ALL.iter().map(of_command).collect(),
             request_seconds: Command::ALL.iter().map(seconds).collect(),
+            answers: Command::ALL.iter().map(|_| Default::default()).collect(),
             refused: Refused::ALL.iter().map(|(_, reason)| counter("trine_refused_total", &[reason])).collect(),
             cache_hits: ["M", "E", "S"].map(|state| counter("trine_cache_hits_total", &[state])),
             cache_misses: counter("trine_cache_misses_total", &[]),
@@ -189,6 +193,18 @@ impl NodeMetrics {
         let position = Command::ALL.iter().position(|known| *known == command).expect("every command is in the table");
         self.requests[position][outcome].increment(1);
         self.request_seconds[position].record(took);
+        let seconds = took.as_secs_f64();
+        self.answers[position][REQUEST_SECONDS.partition_point(|bound| *bound < seconds)]
+            .fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// For each command that was answered: its name, and its answers in each bucket of latency.
+    pub(crate) fn answers(&self) -> Vec<(String, Vec<u64>)> {
+        let of_command = |(command, buckets): (&Command, &[AtomicU64; REQUEST_SECONDS.len() + 1])| {
+            let buckets: Vec<u64> = buckets.iter().map(|count| count.load(Ordering::Relaxed)).collect();
+            buckets.iter().any(|count| *count > 0).then(|| (command.name().to_owned(), buckets))
+        };
+        Command::ALL.iter().zip(&self.answers).filter_map(of_command).collect()
     }
 
     /// Counts a refusal.

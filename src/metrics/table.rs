@@ -29,7 +29,7 @@ pub struct Metric {
 }
 
 /// Requests: from a hit in the local cache to the longest deadline.
-const REQUEST: &[f64] = &[
+pub(crate) const REQUEST: &[f64] = &[
     0.000_01, 0.000_025, 0.000_05, 0.000_1, 0.000_25, 0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25,
     0.5, 1.0, 2.5, 5.0, 10.0, 30.0, 60.0,
 ];

@@ -31,7 +31,7 @@ use super::room::Room;
 use super::service::RestService;
 use super::socket::Watch;
 use super::unknown::Unknown;
-use super::{RestOptions, authorization, body, docs, encoding, host, node, origin, v1};
+use super::{RestOptions, authorization, body, console, docs, encoding, host, node, origin, v1};
 
 /// More than the names and numbers in the answers of `/enqueue` and `/ack` take.
 const ECHO_FRAME_BYTES: usize = 1_024;
@@ -241,6 +241,9 @@ async fn reply<G: Gateway>(
 fn find_route(head: &Parts, only_health: bool) -> Result<Routed, Failure> {
     if head.method == Method::OPTIONS && head.uri.path() == "*" {
         return Ok(Routed::Answered(allowed("GET, HEAD, POST, OPTIONS")));
+    }
+    if !only_health && let Some(reply) = console::answer(head) {
+        return reply.map(Routed::Answered);
     }
     if let Some(route) = v1::find(head.uri.path()).filter(|_| !only_health) {
         let allow = "POST, OPTIONS";

@@ -19,7 +19,7 @@
 //!   `/openapi.json`, both documentation pages and the tests read them; no other place describes a route.
 //! * Every request is answered: its head, its body and the node each have a time limit ([`RestOptions`]). A client that
 //!   stops reading is disconnected.
-//! * Every answer except the documentation and the metrics is JSON, and every error has `detail`. Errors of the node
+//! * Every answer except the console, the documentation and the metrics is JSON, and every error has `detail`. Errors of the node
 //!   also have `code` (the protocol's error) and `outcome`: `refused`, `not_done` (send it again) or `unknown` (it may
 //!   have been executed).
 //!
@@ -52,6 +52,7 @@ mod authorization;
 mod body;
 mod compat;
 mod connection;
+mod console;
 mod dispatch;
 mod docs;
 mod encoding;

@@ -21,6 +21,7 @@ use trine_core::node::Replica;
 use trine_core::{lock, queue, raft};
 use trine_protocol::cluster::{GroupStatus, Role};
 
+use crate::gateway::inquiry::GroupCounts;
 use crate::metrics;
 
 /// A replica's counts and sizes at one instant.
@@ -61,6 +62,11 @@ impl Sample {
             sample.cache_memory_bytes = machine.memory().bytes();
         }
         sample
+    }
+
+    pub(super) fn counts(&self, now: Now) -> GroupCounts {
+        let queue::Counts { enqueued, acknowledged, timed_out, given_back, .. } = self.queue.counts;
+        GroupCounts { at_ms: now.mono_us / 1_000, sent: enqueued, acknowledged, failed: timed_out + given_back }
     }
 }
 

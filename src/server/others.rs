@@ -9,9 +9,10 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::sync::Semaphore;
 use trine_core::node::Roster;
-use trine_protocol::cluster::{NodeAddresses, NodeStatus};
+use trine_protocol::cluster::NodeAddresses;
 use trine_protocol::{Error, ErrorCode};
 
+use crate::gateway::inquiry::{Question, Report};
 use crate::transport::peer::Arrivals;
 use crate::transport::{NodeIdentity, Outbox};
 
@@ -47,13 +48,14 @@ impl Others {
         nodes
     }
 
-    /// The status of each other node that answers in time.
-    pub(super) async fn survey(&self, own: &NodeIdentity) -> Result<Vec<NodeStatus>, Error> {
+    /// The report of each other node that answers in time.
+    pub(super) async fn survey(&self, own: &NodeIdentity, question: &Question) -> Result<Vec<Report>, Error> {
         let Ok(_permit) = self.surveys.try_acquire() else {
             let message = format!("{SURVEYS_MAX} surveys are running on this node");
             return Err(Error::new(ErrorCode::Overloaded, message).retry_after(RETRY_AFTER_MS));
         };
-        let inquiries = self.outbox.inquire(own).into_iter().map(|inquiry| tokio::time::timeout(ANSWER_MAX, inquiry));
+        let inquiries =
+            self.outbox.inquire(own, question).into_iter().map(|inquiry| tokio::time::timeout(ANSWER_MAX, inquiry));
         Ok(join_all(inquiries).await.into_iter().flatten().flatten().collect())
     }
 }

@@ -314,7 +314,7 @@ impl Node {
         self.peer_tasks.spawn(grow_older(peers.clone(), self.stages.close_peers.clone()));
         let identity = Arc::clone(&self.identity);
         let gateway = self.gateway.clone();
-        let arrivals = arrivals.telling(move || crate::gateway::Gateway::status(&gateway));
+        let arrivals = arrivals.telling(move |question| Box::pin(gateway.clone().report(question)));
         let close = self.stages.close_peers.clone();
         let serve = move |connection| {
             peer::serve(connection, Arc::clone(&identity), peers.clone(), arrivals.clone(), close.clone())

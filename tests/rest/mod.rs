@@ -1,6 +1,7 @@
 //! The REST contract, row by row, against a node that is not there, and the complete API against real ones.
 
 mod clients;
+mod console;
 mod contract;
 mod documented;
 mod gone;

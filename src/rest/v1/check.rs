@@ -146,6 +146,7 @@ fn unknown(shape: &Shape, name: &str) -> String {
     let name: String = name.chars().take(NAME_CHARS_MAX).collect();
     match nearest_of(&name, &mut shape.members().map(|member| member.name)) {
         Some(near) => format!("is unknown; did you mean '{near}'?"),
+        None if shape.groups.is_empty() => "is unknown; the route takes no fields".to_owned(),
         None => format!("is unknown; the fields are {}", names(shape)),
     }
 }

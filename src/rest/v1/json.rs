@@ -86,6 +86,11 @@ impl Json {
         texts.iter().fold(self.name(name).push(b"["), |list, text| list.comma().string(text)).push(b"]")
     }
 
+    pub(super) fn numbers(self, name: &str, numbers: &[u64]) -> Self {
+        let push = |list: Self, number: &u64| list.comma().push(number.to_string().as_bytes());
+        numbers.iter().fold(self.name(name).push(b"["), push).push(b"]")
+    }
+
     pub(super) fn reply(self) -> Reply {
         self.reply_with(StatusCode::OK)
     }

@@ -1,4 +1,5 @@
-//! The complete API: `/v1/queue/...`, `/v1/schedule/...`, `/v1/lock/...`, `/v1/cache/...` and `/v1/transact`.
+//! The complete API: `/v1/queue/...`, `/v1/schedule/...`, `/v1/lock/...`, `/v1/cache/...`, `/v1/transact`,
+//! `/v1/cluster/show` and `/v1/access/show`.
 //!
 //! Every route is a `POST` of one JSON object, and is answered with one. A [`Route`] has the [`Shape`] of both: `check`
 //! validates a request against it, and `describe` writes it as JSON Schema. To add a route, add its row and its handler
@@ -21,6 +22,7 @@
 
 mod cache;
 mod check;
+mod cluster;
 mod common;
 mod deliveries;
 pub(super) mod describe;
@@ -77,6 +79,7 @@ const TABLE: &[&[Route]] = &[
     cache::ROUTES,
     lists::ROUTES,
     transact::ROUTES,
+    cluster::ROUTES,
 ];
 
 pub(super) fn all() -> impl Iterator<Item = &'static Route> {

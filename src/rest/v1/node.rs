@@ -9,6 +9,7 @@ use trine_protocol::{Error, Request, Response};
 
 use crate::clock;
 use crate::gateway::Gateway;
+use crate::gateway::inquiry::{Question, Report, Rights};
 use crate::rest::room::Room;
 use crate::rest::service::RestService;
 
@@ -19,6 +20,8 @@ pub(in crate::rest) trait Node: Call {
     fn call_waiting(&self, request: Request, wait_ms: u32) -> Pending<'_>;
     fn share(&self) -> Room;
     fn status(&self) -> NodeStatus;
+    fn inquire(&self, question: Question) -> BoxFuture<'_, Result<Vec<Report>, Error>>;
+    fn rights(&self) -> Rights;
     fn deadline_ms(&self) -> u64;
 }
 
@@ -33,6 +36,14 @@ impl<G: Gateway> Node for RestService<G> {
 
     fn status(&self) -> NodeStatus {
         self.gateway().status()
+    }
+
+    fn inquire(&self, question: Question) -> BoxFuture<'_, Result<Vec<Report>, Error>> {
+        self.gateway().inquire(question)
+    }
+
+    fn rights(&self) -> Rights {
+        self.gateway().rights()
     }
 
     fn deadline_ms(&self) -> u64 {

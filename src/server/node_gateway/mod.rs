@@ -19,16 +19,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use trine_core::cache::Versioned;
 use trine_core::ids::{GroupId, Index};
 use trine_core::node::claim::{Claim, Won};
-use trine_protocol::cache::{DeletePrefix, Filling, Got, LineState, Source};
+use trine_protocol::cache::{DeletePrefix, Explain, Filling, Got, LineState, Source};
 use trine_protocol::cluster::{BackupBegun, BackupRead, BackupReplica, GroupStatus, NodeStatus, RefusalsListed};
 use trine_protocol::placement::Ring;
-use trine_protocol::{Error, ErrorCode, Request, Response, requests};
+use trine_protocol::{Error, ErrorCode, Request, Response, Rpc, requests};
 use trine_storage::{StorageStats, redis};
 
 use crate::clock;
+use crate::gateway::inquiry::{Activity, Question, Report};
 use crate::gateway::{CallOptions, Gateway, Pushes};
 use crate::metrics::{self, Refused};
 use crate::transport::NodeIdentity;
@@ -53,6 +55,9 @@ mod multi;
 /// How long the gateway waits past a request's deadline. The replica answers at the deadline itself, but checks only
 /// once per tick.
 const GRACE: Duration = Duration::from_millis(250);
+
+/// How long a report waits for the node's cache. The node that asks waits for a second.
+const EXPLAIN_MAX: Duration = Duration::from_millis(500);
 
 /// The sources of a node's status.
 #[derive(Clone, Debug)]
@@ -148,6 +153,23 @@ impl NodeGateway {
         if let Some(backups) = &self.router.backups {
             backups.sweep();
         }
+    }
+
+    /// This node's answer to a question.
+    pub(super) async fn report(self, question: Question) -> Report {
+        let mut report = Report::from(self.status());
+        match question {
+            Question::Status => {}
+            Question::Activity => {
+                let groups = self.router.groups.iter().map(|group| group.health.borrow().counts).collect();
+                report.activity = Some(Activity { requests: metrics::node().answers(), groups });
+            }
+            Question::Line(key) => {
+                let submitted = self.router.submit(Explain { key }.into(), &CallOptions::within(EXPLAIN_MAX));
+                report.line = self.router.answer(submitted, EXPLAIN_MAX).await.ok().and_then(Explain::answer);
+            }
+        }
+        report
     }
 
     /// How full each table and each share is, in the groups as this node has them.
@@ -259,7 +281,8 @@ impl Router {
     }
 
     async fn survey(&self, own: NodeStatus) -> Result<Response, Error> {
-        let others = self.node.others.survey(&self.node.identity).await?;
+        let others = self.node.others.survey(&self.node.identity, &Question::Status).await?;
+        let others = others.into_iter().map(|report| report.status);
         Ok(Response::Survey(trine_protocol::cluster::Surveyed { nodes: [own].into_iter().chain(others).collect() }))
     }
 
@@ -416,6 +439,14 @@ impl Gateway for NodeGateway {
             security: Box::new(protection.status()),
             near_limits: near_limits(self.levels()),
         }
+    }
+
+    fn inquire(&self, question: Question) -> BoxFuture<'_, Result<Vec<Report>, Error>> {
+        let NodeInfo { others, identity, .. } = &self.router.node;
+        Box::pin(async move {
+            let (own, others) = tokio::join!(self.clone().report(question.clone()), others.survey(identity, &question));
+            Ok([own].into_iter().chain(others?).collect())
+        })
     }
 
     fn readiness(&self) -> Result<(), String> {

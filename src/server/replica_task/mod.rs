@@ -37,6 +37,7 @@ use trine_core::raft::{self, Raft};
 use trine_protocol::cluster::{GroupStatus, Role};
 
 use crate::clock;
+use crate::gateway::inquiry::GroupCounts;
 use crate::metrics;
 use crate::transport::Outbox;
 
@@ -147,6 +148,8 @@ pub(super) struct GroupHealth {
     pub(super) lacks_room: bool,
     /// How full the tables were at the last measurement.
     pub(super) usage: Arc<[Usage]>,
+    /// The counts of that measurement.
+    pub(super) counts: GroupCounts,
 }
 
 /// Everything that a replica's effects act on.
@@ -317,6 +320,7 @@ impl<D: Disk> Shell<D> {
         let sample = measure.then(|| replica.sample(now));
         let usage = sample.as_ref().map(|sample| sample.usage.as_slice().into());
         let health = GroupHealth {
+            counts: sample.as_ref().map_or_else(|| self.health.borrow().counts, |sample| sample.counts(now)),
             status: replica.status(now),
             drained: replica.is_drained(now),
             released: replica.is_released(),
@@ -364,6 +368,7 @@ pub(super) fn not_started(group: GroupId) -> GroupHealth {
         lost_entries: Vec::new(),
         lacks_room: false,
         usage: Arc::default(),
+        counts: GroupCounts::default(),
     }
 }
 

@@ -11,17 +11,18 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use ::metrics::Gauge;
+use futures_util::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::interval;
 use tokio_util::sync::CancellationToken;
 use trine_core::ids::{Incarnation, NodeId};
 use trine_protocol::build::{Build, Life, introduction_of_sender};
-use trine_protocol::cluster::NodeStatus;
 use trine_protocol::frame::{Frame, Kind};
 use trine_protocol::handshake::{Hello, Role, Welcome};
 use trine_protocol::{Error, ErrorCode};
 
 use crate::clock;
+use crate::gateway::inquiry::{Question, Report};
 use crate::gateway::log_limit;
 use crate::metrics::{self, Refused};
 use crate::tls::withdrawal;
@@ -29,7 +30,7 @@ use crate::transport::handshake::perform_handshake;
 use crate::transport::listener::until_evicted;
 use crate::transport::{Connection, ConnectionSlot, NodeIdentity};
 
-use super::inquiry::{OwnStatus, is_inquiry};
+use super::inquiry::{Reporter, is_inquiry};
 use super::{Age, PeerHandler, batch};
 
 /// Silence after which a sending peer counts as gone. A peer pings every second.
@@ -40,7 +41,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(10);
 pub struct Arrivals {
     by_node: Arc<Mutex<BTreeMap<NodeId, Arrival>>>,
     /// Answers inquiries; without it they get no answer.
-    status: Option<OwnStatus>,
+    reporter: Option<Reporter>,
 }
 
 #[derive(Debug, Default)]
@@ -54,9 +55,12 @@ struct Arrival {
 }
 
 impl Arrivals {
-    /// Makes the port answer inquiries with this status.
-    pub(crate) fn telling(self, status: impl Fn() -> NodeStatus + Send + Sync + 'static) -> Self {
-        Self { status: Some(OwnStatus(Arc::new(status))), ..self }
+    /// Makes the port answer inquiries with these reports.
+    pub(crate) fn telling(
+        self,
+        report: impl Fn(Question) -> BoxFuture<'static, Report> + Send + Sync + 'static,
+    ) -> Self {
+        Self { reporter: Some(Reporter(Arc::new(report))), ..self }
     }
 
     /// Notes the incarnation with which a node was admitted.
@@ -109,10 +113,10 @@ pub async fn serve<H, S>(
         Some(handler.meet_other_cluster(name_of(hello).ok()?, &introduction_of_sender(frame).ok()?))
     };
     let shaken = until_evicted(perform_handshake(connection, &identity, (Role::Peer, &stranger), admit), evicted).await;
-    let Some((mut connection, hello)) = shaken else { return };
+    let Some((connection, hello)) = shaken else { return };
     if is_inquiry(&hello) {
-        if arrivals.status.is_some_and(|status| connection.put_frame(&status.frame()).is_ok()) {
-            drop(tokio::time::timeout(SILENCE_MAX, connection.flush()).await);
+        if let Some(reporter) = arrivals.reporter {
+            close.run_until_cancelled(tokio::time::timeout(SILENCE_MAX, reporter.answer(connection))).await;
         }
         return;
     }

@@ -33,6 +33,7 @@ use trine_protocol::handshake::{Hello, Welcome};
 use trine_protocol::{Error, ErrorCode};
 
 use crate::clock;
+use crate::gateway::inquiry::{Question, Report};
 use crate::gateway::log_limit;
 use crate::metrics;
 use crate::tls::{Dialer, Socket};
@@ -130,15 +131,19 @@ impl Outbox {
         senders
     }
 
-    /// One future for each peer, which asks for the peer's status.
+    /// One future for each peer, which asks the peer the question.
     pub(crate) fn inquire<'a>(
         &self,
         own: &'a NodeIdentity,
-    ) -> Vec<impl Future<Output = Option<trine_protocol::cluster::NodeStatus>> + use<'a>> {
+        question: &'a Question,
+    ) -> Vec<impl Future<Output = Option<Report>> + use<'a>> {
         let queues = self.queues.read().unwrap_or_else(PoisonError::into_inner);
         // The secret goes without TLS only to a peer that has such a connection anyway.
         let way = |queue: &PeerQueue| (self.dialer.clone(), !queue.is_plain.load(Ordering::Relaxed));
-        queues.iter().map(|(node, queue)| super::inquiry::ask(way(queue), *node, queue.address.clone(), own)).collect()
+        queues
+            .iter()
+            .map(|(node, queue)| super::inquiry::ask(way(queue), *node, queue.address.clone(), own, question))
+            .collect()
     }
 
     /// The number of peers that are connected without TLS.

@@ -1,6 +1,7 @@
 //! The complete API on real nodes. Every answer is compared with its schema.
 
 mod cache;
+mod cluster;
 mod gone;
 mod input;
 mod jobs;

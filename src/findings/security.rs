@@ -1,4 +1,4 @@
-//! The lines of `trine status` on the protection of the nodes. A plain cluster on loopback gets none.
+//! Findings on the protection of the nodes. A plain cluster on loopback gets none.
 
 use std::collections::BTreeMap;
 
@@ -6,17 +6,28 @@ use trine_protocol::cluster::Security;
 
 use crate::printable::escaped;
 
-pub(super) fn lines(nodes: &[(&str, &Security)]) -> Vec<String> {
+/// The state of TLS and of the access files, and the [`warnings`].
+pub(crate) fn lines(nodes: &[(&str, &Security)]) -> Vec<String> {
+    let facts = plain_peers(nodes).into_iter().chain(access_files(nodes));
+    open(nodes).chain(facts).chain(mistakes(nodes)).map(|line| escaped(&line).to_string()).collect()
+}
+
+pub(super) fn warnings(nodes: &[(&str, &Security)]) -> Vec<String> {
+    open(nodes).chain(mistakes(nodes)).collect()
+}
+
+fn open(nodes: &[(&str, &Security)]) -> impl Iterator<Item = String> {
     let open = nodes.iter().filter(|(_, security)| !security.warning.is_empty());
-    let open = open.map(|(node, security)| format!("{node} is open: {}", security.warning));
+    open.map(|(node, security)| format!("{node} is open: {}", security.warning))
+}
+
+fn mistakes(nodes: &[(&str, &Security)]) -> impl Iterator<Item = String> {
+    let differ = nodes.windows(2).any(|two| two[0].1.access_digest != two[1].1.access_digest);
+    let differ = differ.then(|| "the access files differ: put the same one on every node".to_owned());
     let notices = nodes
         .iter()
         .flat_map(|(node, security)| security.notices.iter().map(move |it| format!("warning: {node} {it}")));
-    open.chain(plain_peers(nodes))
-        .chain(access_files(nodes))
-        .chain(notices)
-        .map(|line| escaped(&line).to_string())
-        .collect()
+    differ.into_iter().chain(notices)
 }
 
 fn plain_peers(nodes: &[(&str, &Security)]) -> Option<String> {
@@ -35,11 +46,10 @@ fn access_files(nodes: &[(&str, &Security)]) -> Vec<String> {
     if files.keys().all(|digest| digest.is_empty()) {
         return Vec::new();
     }
-    let differ = (files.len() > 1).then(|| "the access files differ: put the same one on every node".to_owned());
     let lines = files.into_iter().map(|(digest, nodes)| {
         format!("access file of {}: {}", nodes.join(", "), if digest.is_empty() { "none" } else { digest })
     });
-    lines.chain(differ).collect()
+    lines.collect()
 }
 
 #[cfg(test)]

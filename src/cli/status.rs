@@ -2,31 +2,24 @@
 //!
 //! The first endpoint gives the list of nodes, and each listed node is then asked directly, because a node knows only
 //! its own view of each group. A node that this machine cannot reach is asked through the first one, with `Survey`.
-//! [`majority`] adds the remedy for a group without a majority, and `security` the state of TLS and of the access
-//! files. `trine cluster` uses [`ask`] to follow the progress of a change.
-//!
-//! # Caveats
-//! - The nodes answer at slightly different times, so their indexes may differ although no replica lags.
+//! [`findings`] judges the answers. `trine cluster` uses [`ask`] to follow the progress of a change.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use clap::Args;
 use serde_json::{Value, json};
+use trine_protocol::Response;
 use trine_protocol::client::Client;
-use trine_protocol::cluster::{NodeStanding, NodeStatus, Role, Survey};
+use trine_protocol::cluster::{NodeStatus, Survey};
 use trine_protocol::tls::date;
-use trine_protocol::{Error, Response};
 
 use crate::clock;
+use crate::findings::{self, Answers, limits, majority, role, security, standing, upgrade, why_not_ready};
 use crate::printable::escaped;
 
 use super::client::ClientArgs;
 use super::{Exit, Failure, nodes, print};
-
-mod limits;
-pub(super) mod majority;
-mod security;
 
 /// A node's certificate is mentioned if it expires in fewer days than this.
 const CERTIFICATE_DAYS_MIN: u64 = 30;
@@ -36,9 +29,6 @@ pub(super) struct StatusArgs {
     #[command(flatten)]
     client: ClientArgs,
 }
-
-/// Each node's answer, by the node's name.
-pub(super) type Answers = BTreeMap<String, Result<NodeStatus, Error>>;
 
 /// The expiry of each node's certificate in seconds since 1970, where TLS has shown it.
 type Expiries = BTreeMap<String, u64>;
@@ -64,7 +54,9 @@ pub(super) async fn run(args: StatusArgs) -> Result<Exit, Failure> {
         }
         print(format!("{object}\n").as_bytes())?;
     } else {
-        let notes = limits::lines(&answers) + &relayed(&through) + &expiring(&expiries, clock::wall_seconds());
+        let near: String = limits::lines(&answers).iter().map(|line| format!("{line}\n")).collect();
+        let near = if near.is_empty() { near } else { format!("\n{near}") };
+        let notes = near + &relayed(&through) + &expiring(&expiries, clock::wall_seconds());
         print((text(&first, &answers, !expiries.is_empty()) + &notes).as_bytes())?;
     }
     let well = answers.values().all(|answer| answer.as_ref().is_ok_and(|status| why_not_ready(status).is_none()));
@@ -109,36 +101,14 @@ fn relayed(through: &BTreeMap<String, String>) -> String {
     format!("\nnot reached from this machine, and asked through {}: {}\n", escaped(asker), escaped(&nodes))
 }
 
-/// The first reason why the node is not ready; None if it is ready.
-pub(super) fn why_not_ready(status: &NodeStatus) -> Option<String> {
-    if !status.outside.is_empty() {
-        return Some(status.outside.clone());
-    }
-    let group = status.groups.iter().find(|group| !group.ready)?;
-    Some(format!("group {}: {}", group.group, group.why_not_ready))
-}
-
-const fn role(role: Role) -> &'static str {
-    match role {
-        Role::Leader => "leader",
-        Role::Candidate => "candidate",
-        Role::Follower => "follower",
-        Role::Outside => "outside",
-    }
-}
-
 fn text(first: &NodeStatus, answers: &Answers, over_tls: bool) -> String {
     let mut out =
         format!("cluster {:016x}: {} nodes, {} groups\n\n", first.cluster_id, first.nodes.len(), first.groups.len());
     let mut nodes = vec![["node", "part", "clients", "http", "version", "up", "state"].map(String::from).to_vec()];
-    let way_out = majority::advice(answers);
     for node in &first.nodes {
         let (version, up, state) = match &answers[&node.node] {
             Ok(status) => {
-                let state = match way_out.is_some() && majority::waits_for_admission(status) {
-                    true => "has no data of the cluster".into(),
-                    false => why_not_ready(status).unwrap_or_else(|| "ready".into()),
-                };
+                let state = findings::state(answers, status).unwrap_or_else(|| "ready".into());
                 (status.version.clone(), duration(status.uptime_ms), state)
             }
             Err(error) => ("-".into(), "-".into(), format!("no answer: {error}")),
@@ -156,11 +126,9 @@ fn text(first: &NodeStatus, answers: &Answers, over_tls: bool) -> String {
     head.extend(first.nodes.iter().map(|node| node.node.clone()));
     let mut groups = vec![head];
     for group in &first.groups {
-        let views =
-            || answers.values().flatten().flat_map(|status| &status.groups).filter(|view| view.group == group.group);
-        // Of all views, the one with the newest term has the current leader.
-        let newest = views().max_by_key(|view| (view.term, view.leader.is_some())).unwrap_or(group);
-        let committed = views().map(|view| view.commit_index).max().unwrap_or(group.commit_index);
+        let newest = findings::newest(answers, group.group).unwrap_or(group);
+        let committed =
+            findings::views(answers, group.group).map(|view| view.commit_index).max().unwrap_or(group.commit_index);
         let leader = newest.leader.clone().unwrap_or_else(|| "none".into());
         let mut row = vec![group.group.to_string(), leader, newest.term.to_string(), committed.to_string()];
         row.extend(first.nodes.iter().map(|node| {
@@ -171,24 +139,10 @@ fn text(first: &NodeStatus, answers: &Answers, over_tls: bool) -> String {
         groups.push(row);
     }
     table(&mut out, &groups);
-    if let Some(way_out) = way_out {
-        writeln!(out, "\n{}", escaped(&way_out)).expect("writing to a string does not fail");
+    for line in majority::advice(answers).into_iter().chain(findings::full(answers)).chain(findings::changes(answers)) {
+        writeln!(out, "\n{}", escaped(&line)).expect("writing to a string does not fail");
     }
-    if let Some(full) = full(answers) {
-        let full = escaped(full);
-        writeln!(out, "\nrequests that need more room are refused: {full}").expect("writing to a string does not fail");
-    }
-    for group in &first.groups {
-        let views = answers.values().flatten().flat_map(|status| &status.groups).filter(|it| it.group == group.group);
-        for view in views.filter(|view| !view.change.is_empty()) {
-            let change = escaped(&view.change);
-            writeln!(out, "\ngroup {} is changing its members, and waits for {change}", view.group)
-                .expect("writing to a string does not fail");
-        }
-    }
-    let protected: Vec<_> =
-        answers.values().flatten().map(|status| (status.node.as_str(), &*status.security)).collect();
-    let lines = security::lines(&protected);
+    let lines = security::lines(&findings::protection(answers));
     if !lines.is_empty() {
         writeln!(out, "\n{}", lines.join("\n")).expect("writing to a string does not fail");
     }
@@ -200,39 +154,6 @@ fn expiring(expiries: &Expiries, now: u64) -> String {
     let soon = now + CERTIFICATE_DAYS_MIN * 86_400;
     let ending = expiries.iter().filter(|(_, end)| **end < soon);
     ending.map(|(node, end)| format!("\nthe certificate of {} ends on {}\n", escaped(node), date(*end))).collect()
-}
-
-/// Which node is short of room, if one is.
-fn full(answers: &Answers) -> Option<&str> {
-    let groups = answers.values().flatten().flat_map(|status| &status.groups);
-    groups.map(|group| group.full.as_str()).find(|full| !full.is_empty())
-}
-
-/// The progress of an upgrade, if the nodes run different versions.
-fn upgrade(answers: &Answers) -> Option<String> {
-    let up = || answers.values().flatten();
-    let level = up().map(|status| status.level.max(1)).max()?;
-    let highest = up().map(|status| status.build.level_max).max()?;
-    let behind = |reads: u32| {
-        let behind = up().filter(move |status| status.build.level_max < reads);
-        behind.map(|status| format!("{} ({})", status.node, status.version)).collect::<Vec<_>>().join(", ")
-    };
-    let too_old = behind(level);
-    if !too_old.is_empty() {
-        return Some(format!("the cluster has feature level {level}, which these nodes cannot read: {too_old}"));
-    }
-    let waits_for = behind(highest);
-    let rises =
-        format!("the cluster has feature level {level}: it can rise to {highest} when these nodes are upgraded");
-    (!waits_for.is_empty()).then(|| format!("{rises}: {waits_for}"))
-}
-
-const fn standing(standing: NodeStanding) -> &'static str {
-    match standing {
-        NodeStanding::Voter => "voter",
-        NodeStanding::Learner => "learner",
-        NodeStanding::Leaving => "leaving",
-    }
 }
 
 /// Writes rows with columns as wide as their widest cell, without trailing spaces.

@@ -9,7 +9,7 @@ use trine_protocol::cluster::{GroupStatus, NodeStatus, Role};
 use super::Answers;
 
 /// The way out, if a group lacks its majority.
-pub(in crate::cli) fn advice(answers: &Answers) -> Option<String> {
+pub(crate) fn advice(answers: &Answers) -> Option<String> {
     let groups = answers.values().flatten().map(|status| status.groups.len()).max()?;
     (0..groups).find_map(|group| of_group(answers, group))
 }

@@ -8,7 +8,7 @@ use super::Answers;
 use crate::printable::escaped;
 
 /// A line for each. Every replica of a group reports its tables, so the highest number counts.
-pub(super) fn lines(answers: &Answers) -> String {
+pub(crate) fn lines(answers: &Answers) -> Vec<String> {
     let mut fullest: BTreeMap<_, &NearLimit> = BTreeMap::new();
     for near in answers.values().flatten().flat_map(|status| &status.near_limits) {
         let known = fullest.entry((&near.identity, &near.table, near.group)).or_insert(near);
@@ -19,10 +19,9 @@ pub(super) fn lines(answers: &Answers) -> String {
     let line = |NearLimit { group, table, identity, used, max }: &NearLimit| {
         let (table, identity) = (escaped(table), escaped(identity));
         match identity.is_empty() {
-            true => format!("near a limit: group {group} has {used} of {max} {table}\n"),
-            false => format!("near a limit: '{identity}' has {used} of its share of {max} {table} in group {group}\n"),
+            true => format!("near a limit: group {group} has {used} of {max} {table}"),
+            false => format!("near a limit: '{identity}' has {used} of its share of {max} {table} in group {group}"),
         }
     };
-    let lines: String = fullest.into_values().map(line).collect();
-    if lines.is_empty() { lines } else { format!("\n{lines}") }
+    fullest.into_values().map(line).collect()
 }

@@ -1,0 +1,89 @@
+//! What a front end can learn about every node through the one that it runs on, and about its own client.
+//!
+//! [`Question`] and [`Report`] also travel between nodes, so new cases and fields come last.
+
+use serde::{Deserialize, Serialize};
+use trine_protocol::cache::Explained;
+use trine_protocol::cluster::NodeStatus;
+use trine_protocol::needs::{Action, Need};
+
+/// A question to every node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Question {
+    /// Only the status.
+    Status,
+    /// The status, and the node's [`Activity`].
+    Activity,
+    /// The status, and the state of this key of the cache.
+    Line(String),
+}
+
+impl Question {
+    /// The rights that a client needs to ask it.
+    pub fn needs(&self) -> Vec<Need<'_>> {
+        match self {
+            Self::Status => Vec::new(),
+            Self::Activity => vec![Need::Somewhere(Action::NodeMetrics)],
+            Self::Line(key) => vec![Need::On(Action::CacheLook, key)],
+        }
+    }
+}
+
+/// One node's answer to a [`Question`].
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Report {
+    /// The node's status.
+    pub status: NodeStatus,
+    /// Present for [`Question::Activity`].
+    pub activity: Option<Activity>,
+    /// Present for [`Question::Line`], unless the node's cache has not answered in time.
+    pub line: Option<Explained>,
+}
+
+impl From<NodeStatus> for Report {
+    fn from(status: NodeStatus) -> Self {
+        Self { status, activity: None, line: None }
+    }
+}
+
+/// A node's counts since its start.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Activity {
+    /// For each command that the node has answered: its name, and its answers in each bucket of latency.
+    pub requests: Vec<(String, Vec<u64>)>,
+    /// By the number of the group.
+    pub groups: Vec<GroupCounts>,
+}
+
+/// The counts of one replica at its last measurement.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GroupCounts {
+    /// The time of the measurement, on the node's monotonic clock.
+    pub at_ms: u64,
+    /// Messages that were sent.
+    pub sent: u64,
+    /// Messages that were acknowledged.
+    pub acknowledged: u64,
+    /// Deliveries that were returned or timed out.
+    pub failed: u64,
+}
+
+/// What a client may do.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Rights {
+    /// Its name in the access file; empty if the node authenticates nobody.
+    pub identity: String,
+    /// Each action that it may do; None if the node refuses it nothing.
+    pub granted: Option<Vec<Granted>>,
+}
+
+/// One action of a grant.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Granted {
+    /// The action.
+    pub action: Action,
+    /// The name on which it is allowed, or the start of the names.
+    pub name: String,
+    /// Whether `name` is a start.
+    pub is_prefix: bool,
+}

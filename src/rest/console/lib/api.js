@@ -1,0 +1,49 @@
+// Calls the routes of /v1 on the node that has served the page.
+
+/** Longer than a node's own deadline, so that its error arrives. */
+const ANSWER_MS_MAX = 15_000;
+const TOKEN = "trine-token";
+
+export class ApiError extends Error {
+  /** @param {string} code The node's, or `NoAnswer`. @param {string} detail */
+  constructor(code, detail) {
+    super(detail);
+    this.code = code;
+  }
+}
+
+/** The token of this tab. It ends with the tab. */
+export const token = () => sessionStorage.getItem(TOKEN);
+
+/** @param {string | null} text */
+export function setToken(text) {
+  if (text) sessionStorage.setItem(TOKEN, text);
+  else sessionStorage.removeItem(TOKEN);
+}
+
+/**
+ * @template {keyof Answers} R
+ * @param {R} route
+ * @param {object} request Members that are undefined are left out.
+ * @returns {Promise<Answers[R]>}
+ */
+export async function call(route, request, bearer = token()) {
+  const late = new AbortController();
+  setTimeout(() => late.abort(), ANSWER_MS_MAX);
+  let response, answer;
+  try {
+    response = await fetch(`../v1/${route}`, {
+      method: "POST",
+      headers: { "content-type": "application/json", ...(bearer ? { authorization: `Bearer ${bearer}` } : {}) },
+      body: JSON.stringify(request),
+      signal: late.signal,
+    });
+    answer = await response.json();
+  } catch {
+    // Only a proxy answers without JSON.
+    throw new ApiError("NoAnswer", `The node does not answer${response ? `: its proxy says ${response.status}` : ""}.`);
+  }
+  if (response.ok) return answer;
+  const doubt = answer.outcome === "unknown" ? " (it may have been done all the same)" : "";
+  throw new ApiError(answer.code ?? "NoAnswer", `${answer.detail ?? `status ${response.status}`}${doubt}`);
+}

@@ -1,0 +1,125 @@
+// Keeps the answers that the page shows up to date.
+//
+// A view calls `live` each time it is drawn. An answer that a drawing has not used is dropped, and nobody asks for it any
+// more. A hidden tab asks for nothing.
+
+import { call } from "./api.js";
+
+const EVERY_MS = 2_000;
+/** Samples of one answer: ten minutes at the usual pace. */
+const SAMPLES_MAX = 300;
+
+/**
+ * @typedef {object} Source
+ * @property {Live<any>} state
+ * @property {string} request The newest request as JSON.
+ * @property {Options<any>} options
+ * @property {(before: any) => Promise<any>} load
+ * @property {number} round Counts the requests, so that an answer to an earlier one is ignored.
+ * @property {number} dueMs When to ask again; infinite while a request is under way.
+ */
+/**
+ * @template T
+ * @typedef {object} Options
+ * @property {string} [slot] Requests with the same slot replace each other, and the old answer shows until the new one comes.
+ * @property {number | ((data: T) => number)} [everyMs]
+ * @property {(now: T, before: T, seconds: number) => Figures} [sample] Makes a sample of two answers in a row.
+ * @property {(before: T | undefined) => Promise<T>} [load] Takes the place of the route's request.
+ */
+
+/** @type {Map<string, Source>} */
+const sources = new Map();
+/** @type {Set<string>} */
+const used = new Set();
+let draw = () => {};
+let isDrawingDue = false;
+
+/**
+ * The newest answer of a route.
+ * @template {keyof Answers} R
+ * @param {R} route
+ * @param {object} request
+ * @param {Options<Answers[R]>} [options]
+ * @returns {Live<Answers[R]>}
+ */
+export function live(route, request, options = {}) {
+  const json = JSON.stringify(request);
+  const id = `${route} ${options.slot ?? json}`;
+  const load = options.load ?? (() => call(route, request));
+  /** @type {Source} */
+  const source = sources.get(id) ?? { state: { atMs: 0, samples: [], isStale: false }, request: "", options, load, round: 0, dueMs: 0 };
+  sources.set(id, Object.assign(source, { options, load }));
+  used.add(id);
+  if (source.request !== json) {
+    source.request = json;
+    source.state.isStale = source.state.data !== undefined;
+    ask(source);
+  }
+  return source.state;
+}
+
+/** @param {Source} source */
+async function ask(source) {
+  const [round, { state }] = [++source.round, source];
+  source.dueMs = Infinity;
+  const result = await source.load(state.data).then((data) => ({ data, error: undefined }), (error) => ({ data: undefined, error }));
+  if (round !== source.round) return;
+  const [nowMs, { sample, everyMs = EVERY_MS }] = [Date.now(), source.options];
+  if (result.error) {
+    Object.assign(state, { error: result.error, isStale: false, data: state.isStale ? undefined : state.data });
+  } else {
+    const seconds = (nowMs - state.atMs) / 1_000;
+    // The request after an action follows too soon for a rate.
+    if (sample && state.data && seconds >= 0.9) {
+      state.samples = [...state.samples.slice(1 - SAMPLES_MAX), { atMs: nowMs, figures: sample(result.data, state.data, seconds) }];
+    }
+    Object.assign(state, result, { atMs: nowMs, isStale: false });
+  }
+  source.dueMs = nowMs + (typeof everyMs === "number" ? everyMs : state.data ? everyMs(state.data) : EVERY_MS);
+  redraw();
+}
+
+/**
+ * Runs a drawing, and drops the answers that it has not used.
+ * @param {() => void} drawing
+ */
+export function tracking(drawing) {
+  used.clear();
+  drawing();
+  for (const id of sources.keys()) if (!used.has(id)) sources.delete(id);
+}
+
+/** Asks for everything now, after an action. */
+export function refresh() {
+  sources.forEach(ask);
+}
+
+/** Forgets all answers, after a change of identity. */
+export function forget() {
+  sources.clear();
+  redraw();
+}
+
+export function redraw() {
+  if (isDrawingDue) return;
+  isDrawingDue = true;
+  requestAnimationFrame(() => {
+    isDrawingDue = false;
+    draw();
+  });
+}
+
+/**
+ * Milliseconds since an answer came, by which its ages grow and its countdowns run.
+ * @param {Live<unknown>} state
+ */
+export const since = (state) => (state.error ? 0 : Date.now() - state.atMs);
+
+/** @param {() => void} drawing */
+export function onChange(drawing) {
+  draw = drawing;
+  setInterval(redraw, 1_000);
+  setInterval(() => {
+    for (const source of sources.values()) if (!document.hidden && source.dueMs <= Date.now()) ask(source);
+  }, 200);
+}

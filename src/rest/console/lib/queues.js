@@ -1,0 +1,43 @@
+// What the views of queues share: the names of states and causes, addresses, and rates.
+
+import { live } from "./live.js";
+import { href } from "./route.js";
+
+/** @type {Record<State, string>} */
+export const STATES = { ready: "Ready", in_flight: "In flight", delayed: "Delayed", dead: "Dead" };
+export const STATE_NAMES = /** @type {State[]} */ (Object.keys(STATES));
+
+/** @type {Record<string, string>} */
+export const REASONS = { max_deliveries: "Out of attempts", rejected: "Rejected", expired: "Expired", too_old: "Too old" };
+
+/** @type {[string, string, string][]} */
+export const TRAFFIC = [["sent", "Sent", "ready"], ["acknowledged", "Acknowledged", "good"], ["failed", "Failed", "dead"]];
+
+/**
+ * The address of a queue, at its first state that has messages.
+ * @param {QueueLine} line
+ */
+export const queueHref = (line) => href(["queues", line.queue], { state: STATE_NAMES.find((state) => line[state] > 0) });
+
+/**
+ * An id belongs to one partition.
+ * @param {string} queue
+ * @param {number | undefined} partition
+ */
+export const partitionName = (queue, partition) => (partition === undefined ? queue : `${queue}#${partition}`);
+
+/**
+ * A ranking goes through all queues, so the more there are, the less often the page asks.
+ * @param {object} request
+ * @param {import("./live.js").Options<Ranking>} options
+ */
+export const ranking = (request, options) =>
+  live("queue/rank", request, { everyMs: ({ total }) => Math.min(30_000, Math.max(2_000, total / 2)), ...options });
+
+/**
+ * Counters start again with a new leader, which leaves no rate.
+ * @param {number} now
+ * @param {number | undefined} before
+ * @param {number} seconds
+ */
+export const rate = (now, before, seconds) => (before === undefined || now < before ? undefined : (now - before) / seconds);

@@ -1,0 +1,71 @@
+// The console's entry: draws the view that the address names.
+//
+// A view is a function from the address to a tree of elements (lib/dom.js). It gets its data from `live` (lib/live.js),
+// which keeps asking /v1 for as long as the view uses the answer. Each answer draws the page again, and so does each
+// second. parts/ has what several views share.
+
+import { patch } from "./lib/dom.js";
+import { onChange, redraw, tracking } from "./lib/live.js";
+import { here } from "./lib/route.js";
+import { access, mustSignIn } from "./lib/session.js";
+import { closeDialog } from "./parts/dialog.js";
+import { empty } from "./parts/basics.js";
+import { shell } from "./parts/shell.js";
+import { cacheView } from "./views/cache.js";
+import { locksView, lockView } from "./views/locks.js";
+import { messageView } from "./views/message.js";
+import { overview } from "./views/overview.js";
+import { queueView } from "./views/queue.js";
+import { queuesView } from "./views/queues.js";
+import { schedulesView, scheduleView } from "./views/schedules.js";
+import { signInView } from "./views/sign-in.js";
+
+const app = /** @type {HTMLElement} */ (document.getElementById("app"));
+
+/** @param {string[]} path @returns {Child} */
+function view([section, name, part]) {
+  switch (section) {
+    case undefined:
+      return overview();
+    case "queues":
+      return !name ? queuesView() : part ? messageView(name, Number(part)) : queueView(name);
+    case "schedules":
+      return name && part ? scheduleView(name, part) : schedulesView();
+    case "locks":
+      return name ? lockView(name) : locksView();
+    case "cache":
+      return cacheView(name);
+    default:
+      return empty("search", "There is no such page", "The navigation lists the pages of the console.");
+  }
+}
+
+let drawnPath = here().path.join("/");
+
+function draw() {
+  const { path } = here();
+  tracking(() => {
+    const isKnown = access().data !== undefined;
+    patch(app, [mustSignIn() ? signInView() : shell(path[0] ?? "", isKnown ? view(path) : null)]);
+  });
+  const heading = app.querySelector("h1");
+  document.title = heading ? `${heading.textContent} · Trine` : "Trine";
+  if (drawnPath !== path.join("/")) {
+    drawnPath = path.join("/");
+    closeDialog();
+    // The keyboard stays where it is if its element has outlived the view, as in a list beside its details.
+    if (!app.querySelector("main")?.contains(document.activeElement)) heading?.focus();
+    scrollTo(0, 0);
+  }
+}
+
+onChange(draw);
+addEventListener("hashchange", redraw);
+addEventListener("keydown", (event) => {
+  const filter = app.querySelector(".filter input");
+  if (event.key === "/" && filter instanceof HTMLElement && !document.activeElement?.matches("input, textarea, select")) {
+    event.preventDefault();
+    filter.focus();
+  }
+});
+draw();

@@ -1,0 +1,81 @@
+// The small parts of every view: headings, cards, buttons, notices, and the states without data.
+
+import { h } from "../lib/dom.js";
+import { count, instant, relative, sentence } from "../lib/format.js";
+import { access } from "../lib/session.js";
+import { icon } from "./icons.js";
+
+/** @typedef {import("./icons.js").Icon} Icon */
+
+/**
+ * @param {string} title
+ * @param {{ trail?: [string, string][], badges?: Child, about?: Child, actions?: Child }} parts `trail` has the names and addresses of the views above.
+ */
+export function heading(title, { trail, badges, about, actions } = {}) {
+  return h("header.heading",
+    h("div.titles",
+      trail && h("nav.trail", { "aria-label": "Breadcrumbs" }, trail.map(([name, href]) => [h("a", { href }, name), icon("right")])),
+      h("div.title", h("h1", { tabindex: -1 }, title), badges),
+      about && h("p.muted", about)),
+    h("div.actions", actions));
+}
+
+/** @param {Child} title @param {Child} aside @param {Child[]} body */
+export const card = (title, aside, ...body) => h("section.card", h("header", h("h2", title), h("div.aside", aside)), body);
+
+/** @param {string} text @param {string} tone A class that sets a colour. */
+export const badge = (text, tone = "") => h("span.badge", { class: tone }, text);
+
+/**
+ * @param {string} text
+ * @param {Icon} symbol
+ * @param {() => void} onclick
+ * @param {string} [kind] `primary`, `danger`, `small`.
+ * @param {string} [label] For screen readers.
+ */
+export const button = (text, symbol, onclick, kind, label) =>
+  h("button.button", { type: "button", class: kind, onclick, "aria-label": label, title: kind?.includes("bare") && text }, icon(symbol), h("span", text));
+
+/** @param {"good" | "warning" | "bad" | "info"} tone @param {Child} title @param {Child[]} body */
+export const notice = (tone, title, ...body) => h("div.notice", { class: tone }, icon(tone), h("div", h("strong", title), body));
+
+/** @param {Icon} symbol @param {string} title @param {Child} text @param {string} [command] */
+export const empty = (symbol, title, text, command) =>
+  h("div.empty", h("span.emblem", icon(symbol)), h("strong", title), h("p", text), command && h("code", command));
+
+/** @param {string} grant @param {string} what */
+export const forbidden = (grant, what) =>
+  empty("locks", `${access().data?.identity} may not see ${what}`, ["This needs the grant ", h("code", grant), " in the access file."]);
+
+/**
+ * Names and values. A row without a value is left out.
+ * @param {[string, Child][]} rows
+ */
+export const facts = (rows) =>
+  h("dl.facts", rows.filter(([, value]) => value || value === 0).map(([name, value]) => h("div", { key: name }, h("dt", name), h("dd", value))));
+
+/**
+ * A count, pale if it is 0.
+ * @param {number} number
+ * @param {string} [tone]
+ */
+export const figure = (number, tone) => h("span", { class: number === 0 ? "zero" : tone && `toned ${tone}` }, count(number));
+
+/** @param {number} atMs */
+export const moment = (atMs) => h("time", { title: instant(atMs), datetime: new Date(atMs).toISOString() }, relative(atMs));
+
+/**
+ * Draws an answer, or its wait or its error. An answer that could not be refreshed stays below the error.
+ * @template T
+ * @param {Live<T>} state
+ * @param {(data: T) => Child} draw
+ */
+export function loaded({ data, error, isStale }, draw, lines = 3) {
+  if (data === undefined) {
+    if (error) return empty("warning", error.code === "Forbidden" ? "Not allowed" : "This cannot be shown now", sentence(error.message));
+    return h("div.skeleton", { key: "wait", role: "img", "aria-label": "Loading" }, Array.from({ length: lines }, () => h("span")));
+  }
+  // The shell says that the node is gone.
+  const complaint = error && error.code !== "NoAnswer" && notice("warning", "This is not up to date. ", sentence(error.message));
+  return h("div.loaded", { "aria-busy": isStale ? "true" : null }, complaint, draw(data));
+}

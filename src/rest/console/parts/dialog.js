@@ -1,0 +1,73 @@
+// Actions: the question before one, and the message after it.
+
+import { h, patch } from "../lib/dom.js";
+import { sentence } from "../lib/format.js";
+import { refresh } from "../lib/live.js";
+import { notice } from "./basics.js";
+import { icon } from "./icons.js";
+
+const TOAST_MS = 6_000;
+const dialog = /** @type {HTMLDialogElement} */ (document.getElementById("dialog"));
+const toasts = /** @type {HTMLElement} */ (document.getElementById("toasts"));
+
+/** @type {Tree[]} */
+let shown = [];
+let made = 0;
+
+/** @param {"good" | "bad"} tone @param {string} text */
+function toast(tone, text) {
+  const own = h("div.toast", { key: made++, class: tone }, icon(tone), h("span", text));
+  patch(toasts, (shown = [...shown.slice(-2), own]));
+  setTimeout(() => patch(toasts, (shown = shown.filter((other) => other !== own))), tone === "bad" ? 2 * TOAST_MS : TOAST_MS);
+}
+
+/**
+ * Does what destroys nothing, and shows the result.
+ * @param {() => Promise<string>} action
+ */
+export function act(action) {
+  action().then((text) => toast("good", text), (error) => toast("bad", sentence(error.message))).finally(refresh);
+}
+
+export const closeDialog = () => dialog.close();
+
+/** @param {string} label @param {Tree} control @param {string} [hint] */
+export const field = (label, control, hint) => h("label.field", h("span", label), control, hint && h("small", hint));
+
+/**
+ * Asks before an action. An error leaves the question open.
+ * @param {{ title: string, text: Child, fields?: Child, verb: string, destroys?: boolean }} question
+ * @param {(values: Record<string, string>) => Promise<string>} action Gets the fields by name, and returns what it has done.
+ */
+export function ask({ title, text, fields, verb, destroys }, action) {
+  const key = made++;
+  /** @param {boolean} isBusy @param {string} [error] */
+  function draw(isBusy, error) {
+    patch(dialog, [h("form", { key, onsubmit: isBusy ? (/** @type {Event} */ event) => event.preventDefault() : submit },
+      h("h2", { id: "dialog-title" }, title),
+      h("p.muted", text),
+      fields,
+      h("div", { role: "alert" }, error && notice("bad", "", sentence(error))),
+      h("footer",
+        h("button.button", { type: "button", onclick: closeDialog, autofocus: destroys }, "Go back"),
+        h("button.button", { class: destroys ? "destroys" : "primary", "aria-disabled": isBusy && "true" }, verb)))]);
+  }
+  /** @param {Event & { target: HTMLFormElement }} event */
+  async function submit(event) {
+    event.preventDefault();
+    const form = event.target;
+    const isOpen = () => dialog.open && form.isConnected;
+    draw(true);
+    try {
+      toast("good", await action(/** @type {Record<string, string>} */ (Object.fromEntries(new FormData(form)))));
+      if (isOpen()) closeDialog();
+    } catch (error) {
+      const { message } = /** @type {Error} */ (error);
+      if (isOpen()) draw(false, message);
+      else toast("bad", sentence(message));
+    }
+    refresh();
+  }
+  draw(false);
+  dialog.showModal();
+}

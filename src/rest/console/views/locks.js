@@ -1,0 +1,119 @@
+// The locks in use, and one lock with its holders and waiters.
+
+import { call } from "../lib/api.js";
+import { h } from "../lib/dom.js";
+import { age, counted, duration } from "../lib/format.js";
+import { live, since } from "../lib/live.js";
+import { here, href } from "../lib/route.js";
+import { may } from "../lib/session.js";
+import { badge, button, card, empty, figure, forbidden, heading, loaded, notice } from "../parts/basics.js";
+import { ask } from "../parts/dialog.js";
+import { filter, pager, table } from "../parts/table.js";
+import { waits } from "./waits.js";
+
+const PAGE = 100;
+/** Locks in the picture. Each takes a request. */
+const PICTURED_MAX = 8;
+
+/**
+ * The longest rest that the page has seen of each lease, as the length of its bar. A node tells only the rest.
+ * @type {Map<string, number>}
+ */
+const longest = new Map();
+
+/** @param {string} lock @param {Holder} holder @param {number} passedMs */
+function lease(lock, { token, lease_left_ms }, passedMs) {
+  if (lease_left_ms === 0) return h("span.muted", "its session");
+  const [id, leftMs] = [`${token} ${lock}`, lease_left_ms - passedMs];
+  if (longest.size > 10 * PAGE) longest.clear();
+  longest.set(id, Math.max(longest.get(id) ?? 0, lease_left_ms));
+  const share = Math.max(0, leftMs / (longest.get(id) ?? 1));
+  return h("span.lease", { class: share < 0.25 ? "warning" : "accent" }, h("span.bar.wide", { style: { share } }), h("span", age(leftMs)));
+}
+
+/** @param {Claimant} claimant */
+const mode = ({ mode, permits }) => (permits ? `${permits.count} of ${counted(permits.of, "permit")}` : mode);
+/** @param {Claimant} claimant */
+const client = ({ client, identity }) => [client, identity && h("span.muted", ` of ${identity}`)];
+
+/** @param {string} lock @param {string} holders @param {string} kind */
+function forceButton(lock, holders, kind) {
+  const force = () => ask({
+    title: `Force-release ${lock}?`,
+    text: `This takes the lock from ${holders}, who is not told and may still be working. Only a fence stops its late writes.`,
+    verb: "Force-release",
+    destroys: true,
+  }, async () => `Released ${lock}. Token ${(await call("lock/force-release", { lock })).token} fences its former holders off.`);
+  return may("lock:force", lock) && button("Force-release", "cancel", force, `${kind} danger`, kind ? `Force-release ${lock}` : undefined);
+}
+
+/** @param {Holder} first @param {number} total */
+const named = (first, total) => (total > 1 ? `${first.client} and ${counted(total - 1, "other")}` : first.client);
+
+/** @param {string[]} locks @param {Child} aside */
+function picture(locks, aside) {
+  const known = locks.flatMap((lock) => {
+    const { data } = live("lock/explain", { lock });
+    return data ? [{ lock, ...data }] : [];
+  });
+  return card("Who waits for whom", aside, locks.length ? waits(known) : h("p.remark", "Nobody waits for these locks."));
+}
+
+export function locksView() {
+  if (!may("lock:look")) return [heading("Locks"), h("section.card", forbidden("lock:look", "locks"))];
+  const { prefix, after } = here().query;
+  const state = live("lock/list", { prefix, after, count_max: PAGE }, { slot: "table" });
+  const passedMs = since(state);
+  const wanted = state.data?.items.filter((line) => line.waiters_total > 0).map((line) => line.lock) ?? [];
+  return [
+    heading("Locks"),
+    !!state.data?.items.length && picture(wanted.slice(0, PICTURED_MAX), wanted.length > PICTURED_MAX && `${PICTURED_MAX} of ${wanted.length} locks with waiters`),
+    h("section.card", h("header", filter("prefix", "Filter by the start of the name")), loaded(state, ({ items, next }) => {
+      if (items.length === 0 && prefix) return empty("search", "No lock matches", `No lock in use begins with “${prefix}”.`);
+      if (items.length === 0 && !after) return empty("locks", "No lock is in use", "A lock shows here while it is held or waited for.", "trine lock run report -- sleep 60");
+      return [table("Locks", [
+        { title: "Lock", class: "main", cell: ({ lock }) => h("a.row", { href: href(["locks", lock]), title: lock }, lock) },
+        { title: "Holder", class: "wide", cell: ({ holder, holders_total }) => (holder ? named(holder, holders_total) : h("span.zero", "–")) },
+        { title: "Mode", class: "wide", cell: ({ holder }) => holder && h("span.muted", mode(holder)) },
+        { title: "Held for", class: "number wide", cell: ({ holder }) => holder && age(holder.held_ms + passedMs) },
+        { title: "Lease", class: "number", cell: ({ lock, holder }) => holder && lease(lock, holder, passedMs) },
+        { title: "Waiters", class: "number", cell: (line) => figure(line.waiters_total, "delayed") },
+        { title: "Actions", class: "buttons wide", cell: ({ lock, holder, holders_total }) => holder && forceButton(lock, named(holder, holders_total), "small bare") },
+      ], items, (line) => line.lock), pager(counted(items.length, "lock"), next)];
+    }, 5)),
+  ];
+}
+
+/** @param {string} lock */
+export function lockView(lock) {
+  const state = live("lock/explain", { lock });
+  const { data } = state;
+  const passedMs = since(state);
+  const first = (/** @type {number} */ shown, /** @type {number} */ total) => shown < total && `the first ${shown} of ${total}`;
+  return [
+    heading(lock, {
+      trail: [["Locks", "#/locks"]],
+      badges: data && (data.holders_total ? badge("held", "accent") : badge("free")),
+      actions: data?.holders[0] && forceButton(lock, named(data.holders[0], data.holders_total), ""),
+    }),
+    loaded(state, ({ holders, holders_total, waiters, waiters_total, delayed_ms, previous }) => [
+      delayed_ms > 0 && notice("warning", `Nobody gets the lock for ${duration(delayed_ms)}. `, "Its last holder has asked for that delay."),
+      previous && previous.ending !== "released" &&
+        notice("info", `The grant of ${previous.client} ${previous.ending === "forced" ? "was force-released" : "has expired"}. `, "It may have stopped half-way."),
+      waiters.length > 0 && picture([lock], null),
+      card("Holders", first(holders.length, holders_total), holders.length === 0 ? h("p.remark", "Nobody holds the lock.") : table("Holders", [
+        { title: "Client", class: "main", cell: (holder) => [client(holder), holder.note && h("span.muted", ` · ${holder.note}`)] },
+        { title: "Mode", class: "wide", cell: mode },
+        { title: "Token", class: "number", cell: (holder) => h("code", holder.token) },
+        { title: "Held for", class: "number wide", cell: (holder) => age(holder.held_ms + passedMs) },
+        { title: "Lease", class: "number", cell: (holder) => lease(lock, holder, passedMs) },
+      ], holders, (holder) => `${holder.token} ${holder.client}`)),
+      card("Waiters", first(waiters.length, waiters_total), waiters.length === 0 ? h("p.remark", "Nobody waits for it.") : table("Waiters", [
+        { title: "Client", class: "main", cell: (waiter) => [client(waiter), waiter.locks.length > 1 && h("span.muted", ` · wants ${waiter.locks.join(", ")}`)] },
+        { title: "Mode", class: "wide", cell: mode },
+        { title: "Has waited", class: "number", cell: (waiter) => age(waiter.waited_ms + passedMs) },
+        { title: "Gives up in", class: "number", cell: ({ gives_up_in_ms }) => (gives_up_in_ms ? age(gives_up_in_ms - passedMs) : "never") },
+      ], waiters, (waiter) => waiters.indexOf(waiter))),
+    ], 5),
+  ];
+}

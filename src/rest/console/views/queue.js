@@ -1,0 +1,119 @@
+// One queue: why it waits, its messages, its traffic, its consumers and its policy.
+
+import { h } from "../lib/dom.js";
+import { age, bytes, count, duration, sentence, short } from "../lib/format.js";
+import { live } from "../lib/live.js";
+import { rate, STATE_NAMES, STATES, TRAFFIC } from "../lib/queues.js";
+import { here, href } from "../lib/route.js";
+import { may } from "../lib/session.js";
+import { badge, button, card, facts, figure, forbidden, heading, loaded, notice } from "../parts/basics.js";
+import { chart } from "../parts/chart.js";
+import { table } from "../parts/table.js";
+import { messages } from "./messages.js";
+import { purge, sendTest, setFlow } from "./queue-actions.js";
+
+/** The causes that stop a queue until somebody acts. */
+const STUCK = ["NoQuorum", "Paused", "Draining", "LimitReached", "NobodyAsks"];
+const CAUSES_MAX = 6;
+
+/** @param {string} queue */
+export function queueView(queue) {
+  const whole = queue.match(/^(.+)#\d+$/)?.[1];
+  /** @type {[string, string][]} */
+  const trail = whole ? [["Queues", "#/queues"], [whole, href(["queues", whole])]] : [["Queues", "#/queues"]];
+  if (!may("queue:look", queue)) return [heading(queue, { trail }), h("section.card", forbidden(`queue:look ${queue}`, "this queue"))];
+  const shown = live("queue/show", { queue }, { sample });
+  const { data } = shown;
+  const state = STATE_NAMES.find((name) => name === here().query.state) ?? "ready";
+  return [
+    heading(queue, {
+      trail,
+      badges: data && [data.flow !== "open" && badge(data.flow, "warning"), data.policy?.partitions > 1 && badge(`${data.policy?.partitions} partitions`)],
+      actions: data && actions(data),
+    }),
+    why(queue),
+    h("nav.tiles", { "aria-label": "Messages by state" }, STATE_NAMES.map((name) =>
+      h("a.tile", { class: name, href: href(["queues", queue], { state: name }), "aria-current": name === state && "page" },
+        h("span", h("span.dot"), STATES[name]),
+        h("strong", data ? count(data[name]) : "–"),
+        name === "ready" && !!data?.ready && h("small", `oldest ${age(data.oldest_ready_ms)}`)))),
+    h("div.split",
+      h("div.stack", messages(queue, state, data)),
+      h("div.stack", chart("Traffic", "per second", shown.samples, TRAFFIC, short), consumers(queue), card("Policy", null, loaded(shown, policy)))),
+  ];
+}
+
+/** @param {Queue} now @param {Queue} before @param {number} seconds @returns {Figures} */
+const sample = (now, before, seconds) => ({
+  sent: rate(now.sent, before.sent, seconds),
+  acknowledged: rate(now.acknowledged, before.acknowledged, seconds),
+  failed: rate(now.failed, before.failed, seconds),
+});
+
+/** @param {Queue} data */
+function actions(data) {
+  const { queue, flow } = data;
+  return [
+    may("queue:send", queue) && button("Send a test message", "send", () => sendTest(queue)),
+    may("queue:manage", queue) && [
+      flow === "open" ? button("Pause", "pause", () => setFlow(queue, "paused")) : button("Resume", "play", () => setFlow(queue, "open"), "primary"),
+      button("Purge", "remove", () => purge(data), "danger"),
+    ],
+  ];
+}
+
+/** @param {string} queue */
+function why(queue) {
+  return loaded(live("queue/explain", { queue }), ({ causes }) => {
+    const told = causes.slice(0, CAUSES_MAX).map((cause) => (cause.queue === queue ? "" : `${cause.queue}: `) + sentence(cause.sentence));
+    const tone = causes.some((cause) => STUCK.includes(cause.name)) ? "warning" : "info";
+    return notice(tone, told[0] ?? "Nothing holds this queue up.", " ", h("span.muted", told.slice(1).join(" ")));
+  }, 1);
+}
+
+/** @param {string} queue */
+function consumers(queue) {
+  return card("Consumers", null, loaded(live("queue/consumers", { queue }), ({ items, more }) => {
+    if (items.length === 0) return h("p.remark", "Nobody holds a message or waits for one.");
+    return [table("Consumers", [
+      { title: "Name", class: "main", cell: ({ consumer }) => consumer || h("span.muted", "without a name") },
+      { title: "Holds", class: "number", cell: (line) => figure(line.in_flight) },
+      { title: "Asks", class: "number", cell: (line) => figure(line.waiting) },
+    ], items, (line) => line.consumer), more && h("p.remark", "There are more.")];
+  }, 1));
+}
+
+/** @param {Record<string, any>} rule */
+function backOff({ fixed_ms, linear, exponential }) {
+  if (linear) return `${duration(linear.step_ms)} longer each time, up to ${duration(linear.max_ms)}`;
+  if (exponential) return `doubles from ${duration(exponential.first_ms)} to ${duration(exponential.max_ms)}`;
+  return fixed_ms ? duration(fixed_ms) : "none";
+}
+
+/** @param {Queue} data */
+function policy({ declared, policy = {}, limits = {} }) {
+  const set = { ...policy, ...limits };
+  const each = set.limit_by && set.limit_by !== "queue" ? ` for each ${set.limit_by}` : "";
+  /** @param {string} name @param {(value: any) => string} write */
+  const given = (name, write) => (set[name] ? write(set[name]) : null);
+  return [
+    facts([
+      ["Attempts", given("max_deliveries", count) ?? "no limit"],
+      ["Back-off", backOff(set.back_off ?? {})],
+      ["Visibility timeout", duration(set.visibility_ms ?? 30_000)],
+      ["Rate", set.rate?.count ? `${count(set.rate.count)} in ${duration(set.rate.per_ms ?? 1_000)}${each}` : null],
+      ["In flight at most", given("in_flight_max", (most) => count(most) + each)],
+      ["Messages at most", given("messages_max", count)],
+      ["Size at most", given("bytes_max", bytes)],
+      ["When full", (set.messages_max || set.bytes_max) && (set.overflow === "drop_oldest" ? "drops the oldest" : "refuses")],
+      ["Messages expire after", given("age_ms_max", duration)],
+      ["Expired messages", set.expired === "bury" && "become dead"],
+      ["Dead messages stay for", given("dead_ms_max", duration)],
+      ["Deduplication window", given("dedup_window_ms", duration)],
+      ["Priority rises every", given("ageing_ms", duration)],
+      ["In flight for each key", given("key_in_flight_max", count)],
+      ["Fair among tenants", set.fair && (Object.entries(set.weights ?? {}).map(([tenant, weight]) => `${tenant} × ${weight}`).join(", ") || "yes")],
+    ]),
+    !declared && h("p.remark", "The queue is not declared, so these are the defaults. A message may bring its own."),
+  ];
+}

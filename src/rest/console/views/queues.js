@@ -1,0 +1,84 @@
+// The table of all queues.
+
+import { h } from "../lib/dom.js";
+import { age, bytes, count, counted, short } from "../lib/format.js";
+import { queueHref, ranking, rate, STATE_NAMES, STATES } from "../lib/queues.js";
+import { here, href } from "../lib/route.js";
+import { may } from "../lib/session.js";
+import { badge, button, empty, figure, forbidden, heading, loaded } from "../parts/basics.js";
+import { filter, order, pager, table } from "../parts/table.js";
+import { sendTest } from "./queue-actions.js";
+
+const PAGE = 50;
+const TREND_SAMPLES = 30;
+
+export const noQueues = () =>
+  empty("queues", "No queues yet", "A queue comes into being with its first message.", "trine queue push orders 'first order'");
+
+/**
+ * The messages of several queues by state.
+ * @param {Counts | undefined} sums
+ */
+export const totals = (sums) => h("div.tiles", STATE_NAMES.map((state) =>
+  h("a.tile", { class: state, href: href(["queues"], { sort: state, contains: here().query.contains }) },
+    h("span", h("span.dot"), STATES[state]), h("strong", sums ? count(sums[state]) : "–"))));
+
+export function queuesView() {
+  const title = heading("Queues", { actions: may("queue:send") && button("Send a test message", "send", () => sendTest()) });
+  if (!may("queue:look")) return [title, h("section.card", forbidden("queue:look", "queues"))];
+  const { contains, after } = here().query;
+  const state = ranking({ contains, after, ...order(), count_max: PAGE }, { slot: "table", sample });
+  return [
+    title,
+    totals(state.data?.sums),
+    h("section.card", h("header", filter("contains", "Filter by name")), loaded(state, ({ items, next, total, sums }) => {
+      if (total === 0) return contains ? empty("search", "No queue matches", `No name contains “${contains}”. Case counts.`) : noQueues();
+      return [table("Queues", columns(state.samples), items, (line) => line.queue), pager(`${counted(total, "queue")} · ${bytes(sums.bytes)}`, next)];
+    }, 6)),
+  ];
+}
+
+/** @param {Ranking} now @param {Ranking} before @param {number} seconds @returns {Figures} */
+function sample(now, before, seconds) {
+  const old = new Map(before.items.map((line) => [line.queue, line]));
+  return Object.fromEntries(now.items.flatMap(({ queue, sent, acknowledged }) => [
+    [`in ${queue}`, rate(sent, old.get(queue)?.sent, seconds)],
+    [`out ${queue}`, rate(acknowledged, old.get(queue)?.acknowledged, seconds)],
+  ]));
+}
+
+/** @param {Sample[]} samples @returns {import("../parts/table.js").Column<QueueLine>[]} */
+function columns(samples) {
+  const perSecond = (/** @type {string} */ name) => {
+    const value = samples.at(-1)?.figures[name];
+    return h("span", { class: !value && "zero" }, value === undefined ? "–" : short(value));
+  };
+  /** @param {QueueLine} line */
+  const name = (line) => h("span.named", h("a.row", { href: queueHref(line), title: line.queue }, line.queue), line.flow !== "open" && badge(line.flow, "warning"));
+  return [
+    { title: "Queue", sort: "name", class: "main", cell: name },
+    { title: "Ready", sort: "ready", class: "number", cell: (line) => figure(line.ready) },
+    { title: "In flight", sort: "in_flight", class: "number wide", cell: (line) => figure(line.in_flight) },
+    { title: "Delayed", sort: "delayed", class: "number wide", cell: (line) => figure(line.delayed) },
+    { title: "Dead", sort: "dead", class: "number", cell: (line) => figure(line.dead, "dead") },
+    { title: "Oldest", sort: "oldest_ready_ms", class: "number", cell: (line) => (line.ready ? age(line.oldest_ready_ms) : h("span.zero", "–")) },
+    { title: "In/s", class: "number wide", cell: (line) => perSecond(`in ${line.queue}`) },
+    { title: "Out/s", class: "number wide", cell: (line) => perSecond(`out ${line.queue}`) },
+    { title: "Trend", class: "wide", cell: (line) => trend(samples.slice(-TREND_SAMPLES), line.queue) },
+    { title: "Size", sort: "bytes", class: "number wide", cell: (line) => h("span.muted", bytes(line.bytes)) },
+  ];
+}
+
+/**
+ * The last rates in and out.
+ * @param {Sample[]} samples
+ * @param {string} queue
+ */
+function trend(samples, queue) {
+  const [sent, done] = ["in", "out"].map((way) => samples.map(({ figures }) => figures[`${way} ${queue}`] ?? 0));
+  const top = Math.max(1, ...sent, ...done);
+  const line = (/** @type {number[]} */ values) =>
+    values.map((value, at) => `${at ? "L" : "M"}${(at * 80) / Math.max(1, values.length - 1)} ${(19 - (18 * value) / top).toFixed(1)}`).join("");
+  return h("svg.trend", { viewBox: "0 0 80 20", "aria-hidden": "true" },
+    h("path.line", { class: done.some(Boolean) && "good", d: line(done) }), h("path.line", { class: sent.some(Boolean) && "ready", d: line(sent) }));
+}

@@ -1,0 +1,47 @@
+"""Calls /v1 as an application would, and starts the browser."""
+
+import http.client
+import json
+import shutil
+from typing import Any
+from urllib.parse import urlsplit
+
+from playwright.sync_api import Browser, Playwright
+
+Json = dict[str, Any]
+
+
+class Refused(Exception):
+    """An answer other than 200."""
+
+
+class Node:
+    def __init__(self, url: str, token: str = "") -> None:
+        self.url, self.token = url, token
+
+    def __call__(self, route: str, **request: object) -> Json:
+        connection = http.client.HTTPConnection(urlsplit(self.url).netloc, timeout=70)
+        try:
+            headers = {"authorization": f"Bearer {self.token}"} if self.token else {}
+            connection.request("POST", f"/v1/{route}", json.dumps(request), headers)
+            response = connection.getresponse()
+            answer: Json = json.load(response)
+        finally:
+            connection.close()
+        if response.status != 200:
+            raise Refused(f"{route}: {answer}")
+        return answer
+
+    def take(self, queue: str, **more: object) -> Json:
+        message: Json = self("queue/receive", queue=queue, wait_ms=30_000, **more)["messages"][0]
+        return message
+
+    def leave_traceback(self, queue: str, message: Json, text: str) -> None:
+        """Stores it as the Python worker does."""
+        value = {"text": f"{message['id']} {message['token']}\n{text}"}
+        self("cache/put", key=f"{{{queue}}}:job:{message['id'] % 4_093}:traceback", value=value, through=True)
+
+
+def chromium(playwright: Playwright) -> Browser:
+    """The system's browser, so that Playwright downloads none."""
+    return playwright.chromium.launch(executable_path=shutil.which("chromium") or "chromium")

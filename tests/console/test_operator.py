@@ -1,0 +1,190 @@
+"""An operator's tasks on a cluster without an access file. The tests run in the order of their names."""
+
+import contextlib
+import os
+import re
+import signal
+import threading
+from urllib.parse import quote
+
+from browsing import URLS, Browsing
+from nodes import Node, Refused
+from playwright.sync_api import Route, expect
+
+MARKUP = "<img src=x onerror=alert(1)>/?#%\"'&amp;"
+
+
+class Operator(Browsing):
+    def wait_for_lock(self, lock: str, client: str) -> threading.Thread:
+        def wait() -> None:
+            with contextlib.suppress(Refused, OSError):
+                self.node("lock/acquire", lock=lock, client=client, lease_ms=600_000, wait_ms=55_000)
+
+        thread = threading.Thread(target=wait, daemon=True)
+        thread.start()
+        return thread
+
+    def test_00_an_empty_cluster_says_how_to_begin(self) -> None:
+        self.page.goto(URLS[0])
+        expect(self.main).to_contain_text("The cluster is healthy.")
+        expect(self.main).to_contain_text("trine queue push")
+        for section, text in [("Schedules", "No schedules yet"), ("Locks", "No lock is in use"), ("Cache", "The cache is empty")]:
+            self.page.get_by_role("link", name=section, exact=True).click()
+            expect(self.main).to_contain_text(text)
+
+    def test_a_dead_job_is_found_read_retried_and_done(self) -> None:
+        job = self.bury("mail", "ValueError: no such address", '{"order":12345678901234567890}', keep_ms=600_000, headers={"lang": "en"})
+        self.open("")
+        self.main.get_by_role("link", name=re.compile("^mail.*no such address")).click()
+        self.main.get_by_role("link", name=f"Message {job}").click()
+        expect(self.page).to_have_title(f"Message {job} · Trine")
+        self.page.reload()
+        for text in ["Rejected", "Traceback of ValueError: no such address", '"order": 12345678901234567890', "lang"]:
+            expect(self.main).to_contain_text(text)
+        self.button("Retry").click()
+        self.node("queue/ack", queue="mail", receipt=self.node.take("mail")["receipt"])
+        expect(self.main.locator("header").get_by_text("done", exact=True)).to_be_visible()
+
+    def test_dead_messages_are_retried_by_reason_and_purged_after_a_question(self) -> None:
+        for reason in ["timeout", "timeout", "bad address"]:
+            self.bury("hooks", reason)
+        self.open("queues/hooks?state=dead")
+        self.button("Retry 2 messages: timeout").click()
+        self.dialog.get_by_label("Messages per second").fill("100")
+        self.confirm("Retry 2 dead messages of hooks?", "Retry")
+        expect(self.main.get_by_role("link", name="Ready 2")).to_be_visible()
+        self.button("Purge").click()
+        self.page.keyboard.press("Escape")
+        self.assertEqual(self.node("queue/show", queue="hooks")["dead"], 1)
+        self.button("Purge").click()
+        self.confirm("Dead messages (1)", "Purge")
+        shown = self.node("queue/show", queue="hooks")
+        self.assertEqual((shown["dead"], shown["ready"]), (0, 2))
+
+    def test_a_message_is_sent_run_and_cancelled_in_a_paused_queue_with_partitions(self) -> None:
+        self.node("queue/declare", queue="clicks", policy={"partitions": 2})
+        self.open("queues/clicks?state=delayed")
+        self.button("Pause").click()
+        self.confirm("Pause clicks?", "Pause")
+        expect(self.main).to_contain_text("The queue is paused.")
+        self.button("Send a test message").click()
+        self.dialog.get_by_label("Delay in seconds").fill("3600")
+        self.confirm("Send a test message to clicks", "Send")
+        self.main.get_by_role("link", name=re.compile("^Message ")).click()
+        expect(self.main).to_contain_text('"test": true')
+        self.button("Run now").click()
+        expect(self.main.locator("header").get_by_text("Ready", exact=True)).to_be_visible()
+        self.button("Cancel").click()
+        self.confirm("for good", "Cancel the message")
+        self.assertEqual(self.node("queue/show", queue="clicks")["ready"], 0)
+
+    def test_queues_are_filtered_sorted_and_paged_and_a_refresh_disturbs_nothing(self) -> None:
+        for number in [*range(55), 7]:
+            self.node("queue/send", queue=f"page-{number:02}", body={"text": "m"})
+        self.open("queues")
+        rows = self.main.locator("tbody tr")
+        expect(rows).to_have_count(50)
+        self.page.keyboard.press("/")
+        self.page.keyboard.type("page-")
+        expect(self.main).to_contain_text("55 queues")
+        expect(self.main.get_by_role("searchbox")).to_be_focused()
+        self.main.get_by_role("link", name="Next").click()
+        expect(rows).to_have_count(5)
+        self.main.get_by_role("link", name="Previous").click()
+        self.main.locator("thead").get_by_role("link", name="Ready").click()
+        expect(rows.first).to_contain_text("page-07")
+        moving = self.main.get_by_role("link", name="page-09")
+        moving.focus()
+        self.node("queue/send-batch", queue="page-09", messages=[{"body": {"text": "m"}}] * 5)
+        expect(rows.first).to_contain_text("page-09")
+        expect(moving).to_be_focused()
+
+    def test_a_chain_of_waits_is_pictured_and_a_lock_is_forced(self) -> None:
+        for lock, client in [("ledger", "migration"), ("stock", "checkout")]:
+            self.node("lock/acquire", lock=lock, client=client, lease_ms=600_000)
+        self.open("locks")
+        waiting = self.wait_for_lock("ledger", "checkout")
+        self.wait_for_lock("stock", "restock")
+        picture = self.main.get_by_role("group", name="Who waits for whom")
+        for arrow in ["waits for stock", "is held by checkout", "waits for ledger", "is held by migration"]:
+            expect(picture).to_contain_text(arrow)
+        self.button("Force-release ledger").click()
+        self.confirm("takes the lock from migration", "Force-release")
+        waiting.join()
+        self.assertEqual(self.node("lock/explain", lock="ledger")["holders"][0]["client"], "checkout")
+
+    def test_a_key_shows_its_state_on_each_node_as_it_changes(self) -> None:
+        self.node("cache/put", key="price", value={"text": "19.90"}, through=True)
+        self.open("cache")
+        self.main.get_by_role("link", name="price", exact=True).click()
+        self.button("Read through node1").click()
+        expect(self.main).to_contain_text("19.90")
+        Node(URLS[1])("cache/get", key="price")
+        expect(self.main.locator(".letter")).to_have_text(["S", "S", "I"])
+        Node(URLS[2])("cache/put", key="price", value={"text": "21.50"})
+        expect(self.main.locator(".letter")).to_have_text(["I", "I", re.compile("[MEI]")])
+        expect(self.main).to_contain_text("Another node writes")
+
+    def test_markup_stays_text_and_every_view_is_accessible_and_fits_a_phone(self) -> None:
+        name, queue = quote(MARKUP, safe=""), quote(MARKUP[:28], safe="")
+        job = self.bury(MARKUP[:28], MARKUP, f"{MARKUP}\u202e", headers={"name": MARKUP}, key=MARKUP)
+        self.node("schedule/put", schedule="<b>nightly", queue=MARKUP[:28], cron="@yearly", message={"body": {"text": MARKUP}})
+        self.node("lock/acquire", lock=MARKUP, client=MARKUP, lease_ms=600_000, note=MARKUP)
+        self.wait_for_lock(MARKUP, "<b>waiter")
+        self.node("cache/put", key=MARKUP, value={"text": MARKUP}, through=True)
+        views = ["", "queues?contains=img", f"queues/{queue}?state=dead", "schedules", f"schedules/{queue}/%3Cb%3Enightly", "locks"]
+        for number, address in enumerate([*views, f"locks/{name}", f"cache/{name}", f"queues/{queue}/{job}"]):
+            self.open(address)
+            self.page.reload()
+            self.page.emulate_media(color_scheme="dark" if number % 2 else "light")
+            expect(self.main).to_contain_text(MARKUP[:28])
+            self.assert_accessible()
+            expect(self.main.locator("img, b")).to_have_count(0)
+            self.page.set_viewport_size({"width": 390, "height": 844})
+            self.assertLessEqual(self.page.evaluate("document.documentElement.scrollWidth"), 390, address)
+            self.page.set_viewport_size({"width": 1440, "height": 900})
+        expect(self.main).to_contain_text(MARKUP + "\\u{202e}")
+        self.button("Delete").click()
+        self.assert_accessible()
+
+    def test_the_console_works_behind_a_prefix_and_rests_in_a_hidden_tab(self) -> None:
+        asked: list[str] = []
+
+        def proxy(route: Route) -> None:
+            asked.append(route.request.url)
+            if "/trine/" in route.request.url:
+                route.continue_(url=route.request.url.replace("/trine/", "/"))
+            else:
+                route.abort()
+
+        self.page.route("**/*", proxy)
+        self.page.clock.install()
+        self.page.goto(f"{URLS[0]}/trine/console/#/schedules")
+        expect(self.page.get_by_role("link", name="Healthy")).to_be_visible()
+        expect(self.page.get_by_label("Loading")).to_have_count(0)
+        # The page counts its own requests, because those under way reach the proxy later.
+        self.page.evaluate("""() => {
+            Object.defineProperty(document, "hidden", { value: true, configurable: true });
+            const real = fetch;
+            window.requests = 0;
+            window.fetch = (...given) => (requests++, real(...given));
+        }""")
+        self.page.clock.run_for(10_000)
+        self.assertEqual(self.page.evaluate("requests"), 0)
+        with self.page.expect_request("**/trine/v1/**"):
+            self.page.evaluate("delete document.hidden")
+
+    def test_zz_a_node_dies_while_the_page_is_open(self) -> None:
+        own = self.page.context.new_page()
+        own.goto(f"{URLS[2]}/console/#/locks")
+        self.open("")
+        expect(own.get_by_role("link", name="Healthy")).to_be_visible()
+        expect(self.main).to_contain_text("The cluster is healthy.")
+        os.kill(int(os.environ["TRINE_NODE3_PID"]), signal.SIGKILL)
+        expect(self.main.get_by_label("Health")).to_contain_text("node3 does not answer.")
+        expect(self.main.get_by_role("row", name=re.compile("^node3"))).to_contain_text("No answer")
+        self.assert_accessible()
+        expect(own.get_by_role("alert")).to_contain_text("node3 does not answer")
+        own.get_by_role("alert").get_by_role("link", name="node2").click()
+        expect(own.get_by_role("link", name="via node2")).to_be_visible()
+        expect(own.get_by_role("heading", level=1)).to_have_text("Locks")

@@ -1,0 +1,53 @@
+"""The console on a cluster with the access file of mod.rs."""
+
+from browsing import URLS, Browsing
+from nodes import Node
+from playwright.sync_api import expect
+
+
+class Tokens(Browsing):
+    node = Node(URLS[0], "token-of-admin")
+
+    def sign_in(self, token: str) -> None:
+        self.page.get_by_label("Access token").fill(token)
+        self.page.keyboard.press("Enter")
+
+    def test_a_token_that_may_only_look_gets_no_bodies_and_no_buttons(self) -> None:
+        job = self.bury("mail", "no such address", "a secret body")
+        self.node("lock/acquire", lock="ledger", client="migration", lease_ms=600_000)
+        self.node("cache/put", key="price", value={"text": "19.90"}, through=True)
+        self.open("queues/mail?state=dead")
+        self.sign_in("wrong")
+        expect(self.main).to_contain_text("The credentials are missing or wrong.")
+        self.assert_accessible()
+        self.page.on("response", lambda response: self.faults.append(response.url) if response.status == 403 else None)
+        self.sign_in("token-of-viewer")
+        expect(self.main.get_by_role("link", name="Dead 1")).to_be_visible()
+        for address, text in [
+            ("queues/mail?state=dead", "queue:take mail"),
+            (f"queues/mail/{job}", "viewer may not see bodies"),
+            ("locks", "migration"),
+            ("cache/price", "Main memory"),
+            ("", "node:metrics"),
+        ]:
+            self.open(address)
+            expect(self.main).to_contain_text(text)
+            expect(self.page.get_by_label("Loading")).to_have_count(0)
+            expect(self.main.get_by_role("button")).to_have_count(0)
+            expect(self.main).not_to_contain_text("a secret body")
+        self.page.get_by_role("button", name="Sign out viewer").click()
+        expect(self.page.get_by_label("Access token")).to_be_visible()
+
+    def test_a_team_sees_and_manages_its_own_queues(self) -> None:
+        for queue in ["invoices", "orders"]:
+            self.node("queue/send", queue=queue, body={"text": "m"})
+        self.open("queues")
+        self.sign_in("token-of-billing")
+        expect(self.main.locator("tbody tr")).to_have_count(1)
+        self.page.reload()
+        self.main.get_by_role("link", name="invoices").click()
+        self.button("Pause").click()
+        self.confirm("Pause invoices?", "Pause")
+        self.assertEqual(self.node("queue/show", queue="invoices")["flow"], "paused")
+        self.open("locks")
+        expect(self.main).to_contain_text("billing may not see locks")
