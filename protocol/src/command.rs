@@ -313,6 +313,7 @@ commands! {
         0x021f DeleteQueue: queue -> QueueDeleted, InSession, level 3;
         0x0220 PutSchedule: queue -> SchedulePut, InSession, level 3;
         0x0221 ChangeSchedule: queue -> ScheduleChanged, InSession, level 3;
+        0x0233 RedriveNoted: queue -> NotedRedriven, InSession, level 3;
     }
     // The same for locks.
     Lock by Log {
@@ -348,6 +349,10 @@ commands! {
         0x021b ListMembers: queue -> Members, Freely, level 3;
         0x0222 ShowSchedule: queue -> ScheduleShown, Freely, level 3;
         0x0223 ListSchedules: queue -> Schedules, Freely, level 3;
+        0x0230 RankQueues: queue -> QueueRanking, Freely, level 3;
+        0x0231 CountDead: queue -> DeadCounted, Freely, level 3;
+        0x0232 FindDead: queue -> DeadFound, Freely, level 3;
+        0x0234 ListConsumers: queue -> Consumers, Freely, level 3;
         0x0304 Inspect: lock -> Inspected, Freely, level 1;
         0x0308 ExplainLock: lock -> LockExplained, Freely, level 1;
         0x0309 ExplainClient: lock -> ClientExplained, Freely, level 1;

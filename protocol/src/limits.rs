@@ -64,6 +64,10 @@ limits! {
     PURGE_MAX: u32 = 10_000, "Messages that one purge removes.";
     REDRIVE_MAX: u32 = 10_000, "Dead messages that one redrive makes ready; above it `InvalidArgument`.";
     QUEUES_LISTED_MAX: usize = 1_000, "Queues in one answer to a listing.";
+    QUEUES_RANKED_MAX: usize = 8_192, "Queues that one request for a ranking looks at. Its answer names the next one.";
+    MESSAGES_EXAMINED_MAX: usize = 10_000, "Messages that one request looks at to count or find dead messages, or to list consumers.";
+    DEAD_GROUPS_MAX: usize = 100, "Groups in one count of dead messages.";
+    CONSUMERS_LISTED_MAX: usize = 1_000, "Consumers in one answer to a listing.";
     CAUSES_MAX: usize = 16, "Causes in one explanation of a queue.";
     UNIQUE_KEY_BYTES_MAX: usize = 256, "Bytes of a job's unique key; above it `TooLarge`.";
     ENDING_MS_DEFAULT: u64 = 3_600_000, "How long a group remembers that a job was cancelled or replaced, in milliseconds, unless the job asks for longer.";

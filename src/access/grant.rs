@@ -82,6 +82,11 @@ impl Grant {
         self.names.first().contains([',', ' '])
     }
 
+    /// Its names, if it has the action.
+    pub(super) fn names_of(&self, action: Action) -> Option<&Names> {
+        self.actions.contains(&action).then_some(&self.names)
+    }
+
     /// Ranges that contain every name on which the grant allows the action.
     pub(super) fn ranges(&self, action: Action) -> Vec<Names> {
         match &self.names {

@@ -19,13 +19,13 @@ use trine_protocol::limits::{
 use trine_protocol::lock::{FencePage, ListFences, ListLocks, LockPage};
 use trine_protocol::needs::{Action, Need};
 use trine_protocol::operations::answer;
-use trine_protocol::queue::{ListQueues, ListSchedules, Queues, Schedules};
+use trine_protocol::queue::{ListQueues, ListSchedules, Queues, RankQueues, Schedules};
 use trine_protocol::{Error, ErrorCode, Request, Response, Rpc};
 
 use crate::gateway::{CallOptions, Gateway};
 
 use super::grant::Names;
-use super::{Grant, missing};
+use super::{Grant, missing, ranking};
 
 /// The names under a prefix that a client may look at.
 #[derive(Debug)]
@@ -78,6 +78,7 @@ impl Visible {
                 Response::ListKeys(Keys { keys, more })
             }
             Request::ListSchedules(list) => Response::ListSchedules(self.schedules(node, list).await?),
+            Request::RankQueues(rank) => Response::RankQueues(ranking::rank(node, &self.grants, rank).await?),
             other => return Err(Error::new(ErrorCode::Internal, format!("{} is no listing", other.command().name()))),
         })
     }
@@ -154,6 +155,7 @@ pub(super) fn is_listing(request: &Request) -> bool {
             | Request::ListFences(_)
             | Request::ListKeys(_)
             | Request::ListSchedules(_)
+            | Request::RankQueues(RankQueues { within: None, .. })
     )
 }
 

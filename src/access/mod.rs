@@ -34,6 +34,7 @@ mod fill_rights;
 mod gate;
 mod grant;
 mod listing;
+mod ranking;
 mod refusals;
 mod token;
 

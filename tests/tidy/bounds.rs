@@ -42,7 +42,7 @@ const BOUNDS: &[(&str, &[&str])] = &[
     ("crates/core/src/node/mod.rs", &["UNANSWERED_MAX"]),
     ("crates/core/src/node/requests/", &["UNANSWERED_MAX"]),
     ("crates/core/src/node/settle.rs", &["UNANSWERED_MAX"]),
-    ("crates/core/src/queue/", &["QUEUES_MAX", "MESSAGES_MAX", "DEDUP_IDS_MAX"]),
+    ("crates/core/src/queue/", &["QUEUES_MAX", "MESSAGES_MAX", "DEDUP_IDS_MAX", "RESTING_MAX"]),
     ("crates/core/src/queue/jobs/", &["ENDINGS_MAX", "GATES_MAX", "JOIN_MEMBERS_PER_GROUP_MAX", "SCHEDULE_BYTES_MAX"]),
     ("crates/core/src/sequence.rs", &["WINDOW_MAX"]),
 ];

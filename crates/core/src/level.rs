@@ -53,6 +53,8 @@ pub const TOKEN_FLOOR: u32 = 3;
 pub const MOVES: u32 = 3;
 /// From here on, there are unique jobs, joins, limits and schedules.
 pub const JOBS: u32 = Command::Submit.level();
+/// From here on, the line of a queue has its traffic.
+pub const FIGURES: u32 = Command::RankQueues.level();
 /// From here on, an entry says who pays for it, and a session compares the whole of a repeated command.
 pub const SHARES: u32 = 3;
 /// The level after the highest. Tests and the simulator rehearse an upgrade to it.

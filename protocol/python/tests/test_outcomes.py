@@ -17,7 +17,7 @@ from unittest import IsolatedAsyncioTestCase, mock
 import trine
 import trine.testing
 from trine import errors, wire
-from trine.jobs.reasons import reason_of
+from trine.jobs.reasons import TRACEBACK_BYTES_MAX, reason_of
 from trine.worker import Lines, Worker
 from trine.worker.history import TIMED_OUT, is_dangerous
 
@@ -99,6 +99,21 @@ class Outcomes(IsolatedAsyncioTestCase):
         self.start()
         self.assertEqual(await self.outcomes(2), {"plain rejected": 1, "async rejected": 1})
         self.assertIn("generator", (await self.dead())[0])
+
+    async def test_a_dead_job_leaves_both_ends_of_its_last_traceback(self) -> None:
+        @self.t.task(name="task", max_deliveries=2, back_off=0)
+        async def task() -> None:
+            raising(ValueError("ö" * 9000 + " no such customer"))
+
+        await task.send()
+        self.start()
+        self.assertEqual(await self.outcomes(2), {"task failed": 1, "task dead": 1})
+        (message,) = await self.messages("Dead")
+        stored = (await self.t.call(wire.Get(f"{{tasks}}:job:{message.id}:traceback"))).value
+        delivery, _, text = (stored or b"").decode().partition("\n")
+        self.assertEqual(delivery, f"{message.id} {message.token}")
+        self.assertRegex(text, r"(?s)^Traceback .* in raising\n.*\[\.\.\.\].* no such customer\n$")
+        self.assertLessEqual(len(text.encode()), TRACEBACK_BYTES_MAX)
 
     async def test_each_outcome_has_its_name(self) -> None:
         @self.t.task(name="task", max_deliveries=2, back_off=0)

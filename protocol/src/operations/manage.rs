@@ -7,7 +7,7 @@ use crate::error::{Error, ErrorCode};
 use crate::limits::{NAME_BYTES_MAX, REDRIVE_MAX};
 use crate::queue::{
     Amend, Amended, Declare, DeleteQueue, Flow, MessageState, Policy, Purge, QueueLimits, QueueShown, Redrive,
-    RedriveFilter, SetFlow, Setting, Undeclare,
+    RedriveFilter, RedriveNoted, Redriven, SetFlow, Setting, Undeclare,
 };
 use crate::validate;
 
@@ -313,8 +313,22 @@ async fn purge_and_count(
 /// Those of `Redrive`; `QueuePartitioned` for a filter with ids, which two partitions may share; `OutcomeUnknown` if
 /// some messages are redriven already.
 pub async fn redrive(node: &dyn Call, redrive: &Redrive) -> Result<Progress, Error> {
+    redrive_noted(node, redrive, None).await
+}
+
+async fn redrive_part(node: &dyn Call, redrive: Redrive, note: Option<&str>) -> Result<Redriven, Error> {
+    let Some(note) = note else { return ask(node, redrive).await };
+    let redriven = ask(node, RedriveNoted { redrive, note: note.to_owned() }).await?;
+    Ok(Redriven { messages: redriven.messages, more: redriven.more })
+}
+
+/// The same for the messages with a note, if one is given. That needs feature level 3.
+///
+/// # Errors
+/// Those of [`redrive`].
+pub async fn redrive_noted(node: &dyn Call, redrive: &Redrive, note: Option<&str>) -> Result<Progress, Error> {
     let by_id = redrive.filter.as_ref().is_some_and(|filter| !filter.ids.is_empty());
-    let count = match ask(node, redrive.clone()).await {
+    let count = match redrive_part(node, redrive.clone(), note).await {
         Ok(redriven) => return Ok(Progress { messages: redriven.messages.into(), more: redriven.more }),
         Err(error) => count_in_refusal(&error).filter(|_| !by_id).ok_or(error)?,
     };
@@ -324,7 +338,7 @@ pub async fn redrive(node: &dyn Call, redrive: &Redrive) -> Result<Progress, Err
         if progress.more || count_max == 0 {
             return Ok(Progress { more: true, ..progress });
         }
-        let result = ask(node, Redrive { queue, count_max, ..redrive.clone() }).await;
+        let result = redrive_part(node, Redrive { queue, count_max, ..redrive.clone() }, note).await;
         let part = result.map_err(|error| progress.stopped_by(error))?;
         count_max = count_max.saturating_sub(part.messages);
         progress = Progress { messages: progress.messages + u64::from(part.messages), more: part.more };

@@ -14,6 +14,7 @@
 //! | `messages` | [`Queue`]: send, submit, receive, acknowledge by body |
 //! | `manage` | [`declare`], [`amend`], [`undeclare`], [`delete`], [`set_flow`], [`purge`], [`redrive`] |
 //! | `queries` | [`show`], [`list`], [`peek`], [`explain`] |
+//! | `figures` | [`dead_groups`], [`peek_dead`], [`consumers`], [`traceback`] |
 //! | `jobs` | [`show_job`], [`await_job`], [`cancel_job`], [`run_job`], [`join`], [`members`], [`hold`] |
 //! | `schedules` | [`put_schedule`], [`schedules()`], [`show_schedule`], [`run_schedule`], [`change_schedule`] |
 //!
@@ -31,6 +32,7 @@ use crate::placement::partition_name;
 use crate::queue::{Delivery, Dequeue, QueueShown, ShowQueue};
 
 mod fences;
+mod figures;
 mod jobs;
 mod manage;
 mod messages;
@@ -38,13 +40,14 @@ mod queries;
 mod schedules;
 
 pub use fences::{list_fences, unfence_prefix};
+pub use figures::{DeadGroups, TRACEBACKS_MAX, consumers, dead_groups, peek_dead, traceback, traceback_key};
 pub use jobs::{
     Found, Job, Joined, MemberPage, PROGRESS_MS_DEFAULT, PROGRESS_TYPE, RESULT_MS_DEFAULT, RESULT_TYPE, await_job,
     cancel_job, hold, join, members, progress_steps, result_steps, run_job, show_job,
 };
 pub use manage::{
-    Deleted, Progress, Replaced, amend, check_empty, declare, declare_with_limits, delete, purge, redrive, set_flow,
-    undeclare,
+    Deleted, Progress, Replaced, amend, check_empty, declare, declare_with_limits, delete, purge, redrive,
+    redrive_noted, set_flow, undeclare,
 };
 pub use messages::{Executed, Queue, Received, Sent, execute, plain};
 pub use queries::{AnyCause, Explanation, Page, cause_name, explain, list, peek, show};

@@ -79,15 +79,10 @@ pub async fn show(node: &dyn Call, queue: &str) -> Result<QueueShown, Error> {
     let parts = partition_names(queue, count_of(&shown));
     for response in call_each(node, &parts, |queue| ShowQueue { queue }.into()).await? {
         let (all, part) = (&mut shown.line, answer::<ShowQueue>(response)?.line);
-        all.ready += part.ready;
-        all.held_by_key += part.held_by_key;
-        all.delayed += part.delayed;
-        all.in_flight += part.in_flight;
-        all.dead += part.dead;
-        all.bytes += part.bytes;
-        all.oldest_ready_ms = all.oldest_ready_ms.max(part.oldest_ready_ms);
         // A consumer waits at every partition.
-        all.waiting = all.waiting.max(part.waiting);
+        let waiting = all.waiting.max(part.waiting);
+        all.add(&part);
+        all.waiting = waiting;
     }
     Ok(shown)
 }

@@ -8,6 +8,7 @@
 
 mod admin;
 mod delivery;
+mod figures;
 mod hand_off;
 mod job;
 mod policy;
@@ -26,6 +27,7 @@ use crate::spec::{Settles, specs};
 
 pub use admin::*;
 pub use delivery::*;
+pub use figures::*;
 pub use hand_off::*;
 pub use job::*;
 pub use policy::*;

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::Attributes;
 use super::admin::{DeadReason, Flow};
 use super::delivery::MessageState;
+use super::figures::QueueTraffic;
 use super::policy::Policy;
 use super::throttle::QueueLimits;
 use crate::spec::specs;
@@ -143,6 +144,9 @@ pub struct QueueLine {
     pub oldest_ready_ms: u64,
     /// Dequeues that wait at the leader.
     pub waiting: u32,
+    /// From feature level 3, what has happened in the queue, also if it became empty a short while ago.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub traffic: Option<QueueTraffic>,
 }
 
 /// Returns the state and the policy of a queue.

@@ -200,6 +200,7 @@ fn line() -> QueueLine {
         bytes: 4_096,
         oldest_ready_ms: 1_500,
         waiting: 2,
+        traffic: None,
     }
 }
 

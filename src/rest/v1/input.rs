@@ -57,6 +57,11 @@ impl Input {
         self.part(name).map(Self::take_text).unwrap_or_default()
     }
 
+    /// Tells an empty text from an absent one.
+    pub(super) fn text_if(&mut self, name: &str) -> Option<String> {
+        self.part(name).map(Self::take_text)
+    }
+
     pub(super) fn texts(&mut self, name: &str) -> Vec<String> {
         self.entries(name).iter_mut().map(|(_, item)| item.take_text()).collect()
     }

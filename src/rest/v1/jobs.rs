@@ -58,6 +58,7 @@ const JOB: Shape = Shape::new(
         optional("unique", Kind::Text, "The unique key that it holds."),
         optional("replaced_by", NUMBER, "The job that has taken its place."),
         optional("message", Kind::Object(&Shape::new("JobMessage", &[COURSE])), "Present while it is in its queue."),
+        optional("traceback", Kind::Text, "Present if it is dead, and its last worker has left one."),
         optional("join", Kind::Object(&JOIN), "Present if it is a join."),
         optional("progress", DATA, "What its worker has saved last."),
         RESULT,
@@ -225,7 +226,8 @@ fn named(input: &mut Input) -> (String, Option<u32>, WhichJob) {
     (queue, partition, job.number_if("id").map_or_else(|| WhichJob::Unique(job.text("unique")), WhichJob::Id))
 }
 
-fn show(job: &Job, partition: Option<u32>, encoding: Encoding) -> Answer {
+async fn show(caller: Caller<'_>, job: &Job, partition: Option<u32>, encoding: Encoding) -> Answer {
+    let traceback = operations::traceback(caller.node, &caller.ring()?, job).await.unwrap_or_default();
     let Job { shown, progress, result, .. } = job;
     let join = shown.join.map(|line| {
         let sent = Json::new().number("members", line.members).number("sent", line.sent);
@@ -239,6 +241,7 @@ fn show(job: &Job, partition: Option<u32>, encoding: Encoding) -> Answer {
         .text_if("unique", &shown.unique)
         .number_if("replaced_by", shown.replaced_by)
         .object("message", shown.message.as_deref().map(|message| course(Json::new(), message)))
+        .text_if("traceback", &traceback)
         .object("join", join)
         .object("progress", progress.as_deref().map(|progress| encoding.show(progress)))
         .object("result", result.as_deref().map(|result| encoding.show(result)))
@@ -248,7 +251,7 @@ fn show(job: &Job, partition: Option<u32>, encoding: Encoding) -> Answer {
 async fn state(caller: Caller<'_>, input: &mut Input) -> Answer {
     let (queue, partition, job) = named(input);
     let job = operations::show_job(caller.node, &caller.ring()?, &queue, &job).await?;
-    show(&job, partition, Encoding::read(input))
+    show(caller, &job, partition, Encoding::read(input)).await
 }
 
 async fn result(caller: Caller<'_>, input: &mut Input) -> Answer {
@@ -256,7 +259,7 @@ async fn result(caller: Caller<'_>, input: &mut Input) -> Answer {
     let until_us = clock::mono_us() + input.number_if("wait_ms").unwrap_or(RESULT_WAIT_MS_DEFAULT) * 1_000;
     let left_ms = || until_us.saturating_sub(clock::mono_us()) / 1_000;
     let job = operations::await_job(caller.node, &caller.ring()?, &queue, &job, &left_ms).await?;
-    show(&job, partition, Encoding::read(input))
+    show(caller, &job, partition, Encoding::read(input)).await
 }
 
 fn changed(id: u64, partition: Option<u32>, was: JobState) -> Answer {

@@ -17,7 +17,7 @@ use super::input::Input;
 use super::json::Json;
 use super::locks::{HOLDER, IDENTITY, RESOURCE, TOTALS, holder};
 use super::node::Caller;
-use super::queries::{SUMMARY, summary};
+use super::queries::{QUEUE_SUMMARY, summary};
 use super::shape::{Kind, Member, NUMBER, Shape, list, optional, range, required, text};
 use super::{Answer, Route};
 
@@ -55,7 +55,7 @@ pub(super) const ROUTES: &[Route] = &[
         changes: false,
         request: &Shape::new("ListQueuesRequest", &[&[after(NAME_BYTES_MAX), COUNT_MAX]]),
         example: r#"{"count_max": 100}"#,
-        response: &Shape::new("QueuePage", &[&[items(&Kind::Object(&Shape::new("QueueSummary", &[SUMMARY]))), NEXT]]),
+        response: &Shape::new("QueuePage", &[&[items(&QUEUE_SUMMARY), NEXT]]),
         handler: |caller, input| Box::pin(page(caller, input, |group, _, after| ListQueues { group, after }.into())),
     },
     Route {

@@ -11,7 +11,7 @@ use super::input::Input;
 use super::json::Json;
 use super::node::Caller;
 use super::policy::{self, LIMITS, POLICY, SETTINGS};
-use super::queries::{FLOWS, REASONS, STATES};
+use super::queries::{FLOWS, NOTE, REASONS, STATES};
 use super::send::{ORDER_KEY, TENANT};
 use super::shape::{Kind, Member, NUMBER, Shape, optional, range, required};
 use super::{Answer, Route};
@@ -78,6 +78,7 @@ pub(super) const ROUTES: &[Route] = &[
             &[&[
                 QUEUE,
                 optional("reason", REASONS.kind, "Only those that died of this."),
+                NOTE,
                 optional("key", ORDER_KEY, "Only those with this key."),
                 optional("tenant", TENANT, "Only those of this tenant."),
                 optional("ids", IDS, "Only these. With partitions, `queue` must name one, as in `jobs#2`."),
@@ -151,7 +152,7 @@ async fn redrive(caller: Caller<'_>, input: &mut Input) -> Answer {
         count_max: input.number_if("count_max").unwrap_or(REDRIVE_MAX),
         per_second: input.number("per_second"),
     };
-    let progress = operations::redrive(caller.node, &redrive).await?;
+    let progress = operations::redrive_noted(caller.node, &redrive, input.text_if("note").as_deref()).await?;
     reply_about(caller, &redrive.queue, progress).await
 }
 

@@ -27,6 +27,7 @@ mod common;
 mod deliveries;
 pub(super) mod describe;
 pub(super) mod error;
+mod figures;
 mod input;
 mod jobs;
 mod json;
@@ -72,6 +73,7 @@ const TABLE: &[&[Route]] = &[
     send::ROUTES,
     deliveries::ROUTES,
     queries::ROUTES,
+    figures::ROUTES,
     jobs::ROUTES,
     manage::ROUTES,
     schedules::ROUTES,

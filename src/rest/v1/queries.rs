@@ -1,8 +1,11 @@
 //! Looks into a queue without changing it.
 
-use trine_protocol::limits::BATCH_MAX;
+use trine_protocol::limits::{BATCH_MAX, REASON_BYTES_MAX};
 use trine_protocol::operations;
-use trine_protocol::queue::{About, AttemptEnd, DeadReason, Flow, MessageState, Peek, PeekedMessage, QueueLine};
+use trine_protocol::queue::{
+    About, AttemptEnd, DeadReason, FindDead, Flow, MessageState, Peek, PeekedMessage, QueueLine,
+};
+use trine_protocol::{Error, ErrorCode};
 
 use super::common::{ENCODING, Encoding, ID, OF_QUEUE, PAIR, PARTITION, QUEUE, pair};
 use super::deliveries::{CONSUMER, CONTENT, content};
@@ -10,7 +13,7 @@ use super::input::Input;
 use super::json::Json;
 use super::node::Caller;
 use super::policy::{self, LIMITS, POLICY};
-use super::shape::{Kind, Member, NUMBER, Rule, Shape, Words, list, optional, range, required, words};
+use super::shape::{Kind, Member, NUMBER, Rule, Shape, Words, list, optional, range, required, text, words};
 use super::{Answer, Route};
 
 const PEEKED_DEFAULT: u32 = 10;
@@ -30,11 +33,18 @@ pub(super) const REASONS: Words<DeadReason> = words!("DeadReason":
 pub(super) const FLOWS: Words<Flow> =
     words!("Flow": Flow::Open => "open", Flow::Paused => "paused", Flow::Draining => "draining");
 
-/// The members that [`summary`] writes.
-pub(super) const SUMMARY: &[Member] = &[
+pub(super) const NOTE: Member =
+    optional("note", text(REASON_BYTES_MAX), "Only dead letters with exactly this note; if empty, those without one.");
+
+/// The object that [`summary`] writes.
+pub(super) const QUEUE_SUMMARY: Kind = Kind::Object(&Shape::new("QueueSummary", &[HEAD, COUNTS]));
+const HEAD: &[Member] = &[
     QUEUE,
     required("declared", Kind::Flag, "Whether it was declared."),
     required("flow", FLOWS.kind, "Whether it accepts and delivers messages."),
+];
+/// The members that [`counts`] writes.
+pub(super) const COUNTS: &[Member] = &[
     required("ready", NUMBER, "Messages that are ready."),
     required("held_by_key", NUMBER, "Those of them that wait for an earlier one with the same key."),
     required("delayed", NUMBER, "Messages that are not due yet."),
@@ -43,6 +53,11 @@ pub(super) const SUMMARY: &[Member] = &[
     required("bytes", NUMBER, "Bytes of all bodies."),
     required("oldest_ready_ms", NUMBER, "Age of the oldest ready message."),
     required("waiting", NUMBER, "Consumers that wait; 0 for an empty queue that is not declared."),
+    required("sent", NUMBER, "Messages accepted. This count and the next four start at 0 with each new leader."),
+    required("delivered", NUMBER, "Deliveries, repeated ones included."),
+    required("acknowledged", NUMBER, "Messages acknowledged."),
+    required("failed", NUMBER, "Deliveries that were nacked or timed out."),
+    required("died", NUMBER, "Messages that became dead letters."),
 ];
 const DEATH: Shape = Shape::new(
     "DeadLetter",
@@ -88,7 +103,9 @@ pub(super) const ROUTES: &[Route] = &[
             "PeekRequest",
             &[&[
                 QUEUE,
-                optional("state", STATES.kind, "By default `ready`."),
+                optional("state", STATES.kind, "By default `ready`; with `reason` or `note` only `dead`."),
+                optional("reason", REASONS.kind, "Only dead letters that died of this."),
+                NOTE,
                 optional("after", PAIR, "`next` of the page before."),
                 optional("count_max", range(1, BATCH_MAX), "The most messages; by default 10."),
                 ENCODING,
@@ -114,7 +131,8 @@ pub(super) const ROUTES: &[Route] = &[
         response: &Shape::new(
             "QueueShown",
             &[
-                SUMMARY,
+                HEAD,
+                COUNTS,
                 &[
                     optional("policy", POLICY, "Present if it is declared."),
                     optional("limits", LIMITS, "Present if it has some."),
@@ -147,11 +165,21 @@ pub(super) const ROUTES: &[Route] = &[
 
 async fn peek(caller: Caller<'_>, input: &mut Input) -> Answer {
     let (queue, encoding) = (input.text("queue"), Encoding::read(input));
-    let state = input.choice("state", &STATES).unwrap_or(MessageState::Ready);
+    let (state, reason, note) =
+        (input.choice("state", &STATES), input.choice("reason", &REASONS), input.text_if("note"));
     let count_max = input.number_if("count_max").unwrap_or(PEEKED_DEFAULT);
     let (from, after) = pair(&input.text("after")).unwrap_or_default();
-    let peek = Peek { queue, state, after, count_max };
-    let page = operations::peek(caller.node, &peek, Some(u32::try_from(from).unwrap_or(u32::MAX))).await?;
+    let from = u32::try_from(from).unwrap_or(u32::MAX);
+    let page = if reason.is_none() && note.is_none() {
+        let peek = Peek { queue, state: state.unwrap_or(MessageState::Ready), after, count_max };
+        operations::peek(caller.node, &peek, Some(from)).await?
+    } else if state.is_none_or(|state| state == MessageState::Dead) {
+        let find = FindDead { queue, reason, note, after, count_max };
+        operations::peek_dead(caller.node, &find, from, &caller.has_time()).await?
+    } else {
+        let why = "only dead letters have a reason and a note: leave `state` out, or make it `dead`";
+        return Err(Error::new(ErrorCode::InvalidArgument, why).into());
+    };
     let next = page.next.map(|(partition, id)| format!("{partition}.{id}")).unwrap_or_default();
     let shown = Json::new().list("messages", &mut page.messages.iter().map(|one| message(one, encoding)));
     Ok(shown.maybe("partition", page.partition.map(i128::from)).text_if("next", &next).reply())
@@ -184,10 +212,14 @@ pub(super) fn course(object: Json, message: &PeekedMessage) -> Json {
 }
 
 pub(super) fn summary(line: &QueueLine) -> Json {
-    Json::new()
-        .text("queue", &line.queue)
-        .flag("declared", line.declared)
-        .text("flow", FLOWS.of(line.flow))
+    let named = Json::new().text("queue", &line.queue).flag("declared", line.declared);
+    counts(named.text("flow", FLOWS.of(line.flow)), line)
+}
+
+/// Adds the members of [`COUNTS`].
+pub(super) fn counts(object: Json, line: &QueueLine) -> Json {
+    let traffic = line.traffic.unwrap_or_default();
+    object
         .number("ready", line.ready)
         .number("held_by_key", line.held_by_key)
         .number("delayed", line.delayed)
@@ -196,6 +228,11 @@ pub(super) fn summary(line: &QueueLine) -> Json {
         .number("bytes", line.bytes)
         .number("oldest_ready_ms", line.oldest_ready_ms)
         .number("waiting", line.waiting)
+        .number("sent", traffic.sent)
+        .number("delivered", traffic.delivered)
+        .number("acknowledged", traffic.acknowledged)
+        .number("failed", traffic.failed)
+        .number("died", traffic.died)
 }
 
 async fn show(caller: Caller<'_>, input: &mut Input) -> Answer {

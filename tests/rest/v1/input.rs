@@ -14,16 +14,29 @@ use super::{Api, with};
 fn every_route_takes_its_example_and_nothing_beside_it() {
     let api = Api::start(1);
     let paths = api.description["paths"].as_object().unwrap().iter().filter(|(_, verbs)| is_v1(&verbs["post"]));
-    assert_eq!(paths.clone().count(), 55);
+    assert_eq!(paths.clone().count(), 58);
     for (path, verbs) in paths {
         let route = path.strip_prefix("/v1/").unwrap();
         let example = &verbs["post"]["requestBody"]["content"]["application/json"]["example"];
         assert_eq!(api.ask(route, &with(example, json!({ "if_tokn": 1 }))).json()["faults"][0]["at"], "/if_tokn");
         assert_eq!(api.ask(&format!("{route}?queue=q"), example).status, 422, "{path}");
-        let reads =
-            ["peek", "show", "explain", "list", "list-fences", "get", "get-batch", "state", "result", "members"]
-                .iter()
-                .any(|verb| path.ends_with(verb));
+        let reads = [
+            "peek",
+            "show",
+            "explain",
+            "list",
+            "list-fences",
+            "get",
+            "get-batch",
+            "state",
+            "result",
+            "members",
+            "rank",
+            "dead-reasons",
+            "consumers",
+        ]
+        .iter()
+        .any(|verb| path.ends_with(verb));
         let foreign = api.finish(api.begin(route, "origin: https://other.example\r\n", example));
         assert_eq!(foreign.status == 403, !reads, "{path}");
         let answer = api.ask(route, example);

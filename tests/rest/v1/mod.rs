@@ -2,6 +2,7 @@
 
 mod cache;
 mod cluster;
+mod figures;
 mod gone;
 mod input;
 mod jobs;

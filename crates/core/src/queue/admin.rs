@@ -9,7 +9,9 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 use trine_protocol::Error;
 use trine_protocol::limits::{PURGE_MAX, REDRIVE_MAX};
-use trine_protocol::queue::{JobState, MessageState, Purge, Purged, Redrive, RedriveFilter, Redriven};
+use trine_protocol::queue::{
+    JobState, MessageState, NotedRedriven, Purge, Purged, Redrive, RedriveFilter, RedriveNoted, Redriven,
+};
 
 use super::Handle;
 use super::attributes::Attributes;
@@ -72,10 +74,24 @@ impl Handle<Purge> for State {
 }
 
 impl Handle<Redrive> for State {
-    /// Makes the oldest dead messages that match the filter ready again: at once, or spread over time if the request
-    /// limits the rate.
     fn handle(&mut self, at: At, redrive: &Redrive, from: Progress) -> Result<Redriven, Error> {
         redrive.check()?;
+        self.redrive(at, redrive, None, from)
+    }
+}
+
+impl Handle<RedriveNoted> for State {
+    fn handle(&mut self, at: At, noted: &RedriveNoted, from: Progress) -> Result<NotedRedriven, Error> {
+        noted.check()?;
+        let Redriven { messages, more } = self.redrive(at, &noted.redrive, Some(&noted.note), from)?;
+        Ok(NotedRedriven { messages, more })
+    }
+}
+
+impl State {
+    /// Makes the oldest dead messages that match the filter ready again: at once, or spread over time if the request
+    /// limits the rate.
+    fn redrive(&mut self, at: At, redrive: &Redrive, note: Option<&str>, from: Progress) -> Result<Redriven, Error> {
         let Some(slot) = self.queues.find(&redrive.queue) else {
             return Ok(Redriven { messages: from.messages, more: false });
         };
@@ -92,6 +108,7 @@ impl Handle<Redrive> for State {
             let attributes = self.attributes.get(&id).expect("a dead message has attributes");
             // A job stays dead while another one holds its unique key.
             redrive.filter.as_ref().is_none_or(|filter| matches(filter, attributes))
+                && note.is_none_or(|note| self.dead_letter(id).note == note)
                 && self.needed_key(id).is_none_or(|(key, holder)| holder.is_none() && keys.insert(key))
         };
         let Part { ids, more, unfinished } = self.next_part(candidates, wanted, from, count_max);
@@ -106,9 +123,7 @@ impl Handle<Redrive> for State {
         self.unfinished = unfinished;
         Ok(Redriven { messages: from.messages + ids.len() as u32, more })
     }
-}
 
-impl State {
     /// How far the last command came, if it has to be [resumed](State::resume). Its answer counts what is done so far.
     pub fn take_unfinished(&mut self) -> Option<Progress> {
         self.unfinished.take()

@@ -80,6 +80,7 @@ impl State {
         self.timers.deadlines.insert((deadline_ms, id));
         queue.deliveries.insert(id, delivery);
         queue.in_flight += 1;
+        queue.traffic.delivered += 1;
         queue.in_flight_bytes += u64::from(message.bytes);
         self.gauges.in_flight += 1;
         self.hold_key(slot, id);

@@ -38,6 +38,7 @@ impl State {
         self.queues[slot].bytes += u64::from(bytes);
         self.gauges.bytes += u64::from(bytes);
         self.counts.enqueued += 1;
+        self.queues[slot].traffic.sent += 1;
         match enqueue.options.as_deref() {
             None => {
                 self.count_tenant(slot, id);

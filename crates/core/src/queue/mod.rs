@@ -78,6 +78,7 @@
 mod ack;
 mod admin;
 mod attributes;
+mod census;
 mod command;
 mod dedup;
 mod delivery;
@@ -96,6 +97,7 @@ mod payers;
 mod policy;
 mod queries;
 mod queues;
+mod rank;
 mod records;
 mod state;
 mod stored;
@@ -104,6 +106,7 @@ mod table;
 mod tests;
 mod timers;
 mod tracked;
+mod traffic;
 mod transition;
 
 use serde::{Deserialize, Serialize};

@@ -109,6 +109,7 @@ impl State {
         self.leave_in_flight(slot, id);
         self.queues[slot].deliveries.get_mut(&id).expect("it was delivered").make_void();
         self.counts.given_back += 1;
+        self.queues[slot].traffic.failed += 1;
         let end = AttemptEnd::GivenBack(reason.to_owned());
         self.record_attempt(id, Attempt { token, consumer, end, ended_ms: span_ms });
     }
@@ -160,6 +161,7 @@ impl State {
         self.queues[slot].dead.insert(id);
         self.gauges.dead += 1;
         self.counts.buried += 1;
+        self.queues[slot].traffic.died += 1;
         self.job_died(slot, id);
     }
 }

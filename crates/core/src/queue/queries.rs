@@ -7,6 +7,7 @@ use trine_protocol::queue::{MessageState, Peek, PeekedMessage, QueueLine, QueueS
 
 use super::attributes::{Attributes, Clock};
 use super::jobs::{FOR_MEMBERS_MS, JobTotals};
+use super::queues::Queue;
 use super::state::{State, check_unpartitioned};
 use super::table::Slot;
 use crate::ids::{At, Index};
@@ -189,9 +190,14 @@ impl State {
 
     fn queue_line(&self, now: Instants, slot: Slot) -> QueueLine {
         let queue = &self.queues[slot];
+        QueueLine { queue: queue.name.to_string(), ..self.figures(now, queue) }
+    }
+
+    /// The line of a queue, as far as all replicas agree on it, and without the name.
+    pub(super) fn figures(&self, now: Instants, queue: &Queue) -> QueueLine {
         let oldest = queue.ready.first();
         QueueLine {
-            queue: queue.name.to_string(),
+            queue: String::new(),
             declared: queue.is_declared(),
             flow: queue.flow(),
             ready: queue.ready.len(),
@@ -202,6 +208,7 @@ impl State {
             bytes: queue.bytes,
             oldest_ready_ms: oldest.map_or(0, |id| now.stamp_ms.saturating_sub(self.messages[id].enqueued_ms)),
             waiting: 0,
+            traffic: None,
         }
     }
 

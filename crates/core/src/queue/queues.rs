@@ -7,12 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, Index, IndexMut};
 use std::sync::{Arc, LazyLock};
 
-use trine_protocol::queue::{Flow, LimitBy, MessageState, Policy, QueueLimits};
+use trine_protocol::queue::{Flow, LimitBy, MessageState, Policy, QueueLimits, QueueTraffic};
 
 use super::delivery::Delivery;
 use super::lanes::Lanes;
 use super::order::KeyMessages;
 use super::table::{Bitmap, Slot};
+use super::traffic::Resting;
 use super::transition::Transition;
 use crate::ids;
 
@@ -41,6 +42,7 @@ pub(super) struct Queue {
     pub(super) in_flight_bytes: u64,
     /// Body bytes of all messages.
     pub(super) bytes: u64,
+    pub(super) traffic: QueueTraffic,
     /// None for a plain first-in-first-out queue.
     pub(super) features: Option<Box<Features>>,
 }
@@ -80,7 +82,7 @@ impl Features {
 }
 
 impl Queue {
-    fn new(name: Arc<str>) -> Self {
+    fn new(name: Arc<str>, traffic: QueueTraffic) -> Self {
         Self {
             name,
             ready: Bitmap::default(),
@@ -90,6 +92,7 @@ impl Queue {
             in_flight: 0,
             in_flight_bytes: 0,
             bytes: 0,
+            traffic,
             features: None,
         }
     }
@@ -182,6 +185,7 @@ pub(super) struct Queues {
     slots: Vec<Option<Queue>>,
     free: Vec<Slot>,
     by_name: BTreeMap<Arc<str>, Slot>,
+    pub(super) resting: Resting,
 }
 
 impl Index<Slot> for Queues {
@@ -213,12 +217,12 @@ impl Queues {
     }
 
     fn create(&mut self, name: &str) -> Slot {
-        let name: Arc<str> = name.into();
+        let (name, traffic) = self.resting.take(name).unwrap_or_else(|| (name.into(), QueueTraffic::default()));
         let slot = self.free.pop().unwrap_or_else(|| {
             self.slots.push(None);
             Slot::try_from(self.slots.len() - 1).expect("the number of queues is bounded")
         });
-        self.slots[slot as usize] = Some(Queue::new(Arc::clone(&name)));
+        self.slots[slot as usize] = Some(Queue::new(Arc::clone(&name), traffic));
         self.by_name.insert(name, slot);
         slot
     }
@@ -232,6 +236,15 @@ impl Queues {
         Some(queue.name)
     }
 
+    /// Keeps the counts of a queue that is about to vanish with its last message.
+    pub(super) fn rest_if_unused(&mut self, slot: Slot, now_ms: u64) {
+        let queue = &self[slot];
+        if queue.is_unused() {
+            let (name, traffic) = (Arc::clone(&queue.name), queue.traffic);
+            self.resting.insert(name, traffic, now_ms);
+        }
+    }
+
     /// The name of a queue; None if the slot is free.
     pub(super) fn name(&self, slot: Slot) -> Option<&Arc<str>> {
         self.slots[slot as usize].as_ref().map(|queue| &queue.name)
@@ -240,6 +253,20 @@ impl Queues {
     /// All queues, by name.
     pub(super) fn iter(&self) -> impl Iterator<Item = (Slot, &Queue)> {
         self.by_name.values().map(|slot| (*slot, &self[*slot]))
+    }
+
+    /// All queues in the order of their memory, which is faster than that of their names.
+    pub(super) fn each(&self) -> impl Iterator<Item = &Queue> {
+        self.slots.iter().flatten()
+    }
+
+    pub(super) fn each_mut(&mut self) -> impl Iterator<Item = &mut Queue> {
+        self.slots.iter_mut().flatten()
+    }
+
+    /// The queues from this name on, by name.
+    pub(super) fn from(&self, name: &str) -> impl Iterator<Item = &Queue> + use<'_> {
+        self.by_name.range::<str, _>((Bound::Included(name), Bound::Unbounded)).map(|(_, slot)| &self[*slot])
     }
 
     /// The queues whose names come after this one, by name.

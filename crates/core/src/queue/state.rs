@@ -226,6 +226,7 @@ impl State {
         let queue = &mut self.queues[slot];
         queue.deliveries.remove(&id);
         queue.bytes -= u64::from(message.bytes);
+        queue.traffic.acknowledged += u64::from(end == JobState::Done);
         self.gauges.bytes -= u64::from(message.bytes);
         self.removed.push(id);
         self.uncount_tenant(slot, id);
@@ -233,6 +234,7 @@ impl State {
         if let Some((by_log, expires_ms)) = attributes.as_ref().and_then(|it| Some((it.by_log, it.expires_ms?))) {
             self.timers.expiries(by_log).remove(&(expires_ms, id));
         }
+        self.queues.rest_if_unused(slot, self.jobs.now.stamp_ms);
         self.close_queue_if_unused(slot);
     }
 }

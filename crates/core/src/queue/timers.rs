@@ -154,6 +154,7 @@ impl State {
         self.by_body.remove(&in_flight);
         self.by_body.insert(BodyKey { timed_out: true, ..in_flight });
         self.leave_in_flight(slot, id);
+        self.queues[slot].traffic.failed += 1;
         self.record_attempt(id, Attempt { token, consumer, end: AttemptEnd::TimedOut, ended_ms: now.span_ms });
         if self.deliveries_exhausted(id) {
             self.bury(id, DeadReason::MaxDeliveries, String::new(), now.span_ms);

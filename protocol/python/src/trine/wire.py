@@ -120,6 +120,14 @@ PURGE_MAX = 10_000
 REDRIVE_MAX = 10_000
 # Queues in one answer to a listing.
 QUEUES_LISTED_MAX = 1_000
+# Queues that one request for a ranking looks at. Its answer names the next one.
+QUEUES_RANKED_MAX = 8_192
+# Messages that one request looks at to count or find dead messages, or to list consumers.
+MESSAGES_EXAMINED_MAX = 10_000
+# Groups in one count of dead messages.
+DEAD_GROUPS_MAX = 100
+# Consumers in one answer to a listing.
+CONSUMERS_LISTED_MAX = 1_000
 # Causes in one explanation of a queue.
 CAUSES_MAX = 16
 # Bytes of a job's unique key; above it TooLarge.
@@ -221,6 +229,8 @@ OnCancelled: TypeAlias = Literal["Fail", "Count"]
 OnDead: TypeAlias = Literal["Fail", "Count", "Wait"]
 OnlyIf: TypeAlias = str | Mapping[str, Any]
 Overflow: TypeAlias = Literal["Reject", "DropOldest"]
+QueueNames: TypeAlias = str | Mapping[str, Any]
+RankBy: TypeAlias = Literal["Name", "Ready", "Delayed", "InFlight", "Dead", "OldestReady", "Bytes", "Waiting", "Sent"]
 RepartitionStep: TypeAlias = str | Mapping[str, Any]
 Reshaping: TypeAlias = str | Mapping[str, Any]
 Role: TypeAlias = Literal["Client", "Peer", "Follower", "Candidate", "Leader", "Outside"]
@@ -1349,6 +1359,23 @@ class ListQueues(NamedTuple):
         return answer
 
 
+class QueueTraffic(NamedTuple):
+    """What has happened in a queue. The counts are not stored: they start at 0 when the group elects a leader.
+
+    sent: Messages that were accepted, without duplicates.
+    delivered: Deliveries, repeated ones included.
+    acknowledged: Messages that were acknowledged.
+    failed: Deliveries that were nacked or timed out.
+    died: Messages that became dead.
+    """
+
+    sent: int
+    delivered: int
+    acknowledged: int
+    failed: int
+    died: int
+
+
 class QueueLine(NamedTuple):
     """Summary of a queue.
 
@@ -1363,6 +1390,7 @@ class QueueLine(NamedTuple):
     bytes: Total size of all bodies.
     oldest_ready_ms: Age of the oldest ready message, in milliseconds of log time; 0 if there is none.
     waiting: Dequeues that wait at the leader.
+    traffic: From feature level 3, what has happened in the queue, also if it became empty a short while ago.
     """
 
     queue: str
@@ -1376,6 +1404,7 @@ class QueueLine(NamedTuple):
     bytes: int
     oldest_ready_ms: int
     waiting: int
+    traffic: QueueTraffic | None = None
 
 
 class Queues(NamedTuple):
@@ -2419,6 +2448,219 @@ class Schedules(NamedTuple):
     """
 
     schedules: Sequence[ScheduleLine]
+    more: bool
+
+
+class RankPlace(NamedTuple):
+    """A place in a ranking.
+
+    rank: The rank of a RankedQueue.
+    queue: Its name.
+    """
+
+    rank: int
+    queue: str
+
+
+class RankQueues(NamedTuple):
+    """Sums up the queues of a group, and returns the first ones in an order. Queues that became empty a short while ago
+    are among them. One request looks at QUEUES_RANKED_MAX names: repeat it with from for the rest.
+
+    group: The group.
+    within: Only these queues; nil for all.
+    contains: Only queues whose names contain this text.
+    by: The order. Queues with the same rank are ordered by name, ascending.
+    descending: Whether the highest rank comes first, or the last name.
+    after: Returns only queues behind this place: for the next page, that of the last queue of the previous one.
+    count_max: Maximum number of queues, up to QUEUES_LISTED_MAX; 0 for the sums alone.
+    from_: rest of the answer before; empty at first.
+    as_of_ms: as_of_ms of the group's first answer, so that ages keep their rank from page to page; 0 at first.
+    """
+
+    group: int
+    within: QueueNames | None = None
+    contains: str = ""
+    by: RankBy = "Name"
+    descending: bool = False
+    after: RankPlace | None = None
+    count_max: int = 0
+    from_: str = ""
+    as_of_ms: int = 0
+
+    def answer(self, raw: object) -> QueueRanking:
+        """Reads the answer to this command."""
+        answer: QueueRanking = READERS[QueueRanking](raw)
+        return answer
+
+
+class RankedQueue(NamedTuple):
+    """A queue in a ranking.
+
+    rank: A number that grows with the figure of the order.
+    line: The queue.
+    """
+
+    rank: int
+    line: QueueLine
+
+
+class QueueRanking(NamedTuple):
+    """Answer to RankQueues.
+
+    queues: In their order.
+    more: Whether more queues follow in that order.
+    total: Number of queues that match, on all pages.
+    sums: Their numbers added up, with the highest age.
+    rest: The first name that was not looked at; empty if there is none.
+    as_of_ms: The log time for which ages were ranked.
+    """
+
+    queues: Sequence[RankedQueue]
+    more: bool
+    total: int
+    sums: QueueLine
+    rest: str
+    as_of_ms: int
+
+
+class CountDead(NamedTuple):
+    """Counts the newest MESSAGES_EXAMINED_MAX dead messages of a queue by reason and note.
+
+    queue: Name of the queue.
+    """
+
+    queue: str
+
+    def answer(self, raw: object) -> DeadCounted:
+        """Reads the answer to this command."""
+        answer: DeadCounted = READERS[DeadCounted](raw)
+        return answer
+
+
+class DeadGroup(NamedTuple):
+    """Dead messages with the same reason and note.
+
+    reason: Their reason.
+    note: The reason that their last consumer gave.
+    count: Their number.
+    newest_ms: The last time of death, in milliseconds since 1970.
+    ids: Up to ten of them, the highest id first.
+    """
+
+    reason: DeadReason
+    note: str
+    count: int  # type: ignore[assignment]
+    newest_ms: int
+    ids: Sequence[int]
+
+
+class DeadCounted(NamedTuple):
+    """Answer to CountDead.
+
+    groups: The largest first; at most DEAD_GROUPS_MAX.
+    more: Whether the queue has dead messages that these groups do not count.
+    """
+
+    groups: Sequence[DeadGroup]
+    more: bool
+
+
+class FindDead(NamedTuple):
+    """Finds dead messages by reason and note. Looks at MESSAGES_EXAMINED_MAX at most.
+
+    queue: Name of the queue.
+    reason: Only those that died of this; nil for any.
+    note: Only those with exactly this note; nil for any.
+    after: Only messages with a higher id: for the next page, next of the previous one.
+    count_max: Maximum number of messages, 1 to BATCH_MAX; 0 means 1.
+    """
+
+    queue: str
+    reason: DeadReason | None = None
+    note: str | None = None
+    after: int = 0
+    count_max: int = 0
+
+    def answer(self, raw: object) -> DeadFound:
+        """Reads the answer to this command."""
+        answer: DeadFound = READERS[DeadFound](raw)
+        return answer
+
+
+class DeadFound(NamedTuple):
+    """Answer to FindDead.
+
+    ids: In ascending order.
+    next: The last id that was looked at, if more dead messages follow.
+    """
+
+    ids: Sequence[int]
+    next: int | None
+
+
+class RedriveNoted(NamedTuple):
+    """A Redrive of only those dead messages that have a certain note.
+
+    redrive: The queue, the other criteria, and the pace.
+    note: The whole note; empty for the messages without one.
+    """
+
+    redrive: Redrive
+    note: str
+
+    def answer(self, raw: object) -> NotedRedriven:
+        """Reads the answer to this command."""
+        answer: NotedRedriven = READERS[NotedRedriven](raw)
+        return answer
+
+
+class NotedRedriven(NamedTuple):
+    """Answer to RedriveNoted.
+
+    messages: Number of redriven messages.
+    more: Whether more messages match. Repeat the request for them.
+    """
+
+    messages: int
+    more: bool
+
+
+class ListConsumers(NamedTuple):
+    """Lists the consumers that hold messages of a queue or wait for some. Looks at MESSAGES_EXAMINED_MAX deliveries at
+    most.
+
+    queue: Name of the queue.
+    """
+
+    queue: str
+
+    def answer(self, raw: object) -> Consumers:
+        """Reads the answer to this command."""
+        answer: Consumers = READERS[Consumers](raw)
+        return answer
+
+
+class ConsumerLine(NamedTuple):
+    """All consumers of a queue that have the same name.
+
+    consumer: Their name; empty for those that give none.
+    in_flight: Messages in flight to them.
+    waiting: Their dequeues that wait at the leader.
+    """
+
+    consumer: str
+    in_flight: int
+    waiting: int
+
+
+class Consumers(NamedTuple):
+    """Answer to ListConsumers.
+
+    consumers: Ordered by name; at most CONSUMERS_LISTED_MAX.
+    more: Whether consumers or deliveries are left out.
+    """
+
+    consumers: Sequence[ConsumerLine]
     more: bool
 
 
@@ -3480,7 +3722,8 @@ READERS[Attempt] = struct(Attempt, integer, text, case, integer)
 READERS[PeekedMessage] = struct(PeekedMessage, integer, data, case, integer, integer, integer, text, integer, READERS[Attributes], optional(READERS[DeadLetter]), listed(READERS[Attempt]))
 READERS[Peeked] = struct(Peeked, listed(READERS[PeekedMessage]), boolean)
 READERS[ListQueues] = struct(ListQueues, integer, text)
-READERS[QueueLine] = struct(QueueLine, text, boolean, case, integer, integer, integer, integer, integer, integer, integer, integer)
+READERS[QueueTraffic] = struct(QueueTraffic, integer, integer, integer, integer, integer)
+READERS[QueueLine] = struct(QueueLine, text, boolean, case, integer, integer, integer, integer, integer, integer, integer, integer, optional(READERS[QueueTraffic]))
 READERS[Queues] = struct(Queues, listed(READERS[QueueLine]), boolean)
 READERS[ShowQueue] = struct(ShowQueue, text)
 READERS[Rate] = struct(Rate, integer, integer)
@@ -3547,6 +3790,20 @@ READERS[ScheduleLine] = struct(ScheduleLine, text, text, READERS[Timing], text, 
 READERS[ScheduleShown] = struct(ScheduleShown, READERS[ScheduleLine], READERS[Schedule], listed(integer))
 READERS[ListSchedules] = struct(ListSchedules, integer, text, text, text, text)
 READERS[Schedules] = struct(Schedules, listed(READERS[ScheduleLine]), boolean)
+READERS[RankPlace] = struct(RankPlace, integer, text)
+READERS[RankQueues] = struct(RankQueues, integer, optional(case), text, case, boolean, optional(READERS[RankPlace]), integer, text, integer)
+READERS[RankedQueue] = struct(RankedQueue, integer, READERS[QueueLine])
+READERS[QueueRanking] = struct(QueueRanking, listed(READERS[RankedQueue]), boolean, integer, READERS[QueueLine], text, integer)
+READERS[CountDead] = struct(CountDead, text)
+READERS[DeadGroup] = struct(DeadGroup, case, text, integer, integer, listed(integer))
+READERS[DeadCounted] = struct(DeadCounted, listed(READERS[DeadGroup]), boolean)
+READERS[FindDead] = struct(FindDead, text, optional(case), optional(text), integer, integer)
+READERS[DeadFound] = struct(DeadFound, listed(integer), optional(integer))
+READERS[RedriveNoted] = struct(RedriveNoted, READERS[Redrive], text)
+READERS[NotedRedriven] = struct(NotedRedriven, integer, boolean)
+READERS[ListConsumers] = struct(ListConsumers, text)
+READERS[ConsumerLine] = struct(ConsumerLine, text, integer, integer)
+READERS[Consumers] = struct(Consumers, listed(READERS[ConsumerLine]), boolean)
 READERS[Acquire] = struct(Acquire, text, text, integer, case, integer, listed(text), integer, boolean, integer, data)
 READERS[Previous] = struct(Previous, text, case, text, integer, data)
 READERS[Granted] = struct(Granted, integer, integer, integer, listed(READERS[Previous]))
@@ -3670,6 +3927,11 @@ COMMANDS: dict[type, Command] = {
     ChangeSchedule: Command(0x0221, "ChangeSchedule", "queue", "InSession"),
     ShowSchedule: Command(0x0222, "ShowSchedule", "queue", "Freely"),
     ListSchedules: Command(0x0223, "ListSchedules", "queue", "Freely"),
+    RankQueues: Command(0x0230, "RankQueues", "queue", "Freely"),
+    CountDead: Command(0x0231, "CountDead", "queue", "Freely"),
+    FindDead: Command(0x0232, "FindDead", "queue", "Freely"),
+    RedriveNoted: Command(0x0233, "RedriveNoted", "queue", "InSession"),
+    ListConsumers: Command(0x0234, "ListConsumers", "queue", "Freely"),
     Acquire: Command(0x0301, "Acquire", "lock", "InSession"),
     Release: Command(0x0302, "Release", "lock", "InSession"),
     Renew: Command(0x0303, "Renew", "lock", "InSession"),

@@ -22,6 +22,7 @@ use trine_protocol::lock::{Granted, IfToken, Inspected, Released};
 use trine_protocol::queue::{Ack, AckWhich, Acked, Delivery, Dequeue, Dequeued, Enqueue, Enqueued};
 use trine_protocol::{Command, Error, ErrorCode, Push, Request, Response, codec};
 
+mod figures;
 mod jobs;
 mod locks;
 
@@ -55,6 +56,7 @@ const _: () = {
         let has_sample = has(ANSWERED, *command)
             || has(locks::ANSWERED, *command)
             || has(queue_samples::ANSWERED, *command)
+            || has(figures::ANSWERED, *command)
             || has(jobs::ANSWERED, *command);
         assert!(has_sample, "{}", command.name());
         commands = rest;
@@ -83,7 +85,9 @@ pub(crate) fn all() -> Vec<Sample> {
         let frame = Frame::request(7, &header, &request);
         samples.push(Sample { file: request.command().module(), name, frame, says: format!("{header:?} {request:?}") });
     }
-    for (name, response) in [responses(), locks::responses(), queue_samples::responses(), jobs::responses()].concat() {
+    for (name, response) in
+        [responses(), locks::responses(), queue_samples::responses(), jobs::responses(), figures::responses()].concat()
+    {
         let frame = Frame::response(7, &response);
         samples.push(Sample {
             file: response.command().module(),
@@ -250,8 +254,11 @@ fn requests() -> Vec<(String, RequestHeader, Request)> {
         ("write back", cache, WriteBack { key: text("user:123") }.into()),
         ("write back all", cache, WriteBackAll { group: 2 }.into()),
     ];
-    let queues =
-        queue_samples::requests().into_iter().chain(jobs::requests()).map(|(name, request)| (name, HEADER, request));
+    let queues = queue_samples::requests()
+        .into_iter()
+        .chain(jobs::requests())
+        .chain(figures::requests())
+        .map(|(name, request)| (name, HEADER, request));
     let list = list.into_iter().chain(reshapes()).chain(locks::requests(HEADER, cache)).chain(queues);
     list.map(|(name, header, request)| (name.to_string(), header, request)).collect()
 }

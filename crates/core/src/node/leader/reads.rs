@@ -11,12 +11,12 @@ use trine_protocol::cache::Keys;
 use trine_protocol::cluster::BackupBegun;
 use trine_protocol::limits::{KEYS_MAX, QUEUES_LISTED_MAX};
 use trine_protocol::lock::{Inspected, LockExplained};
-use trine_protocol::queue::{About, Cause, ExplainedQueue, Peeked, PeekedMessage, QueueLine, Queues};
+use trine_protocol::queue::{About, Cause, ExplainQueue, ExplainedQueue, Peeked, PeekedMessage, QueueLine, Queues};
 use trine_protocol::{Error, ErrorCode, Request, Response, requests};
 
 use crate::ids::{GroupId, Index, NodeId};
 use crate::level;
-use crate::queue::Instants;
+use crate::queue::{Demand, Instants};
 
 use crate::node::apply::{FetchFor, Read};
 use crate::node::leader::lock_waits::Observer;
@@ -71,34 +71,32 @@ impl Replica {
         let (dequeues, now_us, group) = (&leadership.dequeues, step.now.mono_us, self.setup.group.0);
         let machine = &self.member.machine;
         let (queues, locks) = (machine.queue(), machine.lock());
-        let waiting = |queue: &str| u32::try_from(dequeues.demand(queue, "", now_us).waiting).unwrap_or(u32::MAX);
+        let waiting = |queue: &str| dequeues.count_at(queue);
+        // An older node on the way could not read it.
+        let traffic = |queue: &str| queues.traffic(now, queue).filter(|_| self.roster.level() >= level::FIGURES);
         let response = match &request {
             Request::Backup(_) => Response::Backup(BackupBegun { backup: 0, index: machine.applied().index }),
             Request::ListQueues(list) => {
                 let lines = queues.list(now, &list.after, QUEUES_LISTED_MAX + 1).into_iter();
-                let lines = lines.map(|line| QueueLine { waiting: waiting(&line.queue), ..line });
+                let lines = lines.map(|line| QueueLine {
+                    waiting: waiting(&line.queue),
+                    traffic: traffic(&line.queue),
+                    ..line
+                });
                 let (queues, more) = page(lines, QUEUES_LISTED_MAX);
                 Response::ListQueues(Queues { queues, more })
             }
             Request::ShowQueue(show) => {
                 let mut shown = queues.show(now, &show.queue);
                 // The line of a queue that does not exist has no name.
-                shown.line.waiting = waiting(&show.queue);
+                (shown.line.waiting, shown.line.traffic) = (waiting(&show.queue), traffic(&show.queue));
                 shown.group = group;
                 Response::ShowQueue(shown)
             }
             Request::ExplainQueue(explain) => {
-                let consumer = match &explain.about {
-                    About::Consumer(consumer) => consumer.as_str(),
-                    About::Queue | About::Message(_) => "",
-                };
+                let consumer = if let About::Consumer(consumer) = &explain.about { consumer.as_str() } else { "" };
                 let demand = dequeues.demand(&explain.queue, consumer, now_us);
-                let mut explained = queues.explain(now, &explain.queue, &explain.about, demand);
-                if self.roster.level() < level::JOBS {
-                    // An older node on the way could not read them.
-                    explained.further.clear();
-                }
-                Response::ExplainQueue(self.explain_shortage(&explain.about, explained))
+                self.explain_queue(now, explain, demand)
             }
             Request::Peek(peek) => match queues.peek(now, peek) {
                 Ok((mut messages, more)) => {
@@ -118,11 +116,16 @@ impl Replica {
                 return self.answer(step, node, id, result.map(Response::ShowSchedule));
             }
             Request::ListSchedules(list) => Response::ListSchedules(queues.list_schedules(list)),
-            Request::Inspect(inspect) => {
-                let held = locks.holder(&inspect.lock);
-                let client = held.map(|held| held.client.to_string()).unwrap_or_default();
-                Response::Inspect(Inspected { client, token: held.map_or(0, |held| held.token) })
+            Request::RankQueues(rank) => Response::RankQueues(queues.rank(now, rank, &waiting)),
+            Request::CountDead(count) => return self.answer(step, node, id, self.count_dead(step, &count.queue)),
+            Request::FindDead(find) => {
+                return self.answer(step, node, id, queues.find_dead(find).map(Response::FindDead));
             }
+            Request::ListConsumers(list) => {
+                let result = queues.consumers(&list.queue, &dequeues.consumers(&list.queue));
+                return self.answer(step, node, id, result.map(Response::ListConsumers));
+            }
+            Request::Inspect(inspect) => self.inspect_lock(&inspect.lock),
             Request::ExplainLock(explain) => Response::ExplainLock(LockExplained {
                 group,
                 ..locks.explain_lock(&payer, &explain.lock, now.stamp_ms)
@@ -149,6 +152,29 @@ impl Replica {
             }
         };
         self.answer(step, node, id, Ok(response));
+    }
+
+    fn explain_queue(&self, now: Instants, explain: &ExplainQueue, demand: Demand) -> Response {
+        let mut explained = self.member.machine.queue().explain(now, &explain.queue, &explain.about, demand);
+        if self.roster.level() < level::JOBS {
+            // An older node on the way could not read them.
+            explained.further.clear();
+        }
+        Response::ExplainQueue(self.explain_shortage(&explain.about, explained))
+    }
+
+    fn inspect_lock(&self, lock: &str) -> Response {
+        let held = self.member.machine.lock().holder(lock);
+        let client = held.map(|held| held.client.to_string()).unwrap_or_default();
+        Response::Inspect(Inspected { client, token: held.map_or(0, |held| held.token) })
+    }
+
+    fn count_dead(&self, step: &Step, queue: &str) -> Result<Response, Error> {
+        let mut counted = self.member.machine.queue().count_dead(queue)?;
+        for group in &mut counted.groups {
+            group.newest_ms = self.member.raft.date_of_span_ms(step.now, group.newest_ms);
+        }
+        Ok(Response::CountDead(counted))
     }
 
     /// Answers a peek. The bodies are in the log, or in the state store if their entries were compacted.

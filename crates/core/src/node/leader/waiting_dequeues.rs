@@ -188,6 +188,17 @@ impl WaitingDequeues {
         chosen
     }
 
+    /// The consumer of each dequeue that waits at a queue.
+    pub(crate) fn consumers(&self, queue: &str) -> Vec<&str> {
+        let tickets = self.by_queue.get(queue).into_iter().flatten();
+        tickets.map(|ticket| self.by_ticket[ticket].dequeue.consumer.as_str()).collect()
+    }
+
+    /// How many dequeues wait at a queue.
+    pub(crate) fn count_at(&self, queue: &str) -> u32 {
+        self.by_queue.get(queue).map_or(0, |tickets| tickets.len() as u32)
+    }
+
     /// The dequeues that wait at a queue.
     pub(crate) fn demand(&self, queue: &str, consumer: &str, now_us: u64) -> Demand {
         let Some(tickets) = self.by_queue.get(queue) else { return Demand::default() };

@@ -138,6 +138,9 @@ impl Machine {
         assert_eq!(entry.index, self.applied.index + 1, "entries are applied in order, each once");
         let Entry { index, term, stamp_ms, span_ms, .. } = *entry;
         let membership = entry.membership.clone().or_else(|| self.applied.membership.take());
+        if term != self.applied.term {
+            self.queue.restart_traffic();
+        }
         self.applied = SnapshotMeta { index, term, stamp_ms, span_ms, membership };
         let stamp_ms = if bugs::has(Bug::LeasesByWallClock) { span_ms } else { stamp_ms };
         let at = At { index, stamp_ms, span_ms, generation: self.generation, token_floor: self.token_floor };

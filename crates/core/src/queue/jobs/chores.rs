@@ -115,6 +115,7 @@ impl State {
             self.remove_message(id, JobState::Removed);
             self.counts.purged += 1;
         }
+        self.queues.resting.take(queue);
         let ids_are_left = self.dedup.forget_queue(&mut self.ledger, queue, changes_max);
         let gates = self.next_gates(queue, None);
         let gates_are_left = gates.len() == changes_max;

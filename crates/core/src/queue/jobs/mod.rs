@@ -77,7 +77,7 @@ pub(super) struct Jobs {
     schedule_bytes: usize,
 
     /// The times of the current entry.
-    now: Instants,
+    pub(super) now: Instants,
     /// The jobs that have died or left their queue in the current entry.
     ended: Vec<(Index, JobState)>,
 }

@@ -1,6 +1,7 @@
 //! Tests of the queue: readable scripts, a naive model that must give the same answers, and measurements of memory.
 
 mod disk;
+mod figures;
 mod job_shares;
 mod job_steps;
 #[cfg(target_os = "linux")]

@@ -18,6 +18,7 @@ from .. import wire
 FRAMES_BYTES_MIN = 100
 # The part that an exception with a cause keeps for itself.
 WRAPPER_BYTES_MAX = 90
+TRACEBACK_BYTES_MAX = 8192
 _PACKAGE = os.path.dirname(os.path.dirname(__file__)) + os.sep
 
 
@@ -47,6 +48,16 @@ def reason_of(error: BaseException) -> str:
         if (told.partition(": ")[2] or told) not in text:
             text = f"{cut(text, WRAPPER_BYTES_MAX)} (caused by {told})"
     return with_frames(text, reversed(list(traceback.walk_tb(innermost.__traceback__))))
+
+
+def traceback_of(error: BaseException) -> str:
+    """The traceback as Python prints it. A long one loses its middle: the first cause is at its start, and the exception at its end."""
+    whole = "".join(traceback.format_exception(error)).encode(errors="backslashreplace")
+    if len(whole) > TRACEBACK_BYTES_MAX:
+        gap = b"\n[...]\n"
+        half = (TRACEBACK_BYTES_MAX - len(gap)) // 2
+        whole = whole[:half] + gap + whole[-half:]
+    return whole.decode(errors="ignore")
 
 
 def with_frames(text: str, innermost_first: Iterable[tuple[FrameType, int]]) -> str:

@@ -26,6 +26,9 @@ from ..writes import Set, write_to_wire
 
 BOOKMARK = "application/vnd.trine.bookmark+json"
 RESULT = "application/vnd.trine.result+json"
+# A queue has so many keys for tracebacks, so that a million dead jobs cannot fill the cache. The nodes read them by the same number.
+TRACEBACKS_MAX = 4_093
+TRACEBACK_S = 604_800
 # Where a cluster does not tell the end of a job, the pauses between two looks for its result double within these bounds.
 LOOK_S_MIN, LOOK_S_MAX = 0.005, 0.25
 
@@ -81,6 +84,12 @@ class Record:
                     if not isinstance(error, (ConditionFailed, Unknown)) or time.monotonic() >= until:
                         raise unknown or error from None
                 await asyncio.sleep(backoff.next())
+
+    async def leave_traceback(self, token: int, text: str) -> None:
+        """Stores the traceback of the delivery that the job has died of, for `/v1/queue/state`."""
+        key = key_of(self.queue, self.identity % TRACEBACKS_MAX, await self._caller.groups()) + ":traceback"
+        value = f"{self.identity} {token}\n{text}".encode()
+        await self._caller.call(wire.Put(key, value, through=True, ttl_ms=TRACEBACK_S * 1000, content_type="text/plain"), anywhere=True)
 
     async def has_result(self, value: bytes) -> bool:
         """Whether this result is certainly stored."""

@@ -9,10 +9,10 @@ from typing import Any, NamedTuple
 
 from .. import wire
 from ..client import Caller
-from ..errors import InvalidArgument, Lost, NotDone, NotInFlight, Refused, StaleReceipt, TrineError, Unknown
+from ..errors import Forbidden, InvalidArgument, Lost, NotDone, NotInFlight, Refused, StaleReceipt, TrineError, Unknown
 from ..hold import Duration
 from ..jobs import Job, Snooze, give_back
-from ..jobs.reasons import describe, reason_of
+from ..jobs.reasons import describe, reason_of, traceback_of
 from ..routes import Backoff
 from .journal import State
 from .logs import log, say
@@ -20,6 +20,8 @@ from .metrics import Metrics
 
 # A result needs a feature level, and a node that has just started may not know yet that its cluster has it.
 LEVEL_S = 30.0
+# How long a dead job's slot waits for its traceback to be stored.
+TRACEBACK_WAIT_S = 1.0
 LOG_LEVELS = {
     **dict.fromkeys(["done", "snoozed", "cancelled"], logging.INFO),
     **dict.fromkeys(["returned", "given back", "lost"], logging.WARNING),
@@ -49,6 +51,7 @@ class Reporter:
         self._caller, self._metrics = caller, metrics
         self._batches: dict[str, list[tuple[Job, asyncio.Future[TrineError | None]]]] = {}
         self._sending: set[asyncio.Task[None]] = set()
+        self._without_tracebacks: set[str] = set()
 
     async def report(self, job: Job, verdict: Verdict, *, batched: bool = False) -> tuple[str, Verdict]:
         """Returns the outcome, once the cluster has it or the job is another's. A batched acknowledgement waits for `flush`."""
@@ -88,8 +91,21 @@ class Reporter:
                     verdict = Verdict(State.FAILED, reason_of(error), error)
                 else:
                     return "lost", verdict._replace(reason=describe(error))
+        if job._outcome in ("dead", "rejected") and verdict.error:
+            await self._leave_traceback(job, verdict.error)
         is_failure = job._outcome == "returned" and verdict.state in (State.FAILED, State.OVERDUE)
         return "failed" if is_failure else job._outcome, verdict
+
+    async def _leave_traceback(self, job: Job, error: BaseException) -> None:
+        """Tries once: the job has its reason, and the log has the traceback anyway."""
+        if job.queue in self._without_tracebacks:
+            return
+        try:
+            await asyncio.wait_for(job._record.leave_traceback(job.token, traceback_of(error)), TRACEBACK_WAIT_S)
+        except Forbidden:
+            self._without_tracebacks.add(job.queue)
+        except (TrineError, asyncio.TimeoutError):
+            pass
 
     def tell(self, task: str, outcome: str, verdict: Verdict, seconds: float, about: dict[str, Any]) -> None:
         self._metrics.ended(task, outcome, seconds)

@@ -1,0 +1,155 @@
+//! The dead messages and the consumers of a queue, over all its partitions. All but the traceback need feature level 3.
+//!
+//! # The traceback of a dead job
+//! A reason has room for a few frames only. So a worker whose job has died writes the whole traceback to the cache key
+//! [`traceback_key`], after a line with the id and the token of its delivery.
+//! A queue has only [`TRACEBACKS_MAX`] such keys, so that a million dead jobs cannot fill the cache.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use super::{Call, Job, Page, answer, ask, call_each, count_in_refusal, partition_names};
+use crate::cache::Get;
+use crate::command::Rpc;
+use crate::error::Error;
+use crate::limits::{CONSUMERS_LISTED_MAX, DEAD_GROUPS_MAX, DEQUEUE_BYTES_MAX};
+use crate::placement::{Ring, partition_name};
+use crate::queue::{ConsumerLine, Consumers, CountDead, DeadGroup, FindDead, ListConsumers, MessageState, Peek};
+
+/// Keys for tracebacks in one queue. A prime, so that ids at any regular distance use all of them.
+pub const TRACEBACKS_MAX: u64 = 4_093;
+
+/// The dead messages of a queue by reason and note.
+#[derive(Clone, Debug, Default)]
+pub struct DeadGroups {
+    /// The largest first. Each has the partition of its ids, if the queue has several.
+    pub groups: Vec<(DeadGroup, Option<u32>)>,
+    /// Whether the queue has dead messages that these groups do not count.
+    pub more: bool,
+}
+
+/// The answer of a queue, or those of its partitions with their numbers.
+async fn ask_parts<R: Rpc>(
+    node: &dyn Call,
+    queue: &str,
+    request: fn(String) -> R,
+) -> Result<Vec<(R::Answer, Option<u32>)>, Error> {
+    let count = match ask(node, request(queue.to_owned())).await {
+        Ok(whole) => return Ok(vec![(whole, None)]),
+        Err(error) => count_in_refusal(&error).ok_or(error)?,
+    };
+    let responses = call_each(node, &partition_names(queue, count), |queue| request(queue).into()).await?;
+    (0..).zip(responses).map(|(number, response)| Ok((answer::<R>(response)?, Some(number)))).collect()
+}
+
+/// Counts the newest dead messages of each partition by reason and note.
+///
+/// # Errors
+/// Those of `CountDead`.
+pub async fn dead_groups(node: &dyn Call, queue: &str) -> Result<DeadGroups, Error> {
+    let (mut merged, mut more) = (BTreeMap::new(), false);
+    for (counted, partition) in ask_parts(node, queue, |queue| CountDead { queue }).await? {
+        more |= counted.more;
+        for group in counted.groups {
+            let empty = || (DeadGroup { count: 0, ..group.clone() }, partition);
+            let all = merged.entry((group.reason, group.note.clone())).or_insert_with(empty);
+            all.0.count += group.count;
+            if group.newest_ms > all.0.newest_ms {
+                *all = (DeadGroup { count: all.0.count, ..group }, partition);
+            }
+        }
+    }
+    let mut groups = Vec::from_iter(merged.into_values());
+    groups.sort_by_key(|(group, _)| Reverse((group.count, group.newest_ms)));
+    more |= groups.len() > DEAD_GROUPS_MAX;
+    groups.truncate(DEAD_GROUPS_MAX);
+    Ok(DeadGroups { groups, more })
+}
+
+/// Reads the first page of matching dead messages that follows `find.after` in partition `from`. The search goes on
+/// until it has found one or `has_time` returns false, so a page may be empty although more follow.
+///
+/// # Errors
+/// Those of `FindDead` and `Peek`.
+pub async fn peek_dead(
+    node: &dyn Call,
+    find: &FindDead,
+    from: u32,
+    has_time: &(dyn Fn() -> bool + Sync),
+) -> Result<Page, Error> {
+    let (mut request, mut partition, mut count) = (find.clone(), None, 1);
+    loop {
+        let found = match ask(node, request.clone()).await {
+            Ok(found) => found,
+            Err(error) => {
+                count = count_in_refusal(&error).filter(|_| partition.is_none()).ok_or(error)?;
+                if from >= count {
+                    return Ok(Page::default());
+                }
+                (request.queue, partition) = (partition_name(&find.queue, from), Some(from));
+                continue;
+            }
+        };
+        let number = partition.unwrap_or(0);
+        let next = found.next.map(|id| (number, id)).or((number + 1 < count).then_some((number + 1, 0)));
+        match next {
+            Some((number, after)) if found.ids.is_empty() && has_time() => {
+                partition = partition.and(Some(number));
+                request.queue = partition.map_or(request.queue, |number| partition_name(&find.queue, number));
+                request.after = after;
+            }
+            _ => return fill(node, &request.queue, &found.ids, Page { messages: Vec::new(), partition, next }).await,
+        }
+    }
+}
+
+/// Adds those of the messages to a page that are still dead, until their bodies fill it.
+async fn fill(node: &dyn Call, queue: &str, ids: &[u64], mut page: Page) -> Result<Page, Error> {
+    let mut bytes = 0;
+    for id in ids {
+        let after = id.saturating_sub(1);
+        if bytes >= DEQUEUE_BYTES_MAX {
+            page.next = Some((page.partition.unwrap_or(0), after));
+            break;
+        }
+        let peek = Peek { queue: queue.to_owned(), state: MessageState::Dead, after, count_max: 1 };
+        if let Some(message) = ask(node, peek).await?.messages.pop().filter(|message| message.id == *id) {
+            bytes += message.body.len();
+            page.messages.push(message);
+        }
+    }
+    Ok(page)
+}
+
+/// Lists the consumers of a queue.
+///
+/// # Errors
+/// Those of `ListConsumers`.
+pub async fn consumers(node: &dyn Call, queue: &str) -> Result<Consumers, Error> {
+    let (mut merged, mut more) = (BTreeMap::<String, ConsumerLine>::new(), false);
+    for (part, _) in ask_parts(node, queue, |queue| ListConsumers { queue }).await? {
+        more |= part.more;
+        for line in part.consumers {
+            let all = merged.entry(line.consumer).or_default();
+            all.in_flight += line.in_flight;
+            // A consumer waits at every partition.
+            all.waiting = all.waiting.max(line.waiting);
+        }
+    }
+    more |= merged.len() > CONSUMERS_LISTED_MAX;
+    let lines = merged.into_iter().take(CONSUMERS_LISTED_MAX).map(|(consumer, line)| ConsumerLine { consumer, ..line });
+    Ok(Consumers { consumers: lines.collect(), more })
+}
+
+/// The cache key for the traceback of a job, such as `{mail}:job:41:traceback`.
+pub fn traceback_key(ring: &Ring, queue: &str, id: u64) -> String {
+    ring.record_key(queue, id % TRACEBACKS_MAX) + ":traceback"
+}
+
+/// The traceback of the delivery that a dead job has died of. None if there is none, or it cannot be read now.
+pub async fn traceback(node: &dyn Call, ring: &Ring, job: &Job) -> Option<String> {
+    let message = job.shown.message.as_ref().filter(|message| message.dead.is_some())?;
+    let value = ask(node, Get { key: traceback_key(ring, &job.queue, message.id) }).await.ok()?.value?;
+    let text = value.strip_prefix(format!("{} {}\n", message.id, message.token).as_bytes())?;
+    Some(String::from_utf8_lossy(text).into_owned())
+}
