@@ -141,6 +141,7 @@ handles! {
         lines_shared: gauge "trine_cache_lines" ["S"],
         bytes: gauge "trine_cache_bytes",
         memory_bytes: gauge "trine_cache_memory_bytes",
+        memory_resident_bytes: gauge "trine_cache_memory_resident_bytes",
         evictions: total "trine_cache_evictions_total",
         client_copies: gauge "trine_cache_client_copies",
         copy_notices: total "trine_cache_copy_notices_total",

@@ -16,8 +16,8 @@
 //!
 //! # Caveats
 //! - Not limited: the index of messages (35 bytes for a waiting one), locks, sessions, the cache's main memory
-//!   ([`memory_bytes_max`](trine_core::cache::Config) per group), and a snapshot on its way to a follower, which holds
-//!   a group's whole state with the bodies of its queues.
+//!   ([`Memory::footprint`](trine_core::cache::Memory::footprint)), and at feature level 1 a snapshot on its way to a
+//!   follower, which holds a group's whole state with the bodies of its queues.
 //! - The allocator keeps some of the freed memory.
 
 use trine_core::cache::LINE_OVERHEAD_BYTES;

@@ -36,6 +36,7 @@ pub(super) struct Sample {
     lock_counts: lock::Counts,
     cache: cache::Stats,
     cache_memory_bytes: usize,
+    cache_memory_resident_bytes: usize,
     /// Copies that clients hold, and notices to clients to drop copies.
     copies: (usize, u64),
     pub(super) usage: Vec<Usage>,
@@ -60,6 +61,7 @@ impl Sample {
             sample.locks = machine.lock().stats();
             sample.lock_counts = machine.lock().counts();
             sample.cache_memory_bytes = machine.memory().bytes();
+            sample.cache_memory_resident_bytes = machine.memory().footprint();
         }
         sample
     }
@@ -185,6 +187,7 @@ impl Meter {
         cache.lines_shared.set(lines.shared as f64);
         cache.bytes.set(stats.bytes as f64);
         cache.memory_bytes.set(sample.cache_memory_bytes as f64);
+        cache.memory_resident_bytes.set(sample.cache_memory_resident_bytes as f64);
         cache.dirty_lines.set(stats.dirty_lines as f64);
         cache.dirty_bytes.set(stats.dirty_bytes as f64);
         let dirty_us = stats.dirty_since_us.map_or(0, |since_us| now.mono_us.saturating_sub(since_us));

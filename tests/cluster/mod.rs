@@ -23,6 +23,7 @@
 //! | `jobs` | unique keys, cancels, snoozes, rates, joins, results, deletions and schedules outlive a leader that dies under them |
 //! | `locks` | waiters are served in order across nodes and leaders; cycles are refused; so are expired holders, by queue and cache |
 //! | `membership` | nodes are added, removed and replaced under load; one command lets a node without its disk in again; unsafe changes are refused |
+//! | `memory` | a node takes the memory that it counts; large values lie on disk, and survive snapshots and backups |
 //! | `near` | copies in clients are never stale and end with their lease |
 //! | `one_port` | clients and commands work through one forwarded port, beside another cluster with the same id and names |
 //! | `operations` | compare-and-swap, additions, time to live, the right to fill, several keys at once: from every node |
@@ -60,6 +61,7 @@ mod jobs;
 mod load;
 mod locks;
 mod membership;
+mod memory;
 mod near;
 mod one_port;
 mod operations;

@@ -57,6 +57,8 @@ pub const JOBS: u32 = Command::Submit.level();
 pub const FIGURES: u32 = Command::RankQueues.level();
 /// From here on, an entry says who pays for it, and a session compares the whole of a repeated command.
 pub const SHARES: u32 = 3;
+/// From here on, the cache's cells are stored in runs, and its large values in files.
+pub const PACKED_CELLS: u32 = 3;
 /// The level after the highest. Tests and the simulator rehearse an upgrade to it.
 pub const REHEARSAL: u32 = HIGHEST + 1;
 

@@ -106,6 +106,8 @@ rare! {
     CommandVoid "cache: a command finds that the line has changed, and does nothing";
     DirectoryFull "cache: a home's directory of copies is full";
     CopiesRecalled "cache: a home takes copies back to make room in its directory";
+    ValueFetched "cache: a large value is read from the state store";
+    RunCleaned "cache: the current cells of an old run are written again";
     SharerCountedOut "cache: a write goes on because a silent sharer's lease has expired";
 
     TailCut "storage: the torn end that a crash left behind the last whole record is cut";

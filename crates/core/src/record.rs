@@ -11,7 +11,8 @@ use trine_protocol::codec;
 pub mod prefix {
     /// The replica's own: members of the bus, counters.
     pub const META: u8 = b'a';
-    /// A message body that compaction overtook.
+    /// What lives in the body files: a message body that compaction overtook, a large value of the cache, a run of
+    /// the cache's cells.
     pub const BODY: u8 = b'b';
     /// A key of the cache's main memory, with its owner.
     pub const CACHE: u8 = b'c';
@@ -23,6 +24,36 @@ pub mod prefix {
     pub const QUEUE: u8 = b'q';
     /// A session.
     pub const SESSION: u8 = b's';
+}
+
+/// The first id of a body that is a large value of the cache. The ids of messages are below it.
+pub const FILED_FIRST: u64 = 0b10 << 62;
+/// The first id of a body that is a run of the cache's cells.
+pub const RUN_FIRST: u64 = 0b11 << 62;
+
+/// The id of the body that has a large value of the cache.
+pub fn filed_id(number: u64) -> u64 {
+    FILED_FIRST | number
+}
+
+/// The key of the body with this id.
+pub fn body_key(id: u64) -> Vec<u8> {
+    [&[prefix::BODY], id.to_be_bytes().as_slice()].concat()
+}
+
+/// The key of a run of the cache's cells.
+pub fn run_key(number: u64) -> Vec<u8> {
+    body_key(RUN_FIRST | number)
+}
+
+/// The number of the run that has this key, if one has.
+pub fn run_of(key: &[u8]) -> Option<u64> {
+    u64::from_be_bytes(key.strip_prefix(&[prefix::BODY])?.try_into().ok()?).checked_sub(RUN_FIRST)
+}
+
+/// Whether a machine is restored from this record. The other bodies stay on disk until they are needed.
+pub fn is_loaded(key: &[u8]) -> bool {
+    key.first() != Some(&prefix::BODY) || run_of(key).is_some()
 }
 
 /// One record that changed: its new value, or None if it was removed.

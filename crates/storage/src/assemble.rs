@@ -21,17 +21,18 @@ use trine_core::ids::GroupId;
 use trine_core::marks::{Rare, mark};
 use trine_core::node::effect::Write;
 use trine_core::raft::{HardState, Persist, Snapshot, SnapshotMeta};
+use trine_core::record::{RUN_FIRST, body_key, run_key};
 
 use super::identity::{Claim, DataDirectory};
 use super::log::LogsRecovered;
 use super::state_disk;
 use super::{
-    LogOptions, LogRecovered, LogStore, Records, Recovered, SegmentLog, StateDisk, StateLoad, StateOptions,
-    StorageError,
+    LogOptions, LogRecovered, LogStore, Part, Records, Recovered, SegmentLog, StateDisk, StateLoad, StateOptions,
+    StateStore, StorageError,
 };
 
-/// Records that [`read_records`] loads at a time.
-const PART_RECORDS: usize = 256;
+/// Bytes that [`read_records`] loads at a time.
+const PART_BYTES: usize = 256 * 1024;
 
 /// Options of a node's storage.
 #[derive(Clone, Debug, Default)]
@@ -94,20 +95,20 @@ pub fn open_without_records(path: &Path, claim: &Claim, options: StorageOptions)
     Ok(Opened { directory, log, state, recovered })
 }
 
-/// Passes a group's records to `read`, in key order and without message bodies. They are loaded a part at a time.
+/// Passes a group's records to `read`, in key order and without the bodies that stay on disk. They are loaded a part at a time.
 ///
 /// # Errors
 /// If the store fails. `read` has seen only some of the records then, so its result is dropped.
 pub fn read_records<T>(
-    state: &impl StateLoad,
+    state: &impl StateStore,
     group: GroupId,
     read: impl FnOnce(&mut dyn Iterator<Item = (Vec<u8>, Bytes)>) -> T,
 ) -> Result<T, StorageError> {
     let mut loaded = Ok(());
     let mut last_key = None;
     let parts = std::iter::from_fn(|| {
-        let part =
-            state.load_after(group, last_key.as_deref(), PART_RECORDS).map_err(|error| loaded = Err(error)).ok()?;
+        let part = load_part(state, group, false, last_key.as_deref(), PART_BYTES);
+        let part = part.map_err(|error| loaded = Err(error)).ok()?;
         last_key = Some(part.last()?.0.clone());
         Some(part)
     });
@@ -115,10 +116,39 @@ pub fn read_records<T>(
     loaded.map(|()| result)
 }
 
+/// Reads the next records that a machine is restored from, of the group's state or of the staged one: about `bytes_max`
+/// bytes, in key order. Of the bodies, these are only the runs of the cache's cells, which sort last.
+pub(super) fn load_part(
+    state: &(impl StateStore + ?Sized),
+    group: GroupId,
+    staged: bool,
+    after: Option<&[u8]>,
+    bytes_max: usize,
+) -> Result<Records, StorageError> {
+    let others = || state.part(group, Part { staged, bodies: false }, after, bytes_max);
+    let before_runs = body_key(RUN_FIRST - 1);
+    let after_or_start = after.unwrap_or_default();
+    if after_or_start < before_runs.as_slice() {
+        let mut first = others()?;
+        first.retain(|(key, _)| *key < before_runs);
+        if !first.is_empty() {
+            return Ok(first);
+        }
+    }
+    if after_or_start <= run_key(u64::MAX).as_slice() {
+        let runs =
+            state.part(group, Part { staged, bodies: true }, Some(after_or_start.max(&before_runs)), bytes_max)?;
+        if !runs.is_empty() {
+            return Ok(runs);
+        }
+    }
+    others()
+}
+
 /// Fills in the records of groups that were recovered without them.
 pub(super) fn load_records(
     recovered: &mut BTreeMap<GroupId, Recovered>,
-    state: &impl StateLoad,
+    state: &impl StateStore,
 ) -> Result<(), StorageError> {
     for (group, found) in recovered {
         found.state = read_records(state, *group, |records| records.collect())?;
@@ -193,66 +223,31 @@ pub fn assemble(
 
 #[cfg(test)]
 mod tests {
-    use std::cell::Cell;
+    use trine_core::record::Change;
 
     use super::super::testing::*;
     use super::*;
-    use crate::{StateStore, Visitor};
 
     fn log(entries_to: u64) -> LogRecovered {
         let entries = (6..=entries_to).map(|index| entry(index, 3)).collect();
         LogRecovered { hard_state: HardState { term: 3, vote: None }, base: meta(5, 2), entries, journal: Vec::new() }
     }
 
-    /// A store that notes how many records it has handed out, and fails from some number on.
-    struct Counted {
-        store: StateDisk,
-        loaded: Cell<usize>,
-        fails_from: usize,
-    }
-
-    impl StateLoad for Counted {
-        fn load(&self, _: GroupId) -> Result<(SnapshotMeta, Records), StorageError> {
-            panic!("all records at once")
-        }
-
-        fn load_after(&self, group: GroupId, after: Option<&[u8]>, count_max: usize) -> Result<Records, StorageError> {
-            if self.loaded.get() >= self.fails_from {
-                return Err(StorageError::Corrupt { what: "as the test wants it".into() });
-            }
-            let part = self.store.load_after(group, after, count_max)?;
-            self.loaded.set(self.loaded.get() + part.len());
-            Ok(part)
-        }
-
-        fn applied_meta(&self, group: GroupId) -> SnapshotMeta {
-            self.store.applied_meta(group)
-        }
-
-        fn for_each_body(&self, group: GroupId, visit: Visitor<'_>) -> Result<(), StorageError> {
-            self.store.for_each_body(group, visit)
-        }
-    }
-
     #[test]
     fn records_are_read_a_part_at_a_time_and_an_error_is_not_their_end() {
         let folder = tempfile::tempdir().unwrap();
         let mut store = StateDisk::open_at(&folder.path().join("state"), true, 3, &StateOptions::default()).unwrap();
-        let keys: Vec<String> = (0..3 * PART_RECORDS + 1).map(|number| format!("l{number:05}")).collect();
-        let changes: Vec<_> = keys.iter().map(|key| (key.as_str(), Some("value"))).collect();
-        store.checkpoint(&checkpoint(G, 5, 1, &changes)).unwrap();
-        let mut counted = Counted { store, loaded: Cell::new(0), fails_from: usize::MAX };
-        let read = read_records(&counted, G, |records| {
-            let key_of = |(taken, (key, _))| {
-                assert!(counted.loaded.get() <= taken + PART_RECORDS, "record {taken}");
-                String::from_utf8(key).unwrap()
-            };
-            records.enumerate().map(key_of).collect::<Vec<_>>()
+        let mut written = checkpoint(G, 5, 1, &[]);
+        written.changes.extend((0..6).map(|run| Change { key: run_key(run), value: Some(vec![1; PART_BYTES / 2]) }));
+        store.checkpoint(&written).unwrap();
+        assert_eq!(read_records(&store, G, |records| records.count()).unwrap(), 6);
+        let mut seen = 0;
+        let read = read_records(&store, G, |records| {
+            records.next();
+            std::fs::remove_dir_all(folder.path().join("state/bodies")).unwrap();
+            seen = 1 + records.count();
         });
-        assert_eq!(read.unwrap(), keys);
-        counted.loaded.set(0);
-        counted.fails_from = PART_RECORDS;
-        assert!(matches!(read_records(&counted, G, |records| records.count()), Err(StorageError::Corrupt { .. })));
+        assert!(read.is_err() && seen == 2, "{seen} records");
     }
 
     #[test]

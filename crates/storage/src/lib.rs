@@ -192,7 +192,7 @@ pub trait LogStore {
 pub struct Part {
     /// Those of the state that is staged, not of the group's own.
     pub staged: bool,
-    /// The message bodies; otherwise all records but those.
+    /// The bodies; otherwise all records but those.
     pub bodies: bool,
 }
 

@@ -21,6 +21,7 @@ use trine_core::node::effect::{Checkpoint, Piecework, PieceworkDone};
 use trine_core::raft::{Piece, PieceWanted, SnapshotMeta, Stage};
 use trine_core::record::{self, Change, prefix};
 
+use super::assemble::load_part;
 use super::{Part, StateStore, StorageError};
 
 /// From so many changed keys on, the changed records are sent before any others are read.
@@ -151,8 +152,7 @@ impl Pieces {
                 PieceworkDone::Staged { ticket: stage.ticket, readable }
             }
             Piecework::Load { after, bytes_max } => {
-                let part = Part { staged: true, bodies: false };
-                PieceworkDone::Loaded { records: store.part(group, part, after.as_deref(), *bytes_max)? }
+                PieceworkDone::Loaded { records: load_part(store, group, true, after.as_deref(), *bytes_max)? }
             }
             Piecework::Discard => {
                 store.stage(group, true, &[])?;

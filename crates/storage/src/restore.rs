@@ -103,6 +103,12 @@ impl Restoring {
         for (group, found) in assemble_groups(groups, &mut log, logs, &state)? {
             let machine = read_records(&state, group, |records| Machine::restore(0, found.applied.clone(), records))?
                 .map_err(|bad| StorageError::Corrupt { what: format!("the backup of {group}: {bad}") })?;
+            for (id, _) in machine.memory().filed_values() {
+                if state.read(group, &body_key(id))?.is_none() {
+                    let what = format!("the backup of {group}: a large value of the cache is missing");
+                    return Err(StorageError::Corrupt { what });
+                }
+            }
             for id in machine.queue().live_bodies(0, found.applied.index) {
                 if state.read(group, &body_key(id))?.is_none() {
                     let what = format!("the backup of {group}: message {id} has no body");

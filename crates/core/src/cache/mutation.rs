@@ -225,13 +225,16 @@ pub(super) fn decimal(sum: i64) -> Bytes {
     sum.to_string().into()
 }
 
+/// The number that a value is, if it is one.
+pub(super) fn number_in(value: &[u8]) -> Option<i64> {
+    std::str::from_utf8(value).ok()?.trim().parse().ok()
+}
+
 fn add(key: &str, current: &Versioned, by: i64) -> Result<i64, Error> {
     let not_a_number = |what: String| Error::new(ErrorCode::NotANumber, what);
     let number = match &current.value {
         None => 0,
-        Some(value) => std::str::from_utf8(value)
-            .ok()
-            .and_then(|text| text.trim().parse::<i64>().ok())
+        Some(value) => number_in(value)
             .ok_or_else(|| not_a_number(format!("the value of key '{key}' is not a decimal number of 64 bits")))?,
     };
     number

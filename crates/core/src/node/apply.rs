@@ -48,6 +48,10 @@ pub(crate) enum FetchFor {
     Delivery { node: Option<NodeId>, id: u64, messages: Vec<queue::DeliveredMessage>, found: Contents },
     /// The same for a peek.
     Peek { node: Option<NodeId>, id: u64, messages: Vec<PeekedMessage>, more: bool, found: Contents },
+    /// A large value of the cache.
+    Value(cache::Filed),
+    /// The oldest runs of the cache's cells.
+    Runs,
 }
 
 impl Replica {
@@ -174,11 +178,15 @@ impl Replica {
 
     /// Reads bodies from the state store; [`Replica::fetched`] continues.
     pub(crate) fn fetch_bodies(&mut self, step: &mut Step, messages: Vec<Index>, purpose: FetchFor) {
+        self.fetch(step, messages.into_iter().map(body_key).collect(), purpose);
+    }
+
+    /// The same for the records with these keys.
+    pub(crate) fn fetch(&mut self, step: &mut Step, keys: Vec<Vec<u8>>, purpose: FetchFor) {
         let member = &mut self.member;
         member.next_ticket += 1;
         let ticket = member.next_ticket;
         member.fetches.insert(ticket, purpose);
-        let keys = messages.into_iter().map(body_key).collect();
         step.effects.fetch.push(Fetch { group: self.setup.group, ticket, keys });
     }
 
@@ -187,7 +195,7 @@ impl Replica {
         let member = &mut self.member;
         let index = |key: &[u8]| key.get(1..).and_then(|index| index.try_into().ok()).map(u64::from_be_bytes);
         let content = |(key, stored): &(Vec<u8>, Option<Bytes>)| {
-            let id = index(key)?;
+            let id = index(key).filter(|id| *id < record::FILED_FIRST)?;
             Some((id, Content::from_stored(stored.as_ref()?, member.machine.queue().body_bytes(id)?)?))
         };
         let bodies: Contents = records.iter().filter_map(content).collect();
@@ -208,6 +216,8 @@ impl Replica {
                 }
                 self.show_bodies(step, node, id, messages, more, &bodies);
             }
+            Some(FetchFor::Value(filed)) => self.value_read(step, filed, records.first().and_then(|it| it.1.as_ref())),
+            Some(FetchFor::Runs) => self.runs_read(step, records),
             None => {}
         }
     }

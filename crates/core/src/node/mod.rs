@@ -154,6 +154,8 @@ struct LogState {
     restoring: Option<Restoring>,
     /// Reads from the state store that are not answered yet, by ticket.
     fetches: BTreeMap<u64, FetchFor>,
+    /// Those of them that are for the cache.
+    reading: bus::files::Reading,
     /// Numbers the fetches, and the reads that wait until a majority has confirmed the leader.
     next_ticket: u64,
     /// A follower needs a snapshot, and no checkpoint has asked for one yet.
@@ -198,6 +200,7 @@ impl LogState {
             checkpoints: Checkpoints::new(recovered.applied.index, bodies_through),
             restoring: None,
             fetches: BTreeMap::new(),
+            reading: bus::files::Reading::default(),
             next_ticket: 0,
             wants_snapshot: false,
             first_piece: None,

@@ -33,6 +33,12 @@ pub(crate) struct Writes {
     unflushed: VecDeque<Unflushed>,
 }
 
+impl Writes {
+    pub(crate) fn are_durable(&self) -> bool {
+        self.unflushed.is_empty()
+    }
+}
+
 impl Replica {
     pub(crate) fn persisted(&mut self, step: &mut Step, sequence: u64) {
         while self.writes.unflushed.front().is_some_and(|write| write.sequence <= sequence) {

@@ -77,6 +77,8 @@ pub struct Timing {
     pub remove_us: u64,
     /// Bytes of applied entries that stay in the log after a compaction, for followers that are a little behind.
     pub retain_bytes: usize,
+    /// Bytes that the runs of the cache's cells may take on disk beyond twice the cells, before they are cleaned.
+    pub runs_slack_bytes: usize,
     /// Size of a snapshot chunk.
     pub snapshot_chunk_bytes: usize,
     /// Largest snapshot. A group with more state sends none, and a larger one from another node is dropped.
@@ -121,6 +123,7 @@ impl Default for Timing {
             checkpoint_bytes: 8 * 1024 * 1024,
             remove_us: 5_000_000,
             retain_bytes: 4 * 1024 * 1024,
+            runs_slack_bytes: 4 * 1024 * 1024,
             snapshot_chunk_bytes: 1024 * 1024,
             snapshot_bytes_max: 4 * 1024 * 1024 * 1024,
             restore_bytes_max: 512 * 1024,

@@ -97,7 +97,7 @@ impl<S: StateStore + StateLoad, M: Medium> Bodies<S, M> {
             if bucket.get(*id) == Some(*location) {
                 mark(Rare::BodyCarried);
                 let moved = self.files.append(*group, *id, body)?;
-                turnover.replaced(bucket.set(*id, Some(moved)), Some(moved));
+                turnover.replaced(*id, bucket.set(*id, Some(moved)), Some(moved));
             }
         }
         self.files.sync()?;

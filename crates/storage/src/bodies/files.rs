@@ -18,6 +18,7 @@ use crate::StorageError;
 use crate::files::failed;
 use crate::log::{Medium, MediumFile as _};
 use trine_core::ids::{GroupId, Index};
+use trine_core::record::FILED_FIRST;
 
 use super::index::{BodyLocation, Living, Turnover};
 use super::{BodyBytes, FILES_SPARE};
@@ -102,7 +103,10 @@ pub(super) fn read_body<M: Medium>(
             medium,
             location.file,
             location.offset,
-            &format!("the body of message {id} of {group} is damaged"),
+            &match id {
+                FILED_FIRST.. => format!("values of the cache of {group} are damaged"),
+                _ => format!("the body of message {id} of {group} is damaged"),
+            },
         )),
     }
 }
@@ -143,6 +147,8 @@ pub(super) struct BodyFiles<M: Medium> {
     active: Option<Active<M>>,
     usage: BTreeMap<u64, FileUsage>,
     next: u64,
+    /// The part of the live bytes that belongs to the cache.
+    cache_bytes: u64,
 }
 
 impl<M: Medium> BodyFiles<M> {
@@ -154,11 +160,14 @@ impl<M: Medium> BodyFiles<M> {
             usage.insert(number, FileUsage { bytes, ..FileUsage::default() });
         }
         let next = usage.last_key_value().map_or(1, |(number, _)| number + 1);
-        Ok(Self { medium: Arc::new(medium), file_bytes, active: None, usage, next })
+        Ok(Self { medium: Arc::new(medium), file_bytes, active: None, usage, next, cache_bytes: 0 })
     }
 
     /// Counts a body that the state refers to, at startup.
-    pub(super) fn count_up(&mut self, location: BodyLocation) {
+    pub(super) fn count_up(&mut self, id: Index, location: BodyLocation) {
+        if id >= FILED_FIRST {
+            self.cache_bytes += u64::from(location.bytes);
+        }
         let usage = self.usage.entry(location.file).or_default();
         usage.living.add(location);
         usage.end = usage.end.max(location.offset + HEADER_BYTES as u64 + u64::from(location.bytes));
@@ -234,7 +243,8 @@ impl<M: Medium> BodyFiles<M> {
         Ok(())
     }
 
-    fn write(&mut self) -> Result<(), StorageError> {
+    /// Makes all appended bodies readable.
+    pub(super) fn write(&mut self) -> Result<(), StorageError> {
         let Some(active) = &mut self.active else { return Ok(()) };
         if !active.buffer.is_empty() {
             let path = self.medium.path().join(name_of(active.number));
@@ -259,6 +269,7 @@ impl<M: Medium> BodyFiles<M> {
 
     /// Updates the live counts after the state has changed its references.
     pub(super) fn turn_over(&mut self, turnover: &Turnover) {
+        self.cache_bytes = self.cache_bytes.saturating_add_signed(turnover.cache_bytes);
         for (number, added) in &turnover.added {
             let living = &mut self.usage.entry(*number).or_default().living;
             living.bodies += added.bodies;
@@ -312,6 +323,11 @@ impl<M: Medium> BodyFiles<M> {
     /// Reads a body.
     pub(super) fn read(&self, group: GroupId, id: Index, location: BodyLocation) -> Result<Bytes, StorageError> {
         read_body(&*self.medium, group, id, location)
+    }
+
+    /// Bytes of the live bodies that belong to the cache.
+    pub(super) fn cache_bytes(&self) -> u64 {
+        self.cache_bytes
     }
 
     /// The disk space of all bodies.

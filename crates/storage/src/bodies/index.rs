@@ -136,17 +136,29 @@ impl Living {
 pub(super) struct Turnover {
     pub(super) added: BTreeMap<u64, Living>,
     pub(super) removed: BTreeMap<u64, Living>,
+    /// By how many bytes the cache's bodies grow.
+    pub(super) cache_bytes: i64,
 }
 
 impl Turnover {
     /// Records that a body has moved, was added or was removed.
-    pub(super) fn replaced(&mut self, before: Option<BodyLocation>, now: Option<BodyLocation>) {
+    pub(super) fn replaced(&mut self, id: Index, before: Option<BodyLocation>, now: Option<BodyLocation>) {
+        if id >= record::FILED_FIRST {
+            let bytes = |location: Option<BodyLocation>| location.map_or(0, |location| i64::from(location.bytes));
+            self.cache_bytes += bytes(now) - bytes(before);
+        }
         if let Some(location) = before {
             self.removed.entry(location.file).or_default().add(location);
         }
         if let Some(location) = now {
             self.added.entry(location.file).or_default().add(location);
         }
+    }
+
+    /// Records that all bodies of an index record were removed.
+    pub(super) fn remove_all(&mut self, group: GroupId, key: &[u8], value: &[u8]) -> Result<(), StorageError> {
+        locations(group, key, value)?.into_iter().for_each(|(id, location)| self.replaced(id, Some(location), None));
+        Ok(())
     }
 
     pub(super) fn has_added(&self) -> bool {

@@ -18,6 +18,9 @@
 //! The record store holds an *index record* under that prefix for each 64 consecutive log indices, with the locations
 //! of the live bodies.
 //!
+//! From feature level 3 on, the cache's large values and the runs of its cells are bodies too, with ids from
+//! [`record::FILED_FIRST`] on. Their bytes count for the state store, and not for the queues.
+//!
 //! # Why bodies are not stored elsewhere
 //! - **In sled**: 2 GiB of bodies that came and went leave a file of 3.6 GiB and take 2 GB of memory, and each
 //!   checkpoint with more than 1 MiB of bodies is written twice. An index record of 600 bytes for 64 bodies has no such
@@ -128,8 +131,7 @@ impl<S: StateStore + StateLoad, M: Medium> Bodies<S, M> {
             self.applied.insert(group, self.records.applied_meta(group));
             let files = &mut self.files;
             self.records.for_each_body(group, &mut |key, value| {
-                let bucket = Bucket::decode(group, key, value)?;
-                bucket.locations().for_each(|(_, location)| files.count_up(location));
+                locations(group, key, value)?.into_iter().for_each(|(id, location)| files.count_up(id, location));
                 Ok(())
             })?;
         }
@@ -185,7 +187,7 @@ impl<S: StateStore + StateLoad, M: Medium> Bodies<S, M> {
             let before = bucket.clone();
             while let Some((id, body)) = bodies.next_if(|(id, _)| bucket_of(**id) == number) {
                 let location = body.map(|body| self.files.append(group, *id, body)).transpose()?;
-                turnover.replaced(bucket.set(*id, location), location);
+                turnover.replaced(*id, bucket.set(*id, location), location);
             }
             if bucket != before {
                 changes.push(bucket.change(number));
@@ -227,18 +229,13 @@ impl<S: StateStore + StateLoad, M: Medium> Bodies<S, M> {
         let records = record::decode_records(&snapshot.data).map_err(unreadable)?;
         self.check_room_for(records.iter().map(|(key, value)| (key.as_slice(), Some(value.len()))))?;
         let mut turnover = index::Turnover::default();
-        self.records.for_each_body(group, &mut |key, value| {
-            Bucket::decode(group, key, value)?
-                .locations()
-                .for_each(|(_, location)| turnover.replaced(Some(location), None));
-            Ok(())
-        })?;
+        self.records.for_each_body(group, &mut |key, value| turnover.remove_all(group, key, value))?;
         let mut buckets: BTreeMap<u64, Bucket> = BTreeMap::new();
         for (key, body) in records.iter().filter(|(key, _)| is_body(key)) {
             let id = id_of_key(group, key)?;
             let location = self.files.append(group, id, body)?;
             buckets.entry(bucket_of(id)).or_default().set(id, Some(location));
-            turnover.replaced(None, Some(location));
+            turnover.replaced(id, None, Some(location));
         }
         self.files.sync()?;
         let mut below: Records = records.into_iter().filter(|(key, _)| !is_body(key)).collect();
@@ -373,7 +370,7 @@ impl<S: StateStore + StateLoad, M: Medium> StateStore for Bodies<S, M> {
         bytes_max: usize,
     ) -> Result<Records, StorageError> {
         match part {
-            Part { staged: false, bodies: true } => self.bodies_after(group, after, bytes_max),
+            Part { bodies: true, .. } => self.bodies_after(group, part, after, bytes_max),
             _ => self.records.part(group, part, after, bytes_max),
         }
     }
@@ -409,11 +406,12 @@ impl<S: StateStore + StateLoad, M: Medium> StateStore for Bodies<S, M> {
     }
 
     fn bytes_on_disk(&self) -> u64 {
-        self.records.bytes_on_disk()
+        self.records.bytes_on_disk() + self.files.cache_bytes()
     }
 
     fn body_bytes(&self) -> BodyBytes {
-        self.files.body_bytes()
+        let (BodyBytes { disk, live }, cache) = (self.files.body_bytes(), self.files.cache_bytes());
+        BodyBytes { disk: disk.saturating_sub(cache), live: live - cache }
     }
 }
 

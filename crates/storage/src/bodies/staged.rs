@@ -23,6 +23,7 @@ impl<S: StateStore + StateLoad, M: Medium> Bodies<S, M> {
     pub(super) fn bodies_after(
         &self,
         group: GroupId,
+        part: Part,
         after: Option<&[u8]>,
         bytes_max: usize,
     ) -> Result<Records, StorageError> {
@@ -31,7 +32,6 @@ impl<S: StateStore + StateLoad, M: Medium> Bodies<S, M> {
         let mut bytes = 0;
         let mut last = after.and_then(before_bucket_of);
         loop {
-            let part = Part { staged: false, bodies: true };
             let buckets = self.records.part(group, part, last.as_deref(), INDEX_BYTES)?;
             let Some((key, _)) = buckets.last() else { return Ok(found) };
             last = Some(key.clone());
@@ -70,13 +70,15 @@ impl<S: StateStore + StateLoad, M: Medium> Bodies<S, M> {
             let mut bucket = self.staged_bucket(group, number)?;
             while let Some((id, body)) = bodies.next_if(|(id, _)| bucket_of(*id) == number) {
                 let location = body.map(|body| self.files.append(group, id, body)).transpose()?;
-                turnover.replaced(bucket.set(id, location), location);
+                turnover.replaced(id, bucket.set(id, location), location);
             }
             below.push(bucket.change(number));
         }
         if below.is_empty() {
             return Ok(());
         }
+        // The runs of the cache are read back before the snapshot is installed.
+        self.files.write()?;
         self.staging.insert(group);
         self.records.stage(group, false, &below)?;
         self.files.turn_over(&turnover);
@@ -102,8 +104,7 @@ impl<S: StateStore + StateLoad, M: Medium> Bodies<S, M> {
             let Some((key, _)) = buckets.last() else { break };
             last = Some(key.clone());
             for (key, value) in &buckets {
-                let bucket = Bucket::decode(group, key, value)?;
-                bucket.locations().for_each(|(_, location)| turnover.replaced(Some(location), None));
+                turnover.remove_all(group, key, value)?;
             }
         }
         self.records.stage(group, true, &[])?;
@@ -115,11 +116,7 @@ impl<S: StateStore + StateLoad, M: Medium> Bodies<S, M> {
     /// Puts what is staged in the place of the group's state.
     pub(super) fn install_staged(&mut self, group: GroupId, snapshot: &Snapshot) -> Result<(), StorageError> {
         let mut turnover = Turnover::default();
-        self.records.for_each_body(group, &mut |key, value| {
-            let bucket = Bucket::decode(group, key, value)?;
-            bucket.locations().for_each(|(_, location)| turnover.replaced(Some(location), None));
-            Ok(())
-        })?;
+        self.records.for_each_body(group, &mut |key, value| turnover.remove_all(group, key, value))?;
         self.files.sync()?;
         self.records.install(group, snapshot)?;
         self.files.turn_over(&turnover);

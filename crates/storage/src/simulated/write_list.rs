@@ -20,7 +20,7 @@ use trine_core::node::effect::Write;
 use super::state::{SimState, corrupt, refused};
 use super::{Draw, Failing, SimulatedDisk};
 use crate::fold::{Fold, RecordLocation};
-use crate::{LogRecovered, LogStore, Recovered, StateLoad, StateStore, StorageError, assemble};
+use crate::{LogRecovered, LogStore, Recovered, StateLoad, StateStore, StorageError, assemble, read_records};
 
 /// The disk of a simulated node.
 #[derive(Clone, Debug, Default)]
@@ -90,8 +90,8 @@ impl SimDisk {
     /// [`StorageError::Corrupt`] if log and state contradict each other, which means a bug in the code that wrote them.
     pub fn recover(&mut self, group: GroupId) -> Result<Recovered, StorageError> {
         let log = self.recover_log(group)?;
-        let (applied, state) = self.state.load(group)?;
-        let (recovered, repair) = assemble(group, log, applied, state)?;
+        let state = read_records(&self.state, group, |records| records.collect())?;
+        let (recovered, repair) = assemble(group, log, self.state.applied_meta(group), state)?;
         if let Some(write) = repair {
             self.append(&write)?;
             self.sync()?;

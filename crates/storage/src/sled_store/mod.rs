@@ -62,6 +62,9 @@ const BATCH_CHANGES_MAX: usize = 1024;
 /// Maximum bytes in a batch, unless a single value is larger.
 const BATCH_BYTES_MAX: usize = 1024 * 1024;
 
+/// A scan accesses a page once for so many bytes. About 8 MiB of pages then wait for their eviction.
+const BYTES_PER_ACCESS: usize = 512;
+
 /// Which records of a group are in use, and how far they are applied.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct Pointer {
@@ -87,8 +90,10 @@ pub struct SledStore {
     /// The current database, shared with concurrent readers.
     shared: SharedTree,
     cache_bytes: u64,
-    /// The bytes of all keys and values in sled.
+    /// The bytes of all keys and values in sled, or fewer: those from before the start are counted only when needed.
     live_bytes: u64,
+    /// Whether `live_bytes` has them all.
+    is_counted: bool,
     /// The database is not rewritten before its file is larger than this: the disk was full at the last attempt.
     rewrite_above: u64,
     pointers: BTreeMap<GroupId, Pointer>,
@@ -119,6 +124,7 @@ impl SledStore {
             database,
             cache_bytes,
             live_bytes: 0,
+            is_counted: false,
             rewrite_above: 0,
             pointers: BTreeMap::new(),
             staging: BTreeMap::new(),
@@ -127,7 +133,6 @@ impl SledStore {
             #[cfg(test)]
             batches_left: None,
         };
-        store.count_live()?;
         store.read_pointers()?;
         Ok(store)
     }
@@ -141,13 +146,39 @@ impl SledStore {
         StorageError::Corrupt { what: format!("{}: {why}", self.path.display()) }
     }
 
-    /// Counts the bytes of all keys and values.
-    fn count_live(&mut self) -> Result<(), StorageError> {
-        for pair in self.database.tree.iter() {
-            let (key, value) = pair.map_err(sled_failed("read", &self.path))?;
-            self.live_bytes += (key.len() + value.len()) as u64;
+    /// Counts the bytes of all keys and values, but stops once they exceed `bytes_max`.
+    fn count_live(&self, bytes_max: u64) -> Result<u64, StorageError> {
+        let mut bytes = 0;
+        for pair in self.scan(..) {
+            let (key, value) = pair?;
+            bytes += (key.len() + value.len()) as u64;
+            if bytes > bytes_max {
+                break;
+            }
         }
-        Ok(())
+        Ok(bytes)
+    }
+
+    /// The keys and values in a range, read so that sled's cache keeps its limit.
+    ///
+    /// sled evicts only at every 64th access to one of its 256 shards, and a scan accesses each page once. So 16,384
+    /// pages would stay beyond the limit, however large. Further accesses in proportion to the bytes prevent that.
+    fn scan(
+        &self,
+        range: impl std::ops::RangeBounds<Vec<u8>>,
+    ) -> impl Iterator<Item = Result<(sled::IVec, sled::IVec), StorageError>> {
+        let mut bytes = 0;
+        self.database.tree.range(range).map(move |pair| {
+            let accessed = pair.and_then(|(key, value)| {
+                bytes += key.len() + value.len();
+                while bytes >= BYTES_PER_ACCESS {
+                    bytes -= BYTES_PER_ACCESS;
+                    self.database.tree.contains_key(&key)?;
+                }
+                Ok((key, value))
+            });
+            accessed.map_err(|error| sled_failed("read", &self.path)(error))
+        })
     }
 
     /// Reads the pointers of all groups, finishes interrupted checkpoints and removes unused records.
@@ -403,8 +434,8 @@ impl SledStore {
             if start >= range.end {
                 continue;
             }
-            for pair in self.database.tree.range(start..range.end.clone()) {
-                let (full, stored) = pair.map_err(sled_failed("read", &self.path))?;
+            for pair in self.scan(start..range.end.clone()) {
+                let (full, stored) = pair?;
                 let key = full[keys::RECORD_KEY_OFFSET..].to_vec();
                 let value = self.value(group, generation, &key, &stored)?;
                 bytes += key.len() + value.len();
@@ -578,8 +609,8 @@ impl StateLoad for SledStore {
 
     fn for_each_body(&self, group: GroupId, visit: Visitor<'_>) -> Result<(), StorageError> {
         let generation = self.pointer(group).generation;
-        for pair in self.database.tree.range(keys::bodies(group, generation)) {
-            let (full, stored) = pair.map_err(sled_failed("read", &self.path))?;
+        for pair in self.scan(keys::bodies(group, generation)) {
+            let (full, stored) = pair?;
             let key = &full[keys::RECORD_KEY_OFFSET..];
             visit(key, &self.value(group, generation, key, &stored)?)?;
         }

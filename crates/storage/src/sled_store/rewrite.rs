@@ -129,10 +129,20 @@ fn remove_if_exists(parent: &Path, number: u64) -> Result<(), StorageError> {
 }
 
 impl SledStore {
+    fn is_mostly_dead(&self) -> bool {
+        let most = (FILE_SHARE_MAX * self.live_bytes + FILE_BYTES_MIN).max(self.rewrite_above);
+        self.database.bytes() > most && self.live_bytes <= LIVE_BYTES_MAX
+    }
+
     /// Rewrites the database if its file is mostly dead. Everything must be durable.
     pub(super) fn rewrite_if_mostly_dead(&mut self) -> Result<(), StorageError> {
-        let most = (FILE_SHARE_MAX * self.live_bytes + FILE_BYTES_MIN).max(self.rewrite_above);
-        if self.database.bytes() <= most || self.live_bytes > LIVE_BYTES_MAX {
+        if self.is_mostly_dead() && !self.is_counted {
+            // Twice as much as would settle the question, so that a queue that drains asks it seldom.
+            let enough = 2 * (self.database.bytes() / FILE_SHARE_MAX).min(LIVE_BYTES_MAX);
+            self.live_bytes = self.count_live(enough)?;
+            self.is_counted = self.live_bytes <= enough;
+        }
+        if !self.is_mostly_dead() {
             return Ok(());
         }
         let number = self.database.number + 1;
@@ -168,8 +178,8 @@ impl SledStore {
         let mut count = 0;
         let mut bytes = 0;
         let mut live_bytes = 0;
-        for pair in self.database.tree.iter() {
-            let (key, value) = pair.map_err(sled_failed("read", &self.database.path))?;
+        for pair in self.scan(..) {
+            let (key, value) = pair?;
             bytes += key.len() + value.len();
             live_bytes += (key.len() + value.len()) as u64;
             count += 1;

@@ -161,6 +161,9 @@ fn live_bytes_are_those_of_all_keys_and_values() {
     }
     store.install(G, &snapshot(100, 1, &[("a", "1"), ("b", &large)])).unwrap();
     assert_eq!(store.live_bytes, recount(&store), "after a snapshot");
+    drop(store);
+    let store = SledStore::open(directory.path(), false, CACHE).unwrap();
+    assert_eq!((store.live_bytes, store.count_live(u64::MAX).unwrap()), (0, recount(&store)), "a start counts nothing");
 }
 
 #[test]

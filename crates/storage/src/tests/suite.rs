@@ -13,6 +13,7 @@ use trine_core::node::body_key;
 use trine_core::node::effect::{Piecework, PieceworkDone, Write};
 use trine_core::raft::{Entry, HardState, Persist, Piece, PieceWanted, Stage};
 use trine_core::random::Random;
+use trine_core::record::{self, Change};
 
 /// A node's storage that a test can crash and restart.
 pub(super) trait Disk {
@@ -455,6 +456,40 @@ fn staged_pieces_count_for_nothing_until_they_are_installed(disk: &mut dyn Disk)
     assert_eq!(disk.state().snapshot(G, u64::MAX).unwrap(), Some(snapshot(9, 1, &[(BODY_3, "new")])));
 }
 
+fn runs_of_cells_are_loaded_in_their_place_and_filed_values_are_not(disk: &mut dyn Disk) {
+    let filed = body_key(record::filed_id(3));
+    let runs = [0, 63, 64, 900].map(record::run_key);
+    let keys = [&[b"a1".to_vec(), b"a2".to_vec()][..], &runs, &[b"c1".to_vec(), b"q1".to_vec()]].concat();
+    let loaded: Records = (0..).zip(keys).map(|(number, key)| (key, vec![number; 300].into())).collect();
+    let mut written = checkpoint(G, 5, 1, &[(BODY_1, Some("body"))]);
+    written.changes.push(Change { key: filed.clone(), value: Some(vec![7; 10_000]) });
+    written.changes.extend(loaded.iter().map(|(key, value)| Change { key: key.clone(), value: Some(value.to_vec()) }));
+    round(disk, &[entries(G, 1, 9, 1)]);
+    checkpointed(disk, &written);
+    assert_eq!(after_restart(disk, G).state, loaded);
+    assert!(disk.state().body_bytes().live <= 4, "only the message counts for the queues");
+
+    let other = GroupId(2);
+    disk.state().stage(other, true, &written.changes).unwrap();
+    let mut staged = Records::new();
+    loop {
+        let load = Piecework::Load { after: staged.last().map(|(key, _)| key.clone()), bytes_max: 500 };
+        let done = Pieces::default().work(disk.state(), other, &load).unwrap();
+        let Some(PieceworkDone::Loaded { records }) = done else { panic!("{done:?}") };
+        if records.is_empty() {
+            break;
+        }
+        assert!(records.len() <= 2);
+        staged.extend(records);
+    }
+    assert_eq!(staged, loaded);
+
+    let whole = Checkpoint { whole: true, ..checkpoint(G, 5, 1, &[]) };
+    send_in_pieces(disk, G, other, |_, sender| sender.checkpointed(&whole));
+    assert_eq!(after_restart(disk, other).state, loaded);
+    assert_eq!(disk.state().read(other, &filed).unwrap(), Some(vec![7; 10_000].into()));
+}
+
 fn snapshot_keeps_only_a_matching_suffix(disk: &mut dyn Disk) {
     for (group, term, left) in [(GroupId(0), 2, range(7, 9, 2)), (GroupId(2), 3, vec![])] {
         round(disk, &[entries(group, 1, 9, 2)]);
@@ -554,6 +589,7 @@ conformance! {
     snapshot_has_the_whole_state_of_its_group
     a_state_is_sent_in_pieces_while_it_changes
     staged_pieces_count_for_nothing_until_they_are_installed
+    runs_of_cells_are_loaded_in_their_place_and_filed_values_are_not
     snapshot_keeps_only_a_matching_suffix
     snapshot_and_later_entries_are_one_write
     crash_between_install_and_write_is_finished

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use bytes::Bytes;
 use trine_protocol::cache::{HomeView, Version};
 use trine_protocol::{Error, ErrorCode};
 
@@ -36,7 +35,7 @@ impl Home {
         let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
         HomeView {
             version: exists.then_some(stored.version).or(copied.map(|copied| copied.version)),
-            bytes: stored.value.as_ref().map_or(0, Bytes::len) as u64,
+            bytes: memory.cell(key).filter(|_| exists).map_or(0, |cell| cell.value_bytes()) as u64,
             in_redis,
             writer: writer.map(|writer| writer.to_string()).unwrap_or_default(),
             owner: owner.map(|owner| owner.node.to_string()).unwrap_or_default(),
@@ -70,7 +69,8 @@ impl Home {
             }
             None => {
                 let stored = turn.memory.stored(key);
-                (stored.version, Some(checksum(&stored)))
+                // A value in a file has a checksum of its own there.
+                (stored.version, turn.memory.filed(key).is_none().then(|| checksum(&stored)))
             }
         };
         turn.send(from, ToNode::Audited { request, tag, newest, checksum });

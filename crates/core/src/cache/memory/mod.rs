@@ -5,10 +5,19 @@
 //! depends on the state that its proposer saw, and is void if that has changed.
 //!
 //! If the group's values are in Redis, main memory has only what Redis may lack: see [`Memory::is_backed_by_redis`].
+//!
+//! | module | job |
+//! | --- | --- |
+//! | `cell`, `packed`, `table` | a key's cell: as a value, in one allocation, and among the others |
+//! | `runs` | the cells on disk |
+//! | `files` | large values, which are on disk only |
+//! | `redis` | what Redis lacks |
 
 mod cell;
+mod files;
 mod packed;
 mod redis;
+mod runs;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -25,9 +34,12 @@ use crate::ledger::{Ledger, Payer, Table};
 use crate::record::{self, BadRecord, Change, prefix};
 
 pub use cell::{Cell, Filed, Owner, Summary};
+pub use files::FILED_BYTES_MIN;
+use files::{Files, PACKED_KEY};
 use packed::Packed;
 use redis::RedisBacking;
 pub use redis::{Lacking, REDIS_KEY};
+use runs::Runs;
 use table::{Cells, Entry};
 
 use super::message::{Versioned, WriteId};
@@ -223,19 +235,30 @@ impl Applied {
 }
 
 /// Main memory of one group.
-#[derive(Clone, Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default)]
 pub struct Memory {
     cells: Cells,
     members: BTreeMap<NodeId, Incarnation>,
     bytes: usize,
+    footprint: usize,
     applied: Index,
     /// The values that expire, by time, without those that Redis has.
     expiring: BTreeSet<(u64, String)>,
-    /// The changes since the last checkpoint, oldest first. Each shares its allocation with the table.
-    changed_cells: Vec<Packed>,
+    runs: Runs,
+    files: Files,
     changed_members: BTreeSet<NodeId>,
     redis: RedisBacking,
     pub(crate) ledger: Ledger,
+}
+
+/// Compares the state, and not how much of it is on disk or in which form.
+impl PartialEq for Memory {
+    fn eq(&self, other: &Self) -> bool {
+        (&self.cells, &self.members, self.applied, self.files.next())
+            == (&other.cells, &other.members, other.applied, other.files.next())
+            && (self.bytes, &self.expiring, &self.redis, &self.ledger)
+                == (other.bytes, &other.expiring, &other.redis, &other.ledger)
+    }
 }
 
 impl Memory {
@@ -354,8 +377,9 @@ impl Memory {
         self.owners().filter(move |(_, it)| (it.node, it.incarnation) == (node, incarnation)).map(|(key, _)| key)
     }
 
-    /// Sets a key's cell. The value is copied, so it keeps no entry of the log alive.
-    fn put(&mut self, key: &str, cell: Cell) {
+    /// Sets a key's cell. The value is copied or filed, so it keeps no entry of the log alive beyond a checkpoint.
+    fn put(&mut self, key: &str, mut cell: Cell) {
+        self.file(&mut cell);
         // A deleted key without an owner leaves nothing: the version of its absence is the log's index. But Redis must
         // be told of it.
         if cell.stored.value.is_none() && cell.owner.is_none() && !self.redis.is_enabled() {
@@ -370,15 +394,22 @@ impl Memory {
     }
 
     fn change(&mut self, key: &str, entry: Entry) {
-        self.changed_cells.push(entry.0.clone());
-        self.set(key, entry);
+        let new = entry.0.clone();
+        if let Some(filed) = self.set(key, entry).and_then(|old| old.parts().filed)
+            && (new.is_gone() || new.parts().filed != Some(filed))
+        {
+            self.files.release(filed);
+        }
+        self.runs.note(new);
     }
 
     /// Changes the table, and all that is derived from it. Returns the old cell.
     fn set(&mut self, key: &str, (new, owner): Entry) -> Option<Packed> {
         let old = self.cells.set(key, (new.clone(), owner));
-        if let Some((old, owner)) = &old {
-            let old = old.parts();
+        if let Some((packed, owner)) = &old {
+            let old = packed.parts();
+            self.footprint -= table::footprint(key, packed, old.expires_ms > 0, owner.is_some());
+            self.files.removed(key);
             self.bytes -= old.size();
             self.ledger.remove(Table::CacheBytes, &old.identity(), old.size());
             if old.expires_ms > 0 && !old.is_flushed() {
@@ -387,7 +418,9 @@ impl Memory {
             self.redis.removed(key, &old, owner.is_some());
         }
         if !new.is_gone() {
-            let new = new.parts();
+            let (packed, new) = (&new, new.parts());
+            self.footprint += table::footprint(key, packed, new.expires_ms > 0, owner.is_some());
+            self.files.inserted(key, &new);
             self.bytes += new.size();
             self.ledger.add(Table::CacheBytes, &new.identity(), new.size());
             if new.expires_ms > 0 && !new.is_flushed() {
@@ -434,7 +467,7 @@ impl Memory {
     }
 
     /// The value of a key in main memory. An absence has a version too: the log's index, above all earlier versions of
-    /// the key.
+    /// the key. A [filed](Memory::filed) value is empty here.
     pub fn stored(&self, key: &str) -> Versioned {
         match self.cells.get(key) {
             Some(packed) if packed.parts().has_value() => packed.stored(),
@@ -471,6 +504,11 @@ impl Memory {
         self.bytes
     }
 
+    /// Bytes of the node's memory that the cells take, with their bookkeeping and without filed values.
+    pub fn footprint(&self) -> usize {
+        self.footprint
+    }
+
     /// Every key in order.
     pub fn cells(&self) -> impl Iterator<Item = (&str, Cell)> {
         self.cells.from("").map(|packed| (packed.key(), self.cells.unpack(packed)))
@@ -479,21 +517,17 @@ impl Memory {
     /// The records that changed since the last call.
     pub fn take_changes(&mut self) -> Vec<Change> {
         let redis = self.redis.take_change();
-        let cells = BTreeSet::from_iter(std::mem::take(&mut self.changed_cells)).into_iter().map(|changed| Change {
-            key: cell_key(changed.key()),
-            value: self.cells.cell(changed.key()).as_ref().map(record::encode),
-        });
+        let (cells, files) = (self.take_cell_changes(), self.files.take_changes());
         let members = std::mem::take(&mut self.changed_members)
             .into_iter()
             .map(|node| Change { key: member_key(node), value: self.members.get(&node).map(record::encode) });
-        cells.chain(members).chain(redis).collect()
+        cells.into_iter().chain(files).chain(members).chain(redis).collect()
     }
 
-    /// All records.
+    /// All records but those of the filed values.
     pub fn records(&self) -> Vec<(Vec<u8>, Vec<u8>)> {
         let members = self.members.iter().map(|(node, incarnation)| (member_key(*node), record::encode(incarnation)));
-        let cells = self.cells().map(|(key, cell)| (cell_key(key), record::encode(&cell)));
-        self.redis.record().into_iter().chain(members).chain(cells).collect()
+        self.redis.record().into_iter().chain(members).chain(self.files.record()).chain(self.cell_records()).collect()
     }
 
     /// Restores one record.
@@ -501,18 +535,22 @@ impl Memory {
     /// # Errors
     /// If it is not a record of the cache.
     pub fn restore(&mut self, key: &[u8], value: &[u8]) -> Result<(), BadRecord> {
+        if let Some(number) = record::run_of(key) {
+            return self.restore_run(number, value);
+        }
         let bad = |why: &str| BadRecord { key: key.to_vec(), why: why.to_owned() };
         let name = key.get(1..).and_then(|name| std::str::from_utf8(name).ok()).ok_or_else(|| bad("not UTF-8"))?;
         if key == REDIS_KEY {
             self.use_redis();
             self.redis.take_change();
+        } else if key == PACKED_KEY {
+            self.files.restore(value)?;
         } else if key[0] == prefix::META {
             let name = name.strip_prefix("member/").ok_or_else(|| bad("not a member of the bus"))?;
             let node = name.parse::<NodeId>().map_err(|why| bad(&why))?;
             self.members.insert(node, record::decode(key, value)?);
         } else {
-            let cell: Cell = record::decode(key, value)?;
-            self.set(name, (Packed::new(name, &cell), cell.owner));
+            self.restore_loose(name, &record::decode(key, value)?);
         }
         Ok(())
     }
@@ -520,10 +558,6 @@ impl Memory {
 
 fn overdue(expiring: &BTreeSet<(u64, String)>, log_ms: u64) -> impl Iterator<Item = &String> {
     expiring.iter().take_while(move |(expires_ms, _)| *expires_ms <= log_ms).map(|(_, key)| key)
-}
-
-fn cell_key(key: &str) -> Vec<u8> {
-    [&[prefix::CACHE], key.as_bytes()].concat()
 }
 
 fn member_key(node: NodeId) -> Vec<u8> {

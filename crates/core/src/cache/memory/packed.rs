@@ -18,6 +18,7 @@ use bytes::Bytes;
 use trine_protocol::cache::Version;
 
 use crate::cache::message::Versioned;
+use crate::ids::NodeId;
 use crate::ledger::Identity;
 
 use super::cell::{Cell, Filed, Owner, Summary};
@@ -52,7 +53,8 @@ pub(super) struct Parts<'a> {
     identity: &'a [u8],
     pub(super) expires_ms: u64,
     pub(super) filed: Option<Filed>,
-    value: &'a [u8],
+    /// Empty if it is filed.
+    pub(super) value: &'a [u8],
 }
 
 impl Packed {
@@ -91,6 +93,28 @@ impl Packed {
         put_bytes(&mut bytes, key.as_bytes());
         bytes.push(GONE);
         Self(bytes.into())
+    }
+
+    /// Takes bytes from the disk or from another node; None unless they are well formed.
+    pub(super) fn checked(bytes: &[u8]) -> Option<Self> {
+        key_of(bytes)?;
+        let packed = Self(bytes.into());
+        if !packed.is_gone() {
+            let Parts { writer, content_type, identity, filed, .. } = Parts::of(bytes)?;
+            std::str::from_utf8(writer).ok()?.parse::<NodeId>().ok()?;
+            std::str::from_utf8(content_type).and(std::str::from_utf8(identity)).ok()?;
+            u32::try_from(filed.map_or(0, |filed| filed.bytes)).ok()?;
+        }
+        Some(packed)
+    }
+
+    /// How many have this allocation: tables, lists and readers, the caller included.
+    pub(super) fn holders(&self) -> usize {
+        Arc::strong_count(&self.0)
+    }
+
+    pub(super) fn is_same(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
     }
 
     pub(super) fn bytes(&self) -> &[u8] {
@@ -209,6 +233,11 @@ impl PartialEq for Packed {
 }
 
 impl Eq for Packed {}
+
+/// The key in the bytes of a cell.
+pub(super) fn key_of(mut bytes: &[u8]) -> Option<&str> {
+    std::str::from_utf8(take_bytes(&mut bytes)?).ok()
+}
 
 fn text(bytes: &[u8]) -> &str {
     std::str::from_utf8(bytes).expect("it was text")

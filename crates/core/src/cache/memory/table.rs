@@ -13,6 +13,8 @@ use super::packed::Packed;
 pub(super) struct Cells {
     packed: BTreeSet<Packed>,
     owners: BTreeMap<String, Owner>,
+    /// Bytes that the cells take in runs.
+    packed_bytes: usize,
 }
 
 /// A cell as the table has it.
@@ -43,6 +45,10 @@ impl Cells {
         self.packed.len()
     }
 
+    pub(super) fn packed_bytes(&self) -> usize {
+        self.packed_bytes
+    }
+
     /// The cells from this key on.
     pub(super) fn from<'a>(&'a self, key: &str) -> impl Iterator<Item = &'a Packed> + use<'a> {
         self.packed.range::<[u8], _>((Bound::Included(key.as_bytes()), Bound::Unbounded))
@@ -50,13 +56,36 @@ impl Cells {
 
     /// Sets a key's cell, or removes it if the new one is gone. Returns the old one.
     pub(super) fn set(&mut self, key: &str, (packed, owner): Entry) -> Option<Entry> {
-        let old = if packed.is_gone() { self.packed.take(key.as_bytes()) } else { self.packed.replace(packed) };
+        let old = if packed.is_gone() {
+            self.packed.take(key.as_bytes())
+        } else {
+            self.packed_bytes += packed.bytes().len();
+            self.packed.replace(packed)
+        };
+        self.packed_bytes -= old.as_ref().map_or(0, |old| old.bytes().len());
         let old_owner = match owner {
             Some(owner) => self.owners.insert(key.to_owned(), owner),
             None => self.owners.remove(key),
         };
         Some((old?, old_owner))
     }
+}
+
+/// Bytes of memory that a cell takes, with its rows in the side tables. The nodes of a tree are a little more than half
+/// full.
+pub(super) fn footprint(key: &str, cell: &Packed, expires: bool, is_owned: bool) -> usize {
+    let row = |bytes: usize| bytes * 7 / 4;
+    let side = |bytes: usize, is_there: bool| if is_there { row(bytes) + allocated(key.len()) } else { 0 };
+    let counters = 2 * size_of::<usize>();
+    allocated(counters + cell.bytes().len())
+        + row(size_of::<Packed>())
+        + side(size_of::<(u64, String)>(), expires)
+        + side(size_of::<(String, Owner)>(), is_owned)
+}
+
+/// Bytes that the allocator takes for so many: it has four sizes between two powers of two, in steps of 16 at least.
+fn allocated(bytes: usize) -> usize {
+    bytes.next_multiple_of((bytes.next_power_of_two() / 8).max(16))
 }
 
 impl PartialEq for Cells {

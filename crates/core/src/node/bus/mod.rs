@@ -6,9 +6,11 @@
 //! | module | job |
 //! | --- | --- |
 //! | `client_copies` | the copies of lines that this node's clients keep |
+//! | `files` | reads large values, and runs of cells, from the state store |
 //! | [`redis`] | the leader's connection to Redis, if the cache's values are there |
 
 pub(super) mod client_copies;
+pub(super) mod files;
 pub mod redis;
 
 use trine_protocol::cache::{Add, AddExpiring, Delete, Evacuated, Explained, Put};
@@ -25,7 +27,6 @@ use crate::marks::{Rare, mark};
 use crate::record;
 
 use crate::node::apply::Waiter;
-use crate::node::bus::redis::MainMemory;
 use crate::node::machine::command::{Command, Once, Operation};
 use crate::node::message::GroupMessage;
 use crate::node::{Replica, Step};
@@ -63,10 +64,8 @@ impl Replica {
         let Some(leadership) = &mut member.leadership else { return };
         let mut out = HomeOut::default();
         act(&mut leadership.home, &mut HomeTurn { leader, memory: member.machine.memory(), out: &mut out });
-        step.to_node.extend(out.to_node);
-        step.propose.extend(out.propose);
-        let term = self.member.raft.term();
-        step.effects.main_memory.extend(out.redis.into_iter().map(|call| MainMemory::Call(term, call)));
+        step.propose.extend(std::mem::take(&mut out.propose));
+        self.send_for_home(step, out);
     }
 
     /// The state of a key at this node's agent and, if this node leads, at the home.

@@ -97,10 +97,12 @@ impl Replica {
             MainMemoryEvent::Opened => {
                 self.redis.refusal = None;
                 self.redis.connection = Connection::Ready(term);
+                self.member.reading.forget_stores();
                 self.with_home(step, |home, turn| home.redis_reconnected(turn));
             }
             MainMemoryEvent::Lost => {
                 self.redis.connection = Connection::Away(term);
+                self.member.reading.forget_stores();
                 self.with_home(step, |home, turn| home.redis_reconnected(turn));
             }
             MainMemoryEvent::Refused(why) => self.redis.refusal = Some(why),

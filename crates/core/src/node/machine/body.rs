@@ -12,7 +12,8 @@ use trine_protocol::queue::{Header, Submit};
 use crate::ids::Index;
 use crate::queue;
 use crate::raft::Entry;
-use crate::record::{self, prefix};
+use crate::record;
+pub use crate::record::body_key;
 
 use crate::node::machine::command::{Command, Operation};
 
@@ -60,11 +61,6 @@ impl Content {
         };
         Some(Self { body: stored.slice(..body_bytes), headers })
     }
-}
-
-/// The state store's key for the body of a message.
-pub fn body_key(index: Index) -> Vec<u8> {
-    [&[prefix::BODY], index.to_be_bytes().as_slice()].concat()
 }
 
 #[cfg(test)]

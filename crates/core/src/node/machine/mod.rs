@@ -96,7 +96,7 @@ impl Machine {
 
     pub(crate) fn restore_record(&mut self, key: &[u8], value: &[u8]) -> Result<(), BadRecord> {
         // A body stays on the disk.
-        crate::marks::handled_records(usize::from(key.first() != Some(&prefix::BODY)));
+        crate::marks::handled_records(usize::from(record::is_loaded(key)));
         match key.first() {
             _ if key == GENERATION_KEY => {
                 self.generation = record::decode(key, value)?;
@@ -111,6 +111,7 @@ impl Machine {
             Some(&prefix::LOCK) => self.lock.restore(key, value)?,
             Some(&(prefix::CACHE | prefix::META)) => self.memory.restore(key, value)?,
             Some(&prefix::NODES) => self.roster = record::decode(key, value)?,
+            Some(&prefix::BODY) if record::is_loaded(key) => self.memory.restore(key, value)?,
             Some(&prefix::BODY) => {}
             _ => return Err(BadRecord { key: key.to_vec(), why: "nobody's".to_owned() }),
         }
@@ -144,7 +145,7 @@ impl Machine {
         self.applied = SnapshotMeta { index, term, stamp_ms, span_ms, membership };
         let stamp_ms = if bugs::has(Bug::LeasesByWallClock) { span_ms } else { stamp_ms };
         let at = At { index, stamp_ms, span_ms, generation: self.generation, token_floor: self.token_floor };
-        self.memory.advance(index);
+        self.memory.begin_entry(index, command.is_some_and(|command| command.level() >= level::PACKED_CELLS));
         self.expire(at);
         let Some(command) = command else { return Outcome::Nothing };
         match command {
@@ -430,7 +431,8 @@ impl Machine {
         let of_dates = self.dates.ahead_ms().map_or(level::FIRST, |_| level::DATES);
         let of_tokens = if self.token_floor > 0 { level::TOKEN_FLOOR } else { level::FIRST };
         let of_jobs = if self.queue.has_jobs() { level::JOBS } else { level::FIRST };
-        self.roster.level().max(self.rehearsals.level()).max(of_dates).max(of_tokens).max(of_jobs)
+        let of_cells = if self.memory.is_packed() { level::PACKED_CELLS } else { level::FIRST };
+        self.roster.level().max(self.rehearsals.level()).max(of_dates).max(of_tokens).max(of_jobs).max(of_cells)
     }
 
     /// By how many milliseconds the date is ahead of span time, if the log knows that.

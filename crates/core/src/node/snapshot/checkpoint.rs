@@ -6,7 +6,7 @@
 //!
 //! The first checkpoint after a message was removed deletes its body there, which frees the space. So acknowledgements
 //! make a checkpoint due as enqueues do: by their bytes, or after a time ([`Timing::remove_us`](crate::node::Timing))
-//! if there are few.
+//! if there are few. The same holds for outdated values and runs of the cache.
 //!
 //! **A snapshot for a follower** is read from the state store, by the thread that writes it. To read and encode a
 //! million messages takes longer than an election timeout, so a leader that did so within its turn would have to step
@@ -109,14 +109,17 @@ impl Replica {
         let whole = member.checkpoints.whole_wanted || member.wants_snapshot || member.first_piece.is_some();
         let body_bytes = member.machine.queue().totals().bytes;
         let removed = member.checkpoints.body_bytes.saturating_sub(body_bytes);
-        if !member.checkpoints.dead_bodies.is_empty() {
+        let has_waste = member.machine.memory().has_waste(timing.runs_slack_bytes);
+        if has_waste || !member.checkpoints.dead_bodies.is_empty() {
             member.checkpoints.dead_since_us.get_or_insert(step.now.mono_us);
         }
         let waited = member.checkpoints.dead_since_us.is_some_and(|since| step.now.mono_us >= since + timing.remove_us);
         let bytes = member.checkpoints.bytes.max(usize::try_from(removed).unwrap_or(usize::MAX));
-        let due = whole
-            || entries >= timing.checkpoint_entries
-            || (entries > 0 && (waited || bytes >= timing.checkpoint_bytes));
+        let bytes = bytes.max(member.machine.memory().turnover_bytes());
+        // Without a new entry, the last write may be that of a snapshot, which the state store needs first.
+        let has_work = entries > 0 || (has_waste && self.writes.are_durable());
+        let due =
+            whole || entries >= timing.checkpoint_entries || (has_work && (waited || bytes >= timing.checkpoint_bytes));
         if !due || member.checkpoints.in_flight.is_some() {
             return;
         }
@@ -162,11 +165,13 @@ impl Replica {
             return;
         }
         member.checkpoints.in_flight = None;
+        member.machine.memory.checkpointed();
         if compact_to > member.raft.base().index {
             let meta = member.raft.compact(compact_to);
             let write = Write { compact: Some(meta), ..self.empty_write() };
             self.write(step, write, None);
         }
+        self.clean_runs(step);
     }
 
     /// Passes the state that was read for a snapshot on to the followers that need it.

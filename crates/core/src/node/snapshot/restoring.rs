@@ -27,8 +27,9 @@ use crate::bugs::{self, Bug};
 use crate::marks::{Rare, mark};
 use crate::queue;
 use crate::raft::{Persist, Snapshot};
-use crate::record::{BadRecord, Decoder, prefix};
+use crate::record::{self, BadRecord, Decoder, prefix};
 
+use crate::node::bus::files::Reading;
 use crate::node::effect::Piecework;
 use crate::node::machine::Machine;
 use crate::node::snapshot::checkpoint::Checkpoints;
@@ -125,7 +126,9 @@ impl Restoring {
     /// The next load for the state store, if few records are left.
     fn load(&mut self, bytes_max: usize) -> Option<Piecework> {
         let Source::Staged(loading) = &mut self.records else { return None };
-        if loading.asked || loading.ended || loading.records.len() > RECORDS_AHEAD {
+        let is_ahead = loading.records.len() > RECORDS_AHEAD
+            || loading.records.iter().map(|(_, value)| value.len()).sum::<usize>() > bytes_max.saturating_mul(4);
+        if loading.asked || loading.ended || is_ahead {
             return None;
         }
         loading.asked = true;
@@ -141,7 +144,8 @@ const MESSAGE_WEIGHT: usize = 64;
 /// The cost of restoring a record, in bytes of a queue's index that take the same time.
 fn weight(key: &[u8], value: &[u8]) -> usize {
     match key.first() {
-        // A body stays on the disk.
+        Some(&prefix::BODY) if record::is_loaded(key) => 64 + value.len() / 2,
+        // Any other body stays on the disk.
         Some(&prefix::BODY) => 4,
         // The value is copied unchanged.
         Some(&prefix::CACHE) => 64 + value.len() / 16,
@@ -160,6 +164,7 @@ impl Replica {
         member.checkpoints = Checkpoints::new(snapshot.meta.index, snapshot.meta.index);
         member.caught_up = false;
         member.fetches.clear();
+        member.reading = Reading::default();
         // Only a follower receives a snapshot, so nothing can still wait for entries here.
         member.leadership = None;
         member.deposed.clear();

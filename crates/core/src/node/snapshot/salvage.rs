@@ -85,9 +85,13 @@ impl<'a> Salvaged<'a> {
         &self.machine
     }
 
-    /// The id of each message, and the record of its body if the log has it. The state store has the other bodies.
+    /// The id of each message and each filed value of the cache, and the record of its body if the log has it. The state
+    /// store has the other bodies.
     pub fn bodies(&self) -> impl Iterator<Item = (Index, Option<Vec<u8>>)> {
         let ids = self.machine.queue().live_bodies(0, self.machine.applied().index);
-        ids.into_iter().map(|id| (id, self.entries.get(&id).copied().and_then(Content::of).map(Content::into_stored)))
+        let values = self.machine.memory().filed_values().map(|(id, value)| (id, value.map(|value| value.to_vec())));
+        ids.into_iter()
+            .map(|id| (id, self.entries.get(&id).copied().and_then(Content::of).map(Content::into_stored)))
+            .chain(values)
     }
 }

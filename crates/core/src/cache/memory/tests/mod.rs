@@ -1,5 +1,7 @@
 //! The records say what the state says, and an ownership ends as it should.
 
+mod runs;
+
 use super::*;
 
 fn at(index: Index) -> At {
