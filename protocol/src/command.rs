@@ -337,6 +337,7 @@ commands! {
         0x0215 Transact: queue -> Transacted, InSession, level 2;
         0x0301 Acquire: lock -> Granted, InSession, level 1;
         0x0303 Renew: lock -> Granted, InSession, level 1;
+        0x0412 WriteKeys: cache -> KeysWritten, Never, level 3;
     }
     // Read from the state once a majority has confirmed the leader.
     Read by Leader {

@@ -10,6 +10,7 @@ use futures_util::stream::{self, BoxStream, StreamExt};
 use trine_core::node::claim::Won;
 use trine_core::node::effect::SessionRef;
 use trine_core::node::session_id::{self, Owner};
+use trine_protocol::cache::{KeyWrite, Put};
 use trine_protocol::cluster::NodeStatus;
 use trine_protocol::needs::{Action, Need};
 use trine_protocol::{Command, Error, ErrorCode, Request, Response};
@@ -147,10 +148,16 @@ impl Client {
             }
             return Ok(response);
         }
-        if let Request::Put(put) = &request
-            && put.fill != 0
-        {
-            self.uncount_fill(&put.key);
+        let uncount = |put: &Put| {
+            if put.fill != 0 {
+                self.uncount_fill(&put.key);
+            }
+        };
+        match &request {
+            Request::Put(put) => uncount(put),
+            Request::MultiPut(multi) => multi.puts.iter().for_each(uncount),
+            Request::WriteKeys(keys) => keys.writes.iter().filter_map(KeyWrite::put).for_each(uncount),
+            _ => {}
         }
         let Some(mut changes) = changes else { return gateway.call(request, options).await };
         let asked = request.clone();

@@ -122,6 +122,13 @@ pub struct ServeArgs {
     /// node; may be repeated.
     #[arg(long, env = "TRINE_WRITE_THROUGH", value_name = "PREFIX", value_delimiter = ' ')]
     pub write_through: Vec<String>,
+    /// Cache keys with this prefix may be evicted when main memory is full, whatever their writers said; may be
+    /// repeated. Give all nodes the same prefixes.
+    #[arg(long, env = "TRINE_EVICTABLE", value_name = "PREFIX", value_delimiter = ' ', value_parser = crate::config::prefix)]
+    pub evictable: Vec<String>,
+    /// MiB of cache keys and values in each group. Beyond it, marked values are evicted, or writes are refused.
+    #[arg(long, env = "TRINE_CACHE_MB", value_name = "MIB", default_value_t = 1024, value_parser = clap::value_parser!(u32).range(1..))]
+    pub cache_mb: u32,
     /// MiB of memory for caches and buffers; None for as much as fits.
     #[arg(
         long,
@@ -391,6 +398,10 @@ pub struct ServeConfig {
     pub main_memory_ca: Option<PathBuf>,
     /// Prefixes of cache keys that are written through.
     pub write_through: Vec<String>,
+    /// Prefixes of the cache keys that may be evicted.
+    pub evictable: Vec<String>,
+    /// MiB of cache keys and values in each group.
+    pub cache_mb: u32,
     /// Memory for caches and buffers, in MiB.
     pub memory_mb: u32,
     /// Memory that must stay free, in MiB; None for a tenth of it.
@@ -455,6 +466,8 @@ impl ServeConfig {
             main_memory,
             main_memory_ca: args.main_memory_ca,
             write_through: args.write_through,
+            evictable: args.evictable,
+            cache_mb: args.cache_mb,
             memory_mb: args.memory_mb.unwrap_or(MEMORY_MB_DEFAULT),
             memory_reserve_mb: args.memory_reserve_mb,
             has_empty_secret: credentials == Some(Secret::default()),
@@ -560,6 +573,14 @@ pub fn roster_of(members: &[Member], replicas: u32) -> Roster {
     };
     let nodes = members.iter().map(|member| (member.name, listed(member))).collect();
     Roster { version: 0, replicas, nodes, raised: None, token_floor: 0 }
+}
+
+/// Reads a prefix of `--evictable`. A variable that is empty or has two spaces in a row must not mark every key.
+pub(crate) fn prefix(text: &str) -> Result<String, String> {
+    match text {
+        "" => Err("the prefix is empty: write '*' if every key may be evicted".to_owned()),
+        text => Ok(text.to_owned()),
+    }
 }
 
 #[cfg(test)]

@@ -209,7 +209,7 @@ macro_rules! bus_kinds {
 bus_kinds! {
     Register, Renew, BusRd, BusRdX, BusUpgr, WriteBack, Release, Leave, SnoopAck,
     NotHome, Registered, Renewed, Lapsed, Filled, Owned, ReadFailed, WriteFailed, WrittenBack, Released, SnoopRd, SnoopInv,
-    FillLease, FillReturn, FillAnswered, Audit, Audited,
+    FillLease, FillReturn, FillAnswered, Audit, Audited, Report,
 }
 
 /// Counts a bus message to another node.

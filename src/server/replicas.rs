@@ -122,6 +122,9 @@ fn timing(config: &ServeConfig) -> Timing {
         timing.auto_upgrade_us = None;
     }
     timing.cache.through.clone_from(&config.write_through);
+    // As in a grant, a prefix may end with a star.
+    timing.cache.evictable = config.evictable.iter().map(|it| it.strip_suffix('*').unwrap_or(it).to_owned()).collect();
+    timing.cache.memory_bytes_max = (config.cache_mb as usize).saturating_mul(1024 * 1024);
     Budget::new(config.memory_mb, config.groups).divide(&mut timing);
     timing
 }

@@ -186,6 +186,7 @@ impl World {
             | Request::AddExpiring(_)
             | Request::GetOrFill(_)
             | Request::MultiGet(_)
+            | Request::WriteKeys(_)
             | Request::MultiPut(_) => {
                 return refuse(ErrorCode::InvalidArgument);
             }

@@ -192,6 +192,14 @@ bugs! {
         RedisNotFenced,
         /// An owner evicts a dirty line before it is in main memory.
         DirtyLineEvicted,
+        /// A batch of writes enters the log while nodes still serve copies of its keys.
+        BatchBeforeCopiesAreGone,
+        /// An atomic batch keeps the writes before the one that fails.
+        AtomicBatchHalfWritten,
+        /// A full main memory evicts values that nobody has marked.
+        UnmarkedValueEvicted,
+        /// A late report of an eviction makes the home forget the copy that the node has read since.
+        LateReportCounts,
         /// The leases of one home have no numbers, so a grant under one also counts under the next.
         LeasesNotNumbered,
         /// A registration counts at any home, even if it was meant for the previous one.

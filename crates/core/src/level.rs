@@ -59,6 +59,8 @@ pub const FIGURES: u32 = Command::RankQueues.level();
 pub const SHARES: u32 = 3;
 /// From here on, the cache's cells are stored in runs, and its large values in files.
 pub const PACKED_CELLS: u32 = 3;
+/// From here on, the cache puts many keys into one entry, and nodes report their evictions and hits to the home.
+pub const CACHE_BATCHES: u32 = Command::WriteKeys.level();
 /// The level after the highest. Tests and the simulator rehearse an upgrade to it.
 pub const REHEARSAL: u32 = HIGHEST + 1;
 

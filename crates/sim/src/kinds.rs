@@ -5,7 +5,7 @@ use trine_core::node::message::GroupMessage;
 use trine_core::raft::Body;
 
 /// The names of all kinds. `number` returns the position of a message's kind.
-pub const KINDS: [&str; 42] = [
+pub const KINDS: [&str; 43] = [
     "PreVote",
     "PreVoteReply",
     "Vote",
@@ -48,6 +48,7 @@ pub const KINDS: [&str; 42] = [
     "Audited",
     "Piece",
     "PieceReply",
+    "Report",
 ];
 
 /// The name of a message's kind.
@@ -85,6 +86,7 @@ pub(crate) fn number(message: &GroupMessage) -> usize {
             ToHome::FillLease { .. } => 35,
             ToHome::FillReturn { .. } => 36,
             ToHome::Audit { .. } => 38,
+            ToHome::Report { .. } => 42,
         },
         GroupMessage::Bus(BusMessage::ToNode(message)) => match message {
             ToNode::NotHome { .. } => 18,

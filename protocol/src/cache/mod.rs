@@ -5,6 +5,7 @@
 //! of the value. The messages about copies in a client's own process are in `copies`.
 //! `docs/cache.md` in this crate describes each command.
 
+mod batch;
 mod copies;
 
 use std::fmt;
@@ -16,6 +17,7 @@ use crate::error::Error;
 use crate::lock::IfToken;
 use crate::spec::specs;
 
+pub use batch::*;
 pub use copies::*;
 
 /// State of a line in the cache of the asked node.
@@ -248,7 +250,7 @@ pub struct MultiGot {
     pub results: Vec<Result<Got, Error>>,
 }
 
-/// Writes several keys, each as if by its own [`Put`]: each write succeeds or fails independently.
+/// Writes several keys like a [`WriteKeys`] that is not atomic: each write succeeds or fails independently.
 #[derive(Clone, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct MultiPut {
     /// 1 to [`crate::limits::MULTI_MAX`] writes, with values of [`crate::limits::MULTI_BYTES_MAX`] bytes in total.

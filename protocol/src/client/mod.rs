@@ -60,8 +60,8 @@ use bytes::Bytes;
 
 use crate::cache::{
     Add, AddExpiring, Added, Delete, DeletePrefix, DeletedPrefix, Evacuate, Evacuated, Explain, Explained, Filling,
-    Get, GetOrFill, Got, Keys, ListKeys, MultiGet, MultiGot, MultiPut, MultiWritten, OnlyIf, Put, WriteBack, Written,
-    WrittenBack,
+    Get, GetOrFill, Got, KeyWrite, Keys, KeysWritten, ListKeys, MultiGet, MultiGot, MultiPut, MultiWritten, OnlyIf,
+    Put, WriteBack, WriteKeys, Written, WrittenBack,
 };
 use crate::cluster::{NodeStatus, Status, Transfer, Transferring};
 use crate::command::{Request, Response, Rpc};
@@ -306,6 +306,10 @@ answers! {
     /// Writes several keys.
     multi_put(puts: Vec<Put>) -> MultiWritten {
         MultiPut { puts }
+    }
+    /// Writes and deletes keys, each by itself, with one log entry for each group.
+    write_keys(writes: Vec<KeyWrite>) -> KeysWritten {
+        WriteKeys { writes, ..WriteKeys::default() }
     }
     /// Lists the keys of a group.
     list_keys(group: u32, prefix: impl Into<String>, after: impl Into<String>) -> Keys {

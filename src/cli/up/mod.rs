@@ -113,6 +113,13 @@ pub(super) struct UpArgs {
     /// Write cache keys with this prefix to a majority of nodes before acknowledging them; may be repeated.
     #[arg(long, value_name = "PREFIX")]
     pub(super) write_through: Vec<String>,
+    /// Cache keys with this prefix may be evicted when main memory is full, whatever their writers said; may be
+    /// repeated.
+    #[arg(long, value_name = "PREFIX", value_parser = crate::config::prefix)]
+    pub(super) evictable: Vec<String>,
+    /// MiB of cache keys and values in each group. Beyond it, marked values are evicted, or writes are refused.
+    #[arg(long, env = "TRINE_CACHE_MB", value_name = "MIB", default_value_t = 1024, value_parser = clap::value_parser!(u32).range(1..))]
+    pub(super) cache_mb: u32,
     /// MiB of memory for the caches and buffers of each node; None for as much as fits.
     #[arg(
         long,
@@ -156,6 +163,8 @@ pub(super) fn members(path: &Path, nodes: u8, groups: u32) -> Vec<(Member, PathB
         main_memory: None,
         main_memory_file: None,
         write_through: Vec::new(),
+        evictable: Vec::new(),
+        cache_mb: 1024,
         memory_mb: None,
         memory_reserve_mb: None,
         log_filter: String::new(),

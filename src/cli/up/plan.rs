@@ -174,6 +174,10 @@ fn arguments(node: &Node, members: &[String], args: &UpArgs, cluster_id: u64) ->
     for prefix in &args.write_through {
         flag("--write-through", prefix);
     }
+    for prefix in &args.evictable {
+        flag("--evictable", prefix);
+    }
+    flag("--cache-mb", &args.cache_mb.to_string());
     for origin in &args.http_origins {
         flag("--http-origin", origin);
     }

@@ -161,6 +161,7 @@ fn kind_of(message: &BusMessage) -> BusKind {
             ToHome::FillLease { .. } => BusKind::FillLease,
             ToHome::FillReturn { .. } => BusKind::FillReturn,
             ToHome::Audit { .. } => BusKind::Audit,
+            ToHome::Report { .. } => BusKind::Report,
         },
         BusMessage::ToNode(message) => match message {
             ToNode::NotHome { .. } => BusKind::NotHome,

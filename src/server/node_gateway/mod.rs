@@ -23,7 +23,9 @@ use futures_util::future::BoxFuture;
 use trine_core::cache::Versioned;
 use trine_core::ids::{GroupId, Index};
 use trine_core::node::claim::{Claim, Won};
-use trine_protocol::cache::{DeletePrefix, Explain, Filling, Got, LineState, Source};
+use trine_protocol::cache::{
+    DeletePrefix, Explain, Filling, Got, KeyWrite, KeysWritten, LineState, MultiWritten, Source, WriteKeys, Written,
+};
 use trine_protocol::cluster::{BackupBegun, BackupRead, BackupReplica, GroupStatus, NodeStatus, RefusalsListed};
 use trine_protocol::placement::Ring;
 use trine_protocol::{Error, ErrorCode, Request, Response, Rpc, requests};
@@ -47,10 +49,11 @@ use super::standing::Standing;
 use super::{disk, hangs};
 
 use declare::Declaration;
-use multi::Batch;
+use writes::Writes;
 
 mod declare;
 mod multi;
+mod writes;
 
 /// How long the gateway waits past a request's deadline. The replica answers at the deadline itself, but checks only
 /// once per tick.
@@ -102,14 +105,22 @@ enum Call {
     /// Begins a backup of this group, whose replica has the request. The function wraps the answer.
     Backup(GroupId, Submitted, fn(BackupBegun) -> Response),
     BackupRead(BackupRead),
-    /// Requests for several keys, already submitted.
-    Batch(Batch),
+    /// Reads of several keys, already submitted.
+    Reads(Vec<Submitted>),
+    /// Writes of several keys, of which the first are submitted. The function wraps the results.
+    Writes(Box<Writes>, fn(Vec<Result<Written, Error>>) -> Response),
     /// Lists the keys first, then deletes them.
     DeletePrefix(DeletePrefix),
     /// Guards a change of the number of partitions.
     Declare(Box<Declaration>),
     /// Asks the other nodes for their status, and adds it to this one.
     Survey(Box<NodeStatus>),
+}
+
+impl Call {
+    fn refused(error: Error) -> Self {
+        Self::One(Submitted::Answered(Err(error)))
+    }
 }
 
 impl NodeGateway {
@@ -203,11 +214,16 @@ impl Router {
         self.try_submit(request, options).unwrap_or_else(|error| Submitted::Answered(Err(error)))
     }
 
-    fn try_submit(&self, mut request: Request, options: &CallOptions) -> Result<Submitted, Error> {
+    fn check_running(&self) -> Result<(), Error> {
         if self.shutting_down.load(Ordering::Relaxed) {
             metrics::node().refuse(Refused::ShuttingDown);
             return Err(Error::new(ErrorCode::ShuttingDown, "the node is shutting down"));
         }
+        Ok(())
+    }
+
+    fn try_submit(&self, mut request: Request, options: &CallOptions) -> Result<Submitted, Error> {
+        self.check_running()?;
         request.cut_notes();
         check(&request, options)?;
         self.ring.check_colocated(&request)?;
@@ -228,6 +244,11 @@ impl Router {
             },
             _ => {}
         }
+        self.hand_to(group, request, options)
+    }
+
+    /// Puts a valid request into the inbox of its group.
+    fn hand_to(&self, group: u32, request: Request, options: &CallOptions) -> Result<Submitted, Error> {
         let claim = Claim::of(&request, options.session);
         let wins = claim.is_some() || matches!(request, Request::Acquire(_));
         let registered = self.replies.register(&request, &options.payer, claim);
@@ -362,9 +383,24 @@ impl Gateway for NodeGateway {
                 let none = RefusalsListed { refusals: Vec::new() };
                 Call::One(Submitted::Answered(Ok(Response::ListRefusals(none))))
             }
-            whole @ (Request::MultiGet(_) | Request::MultiPut(_)) => match self.router.submit_batch(whole, &options) {
-                Ok(batch) => Call::Batch(batch),
-                Err(error) => Call::One(Submitted::Answered(Err(error))),
+            Request::MultiGet(get) => self.router.submit_reads(get, &options).map_or_else(Call::refused, Call::Reads),
+            Request::MultiPut(multi) => match multi.check() {
+                Ok(()) => {
+                    let writes = multi.puts.into_iter().map(KeyWrite::Put).collect();
+                    let writes = self.router.submit_writes(writes, false, &options);
+                    Call::Writes(Box::new(writes), |results| Response::MultiPut(MultiWritten { results }))
+                }
+                Err(error) => Call::refused(error),
+            },
+            Request::WriteKeys(keys @ WriteKeys { atomic: true, .. }) => {
+                Call::One(self.router.submit(keys.into(), &CallOptions { session: None, ..options.clone() }))
+            }
+            Request::WriteKeys(keys) => match keys.check() {
+                Ok(()) => {
+                    let writes = self.router.submit_writes(keys.writes, keys.evictable, &options);
+                    Call::Writes(Box::new(writes), |results| Response::WriteKeys(KeysWritten { results }))
+                }
+                Err(error) => Call::refused(error),
             },
             Request::DeletePrefix(delete) => Call::DeletePrefix(delete),
             Request::Declare(declare) => {
@@ -388,7 +424,8 @@ impl Gateway for NodeGateway {
                     Box::pin(router.begin_backup(group, submitted, options.deadline)).await.map(answer)
                 }
                 Call::BackupRead(read) => Box::pin(Arc::clone(&router).read_backup(read)).await,
-                Call::Batch(batch) => Box::pin(batch.join(&router, options.deadline)).await,
+                Call::Reads(reads) => Box::pin(router.join_reads(reads, options.deadline)).await,
+                Call::Writes(writes, answer) => Ok(answer(Box::pin(writes.join(&router)).await)),
                 Call::Survey(own) => Box::pin(router.survey(*own)).await,
                 Call::Declare(change) => Box::pin(Arc::clone(&router).declare(*change, options)).await,
                 Call::DeletePrefix(delete) => Box::pin(router.delete_prefix(delete, &options)).await,

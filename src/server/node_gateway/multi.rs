@@ -1,25 +1,18 @@
-//! Requests for several keys: each part goes to the group of its key like a request of its own, and one response
-//! carries all the answers.
+//! Reads of several keys, each like a request of its own, and the deletion of all keys with a prefix.
 
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use trine_protocol::cache::{Delete, DeletePrefix, DeletedPrefix, Get, ListKeys, MultiGot, MultiWritten, OnlyIf, Put};
+use trine_protocol::cache::{Delete, DeletePrefix, DeletedPrefix, Get, KeyWrite, ListKeys, MultiGet, MultiGot, OnlyIf};
 use trine_protocol::limits::{MULTI_BYTES_MAX, MULTI_MAX};
 use trine_protocol::operations::answer;
-use trine_protocol::{Error, ErrorCode, Request, Response};
+use trine_protocol::{Error, ErrorCode, Response};
 use trine_storage::redis::{MemoryError, Server};
 
 use crate::clock;
 use crate::gateway::CallOptions;
 
 use super::{Router, Submitted};
-
-/// The submitted parts in their order: all reads, or all writes.
-pub(super) struct Batch {
-    reads: bool,
-    parts: Vec<Submitted>,
-}
 
 /// The number of deleted keys, and the first error. A key that cannot be deleted stops no other one.
 #[derive(Default)]
@@ -44,20 +37,28 @@ impl Tally {
 }
 
 impl Router {
-    /// Submits every part of a `MultiGet` or a `MultiPut`, or none if the whole request is out of range.
-    pub(super) fn submit_batch(&self, whole: Request, options: &CallOptions) -> Result<Batch, Error> {
-        // The check comes first: a frame has room for millions of keys, and a part costs far more than its key.
-        super::check(&whole, options)?;
-        let submit = |part: Request| self.submit(part, options);
-        Ok(match whole {
-            Request::MultiGet(get) => {
-                Batch { reads: true, parts: get.keys.into_iter().map(|key| submit(Get { key }.into())).collect() }
-            }
-            Request::MultiPut(put) => {
-                Batch { reads: false, parts: put.puts.into_iter().map(Request::from).map(submit).collect() }
-            }
-            other => unreachable!("the command {:?} has no parts", other.command()),
-        })
+    /// Submits the read of every key, or of none if the request is out of range.
+    pub(super) fn submit_reads(&self, get: MultiGet, options: &CallOptions) -> Result<Vec<Submitted>, Error> {
+        get.check()?;
+        Ok(get.keys.into_iter().map(|key| self.submit(Get { key }.into(), options)).collect())
+    }
+
+    /// Waits for the answers of all reads.
+    pub(super) async fn join_reads(&self, reads: Vec<Submitted>, deadline: Duration) -> Result<Response, Error> {
+        let began_us = clock::mono_us();
+        let (mut results, mut bytes) = (Vec::with_capacity(reads.len()), 0);
+        for read in reads {
+            let got = self.answer(read, time_left(deadline, began_us)).await.and_then(answer::<Get>);
+            results.push(got.and_then(|got| {
+                bytes += got.value.as_ref().map_or(0, bytes::Bytes::len);
+                if bytes > MULTI_BYTES_MAX {
+                    let message = format!("the values up to this one have more than {MULTI_BYTES_MAX} bytes in all");
+                    return Err(Error::new(ErrorCode::TooLarge, message));
+                }
+                Ok(got)
+            }));
+        }
+        Ok(Response::MultiGet(MultiGot { results }))
     }
 
     /// Deletes the keys, in all groups at the same time. A failure in one group stops no other.
@@ -113,59 +114,32 @@ impl Router {
         tally.end()
     }
 
-    /// Deletes keys, and returns for each whether it existed. Another client may have deleted a key since it was
+    /// Deletes keys, and returns for each, in any order, whether it existed. Another client may have deleted a key since it was
     /// listed.
     async fn delete_listed(&self, keys: &[String], options: &CallOptions) -> Vec<Result<bool, Error>> {
         let began_us = clock::mono_us();
-        let submit = |key: &String, only_if, options: &CallOptions| {
-            self.submit(Delete { key: key.clone(), only_if, through: true, ..Delete::default() }.into(), options)
+        let submit = |keys: &[String], only_if| {
+            let deletion = |key: &String| Delete { key: key.clone(), only_if, through: true, ..Delete::default() };
+            let options = CallOptions { deadline: time_left(options.deadline, began_us), ..options.clone() };
+            self.submit_writes(keys.iter().map(deletion).map(KeyWrite::Delete).collect(), false, &options)
         };
-        let parts: Vec<Submitted> = keys.iter().map(|key| submit(key, OnlyIf::Present, options)).collect();
-        let mut results = Vec::with_capacity(keys.len());
-        for (key, part) in keys.iter().zip(parts) {
-            let mut result = self.answer(part, time_left(options.deadline, began_us)).await;
-            if matches!(&result, Err(error) if error.code == ErrorCode::OwnerAway) {
-                // The newest value is unknown, so the condition cannot be checked. A deletion needs no value.
-                let options = CallOptions { deadline: time_left(options.deadline, began_us), ..options.clone() };
-                result = self.answer(submit(key, OnlyIf::Anything, &options), options.deadline).await;
-            }
-            results.push(match result {
-                Ok(_) => Ok(true),
-                Err(error) if error.code == ErrorCode::ConditionFailed => Ok(false),
-                Err(error) => Err(error),
-            });
-        }
-        results
-    }
-}
-
-impl Batch {
-    /// Waits for the answers of all parts.
-    pub(super) async fn join(self, router: &Router, deadline: Duration) -> Result<Response, Error> {
-        let began_us = clock::mono_us();
-        let mut results = Vec::with_capacity(self.parts.len());
-        for part in self.parts {
-            results.push(router.answer(part, time_left(deadline, began_us)).await);
-        }
-        if !self.reads {
-            let results = results.into_iter().map(|result| answer::<Put>(result?));
-            return Ok(Response::MultiPut(MultiWritten { results: results.collect() }));
-        }
-        let mut bytes = 0;
-        let results = results.into_iter().map(|result| {
-            let got = answer::<Get>(result?)?;
-            bytes += got.value.as_ref().map_or(0, bytes::Bytes::len);
-            if bytes > MULTI_BYTES_MAX {
-                let message = format!("the values up to this one have more than {MULTI_BYTES_MAX} bytes in all");
-                return Err(Error::new(ErrorCode::TooLarge, message));
-            }
-            Ok(got)
-        });
-        Ok(Response::MultiGet(MultiGot { results: results.collect() }))
+        let first = submit(keys, OnlyIf::Present).join(self).await;
+        // The newest value is unknown, so the condition cannot be checked. A deletion needs no value.
+        let is_away =
+            |result: &Result<_, Error>| result.as_ref().is_err_and(|error| error.code == ErrorCode::OwnerAway);
+        let away: Vec<String> =
+            keys.iter().zip(&first).filter(|(_, it)| is_away(it)).map(|(key, _)| key.clone()).collect();
+        let second = submit(&away, OnlyIf::Anything).join(self).await;
+        let existed = |result| match result {
+            Ok(_) => Ok(true),
+            Err(Error { code: ErrorCode::ConditionFailed, .. }) => Ok(false),
+            Err(error) => Err(error),
+        };
+        first.into_iter().filter(|result| !is_away(result)).chain(second).map(existed).collect()
     }
 }
 
 /// The time left of a deadline.
-fn time_left(deadline: Duration, began_us: u64) -> Duration {
+pub(super) fn time_left(deadline: Duration, began_us: u64) -> Duration {
     deadline.saturating_sub(Duration::from_micros(clock::mono_us().saturating_sub(began_us)))
 }

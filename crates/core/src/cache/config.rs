@@ -31,8 +31,10 @@ pub struct Config {
     pub waiting_max: usize,
     /// Keys for which one home knows transactions or sharers. Beyond it, readers may not keep what they read.
     pub directory_max: usize,
-    /// Bytes of keys and values in one group's main memory. A write beyond it is refused.
+    /// Bytes of keys and values in one group's main memory. A write beyond it evicts marked values, or is refused.
     pub memory_bytes_max: usize,
+    /// Prefixes of keys whose values may be evicted, whatever their writers said.
+    pub evictable: Vec<String>,
 }
 
 impl Default for Config {
@@ -51,11 +53,17 @@ impl Default for Config {
             waiting_max: 1024,
             directory_max: 1_000_000,
             memory_bytes_max: 1024 * 1024 * 1024,
+            evictable: Vec::new(),
         }
     }
 }
 
 impl Config {
+    /// Whether an operator has marked the key's values as ones that may be evicted.
+    pub fn marks(&self, key: &str) -> bool {
+        self.evictable.iter().any(|prefix| key.starts_with(prefix.as_str()))
+    }
+
     /// The length of a lease for its holder, who counts from before it sent the request.
     pub fn holder_lease_us(&self) -> u64 {
         self.lease_us - self.lease_us * self.drift_ppm / 1_000_000

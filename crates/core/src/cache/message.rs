@@ -113,6 +113,14 @@ pub enum ToHome {
         #[serde(default)]
         incarnation: Incarnation,
     },
+    /// The sender has no copy of the `evicted` keys that answered a lower request than this one, and its readers have
+    /// hit the keys with the fingerprints in `used`. Sent once, and from feature level 3.
+    Report { request: u64, tag: LeaseTag, evicted: Vec<String>, used: Vec<u64> },
+}
+
+/// Stands for a key in [`ToHome::Report`].
+pub(super) fn fingerprint(key: &str) -> u64 {
+    xxhash_rust::xxh3::xxh3_64(key.as_bytes())
 }
 
 /// The result of a snoop.

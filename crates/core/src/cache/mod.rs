@@ -120,8 +120,8 @@ pub use home::{
 pub use journal::JournalRecord;
 pub use line::{ByState, Found, Line, LineChange, Lines};
 pub use memory::{
-    Applied, Cell, Command, FILED_BYTES_MIN, Filed, Lacking, MEMBER_PREFIX, Memory, Own, Owner, REDIS_KEY, Summary,
-    WriteBack, WriteDone,
+    Applied, Batch, BatchDone, Cell, Command, FILED_BYTES_MIN, Filed, Lacking, MEMBER_PREFIX, Memory, Own, Owner,
+    REDIS_KEY, Summary, WriteBack, WriteDone,
 };
 pub use message::{BusMessage, LeaseTag, OwnerMark, Snooped, ToHome, ToNode, Versioned, WriteId};
 pub use mutation::{Expires, Mutation, MutationKind};

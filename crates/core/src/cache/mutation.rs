@@ -4,6 +4,8 @@
 //! otherwise by the home within the key's transaction. So a compare-and-swap, a put-if-absent and an atomic addition
 //! are one operation each, and the log carries their result.
 
+use std::fmt::Display;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, Serializer};
 use trine_protocol::cache::{OnlyIf, Version};
@@ -159,7 +161,8 @@ impl Mutation {
     /// # Errors
     /// `ConditionFailed` if the key does not meet the condition, `NotANumber` if there is nothing to add to.
     pub fn apply_to(&self, key: &str, current: &Versioned) -> Result<NewValue, Error> {
-        self.check_condition(key, current)?;
+        let version = current.value.as_ref().map(|_| current.version);
+        check_condition(self.only_if, &format_args!("key '{key}'"), version)?;
         Ok(match &self.kind {
             MutationKind::Put { value, content_type, ttl_ms } => NewValue {
                 value: Some(value.clone()),
@@ -181,27 +184,20 @@ impl Mutation {
             }
         })
     }
+}
 
-    fn check_condition(&self, key: &str, current: &Versioned) -> Result<(), Error> {
-        let exists = current.value.is_some();
-        let holds = match self.only_if {
-            OnlyIf::Anything => true,
-            OnlyIf::Absent => !exists,
-            OnlyIf::Present => exists,
-            OnlyIf::Version(version) => exists && version == current.version,
-        };
-        if holds {
-            return Ok(());
-        }
-        let is = if exists { format!("exists, with version {}", current.version) } else { "does not exist".to_owned() };
-        let demanded = match self.only_if {
-            OnlyIf::Absent => "that it does not".to_owned(),
-            OnlyIf::Version(version) => format!("version {version}"),
-            OnlyIf::Anything | OnlyIf::Present => "that it does".to_owned(),
-        };
-        let error = Error::new(ErrorCode::ConditionFailed, format!("key '{key}' {is}; the write demands {demanded}"));
-        Err(if exists { error.with_hint(current.version.to_string()) } else { error })
-    }
+/// Checks a condition against a key's version, which is None if the key does not exist.
+pub(super) fn check_condition(only_if: OnlyIf, key: &dyn Display, current: Option<Version>) -> Result<(), Error> {
+    let demanded = match (only_if, current) {
+        (OnlyIf::Anything, _) | (OnlyIf::Absent, None) | (OnlyIf::Present, Some(_)) => return Ok(()),
+        (OnlyIf::Version(version), Some(current)) if version == current => return Ok(()),
+        (OnlyIf::Absent, _) => "that it does not".to_owned(),
+        (OnlyIf::Present, _) => "that it does".to_owned(),
+        (OnlyIf::Version(version), _) => format!("version {version}"),
+    };
+    let is = current.map_or("does not exist".to_owned(), |version| format!("exists, with version {version}"));
+    let error = Error::new(ErrorCode::ConditionFailed, format!("{key} {is}; the write demands {demanded}"));
+    Err(error.with_hint(current.map(|version| version.to_string()).unwrap_or_default()))
 }
 
 impl NewValue {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use trine_protocol::queue::{Delivery, Dequeued, Durability, Enqueued, HandedOff, PeekedMessage, Transacted};
 use trine_protocol::{Error, ErrorCode, Request, Response, error};
 
-use crate::cache::{self, Committed, Proposal};
+use crate::cache::{self, Committed, Proposal, WriteId};
 use crate::ids::{Index, NodeId};
 use crate::ledger::Payer;
 use crate::marks::{Rare, mark};
@@ -16,7 +16,7 @@ use crate::{lock, queue, record};
 use crate::node::effect::Fetch;
 use crate::node::leader::requests::session_opened;
 use crate::node::machine::body::{Content, Contents, body_key};
-use crate::node::machine::command::{Answer, Command, Once, Outcome, Stored};
+use crate::node::machine::command::{Answer, Command, Outcome, Stored};
 use crate::node::{Replica, Step};
 
 /// The receiver of an entry's result.
@@ -26,6 +26,10 @@ pub(crate) enum Waiter {
     Client { node: Option<NodeId>, id: u64 },
     /// The cache's home.
     Home(Box<Proposal>),
+    /// The same, for the commands of one entry.
+    Joined(Vec<Proposal>),
+    /// The home and the client of a batch of cache writes.
+    Batch(WriteId),
     /// A dequeue that waited for messages.
     Dequeue { ticket: u64 },
 }
@@ -99,8 +103,10 @@ impl Replica {
                 (
                     Some(Command::Once(once) | Command::OnceBeforeGap(once, _)),
                     Outcome::Once { result: Err(error), .. },
-                ) if self.keeps_not_done(&once, error) => {
-                    self.answer(step, node, id, Err(error.clone().with_hint(error::STORED)));
+                ) => {
+                    let command = WriteId { session: once.session, sequence: once.sequence };
+                    let error = self.marked_if_stored(command, error.clone());
+                    self.answer(step, node, id, Err(error));
                 }
                 _ => self.client_applied(step, node, id, outcome),
             },
@@ -108,6 +114,12 @@ impl Replica {
                 let committed = home_result(outcome);
                 self.home_committed(step, &proposal, committed);
             }
+            Some(Waiter::Joined(proposals)) => {
+                if let Outcome::Buses(results) = outcome {
+                    self.joined_applied(step, &proposals, results);
+                }
+            }
+            Some(Waiter::Batch(write)) => self.batch_applied(step, write, outcome),
             Some(Waiter::Dequeue { ticket }) => match outcome {
                 Outcome::Polled(result) => self.dequeue_applied(step, ticket, result),
                 _ => self.dequeue_applied(step, ticket, Ok(Vec::new())),
@@ -120,11 +132,13 @@ impl Replica {
         }
     }
 
-    /// Whether the error invites a retry, although the session keeps it as the answer to every duplicate of this
-    /// command.
-    fn keeps_not_done(&self, once: &Once, error: &Error) -> bool {
-        let kept = self.member.machine.sessions().result(once.session, once.sequence);
-        error.code.outcome() == error::Outcome::NotDone && matches!(kept, Some(Err(kept)) if kept == error)
+    /// Marks an error that invites a retry, if the session keeps it as the answer to every duplicate of this command.
+    pub(crate) fn marked_if_stored(&self, command: WriteId, error: Error) -> Error {
+        let kept = self.member.machine.sessions().result(command.session, command.sequence);
+        match error.code.outcome() == error::Outcome::NotDone && matches!(kept, Some(Err(kept)) if *kept == error) {
+            true => error.with_hint(error::STORED),
+            false => error,
+        }
     }
 
     fn client_applied(&mut self, step: &mut Step, node: Option<NodeId>, id: u64, outcome: Outcome) {
@@ -137,7 +151,7 @@ impl Replica {
                 return self.deliver(step, node, id, messages, &BTreeMap::new());
             }
             Outcome::Once { result, .. } => self.response(result),
-            Outcome::Nothing | Outcome::Bus(_) | Outcome::Polled(_) => {
+            Outcome::Nothing | Outcome::Bus(_) | Outcome::Buses(_) | Outcome::Polled(_) => {
                 Err(Error::new(ErrorCode::Internal, "the entry is no command of a client"))
             }
         };
@@ -267,6 +281,7 @@ impl Replica {
             Answer::Lock(answer) => answer.into_response().ok_or_else(internal)?,
             Answer::Reshaped(version) => Response::Reshape(trine_protocol::cluster::Reshaped { version }),
             Answer::Kept => Response::KeepAlive(trine_protocol::cluster::Kept {}),
+            Answer::Written(done) => Response::WriteKeys(done.into()),
             Answer::Own(_) => return Err(internal()),
         })
     }

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use crate::cache::{JournalRecord, Proposal, ToHome, ToNode};
+use crate::cache::{Batch, JournalRecord, Proposal, ToHome, ToNode, WriteId};
 use crate::ids::{NodeId, Now};
 
 use crate::node::effect::Effects;
@@ -19,6 +19,7 @@ pub(crate) struct Step {
     pub(crate) to_home: VecDeque<ToHome>,
     pub(crate) to_node: VecDeque<(NodeId, ToNode)>,
     pub(crate) propose: VecDeque<Proposal>,
+    pub(crate) batches: VecDeque<(WriteId, Batch)>,
 }
 
 impl Step {
@@ -30,12 +31,13 @@ impl Step {
             to_home: VecDeque::new(),
             to_node: VecDeque::new(),
             propose: VecDeque::new(),
+            batches: VecDeque::new(),
         }
     }
 
     /// Whether no bus message and no proposal is left.
     pub(crate) fn is_quiet(&self) -> bool {
-        self.to_home.is_empty() && self.to_node.is_empty() && self.propose.is_empty()
+        self.to_home.is_empty() && self.to_node.is_empty() && self.propose.is_empty() && self.batches.is_empty()
     }
 
     pub(crate) fn send(&mut self, to: NodeId, message: GroupMessage) {

@@ -7,8 +7,8 @@ use trine_protocol::build::Build;
 use trine_protocol::cache::{
     Add, AddExpiring, Added, AllWrittenBack, CopiesDropped, CopiesGone, CopiesKept, CopyGot, CopyLease, Delete,
     DeletePrefix, DeletedPrefix, DropCopies, Evacuate, Evacuated, Explain, Explained, Filling, Get, GetCopy, GetOrFill,
-    Got, HomeView, KeepCopies, Keys, LineState, ListKeys, MultiGet, MultiGot, MultiPut, MultiWritten, OnlyIf, Put,
-    Source, Transition, Version, WriteBack, WriteBackAll, Written, WrittenBack,
+    Got, HomeView, KeepCopies, KeyWrite, Keys, KeysWritten, LineState, ListKeys, MultiGet, MultiGot, MultiPut,
+    MultiWritten, OnlyIf, Put, Source, Transition, Version, WriteBack, WriteBackAll, WriteKeys, Written, WrittenBack,
 };
 use trine_protocol::cluster::{
     Backup, BackupBegun, BackupPart, BackupRead, BackupReplica, BackupStands, GroupStatus, KeepAlive, Kept,
@@ -243,6 +243,19 @@ fn requests() -> Vec<(String, RequestHeader, Request)> {
         ("add expiring", cache, AddExpiring { key: text("visits"), by: 1, ttl_ms: 60_000, if_token: None }.into()),
         ("get or fill", cache, GetOrFill { key: text("user:123"), lease_ms: 2_000 }.into()),
         ("multi-get", cache, MultiGet { keys: vec![text("a"), text("b")] }.into()),
+        (
+            "write keys",
+            cache,
+            WriteKeys {
+                writes: vec![
+                    KeyWrite::Put(put.clone()),
+                    KeyWrite::Delete(Delete { key: text("b"), ..Delete::default() }),
+                ],
+                atomic: false,
+                evictable: true,
+            }
+            .into(),
+        ),
         ("multi-put", cache, MultiPut { puts: vec![put.clone(), Put { key: text("b"), ..put }] }.into()),
         ("list keys", cache, ListKeys { group: 2, prefix: text("user:"), after: text("user:123") }.into()),
         ("delete prefix", cache, DeletePrefix { prefix: text("user:") }.into()),
@@ -357,6 +370,7 @@ answers! {
         ("answer to get or fill, there", Response::GetOrFill(Filling::found(got.clone()))),
         ("answer to get or fill, to be filled", Response::GetOrFill(Filling::yours(5 << 32 | 7))),
         ("answer to multi-get", Response::MultiGet(MultiGot { results: vec![Ok(got.clone()), Err(away.clone())] })),
+        ("answer to write keys", Response::WriteKeys(KeysWritten { results: vec![Ok(Written { version }), Err(away.clone())] })),
         ("answer to multi-put", Response::MultiPut(MultiWritten { results: vec![Ok(Written { version }), Err(away)] })),
         ("answer to list keys", Response::ListKeys(Keys { keys: vec!["a".into(), "b".into()], more: true })),
         ("answer to explain", Response::Explain(explained(version))),

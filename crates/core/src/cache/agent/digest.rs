@@ -35,6 +35,7 @@ impl Hash for Agent {
             counts: _,
             audit: _,
             history: _,
+            report: _,
         } = self;
         (
             node,

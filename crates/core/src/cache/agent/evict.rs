@@ -1,6 +1,6 @@
 //! Makes room for new lines. [`S3Fifo`](crate::cache::eviction::S3Fifo) chooses the line that goes.
 //!
-//! A clean line goes at once, and the home is not told. A dirty one is written back first, and goes when its turn comes
+//! A clean line goes at once, and the home is told later. A dirty one is written back first, and goes when its turn comes
 //! again.
 
 use crate::bugs::{self, Bug};
@@ -44,6 +44,7 @@ impl Agent {
             turn.out.retract(&key);
             self.set(&key, State::Invalid);
             self.serve_waiting(turn, &key);
+            self.note_evicted(turn, key);
         }
     }
 

@@ -80,6 +80,7 @@ impl Agent {
             Some(held) if since_us >= self.config.renew_us => {
                 let round = self.next_round(turn.now_us);
                 turn.out.to_home.push(ToHome::Renew { tag: held.tag, round });
+                self.send_report(turn);
             }
             None if turn.now_us.saturating_sub(self.lease.sent_us) >= self.config.retry_us => {
                 if since_us >= self.config.lease_us / 2 || bugs::has(Bug::RegistrationRenumbered) {

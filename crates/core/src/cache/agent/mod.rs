@@ -40,6 +40,7 @@ mod evict;
 mod fill_rights;
 mod history;
 mod lease;
+mod report;
 mod serve;
 mod slot;
 mod snoop;
@@ -157,6 +158,7 @@ pub struct Agent {
     counts: Counts,
     audit: Audit,
     history: History,
+    report: report::Report,
 }
 
 impl Agent {
@@ -194,6 +196,7 @@ impl Agent {
             counts: Counts::default(),
             audit: Audit::default(),
             history: History::default(),
+            report: report::Report::default(),
         };
         for record in journal {
             agent.recover(record);

@@ -125,7 +125,7 @@ fn gate(message: &ToHome) -> Gate<'_> {
         ToHome::BusRd { key, .. } | ToHome::BusRdX { key, .. } | ToHome::SnoopAck { key, .. } => Gate::OfKey(key),
         ToHome::WriteBack { key, end: true, .. } => Gate::OfKey(key),
         ToHome::WriteBack { .. } | ToHome::Renew { .. } | ToHome::Audit { .. } => Gate::None,
-        ToHome::FillLease { .. } | ToHome::FillReturn { .. } => Gate::None,
+        ToHome::FillLease { .. } | ToHome::FillReturn { .. } | ToHome::Report { .. } => Gate::None,
     }
 }
 
@@ -282,7 +282,11 @@ impl ClientCopies {
     }
 
     /// Takes a message of the agent to the home, and returns it if it may leave at once.
-    pub fn pass(&mut self, now_us: u64, message: ToHome, out: &mut ClientCopiesOut) -> Option<ToHome> {
+    pub fn pass(&mut self, now_us: u64, mut message: ToHome, out: &mut ClientCopiesOut) -> Option<ToHome> {
+        if let ToHome::Report { evicted, .. } = &mut message {
+            // A client's copy outlives the line, and the home has to go on invalidating it.
+            evicted.retain(|key| !self.holders_by_key.contains_key(key) && now_us >= self.unknown_until_us);
+        }
         if self.is_open(now_us, &message) || bugs::has(Bug::ClientCopiesNotWaitedFor) {
             return Some(message);
         }

@@ -178,6 +178,11 @@ impl S3Fifo {
         None
     }
 
+    /// The keys among the next so many lines that were hit since the hand passed them last.
+    pub(crate) fn take_hits<'a>(&'a self, hand: &mut usize, lines: usize) -> impl Iterator<Item = &'a str> + use<'a> {
+        self.queues.walk(hand, lines).filter(|entry| entry.visits.take_hit()).map(|entry| entry.key.as_str())
+    }
+
     /// The count of a line's visits.
     pub(crate) fn visits(&self, place: Place) -> &Visits {
         &self.queues.entry(place).visits

@@ -80,6 +80,13 @@ impl Queues {
         self.entries[place.0 as usize].as_mut().expect("a place has a line until that is removed")
     }
 
+    /// The lines at so many places of the table, from `hand` on. Moves the hand, at the end to the beginning.
+    pub(super) fn walk<'a>(&'a self, hand: &mut usize, places: usize) -> impl Iterator<Item = &'a Entry> + use<'a> {
+        let from = *hand;
+        *hand = if from + places < self.entries.len() { from + places } else { 0 };
+        self.entries.iter().skip(from).take(places).flatten()
+    }
+
     /// Adds a line at the young end.
     pub(super) fn push(&mut self, which: Which, key: &str, bytes: usize) -> Place {
         let visits = Visits::counted();

@@ -6,6 +6,8 @@ use std::sync::atomic::{AtomicU8, Ordering};
 
 /// As far as two bits count: S3-FIFO needs no more.
 pub(super) const VISITS_MAX: u8 = 3;
+/// The bit above the count: the line was hit since the home was told.
+const HIT: u8 = 4;
 
 /// A counter of visits that stops at 3. Clones share the count.
 ///
@@ -24,27 +26,33 @@ impl Visits {
     pub fn bump(&self) {
         if let Some(counter) = &self.0 {
             let visits = counter.load(Ordering::Relaxed);
-            if visits < VISITS_MAX {
-                counter.store(visits + 1, Ordering::Relaxed);
+            if visits < HIT | VISITS_MAX {
+                counter.store(HIT | ((visits & VISITS_MAX) + 1).min(VISITS_MAX), Ordering::Relaxed);
             }
         }
     }
 
     /// The number of visits, up to 3.
     pub fn get(&self) -> u8 {
-        self.0.as_ref().map_or(0, |counter| counter.load(Ordering::Relaxed))
+        self.0.as_ref().map_or(0, |counter| counter.load(Ordering::Relaxed) & VISITS_MAX)
+    }
+
+    /// Whether there was a visit since the last call.
+    pub(super) fn take_hit(&self) -> bool {
+        let was_hit = |counter: &&Arc<AtomicU8>| counter.load(Ordering::Relaxed) & HIT != 0;
+        self.0.as_ref().filter(was_hit).map(|counter| counter.fetch_and(!HIT, Ordering::Relaxed)).is_some()
     }
 
     /// Takes one visit away, the price of another round in the queue.
     pub(super) fn lower(&self) {
         if let Some(counter) = &self.0 {
-            counter.store(counter.load(Ordering::Relaxed).saturating_sub(1), Ordering::Relaxed);
+            counter.store(counter.load(Ordering::Relaxed) & HIT | self.get().saturating_sub(1), Ordering::Relaxed);
         }
     }
 
     pub(super) fn clear(&self) {
         if let Some(counter) = &self.0 {
-            counter.store(0, Ordering::Relaxed);
+            counter.fetch_and(HIT, Ordering::Relaxed);
         }
     }
 }

@@ -23,8 +23,12 @@ impl Hash for Home {
             busy,
             fill_deadlines,
             redis,
+            batches,
+            // Any marked value may go at any time, so which one is chosen decides nothing about safety.
+            eviction: _,
         } = self;
         (node, term, elected_us, last_lease, last_transaction).hash(hasher);
-        (leases, joining, releasing, leaving, directory, last_recalled, busy, fill_deadlines, redis).hash(hasher);
+        (leases, joining, releasing, leaving, directory, last_recalled, busy, fill_deadlines, redis, batches)
+            .hash(hasher);
     }
 }

@@ -70,7 +70,7 @@ pub(super) enum RequestKind {
     FillRight {
         lease_ms: u32,
     },
-    /// The home's own: the value of that version has expired. `left_redis`: Redis does not have it any more.
+    /// The home's own: the value of that version has expired, or is evicted. `left_redis`: Redis does not have it any more.
     Expire {
         version: Version,
         left_redis: bool,
@@ -79,6 +79,8 @@ pub(super) enum RequestKind {
     Refresh,
     /// The home's own: the directory needs room.
     Recall,
+    /// The home's own: this batch is about to write the key.
+    Hold(WriteId),
 }
 
 /// The bus transaction of a key.
@@ -111,6 +113,8 @@ pub(super) enum Phase {
     Redis { poisoned: bool },
     /// The log's word on a write that is not allowed now, with this error, but may have been done before.
     Refusal(Error),
+    /// The end of the batch that holds the key. No copy is left.
+    Held,
 }
 
 /// An ownership that ends with a transaction.
@@ -157,6 +161,11 @@ impl DirectoryEntry {
 }
 
 impl BusRequest {
+    /// A request that the home makes itself.
+    pub(super) fn of_home(node: NodeId, kind: RequestKind) -> Self {
+        Self { node, number: 0, tag: LeaseTag::default(), kind }
+    }
+
     /// Whether both ask for the same: a node repeats what is not answered.
     pub(super) fn repeats(&self, other: &Self) -> bool {
         self.node == other.node

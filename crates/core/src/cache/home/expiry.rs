@@ -2,7 +2,6 @@
 //! through every node serves the value, and afterwards none does. So no node's clock decides, and no two nodes
 //! disagree.
 
-use crate::cache::message::LeaseTag;
 use crate::marks::{Rare, mark};
 
 use super::directory::{BusRequest, RequestKind};
@@ -25,8 +24,8 @@ impl Home {
         }
         for key in expired {
             let kind = RequestKind::Expire { version: turn.memory.stored(&key).version, left_redis: false };
-            let request = BusRequest { node: self.node, number: 0, tag: LeaseTag::default(), kind };
-            let entry = self.directory.entry(key.clone()).or_default();
+            let request = BusRequest::of_home(self.node, kind);
+            let entry = self.directory.entry(&key);
             let current = entry.transaction.iter().map(|transaction| &transaction.request);
             if !current.chain(&entry.waiting).any(|other| other.repeats(&request)) {
                 mark(Rare::KeyExpires);

@@ -9,7 +9,6 @@ use std::collections::VecDeque;
 use trine_protocol::{Error, ErrorCode};
 
 use crate::cache::message::{FillAnswer, ToNode};
-use crate::cache::mutation::Mutation;
 use crate::ids::NodeId;
 
 use super::directory::BusRequest;
@@ -62,7 +61,7 @@ impl Home {
         if self.newest(turn.memory, key).value.is_some() {
             return request.answer(turn, key, FillAnswer::Written);
         }
-        let has_room = self.directory.len() < self.config.directory_max || self.directory.contains_key(key);
+        let has_room = self.directory.len() < self.config.directory_max || self.directory.contains(key);
         let now_us = turn.now_us();
         let expired = |right: &mut FillRight| right.until_us <= now_us;
         if let Some(mut right) = self.directory.get_mut(key).and_then(|entry| entry.fill_right.take_if(expired)) {
@@ -95,19 +94,19 @@ impl Home {
         self.last_transaction += 1;
         let token = self.last_transaction;
         let until_us = turn.now_us() + u64::from(holder.lease_ms) * 1_000;
-        let entry = self.directory.entry(key.to_owned()).or_default();
+        let entry = self.directory.entry(key);
         entry.fill_right = Some(FillRight { token, holder, until_us, waiting });
         self.fill_deadlines.insert((until_us, key.to_owned()));
         holder.answer(turn, key, FillAnswer::Yours { token });
     }
 
     /// Checks the right that a write names, if it names one.
-    pub(super) fn check_fill_right(&self, leader: LeaderView, key: &str, mutation: &Mutation) -> Result<(), Error> {
-        if mutation.fill == 0 {
+    pub(super) fn check_fill_right(&self, leader: LeaderView, key: &str, token: u64) -> Result<(), Error> {
+        if token == 0 {
             return Ok(());
         }
         let right = self.directory.get(key).and_then(|entry| entry.fill_right.as_ref());
-        match right.filter(|right| right.token == mutation.fill && leader.now_us < right.until_us) {
+        match right.filter(|right| right.token == token && leader.now_us < right.until_us) {
             Some(_) => Ok(()),
             None => Err(is_over(key)),
         }

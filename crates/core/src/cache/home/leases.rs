@@ -189,7 +189,7 @@ impl Home {
         // A write of this node that is still in progress here would begin an ownership afterwards.
         let wants = |entry: &DirectoryEntry| {
             let current = entry.transaction.iter().map(|transaction| &transaction.request);
-            current.chain(&entry.waiting).any(|request| request.node == from)
+            current.chain(&entry.waiting).any(|request| request.node == from && request.number > 0)
         };
         if self.busy.iter().filter_map(|key| self.directory.get(key)).any(wants) {
             return;

@@ -10,6 +10,8 @@
 //!              owned    ─▶ SnoopInv owner  ─▶ the ownership in the log ─▶ Owned
 //!   WriteBack  ─▶ the value in the log ─▶ WrittenBack
 //!   (expired)  ─▶ SnoopInv sharers, and beside it the removal in the log
+//!   (evicted)  ─▶ the same
+//!   a batch    ─▶ SnoopInv owners and sharers of all its keys ─▶ then one entry in the log
 //!   Release    ─▶ the end of all ownerships of a node that stops, in the log ─▶ Released
 //!   Leave      ─▶ its bus lease ends, and the log takes the node off the bus
 //! ```
@@ -36,9 +38,11 @@
 #![doc = include_str!("../table/home.txt")]
 //! ```
 
+mod batch;
 #[cfg(test)]
 mod digest;
 mod directory;
+mod evict;
 mod expiry;
 mod fill_rights;
 mod leases;
@@ -46,11 +50,13 @@ mod owner;
 mod read;
 mod recall;
 mod redis;
+mod sharers;
 #[cfg(test)]
 mod testing;
 #[cfg(test)]
 mod tests;
 mod transaction;
+mod uses;
 mod view;
 mod write;
 
@@ -62,14 +68,15 @@ use crate::bugs::{self, Bug};
 use crate::ids::{Incarnation, NodeId, Term};
 
 use super::config::Config;
-use super::memory::{Applied, Command, Memory, Own};
+use super::memory::{Applied, Batch, Command, Memory, Own};
 use super::message::{ToHome, ToNode, WriteId};
 
-use directory::{BusRequest, DirectoryEntry, RequestKind, Sharer};
+use directory::{BusRequest, RequestKind, Sharer};
 use leases::Leases;
 use owner::SnoopAnswer;
 use redis::RedisTraffic;
 pub use redis::{Fetched, RedisAnswer, RedisCall, RedisStatus, StoreRefusal};
+use sharers::Directory;
 
 /// This node's position as the group's leader, at the instant of the step.
 #[derive(Clone, Copy, Debug)]
@@ -136,6 +143,8 @@ pub struct HomeOut {
     pub to_node: Vec<(NodeId, ToNode)>,
     /// Commands for the log; each comes back in [`Home::committed`] or [`Home::rejected`].
     pub propose: Vec<Proposal>,
+    /// Batches for the log; each comes back in [`Home::batch_ended`].
+    pub batches: Vec<(WriteId, Batch)>,
     /// Calls to Redis; the answers come in [`Home::redis_answered`].
     pub redis: Vec<RedisCall>,
 }
@@ -184,7 +193,7 @@ pub struct Home {
     releasing: BTreeSet<NodeId>,
     /// Nodes whose `Leave` is: they get no lease until it is applied.
     leaving: BTreeSet<NodeId>,
-    directory: BTreeMap<String, DirectoryEntry>,
+    directory: Directory,
     /// The last key whose copies were taken back to make room.
     last_recalled: String,
     /// Keys with a transaction or waiting requests.
@@ -192,6 +201,8 @@ pub struct Home {
     /// When each right to fill ends.
     fill_deadlines: BTreeSet<(u64, String)>,
     redis: RedisTraffic,
+    batches: batch::Batches,
+    eviction: evict::Eviction,
 }
 
 impl Home {
@@ -209,11 +220,13 @@ impl Home {
             joining: BTreeMap::new(),
             releasing: BTreeSet::new(),
             leaving: BTreeSet::new(),
-            directory: BTreeMap::new(),
+            directory: Directory::default(),
             last_recalled: String::new(),
             busy: BTreeSet::new(),
             fill_deadlines: BTreeSet::new(),
             redis: RedisTraffic::default(),
+            batches: batch::Batches::default(),
+            eviction: evict::Eviction::default(),
         }
     }
 
@@ -240,6 +253,9 @@ impl Home {
                     let copy = (tag.term == self.term).then_some(Sharer { lease: tag.number, request });
                     self.snoop_answered(turn, &key, transaction, SnoopAnswer { from, copy, snooped });
                 }
+            }
+            ToHome::Report { request, tag, evicted, used } => {
+                self.take_report(turn, from, (request, tag), &evicted, &used)
             }
             ToHome::Audit { request, key, tag } => self.audit(turn, from, request, &key, tag),
             ToHome::FillReturn { key, token, .. } => self.return_fill_right(turn, &key, token),
@@ -268,6 +284,8 @@ impl Home {
             self.repeat(turn, &key);
             self.advance(turn, &key);
         }
+        self.tend_eviction(turn, true);
+        self.place_batches(turn);
     }
 
     /// Whether it may answer bus requests now.

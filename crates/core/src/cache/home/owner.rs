@@ -57,6 +57,9 @@ impl Home {
     /// The owner's lease has expired. A write that does not depend on its value replaces it; everything else is
     /// refused.
     pub(super) fn owner_away(&mut self, turn: &mut HomeTurn<'_>, key: &str, request: BusRequest, owner: Owner) {
+        if let RequestKind::Hold(_) = request.kind {
+            return self.hold(turn, key, request);
+        }
         if let RequestKind::Write { mutation, .. } = &request.kind
             && !mutation.depends_on_value()
         {
@@ -105,7 +108,7 @@ impl Home {
                     self.owner_answered(turn, key, EndingOwnership { owner, copy: answer.copy }, dirty);
                 }
             }
-            Phase::Owner(_) | Phase::Refusal(_) | Phase::Redis { .. } => {}
+            Phase::Owner(_) | Phase::Refusal(_) | Phase::Redis { .. } | Phase::Held => {}
         }
         self.advance(turn, key);
     }
@@ -133,7 +136,9 @@ impl Home {
                 return self.invalidate_and_own(turn, key, request, new, Some(ending));
             }
         }
-        transaction.phase = Phase::commit(Some(ending), BTreeMap::new());
+        // A batch would invalidate the copy at once.
+        let copy = ending.copy.filter(|_| !matches!(transaction.request.kind, RequestKind::Hold(_)));
+        transaction.phase = Phase::commit(Some(EndingOwnership { copy, ..ending }), BTreeMap::new());
         let id = transaction.id;
         self.propose_write_back(turn, key, id, &ending.owner, dirty, true);
     }
@@ -179,7 +184,7 @@ impl Home {
         turn.send(ending.owner.node, written_back);
         match &request.kind {
             RequestKind::Read if turn.leader.may_act() => self.answer_read(turn, key, &request),
-            RequestKind::Write { .. } | RequestKind::FillRight { .. } => {
+            RequestKind::Write { .. } | RequestKind::FillRight { .. } | RequestKind::Hold(_) => {
                 if let Some(entry) = self.directory.get_mut(key) {
                     entry.waiting.push_front(request);
                 }

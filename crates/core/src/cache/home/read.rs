@@ -2,7 +2,7 @@
 
 use trine_protocol::cache::LineState;
 
-use crate::cache::message::ToNode;
+use crate::cache::message::{ToNode, fingerprint};
 use crate::ids::NodeId;
 use crate::marks::{Rare, mark};
 
@@ -21,6 +21,7 @@ impl Home {
         if !self.holds_lease(request.node, request.tag, turn.now_us()) {
             return turn.send(request.node, ToNode::Lapsed { tag: request.tag });
         }
+        self.eviction.uses.note(fingerprint(key), turn.memory.applied(), turn.memory.count());
         let copy = Sharer { lease: request.tag.number, request: request.number };
         let state = self.share(turn, key, request.node, copy);
         if let Some(entry) = self.directory.get_mut(key) {
@@ -37,13 +38,13 @@ impl Home {
     /// Notes a copy, and returns the state in which the node may keep it. A node that was told that it has the only
     /// copy learns that it does not; the notice is not awaited, because E gives no right to write.
     pub(super) fn share(&mut self, turn: &mut HomeTurn<'_>, key: &str, node: NodeId, copy: Sharer) -> LineState {
-        let has_sharers = self.directory.get(key).is_some_and(|entry| !entry.sharers.is_empty());
+        let has_sharers = self.directory.view(key).is_some_and(|entry| !entry.sharers.is_empty());
         if !has_sharers && !self.has_room_for(turn, key) {
             mark(Rare::DirectoryFull);
             return LineState::I;
         }
         let now_us = turn.now_us();
-        let entry = self.directory.entry(key.to_owned()).or_default();
+        let entry = self.directory.entry(key);
         let shared = entry
             .sharers
             .iter()

@@ -1,60 +1,67 @@
-//! Room in the directory. A node that evicts a copy does not tell the home, so an entry would stay until its key is
-//! written. When the directory is almost full, the home therefore takes copies back for each new entry, going round the
-//! keys in their order.
+//! Room in the directory. Nodes report the copies that they evict, and the home forgets those. A report may be lost,
+//! and nodes below feature level 3 send none. When the directory is almost full, the home therefore takes copies back
+//! for each new entry, going round the keys in their order.
 //!
 //! A copy whose lease has expired goes at once. Other copies are invalidated as for a write, and their entry goes when
 //! all nodes have acknowledged that. Until then a node that reads another key gets the value, but may not keep it.
 
-use std::ops::Bound;
-
-use super::directory::{BusRequest, DirectoryEntry, RequestKind};
+use super::directory::{BusRequest, RequestKind};
 use super::{Home, HomeTurn};
 use crate::bugs::{self, Bug};
 use crate::cache::message::LeaseTag;
+use crate::ids::NodeId;
 use crate::marks::{Rare, mark};
 
-/// Entries that are looked at for each new one. Enough to find one without a transaction.
-const LOOKED_AT: usize = 8;
 /// The part of the directory that is kept free, so that a new entry rarely has to wait for room.
 const FREE_PART: usize = 64;
-
-impl DirectoryEntry {
-    /// Whether it only says who has copies.
-    fn is_idle(&self) -> bool {
-        self.transaction.is_none() && self.waiting.is_empty() && self.fill_right.is_none()
-    }
-}
 
 impl Home {
     /// Whether a key without copies may get an entry. Takes back the copies of other keys if there is little room.
     pub(super) fn has_room_for(&mut self, turn: &mut HomeTurn<'_>, key: &str) -> bool {
         let directory_max = self.config.directory_max;
         // The key itself may have an entry already, for the request that is being answered.
-        let others = self.directory.len() - usize::from(self.directory.contains_key(key));
+        let others = self.directory.len() - usize::from(self.directory.contains(key));
         if others + directory_max / FREE_PART < directory_max {
             return true;
         }
         if !bugs::has(Bug::DirectoryNeverEmptied) {
-            self.recall(turn, key);
+            self.recall(turn);
         }
-        self.directory.len() - usize::from(self.directory.contains_key(key)) < directory_max
+        self.directory.len() - usize::from(self.directory.contains(key)) < directory_max
     }
 
-    /// Takes back the copies of one key, other than the one that needs the room.
-    fn recall(&mut self, turn: &mut HomeTurn<'_>, for_key: &str) {
-        let last = Bound::Excluded(std::mem::take(&mut self.last_recalled));
-        let round = self.directory.range((last, Bound::Unbounded)).chain(&self.directory);
-        let mut found = None;
-        for (key, entry) in round.take(LOOKED_AT) {
-            self.last_recalled.clone_from(key);
-            if key != for_key && entry.is_idle() {
-                found = Some(key.clone());
-                break;
-            }
-        }
-        let Some(key) = found else { return };
+    /// Takes back the copies of one idle key. The key that needs the room has a request, and so is not idle.
+    fn recall(&mut self, turn: &mut HomeTurn<'_>) {
+        let Some(key) = self.directory.next_idle(&self.last_recalled).map(str::to_owned) else { return };
         mark(Rare::CopiesRecalled);
-        let request = BusRequest { node: self.node, number: 0, tag: LeaseTag::default(), kind: RequestKind::Recall };
-        self.drop_copies(turn, &key, request);
+        self.drop_copies(turn, &key, BusRequest::of_home(self.node, RequestKind::Recall));
+        self.last_recalled = key;
+    }
+
+    /// A node has evicted these keys before that request, and its readers have hit the keys with those fingerprints.
+    pub(super) fn take_report(
+        &mut self,
+        turn: &mut HomeTurn<'_>,
+        from: NodeId,
+        (request, tag): (u64, LeaseTag),
+        evicted: &[String],
+        used: &[u64],
+    ) {
+        if !self.holds_lease(from, tag, turn.now_us()) {
+            return;
+        }
+        for fingerprint in used {
+            self.eviction.uses.note(*fingerprint, turn.memory.applied(), turn.memory.count());
+        }
+        for key in evicted {
+            let entry = self.directory.entry(key);
+            let is_older = entry.sharers.get(&from).is_some_and(|copy| copy.request < request);
+            if is_older || bugs::has(Bug::LateReportCounts) {
+                mark(Rare::EvictionReported);
+                entry.sharers.remove(&from);
+                entry.exclusive.take_if(|exclusive| *exclusive == from);
+            }
+            self.advance(turn, key);
+        }
     }
 }

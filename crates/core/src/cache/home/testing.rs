@@ -20,6 +20,7 @@ fn show_request(request: &BusRequest) -> String {
         RequestKind::Expire { .. } => "Expire",
         RequestKind::Refresh => "Refresh",
         RequestKind::Recall => "Recall",
+        RequestKind::Hold(_) => "Hold",
     };
     format!("{kind} of {}", short_name(request.node))
 }
@@ -28,6 +29,7 @@ fn show_transaction(transaction: &Transaction) -> String {
     let request = show_request(&transaction.request);
     let (copies, done) = match &transaction.phase {
         Phase::Owner(_) => return format!("{request}: asks the owner"),
+        Phase::Held => return format!("{request}: held"),
         Phase::Refusal(_) => return format!("{request}: asks the log"),
         Phase::Redis { .. } => return format!("{request}: asks Redis"),
         Phase::Commit { copies, done, .. } => (copies, done),
@@ -50,7 +52,7 @@ impl Home {
             Some(owner) => format!("{} owns, away", short_name(owner.node)),
             None => "unowned".into(),
         }];
-        let entry = self.directory.get(key).map(|entry| self.show_entry(entry, now_us));
+        let entry = self.directory.view(key).map(|entry| self.show_entry(&entry, now_us));
         parts.extend(entry.filter(|shown| !shown.is_empty()));
         parts.join("; ")
     }

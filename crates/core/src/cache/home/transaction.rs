@@ -59,7 +59,7 @@ impl Verdict {
                 _ => Self::Void,
             },
             // These transactions have proposed nothing yet.
-            Phase::Owner(_) | Phase::Redis { .. } => Self::Void,
+            Phase::Owner(_) | Phase::Redis { .. } | Phase::Held => Self::Void,
         }
     }
 
@@ -108,7 +108,7 @@ impl Home {
         {
             *again = true;
         }
-        let entry = self.directory.entry(key.to_owned()).or_default();
+        let entry = self.directory.entry(key);
         if let Some(transaction) = &mut entry.transaction
             && transaction.request.repeats(&request)
         {
@@ -141,11 +141,7 @@ impl Home {
                 return;
             }
             let Some(request) = entry.waiting.pop_front() else {
-                // The room for requests would take more memory than the rest of the entry.
-                entry.waiting.shrink_to_fit();
-                if entry.sharers.is_empty() && entry.fill_right.is_none() {
-                    self.directory.remove(key);
-                }
+                self.directory.settle(key, turn.memory.is_backed_by_redis());
                 self.busy.remove(key);
                 return;
             };
@@ -155,7 +151,7 @@ impl Home {
 
     /// Answers a request at once, or begins its transaction.
     pub(super) fn start(&mut self, turn: &mut HomeTurn<'_>, key: &str, request: BusRequest) {
-        if !turn.leader.may_act() {
+        if !turn.leader.may_act() && !matches!(request.kind, RequestKind::Hold(_)) {
             return;
         }
         match turn.memory.owner(key).copied() {
@@ -190,7 +186,7 @@ impl Home {
             }
             // These requests are for keys without an owner. This key has one, so a later write has made them obsolete.
             RequestKind::Expire { .. } | RequestKind::Refresh | RequestKind::Recall => {}
-            RequestKind::Read | RequestKind::Write { .. } | RequestKind::FillRight { .. } => {
+            RequestKind::Read | RequestKind::Write { .. } | RequestKind::FillRight { .. } | RequestKind::Hold(_) => {
                 self.snoop_owner(turn, key, request, owner);
             }
         }
@@ -206,6 +202,7 @@ impl Home {
                 turn.send(request.node, ended);
             }
             RequestKind::Refresh | RequestKind::Recall => {}
+            RequestKind::Hold(_) => self.hold(turn, key, request),
             RequestKind::Read => self.answer_read(turn, key, &request),
             RequestKind::FillRight { lease_ms } => self.request_fill_right(turn, key, &request, lease_ms),
             RequestKind::Write { .. } => self.write(turn, key, request),
@@ -224,7 +221,7 @@ impl Home {
         self.last_transaction += 1;
         let id = self.last_transaction;
         self.busy.insert(key.to_owned());
-        let entry = self.directory.entry(key.to_owned()).or_default();
+        let entry = self.directory.entry(key);
         assert!(entry.transaction.is_none(), "key '{key}' has a transaction already");
         entry.transaction = Some(Box::new(Transaction { id, request, phase, sent_us: turn.now_us() }));
         id
@@ -232,14 +229,38 @@ impl Home {
 
     /// A proposal was committed, with this result.
     pub fn committed(&mut self, turn: &mut HomeTurn<'_>, proposal: &Proposal, committed: Committed) {
-        if self.finish_standalone(&proposal.command) {
-            return;
+        self.all_committed(turn, [(proposal, committed)]);
+    }
+
+    /// The same for the proposals of one entry, which are about different keys.
+    pub fn all_committed<'a>(
+        &mut self,
+        turn: &mut HomeTurn<'_>,
+        results: impl IntoIterator<Item = (&'a Proposal, Committed)>,
+    ) {
+        let mut has_changed_keys = false;
+        for (proposal, committed) in results {
+            if self.finish_standalone(&proposal.command) {
+                continue;
+            }
+            if !matches!(proposal.command, Command::Remove(_)) && self.config.marks(&proposal.key) {
+                self.eviction.note_marked();
+            }
+            self.take_result(turn, proposal, committed);
+            has_changed_keys = true;
         }
-        self.take_result(turn, proposal, committed);
-        // A key without an owner may be ready for Redis.
+        if has_changed_keys {
+            self.after_commit(turn);
+        }
+    }
+
+    /// Keys have changed: they may be ready for Redis, and there may be more room or less.
+    pub(super) fn after_commit(&mut self, turn: &mut HomeTurn<'_>) {
         if turn.memory.is_backed_by_redis() {
             self.store_unflushed(turn);
         }
+        self.place_batches(turn);
+        self.tend_eviction(turn, false);
     }
 
     /// Continues the transaction that a proposal belongs to, if it is still under way.
@@ -294,8 +315,11 @@ impl Home {
         if let Some(entry) = self.directory.get_mut(&proposal.key)
             && entry.transaction.as_ref().is_some_and(|transaction| transaction.id == proposal.transaction)
         {
-            entry.abort();
-            self.advance(turn, &proposal.key);
+            match entry.abort() {
+                // The next tick tries again.
+                Some(hold @ BusRequest { kind: RequestKind::Hold(_), .. }) => entry.waiting.push_front(hold),
+                _ => self.advance(turn, &proposal.key),
+            }
         }
     }
 
@@ -322,6 +346,13 @@ impl Home {
         {
             let (own, acked_below) = *write;
             return turn.propose_write(*id, own, acked_below);
+        }
+        if let Some(Transaction { request, phase, .. }) = entry.transaction.as_deref_mut()
+            && let RequestKind::Hold(batch) = request.kind
+            && matches!(phase, Phase::Commit { ending: None, copies, .. } if copies.is_empty())
+        {
+            *phase = Phase::Held;
+            return self.key_is_held(turn, batch);
         }
         let Some(Transaction { request, phase: Phase::Commit { copies, done: Some(done), .. }, .. }) =
             entry.transaction.as_deref()
@@ -377,7 +408,7 @@ impl Home {
                 }
                 self.finish(turn, key);
             }
-            Phase::Redis { .. } | Phase::Refusal(_) => {}
+            Phase::Redis { .. } | Phase::Refusal(_) | Phase::Held => {}
         }
     }
 }

@@ -18,7 +18,8 @@ impl Home {
     pub fn explain(&self, key: &str, memory: &Memory, leader: LeaderView) -> HomeView {
         let now_us = leader.now_us;
         let in_redis = !memory.is_authoritative(key);
-        let entry = self.directory.get(key);
+        let entry = self.directory.view(key);
+        let entry = entry.as_deref();
         let copied = entry.and_then(|entry| entry.copied).filter(|_| in_redis);
         let mut stored = memory.stored(key);
         // The value in Redis was replaced.
@@ -62,7 +63,7 @@ impl Home {
             Some(owner) => (Version { epoch: owner.epoch, count: 0 }, None),
             // Only Redis has the value: the copies count.
             None if !turn.memory.is_authoritative(key) => {
-                match self.directory.get(key).and_then(|entry| entry.copied) {
+                match self.directory.view(key).and_then(|entry| entry.copied) {
                     Some(copied) => (copied.version, Some(copied.checksum)),
                     None => return,
                 }
@@ -115,15 +116,18 @@ impl Transaction {
             RequestKind::Write { .. } => "a write",
             RequestKind::WriteBack { .. } => "a write-back",
             RequestKind::FillRight { .. } => "a request to fill it",
-            RequestKind::Expire { .. } => "an expiry",
+            RequestKind::Expire { .. } => "an expiry or an eviction",
+            RequestKind::Hold(_) => "a batch of writes",
             RequestKind::Refresh => "a comparison with Redis",
             RequestKind::Recall => "a lack of room in the directory",
         };
         let node = self.request.node;
+        let is_hold = matches!(self.request.kind, RequestKind::Hold(_));
         match &self.phase {
             Phase::Owner(owner) => format!("{what} of {node} waits for the value that {} has", owner.node),
             Phase::Redis { .. } => format!("{what} of {node} waits for Redis"),
-            Phase::Commit { copies, done: Some(_), .. } | Phase::Commit { copies, held: Some(_), .. } => {
+            Phase::Held => format!("{what} waits for its other keys, or for the log"),
+            Phase::Commit { copies, done, held, .. } if done.is_some() || held.is_some() || is_hold => {
                 let copies: Vec<String> = copies.keys().map(ToString::to_string).collect();
                 format!("{what} of {node} waits for the copies of {} to be dropped", copies.join(", "))
             }

@@ -9,8 +9,6 @@
 //! - A write with steps enters the log only after the copies are gone. Its steps show at once, so the next holder of a
 //!   lock that it releases would otherwise read the old value.
 
-use std::collections::BTreeMap;
-
 use trine_protocol::cache::Version;
 use trine_protocol::{Error, ErrorCode};
 
@@ -19,7 +17,7 @@ use crate::cache::memory::{Command, Own, Remove};
 use crate::cache::message::ToNode;
 use crate::cache::mutation::{Mutation, MutationKind, NewValue};
 use crate::ids::NodeId;
-use crate::ledger::{Payer, Table};
+use crate::ledger::Table;
 use crate::marks::{Rare, mark};
 
 use super::directory::{BusRequest, EndingOwnership, Phase, RequestKind, Sharer, Transaction};
@@ -48,7 +46,7 @@ impl Home {
     pub(super) fn write(&mut self, turn: &mut HomeTurn<'_>, key: &str, request: BusRequest) {
         let RequestKind::Write { mutation, .. } = &request.kind else { return };
         let new = self
-            .check_fill_right(turn.leader, key, mutation)
+            .check_fill_right(turn.leader, key, mutation.fill)
             .and_then(|()| mutation.apply_to(key, &self.newest(turn.memory, key)));
         match new {
             Ok(new) => self.invalidate_and_own(turn, key, request, new, None),
@@ -95,7 +93,11 @@ impl Home {
                 return turn.send(request.node, fill_rights::refusal(key, number, error));
             }
             // A write-back is repeated until it is done.
-            RequestKind::WriteBack { .. } | RequestKind::Expire { .. } | RequestKind::Refresh | RequestKind::Recall => {
+            RequestKind::WriteBack { .. }
+            | RequestKind::Expire { .. }
+            | RequestKind::Refresh
+            | RequestKind::Recall
+            | RequestKind::Hold(_) => {
                 return;
             }
         };
@@ -122,8 +124,18 @@ impl Home {
         ending: Option<EndingOwnership>,
     ) {
         let RequestKind::Write { write, acked_below, mutation, .. } = &request.kind else { return };
-        let is_nearly_full = match self.check_room(turn, key, &new, &mutation.payer) {
-            Ok(is_nearly_full) => is_nearly_full,
+        let payer = &mutation.payer;
+        let growth = turn.memory.growth(key, new.value.as_ref().map_or(0, |_| key.len() + new.bytes()), payer);
+        if self.waits_for_room(turn.memory, payer, growth.more, 0) {
+            // Its node sends it again.
+            return;
+        }
+        // In the last fifth of its share, no node may let a payer's values grow unseen.
+        let own = turn.memory.ledger.of(Table::CacheBytes, payer.identity());
+        let is_nearly_full = match turn.memory.check_room(payer, growth, self.config.memory_bytes_max) {
+            Ok(fill) => {
+                payer.is_limited_in(Table::CacheBytes) && own + growth.more as u64 > payer.share(own, fill) / 5 * 4
+            }
             Err(error) if error.code == ErrorCode::Overloaded => return self.refuse(turn, key, &request, error),
             Err(error) => return self.refuse_write(turn, key, request, error),
         };
@@ -155,30 +167,6 @@ impl Home {
         }
     }
 
-    /// Checks that main memory has room for a key's new value. One that is no larger than the old value always fits.
-    /// Returns whether the payer is in the last fifth of its share, where no node may let its values grow unseen.
-    fn check_room(&self, turn: &HomeTurn<'_>, key: &str, new: &NewValue, payer: &Payer) -> Result<bool, Error> {
-        let memory = turn.memory;
-        let old = memory.cell(key).filter(|cell| cell.stored.value.is_some());
-        let old_bytes = old.as_ref().map_or(0, |cell| key.len() + cell.bytes());
-        let new_bytes = new.value.as_ref().map_or(0, |_| key.len() + new.bytes());
-        let mut fill = Table::CacheBytes.at(memory.bytes(), self.config.memory_bytes_max);
-        let mut more = new_bytes.saturating_sub(old_bytes);
-        if more > 0 {
-            if old.is_some_and(|cell| cell.identity != *payer.identity()) {
-                // The writer takes the whole value over.
-                (fill.used, more) = (fill.used - old_bytes as u64, new_bytes);
-            }
-            memory.ledger.check_for(payer, fill, more).map_err(|error| match memory.is_backed_by_redis() {
-                // Values leave main memory as soon as Redis has them.
-                true => Error::new(ErrorCode::Overloaded, error.message).retry_after(1_000),
-                false => error,
-            })?;
-        }
-        let own = memory.ledger.of(Table::CacheBytes, payer.identity());
-        Ok(payer.is_limited_in(Table::CacheBytes) && own + more as u64 > payer.share(own, fill) / 5 * 4)
-    }
-
     /// Begins a transaction that ends when no copy is left and its command is applied. Returns its number.
     pub(super) fn invalidate(
         &mut self,
@@ -187,11 +175,9 @@ impl Home {
         request: BusRequest,
         ending: Option<EndingOwnership>,
     ) -> u64 {
-        let mut copies = BTreeMap::new();
-        if let Some(entry) = self.directory.get_mut(key) {
-            entry.exclusive = None;
-            copies = std::mem::take(&mut entry.sharers);
-        }
+        let entry = self.directory.entry(key);
+        entry.exclusive = None;
+        let mut copies = std::mem::take(&mut entry.sharers);
         // A writer dropped its copy before it asked; one that it was given for a later request must be invalidated.
         let writes = matches!(request.kind, RequestKind::Write { .. });
         let dropped = |node: NodeId, copy: &Sharer| writes && node == request.node && copy.request < request.number;

@@ -13,6 +13,7 @@
 //! | `files` | large values, which are on disk only |
 //! | `redis` | what Redis lacks |
 
+mod batch;
 mod cell;
 mod files;
 mod packed;
@@ -30,9 +31,11 @@ use trine_protocol::cache::Version;
 use trine_protocol::lock::IfToken;
 
 use crate::ids::{At, Incarnation, Index, NodeId};
-use crate::ledger::{Ledger, Payer, Table};
+use crate::ledger::{Identity, Ledger, Payer, Table};
 use crate::record::{self, BadRecord, Change, prefix};
 
+pub(super) use batch::size_of;
+pub use batch::{Batch, BatchDone};
 pub use cell::{Cell, Filed, Owner, Summary};
 pub use files::FILED_BYTES_MIN;
 use files::{Files, PACKED_KEY};
@@ -459,6 +462,11 @@ impl Memory {
     /// The same without a copy of the value.
     pub fn summary(&self, key: &str) -> Option<Summary> {
         self.cells.get(key).map(|packed| packed.parts().summary())
+    }
+
+    /// Who pays for a key.
+    pub fn identity(&self, key: &str) -> Identity {
+        self.cells.get(key).map(|packed| packed.parts().identity()).unwrap_or_default()
     }
 
     /// The owner of a key.

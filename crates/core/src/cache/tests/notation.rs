@@ -87,6 +87,7 @@ pub(super) fn to_home(message: &ToHome) -> String {
         ToHome::FillLease { request, key, lease_ms, .. } => format!("FillLease{} r{request} {lease_ms} ms", of(key)),
         ToHome::FillReturn { key, token, .. } => format!("FillReturn{} {}", of(key), transaction(*token)),
         ToHome::Audit { request, key, .. } => format!("Audit{} r{request}", of(key)),
+        ToHome::Report { request, evicted, .. } => format!("Report r{request} evicted {}", evicted.join(" ")),
         ToHome::Release { tag, .. } => format!("Release {}", lease(*tag)),
         ToHome::Leave { tag, .. } => format!("Leave {}", lease(*tag)),
         ToHome::SnoopAck { transaction: id, key, snooped, .. } => {

@@ -5,10 +5,12 @@
 //!
 //! | module | job |
 //! | --- | --- |
+//! | `batches` | entries that many keys share |
 //! | `client_copies` | the copies of lines that this node's clients keep |
 //! | `files` | reads large values, and runs of cells, from the state store |
 //! | [`redis`] | the leader's connection to Redis, if the cache's values are there |
 
+pub(super) mod batches;
 pub(super) mod client_copies;
 pub(super) mod files;
 pub mod redis;
@@ -21,10 +23,10 @@ use crate::cache::{
     self, Agent, AgentOut, AgentTurn, BusMessage, Committed, Home, HomeOut, HomeTurn, LineChange, Mutation,
     MutationKind, Proposal, Steps, ToHome, ToNode,
 };
-use crate::ids::NodeId;
+use crate::ids::{Index, NodeId};
 use crate::ledger::Payer;
 use crate::marks::{Rare, mark};
-use crate::record;
+use crate::{level, record};
 
 use crate::node::apply::Waiter;
 use crate::node::machine::command::{Command, Once, Operation};
@@ -65,6 +67,7 @@ impl Replica {
         let mut out = HomeOut::default();
         act(&mut leadership.home, &mut HomeTurn { leader, memory: member.machine.memory(), out: &mut out });
         step.propose.extend(std::mem::take(&mut out.propose));
+        step.batches.extend(std::mem::take(&mut out.batches));
         self.send_for_home(step, out);
     }
 
@@ -141,6 +144,7 @@ impl Replica {
 
     pub(crate) fn tick_bus(&mut self, step: &mut Step) {
         self.drop_stale_hint(step);
+        self.agent.set_reports(self.roster.level() >= level::CACHE_BATCHES);
         self.with_agent(step, |agent, turn| agent.tick(turn));
         self.with_home(step, |home, turn| home.tick(turn));
     }
@@ -169,7 +173,11 @@ impl Replica {
 
     /// Proposes the home's commands.
     pub(crate) fn propose_for_home(&mut self, step: &mut Step) {
+        while let Some((write, batch)) = step.batches.pop_front() {
+            self.propose_batch(step, write, batch);
+        }
         while let Some(proposal) = step.propose.pop_front() {
+            let Some(proposal) = self.join(step, proposal) else { continue };
             // A write that takes ownership runs in its writer's session, so that it is executed once.
             let command = match (&proposal.command, proposal.write) {
                 (cache::Command::Own(own), Some((write, acked_below))) => {
@@ -178,14 +186,22 @@ impl Replica {
                 }
                 (command, _) => Command::Bus(command.clone()),
             };
-            let member = &mut self.member;
-            match (member.raft.propose(step.now, record::encode(&command).into()), &mut member.leadership) {
-                (Ok(index), Some(leadership)) => {
-                    leadership.waiting.insert(index, Waiter::Home(Box::new(proposal)));
-                }
-                _ => self.with_home(step, |home, turn| home.rejected(turn, &proposal)),
+            match self.member.raft.propose(step.now, record::encode(&command).into()) {
+                Ok(index) => self.wait_for_entry(index, Waiter::Home(Box::new(proposal))),
+                Err(_) => self.with_home(step, |home, turn| home.rejected(turn, &proposal)),
             }
         }
+    }
+
+    fn wait_for_entry(&mut self, index: Index, waiter: Waiter) {
+        if let Some(leadership) = &mut self.member.leadership {
+            leadership.waiting.insert(index, waiter);
+        }
+    }
+
+    /// The number of values that this node has evicted from main memory in its present term as the leader.
+    pub fn evicted_values(&self) -> u64 {
+        self.member.leadership.as_ref().map_or(0, |leadership| leadership.home.evicted())
     }
 
     /// Tells the home that its entry was applied.

@@ -28,6 +28,7 @@ use crate::ids::{Index, NodeId, Now};
 use crate::raft::Role;
 
 use crate::node::apply::{Read, Waiter};
+use crate::node::bus::batches::Batches;
 use crate::node::leader::lock_waits::{LockWaits, ReplyTo};
 use crate::node::leader::waiting_dequeues::WaitingDequeues;
 use crate::node::requests::stream::Incoming;
@@ -38,6 +39,8 @@ use crate::node::{Replica, Step};
 pub(crate) struct Leadership {
     /// The cache's home.
     pub(crate) home: Home,
+    /// The cache's writes that wait to share an entry.
+    pub(crate) batches: Batches,
     /// The receivers of the results of entries that are not applied yet.
     pub(crate) waiting: BTreeMap<Index, Waiter>,
     /// The clients' commands among these: the (session, sequence) of each, by the node that forwarded it (None for this
@@ -64,6 +67,7 @@ impl Leadership {
     fn new(home: Home) -> Self {
         Self {
             home,
+            batches: Batches::default(),
             waiting: BTreeMap::new(),
             under_way: BTreeMap::new(),
             reads: BTreeMap::new(),

@@ -19,10 +19,12 @@ use crate::marks::{Rare, mark};
 use crate::raft::{Entry, ProposeError};
 use crate::record;
 
+use crate::cache::WriteId;
 use crate::node::apply::{Read, Waiter};
+use crate::node::bus::batches::Asker;
 use crate::node::leader::reads::not_for_the_leader;
 use crate::node::machine::command::{Command, Once, Operation, Outcome, Sent};
-use crate::node::message::{Answer, Forward, GroupMessage};
+use crate::node::message::{Answer, Forward, GroupMessage, Position};
 use crate::node::{Replica, Step};
 
 impl Replica {
@@ -30,8 +32,48 @@ impl Replica {
     pub(crate) fn handle_forward(&mut self, step: &mut Step, forward: Forward, from: Option<NodeId>) {
         match forward.request.answered_by() {
             AnsweredBy::Leader => self.answer_as_leader(step, forward, from),
+            _ if matches!(forward.request, Request::WriteKeys(_)) => self.write_keys(step, forward, from),
             _ => self.propose(step, forward, from),
         }
+    }
+
+    /// Takes a batch of cache writes, which enters the log once the home holds its keys.
+    fn write_keys(&mut self, step: &mut Step, forward: Forward, from: Option<NodeId>) {
+        let Forward { id, session, sequence, acked_below, mut request, at, payer } = forward;
+        if !self.take_position(step, from, id, at) {
+            return;
+        }
+        let asker = Asker { node: from, id, acked_below, payer, bytes: request.effect().payload_bytes };
+        match (self.check_level_of_forwarded(&mut request), request) {
+            (Ok(()), Request::WriteKeys(keys)) => self.take_batch(step, WriteId { session, sequence }, asker, keys),
+            (Ok(()), other) => self.answer(step, from, id, Err(not_for_the_leader(&other))),
+            (Err(error), _) => self.answer(step, from, id, Err(error)),
+        }
+    }
+
+    /// Counts a request in its node's stream. Refuses it, and returns false, if this node does not lead or misses an
+    /// earlier one.
+    fn take_position(&mut self, step: &mut Step, from: Option<NodeId>, id: u64, at: Position) -> bool {
+        let sender = from.unwrap_or(self.setup.node);
+        let leads = self.leads();
+        let Some(leadership) = self.member.leadership.as_mut().filter(|_| leads) else {
+            let error = self.not_leader();
+            self.answer(step, from, id, Err(error));
+            return false;
+        };
+        if !leadership.streams.admits(sender, at) {
+            self.refuse_out_of_order(step, from, at.stream);
+            return false;
+        }
+        leadership.streams.take(sender, at);
+        true
+    }
+
+    /// The error of a leader whose log takes no more.
+    pub(crate) fn overloaded(&self) -> Error {
+        mark(Rare::LeaderOverloaded);
+        let what = format!("the leader of {} has too many bytes that are not committed", self.setup.group);
+        Error::new(ErrorCode::Overloaded, what).retry_after(50)
     }
 
     /// Proposes a client's command.
@@ -103,10 +145,9 @@ impl Replica {
             // nothing happened.
             Err(ProposeError::Overloaded) if leadership.streams.has(sender, at) => {}
             Err(ProposeError::Overloaded) => {
-                mark(Rare::LeaderOverloaded);
                 leadership.streams.close(sender, at);
-                let what = format!("the leader of {} has too many bytes that are not committed", self.setup.group);
-                self.answer(step, from, id, Err(Error::new(ErrorCode::Overloaded, what).retry_after(50)));
+                let error = self.overloaded();
+                self.answer(step, from, id, Err(error));
             }
         }
     }
@@ -179,16 +220,9 @@ impl Replica {
     #[deny(clippy::wildcard_enum_match_arm)]
     fn answer_as_leader(&mut self, step: &mut Step, forward: Forward, from: Option<NodeId>) {
         let Forward { id, request, at, payer, .. } = forward;
-        let sender = from.unwrap_or(self.setup.node);
-        let leads = self.leads();
-        let Some(leadership) = self.member.leadership.as_mut().filter(|_| leads) else {
-            let error = self.not_leader();
-            return self.answer(step, from, id, Err(error));
-        };
-        if !leadership.streams.admits(sender, at) {
-            return self.refuse_out_of_order(step, from, at.stream);
+        if !self.take_position(step, from, id, at) {
+            return;
         }
-        leadership.streams.take(sender, at);
         match request {
             Request::Transfer(transfer) => {
                 let result = self.transfer(step, &transfer.node);

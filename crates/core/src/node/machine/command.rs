@@ -58,6 +58,8 @@ pub enum Command {
     Fire(Box<queue::Firing>),
     /// Like [`Command::OpenSessionAs`], for an identity.
     OpenSessionBy(u64, u32, Payer),
+    /// Several commands of the cache's home, about different keys.
+    Buses(Vec<cache::Command>),
 }
 
 /// See [`Command::Once`].
@@ -118,6 +120,8 @@ pub enum Operation {
     HandOff(HandOff),
     /// A transaction without a cache write. One with a cache write is part of [`Operation::Own`].
     Transact(Transact),
+    /// Cache writes that take no ownership.
+    Write(cache::Batch),
 }
 
 /// The result of a session's command. The session stores it, and returns it again if the command is repeated.
@@ -142,6 +146,8 @@ pub enum Answer {
     },
     /// All steps of a transaction were done.
     Transacted(cache::StepsDone),
+    /// From a batch of cache writes.
+    Written(cache::BatchDone),
 }
 
 /// The result of applying an entry.
@@ -160,6 +166,8 @@ pub enum Outcome {
     },
     /// Result of a command of the cache's home.
     Bus(cache::Applied),
+    /// Results of several.
+    Buses(Vec<cache::Applied>),
     /// The messages for a dequeue that waited.
     Polled(Result<Vec<queue::DeliveredMessage>, Error>),
 }
@@ -192,6 +200,7 @@ impl Command {
             Self::TokenFloor(_) => level::TOKEN_FLOOR,
             Self::Move(..) => level::MOVES,
             Self::Fire(_) => level::JOBS,
+            Self::Buses(_) => level::CACHE_BATCHES,
             Self::Date(_) => level::DATES,
             Self::Rehearse => level::REHEARSAL,
             Self::Once(once) => once.level(),
@@ -240,6 +249,7 @@ impl Once {
             Operation::Queue(queue::Command::DeclareGradual(_)) => level::GRADUAL,
             Operation::Queue(command) => command.row().level(),
             Operation::Lock(command) => command.row().level(),
+            Operation::Write(_) => level::CACHE_BATCHES,
             Operation::Transact(_) | Operation::Own(cache::Own { steps: Some(_), .. }) => level::TRANSACTS,
             Operation::Reshape(Reshape { change: Reshaping::Upgrade(level), .. }) => *level,
             Operation::Own(_) | Operation::KeepAlive | Operation::Reshape(_) | Operation::HandOff(_) => level::FIRST,
@@ -261,7 +271,7 @@ impl Operation {
             Request::Transact(transact) => transact.write.is_none().then_some(Self::Transact(transact)),
             Request::KeepAlive(_) => Some(Self::KeepAlive),
             Request::Reshape(reshape) => Some(Self::Reshape(reshape)),
-            Request::OpenSession(_) | requests!(Read, Leader, Cache, Node, Connection) => None,
+            Request::OpenSession(_) | Request::WriteKeys(_) | requests!(Read, Leader, Cache, Node, Connection) => None,
         }
     }
 
@@ -281,6 +291,10 @@ impl Operation {
         if let Self::Lock(lock::Command::Acquire(acquire @ Acquire { wait_ms: 1.., .. })) = self {
             return Self::Lock(lock::Command::Acquire(Acquire { wait_ms: 0, ..acquire.clone() })).digest();
         }
+        if let Self::Write(batch) = self {
+            // The rest is the home's, and may differ between two copies.
+            return fingerprint::digest(&batch.request);
+        }
         fingerprint::digest(self)
     }
 
@@ -288,7 +302,7 @@ impl Operation {
     /// it succeeds.
     pub(crate) fn fingerprint(&self) -> Option<u32> {
         let print = match self {
-            Self::Own(_) => return None,
+            Self::Own(_) | Self::Write(_) => return None,
             Self::Queue(command) => command.fingerprint(),
             Self::Lock(command) => command.fingerprint(),
             Self::KeepAlive => Fingerprint::of(Row::KeepAlive),
@@ -310,6 +324,7 @@ impl Operation {
             Self::Queue(command) => matches!(answer, Answer::Queue(answer) if command.can_have(answer)),
             Self::Lock(command) => matches!(answer, Answer::Lock(answer) if command.can_have(answer)),
             Self::Own(_) => matches!(answer, Answer::Own(_)),
+            Self::Write(_) => matches!(answer, Answer::Written(_)),
             Self::KeepAlive => matches!(answer, Answer::Kept),
             Self::Reshape(_) => matches!(answer, Answer::Reshaped(_)),
             Self::HandOff(_) => matches!(answer, Answer::HandedOff { .. }),
@@ -322,7 +337,9 @@ impl Operation {
         match self {
             Self::Transact(transact) => Some(transact),
             Self::Own(own) => own.steps.as_ref().map(|steps| &*steps.0),
-            Self::Queue(_) | Self::Lock(_) | Self::KeepAlive | Self::Reshape(_) | Self::HandOff(_) => None,
+            Self::Queue(_) | Self::Lock(_) | Self::KeepAlive | Self::Reshape(_) | Self::HandOff(_) | Self::Write(_) => {
+                None
+            }
         }
     }
 
@@ -334,7 +351,7 @@ impl Operation {
             Self::HandOff(hand_off) => hand_off.enqueue.as_mut(),
             Self::Transact(transact) => transact.enqueue.as_deref_mut(),
             Self::Own(own) => own.steps.as_mut()?.0.enqueue.as_deref_mut(),
-            Self::Queue(_) | Self::Lock(_) | Self::KeepAlive | Self::Reshape(_) => None,
+            Self::Queue(_) | Self::Lock(_) | Self::KeepAlive | Self::Reshape(_) | Self::Write(_) => None,
         }
     }
 
@@ -353,7 +370,7 @@ impl Operation {
             Self::Own(own) => {
                 Effect { if_token: own.if_token.as_ref(), ..self.transact().map_or(Effect::NONE, Spec::effect) }
             }
-            Self::KeepAlive | Self::Reshape(_) => Effect::NONE,
+            Self::KeepAlive | Self::Reshape(_) | Self::Write(_) => Effect::NONE,
         }
     }
 }

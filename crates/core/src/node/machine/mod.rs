@@ -167,6 +167,7 @@ impl Machine {
             }
             Command::Poll(dequeue) => Outcome::Polled(self.poll(at, dequeue)),
             Command::Bus(command) => Outcome::Bus(self.memory.apply(at, command)),
+            Command::Buses(commands) => Outcome::Buses(commands.iter().map(|it| self.memory.apply(at, it)).collect()),
             Command::Found(roster) => {
                 if self.roster.version == 0 {
                     self.roster = Roster { version: at.index, ..roster.clone() };
@@ -337,6 +338,10 @@ impl Machine {
             Operation::Queue(command) => self.queue.apply(at, command).map(Answer::Queue),
             Operation::Lock(command) => self.execute_lock(at, by, command).map(Answer::Lock),
             Operation::Own(own) => self.write(at, by, own).map(Answer::Own),
+            Operation::Write(batch) => {
+                let check_token = |grant: &IfToken| self.lock.check_token(&grant.lock, grant.token);
+                self.memory.write_batch(at, batch, check_token).map(Answer::Written)
+            }
             Operation::KeepAlive => Ok(Answer::Kept),
             Operation::Reshape(reshape) => self.reshape(at, reshape).map(Answer::Reshaped),
             Operation::HandOff(hand_off) => self.hand_off(at, by, hand_off),

@@ -40,7 +40,8 @@ impl Claim {
             // here.
             OpenSession(_) | KeepAlive(_) | Reshape(_) | Enqueue(_) | HandOff(_) | Transact(_) | Renew(_) | Get(_)
             | Put(_) | Delete(_) | WriteBack(_) | WriteBackAll(_) | Add(_) | AddExpiring(_) | MultiGet(_)
-            | MultiPut(_) | DeletePrefix(_) | Explain(_) | GetCopy(_) | KeepCopies(_) | DropCopies(_) => return None,
+            | MultiPut(_) | WriteKeys(_) | DeletePrefix(_) | Explain(_) | GetCopy(_) | KeepCopies(_)
+            | DropCopies(_) => return None,
             requests!(Queue, Lock, Read, Leader, Node, Connection) => return None,
         })
     }

@@ -36,7 +36,7 @@ use trine_protocol::{Error, ErrorCode};
 use crate::bugs::{self, Bug};
 use crate::cache::agent::checksum;
 use crate::cache::memory::{Cell, Command, Memory};
-use crate::cache::message::{LeaseTag, Versioned};
+use crate::cache::message::Versioned;
 use crate::ids::NodeId;
 use crate::marks::{Rare, mark};
 
@@ -150,6 +150,10 @@ pub(super) struct CopiedValue {
 }
 
 impl CopiedValue {
+    pub(super) fn is_absence(&self) -> bool {
+        self.checksum == 0
+    }
+
     pub(super) fn of(value: &Versioned) -> Self {
         Self { version: value.version, checksum: checksum(value) }
     }
@@ -200,7 +204,7 @@ impl Home {
 
     /// Any key may have been written in Redis.
     fn suspect_all(&mut self, turn: &mut HomeTurn<'_>) {
-        let keys: Vec<String> = self.directory.keys().cloned().collect();
+        let keys: Vec<String> = self.directory.keys().map(str::to_owned).collect();
         for key in keys {
             self.restart_fetch(turn, &key);
             self.suspect(turn.memory, &key);
@@ -220,8 +224,8 @@ impl Home {
 
     /// The key may have been written in Redis.
     fn suspect(&mut self, memory: &Memory, key: &str) {
-        let Some(entry) = self.directory.get_mut(key) else { return };
-        if let Some(Transaction { phase: Phase::Redis { poisoned }, .. }) = entry.transaction.as_deref_mut() {
+        let transaction = self.directory.get_mut(key).and_then(|entry| entry.transaction.as_deref_mut());
+        if let Some(Transaction { phase: Phase::Redis { poisoned }, .. }) = transaction {
             mark(Rare::FetchPoisoned);
             *poisoned = true;
         }
@@ -234,7 +238,10 @@ impl Home {
 
     /// Has the copies of a key compared with what Redis has.
     pub(super) fn queue_refresh(&mut self, key: &str) {
-        let Some(entry) = self.directory.get_mut(key).filter(|entry| !entry.sharers.is_empty()) else { return };
+        if self.directory.view(key).is_none_or(|entry| entry.sharers.is_empty()) {
+            return;
+        }
+        let entry = self.directory.entry(key);
         let request = refresh(self.node);
         if !entry.waiting.iter().any(|other| other.repeats(&request)) {
             entry.waiting.push_back(request);
@@ -247,7 +254,9 @@ impl Home {
         let reads = match &request.kind {
             RequestKind::Read | RequestKind::FillRight { .. } | RequestKind::Refresh => true,
             RequestKind::Write { mutation, .. } => mutation.depends_on_value(),
-            RequestKind::WriteBack { .. } | RequestKind::Expire { .. } | RequestKind::Recall => false,
+            RequestKind::WriteBack { .. } | RequestKind::Expire { .. } | RequestKind::Recall | RequestKind::Hold(_) => {
+                false
+            }
         };
         let fetched = self.directory.get(key).is_some_and(|entry| entry.fetched.is_some());
         reads && !fetched && !memory.is_authoritative(key)
@@ -341,7 +350,7 @@ impl Home {
 }
 
 fn refresh(node: NodeId) -> BusRequest {
-    BusRequest { node, number: 0, tag: LeaseTag::default(), kind: RequestKind::Refresh }
+    BusRequest::of_home(node, RequestKind::Refresh)
 }
 
 fn away(what: String) -> Error {

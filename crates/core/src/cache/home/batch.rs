@@ -1,0 +1,151 @@
+//! Writes of many keys in one entry. The home *holds* all keys of a batch, and then proposes it.
+//!
+//! ```text
+//!   take_batch ─▶ waits for room ─▶ a Hold behind the requests of each key ─▶ all are held ─▶ the log ─▶ batch_ended
+//!                                     owned: its value goes to main memory
+//!                                     shared: its copies go
+//! ```
+//!
+//! # Invariants
+//! - No node serves a copy of a held key, and none gets one. So a batch takes effect at the instant of its commit, all
+//!   keys at once, and whichever home answers it.
+//! - Batches take their places in the order in which they came, at all their keys in one step. So no two wait for each
+//!   other.
+//! - No node repeats a `Hold`, so the home never drops one.
+//!
+//! # Caveats
+//! - A node that is silent holds up all keys of a batch until its lease has expired, if it has a copy of one.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use trine_protocol::cache::WriteKeys;
+
+use crate::bugs::{self, Bug};
+use crate::cache::memory::{Batch, BatchDone, size_of};
+use crate::cache::message::WriteId;
+use crate::ids::NodeId;
+use crate::ledger::Payer;
+use crate::marks::{Rare, mark};
+
+use super::directory::{BusRequest, Phase, RequestKind};
+use super::{Home, HomeTurn};
+
+/// The batches of a home.
+#[derive(Clone, Debug, Default, Hash)]
+pub(super) struct Batches {
+    /// Those that have no places yet, oldest first.
+    arrived: VecDeque<(WriteId, Batch, Payer)>,
+    placed: BTreeMap<WriteId, Placed>,
+    /// The bytes that the placed ones may add.
+    bytes: usize,
+}
+
+#[derive(Clone, Debug, Hash)]
+struct Placed {
+    keys: Vec<String>,
+    /// The keys that are not held yet.
+    missing: usize,
+    bytes: usize,
+    is_marked: bool,
+    /// None once it is proposed.
+    batch: Option<Batch>,
+}
+
+impl Home {
+    /// Takes a batch whose keys are distinct. It comes out in [`HomeOut::batches`](super::HomeOut) when the log may have
+    /// it. The caller passes each id once until [`Home::batch_ended`].
+    pub fn take_batch(&mut self, turn: &mut HomeTurn<'_>, id: WriteId, from: NodeId, payer: Payer, request: WriteKeys) {
+        let bytes_max = self.config.memory_bytes_max as u64;
+        let batch = Batch { request, writer: from, bytes_max, stale_fills: Vec::new() };
+        self.batches.arrived.push_back((id, batch, payer));
+        self.place_batches(turn);
+        self.tend_eviction(turn, false);
+    }
+
+    /// Gives the batches their places, as far as main memory has room for them or will not get any.
+    pub(super) fn place_batches(&mut self, turn: &mut HomeTurn<'_>) {
+        if self.batches.arrived.is_empty() || !self.is_serving(turn) {
+            return;
+        }
+        // One identity at its share holds up no other.
+        let mut waiting: Vec<Payer> = Vec::new();
+        for (id, batch, payer) in std::mem::take(&mut self.batches.arrived) {
+            let bytes = batch.request.writes.iter().map(size_of).sum();
+            if waiting.contains(&payer) {
+                self.batches.arrived.push_back((id, batch, payer));
+            } else if self.waits_for_room(turn.memory, &payer, bytes, self.batches.bytes) {
+                waiting.push(payer.clone());
+                self.batches.arrived.push_back((id, batch, payer));
+            } else {
+                self.place(turn, id, batch, bytes);
+            }
+        }
+    }
+
+    fn place(&mut self, turn: &mut HomeTurn<'_>, id: WriteId, batch: Batch, bytes: usize) {
+        let keys: Vec<String> = batch.request.writes.iter().map(|write| write.key().to_owned()).collect();
+        let is_marked = batch.request.evictable || keys.iter().any(|key| self.config.marks(key));
+        self.batches.bytes += bytes;
+        // Until the end of this function, one more key than there are is missing.
+        let placed = Placed { keys: Vec::new(), missing: keys.len() + 1, bytes, is_marked, batch: Some(batch) };
+        self.batches.placed.insert(id, placed);
+        for key in &keys {
+            let request = BusRequest::of_home(self.node, RequestKind::Hold(id));
+            if self.directory.contains(key) || turn.memory.owner(key).is_some() {
+                mark(Rare::BatchMeetsLine);
+                self.directory.entry(key).waiting.push_back(request);
+                self.advance(turn, key);
+            } else {
+                self.begin(turn, key, request, Phase::Held);
+                self.key_is_held(turn, id);
+            }
+        }
+        self.batches.placed.get_mut(&id).expect("inserted above").keys = keys;
+        self.key_is_held(turn, id);
+    }
+
+    /// Begins to hold a key that has no owner, or whose owner is away.
+    pub(super) fn hold(&mut self, turn: &mut HomeTurn<'_>, key: &str, request: BusRequest) {
+        self.invalidate(turn, key, request, None);
+        if bugs::has(Bug::BatchBeforeCopiesAreGone)
+            && let Some(transaction) = self.directory.get_mut(key).and_then(|entry| entry.transaction.as_mut())
+            && let Phase::Commit { copies, .. } = &mut transaction.phase
+        {
+            copies.clear();
+        }
+        self.finish(turn, key);
+    }
+
+    /// One more key of a batch is held. Hands the batch out if that was the last one.
+    pub(super) fn key_is_held(&mut self, turn: &mut HomeTurn<'_>, id: WriteId) {
+        let placed = self.batches.placed.get_mut(&id).expect("a batch ends after all its keys are held");
+        placed.missing -= 1;
+        let Some(mut batch) = placed.batch.take_if(|_| placed.missing == 0) else { return };
+        for (place, write) in (0..).zip(&batch.request.writes) {
+            if write.put().is_some_and(|put| self.check_fill_right(turn.leader, &put.key, put.fill).is_err()) {
+                batch.stale_fills.push(place);
+            }
+        }
+        turn.out.batches.push((id, batch));
+    }
+
+    /// The log has applied a batch with this result; None if it wrote nothing, or did not get into the log.
+    pub fn batch_ended(&mut self, turn: &mut HomeTurn<'_>, id: WriteId, done: Option<&BatchDone>) {
+        let Some(placed) = self.batches.placed.remove(&id) else { return };
+        self.batches.bytes -= placed.bytes;
+        for (place, key) in placed.keys.iter().enumerate() {
+            if let Some(entry) = self.directory.get_mut(key) {
+                entry.transaction = None;
+                entry.copied = None;
+            }
+            if done.is_some_and(|done| done.has_written(place)) {
+                self.end_fill_right(turn, key);
+            }
+            self.advance(turn, key);
+        }
+        if placed.is_marked {
+            self.eviction.note_marked();
+        }
+        self.after_commit(turn);
+    }
+}

@@ -1,0 +1,137 @@
+//! Entries that the cache shares among many keys, from feature level 3: a client's batch of writes, and the home's
+//! write-backs and removals of one step.
+
+use std::collections::BTreeMap;
+
+use trine_protocol::cache::{WriteKeys, check_distinct};
+use trine_protocol::{Error, ErrorCode};
+
+use crate::cache::{self, Applied, Batch, Committed, Proposal, WriteId};
+use crate::ids::NodeId;
+use crate::ledger::Payer;
+use crate::marks::{Rare, mark};
+use crate::raft::ProposeError;
+use crate::{level, record};
+
+use crate::node::apply::Waiter;
+use crate::node::machine::command::{Answer, Command, Once, Operation, Outcome};
+use crate::node::{Replica, Step};
+
+/// Batches at one home, and their bytes; one more gets `Overloaded`.
+const BATCHES_MAX: usize = 4_096;
+const BATCH_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// Commands of the home in one entry. The entry is closed, too, once it has so many bytes.
+const JOINED_MAX: usize = 1_024;
+const JOINED_BYTES_MAX: usize = 512 * 1024;
+
+/// What waits at a leader to share an entry.
+#[derive(Debug, Default)]
+pub(crate) struct Batches {
+    askers: BTreeMap<WriteId, Asker>,
+    bytes: usize,
+    joined: Vec<Proposal>,
+    joined_bytes: usize,
+}
+
+/// The request that a batch came with.
+#[derive(Debug)]
+pub(crate) struct Asker {
+    /// The node that forwarded it, None for this one.
+    pub(crate) node: Option<NodeId>,
+    pub(crate) id: u64,
+    pub(crate) acked_below: u64,
+    pub(crate) payer: Payer,
+    pub(crate) bytes: usize,
+}
+
+impl Replica {
+    /// Passes a client's batch to the home. A duplicate of one that is there is answered with it.
+    pub(crate) fn take_batch(&mut self, step: &mut Step, write: WriteId, asker: Asker, request: WriteKeys) {
+        let Some(Batches { askers, bytes, .. }) = self.member.leadership.as_mut().map(|it| &mut it.batches) else {
+            return;
+        };
+        if askers.contains_key(&write) {
+            return mark(Rare::CommandUnderWay);
+        }
+        let refusal = if askers.len() >= BATCHES_MAX || *bytes >= BATCH_BYTES_MAX {
+            let what = format!("too many batches of writes wait at the leader of {}", self.setup.group);
+            Some(Error::new(ErrorCode::Overloaded, what).retry_after(50))
+        } else {
+            check_distinct(&request.writes).err()
+        };
+        if let Some(error) = refusal {
+            return self.answer(step, asker.node, asker.id, Err(error));
+        }
+        let (from, payer) = (asker.node.unwrap_or(self.setup.node), asker.payer.clone());
+        *bytes += asker.bytes;
+        askers.insert(write, asker);
+        self.with_home(step, |home, turn| home.take_batch(turn, write, from, payer, request));
+    }
+
+    /// Proposes a batch whose keys the home holds.
+    pub(super) fn propose_batch(&mut self, step: &mut Step, write: WriteId, batch: Batch) {
+        let Some(asker) = self.member.leadership.as_ref().and_then(|it| it.batches.askers.get(&write)) else { return };
+        let once = Once::new(write.session, write.sequence, asker.acked_below, Operation::Write(batch));
+        let command = self.entry_for(step.now, asker.payer.clone(), once);
+        let error = match self.member.raft.propose(step.now, record::encode(&command).into()) {
+            Ok(index) => return self.wait_for_entry(index, Waiter::Batch(write)),
+            Err(ProposeError::NotLeader { .. } | ProposeError::Transferring) => self.not_leader(),
+            Err(ProposeError::Overloaded) => self.overloaded(),
+        };
+        self.batch_applied(step, write, Outcome::Once { result: Err(error), repeated: false });
+    }
+
+    /// Frees the keys of a batch, and answers its client.
+    pub(crate) fn batch_applied(&mut self, step: &mut Step, write: WriteId, outcome: Outcome) {
+        let Some(batches) = self.member.leadership.as_mut().map(|it| &mut it.batches) else { return };
+        let (Some(asker), Outcome::Once { result, .. }) = (batches.askers.remove(&write), outcome) else { return };
+        batches.bytes -= asker.bytes;
+        let done = if let Ok(Answer::Written(done)) = &result { Some(done) } else { None };
+        self.with_home(step, |home, turn| home.batch_ended(turn, write, done));
+        let result = self.response(result).map_err(|error| self.marked_if_stored(write, error));
+        self.answer(step, asker.node, asker.id, result);
+    }
+
+    /// Keeps a proposal of the home for an entry that it shares with others. Returns it if it needs its own.
+    pub(super) fn join(&mut self, step: &mut Step, proposal: Proposal) -> Option<Proposal> {
+        let bytes = match &proposal.command {
+            cache::Command::WriteBack(back) => back.key.len() + back.dirty.as_ref().map_or(0, |dirty| dirty.bytes()),
+            cache::Command::Remove(remove) | cache::Command::Flushed(remove) => remove.key.len(),
+            _ => return Some(proposal),
+        };
+        let may_join = self.roster.level() >= level::CACHE_BATCHES;
+        let Some(leadership) = self.member.leadership.as_mut().filter(|_| may_join) else { return Some(proposal) };
+        let batches = &mut leadership.batches;
+        batches.joined.push(proposal);
+        batches.joined_bytes += bytes;
+        if batches.joined.len() >= JOINED_MAX || batches.joined_bytes >= JOINED_BYTES_MAX {
+            self.propose_joined(step);
+        }
+        None
+    }
+
+    /// Proposes the commands that have gathered.
+    pub(crate) fn propose_joined(&mut self, step: &mut Step) {
+        let Some(batches) = self.member.leadership.as_mut().map(|it| &mut it.batches) else { return };
+        if batches.joined.is_empty() {
+            return;
+        }
+        batches.joined_bytes = 0;
+        let proposals = std::mem::take(&mut batches.joined);
+        let command = Command::Buses(proposals.iter().map(|proposal| proposal.command.clone()).collect());
+        match self.member.raft.propose(step.now, record::encode(&command).into()) {
+            Ok(index) => self.wait_for_entry(index, Waiter::Joined(proposals)),
+            Err(_) => self.with_home(step, |home, turn| proposals.iter().for_each(|it| home.rejected(turn, it))),
+        }
+    }
+
+    /// Tells the home that an entry with several of its commands was applied.
+    pub(crate) fn joined_applied(&mut self, step: &mut Step, proposals: &[Proposal], results: Vec<Applied>) {
+        if proposals.len() > 1 {
+            mark(Rare::CommandsJoined);
+        }
+        self.with_home(step, |home, turn| {
+            home.all_committed(turn, proposals.iter().zip(results.into_iter().map(Committed::Applied)));
+        });
+    }
+}

@@ -1,0 +1,97 @@
+//! Writes of several keys that succeed or fail one by one. The writes of each group go to its leader as one batch, in
+//! this node's session.
+//!
+//! One entry writes a key once. So the writes are done in *rounds*, and a key that comes again begins the next one.
+//! A write goes by itself, like a request of its own, below feature level 3, or if only Redis can check its condition.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use trine_core::level;
+use trine_protocol::cache::{KeyWrite, OnlyIf, WriteKeys, Written};
+use trine_protocol::operations::mismatch;
+use trine_protocol::{Error, Request, Response};
+
+use crate::clock;
+use crate::gateway::CallOptions;
+
+use super::multi::time_left;
+use super::{Router, Submitted};
+
+/// Valid writes, of which one round is submitted.
+pub(super) struct Writes {
+    /// The requests of that round, each with the places of its writes.
+    parts: Vec<(Submitted, Vec<usize>)>,
+    /// The writes of the later rounds, with their places.
+    later: VecDeque<(usize, KeyWrite)>,
+    evictable: bool,
+    options: CallOptions,
+    began_us: u64,
+}
+
+impl Router {
+    pub(super) fn submit_writes(&self, writes: Vec<KeyWrite>, evictable: bool, options: &CallOptions) -> Writes {
+        let options = CallOptions { session: None, ..options.clone() };
+        let later = writes.into_iter().enumerate().collect();
+        let mut writes = Writes { parts: Vec::new(), later, evictable, options, began_us: clock::mono_us() };
+        writes.submit_round(self);
+        writes
+    }
+
+    fn goes_alone(&self, write: &KeyWrite) -> bool {
+        // By itself, a write whose lock is in another group gets its error.
+        let is_astray = |lock: &str| self.ring.group_of_lock(lock) != self.ring.group_of_key(write.key());
+        (self.node.redis.is_some() && write.only_if() != OnlyIf::Anything)
+            || write.if_token().is_some_and(|grant| is_astray(&grant.lock))
+    }
+}
+
+impl Writes {
+    fn submit_round(&mut self, router: &Router) {
+        let options = CallOptions { deadline: time_left(self.options.deadline, self.began_us), ..self.options.clone() };
+        let has_batches = router.node.standing.roster.borrow().level() >= level::CACHE_BATCHES;
+        let mut groups: BTreeMap<u32, (Vec<KeyWrite>, Vec<usize>)> = BTreeMap::new();
+        for (place, write) in self.take_round(has_batches) {
+            if has_batches && !router.goes_alone(&write) {
+                let (writes, places) = groups.entry(router.ring.group_of_key(write.key())).or_default();
+                writes.push(write);
+                places.push(place);
+            } else {
+                self.parts.push((router.submit(write.into(), &options), vec![place]));
+            }
+        }
+        for (group, (writes, places)) in groups {
+            let request = Request::WriteKeys(WriteKeys { writes, atomic: false, evictable: self.evictable });
+            let submitted = router.check_running().and_then(|()| router.hand_to(group, request, &options));
+            self.parts.push((submitted.unwrap_or_else(|error| Submitted::Answered(Err(error))), places));
+        }
+    }
+
+    /// Takes the first write of each key. Writes that go by themselves keep their order anyway.
+    fn take_round(&mut self, has_batches: bool) -> Vec<(usize, KeyWrite)> {
+        let mut keys = foldhash::HashSet::with_capacity_and_hasher(self.later.len(), Default::default());
+        let firsts: Vec<bool> = self.later.iter().map(|(_, write)| keys.insert(write.key()) || !has_batches).collect();
+        let mut firsts = firsts.into_iter();
+        let (round, later): (Vec<_>, Vec<_>) = self.later.drain(..).partition(|_| firsts.next() == Some(true));
+        self.later = later.into();
+        round
+    }
+
+    /// Waits for the result of each write.
+    pub(super) async fn join(mut self, router: &Router) -> Vec<Result<Written, Error>> {
+        let mut results = Vec::new();
+        while !self.parts.is_empty() {
+            for (submitted, places) in std::mem::take(&mut self.parts) {
+                let own = match router.answer(submitted, time_left(self.options.deadline, self.began_us)).await {
+                    Ok(Response::WriteKeys(written)) => written.results,
+                    Ok(Response::Put(written) | Response::Delete(written)) => vec![Ok(written)],
+                    Ok(other) => vec![Err(mismatch(&other)); places.len()],
+                    Err(error) => vec![Err(error); places.len()],
+                };
+                results.extend(places.into_iter().zip(own));
+            }
+            self.submit_round(router);
+        }
+        results.sort_by_key(|(place, _)| *place);
+        results.into_iter().map(|(_, result)| result).collect()
+    }
+}
