@@ -314,6 +314,8 @@ commands! {
         0x0220 PutSchedule: queue -> SchedulePut, InSession, level 3;
         0x0221 ChangeSchedule: queue -> ScheduleChanged, InSession, level 3;
         0x0233 RedriveNoted: queue -> NotedRedriven, InSession, level 3;
+        0x0224 EnqueueBatch: queue -> EnqueuedBatch, InSession, level 3;
+        0x0225 AckBatch: queue -> AckedBatch, InSession, level 3;
     }
     // The same for locks.
     Lock by Log {
@@ -335,6 +337,7 @@ commands! {
         0x0202 Dequeue: queue -> Dequeued, InSession, level 1;
         0x0210 HandOff: queue -> HandedOff, InSession, level 1;
         0x0215 Transact: queue -> Transacted, InSession, level 2;
+        0x0226 AckAndDequeue: queue -> AckedAndDequeued, InSession, level 3;
         0x0301 Acquire: lock -> Granted, InSession, level 1;
         0x0303 Renew: lock -> Granted, InSession, level 1;
         0x0412 WriteKeys: cache -> KeysWritten, Never, level 3;

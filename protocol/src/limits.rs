@@ -43,7 +43,8 @@ limits! {
     FENCES_LISTED_MAX: usize = 1_000, "Fences in one answer to a listing.";
     VISIBILITY_MS_MAX: u32 = 43_200_000, "Longest visibility timeout in milliseconds, 12 hours; above it `InvalidArgument`.";
     VISIBILITY_MS_DEFAULT: u32 = 30_000, "Visibility timeout in milliseconds if the request gives none.";
-    BATCH_MAX: u32 = 256, "Messages in one dequeue; above it `InvalidArgument`.";
+    BATCH_MAX: u32 = 256, "Messages in one dequeue or batch, and receipts in one command; above it `InvalidArgument`.";
+    ENQUEUE_BATCH_BYTES_MAX: usize = VALUE_BYTES_MAX + HEADERS_BYTES_MAX, "Bytes of all bodies and headers in one batch of messages; above it `TooLarge`. The same as for one message, because a batch is one log entry.";
     DEQUEUE_BYTES_MAX: usize = 2 * 1024 * 1024, "Bytes of all bodies in one answer to a dequeue; messages beyond it stay in the queue. Half a frame, so that the answer also fits a frame when one node forwards it to another.";
     PRIORITY_MAX: u8 = 31, "Highest priority of a message; above it `InvalidArgument`.";
     ORDER_KEY_BYTES_MAX: usize = 128, "Bytes of the key that keeps messages in order; above it `TooLarge`.";

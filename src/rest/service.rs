@@ -154,6 +154,10 @@ impl<G: Gateway> Call for RestService<G> {
         Box::pin(self.call_waiting(request, wait_ms))
     }
 
+    fn has_batches(&self) -> bool {
+        self.gateway.status().level >= trine_core::level::BATCHES
+    }
+
     fn call_all(&self, requests: Vec<Request>) -> BoxFuture<'_, Vec<Result<Response, Error>>> {
         Box::pin(self.call_in_rounds(requests))
     }

@@ -9,6 +9,7 @@
 //! | `access` | each command and each route needs its grants; one greedy client does not slow others down |
 //! | `backlog` | a backlog larger than the memory limit lies on disk, survives a kill, and its space is reclaimed |
 //! | `backup` | a backup under load has everything acknowledged before it, and can be restored; damage is found |
+//! | `batches` | each message of a batch is stored once with its own body, across a change of leader, compaction and a restart |
 //! | `behind` | a node that was away while a group grew comes back under load, and nobody's memory grows with the group |
 //! | `disasters` | lost disks and flipped bits have a way out; a backup needs no leader, no running node, and one port |
 //! | `dropped` | acquires, releases, enqueues, subscriptions and near reads may be dropped at any await |
@@ -46,6 +47,7 @@
 mod access;
 mod backlog;
 mod backup;
+mod batches;
 mod behind;
 mod disasters;
 mod dropped;

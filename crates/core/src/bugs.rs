@@ -100,6 +100,10 @@ bugs! {
     QUEUE {
         /// A receipt is accepted although the message was delivered again.
         StaleReceiptTaken,
+        /// An atomic batch of acknowledgements removes the messages before the receipt that it refuses.
+        BatchHalfDone,
+        /// A replica that restarts forgets the batches in its log, and so looks for bodies in the wrong entries.
+        BatchesForgottenAtRestart,
         /// A scheduled message is delivered before its time.
         DeliveredEarly,
         /// Messages with the same key are delivered in parallel and in any order.

@@ -61,6 +61,8 @@ pub const SHARES: u32 = 3;
 pub const PACKED_CELLS: u32 = 3;
 /// From here on, the cache puts many keys into one entry, and nodes report their evictions and hits to the home.
 pub const CACHE_BATCHES: u32 = Command::WriteKeys.level();
+/// From here on, many messages are one entry, and so ids are ahead of log indexes.
+pub const BATCHES: u32 = Command::EnqueueBatch.level();
 /// The level after the highest. Tests and the simulator rehearse an upgrade to it.
 pub const REHEARSAL: u32 = HIGHEST + 1;
 

@@ -87,11 +87,14 @@ impl Cluster {
     fn miss(&mut self, sending: Sending) -> Check {
         self.schedule_hang_up(&sending);
         let Sending { id, number, place, group, session, request } = sending;
-        if let Request::Enqueue(enqueue) = &request
-            && !jobs::is_about_jobs(&request)
-        {
+        let queue = match &request {
+            Request::Enqueue(enqueue) if !jobs::is_about_jobs(&request) => Some(&enqueue.queue),
+            Request::EnqueueBatch(batch) if batch.queue.starts_with('q') => Some(&batch.queue),
+            _ => None,
+        };
+        if let Some(queue) = queue {
             let boot = self.nodes[place].boots;
-            let queue = (group, enqueue.queue.clone());
+            let queue = (group, queue.clone());
             self.services.order.handed(place, boot, session.is_some(), number, queue);
         }
         let deadline_us = self.nodes[place].clock.at(self.schedule.now_us()).mono_us + self.swarm.deadline_us;

@@ -197,6 +197,7 @@ impl Cluster {
                 swarm.choose_old_copies(seed);
                 swarm.choose_transactions(seed);
                 swarm.choose_verbs(seed);
+                swarm.choose_batches(seed);
                 swarm.choose_hazards(seed);
                 swarm.choose_mistakes(seed);
             }

@@ -25,6 +25,8 @@ const OLD_COPIES_STREAM: u64 = 0x01d_c0b1e5;
 const TRANSACTIONS_STREAM: u64 = 7_310_017 << 20;
 /// The same for the verbs of jobs.
 const VERBS_STREAM: u64 = 4_417_903 << 20;
+/// The same for batches.
+const BATCHES_STREAM: u64 = 6_052_817 << 20;
 
 /// A caller's overrides for a run.
 #[derive(Clone, Debug)]
@@ -98,6 +100,8 @@ pub struct Swarm {
     pub transactions: bool,
     /// Whether clients use unique jobs, joins, cancels, limits and schedules.
     pub verbs: bool,
+    /// Whether clients send and acknowledge in batches. Ids are then ahead of log indexes.
+    pub batches: bool,
     /// Faults around the replicas.
     pub hazards: Hazards,
     /// The operator's mistakes. None if nodes are always started right, on directories of an older version.
@@ -234,6 +238,7 @@ impl Swarm {
             two_versions: false,
             transactions: false,
             verbs: false,
+            batches: false,
             hazards: Hazards::default(),
             mistakes: None,
         };
@@ -255,6 +260,11 @@ impl Swarm {
     /// Gives two seeds in three transactions. A random stream of its own decides, as for managed queues.
     pub fn choose_transactions(&mut self, seed: u64) {
         self.transactions = split_mix(&mut (seed ^ TRANSACTIONS_STREAM)) % 3 != 0;
+    }
+
+    /// Gives one seed in three batches. A random stream of its own decides, as for managed queues.
+    pub fn choose_batches(&mut self, seed: u64) {
+        self.batches = split_mix(&mut (seed ^ BATCHES_STREAM)) % 3 == 0;
     }
 
     /// Gives one seed in three the verbs of jobs. A random stream of its own decides, as for managed queues.

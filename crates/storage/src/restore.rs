@@ -109,7 +109,7 @@ impl Restoring {
                     return Err(StorageError::Corrupt { what });
                 }
             }
-            for id in machine.queue().live_bodies(0, found.applied.index) {
+            for id in machine.queue().live_bodies(0, machine.last_id()) {
                 if state.read(group, &body_key(id))?.is_none() {
                     let what = format!("the backup of {group}: message {id} has no body");
                     return Err(StorageError::Corrupt { what });

@@ -101,6 +101,30 @@ class Queues(OnMemory):
         await job.nack()
         self.assertEqual(await queue.get_many(9), [])
 
+    async def test_an_atomic_batch_is_whole_and_the_next_jobs_come_with_an_acknowledgement(self) -> None:
+        queue = self.t.queue(f"{self.tag}a")
+        await queue.declare(messages_max=3)
+        with self.assertRaises(trine.errors.TooLarge):
+            await queue.send_many("abcd", atomic=True)
+        sent = await queue.send_many("abc", atomic=True, key="k", headers={"a": "b"})
+        (first,) = await queue.get_many(9)
+        with self.assertRaises(trine.errors.NotInFlight):
+            await queue.ack_many([first, first], atomic=True)
+        (second,) = await queue.ack_and_get([first], 9)
+        (third,) = await queue.ack_and_get([first, second], 9)
+        jobs = [(job.id, job.text, job.headers) for job in (first, second, third)]
+        self.assertEqual(jobs, [(one.id, text, {"a": "b"}) for one, text in zip(sent, "abc")])
+        self.assertEqual(await queue.ack_many([third], atomic=True), [])
+
+    async def test_many_messages_are_divided_among_commands_and_keep_their_own_answers(self) -> None:
+        queue = self.t.queue(f"{self.tag}a")
+        bodies = [b"x" * 700_000] * 2 + [str(number).encode() for number in range(300)]
+        sent = await queue.send_many(bodies)
+        jobs = await queue.get_many(256) + await queue.get_many(256)
+        self.assertTrue([(job.id, job.body) for job in jobs] == [(one.id, body) for one, body in zip(sent, bodies)])
+        first, second = await queue.send_many("ab", unique="u")
+        self.assertEqual((first.duplicate, second.duplicate, second.id), (False, True, first.id))
+
     async def test_several_jobs_are_acknowledged_at_once(self) -> None:
         queue = self.t.queue(f"{self.tag}a")
         for number in range(4):

@@ -306,9 +306,22 @@ class Outcomes(IsolatedAsyncioTestCase):
         async def task() -> None: ...
 
         await task.send_many([()] * 8)
-        with mock.patch.object(self.t.memory.queues, "AckMany", wraps=self.t.memory.queues.AckMany) as acknowledged:
+        with mock.patch.object(self.t.memory.queues, "AckBatch", wraps=self.t.memory.queues.AckBatch) as acknowledged:
             self.start()
             self.assertEqual((await self.outcomes(8), acknowledged.call_count), ({"task done": 8}, 1))
+
+    async def test_a_busy_worker_takes_its_next_jobs_with_its_acknowledgements_unless_the_cluster_is_older(self) -> None:
+        @self.t.task(name="task")
+        async def task() -> None: ...
+
+        queues, old = self.t.memory.queues, errors.UnknownCommand("an older node")
+        await task.send_many([()] * 100)
+        with mock.patch.object(queues, "AckAndDequeue", wraps=queues.AckAndDequeue) as both:
+            self.start()
+            self.assertEqual((await self.outcomes(100), both.called), ({"task done": 100}, True))
+        with mock.patch.multiple(queues, **{name: mock.Mock(side_effect=old) for name in ("EnqueueBatch", "AckBatch", "AckAndDequeue")}):
+            await task.send_many([()] * 100)
+            self.assertEqual(await self.outcomes(200), {"task done": 200})
 
     async def test_send_many_sends_nothing_if_a_call_is_wrong(self) -> None:
         task = self.t.task(name="task")(lambda number: None)

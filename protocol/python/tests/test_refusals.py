@@ -15,6 +15,7 @@ import trine
 import trine.call
 import trine.testing
 from trine import errors, wire
+from trine.jobs.batches import errors_of
 from trine.testing import _accepted
 
 from .cluster import OnMemory, OnNodes, needs_nodes
@@ -37,7 +38,10 @@ async def outcome(t: trine.Trine, request: Any) -> tuple[object, Any]:
     except (trine.TrineError, TypeError, OverflowError) as error:
         return type(error).__name__, None
     parts = [part["Err"].code if "Err" in part else 0 for part in getattr(answer, "results", ())]
-    return parts + [tuple(part) for part in getattr(answer, "refused", ())], answer
+    refused = getattr(getattr(answer, "acked", None), "refused", None) or getattr(answer, "refused", ())
+    if refused and isinstance(refused[0], wire.RefusedMessages):
+        return [(place, error.code) for place, error in errors_of(refused).items()], answer
+    return parts + [tuple(part) for part in refused], answer
 
 
 def samples(tag: str) -> list[Any]:
@@ -73,6 +77,8 @@ def samples(tag: str) -> list[Any]:
         wire.Extend(q, receipt),
         wire.Nack(q, receipt, 1, "reason"),
         wire.AckMany(q, [receipt]),
+        wire.EnqueueBatch(q, [wire.BatchMessage(b"m", [header], keyed, wire.BatchJob(wire.Unique("u", True, 1), 1))]),
+        wire.AckAndDequeue(wire.AckBatch(q, [receipt]), wire.Dequeue(q)),
         wire.GiveBack(q, [receipt]),
         wire.Declare(q, wire.Policy(back_off={"Linear": (1, 1)}, weights=weights)),
         wire.Undeclare(q),
@@ -232,6 +238,8 @@ class Player:
             wire.Ack(rarely(queue) or delivery.queue, {"Receipt": delivery.receipt._replace(id=NEVER_ISSUED)}),
             wire.Ack(delivery.queue, {"Receipt": delivery.receipt}, if_token),
             wire.AckMany(delivery.queue, [delivery.receipt] * 2, if_token),
+            wire.AckBatch(delivery.queue, [delivery.receipt] * one(1, 2), one(False, True), if_token),
+            wire.EnqueueBatch(queue, [wire.BatchMessage(enqueue.body, (), options)] * one(1, 2, 3), one(False, True), if_token),
             wire.GiveBack(delivery.queue, [delivery.receipt] * 2),
             wire.Extend(delivery.queue, delivery.receipt, LONG_MS),
             wire.Declare(queue, policy),

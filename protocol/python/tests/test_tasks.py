@@ -126,7 +126,7 @@ class Tasks(unittest.IsolatedAsyncioTestCase):
         failures, call = [refusal or errors.Overloaded("short of room"), errors.DeadlineExceeded("late")], t._caller.call
 
         async def failing(request: Any, *args: Any, **kwargs: Any) -> Any:
-            if failures and isinstance(request, (wire.Ack, wire.AckMany, wire.Transact)):
+            if failures and isinstance(request, (wire.Ack, wire.AckBatch, wire.AckAndDequeue, wire.Transact)):
                 if is_executed and isinstance(failures[-1], errors.DeadlineExceeded):
                     await call(request, *args, **kwargs)
                 raise failures.pop()

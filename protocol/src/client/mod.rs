@@ -14,7 +14,8 @@
 //! ```
 //!
 //! A client is cheap to clone, and clones share connections and sessions. A call starts when its future is first polled. Calls
-//! are sent in the order in which they start.
+//! are sent in the order in which they start. Enqueues and acknowledgements for one queue that start together travel as one batch, each
+//! with its own result.
 //!
 //! # What a call guarantees
 //! - It ends within its deadline plus a tenth of a second, in which the node itself may still answer.
@@ -41,6 +42,7 @@ mod clock;
 mod connection;
 mod endpoint;
 pub mod fresh;
+mod joining;
 pub mod lock;
 pub mod near;
 mod order;

@@ -4,7 +4,7 @@
 //! line, and later enqueues to that queue wait behind it. If a later one was in flight already and is taken, the earlier one returns its error.
 //!
 //! # Caveats
-//! - Only `Enqueue` takes part, and only a stored error starts a line. A retry after another failure may still change the order.
+//! - Only `Enqueue` and `EnqueueBatch` take part, and only a stored error starts a line. A retry after another failure may still change the order.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};

@@ -35,6 +35,10 @@ impl Call for Client {
         Box::pin(Client::call(self, request))
     }
 
+    fn has_batches(&self) -> bool {
+        self.shared.routes.has_batches()
+    }
+
     fn first_deliveries(&self, queues: Vec<String>, dequeue: Dequeue) -> BoxFuture<'_, Result<Option<Taken>, Error>> {
         Box::pin(async move {
             if let [queue] = &queues[..] {

@@ -4,18 +4,20 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use futures_util::StreamExt;
-use futures_util::stream::FuturesUnordered;
+use futures_util::stream::FuturesOrdered;
 
 use super::Client;
 use super::call::Call;
+use super::joining::each_result;
 use crate::command::Request;
-use crate::error::{Error, ErrorCode, Outcome};
-use crate::operations;
+use crate::error::{Error, Outcome};
+use crate::operations::{self, Acks, Each, Queue, has_room};
 use crate::queue::{
-    About, AckMany, AckedMany, Declare, Declared, Dequeue, Dequeued, Enqueue, EnqueueOptions, Enqueued, ExplainQueue,
-    ExplainedQueue, Extend, Extended, Flow, FlowSet, GiveBack, GivenBack, HandOff, HandedOff, ListQueues, MessageState,
-    Nack, Nacked, Peek, Peeked, Policy, Purge, Purged, QueueShown, Queues, Receipt, Redrive, Redriven, SetFlow,
-    ShowQueue, Transact, Transacted, Undeclare, Undeclared,
+    About, AckBatch, AckMany, AckedBatch, AckedMany, Declare, Declared, Delivery, Dequeue, Dequeued, Enqueue,
+    EnqueueBatch, EnqueueOptions, Enqueued, EnqueuedBatch, ExplainQueue, ExplainedQueue, Extend, Extended, Flow,
+    FlowSet, GiveBack, GivenBack, HandOff, HandedOff, ListQueues, MessageState, Nack, Nacked, Peek, Peeked, Policy,
+    Purge, Purged, QueueReceipt, QueueShown, Queues, Receipt, Redrive, Redriven, SetFlow, ShowQueue, Transact,
+    Transacted, Undeclare, Undeclared,
 };
 
 answers! {
@@ -42,6 +44,15 @@ answers! {
     /// Acknowledges several deliveries of one queue in one command.
     ack_many(queue: impl Into<String>, receipts: Vec<Receipt>) -> AckedMany {
         AckMany { queue: queue.into(), receipts, if_token: None }
+    }
+    /// Appends messages to one queue in one command: each by itself, or all or none. `InvalidArgument` below feature level 3 of the
+    /// cluster, where [`Client::enqueue_many`] works too.
+    enqueue_batch(batch: EnqueueBatch) -> EnqueuedBatch {
+        batch
+    }
+    /// Acknowledges deliveries of one queue in one command: each by itself, or all or none. `InvalidArgument` below feature level 3.
+    ack_batch(batch: AckBatch) -> AckedBatch {
+        batch
     }
     /// Returns deliveries that no consumer has seen: they do not count. `InvalidArgument` below feature level 2 of the cluster.
     give_back(queue: impl Into<String>, receipts: Vec<Receipt>) -> GivenBack {
@@ -93,12 +104,34 @@ answers! {
     }
 }
 
-/// Messages of one batch that are in flight at a time. Leaves room in the session's window for other commands.
+/// Commands of one batch that are in flight at a time. Leaves room in the session's window for other commands.
 const BATCH_IN_FLIGHT_MAX: usize = 1_024;
 
 impl Client {
-    /// Enqueues several messages in order. They share writes to the connection and to disk. The batch is not atomic: each message has its own
-    /// result, in the order of the messages. A message that finds its queue full waits for room, unless a later one is in that queue already.
+    /// Acknowledges deliveries of `dequeue.queue` and takes its next messages: in one step from feature level 3, otherwise in two. Returns
+    /// the result of each receipt, and the deliveries.
+    ///
+    /// # Errors
+    /// Those of [`Queue::ack_and_receive`].
+    pub async fn ack_and_dequeue(
+        &self,
+        receipts: &[Receipt],
+        dequeue: Dequeue,
+    ) -> Result<(Each<()>, Vec<Delivery>), Error> {
+        if receipts.is_empty() {
+            return Ok((Vec::new(), self.dequeue_with(dequeue).await?.deliveries));
+        }
+        let deliveries =
+            receipts.iter().map(|receipt| QueueReceipt { queue: dequeue.queue.clone(), receipt: *receipt });
+        let acks = Acks { deliveries: deliveries.collect(), ..Acks::default() };
+        let (results, received) =
+            Queue::starting_at(dequeue.queue.clone(), 0).ack_and_receive(self, &acks, &dequeue).await?;
+        Ok((results, received.deliveries))
+    }
+
+    /// Enqueues several messages in order. From feature level 3, neighbours for the same queue are one command. The batch is not atomic: each
+    /// message has its own result, in the order of the messages. A message that finds its queue full waits for room, unless a later one is
+    /// in that queue already.
     pub async fn enqueue_many(&self, messages: Vec<Enqueue>) -> Vec<Result<Enqueued, Error>> {
         let requests: Vec<Request> = messages.into_iter().map(Request::from).collect();
         let mut answers = self.enqueue_together(&requests).await;
@@ -128,36 +161,61 @@ impl Client {
 
     /// Sends the messages without waiting for each answer. None of them is repeated under a new sequence.
     async fn enqueue_together(&self, requests: &[Request]) -> Vec<Result<Enqueued, Error>> {
-        let mut answers: Vec<Result<Enqueued, Error>> =
-            requests.iter().map(|_| Err(Error::new(ErrorCode::Internal, "no answer was noted"))).collect();
-        let one = |place: usize| async move {
-            let request = &requests[place];
+        let one = |request: Request| async move {
             let result = match request.check() {
-                Ok(()) => Call::new(&self.shared, request, &self.cache).in_batch().run().await,
+                Ok(()) => Call::new(&self.shared, &request, &self.cache).in_batch().run().await,
                 Err(error) => Err(error),
             };
-            (place, result.and_then(operations::answer::<Enqueue>))
+            each_result(&request, result)
         };
-        let mut places = 0..requests.len();
-        // The first message opens the session and finds the leader if necessary. After that, a call is sent as soon as it is polled, and this
+        let mut commands = commands_for(requests, self.shared.routes.has_batches()).into_iter();
+        // The first command opens the session and finds the leader if necessary. After that, a call is sent as soon as it is polled, and this
         // task polls the calls in order.
-        if let Some(place) = places.next() {
-            answers[place] = one(place).await.1;
-        }
-        let mut in_flight = FuturesUnordered::new();
-        for place in places {
-            if in_flight.len() >= BATCH_IN_FLIGHT_MAX
-                && let Some((done, result)) = in_flight.next().await
-            {
-                answers[done] = result;
+        let mut answers = match commands.next() {
+            Some(first) => one(first).await,
+            None => Vec::new(),
+        };
+        let mut in_flight = FuturesOrdered::new();
+        for command in commands {
+            if in_flight.len() >= BATCH_IN_FLIGHT_MAX {
+                answers.extend(in_flight.next().await.unwrap_or_default());
             }
-            in_flight.push(one(place));
+            in_flight.push_back(one(command));
         }
-        while let Some((place, result)) = in_flight.next().await {
-            answers[place] = result;
+        while let Some(results) = in_flight.next().await {
+            answers.extend(results);
         }
-        answers
+        answers.into_iter().map(|answer| answer.and_then(operations::answer::<Enqueue>)).collect()
     }
+}
+
+/// The commands for enqueues. An invalid one stays alone, so that only it fails.
+fn commands_for(requests: &[Request], has_batches: bool) -> Vec<Request> {
+    let (mut commands, mut bytes) = (Vec::new(), 0);
+    for request in requests {
+        let enqueue = match request {
+            Request::Enqueue(enqueue) if has_batches && enqueue.check().is_ok() => enqueue,
+            alone => {
+                commands.push(alone.clone());
+                continue;
+            }
+        };
+        match commands.last_mut() {
+            Some(Request::EnqueueBatch(batch))
+                if (&batch.queue, &batch.if_token) == (&enqueue.queue, &enqueue.if_token)
+                    && has_room(batch.messages.len(), bytes, enqueue.body.len()) =>
+            {
+                bytes += enqueue.body.len();
+                batch.messages.push(enqueue.into());
+            }
+            _ => {
+                bytes = enqueue.body.len();
+                let batch = EnqueueBatch::new(&enqueue.queue, [enqueue.into()]);
+                commands.push(EnqueueBatch { if_token: enqueue.if_token.clone(), ..batch }.into());
+            }
+        }
+    }
+    commands
 }
 
 fn queue_of(request: &Request) -> &str {

@@ -22,14 +22,14 @@
 //! - A client that has not learnt one new address before the last old one is gone cannot follow.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 use crate::cluster::NodeStatus;
-use crate::command::{AnsweredBy, Request};
+use crate::command::{AnsweredBy, Command, Request};
 
 use super::clock;
 use super::endpoint::Endpoint;
@@ -52,6 +52,8 @@ pub(super) struct Routes {
     /// Counts the choices of a stand-in, so that the members take turns.
     turns: AtomicUsize,
     refreshed: Mutex<Option<Instant>>,
+    /// The highest feature level that a node has reported. A cluster's level never falls.
+    level: AtomicU32,
 }
 
 /// A node of the cluster.
@@ -86,6 +88,7 @@ impl Routes {
             stand_in: Mutex::default(),
             turns: AtomicUsize::new(0),
             refreshed: Mutex::default(),
+            level: AtomicU32::new(0),
         }
     }
 
@@ -191,6 +194,7 @@ impl Routes {
     /// Records the nodes in the status that `asked` gave, and the leaders of all groups without a known one.
     pub(super) fn learn_all(&self, status: &NodeStatus, asked: &Arc<Endpoint>) {
         if status.outside.is_empty() {
+            self.level.fetch_max(status.level, Ordering::Relaxed);
             for endpoint in &self.configured {
                 endpoint.set_listed(&status.nodes);
             }
@@ -209,6 +213,11 @@ impl Routes {
             }
         }
         *locked(&self.members) = members;
+    }
+
+    /// Whether the cluster is known to have the feature level of batches.
+    pub(super) fn has_batches(&self) -> bool {
+        self.level.load(Ordering::Relaxed) >= Command::EnqueueBatch.level()
     }
 
     /// Whether to ask a node for the leaders now: the group's is unknown, and nobody has asked for a second.

@@ -16,8 +16,8 @@ use crate::error::{Error, ErrorCode};
 use crate::limits::{BATCH_MAX, JOIN_MEMBERS_MAX, MULTI_MAX, WAIT_MS_MAX};
 use crate::placement::{Ring, partition_name, partition_of};
 use crate::queue::{
-    CacheWrite, CancelJob, Held, Hold, JobCancelled, JobReadied, JobShown, JobState, Join, LimitBy, ListMembers,
-    Member, MemberLine, QueueReceipt, RunJob, ShowJob, Submit, Transact, WhichJob,
+    CacheWrite, CancelJob, EnqueueBatch, Held, Hold, JobCancelled, JobReadied, JobShown, JobState, Join, LimitBy,
+    ListMembers, Member, MemberLine, QueueReceipt, RunJob, ShowJob, Submit, Transact, WhichJob,
 };
 
 /// The content type of a record with progress.
@@ -240,28 +240,38 @@ pub async fn join(node: &dyn Call, ring: &Ring, mut job: Submit, mut members: Ve
 }
 
 async fn send_members(node: &dyn Call, members: &[Submit]) -> Result<Vec<Sent>, Error> {
-    let mut queues = BTreeMap::new();
-    for member in members {
-        queues.entry(member.enqueue.queue.as_str()).or_insert_with_key(|name| Queue::new(*name));
+    fn head(job: &Submit) -> impl PartialEq {
+        (&job.enqueue.queue, &job.enqueue.if_token, &job.if_delivery)
     }
-    let mut all = Vec::with_capacity(members.len());
-    for part in members.chunks(BATCH_MAX as usize) {
-        let (mut requests, mut places) = (Vec::new(), Vec::new());
-        for member in part {
-            let (addressed, partition) = queues[member.enqueue.queue.as_str()].address_job(member);
-            places.push((addressed.enqueue.queue.clone(), partition));
-            requests.push(Request::from(addressed));
-        }
-        let answers = node.call_all(requests).await;
-        for ((member, (queue, partition)), result) in part.iter().zip(places).zip(answers) {
-            all.push(match result {
-                Ok(response) => Sent { queue, partition, submitted: answer::<Submit>(response)?, reached: None },
-                // Its place makes a second attempt safe, which also learns of partitions.
-                Err(_) => queues[member.enqueue.queue.as_str()].submit(node, member).await?,
-            });
+    let mut queues = BTreeMap::<&str, Vec<Vec<usize>>>::new();
+    for (place, member) in members.iter().enumerate() {
+        let runs = queues.entry(&member.enqueue.queue).or_default();
+        match runs.last_mut().filter(|run| head(&members[run[0]]) == head(member)) {
+            Some(run) => run.push(place),
+            None => runs.push(vec![place]),
         }
     }
-    Ok(all)
+    let mut all = BTreeMap::new();
+    for run in queues.values().flatten() {
+        let Submit { enqueue, if_delivery, .. } = &members[run[0]];
+        let queue = Queue::new(enqueue.queue.as_str());
+        // A part at a time, so that each has a deadline of its own.
+        for part in run.chunks(BATCH_MAX as usize) {
+            let messages = part.iter().map(|place| members[*place].clone().into()).collect();
+            let (if_token, if_delivery) = (enqueue.if_token.clone(), if_delivery.clone());
+            let batch = EnqueueBatch { messages, if_token, if_delivery, ..EnqueueBatch::default() };
+            let mut results = queue.send_batch(node, &batch).await.unwrap_or_default().into_iter();
+            for place in part {
+                let sent = match results.next() {
+                    Some(Ok(sent)) => sent,
+                    // Its place makes a second attempt safe, which also waits for room.
+                    _ => queue.submit(node, &members[*place]).await?,
+                };
+                all.insert(*place, sent);
+            }
+        }
+    }
+    Ok(all.into_values().collect())
 }
 
 /// Reads a page of the members of a join, with their results.

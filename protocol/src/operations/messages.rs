@@ -20,8 +20,8 @@ const RESTARTS_MAX: u32 = 4;
 /// number; the operation then learns the new number and starts over.
 #[derive(Debug)]
 pub struct Queue {
-    name: String,
-    partitions: AtomicU32,
+    pub(super) name: String,
+    pub(super) partitions: AtomicU32,
     /// Round-robin counters for messages without a key, and for dequeues. One counter for both would starve partitions
     /// in a program that alternates between sending and receiving.
     next_to: AtomicU32,
@@ -102,7 +102,7 @@ impl Queue {
 
     /// Runs an attempt with the known number of partitions, and again while the cluster's refusal yields another
     /// number.
-    async fn with_count<T, F>(&self, node: &dyn Call, attempt: impl Fn(u32) -> F) -> Result<T, Error>
+    pub(super) async fn with_count<T, F>(&self, node: &dyn Call, attempt: impl Fn(u32) -> F) -> Result<T, Error>
     where
         F: Future<Output = Result<T, Error>>,
     {
@@ -166,7 +166,7 @@ impl Queue {
     }
 
     /// Addresses a job to its partition, by the number that the queue had last.
-    pub(super) fn address_job(&self, job: &Submit) -> (Submit, Option<u32>) {
+    fn address_job(&self, job: &Submit) -> (Submit, Option<u32>) {
         let number = self.choose(job.partition_key(), self.partitions.load(Relaxed));
         let mut job = job.clone();
         job.enqueue.queue = self.name_of(number);
@@ -174,7 +174,7 @@ impl Queue {
     }
 
     /// The partition for a text as that of [`Submit::partition_key`], if there are several.
-    fn choose(&self, key: Option<&str>, count: u32) -> Option<u32> {
+    pub(super) fn choose(&self, key: Option<&str>, count: u32) -> Option<u32> {
         (count > 1).then(|| match key {
             // Partition 0 is in the group of the queue's own name, like the other names.
             Some("") => 0,
@@ -183,30 +183,8 @@ impl Queue {
         })
     }
 
-    fn name_of(&self, partition: Option<u32>) -> String {
+    pub(super) fn name_of(&self, partition: Option<u32>) -> String {
         partition.map_or_else(|| self.name.clone(), |number| partition_name(&self.name, number))
-    }
-
-    /// Sends messages in their order, and returns the result of each.
-    ///
-    /// # Errors
-    /// That of the first message, which finds out the number of partitions and whether the client may send. No other is
-    /// sent then.
-    pub async fn send_all(
-        &self,
-        node: &dyn Call,
-        mut messages: Vec<Transact>,
-    ) -> Result<Vec<Result<Executed, Error>>, Error> {
-        if messages.is_empty() {
-            return Ok(Vec::new());
-        }
-        let mut results = vec![Ok(self.send(node, &messages.remove(0), plain).await?)];
-        let count = self.partitions.load(Relaxed);
-        let (messages, partitions): (Vec<_>, Vec<_>) = messages.into_iter().map(|one| self.address(one, count)).unzip();
-        let requests = messages.into_iter().map(plain).collect();
-        let answers = node.call_all(requests).await;
-        results.extend(answers.into_iter().zip(partitions).map(|(answer, partition)| executed(answer?, partition)));
-        Ok(results)
     }
 
     /// Addresses the message among these steps to its partition.

@@ -12,6 +12,7 @@
 //! | file | operations |
 //! | --- | --- |
 //! | `messages` | [`Queue`]: send, submit, receive, acknowledge by body |
+//! | `batches` | [`Queue::send_batch`], [`ack_all`], [`Queue::ack_and_receive`] |
 //! | `manage` | [`declare`], [`amend`], [`undeclare`], [`delete`], [`set_flow`], [`purge`], [`redrive`] |
 //! | `queries` | [`show`], [`list`], [`peek`], [`explain`] |
 //! | `figures` | [`dead_groups`], [`peek_dead`], [`consumers`], [`traceback`] |
@@ -31,6 +32,7 @@ use crate::error::{Error, ErrorCode};
 use crate::placement::partition_name;
 use crate::queue::{Delivery, Dequeue, QueueShown, ShowQueue};
 
+mod batches;
 mod fences;
 mod figures;
 mod jobs;
@@ -39,6 +41,8 @@ mod messages;
 mod queries;
 mod schedules;
 
+pub(crate) use batches::has_room;
+pub use batches::{Acks, Each, ack_all};
 pub use fences::{list_fences, unfence_prefix};
 pub use figures::{DeadGroups, TRACEBACKS_MAX, consumers, dead_groups, peek_dead, traceback, traceback_key};
 pub use jobs::{
@@ -60,6 +64,11 @@ pub type Taken = (String, Vec<Delivery>);
 pub trait Call: Sync {
     /// Executes one request. A request gets its [`Request::wait_ms`] in addition to the deadline.
     fn call(&self, request: Request) -> BoxFuture<'_, Result<Response, Error>>;
+
+    /// Whether the cluster is known to have the feature level of batches.
+    fn has_batches(&self) -> bool {
+        false
+    }
 
     /// Executes requests side by side, those of one group in their order, and returns the result of each.
     fn call_all(&self, requests: Vec<Request>) -> BoxFuture<'_, Vec<Result<Response, Error>>> {

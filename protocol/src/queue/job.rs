@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Enqueue, Header, MessageState, PeekedMessage, QueueReceipt};
+use super::{Enqueue, EnqueueOptions, Header, MessageState, PeekedMessage, QueueReceipt};
 use crate::error::Error;
 use crate::limits::{JOIN_MEMBERS_MAX, TTL_MS_MAX, UNIQUE_KEY_BYTES_MAX};
 use crate::spec::specs;
@@ -385,13 +385,12 @@ impl Submit {
     }
 }
 
-fn check_parts(
-    enqueue: &Enqueue,
+pub(super) fn check_parts(
+    options: Option<&EnqueueOptions>,
     unique: Option<&Unique>,
     join: Option<&Join>,
     member: Option<&Member>,
 ) -> Result<(), Error> {
-    let options = enqueue.options.as_deref();
     if let Some(Unique { key, replace, latest_ms }) = unique {
         unique_key(key)?;
         holds(*replace || *latest_ms == 0, "a latest time belongs to a job that replaces: add replace")?;
@@ -418,7 +417,7 @@ specs! {
             validate::headers(headers),
             if_delivery.as_ref().map_or(Ok(()), |of| name("if_delivery.queue", &of.queue)),
             in_range("keep_ms", *keep_ms, 0, TTL_MS_MAX),
-            check_parts(enqueue, unique.as_ref(), join.as_ref(), member.as_ref()),
+            check_parts(enqueue.options.as_deref(), unique.as_ref(), join.as_ref(), member.as_ref()),
         ],
         needs: [enqueue, if_delivery.as_ref(), member.as_ref().map(|member| On(QueueSend, &member.queue))],
         place: Names,

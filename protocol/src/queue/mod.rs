@@ -1,12 +1,13 @@
-//! Messages of the queue. Every index here is a log index of the queue's group.
+//! Messages of the queue. Ids and tokens belong to the queue's group.
 //!
 //! This file has the three commands that every user needs. The others are grouped by subject: a queue's [`Policy`], one
 //! delivery ([`Extend`], [`Nack`]), many deliveries ([`AckMany`], [`GiveBack`]), a whole queue ([`SetFlow`], [`Purge`],
 //! [`Redrive`]), inspection ([`Peek`], [`ShowQueue`], [`ExplainQueue`]), subscriptions ([`Subscribe`]), jobs
-//! ([`Submit`], [`ShowJob`], [`CancelJob`]), limits ([`Amend`], [`Snooze`]), schedules ([`PutSchedule`]), and several
-//! steps in one log entry ([`HandOff`], [`Transact`]).
+//! ([`Submit`], [`ShowJob`], [`CancelJob`]), limits ([`Amend`], [`Snooze`]), schedules ([`PutSchedule`]), batches
+//! ([`EnqueueBatch`], [`AckBatch`], [`AckAndDequeue`]), and several steps in one log entry ([`HandOff`], [`Transact`]).
 
 mod admin;
+mod batch;
 mod delivery;
 mod figures;
 mod hand_off;
@@ -26,6 +27,7 @@ use crate::lock::IfToken;
 use crate::spec::{Settles, specs};
 
 pub use admin::*;
+pub use batch::*;
 pub use delivery::*;
 pub use figures::*;
 pub use hand_off::*;
@@ -114,7 +116,7 @@ pub struct Enqueued {
 pub struct Durability {
     /// Term of the leader that accepted it.
     pub term: u64,
-    /// Its index in the log of its group.
+    /// The index of its entry in the log of its group.
     pub index: u64,
     /// Replicas known to have flushed it to disk, including the leader. At least a majority.
     pub replicas: u32,

@@ -1,5 +1,6 @@
 //! The client, against a small server over loopback whose answers each test gives itself.
 
+mod batches;
 mod calls;
 mod near;
 mod partitioned;

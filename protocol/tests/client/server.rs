@@ -41,6 +41,8 @@ pub(crate) struct Manner {
     pub(crate) lists: Vec<(&'static str, String, u64)>,
     /// If set, the node answers `OpenSession` itself, with this timeout.
     pub(crate) session_timeout_ms: Option<u32>,
+    /// The feature level in the status.
+    pub(crate) level: u32,
 }
 
 impl Default for Manner {
@@ -55,6 +57,7 @@ impl Default for Manner {
             cluster_id: CLUSTER_ID,
             lists: Vec::new(),
             session_timeout_ms: Some(60_000),
+            level: 1,
         }
     }
 }
@@ -321,7 +324,7 @@ fn status(inner: &Inner) -> NodeStatus {
         groups: (0..inner.manner.groups).map(group).collect(),
         nodes_version: 0,
         outside: String::new(),
-        level: 1,
+        level: inner.manner.level,
         build: trine_protocol::build::Build::default(),
         security: Box::default(),
         near_limits: Vec::new(),

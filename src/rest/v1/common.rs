@@ -22,6 +22,8 @@ pub(super) const TOKEN: Member = required("token", POSITIVE, "The fencing token 
 pub(super) const ID: Member = required("id", NUMBER, "The message's id, unique in its partition.");
 pub(super) const PARTITION: Member = optional("partition", NUMBER, "The partition, if the queue has several.");
 pub(super) const FAILED: Member = required("failed", NUMBER, "How many results have `error`.");
+pub(super) const ATOMIC: Member =
+    optional("atomic", Kind::Flag, "All or nothing: one refusal fails the request. Needs a single partition.");
 pub(super) const OF_QUEUE: Shape = Shape::new("QueueRequest", &[&[QUEUE]]);
 
 /// The body of a message, or a cached value.

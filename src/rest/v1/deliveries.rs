@@ -1,19 +1,17 @@
 //! Receives messages, and acknowledges, returns or extends their deliveries.
 
-use std::collections::BTreeMap;
-
 use trine_core::node::claim::Won;
+use trine_protocol::Error;
 use trine_protocol::limits::{BATCH_MAX, CONSUMER_BYTES_MAX, VALUE_BYTES_MAX, VISIBILITY_MS_MAX, WAIT_MS_MAX};
-use trine_protocol::operations::{self, Queue, RESULT_MS_DEFAULT, Received, ask};
-use trine_protocol::queue::{
-    Ack, AckMany, AckWhich, Attributes, CacheWrite, Delivery, Dequeue, Extend, Nack, QueueReceipt,
-};
-use trine_protocol::{Error, ErrorCode};
+use trine_protocol::operations::{self, Acks, Each, Queue, RESULT_MS_DEFAULT, Received, ask};
+use trine_protocol::queue::{Ack, AckWhich, Attributes, CacheWrite, Delivery, Dequeue, Extend, Nack, QueueReceipt};
 
 use crate::rest::receipt;
+use crate::rest::reply::Reply;
 
 use super::common::{
-    DATA, ENCODING, Encoding, FAILED, ID, IF_TOKEN, QUEUE, RECEIPT, RECEIPT_TEXT, TTL_MS, data, delivery, if_token,
+    ATOMIC, DATA, ENCODING, Encoding, FAILED, ID, IF_TOKEN, QUEUE, RECEIPT, RECEIPT_TEXT, TTL_MS, data, delivery,
+    if_token,
 };
 use super::error::{self, ERROR};
 use super::input::Input;
@@ -59,28 +57,25 @@ const OUTCOME: Shape = Shape::new(
 );
 const RECEIPTS: Kind = Kind::List { of: &RECEIPT_TEXT, min: 1, max: BATCH_MAX as usize };
 const RESULT: Shape = Shape::new("AckResult", &[&[optional("id", NUMBER, "The id of the removed message."), ERROR]]);
+const LAST_RECEIPTS: Kind = Kind::List { of: &RECEIPT_TEXT, min: 0, max: BATCH_MAX as usize };
+const RESULTS: &[Member] = &[FAILED, required("results", list(&Kind::Object(&RESULT)), "One for each receipt.")];
+const MESSAGES: Member = required("messages", list(&Kind::Object(&DELIVERED)), "Empty if none is ready.");
+const RECEIVE: &[Member] = &[
+    optional("count_max", range(1, BATCH_MAX), "The most messages; by default 1."),
+    optional("wait_ms", range(0, WAIT_MS_MAX), "How long to wait if none is ready; by default 0."),
+    VISIBILITY_MS,
+    optional("consumer", CONSUMER, "Your name, for `peek` and `explain`."),
+    ENCODING,
+];
 
 pub(super) const ROUTES: &[Route] = &[
     Route {
         path: "/v1/queue/receive",
         summary: "Takes messages. One that is not acknowledged is delivered again after its visibility timeout.",
         changes: true,
-        request: &Shape::new(
-            "ReceiveRequest",
-            &[&[
-                QUEUE,
-                optional("count_max", range(1, BATCH_MAX), "The most messages; by default 1."),
-                optional("wait_ms", range(0, WAIT_MS_MAX), "How long to wait if none is ready; by default 0."),
-                VISIBILITY_MS,
-                optional("consumer", CONSUMER, "Your name, for `peek` and `explain`."),
-                ENCODING,
-            ]],
-        ),
+        request: &Shape::new("ReceiveRequest", &[&[QUEUE], RECEIVE]),
         example: r#"{"queue": "jobs", "count_max": 10}"#,
-        response: &Shape::new(
-            "Received",
-            &[&[required("messages", list(&Kind::Object(&DELIVERED)), "Empty if none is ready.")]],
-        ),
+        response: &Shape::new("Received", &[&[MESSAGES]]),
         handler: |caller, input| Box::pin(receive(caller, input)),
     },
     Route {
@@ -102,15 +97,35 @@ pub(super) const ROUTES: &[Route] = &[
     },
     Route {
         path: "/v1/queue/ack-batch",
-        summary: "Acknowledges deliveries, each by itself.",
+        summary: "Acknowledges deliveries: each by itself, or all or none.",
         changes: true,
-        request: &Shape::new("AckBatchRequest", &[&[QUEUE, required("receipts", RECEIPTS, "The receipts."), IF_TOKEN]]),
-        example: r#"{"queue": "jobs", "receipts": ["a-c", "b-c"]}"#,
-        response: &Shape::new(
-            "AckedBatch",
-            &[&[FAILED, required("results", list(&Kind::Object(&RESULT)), "One for each receipt.")]],
+        request: &Shape::new(
+            "AckBatchRequest",
+            &[&[QUEUE, required("receipts", RECEIPTS, "The receipts."), ATOMIC, IF_TOKEN]],
         ),
+        example: r#"{"queue": "jobs", "receipts": ["a-c", "b-c"]}"#,
+        response: &Shape::new("AckedBatch", &[RESULTS]),
         handler: |caller, input| Box::pin(ack_batch(caller, input)),
+    },
+    Route {
+        path: "/v1/queue/ack-and-receive",
+        summary: "Acknowledges deliveries, and takes the next messages in the same step.",
+        changes: true,
+        request: &Shape::new(
+            "AckAndReceiveRequest",
+            &[
+                &[
+                    QUEUE,
+                    required("receipts", LAST_RECEIPTS, "The receipts; none in the first round."),
+                    ATOMIC,
+                    IF_TOKEN,
+                ],
+                RECEIVE,
+            ],
+        ),
+        example: r#"{"queue": "jobs", "receipts": ["a-c", "b-c"], "count_max": 10}"#,
+        response: &Shape::new("AckedAndReceived", &[RESULTS, &[MESSAGES]]),
+        handler: |caller, input| Box::pin(ack_and_receive(caller, input)),
     },
     Route {
         path: "/v1/queue/nack",
@@ -149,26 +164,47 @@ pub(super) fn content(message: Json, body: Json, attributes: &Attributes) -> Jso
     message.number("priority", *priority).text_if("key", key).text_if("tenant", tenant)
 }
 
-async fn receive(caller: Caller<'_>, input: &mut Input) -> Answer {
-    let encoding = Encoding::read(input);
+/// Reads the members of [`RECEIVE`].
+fn read_dequeue(queue: String, input: &mut Input) -> (Dequeue, Encoding) {
     let dequeue = Dequeue {
-        queue: input.text("queue"),
+        queue,
         visibility_ms: input.number("visibility_ms"),
         count_max: input.number_if("count_max").unwrap_or(1),
         wait_ms: input.number("wait_ms"),
         consumer: input.text("consumer"),
     };
-    let named = Queue::new(dequeue.queue.as_str());
-    let Received { queue, partition, deliveries } = named.receive(caller.node, &dequeue).await?;
+    (dequeue, Encoding::read(input))
+}
+
+fn read_acks(queue: &str, input: &mut Input) -> Acks {
+    let deliveries = input.texts("receipts").iter().filter_map(|text| receipt::read_in(queue, text)).collect();
+    Acks { deliveries, atomic: input.flag("atomic"), if_token: if_token(input) }
+}
+
+async fn receive(caller: Caller<'_>, input: &mut Input) -> Answer {
+    let (dequeue, encoding) = read_dequeue(input.text("queue"), input);
+    let received = Queue::new(dequeue.queue.as_str()).receive(caller.node, &dequeue).await?;
+    Ok(with_messages(Json::new(), received, encoding))
+}
+
+async fn ack_and_receive(caller: Caller<'_>, input: &mut Input) -> Answer {
+    let (dequeue, encoding) = read_dequeue(input.text("queue"), input);
+    let acks = read_acks(&dequeue.queue, input);
+    let (results, received) = Queue::new(dequeue.queue.as_str()).ack_and_receive(caller.node, &acks, &dequeue).await?;
+    Ok(with_messages(error::with_results(show_acks(&acks, results)), received, encoding))
+}
+
+/// Ends an answer with [`MESSAGES`].
+fn with_messages(answer: Json, Received { queue, partition, deliveries }: Received, encoding: Encoding) -> Reply {
     let mut messages = deliveries.iter().map(|delivery| {
         let Delivery { id, token, deliveries, body, attributes } = delivery;
         let message = Json::new().number("id", *id).text("receipt", &receipt::write_in(partition, delivery));
         let message = message.number("token", *token).number("deliveries", *deliveries);
         content(message, encoding.show(body), attributes.as_deref().unwrap_or(&Attributes::default()))
     });
-    let reply = Json::new().list("messages", &mut messages).reply();
+    let reply = answer.list("messages", &mut messages).reply();
     let receipts = deliveries.iter().map(Delivery::receipt).collect();
-    Ok(reply.winning((!deliveries.is_empty()).then_some(Won::Messages { queue, receipts })))
+    reply.winning((!deliveries.is_empty()).then_some(Won::Messages { queue, receipts }))
 }
 
 async fn ack(caller: Caller<'_>, input: &mut Input) -> Answer {
@@ -189,37 +225,13 @@ async fn ack(caller: Caller<'_>, input: &mut Input) -> Answer {
 }
 
 async fn ack_batch(caller: Caller<'_>, input: &mut Input) -> Answer {
-    let (queue, if_token) = (input.text("queue"), if_token(input));
-    let given: Vec<_> = input.texts("receipts").iter().filter_map(|text| receipt::read_in(&queue, text)).collect();
-    let mut places = BTreeMap::<&str, Vec<usize>>::new();
-    for (place, one) in given.iter().enumerate() {
-        places.entry(&one.queue).or_default().push(place);
-    }
-    let mut requests = Vec::new();
-    for (queue, places) in &places {
-        let receipts = places.iter().map(|place| given[*place].receipt).collect();
-        requests.push(AckMany { queue: (*queue).to_owned(), receipts, if_token: if_token.clone() }.into());
-    }
-    let answers = caller.node.call_all(requests).await;
-    let code = |answer: &Result<_, Error>| -> Option<ErrorCode> { answer.as_ref().err().map(|error| error.code) };
-    if let Some(Err(error)) = answers.first()
-        && answers.iter().all(|answer| code(answer) == Some(error.code))
-    {
-        return Err(error.clone().into());
-    }
-    let mut results: Vec<_> = given.iter().map(|one| Ok(Json::new().number("id", one.receipt.id))).collect();
-    for (places, answer) in places.values().zip(answers) {
-        match answer {
-            Err(error) => places.iter().for_each(|place| results[*place] = Err(error.clone())),
-            Ok(response) => {
-                for refused in operations::answer::<AckMany>(response)?.refused {
-                    let Some(place) = places.get(refused.place as usize) else { continue };
-                    results[*place] = Err(Error::new(refused.code, refused.code.meaning()));
-                }
-            }
-        }
-    }
-    Ok(error::results(results))
+    let acks = read_acks(&input.text("queue"), input);
+    Ok(error::results(show_acks(&acks, operations::ack_all(caller.node, &acks).await?)))
+}
+
+fn show_acks(acks: &Acks, results: Each<()>) -> Vec<Result<Json, Error>> {
+    let results = results.into_iter().zip(&acks.deliveries);
+    results.map(|(result, delivery)| result.map(|()| Json::new().number("id", delivery.receipt.id))).collect()
 }
 
 async fn nack(caller: Caller<'_>, input: &mut Input) -> Answer {

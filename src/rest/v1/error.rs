@@ -66,9 +66,14 @@ fn body(error: &Error) -> Json {
 
 /// The answer to a batch.
 pub(super) fn results(results: Vec<Result<Json, Error>>) -> Reply {
+    with_results(results).reply()
+}
+
+/// The same as an object that can get more members.
+pub(super) fn with_results(results: Vec<Result<Json, Error>>) -> Json {
     let failed = results.iter().filter(|result| result.is_err()).count() as u64;
     let shown = |result: Result<Json, Error>| result.unwrap_or_else(|error| Json::new().object("error", body(&error)));
-    Json::new().number("failed", failed).list("results", &mut results.into_iter().map(shown)).reply()
+    Json::new().number("failed", failed).list("results", &mut results.into_iter().map(shown))
 }
 
 fn status(code: ErrorCode) -> StatusCode {

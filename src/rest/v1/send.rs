@@ -6,21 +6,23 @@ use trine_protocol::limits::{
     TENANT_BYTES_MAX, UNIQUE_KEY_BYTES_MAX,
 };
 use trine_protocol::lock::IfToken;
-use trine_protocol::operations::{Queue, Sent, plain};
+use trine_protocol::operations::{Queue, Sent};
 use trine_protocol::queue::{
-    self, Enqueue, EnqueueOptions, Header, Join, OnCancelled, OnDead, Submit, Transact, Unique,
+    self, BatchMessage, Enqueue, EnqueueBatch, EnqueueOptions, Header, Join, OnCancelled, OnDead, Submit, Transact,
+    Unique,
 };
 
 use crate::rest::reply::Failure;
 
-use super::common::{DATA, FAILED, ID, IF_DELIVERY, IF_TOKEN, PARTITION, QUEUE, TTL_MS, data, if_delivery, if_token};
+use super::common::{
+    ATOMIC, DATA, FAILED, ID, IF_DELIVERY, IF_TOKEN, PARTITION, QUEUE, TTL_MS, data, if_delivery, if_token,
+};
 use super::error::{self, ERROR};
 use super::input::Input;
 use super::json::Json;
 use super::node::Caller;
 use super::policy::{BACK_OFF, MAX_DELIVERIES, back_off};
 use super::shape::{Kind, Member, NUMBER, Shape, Words, list, name, optional, range, required, text, words};
-use super::transact::show;
 use super::{Answer, Route, trace};
 
 /// The feature level from which messages have headers.
@@ -109,11 +111,17 @@ pub(super) const ROUTES: &[Route] = &[
     },
     Route {
         path: "/v1/queue/send-batch",
-        summary: "Appends messages in their order. If the first one fails, the request does and no other is sent.",
+        summary: "Appends messages in their order. If the first one fails and no other is stored, the request fails.",
         changes: true,
         request: &Shape::new(
             "SendBatchRequest",
-            &[&[QUEUE, required("messages", MESSAGES, "Each is stored or fails by itself."), IF_TOKEN, IF_DELIVERY]],
+            &[&[
+                QUEUE,
+                required("messages", MESSAGES, "Each is stored or fails by itself, unless `atomic`."),
+                ATOMIC,
+                IF_TOKEN,
+                IF_DELIVERY,
+            ]],
         ),
         example: r#"{"queue": "jobs", "messages": [{"body": {"text": "one"}}, {"body": {"text": "two"}}]}"#,
         response: &Shape::new(
@@ -199,13 +207,15 @@ async fn send(caller: Caller<'_>, input: &mut Input) -> Answer {
 async fn send_batch(caller: Caller<'_>, input: &mut Input) -> Answer {
     let (queue, if_token, if_delivery) = (input.text("queue"), if_token(input), if_delivery(input));
     let trace = trace(caller);
-    let mut messages = Vec::new();
+    let mut batch = EnqueueBatch { queue, messages: Vec::new(), atomic: input.flag("atomic"), if_token, if_delivery };
     for (place, message) in input.entries("messages") {
-        let message = read(queue.clone(), if_token.clone(), &trace, message)?;
-        let checked = plain(message.clone()).check();
-        checked.map_err(|error| Error { message: format!("/messages/{place}: {}", error.message), ..error })?;
-        messages.push(Transact { if_delivery: if_delivery.clone(), ..message });
+        let Transact { enqueue, headers, .. } = read(String::new(), None, &trace, message)?;
+        let Enqueue { body, options, .. } = *enqueue.unwrap_or_default();
+        let message = BatchMessage { body, headers, options, job: None };
+        message.check().map_err(|error| Error { message: format!("/messages/{place}: {}", error.message), ..error })?;
+        batch.messages.push(message);
     }
-    let results = Queue::new(queue).send_all(caller.node, messages).await?;
-    Ok(error::results(results.into_iter().map(|result| result.map(|done| show(&done))).collect()))
+    let results = Queue::new(batch.queue.as_str()).send_batch(caller.node, &batch).await?;
+    let show = |sent: Sent| Json::new().object("sent", show_job(&sent));
+    Ok(error::results(results.into_iter().map(|result| result.map(show)).collect()))
 }

@@ -57,6 +57,47 @@ fn a_batch_keeps_its_order_beyond_the_requests_that_a_client_may_have_in_flight(
 }
 
 #[test]
+fn an_atomic_batch_is_whole_and_a_worker_acknowledges_and_receives_in_one_request() {
+    let api = Api::start(1);
+    let batch = |queue: &str, keys: &[&str]| {
+        let messages: Vec<Value> = keys.iter().map(|key| json!({ "body": { "text": key }, "key": key })).collect();
+        json!({ "queue": queue, "messages": messages, "atomic": true })
+    };
+    api.ok("queue/declare", json!({ "queue": "q", "policy": { "messages_max": 3 } }));
+    api.refused("queue/send-batch", batch("q", &["a"; 4]), "TooLarge");
+    assert_eq!(api.ok("queue/send-batch", batch("q", &["a", "a"]))["failed"], 0);
+    assert_eq!(api.ask("queue/send-batch", &batch("q", &["b", "c"])).status, 429);
+    let next = |queue: &str, receipts: Value| json!({ "queue": queue, "receipts": receipts, "count_max": 9 });
+    let first = api.ok("queue/ack-and-receive", next("q", json!([])))["messages"].take();
+    assert_eq!(each(&first, "/body/text"), json!(["a"]));
+    let with_wrong = next("q", json!([first[0]["receipt"], "1-1"]));
+    api.refused("queue/ack-and-receive", with(&with_wrong, json!({ "atomic": true })), "NotInFlight");
+    api.refused(
+        "queue/ack-batch",
+        json!({ "queue": "q", "receipts": with_wrong["receipts"], "atomic": true }),
+        "NotInFlight",
+    );
+    let second = api.ok("queue/ack-and-receive", with_wrong);
+    assert_eq!(each(&second["results"], "/id"), json!([first[0]["id"], null]));
+    assert_eq!(each(&second["messages"], "/body/text"), json!(["a"]));
+
+    api.ok("queue/declare", json!({ "queue": "wide", "policy": { "partitions": 4 } }));
+    let keys = ["a", "b", "c", "d", "e", "f"];
+    api.refused("queue/send-batch", batch("wide", &keys), "NotColocated");
+    api.ok("queue/send-batch", batch("wide", &["z", "z"]));
+    let sent = api.ok("queue/send-batch", with(&batch("wide", &keys), json!({ "atomic": false })));
+    let partitions = keys.map(|key| trine_protocol::placement::partition_of(key, 4));
+    assert_eq!(each(&sent["results"], "/sent/partition"), json!(partitions));
+    let (mut receipts, mut count) = (json!([]), 0);
+    while count < 8 {
+        let done = api.ok("queue/ack-and-receive", next("wide", receipts));
+        receipts = each(&done["messages"], "/receipt");
+        assert!(done["failed"] == 0 && receipts != json!([]), "{done} after {count} messages");
+        count += receipts.as_array().unwrap().len();
+    }
+}
+
+#[test]
 fn dead_letters_are_read_and_redriven_with_their_headers() {
     let api = Api::start(1);
     api.send("q", "bad", json!({ "headers": { "a": "1" } }));

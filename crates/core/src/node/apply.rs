@@ -3,7 +3,10 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use trine_protocol::queue::{Delivery, Dequeued, Durability, Enqueued, HandedOff, PeekedMessage, Transacted};
+use trine_protocol::queue::{
+    AckedAndDequeued, AckedBatch, Delivery, Dequeued, Durability, Enqueued, EnqueuedBatch, HandedOff, PeekedMessage,
+    Transacted,
+};
 use trine_protocol::{Error, ErrorCode, Request, Response, error};
 
 use crate::cache::{self, Committed, Proposal, WriteId};
@@ -49,13 +52,21 @@ pub(crate) struct Read {
 pub(crate) enum FetchFor {
     /// The bodies for a dequeue. `found` has those that were still in the log, because compaction may remove them
     /// before the others arrive.
-    Delivery { node: Option<NodeId>, id: u64, messages: Vec<queue::DeliveredMessage>, found: Contents },
+    Delivery { node: Option<NodeId>, id: u64, taken: Taken, found: Contents },
     /// The same for a peek.
     Peek { node: Option<NodeId>, id: u64, messages: Vec<PeekedMessage>, more: bool, found: Contents },
     /// A large value of the cache.
     Value(cache::Filed),
     /// The oldest runs of the cache's cells.
     Runs,
+}
+
+/// The messages that a command has delivered, still without their bodies.
+#[derive(Clone, Debug)]
+pub(crate) struct Taken {
+    pub(crate) messages: Vec<queue::DeliveredMessage>,
+    /// The answer of the acknowledgements before, if the command had any.
+    pub(crate) acked: Option<AckedBatch>,
 }
 
 impl Replica {
@@ -74,9 +85,12 @@ impl Replica {
         if let Some(leadership) = &mut member.leadership {
             leadership.tick_index = leadership.tick_index.filter(|index| *index > entry.index);
         }
-        for id in member.machine.take_removed_messages() {
-            member.checkpoints.acknowledged(id);
+        if let Some(Command::Once(once) | Command::OnceBeforeGap(once, _)) = &command
+            && let Some(batch) = once.operation.batch()
+        {
+            member.batches.push(entry.index, batch.messages.len());
         }
+        member.checkpoints.removed(&member.batches, member.machine.take_removed_messages());
         self.report_lock_changes(step);
         self.report_ended_jobs(step);
         if let Some(Command::Fire(firing)) = &command {
@@ -148,7 +162,10 @@ impl Replica {
                 session_opened(session, timeout_ms)
             }),
             Outcome::Once { result: Ok(Answer::Queue(queue::Answer::Delivered(messages))), .. } => {
-                return self.deliver(step, node, id, messages, &BTreeMap::new());
+                return self.deliver(step, node, id, Taken { messages, acked: None }, &BTreeMap::new());
+            }
+            Outcome::Once { result: Ok(Answer::Queue(queue::Answer::AckedAndDelivered(acked, messages))), .. } => {
+                return self.deliver(step, node, id, Taken { messages, acked: Some(acked) }, &BTreeMap::new());
             }
             Outcome::Once { result, .. } => self.response(result),
             Outcome::Nothing | Outcome::Bus(_) | Outcome::Buses(_) | Outcome::Polled(_) => {
@@ -159,26 +176,20 @@ impl Replica {
     }
 
     /// Answers a dequeue. The bodies are in the log, or in the state store if their entries were compacted.
-    pub(crate) fn deliver(
-        &mut self,
-        step: &mut Step,
-        node: Option<NodeId>,
-        id: u64,
-        messages: Vec<queue::DeliveredMessage>,
-        fetched: &Contents,
-    ) {
-        let raft = &self.member.raft;
-        let body = |id: Index| fetched.get(&id).cloned().or_else(|| raft.entry(id).and_then(Content::of));
-        let is_missing = |id: &Index| *id <= raft.base().index && !fetched.contains_key(id);
+    pub(crate) fn deliver(&mut self, step: &mut Step, node: Option<NodeId>, id: u64, taken: Taken, fetched: &Contents) {
+        let (member, messages) = (&self.member, &taken.messages);
+        let body = |id: Index| fetched.get(&id).cloned().or_else(|| member.content(id));
+        let base = member.last_compacted_id();
+        let is_missing = |id: &Index| *id <= base && !fetched.contains_key(id);
         let missing: Vec<Index> = messages.iter().map(|message| message.id).filter(is_missing).collect();
         if !missing.is_empty() && fetched.is_empty() {
             mark(Rare::BodyFetched);
             let found = messages.iter().filter_map(|message| Some((message.id, body(message.id)?))).collect();
-            return self.fetch_bodies(step, missing, FetchFor::Delivery { node, id, messages, found });
+            return self.fetch_bodies(step, missing, FetchFor::Delivery { node, id, taken, found });
         }
         // A body that is in neither belongs to a message that was acknowledged meanwhile, which a repeated dequeue may
         // deliver.
-        let deliveries = messages.into_iter().filter_map(|message| {
+        let deliveries = taken.messages.into_iter().filter_map(|message| {
             let queue::DeliveredMessage { id, token, deliveries, mut attributes } = message;
             let Content { body, headers } = body(id)?;
             if !headers.is_empty() {
@@ -187,7 +198,11 @@ impl Replica {
             Some(Delivery { id, token, deliveries, body, attributes })
         });
         let deliveries = deliveries.collect();
-        self.answer(step, node, id, Ok(Response::Dequeue(Dequeued { deliveries })));
+        let response = match taken.acked {
+            None => Response::Dequeue(Dequeued { deliveries }),
+            Some(acked) => Response::AckAndDequeue(AckedAndDequeued { acked, deliveries }),
+        };
+        self.answer(step, node, id, Ok(response));
     }
 
     /// Reads bodies from the state store; [`Replica::fetched`] continues.
@@ -214,13 +229,13 @@ impl Replica {
         };
         let bodies: Contents = records.iter().filter_map(content).collect();
         match member.fetches.remove(&ticket) {
-            Some(FetchFor::Delivery { node, id, messages, found }) => {
+            Some(FetchFor::Delivery { node, id, taken, found }) => {
                 let bodies: Contents = found.into_iter().chain(bodies).collect();
                 if bodies.is_empty() {
                     let message = "the message's body is gone: it was acknowledged while it was looked up";
                     return self.answer(step, node, id, Err(Error::new(ErrorCode::OutcomeUnknown, message)));
                 }
-                self.deliver(step, node, id, messages, &bodies);
+                self.deliver(step, node, id, taken, &bodies);
             }
             Some(FetchFor::Peek { node, id, messages, more, found }) => {
                 let bodies: Contents = found.into_iter().chain(bodies).collect();
@@ -269,6 +284,9 @@ impl Replica {
         let internal = || Error::new(ErrorCode::Internal, "an answer that is not for clients");
         Ok(match result? {
             Answer::Queue(queue::Answer::Enqueued { id, duplicate }) => Response::Enqueue(self.enqueued(id, duplicate)),
+            Answer::Queue(queue::Answer::EnqueuedBatch(batch)) => {
+                Response::EnqueueBatch(EnqueuedBatch { reached: self.enqueued(batch.first_id, false).reached, ..batch })
+            }
             Answer::Queue(answer) => answer.into_response().ok_or_else(internal)?,
             Answer::HandedOff { acked, enqueued } => {
                 let enqueued = enqueued.map(|(id, duplicate)| self.enqueued(id, duplicate));
@@ -288,14 +306,11 @@ impl Replica {
 
     /// The answer to an enqueue, with the number of replicas on which the entry is durable by now.
     fn enqueued(&self, id: Index, duplicate: bool) -> Enqueued {
-        let raft = &self.member.raft;
-        let reached = raft.durable_voters(id).zip(raft.term_at(id)).map(|((replicas, voters), term)| Durability {
-            term,
-            index: id,
-            replicas,
-            voters,
-            flushed: true,
-        });
+        let (raft, index) = (&self.member.raft, self.member.batches.entry_of(id));
+        let reached = raft
+            .durable_voters(index)
+            .zip(raft.term_at(index))
+            .map(|((replicas, voters), term)| Durability { term, index, replicas, voters, flushed: true });
         Enqueued { id, duplicate, reached }
     }
 }

@@ -87,6 +87,7 @@ use requests::room::Shortages;
 pub use requests::{claim, room};
 use settle::Writes;
 pub use setup::{Setup, Timing};
+use snapshot::batches::Batches;
 use snapshot::checkpoint::Checkpoints;
 pub use snapshot::recovered::{Records, Recovered};
 use snapshot::restoring::Restoring;
@@ -144,6 +145,8 @@ struct LogState {
     raft: Raft,
     /// Sessions, queues, locks and main memory, as of the last applied entry.
     machine: Machine,
+    /// Which entries of the log have the bodies of which messages.
+    batches: Batches,
     /// Some only while this node leads.
     leadership: Option<Leadership>,
     /// The waiters that a deposed leader would still answer. Empty unless `Bug::WaitersKeptAcrossTerms` is planted.
@@ -184,6 +187,8 @@ impl LogState {
         let bodies_through = recovered.base.index;
         // This replica may lead, and count lost time by the date, before it has applied the end of its log.
         let date_ahead_ms = leader::dates::newest_in(&recovered.entries).or(machine.date_ahead_ms());
+        let applied = recovered.entries.iter().filter(|entry| entry.index <= recovered.applied.index);
+        let batches = Batches::new(&machine, applied);
         let restart = InitialState {
             hard_state: recovered.hard_state,
             base: recovered.base,
@@ -195,6 +200,7 @@ impl LogState {
         Ok(Self {
             raft,
             machine,
+            batches,
             leadership: None,
             deposed: BTreeMap::new(),
             checkpoints: Checkpoints::new(recovered.applied.index, bodies_through),

@@ -25,7 +25,7 @@ use crate::ids::{At, Index};
 /// How far a purge or a redrive has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Progress {
-    /// Its first entry.
+    /// The id of its first entry. Later messages have higher ones.
     began: Index,
     /// The last message that it looked at.
     through: Index,
@@ -34,8 +34,8 @@ pub struct Progress {
 }
 
 impl Progress {
-    pub(super) fn new(at: At) -> Self {
-        Self { began: at.index, through: 0, messages: 0 }
+    pub(super) fn new(began: Index) -> Self {
+        Self { began, through: 0, messages: 0 }
     }
 }
 

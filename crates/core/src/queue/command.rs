@@ -31,6 +31,8 @@ macro_rules! commands {
             Dequeue(wire::Dequeue),
             /// Declares a queue whose limits drop a bounded number of messages in each entry.
             DeclareGradual(wire::Declare),
+            /// Acknowledges deliveries, and delivers the next messages.
+            AckAndDequeue(Box<wire::AckAndDequeue>),
             $(#[doc = concat!("[`wire::", stringify!($name), "`]")] $name(wire::$name),)*
         }
 
@@ -47,6 +49,8 @@ macro_rules! commands {
             },
             /// The consumer has these messages, in the order of the queue. Empty if none was ready.
             Delivered(Vec<DeliveredMessage>),
+            /// The answers of both steps.
+            AckedAndDelivered(wire::AckedBatch, Vec<DeliveredMessage>),
             $(#[doc = concat!("[`wire::", stringify!($answer), "`]")] $answer(wire::$answer),)*
         }
 
@@ -63,6 +67,7 @@ macro_rules! commands {
                     Self::Enqueue(_) => Row::Enqueue,
                     Self::Dequeue(_) => Row::Dequeue,
                     Self::DeclareGradual(_) => Row::Declare,
+                    Self::AckAndDequeue(_) => Row::AckAndDequeue,
                     $(Self::$name(_) => Row::$name,)*
                 }
             }
@@ -72,6 +77,7 @@ macro_rules! commands {
                     Self::Enqueue(it) => it.effect(),
                     Self::Dequeue(it) => it.effect(),
                     Self::DeclareGradual(it) => it.effect(),
+                    Self::AckAndDequeue(it) => it.effect(),
                     $(Self::$name(it) => it.effect(),)*
                 }
             }
@@ -82,6 +88,7 @@ macro_rules! commands {
                     Self::Enqueue(it) => print.enqueue(it),
                     Self::Dequeue(it) => print.text(&it.queue).text(&it.consumer),
                     Self::DeclareGradual(it) => print.all(it),
+                    Self::AckAndDequeue(it) => print.all(it),
                     $(Self::$name(it) => print.all(it),)*
                 }
             }
@@ -92,6 +99,7 @@ macro_rules! commands {
                 match self {
                     Self::Enqueued { .. } => Row::Enqueue,
                     Self::Delivered(_) => Row::Dequeue,
+                    Self::AckedAndDelivered(..) => Row::AckAndDequeue,
                     $(Self::$answer(_) => Row::$name,)*
                 }
             }
@@ -99,7 +107,7 @@ macro_rules! commands {
             /// The answer for the client. None if the replica has to add something: durability, or bodies.
             pub(crate) fn into_response(self) -> Option<Response> {
                 match self {
-                    Self::Enqueued { .. } | Self::Delivered(_) => None,
+                    Self::Enqueued { .. } | Self::Delivered(_) | Self::AckedAndDelivered(..) => None,
                     $(Self::$answer(it) => Some(Response::$name(it)),)*
                 }
             }
@@ -112,8 +120,9 @@ macro_rules! commands {
             /// Those of [`State::apply`].
             pub fn resume(&mut self, at: At, command: &Command, from: Progress) -> Result<Answer, Error> {
                 match command {
-                    Command::Enqueue(it) => self.enqueue(at, it),
-                    Command::Dequeue(it) => self.dequeue(at, it),
+                    Command::Enqueue(it) => self.enqueue(at, self.first_id(at), it),
+                    Command::Dequeue(it) => self.dequeue(at, it).map(Answer::Delivered),
+                    Command::AckAndDequeue(it) => self.ack_and_dequeue(at, it),
                     Command::DeclareGradual(it) => self.declare(it, true).map(Answer::Declared),
                     $(Command::$name(it) => Handle::<wire::$name>::handle(self, at, it, from).map(Answer::$answer),)*
                 }

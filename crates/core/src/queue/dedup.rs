@@ -74,8 +74,8 @@ impl Dedup {
         Table::DedupIds.at(self.by_message.len(), DEDUP_IDS_MAX)
     }
 
-    pub(super) fn check_room(&self, ledger: &Ledger, id: &str) -> Result<(), Error> {
-        ledger.check_or(self.fill(), usize::from(!id.is_empty()), || {
+    pub(super) fn check_room(&self, ledger: &Ledger, ids: usize) -> Result<(), Error> {
+        ledger.check_or(self.fill(), ids, || {
             let message = format!("the group remembers {DEDUP_IDS_MAX} ids of messages, as many as it may");
             Error::new(ErrorCode::Overloaded, message).retry_after(1_000)
         })
@@ -192,9 +192,9 @@ mod tests {
         for message in 1..DEDUP_IDS_MAX as u64 {
             dedup.by_message.restore(message, remembered.clone());
         }
-        assert_eq!(dedup.check_room(&ledger, "id").unwrap_err().code, ErrorCode::Overloaded);
-        assert_eq!(dedup.check_room(&ledger, ""), Ok(()), "a message without an id needs no room");
+        assert_eq!(dedup.check_room(&ledger, 1).unwrap_err().code, ErrorCode::Overloaded);
+        assert_eq!(dedup.check_room(&ledger, 0), Ok(()), "a message without an id needs no room");
         dedup.forget(&mut ledger, Instants { stamp_ms: 0, span_ms: 5 }, 1);
-        assert_eq!(dedup.check_room(&ledger, "id"), Ok(()));
+        assert_eq!(dedup.check_room(&ledger, 1), Ok(()));
     }
 }

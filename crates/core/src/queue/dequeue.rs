@@ -4,15 +4,15 @@ use trine_protocol::limits::{BATCH_MAX, CONSUMER_BYTES_MAX, VISIBILITY_MS_DEFAUL
 use trine_protocol::queue::{Dequeue, Flow};
 use trine_protocol::{Error, ErrorCode};
 
+use super::DeliveredMessage;
 use super::delivery::{BodyKey, Delivery, DeliveryDetails};
 use super::state::{State, check_name, check_unpartitioned, too_large};
 use super::table::Slot;
-use super::{Answer, DeliveredMessage};
 use crate::bugs::{self, Bug};
 use crate::ids::{At, Index};
 
 impl State {
-    pub(super) fn dequeue(&mut self, at: At, dequeue: &Dequeue) -> Result<Answer, Error> {
+    pub(super) fn dequeue(&mut self, at: At, dequeue: &Dequeue) -> Result<Vec<DeliveredMessage>, Error> {
         check_name(&dequeue.queue)?;
         if dequeue.visibility_ms > VISIBILITY_MS_MAX {
             return Err(out_of_range("visibility_ms", dequeue.visibility_ms, VISIBILITY_MS_MAX));
@@ -25,11 +25,11 @@ impl State {
         }
         self.check_not_retired(&dequeue.queue)?;
         let Some(slot) = self.queues.find(&dequeue.queue) else {
-            return Ok(Answer::Delivered(Vec::new()));
+            return Ok(Vec::new());
         };
         check_unpartitioned(&self.queues[slot])?;
         if self.queues[slot].flow() == Flow::Paused && !bugs::has(Bug::PausedDelivers) {
-            return Ok(Answer::Delivered(Vec::new()));
+            return Ok(Vec::new());
         }
         let visibility_ms = self.visibility_ms(slot, dequeue.visibility_ms);
         let deadline_ms = at.stamp_ms.saturating_add(u64::from(visibility_ms));
@@ -43,7 +43,7 @@ impl State {
             }
             delivered.push(self.deliver(slot, id, at, deadline_ms, &dequeue.consumer));
         }
-        Ok(Answer::Delivered(delivered))
+        Ok(delivered)
     }
 
     /// The visibility timeout for a request: its own, else that of the queue's policy, else the default.

@@ -16,10 +16,11 @@ use crate::bugs::{self, Bug};
 use crate::ids::{At, Index};
 
 /// When a client should retry at a queue that is full or draining.
-const RETRY_AFTER_MS: u32 = 500;
+pub(super) const RETRY_AFTER_MS: u32 = 500;
 
 impl State {
-    pub(super) fn enqueue(&mut self, at: At, enqueue: &Enqueue) -> Result<Answer, Error> {
+    /// Adds a message under this id, unless it is a duplicate.
+    pub(super) fn enqueue(&mut self, at: At, id: Index, enqueue: &Enqueue) -> Result<Answer, Error> {
         let checked = self.check_enqueue(enqueue);
         if checked.as_ref().is_err_and(|error| error.code == ErrorCode::QueueFull) {
             self.counts.refused += 1;
@@ -29,7 +30,6 @@ impl State {
             return Ok(Answer::Enqueued { id: first, duplicate: true });
         }
         let slot = self.open_queue(&enqueue.queue);
-        let id = at.index;
         let bytes = enqueue.body.len() as u32;
         self.make_room(slot, u64::from(bytes));
         self.mark_dirty(id);
@@ -62,10 +62,10 @@ impl State {
             if let Some(first) = self.dedup.find(&enqueue.queue, &options.dedup_id) {
                 return Ok(Some(first));
             }
-            self.dedup.check_room(&self.ledger, &options.dedup_id)?;
+            self.dedup.check_room(&self.ledger, usize::from(!options.dedup_id.is_empty()))?;
         }
         self.check_partition_of(&enqueue.queue, enqueue.options.as_ref().map_or("", |options| &options.key))?;
-        self.check_room_for_message(enqueue.body.len())?;
+        self.check_room_for_messages(1, enqueue.body.len())?;
         match self.queues.find(&enqueue.queue) {
             Some(slot) => self.check_queue_accepts(slot, enqueue)?,
             None => self.check_room_for_queue()?,

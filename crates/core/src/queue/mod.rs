@@ -24,8 +24,8 @@
 //!   Ack after the timeout, while the message was not delivered again ---> removed
 //! ```
 //!
-//! * **Id.** A message's id is the log index of its `Enqueue`, so ids grow in the order of the queue and are never
-//!   reused.
+//! * **Id.** A message's id is the log index of its entry, plus the ids that earlier batches have used beyond one each
+//!   (`batch`). So ids grow in the order of the queue and are never reused.
 //! * **Order.** A dequeue takes the ready messages with the lowest ids, up to its count and [`BATCH_BYTES_MAX`]. A
 //!   message that timed out is ready again *at its old place*, before everything that came after it. Priorities, keys
 //!   and tenants change the order (`order`, `lanes`). The messages of one key keep their order even if they are
@@ -36,8 +36,8 @@
 //! * **Time** is the log's, the same on every replica; `timers` says which of its two clocks counts for what. A
 //!   delivery times out at the first entry whose stamp has reached the deadline, because [`State::expire`] sees the
 //!   stamps before the entry is applied.
-//! * **Batches.** A batch of messages is a number of `Enqueue` commands that travel together; each succeeds or fails by
-//!   itself. A batch of acknowledgements is one command, but each receipt is judged by itself.
+//! * **Batches.** A batch of messages or of receipts is one command. Each item succeeds or fails by itself, unless the
+//!   batch is atomic.
 //!
 //! # What an acknowledgement removes
 //!
@@ -55,7 +55,7 @@
 //!
 //! # Storage
 //!
-//! Bodies are not in here: each is stored once, in the log entry that is the message's id. [`State::live_bodies`] tells
+//! Bodies are not in here: each is stored once, in the log entry that enqueued it. [`State::live_bodies`] tells
 //! compaction which are still needed. On disk, up to 64 neighbouring messages share a record (`stored` says why).
 //! Enqueue, dequeue and acknowledgement of one message take O(log n) each.
 //!
@@ -78,6 +78,7 @@
 mod ack;
 mod admin;
 mod attributes;
+mod batch;
 mod census;
 mod command;
 mod dedup;
@@ -116,6 +117,7 @@ use trine_protocol::queue::Attributes;
 use crate::ids::Index;
 
 pub use admin::Progress;
+pub use batch::ID_MAX;
 use command::Handle;
 pub use command::{Answer, Command};
 pub use dedup::DEDUP_IDS_MAX;
@@ -139,7 +141,7 @@ pub const QUEUES_MAX: usize = 100_000;
 /// the protocol, so that an answer always fits a frame.
 pub const BATCH_BYTES_MAX: usize = DEQUEUE_BYTES_MAX;
 
-/// One delivered message, without its body, which is in the log entry `id`.
+/// One delivered message, without its body, which is on disk.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeliveredMessage {
     /// The message's id.

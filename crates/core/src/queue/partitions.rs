@@ -237,7 +237,7 @@ mod tests {
             state.ledger.set_payer(Some(crate::ledger::Payer::named(if index == 1 { "b" } else { "a" })));
             let at = At { index, stamp_ms: 0, span_ms: 0, generation: 0, token_floor: 0 };
             let step = RepartitionStep::Settle { token: 1, partitions: 1 };
-            state.handle(at, &Repartition { queue: format!("q{index}#0"), step }, Progress::new(at)).unwrap();
+            state.handle(at, &Repartition { queue: format!("q{index}#0"), step }, Progress::new(index)).unwrap();
         }
         assert!(state.check_not_retired("q1#0").is_err() && state.check_not_retired("q2#0").is_ok());
     }
@@ -248,7 +248,7 @@ mod tests {
         for index in 1..=MARKS_MAX as u64 + 1 {
             let at = At { index, stamp_ms: 0, span_ms: 0, generation: 0, token_floor: 0 };
             let step = RepartitionStep::Settle { token: 1, partitions: 1 };
-            state.handle(at, &Repartition { queue: format!("q{index}#0"), step }, Progress::new(at)).unwrap();
+            state.handle(at, &Repartition { queue: format!("q{index}#0"), step }, Progress::new(index)).unwrap();
         }
         assert_eq!(state.marks.len(), MARKS_MAX);
         assert!(state.check_not_retired("q1#0").is_ok() && state.check_not_retired("q2#0").is_err());

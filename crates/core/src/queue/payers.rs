@@ -49,8 +49,8 @@ impl State {
         Table::Queues.at(self.queues.len(), self.limits.queues_max)
     }
 
-    pub(super) fn check_room_for_message(&self, bytes: usize) -> Result<(), Error> {
-        self.ledger.check_or(self.messages_fill(), 1, || {
+    pub(super) fn check_room_for_messages(&self, count: usize, bytes: usize) -> Result<(), Error> {
+        self.ledger.check_or(self.messages_fill(), count, || {
             let message = format!("the group holds {} messages, as many as it may", self.limits.messages_max);
             Error::new(ErrorCode::QueueFull, message)
         })?;

@@ -9,6 +9,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use super::attributes::Attributes;
+use super::batch::ID_MAX;
 use super::dedup::Remembered;
 use super::delivery::BodyKey;
 use super::order::Rebuild;
@@ -76,6 +77,7 @@ impl State {
         passes.sort_unstable_by(|one, other| one.key.cmp(&other.key));
         changes.extend(passes);
         changes.extend(self.payers.of_queues.take_changes(|name| stored::payer_key(name), record::encode));
+        changes.extend(self.skew.take_changes(stored::skew_key, record::encode));
         changes.extend(self.declarations.take_changes(|name| stored::queue_key(name), record::encode));
         changes.extend(self.marks.take_changes(|name| stored::mark_key(name), record::encode));
         changes.extend(self.jobs.take_changes());
@@ -94,6 +96,7 @@ impl State {
         passes.sort_unstable();
         records.extend(passes);
         records.extend(self.payers.of_queues.records(|name| stored::payer_key(name), record::encode));
+        records.extend(self.skew.records(stored::skew_key, record::encode));
         records.extend(self.declarations.records(|name| stored::queue_key(name), record::encode));
         records.extend(self.marks.records(|name| stored::mark_key(name), record::encode));
         records.extend(self.jobs.records());
@@ -153,6 +156,12 @@ impl State {
                 let pass: u64 = record::decode(key, value)?;
                 self.passes.restore((queue.into(), tenant), pass).then_some(()).ok_or_else(duplicate)
             }
+            Kind::Skew => match record::decode(key, value)? {
+                skew @ ..=ID_MAX if key == stored::skew_key(&()) => {
+                    self.skew.restore((), skew).then_some(()).ok_or_else(duplicate)
+                }
+                _ => Err(BadRecord { key: key.to_vec(), why: "no distance of ids from log indexes".into() }),
+            },
             Kind::Job => self.jobs.restore(key, value),
             Kind::Mark => {
                 let name = stored::queue_name(key)?.into();

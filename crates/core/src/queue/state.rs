@@ -49,6 +49,8 @@ pub struct State {
     pub(super) transitions: Tracked<Arc<str>, Transition>,
     /// How much of its fair share each tenant of a queue has used; see `lanes`.
     pub(super) passes: Passes,
+    /// By how much ids are ahead of log indexes; see `batch`. It has no entry before the first batch.
+    pub(super) skew: Tracked<(), u64>,
     pub(super) dedup: Dedup,
     pub(super) jobs: Jobs,
     pub(super) payers: Payers,
@@ -148,7 +150,7 @@ impl State {
     /// Every error is an answer, the same on each replica: `InvalidArgument`, `TooLarge`, `QueueFull`, `QueueDraining`,
     /// `QueuePartitioned`, `Overloaded`, `NotInFlight`, `StaleReceipt`.
     pub fn apply(&mut self, at: At, command: &Command) -> Result<Answer, Error> {
-        self.resume(at, command, Progress::new(at))
+        self.resume(at, command, Progress::new(self.first_id(at)))
     }
 
     /// Sets whether each entry limits its work to a budget and leaves the rest to later entries. Feature level 1 has no

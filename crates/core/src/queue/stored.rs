@@ -1,13 +1,13 @@
-//! The format of the records. Messages are packed: one record for each bucket of 64 consecutive log indices.
+//! The format of the records. Messages are packed: one record for each bucket of 64 consecutive ids.
 //!
-//! **Why packed.** One record for each message would make sled the slowest part of an enqueue. **Why 64, and by log
-//! index.** Messages that are enqueued together are acknowledged at about the same time, so a checkpoint writes a run
+//! **Why packed.** One record for each message would make sled the slowest part of an enqueue. **Why 64, and by
+//! id.** Messages that are enqueued together are acknowledged at about the same time, so a checkpoint writes a run
 //! of neighbours. The bucket of a message follows from its id alone, so a replica that was restored from a snapshot
 //! packs exactly like one that applied every command. A change to one message rewrites its bucket, 2.5 KiB if all 64
 //! messages are live. Larger buckets would write more for a single straggler, and gain nothing.
 //!
 //! ```text
-//! key    'q'  bucket, u64 big-endian                  64 * bucket is the first index
+//! key    'q'  bucket, u64 big-endian                  64 * bucket is the first id
 //! value  [ [queue name, ...], [message, ...] ]        MessagePack, messages in the order of their ids
 //!        a third field, if any message has a payer: [ [identity, its messages as bits], ... ]
 //! message  [ offset in the bucket, position of the name, digest high, digest low, bytes, enqueued_ms, delivery or nil ]
@@ -15,13 +15,14 @@
 //! details  [ void, consumer, since_ms, snoozed ]            left out if there are none
 //! ```
 //!
-//! The other records have a letter after the `q`. A bucket has a zero there, because no log is long enough for more.
+//! The other records have a letter after the `q`. A bucket has a zero there, because no id is large enough for more.
 //!
 //! ```text
 //! 'q' 'a'  id, u64 big-endian                                 options and history of a message
 //! 'q' 'd'  id, u64 big-endian                                 the deduplication id of a message, and when it is forgotten
 //! 'q' 'f'  length of the name, u16 big-endian, name, tenant   the pass of a tenant in a queue with a fair share
 //! 'q' 'i'  name                                               the identity that pays for a queue, from feature level 3
+//! 'q' 'n'                                                     by how much ids are ahead of log indexes, from feature level 3
 //! 'q' 'p'  name                                               a declaration: policy and flow
 //! 'q' 'r'  name                                               the mark of a change of partitions, from feature level 3
 //! 'q' 'x'  letter of a table, its key                         see `jobs`, from feature level 3
@@ -36,6 +37,7 @@
 use serde::{Deserialize, Serialize};
 use trine_protocol::limits::{NAME_BYTES_MAX, VALUE_BYTES_MAX};
 
+use super::batch::ID_MAX;
 use super::delivery::Delivery;
 use super::payers::BucketPayers;
 use super::table::{BUCKET_INDICES, Digest};
@@ -61,6 +63,8 @@ pub(super) enum Kind {
     Pass,
     /// The identity that pays for a queue.
     Payer,
+    /// The distance of ids from log indexes.
+    Skew,
     /// A declaration.
     Queue,
     /// The mark of a change of partitions.
@@ -77,6 +81,7 @@ impl Kind {
             Self::Dedup => b'd',
             Self::Pass => b'f',
             Self::Payer => b'i',
+            Self::Skew => b'n',
             Self::Queue => b'p',
             Self::Mark => b'r',
             Self::Job => b'x',
@@ -90,8 +95,17 @@ pub(super) fn kind_of(key: &[u8]) -> Result<Kind, BadRecord> {
         // Too short for any record. Reading it as a bucket gives an error that says what the key should look like.
         _ => return Ok(Kind::Bucket),
     };
-    let all =
-        [Kind::Bucket, Kind::Attributes, Kind::Dedup, Kind::Pass, Kind::Payer, Kind::Queue, Kind::Mark, Kind::Job];
+    let all = [
+        Kind::Bucket,
+        Kind::Attributes,
+        Kind::Dedup,
+        Kind::Pass,
+        Kind::Payer,
+        Kind::Skew,
+        Kind::Queue,
+        Kind::Mark,
+        Kind::Job,
+    ];
     let known = all.into_iter().find(|kind| kind.letter() == letter);
     known.ok_or_else(|| BadRecord { key: key.to_vec(), why: format!("no record of a queue begins with {letter}") })
 }
@@ -104,8 +118,13 @@ pub(super) fn message_key(kind: Kind, id: Index) -> Vec<u8> {
 /// The message that such a record belongs to.
 pub(super) fn message_id(key: &[u8]) -> Result<Index, BadRecord> {
     let id = key.get(2..).and_then(|id| id.try_into().ok()).map(u64::from_be_bytes);
-    id.filter(|id| *id > 0 && *id < 1 << 48)
+    id.filter(|id| *id > 0 && *id <= ID_MAX)
         .ok_or_else(|| BadRecord { key: key.to_vec(), why: "no message's id".into() })
+}
+
+/// The key of the distance of ids from log indexes.
+pub(super) fn skew_key((): &()) -> Vec<u8> {
+    vec![record::prefix::QUEUE, Kind::Skew.letter()]
 }
 
 /// The key of a declaration.
@@ -202,8 +221,7 @@ pub(super) fn decode_bucket(key: &[u8], value: &[u8]) -> Result<(u64, StoredBuck
     };
     let number =
         number.ok_or_else(|| bad(format!("the key is not 'q' and the {} bytes of a bucket", KEY_BYTES - 1)))?;
-    // A token has 48 bits for the log index, so no index is larger.
-    if number >= (1 << 48) / BUCKET_INDICES {
+    if number > ID_MAX / BUCKET_INDICES {
         return Err(bad(format!("bucket {number} lies beyond every log")));
     }
     let bucket: StoredBucket = record::decode(key, value)?;

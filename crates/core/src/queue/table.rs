@@ -1,4 +1,4 @@
-//! The live messages of a group, packed into buckets of 64 consecutive log indices.
+//! The live messages of a group, packed into buckets of 64 consecutive ids.
 //!
 //! A bucket has one bit for each index, set if that message is live, and a vector of just the live messages in order.
 //! The position of a message in the vector is the number of set bits below its own. A waiting message costs its 32
@@ -10,7 +10,7 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use crate::ids::Index;
 
-/// Consecutive log indices in one bucket: the bits of a word.
+/// Consecutive ids in one bucket: the bits of a word.
 pub(super) const BUCKET_INDICES: u64 = 64;
 
 /// The bucket that an id belongs to.
@@ -100,7 +100,7 @@ impl Table {
     /// Adds a message.
     ///
     /// # Panics
-    /// If the id is live already: each command has its own log index.
+    /// If the id is live already: each message has its own.
     pub(super) fn insert(&mut self, id: Index, message: Message) {
         let number = bucket_of(id);
         if !self.buckets.contains_key(&number) {
@@ -159,7 +159,7 @@ impl std::ops::Index<Index> for Table {
     }
 }
 
-/// A set of log indices, 64 to a word, such as the ready messages of one queue. An index costs half a byte if the queue
+/// A set of ids, 64 to a word, such as the ready messages of one queue. An index costs half a byte if the queue
 /// has the log to itself, and about 30 bytes if only one in 64 entries belongs to the queue.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Bitmap {

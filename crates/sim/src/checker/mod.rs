@@ -8,8 +8,9 @@
 //! Values are unique: each enqueue and each put writes a value that no other one writes. That replaces most of the
 //! search of a general linearizability checker. It is known who wrote what, and the cache's versions and the log
 //! indexes of queues and locks name the order that the implementation claims. The checkers verify that this order
-//! agrees with real time.
+//! agrees with real time. A message's id is the index of its entry, or above it in a seed with batches.
 
+mod batches;
 pub(crate) mod bus;
 pub(crate) mod cache;
 mod deliveries;
@@ -106,7 +107,9 @@ pub(crate) struct Services {
 impl Services {
     pub(crate) fn new(swarm: &Swarm) -> Self {
         let managed = managed::ManagedChecker::new(swarm.wall_error_ms * 1_000);
-        Self { managed, verbs: verbs::VerbsChecker::new(swarm), ..Self::default() }
+        let mut services = Self { managed, verbs: verbs::VerbsChecker::new(swarm), ..Self::default() };
+        (services.queue.has_skew, services.transactions.has_skew) = (swarm.batches, swarm.batches);
+        services
     }
 
     /// A node writes entries. Clients do not see which deliveries nodes give back.
@@ -139,6 +142,10 @@ impl Services {
         if verbs::queue_of(&operation.request).is_some() {
             return;
         }
+        if let Some(parts) = batches::parts(operation, &Verdict::Unknown) {
+            self.transactions.sent_batch(&operation.request);
+            return parts.iter().for_each(|(part, _)| self.sent(part));
+        }
         if let Request::Transact(transact) = &operation.request {
             self.transactions.sent(transact);
             return transactions::parts(operation, transact, &Verdict::Unknown)
@@ -163,6 +170,10 @@ impl Services {
             && response.command() != operation.request.command()
         {
             return Err(format!("{:?} was answered by {response:?}", operation.request));
+        }
+        if let Some(parts) = batches::parts(operation, verdict) {
+            batches::check_whole(operation, &parts)?;
+            return parts.iter().try_for_each(|(part, verdict)| self.ended(now_us, part, verdict));
         }
         let deliveries = match verdict {
             Verdict::Answered(Response::Dequeue(got)) => got.deliveries.as_slice(),

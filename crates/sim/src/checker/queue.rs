@@ -19,6 +19,8 @@ pub(crate) type QueueName = (GroupId, String);
 #[derive(Debug, Default)]
 pub(crate) struct QueueChecker {
     queues: BTreeMap<QueueName, Queue>,
+    /// Whether ids may be ahead of log indexes.
+    pub(super) has_skew: bool,
 }
 
 #[derive(Debug, Default)]
@@ -78,6 +80,12 @@ impl QueueChecker {
             Request::Ack(ack) => &ack.queue,
             _ => return Ok(()),
         };
+        if let Verdict::Answered(Response::Dequeue(dequeued)) = verdict
+            && let Some(Delivery { id, token, .. }) = dequeued.deliveries.iter().find(|it| it.token <= it.id)
+            && !self.has_skew
+        {
+            return Err(format!("{id} was delivered by token {token}, an entry before it"));
+        }
         let queue = self.queues.entry((operation.group, name.clone())).or_default();
         let checked = match &operation.request {
             Request::Enqueue(enqueue) => queue.enqueued(operation, &enqueue.body, verdict),
@@ -220,9 +228,6 @@ impl Message {
     /// Checks a delivery against those seen so far. No client of a plain queue ends a delivery early, so each
     /// visibility timeout holds even if nobody saw a delivery in between.
     fn check_delivery(&self, id: u64, token: u64, seen: &Seen) -> Check {
-        if token <= id {
-            return Err(format!("{id} was delivered by token {token}, an entry before it"));
-        }
         check_delivery(&self.deliveries, id, token, seen)?;
         if let Some((_, before)) = self.deliveries.range(..token).next_back() {
             check_hidden(id, token, before, seen)?;

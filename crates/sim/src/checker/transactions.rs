@@ -28,6 +28,8 @@ pub(super) struct TransactionChecker {
     messages: BTreeMap<(GroupId, Index), Message>,
     /// The keys that were written with messages that nobody has received yet, by the body of the message.
     keys: BTreeMap<Bytes, String>,
+    /// Whether ids may be ahead of log indexes. An id then does not tell the version of a write.
+    pub(super) has_skew: bool,
 }
 
 #[derive(Debug, Default)]
@@ -66,6 +68,12 @@ impl TransactionChecker {
         }
     }
 
+    pub(super) fn sent_batch(&mut self, request: &Request) {
+        if let Request::EnqueueBatch(batch) = request {
+            self.headers.extend(batch.messages.iter().map(|message| (message.body.clone(), message.headers.clone())));
+        }
+    }
+
     pub(super) fn ended(&mut self, operation: &Operation, verdict: &Verdict) -> Check {
         let Verdict::Answered(response) = verdict else { return Ok(()) };
         let group = operation.group;
@@ -77,8 +85,9 @@ impl TransactionChecker {
             (_, Response::Get(Got { value: Some(value), version, .. })) => self.written(group, value, *version),
             (Request::Put(put), Response::Put(written)) => self.written(group, &put.value, written.version),
             (Request::Transact(transact), Response::Transact(done)) => {
+                let differ = |epoch, id| if self.has_skew { epoch > id } else { epoch != id };
                 let is_split =
-                    done.version.zip(done.enqueued).is_some_and(|(version, enqueued)| version.epoch != enqueued.id);
+                    done.version.zip(done.enqueued).is_some_and(|(version, it)| differ(version.epoch, it.id));
                 if is_split || done.version.is_some() != transact.write.is_some() {
                     return Err(format!("{transact:?} was not executed in one entry: {done:?}"));
                 }
@@ -90,7 +99,7 @@ impl TransactionChecker {
 
     /// The write that came with a delivered message: its key and its version.
     pub(super) fn take_write_of(&mut self, delivery: &Delivery) -> Option<(String, Version)> {
-        Some((self.keys.remove(&delivery.body)?, Version { epoch: delivery.id, count: 0 }))
+        Some((self.keys.remove(&delivery.body).filter(|_| !self.has_skew)?, Version { epoch: delivery.id, count: 0 }))
     }
 
     fn delivered(&mut self, group: GroupId, delivery: &Delivery) -> Check {

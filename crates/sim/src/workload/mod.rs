@@ -4,8 +4,8 @@
 //! it acknowledges its deliveries (mostly; sometimes twice), renews and releases its locks, and reads and writes a few
 //! hot keys.
 //!
-//! This file has the plain queues and the cache. The submodules have locks, holders, job queues, managed queues and the
-//! verbs of jobs.
+//! This file has the plain queues and the cache. The submodules have locks, holders, job queues, managed queues,
+//! batches and the verbs of jobs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,6 +16,7 @@ use trine_protocol::command::AnsweredBy;
 use trine_protocol::queue::{Ack, AckWhich, Delivery, Dequeue, Enqueue};
 use trine_protocol::{ErrorCode, Request, Response};
 
+mod batches;
 mod holder;
 mod lock;
 pub(crate) mod managed;
@@ -56,6 +57,7 @@ pub(crate) struct Workload {
     /// Their view of the queues for the verbs of jobs, if the seed has any.
     verbs: Option<verbs::Known>,
     transactions: bool,
+    batches: bool,
     /// The clients from this number on are holders.
     first_holder: usize,
     /// How many acquires they have sent.
@@ -120,6 +122,7 @@ impl Workload {
             managed: swarm.managed.then(managed::Known::default),
             verbs: swarm.verbs.then(verbs::Known::default),
             transactions: swarm.transactions,
+            batches: swarm.batches,
             first_holder: swarm.clients - swarm.hazards.long_fault.map_or(0, |_| HOLDERS),
             holds: 0,
         }
@@ -167,6 +170,7 @@ impl Workload {
             _ if drawn < queue + lock => self.next_lock_request(random, client, group),
             _ => self.next_cache_request(random, client, group),
         };
+        let request = if self.batches { self.maybe_batch(random, client, group, request) } else { request };
         let session = self.session(client, group, &request);
         PlannedRequest { group, request, session }
     }
@@ -297,6 +301,10 @@ impl Workload {
                     _ => &mut client.deliveries,
                 };
                 in_hand.extend(held.map(|of| (operation.group, dequeue.queue.clone(), of.clone())));
+            }
+            (Request::AckAndDequeue(step), Response::AckAndDequeue(done)) => {
+                let held = done.deliveries.iter();
+                client.deliveries.extend(held.map(|of| (operation.group, step.dequeue.queue.clone(), of.clone())));
             }
             (Request::Get(get), Response::Get(got)) => {
                 client.versions.insert((operation.group, get.key.clone()), got.version);

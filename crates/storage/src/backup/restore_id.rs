@@ -12,6 +12,8 @@
 //! # Caveats
 //! - Tokens grow from one restore to the next only if the machines' clocks do. They never repeat either way, up to
 //!   32,768 entries a second.
+//! - A batch uses an id for each of its messages. So ids may repeat if the first cluster took more than 32,768 messages
+//!   a second on average. A receipt does not, because it has a token too.
 
 use std::fmt;
 use std::str::FromStr;

@@ -2,15 +2,14 @@
 //!
 //! - The `number`th client uses the cache of the `number`th node. The client itself sends queue and lock commands to
 //!   the leader of their group, in a session, so that a retry is not executed twice.
-//! - A batch is as many requests in flight on one connection, one for each enqueue and each acknowledgement.
+//! - The client joins the enqueues that start together into one batch. Several acknowledgements are one `AckBatch`.
 //! - The queues of a run are not removed, so the messages that are left stay on the cluster.
 
 use bytes::Bytes;
-use futures_util::future::try_join_all;
 use trine_protocol::ErrorCode;
 use trine_protocol::cache::{Got, Source};
 use trine_protocol::client::Client;
-use trine_protocol::queue::Delivery;
+use trine_protocol::queue::{AckBatch, Delivery};
 use trine_protocol::tls::Tls;
 
 use crate::failure::Failure;
@@ -95,7 +94,15 @@ impl Queues for Trine {
     }
 
     async fn acknowledge(&self, connection: &Client, queue: &str, deliveries: Vec<Delivery>) -> Result<(), Failure> {
-        try_join_all(deliveries.iter().map(|delivery| connection.ack(queue, delivery))).await?;
+        match &deliveries[..] {
+            [] => {}
+            [only] => drop(connection.ack(queue, only).await?),
+            many => {
+                let receipts = many.iter().map(Delivery::receipt).collect();
+                let batch = AckBatch { queue: queue.to_owned(), receipts, ..AckBatch::default() };
+                connection.ack_batch(batch).await?.refused.pop().map_or(Ok(()), |refused| Err(refused.error))?;
+            }
+        }
         Ok(())
     }
 }

@@ -45,7 +45,7 @@ ENDPOINTS = "127.0.0.1:4101,127.0.0.1:4102,127.0.0.1:4103"
 # The commands that `call` does not send for the body of a lost lock or job.
 WRITES: set[type] = {
     wire.Enqueue, wire.Ack, wire.AckMany, wire.HandOff, wire.Transact, wire.Put, wire.Add, wire.Delete, wire.MultiPut, wire.DeletePrefix,
-    wire.Submit, wire.CancelJob, wire.AddExpiring, wire.Unfence, wire.UnfencePrefix,
+    wire.Submit, wire.CancelJob, wire.AddExpiring, wire.Unfence, wire.UnfencePrefix, wire.EnqueueBatch, wire.AckBatch, wire.AckAndDequeue,
 }
 
 

@@ -140,7 +140,7 @@ class Call:
         self.until = time.monotonic() + within_s
         request = self.request
         enqueue = request.enqueue if type(request) is wire.Submit else request
-        place = self.place = Place(self.client.lines, enqueue.queue) if type(enqueue) is wire.Enqueue else None
+        place = self.place = Place(self.client.lines, enqueue.queue) if isinstance(enqueue, (wire.Enqueue, wire.EnqueueBatch)) else None
         try:
             while True:
                 if place and place.must_wait:

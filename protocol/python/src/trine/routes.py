@@ -363,6 +363,8 @@ def group_of(ring: Ring, request: Any) -> int | None:
     if place is None:
         if isinstance(request, wire.Submit):
             return group_of(ring, request.enqueue)
+        if isinstance(request, wire.AckAndDequeue):
+            return group_of(ring, request.ack)
         if isinstance(request, (wire.HandOff, wire.Transact)):
             first = next(steps_of(request), None)
             return ring.group("queue", first.queue) if isinstance(first, wire.QueueReceipt) else group_of(ring, first) if first else None

@@ -20,9 +20,9 @@ from typing import TYPE_CHECKING, Any, Generic, NamedTuple, ParamSpec, TypeVar, 
 from . import wire
 from .hold import Duration, ms
 from .jobs import Job, JobOptions, JobStatus, OnCancelled, OnDead, Options, Prepared, Queue, Sent, Which, checked
+from .jobs.batches import Outgoing, send_many
 from .jobs.joins import Join
 from .jobs.limits import Limits
-from .jobs.sending import together
 from .keys import Keys
 from .locks import Held
 from .values import Calls, encode, module_of, read, signature_of, write_anyhow
@@ -218,17 +218,19 @@ class Sender(Generic[P]):
 
     async def send(self, *args: P.args, **kwargs: P.kwargs) -> Sent:
         """Sends the task to its queue. When this returns, a majority has it on disk."""
-        return await self._sending(args, kwargs)()
+        body, options = self._message(args, kwargs)
+        return await self._task._queue._send(body, self._if_token, self._if_delivery, self._task.settings.keep, options, self._join)
 
     async def send_many(self, calls: Iterable[tuple[Any, ...] | Mapping[str, Any]]) -> list[Sent]:
         """Sends the task once for each call, like `Task.send_many`."""
         self._check_no_join()
-        sending = []
+        queue, messages = self._task._queue, []
         for call in calls:
             if not isinstance(call, (tuple, Mapping)):
                 raise TypeError(f"a call is a tuple of arguments or a dictionary of them, such as (7,) or {{'user': 7}}, not {call!r:.100}")
-            sending.append(self._sending(call, {}) if isinstance(call, tuple) else self._sending((), call))
-        return await together(sending)
+            body, options = self._message(call, {}) if isinstance(call, tuple) else self._message((), call)
+            messages.append(Outgoing(queue._job(body, self._if_token, self._if_delivery, self._task.settings.keep, options), options))
+        return await send_many(queue._caller, queue._partitions, messages)
 
     def prepare(self, *args: P.args, **kwargs: P.kwargs) -> Prepared:
         """A call with these options that is not sent yet, like `Task.prepare`."""
@@ -248,10 +250,6 @@ class Sender(Generic[P]):
         if self._task._unique is None or "unique" in self._own:
             return body, self._options
         return body, {**self._options, "unique": self._task.unique_key(*args, **kwargs)}
-
-    def _sending(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Callable[[], Awaitable[Sent]]:
-        body, options = self._message(args, kwargs)
-        return functools.partial(self._task._queue._send, body, self._if_token, self._if_delivery, self._task.settings.keep, options, self._join)
 
     def _check_no_join(self) -> None:
         if self._join:

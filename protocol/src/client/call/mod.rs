@@ -25,11 +25,13 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::command::{AnsweredBy, Repeat, Request, RequestHeader, Response};
 use crate::error::{Error, ErrorCode, Outcome};
+use crate::queue::{Enqueue, EnqueueBatch};
 
 use super::backoff::Backoff;
 use super::clock;
 use super::connection::{Connection, Failure};
 use super::endpoint::Endpoint;
+use super::joining::{self, Joined};
 use super::order::Place;
 use super::route;
 use super::session::{Purpose, Sequenced};
@@ -167,14 +169,52 @@ impl<'a> Call<'a> {
     pub(super) async fn run(&mut self) -> Result<Response, Error> {
         let (shared, request) = (self.shared, self.request);
         let mut place = match request {
-            Request::Enqueue(enqueue) => Some(shared.order.enter(&enqueue.queue)),
+            Request::Enqueue(Enqueue { queue, .. }) | Request::EnqueueBatch(EnqueueBatch { queue, .. }) => {
+                Some(shared.order.enter(queue))
+            }
             _ => None,
         };
-        let result = self.attempts(&mut place).await;
+        let may_join = !self.in_batch && !place.as_ref().is_some_and(Place::must_wait);
+        let flight = shared.joining.begin(request).filter(|_| may_join);
+        let joined = flight.as_ref().and_then(|it| it.join(shared, self.chosen, (self.group?, self.until), request));
+        let ended = match joined {
+            Some(joined) => self.in_joined(joined, &mut place).await,
+            None => {
+                self.group.into_iter().for_each(|group| joining::send_open(shared, group));
+                None
+            }
+        };
+        let result = match ended {
+            Some(result) => result,
+            None => self.attempts(&mut place).await,
+        };
         if let (Some(place), Err(error)) = (&mut place, &result) {
             place.failed(error);
         }
         result
+    }
+
+    /// Runs a batch of joined calls. Each of those has its place in the order, and handles a stored error.
+    pub(super) async fn run_joined(&mut self, until: Instant) -> Result<Response, Error> {
+        (self.until, self.in_batch) = (until, true);
+        self.attempts(&mut None).await
+    }
+
+    /// The result of a call that has joined others. None if nothing was done, and the call goes on alone.
+    async fn in_joined(&mut self, joined: Joined, place: &mut Option<Place<'a>>) -> Option<Result<Response, Error>> {
+        let error = match joined.result().await {
+            // The node has not yet heard of the cluster's feature level.
+            Err(error) if matches!(error.code, ErrorCode::UnknownCommand | ErrorCode::InvalidArgument) => return None,
+            Err(error) if error.is_stored() => error,
+            result => return Some(result),
+        };
+        place.iter_mut().for_each(|place| place.refused(&error));
+        let resume = clock::now() + self.backoff.next().max(Duration::from_millis(error.retry_after_ms.into()));
+        if !self.shared.config.retry || resume >= self.until {
+            return Some(Err(error.without_stored()));
+        }
+        Box::pin(sleep_until(resume)).await;
+        None
     }
 
     async fn attempts(&mut self, place: &mut Option<Place<'a>>) -> Result<Response, Error> {

@@ -22,6 +22,7 @@ use trine_protocol::lock::{Granted, IfToken, Inspected, Released};
 use trine_protocol::queue::{Ack, AckWhich, Acked, Delivery, Dequeue, Dequeued, Enqueue, Enqueued};
 use trine_protocol::{Command, Error, ErrorCode, Push, Request, Response, codec};
 
+mod batches;
 mod figures;
 mod jobs;
 mod locks;
@@ -57,6 +58,7 @@ const _: () = {
             || has(locks::ANSWERED, *command)
             || has(queue_samples::ANSWERED, *command)
             || has(figures::ANSWERED, *command)
+            || has(batches::ANSWERED, *command)
             || has(jobs::ANSWERED, *command);
         assert!(has_sample, "{}", command.name());
         commands = rest;
@@ -85,8 +87,15 @@ pub(crate) fn all() -> Vec<Sample> {
         let frame = Frame::request(7, &header, &request);
         samples.push(Sample { file: request.command().module(), name, frame, says: format!("{header:?} {request:?}") });
     }
-    for (name, response) in
-        [responses(), locks::responses(), queue_samples::responses(), jobs::responses(), figures::responses()].concat()
+    for (name, response) in [
+        responses(),
+        locks::responses(),
+        queue_samples::responses(),
+        jobs::responses(),
+        figures::responses(),
+        batches::responses(),
+    ]
+    .concat()
     {
         let frame = Frame::response(7, &response);
         samples.push(Sample {
@@ -271,6 +280,7 @@ fn requests() -> Vec<(String, RequestHeader, Request)> {
         .into_iter()
         .chain(jobs::requests())
         .chain(figures::requests())
+        .chain(batches::requests())
         .map(|(name, request)| (name, HEADER, request));
     let list = list.into_iter().chain(reshapes()).chain(locks::requests(HEADER, cache)).chain(queues);
     list.map(|(name, header, request)| (name.to_string(), header, request)).collect()

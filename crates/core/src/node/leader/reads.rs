@@ -187,9 +187,9 @@ impl Replica {
         more: bool,
         fetched: &Contents,
     ) {
-        let raft = &self.member.raft;
-        let body = |id: Index| fetched.get(&id).cloned().or_else(|| raft.entry(id).and_then(Content::of));
-        let base = raft.base().index;
+        let member = &self.member;
+        let body = |id: Index| fetched.get(&id).cloned().or_else(|| member.content(id));
+        let base = member.last_compacted_id();
         let missing: Vec<Index> = messages.iter().map(|message| message.id).filter(|id| *id <= base).collect();
         if fetched.is_empty() && !missing.is_empty() {
             let found = messages.iter().filter_map(|message| Some((message.id, body(message.id)?))).collect();

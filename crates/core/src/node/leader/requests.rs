@@ -80,6 +80,7 @@ impl Replica {
     fn propose(&mut self, step: &mut Step, forward: Forward, from: Option<NodeId>) {
         let Forward { id, session, sequence, acked_below, mut request, at, payer } = forward;
         let checked = self.check_level_of_forwarded(&mut request).and_then(|()| Self::check_calendar(&request));
+        let checked = checked.and_then(|()| self.member.machine.queue().check_ids_left(&request));
         let number = self.number_in_log(step, (from, id), (session, sequence), &mut request);
         let sequence = number.as_ref().map_or(sequence, |number| number.unwrap_or_default());
         let rehearsed = self.rehearses();
@@ -161,13 +162,16 @@ impl Replica {
         let gap_ms = self.member.raft.awaits_gap().then(|| self.member.raft.uncounted_ms(now));
         let knows = self.roster.level() >= level::COUNTS_GAPS && !bugs::has(Bug::OutageGuessed);
         let gap_ms = gap_ms.filter(|_| knows && once.operation.effect().has_spans);
-        if let Some(options) = options_of(&mut once.operation) {
-            let mut converted = options.clone();
+        let has_times = |options: &&mut EnqueueOptions| {
+            let mut converted = (**options).clone();
             self.convert_times(now, &mut converted, gap_ms.is_some());
-            if converted != *options {
-                // The next copy of this command is converted at another time.
-                once.sent = once.sent.map(|sent| Sent { digest: Some(once.operation.digest()), ..sent });
-                *options_of(&mut once.operation).expect("it has options") = converted;
+            converted != **options
+        };
+        if once.operation.effect().has_spans && once.operation.options_mut().iter().any(has_times) {
+            // The next copy of this command is converted at another time.
+            once.sent = once.sent.map(|sent| Sent { digest: Some(once.operation.digest()), ..sent });
+            for options in once.operation.options_mut() {
+                self.convert_times(now, options, gap_ms.is_some());
             }
         }
         match gap_ms {
@@ -280,11 +284,6 @@ impl Replica {
             Some(node) => step.send(node, GroupMessage::Answer(Answer { id, result })),
         }
     }
-}
-
-/// The options of the message that an operation enqueues.
-fn options_of(operation: &mut Operation) -> Option<&mut EnqueueOptions> {
-    operation.enqueue_mut()?.options.as_deref_mut()
 }
 
 /// The answer to a request that opened a session.

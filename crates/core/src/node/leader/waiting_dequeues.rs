@@ -38,7 +38,7 @@ use crate::marks::{Rare, mark};
 use crate::queue::{DeliveredMessage, Demand};
 use crate::record;
 
-use crate::node::apply::Waiter;
+use crate::node::apply::{Taken, Waiter};
 use crate::node::machine::command::Command;
 use crate::node::{Replica, Step};
 
@@ -296,7 +296,7 @@ impl Replica {
         let is_rest_free = took < poll.promised();
         let WaitingDequeue { node, id, dequeue, .. } = poll;
         match result {
-            Ok(handed) => self.deliver(step, node, id, handed, &BTreeMap::new()),
+            Ok(messages) => self.deliver(step, node, id, Taken { messages, acked: None }, &BTreeMap::new()),
             Err(error) => self.answer(step, node, id, Err(error)),
         }
         if is_rest_free {

@@ -28,7 +28,7 @@ pub(crate) struct Content {
 }
 
 impl Content {
-    /// The content in an entry, if the entry enqueues a message.
+    /// The content in an entry, if the entry enqueues a single message.
     pub(crate) fn of(entry: &Entry) -> Option<Self> {
         let of_job = |job: Submit| Self { body: job.enqueue.body, headers: job.headers };
         let mut operation = match record::decode::<Command>(&[], &entry.data).ok()? {

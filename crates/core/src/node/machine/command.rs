@@ -7,7 +7,7 @@
 use serde::{Deserialize, Serialize, Serializer};
 use trine_protocol::cluster::{Reshape, Reshaping};
 use trine_protocol::lock::Acquire;
-use trine_protocol::queue::{Dequeue, Enqueue, HandOff, Transact};
+use trine_protocol::queue::{Dequeue, Enqueue, EnqueueBatch, EnqueueOptions, HandOff, Transact};
 use trine_protocol::spec::{Effect, Spec};
 use trine_protocol::{Command as Row, Error, Request, requests};
 
@@ -265,6 +265,7 @@ impl Operation {
             requests!(Lock) => lock::Command::of(request).map(Self::Lock),
             Request::Enqueue(enqueue) => Some(Self::Queue(queue::Command::Enqueue(enqueue))),
             Request::Dequeue(dequeue) => Some(Self::Queue(queue::Command::Dequeue(dequeue))),
+            Request::AckAndDequeue(step) => Some(Self::Queue(queue::Command::AckAndDequeue(Box::new(step)))),
             Request::Acquire(acquire) => Some(Self::Lock(lock::Command::Acquire(acquire))),
             Request::Renew(renew) => Some(Self::Lock(lock::Command::Renew(renew))),
             Request::HandOff(hand_off) => Some(Self::HandOff(hand_off)),
@@ -355,9 +356,27 @@ impl Operation {
         }
     }
 
+    /// The batch of messages that it enqueues.
+    pub(crate) fn batch(&self) -> Option<&EnqueueBatch> {
+        if let Self::Queue(queue::Command::EnqueueBatch(batch)) = self { Some(batch) } else { None }
+    }
+
+    /// The options of the messages that it enqueues.
+    pub(crate) fn options_mut(&mut self) -> Vec<&mut EnqueueOptions> {
+        if let Self::Queue(queue::Command::EnqueueBatch(batch)) = self {
+            return batch.messages.iter_mut().filter_map(|message| message.options.as_deref_mut()).collect();
+        }
+        Vec::from_iter(self.enqueue_mut().and_then(|enqueue| enqueue.options.as_deref_mut()))
+    }
+
     /// Whether its answer can be much larger than the others.
     pub(crate) fn has_large_answer(&self) -> bool {
-        matches!(self, Self::Queue(queue::Command::Dequeue(_)) | Self::Lock(lock::Command::Acquire(_)))
+        use queue::Command::{AckAndDequeue, AckBatch, Dequeue, EnqueueBatch};
+        matches!(
+            self,
+            Self::Queue(Dequeue(_) | EnqueueBatch(_) | AckBatch(_) | AckAndDequeue(_))
+                | Self::Lock(lock::Command::Acquire(_))
+        )
     }
 
     /// The effects of its request that the log needs: the grant that it demands, and whether it has spans.

@@ -274,7 +274,12 @@ impl Machine {
     }
 
     fn once(&mut self, at: At, once: &Once) -> Outcome {
-        self.paid_by(once.sent.as_ref().map(|sent| &sent.payer), |machine| machine.execute_once(at, once))
+        let outcome =
+            self.paid_by(once.sent.as_ref().map(|sent| &sent.payer), |machine| machine.execute_once(at, once));
+        if let Some(batch) = once.operation.batch() {
+            self.queue.use_ids(batch);
+        }
+        outcome
     }
 
     fn execute_once(&mut self, at: At, once: &Once) -> Outcome {
@@ -437,7 +442,10 @@ impl Machine {
         let of_tokens = if self.token_floor > 0 { level::TOKEN_FLOOR } else { level::FIRST };
         let of_jobs = if self.queue.has_jobs() { level::JOBS } else { level::FIRST };
         let of_cells = if self.memory.is_packed() { level::PACKED_CELLS } else { level::FIRST };
-        self.roster.level().max(self.rehearsals.level()).max(of_dates).max(of_tokens).max(of_jobs).max(of_cells)
+        let of_ids = if self.queue.id_skew() > 0 { level::BATCHES } else { level::FIRST };
+        [of_dates, of_tokens, of_jobs, of_cells, of_ids, self.rehearsals.level()]
+            .into_iter()
+            .fold(self.roster.level(), u32::max)
     }
 
     /// By how many milliseconds the date is ahead of span time, if the log knows that.
@@ -482,6 +490,11 @@ impl Machine {
     /// The messages that were removed since the last call.
     pub fn take_removed_messages(&mut self) -> Vec<Index> {
         self.queue.take_removed()
+    }
+
+    /// The highest message id that the applied entries have used.
+    pub fn last_id(&self) -> Index {
+        self.applied.index + self.queue.id_skew()
     }
 
     /// The queues.

@@ -22,7 +22,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use trine_protocol::queue::{AckedMany, GivenBack};
+use trine_protocol::queue::{AckedMany, GivenBack, RefusedMessages};
 use trine_protocol::{Error, ErrorCode};
 
 use crate::ids::At;
@@ -120,11 +120,22 @@ impl Session {
 /// About how much memory a result takes. Replicas refuse commands by this number, so it must be the same in every build:
 /// it uses neither the size of a type nor the wording of an error, and another rule needs a new feature level.
 fn bytes_of(result: &Stored) -> usize {
+    let delivered = |messages: &[queue::DeliveredMessage]| {
+        let attributes = messages.iter().filter_map(|message| message.attributes.as_ref());
+        let attributes = attributes.map(|it| DETAILS_BYTES + it.key.len() + it.tenant.len());
+        messages.len() * ITEM_BYTES + attributes.sum::<usize>()
+    };
+    // By item, because the wording decides which errors form a run.
+    let errors =
+        |refused: &[RefusedMessages]| refused.iter().map(|run| run.count as usize * MESSAGE_BYTES).sum::<usize>();
     let variable = match result {
-        Ok(Answer::Queue(queue::Answer::Delivered(messages))) => {
-            let attributes = messages.iter().filter_map(|message| message.attributes.as_ref());
-            let attributes = attributes.map(|it| DETAILS_BYTES + it.key.len() + it.tenant.len());
-            messages.len() * ITEM_BYTES + attributes.sum::<usize>()
+        Ok(Answer::Queue(queue::Answer::Delivered(messages))) => delivered(messages),
+        Ok(Answer::Queue(queue::Answer::EnqueuedBatch(batch))) => {
+            batch.matched.len() * ITEM_BYTES + errors(&batch.refused)
+        }
+        Ok(Answer::Queue(queue::Answer::AckedBatch(acked))) => errors(&acked.refused),
+        Ok(Answer::Queue(queue::Answer::AckedAndDelivered(acked, messages))) => {
+            errors(&acked.refused) + delivered(messages)
         }
         Ok(Answer::Queue(
             queue::Answer::AckedMany(AckedMany { refused, .. }) | queue::Answer::GivenBack(GivenBack { refused, .. }),

@@ -5,7 +5,7 @@
 
 use trine_protocol::lock::{Acquire, Cancel, Release};
 use trine_protocol::placement::Ring;
-use trine_protocol::queue::{Delivery, Nack, Receipt};
+use trine_protocol::queue::{AckedAndDequeued, Delivery, Dequeued, Nack, Receipt};
 use trine_protocol::{Request, Response, requests};
 
 use crate::node::effect::SessionRef;
@@ -31,6 +31,8 @@ impl Claim {
         Some(match request {
             Dequeue(dequeue) if dequeue.wait_ms == 0 && session.is_some() => return None,
             Dequeue(dequeue) => Self::Messages { queue: dequeue.queue.clone() },
+            AckAndDequeue(_) if session.is_some() => return None,
+            AckAndDequeue(step) => Self::Messages { queue: step.dequeue.queue.clone() },
             Acquire(_) if session.is_some() => return None,
             Acquire(acquire) => {
                 Self::Locks { lock: acquire.lock.clone(), also: acquire.also.clone(), client: acquire.client.clone() }
@@ -49,8 +51,12 @@ impl Claim {
     /// The resource that this answer brought, if any.
     pub fn won(self, response: &Response) -> Option<Won> {
         Some(match (self, response) {
-            (Self::Messages { queue }, Response::Dequeue(dequeued)) if !dequeued.deliveries.is_empty() => {
-                Won::Messages { queue, receipts: dequeued.deliveries.iter().map(Delivery::receipt).collect() }
+            (
+                Self::Messages { queue },
+                Response::Dequeue(Dequeued { deliveries })
+                | Response::AckAndDequeue(AckedAndDequeued { deliveries, .. }),
+            ) if !deliveries.is_empty() => {
+                Won::Messages { queue, receipts: deliveries.iter().map(Delivery::receipt).collect() }
             }
             (Self::Locks { lock, also, client }, Response::Acquire(granted)) => {
                 Won::Locks(Release { lock, client, token: granted.token, also, ..Release::default() })
@@ -99,7 +105,7 @@ pub(crate) fn cancellation(acquire: &Acquire, sequence: u64) -> Cancel {
 
 /// Whether a request can win something.
 pub(crate) fn wins(request: &Request) -> bool {
-    matches!(request, Request::Dequeue(_) | Request::Acquire(_) | Request::GetOrFill(_))
+    matches!(request, Request::Dequeue(_) | Request::AckAndDequeue(_) | Request::Acquire(_) | Request::GetOrFill(_))
 }
 
 /// Whether a node sends this request itself, to undo a wait or a win that has no client. It then has to succeed.

@@ -32,7 +32,12 @@ use crate::record::{self, Change};
 
 use crate::node::effect::{Checkpoint, Piecework, Write};
 use crate::node::machine::body::{Content, body_key};
+use crate::node::snapshot::batches::Batches;
 use crate::node::{Replica, Step};
+
+/// The work of a checkpoint grows with the messages, and a batch has many in one entry. So a checkpoint covers, and the
+/// log retains, at most this many ids for each entry that it may.
+const IDS_PER_ENTRY: u64 = 8;
 
 /// The changes since the last checkpoint.
 #[derive(Debug)]
@@ -42,9 +47,9 @@ pub(crate) struct Checkpoints {
     bytes: usize,
     /// Index of the checkpoint that is not durable yet, and the index up to which the log can be compacted then.
     in_flight: Option<(Index, Index)>,
-    /// The state store has the bodies of all waiting messages up to here.
+    /// The state store has the bodies of all waiting messages up to this entry.
     bodies_through: Index,
-    /// A checkpoint before the last start may have copied bodies up to here.
+    /// A checkpoint before the last start may have copied bodies up to this entry.
     maybe_stored_through: Index,
     /// Bodies in the state store whose messages were removed.
     dead_bodies: Vec<Index>,
@@ -75,9 +80,11 @@ impl Checkpoints {
         self.bytes += entry.data.len();
     }
 
-    pub(crate) fn acknowledged(&mut self, id: Index) {
-        if id <= self.bodies_through.max(self.maybe_stored_through) {
-            self.dead_bodies.push(id);
+    /// Notes the messages that an entry has removed.
+    pub(crate) fn removed(&mut self, batches: &Batches, ids: Vec<Index>) {
+        if !ids.is_empty() {
+            let stored_through = batches.last_id(self.bodies_through.max(self.maybe_stored_through));
+            self.dead_bodies.extend(ids.into_iter().filter(|id| *id <= stored_through));
         }
     }
 }
@@ -118,8 +125,11 @@ impl Replica {
         let bytes = bytes.max(member.machine.memory().turnover_bytes());
         // Without a new entry, the last write may be that of a snapshot, which the state store needs first.
         let has_work = entries > 0 || (has_waste && self.writes.are_durable());
-        let due =
-            whole || entries >= timing.checkpoint_entries || (has_work && (waited || bytes >= timing.checkpoint_bytes));
+        let ids_max = timing.checkpoint_entries.saturating_mul(IDS_PER_ENTRY);
+        let due = whole
+            || member.machine.last_id() - member.batches.last_id(member.checkpoints.index) >= ids_max
+            || entries >= timing.checkpoint_entries
+            || (has_work && (waited || bytes >= timing.checkpoint_bytes));
         if !due || member.checkpoints.in_flight.is_some() {
             return;
         }
@@ -127,11 +137,13 @@ impl Replica {
         let whole = whole || member.raft.sends_pieces();
         let applied = member.machine.applied().clone();
         let compact_to = compact_to(&member.raft, applied.index, timing.retain_bytes, timing.checkpoint_entries);
+        let compact_to = compact_to.max(member.batches.entry_of(member.machine.last_id().saturating_sub(ids_max)));
         let mut changes = member.machine.take_changes();
-        let body = |index: Index| member.raft.entry(index).and_then(Content::of).map(Content::into_stored);
+        let body = |id: Index| member.content(id).map(Content::into_stored);
         let bodies_to = if whole { applied.index } else { compact_to };
-        let overtaken = member.machine.queue().live_bodies(member.checkpoints.bodies_through, bodies_to);
-        changes.extend(overtaken.into_iter().map(|index| Change { key: body_key(index), value: body(index) }));
+        let [after, through] = [member.checkpoints.bodies_through, bodies_to].map(|it| member.batches.last_id(it));
+        let overtaken = member.machine.queue().live_bodies(after, through);
+        changes.extend(overtaken.into_iter().map(|id| Change { key: body_key(id), value: body(id) }));
         let dead = std::mem::take(&mut member.checkpoints.dead_bodies);
         changes.extend(dead.into_iter().map(|index| Change { key: body_key(index), value: None }));
         let bodies_through = member.checkpoints.bodies_through.max(bodies_to);
@@ -168,6 +180,7 @@ impl Replica {
         member.machine.memory.checkpointed();
         if compact_to > member.raft.base().index {
             let meta = member.raft.compact(compact_to);
+            member.batches.compact(member.raft.base().index);
             let write = Write { compact: Some(meta), ..self.empty_write() };
             self.write(step, write, None);
         }

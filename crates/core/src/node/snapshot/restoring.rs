@@ -32,6 +32,7 @@ use crate::record::{self, BadRecord, Decoder, prefix};
 use crate::node::bus::files::Reading;
 use crate::node::effect::Piecework;
 use crate::node::machine::Machine;
+use crate::node::snapshot::batches::Batches;
 use crate::node::snapshot::checkpoint::Checkpoints;
 use crate::node::{Records, Replica, Step};
 
@@ -193,6 +194,7 @@ impl Replica {
             return;
         }
         self.member.raft.set_date_ahead(machine.date_ahead_ms().unwrap_or(0));
+        self.member.batches = Batches::new(&machine, [].iter());
         self.member.machine = machine;
         held.into_iter().for_each(|persist| self.write_raft(step, persist));
     }

@@ -18,6 +18,7 @@ use crate::raft::{Entry, Membership};
 use crate::record::BadRecord;
 
 use crate::node::machine::body::Content;
+use crate::node::snapshot::batches::Batches;
 use crate::node::{Command, Machine, Recovered};
 
 /// The state of a group after the last entry of one replica's log.
@@ -25,6 +26,7 @@ use crate::node::{Command, Machine, Recovered};
 pub struct Salvaged<'a> {
     machine: Machine,
     entries: BTreeMap<Index, &'a Entry>,
+    batches: Batches,
 }
 
 impl Recovered {
@@ -58,7 +60,8 @@ impl<'a> Salvaged<'a> {
         for entry in found.entries.iter().filter(|entry| entry.index > found.applied.index) {
             machine.apply(entry, Command::read(entry, level::HIGHEST)?.as_ref());
         }
-        Ok(Self { machine, entries: found.entries.iter().map(|entry| (entry.index, entry)).collect() })
+        let batches = Batches::new(&machine, found.entries.iter());
+        Ok(Self { machine, batches, entries: found.entries.iter().map(|entry| (entry.index, entry)).collect() })
     }
 
     /// Applies the values in a node's journal, as far as that node still owns their keys.
@@ -88,10 +91,9 @@ impl<'a> Salvaged<'a> {
     /// The id of each message and each filed value of the cache, and the record of its body if the log has it. The state
     /// store has the other bodies.
     pub fn bodies(&self) -> impl Iterator<Item = (Index, Option<Vec<u8>>)> {
-        let ids = self.machine.queue().live_bodies(0, self.machine.applied().index);
+        let ids = self.machine.queue().live_bodies(0, Index::MAX);
         let values = self.machine.memory().filed_values().map(|(id, value)| (id, value.map(|value| value.to_vec())));
-        ids.into_iter()
-            .map(|id| (id, self.entries.get(&id).copied().and_then(Content::of).map(Content::into_stored)))
-            .chain(values)
+        let body = |id| self.batches.content(id, |index| self.entries.get(&index).copied()).map(Content::into_stored);
+        ids.into_iter().map(move |id| (id, body(id))).chain(values)
     }
 }

@@ -157,7 +157,7 @@ fn the_state_store_has_every_body_when_it_is_read_for_a_snapshot() {
     let [(meta, state)] = alone.states_read.as_slice() else { panic!("{:?}", alone.states_read) };
     let records = state.iter().map(|(key, value)| (key.as_slice(), value.as_ref()));
     let restored = Machine::restore(0, meta.clone(), records).expect("it is what a restart would find");
-    let messages = restored.queue().live_bodies(0, meta.index);
+    let messages = restored.queue().live_bodies(0, restored.last_id());
     assert_eq!(messages.len(), 10);
     let bodies = messages.into_iter().map(|id| state.get(&body_key(id)).map(|body| &body[..]));
     assert!(bodies.eq(std::iter::repeat_n(Some(&b"body"[..]), 10)));

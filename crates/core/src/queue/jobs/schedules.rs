@@ -268,7 +268,12 @@ impl State {
         };
         self.ledger.set_payer(Some(schedule.payer.clone()));
         let sent = match firing.trouble.as_str() {
-            "" => firing.job.as_ref().map(|job| self.submit(at, job)).transpose().map_err(|error| error.message),
+            "" => firing
+                .job
+                .as_ref()
+                .map(|job| self.submit(at, self.first_id(at), job))
+                .transpose()
+                .map_err(|error| error.message),
             trouble => Err(trouble.to_owned()),
         };
         self.ledger.set_payer(None);

@@ -7,7 +7,7 @@
 //! | is ready | duplicate | replaced, but after the latest time only if it is the last ready message |
 //! | is running, or is a join | duplicate | duplicate |
 //!
-//! The new job has a new id, because a body is in the entry of its id, and so it joins the end of the queue. That is
+//! The new job has a new id, because its id leads to its body, and so it joins the end of the queue. That is
 //! why a ready job is not replaced for ever: behind a backlog it would never reach the front.
 
 use trine_protocol::Error;
@@ -26,12 +26,13 @@ const LATEST_MS_MIN: u64 = 60_000;
 
 impl Handle<Submit> for State {
     fn handle(&mut self, at: At, submit: &Submit, _: Progress) -> Result<Submitted, Error> {
-        self.submit(at, submit)
+        self.submit(at, self.first_id(at), submit)
     }
 }
 
 impl State {
-    pub(super) fn submit(&mut self, at: At, submit: &Submit) -> Result<Submitted, Error> {
+    /// Adds a job under this id, unless it is a duplicate.
+    pub(in crate::queue) fn submit(&mut self, at: At, id: Index, submit: &Submit) -> Result<Submitted, Error> {
         submit.check()?;
         let Submit { enqueue, headers: _, if_delivery, unique, keep_ms, join, member } = submit;
         if_delivery.as_ref().map_or(Ok(()), |delivery| self.check_delivery(delivery))?;
@@ -63,9 +64,9 @@ impl State {
             && self.check_enqueue(&enqueue)?.is_none()
         {
             self.ledger.waive_shares();
-            self.replace(old, at.index);
+            self.replace(old, id);
         }
-        let Answer::Enqueued { id, duplicate } = self.enqueue(at, &enqueue)? else {
+        let Answer::Enqueued { id, duplicate } = self.enqueue(at, id, &enqueue)? else {
             unreachable!("an enqueue has its own answer")
         };
         if duplicate {

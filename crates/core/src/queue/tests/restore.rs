@@ -200,7 +200,7 @@ fn a_malformed_key_is_refused() {
     for key in [b"q".to_vec(), b"l\0\0\0\0\0\0\0\0".to_vec(), b"q\0\0\0\0\0\0\0\0\0".to_vec(), Vec::new()] {
         assert_eq!(refusal(&key, &sound), "the key is not 'q' and the 8 bytes of a bucket");
     }
-    assert_eq!(refusal(&bucket_key(1 << 42), &sound), "bucket 4398046511104 lies beyond every log");
+    assert_eq!(refusal(&bucket_key(1 << 47), &sound), "bucket 140737488355328 lies beyond every log");
 }
 
 #[test]

@@ -5,10 +5,11 @@ use std::fmt::Write as _;
 
 use bytes::Bytes;
 use trine_protocol::queue::{
-    About, Ack, AckMany, AckWhich, Acked, AckedMany, Amend, CancelJob, ChangeSchedule, Declare, Declared, DeleteQueue,
-    Dequeue, Enqueue, Extend, Extended, Flow, FlowSet, GiveBack, GivenBack, Hold, ListMembers, ListSchedules,
-    MessageState, Nack, Nacked, Peek, PeekedMessage, Purge, Purged, PutSchedule, Receipt, Redriven, Repartition,
-    Repartitioned, RunJob, SetFlow, Snooze, Undeclare, Undeclared,
+    About, Ack, AckAndDequeue, AckBatch, AckMany, AckWhich, Acked, AckedBatch, AckedMany, Amend, BatchMessage,
+    CancelJob, ChangeSchedule, Declare, Declared, DeleteQueue, Dequeue, Enqueue, EnqueueBatch, EnqueuedBatch, Extend,
+    Extended, Flow, FlowSet, GiveBack, GivenBack, Hold, ListMembers, ListSchedules, MessageState, Nack, Nacked, Peek,
+    PeekedMessage, Purge, Purged, PutSchedule, Receipt, Redriven, RefusedMessages, Repartition, Repartitioned, RunJob,
+    SetFlow, Snooze, Undeclare, Undeclared,
 };
 
 use super::disk::Disk;
@@ -63,6 +64,9 @@ impl Runner {
                 writeln!(output, "{error} (again in {} ms)", error.retry_after_ms).unwrap();
             }
             Err(error) => writeln!(output, "{error}").unwrap(),
+        }
+        if let Command::EnqueueBatch(batch) = &command {
+            self.state.use_ids(batch);
         }
         output
     }
@@ -155,8 +159,32 @@ fn describe(answer: &Answer) -> String {
         Answer::FlowSet(FlowSet { before }) => format!("was {before:?}"),
         Answer::Purged(Purged { messages, more: left }) => format!("purged {messages}{}", more(left)),
         Answer::Redriven(Redriven { messages, more: left }) => format!("redriven {messages}{}", more(left)),
+        Answer::EnqueuedBatch(EnqueuedBatch { first_id, matched, refused, .. }) => {
+            let matched =
+                matched.iter().map(|it| format!("\n  {}: {}", it.place, describe(&Answer::Submitted(it.submitted))));
+            format!("enqueued from {first_id}{}{}", matched.collect::<String>(), describe_refused(refused))
+        }
+        Answer::AckedBatch(AckedBatch { refused }) => format!("acked{}", describe_refused(refused)),
+        Answer::AckedAndDelivered(acked, handed) => {
+            format!("acked, and {}{}", describe(&Answer::Delivered(handed.clone())), describe_refused(&acked.refused))
+        }
         other => job_steps::describe(other),
     }
+}
+
+fn describe_refused(refused: &[RefusedMessages]) -> String {
+    refused.iter().map(|run| format!("\n  {:?}: {}", run.place..run.place + run.count, run.error)).collect()
+}
+
+fn parse_batch(queue: &str, messages: &str, atomic: bool) -> Result<EnqueueBatch, Box<dyn Error>> {
+    let message = |text: &str| {
+        let mut words = text.split_whitespace();
+        let body = expand(words.next().unwrap_or_default());
+        let words = words.filter_map(|word| word.split_once('=')).map(|(word, value)| (word.into(), value.into()));
+        job_steps::submit(queue, &body, Words(words.collect())).map(BatchMessage::from)
+    };
+    let messages = messages.split(',').map(message).collect::<Result<Vec<_>, _>>()?;
+    Ok(EnqueueBatch { atomic, ..EnqueueBatch::new(queue, messages) })
 }
 
 fn state_name(state: MessageState) -> &'static str {
@@ -178,6 +206,7 @@ fn name_of(key: &[u8]) -> String {
             let (queue, tenant) = stored::pass_entry(key).unwrap();
             format!("pass of '{tenant}' in {queue}")
         }
+        Kind::Skew => "skew of ids".into(),
         Kind::Job => format!("row of table {}", char::from(key[2])),
         Kind::Payer => format!("payer of {}", stored::queue_name(key).unwrap()),
         Kind::Mark => format!("mark of {}", stored::queue_name(key).unwrap()),
@@ -305,6 +334,16 @@ impl Runner {
             Step::AckMany { queue, receipts: which } => {
                 Command::AckMany(AckMany { queue: expand(queue), receipts: receipts(which)?, if_token: None })
             }
+            Step::Batch { queue, messages, atomic } => Command::EnqueueBatch(parse_batch(queue, messages, *atomic)?),
+            Step::AckBatch { queue, receipts: which, atomic, then, from } => {
+                let ack =
+                    AckBatch { queue: queue.clone(), receipts: receipts(which)?, atomic: *atomic, if_token: None };
+                let queue = from.as_ref().unwrap_or(queue).clone();
+                match then.map(|count_max| Dequeue { queue, count_max, ..Dequeue::default() }) {
+                    Some(dequeue) => Command::AckAndDequeue(Box::new(AckAndDequeue { ack, dequeue })),
+                    None => Command::AckBatch(ack),
+                }
+            }
             Step::GiveBack { queue, receipts: which } => {
                 Command::GiveBack(GiveBack { queue: expand(queue), receipts: receipts(which)? })
             }
@@ -392,8 +431,11 @@ impl Runner {
     fn fire(&mut self, firing: &Firing) -> String {
         let output = self.entry(None);
         self.state.fire(self.at, firing);
-        let instant =
-            firing.job.as_ref().and_then(|job| job.headers.last()).filter(|_| self.state.is_live(self.at.index));
+        let instant = firing
+            .job
+            .as_ref()
+            .and_then(|job| job.headers.last())
+            .filter(|_| self.state.is_live(self.state.first_id(self.at)));
         let sent = instant.map_or("sends nothing".to_owned(), |instant| format!("sends for {}", instant.value));
         format!("{output}{}: {} {sent}\n", self.at.index, firing.key.0)
     }

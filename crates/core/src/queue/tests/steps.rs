@@ -37,6 +37,24 @@ pub(super) enum Step {
     AckBody(String, String),
     /// `ack_many QUEUE "ID/TOKEN ID/TOKEN..."`
     AckMany { queue: String, receipts: String },
+    /// `batch QUEUE "BODY WORD=VALUE..., BODY..." [atomic=true]`, with the words of `submit`
+    Batch {
+        queue: String,
+        messages: String,
+        #[arg(key, optional)]
+        atomic: bool,
+    },
+    /// `ack_batch QUEUE "ID/TOKEN ID/TOKEN..." [atomic=true] [then=COUNT] [from=QUEUE]`: `then` also dequeues.
+    AckBatch {
+        queue: String,
+        receipts: String,
+        #[arg(key, optional)]
+        atomic: bool,
+        #[arg(key)]
+        then: Option<u32>,
+        #[arg(key)]
+        from: Option<String>,
+    },
     /// `give_back QUEUE "ID/TOKEN ID/TOKEN..."`
     GiveBack { queue: String, receipts: String },
     /// `extend QUEUE ID TOKEN [visibility=30000]`

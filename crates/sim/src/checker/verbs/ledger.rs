@@ -21,7 +21,8 @@ use crate::workload::verbs::{DELIVERIES_MAX, is_judged};
 /// The times of an entry.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Now {
-    index: Index,
+    /// The id for a message that the entry enqueues.
+    id: Index,
     term: Term,
     pub(super) stamp_ms: u64,
     pub(super) span_ms: u64,
@@ -170,8 +171,8 @@ impl Ledger {
     }
 
     pub(super) fn apply(&mut self, true_us: u64, entry: &Entry, applied: &Applied) -> Check {
-        let Entry { index, term, stamp_ms, span_ms, .. } = *entry;
-        let now = Now { index, term, stamp_ms, span_ms, by_log: applied.by_log, true_us };
+        let Entry { term, stamp_ms, span_ms, .. } = *entry;
+        let now = Now { id: applied.id, term, stamp_ms, span_ms, by_log: applied.by_log, true_us };
         if std::mem::replace(&mut self.now, now).term != term {
             self.led_since_us = true_us;
             self.schedules.begin_term(now);
@@ -186,7 +187,7 @@ impl Ledger {
                 let is_held = firing.job.as_ref().is_some_and(|job| self.holder_for(job).is_some());
                 self.schedules.fire(now, firing, *sent, is_held)?;
                 if let Some(job) = firing.job.as_ref().filter(|_| *sent) {
-                    self.submit(job, Submitted { id: index, ..Submitted::default() })?;
+                    self.submit(job, Submitted { id: applied.id, ..Submitted::default() })?;
                 }
             }
             Event::Date(ahead_ms) => self.schedules.set_date(now, *ahead_ms),
@@ -454,7 +455,7 @@ impl Ledger {
                 return Ok(duplicate(*first));
             }
         }
-        let new = Submitted { id: self.now.index, ..Submitted::default() };
+        let new = Submitted { id: self.now.id, ..Submitted::default() };
         let Some(id) = self.holder_for(submit) else { return Ok(new) };
         let holder = &self.jobs[&id];
         let is_last = || self.ids(&holder.queue, |job| job.state == State::Ready).pop() == Some(id);
@@ -467,7 +468,7 @@ impl Ledger {
 
     fn submit(&mut self, submit: &Submit, answer: Submitted) -> Check {
         let Submit { enqueue, headers, if_delivery, unique, keep_ms, join, member } = submit;
-        let Now { index, stamp_ms, span_ms, by_log, .. } = self.now;
+        let Now { id, stamp_ms, span_ms, by_log, .. } = self.now;
         if_delivery.as_ref().map_or(Ok(()), |of| self.check_receipt(of.receipt))?;
         let first_ms = self.holder_for(submit).map_or(stamp_ms, |id| self.jobs[&id].first_ms);
         let left_ms =
@@ -481,7 +482,7 @@ impl Ledger {
         }
         if let Some(member) = member {
             let join = self.job_mut(member.id).join.as_mut().expect("the answer was checked");
-            join.places.insert(member.place, index);
+            join.places.insert(member.place, id);
             join.heard_ms = stamp_ms;
         }
         let options = enqueue.options.as_deref().cloned().unwrap_or_default();
@@ -510,9 +511,9 @@ impl Ledger {
             history: Vec::new(),
         };
         self.throttle(&enqueue.queue);
-        self.jobs.insert(index, job);
-        self.live.insert(index);
-        self.set(index, state);
+        self.jobs.insert(id, job);
+        self.live.insert(id);
+        self.set(id, state);
         Ok(())
     }
 }

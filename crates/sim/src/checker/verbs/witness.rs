@@ -47,6 +47,8 @@ pub(super) enum Event {
 #[derive(Debug)]
 pub(super) struct Applied {
     pub(super) event: Event,
+    /// The id for a message that it enqueues.
+    pub(super) id: Index,
     /// Whether its delays count in log time.
     pub(super) by_log: bool,
     /// The deliveries of all queues that have timed out with it.
@@ -88,6 +90,7 @@ impl Witness {
         let command = Command::read(entry, u32::MAX).map_err(|bad| bad.to_string())?;
         let timed_out = |machine: &Machine| machine.queue().totals().counts.timed_out;
         let before = timed_out(&self.machine);
+        let id = entry.index + self.machine.queue().id_skew();
         let outcome = self.machine.apply(entry, command.as_ref());
         let by_log = matches!(command, Some(Command::OnceBeforeGap(..)));
         let event = match (command, outcome) {
@@ -98,11 +101,11 @@ impl Witness {
             (Some(Command::Poll(dequeue)), Outcome::Polled(Ok(messages))) => {
                 Event::Queue(Box::new(queue::Command::Dequeue(dequeue)), queue::Answer::Delivered(messages))
             }
-            (Some(Command::Fire(firing)), _) => Event::Fire(firing, self.machine.queue().is_live(entry.index)),
+            (Some(Command::Fire(firing)), _) => Event::Fire(firing, self.machine.queue().is_live(id)),
             (Some(Command::Date(ahead_ms)), _) => Event::Date(ahead_ms),
             _ => Event::Nothing,
         };
-        Ok(Applied { event, by_log, timed_out: timed_out(&self.machine) - before })
+        Ok(Applied { event, id, by_log, timed_out: timed_out(&self.machine) - before })
     }
 
     /// Checks what the last entry tells the dequeues that wait.

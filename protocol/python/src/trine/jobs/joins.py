@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
-from functools import partial
 from typing import Literal, NamedTuple, TypeAlias
 
 from .. import wire
@@ -16,9 +15,10 @@ from ..client import Caller
 from ..errors import NoSuchJob, NotColocated
 from ..hold import Duration, ms
 from ..placement import partition, placement_key
+from .batches import Outgoing, send_many
 from .options import JobOptions
 from .partitions import Partitions, Sent
-from .sending import send, submission, together
+from .sending import send, submission
 from .settings import check_case
 
 OnDead: TypeAlias = Literal["fail", "count", "wait"]
@@ -81,16 +81,15 @@ def _check_group(queue: str, member: str) -> None:
 
 async def send_join(caller: Caller, partitions: Partitions, job: wire.Submit, options: JobOptions, join: Join) -> Sent:
     sent = await send(caller, partitions, job._replace(join=join.rule), options)
-    of_queue = {name: Partitions(caller, name) for name in {member._job.enqueue.queue for member in join.members}}
-
-    async def send_member(place: int, member: Prepared) -> None:
+    queues: dict[str, list[Outgoing]] = {}
+    for place, member in enumerate(join.members):
         own = member._job._replace(member=wire.Member(sent.queue, sent.id, place), if_delivery=job.if_delivery)
         own = own._replace(enqueue=own.enqueue._replace(if_token=job.enqueue.if_token))
         headers = {**member._options.get("headers", {}), MEMBER_HEADER: f"{sent.id}.{place}"}
-        await send(caller, of_queue[own.enqueue.queue], own, {"headers": headers})
-
+        queues.setdefault(own.enqueue.queue, []).append(Outgoing(own, {"headers": headers}))
     with suppress(NoSuchJob):  # The follow-up has left its queue: another sender has completed it, or it was cancelled.
-        await together([partial(send_member, place, member) for place, member in enumerate(join.members)])
+        for name, members in queues.items():
+            await send_many(caller, Partitions(caller, name), members)
     return sent
 
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Iterable, Sequence
 from contextlib import suppress
-from functools import partial
 from typing import TYPE_CHECKING, Any
 from weakref import WeakKeyDictionary
 
@@ -15,17 +14,18 @@ from ..cache import if_token_of
 from ..call import WAIT_S_MAX
 from ..client import Caller
 from ..clock import lease_time
-from ..errors import NotDone, Refused, Unknown
+from ..errors import NotColocated, NotDone, Refused, TrineError, Unknown
 from ..guards import before_write
 from ..hold import Duration, ms
 from ..locks import Held
 from . import manage
+from .batches import Outgoing, acknowledge, send_many
 from .job import Job, give_back
 from .joins import Join, OnCancelled, OnDead, Prepared, send_join
 from .manage import Message
 from .options import JobOptions
 from .partitions import Partitions, Sent, partition_names
-from .sending import send, submission, together
+from .sending import send, submission
 from .settings import LIMITS, Settings, check_case, policy_to_wire, settings_to_wire
 from .state import JobStatus, One, Which, ambiguous
 
@@ -79,13 +79,18 @@ class Queue:
         if_token: Held | None = None,
         if_delivery: Job | None = None,
         keep: Duration | None = None,
+        atomic: bool = False,
         **options: Unpack[JobOptions],
     ) -> list[Sent]:
         """Sends several messages together, which is faster. The arguments are those of `send`, and apply to each message.
 
         Nothing is sent if a body cannot be converted. After an error of the cluster, some of the messages may be stored.
+
+        atomic: Stores all messages or none: 256 at most, with 1 MiB in all, and without `unique`.
         """
-        return await together([partial(self._send, to_bytes(body), if_token, if_delivery, keep, options) for body in bodies])
+        job = self._job(b"", if_token, if_delivery, keep, options)
+        messages = [Outgoing(job._replace(enqueue=job.enqueue._replace(body=to_bytes(body))), options) for body in bodies]
+        return await send_many(self._caller, self._partitions, messages, atomic=atomic)
 
     def prepare(self, body: object, *, keep: Duration | None = None, **options: Unpack[JobOptions]) -> Prepared:
         """A message for `join` or for a schedule. The arguments are those of `send`."""
@@ -114,10 +119,14 @@ class Queue:
     def _send(
         self, body: bytes, if_token: Held | None, if_delivery: Job | None, keep: Duration | None, options: JobOptions, join: Join | None = None
     ) -> Awaitable[Sent]:
+        job = self._job(body, if_token, if_delivery, keep, options)
+        return send_join(self._caller, self._partitions, job, options, join) if join else send(self._caller, self._partitions, job, options)
+
+    def _job(self, body: bytes, if_token: Held | None, if_delivery: Job | None, keep: Duration | None, options: JobOptions) -> wire.Submit:
         job = submission(self._name, body, keep, options)
         if if_token or if_delivery:
             job = job._replace(enqueue=job.enqueue._replace(if_token=if_token_of(if_token)), if_delivery=if_delivery._named if if_delivery else None)
-        return send_join(self._caller, self._partitions, job, options, join) if join else send(self._caller, self._partitions, job, options)
+        return job
 
     async def result(self, sent: Which, *, timeout: Duration | None = 30.0) -> Any:
         """Waits for what a worker gives to `ack(result=...)`. Raises `TimeoutError` if the job is unfinished by then, and `Dead` if it is dead.
@@ -182,22 +191,45 @@ class Queue:
         self._refreshed = lease_time()
         return self._partitions.count > 1 and await self._partitions.refresh()
 
-    async def ack_many(self, jobs: Sequence[Job]) -> list[Job]:
-        """Acknowledges several jobs at once, which is faster. Returns those that were another's by then."""
+    async def ack_many(self, jobs: Sequence[Job], *, atomic: bool = False) -> list[Job]:
+        """Acknowledges several jobs at once, which is faster. Returns those that were another's by then.
+
+        atomic: Acknowledges all or none, and raises the error of a job that is another's. They are 256 at most, of one partition.
+        """
         before_write()
-        refused = []
-        for queue in {job.queue for job in jobs}:
+        queues = {job.queue for job in jobs}
+        if atomic and len(queues) > 1:
+            raise NotColocated(f"the jobs are from {' and '.join(sorted(queues))}: acknowledge those of each by themselves")
+        refused, step = [], len(jobs) if atomic else wire.BATCH_MAX
+        for queue in queues:
             of_queue = [job for job in jobs if job.queue == queue]
-            for start in range(0, len(of_queue), wire.BATCH_MAX):
-                part = of_queue[start : start + wire.BATCH_MAX]
-                answer = await self._caller.call(wire.AckMany(queue, [job._receipt for job in part]))
-                late = {receipt.place for receipt in answer.refused}
-                refused += [part[place] for place in late]
-                for place, job in enumerate(part):
-                    if place not in late:
-                        job._end()
-                        job._drop_bookmark()
+            for start in range(0, len(of_queue), step):
+                part = of_queue[start : start + step]
+                errors, _ = await acknowledge(self._caller, wire.AckBatch(queue, [job._receipt for job in part], atomic))
+                refused += _settle(part, errors)
         return refused
+
+    async def ack_and_get(self, jobs: Sequence[Job], count: int, *, wait: Duration = 0, visibility: Duration | None = None) -> list[Job]:
+        """Acknowledges jobs like `ack_many`, and takes the next ones like `get_many`: in one step, if the queue has no partitions.
+
+        A job that was another's by then is skipped.
+        """
+        if not 0 < len(jobs) <= wire.BATCH_MAX or any(job.queue != self._name for job in jobs):
+            await self.ack_many(jobs)
+            return await self.get_many(count, wait=wait, visibility=visibility)
+        before_write()
+        errors, taken = await self._exchange([job._receipt for job in jobs], count, visibility, "")
+        _settle(jobs, errors)
+        return taken or await self.get_many(count, wait=wait, visibility=visibility)
+
+    async def _exchange(
+        self, receipts: Sequence[wire.Receipt], count: int, visibility: Duration | None, consumer: str
+    ) -> tuple[dict[int, TrineError], list[Job]]:
+        """Acknowledges and takes in one step. Returns the errors by the places of their receipts, and the next jobs."""
+        visibility_ms = ms(visibility or 0) or await self._own_visibility_ms()
+        taken, dequeue = lease_time(), wire.Dequeue(self._name, visibility_ms, count, 0, consumer)
+        errors, deliveries = await acknowledge(self._caller, wire.AckBatch(self._name, receipts), dequeue)
+        return errors, [Job(self._caller, self._name, delivery, taken, visibility_ms) for delivery in deliveries]
 
     async def __aiter__(self) -> AsyncIterator[Job]:
         """Takes one job after the other, and waits while there is none."""
@@ -377,3 +409,12 @@ class Queue:
                 jobs += found
         for job in jobs:
             await give_back(self._caller, job.queue, [job._delivery])
+
+
+def _settle(jobs: Sequence[Job], errors: dict[int, TrineError]) -> list[Job]:
+    """Ends the jobs that were acknowledged, and returns the others."""
+    for place, job in enumerate(jobs):
+        if place not in errors:
+            job._end()
+            job._drop_bookmark()
+    return [jobs[place] for place in errors]

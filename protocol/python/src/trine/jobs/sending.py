@@ -59,10 +59,10 @@ async def _attempt(caller: Caller, partitions: Partitions, job: wire.Submit, hea
     if job.unique or job.join or job.member or job.keep_ms:
         submit = partial(caller.call, job._replace(enqueue=enqueue, headers=headers))
         if job.unique or job.join or job.member:
-            return _submitted(queue, await submit())
+            return submitted_to(queue, await submit())
         # An older cluster lacks only the state of the finished job. A wrong argument gets its error from the older command too.
         with suppress(UnknownCommand, InvalidArgument):
-            return _submitted(queue, await if_offered(caller, ("", "submit"), submit, is_level_only=True))
+            return submitted_to(queue, await if_offered(caller, ("", "submit"), submit, is_level_only=True))
     if not job.if_delivery and not headers:
         return sent_to(queue, await caller.call(enqueue))
     enqueued = (await caller.call(wire.Transact(job.if_delivery, enqueue=enqueue, headers=headers))).enqueued
@@ -70,8 +70,8 @@ async def _attempt(caller: Caller, partitions: Partitions, job: wire.Submit, hea
     return sent_to(queue, enqueued)
 
 
-def _submitted(queue: str, answer: wire.Submitted) -> Sent:
-    sent = sent_to(queue, wire.Enqueued(answer.id, answer.duplicate))
+def submitted_to(queue: str, answer: wire.Submitted, reached: wire.Durability | None = None) -> Sent:
+    sent = sent_to(queue, wire.Enqueued(answer.id, answer.duplicate, None if answer.duplicate else reached))
     sent.running, sent.replaced = answer.running, answer.replaced
     return sent
 

@@ -171,6 +171,8 @@ def _names(request: Any) -> Iterator[tuple[str, str]]:
         for step in steps_of(request):
             yield from _names(step)
         return
+    if isinstance(request, wire.AckAndDequeue):
+        yield from (*_names(request.ack), *_names(request.dequeue))
     for field, kind in (("queue", "queue"), ("lock", "lock"), ("resource", "lock"), ("key", "key")):
         if hasattr(request, field):
             yield kind, getattr(request, field)
@@ -178,6 +180,9 @@ def _names(request: Any) -> Iterator[tuple[str, str]]:
         yield "lock", name
     if getattr(request, "if_token", None):
         yield "lock", request.if_token.lock
+    if isinstance(request, wire.EnqueueBatch):
+        for other in (request.if_delivery, *(message.job.member for message in request.messages if message.job)):
+            yield from _names(other)
 
 
 class Testing(Trine):

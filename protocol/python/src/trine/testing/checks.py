@@ -50,7 +50,7 @@ BOUNDS = {
     **dict.fromkeys(["keep_ms", "latest_ms", "Snooze.delay_ms", "for_ms", "every_ms", "dead_ms_max"], (0, wire.TTL_MS_MAX)),
     "members": (0, wire.JOIN_MEMBERS_MAX),
     "settings": (0, wire.SETTINGS_MAX),
-    "receipts": (1, wire.BATCH_MAX),
+    **dict.fromkeys(["receipts", "EnqueueBatch.messages"], (1, wire.BATCH_MAX)),
     "headers": (0, wire.HEADERS_MAX),
     "dedup_window_ms": (0, wire.DEDUP_WINDOW_MS_MAX),
     "key_in_flight_max": (0, wire.KEY_IN_FLIGHT_MAX),
@@ -128,6 +128,16 @@ def _check_together(part: Any) -> None:
         case wire.Submit():
             _check_headers(part.headers)
             _check_job(part)
+        case wire.BatchMessage():
+            _check_headers(part.headers)
+            _check_job(wire.Submit(wire.Enqueue("", b"", None, part.options), (), None, *part.job or ()))
+        case wire.EnqueueBatch():
+            meets_jobs = any(job.unique or job.join or job.member for message in part.messages if (job := message.job))
+            _holds(not (part.atomic and meets_jobs), "an atomic batch has no unique job, no join and no member of one: leave atomic out")
+            texts = [text for message in part.messages for header in message.headers for text in header]
+            _at_most("the batch", sum(map(_bytes, texts)) + sum(len(message.body) for message in part.messages), wire.ENQUEUE_BATCH_BYTES_MAX)
+        case wire.AckAndDequeue():
+            _holds(not part.dequeue.wait_ms, "this step does not wait: set wait_ms to 0, and wait with a Dequeue")
         case wire.Rate():
             _holds(part.count <= wire.RATE_COUNT_MAX, f"the count of the rate is {part.count}, 1 to {wire.RATE_COUNT_MAX} are allowed")
             least, most = wire.RATE_PERIOD_MS_MIN, wire.RATE_PERIOD_MS_MAX

@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
+from copy import deepcopy
 from dataclasses import dataclass, field
 
 from .. import wire
-from ..errors import InvalidArgument, NoSuchJob, QueuePartitioned, UniqueHeld
+from ..errors import InvalidArgument, NoSuchJob, QueueFull, QueuePartitioned, TooLarge, TrineError, UniqueHeld
 from ..jobs.sending import partition_key
 from ..jobs.state import UNFINISHED
 from .checks import check
 from .limits import Gates, amended, gate_of, suited
 from .locks import Locks
-from .queues import FOR_MEMBERS, Message, Queues
+from .queues import FOR_MEMBERS, Message, Queues, refusal
 from .state import Clock, Wait
 
 # The default of `Unique.latest_ms`: so many delays, and at least so many milliseconds.
@@ -81,6 +82,46 @@ class Jobs(Queues):
                     job.die("Rejected", now, f"the join has failed: {why}")
                 elif not job.dead and line.sent == line.members and not line.unfinished and (not line.dead or join.rule.on_dead == "Count"):
                     job.due = now
+
+    def EnqueueBatch(self, request: wire.EnqueueBatch) -> wire.EnqueuedBatch:
+        self._locks.check(request.if_token)
+        self.check_delivery(request.if_delivery)
+        jobs = [wire.Submit(wire.Enqueue(request.queue, it.body, None, it.options), it.headers, None, *it.job or ()) for it in request.messages]
+        if request.atomic:
+            self._rehearse(request.queue, jobs)
+        first_id, matched, refused = self._clock.last_index + 1, [], []
+        for place, job in enumerate(jobs):
+            self._clock.last_index = first_id + place - 1
+            try:
+                submitted = self.Submit(job)
+                if submitted.duplicate or submitted.replaced:
+                    matched.append(wire.MatchedMessage(place, submitted))
+            except TrineError as error:
+                refused.append(refusal(place, error))
+        return wire.EnqueuedBatch(first_id, matched, refused)
+
+    def _rehearse(self, queue: str, jobs: list[wire.Submit]) -> None:
+        """Raises the error of an atomic batch, by trying it on a copy of its queue."""
+        line = self._line(queue)
+        trial = self._lines[queue] = deepcopy(line)
+        policy = trial.policy or wire.Policy()
+        if policy.overflow == "Reject":
+            trial.policy = policy._replace(messages_max=0, bytes_max=0)
+        try:
+            for job in jobs:
+                if not self._admit(job.enqueue) and policy.overflow == "Reject":
+                    line.excess(job.enqueue.body)
+                self.Submit(job)
+        finally:
+            self._lines[queue] = line
+        sizes = [len(message.body) for identity, message in trial.messages.items() if identity not in line.messages]
+        if sizes and policy.overflow == "Reject":
+            stored = sum(len(message.body) for message in line.messages.values())
+            for what, used, more, most in [("messages", len(line.messages), len(sizes), policy.messages_max), ("bytes", stored, sum(sizes), policy.bytes_max)]:
+                if 0 < most < more:
+                    raise TooLarge(f"the batch has {more} {what}, and queue '{queue}' holds {most}: send smaller batches")
+                if 0 < most < used + more:
+                    raise QueueFull(f"queue '{queue}' has {used} {what}, the batch has {more}, and its policy allows {most}")
 
     def Submit(self, request: wire.Submit) -> wire.Submitted:
         enqueue, unique, now = request.enqueue, request.unique, self._clock.now()

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 from .. import wire
-from ..errors import InvalidArgument, NotInFlight, QueueDraining, QueueFull, QueuePartitioned, StaleReceipt
+from ..errors import InvalidArgument, NotInFlight, QueueDraining, QueueFull, QueuePartitioned, StaleReceipt, TrineError
 from ..jobs.partitions import partition_names
 from ..jobs.reasons import cut
 from ..jobs.state import CANCELLED
@@ -114,6 +114,10 @@ class Line:
             dropped.append(oldest)
             count, size = count - 1, size - len(oldest.body)
         return dropped
+
+
+def refusal(place: int, error: TrineError) -> wire.RefusedMessages:
+    return wire.RefusedMessages(place, 1, wire.Error(error.code, error.message, error.retry_after_ms, error.hint))
 
 
 def wait_after(back_off: wire.BackOff, failures: int) -> int:
@@ -296,6 +300,25 @@ class Queues:
             except QueuePartitioned:
                 refused.append(wire.RefusedReceipt(place, NotInFlight.code))
         return wire.AckedMany(refused)
+
+    def AckBatch(self, request: wire.AckBatch) -> wire.AckedBatch:
+        self._locks.check(request.if_token)
+        for place, receipt in enumerate(request.receipts if request.atomic else ()):
+            self.acknowledgeable(request.queue, *receipt)
+            if receipt in request.receipts[:place]:
+                raise NotInFlight(f"message {receipt.id} is twice in the batch: name each delivery once")
+        refused = list[wire.RefusedMessages]()
+        for place, receipt in enumerate(request.receipts):
+            try:
+                self.Ack(wire.Ack(request.queue, {"Receipt": receipt}))
+            except TrineError as error:
+                refused.append(refusal(place, error))
+        return wire.AckedBatch(refused)
+
+    def AckAndDequeue(self, request: wire.AckAndDequeue) -> wire.AckedAndDequeued:
+        self._locks.check(request.ack.if_token)
+        self._in_use(request.dequeue.queue)
+        return wire.AckedAndDequeued(self.AckBatch(request.ack), self.Dequeue(request.dequeue).deliveries)
 
     def Extend(self, request: wire.Extend) -> wire.Extended:
         message = self._held(request.queue, *request.receipt)

@@ -2,7 +2,8 @@
 
 A queue that had jobs at the last look is busy. Busy queues take turns, and each reserves the places that it asks for. The others wait at
 the node without a reservation, because a reservation would keep the places from queues that have work. A job that finds no place when it
-arrives goes back at once, uncounted, and its queue is busy from then on.
+arrives goes back at once, uncounted, and its queue is busy from then on. A busy queue takes its next jobs in the step that
+acknowledges the last ones.
 """
 
 from __future__ import annotations
@@ -50,8 +51,10 @@ class Intake:
             else:
                 count, reserved, wait_s = 1, 0, POLL_S
             self._reserved += reserved
+            jobs: list[Job] | None
             try:
-                jobs = await queue.get_many(count, wait=wait_s, consumer=self._consumer)
+                jobs = await worker._reporter.exchange(queue, count, self._consumer) if name in self._busy else []
+                jobs = jobs or await queue.get_many(count, wait=wait_s, consumer=self._consumer)
             except Refused:
                 raise
             except TrineError as error:

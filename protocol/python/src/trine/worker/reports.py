@@ -5,13 +5,16 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
+from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any, NamedTuple
 
 from .. import wire
 from ..client import Caller
 from ..errors import Forbidden, InvalidArgument, Lost, NotDone, NotInFlight, Refused, StaleReceipt, TrineError, Unknown
 from ..hold import Duration
-from ..jobs import Job, Snooze, give_back
+from ..jobs import Job, Queue, Snooze, give_back
+from ..jobs.batches import Unexplained, acknowledge
 from ..jobs.reasons import describe, reason_of, traceback_of
 from ..routes import Backoff
 from .journal import State
@@ -41,6 +44,11 @@ class Verdict(NamedTuple):
 
 DONE = Verdict(State.DONE)
 
+Batch = list[tuple[Job, "asyncio.Future[TrineError | None]"]]
+"""Jobs to acknowledge, each with the future of its error."""
+Exchanged = tuple[dict[int, TrineError], list[Job]]
+"""The errors by the places of their receipts, and the jobs that were taken."""
+
 
 def not_stored(error: BaseException) -> Verdict:
     return Verdict(State.REJECTED, f"ResultNotStored: the task has run, but {describe(error)}")
@@ -49,8 +57,8 @@ def not_stored(error: BaseException) -> Verdict:
 class Reporter:
     def __init__(self, caller: Caller, metrics: Metrics) -> None:
         self._caller, self._metrics = caller, metrics
-        self._batches: dict[str, list[tuple[Job, asyncio.Future[TrineError | None]]]] = {}
-        self._sending: set[asyncio.Task[None]] = set()
+        self._batches: dict[str, Batch] = {}
+        self._sending: set[asyncio.Task[list[Job]]] = set()
         self._without_tracebacks: set[str] = set()
 
     async def report(self, job: Job, verdict: Verdict, *, batched: bool = False) -> tuple[str, Verdict]:
@@ -119,35 +127,62 @@ class Reporter:
             say(outcome, level, verdict.error, **fields)
 
     def flush(self) -> None:
+        """Sends the acknowledgements that wait, after the tasks that are ready now: the intake may take some into `exchange`."""
+        if self._batches:
+            asyncio.get_running_loop().call_soon(self._send_batches)
+
+    def _send_batches(self) -> None:
         batches, self._batches = self._batches, {}
         for queue, batch in batches.items():
             for start in range(0, len(batch), wire.BATCH_MAX):
-                sending = asyncio.create_task(self._send_batch(queue, batch[start : start + wire.BATCH_MAX]))
-                self._sending.add(sending)
-                sending.add_done_callback(self._sending.discard)
+                self._start(batch[start : start + wire.BATCH_MAX], partial(self._only_acknowledge, queue))
+
+    async def _only_acknowledge(self, queue: str, receipts: list[wire.Receipt]) -> Exchanged:
+        return (await acknowledge(self._caller, wire.AckBatch(queue, receipts)))[0], []
+
+    async def exchange(self, queue: Queue, count: int, consumer: str) -> list[Job]:
+        """Sends the acknowledgements that wait for a queue, and takes its next jobs in the same step. Takes none if none wait."""
+        if not 0 < len(self._batches.get(queue.name, ())) <= wire.BATCH_MAX:
+            return []
+        sending = self._start(self._batches.pop(queue.name), lambda receipts: queue._exchange(receipts, count, None, consumer))
+        try:
+            # The acknowledgements go on if the worker stops taking jobs.
+            return await asyncio.shield(sending)
+        except asyncio.CancelledError:
+            self._caller.spawn(self._give_back(queue.name, sending))
+            raise
+
+    async def _give_back(self, queue: str, sending: asyncio.Task[list[Job]]) -> None:
+        await give_back(self._caller, queue, [job._delivery for job in await sending])
+
+    def _start(self, batch: Batch, send: Callable[[list[wire.Receipt]], Awaitable[Exchanged]]) -> asyncio.Task[list[Job]]:
+        sending = asyncio.create_task(_send_batch(batch, send))
+        self._sending.add(sending)
+        sending.add_done_callback(self._sending.discard)
+        return sending
 
     async def _acknowledge_with_others(self, job: Job) -> None:
         answer: asyncio.Future[TrineError | None] = asyncio.get_running_loop().create_future()
         self._batches.setdefault(job.queue, []).append((job, answer))
         error = await answer
-        if isinstance(error, StaleReceipt):
-            return  # Only the refusal of a single acknowledgement tells whether the job was cancelled.
+        if isinstance(error, Unexplained):
+            return  # The job goes on by itself.
         if error:
             raise error
         job._end()
         job._drop_bookmark()
 
-    async def _send_batch(self, queue: str, batch: list[tuple[Job, asyncio.Future[TrineError | None]]]) -> None:
-        errors: dict[int, TrineError]
-        try:
-            refused = (await self._caller.call(wire.AckMany(queue, [job._delivery[:2] for job, _ in batch]))).refused  # type: ignore[misc]
-            errors = {receipt.place: StaleReceipt("the message is another worker's by now, or gone") for receipt in refused}
-        except TrineError as error:
-            # Each job goes on by itself, and gets a refusal of its own.
-            errors = dict.fromkeys(range(len(batch)), NotDone(str(error)) if isinstance(error, Refused) else error)
-        for place, (_, answer) in enumerate(batch):
-            if not answer.done():
-                answer.set_result(errors.get(place))
+
+async def _send_batch(batch: Batch, send: Callable[[list[wire.Receipt]], Awaitable[Exchanged]]) -> list[Job]:
+    try:
+        errors, taken = await send([wire.Receipt(*job._delivery[:2]) for job, _ in batch])
+    except TrineError as error:
+        # Each job goes on by itself, and gets a refusal of its own.
+        errors, taken = dict.fromkeys(range(len(batch)), NotDone(str(error)) if isinstance(error, Refused) else error), []
+    for place, (_, answer) in enumerate(batch):
+        if not answer.done():
+            answer.set_result(errors.get(place))
+    return taken
 
 
 async def _send(job: Job, verdict: Verdict) -> None:

@@ -273,10 +273,10 @@ class Worker:
 
     def _turn(self) -> None:
         self._turning = None
-        self._reporter.flush()
         if self._max_memory and (used := resident_mb()) >= self._max_memory:
             self._retire(f"it has {used:.0f} MiB")
         self._intake.changed.set()
+        self._reporter.flush()
 
     def _forget(self, attempt: Attempt) -> None:
         if attempt in self._running:

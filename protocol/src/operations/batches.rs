@@ -1,0 +1,236 @@
+//! Sends and acknowledges many messages with few commands.
+//!
+//! Below feature level 3, a message is a command of its own and receipts go in an `AckMany`. An atomic batch has no such
+//! form, so the cluster refuses it.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering::Relaxed;
+
+use super::{Call, Queue, Received, Sent, answer, ask, mismatch, plain};
+use crate::command::{Request, Response};
+use crate::error::{Error, ErrorCode};
+use crate::limits::{BATCH_MAX, ENQUEUE_BATCH_BYTES_MAX};
+use crate::lock::IfToken;
+use crate::queue::{
+    AckAndDequeue, AckBatch, AckMany, AckedBatch, BatchMessage, Dequeue, EnqueueBatch, Enqueued, QueueReceipt,
+    RefusedMessages, Submitted, Transact, Transacted,
+};
+
+/// Deliveries to acknowledge, each with the name of its queue or partition.
+#[derive(Clone, Debug, Default)]
+pub struct Acks {
+    /// Any number.
+    pub deliveries: Vec<QueueReceipt>,
+    /// Removes all messages or none. They must be at most [`BATCH_MAX`], of one queue or partition.
+    pub atomic: bool,
+    /// The lock grant that must be active, if any.
+    pub if_token: Option<IfToken>,
+}
+
+/// The result of each item of a batch, in their order.
+pub type Each<T> = Vec<Result<T, Error>>;
+
+/// The messages that one command sends.
+#[derive(Default)]
+struct Part {
+    partition: Option<u32>,
+    /// Their positions in the whole batch.
+    places: Vec<usize>,
+    bytes: usize,
+}
+
+/// Whether a batch of so many messages and bytes has room for one more message.
+pub(crate) fn has_room(messages: usize, bytes: usize, more_bytes: usize) -> bool {
+    messages < BATCH_MAX as usize && bytes + more_bytes <= ENQUEUE_BATCH_BYTES_MAX
+}
+
+impl Queue {
+    /// Sends any number of messages in their order, and returns the result of each. Ignores `batch.queue`. An atomic
+    /// batch is one command, so its messages go to one partition.
+    ///
+    /// # Errors
+    /// That of the first message, if it is refused and no other is stored: the first command finds out the number of
+    /// partitions and whether the client may send. `NotColocated` if the keys of an atomic batch belong to several
+    /// partitions.
+    pub async fn send_batch(&self, node: &dyn Call, batch: &EnqueueBatch) -> Result<Each<Sent>, Error> {
+        let has_batches = batch.atomic || node.has_batches();
+        let request = move |part: &Part| self.request(batch, part, has_batches);
+        let attempt = move |count: u32| async move {
+            let parts = self.split(batch, count, has_batches)?;
+            let Some(first) = parts.first() else { return Ok((parts, Vec::new())) };
+            let results = self.results(first, node.call(request(first)).await?)?;
+            let is_stored = |result: &Result<Sent, Error>| result.as_ref().is_ok_and(|it| !it.submitted.duplicate);
+            match results.first() {
+                Some(Err(error)) if !results.iter().any(is_stored) => Err(error.clone()),
+                _ => Ok((parts, results)),
+            }
+        };
+        let (parts, mut results) = self.with_count(node, attempt).await?;
+        let answers = node.call_all(parts.iter().skip(1).map(request).collect()).await;
+        for (part, answer) in parts.iter().skip(1).zip(answers) {
+            let of_part = answer.and_then(|response| self.results(part, response));
+            results.extend(of_part.unwrap_or_else(|error| vec![Err(error); part.places.len()]));
+        }
+        Ok(in_order(parts.iter().flat_map(|part| &part.places), results))
+    }
+
+    /// Divides the messages among commands. Those of one partition keep their order.
+    fn split(&self, batch: &EnqueueBatch, count: u32, has_batches: bool) -> Result<Vec<Part>, Error> {
+        let partition_of = |message: &BatchMessage| {
+            let job = (count > 1).then(|| batch.single(message.clone()))?;
+            self.choose(Some(job.partition_key()?), count)
+        };
+        if batch.atomic {
+            let mut bound = batch.messages.iter().filter_map(partition_of);
+            let partition = bound.next().or_else(|| self.choose(None, count));
+            if bound.any(|other| Some(other) != partition) {
+                let why = "the keys of this atomic batch belong to several partitions: send a batch for each key";
+                return Err(Error::new(ErrorCode::NotColocated, why));
+            }
+            return Ok(vec![Part { partition, places: (0..batch.messages.len()).collect(), bytes: 0 }]);
+        }
+        let (mut parts, mut newest) = (Vec::<Part>::new(), BTreeMap::new());
+        for (place, message) in batch.messages.iter().enumerate() {
+            let partition = partition_of(message).or_else(|| self.choose(None, count));
+            let bytes = message.payload_bytes();
+            let fits = |at: &usize| has_batches && has_room(parts[*at].places.len(), parts[*at].bytes, bytes);
+            let at = newest.get(&partition).copied().filter(fits).unwrap_or(parts.len());
+            if at == parts.len() {
+                parts.push(Part { partition, ..Part::default() });
+                newest.insert(partition, at);
+            }
+            parts[at].places.push(place);
+            parts[at].bytes += bytes;
+        }
+        Ok(parts)
+    }
+
+    fn request(&self, batch: &EnqueueBatch, part: &Part, has_batches: bool) -> Request {
+        let EnqueueBatch { queue: _, messages, atomic, if_token, if_delivery } = batch;
+        let mut batch = EnqueueBatch {
+            queue: self.name_of(part.partition),
+            messages: part.places.iter().map(|place| messages[*place].clone()).collect(),
+            atomic: *atomic,
+            if_token: if_token.clone(),
+            if_delivery: if_delivery.clone(),
+        };
+        let Some(only) = (!has_batches).then(|| batch.messages.pop()).flatten() else { return batch.into() };
+        match batch.single(only) {
+            job if job.is_plain() => {
+                plain(Transact { if_delivery: job.if_delivery, ..Transact::enqueue(job.enqueue, job.headers) })
+            }
+            job => job.into(),
+        }
+    }
+
+    fn results(&self, part: &Part, response: Response) -> Result<Each<Sent>, Error> {
+        let (results, reached) = match response {
+            Response::EnqueueBatch(batch) => (batch.results(part.places.len()), batch.reached),
+            Response::Submit(submitted) => (vec![Ok(submitted)], None),
+            Response::Enqueue(Enqueued { id, duplicate, reached })
+            | Response::Transact(Transacted { enqueued: Some(Enqueued { id, duplicate, reached }), .. }) => {
+                (vec![Ok(Submitted { id, duplicate, ..Submitted::default() })], reached)
+            }
+            other => return Err(mismatch(&other)),
+        };
+        let sent = |submitted: Submitted| Sent {
+            queue: self.name_of(part.partition),
+            partition: part.partition,
+            submitted,
+            reached: reached.filter(|_| !submitted.duplicate),
+        };
+        Ok(results.into_iter().map(|result| result.map(sent)).collect())
+    }
+
+    /// Acknowledges deliveries, and takes the next messages as [`Queue::receive`] does. For a queue without partitions
+    /// whose next messages are ready, that is one command.
+    ///
+    /// # Errors
+    /// Those of [`ack_all`]. Once deliveries are acknowledged, a failure to receive gives no messages instead of an
+    /// error, which would hide the results.
+    pub async fn ack_and_receive(
+        &self,
+        node: &dyn Call,
+        acks: &Acks,
+        dequeue: &Dequeue,
+    ) -> Result<(Each<()>, Received), Error> {
+        let dequeue = &Dequeue { queue: self.name.clone(), ..dequeue.clone() };
+        dequeue.check()?;
+        let mut received = Received { queue: self.name.clone(), partition: None, deliveries: Vec::new() };
+        let results = match &mut batches(acks)?[..] {
+            [] => return Ok((Vec::new(), self.receive(node, dequeue).await?)),
+            // Taking from the partition of the receipts each time would starve the other partitions.
+            [(places, ack)] if ack.queue == self.name && self.partitions.load(Relaxed) == 1 && node.has_batches() => {
+                let step =
+                    AckAndDequeue { ack: std::mem::take(ack), dequeue: Dequeue { wait_ms: 0, ..dequeue.clone() } };
+                let done = ask(node, step).await?;
+                received.deliveries = done.deliveries;
+                if !received.deliveries.is_empty() || dequeue.wait_ms == 0 {
+                    return Ok((done.acked.results(places.len()), received));
+                }
+                done.acked.results(places.len())
+            }
+            _ => ack_all(node, acks).await?,
+        };
+        Ok((results, self.receive(node, dequeue).await.unwrap_or(received)))
+    }
+}
+
+/// Acknowledges deliveries with one command for each queue or partition, and returns the result of each.
+///
+/// # Errors
+/// That of the commands, if all fail alike; `NotColocated` if an atomic batch has several partitions.
+pub async fn ack_all(node: &dyn Call, acks: &Acks) -> Result<Each<()>, Error> {
+    let has_batches = acks.atomic || node.has_batches();
+    let (places, batches): (Vec<_>, Vec<_>) = batches(acks)?.into_iter().unzip();
+    let request = |batch: AckBatch| match has_batches {
+        true => batch.into(),
+        false => AckMany { queue: batch.queue, receipts: batch.receipts, if_token: batch.if_token }.into(),
+    };
+    let answers = node.call_all(batches.into_iter().map(request).collect()).await;
+    if let Some(Err(first)) = answers.first()
+        && answers.iter().all(|answer| answer.as_ref().is_err_and(|error| error.code == first.code))
+    {
+        return Err(first.clone());
+    }
+    let results = places.iter().zip(answers).flat_map(|(places, answer)| match answer.and_then(acked) {
+        Ok(acked) => acked.results(places.len()),
+        Err(error) => vec![Err(error); places.len()],
+    });
+    Ok(in_order(places.iter().flatten(), results))
+}
+
+/// The commands for these deliveries, each with the positions of its receipts.
+fn batches(Acks { deliveries, atomic, if_token }: &Acks) -> Result<Vec<(Vec<usize>, AckBatch)>, Error> {
+    let mut queues = BTreeMap::<&str, Vec<usize>>::new();
+    for (place, delivery) in deliveries.iter().enumerate() {
+        queues.entry(&delivery.queue).or_default().push(place);
+    }
+    if *atomic && queues.len() > 1 {
+        let why = "the receipts of this atomic batch belong to several partitions: send a batch for each";
+        return Err(Error::new(ErrorCode::NotColocated, why));
+    }
+    let count_max = if *atomic { usize::MAX } else { BATCH_MAX as usize };
+    let batch = |queue: &str, places: &[usize]| {
+        let receipts = places.iter().map(|place| deliveries[*place].receipt).collect();
+        (places.to_vec(), AckBatch { queue: queue.to_owned(), receipts, atomic: *atomic, if_token: if_token.clone() })
+    };
+    Ok(queues.iter().flat_map(|(queue, places)| places.chunks(count_max).map(|part| batch(queue, part))).collect())
+}
+
+fn acked(response: Response) -> Result<AckedBatch, Error> {
+    let Response::AckMany(many) = response else { return answer::<AckBatch>(response) };
+    let refused = many.refused.iter().map(|it| RefusedMessages {
+        place: it.place,
+        count: 1,
+        error: Error::new(it.code, it.code.meaning()),
+    });
+    Ok(AckedBatch { refused: refused.collect() })
+}
+
+/// Sorts results by their positions.
+fn in_order<'a, T>(places: impl Iterator<Item = &'a usize>, results: impl IntoIterator<Item = T>) -> Vec<T> {
+    let mut placed: Vec<_> = places.zip(results).collect();
+    placed.sort_by_key(|(place, _)| **place);
+    placed.into_iter().map(|(_, result)| result).collect()
+}
