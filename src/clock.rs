@@ -32,6 +32,21 @@ pub fn mono_us() -> u64 {
     seconds(time) * 1_000_000 + nanoseconds(time) / 1_000
 }
 
+/// The first multiple of a period after an instant. Tasks that wait for such multiples share their wakeups.
+pub fn next_multiple_us(after_us: u64, period_us: u64) -> u64 {
+    (after_us / period_us + 1) * period_us
+}
+
+/// Waits until the monotonic clock shows this instant.
+pub fn sleep_until(at_us: u64) -> tokio::time::Sleep {
+    tokio::time::sleep(std::time::Duration::from_micros(at_us.saturating_sub(mono_us())))
+}
+
+/// Waits until the monotonic clock shows the next multiple of a period.
+pub fn sleep_to_multiple(period: std::time::Duration) -> tokio::time::Sleep {
+    sleep_until(next_multiple_us(mono_us(), u64::try_from(period.as_micros()).unwrap_or(u64::MAX)))
+}
+
 /// Milliseconds since 1970 on the wall clock; 0 if it is set to an earlier time.
 pub fn wall_ms() -> u64 {
     let time = clock_gettime(ClockId::Realtime);

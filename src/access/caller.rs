@@ -444,7 +444,7 @@ fn grants<'a>(rules: &'a Rules, caller: &Caller) -> &'a [Grant] {
 /// Reads the access file again whenever it changes, if there is one, and writes the audit log, until `close`.
 pub(crate) async fn follow(access: Arc<Access>, close: CancellationToken) {
     let mut seen = None;
-    while close.run_until_cancelled(tokio::time::sleep(LOOK_EVERY)).await.is_some() {
+    while close.run_until_cancelled(crate::clock::sleep_to_multiple(LOOK_EVERY)).await.is_some() {
         access.refusals.write(false);
         if !access.has_file() {
             continue;

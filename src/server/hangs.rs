@@ -153,7 +153,7 @@ pub(super) fn update_metrics() {
 pub(super) async fn report(data_dir: PathBuf, close: CancellationToken) {
     let mut hung = false;
     let mut probing: Option<tokio::task::JoinHandle<()>> = None;
-    while close.run_until_cancelled(tokio::time::sleep(LOOK_EVERY)).await.is_some() {
+    while close.run_until_cancelled(clock::sleep_to_multiple(LOOK_EVERY)).await.is_some() {
         let complaint = complaint();
         match &complaint {
             Some(complaint) if !hung => tracing::error!("{complaint}"),

@@ -20,6 +20,7 @@
 //!   neither starves the other; each kind keeps its order of arrival.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
@@ -95,9 +96,20 @@ struct Inputs {
 pub(super) struct Inbox {
     inputs: Mutex<Inputs>,
     wake: Notify,
+    has_worked: AtomicBool,
 }
 
 impl Inbox {
+    /// Notes that the replica has written or answered something.
+    pub(super) fn note_work(&self) {
+        self.has_worked.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether the replica has done so since the last call.
+    pub(super) fn take_has_worked(&self) -> bool {
+        self.has_worked.swap(false, Ordering::Relaxed)
+    }
+
     /// Reports that every write up to this one is durable.
     pub(super) fn persisted(&self, sequence: u64) {
         self.change(|state| state.persisted = state.persisted.max(Some(sequence)));

@@ -463,7 +463,10 @@ impl Cluster {
         self.record(&[3, place as u64], || format!("n{place} tick"));
         self.schedule.after(self.random.between(TICK_US.0, TICK_US.1), Event::Tick { place, boot });
         for group in (0..self.swarm.groups).map(GroupId) {
-            if !self.nodes[place].starved.contains_key(&group) {
+            let node = &self.nodes[place];
+            let now = node.clock.at(self.schedule.now_us());
+            let rests = node.replicas.get(&group).is_some_and(|replica| replica.rests_until_us(now).is_some());
+            if !rests && !node.starved.contains_key(&group) {
                 self.handle(place, group, Input::Tick)?;
             }
         }

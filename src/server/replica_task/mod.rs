@@ -3,7 +3,7 @@
 //! ```text
 //!   inbox --> up to 256 inputs --> handle_all --> retract, persist, publish, send, reply; checkpoint, fetch
 //!     ^                                            |
-//!     |   tick every 20 ms                         v
+//!     |   tick every 20 ms, at rest every 100 ms   v
 //!     +------ Persisted, Checkpointed, Fetched -- disk
 //! ```
 //!
@@ -22,10 +22,8 @@
 use std::future::Future;
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
 
 use tokio::sync::{mpsc, watch};
-use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 use trine_core::ids::{GroupId, Index, Now, ReplicaId};
 use trine_core::ledger::Usage;
@@ -47,10 +45,10 @@ use super::lines::SharedLines;
 use super::meter::{Meter, Sample};
 use super::reply_table::ReplyTable;
 
-/// Time between two ticks. A replica needs one every 50 ms at least.
-const TICK: Duration = Duration::from_millis(20);
-/// Ticks between two updates of the metrics: about a second.
-const TICKS_PER_MEASURE: u64 = 50;
+/// Time between two ticks of a replica that does not rest. It needs one every 50 ms at least.
+const TICK_US: u64 = 20_000;
+/// Time between two updates of the metrics.
+const MEASURE_US: u64 = 1_000_000;
 /// Decayed sum of the inputs of recent turns, in which each turn counts half as much as the next one. From this value
 /// on, the task yields once before it drains its inbox, so that concurrent requests share a batch. A single client that
 /// waits for each answer stays below it.
@@ -62,6 +60,10 @@ const INPUTS_PER_TURN_MAX: usize = 256;
 /// replica.
 pub(super) trait Replicated: Send + 'static {
     fn handle_all(&mut self, inputs: &mut dyn Iterator<Item = (Now, Input)>) -> Effects;
+    /// The instant before which the replica needs no tick, if it rests.
+    fn rests_until_us(&self, _now: Now) -> Option<u64> {
+        None
+    }
     fn status(&self, now: Now) -> GroupStatus;
     fn is_drained(&self, now: Now) -> bool;
     /// Whether the replica owns no cache lines, and the home knows this.
@@ -86,6 +88,10 @@ pub(super) trait Replicated: Send + 'static {
 impl Replicated for Replica {
     fn handle_all(&mut self, inputs: &mut dyn Iterator<Item = (Now, Input)>) -> Effects {
         Replica::handle_all(self, inputs)
+    }
+
+    fn rests_until_us(&self, now: Now) -> Option<u64> {
+        Replica::rests_until_us(self, now)
     }
 
     fn status(&self, now: Now) -> GroupStatus {
@@ -174,12 +180,13 @@ pub(super) struct Shell<D> {
 /// Runs a replica until `stop`.
 pub(super) async fn run<R: Replicated, D: Disk>(mut replica: R, mut shell: Shell<D>, stop: CancellationToken) {
     // All replicas of a node tick at the same instants, so that their messages to a peer share frames.
-    let past = Duration::from_micros(clock::mono_us() % TICK.as_micros() as u64);
-    tokio::time::sleep(TICK - past).await;
-    let mut tick = tokio::time::interval(TICK);
-    tick.set_missed_tick_behavior(MissedTickBehavior::Skip);
+    let mut tick_us = clock::next_multiple_us(clock::mono_us(), TICK_US);
+    let mut tick = pin!(clock::sleep_until(tick_us));
+    // The first input is a tick.
+    tick.as_mut().await;
+    let mut rests = false;
     let mut inputs = Vec::with_capacity(INPUTS_PER_TURN_MAX + 8);
-    let mut ticks = 0_u64;
+    let mut measure_us = 0;
     let mut more = false;
     let mut recent = 0;
     let mut stopping = pin!(stop.cancelled());
@@ -187,10 +194,7 @@ pub(super) async fn run<R: Replicated, D: Disk>(mut replica: R, mut shell: Shell
         tokio::select! {
             biased;
             () = &mut stopping => return,
-            _ = tick.tick() => {
-                inputs.push(Input::Tick);
-                ticks += 1;
-            }
+            () = &mut tick => inputs.push(Input::Tick),
             () = tokio::task::yield_now(), if more => {}
             () = shell.inbox.filled() => {
                 // Under load other tasks are about to add inputs too. Let them run first, so that everything is handled
@@ -206,8 +210,22 @@ pub(super) async fn run<R: Replicated, D: Disk>(mut replica: R, mut shell: Shell
         if let Err(reason) = shell.handle(&mut replica, &mut inputs).await {
             return (shell.fatal)(&format!("{}: {reason}", shell.group));
         }
+        if !ticked && !rests {
+            continue;
+        }
+        let now = clock::now();
+        let until_us = replica.rests_until_us(now);
+        rests = until_us.is_some();
+        let due_us = until_us.unwrap_or_else(|| clock::next_multiple_us(now.mono_us, TICK_US));
+        // An input can only bring the tick forward.
+        if ticked || due_us < tick_us {
+            tick_us = due_us;
+            tick.set(clock::sleep_until(tick_us));
+        }
         if ticked {
-            shell.report(&replica, ticks % TICKS_PER_MEASURE == 1);
+            let measures = now.mono_us >= measure_us;
+            measure_us = clock::next_multiple_us(now.mono_us, MEASURE_US);
+            shell.report(&replica, measures);
         }
     }
 }
@@ -274,6 +292,9 @@ impl<D: Disk> Shell<D> {
             roster,
             fatal: _,
         } = effects;
+        if !persist.is_empty() || !reply.is_empty() || !piecework.is_empty() {
+            self.inbox.note_work();
+        }
         self.lines.apply(self.group, retract);
         for write in persist {
             self.disk.persist(write).await;

@@ -1,5 +1,6 @@
 use std::collections::VecDeque;
 use std::sync::Mutex;
+use std::time::Duration;
 
 use trine_core::cache::{LeaseTag, Line, LineChange, Versioned, Visits};
 use trine_core::ids::NodeId;
@@ -144,7 +145,7 @@ fn start(script: impl FnOnce(&Arc<ReplyTable>, &Arc<SharedLines>) -> Vec<Effects
 
 fn line(key: &str) -> LineChange {
     let value = Versioned::new(Version::default(), None);
-    LineChange::Put(key.to_owned(), Line { state: LineState::S, value, tag: tag(), visits: Visits::default() })
+    LineChange::Put(key.into(), Line { state: LineState::S, value, tag: tag(), visits: Visits::default() })
 }
 
 fn tag() -> LeaseTag {
@@ -163,7 +164,7 @@ async fn effects_are_performed_in_the_order_of_their_fields() {
         let entered = replies.register(&Request::from(Get { key: "k".into() }), &Default::default(), None).unwrap();
         let message = raft::Message::new(1, raft::Body::TimeoutNow);
         let effects = Effects {
-            retract: vec![LineChange::Drop("old".to_owned())],
+            retract: vec![LineChange::Drop("old".into())],
             persist: vec![write(1), write(2)],
             publish: vec![line("new")],
             send: vec![(NodeId::numbered(2), Arc::new(GroupMessage::Raft(message)))],

@@ -16,6 +16,7 @@
 //!
 //! # Caveats
 //! - Between two measurements a node may use up [`MEASURE_EVERY`] worth of writes. The reserve allows for this.
+//! - An idle node with enough room notices only after [`IDLE_US`] that another program has taken it.
 
 mod memory;
 mod relief;
@@ -27,7 +28,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::watch;
-use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 use trine_core::ids::NodeId;
 use trine_core::node::room::{Shortage, Shortages};
@@ -45,6 +45,8 @@ use relief::Relief;
 
 /// Time between two measurements.
 const MEASURE_EVERY: Duration = Duration::from_millis(100);
+/// The same on an idle node with enough room.
+const IDLE_US: u64 = 1_000_000;
 /// How long another node's report of a shortage counts. The node repeats the report every second.
 const REPORT_US_MAX: u64 = 5_000_000;
 /// Measurements between two reports of a lasting shortage.
@@ -223,17 +225,22 @@ pub(super) fn begin(rooms: &Rooms, gauge: &mut Gauge) {
 
 /// Measures this node periodically, until `close`.
 pub(super) async fn watch(rooms: Arc<Rooms>, mut gauge: Gauge, close: CancellationToken) {
-    let mut interval = tokio::time::interval(MEASURE_EVERY);
-    interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut due_us = 0;
     let mut was_short = gauge.disk_is_short || gauge.memory_is_short;
     let mut was_dire = false;
     let mut measurements = 0_u32;
     loop {
         tokio::select! {
-            _ = interval.tick() => {}
+            () = clock::sleep_to_multiple(MEASURE_EVERY) => {}
             () = close.cancelled() => return,
         }
-        rooms.expire(clock::mono_us());
+        let now_us = clock::mono_us();
+        rooms.expire(now_us);
+        let working = rooms.inboxes.iter().filter(|inbox| inbox.take_has_worked()).count();
+        if working == 0 && !was_short && gauge.lines_bytes_max.is_none() && now_us < due_us {
+            continue;
+        }
+        due_us = clock::next_multiple_us(now_us, IDLE_US);
         let measuring = tokio::task::spawn_blocking(move || {
             let shortage = gauge.measure();
             (gauge, shortage)

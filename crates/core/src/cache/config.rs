@@ -9,7 +9,7 @@ pub const LINE_OVERHEAD_BYTES: usize = 1_024;
 pub struct Config {
     /// Length of a bus lease. The holder counts it shorter by the drift bound, the home longer.
     pub lease_us: u64,
-    /// Time between two renewals.
+    /// Longest time between two renewals. A node renews with the last heartbeat before that.
     pub renew_us: u64,
     /// How far two monotonic clocks may differ in speed, in parts per million.
     pub drift_ppm: u64,

@@ -36,7 +36,7 @@ pub struct SessionRef {
 /// An event that a replica handles.
 #[derive(Clone, Debug)]
 pub enum Input {
-    /// Time has passed. Needed at least every 50 ms.
+    /// Time has passed. Needed at least every 50 ms, unless the replica [rests](super::Replica::rests_until_us).
     Tick,
     /// A message from the group's replica on another node.
     Peer { from: NodeId, message: GroupMessage },

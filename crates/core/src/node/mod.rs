@@ -47,6 +47,7 @@ pub mod machine;
 mod membership;
 pub mod message;
 mod requests;
+mod rest;
 mod settle;
 mod setup;
 mod snapshot;
@@ -117,6 +118,8 @@ pub struct Replica {
     writes: Writes,
     /// The connection to Redis, if that holds the cache's values.
     redis: redis::Link,
+    /// When the last tick came. None if an input since then needs another.
+    ticked_us: Option<u64>,
 
     // This node's view of the cluster.
     /// The newest list of nodes.
@@ -263,6 +266,7 @@ impl Replica {
             shortages: Shortages::default(),
             fatal: None,
             redis: redis::Link::default(),
+            ticked_us: None,
         };
         replica.acquaint();
         Ok(replica)
@@ -298,6 +302,7 @@ impl Replica {
     }
 
     fn take(&mut self, step: &mut Step, input: Input) {
+        self.note_input(step.now, &input);
         match input {
             Input::Tick => self.tick(step),
             Input::Peer { from, message } => self.peer(step, from, message),

@@ -194,6 +194,17 @@ impl RaftCore {
         }
     }
 
+    pub(super) fn rests(&self, until_us: u64) -> bool {
+        let is_committed = self.commit == self.log.last_index();
+        match &self.role {
+            RoleState::Leader(leader) => {
+                is_committed && leader.rests(self.commit, self.config.election_us_max, until_us)
+            }
+            _ if !self.is_voter() && !self.is_learner() => true,
+            _ => is_committed && self.leader.is_some() && self.election_deadline_us >= until_us,
+        }
+    }
+
     pub(super) fn postpone_election(&mut self, now: Now) {
         self.advance(now);
         let is_preferred = self.config.preferred_leader == Some(self.config.id);

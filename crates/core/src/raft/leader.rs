@@ -97,6 +97,14 @@ impl Leader {
         }
     }
 
+    /// Whether every follower has all entries and was told of their commit, and nothing is due before this instant.
+    pub(super) fn rests(&self, commit: Index, silence_us: u64, until_us: u64) -> bool {
+        let is_current = |progress: &Progress| {
+            progress.matched == commit && progress.commit_sent == commit && progress.is_active(until_us, silence_us)
+        };
+        self.next_heartbeat_us >= until_us && self.transfer.is_none() && self.followers.values().all(is_current)
+    }
+
     /// Renews the lease after a majority has acknowledged `round`.
     fn renew_lease(&mut self, round: u64) {
         let age = (self.round - round) as usize;

@@ -204,9 +204,15 @@ impl Raft {
         Self { core: RaftCore::new(config, initial, now) }
     }
 
-    /// Tells the replica that time has passed. Call it at least a few times per heartbeat interval.
+    /// Tells the replica that time has passed. Call it at least a few times per heartbeat interval, unless it
+    /// [rests](Raft::rests).
     pub fn tick(&mut self, now: Now) {
         self.core.tick(now);
+    }
+
+    /// Whether the whole log is committed and known to be, and no tick before this instant has work.
+    pub fn rests(&self, until_us: u64) -> bool {
+        self.core.rests(until_us)
     }
 
     /// Takes the place of [`Raft::tick`] while a replica that does not lead must not stand for election. Afterwards the

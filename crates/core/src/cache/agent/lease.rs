@@ -77,11 +77,7 @@ impl Agent {
         self.check_lapse(turn);
         let since_us = turn.now_us.saturating_sub(self.lease.round_us);
         match self.lease.held {
-            Some(held) if since_us >= self.config.renew_us => {
-                let round = self.next_round(turn.now_us);
-                turn.out.to_home.push(ToHome::Renew { tag: held.tag, round });
-                self.send_report(turn);
-            }
+            Some(_) => self.renew_if_due(turn, turn.now_us),
             None if turn.now_us.saturating_sub(self.lease.sent_us) >= self.config.retry_us => {
                 if since_us >= self.config.lease_us / 2 || bugs::has(Bug::RegistrationRenumbered) {
                     self.register(turn);
@@ -90,7 +86,7 @@ impl Agent {
                     self.send_registration(turn);
                 }
             }
-            _ => {}
+            None => {}
         }
         if let Some(tag) = self.valid_tag(turn.now_us)
             && self.owns_nothing()
@@ -110,6 +106,29 @@ impl Agent {
         self.tend_full_write_backs(turn);
         self.repeat_fill_requests(turn);
         self.tend_audit(turn);
+    }
+
+    /// Renews the lease now if the renewal is due by `by_us`.
+    pub fn renew_if_due(&mut self, turn: &mut AgentTurn<'_>, by_us: u64) {
+        let Some(held) = self.lease.held.filter(|_| self.renewal_is_due(by_us)) else { return };
+        let round = self.next_round(turn.now_us);
+        turn.out.to_home.push(ToHome::Renew { tag: held.tag, round });
+        self.send_report(turn);
+    }
+
+    fn renewal_is_due(&self, by_us: u64) -> bool {
+        by_us.saturating_sub(self.lease.round_us) >= self.config.renew_us
+    }
+
+    /// Whether no tick until this instant has work, but for an audit.
+    pub fn rests(&self, until_us: u64) -> bool {
+        self.valid_tag(until_us).is_some()
+            && !self.renewal_is_due(until_us)
+            && self.due.first().is_none_or(|(due_us, _)| *due_us > until_us)
+            && self.full_write_backs.is_empty()
+            && self.fill_waiters.is_empty()
+            && self.unused_fills.is_empty()
+            && !self.draining
     }
 
     /// Numbers a round by the clock, and higher than the one before.
@@ -239,15 +258,15 @@ impl Agent {
     /// The state of a line without its lease: an owned one is in MI, to be written back under the next lease.
     pub(super) fn lapse_line(&mut self, key: &str) {
         let next = match self.take(key) {
-            State::Owned(owned) => State::Leaving(Leaving {
+            State::Owned(owned) => State::Leaving(Box::new(Leaving {
                 epoch: owned.epoch,
                 value: owned.newest().clone(),
                 dirty: owned.newest().version.count > owned.stored_count,
                 dirty_since_us: Some(owned.dirty_since_us),
                 poisoned: true,
                 callers: owned.unflushed.iter().map(|it| (it.caller, it.value.version, it.sum)).collect(),
-            }),
-            State::Leaving(leaving) => State::Leaving(Leaving { poisoned: true, ..leaving }),
+            })),
+            State::Leaving(leaving) => State::Leaving(Box::new(Leaving { poisoned: true, ..*leaving })),
             State::Writing(writing) => State::Writing(writing),
             State::Clean(clean) if bugs::has(Bug::LinesKeptAcrossLeases) => State::Clean(clean),
             State::Invalid | State::Clean(_) | State::Reading(_) => State::Invalid,

@@ -313,6 +313,11 @@ impl ClientCopies {
         }
     }
 
+    /// Whether nothing waits for [`Self::tend`], and no lease ends until this instant.
+    pub fn rests(&self, until_us: u64) -> bool {
+        self.held.is_empty() && self.waiting.is_empty() && (self.holders.is_empty() || self.next_expiry_us > until_us)
+    }
+
     /// Sends the messages and starts the writes that waited for copies which are gone now.
     pub fn tend(&mut self, now_us: u64, out: &mut ClientCopiesOut) {
         self.expire(now_us);

@@ -36,8 +36,44 @@ pub(super) struct Batches {
     /// Those that have no places yet, oldest first.
     arrived: VecDeque<(WriteId, Batch, Payer)>,
     placed: BTreeMap<WriteId, Placed>,
-    /// The bytes that the placed ones may add.
-    bytes: usize,
+    /// What the placed ones may add, by who pays.
+    reserved: BTreeMap<Identity, Reserved>,
+}
+
+/// The most that some placed batches add to main memory.
+#[derive(Clone, Copy, Debug, Default, Hash)]
+pub(super) struct Reserved {
+    pub(super) bytes: u64,
+    /// The part of them that can be evicted afterwards.
+    pub(super) marked_bytes: u64,
+}
+
+impl Reserved {
+    fn plus(self, other: Self) -> Self {
+        Self { bytes: self.bytes + other.bytes, marked_bytes: self.marked_bytes + other.marked_bytes }
+    }
+}
+
+impl Batches {
+    pub(super) fn rests(&self) -> bool {
+        self.arrived.is_empty()
+    }
+
+    pub(super) fn reserved(&self) -> Reserved {
+        self.reserved.values().copied().fold(Reserved::default(), Reserved::plus)
+    }
+
+    pub(super) fn reserved_by(&self, identity: &Identity) -> Reserved {
+        self.reserved.get(identity).copied().unwrap_or_default()
+    }
+
+    fn set_reserved(&mut self, identity: Identity, reserved: Reserved) {
+        if reserved.bytes == 0 {
+            self.reserved.remove(&identity);
+        } else {
+            self.reserved.insert(identity, reserved);
+        }
+    }
 }
 
 #[derive(Clone, Debug, Hash)]

@@ -144,11 +144,8 @@ impl Sweep {
 }
 
 impl Eviction {
-    /// A marked value was written.
-    pub(super) fn note_marked(&mut self) {
-        for sweep in self.sweeps.values_mut() {
-            (sweep.has_marks, sweep.is_barren) = (true, false);
-        }
+    pub(super) fn rests(&self) -> bool {
+        self.under_way.is_empty() && self.sweeps.values().all(|sweep| sweep.wanted.is_none())
     }
 }
 

@@ -275,6 +275,17 @@ impl Home {
         }
     }
 
+    /// Whether no tick until this instant has work.
+    pub fn rests(&self, leader: LeaderView, memory: &Memory, until_us: u64) -> bool {
+        let until_ms = leader.log_ms + until_us.saturating_sub(leader.now_us).div_ceil(1_000);
+        leader.redis == RedisStatus::None
+            && self.busy.is_empty()
+            && self.fill_deadlines.first().is_none_or(|(due_us, _)| *due_us > until_us)
+            && memory.expired(until_ms).next().is_none()
+            && self.batches.rests()
+            && self.eviction.rests()
+    }
+
     /// Handles the passing of time: repeats snoops, counts out leases that have expired, removes expired keys.
     pub fn tick(&mut self, turn: &mut HomeTurn<'_>) {
         self.remove_expired(turn);

@@ -146,6 +146,8 @@ impl Replica {
         self.drop_stale_hint(step);
         self.agent.set_reports(self.roster.level() >= level::CACHE_BATCHES);
         self.with_agent(step, |agent, turn| agent.tick(turn));
+        let heartbeat_us = self.heartbeat_after_us(step.now.mono_us);
+        self.with_agent(step, |agent, turn| agent.renew_if_due(turn, heartbeat_us));
         self.with_home(step, |home, turn| home.tick(turn));
     }
 

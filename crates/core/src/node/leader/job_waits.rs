@@ -28,6 +28,11 @@ pub(crate) struct JobWaits {
 }
 
 impl JobWaits {
+    /// Whether no wait ends until this instant.
+    pub(crate) fn rests(&self, until_us: u64) -> bool {
+        self.by_deadline.first().is_none_or(|(due_us, ..)| *due_us > until_us)
+    }
+
     fn fill(&self) -> Fill {
         Table::JobWaits.at(self.by_job.len(), JOB_WAITS_MAX)
     }

@@ -8,9 +8,11 @@ use std::collections::BTreeSet;
 use trine_protocol::limits::SCHEDULE_LATE_MS;
 use trine_protocol::{Error, Request};
 
+use crate::ids::Now;
 use crate::queue::{Calendar, Firing, ScheduleKey};
 use crate::{level, record};
 
+use crate::node::leader::Leadership;
 use crate::node::machine::command::Command;
 use crate::node::{Replica, Step};
 
@@ -45,17 +47,25 @@ impl Replica {
     }
 
     /// The date of the log, if this node leads and may send by it.
-    fn firing_date_ms(&self, step: &Step) -> Option<u64> {
+    fn firing_date_ms(&self, now: Now) -> Option<u64> {
         let (raft, machine) = (&self.member.raft, &self.member.machine);
         let is_current = self.leads() && machine.applied().term == raft.term() && !raft.awaits_gap();
-        let own_ms = raft.date_ahead_ms(step.now).filter(|_| is_current && self.roster.level() >= level::JOBS)?;
+        let own_ms = raft.date_ahead_ms(now).filter(|_| is_current && self.roster.level() >= level::JOBS)?;
         let ahead_ms = machine.date_ahead_ms().filter(|ahead_ms| ahead_ms.abs_diff(own_ms) <= DATES_APART_MS)?;
-        self.why_full().is_none().then(|| raft.span_time_ms(step.now).saturating_add_signed(ahead_ms))
+        self.why_full().is_none().then(|| raft.span_time_ms(now).saturating_add_signed(ahead_ms))
+    }
+
+    /// Whether no schedule is to be examined, or due within this time.
+    pub(crate) fn schedules_rest(&self, leadership: &Leadership, now: Now, ahead_ms: u64) -> bool {
+        self.firing_date_ms(now).is_none_or(|now_ms| {
+            let mut due = self.member.machine.queue().due_schedules(now_ms + ahead_ms);
+            leadership.firings.examined.is_none() && due.next().is_none()
+        })
     }
 
     /// Proposes the next round of firings, if the last one is applied.
     pub(crate) fn tick_schedules(&mut self, step: &Step) {
-        let Some(now_ms) = self.member.leadership.as_ref().and_then(|_| self.firing_date_ms(step)) else { return };
+        let Some(now_ms) = self.member.leadership.as_ref().and_then(|_| self.firing_date_ms(step.now)) else { return };
         let member = &mut self.member;
         let Some(firings) = member.leadership.as_mut().map(|leadership| &mut leadership.firings) else { return };
         let unbroken = firings.awake_ms.filter(|(_, last_ms)| last_ms.abs_diff(now_ms) <= SCHEDULE_LATE_MS);

@@ -89,6 +89,11 @@ pub(crate) struct WaitingDequeues {
 }
 
 impl WaitingDequeues {
+    /// Whether no dequeue is to be served again, or ends until this instant.
+    pub(crate) fn rests(&self, until_us: u64) -> bool {
+        self.unserved.is_empty() && self.by_deadline.first().is_none_or(|(due_us, _)| *due_us > until_us)
+    }
+
     pub(crate) fn len(&self) -> usize {
         self.by_ticket.len()
     }

@@ -71,6 +71,11 @@ pub(crate) struct ClientRequests {
 }
 
 impl ClientRequests {
+    /// Whether no request needs a tick until this instant.
+    pub(crate) fn rests(&self, until_us: u64) -> bool {
+        self.table.rests(until_us) && !self.stream.is_due(until_us) && self.abandoned_acquires.rests()
+    }
+
     /// `first` is random, so that a late answer to an earlier run of the node matches no request. A clock would not do:
     /// the monotonic one restarts when the machine reboots.
     pub(crate) fn new(first: u64) -> Self {

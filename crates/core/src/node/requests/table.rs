@@ -240,6 +240,11 @@ impl Table {
         }
     }
 
+    /// Whether no request times out or is sent until this instant.
+    pub(super) fn rests(&self, until_us: u64) -> bool {
+        self.overdue(until_us).is_none() && self.by_send.first().is_none_or(|(send_us, _)| *send_us > until_us)
+    }
+
     /// The first request whose deadline has passed.
     pub(super) fn overdue(&self, now_us: u64) -> Option<u64> {
         self.by_deadline.first().filter(|(deadline_us, _)| *deadline_us <= now_us).map(|(_, id)| *id)

@@ -117,6 +117,10 @@ impl AbandonedAcquires {
         }
     }
 
+    pub(crate) fn rests(&self) -> bool {
+        self.abandoned.is_empty()
+    }
+
     /// Removes the acquires whose clients have had their time to return. Returns those that no request here claims.
     fn take_due(&mut self, now_us: u64) -> Vec<Acquired> {
         let due = self.abandoned.iter().filter(|(_, (due_us, _))| *due_us <= now_us);

@@ -1,0 +1,58 @@
+//! A replica that gets no ticks while it rests does everything at the same instants as one that gets them all.
+
+use super::*;
+
+const TICK_US: u64 = 20_000;
+
+/// Lets two seconds pass. Returns the number of ticks, and for each request the instant of its answer.
+fn pass(alone: &mut Alone, skips: bool) -> (usize, BTreeMap<RequestId, u64>) {
+    let (mut ticks, mut answered) = (0, BTreeMap::new());
+    for _ in 0..2_000_000 / TICK_US {
+        alone.now.mono_us += TICK_US;
+        alone.now.wall_ms += TICK_US / 1_000;
+        if !skips || alone.replica.rests_until_us(alone.now).is_none() {
+            ticks += 1;
+            alone.handle(Input::Tick);
+        }
+        for id in alone.replies.keys() {
+            answered.entry(*id).or_insert(alone.now.mono_us);
+        }
+    }
+    (ticks, answered)
+}
+
+#[test]
+fn an_idle_replica_needs_one_tick_for_each_heartbeat_and_keeps_its_lease() {
+    let mut alone = Alone::new();
+    pass(&mut alone, true);
+    assert_eq!(pass(&mut alone, true).0, 20);
+    // The last renewal is at most two heartbeats old.
+    assert!(alone.replica.agent().lease_left_us(alone.now.mono_us) > 750_000);
+}
+
+#[test]
+fn a_rest_delays_no_timeout_and_no_expiry() {
+    let waits = |queue: &str, wait_ms| Dequeue { queue: queue.into(), wait_ms, ..Dequeue::default() };
+    for ms in [310_u32, 330, 350, 370, 390] {
+        let options = Some(Box::new(EnqueueOptions { delay_ms: ms.into(), ..EnqueueOptions::default() }));
+        let cases: [Vec<Request>; 4] = [
+            vec![waits("q", ms).into()],
+            vec![Enqueue { queue: "q".into(), options, ..Enqueue::default() }.into(), waits("q", 10_000).into()],
+            vec![
+                Acquire::new("l", "a", ms).into(),
+                Acquire { wait_ms: 10_000, ..Acquire::new("l", "b", 9_000) }.into(),
+            ],
+            vec![Acquire::new("l", "a", 9_000).into(), Acquire { wait_ms: ms, ..Acquire::new("l", "b", 9_000) }.into()],
+        ];
+        for requests in cases {
+            let [(all_ticks, expected), (ticks, answered)] = [false, true].map(|skips| {
+                let mut alone = Alone::new();
+                (1..).zip(&requests).for_each(|(id, request)| alone.request(id, request.clone()));
+                pass(&mut alone, skips)
+            });
+            assert_eq!(answered, expected, "{requests:?}");
+            assert_eq!(answered.len(), requests.len(), "{requests:?}");
+            assert!(ticks < all_ticks / 2, "{ticks} ticks for {requests:?}");
+        }
+    }
+}
