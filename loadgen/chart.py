@@ -3,7 +3,7 @@
 
     python3 loadgen/chart.py < docs/performance.json > docs/pictures/performance.svg
 
-Each row of work is a panel with a scale of its own, which begins at zero.
+Each figure of a row of work is a panel with a scale of its own, which begins at zero.
 The chart has its own background, so it reads the same on a light and on a dark page.
 """
 
@@ -27,12 +27,39 @@ MARGIN = 16
 
 
 @dataclass(frozen=True)
+class Figure:
+    """What a panel shows: the members of a pair that have it, its unit, and how it is written."""
+
+    ours: str
+    theirs: str
+    unit: str
+    form: str
+    divisor: float = 1
+
+
+RATE = Figure("ours", "peer_rate", "per second, more is better", ",.0f")
+LATENCY = Figure("ours_p50_ms", "peer_p50_ms", "median ms, less is better", ".2f")
+MEMORY = Figure("ours_bytes", "peer_bytes", "bytes a key, largest node, less is better", ",.0f")
+PROCESSOR = Figure("ours_server_us", "peer_server_us", "processor µs a key, all nodes, less is better", ",.1f")
+# The unit of the row `idle` is a second.
+IDLE = Figure("ours_server_us", "peer_server_us", "% of a core, all nodes, less is better", ".2f", 10_000)
+
+
+@dataclass(frozen=True)
 class Panel:
-    """One row of work, with the figure of each system that has one."""
+    """One figure of a row of work, for each system that has it."""
 
     work: str
-    is_latency: bool
+    figure: Figure
     bars: list[tuple[str, float]]
+
+
+def figures_of(work: str) -> list[Figure]:
+    if work.startswith("load-"):
+        return [MEMORY, PROCESSOR]
+    if work == "idle":
+        return [IDLE]
+    return [LATENCY if work in LATENCY_ROWS else RATE]
 
 
 def panels(comparisons: list[dict[str, Any]]) -> list[Panel]:
@@ -40,16 +67,15 @@ def panels(comparisons: list[dict[str, Any]]) -> list[Panel]:
     found = []
     for work in dict.fromkeys(pair["work"] for pair in comparisons):
         pairs = [pair for pair in comparisons if pair["work"] == work]
-        is_latency = work in LATENCY_ROWS
-        ours, theirs = ("ours_p50_ms", "peer_p50_ms") if is_latency else ("ours", "peer_rate")
-        figures = [(OURS, pairs[0].get(ours)), *((pair["peer"], pair.get(theirs)) for pair in pairs)]
-        if bars := [(system, figure) for system, figure in figures if figure]:
-            found.append(Panel(work, is_latency, bars))
+        for figure in figures_of(work):
+            values = [(OURS, pairs[0].get(figure.ours)), *((pair["peer"], pair.get(figure.theirs)) for pair in pairs)]
+            if bars := [(system, value / figure.divisor) for system, value in values if value]:
+                found.append(Panel(work, figure, bars))
     return found
 
 
 def draw_panel(panel: Panel, left: int, top: int) -> list[str]:
-    unit = "median ms, less is better" if panel.is_latency else "per second, more is better"
+    unit = panel.figure.unit
     lines = [f'<text x="{left}" y="{top + 14}"><tspan font-weight="bold">{escape(panel.work)}</tspan>: {unit}</text>']
     longest = max(figure for _, figure in panel.bars)
     start = left + LABEL_WIDTH
@@ -57,7 +83,7 @@ def draw_panel(panel: Panel, left: int, top: int) -> list[str]:
         y = top + number * LINE_HEIGHT
         width = round(BAR_WIDTH_MAX * figure / longest)
         colour = "#0969da" if system == OURS else "#8c959f"
-        shown = f"{figure:.2f}" if panel.is_latency else f"{figure:,.0f}"
+        shown = format(figure, panel.figure.form)
         lines.append(
             f'<text x="{left}" y="{y + 14}">{escape(system)}</text>'
             f'<rect x="{start}" y="{y + 3}" width="{width}" height="14" fill="{colour}"/>'

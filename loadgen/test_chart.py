@@ -31,6 +31,11 @@ class Chart(unittest.TestCase):
         pair = {"work": "commit-1", "ours": 500, "ours_p50_ms": 2, "peer": "p", "peer_rate": 250, "peer_p50_ms": 4}
         self.assertEqual(chart.panels([pair])[0].bars, [("Trine x3", 2), ("p", 4)])
 
+    def test_a_load_has_a_panel_of_memory_and_one_of_time_and_idling_is_in_per_cent(self) -> None:
+        pair = {"ours": 9, "ours_bytes": 300, "ours_server_us": 15_000, "peer": "p", "peer_bytes": 170, "peer_server_us": 2_000}
+        drawn = chart.panels([{"work": "load-keys", **pair}, {"work": "idle", **pair}])
+        self.assertEqual([[value for _, value in panel.bars] for panel in drawn], [[300, 170], [15_000, 2_000], [1.5, 0.2]])
+
     def test_bars_are_to_scale_and_an_absent_peer_has_none(self) -> None:
         rates = {"a <b>": 400.0, "absent": None}
         svg = chart.draw([{"work": "w", "ours": 200.0, "peer": peer, "peer_rate": rates[peer]} for peer in rates])

@@ -25,8 +25,8 @@ pub(super) struct Clusters {
 }
 
 impl Clusters {
-    /// Starts what the arguments ask for, in a new directory.
-    pub(super) async fn start(arguments: &Arguments) -> Result<Self, Failure> {
+    /// Starts what the arguments ask for, in a new directory; nothing unless a row `shares` these clusters.
+    pub(super) async fn start(arguments: &Arguments, shares: bool) -> Result<Self, Failure> {
         let mut clusters = Self {
             ours: Trine::new(&arguments.endpoints, None),
             baseline: None,
@@ -35,6 +35,9 @@ impl Clusters {
             directory: arguments.data_dir.join(format!("trine-compare-{:x}", clock::run_number())),
             port_offset: arguments.port_offset,
         };
+        if !shares {
+            return Ok(clusters);
+        }
         if let Some(binary) = &arguments.trine {
             clusters.ours = clusters.add(binary, false).await?;
             if arguments.tls {
@@ -47,10 +50,14 @@ impl Clusters {
         Ok(clusters)
     }
 
-    async fn add(&mut self, binary: &Path, secure: bool) -> Result<Trine, Failure> {
+    /// A directory and ports that no cluster has.
+    pub(super) fn next(&self, binary: &Path) -> Setup {
         let data_dir = self.directory.join(self.port_offset.to_string());
-        let setup =
-            Setup { trine: binary.to_owned(), data_dir, port_offset: self.port_offset, memory_mb: None, secure };
+        Setup { trine: binary.to_owned(), data_dir, port_offset: self.port_offset, memory_mb: None, secure: false }
+    }
+
+    async fn add(&mut self, binary: &Path, secure: bool) -> Result<Trine, Failure> {
+        let setup = Setup { secure, ..self.next(binary) };
         self.port_offset += PORT_STEP;
         let cluster = Cluster::start(&setup).await?;
         let tls = setup.certificate().as_deref().map(Tls::read).transpose();

@@ -5,20 +5,20 @@ use std::io;
 use std::pin::Pin;
 use std::time::Duration;
 
+use crate::cluster::{Cluster, Setup};
 use crate::failure::Failure;
 
 use super::Arguments;
 use super::clusters::Clusters;
+use super::cost;
 use super::figures::Sample;
 use super::limit;
 use super::meter::Meter;
+#[cfg(feature = "peers")]
+use super::others::of as other_systems;
 use super::peers::copies::TrineCopies;
-use super::peers::etcd::Etcd;
-use super::peers::nats::{Nats, Pull};
-use super::peers::rabbit::Rabbit;
-use super::peers::redis::{Persistence, Redis};
 use super::peers::trine::Trine;
-use super::rows::{Kind, Row};
+use super::rows::{Kind, Load, Row};
 use super::systems::{Locks, Queues, Store};
 use super::work::{self, BatchWork, CommitQueueWork, HitWork, LockWork, PipelineWork, SharedWriteWork, WriteWork};
 
@@ -36,7 +36,7 @@ pub(super) struct Contender {
 }
 
 /// The name of a system, and what its answer means.
-type Title = (&'static str, &'static str);
+pub(super) type Title = (&'static str, &'static str);
 
 const TRINE: Title = ("Trine x3", "majority, flushed");
 const COPIES: Title = ("Trine x3, copies", "majority, flushed");
@@ -45,14 +45,9 @@ const BASELINE: Title = ("Trine x3, baseline", "the same");
 const SECURE: Title = ("Trine x3, TLS", "the same");
 const SYNC: Title = ("one fdatasync", "one file, flushed");
 const ROUND_TRIP: Title = ("one round trip", "loopback, not on disk");
-const ETCD: Title = ("etcd x3", "majority, flushed");
-const NATS: Title = ("NATS JetStream x3", "majority, not flushed");
-const RABBIT: Title = ("RabbitMQ quorum x3", "majority, flushed");
-const REDIS: Title = ("Redis x1, in memory", "one process, not on disk");
-const REDIS_ALWAYS: Title = ("Redis x1, fsync always", "one process, flushed");
 
 impl Contender {
-    fn new(title: Title, trial: impl Fn(Duration, u64) -> Trial + Send + 'static) -> Self {
+    pub(super) fn new(title: Title, trial: impl Fn(Duration, u64) -> Trial + Send + 'static) -> Self {
         Self { name: title.0, durability: title.1, trial: Box::new(trial) }
     }
 
@@ -66,16 +61,37 @@ impl Contender {
 
     fn trine(title: Title, trine: Trine, row: &'static Row) -> Self {
         match row.kind {
-            Kind::OwnLock | Kind::HotLock => Self::locks(title, trine, row),
+            Kind::OwnLock => Self::locks(title, trine, row),
+            Kind::HotLock => Self::locks(title, trine.waiting_in_line(), row),
             Kind::Queue { .. } | Kind::Pipeline | Kind::Commit | Kind::Limit => Self::queues(title, trine, row),
             Kind::Hit | Kind::OwnedWrite | Kind::SharedWrite => Self::store(title, trine, row),
             Kind::CopyHit | Kind::OneCopyWrite | Kind::TwoCopiesWrite => {
                 Self::store(title, TrineCopies::new(trine), row)
             }
+            Kind::Load(_) | Kind::Idle => unreachable!("{} has fresh clusters", row.name),
         }
     }
 
-    fn locks<S: Locks + Clone>(title: Title, system: S, row: &'static Row) -> Self {
+    /// A new Trine cluster for each run, which takes this load or idles.
+    fn fresh(title: Title, setup: Setup, load: Option<Load>, row: &'static Row) -> Self {
+        Self::new(title, move |seconds, _| {
+            let setup = setup.clone();
+            Box::pin(async move {
+                let mut cluster = Cluster::start(&setup).await?;
+                let endpoints = cluster.endpoints();
+                let sample = match load {
+                    Some(load) => cost::load(Trine::new(&endpoints, None), load, row.clients).await,
+                    None => cost::idle(endpoints, seconds).await,
+                };
+                cluster.stop().await?;
+                // If this fails, the next start says that the directory is not empty.
+                drop(std::fs::remove_dir_all(&setup.data_dir));
+                sample
+            })
+        })
+    }
+
+    pub(super) fn locks<S: Locks + Clone>(title: Title, system: S, row: &'static Row) -> Self {
         let is_shared = row.kind == Kind::HotLock;
         Self::new(title, move |seconds, run| {
             let meter = Meter::new(seconds).of_servers(system.addresses());
@@ -83,7 +99,7 @@ impl Contender {
         })
     }
 
-    fn queues<S: Queues + Clone>(title: Title, system: S, row: &'static Row) -> Self {
+    pub(super) fn queues<S: Queues + Clone>(title: Title, system: S, row: &'static Row) -> Self {
         Self::new(title, move |seconds, run| {
             let meter = Meter::new(seconds).of_servers(system.addresses());
             let system = system.clone();
@@ -111,8 +127,21 @@ impl Contender {
     }
 }
 
+/// The keys that a row loads in this comparison.
+pub(super) fn load_of(row: &Row, arguments: &Arguments) -> Option<Load> {
+    let Kind::Load(load) = row.kind else { return None };
+    Some(Load { keys: load.keys * usize::from(arguments.load_percent) / 100, ..load })
+}
+
 /// Trine and its peers in a row.
 pub(super) fn of(row: &'static Row, arguments: &Arguments, clusters: &Clusters) -> (Contender, Vec<Contender>) {
+    if let Some(binary) = arguments.trine.as_deref().filter(|_| row.kind.is_cost()) {
+        let load = load_of(row, arguments);
+        let mut peers = other_systems(row, arguments, clusters);
+        peers
+            .extend(arguments.baseline.as_deref().map(|old| Contender::fresh(BASELINE, clusters.next(old), load, row)));
+        return (Contender::fresh(TRINE, clusters.next(binary), load, row), peers);
+    }
     let directory = arguments.data_dir.clone();
     let (title, mut peers) = match row.kind {
         Kind::CopyHit | Kind::OneCopyWrite | Kind::TwoCopiesWrite => {
@@ -122,8 +151,7 @@ pub(super) fn of(row: &'static Row, arguments: &Arguments, clusters: &Clusters) 
             let sync = Contender::limit(SYNC, move |seconds| limit::sync(&directory, seconds));
             (TRINE, vec![sync, Contender::limit(ROUND_TRIP, limit::round_trip)])
         }
-        _ if arguments.alone => (TRINE, Vec::new()),
-        _ => (TRINE, other_systems(row, arguments)),
+        _ => (TRINE, other_systems(row, arguments, clusters)),
     };
     for (title, cluster) in [(BASELINE, &clusters.baseline), (SECURE, &clusters.secure)] {
         peers.extend(cluster.clone().map(|trine| Contender::trine(title, trine, row)));
@@ -131,33 +159,7 @@ pub(super) fn of(row: &'static Row, arguments: &Arguments, clusters: &Clusters) 
     (Contender::trine(title, clusters.ours.clone(), row), peers)
 }
 
-fn other_systems(row: &'static Row, arguments: &Arguments) -> Vec<Contender> {
-    let etcd = Etcd::new(&arguments.etcd);
-    let redis = Redis::new(&arguments.redis, Persistence::None);
-    let always = Redis::new(&arguments.redis_aof, Persistence::Always);
-    let pull = if matches!(row.kind, Kind::Queue { batch } if batch > 1) { Pull::Batch } else { Pull::Stream };
-    let nats = Nats::new(&arguments.nats, pull);
-    match row.kind {
-        Kind::OwnLock | Kind::HotLock => vec![
-            Contender::locks(ETCD, etcd, row),
-            Contender::locks(REDIS, redis, row),
-            Contender::locks(REDIS_ALWAYS, always, row),
-        ],
-        Kind::Queue { .. } | Kind::Pipeline => vec![
-            Contender::queues(NATS, nats, row),
-            Contender::queues(RABBIT, Rabbit::new(&arguments.rabbit), row),
-            Contender::queues(REDIS, redis, row),
-            Contender::queues(REDIS_ALWAYS, always, row),
-        ],
-        Kind::Hit => vec![Contender::store(REDIS, redis, row)],
-        Kind::OwnedWrite | Kind::SharedWrite => {
-            vec![Contender::store(REDIS, redis, row), Contender::store(REDIS_ALWAYS, always, row)]
-        }
-        Kind::CopyHit | Kind::OneCopyWrite | Kind::TwoCopiesWrite | Kind::Limit => Vec::new(),
-        Kind::Commit => vec![
-            Contender::store(ETCD, etcd, row),
-            Contender::store(REDIS_ALWAYS, always, row),
-            Contender::queues(NATS, nats, row),
-        ],
-    }
+#[cfg(not(feature = "peers"))]
+fn other_systems(_: &Row, _: &Arguments, _: &Clusters) -> Vec<Contender> {
+    Vec::new()
 }

@@ -1,6 +1,6 @@
 //! Medians and ratios of the runs, and the exit code that follows from them.
 
-use super::rows::Row;
+use super::rows::{Kind, Row};
 
 /// Largest share of failed operations at which a figure is still compared.
 pub(super) const FAILED_SHARE_MAX: f64 = 0.01;
@@ -18,6 +18,8 @@ pub(super) struct Sample {
     pub(super) server_us: Option<f64>,
     /// The same for the generator with the system's client.
     pub(super) client_us: Option<f64>,
+    /// Growth of the resident memory for one unit, on the node that grew most. Only in the rows that load keys.
+    pub(super) bytes: Option<f64>,
     /// Failed operations as a share of all.
     pub(super) failed_share: f64,
     /// Messages of failed operations, one of each kind.
@@ -69,6 +71,11 @@ impl Trials {
     /// Median of the generator's processor time for one unit.
     pub(super) fn client_us(&self) -> Option<f64> {
         self.figure(|sample| sample.client_us)
+    }
+
+    /// Median of the memory for one unit.
+    pub(super) fn bytes(&self) -> Option<f64> {
+        self.figure(|sample| sample.bytes)
     }
 
     /// Median of a figure. None if the system was absent or a run lacks the figure.
@@ -126,16 +133,17 @@ pub(super) struct Comparison {
 }
 
 impl Comparison {
-    /// How many times better Trine is, by the rate or, in a row about a latency, by the median latency. None if a side
-    /// has no figure or is marked.
+    /// How many times better Trine is, by the figure that the row is about: the rate, the median latency, the memory, or
+    /// the processor time. None if a side has no figure or is marked.
     pub(super) fn ratio(&self) -> Option<f64> {
         if self.ours.is_marked() || self.theirs.is_marked() {
             return None;
         }
-        let (better, worse) = if self.row.is_latency {
-            (self.theirs.p50_ms()?, self.ours.p50_ms()?)
-        } else {
-            (self.ours.rate()?, self.theirs.rate()?)
+        let (better, worse) = match self.row.kind {
+            Kind::Load(_) => (self.theirs.bytes()?, self.ours.bytes()?),
+            Kind::Idle => (self.theirs.server_us()?, self.ours.server_us()?),
+            _ if self.row.is_latency => (self.theirs.p50_ms()?, self.ours.p50_ms()?),
+            _ => (self.ours.rate()?, self.theirs.rate()?),
         };
         (better > 0.0 && worse > 0.0).then(|| better / worse)
     }
@@ -165,6 +173,7 @@ pub(super) mod tests {
                 p99_ms: Some(4.0 * *p50_ms),
                 server_us: Some((3_000.0 / *rate).round()),
                 client_us: Some(5.0),
+                bytes: Some(100.0 * *p50_ms),
                 failed_share: *failed_share,
                 errors,
             }));
@@ -202,6 +211,8 @@ pub(super) mod tests {
         assert_eq!(comparison("lock-own-1", fast.clone(), slow.clone()).ratio(), Some(3.0));
         assert_eq!(comparison("lock-own-1", slow.clone(), fast.clone()).ratio(), Some(1.0 / 3.0));
         assert_eq!(comparison("commit-1", fast.clone(), slow.clone()).ratio(), Some(4.0));
+        assert_eq!(comparison("load-keys", fast.clone(), slow.clone()).ratio(), Some(4.0));
+        assert_eq!(comparison("idle", fast.clone(), slow.clone()).ratio(), Some(3.0));
         assert_eq!(comparison("commit-1", slow, fast).ratio(), Some(0.25));
     }
 

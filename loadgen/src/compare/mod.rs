@@ -9,12 +9,13 @@
 //!                     run 2: Trine | etcd x3 | ...                       medians of the runs; ratio above 1: Trine is better
 //! ```
 //!
-//! The peer of some rows is Trine itself, without the feature that the row is about.
+//! The peer of some rows is Trine itself, without the feature that the row is about. The rows about memory and idle
+//! time start fresh processes for each run (`cost`).
 //!
 //! # Why a row is fair
 //! - Both sides have the same generator (`schedule`, a closed loop), the same number of clients, workers and bytes, and
 //!   one TCP connection for each client, without Nagle's delay and spread over the nodes.
-//! - The work of a row is written once for all systems (`work`), over three small traits (`systems`).
+//! - The work of a row is written once for all systems (`work`), over a few small traits (`systems`).
 //! - A peer's client is used as its documentation tells users who want it fast. The module of each peer explains
 //!   choices that are not obvious. Each run uses new names, and removes what it made if the system can do so.
 //! - The table says what an answer of the peer means: on how many disks the data is, and whether they were flushed.
@@ -31,7 +32,7 @@
 //!   is most of what is measured, and the ratio is closer to 1 than that of the servers. A generator in C with explicit
 //!   pipelines gets more out of Redis.
 //! - Processor time is that of the processes that listen on a system's addresses, if these are on loopback and may be
-//!   read. Disk work of kernel threads is not in it.
+//!   read. Disk work of kernel threads is not in it, nor the child in which Redis rewrites its log.
 //! - A closed loop slows down with the server. Compare rates and latencies only at the same number of clients.
 //! - Trine's client connects to the leader, a peer's stays with the node it was given, so Trine's may have an idle
 //!   connection too. RabbitMQ's client (lapin) has a thread for each connection; the others share the runtime's.
@@ -39,43 +40,44 @@
 //!   as users do it.
 //! - Redis is one process and replicates nothing, whatever it is compared with.
 
-#[cfg(feature = "peers")]
 mod clusters;
-#[cfg(feature = "peers")]
 mod contenders;
-#[cfg(any(feature = "peers", test))]
+mod cost;
 mod figures;
-#[cfg(any(feature = "peers", test))]
 mod json;
-#[cfg(any(feature = "peers", test))]
 mod limit;
-#[cfg(feature = "peers")]
 mod meter;
 #[cfg(feature = "peers")]
+mod others;
 mod peers;
-#[cfg(any(feature = "peers", test))]
 mod processes;
 mod rows;
-#[cfg(feature = "peers")]
 mod run;
-#[cfg(feature = "peers")]
 mod systems;
-#[cfg(any(feature = "peers", test))]
 mod table;
-#[cfg(feature = "peers")]
 mod work;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use clap::Args;
+use clap::{Args, ValueEnum};
 
 use crate::arguments::ENDPOINTS_DEFAULT;
 
-/// How to build this program with `compare`.
-#[cfg(not(feature = "peers"))]
-const HOW_TO_BUILD: &str = "compare needs the clients of the other systems. Build it with them (this needs protoc): \
+/// How to build this program with the other systems.
+const HOW_TO_BUILD: &str = "without --alone, compare needs the clients of the other systems. Build it with them (this needs protoc): \
     cargo run --release -p trine-loadgen --features peers -- compare";
+
+/// Another system, as `--peers` names it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Peer {
+    Etcd,
+    Nats,
+    NatsSync,
+    Rabbit,
+    Redis,
+    RedisAof,
+}
 
 /// Flags of `compare`.
 #[derive(Clone, Debug, Args)]
@@ -95,10 +97,13 @@ pub(crate) struct Arguments {
     /// Leave out etcd, NATS, RabbitMQ and Redis.
     #[arg(long)]
     alone: bool,
+    /// Compare only with these of the other systems, separated by commas.
+    #[arg(long, value_delimiter = ',', conflicts_with = "alone")]
+    peers: Vec<Peer>,
     /// Directory on the disk to measure: for the row `limit`, and for the data of the clusters that are started.
     #[arg(long, default_value = ".", value_name = "DIR")]
     data_dir: PathBuf,
-    /// Add this to every port of the first cluster that is started; the next ones have 10 and 20 more.
+    /// Add this to every port of the first cluster that is started; each further one has 10 more.
     #[arg(long, default_value_t = 700, value_parser = clap::value_parser!(u16).range(..=50_000))]
     port_offset: u16,
     /// Client addresses of etcd's nodes, separated by commas.
@@ -117,6 +122,14 @@ pub(crate) struct Arguments {
         default_value = "127.0.0.1:14221,127.0.0.1:14222,127.0.0.1:14223"
     )]
     nats: Vec<String>,
+    /// The same for a NATS cluster with `sync_interval: always`.
+    #[arg(
+        long,
+        env = "TRINE_PEER_NATS_SYNC",
+        value_delimiter = ',',
+        default_value = "127.0.0.1:14231,127.0.0.1:14232,127.0.0.1:14233"
+    )]
+    nats_sync: Vec<String>,
     /// AMQP addresses of RabbitMQ's nodes, separated by commas. User and password are `guest`.
     #[arg(
         long,
@@ -131,7 +144,14 @@ pub(crate) struct Arguments {
     /// Address of a Redis with `appendonly yes` and `appendfsync always`.
     #[arg(long, env = "TRINE_PEER_REDIS_AOF", default_value = "127.0.0.1:16380")]
     redis_aof: String,
-    /// Rows to run, separated by commas. Without this flag, all rows run. `--list` shows them.
+    /// The Redis or Valkey binary that the rows `load-*` start afresh for each run.
+    #[arg(long, default_value = "redis-server", value_name = "FILE")]
+    redis_server: PathBuf,
+    /// Load only this percentage of the keys in the rows `load-*`. Fixed costs then weigh more.
+    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u16).range(1..=1_000))]
+    load_percent: u16,
+    /// Rows to run, separated by commas. Without this flag, all rows run; `load-*` and `idle` only with --trine. `--list`
+    /// shows them.
     #[arg(long, value_delimiter = ',', value_parser = rows::find)]
     rows: Vec<&'static rows::Row>,
     /// Runs of each row. The figures are medians of the runs.
@@ -154,11 +174,9 @@ pub(crate) async fn main(arguments: &Arguments) -> ExitCode {
         print!("{}", rows::list());
         return ExitCode::SUCCESS;
     }
-    #[cfg(feature = "peers")]
-    return run::main(arguments).await;
-    #[cfg(not(feature = "peers"))]
-    {
+    if !arguments.alone && !cfg!(feature = "peers") {
         eprintln!("trine-loadgen: {HOW_TO_BUILD}");
-        ExitCode::FAILURE
+        return ExitCode::FAILURE;
     }
+    run::main(arguments).await
 }

@@ -1,9 +1,12 @@
-//! The processor time of the processes that serve some addresses, from Linux's `/proc`.
+//! The processor time and the memory of the processes that serve some addresses, from Linux's `/proc`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::net::ToSocketAddrs as _;
+use std::path::PathBuf;
 use std::time::Duration;
+
+use crate::memory;
 
 /// The unit of times in `/proc`, which is the same on every Linux.
 const TICK_MS: u64 = 10;
@@ -24,6 +27,33 @@ impl Processes {
     /// User and system time that they have used so far. None if one has ended.
     pub(super) fn processor_time(&self) -> Option<Duration> {
         self.0.iter().map(|pid| used(&fs::read_to_string(format!("/proc/{pid}/stat")).ok()?)).sum()
+    }
+
+    /// The resident memory of each, in the same order every time. None if one has ended.
+    pub(super) fn resident_bytes(&self) -> Option<Vec<u64>> {
+        self.0.iter().map(|pid| Some(memory::read(&pid.to_string())?.resident_bytes)).collect()
+    }
+
+    /// The time that each of their threads has run. Unlike [`Self::processor_time`], it is not rounded to 10 ms.
+    pub(super) fn threads(&self) -> Threads {
+        let threads = self.0.iter().filter_map(|pid| fs::read_dir(format!("/proc/{pid}/task")).ok()).flatten();
+        let ran = |path: PathBuf| -> Option<(PathBuf, Duration)> {
+            let nanoseconds = fs::read_to_string(path.join("schedstat")).ok()?.split(' ').next()?.parse().ok()?;
+            Some((path, Duration::from_nanos(nanoseconds)))
+        };
+        Threads(threads.flatten().filter_map(|thread| ran(thread.path())).collect())
+    }
+}
+
+/// The time that threads have run.
+#[derive(Debug)]
+pub(super) struct Threads(BTreeMap<PathBuf, Duration>);
+
+impl Threads {
+    /// The time that they have run since then, without the threads that have ended. None if the kernel does not tell.
+    pub(super) fn since(&self, then: &Self) -> Option<Duration> {
+        let before = |thread: &PathBuf| then.0.get(thread).copied().unwrap_or_default();
+        (!self.0.is_empty()).then(|| self.0.iter().map(|(thread, ran)| ran.saturating_sub(before(thread))).sum())
     }
 }
 
@@ -60,6 +90,16 @@ mod tests {
     fn user_and_system_time_add_up_whatever_the_program_is_called() {
         assert_eq!(used("7 (a) b 1) S 1 7 7 0 -1 4194304 90 0 0 0 120 35 9 9 20"), Some(Duration::from_millis(1_550)));
         assert_eq!(used("7 (a) S 1"), None);
+    }
+
+    #[test]
+    fn a_thread_that_has_ended_takes_no_time_away_and_a_new_one_counts_whole() {
+        let threads = |ran: &[(&str, u64)]| {
+            Threads(ran.iter().map(|(name, ms)| (PathBuf::from(*name), Duration::from_millis(*ms))).collect())
+        };
+        let then = threads(&[("stays", 10), ("ends", 500)]);
+        assert_eq!(threads(&[("stays", 13), ("new", 4)]).since(&then), Some(Duration::from_millis(7)));
+        assert_eq!(threads(&[]).since(&then), None);
     }
 
     #[test]

@@ -32,6 +32,28 @@ pub(crate) enum Kind {
     Commit,
     /// The same, beside what the disk and the loopback allow.
     Limit,
+    /// Write many new keys to fresh processes, in batches. One key is one unit.
+    Load(Load),
+    /// Do nothing. One second is one unit.
+    Idle,
+}
+
+impl Kind {
+    /// Whether the row is about what the work costs, and so starts fresh processes for each run.
+    pub(crate) fn is_cost(self) -> bool {
+        matches!(self, Self::Load(_) | Self::Idle)
+    }
+}
+
+/// The keys that a row loads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Load {
+    /// Their number.
+    pub(crate) keys: usize,
+    /// Bytes of each value.
+    pub(crate) value_bytes: usize,
+    /// Keys in one request.
+    pub(crate) batch: usize,
 }
 
 /// One row of work.
@@ -64,7 +86,7 @@ pub(crate) const ROWS: &[Row] = &[
         "lock-hot-32",
         Kind::HotLock,
         32,
-        "cycles of acquire + release on one lock, with the wait for it; etcd's acquire waits in line, clients of the others retry every 2 ms",
+        "cycles of acquire + release on one lock, with the wait for it; clients of Trine and etcd wait in line, those of Redis retry every 2 ms",
     ),
     row("queue-32", Kind::Queue { batch: 1 }, 32, "cycles of enqueue + take + acknowledge on one queue"),
     Row {
@@ -80,7 +102,7 @@ pub(crate) const ROWS: &[Row] = &[
         "queue-batch-100",
         Kind::Queue { batch: 100 },
         8,
-        "messages; 8 clients; p50 is that of a batch of 100, from the first publish to the last acknowledgement; Trine: 100 enqueues that its client joins, a dequeue of up to 100, one batch of acks",
+        "messages; 8 clients; p50 is that of a batch of 100, from the first publish to the last acknowledgement; Trine: 100 enqueues that its client joins, a dequeue of up to 100, one batch of acks; Redis: one LPUSH, 100 LMOVE in a pipeline, one LTRIM",
     ),
     row(
         "hit-1x50",
@@ -146,6 +168,24 @@ pub(crate) const ROWS: &[Row] = &[
             "the command of commit-1, beside what it cannot do without: it needs one fdatasync and two round trips",
         )
     },
+    row(
+        "load-keys",
+        Kind::Load(Load { keys: 1_000_000, value_bytes: 100, batch: 250 }),
+        4,
+        "1,000,000 new keys of 100 bytes, 250 in a multi-put (Trine) or MSET (Redis), by 4 clients; bytes are the growth of the largest node's resident memory",
+    ),
+    row(
+        "load-large",
+        Kind::Load(Load { keys: 3_000, value_bytes: 64 * 1024, batch: 10 }),
+        4,
+        "the same with 3,000 values of 64 KiB, 10 in a batch",
+    ),
+    row(
+        "idle",
+        Kind::Idle,
+        0,
+        "processor time of all nodes without a client; Trine's cluster is new, the peers are those that run",
+    ),
 ];
 
 /// The row with this name.

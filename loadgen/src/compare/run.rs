@@ -23,8 +23,9 @@ struct Repetitions {
 /// Runs the chosen rows and prints the table or the JSON array.
 pub(super) async fn main(arguments: &Arguments) -> ExitCode {
     let compared = async {
-        let clusters = Clusters::start(arguments).await?;
-        let code = compare_all(arguments, &clusters).await;
+        let rows = chosen(arguments)?;
+        let clusters = Clusters::start(arguments, rows.iter().any(|row| !row.kind.is_cost())).await?;
+        let code = compare_all(&rows, arguments, &clusters).await;
         clusters.stop().await.map(|()| code)
     };
     compared.await.unwrap_or_else(|failure| {
@@ -33,11 +34,24 @@ pub(super) async fn main(arguments: &Arguments) -> ExitCode {
     })
 }
 
-async fn compare_all(arguments: &Arguments, clusters: &Clusters) -> ExitCode {
-    let rows = if arguments.rows.is_empty() { ROWS.iter().collect() } else { arguments.rows.clone() };
+/// The rows that were named, or all that can run.
+fn chosen(arguments: &Arguments) -> Result<Vec<&'static Row>, Failure> {
+    let can_run = |row: &Row| arguments.trine.is_some() || !row.kind.is_cost();
+    if let Some(row) = arguments.rows.iter().find(|row| !can_run(row)) {
+        let text = format!("the row {} starts fresh clusters: name their binary with --trine", row.name);
+        return Err(Failure { name: "rows", unknown: false, text });
+    }
+    Ok(if arguments.rows.is_empty() {
+        ROWS.iter().filter(|row| can_run(row)).collect()
+    } else {
+        arguments.rows.clone()
+    })
+}
+
+async fn compare_all(rows: &[&'static Row], arguments: &Arguments, clusters: &Clusters) -> ExitCode {
     let repetitions = Repetitions { runs: arguments.runs, seconds: Duration::from_secs(arguments.seconds.into()) };
     let mut comparisons = Vec::new();
-    for row in rows {
+    for &row in rows {
         let (ours, peers) = contenders::of(row, arguments, clusters);
         match compare(row, &ours, &peers, repetitions).await {
             Ok(compared) => comparisons.extend(compared),
@@ -107,8 +121,9 @@ fn show(row: &Row, run: u32, repetitions: Repetitions, contender: &Contender, sa
             let p99 = shown(sample.p99_ms);
             let (servers, client) = (shown(sample.server_us), shown(sample.client_us));
             let failed = sample.failed_share * 100.0;
+            let bytes = sample.bytes.map_or_else(String::new, |bytes| format!(", {bytes:.0} bytes"));
             eprintln!(
-                "{work} {run}/{runs} {name}: {:.0}/s, p50 {p50} ms, p99 {p99} ms, {servers} + {client} µs, {failed:.2} % failed",
+                "{work} {run}/{runs} {name}: {:.0}/s, p50 {p50} ms, p99 {p99} ms, {servers} + {client} µs{bytes}, {failed:.2} % failed",
                 sample.rate
             );
             for error in &sample.errors {
@@ -119,7 +134,7 @@ fn show(row: &Row, run: u32, repetitions: Repetitions, contender: &Contender, sa
     }
 }
 
-#[cfg(test)]
+#[cfg(all(test, feature = "peers"))]
 mod tests {
     use std::collections::BTreeMap;
     use std::sync::{Arc, Mutex};

@@ -1,4 +1,4 @@
-//! The interface of the compared systems: three small traits, so that the work of each row is written only once.
+//! The interface of the compared systems: a few small traits, so that the work of each row is written only once.
 //!
 //! Each method is one thing that a user would await, done with the system's own client. It promises no more than the
 //! system does.
@@ -6,6 +6,7 @@
 use std::future::Future;
 
 use bytes::Bytes;
+use futures_util::future::try_join_all;
 
 use crate::failure::Failure;
 
@@ -58,6 +59,20 @@ pub(super) trait Queues: System {
         queue: &str,
         body: Bytes,
     ) -> impl Future<Output = Result<(), Failure>> + Send;
+    /// Publishes messages and awaits their confirmations. All are in flight at once, unless the system has a command
+    /// for a batch.
+    fn publish_all(
+        &self,
+        connection: &Self::Connection,
+        queue: &str,
+        bodies: Vec<Bytes>,
+    ) -> impl Future<Output = Result<(), Failure>> + Send {
+        let mut publishing = Vec::with_capacity(bodies.len());
+        for body in bodies {
+            publishing.push(self.publish(connection, queue, body));
+        }
+        async move { try_join_all(publishing).await.map(drop) }
+    }
     /// Takes up to `count` messages. The first call on a connection must have the largest `count`. Returns no messages
     /// if none is ready, unless the system can wait for one.
     fn take(
@@ -90,4 +105,14 @@ pub(super) trait Store: System {
     fn warm(&self, connection: &Self::Connection, key: &str) -> impl Future<Output = Result<(), Failure>> + Send;
     /// Removes a key after a run.
     fn remove(&self, connection: &Self::Connection, key: &str) -> impl Future<Output = Result<(), Failure>> + Send;
+}
+
+/// A store that takes many keys in one request.
+pub(super) trait Loads: System {
+    /// Writes all values.
+    fn write_all(
+        &self,
+        connection: &Self::Connection,
+        values: Vec<(String, Bytes)>,
+    ) -> impl Future<Output = Result<(), Failure>> + Send;
 }

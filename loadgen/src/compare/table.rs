@@ -3,6 +3,7 @@
 use std::fmt::Write as _;
 
 use super::figures::{Comparison, Trials};
+use super::rows::Kind;
 
 /// The table, then a note on each row, then the problems.
 pub(super) fn table(comparisons: &[Comparison]) -> String {
@@ -10,7 +11,7 @@ pub(super) fn table(comparisons: &[Comparison]) -> String {
         "{:<18} {:>11} {:>9}   {:<24} {:<26} {:>11} {:>9} {:>8} {:>15} {:>15}\n",
         "work", "Trine /s", "p50 ms", "peer", "its answer means", "peer /s", "p50 ms", "ratio", "Trine µs", "peer µs"
     );
-    for comparison in comparisons {
+    for comparison in comparisons.iter().filter(|comparison| comparison.row.kind != Kind::Idle) {
         let _ = writeln!(
             out,
             "{:<18} {:>11} {:>9}   {:<24} {:<26} {:>11} {:>9} {:>8} {:>15} {:>15}",
@@ -27,6 +28,7 @@ pub(super) fn table(comparisons: &[Comparison]) -> String {
         );
     }
     out += "\nµs: processor time for one unit, of all servers + of the generator\n";
+    out.extend(comparisons.iter().map(costs));
     let mut noted = "";
     for comparison in comparisons {
         if comparison.row.name != noted {
@@ -35,6 +37,22 @@ pub(super) fn table(comparisons: &[Comparison]) -> String {
         }
     }
     out + &problems(comparisons)
+}
+
+/// The figures of a row about costs, each with Trine's as a multiple of the peer's. Empty for other rows.
+fn costs(comparison: &Comparison) -> String {
+    let Comparison { row, ours, peer, theirs, .. } = comparison;
+    let line = |unit: &str, digits: usize, of: fn(&Trials) -> Option<f64>| {
+        let multiple = of(ours).zip(of(theirs)).filter(|(_, theirs)| *theirs > 0.0);
+        let multiple = multiple.map_or_else(String::new, |(ours, theirs)| format!(": {:.2} times", ours / theirs));
+        let [ours, theirs] = [ours, theirs].map(|trials| marked(trials, of(trials), digits));
+        format!("{}, {unit}: Trine {ours}; {peer} {theirs}{multiple}\n", row.name)
+    };
+    match row.kind {
+        Kind::Load(_) => line("bytes a key", 0, Trials::bytes) + &line("µs a key", 1, Trials::server_us),
+        Kind::Idle => line("% of a core", 2, |trials| Some(trials.server_us()? / 1e4)),
+        _ => String::new(),
+    }
 }
 
 /// Absent peers and failed operations, with their messages. Empty if there were none.
@@ -79,9 +97,13 @@ fn processor(trials: &Trials) -> String {
     [trials.server_us(), trials.client_us()].map(|figure| marked(trials, figure, 1)).join("+")
 }
 
-/// The ratio, with `p50` in front if it is one of latencies.
+/// The ratio, with `p50` in front if it is one of latencies, and `RAM` if it is one of memory.
 fn ratio(comparison: &Comparison) -> String {
-    let by = if comparison.row.is_latency { "p50" } else { "" };
+    let by = match comparison.row.kind {
+        Kind::Load(_) => "RAM",
+        _ if comparison.row.is_latency => "p50",
+        _ => "",
+    };
     comparison.ratio().map_or_else(|| "-".into(), |ratio| format!("{by} {ratio:.2}").trim().to_owned())
 }
 
@@ -89,6 +111,21 @@ fn ratio(comparison: &Comparison) -> String {
 mod tests {
     use super::super::figures::tests::{absent, comparison, trials};
     use super::*;
+
+    #[test]
+    fn rows_about_costs_show_trine_as_a_multiple_of_the_peer() {
+        let text = table(&[
+            comparison("load-keys", trials(&[(100.0, 3.0, 0.0)]), trials(&[(300.0, 2.0, 0.0)])),
+            comparison("idle", trials(&[(0.2, 1.0, 0.0)]), absent()),
+        ]);
+        for line in [
+            "load-keys, bytes a key: Trine 300; etcd x3 200: 1.50 times",
+            "load-keys, µs a key: Trine 30.0; etcd x3 10.0: 3.00 times",
+            "idle, % of a core: Trine 1.50; etcd x3 -",
+        ] {
+            assert!(text.lines().any(|other| other == line), "{text}");
+        }
+    }
 
     #[test]
     fn each_pair_has_a_line_and_the_errors_are_below() {

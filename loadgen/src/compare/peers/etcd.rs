@@ -11,7 +11,7 @@ use etcd_client::{Client, ConnectOptions, LockOptions};
 use crate::failure::Failure;
 
 use super::super::systems::{Locks, Store, System};
-use super::{CONNECT_TIME_MAX, address_of, connected, failed};
+use super::common::{CONNECT_TIME_MAX, address_of, connected, failed};
 
 /// Lease of a client in seconds: twice the longest run.
 const LEASE_SECONDS: i64 = 600;

@@ -1,7 +1,8 @@
 //! NATS JetStream, with a replicated work-queue stream in files and one durable pull consumer that all clients share.
 //!
 //! - A publish is awaited until its acknowledgement, which NATS sends when a majority of the replicas has the message.
-//!   By default NATS flushes its files every two minutes and not for each message; the table says so.
+//!   By default NATS flushes its files every two minutes and not for each message; the table says so. A second
+//!   cluster has `sync_interval: always`, and keeps Trine's promise. A client cannot check that setting.
 //! - Messages are pulled. Clients that take one message after the other, and those of the pipeline, keep a stream of
 //!   pulls open, which saves a subscription for each. A batch is one pull for exactly as many messages, so no client
 //!   holds messages that another one waits for.
@@ -22,7 +23,7 @@ use tokio::sync::Mutex;
 use crate::failure::Failure;
 
 use super::super::systems::{Queues, System};
-use super::{CONNECT_TIME_MAX, address_of, connected, failed};
+use super::common::{CONNECT_TIME_MAX, address_of, connected, failed};
 
 /// Replicas of the stream, as many as Trine has.
 const REPLICAS: usize = 3;

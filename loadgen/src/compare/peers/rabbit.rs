@@ -25,7 +25,7 @@ use tokio::sync::Mutex;
 use crate::failure::Failure;
 
 use super::super::systems::{Queues, System};
-use super::{address_of, connected, failed};
+use super::common::{address_of, connected, failed};
 
 /// Delivery mode of a message that survives a restart of its broker.
 const PERSISTENT: u8 = 2;

@@ -7,19 +7,23 @@
 //!   script is loaded once and called by its hash. There is no fencing token.
 //! - A queue is a list. A client moves a message to a list of its own (`LMOVE`), so that the message is not lost with
 //!   the client, and acknowledges it by removing it there. The application has to put back the messages of a dead
-//!   client.
+//!   client. A batch is one `LPUSH`, a pipeline of `LMOVE`, which has no count, and one `LTRIM`.
 
+use std::path::Path;
+use std::process::Stdio;
 use std::sync::LazyLock;
+use std::time::Duration;
 
 use bytes::Bytes;
 use redis::aio::MultiplexedConnection;
 use redis::io::tcp::TcpSettings;
 use redis::{AsyncConnectionConfig, Client, FromRedisValue, IntoConnectionInfo, RedisResult, Script, cmd, pipe};
+use tokio::process::{Child, Command};
 
 use crate::failure::Failure;
 
-use super::super::systems::{Locks, Queues, Store, System};
-use super::{CONNECT_TIME_MAX, connected, failed};
+use super::super::systems::{Loads, Locks, Queues, Store, System};
+use super::common::{CONNECT_TIME_MAX, connected, failed};
 
 /// Lease of a lock, as long as Trine's.
 const LEASE_MS: u32 = 10_000;
@@ -68,6 +72,28 @@ pub(in super::super) struct Connection {
 impl Redis {
     pub(in super::super) fn new(address: &str, persistence: Persistence) -> Self {
         Self { address: address.to_owned(), persistence }
+    }
+
+    /// Starts a process that flushes before each answer, and waits until it answers. Dropping the child kills it.
+    pub(in super::super) async fn start(binary: &Path, directory: &Path, port: u16) -> Result<(Child, Self), Failure> {
+        let unstarted = |error: std::io::Error| {
+            let text = format!("{} cannot be started: {error}; see --redis-server", binary.display());
+            Failure { name: "Start", unknown: false, text }
+        };
+        std::fs::create_dir_all(directory).map_err(unstarted)?;
+        let mut command = Command::new(binary);
+        command.args(["--bind", "127.0.0.1", "--save", "", "--appendonly", "yes", "--appendfsync", "always"]);
+        command.arg("--port").arg(port.to_string()).arg("--dir").arg(directory);
+        let child = command.stdin(Stdio::null()).stdout(Stdio::null()).kill_on_drop(true).spawn().map_err(unstarted)?;
+        let redis = Self::new(&format!("127.0.0.1:{port}"), Persistence::Always);
+        connected(&redis.address, async {
+            while redis.open().await.is_err() {
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+            Ok(())
+        })
+        .await?;
+        Ok((child, redis))
     }
 
     async fn open(&self) -> RedisResult<MultiplexedConnection> {
@@ -166,6 +192,15 @@ impl Queues for Redis {
         send(connection, "Push", cmd("LPUSH").arg(queue).arg(body.as_ref())).await
     }
 
+    async fn publish_all(&self, connection: &Connection, queue: &str, bodies: Vec<Bytes>) -> Result<(), Failure> {
+        let mut command = cmd("LPUSH");
+        command.arg(queue);
+        for body in &bodies {
+            command.arg(&body[..]);
+        }
+        send(connection, "Push", &command).await
+    }
+
     async fn take(&self, connection: &Connection, queue: &str, count: usize) -> Result<Vec<Vec<u8>>, Failure> {
         let mut moves = pipe();
         let taken = taken_by(queue, connection.number);
@@ -181,23 +216,9 @@ impl Queues for Redis {
         if bodies.is_empty() {
             return Ok(());
         }
-        let expected = bodies.len();
-        let taken = taken_by(queue, connection.number);
-        let mut removals = pipe();
-        for body in bodies {
-            // Counted from the end, where the oldest message is, so that each is found at once.
-            removals.cmd("LREM").arg(&taken).arg(-1).arg(body);
-        }
-        let removed: Vec<usize> =
-            removals.query_async(&mut connection.multiplexed.clone()).await.map_err(failed("Remove"))?;
-        if removed.iter().sum::<usize>() == expected {
-            return Ok(());
-        }
-        Err(Failure {
-            name: "NotTaken",
-            unknown: false,
-            text: format!("{taken} had {removed:?} of the {expected} messages"),
-        })
+        // The connection's list has only the messages of its last `take`, the oldest at the end.
+        let last_kept = format!("-{}", bodies.len() + 1);
+        send(connection, "Trim", cmd("LTRIM").arg(taken_by(queue, connection.number)).arg(0).arg(last_kept)).await
     }
 }
 
@@ -220,5 +241,15 @@ impl Store for Redis {
 
     async fn remove(&self, connection: &Connection, key: &str) -> Result<(), Failure> {
         send(connection, "Delete", cmd("DEL").arg(key)).await
+    }
+}
+
+impl Loads for Redis {
+    async fn write_all(&self, connection: &Connection, values: Vec<(String, Bytes)>) -> Result<(), Failure> {
+        let mut command = cmd("MSET");
+        for (key, value) in &values {
+            command.arg(key.as_str()).arg(&value[..]);
+        }
+        send(connection, "Set", &command).await
     }
 }

@@ -2,20 +2,27 @@
 //!
 //! - The `number`th client uses the cache of the `number`th node. The client itself sends queue and lock commands to
 //!   the leader of their group, in a session, so that a retry is not executed twice.
-//! - The client joins the enqueues that start together into one batch. Several acknowledgements are one `AckBatch`.
+//! - The client joins the enqueues that start together into one batch. Several acknowledgements are one `AckBatch`,
+//!   or one `AckMany` on a cluster that lacks it.
+//! - Clients of a hot lock wait in its line, so the release of one is the grant of the next.
 //! - The queues of a run are not removed, so the messages that are left stay on the cluster.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
 use bytes::Bytes;
-use trine_protocol::ErrorCode;
-use trine_protocol::cache::{Got, Source};
+use trine_protocol::cache::{Got, MultiPut, Put, Source};
 use trine_protocol::client::Client;
+use trine_protocol::client::lock::Guard;
 use trine_protocol::queue::{AckBatch, Delivery};
 use trine_protocol::tls::Tls;
+use trine_protocol::{ErrorCode, Response};
 
 use crate::failure::Failure;
 use crate::native;
 
-use super::super::systems::{Locks, Queues, Store, System};
+use super::super::systems::{Loads, Locks, Queues, Store, System};
 
 /// Lease of a lock, far longer than a cycle.
 const LEASE_MS: u32 = 10_000;
@@ -25,12 +32,27 @@ const LEASE_MS: u32 = 10_000;
 pub(in super::super) struct Trine {
     endpoints: Vec<String>,
     tls: Option<Tls>,
+    waits: bool,
+    /// Set once the cluster has refused a batch as a command that it does not have.
+    lacks_batches: Arc<AtomicBool>,
 }
 
 impl Trine {
     pub(in super::super) fn new(endpoints: &[String], tls: Option<Tls>) -> Self {
-        Self { endpoints: endpoints.to_vec(), tls }
+        Self { endpoints: endpoints.to_vec(), tls, waits: false, lacks_batches: Arc::default() }
     }
+
+    /// The same cluster, whose clients wait in line for a lock that is held.
+    pub(in super::super) fn waiting_in_line(self) -> Self {
+        Self { waits: true, ..self }
+    }
+}
+
+/// A lock that is held.
+pub(in super::super) enum Grant {
+    /// The fencing token of an acquire that did not wait.
+    Token(u64),
+    Guard(Guard),
 }
 
 /// Fails if a read found no value: every key that a row reads has one.
@@ -54,19 +76,25 @@ impl System for Trine {
 }
 
 impl Locks for Trine {
-    /// The fencing token.
-    type Grant = u64;
+    type Grant = Grant;
 
-    async fn acquire(&self, connection: &Client, lock: &str, client: &str) -> Result<Option<u64>, Failure> {
+    async fn acquire(&self, connection: &Client, lock: &str, client: &str) -> Result<Option<Grant>, Failure> {
+        if self.waits {
+            let request = connection.lock(lock).holder(client).lease(Duration::from_millis(LEASE_MS.into()));
+            return Ok(Some(Grant::Guard(request.acquire().await?)));
+        }
         match connection.acquire(lock, client, LEASE_MS).await {
-            Ok(granted) => Ok(Some(granted.token)),
+            Ok(granted) => Ok(Some(Grant::Token(granted.token))),
             Err(error) if error.code == ErrorCode::LockHeld => Ok(None),
             Err(error) => Err(error.into()),
         }
     }
 
-    async fn release(&self, connection: &Client, lock: &str, client: &str, token: u64) -> Result<(), Failure> {
-        connection.release(lock, client, token).await?;
+    async fn release(&self, connection: &Client, lock: &str, client: &str, grant: Grant) -> Result<(), Failure> {
+        match grant {
+            Grant::Token(token) => connection.release(lock, client, token).await?,
+            Grant::Guard(guard) => guard.release().await?,
+        };
         Ok(())
     }
 }
@@ -94,16 +122,25 @@ impl Queues for Trine {
     }
 
     async fn acknowledge(&self, connection: &Client, queue: &str, deliveries: Vec<Delivery>) -> Result<(), Failure> {
+        let receipts = || deliveries.iter().map(Delivery::receipt).collect::<Vec<_>>();
         match &deliveries[..] {
-            [] => {}
-            [only] => drop(connection.ack(queue, only).await?),
-            many => {
-                let receipts = many.iter().map(Delivery::receipt).collect();
-                let batch = AckBatch { queue: queue.to_owned(), receipts, ..AckBatch::default() };
-                connection.ack_batch(batch).await?.refused.pop().map_or(Ok(()), |refused| Err(refused.error))?;
+            [] => return Ok(()),
+            [only] => return Ok(connection.ack(queue, only).await.map(drop)?),
+            _ => {}
+        }
+        if !self.lacks_batches.load(Ordering::Relaxed) {
+            let batch = AckBatch { queue: queue.to_owned(), receipts: receipts(), ..AckBatch::default() };
+            match connection.ack_batch(batch).await {
+                Err(error) if matches!(error.code, ErrorCode::UnknownCommand | ErrorCode::InvalidArgument) => {
+                    self.lacks_batches.store(true, Ordering::Relaxed);
+                }
+                acked => return acked?.refused.pop().map_or(Ok(()), |refused| Err(refused.error.into())),
             }
         }
-        Ok(())
+        match connection.ack_many(queue, receipts()).await?.refused.first() {
+            Some(refused) => Err(Failure { name: "Refused", unknown: false, text: format!("{refused:?}") }),
+            None => Ok(()),
+        }
     }
 }
 
@@ -130,5 +167,15 @@ impl Store for Trine {
     async fn remove(&self, connection: &Client, key: &str) -> Result<(), Failure> {
         connection.delete(key).await?;
         Ok(())
+    }
+}
+
+impl Loads for Trine {
+    async fn write_all(&self, connection: &Client, values: Vec<(String, Bytes)>) -> Result<(), Failure> {
+        let puts: Vec<Put> = values.into_iter().map(|(key, value)| Put { key, value, ..Put::default() }).collect();
+        let Response::MultiPut(written) = connection.call(MultiPut { puts }).await? else {
+            return Err(Failure { name: "Answer", unknown: true, text: "it is not that of a multi-put".into() });
+        };
+        written.results.into_iter().find_map(Result::err).map_or(Ok(()), |error| Err(error.into()))
     }
 }

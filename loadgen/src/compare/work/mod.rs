@@ -36,7 +36,7 @@ const VALUE_BYTES: usize = 256;
 /// How long after the last round the measured seconds may end.
 const WATCH_LATE_MAX: Duration = Duration::from_millis(100);
 
-/// A body or value that no other round has: an acknowledgement on Redis removes the list entry that equals it.
+/// A body or value that no other round has.
 fn value(worker: u64, round: u64) -> Bytes {
     let mut value = vec![b'v'; VALUE_BYTES];
     value[..8].copy_from_slice(&worker.to_be_bytes());

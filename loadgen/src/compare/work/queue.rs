@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::try_join_all;
 use tokio::sync::{Mutex, Semaphore};
 
 use crate::checks::Findings;
@@ -44,8 +43,8 @@ impl<S> BatchWork<S> {
 impl<S: Queues> BatchWork<S> {
     async fn cycle(&self, connection: &S::Connection, worker: u64, round: u64) -> Result<(), Failure> {
         let batch = self.batch as u64;
-        let bodies = (0..batch).map(|number| value(worker, round * batch + number));
-        try_join_all(bodies.map(|body| self.system.publish(connection, &self.queue, body))).await?;
+        let bodies = (0..batch).map(|number| value(worker, round * batch + number)).collect();
+        self.system.publish_all(connection, &self.queue, bodies).await?;
         let mut missing = self.batch;
         while missing > 0 {
             // Never more than are missing: another consumer would wait for the surplus.
