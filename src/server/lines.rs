@@ -111,10 +111,7 @@ mod tests {
 
     fn put(key: &str, number: u64) -> LineChange {
         let value = Versioned::new(Version::default(), Some("v".into()));
-        LineChange::Put(
-            key.to_owned(),
-            Line { state: LineState::S, value, tag: tag(number), visits: Visits::default() },
-        )
+        LineChange::Put(key.into(), Line { state: LineState::S, value, tag: tag(number), visits: Visits::default() })
     }
 
     #[test]

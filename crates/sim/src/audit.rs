@@ -16,7 +16,7 @@ use super::network::NodeIndex;
 use super::outsider;
 use super::swarm::Swarm;
 use super::workload::queue::revive;
-use super::workload::{PlannedRequest, name, verbs};
+use super::workload::{PlannedRequest, keys, name, verbs};
 use trine_core::ids::{GroupId, Index};
 
 /// The visibility timeout while a queue is drained. If an answer is lost, its messages are delivered again after it.
@@ -87,7 +87,11 @@ impl Audit {
         let reads = up.iter().flat_map(|place| groups().map(move |group| (*place, group))).map(|(place, group)| Task {
             place,
             group,
-            questions: named('k', group).chain(named('n', group)).map(|key| Question::Read { key }).collect(),
+            questions: named('k', group)
+                .chain(named('n', group))
+                .chain(named(keys::KEPT, group).filter(|_| swarm.full_memory))
+                .map(|key| Question::Read { key })
+                .collect(),
         });
         let drains = groups().map(|group| {
             let queues = named('q', group);

@@ -132,6 +132,10 @@ bank! {
     OldValueWhileOwnerIsAway 72 10 as_drawn "MESI: memory is old where a cache has the line in M";
     RedisNotFenced 2 10 late_redis "Redlock's critics, 2016: a client that was paused writes after its lease";
     DirtyLineEvicted 7 10 as_drawn "gem5's MI state: a copy is kept until the write-back is acknowledged";
+    BatchBeforeCopiesAreGone 0 10 key_batches "a write of many keys that does not wait for the invalidation of each";
+    AtomicBatchHalfWritten 0 10 key_batches "Redis' transactions: a command that fails undoes none before it";
+    UnmarkedValueEvicted 0 10 full_memory "Redis' allkeys-lru: a cache that shares its server evicts locks and results";
+    LateReportCounts 0 10 late_reports "directory protocols: a notice of an eviction that the next read overtakes";
     OwnershipWithoutValue 1 10 as_drawn "Trine's model of ownership: the right to write moves without the value";
     HandedOverAndForgotten 169 10 as_drawn "gem5's MI state: a copy is kept until the end is acknowledged";
     HandedOverAndShown 1 10 as_drawn "MESI: M is left before the snoop is answered";
@@ -214,6 +218,33 @@ fn bookmarks(swarm: &mut Swarm) {
 fn batches(swarm: &mut Swarm) {
     busy_queues(swarm);
     swarm.batches = true;
+}
+
+/// Busy clients write a few keys in batches.
+fn key_batches(swarm: &mut Swarm) {
+    copies_in_clients(swarm);
+    swarm.names_per_group = 3;
+    swarm.clients = swarm.clients.max(5);
+    swarm.think_us_max = 50_000;
+    swarm.key_batches = true;
+}
+
+/// As [`key_batches`], with more marked values than main memory holds.
+fn full_memory(swarm: &mut Swarm) {
+    key_batches(swarm);
+    swarm.redis = None;
+    swarm.full_memory = true;
+}
+
+/// Nodes with room for one line, whose messages overtake each other.
+fn late_reports(swarm: &mut Swarm) {
+    steady(swarm);
+    swarm.weights = [0, 0, 1];
+    swarm.names_per_group = 3;
+    swarm.bounds.lines_bytes_max = 50;
+    swarm.network.in_order = false;
+    swarm.network.tail_per_mille = 200;
+    swarm.network.tail_us_max = 300_000;
 }
 
 /// Busy clients use the verbs of jobs in one group.

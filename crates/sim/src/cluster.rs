@@ -198,6 +198,7 @@ impl Cluster {
                 swarm.choose_transactions(seed);
                 swarm.choose_verbs(seed);
                 swarm.choose_batches(seed);
+                swarm.choose_key_batches(seed);
                 swarm.choose_hazards(seed);
                 swarm.choose_mistakes(seed);
             }
@@ -426,7 +427,12 @@ impl Cluster {
         let auto_upgrade_us = self.versions.rises_after_us(self.swarm.mistakes.is_some());
         // The seeds of the bank find their bugs in worlds in which no waiter is passed over.
         let silent_us = if self.options.adjust.is_some() { u64::MAX } else { Timing::default().silent_us };
-        Timing { commit_notice_delay_us, auto_upgrade_us, silent_us, ..self.swarm.bounds.timing() }
+        let mut timing = Timing { commit_notice_delay_us, auto_upgrade_us, silent_us, ..self.swarm.bounds.timing() };
+        if self.swarm.full_memory {
+            timing.cache.memory_bytes_max = super::workload::keys::MEMORY_BYTES;
+            timing.cache.evictable = vec![super::workload::keys::MARKED.to_string()];
+        }
+        timing
     }
 
     fn deliver(

@@ -36,6 +36,7 @@
 //! - One seed in four runs two versions of Trine in one cluster, and installs them node by node (`versions`).
 //! - In two seeds of three, workers use transactions: bookmarks under a delivery, hand-offs with headers and a cache
 //!   write.
+//! - In one seed of two, clients write keys in batches. In half of these, marked values fill a small main memory.
 //! - In one seed of three, clients use the verbs of jobs: unique keys, joins whose senders die half-way, cancels with
 //!   late writes, waits for a job, snoozes, holds, rates and maximums, deletions, and schedules with pauses.
 //!
@@ -62,7 +63,8 @@
 //! - For locks: one holder at a time, and growing tokens.
 //! - For grants: a lock that a client has received is in the leader's state until its lease ends or the client lets go,
 //!   and no node gives back a delivery that a client has received.
-//! - For the cache: no read, hit or miss, is older than the newest version that was complete when the read began.
+//! - For the cache: no read, hit or miss, is older than the newest version that was complete when the read began. An
+//!   atomic batch is seen as a whole. Only marked values are evicted, and no write is refused while they take its room.
 //! - For all: a refused command never takes effect.
 //! - For transactions: all steps happen in one entry or none does, a write depends on the newest delivery, and headers
 //!   stay with their message.

@@ -27,6 +27,8 @@ const TRANSACTIONS_STREAM: u64 = 7_310_017 << 20;
 const VERBS_STREAM: u64 = 4_417_903 << 20;
 /// The same for batches.
 const BATCHES_STREAM: u64 = 6_052_817 << 20;
+/// The same for batches of cache writes.
+const KEY_BATCHES_STREAM: u64 = 8_861_309 << 20;
 
 /// A caller's overrides for a run.
 #[derive(Clone, Debug)]
@@ -102,6 +104,10 @@ pub struct Swarm {
     pub verbs: bool,
     /// Whether clients send and acknowledge in batches. Ids are then ahead of log indexes.
     pub batches: bool,
+    /// Whether clients write keys in batches.
+    pub key_batches: bool,
+    /// Whether clients write more marked values than main memory holds. Needs batches of keys, and no Redis.
+    pub full_memory: bool,
     /// Faults around the replicas.
     pub hazards: Hazards,
     /// The operator's mistakes. None if nodes are always started right, on directories of an older version.
@@ -239,6 +245,8 @@ impl Swarm {
             transactions: false,
             verbs: false,
             batches: false,
+            key_batches: false,
+            full_memory: false,
             hazards: Hazards::default(),
             mistakes: None,
         };
@@ -265,6 +273,14 @@ impl Swarm {
     /// Gives one seed in three batches. A random stream of its own decides, as for managed queues.
     pub fn choose_batches(&mut self, seed: u64) {
         self.batches = split_mix(&mut (seed ^ BATCHES_STREAM)) % 3 == 0;
+    }
+
+    /// Gives one seed in two batches of cache writes, and half of those a main memory that runs full. A random stream
+    /// of its own decides, as for managed queues.
+    pub fn choose_key_batches(&mut self, seed: u64) {
+        let drawn = split_mix(&mut (seed ^ KEY_BATCHES_STREAM));
+        self.key_batches = drawn % 2 == 0;
+        self.full_memory = drawn % 4 == 0 && self.redis.is_none();
     }
 
     /// Gives one seed in three the verbs of jobs. A random stream of its own decides, as for managed queues.

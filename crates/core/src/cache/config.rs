@@ -1,8 +1,8 @@
 //! The cache's times and bounds.
 
 /// Memory that a line takes beside its key and value: its slot, its place in the readers' table and in the order of
-/// eviction, and a ghost. That includes two more copies of a short key.
-pub const LINE_OVERHEAD_BYTES: usize = 1_024;
+/// eviction, and a ghost. All of them share one copy of the key.
+pub const LINE_OVERHEAD_BYTES: usize = 640;
 
 /// Durations are in microseconds of the monotonic clock.
 #[derive(Clone, Debug)]

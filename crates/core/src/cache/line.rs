@@ -5,6 +5,7 @@
 //! the table, by [`LineChange`]s, and it always retracts a line before it says so.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use trine_protocol::cache::LineState;
 
@@ -34,10 +35,10 @@ impl Line {
 /// A change of the table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LineChange {
-    /// Inserts or replaces a line.
-    Put(String, Line),
+    /// Inserts or replaces a line. The table shares the key with the agent.
+    Put(Arc<str>, Line),
     /// Removes a line.
-    Drop(String),
+    Drop(Arc<str>),
     /// Removes every line and the lease.
     DropAll,
     /// Sets the lease, and the instant of the node's monotonic clock at which it ends.
@@ -48,7 +49,8 @@ pub enum LineChange {
 #[derive(Clone, Debug, Default)]
 pub struct Lines {
     lease: Option<(LeaseTag, u64)>,
-    lines: BTreeMap<String, Line>,
+    /// Boxed, because about half of the places in a tree are empty.
+    lines: BTreeMap<Arc<str>, Box<Line>>,
     counts: ByState,
 }
 
@@ -98,7 +100,7 @@ impl Lines {
                 if let Some(count) = self.counts.of(line.state) {
                     *count += 1;
                 }
-                let before = self.lines.insert(key, line);
+                let before = self.lines.insert(key, Box::new(line));
                 self.discount(before);
             }
             LineChange::Drop(key) => {
@@ -110,7 +112,7 @@ impl Lines {
         }
     }
 
-    fn discount(&mut self, line: Option<Line>) {
+    fn discount(&mut self, line: Option<Box<Line>>) {
         if let Some(count) = line.and_then(|line| self.counts.of(line.state)) {
             *count -= 1;
         }
@@ -135,7 +137,7 @@ impl Lines {
     }
 
     fn current(&self, key: &str) -> Option<(&Line, u64)> {
-        let line = self.lines.get(key)?;
+        let line: &Line = self.lines.get(key)?;
         let (tag, until_us) = self.lease?;
         (line.tag == tag).then_some((line, until_us))
     }
@@ -151,7 +153,7 @@ impl Lines {
     }
 
     /// Every line in the order of the keys, whether its lease is valid or not.
-    pub fn iter(&self) -> impl Iterator<Item = (&String, &Line)> {
-        self.lines.iter()
+    pub fn iter(&self) -> impl Iterator<Item = (&Arc<str>, &Line)> {
+        self.lines.iter().map(|(key, line)| (key, &**line))
     }
 }

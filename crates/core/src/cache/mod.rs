@@ -40,6 +40,11 @@
 //! - *Late message of a node that left*: a node that leaves the bus takes no lease until its process restarts, and a
 //!   home grants it none while the log is about to say that it has left. So every later home waits for every valid
 //!   lease.
+//! - *Two batches cross*: each takes its places at all its keys in one step, so one is ahead of the other at every key.
+//! - *Batch meets an owner*: the owner's value goes to main memory first, where the log checks conditions against it.
+//!   If the owner is away, a write with a condition fails and any other one replaces the value.
+//! - *Eviction crosses a write*: the removal names the victim's version, and is void once the key has another one.
+//! - *Report crosses a fill*: a report has a request number, and ends only the copies that answered lower ones.
 //! - *Two homes*: the old one grants nothing without its leader lease; the new one waits until every node on the bus
 //!   has registered with it, or the longest lease of the old one has expired.
 //!
@@ -79,6 +84,10 @@
 //! | a copy's lease ends within the bus lease | `CopyOutlivesBusLease` | the home counts the node out, and its client reads on | a test of `client_copies` |
 //! | a repeated write is refused by the log alone | `FirstRefusalCounts` | the client is told no, and a duplicate of the write is executed | a test of `agent/lease.rs` |
 //! | a dirty line goes by its write-back | `DirtyLineEvicted` | its owner says that it has nothing | `Cramped` |
+//! | a batch enters the log when its copies are gone | `BatchBeforeCopiesAreGone` | one of its keys is read new, and another one old | `Batched` |
+//! | an atomic batch is checked before it writes | `AtomicBatchHalfWritten` | a value is read whose batch was refused | `Batched` |
+//! | only marked values are evicted | `UnmarkedValueEvicted` | a result or a counter is lost | `Full` |
+//! | a report counts for older copies only | `LateReportCounts` | a write does not wait for the copy that the node has read since | `Reported` |
 //!
 //! Two rules are in the log's own state machine and have no such bug, because every replica must apply the same: an
 //! ownership is void if it would replace another one than the current, and so is a write-back unless owner, disk and
@@ -92,7 +101,8 @@
 //!
 //! # Caveats
 //!
-//! The cache is linearizable per key, not over several keys. Only the home knows the sharers, and loses them with its
+//! The cache is linearizable per key. A batch takes effect at one instant, but a read of several keys does not.
+//! Only the home knows the sharers, and loses them with its
 //! term; this costs every node its lines of the group at each change of leader. If an owner goes away with a value that
 //! it has not written back, the key cannot be read until the owner returns with its disk; a write replaces the value.
 //! Main memory is held in RAM as a whole.

@@ -3,6 +3,7 @@
 //! The other checkers judge each of these [`parts`]. So they find a message that is stored although its batch was
 //! refused, one that a refused batch has removed, and a body under the id of another message.
 
+use trine_protocol::cache::{KeyWrite, KeysWritten, Put, WriteKeys};
 use trine_protocol::queue::{
     Ack, AckBatch, AckWhich, Acked, AckedBatch, Dequeued, EnqueueBatch, Enqueued, EnqueuedBatch, Submitted,
 };
@@ -28,6 +29,8 @@ pub(super) fn parts(operation: &Operation, verdict: &Verdict) -> Option<Vec<(Ope
             let dequeued = Response::Dequeue(Dequeued { deliveries: done.deliveries.clone() });
             (requests, acked(&step.ack, &done.acked).chain([Ok(dequeued)]).collect())
         }
+        (Request::WriteKeys(keys), Some(Response::WriteKeys(done))) => (writes(keys), written(keys, done)),
+        (Request::WriteKeys(keys), _) => (writes(keys), Vec::new()),
         _ => return None,
     };
     Some(with(operation, requests, results, verdict))
@@ -46,19 +49,44 @@ fn with(
     parts.zip(verdicts.chain(std::iter::repeat(whole.clone()))).collect()
 }
 
-/// An atomic batch that is answered has refused nothing.
+/// An atomic batch that is answered has refused nothing, and the writes of a batch have one version.
 pub(super) fn check_whole(operation: &Operation, parts: &[(Operation, Verdict)]) -> Check {
     let is_atomic = match &operation.request {
         Request::EnqueueBatch(batch) => batch.atomic,
         Request::AckBatch(batch) => batch.atomic,
         Request::AckAndDequeue(step) => step.ack.atomic,
+        Request::WriteKeys(keys) => keys.atomic,
         _ => false,
     };
+    let mut versions = parts.iter().filter_map(|(_, verdict)| match verdict {
+        Verdict::Answered(Response::Put(written) | Response::Delete(written)) => Some(written.version),
+        _ => None,
+    });
+    if versions.next().is_some_and(|first| versions.any(|other| other != first)) {
+        return Err(format!("{:?} was not executed in one entry", operation.request));
+    }
     let answered = parts.iter().filter(|(_, verdict)| matches!(verdict, Verdict::Answered(_))).count();
     match is_atomic && (1..parts.len()).contains(&answered) {
         true => Err(format!("{answered} of the {} parts of {:?} were executed", parts.len(), operation.request)),
         false => Ok(()),
     }
+}
+
+/// A marked value may vanish once and at any time, like one that expires.
+fn writes(keys: &WriteKeys) -> Vec<Request> {
+    let single = |write: &KeyWrite| match write.clone() {
+        KeyWrite::Put(put) if keys.evictable => Put { ttl_ms: put.ttl_ms.max(1), ..put }.into(),
+        write => Request::from(write),
+    };
+    keys.writes.iter().map(single).collect()
+}
+
+fn written(keys: &WriteKeys, done: &KeysWritten) -> Vec<Result<Response, Error>> {
+    assert_eq!(done.results.len(), keys.writes.len(), "each write has a result");
+    let results = done.results.iter().cloned().zip(&keys.writes);
+    results
+        .map(|(result, write)| result.map(if write.put().is_some() { Response::Put } else { Response::Delete }))
+        .collect()
 }
 
 fn enqueues(batch: &EnqueueBatch) -> Vec<Request> {

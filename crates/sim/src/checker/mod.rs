@@ -144,6 +144,7 @@ impl Services {
         }
         if let Some(parts) = batches::parts(operation, &Verdict::Unknown) {
             self.transactions.sent_batch(&operation.request);
+            self.cache.sent_batch(&operation.request);
             return parts.iter().for_each(|(part, _)| self.sent(part));
         }
         if let Request::Transact(transact) = &operation.request {

@@ -18,6 +18,7 @@ use trine_protocol::{ErrorCode, Request, Response};
 
 mod batches;
 mod holder;
+pub(crate) mod keys;
 mod lock;
 pub(crate) mod managed;
 
@@ -58,6 +59,8 @@ pub(crate) struct Workload {
     verbs: Option<verbs::Known>,
     transactions: bool,
     batches: bool,
+    key_batches: bool,
+    full_memory: bool,
     /// The clients from this number on are holders.
     first_holder: usize,
     /// How many acquires they have sent.
@@ -123,6 +126,8 @@ impl Workload {
             verbs: swarm.verbs.then(verbs::Known::default),
             transactions: swarm.transactions,
             batches: swarm.batches,
+            key_batches: swarm.key_batches,
+            full_memory: swarm.full_memory,
             first_holder: swarm.clients - swarm.hazards.long_fault.map_or(0, |_| HOLDERS),
             holds: 0,
         }
@@ -168,16 +173,22 @@ impl Workload {
             _ if drawn < queue && random.chance(500) => self.next_job_queue_request(random, client, group),
             _ if drawn < queue => self.next_queue_request(random, client, group),
             _ if drawn < queue + lock => self.next_lock_request(random, client, group),
+            _ if self.full_memory && random.chance(700) => self.next_filling_request(random, group),
             _ => self.next_cache_request(random, client, group),
         };
         let request = if self.batches { self.maybe_batch(random, client, group, request) } else { request };
+        let request = if self.key_batches { self.maybe_write_keys(random, client, group, request) } else { request };
         let session = self.session(client, group, &request);
         PlannedRequest { group, request, session }
     }
 
-    /// The session for a request. Cache requests have none, because the node asked is the cache itself.
+    /// The session for a request. Cache requests have none, because the node asked is the cache itself, and a
+    /// batch of writes goes in the node's session.
     fn session(&mut self, client: usize, group: GroupId, request: &Request) -> Option<SessionRef> {
-        if request.answered_by() == AnsweredBy::Cache || request.wait_ms() > 0 {
+        if request.answered_by() == AnsweredBy::Cache
+            || request.wait_ms() > 0
+            || matches!(request, Request::WriteKeys(_))
+        {
             return None;
         }
         let session = self.clients[client].sessions.as_mut()?.get_mut(&group)?;
@@ -190,7 +201,8 @@ impl Workload {
 
     fn value(&mut self, random: &mut Random) -> Bytes {
         self.values += 1;
-        let padding = if random.chance(30) { random.between(1_000, 20_000) } else { random.below(40) };
+        let padding =
+            if !self.full_memory && random.chance(30) { random.between(1_000, 20_000) } else { random.below(40) };
         Bytes::from(format!("v{}:{}", self.values, ".".repeat(padding as usize)))
     }
 

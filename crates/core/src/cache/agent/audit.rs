@@ -67,9 +67,9 @@ impl Agent {
         let mut last = String::new();
         let mut found = None;
         for (key, slot) in self.slots.range::<str, _>(range).take(LOOKED_AT_MAX) {
-            last.clone_from(key);
+            (**key).clone_into(&mut last);
             if let State::Clean(clean) = &slot.state {
-                found = Some((key.clone(), clean.value.version, checksum(&clean.value)));
+                found = Some((key.to_string(), clean.value.version, checksum(&clean.value)));
                 break;
             }
         }
@@ -88,7 +88,7 @@ impl Agent {
         newest_checksum: Option<u64>,
     ) {
         let Some(copy) = self.audit.question.take_if(|question| question.request == request) else { return };
-        let Some(State::Clean(clean)) = self.slots.get(&copy.key).map(|slot| &slot.state) else { return };
+        let Some(State::Clean(clean)) = self.slots.get(copy.key.as_str()).map(|slot| &slot.state) else { return };
         // A line that has changed since, or is no longer served, proves nothing.
         if clean.value.version != copy.version || self.valid_tag(turn.now_us) != Some(tag) {
             return;

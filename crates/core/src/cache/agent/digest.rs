@@ -35,7 +35,7 @@ impl Hash for Agent {
             counts: _,
             audit: _,
             history: _,
-            report: _,
+            report,
         } = self;
         (
             node,
@@ -52,6 +52,7 @@ impl Hash for Agent {
             release_us,
         )
             .hash(hasher);
+        report.hash(hasher);
         for (key, slot) in slots {
             (key, &slot.state, &slot.waiting, slot.due_us).hash(hasher);
         }

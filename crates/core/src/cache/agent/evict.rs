@@ -30,7 +30,7 @@ impl Agent {
         while self.order.bytes() > self.config.lines_bytes_max {
             let Some((place, key)) = self.order.victim(&mut looks) else { return };
             let key = key.to_owned();
-            let slot = self.slots.get_mut(&key).expect("every line in the order has a slot");
+            let slot = self.slots.get_mut(key.as_str()).expect("every line in the order has a slot");
             let may_go = matches!(slot.state, State::Clean(_)) || bugs::has(Bug::DirtyLineEvicted);
             if !may_go {
                 self.order.spare(place);

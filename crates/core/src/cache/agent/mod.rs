@@ -52,6 +52,7 @@ mod tests;
 mod write_back_all;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 
 use trine_protocol::{Error, Response};
 
@@ -94,8 +95,8 @@ pub struct AgentOut {
 impl AgentOut {
     /// Retracts a line. If it was to be published earlier in this step, that must not happen afterwards.
     fn retract(&mut self, key: &str) {
-        self.publish.retain(|change| !matches!(change, LineChange::Put(other, _) if other == key));
-        self.retract.push(LineChange::Drop(key.to_owned()));
+        self.publish.retain(|change| !matches!(change, LineChange::Put(other, _) if **other == *key));
+        self.retract.push(LineChange::Drop(key.into()));
     }
 
     fn retract_all(&mut self) {
@@ -103,8 +104,8 @@ impl AgentOut {
         self.retract.push(LineChange::DropAll);
     }
 
-    fn publish(&mut self, key: &str, line: Line) {
-        self.publish.push(LineChange::Put(key.to_owned(), line));
+    fn publish(&mut self, key: Arc<str>, line: Line) {
+        self.publish.push(LineChange::Put(key, line));
     }
 }
 
@@ -127,7 +128,7 @@ pub struct Agent {
     config: Config,
     lease: BusLease,
     /// Boxed, because about half of the places in a tree are empty.
-    slots: BTreeMap<String, Box<Slot>>,
+    slots: BTreeMap<Arc<str>, Box<Slot>>,
     /// When to look at which slot again.
     due: BTreeSet<(u64, String)>,
     /// The key that each waiting client asked for.
@@ -216,15 +217,15 @@ impl Agent {
                     poisoned: true,
                     callers: Vec::new(),
                 };
-                self.set(key, State::Leaving(leaving));
+                self.set(key, State::Leaving(Box::new(leaving)));
                 if bugs::has(Bug::OwnerResumes) {
-                    self.set(key, State::Owned(Owned::new(dirty.clone(), 0)));
+                    self.set(key, State::Owned(Box::new(Owned::new(dirty.clone(), 0))));
                 }
             }
             JournalRecord::Ended { key, version } => {
                 let is_covered =
                     |slot: &Slot| matches!(&slot.state, State::Leaving(it) if it.value.version <= *version);
-                if self.slots.get(key).is_some_and(|slot| is_covered(slot)) {
+                if self.slots.get(key.as_str()).is_some_and(|slot| is_covered(slot)) {
                     self.set(key, State::Invalid);
                     self.tidy(key);
                 }
@@ -267,18 +268,24 @@ impl Agent {
         self.slots.get(key).map_or("I", |slot| slot.state.name())
     }
 
-    fn keys(&self, wanted: impl Fn(&State) -> bool) -> Vec<String> {
-        self.slots.iter().filter(|(_, slot)| wanted(&slot.state)).map(|(key, _)| key.clone()).collect()
+    fn keys(&self, wanted: impl Fn(&State) -> bool) -> Vec<Arc<str>> {
+        self.slots.iter().filter(|(_, slot)| wanted(&slot.state)).map(|(key, _)| Arc::clone(key)).collect()
+    }
+
+    /// The one allocation of a key that its slot, its place in the order and its line share.
+    fn shared_key(&self, key: &str) -> Arc<str> {
+        self.slots.get_key_value(key).map_or_else(|| key.into(), |(key, _)| Arc::clone(key))
     }
 
     /// Changes a key's state, and keeps the statistics and the order of eviction up to date. Returns the former state.
     fn set(&mut self, key: &str, state: State) -> State {
-        let slot = self.slots.entry(key.to_owned()).or_default();
+        let shared = self.shared_key(key);
+        let slot = self.slots.entry(Arc::clone(&shared)).or_default();
         self.owning = self.owning + usize::from(state.may_own()) - usize::from(slot.state.may_own());
         self.dirty.change(slot.state.dirty_value(), state.dirty_value());
         self.history.note(key, slot.state.name(), state.name());
         match (slot.place, state.line_bytes(key, &self.config)) {
-            (None, Some(bytes)) => slot.place = Some(self.order.insert(key, bytes)),
+            (None, Some(bytes)) => slot.place = Some(self.order.insert(shared, bytes)),
             (Some(place), Some(bytes)) => self.order.resize(place, bytes),
             (Some(place), None) => {
                 slot.place = None;

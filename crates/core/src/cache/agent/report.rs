@@ -11,7 +11,7 @@ const EVICTED_MAX: usize = 256;
 const LOOKS_MAX: usize = 2_048;
 
 /// What the next report says.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Report {
     /// Every home of the cluster reads reports.
     is_read: bool,
@@ -39,7 +39,7 @@ impl Agent {
         let mut evicted = std::mem::take(&mut self.report.evicted);
         let Some(tag) = self.valid_tag(turn.now_us).filter(|_| self.report.is_read) else { return };
         // Without a slot the node takes no copy but by a later request than this report.
-        evicted.retain(|key| !self.slots.contains_key(key));
+        evicted.retain(|key| !self.slots.contains_key(key.as_str()));
         let used: Vec<u64> = self.order.take_hits(&mut self.report.hand, LOOKS_MAX).map(fingerprint).collect();
         if !evicted.is_empty() || !used.is_empty() {
             let request = self.next_request();

@@ -1,5 +1,7 @@
 //! The operations of this node's clients, and the writes and write-backs that follow from them.
 
+use std::sync::Arc;
+
 use trine_protocol::cache::{Added, Got, LineState, Source, Version, Written, WrittenBack};
 use trine_protocol::{Error, ErrorCode, Response};
 
@@ -30,7 +32,8 @@ impl Agent {
             let error = Error::new(ErrorCode::ShuttingDown, format!("{} is about to stop", self.node));
             return turn.out.reply.push((caller, Err(error)));
         }
-        let waiting = &mut self.slots.entry(key.to_owned()).or_default().waiting;
+        let shared = self.shared_key(key);
+        let waiting = &mut self.slots.entry(shared).or_default().waiting;
         if waiting.len() >= self.config.waiting_max {
             let what = format!("{} requests wait for key '{key}' on {} already", waiting.len(), self.node);
             return turn.out.reply.push((caller, Err(Error::new(ErrorCode::Overloaded, what).retry_after(100))));
@@ -49,7 +52,7 @@ impl Agent {
         self.abandon_full_write_back(caller);
         self.abandon_fill(caller);
         let Some(key) = self.callers.remove(&caller) else { return };
-        let Some(slot) = self.slots.get_mut(&key) else { return };
+        let Some(slot) = self.slots.get_mut(key.as_str()) else { return };
         if let Some(place) = slot.waiting.iter().position(|(other, _)| *other == caller) {
             slot.waiting.remove(place);
             if let State::Reading(reading) = &mut slot.state {
@@ -219,7 +222,7 @@ impl Agent {
         if bugs::has(Bug::ShownBeforeJournal) {
             let tag = self.lease.tag().unwrap_or_default();
             let line = Line { state: LineState::M, value: value.clone(), tag, visits: Visits::default() };
-            turn.out.publish(key, line);
+            turn.out.publish(key.into(), line);
         }
         turn.out.journal.push(JournalRecord::Written { key: key.to_owned(), dirty: value });
         if self.slots.get(key).is_some_and(|slot| slot.due_us.is_none()) {
@@ -305,7 +308,7 @@ impl Agent {
             poisoned: false,
             callers: Vec::new(),
         };
-        self.set(key, State::Leaving(leaving));
+        self.set(key, State::Leaving(Box::new(leaving)));
         match transaction {
             Some(transaction) => self.answer_snoop(turn, key, transaction),
             None => self.send_write_back(turn, key),
@@ -375,14 +378,14 @@ impl Agent {
 
     /// Shows readers the line as it is now.
     pub(super) fn publish(&mut self, turn: &mut AgentTurn<'_>, key: &str) {
-        let (Some(tag), Some(slot)) = (self.lease.tag(), self.slots.get(key)) else { return };
+        let (Some(tag), Some((key, slot))) = (self.lease.tag(), self.slots.get_key_value(key)) else { return };
         let (state, value) = match &slot.state {
             State::Owned(owned) => (LineState::M, owned.value.clone()),
             State::Clean(clean) => (clean.state, clean.value.clone()),
             _ => return,
         };
         let visits = slot.place.map(|place| self.order.visits(place).clone()).unwrap_or_default();
-        turn.out.publish(key, Line { state, value, tag, visits });
+        turn.out.publish(Arc::clone(key), Line { state, value, tag, visits });
     }
 
     /// The answer to the write-back of a line that is clean here.
@@ -397,7 +400,7 @@ impl Agent {
 
     /// The node owns the key from now on: M.
     pub(super) fn own(&mut self, turn: &mut AgentTurn<'_>, key: &str, value: Versioned) {
-        self.set(key, State::Owned(Owned::new(value, turn.now_us)));
+        self.set(key, State::Owned(Box::new(Owned::new(value, turn.now_us))));
         self.publish(turn, key);
         self.schedule(key, Some(turn.now_us + self.config.dirty_us_max / 2));
         if self.draining {

@@ -54,7 +54,8 @@ pub(super) struct Slot {
     pub(super) place: Option<Place>,
 }
 
-/// State of a line. I, E, S and M are stable; the others wait for the home.
+/// State of a line. I, E, S and M are stable; the others wait for the home. Most lines are clean, so
+/// larger states are boxed.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) enum State {
     /// I.
@@ -67,10 +68,10 @@ pub(super) enum State {
     /// IM or SM: a `BusRdX` is out.
     Writing(Box<Writing>),
     /// M: this node may write.
-    Owned(Owned),
+    Owned(Box<Owned>),
     /// MI: the value was handed over or written back. The node keeps it until the home says that the ownership is over,
     /// and serves no hit.
-    Leaving(Leaving),
+    Leaving(Box<Leaving>),
 }
 
 #[derive(Clone, Debug, Hash)]

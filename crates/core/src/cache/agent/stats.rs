@@ -111,7 +111,7 @@ impl Agent {
         let mut bytes = 0;
         for (key, slot) in &self.slots {
             dirty.change(None, slot.state.dirty_value());
-            let line = slot.state.line_bytes(key, &self.config).map(|bytes| (key.as_str(), bytes));
+            let line = slot.state.line_bytes(key, &self.config).map(|bytes| (&**key, bytes));
             assert_eq!(slot.place.map(|place| self.order.line(place)), line, "its place");
             if let Some((_, line_bytes)) = line {
                 lines += 1;

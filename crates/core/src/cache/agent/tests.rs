@@ -64,5 +64,5 @@ fn memory_of_small_lines_stays_within_their_limit() {
         resident_bytes() - empty
     });
     println!("{bytes} bytes for lines that may take {LIMIT}");
-    assert!((LIMIT / 2..=LIMIT + LIMIT / 8).contains(&bytes), "{bytes} bytes for lines that may take {LIMIT}");
+    assert!((LIMIT - LIMIT / 8..=LIMIT + LIMIT / 8).contains(&bytes), "{bytes} bytes for lines that may take {LIMIT}");
 }

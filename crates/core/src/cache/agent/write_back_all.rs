@@ -38,7 +38,7 @@ impl Agent {
             _ => None,
         };
         let missing: BTreeMap<String, Version> =
-            self.slots.iter().filter_map(|(key, slot)| Some((key.clone(), dirty_version(&slot.state)?))).collect();
+            self.slots.iter().filter_map(|(key, slot)| Some((key.to_string(), dirty_version(&slot.state)?))).collect();
         self.full_write_backs.push(FullWriteBack { caller, lines: missing.len() as u64, missing });
         self.tend_full_write_backs(turn);
     }

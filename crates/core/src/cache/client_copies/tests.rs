@@ -238,3 +238,20 @@ fn copies_and_messages_are_bounded() {
     scene.drop_copies(7, notice);
     assert_eq!(scene.out.to_home.len(), HELD_MAX);
 }
+
+#[test]
+fn a_report_leaves_out_the_keys_of_which_clients_may_have_copies() {
+    let reported = |scene: &mut Scene| {
+        let report = ToHome::Report { request: 1, tag: TAG, evicted: vec!["a".into(), "b".into()], used: Vec::new() };
+        match scene.copies.pass(scene.now_us, report, &mut scene.out) {
+            Some(ToHome::Report { evicted, .. }) => evicted,
+            other => panic!("{other:?}"),
+        }
+    };
+    let mut scene = Scene::new();
+    scene.grant(1, "a").expect("a copy");
+    assert_eq!(reported(&mut scene), ["b"]);
+    assert_eq!(scene.told(), [], "the client keeps its copy");
+    scene.copies = ClientCopies::new(GroupId(3), 10_000, scene.now_us, true);
+    assert_eq!(reported(&mut scene), [""; 0], "an earlier process may have granted any");
+}

@@ -65,6 +65,8 @@ mod visits;
 #[cfg(test)]
 mod tests;
 
+use std::sync::Arc;
+
 use ghosts::Ghosts;
 pub(crate) use queues::Place;
 use queues::{End, Queues, Which};
@@ -105,8 +107,8 @@ impl S3Fifo {
     }
 
     /// Adds a line.
-    pub(crate) fn insert(&mut self, key: &str, bytes: usize) -> Place {
-        let which = if self.ghosts.take(key) { Which::Main } else { Which::Small };
+    pub(crate) fn insert(&mut self, key: Arc<str>, bytes: usize) -> Place {
+        let which = if self.ghosts.take(&key) { Which::Main } else { Which::Small };
         let place = self.queues.push(which, key, bytes);
         self.goes_first_if_oversize(place);
         place
@@ -172,7 +174,7 @@ impl S3Fifo {
                 visits.clear();
                 self.queues.shift(place, Which::Main, End::Youngest);
             } else {
-                return Some((place, &self.queues.entry(place).key));
+                return Some((place, &*self.queues.entry(place).key));
             }
         }
         None
@@ -180,7 +182,7 @@ impl S3Fifo {
 
     /// The keys among the next so many lines that were hit since the hand passed them last.
     pub(crate) fn take_hits<'a>(&'a self, hand: &mut usize, lines: usize) -> impl Iterator<Item = &'a str> + use<'a> {
-        self.queues.walk(hand, lines).filter(|entry| entry.visits.take_hit()).map(|entry| entry.key.as_str())
+        self.queues.walk(hand, lines).filter(|entry| entry.visits.take_hit()).map(|entry| &*entry.key)
     }
 
     /// The count of a line's visits.
@@ -191,7 +193,7 @@ impl S3Fifo {
     /// A line's key and bytes.
     pub(crate) fn line(&self, place: Place) -> (&str, usize) {
         let entry = self.queues.entry(place);
-        (&entry.key, entry.bytes)
+        (&*entry.key, entry.bytes)
     }
 
     /// How many lines there are.

@@ -1,5 +1,7 @@
 //! The small and the main queue, as linked lists through one table, so that any line leaves its queue in one step.
 
+use std::sync::Arc;
+
 use super::Visits;
 
 /// A line's index in the table, valid until the line is removed.
@@ -18,7 +20,7 @@ pub(super) enum Which {
 /// One line.
 #[derive(Clone, Debug)]
 pub(super) struct Entry {
-    pub(super) key: String,
+    pub(super) key: Arc<str>,
     pub(super) bytes: usize,
     pub(super) visits: Visits,
     pub(super) which: Which,
@@ -88,9 +90,9 @@ impl Queues {
     }
 
     /// Adds a line at the young end.
-    pub(super) fn push(&mut self, which: Which, key: &str, bytes: usize) -> Place {
+    pub(super) fn push(&mut self, which: Which, key: Arc<str>, bytes: usize) -> Place {
         let visits = Visits::counted();
-        let entry = Entry { key: key.to_owned(), bytes, visits, which, older: None, younger: None };
+        let entry = Entry { key, bytes, visits, which, older: None, younger: None };
         let place = self.free.pop().unwrap_or_else(|| {
             self.entries.push(None);
             Place(u32::try_from(self.entries.len() - 1).expect("fewer lines than 2^32"))

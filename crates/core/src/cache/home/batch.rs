@@ -12,22 +12,25 @@
 //! - Batches take their places in the order in which they came, at all their keys in one step. So no two wait for each
 //!   other.
 //! - No node repeats a `Hold`, so the home never drops one.
+//! - A batch for which the home has found room keeps that room: the log does not check again, as for a single write.
+//!   The log checks the other batches, write by write.
 //!
 //! # Caveats
 //! - A node that is silent holds up all keys of a batch until its lease has expired, if it has a copy of one.
 
 use std::collections::{BTreeMap, VecDeque};
 
-use trine_protocol::cache::WriteKeys;
+use trine_protocol::cache::{KeyWrite, WriteKeys};
 
 use crate::bugs::{self, Bug};
 use crate::cache::memory::{Batch, BatchDone, size_of};
 use crate::cache::message::WriteId;
 use crate::ids::NodeId;
-use crate::ledger::Payer;
+use crate::ledger::{Identity, Payer};
 use crate::marks::{Rare, mark};
 
 use super::directory::{BusRequest, Phase, RequestKind};
+use super::evict::Fits;
 use super::{Home, HomeTurn};
 
 /// The batches of a home.
@@ -81,8 +84,8 @@ struct Placed {
     keys: Vec<String>,
     /// The keys that are not held yet.
     missing: usize,
-    bytes: usize,
-    is_marked: bool,
+    identity: Identity,
+    reserved: Reserved,
     /// None once it is proposed.
     batch: Option<Batch>,
 }
@@ -91,7 +94,7 @@ impl Home {
     /// Takes a batch whose keys are distinct. It comes out in [`HomeOut::batches`](super::HomeOut) when the log may have
     /// it. The caller passes each id once until [`Home::batch_ended`].
     pub fn take_batch(&mut self, turn: &mut HomeTurn<'_>, id: WriteId, from: NodeId, payer: Payer, request: WriteKeys) {
-        let bytes_max = self.config.memory_bytes_max as u64;
+        let bytes_max = Some(self.config.memory_bytes_max as u64);
         let batch = Batch { request, writer: from, bytes_max, stale_fills: Vec::new() };
         self.batches.arrived.push_back((id, batch, payer));
         self.place_batches(turn);
@@ -106,24 +109,37 @@ impl Home {
         // One identity at its share holds up no other.
         let mut waiting: Vec<Payer> = Vec::new();
         for (id, batch, payer) in std::mem::take(&mut self.batches.arrived) {
-            let bytes = batch.request.writes.iter().map(size_of).sum();
             if waiting.contains(&payer) {
                 self.batches.arrived.push_back((id, batch, payer));
-            } else if self.waits_for_room(turn.memory, &payer, bytes, self.batches.bytes) {
-                waiting.push(payer.clone());
-                self.batches.arrived.push_back((id, batch, payer));
-            } else {
-                self.place(turn, id, batch, bytes);
+                continue;
+            }
+            let growth = |write: &KeyWrite| turn.memory.growth(write.key(), size_of(write), &payer).more;
+            let more = batch.request.writes.iter().map(growth).sum();
+            match self.ask_for_room(turn, &payer, more) {
+                Fits::Yes => self.place(turn, id, Batch { bytes_max: None, ..batch }, &payer),
+                Fits::Hardly => self.place(turn, id, batch, &payer),
+                Fits::Later => {
+                    waiting.push(payer.clone());
+                    self.batches.arrived.push_back((id, batch, payer));
+                }
             }
         }
     }
 
-    fn place(&mut self, turn: &mut HomeTurn<'_>, id: WriteId, batch: Batch, bytes: usize) {
+    fn place(&mut self, turn: &mut HomeTurn<'_>, id: WriteId, batch: Batch, payer: &Payer) {
         let keys: Vec<String> = batch.request.writes.iter().map(|write| write.key().to_owned()).collect();
-        let is_marked = batch.request.evictable || keys.iter().any(|key| self.config.marks(key));
-        self.batches.bytes += bytes;
+        // The whole values count, because those that they replace may be gone by then.
+        let reserve = |write: &KeyWrite| {
+            let bytes = size_of(write) as u64;
+            let is_marked = batch.request.evictable || self.config.marks(write.key());
+            Reserved { bytes, marked_bytes: if is_marked { bytes } else { 0 } }
+        };
+        let reserved = batch.request.writes.iter().map(reserve).fold(Reserved::default(), Reserved::plus);
+        let identity = payer.identity().clone();
+        let sum = self.batches.reserved_by(&identity).plus(reserved);
+        self.batches.set_reserved(identity.clone(), sum);
         // Until the end of this function, one more key than there are is missing.
-        let placed = Placed { keys: Vec::new(), missing: keys.len() + 1, bytes, is_marked, batch: Some(batch) };
+        let placed = Placed { keys: Vec::new(), missing: keys.len() + 1, identity, reserved, batch: Some(batch) };
         self.batches.placed.insert(id, placed);
         for key in &keys {
             let request = BusRequest::of_home(self.node, RequestKind::Hold(id));
@@ -168,7 +184,14 @@ impl Home {
     /// The log has applied a batch with this result; None if it wrote nothing, or did not get into the log.
     pub fn batch_ended(&mut self, turn: &mut HomeTurn<'_>, id: WriteId, done: Option<&BatchDone>) {
         let Some(placed) = self.batches.placed.remove(&id) else { return };
-        self.batches.bytes -= placed.bytes;
+        let mut left = self.batches.reserved_by(&placed.identity);
+        left.bytes -= placed.reserved.bytes;
+        left.marked_bytes -= placed.reserved.marked_bytes;
+        self.batches.set_reserved(placed.identity, left);
+        if placed.reserved.marked_bytes > 0 {
+            // Before any key is free: a write that waits behind the batch asks what can be evicted.
+            placed.keys.iter().for_each(|key| self.note_written(turn.memory, key));
+        }
         for (place, key) in placed.keys.iter().enumerate() {
             if let Some(entry) = self.directory.get_mut(key) {
                 entry.transaction = None;
@@ -178,9 +201,6 @@ impl Home {
                 self.end_fill_right(turn, key);
             }
             self.advance(turn, key);
-        }
-        if placed.is_marked {
-            self.eviction.note_marked();
         }
         self.after_commit(turn);
     }

@@ -24,10 +24,9 @@ impl Hash for Home {
             fill_deadlines,
             redis,
             batches,
-            // Any marked value may go at any time, so which one is chosen decides nothing about safety.
-            eviction: _,
+            eviction,
         } = self;
-        (node, term, elected_us, last_lease, last_transaction).hash(hasher);
+        (node, term, elected_us, last_lease, last_transaction, eviction).hash(hasher);
         (leases, joining, releasing, leaving, directory, last_recalled, busy, fill_deadlines, redis, batches)
             .hash(hasher);
     }

@@ -77,7 +77,7 @@ pub(super) enum RequestKind {
     },
     /// The home's own: Redis may have another value than the copies.
     Refresh,
-    /// The home's own: the directory needs room.
+    /// The home's own: the directory needs room, or main memory needs that of a value with an owner.
     Recall,
     /// The home's own: this batch is about to write the key.
     Hold(WriteId),

@@ -8,15 +8,20 @@
 //! last, and the next round evicts those that are among the least used eighth.
 //!
 //! # Invariants
-//! - No value is evicted that is not marked, has an owner, or was written since the hand saw it.
+//! - No value is evicted that is not marked, or was written since the hand saw it.
 //! - An identity with a share evicts its own values, and those of nobody if they narrow its share.
+//! - A write waits only while the marked values could make room for it. Otherwise it is refused, and they stay.
+//! - A victim that has an owner is taken back from it first: an owner may never give it back by itself.
 //! - One step looks at a bounded number of keys.
 //!
 //! # Caveats
 //! - A new home knows of no use but the last write, until the nodes have read again.
+//! - A write that waits does not wait for a whole round of samples, so its victims may not be the least used of all.
 //! - With Redis as main memory nothing is evicted here: the values leave for Redis.
 
 use std::collections::BTreeMap;
+#[cfg(test)]
+use std::hash::{Hash, Hasher};
 
 use trine_protocol::cache::Version;
 
@@ -27,6 +32,7 @@ use crate::ids::Index;
 use crate::ledger::{Fill, Identity, Payer, Table};
 use crate::marks::{Rare, mark};
 
+use super::batch::Reserved;
 use super::directory::{BusRequest, RequestKind};
 use super::uses::Uses;
 use super::{Home, HomeTurn};
@@ -53,8 +59,28 @@ pub(super) struct Eviction {
     evicted: u64,
 }
 
+/// Leaves out the uses, which decide only which marked value goes first.
+#[cfg(test)]
+impl Hash for Eviction {
+    fn hash<H: Hasher>(&self, hasher: &mut H) {
+        let Self { sweeps, under_way, uses: _, evicted: _ } = self;
+        (sweeps, under_way).hash(hasher);
+    }
+}
+
+/// Whether main memory has room for a write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Fits {
+    /// It has, also when all placed batches are applied.
+    Yes,
+    /// Eviction is about to make it.
+    Later,
+    /// Eviction cannot help.
+    Hardly,
+}
+
 /// Whose values may go.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum Scope {
     All,
     Own(Identity),
@@ -62,7 +88,7 @@ enum Scope {
 }
 
 /// The hand of one scope.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Hash)]
 struct Sweep {
     /// Who needs room, and for how many bytes.
     wanted: Option<(Payer, u64)>,
@@ -75,10 +101,10 @@ struct Sweep {
     thinned: u32,
     /// The marked values that this round has left.
     spared: u64,
-    /// This round has met a marked value, or one was written since it began.
-    has_marks: bool,
-    /// A whole round has met none.
-    is_barren: bool,
+    /// Bytes of the marked values that this round has met, or that were written behind its hand.
+    met_bytes: u64,
+    /// The most bytes that can be evicted. None until they are counted.
+    marked_bytes_max: Option<u64>,
 }
 
 /// How much a payer has, and may have.
@@ -88,24 +114,19 @@ struct Room {
     limit: u64,
     /// The limit in an empty main memory.
     limit_max: u64,
+    /// The bytes of the placed batches that count against the limit.
+    reserved: Reserved,
 }
 
 impl Room {
-    fn of(memory: &Memory, payer: &Payer, config: &Config) -> Self {
-        let fill = Table::CacheBytes.at(memory.bytes(), config.memory_bytes_max);
-        if !payer.is_limited_in(Table::CacheBytes) {
-            return Self { scope: Scope::All, own: fill.used, limit: fill.max, limit_max: fill.max };
-        }
-        let identity = payer.identity().clone();
-        let own = memory.ledger.of(Table::CacheBytes, &identity);
-        let (limit, limit_max) = (payer.share(own, fill), payer.share(0, Fill { used: 0, ..fill }));
-        let scope = if limit < limit_max { Scope::OwnAndNobodys(identity) } else { Scope::Own(identity) };
-        Self { scope, own, limit, limit_max }
+    /// The bytes that have to go, so that so many parts are free after the placed batches and a write.
+    fn excess(&self, more: u64, free_parts: u64) -> u64 {
+        (self.own + self.reserved.bytes + more).saturating_sub(self.limit - self.limit / FREE_PART * free_parts)
     }
 
-    /// The bytes that have to go, so that so many parts are free after a write.
-    fn excess(&self, more: u64, free_parts: u64) -> u64 {
-        (self.own + more).saturating_sub(self.limit - self.limit / FREE_PART * free_parts)
+    /// The bytes that have to go even if the placed batches add nothing. At least one, or nothing can be evicted.
+    fn least_to_evict(&self, more: u64) -> u64 {
+        (self.own + more).saturating_sub(self.limit).max(1)
     }
 }
 
@@ -135,11 +156,17 @@ impl Sweep {
         }
     }
 
-    fn end_round(&mut self) {
+    /// The last use of the least used part of the samples.
+    fn least_used(&mut self) -> Option<Index> {
         self.samples.sort_unstable();
-        let cutoff = self.samples.get(self.samples.len() / LEAST_USED_PART).copied();
-        let wanted = self.wanted.take().filter(|_| self.has_marks);
-        *self = Self { wanted, cutoff, is_barren: !self.has_marks, ..Self::default() };
+        self.samples.get(self.samples.len() / LEAST_USED_PART).copied()
+    }
+
+    /// Begins the next round, if the marked values have as many bytes as must go.
+    fn end_round(&mut self, least_to_evict: u64) {
+        let cutoff = self.least_used();
+        let wanted = self.wanted.take().filter(|_| self.met_bytes >= least_to_evict);
+        *self = Self { wanted, cutoff, marked_bytes_max: Some(self.met_bytes), ..Self::default() };
     }
 }
 
@@ -155,27 +182,74 @@ impl Home {
         self.eviction.evicted
     }
 
-    /// Notes that a write adds `more` bytes, after others that add `pending`. Returns whether it does not fit yet, and
-    /// eviction may change that.
-    pub(super) fn waits_for_room(&mut self, memory: &Memory, payer: &Payer, more: usize, pending: usize) -> bool {
-        if more == 0 || memory.is_backed_by_redis() {
-            return false;
+    /// A value was written that may be marked.
+    pub(super) fn note_written(&mut self, memory: &Memory, key: &str) {
+        for (scope, sweep) in &mut self.eviction.sweeps {
+            if let Some(cell) = memory.summary(key).filter(|cell| scope.has(memory, &self.config, key, cell)) {
+                sweep.marked_bytes_max = sweep.marked_bytes_max.map(|bytes| bytes + cell.size as u64);
+                sweep.met_bytes += if key < sweep.hand.as_str() { cell.size as u64 } else { 0 };
+            }
         }
-        let room = Room::of(memory, payer, &self.config);
-        let all = (more + pending) as u64;
-        if room.excess(all, 1) == 0 || more as u64 > room.limit_max {
-            return false;
+    }
+
+    /// An owner is back, or its ownerships have ended: marked values that were out of reach count again.
+    pub(super) fn count_marked_again(&mut self) {
+        // Only a prefix can mark a value that has an owner.
+        if !self.config.evictable.is_empty() {
+            for sweep in self.eviction.sweeps.values_mut() {
+                *sweep = Sweep { wanted: sweep.wanted.take(), ..Sweep::default() };
+            }
         }
-        let sweep = self.eviction.sweeps.entry(room.scope.clone()).or_default();
-        // A small memory without marks refuses at once.
-        let has_none = || !memory.walk("").any(|(key, cell)| room.scope.has(memory, &self.config, key, &cell));
-        if sweep.is_barren || (sweep.wanted.is_none() && memory.count() <= LOOKS_MAX && has_none()) {
-            sweep.is_barren = true;
-            return false;
+    }
+
+    fn room(&self, memory: &Memory, payer: &Payer) -> Room {
+        let fill = Table::CacheBytes.at(memory.bytes(), self.config.memory_bytes_max);
+        let all = self.batches.reserved();
+        if !payer.is_limited_in(Table::CacheBytes) {
+            return Room { scope: Scope::All, own: fill.used, limit: fill.max, limit_max: fill.max, reserved: all };
         }
-        let before = sweep.wanted.as_ref().map_or(0, |(_, bytes)| *bytes);
-        sweep.wanted = Some((payer.clone(), before.max(more as u64)));
-        room.excess(all, 0) > 0
+        let identity = payer.identity().clone();
+        let (own, reserved) = (memory.ledger.of(Table::CacheBytes, &identity), self.batches.reserved_by(&identity));
+        let limit = payer.share(own, Fill { used: fill.used + all.bytes - reserved.bytes, ..fill });
+        let limit_max = payer.share(0, Fill { used: 0, ..fill });
+        let scope = if limit < limit_max { Scope::OwnAndNobodys(identity) } else { Scope::Own(identity) };
+        Room { scope, own, limit, limit_max, reserved }
+    }
+
+    /// Whether a value is marked, in the scope, and not with an owner that is away.
+    fn may_evict(&self, turn: &HomeTurn<'_>, scope: &Scope, key: &str, cell: &Summary) -> bool {
+        scope.has(turn.memory, &self.config, key, cell)
+            && turn.memory.owner(key).is_none_or(|owner| self.leases.is_present(owner, turn.now_us()))
+    }
+
+    /// Whether a write that adds so many bytes has room. Lets eviction begin if little would be left.
+    pub(super) fn ask_for_room(&mut self, turn: &HomeTurn<'_>, payer: &Payer, more: usize) -> Fits {
+        let (memory, more) = (turn.memory, more as u64);
+        let room = self.room(memory, payer);
+        if more == 0 || room.excess(more, 1) == 0 {
+            return Fits::Yes;
+        }
+        let mut is_coming = false;
+        if more <= room.limit_max && !memory.is_backed_by_redis() {
+            let mut sweep = self.eviction.sweeps.remove(&room.scope).unwrap_or_default();
+            // A small memory without marks refuses at once.
+            if sweep.marked_bytes_max.is_none() && memory.count() <= LOOKS_MAX {
+                let marked = memory.walk("").filter(|(key, cell)| self.may_evict(turn, &room.scope, key, cell));
+                sweep.marked_bytes_max = Some(marked.map(|(_, cell)| cell.size as u64).sum());
+            }
+            let least = room.least_to_evict(more);
+            is_coming = sweep.marked_bytes_max.is_none_or(|bytes| bytes + room.reserved.marked_bytes >= least);
+            if is_coming {
+                let before = sweep.wanted.as_ref().map_or(0, |(_, bytes)| *bytes);
+                sweep.wanted = Some((payer.clone(), before.max(more)));
+            }
+            self.eviction.sweeps.insert(room.scope.clone(), sweep);
+        }
+        match room.excess(more, 0) {
+            0 => Fits::Yes,
+            _ if is_coming => Fits::Later,
+            _ => Fits::Hardly,
+        }
     }
 
     /// Moves the hands of those that need room, and begins to remove their victims.
@@ -200,11 +274,15 @@ impl Home {
             let victims = self.sweep(turn, &scope, &mut sweep, looks);
             self.eviction.sweeps.insert(scope, sweep);
             for (key, version) in victims {
-                mark(Rare::ValueEvicted);
-                let request = BusRequest::of_home(self.node, RequestKind::Expire { version, left_redis: false });
-                self.directory.entry(&key).waiting.push_back(request);
+                let kind = if turn.memory.owner(&key).is_some() {
+                    RequestKind::Recall
+                } else {
+                    mark(Rare::ValueEvicted);
+                    self.eviction.under_way.push((key.clone(), version));
+                    RequestKind::Expire { version, left_redis: false }
+                };
+                self.directory.entry(&key).waiting.push_back(BusRequest::of_home(self.node, kind));
                 self.advance(turn, &key);
-                self.eviction.under_way.push((key, version));
             }
         }
     }
@@ -212,10 +290,14 @@ impl Home {
     /// Moves a hand until it has enough victims. Stops at the end of a round that has some, so that none is chosen twice.
     fn sweep(&self, turn: &HomeTurn<'_>, scope: &Scope, sweep: &mut Sweep, mut looks: usize) -> Vec<(String, Version)> {
         let memory = turn.memory;
-        let room = sweep.wanted.as_ref().map(|(payer, more)| (Room::of(memory, payer, &self.config), *more));
-        let mut excess = room.filter(|(room, _)| room.scope == *scope).map_or(0, |(room, more)| room.excess(more, 2));
-        if excess == 0 {
+        let wanted = sweep.wanted.as_ref().map(|(payer, more)| (self.room(memory, payer), *more));
+        let Some((room, more)) = wanted.filter(|(room, more)| room.scope == *scope && room.excess(*more, 2) > 0) else {
             sweep.wanted = None;
+            return Vec::new();
+        };
+        let mut excess = room.excess(more, 2);
+        if sweep.cutoff.is_none() && sweep.spared >= SAMPLES_MAX as u64 && room.excess(more, 0) > 0 {
+            sweep.cutoff = sweep.least_used();
         }
         let mut victims = Vec::new();
         // The first round may only sample.
@@ -229,15 +311,10 @@ impl Home {
                     return victims;
                 }
                 looks -= 1;
-                if !scope.has(memory, &self.config, key, &cell) {
+                if !self.may_evict(turn, scope, key, &cell) {
                     continue;
                 }
-                if let Some(owner) = memory.owner(key) {
-                    // An owner that is there gives its line back within a second.
-                    sweep.has_marks |= self.leases.is_present(owner, turn.now_us());
-                    continue;
-                }
-                sweep.has_marks = true;
+                sweep.met_bytes += cell.size as u64;
                 let last_use = cell.version.epoch.max(self.eviction.uses.last(key));
                 if sweep.cutoff.is_some_and(|cutoff| last_use <= cutoff) && !self.busy.contains(key) {
                     excess = excess.saturating_sub(cell.size as u64);
@@ -246,7 +323,7 @@ impl Home {
                     sweep.spare(last_use);
                 }
             }
-            sweep.end_round();
+            sweep.end_round(room.least_to_evict(more));
         }
         victims
     }

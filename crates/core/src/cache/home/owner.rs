@@ -136,8 +136,9 @@ impl Home {
                 return self.invalidate_and_own(turn, key, request, new, Some(ending));
             }
         }
-        // A batch would invalidate the copy at once.
-        let copy = ending.copy.filter(|_| !matches!(transaction.request.kind, RequestKind::Hold(_)));
+        // A batch or an eviction would invalidate the copy at once.
+        let copy =
+            ending.copy.filter(|_| !matches!(transaction.request.kind, RequestKind::Hold(_) | RequestKind::Recall));
         transaction.phase = Phase::commit(Some(EndingOwnership { copy, ..ending }), BTreeMap::new());
         let id = transaction.id;
         self.propose_write_back(turn, key, id, &ending.owner, dirty, true);

@@ -38,6 +38,8 @@ fn show_transaction(transaction: &Transaction) -> String {
     let copies: Vec<String> = copies.keys().map(|node| short_name(*node)).collect();
     if copies.is_empty() {
         format!("{request}: {entry}")
+    } else if matches!(transaction.request.kind, RequestKind::Hold(_)) {
+        format!("{request}: waits for {}", copies.join(" "))
     } else {
         format!("{request}: {entry}, waits for {}", copies.join(" "))
     }

@@ -185,10 +185,12 @@ impl Home {
                 self.refuse_write(turn, key, request, fill_rights::is_over(key));
             }
             // These requests are for keys without an owner. This key has one, so a later write has made them obsolete.
-            RequestKind::Expire { .. } | RequestKind::Refresh | RequestKind::Recall => {}
-            RequestKind::Read | RequestKind::Write { .. } | RequestKind::FillRight { .. } | RequestKind::Hold(_) => {
-                self.snoop_owner(turn, key, request, owner);
-            }
+            RequestKind::Expire { .. } | RequestKind::Refresh => {}
+            RequestKind::Read
+            | RequestKind::Write { .. }
+            | RequestKind::FillRight { .. }
+            | RequestKind::Hold(_)
+            | RequestKind::Recall => self.snoop_owner(turn, key, request, owner),
         }
     }
 
@@ -244,7 +246,7 @@ impl Home {
                 continue;
             }
             if !matches!(proposal.command, Command::Remove(_)) && self.config.marks(&proposal.key) {
-                self.eviction.note_marked();
+                self.note_written(turn.memory, &proposal.key);
             }
             self.take_result(turn, proposal, committed);
             has_changed_keys = true;
@@ -327,7 +329,10 @@ impl Home {
     fn finish_standalone(&mut self, command: &Command) -> bool {
         match command {
             Command::Join { node, .. } => drop(self.joining.remove(node)),
-            Command::Release { node, .. } => drop(self.releasing.remove(node)),
+            Command::Release { node, .. } => {
+                self.releasing.remove(node);
+                self.count_marked_again();
+            }
             Command::Leave { node, .. } => drop(self.leaving.remove(node)),
             Command::UseRedis => self.redis.declared(),
             Command::Flushed(flushed) => self.flushed(&flushed.key),

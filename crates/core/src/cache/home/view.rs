@@ -119,7 +119,7 @@ impl Transaction {
             RequestKind::Expire { .. } => "an expiry or an eviction",
             RequestKind::Hold(_) => "a batch of writes",
             RequestKind::Refresh => "a comparison with Redis",
-            RequestKind::Recall => "a lack of room in the directory",
+            RequestKind::Recall => "a lack of room",
         };
         let node = self.request.node;
         let is_hold = matches!(self.request.kind, RequestKind::Hold(_));

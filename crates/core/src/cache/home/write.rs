@@ -21,6 +21,7 @@ use crate::ledger::Table;
 use crate::marks::{Rare, mark};
 
 use super::directory::{BusRequest, EndingOwnership, Phase, RequestKind, Sharer, Transaction};
+use super::evict::Fits;
 use super::{Home, HomeTurn, fill_rights};
 
 /// The error of a write that the log knows as refused. The key's state then is no longer known, but the write's
@@ -126,7 +127,7 @@ impl Home {
         let RequestKind::Write { write, acked_below, mutation, .. } = &request.kind else { return };
         let payer = &mutation.payer;
         let growth = turn.memory.growth(key, new.value.as_ref().map_or(0, |_| key.len() + new.bytes()), payer);
-        if self.waits_for_room(turn.memory, payer, growth.more, 0) {
+        if self.ask_for_room(turn, payer, growth.more) == Fits::Later {
             // Its node sends it again.
             return;
         }

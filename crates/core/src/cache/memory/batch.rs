@@ -1,6 +1,6 @@
 //! Writes of many keys in one entry.
 //!
-//! The log checks their conditions and the room, so the home only has to hold the keys: see `home::batch`. It proposes
+//! The log checks their conditions, so the home only has to hold the keys: see `home::batch`. It proposes
 //! the entry when no node serves a copy of any of them. A key that still has an owner then is one whose owner is away.
 
 use serde::{Deserialize, Serialize};
@@ -24,8 +24,9 @@ pub struct Batch {
     pub request: WriteKeys,
     /// The node that it has asked.
     pub writer: NodeId,
-    /// The bound of main memory at the home, which is a setting and may differ between the replicas.
-    pub bytes_max: u64,
+    /// The bound of main memory at the home, which is a setting and may differ between the replicas. None if the
+    /// home has found room for the batch.
+    pub bytes_max: Option<u64>,
     /// The places of the writes whose right to fill is over, which only the home knows.
     pub stale_fills: Vec<u16>,
 }
@@ -116,17 +117,20 @@ impl Memory {
     ) -> Result<BatchDone, Error> {
         let WriteKeys { writes, atomic, evictable } = &batch.request;
         let payer = self.ledger.payer().clone();
-        let bytes_max = usize::try_from(batch.bytes_max).unwrap_or(usize::MAX);
+        let bytes_max = batch.bytes_max.map(|bytes| usize::try_from(bytes).unwrap_or(usize::MAX));
         let check = |memory: &Self, place: u16, write: &KeyWrite, before: Growth| {
             if batch.stale_fills.contains(&place) {
                 let what = "the right to fill the key is over: it has expired, or somebody wrote the key";
                 return Err(Error::new(ErrorCode::StaleFill, what));
             }
-            write.if_token().map_or(Ok(()), &check_token)?;
             memory.check_condition(write)?;
+            write.if_token().map_or(Ok(()), &check_token)?;
             let own = memory.growth(write.key(), size_of(write), &payer);
             let all = Growth { more: before.more + own.more, taken: before.taken + own.taken };
-            memory.check_room(&payer, all, bytes_max).map(|_| (own, all))
+            if let Some(bytes_max) = bytes_max {
+                memory.check_room(&payer, all, bytes_max)?;
+            }
+            Ok((own, all))
         };
         let is_atomic = *atomic && !bugs::has(Bug::AtomicBatchHalfWritten);
         let mut growths = Vec::new();

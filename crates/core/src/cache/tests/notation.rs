@@ -4,14 +4,14 @@
 //! its home's term and number. The tables' key, `k`, is omitted.
 
 use bytes::Bytes;
-use trine_protocol::cache::{LineState, OnlyIf, Version};
+use trine_protocol::cache::{Filling, KeyWrite, LineState, OnlyIf, Version};
 use trine_protocol::{Error, Response};
 
 use crate::cache::message::FillAnswer;
 use crate::cache::{
     Applied, Command, JournalRecord, LeaseTag, LineChange, OwnerMark, Snooped, ToHome, ToNode, Versioned, WriteId,
 };
-use crate::cache::{Mutation, MutationKind};
+use crate::cache::{Batch, BatchDone, Mutation, MutationKind};
 use crate::ids::NodeId;
 
 /// The key of the tables.
@@ -87,7 +87,9 @@ pub(super) fn to_home(message: &ToHome) -> String {
         ToHome::FillLease { request, key, lease_ms, .. } => format!("FillLease{} r{request} {lease_ms} ms", of(key)),
         ToHome::FillReturn { key, token, .. } => format!("FillReturn{} {}", of(key), transaction(*token)),
         ToHome::Audit { request, key, .. } => format!("Audit{} r{request}", of(key)),
-        ToHome::Report { request, evicted, .. } => format!("Report r{request} evicted {}", evicted.join(" ")),
+        ToHome::Report { request, evicted, used, .. } => {
+            format!("Report r{request} evicted [{}], {} hit", evicted.join(" "), used.len())
+        }
         ToHome::Release { tag, .. } => format!("Release {}", lease(*tag)),
         ToHome::Leave { tag, .. } => format!("Leave {}", lease(*tag)),
         ToHome::SnoopAck { transaction: id, key, snooped, .. } => {
@@ -187,6 +189,7 @@ pub(super) fn answer(result: &Result<Response, Error>) -> String {
         Ok(Response::Put(written)) => format!("written {}", version(written.version)),
         Ok(Response::WriteBack(back)) => format!("written back, {}", state(back.state)),
         Ok(Response::WriteBackAll(all)) => format!("{} lines written back", all.lines),
+        Ok(Response::GetOrFill(Filling { found: None, token })) => format!("may fill, {}", transaction(*token)),
         Ok(other) => format!("{other:?}"),
         Err(error) => error.code.name().into(),
     }
@@ -234,5 +237,25 @@ pub(super) fn applied(applied: Applied) -> String {
         Applied::Refused => "refused".into(),
         Applied::Removed => "removed".into(),
         Applied::Noted => "noted".into(),
+    }
+}
+
+/// A batch for the log.
+pub(super) fn batch(batch: &Batch) -> String {
+    let write = |write: &KeyWrite| format!("{} {}", write.key(), value(write.put().map(|put| &put.value)));
+    let writes: Vec<String> = batch.request.writes.iter().map(write).collect();
+    let flags = [(batch.request.atomic, " atomic"), (batch.request.evictable, " marked")];
+    let flags: String = flags.iter().filter(|(is_set, _)| *is_set).map(|(_, word)| *word).collect();
+    format!("Batch{flags} [{}]", writes.join(", "))
+}
+
+/// The result of a batch.
+pub(super) fn batch_result(result: &Result<BatchDone, Error>) -> String {
+    match result {
+        Ok(done) => {
+            let failed = done.failed.iter().map(|(place, error)| format!(", but {} at {place}", error.code.name()));
+            format!("wrote {}{}", done.epoch, failed.collect::<String>())
+        }
+        Err(error) => error.code.name().into(),
     }
 }

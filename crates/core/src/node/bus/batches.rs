@@ -1,8 +1,13 @@
 //! Entries that the cache shares among many keys, from feature level 3: a client's batch of writes, and the home's
 //! write-backs and removals of one step.
+//!
+//! # Invariants
+//! - A batch that was taken gets its answer from the log alone. Its node's stream accepts a duplicate from then on, so
+//!   "not done" could prove untrue. While the log takes no more, the batch waits and keeps its keys.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
+use bytes::Bytes;
 use trine_protocol::cache::{WriteKeys, check_distinct};
 use trine_protocol::{Error, ErrorCode};
 
@@ -10,7 +15,6 @@ use crate::cache::{self, Applied, Batch, Committed, Proposal, WriteId};
 use crate::ids::NodeId;
 use crate::ledger::Payer;
 use crate::marks::{Rare, mark};
-use crate::raft::ProposeError;
 use crate::{level, record};
 
 use crate::node::apply::Waiter;
@@ -29,6 +33,8 @@ const JOINED_BYTES_MAX: usize = 512 * 1024;
 pub(crate) struct Batches {
     askers: BTreeMap<WriteId, Asker>,
     bytes: usize,
+    /// The entries of batches whose keys are held, until the log takes them.
+    ready: VecDeque<(WriteId, Bytes)>,
     joined: Vec<Proposal>,
     joined_bytes: usize,
 }
@@ -44,25 +50,31 @@ pub(crate) struct Asker {
     pub(crate) bytes: usize,
 }
 
+impl Batches {
+    /// Refuses a new batch if too many wait.
+    pub(crate) fn check_room(&self, write: WriteId) -> Result<(), Error> {
+        if self.askers.contains_key(&write) || (self.askers.len() < BATCHES_MAX && self.bytes < BATCH_BYTES_MAX) {
+            return Ok(());
+        }
+        let what = "too many batches of writes wait at the leader of their group";
+        Err(Error::new(ErrorCode::Overloaded, what).retry_after(50))
+    }
+}
+
 impl Replica {
     /// Passes a client's batch to the home. A duplicate of one that is there is answered with it.
-    pub(crate) fn take_batch(&mut self, step: &mut Step, write: WriteId, asker: Asker, request: WriteKeys) {
+    pub(crate) fn take_batch(&mut self, step: &mut Step, write: WriteId, mut asker: Asker, request: WriteKeys) {
         let Some(Batches { askers, bytes, .. }) = self.member.leadership.as_mut().map(|it| &mut it.batches) else {
             return;
         };
         if askers.contains_key(&write) {
             return mark(Rare::CommandUnderWay);
         }
-        let refusal = if askers.len() >= BATCHES_MAX || *bytes >= BATCH_BYTES_MAX {
-            let what = format!("too many batches of writes wait at the leader of {}", self.setup.group);
-            Some(Error::new(ErrorCode::Overloaded, what).retry_after(50))
-        } else {
-            check_distinct(&request.writes).err()
-        };
-        if let Some(error) = refusal {
+        if let Err(error) = check_distinct(&request.writes) {
             return self.answer(step, asker.node, asker.id, Err(error));
         }
         let (from, payer) = (asker.node.unwrap_or(self.setup.node), asker.payer.clone());
+        asker.bytes += request.writes.iter().map(|write| write.key().len()).sum::<usize>();
         *bytes += asker.bytes;
         askers.insert(write, asker);
         self.with_home(step, |home, turn| home.take_batch(turn, write, from, payer, request));
@@ -73,12 +85,20 @@ impl Replica {
         let Some(asker) = self.member.leadership.as_ref().and_then(|it| it.batches.askers.get(&write)) else { return };
         let once = Once::new(write.session, write.sequence, asker.acked_below, Operation::Write(batch));
         let command = self.entry_for(step.now, asker.payer.clone(), once);
-        let error = match self.member.raft.propose(step.now, record::encode(&command).into()) {
-            Ok(index) => return self.wait_for_entry(index, Waiter::Batch(write)),
-            Err(ProposeError::NotLeader { .. } | ProposeError::Transferring) => self.not_leader(),
-            Err(ProposeError::Overloaded) => self.overloaded(),
-        };
-        self.batch_applied(step, write, Outcome::Once { result: Err(error), repeated: false });
+        if let Some(leadership) = &mut self.member.leadership {
+            leadership.batches.ready.push_back((write, record::encode(&command).into()));
+        }
+        self.propose_ready_batches(step);
+    }
+
+    fn propose_ready_batches(&mut self, step: &Step) {
+        let Some(leadership) = &mut self.member.leadership else { return };
+        while let Some((write, data)) = leadership.batches.ready.front()
+            && let Ok(index) = self.member.raft.propose(step.now, data.clone())
+        {
+            leadership.waiting.insert(index, Waiter::Batch(*write));
+            leadership.batches.ready.pop_front();
+        }
     }
 
     /// Frees the keys of a batch, and answers its client.
@@ -110,8 +130,9 @@ impl Replica {
         None
     }
 
-    /// Proposes the commands that have gathered.
+    /// Proposes the commands that have gathered, and the batches that the log did not take before.
     pub(crate) fn propose_joined(&mut self, step: &mut Step) {
+        self.propose_ready_batches(step);
         let Some(batches) = self.member.leadership.as_mut().map(|it| &mut it.batches) else { return };
         if batches.joined.is_empty() {
             return;

@@ -40,6 +40,17 @@ impl Replica {
     /// Takes a batch of cache writes, which enters the log once the home holds its keys.
     fn write_keys(&mut self, step: &mut Step, forward: Forward, from: Option<NodeId>) {
         let Forward { id, session, sequence, acked_below, mut request, at, payer } = forward;
+        let sender = from.unwrap_or(self.setup.node);
+        if let Some(leadership) = self.member.leadership.as_mut().filter(|it| it.streams.admits(sender, at))
+            && let Err(error) = leadership.batches.check_room(WriteId { session, sequence })
+        {
+            // As for a full log: no copy of a refused batch may have been taken, or be taken later.
+            if !leadership.streams.has(sender, at) {
+                leadership.streams.close(sender, at);
+                self.answer(step, from, id, Err(error));
+            }
+            return;
+        }
         if !self.take_position(step, from, id, at) {
             return;
         }

@@ -19,6 +19,7 @@ use crate::record::Change;
 #[cfg(target_os = "linux")]
 mod budget;
 mod gone;
+mod key_batches;
 mod rest;
 mod shares;
 mod snapshots;

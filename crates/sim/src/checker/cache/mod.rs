@@ -4,16 +4,20 @@
 //! An operation must not return an older version than one that ended before it began, and a write must be newer than
 //! everything that ended before it began. As values are unique, that is linearizability without a search.
 //!
+//! A marked value may vanish once, and no other one may. No write is refused for lack of room: see `workload::keys`. Once
+//! one value of an atomic batch is read, all its writes are complete.
+//!
 //! [`Demands`] checks the conditions of writes. [`Counter`] checks keys that clients only add to.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use trine_protocol::cache::{Filling, Got, OnlyIf, Put, Version};
-use trine_protocol::{Request, Response};
+use trine_protocol::cache::{Filling, Got, KeyWrite, OnlyIf, Put, Version};
+use trine_protocol::{ErrorCode, Request, Response};
 
 use super::{Check, Operation, Verdict};
 use crate::outsider;
+use crate::workload::keys::MARKED;
 use trine_core::ids::GroupId;
 
 use counter::Counter;
@@ -29,6 +33,8 @@ pub(crate) struct CacheChecker {
     counters: BTreeMap<(GroupId, String), Counter>,
     /// Keys whose floor has risen since the last call of [`CacheChecker::take_risen`].
     risen: Vec<(GroupId, String)>,
+    /// The keys of each atomic batch, by each of its values that nobody has read yet.
+    together: BTreeMap<Bytes, Vec<String>>,
 }
 
 #[derive(Debug, Default)]
@@ -37,8 +43,8 @@ struct Key {
     writes: BTreeMap<Bytes, WriteOutcome>,
     /// The conditions of its writes.
     demands: Demands,
-    /// How many deletes may still take effect: those sent but neither refused nor acknowledged, and values that expire.
-    /// Each may take effect once, at any time.
+    /// How many deletes may still take effect: those sent but neither refused nor acknowledged, and values that expire
+    /// or are marked. Each may take effect once, at any time.
     deletes_possible: usize,
     /// The versions of acknowledged deletes.
     deletes_done: BTreeSet<Version>,
@@ -73,10 +79,21 @@ impl CacheChecker {
                 let earlier = key.writes.insert(put.value.clone(), WriteOutcome::Possible);
                 assert_eq!(earlier, None, "the value {:?} is written twice", put.value);
                 key.demands.sent(operation.number);
-                key.deletes_possible += usize::from(put.ttl_ms > 0);
+                key.deletes_possible += usize::from(may_vanish(put));
             }
             Request::Delete(_) => key.deletes_possible += 1,
             _ => {}
+        }
+    }
+
+    /// A client sends a batch, whose writes come to [`CacheChecker::sent`] one by one.
+    pub(crate) fn sent_batch(&mut self, request: &Request) {
+        if let Request::WriteKeys(batch) = request
+            && batch.atomic
+        {
+            let keys: Vec<String> = batch.writes.iter().map(|write| write.key().to_owned()).collect();
+            let values = batch.writes.iter().filter_map(KeyWrite::put).map(|put| put.value.clone());
+            self.together.extend(values.map(|value| (value, keys.clone())));
         }
     }
 
@@ -93,6 +110,11 @@ impl CacheChecker {
         let checked = key.ended(operation, verdict);
         if key.floor > before {
             self.risen.push(id);
+        }
+        if let Verdict::Answered(Response::Get(Got { value: Some(value), version, .. })) = verdict {
+            for other in self.together.remove(value).unwrap_or_default() {
+                self.completed(operation.group, other, *version);
+            }
         }
         checked.map_err(|what| format!("key {name} of {}: {what}", operation.group))
     }
@@ -141,6 +163,10 @@ fn key_name(request: &Request) -> Option<&String> {
     name.filter(|name| !name.starts_with(outsider::KIND))
 }
 
+fn may_vanish(put: &Put) -> bool {
+    put.ttl_ms > 0 || put.key.starts_with(MARKED)
+}
+
 /// Whether clients only read this key and add to it.
 fn is_counter(name: &str) -> bool {
     name.starts_with('n')
@@ -186,9 +212,12 @@ impl Key {
                 self.written(written.version, None, floor)?;
                 self.check_absences()
             }
+            (Request::Put(_), Verdict::NotExecuted(ErrorCode::TooLarge)) => {
+                Err("a write has found no room, although marked values take it".to_owned())
+            }
             (Request::Put(put), Verdict::NotExecuted(code)) => {
                 self.demands.ended(operation.number, None)?;
-                self.deletes_possible -= usize::from(put.ttl_ms > 0);
+                self.deletes_possible -= usize::from(may_vanish(put));
                 self.writes.insert(put.value.clone(), WriteOutcome::Refused);
                 match self.versions.iter().find(|(_, value)| value.as_ref() == Some(&put.value)) {
                     Some((version, _)) => {
@@ -294,8 +323,7 @@ impl Key {
 
 #[cfg(test)]
 mod tests {
-    use trine_protocol::ErrorCode;
-    use trine_protocol::cache::{Delete, Get, GetOrFill, LineState, Source, Written};
+    use trine_protocol::cache::{Delete, Get, GetOrFill, KeysWritten, LineState, Source, WriteKeys, Written};
 
     use super::super::history::History;
     use super::*;
@@ -408,6 +436,29 @@ mod tests {
         history.run(11, put("c"), written(12, 0)).unwrap();
         rejected(history.run(13, get(), got(None, 14, 0)), "vanished");
         history.end(15, &open, Verdict::Unknown).unwrap();
+    }
+
+    #[test]
+    fn only_a_marked_value_is_evicted_and_every_write_finds_room() {
+        for evictable in [true, false] {
+            let mut history = History::new();
+            let batch = WriteKeys { writes: vec![KeyWrite::Put(put("a"))], atomic: false, evictable };
+            let results = vec![Ok(Written { version: version(5, 0) })];
+            history.run(0, batch, Response::WriteKeys(KeysWritten { results })).unwrap();
+            assert_eq!(history.run(2, get(), got(None, 9, 0)).is_ok(), evictable);
+        }
+        let mut history = History::new();
+        let refused = history.send(0, put("a"));
+        rejected(history.end(1, &refused, Verdict::NotExecuted(ErrorCode::TooLarge)), "no room");
+    }
+
+    #[test]
+    fn an_atomic_batch_is_complete_once_one_of_its_values_is_read() {
+        let mut history = with_two();
+        let writes = [put("c"), Put { key: "other".into(), ..put("d") }].map(KeyWrite::Put).to_vec();
+        history.send(5, WriteKeys { writes, atomic: true, evictable: false });
+        history.run(6, Get { key: "other".into() }, got(Some("d"), 9, 0)).unwrap();
+        rejected(history.run(8, get(), got(Some("b"), 5, 1)), "stale read");
     }
 
     #[test]

@@ -21,7 +21,7 @@ impl Cache {
     }
 
     fn insert(&mut self, key: &str, bytes: usize) {
-        assert!(self.places.insert(key.to_owned(), self.order.insert(key, bytes)).is_none(), "{key} is new");
+        assert!(self.places.insert(key.to_owned(), self.order.insert(key.into(), bytes)).is_none(), "{key} is new");
     }
 
     fn visit(&mut self, key: &str, times: usize) {
@@ -107,7 +107,7 @@ fn a_visited_line_of_the_main_queue_goes_round_and_pays_a_visit_for_it() {
 #[test]
 fn a_step_looks_at_so_many_lines_and_then_takes_the_one_that_it_has() {
     let mut order = S3Fifo::new(1_000);
-    let places: Vec<Place> = (0..100).map(|n| order.insert(&n.to_string(), 20)).collect();
+    let places: Vec<Place> = (0..100).map(|n| order.insert(n.to_string().into(), 20)).collect();
     let visit_all = |order: &S3Fifo| places.iter().for_each(|place| (0..3).for_each(|_| order.visits(*place).bump()));
     visit_all(&order);
     let mut looks = 0;

@@ -66,7 +66,7 @@ impl Cache for S3 {
             self.order.visits(place).bump();
             return true;
         }
-        self.places[key] = Some(self.order.insert(&key.to_string(), bytes));
+        self.places[key] = Some(self.order.insert(key.to_string().into(), bytes));
         let mut looks = LOOKS_MAX;
         while self.order.bytes() > self.bytes_max
             && let Some((place, key)) = self.order.victim(&mut looks)

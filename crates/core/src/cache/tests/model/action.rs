@@ -7,9 +7,10 @@ use std::fmt;
 use std::sync::Arc;
 
 use super::digest;
-use super::log::Entry;
+use super::log::{Entry, Machine, Outcome};
+use super::step::UNMARKED_KEPT;
 use super::world::{Budget, Flight, KEYS, LEADER_US, LEASE_US, Limits, Place, RETRY_US, Want, World};
-use crate::cache::{BusMessage, Home, LeaseTag, ToHome, ToNode};
+use crate::cache::{Applied, BusMessage, Committed, Home, LeaseTag, ToHome, ToNode};
 
 /// An action.
 #[derive(Clone, PartialEq)]
@@ -89,6 +90,7 @@ impl World {
             Action::Ask(_, _, Want::Write(Some(_))) => budget.writes -= 1,
             Action::Ask(_, _, Want::Write(None)) => budget.deletes -= 1,
             Action::Ask(_, _, Want::WriteBack) => budget.write_backs -= 1,
+            Action::Ask(_, _, Want::Batch(_)) => budget.batches -= 1,
             Action::Expire(_) => budget.expires -= 1,
             Action::Crash(..) => budget.crashes -= 1,
             Action::Wipe(_) => budget.wipes -= 1,
@@ -154,7 +156,7 @@ impl World {
 
     /// Actions of clients.
     fn asked(&self, limits: &Limits, actions: &mut Vec<Action>) {
-        let Budget { reads, writes, deletes, write_backs, expires, .. } = self.budget;
+        let Budget { reads, writes, deletes, batches, write_backs, expires, .. } = self.budget;
         for key in 0..limits.keys {
             let mut allow = |allowed: bool, nodes: &[usize], want: Want| {
                 actions.extend(nodes.iter().filter(|_| allowed).map(|at| Action::Ask(*at, key, want.clone())));
@@ -164,6 +166,8 @@ impl World {
             allow(deletes > 0, limits.writers, Want::Write(None));
             allow(write_backs > 0, limits.writers, Want::WriteBack);
         }
+        let batch = |kind: &_| Action::Ask(self.present().node, 0, Want::Batch(*kind));
+        actions.extend(limits.batches.iter().filter(|_| batches > 0).map(batch));
         actions.extend(self.waits.keys().filter(|_| expires > 0).map(|caller| Action::Expire(*caller)));
     }
 
@@ -258,27 +262,47 @@ impl World {
         if limits.lags {
             place.before = Some((Arc::clone(&place.machine), entry.clone()));
         }
-        let committed = Arc::make_mut(&mut place.machine).apply(&entry);
-        if entry.proposal.is_none() && entry.term == place.term {
+        let before = Arc::clone(&place.machine);
+        let outcome = Arc::make_mut(&mut place.machine).apply(&entry);
+        if entry.proposal.is_none() && entry.batch.is_none() && entry.term == place.term {
             place.settled = Some(place.machine.index);
         }
-        let (at, term) = (place.node, place.term);
-        self.act(at, |world, step| {
-            if let Some(proposal) = entry.proposal.filter(|_| entry.term == term) {
-                world.with_home(step, |home, turn| home.committed(turn, &proposal, committed));
-            }
-        });
+        let (at, is_own) = (place.node, entry.term == place.term);
+        self.applied(at, is_own, &before, entry, outcome);
     }
 
     fn learn(&mut self) {
         let [.., old, _] = &mut self.places[..] else { return };
         let place = Arc::make_mut(old);
         let Some(entry) = place.log.pop_front() else { return };
-        let committed = Arc::make_mut(&mut place.machine).apply(&entry);
-        let Some(proposal) = entry.proposal else { return };
-        let at = place.node;
-        self.act(at, |world, step| {
-            world.with_home(step, |home, turn| home.committed(turn, &proposal, committed));
+        let before = Arc::clone(&place.machine);
+        let outcome = Arc::make_mut(&mut place.machine).apply(&entry);
+        if entry.proposal.is_some() || entry.batch.is_some() {
+            let at = place.node;
+            self.applied(at, true, &before, entry, outcome);
+        }
+    }
+
+    /// Checks an entry that a node has applied, and tells its home if that has proposed the entry.
+    fn applied(&mut self, at: usize, is_own: bool, before: &Machine, entry: Entry, outcome: Outcome) {
+        self.act(at, |world, step| match (entry.proposal, entry.batch, outcome) {
+            (Some(proposal), _, Outcome::Command(committed)) => {
+                // No value of the model expires.
+                let is_marked = || before.memory.summary(&proposal.key).is_some_and(|cell| cell.evictable);
+                if committed == Committed::Applied(Applied::Removed) && !is_marked() {
+                    world.broken(UNMARKED_KEPT, proposal.key.clone());
+                }
+                if is_own {
+                    world.with_home(step, |home, turn| home.committed(turn, &proposal, committed));
+                }
+            }
+            (_, Some((id, batch)), Outcome::Batch(result)) => {
+                world.batch_applied(id, &batch, &result);
+                if is_own {
+                    world.with_home(step, |home, turn| home.batch_ended(turn, id, result.as_ref().ok()));
+                }
+            }
+            _ => {}
         });
     }
 
@@ -326,6 +350,8 @@ impl World {
         log.append(&mut place.log);
         place.log = log;
         self.places.push(Arc::new(place));
+        // Their nodes would send them again, which the log's sessions make a new batch or none.
+        self.waits.retain(|_, waits| !matches!(waits.want, Want::Batch(_)));
         self.hear(at);
     }
 

@@ -6,15 +6,22 @@ use std::collections::BTreeMap;
 use trine_protocol::{Error, ErrorCode};
 
 use super::digest;
-use crate::cache::{Applied, Committed, Memory, Proposal, WriteId};
+use crate::cache::{Applied, Batch, BatchDone, Committed, Memory, Proposal, WriteId};
 use crate::ids::{At, Index, Term};
 
 /// An entry that is not applied everywhere yet.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Entry {
     pub(super) term: Term,
-    /// None is the no-op that a term begins with.
+    /// The no-op that a term begins with has neither a proposal nor a batch.
     pub(super) proposal: Option<Proposal>,
+    pub(super) batch: Option<(WriteId, Batch)>,
+}
+
+/// The result of an entry.
+pub(super) enum Outcome {
+    Command(Committed),
+    Batch(Result<BatchDone, Error>),
 }
 
 /// The state that a replica has applied.
@@ -30,19 +37,23 @@ pub(super) struct Machine {
 
 impl Machine {
     /// Applies an entry. A write is executed once, and never if its number was given up.
-    pub(super) fn apply(&mut self, entry: &Entry) -> Committed {
+    pub(super) fn apply(&mut self, entry: &Entry) -> Outcome {
         self.index += 1;
         self.memory.advance(self.index);
-        let committed = entry.proposal.as_ref().map_or(Committed::Applied(Applied::Void), |it| self.execute(it));
+        let at = At { index: self.index, stamp_ms: 0, span_ms: 0, generation: 0, token_floor: 0 };
+        let outcome = match (&entry.proposal, &entry.batch) {
+            (Some(proposal), _) => Outcome::Command(self.execute(at, proposal)),
+            (None, Some((_, batch))) => Outcome::Batch(self.memory.write_batch(at, batch, |_| Ok(()))),
+            (None, None) => Outcome::Command(Committed::Applied(Applied::Void)),
+        };
         // The model has no state store.
         self.memory.take_changes();
         let cells: Vec<_> = self.memory.cells().collect();
         self.digest = digest((self.index, cells, self.memory.members(), &self.done, &self.acked_below));
-        committed
+        outcome
     }
 
-    fn execute(&mut self, proposal: &Proposal) -> Committed {
-        let at = At { index: self.index, stamp_ms: 0, span_ms: 0, generation: 0, token_floor: 0 };
+    fn execute(&mut self, at: At, proposal: &Proposal) -> Committed {
         let Some((write, acked_below)) = proposal.write else {
             return Committed::Applied(self.memory.apply(at, &proposal.command));
         };

@@ -24,6 +24,7 @@
 //! - a value that was seen is in main memory, or in the journal of the owner that the log names, as long as that disk
 //!   exists;
 //! - a write that was refused is never done, and a value that was written back is in main memory;
+//! - a batch is seen from the instant of its entry; only marked values are evicted, and a write finds their room;
 //! - `fair`: every client is answered, and every node can read and write, if nothing more goes wrong. That is played to
 //!   the end from one state in 64 and from all states in which nothing else can happen, half of them with the messages
 //!   that were on their way and half without;
@@ -62,13 +63,15 @@
 //! 30,000 states per second of a core.
 //!
 //! # Caveats
-//! - Keys are independent of each other, except that their lines share the room. Two starts have two keys.
+//! - Keys are independent of each other, except that their lines share the room and a batch writes several. Six
+//!   starts have two keys.
 //! - The home's node does not crash. Another node is elected instead, and the old one may stay silent.
 //! - Sessions do not end, and no line is written back because it has been dirty for long: the random tests cover that.
 //! - States are identified by a hash of 64 bits. Among ten million states, two are mistaken for one in about one search
 //!   of 400,000.
 
 mod action;
+mod batches;
 mod fair;
 mod log;
 mod planted_bugs;
@@ -228,6 +231,10 @@ walks! {
     a_key_is_deleted: Deleted all 4_381;
     an_entry_is_refused: Refused at_least 17_000;
     a_node_goes: Drained at_least 21_000;
+    batches_meet_lines: Batched at_least 1_000;
+    a_batch_is_interrupted: Interrupted at_least 1_000;
+    main_memory_is_full: Full at_least 1_000;
+    an_eviction_is_reported: Reported at_least 100;
 }
 
 /// Depth first, because the widest level of a breadth-first walk would not fit in memory. `TRINE_MODEL_STEPS=1000000`

@@ -4,8 +4,10 @@
 //! it plays a prefix like a script, and leaves only the budgets that the question needs.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use super::action::Action;
+use super::batches::BatchKind;
 use super::properties::Reached;
 use super::world::{Budget, Flight, LEASE_US, Limits, RETRY_US, Want, World};
 use crate::cache::{BusMessage, ToHome, ToNode};
@@ -58,6 +60,14 @@ pub(super) enum Start {
     Refused,
     /// Node 2 owns the line, and is told to stop.
     Drained,
+    /// Node 2 shares the first key and owns the second, which is dirty. Batches write both.
+    Batched,
+    /// The same, and another home is elected, or a lease expires.
+    Interrupted,
+    /// Main memory has a small value without a mark and a large one with one, which node 2 shares. Another large one comes.
+    Full,
+    /// Node 2 has evicted its copy, and its report of that is on its way.
+    Reported,
 }
 
 impl Start {
@@ -90,6 +100,16 @@ impl Start {
             Self::Deleted => Limits { readers: &[2, 3], writers: &[2, 3], ..none },
             Self::Refused => Limits { readers: &[3], writers: &[2, 3], ..none },
             Self::Drained => Limits { writers: &[3], crashers: &[2], electable: &[3], still: &[1], ..none },
+            Self::Batched => {
+                let batches =
+                    &[BatchKind::Both { reversed: false }, BatchKind::Both { reversed: true }, BatchKind::Doomed];
+                Limits { readers: &[2], writers: &[2], batches, ..keys }
+            }
+            Self::Interrupted => {
+                Limits { readers: &[1], electable: &[1], batches: &[BatchKind::Both { reversed: false }], ..keys }
+            }
+            Self::Full => Limits { readers: &[1, 2], writers: &[2], batches: &[BatchKind::Large("c")], ..keys },
+            Self::Reported => Limits { readers: &[2], writers: &[1], renews: &[2], cramped: true, ..keys },
         }
     }
 
@@ -118,6 +138,10 @@ impl Start {
             Self::Deleted => Budget { writes: 1, deletes: 1, reads: 1, ..none },
             Self::Refused => Budget { writes: 1, reads: 1, refusals: 1, advances: 1, ..none },
             Self::Drained => Budget { writes: 1, advances: 1, failovers: 1, drains: 1, ..none },
+            Self::Batched => Budget { batches: 2, writes: 1, reads: 1, ..none },
+            Self::Interrupted => Budget { batches: 1, reads: 1, advances: 1, failovers: 1, ..none },
+            Self::Full => Budget { batches: 1, writes: 1, reads: 2, ..none },
+            Self::Reported => Budget { writes: 1, reads: 2, repeats: 1, ..none },
         }
     }
 
@@ -139,6 +163,10 @@ impl Start {
             Self::TwoKeys => &[Reached::Answered, Reached::Shared],
             Self::Deleted | Self::Refused => &[Reached::Answered],
             Self::Drained => &[Reached::Gone],
+            Self::Batched => &[Reached::Answered, Reached::Leaving, Reached::Refused],
+            Self::Interrupted => &[Reached::Answered, Reached::Leaving],
+            Self::Full => &[Reached::Answered, Reached::Evicted],
+            Self::Reported => &[Reached::Answered],
         }
     }
 
@@ -183,6 +211,9 @@ impl Start {
                 world.take(&limits, &Action::Commit);
             }
             Self::TwoKeys | Self::Deleted | Self::Refused => world.serve(&limits, 2, Want::Read),
+            Self::Batched | Self::Interrupted | Self::Full | Self::Reported => {
+                self.with_second_key(&mut world, &limits)
+            }
             Self::Joining | Self::Refill => {}
         }
         match self {
@@ -193,6 +224,30 @@ impl Start {
         }
         world.budget = self.budget();
         world
+    }
+
+    fn with_second_key(self, world: &mut World, limits: &Limits) {
+        Arc::make_mut(&mut world.nodes[1]).agent.set_reports(self == Self::Reported);
+        world.serve(limits, 2, Want::Read);
+        match self {
+            Self::Full => {
+                world.serve(limits, 1, Want::Batch(BatchKind::Large("b")));
+                world.serve_key(limits, 2, 1, Want::Read);
+            }
+            Self::Reported => {
+                world.serve_key(limits, 1, 1, Want::Write(Some(world.value())));
+                world.serve_key(limits, 2, 1, Want::Read);
+                world.advance(world.now_us + RETRY_US);
+                world.tick(2);
+                world.flights.retain(|_, flight| matches!(flight.message, BusMessage::ToHome(ToHome::Report { .. })));
+                assert_eq!(world.flights.len(), 1, "it reports");
+            }
+            _ => {
+                for _ in 0..2 {
+                    world.serve_key(limits, 2, 1, Want::Write(Some(world.value())));
+                }
+            }
+        }
     }
 }
 
@@ -225,8 +280,12 @@ fn joining(limits: &Limits) -> World {
 impl World {
     /// A client asks and is answered.
     fn serve(&mut self, limits: &Limits, at: usize, want: Want) {
+        self.serve_key(limits, at, 0, want);
+    }
+
+    fn serve_key(&mut self, limits: &Limits, at: usize, key: usize, want: Want) {
         let done = self.seen.done;
-        self.ask(at, 0, want);
+        self.ask(at, key, want);
         self.settle(limits);
         assert_eq!(self.seen.done, done + 1, "it is answered");
     }

@@ -25,6 +25,8 @@ pub(super) const ONE_VALUE: &str = "one version has one value";
 pub(super) const NOTHING_LOST: &str = "what was seen is in main memory or in its owner's journal";
 pub(super) const NOT_DONE: &str = "a write that was refused is not done";
 pub(super) const WRITTEN_BACK: &str = "what was written back is in main memory";
+pub(super) const UNMARKED_KEPT: &str = "no value is evicted that is not marked";
+pub(super) const FINDS_ROOM: &str = "a write finds the room that marked values take";
 pub(super) const ASSERTIONS: &str = "the code's own assertions";
 
 /// Messages of a step that are still to be delivered.
@@ -139,7 +141,9 @@ impl World {
         step.to_node.extend(out.to_node);
         // The entries of a deposed home are never committed.
         if *term == present {
-            log.extend(out.propose.into_iter().map(|proposal| Entry { term: *term, proposal: Some(proposal) }));
+            let empty = Entry { term: *term, proposal: None, batch: None };
+            log.extend(out.batches.into_iter().map(|batch| Entry { batch: Some(batch), ..empty.clone() }));
+            log.extend(out.propose.into_iter().map(|proposal| Entry { proposal: Some(proposal), ..empty.clone() }));
         }
     }
 
@@ -157,6 +161,7 @@ impl World {
             Want::Read => CacheOperation::Get,
             Want::Write(value) => CacheOperation::Write(value.clone().map_or_else(Mutation::delete, Mutation::put)),
             Want::WriteBack => CacheOperation::WriteBack,
+            Want::Batch(kind) => return self.ask_batch(*kind),
         };
         self.next_caller += 1;
         let caller = self.next_caller;
@@ -205,7 +210,7 @@ impl World {
     }
 
     /// Notes that somebody has seen this version of a key.
-    fn saw(&mut self, key: usize, value: &Versioned) {
+    pub(super) fn saw(&mut self, key: usize, value: &Versioned) {
         let known = self.seen.newest.get(&key);
         if known.is_some_and(|known| known.version == value.version && known.value != value.value) {
             self.broken(ONE_VALUE, format!("{known:?} and {value:?}", known = self.seen.newest.get(&key)));

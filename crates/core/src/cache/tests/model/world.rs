@@ -11,6 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use trine_protocol::cache::Version;
 
+use super::batches::BatchKind;
 use super::digest;
 use super::log::{Entry, Machine};
 use crate::cache::{Agent, BusMessage, Config, Home, JournalRecord, Lines, Versioned};
@@ -22,6 +23,9 @@ pub(super) const RETRY_US: u64 = 10;
 pub(super) const LEASE_US: u64 = 40;
 /// The length of the leader lease.
 pub(super) const LEADER_US: u64 = 10;
+/// Main memory has room for any small values, and for one large one.
+const MEMORY_BYTES: usize = 160;
+pub(super) const LARGE_BYTES: usize = 100;
 const BEGIN_US: u64 = 1_000;
 
 pub(super) const KEYS: [&str; 2] = ["a", "b"];
@@ -32,6 +36,7 @@ pub(super) struct Budget {
     pub(super) reads: u8,
     pub(super) writes: u8,
     pub(super) deletes: u8,
+    pub(super) batches: u8,
     /// Clients that ask for a line to be written back.
     pub(super) write_backs: u8,
     /// Clients that give up.
@@ -74,6 +79,8 @@ pub(super) struct Limits {
     pub(super) lags: bool,
     /// Whether a node has room for one line only.
     pub(super) cramped: bool,
+    /// The batches that clients send.
+    pub(super) batches: &'static [BatchKind],
 }
 
 impl Limits {
@@ -89,6 +96,7 @@ impl Limits {
         renews: &[],
         lags: false,
         cramped: false,
+        batches: &[],
     };
 
     /// Whether that node takes no action of its own.
@@ -107,6 +115,7 @@ impl Limits {
             retry_us: RETRY_US,
             audit_us: never_us,
             lines_bytes_max: if self.cramped { 3 } else { 1_000 },
+            memory_bytes_max: MEMORY_BYTES,
             ..Config::default()
         }
     }
@@ -171,6 +180,7 @@ pub(super) enum Want {
     /// None deletes.
     Write(Option<Bytes>),
     WriteBack,
+    Batch(BatchKind),
 }
 
 /// A client that waits for an answer.
@@ -296,7 +306,7 @@ impl Place {
             machine,
             leader_until_us: now_us + LEADER_US,
             settled: None,
-            log: VecDeque::from([Entry { term, proposal: None }]),
+            log: VecDeque::from([Entry { term, proposal: None, batch: None }]),
             before: None,
             ends_us: BTreeMap::new(),
             digest: 0,

@@ -7,15 +7,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use trine_protocol::cache::WriteKeys;
 use trine_protocol::{Error, ErrorCode, Response};
 
 use super::oracle::Oracle;
 use crate::cache::tests::notation;
 use crate::cache::{
-    Agent, AgentOut, AgentTurn, Applied, CacheOperation, Committed, Config, Home, HomeOut, HomeTurn, JournalRecord,
-    LeaderView, Lines, Memory, Mutation, MutationKind, Proposal, RedisStatus, ToHome, ToNode, WriteId,
+    Agent, AgentOut, AgentTurn, Applied, Batch, CacheOperation, Committed, Config, Home, HomeOut, HomeTurn,
+    JournalRecord, LeaderView, Lines, Memory, Mutation, MutationKind, Proposal, RedisStatus, ToHome, ToNode, WriteId,
 };
 use crate::ids::{At, GroupId, Incarnation, Index, NodeId, Term};
+use crate::ledger::Payer;
 use crate::sequence::Sequences;
 
 /// The time on every clock when a cluster starts.
@@ -70,8 +72,27 @@ impl Message {
     }
 }
 
+/// What a home wants in the log.
+pub(super) enum Proposed {
+    Command(Box<Proposal>),
+    Batch(WriteId, Batch),
+}
+
+impl Proposed {
+    pub(super) fn text(&self) -> String {
+        match self {
+            Self::Command(proposal) => notation::command(&proposal.command),
+            Self::Batch(_, batch) => notation::batch(batch),
+        }
+    }
+}
+
 pub(super) struct Cluster {
     pub(super) config: Config,
+    /// Whether nodes count their hits and report to the home.
+    reports: bool,
+    /// Who pays for each batch.
+    payers: BTreeMap<WriteId, Payer>,
     pub(super) now_us: u64,
     pub(super) members: BTreeMap<usize, Member>,
     pub(super) homes: BTreeMap<Term, Office>,
@@ -80,7 +101,7 @@ pub(super) struct Cluster {
     pub(super) memory: Memory,
     index: Index,
     /// Proposals that are not in the log yet.
-    pub(super) proposed: Vec<(Term, Proposal)>,
+    pub(super) proposed: Vec<(Term, Proposed)>,
     /// The results of the writes that the log has executed, and the lowest number that it accepts of each session.
     done: BTreeMap<WriteId, Applied>,
     given_up: BTreeMap<u64, u64>,
@@ -97,9 +118,11 @@ pub(super) struct Cluster {
 
 impl Cluster {
     /// Starts nodes that know no home yet.
-    pub(super) fn new(nodes: usize, config: Config) -> Self {
+    pub(super) fn new(nodes: usize, config: Config, reports: bool) -> Self {
         let mut cluster = Self {
             config,
+            reports,
+            payers: BTreeMap::new(),
             now_us: BEGINNING_US,
             members: BTreeMap::new(),
             homes: BTreeMap::new(),
@@ -150,7 +173,8 @@ impl Cluster {
     pub(super) fn start(&mut self, number: usize) {
         let (config, member) = (self.config.clone(), self.members.get_mut(&number).expect("a node"));
         member.starts += 1;
-        member.agent = Some(Agent::new(GroupId(0), NodeId::numbered(number), member.life, config, &member.journal));
+        let agent = Agent::new(GroupId(0), NodeId::numbered(number), member.life, config, &member.journal);
+        member.agent.insert(agent).set_reports(self.reports);
         member.sequences.opened(number as u64 * 10 + member.starts - 1);
         member.lines = Lines::default();
     }
@@ -245,9 +269,10 @@ impl Cluster {
             let number = (1..).find(|number| NodeId::numbered(*number) == node).expect("a node of ours");
             self.send(format!("h{term}"), format!("n{number}"), Message::ToNode(number, message));
         }
-        for proposal in out.propose {
-            self.trace.push(format!("h{term} proposes {}", notation::command(&proposal.command)));
-            self.proposed.push((term, proposal));
+        let batches = out.batches.into_iter().map(|(id, batch)| Proposed::Batch(id, batch));
+        for proposed in batches.chain(out.propose.into_iter().map(Box::new).map(Proposed::Command)) {
+            self.trace.push(format!("h{term} proposes {}", proposed.text()));
+            self.proposed.push((term, proposed));
         }
         if !self.log_waits {
             self.commit(usize::MAX);
@@ -261,9 +286,16 @@ impl Cluster {
             if self.proposed.is_empty() {
                 break;
             }
-            let (term, proposal) = self.proposed.remove(0);
+            let (term, proposed) = self.proposed.remove(0);
             self.index += 1;
             self.memory.advance(self.index);
+            let proposal = match proposed {
+                Proposed::Command(proposal) => proposal,
+                Proposed::Batch(id, batch) => {
+                    self.apply_batch(term, id, &batch);
+                    continue;
+                }
+            };
             let committed = self.apply(&proposal);
             let text = match &committed {
                 Committed::Applied(applied) => notation::applied(*applied),
@@ -273,6 +305,30 @@ impl Cluster {
             self.say(format!("log {}: {} ⇨ {text}", self.index, notation::command(&proposal.command)));
             self.home(term, |home, turn| home.committed(turn, &proposal, committed));
         }
+    }
+
+    /// Applies a batch. Its writes are complete from this instant.
+    fn apply_batch(&mut self, term: Term, id: WriteId, batch: &Batch) {
+        let at = At { index: self.index, stamp_ms: 0, span_ms: 0, generation: 0, token_floor: 0 };
+        self.memory.ledger.set_payer(self.payers.remove(&id));
+        let result = self.memory.write_batch(at, batch, |_| Ok(()));
+        self.memory.ledger.set_payer(None);
+        self.say(format!("log {}: {} ⇨ {}", self.index, notation::batch(batch), notation::batch_result(&result)));
+        for (place, write) in batch.request.writes.iter().enumerate() {
+            if result.as_ref().is_ok_and(|done| done.has_written(place)) {
+                self.oracle.hit(write.key(), &self.memory.stored(write.key()));
+            }
+        }
+        self.home(term, |home, turn| home.batch_ended(turn, id, result.as_ref().ok()));
+    }
+
+    /// Passes the batch of a node's client to the newest home.
+    pub(super) fn writes_keys(&mut self, number: usize, payer: Payer, request: WriteKeys) {
+        request.writes.iter().for_each(|write| self.oracle.learn(write.key()));
+        let id = WriteId { session: 0, sequence: self.next_caller };
+        self.next_caller += 1;
+        self.payers.insert(id, payer.clone());
+        self.home(self.term, |home, turn| home.take_batch(turn, id, NodeId::numbered(number), payer, request));
     }
 
     /// Applies a proposal like the log: a write is executed once, and never if it was given up.
@@ -298,9 +354,12 @@ impl Cluster {
 
     /// Rejects all proposals, and tells their homes.
     pub(super) fn refuse(&mut self) {
-        for (term, proposal) in std::mem::take(&mut self.proposed) {
-            self.say(format!("the log does not take {}", notation::command(&proposal.command)));
-            self.home(term, |home, turn| home.rejected(turn, &proposal));
+        for (term, proposed) in std::mem::take(&mut self.proposed) {
+            self.say(format!("the log does not take {}", proposed.text()));
+            self.home(term, |home, turn| match proposed {
+                Proposed::Command(proposal) => home.rejected(turn, &proposal),
+                Proposed::Batch(id, _) => home.batch_ended(turn, id, None),
+            });
         }
     }
 
@@ -310,7 +369,9 @@ impl Cluster {
         let caller = self.next_caller;
         self.next_caller += 1;
         let now_us = self.clock_us(number);
-        let found = self.members[&number].lines.peek(key).filter(|found| found.is_valid_at(now_us));
+        let lines = &self.members[&number].lines;
+        let found = if self.reports && operation == CacheOperation::Get { lines.find(key) } else { lines.peek(key) };
+        let found = found.filter(|found| found.is_valid_at(now_us));
         if let (CacheOperation::Get, Some(found)) = (&operation, found) {
             self.say(format!("c{caller}: hit {} {:?}", notation::versioned(&found.line.value), found.line.state));
             return self.oracle.hit(key, &found.line.value);

@@ -2,8 +2,10 @@
 //!
 //! | command | what happens |
 //! | --- | --- |
-//! | `cluster` | three nodes on the bus, the home of term 1 on node 1; `nodes=2`; limits as `waiting=`, `directory=`, `memory=`, `lines=`, `dirty=` in milliseconds; `bare`: no home yet |
+//! | `cluster` | three nodes on the bus, the home of term 1 on node 1; `nodes=2`; limits as `waiting=`, `directory=`, `memory=`, `lines=`, `dirty=` in milliseconds; `marks=` a prefix; `reports=1`; `bare`: no home yet |
 //! | `get 1 a`, `put 1 a x`, `delete 1 a`, `writeback 1 a`, `writebackall 1` | a client of node 1 asks |
+//! | `fill 1 a` | a client of node 1 reads, or gets the right to fill |
+//! | `batch 1 a.x b c.x.absent d.x.t5`, `atomic ...`, `marked ...` | one entry writes `a`, deletes `b`, writes `c` if it is absent and fills `d` under token 5 of the first home; `by=team share=20` pays |
 //! | `expire 3` | client 3 waits no longer |
 //! | `deliver [from=n1] [to=h1] [only=BusRd] [key=a] [count=1]` | what is on its way now arrives, or a part of it |
 //! | `drop`, `repeat`, `swap` | lose, double or reverse what is on its way; the same filters |
@@ -31,11 +33,12 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 use goldenscript::{ArgumentConsumer, Command, Context};
-use trine_protocol::cache::OnlyIf;
+use trine_protocol::cache::{Delete, KeyWrite, OnlyIf, Put, WriteKeys};
 
 use crate::bugs::{self, Bug};
 use crate::cache::{CacheOperation, Config, Mutation, MutationKind};
 use crate::ids::{Incarnation, Term};
+use crate::ledger::{Identity, Payer, Table, Terms};
 use cluster::Cluster;
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
@@ -83,7 +86,9 @@ fn new_cluster(arguments: &mut ArgumentConsumer<'_>) -> Result<Cluster> {
     config.memory_bytes_max = number("memory")?.unwrap_or(config.memory_bytes_max);
     config.lines_bytes_max = number("lines")?.unwrap_or(config.lines_bytes_max);
     config.dirty_us_max = number("dirty")?.map_or(config.dirty_us_max, |ms| ms as u64 * 1000);
-    let mut cluster = Cluster::new(nodes, config);
+    let reports = number("reports")?.is_some();
+    config.evictable.extend(arguments.take_key("marks").map(str::to_owned));
+    let mut cluster = Cluster::new(nodes, config, reports);
     if arguments.next_pos() != Some("bare") {
         let term = cluster.elect(1, true);
         (1..=nodes).for_each(|number| cluster.hears_of_home(number, term));
@@ -99,10 +104,11 @@ fn number<T: std::str::FromStr<Err: Error + 'static>>(arguments: &mut ArgumentCo
 
 fn act(cluster: &mut Cluster, name: &str, arguments: &mut ArgumentConsumer<'_>) -> Result<()> {
     match name {
-        "get" | "put" | "delete" | "writeback" | "add" | "absent" | "through" => {
+        "get" | "put" | "delete" | "writeback" | "add" | "absent" | "through" | "fill" => {
             let (node, key) = (number(arguments)?, arguments.next_pos().ok_or("which key?")?.to_owned());
             let operation = match name {
                 "get" => CacheOperation::Get,
+                "fill" => CacheOperation::GetOrFill(1_000),
                 "put" => put(Some(arguments.next_pos().ok_or("which value?")?)),
                 "delete" => put(None),
                 "add" => CacheOperation::Write(Mutation::of(MutationKind::Add(number(arguments)?))),
@@ -115,6 +121,7 @@ fn act(cluster: &mut Cluster, name: &str, arguments: &mut ArgumentConsumer<'_>) 
             };
             cluster.asks(node, &key, operation);
         }
+        "batch" | "atomic" | "marked" => batch(cluster, name, arguments)?,
         "writebackall" => cluster.writes_all_back(number(arguments)?),
         "expire" => cluster.expire(number(arguments)?),
         "deliver" | "drop" | "repeat" | "swap" | "stabilize" => network::network(cluster, name, arguments)?,
@@ -183,6 +190,32 @@ fn put(value: Option<&str>) -> CacheOperation {
         Some(value) => Mutation::put(Bytes::copy_from_slice(value.as_bytes())),
         None => Mutation::delete(),
     })
+}
+
+fn batch(cluster: &mut Cluster, name: &str, arguments: &mut ArgumentConsumer<'_>) -> Result<()> {
+    let share = arguments.take_key("share").map(str::parse::<u64>).transpose()?;
+    let shares = share.map(|share| (Table::CacheBytes as u8, share)).into_iter().collect();
+    let identity = arguments.take_key("by").map(Identity::named);
+    let payer = identity.map_or_else(Payer::default, |identity| Terms { identity, shares, ..Terms::default() }.into());
+    let node = number(arguments)?;
+    let mut writes = Vec::new();
+    while let Some(write) = arguments.next_pos() {
+        let mut parts = write.split('.');
+        let key = parts.next().unwrap_or_default().to_owned();
+        let Some(value) = parts.next() else {
+            writes.push(KeyWrite::Delete(Delete { key, ..Delete::default() }));
+            continue;
+        };
+        let mut put = Put { key, value: Bytes::copy_from_slice(value.as_bytes()), ..Put::default() };
+        match parts.next() {
+            None => {}
+            Some("absent") => put.only_if = OnlyIf::Absent,
+            Some(token) => put.fill = (1 << 32) + token.trim_start_matches('t').parse::<u64>()?,
+        }
+        writes.push(KeyWrite::Put(put));
+    }
+    cluster.writes_keys(node, payer, WriteKeys { writes, atomic: name == "atomic", evictable: name == "marked" });
+    Ok(())
 }
 
 fn hold(cluster: &mut Cluster, what: &str, waits: bool) -> Result<()> {
@@ -259,7 +292,7 @@ fn scripts() {
 }
 
 /// The rules of the bus.
-const BUGS: [Bug; 12] = [
+const BUGS: [Bug; 16] = [
     Bug::NewHomeNotSilent,
     Bug::GrantWithoutLeaseCheck,
     Bug::LeaseBeforeJoin,
@@ -272,6 +305,10 @@ const BUGS: [Bug; 12] = [
     Bug::WriteBeforeJournal,
     Bug::OldValueWhileOwnerIsAway,
     Bug::DirtyLineEvicted,
+    Bug::BatchBeforeCopiesAreGone,
+    Bug::AtomicBatchHalfWritten,
+    Bug::UnmarkedValueEvicted,
+    Bug::LateReportCounts,
 ];
 
 /// Scripts that show nothing of a bug would pass without it.

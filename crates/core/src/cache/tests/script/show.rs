@@ -28,7 +28,7 @@ pub(super) fn show(cluster: &Cluster, name: &str, arguments: &mut ArgumentConsum
         "flights" => {
             cluster.flights.iter().map(|it| format!("{} → {} {}\n", it.from, it.to, it.message.text())).collect()
         }
-        "log" => cluster.proposed.iter().map(|(_, it)| format!("{}\n", notation::command(&it.command))).collect(),
+        "log" => cluster.proposed.iter().map(|(_, it)| format!("{}\n", it.text())).collect(),
         "leases" => leases(cluster),
         "journal" => {
             let member = cluster.members.get(&super::number(arguments)?).ok_or("no such node")?;
@@ -82,7 +82,8 @@ fn memory(cluster: &Cluster) -> String {
             Some(owner) => format!("{} owns since {}", notation::node(owner.node), owner.epoch),
             None => "nobody owns".into(),
         };
-        writeln!(shown, "{key}: {}, {owner}", notation::versioned(&cell.stored)).expect("a string");
+        let mark = if cell.evictable { ", marked" } else { "" };
+        writeln!(shown, "{key}: {}, {owner}{mark}", notation::versioned(&cell.stored)).expect("a string");
     }
     shown
 }

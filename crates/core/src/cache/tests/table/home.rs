@@ -1,7 +1,7 @@
 //! The home's side of the table: a key in each of its states.
 
 use bytes::Bytes;
-use trine_protocol::cache::LineState;
+use trine_protocol::cache::{KeyWrite, LineState, Put, WriteKeys};
 
 use super::home_events::EVENTS;
 use super::node::versioned;
@@ -9,10 +9,11 @@ use super::{Row, Section, compare, print, shows_each_rule};
 use crate::bugs::Bug;
 use crate::cache::tests::notation::{self, KEY};
 use crate::cache::{
-    Applied, Command, Committed, Config, Home, HomeOut, HomeTurn, LeaderView, LeaseTag, Memory, Mutation, Own,
+    Applied, Batch, Command, Committed, Config, Home, HomeOut, HomeTurn, LeaderView, LeaseTag, Memory, Mutation, Own,
     Proposal, RedisStatus, Snooped, ToHome, WriteBack, WriteId,
 };
 use crate::ids::{At, Incarnation, Index, NodeId, Term};
+use crate::ledger::Payer;
 
 /// The log's index at the start of a section, above everything that was committed before.
 const INDEX: Index = 4;
@@ -38,6 +39,8 @@ pub(super) struct Bench {
     request: u64,
     /// The proposal on its way into the log.
     proposed: Option<Proposal>,
+    /// The batch on its way into the log.
+    batch: Option<(WriteId, Batch)>,
     /// The transaction of the last snoop.
     transaction: u64,
 }
@@ -69,6 +72,7 @@ impl Bench {
             tags,
             request: 0,
             proposed: None,
+            batch: None,
             transaction: 0,
         };
         for number in 1..=3 {
@@ -100,6 +104,7 @@ impl Bench {
             }
         }
         self.proposed = out.propose.last().cloned().or(self.proposed.take());
+        self.batch = out.batches.last().cloned().or(self.batch.take());
         out
     }
 
@@ -131,6 +136,29 @@ impl Bench {
         let (request, tag, write) = (self.request(), self.tag(number), write(number, sequence));
         let (key, mutation, held) = (KEY.to_owned(), Mutation::put("b".into()), LineState::I);
         self.hears(number, ToHome::BusRdX { request, write, acked_below: 1, key, mutation, held, tag, again: false })
+    }
+
+    /// A client of node 3 writes the key in a batch.
+    pub(super) fn takes_batch(&mut self) -> HomeOut {
+        let id = write(9, self.request());
+        let put = Put { key: KEY.into(), value: "d".into(), ..Put::default() };
+        let request = WriteKeys { writes: vec![KeyWrite::Put(put)], ..WriteKeys::default() };
+        self.act(|home, turn| home.take_batch(turn, id, NodeId::numbered(3), Payer::default(), request))
+    }
+
+    /// The log applies the batch, if there is one.
+    pub(super) fn batch_applied(&mut self) -> HomeOut {
+        let Some((id, batch)) = self.batch.take() else { return HomeOut::default() };
+        self.index += 1;
+        let at = At { index: self.index, stamp_ms: 0, span_ms: 0, generation: 0, token_floor: 0 };
+        let done = self.memory.write_batch(at, &batch, |_| Ok(())).ok();
+        self.act(|home, turn| home.batch_ended(turn, id, done.as_ref()))
+    }
+
+    /// Node 1 has evicted the key. A late report is older than all its requests.
+    pub(super) fn reports(&mut self, is_late: bool) -> HomeOut {
+        let request = if is_late { 0 } else { self.request() };
+        self.hears(1, ToHome::Report { request, tag: self.tag(1), evicted: vec![KEY.into()], used: Vec::new() })
     }
 
     /// The epoch of the key's ownership; without one, an epoch that never existed.
@@ -263,7 +291,7 @@ fn shared_and_written(b: &mut Bench) {
 /// A state: its name, if the home's own words do not suffice, how it is reached, and the steps of the bench.
 type Start = (&'static str, &'static str, fn(&mut Bench));
 
-const STARTS: [Start; 18] = [
+const STARTS: [Start; 21] = [
     ("", "there is no such key", |_| {}),
     ("", "main memory has what node 1 wrote, and nobody a copy", stored),
     ("", "node 1 has read", |b| {
@@ -319,6 +347,18 @@ const STARTS: [Start; 18] = [
         owned(b);
         b.writes_back(1, 0, true);
     }),
+    ("", "nodes 1 and 2 have read, a batch writes", |b| {
+        shared(b);
+        b.takes_batch();
+    }),
+    ("", "node 1 has written, a batch writes", |b| {
+        owned(b);
+        b.takes_batch();
+    }),
+    ("", "a batch is on its way into the log, node 2 reads", |b| {
+        b.takes_batch();
+        b.reads(2);
+    }),
     (", a new home", "node 1 has written, and the home is a new one that no node has registered with", |b| {
         owned(b);
         b.succeeded();
@@ -335,7 +375,8 @@ fn actions(out: &HomeOut) -> Vec<String> {
     let message =
         |(node, message): &(NodeId, _)| format!("{} <- {}", notation::node(*node), notation::to_node(message));
     let propose = |proposal: &Proposal| format!("log <- {}", notation::command(&proposal.command));
-    out.to_node.iter().map(message).chain(out.propose.iter().map(propose)).collect()
+    let batches = out.batches.iter().map(|(_, batch)| format!("log <- {}", notation::batch(batch)));
+    out.to_node.iter().map(message).chain(out.propose.iter().map(propose)).chain(batches).collect()
 }
 
 fn sections() -> Vec<Section> {
@@ -375,6 +416,8 @@ fn the_homes_side_shows_each_rule_that_is_left_out() {
         Bug::LapsedLeaseRenewed,
         Bug::WriteBeforeCopiesAreGone,
         Bug::OldValueWhileOwnerIsAway,
+        Bug::BatchBeforeCopiesAreGone,
+        Bug::LateReportCounts,
     ];
     shows_each_rule(&rules, table);
 }

@@ -9,7 +9,7 @@ use crate::ids::Incarnation;
 /// An event by its name. If it takes several steps, the table shows the last one.
 pub(super) type Event = (&'static str, fn(&mut Bench) -> HomeOut);
 
-pub(super) const EVENTS: [Event; 50] = [
+pub(super) const EVENTS: [Event; 54] = [
     // Requests.
     ("BusRd of n1", |b| b.reads(1)),
     ("BusRd of n2", |b| b.reads(2)),
@@ -28,6 +28,9 @@ pub(super) const EVENTS: [Event; 50] = [
     ("WriteBack of n1, ends", |b| b.writes_back(1, 0, true)),
     ("WriteBack of n1, of an older epoch", |b| b.writes_back(1, 1, true)),
     ("WriteBack of n2, ends", |b| b.writes_back(2, 0, true)),
+    ("a batch", Bench::takes_batch),
+    ("Report of n1: evicted", |b| b.reports(false)),
+    ("Report of n1: evicted, late", |b| b.reports(true)),
     // Answers to snoops.
     ("SnoopAck of n1: Gone", |b| b.acknowledges(1, 0, life(1), "gone")),
     ("SnoopAck of n2: Gone", |b| b.acknowledges(2, 0, life(2), "gone")),
@@ -54,6 +57,7 @@ pub(super) const EVENTS: [Event; 50] = [
     ("entry repeated: done before, as epoch 3", |b| b.not_applied(Committed::Repeated(Applied::Owned(3)))),
     ("entry refused by its session", |b| b.not_applied(Committed::Refused(Error::new(ErrorCode::OutcomeUnknown, "")))),
     ("entry not taken by the log", Bench::refused),
+    ("batch applied", Bench::batch_applied),
     // Leases.
     ("the time of a retry passes", |b| {
         b.now_us += Config::default().retry_us;

@@ -31,7 +31,7 @@ pub(super) fn node(start: &str, event: &str, bench: &Bench, out: &AgentOut) {
     }
     for change in &out.publish {
         let LineChange::Put(key, line) = change else { continue };
-        let local = key == KEY && line.state == LineState::M && line.value.version.count > 0;
+        let local = **key == *KEY && line.state == LineState::M && line.value.version.count > 0;
         assert!(!local || event.starts_with("journal flushed"), "a local write is seen before its journal: {row}");
         assert!(leased, "a line is published without a lease: {row}");
     }
@@ -48,6 +48,7 @@ pub(super) fn node(start: &str, event: &str, bench: &Bench, out: &AgentOut) {
 /// Checks a row of the home's side: the state after the event, and the effects.
 pub(super) fn home(start: &str, event: &str, state: &str, out: &HomeOut) {
     let row = format!("'{event}' when {start}: {out:?}, then '{state}'");
+    assert!(out.batches.is_empty() || !state.contains(" at "), "a batch beside copies: {row}");
     let leads = !event.starts_with("leader lease lost");
     for (node, message) in &out.to_node {
         let node = crate::cache::tests::notation::node(*node);

@@ -5,7 +5,8 @@ mod tests;
 use stateright::{Model, Property};
 
 use super::step::{
-    ASSERTIONS, NO_STALE_LINE, NOT_DONE, NOTHING_LOST, ONE_VALUE, READS, SINGLE_WRITER, VERSIONS_GROW, WRITTEN_BACK,
+    ASSERTIONS, FINDS_ROOM, NO_STALE_LINE, NOT_DONE, NOTHING_LOST, ONE_VALUE, READS, SINGLE_WRITER, UNMARKED_KEPT,
+    VERSIONS_GROW, WRITTEN_BACK,
 };
 use super::world::World;
 use super::{Bus, Start, digest};
@@ -34,6 +35,8 @@ pub(super) fn always() -> Vec<Property<Bus>> {
         NOTHING_LOST,
         NOT_DONE,
         WRITTEN_BACK,
+        UNMARKED_KEPT,
+        FINDS_ROOM,
         ASSERTIONS
     )
 }
@@ -86,6 +89,8 @@ pub(super) enum Reached {
     Refused,
     /// A node is gone, and no home waits for it.
     Gone,
+    /// The second key's value has left main memory.
+    Evicted,
 }
 
 impl Reached {
@@ -100,6 +105,7 @@ impl Reached {
             Self::LeasedAnew => "a node has another lease",
             Self::Refused => "a write is refused",
             Self::Gone => "a node has left the bus",
+            Self::Evicted => "a value is evicted",
         }
     }
 
@@ -123,6 +129,7 @@ impl Reached {
             },
             Self::Refused => |bus, world| world.seen.refused.len() > bus.first.seen.refused.len(),
             Self::Gone => |_, world| world.truth().memory.members().len() < world.nodes.len(),
+            Self::Evicted => |_, world| world.truth().memory.summary(super::world::KEYS[1]).is_none(),
         }
     }
 }

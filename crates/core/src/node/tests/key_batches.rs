@@ -1,0 +1,150 @@
+//! Entries that many keys of the cache share, and a main memory with more keys than one step looks at.
+
+use trine_protocol::cache::{KeyWrite, Put, WriteKeys};
+
+use super::*;
+use crate::cache::Memory;
+use crate::ledger::{Identity, Payer, Table, Terms};
+use crate::node::message::Position;
+
+fn put(key: String, bytes: usize) -> Put {
+    Put { key, value: vec![b'v'; bytes].into(), ..Put::default() }
+}
+
+/// So many writes whose keys have eight bytes.
+fn batch(prefix: char, first: u64, count: u64, bytes: usize) -> WriteKeys {
+    let write = |number| KeyWrite::Put(put(format!("{prefix}{number:07}"), bytes));
+    WriteKeys { writes: (first..first + count).map(write).collect(), ..WriteKeys::default() }
+}
+
+fn marked(batch: WriteKeys) -> WriteKeys {
+    WriteKeys { evictable: true, ..batch }
+}
+
+fn with_room(memory_bytes_max: usize) -> Alone {
+    let mut timing = Timing::default();
+    timing.cache.memory_bytes_max = memory_bytes_max;
+    Alone::with(timing)
+}
+
+impl Alone {
+    /// Hands a request in, and lets no time pass.
+    fn ask(&mut self, id: u64, payer: &Payer, request: impl Into<Request>) {
+        let (deadline_us, payer, request) = (self.now.mono_us + 60_000_000, payer.clone(), request.into());
+        self.handle(Input::Request { id: RequestId(id), session: None, deadline_us, payer, request });
+    }
+
+    /// The errors of an answered batch.
+    fn errors(&mut self, id: u64) -> Option<Vec<ErrorCode>> {
+        let reply = self.replies.remove(&RequestId(id))?;
+        let Ok(Response::WriteKeys(written)) = reply else { panic!("{reply:?}") };
+        Some(written.results.into_iter().filter_map(|result| Some(result.err()?.code)).collect())
+    }
+
+    /// Writes a batch, and returns its errors.
+    fn writes(&mut self, payer: &Payer, batch: WriteKeys) -> Vec<ErrorCode> {
+        self.ask(1, payer, batch);
+        let answered = (0..100).find_map(|_| {
+            let errors = self.errors(1);
+            if errors.is_none() {
+                self.wait();
+            }
+            errors
+        });
+        answered.expect("it is answered")
+    }
+
+    fn entries(&self) -> u64 {
+        self.replica.member.raft.last_index()
+    }
+
+    fn memory(&self) -> &Memory {
+        self.replica.member.machine.memory()
+    }
+}
+
+#[test]
+fn a_batch_of_writes_is_one_entry_and_leaves_no_owner() {
+    let mut alone = Alone::new();
+    assert_eq!(alone.writes(Payer::NOBODY, batch('a', 0, 1, 1)), []);
+    let before = alone.entries();
+    assert_eq!(alone.writes(Payer::NOBODY, batch('b', 0, 256, 100)), []);
+    assert_eq!((alone.entries() - before, alone.memory().count(), alone.memory().owners().count()), (1, 257, 0));
+}
+
+#[test]
+fn five_hundred_write_backs_take_a_few_entries() {
+    let mut alone = Alone::new();
+    alone.request(1, put("first".into(), 1));
+    for id in 2..1_002 {
+        alone.ask(id, Payer::NOBODY, put(format!("k{}", id / 2), 10));
+    }
+    assert_eq!(alone.replica.agent.stats().dirty_lines, 500);
+    let before = alone.entries();
+    (0..20).for_each(|_| alone.wait());
+    assert_eq!((alone.memory().owners().count(), alone.replica.agent.stats().counts.write_backs), (0, 500));
+    assert!(alone.entries() - before <= 4, "{} entries", alone.entries() - before);
+}
+
+#[test]
+fn a_batch_that_the_log_does_not_take_waits_and_is_not_refused() {
+    let mut alone = Alone::with(Timing { uncommitted_bytes_max: 1_000, ..Timing::default() });
+    alone.writes(Payer::NOBODY, batch('a', 0, 1, 1));
+    alone.hanging = Some(Vec::new());
+    for id in [2, 3] {
+        alone.ask(id, Payer::NOBODY, batch('b', id, 1, 2_000));
+    }
+    assert_eq!(alone.replies.len(), 0, "a late duplicate would be executed: {:?}", alone.replies);
+    alone.hanging.take().into_iter().flatten().for_each(|input| alone.handle(input));
+    assert_eq!([alone.errors(2), alone.errors(3)], [Some(vec![]), Some(vec![])]);
+}
+
+#[test]
+fn no_late_duplicate_is_taken_of_a_batch_that_was_one_too_many() {
+    let mut alone = Alone::new();
+    let request = Request::from(batch('a', 0, 2, 1024 * 1024));
+    // The log applies nothing during a step.
+    let mut step = Step::new(alone.now);
+    let mut forward = |number: u64| {
+        let (at, request, payer) = (Position { stream: 7, position: number }, request.clone(), Payer::default());
+        let forward = Forward { id: number, session: 9, sequence: number, acked_below: 1, request, at, payer };
+        alone.replica.handle_forward(&mut step, forward, Some(NodeId::numbered(2)));
+        step.effects.send.pop().map(|(_, message)| message)
+    };
+    assert!((1..=32).all(|number| forward(number).is_none()));
+    let refusal = forward(33).expect("an answer");
+    let is_refusal = matches!(&*refusal, GroupMessage::Answer(Answer { result: Err(error), .. }) if error.code == ErrorCode::Overloaded);
+    assert!(is_refusal, "{refusal:?}");
+    assert!(matches!(*forward(33).expect("an answer"), GroupMessage::OutOfOrder(7)));
+}
+
+#[test]
+fn a_large_memory_takes_marked_values_for_ever_and_keeps_the_others_and_the_newest() {
+    let mut alone = with_room(200_000);
+    assert_eq!(alone.writes(Payer::NOBODY, batch('u', 0, 250, 12)), []);
+    for first in (0..30_000).step_by(250) {
+        assert_eq!(alone.writes(Payer::NOBODY, marked(batch('m', first, 250, 12))), [], "from {first}");
+        assert!(alone.memory().bytes() <= 200_000);
+    }
+    let memory = alone.memory();
+    assert_eq!(memory.keys("u", "").count(), 250);
+    assert_eq!(memory.keys("m", "m0024999").count(), 5_000);
+    assert!(memory.count() > 8_000, "{} of 10,000 are left", memory.count());
+}
+
+#[test]
+fn an_identity_without_marks_is_refused_at_its_share_while_others_write_marked_values() {
+    let mut alone = with_room(10_000_000);
+    for first in (0..40_000).step_by(250) {
+        alone.writes(Payer::NOBODY, batch('u', first, 250, 1));
+    }
+    let shares = vec![(Table::CacheBytes as u8, 100)];
+    let team = Payer::from(Terms { identity: Identity::named("team"), shares, ..Terms::default() });
+    assert_eq!(alone.writes(&team, batch('t', 0, 1, 80)), []);
+    alone.ask(2, &team, batch('t', 1, 1, 80));
+    let answered = (0..100).find_map(|number| {
+        assert_eq!(alone.writes(Payer::NOBODY, marked(batch('m', number, 1, 100))), []);
+        alone.errors(2)
+    });
+    assert_eq!(answered, Some(vec![ErrorCode::TooLarge]));
+}

@@ -1,0 +1,92 @@
+//! Batches of cache writes, and the keys that fill a small main memory.
+//!
+//! A write that was drawn for one key grows into a batch, so batches meet every option that single writes meet.
+//!
+//! In a seed with a full memory only marked values are large. All others, and those that an absent owner keeps from
+//! eviction, leave room for the largest batch. So no write may be refused for lack of room.
+
+use bytes::Bytes;
+use trine_protocol::Request;
+use trine_protocol::cache::{Delete, Get, KeyWrite, OnlyIf, Put, WriteKeys};
+
+use super::{Workload, name};
+use trine_core::ids::GroupId;
+use trine_core::random::Random;
+
+/// The kind of the keys that the operator has marked, and how many each group has.
+pub(crate) const MARKED: char = 'e';
+const MARKED_KEYS: u64 = 16;
+/// The kind of the keys that nobody marks or deletes, and that never expire.
+pub(crate) const KEPT: char = 'u';
+/// A small main memory, and a large value in it.
+pub(crate) const MEMORY_BYTES: usize = 3_000;
+const LARGE_BYTES: usize = 320;
+/// Writes in a batch.
+const WRITES_MAX: u64 = 4;
+
+impl Workload {
+    /// Reads or writes a key that is there only in a seed with a full memory.
+    pub(super) fn next_filling_request(&mut self, random: &mut Random, group: GroupId) -> (GroupId, Request) {
+        let key = if random.chance(800) { marked_key(random, group) } else { self.name(random, KEPT, group) };
+        if random.chance(400) {
+            return (group, Get { key }.into());
+        }
+        (group, Put { key, value: self.value(random), ..Put::default() }.into())
+    }
+
+    pub(super) fn maybe_write_keys(
+        &mut self,
+        random: &mut Random,
+        client: usize,
+        group: GroupId,
+        request: Request,
+    ) -> Request {
+        let per_mille = if self.full_memory { 700 } else { 400 };
+        let first = match request {
+            Request::Put(put) if random.chance(per_mille) => KeyWrite::Put(put),
+            Request::Delete(delete) if random.chance(per_mille) => KeyWrite::Delete(delete),
+            other => return other,
+        };
+        let evictable = !first.key().starts_with(KEPT) && random.chance(300);
+        let mut writes = vec![first];
+        for _ in 0..random.below(WRITES_MAX) {
+            let key = match self.full_memory && random.chance(800) {
+                true => marked_key(random, group),
+                false => self.name(random, 'k', group),
+            };
+            if writes.iter().all(|write| write.key() != key) {
+                writes.push(self.further_write(random, client, group, key));
+            }
+        }
+        for write in &mut writes {
+            if let KeyWrite::Put(put) = write
+                && self.full_memory
+                && (evictable || put.key.starts_with(MARKED))
+            {
+                let mut value = put.value.to_vec();
+                value.resize(LARGE_BYTES, b'.');
+                put.value = Bytes::from(value);
+            }
+        }
+        WriteKeys { writes, atomic: random.chance(400), evictable }.into()
+    }
+
+    fn further_write(&mut self, random: &mut Random, client: usize, group: GroupId, key: String) -> KeyWrite {
+        let known = self.clients[client].versions.get(&(group, key.clone())).copied();
+        let only_if = match random.below(10) {
+            0 => known.map_or(OnlyIf::Absent, OnlyIf::Version),
+            1 => OnlyIf::Absent,
+            2 => OnlyIf::Present,
+            _ => OnlyIf::Anything,
+        };
+        if random.chance(100) {
+            let only_if = if only_if == OnlyIf::Present { only_if } else { OnlyIf::Anything };
+            return KeyWrite::Delete(Delete { key, only_if, ..Delete::default() });
+        }
+        KeyWrite::Put(Put { key, value: self.value(random), only_if, ..Put::default() })
+    }
+}
+
+fn marked_key(random: &mut Random, group: GroupId) -> String {
+    name(MARKED, group, random.below(MARKED_KEYS))
+}
