@@ -179,10 +179,10 @@ class Values(OnMemory):
         self.assertEqual(len(await self.t.cache.get_or_fill(self.tag, lambda: bytes(2_000_000))), 2_000_000)
 
     async def test_a_failed_write_costs_no_result_and_no_invalidation(self) -> None:
-        call, failures = self.t._caller.call, {wire.Put: errors.Overloaded("short of room"), wire.Delete: errors.OutcomeUnknown("cut off")}
+        call, failures = self.t._caller.call, {wire.WriteKeys: errors.Overloaded("short of room"), wire.Delete: errors.OutcomeUnknown("cut off")}
 
         async def failing(request: Any, *args: Any, **kwargs: Any) -> Any:
-            if getattr(request, "only_if", None) == "Anything" and type(request) in failures:
+            if getattr(request, "only_if", "Anything") == "Anything" and type(request) in failures:
                 raise failures.pop(type(request))
             return await call(request, *args, **kwargs)
 

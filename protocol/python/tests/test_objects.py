@@ -338,6 +338,30 @@ class Cache(OnMemory):
         self.assertEqual([key async for key in self.t.cache.keys(self.tag)], list(values))
         self.assertEqual(await self.t.cache.delete_prefix(self.tag), 300)
 
+    async def test_a_batch_of_keys_is_atomic_if_that_is_asked_for(self) -> None:
+        cache, (a, b, c) = self.t.cache, (f"{self.tag}{name}" for name in "abc")
+        await cache.set_many({a: "1", b: "1", c: "1"}, atomic=True, evictable=True)
+        with self.assertRaises(errors.ConditionFailed):
+            await self.t.call(wire.WriteKeys([{"Delete": wire.Delete(a)}, {"Put": wire.Put(b, b"2", "Absent")}], atomic=True))
+        with self.assertRaises(errors.NotColocated):
+            await cache.delete_many([a, *(f"{self.tag[1:-1]}{number}" for number in range(50))], atomic=True)
+        with self.assertRaises(TypeError):
+            await cache.delete_many(a)
+        await cache.delete_many([b, b], atomic=True)
+        self.assertEqual(await cache.get_many([a, b, c]), {a: b"1", c: b"1"})
+        await cache.delete_many([a, *(f"{self.tag}{number}" for number in range(300)), c])
+        await cache.set_many({}, atomic=True)
+        self.assertEqual(await cache.get_many([a, b, c]), {})
+
+    async def test_an_evictable_value_has_conditions_and_is_filled_like_any_other(self) -> None:
+        cache, key = self.t.cache, f"{self.tag}k"
+        self.assertEqual(await cache.get_or_fill(key, lambda: "filled", evictable=True), b"filled")
+        with self.assertRaises(trine.ConditionFailed):
+            await cache.set(key, "two", only_if="Absent", evictable=True)
+        version = await cache.set(key, "two", only_if=(await cache.read(key)).version, content_type="a/b", evictable=True)
+        got = await self.t.near.read(key)
+        self.assertEqual((got.value, got.version, got.content_type), (b"two", version, "a/b"))
+
     async def test_large_values_are_read_and_written_in_parts(self) -> None:
         values: dict[str, object] = {f"{self.tag}{number}": bytes(900_000) for number in range(4)}
         await self.t.cache.set_many(values)

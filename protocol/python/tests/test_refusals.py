@@ -108,6 +108,7 @@ def samples(tag: str) -> list[Any]:
         wire.GetOrFill(k, 1),
         wire.MultiGet([k]),
         wire.MultiPut([wire.Put(k, b"v", if_token=if_token)]),
+        wire.WriteKeys([{"Put": put}, {"Delete": wire.Delete(f"{tag}other")}], False, True),
         wire.ListKeys(0, k, k),
         wire.DeletePrefix(k),
     ]
@@ -252,6 +253,7 @@ class Player:
             wire.HandOff(one(None, delivery), one(None, enqueue), step),
             wire.Transact(rarely(delivery), rarely(delivery), one(None, enqueue), (), step, rarely(fence), write),
             wire.MultiPut([put]),
+            wire.WriteKeys([{"Put": put}, {"Delete": delete._replace(key=one(key, f"{tag}other"))}], one(False, True), one(False, True)),
             # With a second reason to refuse it, the error would depend on the node that has the key.
             wire.Put(key, value, fill=NEVER_ISSUED),
             *(renew, fence, wire.Unfence(fence.resource, one(0, token)), wire.ForceRelease(lock), put, add, delete),

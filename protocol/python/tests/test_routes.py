@@ -15,10 +15,13 @@ from .node import Answer, Asked, Hang, Node
 
 ENQUEUE = wire.Enqueue("orders", b"x")
 DELETE = wire.Delete("key")
+WRITTEN = wire.Written(wire.Version(1, 0))
 
 
 def done(asked: Asked) -> object:
-    return wire.Enqueued(41) if isinstance(asked.message, wire.Enqueue) else wire.Written(wire.Version(1, 0))
+    if isinstance(asked.message, wire.WriteKeys):
+        return wire.KeysWritten([{"Ok": WRITTEN}] * len(asked.message.writes))
+    return wire.Enqueued(41) if isinstance(asked.message, wire.Enqueue) else WRITTEN
 
 
 def lists(node: Node, leader: str, **nodes: tuple[str, int]) -> None:
@@ -151,7 +154,50 @@ class Routes(unittest.IsolatedAsyncioTestCase):
             while not second.of(wire.GetCopy):
                 self.assertEqual(await double(2), 4)
             await double.invalidate(2)
-        self.assertEqual({asked.message.through for asked in second.of(wire.Put) + second.of(wire.Delete)}, {True})
+        self.assertEqual({asked.message.through for asked in second.of(wire.Delete)}, {True})
+        self.assertEqual({asked.message.evictable for asked in second.of(wire.WriteKeys)}, {True})
+
+    async def test_a_batch_of_keys_goes_to_a_leader_and_on_when_the_first_node_dies(self) -> None:
+        first, second = await self.node("node1", 1), await self.node("node2", 2)
+        for node in (first, second):
+            lists(node, "node1", node1=(first.address, 1), node2=(second.address, 2))
+        async with trine.connect([second.address, first.address], deadline=20) as t:
+            await t.cache.set("a", 1, evictable=True)
+        async with trine.connect([first.address, second.address], deadline=20) as t:
+            await t.status()
+            await first.stop()
+            await until(lambda: (connection := t._caller._current().cache.latest) is None or connection.lost)  # type: ignore[attr-defined]
+            await t.cache.delete_many(["a", "b"])
+        self.assertEqual([[len(asked.message.writes) for asked in node.of(wire.WriteKeys)] for node in (first, second)], [[1], [2]])
+
+    async def test_the_writes_of_a_batch_that_were_not_done_are_repeated(self) -> None:
+        def answer(asked: Asked) -> object:
+            codes = {"refused": errors.TooLarge.code, "busy": errors.Overloaded.code if len(asked.message.writes) > 1 else 0}
+            keys = [write["Put"][0] for write in asked.message.writes]
+            return wire.KeysWritten([{"Err": wire.Error(codes[key], key)} if codes.get(key) else {"Ok": WRITTEN} for key in keys])
+
+        node = await self.node("node1", 1, answer)
+        async with trine.connect(node.address, deadline=20) as t:
+            with self.assertRaisesRegex(errors.TooLarge, "refused"):
+                await t.cache.set_many({"busy": 1, "refused": 2, "done": 3})
+        self.assertEqual([[write["Put"][0] for write in asked.message.writes] for asked in node.asked], [["busy", "refused", "done"], ["busy"]])
+
+    async def test_an_older_node_gets_the_older_commands_and_no_atomic_batch(self) -> None:
+        def answer(asked: Asked) -> object:
+            if isinstance(asked.message, wire.WriteKeys):
+                raise errors.UnknownCommand("0x0412")
+            busy = {"Err": wire.Error(errors.Overloaded.code, "busy")}
+            return wire.MultiWritten([{"Ok": WRITTEN}, busy]) if isinstance(asked.message, wire.MultiPut) else WRITTEN
+
+        node = await self.node("node1", 1, answer)
+        async with trine.connect(node.address, deadline=20) as t:
+            await t.cache.set_many({"a": 1, "b": 2}, evictable=True)
+            self.assertEqual(await t.cache.set("a", 1, evictable=True), WRITTEN.version)
+            await t.cache.delete_many(["a", "b"])
+            with self.assertRaisesRegex(errors.UnknownCommand, "too old"):
+                await t.cache.set_many({"a": 1, "b": 2}, atomic=True)
+        commands = [type(asked.message).__name__ for asked in node.asked]
+        self.assertEqual(commands, ["WriteKeys", "MultiPut", "Put", "Put", "Delete", "Delete", "WriteKeys"])
 
     async def test_a_restored_cluster_behind_all_endpoints_is_refused_with_the_way_out(self) -> None:
         first, second = await self.node("node1", 1), await self.node("node2", 2)

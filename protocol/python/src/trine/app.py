@@ -46,6 +46,7 @@ ENDPOINTS = "127.0.0.1:4101,127.0.0.1:4102,127.0.0.1:4103"
 WRITES: set[type] = {
     wire.Enqueue, wire.Ack, wire.AckMany, wire.HandOff, wire.Transact, wire.Put, wire.Add, wire.Delete, wire.MultiPut, wire.DeletePrefix,
     wire.Submit, wire.CancelJob, wire.AddExpiring, wire.Unfence, wire.UnfencePrefix, wire.EnqueueBatch, wire.AckBatch, wire.AckAndDequeue,
+    wire.WriteKeys,
 }
 
 
@@ -139,7 +140,7 @@ class Trine:
         """Keeps the results of a function, async or not, in the cache. One caller in the cluster computes each; all read near copies.
 
         key: A format with the parameters that the result depends on, such as `"user:{user}"`. A tag has double braces.
-        ttl: Time to live; 0 for no expiry.
+        ttl: Time to live; 0 for no expiry. A full cache may evict a result earlier.
         lease: Time for the function. After it, the next caller runs it too.
         """
         if not isinstance(key, str):

@@ -5,17 +5,18 @@ from __future__ import annotations
 import asyncio
 import inspect
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, TypeAlias, TypeVar
 
 from . import wire
+from .batches import write_all, write_each
 from .bodies import to_bytes
 from .client import Caller
-from .errors import DeadlineExceeded, NotDone, OutcomeUnknown, StaleFill, TooLarge, TrineError, error_of
+from .errors import DeadlineExceeded, OutcomeUnknown, StaleFill, TooLarge, TrineError
 from .guards import before_write
 from .hold import Duration, ms
-from .locks import Held
+from .locks import Held, if_token_of
 from .routes import Backoff
 from .writes import condition
 
@@ -26,10 +27,6 @@ A = TypeVar("A")
 
 # May return an awaitable, too.
 Fill: TypeAlias = Callable[[], object]
-
-
-def if_token_of(held: Held | None) -> wire.IfToken | None:
-    return wire.IfToken(held.name, held.token) if held else None
 
 
 class Cache:
@@ -70,6 +67,7 @@ class Cache:
         content_type: str = "",
         if_token: Held | None = None,
         if_delivery: Job | None = None,
+        evictable: bool = False,
     ) -> wire.Version:
         """Writes a key. When this returns, nobody reads the old value any more.
 
@@ -78,28 +76,29 @@ class Cache:
         through: Waits until a majority has the value, and not only the disk of one node.
         if_token: A lock that has to be held when the value is written.
         if_delivery: A job that has to be this worker's then. Otherwise the error is `StaleReceipt`. The key needs the job's `{tag}`.
+        evictable: Lets a full cache evict the value. Implies `through`. Not with `if_delivery`.
         """
         before_write()
         put = wire.Put(key, to_bytes(value), condition(only_if), ms(ttl), through, content_type, 0, if_token_of(if_token))
+        if evictable:
+            if if_delivery:
+                raise ValueError("a write with `if_delivery` cannot be `evictable`: leave one of them out")
+            return (await write_each(self._caller, [put._replace(through=True)], evictable=True))[0]
         if if_delivery:
             version = (await self._caller.call(wire.Transact(if_delivery._named, write={"Put": put}))).version
             assert version
             return version
         return (await self._caller.call(put)).version
 
-    async def set_many(self, values: Mapping[str, object], *, ttl: Duration = 0) -> None:
-        """Writes several keys, each for itself. Raises the first error; the others may be written all the same."""
+    async def set_many(self, values: Mapping[str, object], *, ttl: Duration = 0, atomic: bool = False, evictable: bool = False) -> None:
+        """Writes several keys, each for itself. Raises the first error; the others may be written all the same.
+
+        atomic: Writes all or none. The keys, at most 256, need a common `{tag}`.
+        evictable: Lets a full cache evict the values.
+        """
         before_write()
-        errors = []
-        for part in _parts([wire.Put(key, to_bytes(value), ttl_ms=ms(ttl)) for key, value in values.items()]):
-            for put, result in zip(part, (await self._caller.call(wire.MultiPut(part))).results):
-                error = error_of(result["Err"]) if "Err" in result else None
-                if isinstance(error, NotDone):
-                    await self._caller.call(put)  # alone, it has more time
-                elif error:
-                    errors.append(error)
-        if errors:
-            raise errors[0]
+        puts = [wire.Put(key, to_bytes(value), ttl_ms=ms(ttl)) for key, value in values.items()]
+        await (write_all if atomic else write_each)(self._caller, puts, evictable=evictable)
 
     async def add(self, key: str, by: int = 1, *, ttl: Duration = 0, if_token: Held | None = None, if_delivery: Job | None = None) -> int:
         """Adds to the number in a key, which is 0 if the key does not exist. Returns the sum.
@@ -129,6 +128,16 @@ class Cache:
         else:
             await self._caller.call(delete)
 
+    async def delete_many(self, keys: Iterable[str], *, atomic: bool = False) -> None:
+        """Deletes several keys, each for itself. Raises the first error; the others may be deleted all the same.
+
+        atomic: Deletes all or none. The keys, at most 256, need a common `{tag}`.
+        """
+        if isinstance(keys, str):
+            raise TypeError("`delete_many` takes several keys, and would delete each character of this one: use `delete`")
+        before_write()
+        await (write_all if atomic else write_each)(self._caller, [wire.Delete(key, through=True) for key in dict.fromkeys(keys)])
+
     async def delete_prefix(self, prefix: str) -> int:
         """Deletes all keys that begin so. Returns their number."""
         before_write()
@@ -144,11 +153,12 @@ class Cache:
                     yield key
                     after = key
 
-    async def get_or_fill(self, key: str, fill: Fill, *, ttl: Duration = 0, lease: Duration = 30.0) -> bytes:
+    async def get_or_fill(self, key: str, fill: Fill, *, ttl: Duration = 0, lease: Duration = 30.0, evictable: bool = False) -> bytes:
         """The value, or what `fill` returns, which is then stored. One caller in the cluster fills; the others wait for it.
 
         lease: Time for `fill`. After it, or if `fill` raises an exception, the next caller may fill. A value that is too
             large is returned and not stored.
+        evictable: Lets a full cache evict the value.
         """
         found, token = await self._claim(key, ms(lease))
         if found and found.value is not None:
@@ -160,7 +170,7 @@ class Cache:
             self._abandon(key)
             raise
         with suppress(TooLarge):
-            await self._fill(wire.Put(key, value, ttl_ms=ms(ttl), fill=token))
+            await self._fill(wire.Put(key, value, ttl_ms=ms(ttl), fill=token), evictable)
         return value
 
     async def _claim(self, key: str, lease_ms: int, anywhere: bool = False) -> wire.Filling:
@@ -179,13 +189,16 @@ class Cache:
                 if time.monotonic() >= until:
                     raise
 
-    async def _fill(self, put: wire.Put, anywhere: bool = False) -> None:
+    async def _fill(self, put: wire.Put, evictable: bool, anywhere: bool = False) -> None:
         """Uses the right to fill, or passes it on and raises the error."""
         try:
             before_write()
             if len(put.value) > wire.VALUE_BYTES_MAX:
                 raise TooLarge(f"the value has {len(put.value)} bytes, {wire.VALUE_BYTES_MAX} are allowed")
-            await self._caller.call(put, anywhere=anywhere)
+            if evictable:
+                await write_each(self._caller, [put], evictable=True, anywhere=anywhere)
+            else:
+                await self._caller.call(put, anywhere=anywhere)
         except StaleFill:
             pass  # Somebody has written the key, or `fill` took too long. Its value is as good as it was.
         except BaseException:
@@ -212,17 +225,3 @@ async def repeated(write: Callable[[], Awaitable[A]], within_s: float) -> A:
             if time.monotonic() >= until:
                 raise
         await asyncio.sleep(backoff.next())
-
-
-def _parts(puts: Iterable[wire.Put]) -> Iterator[list[wire.Put]]:
-    """As many writes at a time as one command takes."""
-    part: list[wire.Put] = []
-    size = 0
-    for put in puts:
-        if part and (len(part) == wire.MULTI_MAX or size + len(put.value) > wire.MULTI_BYTES_MAX):
-            yield part
-            part, size = [], 0
-        part.append(put)
-        size += len(put.value)
-    if part:
-        yield part

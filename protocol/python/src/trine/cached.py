@@ -6,7 +6,7 @@
 A call reads the near copy of its key. If the key does not exist, one caller in the cluster runs the function. An invalidation ends that
 caller's right to fill the key, so a result that was computed before it is not stored after it.
 
-Any node serves these keys, and each write waits for a majority, so a function goes on when a node is away.
+Any node serves these keys, and each write waits for a majority, so a function goes on when a node is away. A full cache may evict the results.
 """
 
 from __future__ import annotations
@@ -141,7 +141,7 @@ class Cached(Generic[P, R]):
         elif token and stored is not None:
             put = wire.Put(key, stored, ttl_ms=self._ttl_ms, through=True, content_type=self._content_type, fill=token)
             try:
-                await self._cache._fill(put, anywhere=True)
+                await self._cache._fill(put, evictable=True, anywhere=True)
             except Lost:
                 raise
             except TrineError as error:

@@ -47,7 +47,7 @@ from .errors import (
     WaitCancelled,
 )
 from .order import Place
-from .routes import Backoff, Endpoint, group_of
+from .routes import Backoff, Endpoint, group_of, writes_of
 from .session import Session
 from .within import within
 
@@ -162,8 +162,10 @@ class Call:
             self.free()
             if place:
                 place.leave()
-            elif type(request) is wire.Put and request.fill:
-                self.client.routes.end_fill(request.key, request.fill)
+            else:
+                for write in writes_of(request) if type(request) is wire.WriteKeys else (request,):
+                    if type(write) is wire.Put and write.fill:
+                        self.client.routes.end_fill(write.key, write.fill)
 
     async def prepare(self, verdict: Verdict, target: Endpoint, failure: Failure) -> None:
         """Waits until the next attempt, or raises the error for the caller."""

@@ -3,6 +3,7 @@
     CACHES = {"default": {"BACKEND": "trine.django.TrineCache", "LOCATION": "node1,node2,node3"}}
 
 Reads come from near copies. Every write waits for a majority and may go to any node, so that a site outlives the loss of one.
+A full cache may evict the values, except counters: an addition removes the mark, and `touch` gives an integer none.
 
 Values are pickled, except for integers, which the cluster adds to. Its addition makes a missing key, without expiry, where Django demands
 an error. So an integer is stored with `BIAS` on top: a number without it is an orphan, made by an `incr` whose key had just gone, and counts
@@ -11,13 +12,12 @@ as absent.
 
 from __future__ import annotations
 
-import asyncio
 import hashlib
 import pickle
 import time
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any
 
 from asgiref.sync import sync_to_async
 from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache  # type: ignore[import-untyped]
@@ -25,6 +25,7 @@ from django.core.exceptions import ImproperlyConfigured  # type: ignore[import-u
 
 from . import wire
 from .app import Trine, connect
+from .batches import KeyWrite, write_each
 from .cache import repeated
 from .cached import LOG, MISS
 from .errors import ConditionFailed, DeadlineExceeded, NotANumber, TrineError, Unreachable
@@ -33,8 +34,6 @@ from .hold import ms
 from .portal import PORTAL
 from .routes import Backoff
 from .writes import condition
-
-A = TypeVar("A")
 
 BIAS = 2**62
 # Larger integers are pickled, so that a sum neither overflows nor looks like an orphan.
@@ -52,6 +51,13 @@ def _dump(value: Any) -> bytes:
     return b"%d" % (value + BIAS) if _is_counter(value) else pickle.dumps(value, pickle.HIGHEST_PROTOCOL)
 
 
+def _try_dump(value: Any) -> bytes | Exception:
+    try:
+        return _dump(value)
+    except Exception as error:  # noqa: BLE001 - `_replace` raises it
+        return error
+
+
 def _load(stored: bytes | None) -> Any:
     """`MISS` also for a value whose class this release no longer has."""
     try:
@@ -63,19 +69,6 @@ def _load(stored: bytes | None) -> Any:
 def _live(stored: bytes | None) -> bytes | None:
     """The stored value, unless it is an orphan or another program's."""
     return stored if stored and (stored.startswith(pickle.PROTO) or (stored.isdigit() and len(stored) < 20 and int(stored) > BIAS // 2)) else None
-
-
-async def _each(call: Callable[[A], Awaitable[bool]], items: Sequence[A]) -> list[Any]:
-    """Raises the first error in the end, so that one bad value leaves no other key as it was."""
-    results: list[Any] = []
-    for start in range(0, len(items), wire.MULTI_MAX):
-        results += await asyncio.gather(*map(call, items[start : start + wire.MULTI_MAX]), return_exceptions=True)
-        if any(isinstance(result, Unreachable) for result in results[start:]):
-            break  # each further part would wait as long
-    for result in results:
-        if isinstance(result, BaseException):
-            raise result
-    return results
 
 
 def _fits(stored: bytes) -> bool:
@@ -114,12 +107,12 @@ class TrineCache(BaseCache):  # type: ignore[misc]
         return {names[name]: value for name, stored in found.items() if (value := _load(_live(stored))) is not MISS}
 
     def set(self, key: str, value: Any, timeout: float | None = DEFAULT_TIMEOUT, version: int | None = None) -> None:
-        PORTAL.wait(self._replace(*self._entry(key, value, version), timeout))
+        PORTAL.wait(self._replace({self._name(key, version): _try_dump(value)}, timeout))
 
     def set_many(self, data: Mapping[str, Any], timeout: float | None = DEFAULT_TIMEOUT, version: int | None = None) -> list[str]:
-        entries = [self._entry(key, value, version) for key, value in data.items()]
-        stored = PORTAL.wait(_each(lambda entry: self._replace(*entry, timeout), entries))
-        return [key for key, is_stored in zip(data, stored) if not is_stored]
+        keys = {self._name(key, version): key for key in data}
+        entries = {name: _try_dump(data[key]) for name, key in keys.items()}
+        return [keys[name] for name in PORTAL.wait(self._replace(entries, timeout))]
 
     def add(self, key: str, value: Any, timeout: float | None = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
         name, stored = self._name(key, version), _dump(value)
@@ -128,16 +121,16 @@ class TrineCache(BaseCache):  # type: ignore[misc]
         for got in self._attempts(name):
             if _load(_live(got.value)) is not MISS:
                 break
-            if PORTAL.wait(self._write(name, stored, timeout, "Absent" if got.value is None else got.version)):
+            if self._write_if("Absent" if got.value is None else got.version, name, stored, timeout):
                 return True
         return False
 
     def touch(self, key: str, timeout: float | None = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
         name = self._name(key, version)
         for got in self._attempts(name):
-            if not _live(got.value):
+            if not (stored := _live(got.value)):
                 break
-            if PORTAL.wait(self._write(name, got.value, timeout, got.version)):
+            if self._write_if(got.version, name, stored, timeout, evictable=not stored.isdigit()):
                 return True
         return False
 
@@ -153,16 +146,16 @@ class TrineCache(BaseCache):  # type: ignore[misc]
                     added: wire.Added = PORTAL.wait(self._t.call(wire.Add(name, delta, through=True)))
                     if added.sum > BIAS // 2:
                         return added.sum - BIAS
-                    PORTAL.wait(self._write(name, None, only_if=added.version))
-            elif PORTAL.wait(self._write(name, _dump(total), DEFAULT_TIMEOUT, got.version)):
+                    self._write_if(added.version, name, None)
+            elif self._write_if(got.version, name, _dump(total), DEFAULT_TIMEOUT, evictable=False):
                 return total
         raise ValueError(f"Key '{key}' not found")
 
     def delete(self, key: str, version: int | None = None) -> bool:
-        return bool(PORTAL.wait(self._write(self._name(key, version), None, only_if="Present")))
+        return self._write_if("Present", self._name(key, version), None)
 
     def delete_many(self, keys: Iterable[str], version: int | None = None) -> None:
-        PORTAL.wait(_each(lambda name: self._write(name, None), [self._name(key, version) for key in keys]))
+        PORTAL.wait(self._send([self._request(name, None) for name in {self._name(key, version) for key in keys}]))
 
     def clear(self) -> None:
         before_write()
@@ -191,26 +184,23 @@ class TrineCache(BaseCache):  # type: ignore[misc]
         raw = name.encode()
         return name if len(raw) <= wire.KEY_BYTES_MAX else f"{self._prefix}#{hashlib.sha256(raw).hexdigest()}"
 
-    def _entry(self, key: str, value: Any, version: int | None) -> tuple[str, bytes | Exception]:
-        name = self._name(key, version)
+    async def _replace(self, entries: Mapping[str, bytes | Exception], timeout: float | None) -> list[str]:
+        """Returns the names whose values are too large. After any failure the old value goes: Django's sessions log an error, and would go
+        on reading it.
+        """
+        fitting = {name: stored for name, stored in entries.items() if isinstance(stored, bytes) and _fits(stored)}
         try:
-            return name, _dump(value)
-        except Exception as error:  # noqa: BLE001 - `_replace` raises it
-            return name, error
-
-    async def _replace(self, name: str, stored: bytes | Exception, timeout: float | None) -> bool:
-        """Returns whether the value is stored. Otherwise the old one goes: Django's sessions log an error, and would go on reading it."""
-        try:
-            if isinstance(stored, Exception):
-                raise stored
-            fits = _fits(stored)
-            return await self._write(name, stored if fits else None, timeout) and fits
+            await self._send([self._request(name, fitting.get(name), timeout) for name in entries])
         except Unreachable:
             raise
         except Exception:
             with suppress(TrineError):
-                await self._write(name, None)
+                await self._send([self._request(name, None) for name in entries])
             raise
+        for stored in entries.values():
+            if isinstance(stored, Exception):
+                raise stored
+        return [name for name in entries if name not in fitting]
 
     def _near(self, name: str) -> bytes | None:
         near = self._t.near
@@ -224,16 +214,24 @@ class TrineCache(BaseCache):  # type: ignore[misc]
             time.sleep(backoff.next())
         raise ConditionFailed(f"others have written '{name}' before each attempt")
 
-    async def _write(self, name: str, stored: bytes | None, timeout: float | None = None, only_if: wire.Version | wire.OnlyIf = "Anything") -> bool:
-        """Deletes the key if there is no value or no time. Returns whether the condition held."""
+    def _request(self, name: str, stored: bytes | None, timeout: float | None = None, only_if: wire.Version | wire.OnlyIf = "Anything") -> KeyWrite:
+        """Deletes the key if there is no value or no time."""
         seconds = self.default_timeout if timeout is DEFAULT_TIMEOUT else timeout
-        request: wire.Delete | wire.Put = wire.Delete(name, condition(only_if), through=True)
-        if stored is not None and (seconds is None or seconds > 0):
-            request = wire.Put(name, stored, condition(only_if), ms(min(seconds or 0, wire.TTL_MS_MAX / 1000)), through=True)
+        if stored is None or (seconds is not None and seconds <= 0):
+            return wire.Delete(name, condition(only_if), through=True)
+        return wire.Put(name, stored, condition(only_if), ms(min(seconds or 0, wire.TTL_MS_MAX / 1000)), through=True)
+
+    async def _send(self, writes: Sequence[KeyWrite], evictable: bool = True) -> None:
+        before_write()
+        caller = self._t._caller
         # A second `add` or `incr` would take the first one's write for another's.
-        within_s = self._t._caller.deadline_s if only_if in ("Anything", "Present") else 0
+        is_harmless = all(write.only_if in ("Anything", "Present") for write in writes)
+        await repeated(lambda: write_each(caller, writes, evictable=evictable), caller.deadline_s if is_harmless else 0)
+
+    def _write_if(self, only_if: wire.Version | wire.OnlyIf, name: str, stored: bytes | None, timeout: float | None = None, evictable: bool = True) -> bool:
+        """Returns whether the condition held."""
         try:
-            await repeated(lambda: self._t.call(request), within_s)
+            PORTAL.wait(self._send([self._request(name, stored, timeout, only_if)], evictable))
         except ConditionFailed:
             return False
         return True

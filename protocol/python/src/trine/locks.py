@@ -110,6 +110,10 @@ class Held:
             self._hold.leave(kind, error)
 
 
+def if_token_of(held: Held | None) -> wire.IfToken | None:
+    return wire.IfToken(held.name, held.token) if held else None
+
+
 class Lock:
     """A lock to acquire, and how. Several tasks may use one object."""
 

@@ -19,7 +19,7 @@ from __future__ import annotations
 import asyncio
 import random
 import time
-from collections.abc import Awaitable, Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
@@ -357,14 +357,22 @@ def steps_of(request: wire.HandOff | wire.Transact | wire.Submit) -> Iterator[An
             yield from step.values() if isinstance(step, Mapping) else [step]
 
 
+def writes_of(request: wire.WriteKeys) -> Iterator[Any]:
+    """The puts and deletes of a batch. Leaves out what is malformed, which the node refuses."""
+    for write in request.writes if isinstance(request.writes, Sequence) else ():
+        yield from write.values() if isinstance(write, Mapping) else ()
+
+
 def group_of(ring: Ring, request: Any) -> int | None:
-    """The group of a request; None if it concerns one node or several groups."""
+    """The group of a request; None if it concerns one node or several groups. For a batch of keys, that of the first."""
     place = PLACES[type(request)]
     if place is None:
         if isinstance(request, wire.Submit):
             return group_of(ring, request.enqueue)
         if isinstance(request, wire.AckAndDequeue):
             return group_of(ring, request.ack)
+        if isinstance(request, wire.WriteKeys):
+            return next((group_of(ring, write) for write in writes_of(request)), None)
         if isinstance(request, (wire.HandOff, wire.Transact)):
             first = next(steps_of(request), None)
             return ring.group("queue", first.queue) if isinstance(first, wire.QueueReceipt) else group_of(ring, first) if first else None

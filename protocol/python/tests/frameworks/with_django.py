@@ -99,16 +99,26 @@ class Django(OnNodes):
             self.assertEqual((self.cache.set_many({"b": large, "c": "new"}), self.cache.get_or_set("a", large) is large), (["b"], True))
         with self.assertRaises(TypeError):
             self.cache.set_many({"d": threading.Lock(), "e": "new"})
-        call = self.cache._t.call
+        call = self.cache._t._caller.call
 
-        async def full(request: Any) -> Any:
-            if isinstance(request, wire.Put):
+        async def full(request: Any, **kwargs: Any) -> Any:
+            if "Put" in request.writes[0]:
                 raise errors.Overloaded("short of room")
-            return await call(request)
+            return await call(request, **kwargs)
 
-        with patch.object(self.cache._t, "call", full), self.assertRaises(errors.Overloaded):
+        with patch.object(self.cache._t._caller, "call", full), self.assertRaises(errors.Overloaded):
             self.cache.set("f", "new")
         self.assertEqual(self.other.get_many("abcdef"), {"c": "new", "e": "new"})
+
+    def test_values_are_evictable_and_counters_are_not(self) -> None:
+        with patch.object(self.cache._t._caller, "call", wraps=self.cache._t._caller.call) as call:
+            self.cache.set_many({"page": "a", "n": 1, "share": 0.5})
+            self.cache.add("other", "b")
+            for key in ("page", "n"):
+                self.cache.touch(key)
+            self.cache.incr("share")
+        batches = [made.args[0] for made in call.call_args_list if isinstance(made.args[0], wire.WriteKeys)]
+        self.assertEqual([(len(batch.writes), batch.evictable) for batch in batches], [(3, True), (1, True), (1, True), (1, False), (1, False)])
 
     async def test_a_value_that_cannot_be_loaded_is_a_miss(self) -> None:
         for stored in (pickle.dumps(date.min).replace(b"datetime", b"gone_for"), pickle.dumps("cut")[:-3], b"foreign"):

@@ -13,12 +13,11 @@ from typing import TYPE_CHECKING, Any
 
 from .. import wire
 from ..bodies import dump, load, to_bytes
-from ..cache import if_token_of
 from ..client import Caller
 from ..errors import InvalidArgument, Lost, NotInFlight, OutcomeUnknown, Refused, StaleReceipt, TrineError, UnknownCommand
 from ..guards import Guard, before_write
 from ..hold import Duration, Hold, ms
-from ..locks import Held
+from ..locks import Held, if_token_of
 from ..placement import tag_of
 from ..tracing import Processing
 from ..writes import Set, Write, write_to_wire

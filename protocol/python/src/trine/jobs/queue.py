@@ -10,14 +10,13 @@ from weakref import WeakKeyDictionary
 
 from .. import wire
 from ..bodies import to_bytes
-from ..cache import if_token_of
 from ..call import WAIT_S_MAX
 from ..client import Caller
 from ..clock import lease_time
 from ..errors import NotColocated, NotDone, Refused, TrineError, Unknown
 from ..guards import before_write
 from ..hold import Duration, ms
-from ..locks import Held
+from ..locks import Held, if_token_of
 from . import manage
 from .batches import Outgoing, acknowledge, send_many
 from .job import Job, give_back

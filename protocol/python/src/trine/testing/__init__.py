@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import Callable, Coroutine, Iterator, Mapping
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from datetime import datetime
 from typing import Any, TypeVar
@@ -32,7 +32,7 @@ from ..jobs.offers import REFUSED
 from ..jobs.options import headers_to_wire
 from ..jobs.record import BOOKMARK, key_of
 from ..placement import partition, placement_key, tag_of
-from ..routes import steps_of
+from ..routes import steps_of, writes_of
 from .cache import Keys
 from .checks import check
 from .decode import decode
@@ -144,9 +144,14 @@ def _accepted(sent: R) -> R:
     """The request as a node reads it. Raises the error of a node that refuses it at first sight."""
     request: R = decode(sent)
     check(request)
-    for part in request.puts if isinstance(request, wire.MultiPut) else [request]:
+    is_in_parts = isinstance(request, wire.MultiPut) or (isinstance(request, wire.WriteKeys) and not request.atomic)
+    for part in _parts(request) if is_in_parts else [request]:
         _check_colocated(part)
     return request
+
+
+def _parts(request: Any) -> Iterable[Any]:
+    return writes_of(request) if isinstance(request, wire.WriteKeys) else request.puts if isinstance(request, wire.MultiPut) else steps_of(request)
 
 
 def _check_colocated(request: Any) -> None:
@@ -167,8 +172,8 @@ def _tags(kind: str, name: str) -> set[str]:
 
 def _names(request: Any) -> Iterator[tuple[str, str]]:
     """The names that have to belong to one group."""
-    if isinstance(request, (wire.HandOff, wire.Transact, wire.Submit)):
-        for step in steps_of(request):
+    if isinstance(request, (wire.HandOff, wire.Transact, wire.Submit, wire.WriteKeys)):
+        for step in _parts(request):
             yield from _names(step)
         return
     if isinstance(request, wire.AckAndDequeue):

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 
 from .. import wire
 from ..errors import ConditionFailed, DeadlineExceeded, NotANumber, StaleFill, TooLarge, TrineError
+from ..routes import writes_of
 from .decode import RANGES
 from .locks import Locks
 from .state import Clock, Wait
@@ -137,13 +138,27 @@ class Keys:
         return wire.MultiGot(results)
 
     def MultiPut(self, request: wire.MultiPut) -> wire.MultiWritten:
-        results: list[dict[str, object]] = []
-        for put in request.puts:
-            try:
-                results.append({"Ok": self.Put(put)})
-            except TrineError as error:
-                results.append({"Err": wire.Error(error.code, error.message, error.retry_after_ms, error.hint)})
-        return wire.MultiWritten(results)
+        return wire.MultiWritten([self._result(put) for put in request.puts])
+
+    def WriteKeys(self, request: wire.WriteKeys) -> wire.KeysWritten:
+        """This cache is never full, so it needs no marks."""
+        if not request.atomic:
+            return wire.KeysWritten([self._result(write) for write in writes_of(request)])
+        results = []
+        with ExitStack() as undoing:
+            for write in writes_of(request):
+                undoing.enter_context(self.undone_if_refused(write.key))
+                results.append({"Ok": self._execute(write)})
+        return wire.KeysWritten(results)
+
+    def _execute(self, write: wire.Put | wire.Delete) -> wire.Written:
+        return self.Put(write) if isinstance(write, wire.Put) else self.Delete(write)
+
+    def _result(self, write: wire.Put | wire.Delete) -> dict[str, object]:
+        try:
+            return {"Ok": self._execute(write)}
+        except TrineError as error:
+            return {"Err": wire.Error(error.code, error.message, error.retry_after_ms, error.hint)}
 
     def ListKeys(self, request: wire.ListKeys) -> wire.Keys:
         found = sorted(key for key in list(self._values) if key.startswith(request.prefix) and key > request.after and self._value(key))

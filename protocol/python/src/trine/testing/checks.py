@@ -8,6 +8,7 @@ from typing import Any
 from .. import wire
 from ..errors import InvalidArgument, TooLarge
 from ..jobs.job import INSTANT_HEADER, SCHEDULE_HEADER
+from ..routes import writes_of
 from .limits import amended
 from .shapes import SHAPES
 
@@ -42,7 +43,7 @@ BOUNDS = {
     **dict.fromkeys(["visibility_ms", "Nack.delay_ms", "ms", "step_ms", "first_ms", "max_ms"], (0, wire.VISIBILITY_MS_MAX)),
     **dict.fromkeys(["Dequeue.count_max", "Peek.count_max", "ids"], (0, wire.BATCH_MAX)),
     **dict.fromkeys(["IfToken.token", "Fence.token", "FenceFor.token"], (1, U64_MAX)),
-    **dict.fromkeys(["keys", "puts"], (1, wire.MULTI_MAX)),
+    **dict.fromkeys(["keys", "puts", "writes"], (1, wire.MULTI_MAX)),
     **dict.fromkeys(["Permits.count", "Permits.of"], (1, wire.PERMITS_MAX)),
     "priority": (0, wire.PRIORITY_MAX),
     "jitter_percent": (0, 100),
@@ -118,6 +119,9 @@ def _check_together(part: Any) -> None:
             _unique("tenant", [weight.tenant for weight in part.weights])
         case wire.MultiPut():
             _at_most("values", sum(len(put.value) for put in part.puts), wire.MULTI_BYTES_MAX)
+        case wire.WriteKeys():
+            _at_most("values", sum(len(getattr(write, "value", b"")) for write in writes_of(part)), wire.MULTI_BYTES_MAX)
+            _unique("key", [write.key for write in writes_of(part) if part.atomic])
         case wire.HandOff():
             _holds(any(part), "a hand-off does nothing: an ack, an enqueue or a lock is to be named")
         case wire.Transact():
