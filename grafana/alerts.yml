@@ -64,7 +64,8 @@ groups:
           summary: "{{ $labels.node }} is short of room: {{ $labels.resource }}"
           description: "The groups of this node refuse messages, cache writes and declarations. They still take everything that makes room."
       - alert: TrineNearALimit
-        expr: 'max by (table, identity) (trine_limit_used_ratio) > 0.8'
+        # A cache that evicts is meant to be full.
+        expr: 'max by (table, identity) (trine_limit_used_ratio unless (trine_limit_used_ratio{table="cache_bytes"} and on () max(trine_cache_evicted_values_total) > 0)) > 0.8'
         for: 5m
         labels: { severity: warning }
         annotations:
@@ -373,12 +374,13 @@ groups:
           summary: "{{ $labels.node }} evicts more than 100 lines a second"
           description: "The lines that are read do not fit into 64 MiB for each group: hits become misses."
       - alert: TrineCacheMemoryFull
-        expr: 'max by (group) (trine_cache_memory_bytes) > 0.9 * 1073741824'
+        # Eviction keeps a main memory below 31/32.
+        expr: 'max by (group) (trine_cache_memory_bytes / trine_cache_memory_max_bytes) > 0.97'
         for: 5m
         labels: { severity: critical }
         annotations:
-          summary: "The main memory of group {{ $labels.group }} is more than 90 % full"
-          description: "At 1 GiB, cache writes get Overloaded. Only keys that are deleted or expire make room."
+          summary: "The main memory of group {{ $labels.group }} is more than 97 % full"
+          description: "Eviction makes no room, so cache writes are about to be refused. Delete keys, mark values as evictable, or raise --cache-mb."
       - alert: TrineCacheWritesLost
         expr: 'increase(trine_cache_writes_lost_total[10m]) > 0'
         for: 0m

@@ -174,6 +174,10 @@ tests:
     input_series:
       - series: 'trine_limit_used_ratio{node="node1",table="fences",identity="billing"}'
         values: "0.81x80"
+      - series: 'trine_limit_used_ratio{node="node1",table="cache_bytes"}'
+        values: "0.95x80"
+      - series: 'trine_cache_evicted_values_total{node="node2",group="0"}'
+        values: "7x80"
     alert_rule_test:
       - eval_time: 20m
         alertname: TrineNearALimit
@@ -1231,20 +1235,24 @@ tests:
     interval: 15s
     input_series:
       - series: 'trine_cache_memory_bytes{node="node1",group="0"}'
-        values: "966367642x80"
+        values: "971x80"
+      - series: 'trine_cache_memory_max_bytes{node="node1",group="0"}'
+        values: "1000x80"
     alert_rule_test:
       - eval_time: 20m
         alertname: TrineCacheMemoryFull
         exp_alerts:
           - exp_labels: { group: "0", severity: "critical" }
             exp_annotations:
-              summary: "The main memory of group 0 is more than 90 % full"
-              description: "At 1 GiB, cache writes get Overloaded. Only keys that are deleted or expire make room."
+              summary: "The main memory of group 0 is more than 97 % full"
+              description: "Eviction makes no room, so cache writes are about to be refused. Delete keys, mark values as evictable, or raise --cache-mb."
   - name: TrineCacheMemoryFull is quiet next to its threshold
     interval: 15s
     input_series:
       - series: 'trine_cache_memory_bytes{node="node1",group="0"}'
-        values: "966367641x80"
+        values: "969x80"
+      - series: 'trine_cache_memory_max_bytes{node="node1",group="0"}'
+        values: "1000x80"
     alert_rule_test:
       - eval_time: 20m
         alertname: TrineCacheMemoryFull

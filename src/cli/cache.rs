@@ -2,9 +2,10 @@
 
 use clap::Subcommand;
 use serde_json::{Map, Value, json};
-use trine_protocol::cache::{Add, Delete, OnlyIf, Put, Source, Version};
+use trine_protocol::cache::{Add, Delete, KeyWrite, OnlyIf, Put, Source, Version, WriteKeys};
 use trine_protocol::limits::TTL_MS_MAX;
 use trine_protocol::lock::IfToken;
+use trine_protocol::operations::ask;
 use trine_protocol::queue::{CacheWrite, Transact, Transacted};
 
 use super::client::{ClientArgs, text_member, value_or_input};
@@ -39,6 +40,9 @@ pub(super) enum CacheCommand {
         /// Wait until a majority of nodes has the value, not only the disk of this one.
         #[arg(long)]
         through: bool,
+        /// Let a full cache evict the value; implies --through.
+        #[arg(long, conflicts_with = "if_delivery")]
+        evictable: bool,
         /// Media type of the value, such as text/plain.
         #[arg(long, value_name = "TYPE", default_value = "")]
         content_type: String,
@@ -108,6 +112,12 @@ async fn write(client: &ClientArgs, if_delivery: &IfDelivery, write: CacheWrite)
     Ok(if_delivery.run(&client.connect().await?, Transact::write(write)).await?.steps)
 }
 
+async fn write_evictable(client: &ClientArgs, put: Put) -> Result<Option<Version>, Failure> {
+    let request = WriteKeys { writes: vec![KeyWrite::Put(put)], atomic: false, evictable: true };
+    let written = ask(&client.connect().await?, request).await?.results.pop();
+    Ok(written.transpose()?.map(|written| written.version))
+}
+
 impl CacheCommand {
     pub(super) async fn run(self) -> Result<Exit, Failure> {
         match self {
@@ -120,6 +130,7 @@ impl CacheCommand {
                 ttl_ms,
                 ttl,
                 through,
+                evictable,
                 content_type,
                 if_token,
                 if_delivery,
@@ -133,8 +144,11 @@ impl CacheCommand {
                 let value = value_or_input(value)?;
                 let ttl_ms = ttl.unwrap_or(ttl_ms);
                 let put = Put { key: key.clone(), value, only_if, ttl_ms, through, content_type, fill: 0, if_token };
-                let written = write(&client, &if_delivery, CacheWrite::Put(put)).await?;
-                done(&client, "written", &key, written.version.unwrap_or_default())
+                let version = match evictable {
+                    true => write_evictable(&client, put).await?,
+                    false => write(&client, &if_delivery, CacheWrite::Put(put)).await?.version,
+                };
+                done(&client, "written", &key, version.unwrap_or_default())
             }
             Self::Delete { key, if_delivery, client } => {
                 let delete = Delete { key: key.clone(), ..Delete::default() };

@@ -142,6 +142,8 @@ handles! {
         bytes: gauge "trine_cache_bytes",
         memory_bytes: gauge "trine_cache_memory_bytes",
         memory_resident_bytes: gauge "trine_cache_memory_resident_bytes",
+        memory_max_bytes: gauge "trine_cache_memory_max_bytes",
+        evicted_values: total "trine_cache_evicted_values_total",
         evictions: total "trine_cache_evictions_total",
         client_copies: gauge "trine_cache_client_copies",
         copy_notices: total "trine_cache_copy_notices_total",

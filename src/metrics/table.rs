@@ -183,6 +183,8 @@ table! {
     "trine_cache_bytes" Gauge "bytes" ["group"] "Bytes of keys and values in this node's cache.";
     "trine_cache_memory_bytes" Gauge "bytes" ["group"] "Bytes of keys and values in the group's main memory, as this node has applied it.";
     "trine_cache_memory_resident_bytes" Gauge "bytes" ["group"] "Bytes of the node's memory that the group's main memory takes, with its bookkeeping and without the large values in files.";
+    "trine_cache_memory_max_bytes" Gauge "bytes" ["group"] "Bytes of keys and values that the group's main memory may hold: `--cache-mb`.";
+    "trine_cache_evicted_values_total" Counter "values" ["group"] "Marked values that this node, as the group's leader, has evicted from a full main memory.";
     "trine_cache_client_copies" Gauge "copies" ["group"] "Copies of this node's lines that its clients may read without a request.";
     "trine_cache_copy_notices_total" Counter "notices" ["group"] "Notices to clients to drop copies.";
     "trine_cache_evictions_total" Counter "lines" ["group"] "Lines evicted to make room for others.";

@@ -16,7 +16,7 @@ use std::time::Duration;
 use ::metrics::Gauge;
 use trine_core::cache::{self, ByState};
 use trine_core::ids::{GroupId, NodeId, Now};
-use trine_core::ledger::Usage;
+use trine_core::ledger::{Table, Usage};
 use trine_core::node::Replica;
 use trine_core::{lock, queue, raft};
 use trine_protocol::cluster::{GroupStatus, Role};
@@ -37,6 +37,8 @@ pub(super) struct Sample {
     cache: cache::Stats,
     cache_memory_bytes: usize,
     cache_memory_resident_bytes: usize,
+    /// Begins at 0 with each term.
+    evicted_values: u64,
     /// Copies that clients hold, and notices to clients to drop copies.
     copies: (usize, u64),
     pub(super) usage: Vec<Usage>,
@@ -46,6 +48,7 @@ impl Sample {
     pub(super) fn of(replica: &Replica, now: Now) -> Self {
         let mut sample = Self {
             cache: replica.agent().stats(),
+            evicted_values: replica.evicted_values(),
             copies: replica.copies(),
             usage: replica.usage(),
             ..Self::default()
@@ -188,6 +191,10 @@ impl Meter {
         cache.bytes.set(stats.bytes as f64);
         cache.memory_bytes.set(sample.cache_memory_bytes as f64);
         cache.memory_resident_bytes.set(sample.cache_memory_resident_bytes as f64);
+        if let Some(usage) = sample.usage.iter().find(|usage| usage.fill.table == Table::CacheBytes) {
+            cache.memory_max_bytes.set(usage.fill.max as f64);
+        }
+        cache.evicted_values.update(sample.evicted_values);
         cache.dirty_lines.set(stats.dirty_lines as f64);
         cache.dirty_bytes.set(stats.dirty_bytes as f64);
         let dirty_us = stats.dirty_since_us.map_or(0, |since_us| now.mono_us.saturating_sub(since_us));

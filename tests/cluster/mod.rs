@@ -13,6 +13,7 @@
 //! | `behind` | a node that was away while a group grew comes back under load, and nobody's memory grows with the group |
 //! | `disasters` | lost disks and flipped bits have a way out; a backup needs no leader, no running node, and one port |
 //! | `dropped` | acquires, releases, enqueues, subscriptions and near reads may be dropped at any await |
+//! | `eviction` | a full cache evicts marked values, least used first, and nothing else |
 //! | `explain` | each node tells the state of a key and why; only a person gives up what a dead node owns |
 //! | `failover` | a leader that dies or freezes under load costs nothing acknowledged |
 //! | `founding` | no flag changes who votes; empty nodes repeat no token and serve nothing beside a cluster; nodes move to other addresses |
@@ -22,6 +23,7 @@
 //! | `hangs` | a node says that its disk does not answer; a log that nobody reads stops nothing |
 //! | `hits` | read hits send nothing, end with the bus lease, and are never stale |
 //! | `jobs` | unique keys, cancels, snoozes, rates, joins, results, deletions and schedules outlive a leader that dies under them |
+//! | `key_batches` | a batch of cache writes takes one entry a group, leaves no old copy, and outlives its leader |
 //! | `locks` | waiters are served in order across nodes and leaders; cycles are refused; so are expired holders, by queue and cache |
 //! | `membership` | nodes are added, removed and replaced under load; one command lets a node without its disk in again; unsafe changes are refused |
 //! | `memory` | a node takes the memory that it counts; large values lie on disk, and survive snapshots and backups |
@@ -51,6 +53,7 @@ mod batches;
 mod behind;
 mod disasters;
 mod dropped;
+mod eviction;
 mod explain;
 mod failover;
 mod founding;
@@ -60,6 +63,7 @@ mod gone;
 mod hangs;
 mod hits;
 mod jobs;
+mod key_batches;
 mod load;
 mod locks;
 mod membership;

@@ -35,6 +35,7 @@ const QUIET: &[(&str, &str)] = &[
     ("Refused because full", "no queue of the run is full"),
     ("Schedules in trouble", "no group is without a leader for long, and no queue is full"),
     ("Evictions", "no group has more than 64 MiB of lines"),
+    ("Values evicted", "no main memory of the run is full"),
     ("Copies in clients", "no client of the run keeps copies"),
     ("Notices to clients", "no client of the run keeps copies"),
     ("Proposals refused", "a command must reach a leader during a handover, or one whose followers hang"),

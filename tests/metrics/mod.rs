@@ -178,6 +178,7 @@ async fn every_metric_is_there_and_what_is_worked_with_is_counted() {
         "trine_queue_disk_bytes",
         "trine_queue_live_bytes",
         "trine_cache_evictions_total",
+        "trine_cache_evicted_values_total",
         "trine_cache_client_copies",
         "trine_cache_copy_notices_total",
         "trine_cache_writes_lost_total",

@@ -4,16 +4,20 @@ use std::time::Duration;
 
 use trine_core::node::claim::Won;
 use trine_protocol::cache::{
-    Add, AddExpiring, Delete, DeletePrefix, Get, GetOrFill, Got, MultiGet, OnlyIf, Put, Version,
+    Add, AddExpiring, Delete, DeletePrefix, Get, GetOrFill, Got, KeyWrite, MultiGet, OnlyIf, Put, Version, WriteKeys,
+    Written,
 };
 use trine_protocol::limits::{CONTENT_TYPE_BYTES_MAX, FILL_MS_MAX, KEY_BYTES_MAX, MULTI_MAX};
 use trine_protocol::operations::{answer, ask};
 use trine_protocol::queue::{CacheWrite, Transact};
+use trine_protocol::{Error, ErrorCode};
 
 use crate::rest::WAIT_MS_MAX;
 use crate::rest::reply::Failure;
 
-use super::common::{DATA, ENCODING, Encoding, FAILED, IF_DELIVERY, IF_TOKEN, PAIR, TTL_MS, data, if_token, pair};
+use super::common::{
+    DATA, ENCODING, Encoding, FAILED, IF_DELIVERY, IF_TOKEN, PAIR, TTL_MS, data, if_delivery, if_token, pair,
+};
 use super::error::{self, ERROR};
 use super::input::Input;
 use super::json::Json;
@@ -63,6 +67,17 @@ pub(super) const DELETE_STEP: Shape = Shape::new("DeleteStep", &[&[KEY], CONDITI
 pub(super) const ADD_STEP: Shape = Shape::new("AddStep", &[ADD]);
 const WRITTEN: Shape = Shape::new("Written", &[&[VERSION]]);
 const RESULT: Shape = Shape::new("GetResult", &[&[ENTRY, ERROR]]);
+const EVICTABLE: Member =
+    optional("evictable", Kind::Flag, "Lets a full cache evict what this request writes. Waits for a majority.");
+const ATOMIC: Member =
+    optional("atomic", Kind::Flag, "All or nothing: one refusal fails the request. The keys need a common `{tag}`.");
+const ENTRIES: Kind = Kind::List { of: &Kind::Object(&PUT_STEP), min: 1, max: MULTI_MAX };
+const WRITE_RESULT: Shape =
+    Shape::new("WriteResult", &[&[optional("version", PAIR, "Present if this one was written."), ERROR]]);
+const WRITTEN_BATCH: Shape = Shape::new(
+    "WrittenBatch",
+    &[&[FAILED, required("results", list(&Kind::Object(&WRITE_RESULT)), "One for each key.")]],
+);
 const FILL_STATUS: Kind = Kind::Choice { name: "FillStatus", words: &["found", "yours", "timed_out"] };
 
 pub(super) const ROUTES: &[Route] = &[
@@ -91,12 +106,26 @@ pub(super) const ROUTES: &[Route] = &[
         path: "/v1/cache/put",
         summary: "Writes a key. The answer comes when no node can serve the old value and the new one is on disk.",
         changes: true,
-        request: &Shape::new("PutRequest", &[PUT, CONDITIONS, ALONE]).with(ONE_CONDITION),
+        request: &Shape::new("PutRequest", &[PUT, CONDITIONS, ALONE, &[EVICTABLE]]).with(ONE_CONDITION),
         example: r#"{"key": "user:1", "value": {"json": {"name": "Ada"}}, "ttl_ms": 60000}"#,
         response: &WRITTEN,
-        handler: |caller, input| {
-            Box::pin(async move { guarded(caller, Transact::write(read_put(input)?), input).await })
-        },
+        handler: |caller, input| Box::pin(put(caller, input)),
+    },
+    Route {
+        path: "/v1/cache/put-batch",
+        summary: "Writes keys, with values of 2 MiB in all. The answer comes when a majority has them on disk.",
+        changes: true,
+        request: &Shape::new(
+            "PutBatchRequest",
+            &[&[
+                required("entries", ENTRIES, "Each is written or fails by itself, unless `atomic`."),
+                ATOMIC,
+                EVICTABLE,
+            ]],
+        ),
+        example: r#"{"entries": [{"key": "user:1", "value": {"text": "Ada"}}, {"key": "user:2", "value": {"text": "Bo"}}]}"#,
+        response: &WRITTEN_BATCH,
+        handler: |caller, input| Box::pin(put_batch(caller, input)),
     },
     Route {
         path: "/v1/cache/add",
@@ -153,6 +182,18 @@ pub(super) const ROUTES: &[Route] = &[
         handler: |caller, input| Box::pin(guarded(caller, Transact::write(read_delete(input)), input)),
     },
     Route {
+        path: "/v1/cache/delete-batch",
+        summary: "Deletes keys. The answer comes when a majority has that on disk.",
+        changes: true,
+        request: &Shape::new(
+            "DeleteBatchRequest",
+            &[&[required("keys", KEYS, "Each is deleted or fails by itself, unless `atomic`."), ATOMIC, IF_TOKEN]],
+        ),
+        example: r#"{"keys": ["user:1", "user:2"]}"#,
+        response: &WRITTEN_BATCH,
+        handler: |caller, input| Box::pin(delete_batch(caller, input)),
+    },
+    Route {
         path: "/v1/cache/delete-prefix",
         summary: "Deletes all keys with a prefix, each by itself. Repeat it if it fails half-way.",
         changes: true,
@@ -177,7 +218,11 @@ fn only_if(input: &mut Input) -> OnlyIf {
 }
 
 pub(super) fn read_put(input: &mut Input) -> Result<CacheWrite, Failure> {
-    Ok(CacheWrite::Put(Put {
+    put_of(input).map(CacheWrite::Put)
+}
+
+fn put_of(input: &mut Input) -> Result<Put, Failure> {
+    Ok(Put {
         key: input.text("key"),
         value: data(input, "value")?,
         only_if: only_if(input),
@@ -186,7 +231,7 @@ pub(super) fn read_put(input: &mut Input) -> Result<CacheWrite, Failure> {
         content_type: input.text("content_type"),
         fill: fill_token(&input.text("fill")).unwrap_or(0),
         if_token: if_token(input),
-    }))
+    })
 }
 
 pub(super) fn read_delete(input: &mut Input) -> CacheWrite {
@@ -207,6 +252,42 @@ fn entry(got: &Got, encoding: Encoding) -> Option<Json> {
 async fn get(caller: Caller<'_>, input: &mut Input) -> Answer {
     let got = ask(caller.node, Get { key: input.text("key") }).await?;
     Ok(Json::new().object("entry", entry(&got, Encoding::read(input))).reply())
+}
+
+async fn put(caller: Caller<'_>, input: &mut Input) -> Answer {
+    if !input.flag("evictable") {
+        return guarded(caller, Transact::write(read_put(input)?), input).await;
+    }
+    let writes = vec![KeyWrite::Put(put_of(input)?)];
+    if if_delivery(input).is_some() {
+        let what = "a write with if_delivery cannot be evictable: leave one of them out";
+        return Err(Error::new(ErrorCode::InvalidArgument, what).into());
+    }
+    let written = ask(caller.node, WriteKeys { writes, atomic: false, evictable: true }).await?.results.pop();
+    let written = written.ok_or_else(|| Error::new(ErrorCode::Internal, "the write has no result"))??;
+    Ok(show(written).reply())
+}
+
+fn show(written: Written) -> Json {
+    Json::new().text("version", &written.version.to_string())
+}
+
+async fn put_batch(caller: Caller<'_>, input: &mut Input) -> Answer {
+    let puts = input.entries("entries").iter_mut().map(|(_, entry)| put_of(entry).map(KeyWrite::Put));
+    let writes = puts.collect::<Result<Vec<_>, Failure>>()?;
+    write_keys(caller, WriteKeys { writes, atomic: input.flag("atomic"), evictable: input.flag("evictable") }).await
+}
+
+async fn delete_batch(caller: Caller<'_>, input: &mut Input) -> Answer {
+    let grant = if_token(input);
+    let deletion = |key| KeyWrite::Delete(Delete { key, if_token: grant.clone(), ..Delete::default() });
+    let writes = input.texts("keys").into_iter().map(deletion).collect();
+    write_keys(caller, WriteKeys { writes, atomic: input.flag("atomic"), evictable: false }).await
+}
+
+async fn write_keys(caller: Caller<'_>, request: WriteKeys) -> Answer {
+    let results = ask(caller.node, request).await?.results;
+    Ok(error::results(results.into_iter().map(|result| result.map(show)).collect()))
 }
 
 async fn add(caller: Caller<'_>, input: &mut Input) -> Answer {

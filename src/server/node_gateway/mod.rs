@@ -24,7 +24,7 @@ use trine_core::cache::Versioned;
 use trine_core::ids::{GroupId, Index};
 use trine_core::node::claim::{Claim, Won};
 use trine_protocol::cache::{
-    DeletePrefix, Explain, Filling, Got, KeyWrite, KeysWritten, LineState, MultiWritten, Source, WriteKeys, Written,
+    DeletePrefix, Explain, Filling, Got, KeyWrite, LineState, MultiWritten, Source, WriteKeys, Written,
 };
 use trine_protocol::cluster::{BackupBegun, BackupRead, BackupReplica, GroupStatus, NodeStatus, RefusalsListed};
 use trine_protocol::placement::Ring;
@@ -49,7 +49,7 @@ use super::standing::Standing;
 use super::{disk, hangs};
 
 use declare::Declaration;
-use writes::Writes;
+use writes::{Writes, keys_written};
 
 mod declare;
 mod multi;
@@ -99,6 +99,8 @@ enum Submitted {
     Waiting(ReplyHandle),
 }
 
+type WrapResults = fn(Vec<Result<Written, Error>>) -> Result<Response, Error>;
+
 /// A request, classified by how it is executed.
 enum Call {
     One(Submitted),
@@ -108,7 +110,7 @@ enum Call {
     /// Reads of several keys, already submitted.
     Reads(Vec<Submitted>),
     /// Writes of several keys, of which the first are submitted. The function wraps the results.
-    Writes(Box<Writes>, fn(Vec<Result<Written, Error>>) -> Response),
+    Writes(Box<Writes>, WrapResults),
     /// Lists the keys first, then deletes them.
     DeletePrefix(DeletePrefix),
     /// Guards a change of the number of partitions.
@@ -388,7 +390,7 @@ impl Gateway for NodeGateway {
                 Ok(()) => {
                     let writes = multi.puts.into_iter().map(KeyWrite::Put).collect();
                     let writes = self.router.submit_writes(writes, false, &options);
-                    Call::Writes(Box::new(writes), |results| Response::MultiPut(MultiWritten { results }))
+                    Call::Writes(Box::new(writes), |results| Ok(Response::MultiPut(MultiWritten { results })))
                 }
                 Err(error) => Call::refused(error),
             },
@@ -398,7 +400,7 @@ impl Gateway for NodeGateway {
             Request::WriteKeys(keys) => match keys.check() {
                 Ok(()) => {
                     let writes = self.router.submit_writes(keys.writes, keys.evictable, &options);
-                    Call::Writes(Box::new(writes), |results| Response::WriteKeys(KeysWritten { results }))
+                    Call::Writes(Box::new(writes), keys_written)
                 }
                 Err(error) => Call::refused(error),
             },
@@ -425,7 +427,7 @@ impl Gateway for NodeGateway {
                 }
                 Call::BackupRead(read) => Box::pin(Arc::clone(&router).read_backup(read)).await,
                 Call::Reads(reads) => Box::pin(router.join_reads(reads, options.deadline)).await,
-                Call::Writes(writes, answer) => Ok(answer(Box::pin(writes.join(&router)).await)),
+                Call::Writes(writes, answer) => answer(Box::pin(writes.join(&router)).await),
                 Call::Survey(own) => Box::pin(router.survey(*own)).await,
                 Call::Declare(change) => Box::pin(Arc::clone(&router).declare(*change, options)).await,
                 Call::DeletePrefix(delete) => Box::pin(router.delete_prefix(delete, &options)).await,

@@ -3,9 +3,11 @@ use futures_util::FutureExt;
 use tokio::sync::watch;
 use trine_core::cache::{LeaseTag, Line, LineChange, Versioned, Visits};
 use trine_core::ids::{Incarnation, NodeId};
+use trine_core::level;
+use trine_core::node::Roster;
 use trine_core::node::effect::{Input, SessionRef};
 use trine_protocol::build::Build;
-use trine_protocol::cache::{Get, Keys, MultiGet, MultiPut, OnlyIf, Put, Version, Written};
+use trine_protocol::cache::{Get, Keys, KeysWritten, MultiGet, MultiPut, OnlyIf, Put, Version, Written};
 use trine_protocol::cluster::{KeepAlive, OpenSession, Status};
 use trine_protocol::limits::{KEY_BYTES_MAX, MULTI_MAX, VALUE_BYTES_MAX};
 use trine_protocol::queue::Enqueue;
@@ -27,6 +29,12 @@ struct Bench {
 }
 
 fn bench() -> Bench {
+    bench_at(level::CACHE_BATCHES)
+}
+
+fn bench_at(level: u32) -> Bench {
+    let raised = serde_json::from_value(serde_json::json!({ "level": level, "version": "" })).unwrap();
+    let roster = Roster { raised, ..Roster::default() };
     let ring = Ring::new(GROUPS).unwrap();
     let lines = Arc::new(SharedLines::new(GROUPS));
     let replies = Arc::new(ReplyTable::default());
@@ -45,7 +53,7 @@ fn bench() -> Bench {
     };
     let node = NodeInfo {
         identity: Arc::new(identity),
-        standing: Arc::new(Standing::of_node1(Default::default())),
+        standing: Arc::new(Standing::of_node1(roster)),
         protection: Protection::default(),
         others: Others::new(crate::transport::peer::Arrivals::default(), crate::transport::Outbox::default()),
         redis: None,
@@ -182,7 +190,9 @@ async fn an_invalid_batch_gets_one_error_and_not_one_for_each_key() {
         (vec!["k".to_owned(), String::new()], ErrorCode::InvalidArgument),
         (vec!["k".to_owned(), "k".repeat(KEY_BYTES_MAX + 1)], ErrorCode::TooLarge),
     ] {
-        let puts = keys.iter().map(|key| Put { key: key.clone(), ..Put::default() }).collect();
+        let puts: Vec<Put> = keys.iter().map(|key| Put { key: key.clone(), ..Put::default() }).collect();
+        let writes = puts.iter().cloned().map(KeyWrite::Put).collect();
+        assert_eq!(bench.code_now(WriteKeys { writes, ..WriteKeys::default() }, plain()), Some(code));
         assert_eq!(bench.code_now(MultiPut { puts }, plain()), Some(code));
         assert_eq!(bench.code_now(MultiGet { keys }, plain()), Some(code));
     }
@@ -215,33 +225,35 @@ fn readiness_names_what_is_missing_and_a_shutdown_refuses() {
     assert_eq!((status.node.as_str(), status.cluster_id, status.groups.len()), ("node1", 5, 3));
 }
 
-/// Deletes all keys with a prefix in three groups with one key each, while replicas give these answers to each
-/// deletion.
-async fn delete_prefix(answer: impl Fn(u32, &OnlyIf) -> Option<ErrorCode>) -> Result<u64, ErrorCode> {
-    let bench = bench();
-    let call = bench.gateway.call(DeletePrefix { prefix: "p:".into() }.into(), CallOptions::default());
-    let mut call = std::pin::pin!(call);
+/// Executes a request, while replicas give these answers to each write. Each group lists one key.
+/// Also returns the requests that the replicas got.
+async fn execute(
+    level: u32,
+    request: impl Into<Request>,
+    answer: impl Fn(u32, &KeyWrite) -> Option<ErrorCode>,
+) -> (Result<Response, ErrorCode>, Vec<Request>) {
+    let bench = bench_at(level);
+    let mut call = std::pin::pin!(bench.gateway.call(request.into(), CallOptions::default()));
+    let mut asked = Vec::new();
     loop {
         if let Some(result) = call.as_mut().now_or_never() {
-            return match result {
-                Ok(Response::DeletePrefix(deleted)) => Ok(deleted.deleted),
-                Ok(other) => panic!("{other:?}"),
-                Err(error) => Err(error.code),
-            };
+            return (result.map_err(|error| error.code), asked);
         }
         for group in 0..GROUPS {
+            let written = |write: &KeyWrite| match answer(group, write) {
+                Some(code) => Err(Error::new(code, "as the test says")),
+                None => Ok(Written { version: Version { epoch: 9, count: 0 } }),
+            };
             for input in bench.inputs(group) {
                 let Input::Request { id, request, .. } = input else { panic!("{input:?}") };
+                asked.push(request.clone());
                 let outcome = match request {
-                    Request::ListKeys(_) => {
-                        let key =
-                            (0..).map(|number| format!("p:{number}")).find(|key| bench.ring.group_of_key(key) == group);
-                        Ok(Response::ListKeys(Keys { keys: key.into_iter().collect(), more: false }))
+                    Request::ListKeys(_) => Ok(Response::ListKeys(Keys { keys: vec![key_in(group)], more: false })),
+                    Request::Put(put) => written(&KeyWrite::Put(put)).map(Response::Put),
+                    Request::Delete(delete) => written(&KeyWrite::Delete(delete)).map(Response::Delete),
+                    Request::WriteKeys(keys) => {
+                        Ok(Response::WriteKeys(KeysWritten { results: keys.writes.iter().map(written).collect() }))
                     }
-                    Request::Delete(delete) => match answer(group, &delete.only_if) {
-                        Some(code) => Err(Error::new(code, "as the test says")),
-                        None => Ok(Response::Delete(Written { version: Version { epoch: 9, count: 0 } })),
-                    },
                     other => panic!("{other:?}"),
                 };
                 bench.replies.answer(id, outcome);
@@ -251,18 +263,69 @@ async fn delete_prefix(answer: impl Fn(u32, &OnlyIf) -> Option<ErrorCode>) -> Re
     }
 }
 
+fn key_in(group: u32) -> String {
+    let ring = Ring::new(GROUPS).unwrap();
+    (0..1_000).map(|number| format!("p:{number}")).find(|key| ring.group_of_key(key) == group).unwrap()
+}
+
+fn put_in(group: u32) -> Put {
+    Put { key: key_in(group), ..Put::default() }
+}
+
+#[tokio::test]
+async fn a_batch_has_a_request_for_each_group_and_round_or_writes_through_on_an_older_cluster() {
+    let batch = |groups: &[u32]| {
+        let writes = groups.iter().map(|group| KeyWrite::Put(put_in(*group))).collect();
+        Request::from(WriteKeys { writes, atomic: false, evictable: true })
+    };
+    let (_, asked) = execute(level::CACHE_BATCHES, batch(&[2, 0, 2]), |_, _| None).await;
+    assert_eq!(asked, [batch(&[0]), batch(&[2]), batch(&[2])]);
+    let (_, asked) = execute(level::CACHE_BATCHES - 1, batch(&[2, 0, 2]), |_, _| None).await;
+    assert_eq!(asked, [0, 2, 2].map(|group| Request::from(Put { through: true, ..put_in(group) })));
+}
+
+#[tokio::test]
+async fn a_batch_fails_as_a_whole_only_if_all_its_writes_may_be_sent_again() {
+    use ErrorCode::{ConditionFailed, NoLeader, OutcomeUnknown, Overloaded};
+    let puts = vec![put_in(1), put_in(0)];
+    let batch = WriteKeys { writes: puts.iter().cloned().map(KeyWrite::Put).collect(), ..WriteKeys::default() };
+    let codes = async |request: Request, of_first: Option<ErrorCode>| {
+        let answer = |group: u32, _: &KeyWrite| if group == 1 { of_first } else { Some(Overloaded) };
+        let results = match execute(level::CACHE_BATCHES, request, answer).await.0? {
+            Response::WriteKeys(KeysWritten { results }) | Response::MultiPut(MultiWritten { results }) => results,
+            other => panic!("{other:?}"),
+        };
+        Ok::<_, ErrorCode>(Vec::from_iter(results.into_iter().map(|result| result.err().map(|error| error.code))))
+    };
+    for first in [None, Some(ConditionFailed), Some(OutcomeUnknown)] {
+        assert_eq!(codes(batch.clone().into(), first).await, Ok(vec![first, Some(Overloaded)]));
+    }
+    assert_eq!(codes(batch.into(), Some(NoLeader)).await, Err(NoLeader));
+    assert_eq!(codes(MultiPut { puts }.into(), Some(NoLeader)).await, Ok(vec![Some(NoLeader), Some(Overloaded)]));
+}
+
+async fn delete_prefix(level: u32, answer: impl Fn(u32, &KeyWrite) -> Option<ErrorCode>) -> Result<u64, ErrorCode> {
+    match execute(level, DeletePrefix { prefix: "p:".into() }, answer).await.0? {
+        Response::DeletePrefix(deleted) => Ok(deleted.deleted),
+        other => panic!("{other:?}"),
+    }
+}
+
 #[tokio::test]
 async fn a_key_that_cannot_be_deleted_stops_no_other_one() {
-    let away =
-        |group: u32, only_if: &OnlyIf| (group == 0 && *only_if == OnlyIf::Present).then_some(ErrorCode::OwnerAway);
-    assert_eq!(delete_prefix(away).await, Ok(3), "a deletion without a condition needs no owner");
-    let gone = |group: u32, _: &OnlyIf| (group == 1).then_some(ErrorCode::ConditionFailed);
-    assert_eq!(delete_prefix(gone).await, Ok(2), "somebody else deleted it first");
-    let deleted = std::cell::Cell::new(0);
-    let full = |group: u32, _: &OnlyIf| {
-        deleted.set(deleted.get() + u32::from(group > 0));
-        (group == 0).then_some(ErrorCode::Overloaded)
-    };
-    assert_eq!(delete_prefix(full).await, Err(ErrorCode::Overloaded));
-    assert_eq!(deleted.get(), 2, "the other groups' keys are gone all the same");
+    for level in [level::FIRST, level::CACHE_BATCHES] {
+        let away = |group: u32, write: &KeyWrite| {
+            (group == 0 && write.only_if() == OnlyIf::Present).then_some(ErrorCode::OwnerAway)
+        };
+        assert_eq!(delete_prefix(level, away).await, Ok(3), "a deletion without a condition needs no owner");
+        let gone = |group: u32, _: &KeyWrite| (group == 1).then_some(ErrorCode::ConditionFailed);
+        assert_eq!(delete_prefix(level, gone).await, Ok(2), "somebody else deleted it first");
+        let deleted = std::cell::Cell::new(0);
+        let full = |group: u32, _: &KeyWrite| {
+            deleted.set(deleted.get() + u32::from(group > 0));
+            (group == 0).then_some(ErrorCode::Overloaded)
+        };
+        assert_eq!(delete_prefix(level, full).await, Err(ErrorCode::Overloaded));
+        assert_eq!(deleted.get(), 2, "the other groups' keys are gone all the same");
+    }
 }

@@ -2,12 +2,13 @@
 //! this node's session.
 //!
 //! One entry writes a key once. So the writes are done in *rounds*, and a key that comes again begins the next one.
-//! A write goes by itself, like a request of its own, below feature level 3, or if only Redis can check its condition.
+//! A write goes by itself, as a write-through, below feature level 3, or if only Redis can check its condition.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use trine_core::level;
-use trine_protocol::cache::{KeyWrite, OnlyIf, WriteKeys, Written};
+use trine_protocol::cache::{Delete, KeyWrite, KeysWritten, OnlyIf, Put, WriteKeys, Written};
+use trine_protocol::error::Outcome;
 use trine_protocol::operations::mismatch;
 use trine_protocol::{Error, Request, Response};
 
@@ -26,6 +27,16 @@ pub(super) struct Writes {
     evictable: bool,
     options: CallOptions,
     began_us: u64,
+}
+
+/// The answer to a `WriteKeys`. If all its writes may be sent again, so may the request: clients then repeat it by their
+/// usual rules, and leave a node that is cut off.
+pub(super) fn keys_written(results: Vec<Result<Written, Error>>) -> Result<Response, Error> {
+    let is_not_done = |error: &Error| error.code.outcome() == Outcome::NotDone;
+    match results.first() {
+        Some(Err(first)) if results.iter().all(|result| result.as_ref().is_err_and(is_not_done)) => Err(first.clone()),
+        _ => Ok(Response::WriteKeys(KeysWritten { results })),
+    }
 }
 
 impl Router {
@@ -56,7 +67,11 @@ impl Writes {
                 writes.push(write);
                 places.push(place);
             } else {
-                self.parts.push((router.submit(write.into(), &options), vec![place]));
+                let request: Request = match write {
+                    KeyWrite::Put(put) => Put { through: true, ..put }.into(),
+                    KeyWrite::Delete(delete) => Delete { through: true, ..delete }.into(),
+                };
+                self.parts.push((router.submit(request, &options), vec![place]));
             }
         }
         for (group, (writes, places)) in groups {

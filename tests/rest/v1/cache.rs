@@ -68,3 +68,33 @@ fn one_caller_fills_a_key_and_the_others_get_its_value() {
     assert_eq!(json!([found["status"], found["entry"]["value"]["text"]]), json!(["found", "computed"]));
     api.refused("cache/put", put("k", "late", right), "StaleFill");
 }
+
+#[test]
+fn a_batch_has_a_result_for_each_key_or_is_atomic() {
+    let api = Api::start(3);
+    let texts =
+        |keys: &[&str]| each(&api.ok("cache/get-batch", json!({ "keys": keys }))["results"], "/entry/value/text");
+    let entries =
+        [put("{t}a", "1", json!({})), put("{t}b", "1", json!({ "if_exists": true })), put("c", "1", json!({}))];
+    api.refused("cache/put-batch", json!({ "entries": entries[..2], "atomic": true }), "ConditionFailed");
+    assert_eq!(texts(&["{t}a"]), json!([null]));
+    let written = api.ok("cache/put-batch", json!({ "entries": entries, "evictable": true }));
+    assert_eq!(written["failed"], 1);
+    assert_eq!(each(&written["results"], "/error/code"), json!([null, "ConditionFailed", null]));
+    let swap = put("c", "2", json!({ "if_version": written["results"][2]["version"], "evictable": true }));
+    let version = api.ok("cache/put", swap.clone())["version"].take();
+    assert_eq!(api.ok("cache/get", json!({ "key": "c" }))["entry"]["version"], version);
+    api.refused("cache/put", swap.clone(), "ConditionFailed");
+    api.refused(
+        "cache/put",
+        with(&swap, json!({ "if_delivery": { "queue": "c", "receipt": "a-c" } })),
+        "InvalidArgument",
+    );
+    assert_eq!(texts(&["{t}a", "{t}b", "c"]), json!(["1", null, "2"]));
+
+    let late = json!({ "keys": ["{t}a", "{t}b"], "if_token": { "lock": "{t}lock", "token": 1 } });
+    assert_eq!(api.ok("cache/delete-batch", late.clone())["failed"], 2);
+    api.refused("cache/delete-batch", with(&late, json!({ "atomic": true })), "LockNotHeld");
+    assert_eq!(api.ok("cache/delete-batch", json!({ "keys": ["{t}a", "{t}b", "c"] }))["failed"], 0);
+    assert_eq!(texts(&["{t}a", "c"]), json!([null, null]));
+}

@@ -43,7 +43,7 @@ tables! {
     7 Fences "fences", "fences in this group", TooLarge 0, "remove fences with `trine lock unfence` and give new ones a time to live";
     8 Sessions "sessions", "sessions in this group", Overloaded 1_000, "reuse sessions and let unused ones expire";
     9 AnswerBytes "answer_bytes", "bytes of stored answers in this group", Overloaded 100, "raise `acked_below`";
-    10 CacheBytes "cache_bytes", "bytes in this group's main memory", TooLarge 0, "delete keys and give new ones a time to live";
+    10 CacheBytes "cache_bytes", "bytes in this group's main memory", TooLarge 0, "delete keys, write values as evictable or with a time to live, or start the nodes with `--evictable PREFIX` or a larger `--cache-mb`";
     11 Dequeues "waiting_dequeues", "waiting dequeues at this group's leader", Overloaded 100, "wait with fewer consumers";
     12 Observers "observers", "observers at this group's leader", Overloaded 1_000, "observe fewer locks";
     13 Waits "waits", "waiting requests for this group on this node", Overloaded 100, "wait for less at once";
