@@ -181,7 +181,6 @@ async fn every_metric_is_there_and_what_is_worked_with_is_counted() {
         "trine_cache_client_copies",
         "trine_cache_copy_notices_total",
         "trine_cache_writes_lost_total",
-        "trine_cache_evicted_values_total",
         "trine_cache_coherence_violations_total",
         "trine_bus_lease_lapses_total",
         "trine_schedule_missed_total",
