@@ -3,7 +3,7 @@
 FROM debian:bookworm-slim AS manifests
 WORKDIR /src
 COPY . .
-RUN find . -type f ! -name Cargo.toml ! -name Cargo.lock ! -name lib.rs ! -name main.rs -delete \
+RUN find . -type f ! -name Cargo.toml ! -name Cargo.lock ! -name lib.rs ! -name main.rs ! -name build.rs -delete \
  && find . -type d -empty -delete \
  && for file in $(find . -name '*.rs'); do echo 'fn main() {}' >"$file"; done
 
@@ -21,6 +21,7 @@ RUN find . -path ./target -prune -o -name '*.rs' -exec touch {} + \
  && cargo build --release --locked --package trine --package trine-loadgen
 # In one folder, because older engines lose a layer between two copies from here. The certificates are for a Redis behind rediss://.
 RUN mkdir -p /image/etc/ssl/certs /image/usr/local/bin \
+ && install -Dm644 -t /image/usr/share/doc/trine NOTICE \
  && cp /etc/ssl/certs/ca-certificates.crt /image/etc/ssl/certs/ \
  && cp target/release/trine target/release/trine-loadgen /image/usr/local/bin/
 

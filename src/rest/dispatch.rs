@@ -254,7 +254,11 @@ fn find_route(head: &Parts, only_health: bool) -> Result<Routed, Failure> {
         };
     }
     let route = table::find(head.uri.path()).filter(|route| !only_health || route.operation.is_health());
-    let route = route.ok_or(Failure::NotFound)?;
+    let Some(route) = route else {
+        let is_read = !only_health && matches!(head.method, Method::GET | Method::HEAD);
+        let file = is_read.then(|| docs::file(head.uri.path(), &head.headers)).flatten();
+        return file.map(Routed::Answered).ok_or(Failure::NotFound);
+    };
     match &head.method {
         method if route.takes(method) => Ok(Routed::Found(route)),
         &Method::OPTIONS => Ok(Routed::Answered(allowed(&route.allow()))),

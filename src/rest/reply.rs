@@ -38,6 +38,8 @@ pub(crate) struct Reply {
 #[derive(Debug)]
 enum Effect {
     None,
+    /// None, and the body lives as long as the process.
+    Shared,
     /// Only this, which can be given back.
     Won(Option<Box<Won>>),
     Lasting,
@@ -62,6 +64,11 @@ impl Reply {
     pub(crate) fn text(status: StatusCode, content_type: &'static str, body: impl Into<Bytes>) -> Self {
         let headers = vec![(CONTENT_TYPE, HeaderValue::from_static(content_type))];
         Self { status, headers, body: body.into(), extensible: false, effect: Effect::None }
+    }
+
+    /// A file of the binary, which takes no memory however many clients read it.
+    pub(crate) fn shared(content_type: &'static str, body: &'static [u8]) -> Self {
+        Self { effect: Effect::Shared, ..Self::text(StatusCode::OK, content_type, body) }
     }
 
     /// No body.
@@ -145,9 +152,12 @@ impl Reply {
     /// # Errors
     /// Those of [`Room::keep`], or `OutcomeUnknown` if the request has changed something for good.
     pub(crate) fn within(self, room: Room) -> Result<Self, Error> {
+        if matches!(self.effect, Effect::Shared) {
+            return Ok(self);
+        }
         match (room.keep(self.body, matches!(self.effect, Effect::Won(_))), self.effect) {
             (Ok(body), effect) => Ok(Self { body, effect, ..self }),
-            (Err(error), Effect::None | Effect::Won(_)) => Err(error),
+            (Err(error), Effect::None | Effect::Shared | Effect::Won(_)) => Err(error),
             (Err(_), Effect::Lasting) => {
                 let what = "the request was executed, but there is no memory for its answer";
                 Err(Error::new(ErrorCode::OutcomeUnknown, what))

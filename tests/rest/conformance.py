@@ -15,6 +15,8 @@ import sys
 import tempfile
 import time
 import urllib.request
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 FAMILIES = (4101, 4201, 7000, 8000, 9000)
@@ -79,22 +81,28 @@ def await_ready(nodes: subprocess.Popen[bytes], address: str) -> None:
     sys.exit("the nodes did not get ready")
 
 
-def check(trine: Path, options: list[str]) -> int:
-    """Runs schemathesis, which has all checks on by default, against a new cluster."""
+@contextmanager
+def cluster(trine: Path, folder: str, *options: str) -> Iterator[str]:
+    """Runs a new cluster in this folder, and gives an HTTP address of it."""
     offset = free_offset()
     address = f"http://127.0.0.1:{8000 + offset}"
     environment = {name: value for name, value in os.environ.items() if not name.startswith("TRINE_")}
-    with tempfile.TemporaryDirectory() as folder:
+    up = [str(trine), "up", "--port-offset", str(offset), *options]
+    with subprocess.Popen(up, cwd=folder, env=environment, stdout=subprocess.DEVNULL) as nodes:
+        try:
+            await_ready(nodes, address)
+            yield address
+        finally:
+            nodes.terminate()
+
+
+def check(trine: Path, options: list[str]) -> int:
+    """Runs schemathesis, which has all checks on by default, against a new cluster."""
+    with tempfile.TemporaryDirectory() as folder, cluster(trine, folder) as address:
         Path(folder, "hooks.py").write_text(HOOKS)
         Path(folder, "schemathesis.toml").write_text(CONFIG)
-        up = [str(trine), "up", "--port-offset", str(offset)]
-        with subprocess.Popen(up, cwd=folder, env=environment, stdout=subprocess.DEVNULL) as nodes:
-            try:
-                await_ready(nodes, address)
-                run = [sys.executable, "-m", "schemathesis.cli", "run", f"{address}/openapi.json", *options]
-                return subprocess.call(run, cwd=folder, env=environment | {"SCHEMATHESIS_HOOKS": "hooks", "no_proxy": "127.0.0.1"})
-            finally:
-                nodes.terminate()
+        run = [sys.executable, "-m", "schemathesis.cli", "run", f"{address}/openapi.json", *options]
+        return subprocess.call(run, cwd=folder, env=os.environ | {"SCHEMATHESIS_HOOKS": "hooks", "no_proxy": "127.0.0.1"})
 
 
 def main() -> int:

@@ -158,10 +158,28 @@ async fn the_pages_need_nothing_from_elsewhere() {
         assert_eq!(page.header("content-type"), Some("text/html; charset=utf-8"));
         assert!(page.header("content-security-policy").unwrap().starts_with("default-src 'none'"));
         let text = page.text();
-        assert!(text.contains("fetch(\"/openapi.json\")") && text.contains("<title>Trine"), "{path}");
-        assert!(text.contains("function visible("), "{path} shows marks that reorder text");
-        for marker in ["http:", "https:", "src=", "@import", "url("] {
-            assert!(!text.contains(marker), "{path} names {marker}");
+        assert!(text.contains("<title>Trine") && !text.contains("//"), "{text}");
+        let files = Vec::from_iter(text.split('"').filter(|value| value.starts_with("/docs/")));
+        assert!(files.len() >= 2, "{text}");
+        for file in files {
+            let answer = service.get(file).await;
+            assert_eq!((answer.status, answer.header("content-encoding")), (200, None), "{file}");
+            assert!(!answer.text().is_empty(), "{file}");
         }
+    }
+}
+
+#[tokio::test]
+async fn swagger_ui_is_compressed_for_clients_that_accept_it() {
+    let service = Service::start(RestOptions::default()).await;
+    let (at, path) = (service.addresses[0], "/docs/swagger-ui-bundle.js");
+    let plain = service.ask_at(at, "GET", path, "accept-encoding: gzip;q=0\r\n", b"").await;
+    assert!(plain.text().contains("SwaggerUIBundle"));
+    let packed = service.ask_at(at, "GET", path, "accept-encoding: br, gzip\r\n", b"").await;
+    assert_eq!(packed.header("content-encoding"), Some("gzip"));
+    assert!(packed.body.len() < 500_000, "{} bytes", packed.body.len());
+    assert!(packed.body.ends_with(&u32::try_from(plain.body.len()).unwrap().to_le_bytes()));
+    for missing in ["/docs/", "/docs/swagger-ui.js", "/docs/../docs/docs.js"] {
+        assert_eq!(service.get(missing).await.status, 404, "{missing}");
     }
 }

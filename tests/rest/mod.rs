@@ -9,6 +9,7 @@ mod http;
 mod input;
 mod limits;
 mod memory;
+mod names;
 mod queues;
 mod tls;
 mod unknown;

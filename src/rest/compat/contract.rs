@@ -244,7 +244,7 @@ pub(super) const DOCUMENTATION_ROUTES: &[Route] = &[
         operation: Operation::Docs,
         tag: "documentation",
         id: "docs",
-        summary: "Interactive documentation: a form for each operation.",
+        summary: "Interactive documentation: Swagger UI.",
         query: &[],
         body: None,
         body_example: "",

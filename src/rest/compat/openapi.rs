@@ -1,4 +1,7 @@
 //! Serves `/openapi.json`: the table of routes as OpenAPI 3.1.
+//!
+//! Each body has a `title` that begins with `Compat`. A generator would otherwise make up a name, such as `AckRequest`,
+//! and silently replace the component of the complete API that has it. Answers are open, as they are there.
 
 use std::sync::LazyLock;
 
@@ -11,7 +14,8 @@ use super::route::{Answer, Form, Operation, Route};
 use super::table;
 use crate::rest::reply::{JSON, Reply};
 use crate::rest::unknown::{NAME_CHARS_MAX, NAMES_MAX};
-use crate::rest::v1::{self, describe::reference};
+use crate::rest::v1;
+use crate::rest::v1::describe::{capitalised, reference};
 
 /// Answers that every route may give: status, name among the components, meaning.
 const COMMON: &[(u16, &str, &str)] = &[
@@ -67,6 +71,7 @@ fn describe() -> Value {
         "security": [{}, { "token": [] }],
         "tags": [
             { "name": "v1 queue", "description": "Durable queues. A partitioned one works by its own name." },
+            { "name": "v1 schedule", "description": "Messages at recurring instants." },
             { "name": "v1 lock", "description": "Locks and semaphores with a lease and a fencing token." },
             { "name": "v1 cache", "description": "A coherent cache." },
             { "name": "v1 transact", "description": "Steps on queues, a lock and the cache as one." },
@@ -86,7 +91,19 @@ fn describe() -> Value {
         },
     });
     v1::describe::add_to(&mut api);
+    let paths = api["paths"].as_object_mut().into_iter().flat_map(Map::values_mut);
+    paths.filter_map(Value::as_object_mut).flat_map(Map::values_mut).for_each(split_summary);
     api
+}
+
+/// A summary is one line of plain text. The other sentences become the description, which is Markdown.
+fn split_summary(operation: &mut Value) {
+    let text = operation["summary"].as_str().unwrap_or_default().to_owned();
+    let (first, rest) = text.split_at(text.find(". ").map_or(text.len(), |at| at + 1));
+    operation["summary"] = first.replace('`', "").into();
+    if !rest.is_empty() {
+        operation["description"] = rest.trim_start().into();
+    }
 }
 
 fn operation(route: &Route) -> Value {
@@ -102,7 +119,7 @@ fn operation(route: &Route) -> Value {
     }
     let mut responses = Map::new();
     for answer in route.answers {
-        responses.insert(answer.status.to_string(), response(answer));
+        responses.insert(answer.status.to_string(), response(route, answer));
     }
     for (status, name, _) in COMMON {
         let reference = json!({ "$ref": format!("#/components/responses/{name}") });
@@ -124,6 +141,7 @@ fn parameter(field: &Field) -> Value {
 
 fn request(route: &Route, fields: &[Field]) -> Value {
     let mut schema = object(fields);
+    schema["title"] = format!("Compat{}Request", capitalised(route.id)).into();
     for field in fields.iter().filter(|field| field.presence == Presence::Optional) {
         let property = &mut schema["properties"][field.name];
         property["type"] = json!([property["type"], "null"]);
@@ -140,9 +158,13 @@ fn request(route: &Route, fields: &[Field]) -> Value {
     schema
 }
 
-fn response(answer: &Answer) -> Value {
+fn response(route: &Route, answer: &Answer) -> Value {
     let content = match answer.form {
-        Form::Object(fields) => json!({ "application/json": { "schema": listing(object(fields)) } }),
+        Form::Object(fields) => {
+            let mut schema = listing(object(fields));
+            schema["title"] = format!("Compat{}Answer{}", capitalised(route.id), answer.status).into();
+            json!({ "application/json": { "schema": schema } })
+        }
         Form::Detail => json!({ "application/json": { "schema": reference("Error") } }),
         Form::Html => json!({ "text/html": { "schema": { "type": "string" } } }),
         Form::Text => json!({ "text/plain": { "schema": { "type": "string" } } }),
@@ -166,9 +188,15 @@ fn object(fields: &[Field]) -> Value {
     json!({ "type": "object", "properties": properties, "required": required })
 }
 
-/// Adds the members that list ignored names to the schema of an answer.
+/// Opens the schema of an answer to new members and words, and adds the members that list ignored names.
 fn listing(mut schema: Value) -> Value {
+    schema["additionalProperties"] = true.into();
     let properties = &mut schema["properties"];
+    for property in properties.as_object_mut().into_iter().flat_map(Map::values_mut).filter_map(Value::as_object_mut) {
+        if let Some(words) = property.remove("enum") {
+            property.insert("examples".into(), words);
+        }
+    }
     properties["ignored"] = json!({
         "type": "array",
         "items": { "type": "string", "maxLength": NAME_CHARS_MAX },
@@ -225,7 +253,9 @@ fn error_schema() -> Value {
 
 fn validation_schema() -> Value {
     let problem = json!({
+        "title": "CompatProblem",
         "type": "object",
+        "additionalProperties": true,
         "properties": {
             "loc": { "type": "array", "items": { "type": ["string", "integer"] }, "description": "The place of the problem." },
             "msg": { "type": "string", "description": "What is expected, for a person." },

@@ -1,5 +1,11 @@
 //! Adds the routes to the OpenAPI description. Each object and each enumeration of a request is a named component, so
 //! that generated types have names.
+//!
+//! # Invariants
+//! - Requests are closed. Answers are open, because a later version may add members and words: their objects say
+//!   `additionalProperties: true`, without which generated Go and Java refuse a new member, and their words are
+//!   `examples`. So a shape that is in both has two components, and that of the answer begins with `Shown`.
+//! - No two enumerations name a case alike, because Go has all constants of a package in one scope.
 
 use serde_json::{Map, Value, json};
 
@@ -11,20 +17,21 @@ const BASE64: &str = "^([A-Za-z0-9+/]{4})*([A-Za-z0-9+/][AQgw]==|[A-Za-z0-9+/]{2
 
 pub(in crate::rest) fn add_to(api: &mut Value) {
     let mut schemas = Schemas(api["components"]["schemas"].take());
+    // Requests first, because an answer has to know which names they have taken.
+    let requests = Vec::from_iter(super::all().map(|route| schemas.content(route.request, Side::Request)));
     let mut responses = json!({ "200": null });
     for (status, name, about) in STATUSES {
-        let mut response = json!({ "description": about, "content": schemas.content(&FAILURE) });
+        let mut response = json!({ "description": about, "content": schemas.content(&FAILURE, Side::Answer) });
         if matches!(status, 429 | 503) {
             response["headers"]["Retry-After"] = json!({ "description": "Seconds.", "schema": { "type": "integer" } });
         }
         api["components"]["responses"][name] = response;
         responses[status.to_string()]["$ref"] = format!("#/components/responses/{name}").into();
     }
-    for route in super::all() {
+    for (route, mut content) in super::all().zip(requests) {
         let name = route.path.trim_start_matches("/v1/");
-        let mut content = schemas.content(route.request);
         content["application/json"]["example"] = route.example.parse().expect("a test sends every example");
-        responses["200"] = json!({ "description": "Done.", "content": schemas.content(route.response) });
+        responses["200"] = json!({ "description": "Done.", "content": schemas.content(route.response, Side::Answer) });
         api["paths"][route.path]["post"] = json!({
             "operationId": format!("v1_{}", name.replace(['/', '-'], "_")),
             "tags": [format!("v1 {}", name.split_once('/').map_or(name, |(service, _)| service))],
@@ -33,16 +40,20 @@ pub(in crate::rest) fn add_to(api: &mut Value) {
             "responses": responses,
         });
     }
-    // Only requests are closed: a later version may add members and words to answers.
-    super::all().for_each(|route| schemas.close(route.request));
     api["components"]["schemas"] = schemas.0;
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Side {
+    Request,
+    Answer,
 }
 
 struct Schemas(Value);
 
 impl Schemas {
-    fn content(&mut self, shape: &Shape) -> Value {
-        json!({ "application/json": { "schema": self.object(shape) } })
+    fn content(&mut self, shape: &Shape, side: Side) -> Value {
+        json!({ "application/json": { "schema": self.object(shape, side) } })
     }
 
     fn named(&mut self, name: &str, schema: Value) -> Value {
@@ -51,16 +62,21 @@ impl Schemas {
         reference(name)
     }
 
-    fn object(&mut self, shape: &Shape) -> Value {
+    fn object(&mut self, shape: &Shape, side: Side) -> Value {
         let mut properties = Map::new();
         for member in shape.members() {
-            let mut property = self.schema(member.kind);
+            let mut property = self.schema(member.kind, side);
             property["description"] = member.about.into();
             properties.insert(member.name.into(), property);
         }
-        let mut schema = json!({ "type": "object", "properties": properties });
+        let mut schema =
+            json!({ "type": "object", "properties": properties, "additionalProperties": side == Side::Answer });
         if shape.members().any(|member| member.required) {
             schema["required"] = shape.members().filter(|member| member.required).map(|member| member.name).collect();
+        }
+        if side == Side::Answer {
+            let is_taken = self.0[shape.name]["additionalProperties"] == false;
+            return self.named(&format!("{}{}", if is_taken { "Shown" } else { "" }, shape.name), schema);
         }
         match shape.rule {
             Rule::Any => {}
@@ -71,7 +87,7 @@ impl Schemas {
         self.named(shape.name, schema)
     }
 
-    fn schema(&mut self, kind: Kind) -> Value {
+    fn schema(&mut self, kind: Kind, side: Side) -> Value {
         match kind {
             Kind::Flag => json!({ "type": "boolean" }),
             Kind::Integer { min, max } => {
@@ -82,41 +98,34 @@ impl Schemas {
             Kind::Sized { min, max } => json!({ "type": "string", "minLength": min, "maxLength": max }),
             Kind::Pattern(pattern) => json!({ "type": "string", "pattern": pattern.regex }),
             Kind::Base64 => json!({ "type": "string", "pattern": BASE64 }),
-            Kind::Choice { words, .. } => json!({ "type": "string", "examples": words }),
+            Kind::Choice { words, .. } if side == Side::Answer => json!({ "type": "string", "examples": words }),
+            Kind::Choice { name, words } => {
+                let cases = Vec::from_iter(words.iter().map(|word| format!("{name}{}", capitalised(word))));
+                self.named(name, json!({ "type": "string", "enum": words, "x-enum-varnames": cases }))
+            }
             Kind::Json => json!({}),
-            Kind::Object(shape) => self.object(shape),
-            Kind::List { of, max: usize::MAX, .. } => json!({ "type": "array", "items": self.schema(*of) }),
+            Kind::Object(shape) => self.object(shape, side),
+            Kind::List { of, max: usize::MAX, .. } => json!({ "type": "array", "items": self.schema(*of, side) }),
             Kind::List { of, min, max } => {
-                json!({ "type": "array", "items": self.schema(*of), "minItems": min, "maxItems": max })
+                json!({ "type": "array", "items": self.schema(*of, side), "minItems": min, "maxItems": max })
             }
             Kind::Map { names, of, max } => json!({
                 "type": "object",
-                "propertyNames": self.schema(*names),
-                "additionalProperties": self.schema(*of),
+                "propertyNames": self.schema(*names, side),
+                "additionalProperties": self.schema(*of, side),
                 "maxProperties": max,
             }),
         }
     }
+}
 
-    fn close(&mut self, shape: &Shape) {
-        self.0[shape.name]["additionalProperties"] = false.into();
-        for member in shape.members() {
-            let mut property = self.0[shape.name]["properties"][member.name].take();
-            self.close_value(member.kind, &mut property);
-            property["description"] = member.about.into();
-            self.0[shape.name]["properties"][member.name] = property;
-        }
-    }
-
-    fn close_value(&mut self, kind: Kind, schema: &mut Value) {
-        match kind {
-            Kind::Choice { name, words } => *schema = self.named(name, json!({ "type": "string", "enum": words })),
-            Kind::Object(shape) => self.close(shape),
-            Kind::List { of, .. } => self.close_value(*of, &mut schema["items"]),
-            Kind::Map { of, .. } => self.close_value(*of, &mut schema["additionalProperties"]),
-            _ => {}
-        }
-    }
+/// `timed_out` as `TimedOut`, for the names in generated code.
+pub(in crate::rest) fn capitalised(words: &str) -> String {
+    let word = |word: &str| {
+        let mut letters = word.chars();
+        String::from_iter(letters.next().map(|first| first.to_ascii_uppercase()).into_iter().chain(letters))
+    };
+    words.split(['_', '-']).map(word).collect()
 }
 
 pub(in crate::rest) fn reference(schema: &str) -> Value {
