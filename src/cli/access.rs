@@ -15,8 +15,8 @@ use crate::access::{Digest, Grant, Rules, missing, new_token, refusal};
 use crate::clock;
 
 use super::client::ClientArgs;
-use super::status::{duration, table};
-use super::{Exit, Failure, print, print_error, shown};
+use super::status::duration;
+use super::{Exit, Failure, layout, output, print, print_error, print_prose, shown};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum AccessCommand {
@@ -57,7 +57,7 @@ impl AccessCommand {
                 let rules = read(&file)?;
                 rules.doubts().iter().for_each(|doubt| print_error(&format!("warning: {doubt}")));
                 let count = rules.identities.len();
-                print(format!("{}: fine, {count} identities, {}\n", file.display(), rules.digest).as_bytes())?;
+                print_prose(&format!("{}: fine, {count} identities, {}\n", file.display(), rules.digest))?;
                 Ok(Exit::Done)
             }
             Self::Test { identity, grant, access } => {
@@ -71,7 +71,7 @@ impl AccessCommand {
                 if let Some(need) = missing(grants, &asked.needs()) {
                     return Err(Failure::new(Exit::Refused, refusal(&identity, grants, &need)));
                 }
-                print(format!("'{}' may {}\n", shown(&identity), shown(&asked.to_string())).as_bytes())?;
+                print_prose(&format!("'{}' may {}\n", shown(&identity), shown(&asked.to_string())))?;
                 Ok(Exit::Done)
             }
             Self::Token { identity, json } => token(&identity, json),
@@ -97,7 +97,8 @@ fn token(identity: &str, json: bool) -> Result<Exit, Failure> {
         // On separate streams, so that the token alone can go into a file.
         print(format!("{token}\n").as_bytes())?;
         let advice = "For the access file. If it has this identity already, only add the digest to its tokens:";
-        crate::log_lines::print(format!("\n{advice}\n\n{}", lines(&digest)));
+        output::print_aside(format!("\n{advice}\n"));
+        crate::log_lines::print(lines(&digest));
     }
     Ok(Exit::Done)
 }
@@ -131,9 +132,7 @@ async fn refusals(args: &ClientArgs) -> Result<Exit, Failure> {
         }
     }
     if !args.json {
-        let mut text = String::new();
-        table(&mut text, &rows);
-        print(text.as_bytes())?;
+        print(layout::table(&rows).as_bytes())?;
     }
     Ok(exit)
 }

@@ -1,25 +1,30 @@
 //! The common parts of all client subcommands: the addresses of the nodes, reading a value, and printing an answer.
 
-use std::io::{IsTerminal, Read};
+use std::io::{ErrorKind, IsTerminal, Read};
 use std::path::PathBuf;
 use std::sync::OnceLock;
 use std::time::Duration;
 
 use bytes::Bytes;
 use clap::Args;
+use futures_util::future::join_all;
+use rustix::process::{getpgrp, getpid};
 use serde_json::Value;
-use trine_protocol::Error;
+use tokio::net::TcpStream;
 use trine_protocol::client::{Client, ClientConfig};
 use trine_protocol::limits::{DEADLINE_MS_DEFAULT, DEADLINE_MS_MAX, VALUE_BYTES_MAX};
 use trine_protocol::tls::Tls;
+use trine_protocol::{Error, ErrorCode};
 
 use crate::config::Secret;
 use crate::printable::escaped;
 
-use super::{Exit, Failure, duration, print, print_data};
+use super::{Exit, Failure, duration, print, print_data, print_prose};
 
 /// The addresses that `trine up` uses, so that no argument is needed with it.
 const ENDPOINTS_DEFAULT: &str = "127.0.0.1:4101,127.0.0.1:4102,127.0.0.1:4103";
+/// How long a connection may take before the command looks whether anything listens, and how long it looks.
+const PROBE: Duration = Duration::from_millis(200);
 
 /// Arguments of every client subcommand.
 #[derive(Clone, Debug, Args)]
@@ -109,7 +114,28 @@ impl ClientArgs {
     }
 
     pub(super) async fn connect(&self) -> Result<Client, Failure> {
-        Ok(self.way(self.endpoints.clone())?.connect().await?)
+        self.connect_to(&self.endpoints).await
+    }
+
+    /// A script waits for the nodes until its deadline, because it may have just started them. A person does not.
+    pub(super) async fn connect_to(&self, endpoints: &[String]) -> Result<Client, Failure> {
+        let is_impatient = is_typed() && self.deadline.is_none() && self.deadline_ms == DEADLINE_MS_DEFAULT;
+        let early = async {
+            tokio::time::sleep(PROBE).await;
+            nothing_listens(endpoints).await
+        };
+        tokio::select! {
+            connected = self.way(endpoints.to_vec())?.connect() => match connected {
+                Err(error) if error.code == ErrorCode::Unreachable && nothing_listens(endpoints).await => {}
+                other => return Ok(other?),
+            },
+            true = early, if is_impatient => {}
+        }
+        let line = format!(
+            "no node listens at {}. `trine up` starts a cluster on this machine, and --endpoints names another one",
+            endpoints.join(", ")
+        );
+        Err(Error::new(ErrorCode::Unreachable, line).into())
     }
 
     /// Prints the text as one line, whatever the names in it contain, or the object with `--json`.
@@ -119,7 +145,10 @@ impl ClientArgs {
 
     /// The same for several lines. The caller escapes the line breaks in names.
     pub(super) fn answer_lines(&self, text: impl AsRef<str>, json: &Value) -> Result<Exit, Failure> {
-        print(if self.json { format!("{json}\n") } else { format!("{}\n", text.as_ref()) }.as_bytes())?;
+        match self.json {
+            true => print(format!("{json}\n").as_bytes())?,
+            false => print_prose(&format!("{}\n", text.as_ref()))?,
+        }
         Ok(Exit::Done)
     }
 
@@ -128,6 +157,18 @@ impl ClientArgs {
         let line = if self.json { format!("{json}\n").into_bytes() } else { [data.as_ref(), b"\n"].concat() };
         print_data(&line, self.json).map(|_| Exit::Done)
     }
+}
+
+/// Whether a person typed this command. A shell with a prompt gives each command a process group, and a script does not.
+fn is_typed() -> bool {
+    std::io::stderr().is_terminal() && getpgrp() == getpid()
+}
+
+/// Whether every endpoint refuses connections.
+async fn nothing_listens(endpoints: &[String]) -> bool {
+    let tried = tokio::time::timeout(PROBE, join_all(endpoints.iter().map(TcpStream::connect))).await;
+    let is_refused = |result: &std::io::Result<_>| matches!(result, Err(e) if e.kind() == ErrorKind::ConnectionRefused);
+    tried.is_ok_and(|results| results.iter().all(is_refused))
 }
 
 /// The value from the command line, or else all of standard input. `-` stands for standard input too, if something is

@@ -8,7 +8,7 @@ use trine_protocol::cache::{Explained, HomeView};
 use crate::printable::escaped;
 
 use super::client::ClientArgs;
-use super::{Exit, Failure, nodes};
+use super::{Exit, Failure, human, nodes};
 
 /// Shows the state of a key on every node of the cluster.
 pub(super) async fn explain(client: &ClientArgs, key: &str) -> Result<Exit, Failure> {
@@ -44,14 +44,14 @@ fn write_node(text: &mut String, explained: &Explained) {
     let dirty = if *dirty { ", newer than main memory" } else { "" };
     let lease = match lease_ms {
         0 => "no bus lease, so it cannot serve reads".to_owned(),
-        lease_ms => format!("bus lease for {lease_ms} ms"),
+        lease_ms => format!("bus lease for {}", human::ms(*lease_ms)),
     };
     let _ = writeln!(text, "{node}: {state}, {version}{dirty}; {waiting} waiting; {lease}");
     for transition in transitions {
         let _ = writeln!(
             text,
-            "    {:>8} ms ago  {} -> {}  {}",
-            transition.ago_ms,
+            "    {:>11} ago  {} -> {}  {}",
+            human::ms(transition.ago_ms),
             transition.from,
             transition.to,
             escaped(&transition.why)
@@ -65,7 +65,9 @@ fn write_node(text: &mut String, explained: &Explained) {
 fn write_home(text: &mut String, group: u32, home: &HomeView) {
     let memory = match home.version {
         _ if home.in_redis => "the value in Redis".to_owned(),
-        Some(version) => format!("version {}, {} bytes, written by {}", version, home.bytes, home.writer),
+        Some(version) => {
+            format!("version {}, {}, written by {}", version, human::bytes(home.bytes), home.writer)
+        }
         None => "nothing".to_owned(),
     };
     let owner = match (home.owner.as_str(), home.owner_present) {
@@ -83,7 +85,7 @@ fn write_home(text: &mut String, group: u32, home: &HomeView) {
         let _ = writeln!(text, "    {}; {} more requests wait", escaped(&home.busy), home.waiting);
     }
     if home.expires_in_ms > 0 {
-        let _ = writeln!(text, "    expires in {} ms", home.expires_in_ms);
+        let _ = writeln!(text, "    expires in {}", human::ms(home.expires_in_ms));
     }
     if home.filling > 0 {
         let _ = writeln!(text, "    one client is filling it, {} wait for the value", home.filling - 1);

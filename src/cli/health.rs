@@ -32,5 +32,5 @@ pub(super) async fn run(args: HealthArgs) -> Result<Exit, Failure> {
 }
 
 async fn ask(args: &ClientArgs, endpoint: &str) -> Result<NodeStatus, Failure> {
-    Ok(args.way(vec![endpoint.to_owned()])?.connect().await?.status().await?)
+    Ok(args.connect_to(&[endpoint.to_owned()]).await?.status().await?)
 }

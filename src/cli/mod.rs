@@ -3,6 +3,7 @@
 //! `trine` without a subcommand is `trine up`. Each subcommand has its own file. They share the arguments of clients
 //! (`client`), the exit codes (`EXIT_CODES`), and the `output`: answers go to standard output, as text for people or,
 //! with `--json`, as one JSON object per line for programs; an error is one line on standard error.
+//! Only a terminal gets wrapped lines (`layout`) and rounded numbers (`human`).
 //!
 //! # Caveats
 //! - Each invocation opens its own connection, and a session if it writes: a script that loops is slower than a program
@@ -21,6 +22,9 @@ mod duration;
 mod explain;
 mod generate;
 mod health;
+mod hints;
+mod human;
+mod layout;
 mod lock;
 mod log;
 mod nodes;
@@ -48,16 +52,20 @@ use trine_protocol::{Error, ErrorCode};
 use crate::log_lines;
 use crate::server::{execute_again, program};
 
-use output::{has_reader, print, print_data, print_error, shown, shown_body};
+use output::{has_reader, print, print_data, print_error, print_prose, shown, shown_body};
 
 /// The meaning of each exit code. `--help` prints this text, and scripts rely on it.
 const EXIT_CODES: &str = "Exit codes:
   0  done
-  1  failed on this machine: a port in use, a directory with other files in it, unreadable standard input
+  1  failed on this machine: a port in use, a directory with other files in it,
+     unreadable standard input
   2  wrong arguments
-  3  nothing there: no such key, an empty queue, a lock that nobody holds, a delivery that is no longer in flight
-  4  refused: another client holds the lock, the token is stale, the value is too large
-  5  not done, safe to retry: no node can be reached, a group has no leader, a buffer is full
+  3  nothing there: no such key, an empty queue, a lock that nobody holds,
+     a delivery that is no longer in flight
+  4  refused: another client holds the lock, the token is stale,
+     the value is too large
+  5  not done, safe to retry: no node can be reached, a group has no leader,
+     a buffer is full
   6  unknown: it may have been done
   7  done in part: a warning says what is missing";
 
@@ -169,16 +177,18 @@ pub fn main() -> ExitCode {
 }
 
 fn run(arguments: Vec<OsString>) -> ExitCode {
-    let command = Arguments::command();
+    // To clap, a width of 0 is no limit.
+    let mut command = Arguments::command().term_width(output::help_columns().unwrap_or(0));
     let tidied = variables::tidied(&command, &|name| std::env::var(name).ok());
     if !tidied.is_empty() {
         // Returns only on failure. clap then reports the invalid variable.
         drop(execute_again(&Vec::from_iter(tidied.iter().map(|(name, value)| (name.as_str(), value.as_str())))));
     }
-    let parsed = command.try_get_matches_from(arguments);
+    let parsed = command.try_get_matches_from_mut(&arguments);
     let arguments = match parsed.and_then(|matches| Arguments::from_arg_matches(&matches)) {
         Ok(arguments) => arguments,
-        Err(error) => {
+        Err(mut error) => {
+            hints::add(&command, &arguments, &mut error);
             // For clap, help and version are errors too, but ones that go to standard output.
             output::print_usage(&error);
             return ExitCode::from(if error.use_stderr() { Exit::Usage } else { Exit::Done } as u8);

@@ -10,6 +10,7 @@
 
 use std::borrow::Cow;
 use std::io::{IsTerminal, Write};
+use std::os::fd::AsFd;
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
@@ -17,21 +18,66 @@ use crate::access::without_tokens;
 use crate::log_lines;
 use crate::printable::{escaped, harmless};
 
-use super::{Exit, Failure};
+use super::{Exit, Failure, layout};
+
+/// A terminal that says it is narrower gets this many columns.
+pub(super) const COLUMNS_MIN: usize = 20;
+/// For a terminal that does not know its width.
+const COLUMNS_DEFAULT: usize = 80;
+/// Longer lines of help are hard to read.
+const HELP_COLUMNS_MAX: usize = 100;
+
+/// Whether a person reads standard output, and no script.
+pub(super) fn is_for_people() -> bool {
+    std::io::stdout().is_terminal()
+}
+
+/// The width of standard output, if it is a terminal.
+pub(super) fn columns() -> Option<usize> {
+    columns_of(std::io::stdout())
+}
+
+fn columns_of(stream: impl AsFd) -> Option<usize> {
+    let known = Some(rustix::termios::tcgetwinsize(stream).ok()?.ws_col.into()).filter(|columns| *columns > 0);
+    Some(known.or_else(columns_variable).unwrap_or(COLUMNS_DEFAULT).max(COLUMNS_MIN))
+}
+
+fn columns_variable() -> Option<usize> {
+    std::env::var("COLUMNS").ok()?.parse().ok()
+}
+
+/// The width of help, if it has one.
+pub(super) fn help_columns() -> Option<usize> {
+    columns().or_else(columns_variable).map(|columns| columns.clamp(COLUMNS_MIN, HELP_COLUMNS_MAX))
+}
+
+fn wrapped_for(stream: impl AsFd, text: String) -> String {
+    columns_of(stream).map(|columns| layout::wrapped(&text, columns)).unwrap_or(text)
+}
 
 /// Prints one line on standard error. If that fails, there is nowhere left to report it.
 pub(super) fn print_error(line: &str) {
-    log_lines::print(format!("trine: {}", escaped(&without_tokens(line).replace('\n', " "))));
+    print_aside(format!("trine: {}", escaped(&without_tokens(line).replace('\n', " "))));
+}
+
+/// Prints sentences on standard error, wrapped if that is a terminal.
+pub(super) fn print_aside(text: String) {
+    log_lines::print(wrapped_for(std::io::stderr(), text));
+}
+
+/// Writes sentences to standard output, wrapped if that is a terminal.
+pub(super) fn print_prose(text: &str) -> Result<(), Failure> {
+    print(wrapped_for(std::io::stdout(), harmless(text).into_owned()).as_bytes())
 }
 
 /// An untrusted name as a part of data: exact for a program that reads it, and on one line on a terminal.
 pub(super) fn shown(name: &str) -> Cow<'_, str> {
-    if std::io::stdout().is_terminal() { escaped(name) } else { Cow::Borrowed(name) }
+    if is_for_people() { escaped(name) } else { Cow::Borrowed(name) }
 }
 
 /// The same for a body.
 pub(super) fn shown_body(body: &[u8]) -> Cow<'_, [u8]> {
-    if !std::io::stdout().is_terminal() {
+    if !is_for_people() {
         return Cow::Borrowed(body);
     }
     Cow::Owned(escaped(&String::from_utf8_lossy(body)).into_owned().into_bytes())
@@ -46,7 +92,7 @@ pub(super) fn print(text: &[u8]) -> Result<(), Failure> {
 /// Writes values, bodies or names that a program may need exactly, or with `--json` their object. Returns false if the
 /// reader is gone.
 pub(super) fn print_data(bytes: &[u8], is_json: bool) -> Result<bool, Failure> {
-    if is_json || std::io::stdout().is_terminal() { print_text(bytes) } else { write(bytes) }
+    if is_json || is_for_people() { print_text(bytes) } else { write(bytes) }
 }
 
 fn print_text(text: &[u8]) -> Result<bool, Failure> {
@@ -62,15 +108,22 @@ fn write(bytes: &[u8]) -> Result<bool, Failure> {
     }
 }
 
-/// Prints clap's help, version or error. An error that quotes an argument with an escape code loses its colours.
+/// Prints clap's help, version or error. It loses its colours if it quotes an argument with an escape code, or has a
+/// long line that clap does not wrap: an error, or the usage.
 pub(super) fn print_usage(error: &clap::Error) {
     let acts = |(_, quoted): (_, &clap::error::ContextValue)| matches!(escaped(&quoted.to_string()), Cow::Owned(_));
     let text = error.to_string();
     let hidden = without_tokens(&text);
+    let columns = if error.use_stderr() { columns_of(std::io::stderr()) } else { help_columns() };
+    let fitted = columns.map(|columns| layout::wrapped(&text, columns)).filter(|fitted| *fitted != text);
     if hidden != text || error.context().filter(|(kind, _)| *kind != clap::error::ContextKind::Usage).any(acts) {
-        log_lines::print(hidden.trim_end().to_owned());
-    } else {
-        drop(error.print());
+        print_aside(hidden.trim_end().to_owned());
+        return;
+    }
+    match fitted {
+        Some(fitted) if error.use_stderr() => log_lines::print(fitted.trim_end().to_owned()),
+        Some(fitted) => drop(print(fitted.as_bytes())),
+        None => drop(error.print()),
     }
 }
 

@@ -33,7 +33,7 @@ use trine_storage::{Claim, Restoring, StorageError};
 
 use super::backup::{Checked, check, object, stale, text};
 use super::up::{self, NODES_MAX};
-use super::{Exit, Failure, keep_from_others, print, print_error};
+use super::{Exit, Failure, keep_from_others, print, print_error, print_prose};
 
 #[derive(Debug, Args)]
 pub(super) struct RestoreArgs {
@@ -140,7 +140,7 @@ pub(super) async fn run(args: RestoreArgs) -> Result<Exit, Failure> {
 
 impl RestoreArgs {
     fn answer(&self, text: String, object: &serde_json::Value) -> Result<Exit, Failure> {
-        print(if self.json { format!("{object}\n") } else { text + "\n" }.as_bytes())?;
+        if self.json { print(format!("{object}\n").as_bytes()) } else { print_prose(&(text + "\n")) }?;
         Ok(Exit::Done)
     }
 }

@@ -18,8 +18,9 @@ use crate::rest::missing;
 
 use super::client::{ClientArgs, text_member, value_or_input};
 use super::delivery::{self, headers_json};
+use super::output::is_for_people;
 use super::queue::{PushOptions, sent_id, sent_json};
-use super::{Exit, Failure, duration};
+use super::{Exit, Failure, duration, layout, print};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum ScheduleCommand {
@@ -144,7 +145,11 @@ impl ScheduleCommand {
         match self {
             Self::Put(put) => put.run().await,
             Self::Ls { queue, client } => {
-                for line in &client.connect().await?.schedules(&queue).await? {
+                let lines = client.connect().await?.schedules(&queue).await?;
+                if is_for_people() && !client.json {
+                    return print(table(&lines).as_bytes()).map(|()| Exit::Done);
+                }
+                for line in &lines {
                     client.answer_lines(line_text(line), &line_json(line))?;
                 }
                 Ok(Exit::Done)
@@ -208,18 +213,40 @@ fn next_text(line: &ScheduleLine) -> String {
     }
 }
 
+fn when(timing: &Timing) -> String {
+    match timing.every_ms {
+        0 => format!("{} {}", timing.cron, timing.zone).trim_end().to_owned(),
+        every_ms => format!("every {}", duration::text_of(every_ms)),
+    }
+}
+
+/// The list for a terminal.
+fn table(lines: &[ScheduleLine]) -> String {
+    let row = |line: &ScheduleLine| {
+        let ScheduleLine { schedule, queue, timing, runs, .. } = line;
+        let next = next_text(line).trim_start_matches("next ").to_owned();
+        let mut past = format!("{} sent", runs.sent);
+        for (count, what) in [(runs.skipped, "skipped"), (runs.missed, "missed")] {
+            past.extend((count > 0).then(|| format!(", {count} {what}")));
+        }
+        past.extend((!runs.trouble.is_empty()).then(|| format!(", REFUSED: {}", runs.trouble)));
+        [schedule.clone(), queue.clone(), when(timing), next, past]
+    };
+    layout::headed(["SCHEDULE", "QUEUE", "WHEN", "NEXT", "RUNS"], lines.iter().map(row))
+}
+
 fn line_text(line: &ScheduleLine) -> String {
     let ScheduleLine { schedule, queue, timing, source, runs, .. } = line;
-    let when = match timing.every_ms {
-        0 => format!("{} {}", timing.cron, timing.zone),
-        every_ms => format!("every {}", duration::text_of(every_ms)),
-    };
     let mut words = vec![next_text(line)];
     words.extend(instant(timing, runs.last_ms).map(|last| format!("last {last} as job {}", runs.last_id)));
     words.push(format!("{} sent, {} skipped, {} missed", runs.sent, runs.skipped, runs.missed));
     words.extend((!source.is_empty()).then(|| format!("from {source}")));
     words.extend((!runs.trouble.is_empty()).then(|| format!("REFUSED: {}", runs.trouble)));
-    [schedule.as_str(), queue.as_str(), when.trim_end(), words.join(", ").as_str()].map(escaped).join("\t")
+    if is_for_people() {
+        words.insert(0, format!("{schedule} sends to {queue}: {}", when(timing)));
+        return Vec::from_iter(words.iter().map(|line| escaped(line))).join("\n");
+    }
+    [schedule.as_str(), queue.as_str(), when(timing).as_str(), words.join(", ").as_str()].map(escaped).join("\t")
 }
 
 fn line_json(line: &ScheduleLine) -> Value {

@@ -19,7 +19,7 @@ use crate::findings::{self, Answers, limits, majority, role, security, standing,
 use crate::printable::escaped;
 
 use super::client::ClientArgs;
-use super::{Exit, Failure, nodes, print};
+use super::{Exit, Failure, layout, nodes, print, print_prose};
 
 /// A node's certificate is mentioned if it expires in fewer days than this.
 const CERTIFICATE_DAYS_MIN: u64 = 30;
@@ -57,7 +57,7 @@ pub(super) async fn run(args: StatusArgs) -> Result<Exit, Failure> {
         let near: String = limits::lines(&answers).iter().map(|line| format!("{line}\n")).collect();
         let near = if near.is_empty() { near } else { format!("\n{near}") };
         let notes = near + &relayed(&through) + &expiring(&expiries, clock::wall_seconds());
-        print((text(&first, &answers, !expiries.is_empty()) + &notes).as_bytes())?;
+        print_prose(&(text(&first, &answers, !expiries.is_empty()) + &notes))?;
     }
     let well = answers.values().all(|answer| answer.as_ref().is_ok_and(|status| why_not_ready(status).is_none()));
     Ok(if well { Exit::Done } else { Exit::NotDone })
@@ -117,7 +117,7 @@ fn text(first: &NodeStatus, answers: &Answers, over_tls: bool) -> String {
         let http = format!("{}://{}", if over_tls { "https" } else { "http" }, node.http);
         nodes.push(vec![node.node.clone(), part, node.client.clone(), http, version, up, state]);
     }
-    table(&mut out, &nodes);
+    out += &layout::table(&nodes);
     if let Some(upgrade) = upgrade(answers) {
         write!(out, "\n{upgrade}\n").expect("writing to a string does not fail");
     }
@@ -138,7 +138,7 @@ fn text(first: &NodeStatus, answers: &Answers, over_tls: bool) -> String {
         }));
         groups.push(row);
     }
-    table(&mut out, &groups);
+    out += &layout::table(&groups);
     for line in majority::advice(answers).into_iter().chain(findings::full(answers)).chain(findings::changes(answers)) {
         writeln!(out, "\n{}", escaped(&line)).expect("writing to a string does not fail");
     }
@@ -154,20 +154,6 @@ fn expiring(expiries: &Expiries, now: u64) -> String {
     let soon = now + CERTIFICATE_DAYS_MIN * 86_400;
     let ending = expiries.iter().filter(|(_, end)| **end < soon);
     ending.map(|(node, end)| format!("\nthe certificate of {} ends on {}\n", escaped(node), date(*end))).collect()
-}
-
-/// Writes rows with columns as wide as their widest cell, without trailing spaces.
-pub(super) fn table(out: &mut String, rows: &[Vec<String>]) {
-    let rows: Vec<Vec<_>> = rows.iter().map(|row| row.iter().map(|cell| escaped(cell)).collect()).collect();
-    // A longer cell shifts only its own row, so that one client's long name leaves the other rows readable.
-    const ALIGNED_MAX: usize = 100;
-    let lengths = |column: usize| rows.iter().map(move |row| row[column].chars().count());
-    let width = |column| lengths(column).filter(|length| *length <= ALIGNED_MAX).max().unwrap_or(0);
-    let widths: Vec<usize> = (0..rows[0].len()).map(width).collect();
-    for row in &rows {
-        let cells: Vec<String> = row.iter().zip(&widths).map(|(cell, width)| format!("{cell:width$}")).collect();
-        writeln!(out, "{}", cells.join("  ").trim_end()).expect("writing to a string does not fail");
-    }
 }
 
 pub(super) fn duration(ms: u64) -> String {
@@ -244,13 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn tables_line_up_and_durations_read_well() {
-        let mut out = String::new();
-        table(&mut out, &[vec!["a".into(), "bb".into()], vec!["ccc".into(), "d".into()]]);
-        assert_eq!(out, "a    bb\nccc  d\n");
-        let (mut out, long) = (String::new(), "x".repeat(512));
-        table(&mut out, &[vec!["ä".into(), "b".into()], vec![long.clone(), "c".into()]]);
-        assert_eq!(out, format!("ä  b\n{long}  c\n"));
+    fn durations_read_well() {
         let spelled = [0, 59_999, 60_000, 3_599_000, 3_600_000, 86_400_000, 180_000_000].map(duration);
         assert_eq!(spelled, ["0s", "59s", "1m00s", "59m59s", "1h00m", "1d00h", "2d02h"]);
     }

@@ -26,6 +26,7 @@ mod jobs;
 mod nodes;
 mod pipes;
 mod queues;
+mod screen;
 mod terminal;
 mod under_lock;
 
@@ -223,7 +224,9 @@ async fn errors_are_one_line_and_a_code_that_says_whether_to_try_again() {
     node.fake.change(|world| world.silent = true);
     node.trine("cache put k v --deadline-ms 200").await.fails(UNKNOWN, &["DeadlineExceeded"]);
     let closed = ClosedPort::take();
-    trine(&closed.address().to_string(), "cache get k --deadline-ms 200", b"").await.fails(NOT_DONE, &["Unreachable"]);
+    trine(&closed.address().to_string(), "cache get k --deadline-ms 200", b"")
+        .await
+        .fails(NOT_DONE, &["Unreachable", "`trine up`"]);
     trine(&node.address.to_string(), "cache get k", b"").await.fails(REFUSED, &["Unauthenticated"]);
 }
 

@@ -156,7 +156,7 @@ fn flags_variables_and_exit_codes_are_those_of_the_binary() {
 
     let help = help(&[]);
     let (_, codes) = help.split_once("Exit codes:\n").expect("the exit codes");
-    let codes: Vec<&str> = codes.lines().filter_map(|line| line.split_whitespace().next()).collect();
+    let codes: Vec<&str> = codes.split_whitespace().filter(|word| word.parse::<u8>().is_ok()).collect();
     let rows = page.table("Exit codes");
     let listed: Vec<&str> = rows.iter().map(|row| row[0]).collect();
     assert_eq!(listed, codes);

@@ -31,7 +31,8 @@ pub(crate) fn facts(trine: &Path) -> Facts {
 }
 
 fn help(trine: &Path, command: &[String]) -> String {
-    let output = process::command(trine).args(command).arg("-h").output().expect("the binary starts");
+    let output =
+        process::command(trine).args(command).arg("-h").env_remove("COLUMNS").output().expect("the binary starts");
     assert!(output.status.success(), "{command:?}: {output:?}");
     String::from_utf8(output.stdout).expect("text")
 }

@@ -25,7 +25,7 @@ use trine_storage::backup::{self, Damage, GroupEnd, Missing, Reader, Summary, Ve
 use crate::printable::escaped;
 
 use super::client::ClientArgs;
-use super::{Exit, Failure, print_error};
+use super::{Exit, Failure, human, print_error};
 
 pub(super) use nodes::dial_all;
 
@@ -149,8 +149,9 @@ pub(super) fn check(path: &Path) -> Result<Checked, Failure> {
 /// Describes a backup for people.
 pub(super) fn text(path: &Path, it: &Verified) -> String {
     let Verified { header, groups, summary, bytes, digest } = it;
+    let bytes = human::bytes(*bytes);
     let mut out = format!(
-        "{}: {} groups, {} records, {bytes} bytes; cluster {:016x}, generation {}\n",
+        "{}: {} groups, {} records, {bytes}; cluster {:016x}, generation {}\n",
         path.display(),
         groups.len(),
         summary.records,
@@ -159,12 +160,11 @@ pub(super) fn text(path: &Path, it: &Verified) -> String {
     );
     for end in groups {
         let GroupEnd { group, index, term, records, bytes, .. } = end;
+        let bytes = human::bytes(*bytes);
         // The file is untrusted.
         let voters = end.voters.join(" ");
         let voters = escaped(&voters);
-        out += &format!(
-            "  group {group}: index {index}, term {term}, {records} records, {bytes} bytes, voters {voters}\n"
-        );
+        out += &format!("  group {group}: index {index}, term {term}, {records} records, {bytes}, voters {voters}\n");
     }
     for Missing { node, keys, .. } in &summary.missing {
         out += &format!("  without the last cache writes of {}: up to {keys} keys\n", escaped(node));

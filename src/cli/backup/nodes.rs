@@ -37,7 +37,12 @@ pub(super) struct Nodes {
 
 /// Waits for an answer of a node.
 pub(super) async fn within<T>(deadline: Duration, answer: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
-    let late = |_| Error::new(ErrorCode::Unreachable, format!("the node did not answer within {deadline:?}"));
+    let late = |_| {
+        Error::new(
+            ErrorCode::Unreachable,
+            format!("the node did not answer within {}", crate::cli::human::span(deadline.as_millis() as u64)),
+        )
+    };
     tokio::time::timeout(deadline, answer).await.map_err(late)?
 }
 

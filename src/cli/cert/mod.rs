@@ -29,7 +29,7 @@ use crate::access::Rules;
 use crate::clock;
 use crate::tls::{Lists, Owner, key_digest};
 
-use super::{Exit, Failure, print};
+use super::{Exit, Failure, print_prose};
 
 use authority::Authority;
 
@@ -120,13 +120,13 @@ impl CertCommand {
                 };
                 let out = out.unwrap_or_else(|| file.into());
                 write(&out, &text.map_err(failed("cannot make the authority"))?)?;
-                print(format!("{}: the authority of cluster {cluster}\n", out.display()).as_bytes())?;
+                print_prose(&format!("{}: the authority of cluster {cluster}\n", out.display()))?;
             }
-            Self::Node { name, hosts, signing } => print(signing.node(name.as_str(), hosts)?.as_bytes())?,
-            Self::Client { name, signing } => print(signing.client(&name)?.as_bytes())?,
+            Self::Node { name, hosts, signing } => print_prose(&signing.node(name.as_str(), hosts)?)?,
+            Self::Client { name, signing } => print_prose(&signing.client(&name)?)?,
             Self::Show { what, tls_dir, access } => {
                 let rules = access.as_deref().map(Rules::read).transpose().map_err(failed("--access"))?;
-                print(show(&what, tls_dir.as_deref(), &rules.unwrap_or_default().lists).await?.as_bytes())?;
+                print_prose(&show(&what, tls_dir.as_deref(), &rules.unwrap_or_default().lists).await?)?;
             }
         }
         Ok(Exit::Done)

@@ -4,10 +4,9 @@ use serde_json::json;
 use trine_protocol::lock::FenceView;
 use trine_protocol::operations::{list_fences, unfence_prefix};
 
-use super::queries::{columns, seconds};
+use super::queries::seconds;
 use crate::cli::client::ClientArgs;
-use crate::cli::{Exit, Failure, print};
-use crate::printable::escaped;
+use crate::cli::{Exit, Failure, layout, print};
 
 /// Checks a token for a resource.
 pub(super) async fn fence(
@@ -40,9 +39,9 @@ pub(super) async fn list(client: &ClientArgs, prefix: &str) -> Result<Exit, Fail
     let row = |FenceView { resource, token, left_ms, identity }: &FenceView| {
         let left = if *left_ms == 0 { "for ever".to_owned() } else { seconds(*left_ms) };
         let identity = if identity.is_empty() { "-" } else { identity };
-        [escaped(resource).into_owned(), token.to_string(), left, escaped(identity).into_owned()]
+        [resource.clone(), token.to_string(), left, identity.to_owned()]
     };
-    print(columns(["RESOURCE", "TOKEN", "LASTS", "IDENTITY"], fences.iter().map(row)).as_bytes())?;
+    print(layout::headed(["RESOURCE", "TOKEN", "LASTS", "IDENTITY"], fences.iter().map(row)).as_bytes())?;
     Ok(Exit::Done)
 }
 

@@ -9,12 +9,13 @@ use trine_protocol::lock::{ClientExplained, Ending, HolderView, LockExplained, L
 use trine_protocol::{Error, ErrorCode};
 
 use crate::cli::client::{ClientArgs, text_member};
-use crate::cli::{Exit, Failure, print, print_error, shown};
+use crate::cli::output::is_for_people;
+use crate::cli::{Exit, Failure, human, layout, print, print_error, shown};
 use crate::printable::escaped;
 
-/// A duration for people.
+/// A duration for standard output.
 pub(super) fn seconds(ms: u64) -> String {
-    format!("{}.{} s", ms / 1_000, ms % 1_000 / 100)
+    if is_for_people() { human::span(ms) } else { format!("{}.{} s", ms / 1_000, ms % 1_000 / 100) }
 }
 
 /// Explains why a group did not answer.
@@ -66,28 +67,14 @@ fn table(all: &[LockView]) -> String {
             Some(holder) => {
                 let more = if view.holders > 1 { format!(" and {} more", view.holders - 1) } else { String::new() };
                 let lease = if holder.session > 0 { "session".to_owned() } else { seconds(holder.lease_left_ms) };
-                (format!("{}{more}", escaped(&holder.client)), holder.token.to_string(), seconds(holder.held_ms), lease)
+                (format!("{}{more}", holder.client), holder.token.to_string(), seconds(holder.held_ms), lease)
             }
             None => ("-".to_owned(), "-".to_owned(), "-".to_owned(), "-".to_owned()),
         };
         let waited = if view.waiters > 0 { seconds(view.waited_ms) } else { "-".to_owned() };
-        [escaped(&view.lock).into_owned(), holder, token, held, lease, view.waiters.to_string(), waited]
+        [view.lock.clone(), holder, token, held, lease, view.waiters.to_string(), waited]
     };
-    columns(["LOCK", "HOLDER", "TOKEN", "HELD", "LEASE LEFT", "WAITERS", "FIRST WAITS"], all.iter().map(row))
-}
-
-/// Aligns rows under their heads.
-pub(super) fn columns<const N: usize>(head: [&str; N], rows: impl Iterator<Item = [String; N]>) -> String {
-    let rows: Vec<[String; N]> = std::iter::once(head.map(str::to_owned)).chain(rows).collect();
-    let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
-    let widths: Vec<usize> = (0..N).map(width).collect();
-    let mut text = String::new();
-    for row in &rows {
-        let cells: Vec<String> =
-            row.iter().zip(&widths).map(|(cell, width)| format!("{cell:width$}", width = *width)).collect();
-        let _ = writeln!(text, "{}", cells.join("  ").trim_end());
-    }
-    text
+    layout::headed(["LOCK", "HOLDER", "TOKEN", "HELD", "LEASE LEFT", "WAITERS", "FIRST WAITS"], all.iter().map(row))
 }
 
 /// Explains the state of a lock.

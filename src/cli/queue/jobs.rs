@@ -15,7 +15,8 @@ use trine_protocol::queue::{
 };
 
 use crate::cli::client::{ClientArgs, text_member, value_or_input};
-use crate::cli::{Exit, Failure, duration, print_data, shown_body};
+use crate::cli::output::is_for_people;
+use crate::cli::{Exit, Failure, duration, human, layout, print, print_data};
 use crate::printable::escaped;
 
 use super::admin::warn_if_missing;
@@ -314,6 +315,7 @@ impl JobCommand {
                 let left_ms = connected.hold(hold).await?.left_ms;
                 let (status, text) = match left_ms {
                     0 => ("free", "free".to_owned()),
+                    _ if is_for_people() => ("held", format!("held for {}", human::span(left_ms))),
                     _ => ("held", format!("held for {}", duration::text_of(left_ms))),
                 };
                 client.answer(text, &json!({ "status": status, "queue": queue, "left_ms": left_ms }))
@@ -336,18 +338,26 @@ async fn result(args: &JobArgs, wait: Duration) -> Result<Exit, Failure> {
         JobState::Waiting | JobState::Delayed | JobState::Running => Exit::NotDone,
         JobState::Dead | JobState::Cancelled | JobState::Replaced | JobState::Removed => Exit::Refused,
     };
-    Err(Failure::new(exit, format!("{which} is {}: {}", job.shown.state.name(), job.shown.summary)))
+    Err(Failure::new(exit, format!("{which} is {}: {}", job.shown.state.name(), human::sentence(&job.shown.summary))))
 }
 
 async fn members(client: &ClientArgs, queue: &str, id: u64) -> Result<Exit, Failure> {
-    for (member, result) in client.connect().await?.members(queue, id).await? {
+    let members = client.connect().await?.members(queue, id).await?;
+    if is_for_people() && !client.json {
+        let rows = members.iter().map(|(member, result)| {
+            let result = String::from_utf8_lossy(result.as_deref().unwrap_or_default()).into_owned();
+            [member.place.to_string(), member.id.to_string(), member.state.name().to_owned(), result]
+        });
+        return print(layout::headed(["PLACE", "ID", "STATE", "RESULT"], rows).as_bytes()).map(|()| Exit::Done);
+    }
+    for (member, result) in members {
         let (place, id, state) = (member.place, member.id, member.state.name());
         let line = if client.json {
             let mut json = json!({ "place": place, "queue": member.queue, "id": id, "state": state });
             add_bytes(&mut json, "result", result.as_ref());
             format!("{json}\n").into_bytes()
         } else {
-            [format!("{place}\t{id}\t{state}\t").as_bytes(), &shown_body(&result.unwrap_or_default()), b"\n"].concat()
+            [format!("{place}\t{id}\t{state}\t").as_bytes(), &result.unwrap_or_default(), b"\n"].concat()
         };
         if !print_data(&line, client.json)? {
             break;
@@ -363,7 +373,7 @@ fn add_bytes(json: &mut Value, name: &str, bytes: Option<&Bytes>) {
 }
 
 fn job_text(job: &Job) -> String {
-    let mut lines = vec![job.shown.state.name().to_owned(), escaped(&job.shown.summary).into_owned()];
+    let mut lines = vec![job.shown.state.name().to_owned(), escaped(&human::sentence(&job.shown.summary)).into_owned()];
     if !job.shown.unique.is_empty() {
         lines.push(format!("job {} with the unique key '{}'", job.shown.id, escaped(&job.shown.unique)));
     }

@@ -4,7 +4,7 @@
 //!
 //! The arguments are here. Commands for messages and deliveries are in `messages`, `declare` and `set` in `policy`,
 //! other commands that change a whole queue in `admin`, those on one job in `jobs`, and commands that only read in
-//! `queries`. Receipts look the same as in REST, so a message that was received here can be acknowledged there, and the
+//! `queries`, with their forms for a terminal in `screen`. Receipts look the same as in REST, so a message that was received here can be acknowledged there, and the
 //! other way round.
 
 mod admin;
@@ -12,6 +12,7 @@ mod jobs;
 mod messages;
 mod policy;
 mod queries;
+mod screen;
 
 use clap::Subcommand;
 use serde_json::json;

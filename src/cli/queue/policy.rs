@@ -223,7 +223,10 @@ impl DeclareArgs {
 
 /// A queue, and the settings to change.
 #[derive(Debug, Args)]
-#[command(mut_group("settings", |settings| settings.required(true)))]
+#[command(
+    mut_group("settings", |settings| settings.required(true)),
+    override_usage = "trine queue set [OPTIONS] <QUEUE>"
+)]
 pub(in crate::cli) struct SetArgs {
     queue: String,
     #[command(flatten)]
@@ -339,7 +342,7 @@ fn back_off_text(back_off: BackOff) -> String {
     }
 }
 
-fn weights_text(policy: &Policy) -> String {
+pub(super) fn weights_text(policy: &Policy) -> String {
     let weights = policy.weights.iter().map(|weight| format!("{}={}", escaped(&weight.tenant), weight.weight));
     let mut weights: Vec<String> = weights.collect();
     weights.sort_unstable();

@@ -8,11 +8,13 @@ use trine_protocol::queue::{
 
 use crate::cli::client::{ClientArgs, text_member};
 use crate::cli::delivery::headers_json;
-use crate::cli::{Exit, Failure, print, print_data, shown_body};
+use crate::cli::output::is_for_people;
+use crate::cli::{Exit, Failure, human, print, print_data};
 use crate::printable::escaped;
 
 use super::admin::no_queue;
 use super::policy::{limits_json, limits_text, settings_json};
+use super::screen;
 
 pub(super) fn state_name(state: MessageState) -> &'static str {
     match state {
@@ -31,7 +33,7 @@ pub(super) fn flow_name(flow: Flow) -> &'static str {
     }
 }
 
-fn reason_name(reason: DeadReason) -> &'static str {
+pub(super) fn reason_name(reason: DeadReason) -> &'static str {
     match reason {
         DeadReason::MaxDeliveries => "max-deliveries",
         DeadReason::Rejected => "rejected",
@@ -67,7 +69,11 @@ fn line_text(line: &QueueLine) -> String {
 
 pub(super) async fn list(client: &ClientArgs) -> Result<Exit, Failure> {
     let connected = client.connect().await?;
-    for line in &operations::list(&connected, connected.ring().groups()).await? {
+    let lines = operations::list(&connected, connected.ring().groups()).await?;
+    if is_for_people() && !client.json {
+        return print(screen::list(&lines).as_bytes()).map(|()| Exit::Done);
+    }
+    for line in &lines {
         let text = if client.json { format!("{}\n", line_json(line)) } else { line_text(line) };
         print(text.as_bytes())?;
     }
@@ -87,6 +93,9 @@ pub(super) async fn show(client: &ClientArgs, queue: &str) -> Result<Exit, Failu
         object.insert("policy".into(), policy.clone().into());
         object.insert("policy_settings".into(), shown.policy.as_deref().map(settings_json).into());
         object.insert("limits".into(), shown.limits.map(limits_json).into());
+    }
+    if is_for_people() {
+        return client.answer_lines(screen::show(&shown), &json);
     }
     let policy = policy.unwrap_or_else(|| "not declared".to_owned());
     let limits = shown.limits.map(|limits| format!("\n{}", limits_text(limits))).unwrap_or_default();
@@ -113,6 +122,9 @@ pub(super) async fn peek(
     }
     if messages.is_empty() {
         return Err(Failure::new(Exit::Nothing, format!("no message of queue '{queue}' is {}", state_name(state))));
+    }
+    if is_for_people() && !client.json {
+        return print(screen::peek(&messages).as_bytes()).map(|()| Exit::Done);
     }
     for (partition, message) in messages {
         let line = match client.json {
@@ -177,9 +189,8 @@ fn message_text(message: &PeekedMessage, partition: Option<u32>) -> Vec<u8> {
     if let Some(dead) = &message.dead {
         words.push(format!("{} {}", reason_name(dead.reason), escaped(&dead.note)).trim_end().to_owned());
     }
-    let body = shown_body(&message.body);
     let partition = partition.map(|number| format!("#{number}")).unwrap_or_default();
-    [format!("{}{partition}\t{}\t", message.id, words.join(", ")).as_bytes(), &body, b"\n"].concat()
+    [format!("{}{partition}\t{}\t", message.id, words.join(", ")).as_bytes(), &message.body, b"\n"].concat()
 }
 
 pub(super) async fn explain(
@@ -199,15 +210,16 @@ pub(super) async fn explain(
     for explanation in &all {
         let (Explanation { queue: name, partition, explained }, causes) = (explanation, explanation.causes());
         let prefix = if partition.is_some() { format!("{name}: ") } else { String::new() };
+        // A sentence may quote a key, a consumer or a reason.
+        let line = |sentence: &str| escaped(&format!("{prefix}{}", human::sentence(sentence))).into_owned();
         let summary = format!("{prefix}{}", explained.summary);
         if explained.causes.is_empty() && causes.first().is_none_or(|first| first.to_string() != explained.summary) {
-            lines.push(escaped(&summary).into_owned());
+            lines.push(line(&explained.summary));
         }
         summaries.push(summary);
         for cause in causes {
             let sentence = format!("{prefix}{cause}");
-            // A sentence may quote a key, a consumer or a reason.
-            lines.push(escaped(&sentence).into_owned());
+            lines.push(line(&cause.to_string()));
             sentences.push(sentence);
             names.push(cause.name());
             details.push(with_partition(cause_json(cause), *partition));

@@ -111,21 +111,19 @@ impl Plan {
         let mut out =
             format!("Trine {}: {nodes}, cluster {id:016x}, data in {data_dir}\n\n", env!("CARGO_PKG_VERSION"));
         let scheme = if self.secure { "https" } else { "http" };
-        let row = |cells: [&str; 6]| {
-            let [name, queue, lock, cache, client, peer] = cells;
-            format!("  {name:8}{queue:24}{lock:24}{cache:24}{client:18}{peer}\n")
-        };
-        out += &row(["", "queue", "lock", "cache", "clients", "peers"]);
+        let row =
+            |[name, http, also, client, peer]: [&str; 5]| format!("  {name:7}{http:25}{also:14}{client:17}{peer}\n");
+        out += &row(["", "http", "also on", "clients", "peers"]);
         for node in &self.nodes {
-            let [queue, lock, cache] =
-                [&node.queue_http, &node.lock_http, &node.cache_http].map(|at| format!("{scheme}://{at}"));
-            out += &row([&node.name, &queue, &lock, &cache, &node.client, &node.peer]);
+            let also = [&node.lock_http, &node.cache_http].map(|at| at.trim_start_matches(LOOPBACK)).join(" ");
+            out += &row([&node.name, &format!("{scheme}://{}", node.queue_http), &also, &node.client, &node.peer]);
         }
         if self.all_interfaces && !self.secure {
-            out += "\nThe nodes listen on all interfaces: whoever reaches one of these ports can use the cluster.\n";
+            out += "\nThe nodes listen on all interfaces:\nwhoever reaches one of these ports can use the cluster.\n";
         }
         let http = &self.nodes[0].queue_http;
         let who = if self.secure { "  (with --cert, as below)" } else { "" };
+        out += &format!("\n  console        {scheme}://{http}/console");
         out += &format!("\n  documentation  {scheme}://{http}/docs\n  metrics        {scheme}://{http}/metrics{who}\n");
         out += "\nTry, in another terminal:\n";
         let endpoints: Vec<&str> = self.nodes.iter().map(|node| node.client.as_str()).collect();
@@ -133,14 +131,14 @@ impl Plan {
             out += &format!("  export TRINE_ENDPOINTS={}\n", endpoints.join(","));
         }
         let client = certificates(&self.data_dir).join("client.pem");
-        let trusted = if self.secure { format!("--cacert {0} --cert {0} ", client.display()) } else { String::new() };
+        let trusted =
+            if self.secure { format!("--cacert {0} --cert {0} \\\n    ", client.display()) } else { String::new() };
         if self.secure {
             out += &format!("  export TRINE_TLS_DIR={}\n", client.display());
         }
         out += "  trine status\n  trine queue push orders 'the first one'\n";
-        out += &format!(
-            "  curl {trusted}-H 'Content-Type: application/json' -d '{{\"message\": \"Halo dari node 1\"}}' {scheme}://{http}/enqueue\n"
-        );
+        out += &format!("  curl {trusted}{scheme}://{http}/v1/queue/send \\\n");
+        out += "    -d '{\"queue\": \"orders\", \"body\": {\"text\": \"the second one\"}}'\n";
         out += "\nCtrl-C stops the cluster; its data stays.\n";
         out
     }
@@ -233,13 +231,23 @@ mod tests {
         let at = [&second.client, &second.peer, &second.queue_http, &second.lock_http, &second.cache_http];
         assert_eq!(at, ["127.0.0.1:4102", "127.0.0.1:4202", "127.0.0.1:8001", "127.0.0.1:9001", "127.0.0.1:7001"]);
         let text = plan.announcement();
-        for want in ["http://127.0.0.1:8000 ", "http://127.0.0.1:9002 ", "http://127.0.0.1:7001 ", "00000000000000ab"] {
+        for want in
+            ["http://127.0.0.1:8000 ", " :9002 :7002 ", ":8000/console\n", ":8000/v1/queue/send ", "00000000000000ab"]
+        {
             assert!(text.contains(want), "{text}");
         }
         assert!(!text.contains("TRINE_ENDPOINTS"));
         let moved = super::tests::plan("--port-offset 100 --nodes 1");
         assert_eq!(moved.nodes[0].cache_http, "127.0.0.1:7100");
         assert!(moved.announcement().contains("TRINE_ENDPOINTS=127.0.0.1:4201\n"));
+    }
+
+    #[test]
+    fn the_announcement_fits_80_columns() {
+        for options in ["", "--all-interfaces", "--secure --port-offset 20000"] {
+            let text = plan(options).announcement();
+            assert!(text.lines().all(|line| line.len() <= 80), "{text}");
+        }
     }
 
     #[test]
