@@ -41,6 +41,7 @@
 //! | `strangers` | 20,000 hostile connections take no more memory than the node states, and neither clients nor nodes suffer |
 //! | `tls` | a cluster that demands TLS works with certificates from `trine cert`, and refuses others with the reason |
 //! | `walkthrough` | the REST walk-through from a fresh start; a killed cluster comes back with everything it acknowledged |
+//! | `workers` | the documented workers in Node.js and Go lose no job with their leader, and stop cleanly |
 
 mod access;
 mod backlog;
@@ -81,3 +82,4 @@ mod strangers;
 mod tls;
 mod transactions;
 mod walkthrough;
+mod workers;
