@@ -12,6 +12,7 @@ use trine_protocol::client::Client;
 use trine_protocol::limits::{MULTI_BYTES_MAX, MULTI_MAX};
 use trine_testkit::ports::LOCK_HTTP;
 use trine_testkit::process::{Process, peak_resident_bytes, resident_bytes};
+use trine_testkit::redis::Redis;
 use trine_testkit::sandbox::Sandbox;
 use trine_testkit::{http, wait};
 
@@ -82,11 +83,11 @@ async fn has(sandbox: &Sandbox, node: usize, bytes: usize) {
     wait::until("all keys in main memory", RECLAIMED_WITHIN, has_all).await;
 }
 
-async fn serve_alone(sandbox: &Sandbox) -> Process {
+async fn serve_alone(sandbox: &Sandbox, more: &str) -> Process {
     let (member, http) = (sandbox.member(1), sandbox.address(LOCK_HTTP, 1));
     let line = format!(
         "serve --node node1 --member {member} --listen-http {http} --data-dir data --cluster-id 5eed --groups 1 \
-         --memory-mb {MEMORY_MB}"
+         --memory-mb {MEMORY_MB} {more}"
     );
     let process = sandbox.start("node1", line.split_whitespace());
     sandbox.ready(&[1]).await;
@@ -96,7 +97,7 @@ async fn serve_alone(sandbox: &Sandbox) -> Process {
 /// Fills a node and starts it again. Returns the bytes that it counts for each key.
 async fn counts_what_it_takes(shape: Shape, count: u32) -> u64 {
     let sandbox = Sandbox::busy(TRINE);
-    let mut node = serve_alone(&sandbox).await;
+    let mut node = serve_alone(&sandbox, "").await;
     let empty = resident_bytes(node.pid());
     shape.fill(&sandbox.patient_client(&[1]).await, 0..count).await;
     let bytes = count as usize * (shape.key_bytes + shape.value_bytes);
@@ -105,7 +106,7 @@ async fn counts_what_it_takes(shape: Shape, count: u32) -> u64 {
     let filled = peak_resident_bytes(node.pid());
     node.kill();
 
-    let node = serve_alone(&sandbox).await;
+    let node = serve_alone(&sandbox, "").await;
     has(&sandbox, 1, bytes).await;
     let (started, taken) = (peak_resident_bytes(node.pid()), resident_bytes(node.pid()));
     let figures = [empty, counted, filled, started, taken].map(|bytes| bytes / MIB);
@@ -178,4 +179,49 @@ async fn large_values_survive_a_snapshot_and_a_backup_and_their_space_comes_back
         LARGE.check(&client, COUNT).await;
         up.kill();
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs redis-server"]
+async fn large_values_go_from_their_files_to_a_redis_that_comes_later() {
+    const COUNT: u32 = 200;
+    let sandbox = Sandbox::busy(TRINE);
+    let mut node = serve_alone(&sandbox, "").await;
+    LARGE.fill(&sandbox.patient_client(&[1]).await, 0..COUNT).await;
+    node.kill();
+
+    let mut redis = Redis::stopped();
+    redis.start();
+    let _node = serve_alone(&sandbox, &format!("--main-memory {}", redis.url())).await;
+    let client = sandbox.patient_client(&[1]).await;
+    LARGE.check(&client, COUNT).await;
+    has(&sandbox, 1, 0).await;
+    for number in 0..COUNT {
+        let length = redis.cli(&["STRLEN", &format!("db:main_memory:{}", LARGE.key(number))]);
+        assert_eq!(length, LARGE.value_bytes.to_string(), "the value of key {number}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: a long scenario on real nodes"]
+async fn values_that_are_written_again_and_again_take_bounded_space() {
+    const COUNT: u32 = 1_000;
+    const MEDIUM: Shape = Shape { key_bytes: 30, value_bytes: 4_000 };
+    let sandbox = Sandbox::busy(TRINE);
+    let mut node = serve_alone(&sandbox, "").await;
+    let client = sandbox.patient_client(&[1]).await;
+    // These keys never change, so they have to move out of each run that is removed.
+    SMALL.fill(&client, 0..COUNT).await;
+    for _ in 0..50 {
+        MEDIUM.fill(&client, 0..COUNT).await;
+    }
+    let disk = || metric(&sandbox, 1, "trine_state_disk_bytes") + metric(&sandbox, 1, "trine_queue_disk_bytes");
+    let is_small = async || (disk() < 64 * MIB).then_some(());
+    wait::until("the space of outdated values", RECLAIMED_WITHIN, is_small).await;
+    node.kill();
+
+    let _node = serve_alone(&sandbox, "").await;
+    let client = sandbox.patient_client(&[1]).await;
+    SMALL.check(&client, COUNT).await;
+    MEDIUM.check(&client, COUNT).await;
 }
