@@ -60,7 +60,7 @@ function answered(now, before, commands) {
     if (!old?.requests.length || (old.uptime_ms ?? 0) > (node.uptime_ms ?? 0)) continue;
     for (const { command, buckets } of node.requests.filter((it) => commands.test(it.command))) {
       const had = old.requests.find((it) => it.command === command)?.buckets;
-      buckets.forEach((count, at) => (all[at] += Math.max(0, count - (had?.[at] ?? 0))));
+      for (const [at, count] of buckets.entries()) all[at] += Math.max(0, count - (had?.[at] ?? 0));
     }
   }
   return all;

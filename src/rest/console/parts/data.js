@@ -25,7 +25,10 @@ export function parsed(text) {
  */
 function indented(text) {
   let depth = 0;
-  const newline = (/** @type {number} */ step) => `\n${"  ".repeat(Math.min(INDENT_MAX, (depth += step)))}`;
+  const newline = (/** @type {number} */ step) => {
+    depth += step;
+    return `\n${"  ".repeat(Math.min(INDENT_MAX, depth))}`;
+  };
   return [...text.matchAll(TOKENS)].map(([token, string, colon]) => {
     if (string) return colon ? [h("span.name", string), ": "] : h("span.string", string);
     if (token === "{" || token === "[") return token + newline(1);
@@ -36,7 +39,7 @@ function indented(text) {
 
 /** @param {string} binary One character for each byte. */
 function dump(binary) {
-  return (binary.match(/[^]{1,16}/g) ?? []).map((row, number) => {
+  return (binary.match(/.{1,16}/gs) ?? []).map((row, number) => {
     const hex = [...row].map((byte) => byte.charCodeAt(0).toString(16).padStart(2, "0")).join(" ");
     return [h("span.muted", (16 * number).toString(16).padStart(4, "0")), `  ${hex.padEnd(47)}  ${row.replace(/[^ -~]/g, "·")}\n`];
   });

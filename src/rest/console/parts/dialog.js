@@ -14,11 +14,17 @@ const toasts = /** @type {HTMLElement} */ (document.getElementById("toasts"));
 let shown = [];
 let made = 0;
 
+/** @param {Tree[]} all */
+function showToasts(all) {
+  shown = all;
+  patch(toasts, all);
+}
+
 /** @param {"good" | "bad"} tone @param {string} text */
 function toast(tone, text) {
   const own = h("div.toast", { key: made++, class: tone }, icon(tone), h("span", text));
-  patch(toasts, (shown = [...shown.slice(-2), own]));
-  setTimeout(() => patch(toasts, (shown = shown.filter((other) => other !== own))), tone === "bad" ? 2 * TOAST_MS : TOAST_MS);
+  showToasts([...shown.slice(-2), own]);
+  setTimeout(() => showToasts(shown.filter((other) => other !== own)), tone === "bad" ? 2 * TOAST_MS : TOAST_MS);
 }
 
 /**

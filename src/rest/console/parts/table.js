@@ -11,7 +11,7 @@ const TYPING_MS = 200;
  * @typedef {object} Column
  * @property {string} title
  * @property {(row: T) => Child} cell
- * @property {string} [class] `number`, `main` (takes the spare width), `wide` (not on a phone), `buttons`.
+ * @property {string} [class] `number`, `main` (is cut to its share of the width), `fills` (takes all spare width), `wide` (not on a phone), `buttons`.
  * @property {string} [sort] The value of `sort` that orders by this column.
  */
 
@@ -38,7 +38,7 @@ export function order() {
 /** @param {Column<any>} column */
 function head({ title, sort, class: name }) {
   const props = { scope: "col", class: name };
-  if (!sort) return h("th", props, name === "buttons" ? h("span.unseen", title) : title);
+  if (!sort) return h("th", props, name?.includes("buttons") ? h("span.unseen", title) : title);
   const now = order();
   const isUsed = now.sort === sort;
   const href = withQuery({ sort, reverse: isUsed && !here().query.reverse ? "1" : undefined });

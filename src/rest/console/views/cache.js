@@ -19,7 +19,7 @@ export function cacheView(key) {
   const state = live("cache/list", { prefix, after, count_max: PAGE }, { slot: "list", everyMs: 5_000 });
   const link = (/** @type {string} */ name, /** @type {Child} */ text) => h("a", { href: href(["cache", name], query), title: name, "aria-current": name === key && "page" }, text);
   return [
-    key ? heading(key, { trail: [["Cache", href(["cache"], query)]], actions: keyActions(key) }) : heading("Cache"),
+    key ? heading(key, { trail: [["Cache", href(["cache"], query)]], actions: keyActions(key) }) : heading("Cache", { about: "Every node is a cache, and all of them are coherent." }),
     h("div.browser", { class: key && "chosen" },
       h("section.card", { "aria-label": "Keys" }, h("header", filter("prefix", "Keys that begin with")), loaded(state, ({ items, next }) => {
         // Nodes also remember that a key is absent.

@@ -19,7 +19,7 @@ const STATES = {
   M: ["Modified", "The only copy, newer than main memory"],
   E: ["Exclusive", "The only copy, the same as main memory"],
   S: ["Shared", "One of several equal copies"],
-  I: ["Invalid", "No copy: a read asks the home"],
+  I: ["Invalid", "No copy"],
 };
 /**
  * The states between two others.
@@ -39,6 +39,7 @@ const REASONS = {
   Owned: "the home makes this node the owner",
   WrittenBack: "main memory has the write",
   Released: "the home takes the line back",
+  "time has passed": "a timer runs out",
   Lapsed: "the bus lease has lapsed",
 };
 
@@ -116,20 +117,36 @@ function memory(home) {
  */
 function lane({ node, state, changes }, passedMs) {
   const x = (/** @type {Change | undefined} */ change) => (change ? Math.max(0, 100 - ((change.ago_ms + passedMs) / WINDOW_MS) * 100) : 100);
-  const spans = changes.length ? changes.map((change, at) => ({ state: change.to, from: x(change), to: x(changes[at + 1]) })) : state ? [{ state, from: 0, to: 100 }] : [];
-  return h("div.lane", { key: node }, h("span", node), h("div", { "aria-hidden": "true" }, spans.filter((span) => span.to > span.from).map(({ state, from, to }) =>
-    h("span", { class: tone(state), title: state, style: { from: `${from}%`, width: `${to - from}%` } }, to - from > 3 && state))));
+  const spans = changes.map((change, at) => ({ state: change.to, from: x(change), to: x(changes[at + 1]) }));
+  const drawn = spans.filter((span) => span.to > span.from).map(({ state, from, to }) =>
+    h("span", { class: tone(state), title: state, style: { from: `${from}%`, width: `${to - from}%` } }, to - from > 3 && state));
+  return h("div.lane", { key: node }, h("span", node),
+    h("div", { "aria-hidden": "true" }, state && changes.length === 0 ? h("small", `${state}, and no change is remembered`) : drawn));
+}
+
+/**
+ * Joins the changes that pass through a state between two others, the newest first.
+ * @param {Line} line
+ */
+function moves({ node, changes }) {
+  /** @type {{ node: string, path: string[], reasons: string[], ago_ms: number }[]} */
+  const all = [];
+  for (const { from, to, why, ago_ms } of changes) {
+    if (!(from in PASSING) || all.length === 0) all.unshift({ node, path: [from], reasons: [], ago_ms });
+    all[0].path.push(to);
+    all[0].reasons.push(REASONS[why] ?? why.replace(/^Snoop\w+: /, ""));
+  }
+  return all;
 }
 
 /** @param {Line[]} nodes @param {number} passedMs */
 function changes(nodes, passedMs) {
-  const all = nodes.flatMap(({ node, changes }) => changes.map((change) => ({ node, ...change })).reverse());
-  const rows = all.sort((one, other) => one.ago_ms - other.ago_ms).slice(0, CHANGES_MAX);
+  const rows = nodes.flatMap(moves).sort((one, other) => one.ago_ms - other.ago_ms).slice(0, CHANGES_MAX);
   if (rows.length === 0) return h("p.remark", "No node remembers a change of this key.");
   return table("Changes", [
     { title: "Node", cell: (change) => change.node },
-    { title: "Change", cell: (change) => h("span.change", chip(change.from), icon("right"), h("span.unseen", "to"), chip(change.to)) },
-    { title: "Why", class: "main wraps", cell: ({ why }) => sentence(REASONS[why] ?? why.replace(/^Snoop\w+: /, "")).slice(0, -1) },
+    { title: "Change", cell: ({ path }) => h("span.change", path.map((state, at) => [at > 0 && [icon("right"), h("span.unseen", "to")], chip(state)])) },
+    { title: "Why", class: "main fills wraps", cell: ({ reasons }) => [sentence(reasons[0]), h("span.muted.wide", reasons.slice(1).map((why) => ` ${sentence(why)}`))] },
     { title: "Ago", class: "number", cell: (change) => h("span.muted", age(change.ago_ms + passedMs)) },
   ], rows, (change) => rows.indexOf(change));
 }

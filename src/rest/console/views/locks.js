@@ -44,7 +44,7 @@ function forceButton(lock, holders, kind) {
     verb: "Force-release",
     destroys: true,
   }, async () => `Released ${lock}. Token ${(await call("lock/force-release", { lock })).token} fences its former holders off.`);
-  return may("lock:force", lock) && button("Force-release", "cancel", force, `${kind} danger`, kind ? `Force-release ${lock}` : undefined);
+  return may("lock:force", lock) && button("Force-release", "cancel", force, kind || "danger", kind ? `Force-release ${lock}` : undefined);
 }
 
 /** @param {Holder} first @param {number} total */
@@ -56,8 +56,11 @@ function picture(locks, aside) {
     const { data } = live("lock/explain", { lock });
     return data ? [{ lock, ...data }] : [];
   });
-  return card("Who waits for whom", aside, locks.length ? waits(known) : h("p.remark", "Nobody waits for these locks."));
+  return card("Who waits for whom", aside, waits(known, locks.length > 0));
 }
+
+/** From then on the picture keeps its place. */
+let hasSeenLocks = false;
 
 export function locksView() {
   if (!may("lock:look")) return [heading("Locks"), h("section.card", forbidden("lock:look", "locks"))];
@@ -65,9 +68,10 @@ export function locksView() {
   const state = live("lock/list", { prefix, after, count_max: PAGE }, { slot: "table" });
   const passedMs = since(state);
   const wanted = state.data?.items.filter((line) => line.waiters_total > 0).map((line) => line.lock) ?? [];
+  hasSeenLocks ||= !!state.data?.items.length;
   return [
     heading("Locks"),
-    !!state.data?.items.length && picture(wanted.slice(0, PICTURED_MAX), wanted.length > PICTURED_MAX && `${PICTURED_MAX} of ${wanted.length} locks with waiters`),
+    hasSeenLocks && picture(wanted.slice(0, PICTURED_MAX), wanted.length > PICTURED_MAX && `${PICTURED_MAX} of ${wanted.length} locks with waiters`),
     h("section.card", h("header", filter("prefix", "Filter by the start of the name")), loaded(state, ({ items, next }) => {
       if (items.length === 0 && prefix) return empty("search", "No lock matches", `No lock in use begins with “${prefix}”.`);
       if (items.length === 0 && !after) return empty("locks", "No lock is in use", "A lock shows here while it is held or waited for.", "trine lock run report -- sleep 60");
@@ -78,7 +82,7 @@ export function locksView() {
         { title: "Held for", class: "number wide", cell: ({ holder }) => holder && age(holder.held_ms + passedMs) },
         { title: "Lease", class: "number", cell: ({ lock, holder }) => holder && lease(lock, holder, passedMs) },
         { title: "Waiters", class: "number", cell: (line) => figure(line.waiters_total, "delayed") },
-        { title: "Actions", class: "buttons wide", cell: ({ lock, holder, holders_total }) => holder && forceButton(lock, named(holder, holders_total), "small bare") },
+        { title: "Actions", class: "buttons wide", cell: ({ lock, holder, holders_total }) => holder && forceButton(lock, named(holder, holders_total), "small") },
       ], items, (line) => line.lock), pager(counted(items.length, "lock"), next)];
     }, 5)),
   ];
@@ -100,7 +104,7 @@ export function lockView(lock) {
       delayed_ms > 0 && notice("warning", `Nobody gets the lock for ${duration(delayed_ms)}. `, "Its last holder has asked for that delay."),
       previous && previous.ending !== "released" &&
         notice("info", `The grant of ${previous.client} ${previous.ending === "forced" ? "was force-released" : "has expired"}. `, "It may have stopped half-way."),
-      waiters.length > 0 && picture([lock], null),
+      picture(waiters.length > 0 ? [lock] : [], null),
       card("Holders", first(holders.length, holders_total), holders.length === 0 ? h("p.remark", "Nobody holds the lock.") : table("Holders", [
         { title: "Client", class: "main", cell: (holder) => [client(holder), holder.note && h("span.muted", ` · ${holder.note}`)] },
         { title: "Mode", class: "wide", cell: mode },

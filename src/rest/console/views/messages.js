@@ -51,7 +51,7 @@ function columns(queue, state, passedMs) {
     : [state === "delayed" ? "Due in" : "Times out in", ({ due_in_ms }) => (due_in_ms ? age(due_in_ms - passedMs) : "–")];
   return [
     { title: "Id", cell: ({ id }) => h("a.row", { href: href(["queues", queue, id]), "aria-label": `Message ${id}` }, id) },
-    { title: "Body", class: "main", cell: (message) => h("code", preview(message.body)) },
+    { title: "Body", class: "main fills", cell: (message) => h("code", preview(message.body)) },
     { title: "Attempts", class: "number wide", cell: (message) => count(message.deliveries) },
     { title, class: "number", cell },
     { title: "Actions", class: "buttons", cell: ({ id }) => jobButtons(queue, id, state, "small bare") },

@@ -76,7 +76,7 @@ function consumers(queue) {
   return card("Consumers", null, loaded(live("queue/consumers", { queue }), ({ items, more }) => {
     if (items.length === 0) return h("p.remark", "Nobody holds a message or waits for one.");
     return [table("Consumers", [
-      { title: "Name", class: "main", cell: ({ consumer }) => consumer || h("span.muted", "without a name") },
+      { title: "Name", class: "main fills", cell: ({ consumer }) => consumer || h("span.muted", "without a name") },
       { title: "Holds", class: "number", cell: (line) => figure(line.in_flight) },
       { title: "Asks", class: "number", cell: (line) => figure(line.waiting) },
     ], items, (line) => line.consumer), more && h("p.remark", "There are more.")];

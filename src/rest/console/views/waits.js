@@ -1,13 +1,14 @@
 // The picture of who waits for whom. Arrows lead from left to right: a client waits for a lock, which is held by a client,
-// which may wait for the next lock. So the clients on the right hold everybody up.
+// which may wait for the next lock. So the clients on the right hold everybody up. On a phone, arrows lead downwards.
 
 import { h } from "../lib/dom.js";
 import { age } from "../lib/format.js";
 import { href } from "../lib/route.js";
+import { empty } from "../parts/basics.js";
 import { icon } from "../parts/icons.js";
 
 /** In pixels. */
-const [WIDTH, HEIGHT, GAP_X, GAP_Y] = [164, 44, 68, 10];
+const [WIDTH, HEIGHT, ARROW, GAP] = [156, 44, 36, 10];
 const CLIENTS_OF_LOCK_MAX = 4;
 
 /** @typedef {{ id: string, name: string, about: string, isLock: boolean, to: Box[], column: number, row: number }} Box */
@@ -77,19 +78,26 @@ function place(boxes) {
   }
 }
 
-/** @param {(LockState & { lock: string })[]} locks */
-export function waits(locks) {
+/** @typedef {(x1: number, y1: number, x2: number, y2: number) => [line: string, head: string]} Arrow */
+/** @type {Arrow} */
+const rightwards = (x1, y1, x2, y2) => [`M${x1} ${y1}C${x1 + ARROW} ${y1} ${x2 - ARROW} ${y2} ${x2} ${y2}`, `M${x2 - 5} ${y2 - 4}l5 4-5 4`];
+/** @type {Arrow} */
+const downwards = (x1, y1, x2, y2) => [`M${x1} ${y1}C${x1} ${y2 - 10} ${x2} ${y1 + 5} ${x2} ${y2}`, `M${x2 - 4} ${y2 - 5}l4 5 4-5`];
+
+/** @param {(LockState & { lock: string })[]} locks @param {boolean} hasWaits True also while their details are on their way. */
+export function waits(locks, hasWaits) {
   const boxes = graph(locks);
   place(boxes);
   const columns = Math.max(0, ...boxes.map((box) => box.column));
-  const x = (/** @type {Box} */ box) => (columns - box.column) * (WIDTH + GAP_X);
-  const y = (/** @type {Box} */ box) => box.row * (HEIGHT + GAP_Y);
-  const [width, height] = [columns * (WIDTH + GAP_X) + WIDTH, Math.max(0, ...boxes.map(y)) + HEIGHT];
+  const isUpright = matchMedia("(max-width: 760px)").matches;
+  const x = (/** @type {Box} */ box) => (isUpright ? box.row * (WIDTH + GAP) : (columns - box.column) * (WIDTH + 2 * ARROW));
+  const y = (/** @type {Box} */ box) => (isUpright ? (columns - box.column) * (HEIGHT + ARROW) : box.row * (HEIGHT + GAP));
+  const [width, height] = [Math.max(0, ...boxes.map(x)) + WIDTH, Math.max(0, ...boxes.map(y)) + HEIGHT];
   const arrows = boxes.flatMap((from) => from.to.map((to) => {
-    const [x1, y1, x2, y2] = [x(from) + WIDTH, y(from) + HEIGHT / 2, x(to) - 3, y(to) + HEIGHT / 2];
-    return h("g", { class: from.isLock ? "accent" : "delayed" },
-      h("path", { class: !from.isLock && "dashed", d: `M${x1} ${y1}C${x1 + GAP_X / 2} ${y1} ${x2 - GAP_X / 2} ${y2} ${x2} ${y2}` }),
-      h("path", { d: `M${x2 - 5} ${y2 - 4}l5 4-5 4` }));
+    const [line, head] = isUpright
+      ? downwards(x(from) + WIDTH / 2, y(from) + HEIGHT, x(to) + WIDTH / 2, y(to) - 3)
+      : rightwards(x(from) + WIDTH, y(from) + HEIGHT / 2, x(to) - 3, y(to) + HEIGHT / 2);
+    return h("g", { class: from.isLock ? "accent" : "delayed" }, h("path", { class: !from.isLock && "dashed", d: line }), h("path", { d: head }));
   }));
   const drawn = boxes.map((box) => h(box.isLock ? "a.box.lock" : "div.box", {
     key: box.id,
@@ -101,7 +109,7 @@ export function waits(locks) {
     box.to.length > 0 && h("span.unseen", `${box.isLock ? "is held by" : "waits for"} ${box.to.map((next) => next.name).join(", ")}`)));
   return [
     h("div.scrolls.canvas", { tabindex: 0, role: "group", "aria-label": "Who waits for whom" },
-      h("div.waits", { style: { width: `${width}px`, height: `${height}px` } }, h("svg", { width, height, "aria-hidden": "true" }, arrows), drawn)),
+      !hasWaits ? empty("good", "Nobody waits", "Waits for these locks show here.") : h("div.waits", { style: { width: `${width}px`, height: `${height}px` } }, h("svg", { width, height, "aria-hidden": "true" }, arrows), drawn)),
     h("p.key", h("span.delayed", h("span.stroke.dashed"), "waits for"), h("span.accent", h("span.stroke"), "is held by")),
   ];
 }
