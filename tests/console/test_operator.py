@@ -99,6 +99,17 @@ class Operator(Browsing):
         expect(rows.first).to_contain_text("page-09")
         expect(moving).to_be_focused()
 
+    def test_a_schedule_is_run_and_paused(self) -> None:
+        self.node("schedule/put", schedule="report", queue="exports", cron="@yearly", message={"body": {"text": "m"}})
+        self.open("schedules")
+        row = self.main.get_by_role("row", name=re.compile("^report"))
+        expect(row).to_contain_text(re.compile(r"in \d+"))
+        self.button("Run now: report").click()
+        self.confirm("sends its message to exports", "Run now")
+        self.assertEqual(self.node("queue/show", queue="exports")["ready"], 1)
+        self.button("Pause: report").click()
+        expect(row).to_contain_text("paused")
+
     def test_a_chain_of_waits_is_pictured_and_a_lock_is_forced(self) -> None:
         for lock, client in [("ledger", "migration"), ("stock", "checkout")]:
             self.node("lock/acquire", lock=lock, client=client, lease_ms=600_000)

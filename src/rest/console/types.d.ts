@@ -15,13 +15,25 @@ type Data = { text?: string; base64?: string };
 type Granted = { action: string; name?: string; prefix?: string };
 
 type ClusterNode = {
-  node: string; standing: string; http: string; answers: boolean; version?: string; uptime_ms?: number; not_ready?: string;
+  node: string;
+  standing: string;
+  http: string;
+  answers: boolean;
+  version?: string;
+  uptime_ms?: number;
+  not_ready?: string;
   replicas: { group: number; role: string; applied: number }[];
   requests: { command: string; buckets: number[] }[];
 };
 type Group = { group: number; leader?: string; term: number; committed: number; counts?: Traffic & { at_ms: number } };
 type Cluster = {
-  cluster_id: string; node: string; problems: string[]; warnings: string[]; nodes: ClusterNode[]; groups: Group[]; buckets_us: number[];
+  cluster_id: string;
+  node: string;
+  problems: string[];
+  warnings: string[];
+  nodes: ClusterNode[];
+  groups: Group[];
+  buckets_us: number[];
 };
 
 type State = "ready" | "in_flight" | "delayed" | "dead";
@@ -34,13 +46,23 @@ type Cause = { queue: string; name: string; sentence: string };
 type DeadGroup = { reason: string; note?: string; count: number; newest_ms: number };
 type Attempt = { end: string; reason?: string; consumer?: string; ended_ms: number };
 type Course = {
-  deliveries: number; age_ms: number; due_in_ms?: number; consumer?: string; history: Attempt[];
+  deliveries: number;
+  age_ms: number;
+  due_in_ms?: number;
+  consumer?: string;
+  history: Attempt[];
   dead?: { reason: string; note?: string; since_ms: number };
 };
 type Content = { body: Data; headers: Record<string, string>; priority: number; key?: string; tenant?: string };
 type Message = Course & Content & { id: number };
 type Job = {
-  state: string; summary: string; unique?: string; message?: Course; progress?: Data; result?: Data; traceback?: string;
+  state: string;
+  summary: string;
+  unique?: string;
+  message?: Course;
+  progress?: Data;
+  result?: Data;
+  traceback?: string;
   join?: { members: number; done: number; dead: number };
   /** The console adds this from a peek. */
   content?: Content;
@@ -49,8 +71,20 @@ type Progress = { messages: number; more: boolean };
 type Sent = { id: number; partition?: number };
 
 type Schedule = {
-  schedule: string; queue: string; cron?: string; zone?: string; every_ms?: number; source?: string; paused: boolean;
-  next_ms?: number; last_ms?: number; last_id?: number; sent: number; skipped: number; missed: number; trouble?: string;
+  schedule: string;
+  queue: string;
+  cron?: string;
+  zone?: string;
+  every_ms?: number;
+  source?: string;
+  paused: boolean;
+  next_ms?: number;
+  last_ms?: number;
+  last_id?: number;
+  sent: number;
+  skipped: number;
+  missed: number;
+  trouble?: string;
 };
 
 type Claimant = { client: string; identity?: string; mode?: string; permits?: { count: number; of: number } };
@@ -58,15 +92,37 @@ type Holder = Claimant & { token: number; held_ms: number; lease_left_ms: number
 type Waiter = Claimant & { waited_ms: number; gives_up_in_ms?: number; locks: string[] };
 type LockLine = { lock: string; holder?: Holder; holders_total: number; waiters_total: number };
 type LockState = {
-  holders: Holder[]; waiters: Waiter[]; holders_total: number; waiters_total: number; delayed_ms: number;
+  holders: Holder[];
+  waiters: Waiter[];
+  holders_total: number;
+  waiters_total: number;
+  delayed_ms: number;
   previous?: { client: string; token: number; ending: string };
 };
 
 type Change = { ago_ms: number; from: string; to: string; why: string };
-type Line = { node: string; answers: boolean; state?: string; version?: string; dirty?: boolean; waiting?: number; lease_ms?: number; changes: Change[] };
+type Line = {
+  node: string;
+  answers: boolean;
+  state?: string;
+  version?: string;
+  dirty?: boolean;
+  waiting?: number;
+  lease_ms?: number;
+  changes: Change[];
+};
 type Home = {
-  node: string; version?: string; bytes: number; writer?: string; owner?: string; owner_away: boolean; busy?: string;
-  waiting: number; expires_in_ms?: number; filling: number; in_redis: boolean;
+  node: string;
+  version?: string;
+  bytes: number;
+  writer?: string;
+  owner?: string;
+  owner_away: boolean;
+  busy?: string;
+  waiting: number;
+  expires_in_ms?: number;
+  filling: number;
+  in_redis: boolean;
 };
 
 type Answers = {

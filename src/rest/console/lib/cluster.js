@@ -40,11 +40,13 @@ const sum = (/** @type {number[]} */ numbers) => numbers.reduce((all, one) => al
  * @param {"sent" | "acknowledged" | "failed"} name
  */
 function messages(now, before, name) {
-  return sum(now.groups.map(({ counts, term }, group) => {
-    const old = before.groups[group];
-    if (!counts || !old?.counts || old.term !== term || counts.at_ms <= old.counts.at_ms) return 0;
-    return (Math.max(0, counts[name] - old.counts[name]) * 1_000) / (counts.at_ms - old.counts.at_ms);
-  }));
+  return sum(
+    now.groups.map(({ counts, term }, group) => {
+      const old = before.groups[group];
+      if (!counts || !old?.counts || old.term !== term || counts.at_ms <= old.counts.at_ms) return 0;
+      return (Math.max(0, counts[name] - old.counts[name]) * 1_000) / (counts.at_ms - old.counts.at_ms);
+    }),
+  );
 }
 
 /**

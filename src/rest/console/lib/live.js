@@ -62,7 +62,10 @@ export function live(route, request, options = {}) {
 async function ask(source) {
   const [round, { state }] = [++source.round, source];
   source.dueMs = Infinity;
-  const result = await source.load(state.data).then((data) => ({ data, error: undefined }), (error) => ({ data: undefined, error }));
+  const result = await source.load(state.data).then(
+    (data) => ({ data, error: undefined }),
+    (error) => ({ data: undefined, error }),
+  );
   if (round !== source.round) return;
   const [nowMs, { sample, everyMs = EVERY_MS }] = [Date.now(), source.options];
   if (result.error) {

@@ -3,6 +3,9 @@
 import { live } from "./live.js";
 import { href } from "./route.js";
 
+/** A message that has been ready for less than this is not waiting yet. */
+export const WAIT_MS_MIN = 2_000;
+
 /** @type {Record<State, string>} */
 export const STATES = { ready: "Ready", in_flight: "In flight", delayed: "Delayed", dead: "Dead" };
 export const STATE_NAMES = /** @type {State[]} */ (Object.keys(STATES));
@@ -11,7 +14,11 @@ export const STATE_NAMES = /** @type {State[]} */ (Object.keys(STATES));
 export const REASONS = { max_deliveries: "Out of attempts", rejected: "Rejected", expired: "Expired", too_old: "Too old" };
 
 /** @type {[string, string, string][]} */
-export const TRAFFIC = [["sent", "Sent", "ready"], ["acknowledged", "Acknowledged", "good"], ["failed", "Failed", "dead"]];
+export const TRAFFIC = [
+  ["sent", "Sent", "ready"],
+  ["acknowledged", "Acknowledged", "good"],
+  ["failed", "Failed", "dead"],
+];
 
 /**
  * The address of a queue, at its first state that has messages.

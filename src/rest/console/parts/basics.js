@@ -12,12 +12,21 @@ import { icon } from "./icons.js";
  * @param {{ trail?: [string, string][], badges?: Child, about?: Child, actions?: Child }} parts `trail` has the names and addresses of the views above.
  */
 export function heading(title, { trail, badges, about, actions } = {}) {
-  return h("header.heading",
-    h("div.titles",
-      trail && h("nav.trail", { "aria-label": "Breadcrumbs" }, trail.map(([name, href]) => [h("a", { href }, name), icon("right")])),
+  return h(
+    "header.heading",
+    h(
+      "div.titles",
+      trail &&
+        h(
+          "nav.trail",
+          { "aria-label": "Breadcrumbs" },
+          trail.map(([name, href]) => [h("a", { href }, name), icon("right")]),
+        ),
       h("div.title", h("h1", { tabindex: -1 }, title), badges),
-      about && h("p.muted", about)),
-    h("div.actions", actions));
+      about && h("p.muted", about),
+    ),
+    h("div.actions", actions),
+  );
 }
 
 /** @param {Child} title @param {Child} aside @param {Child[]} body */
@@ -34,7 +43,12 @@ export const badge = (text, tone = "") => h("span.badge", { class: tone }, text)
  * @param {string} [label] For screen readers.
  */
 export const button = (text, symbol, onclick, kind, label) =>
-  h("button.button", { type: "button", class: kind, onclick, "aria-label": label, title: kind?.includes("bare") && text }, icon(symbol), h("span", text));
+  h(
+    "button.button",
+    { type: "button", class: kind, onclick, "aria-label": label, title: kind?.includes("bare") && text },
+    icon(symbol),
+    h("span", text),
+  );
 
 /** @param {"good" | "warning" | "bad" | "info"} tone @param {Child} title @param {Child[]} body */
 export const notice = (tone, title, ...body) => h("div.notice", { class: tone }, icon(tone), h("div", h("strong", title), body));
@@ -52,7 +66,10 @@ export const forbidden = (grant, what) =>
  * @param {[string, Child][]} rows
  */
 export const facts = (rows) =>
-  h("dl.facts", rows.filter(([, value]) => value || value === 0).map(([name, value]) => h("div", { key: name }, h("dt", name), h("dd", value))));
+  h(
+    "dl.facts",
+    rows.filter(([, value]) => value || value === 0).map(([name, value]) => h("div", { key: name }, h("dt", name), h("dd", value))),
+  );
 
 /**
  * A count, pale if it is 0.
@@ -73,7 +90,11 @@ export const moment = (atMs) => h("time", { title: instant(atMs), datetime: new 
 export function loaded({ data, error, isStale }, draw, lines = 3) {
   if (data === undefined) {
     if (error) return empty("warning", error.code === "Forbidden" ? "Not allowed" : "This cannot be shown now", sentence(error.message));
-    return h("div.skeleton", { key: "wait", role: "img", "aria-label": "Loading" }, Array.from({ length: lines }, () => h("span")));
+    return h(
+      "div.skeleton",
+      { key: "wait", role: "img", "aria-label": "Loading" },
+      Array.from({ length: lines }, () => h("span")),
+    );
   }
   // The shell says that the node is gone.
   const complaint = error && error.code !== "NoAnswer" && notice("warning", "This is not up to date. ", sentence(error.message));

@@ -48,25 +48,43 @@ export function chart(title, unit, samples, lines, format) {
     }
     const drawn = runs.filter((run) => run.length > 0);
     const line = (/** @type {number[][]} */ run) => `M${run.map((point) => point.map((it) => it.toFixed(2))).join("L")}h0`;
-    return h("g", { class: tone },
+    return h(
+      "g",
+      { class: tone },
       h("path.area", { d: drawn.map((run) => `${line(run)}V100H${run[0][0]}z`).join("") }),
-      h("path.line", { d: drawn.map(line).join("") }));
+      h("path.line", { d: drawn.map(line).join("") }),
+    );
   });
   const point = (/** @type {PointerEvent & { currentTarget: Element }} */ event) => {
     const { left, width } = event.currentTarget.getBoundingClientRect();
     pointer = event.type === "pointerleave" ? undefined : { title, share: (event.clientX - left) / width };
     redraw();
   };
-  return card(title, share !== undefined && shown ? relative(shown.atMs) : unit,
-    h("dl.legend", lines.map(([name, label, tone]) => {
-      const value = shown?.figures[name];
-      return h("div", { class: tone }, h("dt", h("span.dot"), label), h("dd", value === undefined ? "–" : format(value)));
-    })),
-    h("div.chart", { "aria-hidden": "true" },
-      h("div.ticks", [top, top / 2, 0].map((value) => h("span", format(value)))),
-      h("svg", { viewBox: "0 0 100 100", preserveAspectRatio: "none", onpointermove: point, onpointerleave: point },
+  return card(
+    title,
+    share !== undefined && shown ? relative(shown.atMs) : unit,
+    h(
+      "dl.legend",
+      lines.map(([name, label, tone]) => {
+        const value = shown?.figures[name];
+        return h("div", { class: tone }, h("dt", h("span.dot"), label), h("dd", value === undefined ? "–" : format(value)));
+      }),
+    ),
+    h(
+      "div.chart",
+      { "aria-hidden": "true" },
+      h(
+        "div.ticks",
+        [top, top / 2, 0].map((value) => h("span", format(value))),
+      ),
+      h(
+        "svg",
+        { viewBox: "0 0 100 100", preserveAspectRatio: "none", onpointermove: point, onpointerleave: point },
         h("path.grid", { d: "M0 0h100M0 50h100M0 100h100" }),
         paths.reverse(),
-        share !== undefined && shown && h("path.cursor", { d: `M${x(shown)} 0v100` })),
-      h("div.times", h("span", `${duration(spanMs)} ago`), h("span", "now"))));
+        share !== undefined && shown && h("path.cursor", { d: `M${x(shown)} 0v100` }),
+      ),
+      h("div.times", h("span", `${duration(spanMs)} ago`), h("span", "now")),
+    ),
+  );
 }

@@ -83,9 +83,12 @@ export const block = (content, kind) => h("pre.block", { tabindex: 0, class: kin
  * @param {Data} data
  */
 export function preview({ text, base64 = "" }) {
-  if (text === undefined) return `binary, ${bytes(base64.replace(/=+$/, "").length * 0.75 | 0)}`;
+  if (text === undefined) return `binary, ${bytes((base64.replace(/=+$/, "").length * 0.75) | 0)}`;
   const { task, args, kwargs } = (text.length < 10 * PREVIEW_MAX && parsed(text)) || {};
   if (typeof task !== "string" || !Array.isArray(args ?? [])) return text.slice(0, PREVIEW_MAX) || "(empty)";
   const named = Object.entries(kwargs ?? {}).map(([name, value]) => `${name}=${JSON.stringify(value)}`);
-  return `${task}(${[...(args ?? []).map((/** @type {unknown} */ value) => JSON.stringify(value)), ...named].join(", ")})`.slice(0, PREVIEW_MAX);
+  return `${task}(${[...(args ?? []).map((/** @type {unknown} */ value) => JSON.stringify(value)), ...named].join(", ")})`.slice(
+    0,
+    PREVIEW_MAX,
+  );
 }

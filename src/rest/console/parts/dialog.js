@@ -32,7 +32,12 @@ function toast(tone, text) {
  * @param {() => Promise<string>} action
  */
 export function act(action) {
-  action().then((text) => toast("good", text), (error) => toast("bad", sentence(error.message))).finally(refresh);
+  action()
+    .then(
+      (text) => toast("good", text),
+      (error) => toast("bad", sentence(error.message)),
+    )
+    .finally(refresh);
 }
 
 export const closeDialog = () => dialog.close();
@@ -49,14 +54,21 @@ export function ask({ title, text, fields, verb, destroys }, action) {
   const key = made++;
   /** @param {boolean} isBusy @param {string} [error] */
   function draw(isBusy, error) {
-    patch(dialog, [h("form", { key, onsubmit: isBusy ? (/** @type {Event} */ event) => event.preventDefault() : submit },
-      h("h2", { id: "dialog-title" }, title),
-      h("p.muted", text),
-      fields,
-      h("div", { role: "alert" }, error && notice("bad", "", sentence(error))),
-      h("footer",
-        h("button.button", { type: "button", onclick: closeDialog, autofocus: destroys }, "Go back"),
-        h("button.button", { class: destroys ? "destroys" : "primary", "aria-disabled": isBusy && "true" }, verb)))]);
+    patch(dialog, [
+      h(
+        "form",
+        { key, onsubmit: isBusy ? (/** @type {Event} */ event) => event.preventDefault() : submit },
+        h("h2", { id: "dialog-title" }, title),
+        h("p.muted", text),
+        fields,
+        h("div", { role: "alert" }, error && notice("bad", "", sentence(error))),
+        h(
+          "footer",
+          h("button.button", { type: "button", onclick: closeDialog, autofocus: destroys }, "Go back"),
+          h("button.button", { class: destroys ? "destroys" : "primary", "aria-disabled": isBusy && "true" }, verb),
+        ),
+      ),
+    ]);
   }
   /** @param {Event & { target: HTMLFormElement }} event */
   async function submit(event) {

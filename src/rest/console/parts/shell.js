@@ -38,41 +38,74 @@ export function shell(section, view) {
   const skip = () => document.querySelector("h1")?.focus();
   // The list of keys stays while its user goes from key to key.
   const key = section === "cache" ? section : href(here().path);
-  return h("div.shell", { key: "shell" },
+  return h(
+    "div.shell",
+    { key: "shell" },
     h("button.button.skip", { onclick: skip }, "Skip to the content"),
-    h("header.side",
+    h(
+      "header.side",
       h("a.brand", { href: "#/" }, brand()),
-      h("nav.sections", { "aria-label": "Sections" }, SECTIONS.map(([name, title, symbol]) =>
-        h("a", { href: `#/${name}`, "aria-current": name === section && "page" }, icon(symbol), title))),
+      h(
+        "nav.sections",
+        { "aria-label": "Sections" },
+        SECTIONS.map(([name, title, symbol]) =>
+          h("a", { href: `#/${name}`, "aria-current": name === section && "page" }, icon(symbol), title),
+        ),
+      ),
       health(state),
-      h("div.tools",
+      h(
+        "div.tools",
         h("a", { href: "../docs" }, icon("book"), h("span", "API reference")),
         h("button", { onclick: switchTheme }, icon("theme"), h("span", "Light or dark")),
-        identity && (token()
-          ? h("button", { onclick: signOut }, icon("leave"), h("span", `Sign out ${identity}`))
-          : h("button", { onclick: () => showSignIn(true) }, icon("person"), h("span", "Sign in"))))),
-    h("main",
+        identity &&
+          (token()
+            ? h("button", { onclick: signOut }, icon("leave"), h("span", `Sign out ${identity}`))
+            : h("button", { onclick: () => showSignIn(true) }, icon("person"), h("span", "Sign in"))),
+      ),
+    ),
+    h(
+      "main",
       h("div.lost", { role: "alert" }, state.error?.code === "NoAnswer" && lost(state)),
-      h("div.view", { key }, view ?? loaded(access(), () => null, 6))));
+      h("div.view", { key }, view ?? loaded(access(), () => null, 6)),
+    ),
+  );
 }
 
 /** @param {Live<Cluster>} state */
 function health({ data, error }) {
-  const [tone, text] = error?.code === "NoAnswer" ? ["bad", "No connection"]
-    : !data ? ["", "Connecting"]
-    : data.problems.length ? ["bad", counted(data.problems.length, "problem")]
-    : data.warnings.length ? ["warning", counted(data.warnings.length, "warning")]
-    : ["good", "Healthy"];
+  const [tone, text] =
+    error?.code === "NoAnswer"
+      ? ["bad", "No connection"]
+      : !data
+        ? ["", "Connecting"]
+        : data.problems.length
+          ? ["bad", counted(data.problems.length, "problem")]
+          : data.warnings.length
+            ? ["warning", counted(data.warnings.length, "warning")]
+            : ["good", "Healthy"];
   const up = data?.nodes.filter((node) => node.answers).length;
-  return h("a.health", { href: "#/", class: tone }, h("span.dot"), h("strong", text),
-    h("small", data && !error ? `${up} of ${counted(data.nodes.length, "node")} · via ${data.node}` : "\u00a0"));
+  return h(
+    "a.health",
+    { href: "#/", class: tone },
+    h("span.dot"),
+    h("strong", text),
+    h("small", data && !error ? `${up} of ${counted(data.nodes.length, "node")} · via ${data.node}` : "\u00a0"),
+  );
 }
 
 /** @param {Live<Cluster>} state */
 function lost({ data, atMs }) {
   const others = data?.nodes.filter((node) => node.node !== data.node && node.answers) ?? [];
-  const link = (/** @type {ClusterNode} */ node) => h("a", { href: `${location.protocol}//${node.http}/console/${location.hash}` }, node.node);
-  return notice("bad", `${data?.node ?? "The node"} does not answer`,
-    h("p", data && ["This page is ", h("span", { "aria-live": "off" }, age(Date.now() - atMs)), " old. "], "The console keeps trying.",
-      others.length > 0 && [" It also runs on ", others.map((node, at) => [at > 0 && ", ", link(node)]), "."]));
+  const link = (/** @type {ClusterNode} */ node) =>
+    h("a", { href: `${location.protocol}//${node.http}/console/${location.hash}` }, node.node);
+  return notice(
+    "bad",
+    `${data?.node ?? "The node"} does not answer`,
+    h(
+      "p",
+      data && ["This page is ", h("span", { "aria-live": "off" }, age(Date.now() - atMs)), " old. "],
+      "The console keeps trying.",
+      others.length > 0 && [" It also runs on ", others.map((node, at) => [at > 0 && ", ", link(node)]), "."],
+    ),
+  );
 }

@@ -23,10 +23,24 @@ const TYPING_MS = 200;
  * @param {(row: T) => string | number} key
  */
 export function table(label, columns, rows, key) {
-  return h("div.scrolls", { role: "group", "aria-label": label, tabindex: 0 },
-    h("table",
+  return h(
+    "div.scrolls",
+    { role: "group", "aria-label": label, tabindex: 0 },
+    h(
+      "table",
       h("thead", h("tr", columns.map(head))),
-      h("tbody", rows.map((row) => h("tr", { key: key(row) }, columns.map((column) => h("td", { class: column.class }, column.cell(row))))))));
+      h(
+        "tbody",
+        rows.map((row) =>
+          h(
+            "tr",
+            { key: key(row) },
+            columns.map((column) => h("td", { class: column.class }, column.cell(row))),
+          ),
+        ),
+      ),
+    ),
+  );
 }
 
 /** The order in the address. Names begin with the first, and numbers with the highest. */
@@ -42,8 +56,11 @@ function head({ title, sort, class: name }) {
   const now = order();
   const isUsed = now.sort === sort;
   const href = withQuery({ sort, reverse: isUsed && !here().query.reverse ? "1" : undefined });
-  return h("th", { ...props, "aria-sort": isUsed && (now.descending ? "descending" : "ascending") },
-    h("a", { href }, title, isUsed && icon(now.descending ? "down" : "up")));
+  return h(
+    "th",
+    { ...props, "aria-sort": isUsed && (now.descending ? "descending" : "ascending") },
+    h("a", { href }, title, isUsed && icon(now.descending ? "down" : "up")),
+  );
 }
 
 let typing = 0;
@@ -59,9 +76,12 @@ export function filter(option, label) {
     typing = setTimeout(() => target.isConnected && replace(withQuery({ [option]: target.value })), TYPING_MS);
   };
   const value = here().query[option] ?? "";
-  return h("label.filter", icon("search"),
+  return h(
+    "label.filter",
+    icon("search"),
     h("input", { type: "search", value, placeholder: label, "aria-label": label, spellcheck: "false", autocapitalize: "off", oninput }),
-    h("kbd", { "aria-hidden": "true" }, "/"));
+    h("kbd", { "aria-hidden": "true" }, "/"),
+  );
 }
 
 /**
@@ -76,9 +96,16 @@ export function pager(summary, next) {
   const [own, following] = [withQuery({ after }), next && withQuery({ after: next })];
   const step = (/** @type {string | undefined} */ href, /** @type {Child} */ text, /** @type {unknown} */ onclick = null) =>
     h("a.button.small", href ? { href, onclick } : { role: "link", "aria-disabled": "true" }, text);
-  return h("footer.pager", h("span.muted", summary),
-    (after || next) && h("nav", { "aria-label": "Pages" },
-      step(after && withQuery({}), "First"),
-      step(after && earlier.get(own), [icon("left"), "Previous"]),
-      step(following, ["Next", icon("right")], () => void earlier.set(following ?? "", own))));
+  return h(
+    "footer.pager",
+    h("span.muted", summary),
+    (after || next) &&
+      h(
+        "nav",
+        { "aria-label": "Pages" },
+        step(after && withQuery({}), "First"),
+        step(after && earlier.get(own), [icon("left"), "Previous"]),
+        step(following, ["Next", icon("right")], () => void earlier.set(following ?? "", own)),
+      ),
+  );
 }

@@ -17,17 +17,48 @@ export function cacheView(key) {
   const { query } = here();
   const { prefix = "", after } = query;
   const state = live("cache/list", { prefix, after, count_max: PAGE }, { slot: "list", everyMs: 5_000 });
-  const link = (/** @type {string} */ name, /** @type {Child} */ text) => h("a", { href: href(["cache", name], query), title: name, "aria-current": name === key && "page" }, text);
+  const link = (/** @type {string} */ name, /** @type {Child} */ text) =>
+    h("a", { href: href(["cache", name], query), title: name, "aria-current": name === key && "page" }, text);
   return [
-    key ? heading(key, { trail: [["Cache", href(["cache"], query)]], actions: keyActions(key) }) : heading("Cache", { about: "Every node is a cache, and all of them are coherent." }),
-    h("div.browser", { class: key && "chosen" },
-      h("section.card", { "aria-label": "Keys" }, h("header", filter("prefix", "Keys that begin with")), loaded(state, ({ items, next }) => {
-        // Nodes also remember that a key is absent.
-        if (items.length === 0 && prefix) return empty("search", "No key matches", link(prefix, `Look at “${prefix}” all the same`));
-        if (items.length === 0 && !after) return empty("cache", "The cache is empty", "Write a key to watch it move.", "trine cache put greeting hello");
-        return [h("ul.keys", items.map((item) => h("li", { key: item.key }, link(item.key, item.key)))), pager(counted(items.length, "key"), next)];
-      }, 8)),
-      h("div.stack", { key: key ?? "" }, key ? keyDetails(key) : h("section.card",
-        empty("cache", "Choose a key", "Each node has its own copy or none. The console shows them as they change."), states()))),
+    key
+      ? heading(key, { trail: [["Cache", href(["cache"], query)]], actions: keyActions(key) })
+      : heading("Cache", { about: "Every node is a cache, and all of them are coherent." }),
+    h(
+      "div.browser",
+      { class: key && "chosen" },
+      h(
+        "section.card",
+        { "aria-label": "Keys" },
+        h("header", filter("prefix", "Keys that begin with")),
+        loaded(
+          state,
+          ({ items, next }) => {
+            // Nodes also remember that a key is absent.
+            if (items.length === 0 && prefix) return empty("search", "No key matches", link(prefix, `Look at “${prefix}” all the same`));
+            if (items.length === 0 && !after)
+              return empty("cache", "The cache is empty", "Write a key to watch it move.", "trine cache put greeting hello");
+            return [
+              h(
+                "ul.keys",
+                items.map((item) => h("li", { key: item.key }, link(item.key, item.key))),
+              ),
+              pager(counted(items.length, "key"), next),
+            ];
+          },
+          8,
+        ),
+      ),
+      h(
+        "div.stack",
+        { key: key ?? "" },
+        key
+          ? keyDetails(key)
+          : h(
+              "section.card",
+              empty("cache", "Choose a key", "Each node has its own copy or none. The console shows them as they change."),
+              states(),
+            ),
+      ),
+    ),
   ];
 }

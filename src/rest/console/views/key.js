@@ -54,50 +54,85 @@ const chip = (/** @type {string} */ state) => h("span.chip", { class: tone(state
 
 /** What the four letters mean. */
 export const states = () =>
-  h("dl.states", Object.entries(STATES).map(([state, [name, meaning]]) => h("div", h("dt", chip(state), name), h("dd", meaning))));
+  h(
+    "dl.states",
+    Object.entries(STATES).map(([state, [name, meaning]]) => h("div", h("dt", chip(state), name), h("dd", meaning))),
+  );
 
 /** @param {string} key */
 export function keyActions(key) {
   const node = cluster().data?.node ?? "this node";
-  const get = () => act(async () => {
-    read = { key, entry: (await call("cache/get", { key })).entry };
-    return `Read the key through ${node}.`;
-  });
-  const remove = () => ask({ title: `Delete ${key}?`, text: "This removes the key from main memory and from every node.", verb: "Delete", destroys: true }, async () => {
-    await call("cache/delete", { key, through: true });
-    read = undefined;
-    return `Deleted ${key}.`;
-  });
-  return [may("cache:read", key) && button(`Read through ${node}`, "search", get), may("cache:write", key) && button("Delete", "remove", remove, "danger")];
+  const get = () =>
+    act(async () => {
+      read = { key, entry: (await call("cache/get", { key })).entry };
+      return `Read the key through ${node}.`;
+    });
+  const remove = () =>
+    ask(
+      { title: `Delete ${key}?`, text: "This removes the key from main memory and from every node.", verb: "Delete", destroys: true },
+      async () => {
+        await call("cache/delete", { key, through: true });
+        read = undefined;
+        return `Deleted ${key}.`;
+      },
+    );
+  return [
+    may("cache:read", key) && button(`Read through ${node}`, "search", get),
+    may("cache:write", key) && button("Delete", "remove", remove, "danger"),
+  ];
 }
 
 /** @param {string} key */
 export function keyDetails(key) {
   const state = live("cache/explain", { key }, { everyMs: 1_000 });
-  const value = read?.key === key && (read.entry
-    ? card("Value", `${show(read.entry.value).kind}, version ${read.entry.version}`, show(read.entry.value).block)
-    : card("Value", null, h("p.remark", "The key does not exist.")));
-  return loaded(state, ({ nodes, home }) => [
-    home?.owner_away && notice("bad", `${home.owner} owns the key and is away. `, "Reads wait until it is back. A plain write replaces its value."),
-    card("On each node", h("span.good.alive", h("span.dot"), "live"), h("div.bus", h("ul.lines", nodes.map(line)), memory(home))),
-    value,
-    card("The last minute", null, h("div.lanes", nodes.map((node) => lane(node, since(state))),
-      h("div.times", h("span", `${duration(WINDOW_MS)} ago`), h("span", "now")))),
-    card("Changes", "newest first", changes(nodes, since(state))),
-  ], 6);
+  const value =
+    read?.key === key &&
+    (read.entry
+      ? card("Value", `${show(read.entry.value).kind}, version ${read.entry.version}`, show(read.entry.value).block)
+      : card("Value", null, h("p.remark", "The key does not exist.")));
+  return loaded(
+    state,
+    ({ nodes, home }) => [
+      home?.owner_away &&
+        notice("bad", `${home.owner} owns the key and is away. `, "Reads wait until it is back. A plain write replaces its value."),
+      card("On each node", h("span.good.alive", h("span.dot"), "live"), h("div.bus", h("ul.lines", nodes.map(line)), memory(home))),
+      value,
+      card(
+        "The last minute",
+        null,
+        h(
+          "div.lanes",
+          nodes.map((node) => lane(node, since(state))),
+          h("div.times", h("span", `${duration(WINDOW_MS)} ago`), h("span", "now")),
+        ),
+      ),
+      card("Changes", "newest first", changes(nodes, since(state))),
+    ],
+    6,
+  );
 }
 
 /** @param {Line} node */
 function line({ node, answers, state = "", version, waiting, lease_ms }) {
-  const [name, meaning] = !answers ? ["No answer", "The node is down or cut off"] : STATES[state] ?? [PASSING[state] ?? state, "It waits for the home"];
-  return h("li", { key: node, class: answers ? tone(state) : "bad" },
-    h("header", h("strong", node), lease_ms === 0 ? badge("no lease", "warning") : waiting ? badge(`${waiting} waiting`) : version && h("code", `v${version}`)),
-    h("div", h("span.letter", { key: state }, state || "?"), h("div", h("strong", name), h("small", meaning))));
+  const [name, meaning] = !answers
+    ? ["No answer", "The node is down or cut off"]
+    : (STATES[state] ?? [PASSING[state] ?? state, "It waits for the home"]);
+  return h(
+    "li",
+    { key: node, class: answers ? tone(state) : "bad" },
+    h(
+      "header",
+      h("strong", node),
+      lease_ms === 0 ? badge("no lease", "warning") : waiting ? badge(`${waiting} waiting`) : version && h("code", `v${version}`),
+    ),
+    h("div", h("span.letter", { key: state }, state || "?"), h("div", h("strong", name), h("small", meaning))),
+  );
 }
 
 /** @param {Home | undefined} home */
 function memory(home) {
-  if (!home) return h("div.memory", icon("cache"), h("div", h("strong", "Main memory"), h("small", "The home of the key does not answer.")));
+  if (!home)
+    return h("div.memory", icon("cache"), h("div", h("strong", "Main memory"), h("small", "The home of the key does not answer.")));
   const { node, version, owner, in_redis, expires_in_ms, busy, filling } = home;
   const has = in_redis ? "in Redis" : version ? `v${version} · ${bytes(home.bytes)}` : "no value";
   const remarks = [
@@ -107,7 +142,12 @@ function memory(home) {
     filling && "a client fills it",
     busy && `${busy}, with ${counted(home.waiting, "request")} behind`,
   ];
-  return h("div.memory", icon("cache"), h("div", h("strong", "Main memory"), h("small", remarks.filter(Boolean).join(" · "))), h("code", has));
+  return h(
+    "div.memory",
+    icon("cache"),
+    h("div", h("strong", "Main memory"), h("small", remarks.filter(Boolean).join(" · "))),
+    h("code", has),
+  );
 }
 
 /**
@@ -116,12 +156,20 @@ function memory(home) {
  * @param {number} passedMs
  */
 function lane({ node, state, changes }, passedMs) {
-  const x = (/** @type {Change | undefined} */ change) => (change ? Math.max(0, 100 - ((change.ago_ms + passedMs) / WINDOW_MS) * 100) : 100);
+  const x = (/** @type {Change | undefined} */ change) =>
+    change ? Math.max(0, 100 - ((change.ago_ms + passedMs) / WINDOW_MS) * 100) : 100;
   const spans = changes.map((change, at) => ({ state: change.to, from: x(change), to: x(changes[at + 1]) }));
-  const drawn = spans.filter((span) => span.to > span.from).map(({ state, from, to }) =>
-    h("span", { class: tone(state), title: state, style: { from: `${from}%`, width: `${to - from}%` } }, to - from > 3 && state));
-  return h("div.lane", { key: node }, h("span", node),
-    h("div", { "aria-hidden": "true" }, state && changes.length === 0 ? h("small", `${state}, and no change is remembered`) : drawn));
+  const drawn = spans
+    .filter((span) => span.to > span.from)
+    .map(({ state, from, to }) =>
+      h("span", { class: tone(state), title: state, style: { from: `${from}%`, width: `${to - from}%` } }, to - from > 3 && state),
+    );
+  return h(
+    "div.lane",
+    { key: node },
+    h("span", node),
+    h("div", { "aria-hidden": "true" }, state && changes.length === 0 ? h("small", `${state}, and no change is remembered`) : drawn),
+  );
 }
 
 /**
@@ -141,12 +189,37 @@ function moves({ node, changes }) {
 
 /** @param {Line[]} nodes @param {number} passedMs */
 function changes(nodes, passedMs) {
-  const rows = nodes.flatMap(moves).sort((one, other) => one.ago_ms - other.ago_ms).slice(0, CHANGES_MAX);
+  const rows = nodes
+    .flatMap(moves)
+    .sort((one, other) => one.ago_ms - other.ago_ms)
+    .slice(0, CHANGES_MAX);
   if (rows.length === 0) return h("p.remark", "No node remembers a change of this key.");
-  return table("Changes", [
-    { title: "Node", cell: (change) => change.node },
-    { title: "Change", cell: ({ path }) => h("span.change", path.map((state, at) => [at > 0 && [icon("right"), h("span.unseen", "to")], chip(state)])) },
-    { title: "Why", class: "main fills wraps", cell: ({ reasons }) => [sentence(reasons[0]), h("span.muted.wide", reasons.slice(1).map((why) => ` ${sentence(why)}`))] },
-    { title: "Ago", class: "number", cell: (change) => h("span.muted", age(change.ago_ms + passedMs)) },
-  ], rows, (change) => rows.indexOf(change));
+  return table(
+    "Changes",
+    [
+      { title: "Node", cell: (change) => change.node },
+      {
+        title: "Change",
+        cell: ({ path }) =>
+          h(
+            "span.change",
+            path.map((state, at) => [at > 0 && [icon("right"), h("span.unseen", "to")], chip(state)]),
+          ),
+      },
+      {
+        title: "Why",
+        class: "main fills wraps",
+        cell: ({ reasons }) => [
+          sentence(reasons[0]),
+          h(
+            "span.muted.wide",
+            reasons.slice(1).map((why) => ` ${sentence(why)}`),
+          ),
+        ],
+      },
+      { title: "Ago", class: "number", cell: (change) => h("span.muted", age(change.ago_ms + passedMs)) },
+    ],
+    rows,
+    (change) => rows.indexOf(change),
+  );
 }

@@ -38,12 +38,16 @@ const client = ({ client, identity }) => [client, identity && h("span.muted", ` 
 
 /** @param {string} lock @param {string} holders @param {string} kind */
 function forceButton(lock, holders, kind) {
-  const force = () => ask({
-    title: `Force-release ${lock}?`,
-    text: `This takes the lock from ${holders}, who is not told and may still be working. Only a fence stops its late writes.`,
-    verb: "Force-release",
-    destroys: true,
-  }, async () => `Released ${lock}. Token ${(await call("lock/force-release", { lock })).token} fences its former holders off.`);
+  const force = () =>
+    ask(
+      {
+        title: `Force-release ${lock}?`,
+        text: `This takes the lock from ${holders}, who is not told and may still be working. Only a fence stops its late writes.`,
+        verb: "Force-release",
+        destroys: true,
+      },
+      async () => `Released ${lock}. Token ${(await call("lock/force-release", { lock })).token} fences its former holders off.`,
+    );
   return may("lock:force", lock) && button("Force-release", "cancel", force, kind || "danger", kind ? `Force-release ${lock}` : undefined);
 }
 
@@ -71,20 +75,51 @@ export function locksView() {
   hasSeenLocks ||= !!state.data?.items.length;
   return [
     heading("Locks"),
-    hasSeenLocks && picture(wanted.slice(0, PICTURED_MAX), wanted.length > PICTURED_MAX && `${PICTURED_MAX} of ${wanted.length} locks with waiters`),
-    h("section.card", h("header", filter("prefix", "Filter by the start of the name")), loaded(state, ({ items, next }) => {
-      if (items.length === 0 && prefix) return empty("search", "No lock matches", `No lock in use begins with “${prefix}”.`);
-      if (items.length === 0 && !after) return empty("locks", "No lock is in use", "A lock shows here while it is held or waited for.", "trine lock run report -- sleep 60");
-      return [table("Locks", [
-        { title: "Lock", class: "main", cell: ({ lock }) => h("a.row", { href: href(["locks", lock]), title: lock }, lock) },
-        { title: "Holder", class: "wide", cell: ({ holder, holders_total }) => (holder ? named(holder, holders_total) : h("span.zero", "–")) },
-        { title: "Mode", class: "wide", cell: ({ holder }) => holder && h("span.muted", mode(holder)) },
-        { title: "Held for", class: "number wide", cell: ({ holder }) => holder && age(holder.held_ms + passedMs) },
-        { title: "Lease", class: "number", cell: ({ lock, holder }) => holder && lease(lock, holder, passedMs) },
-        { title: "Waiters", class: "number", cell: (line) => figure(line.waiters_total, "delayed") },
-        { title: "Actions", class: "buttons wide", cell: ({ lock, holder, holders_total }) => holder && forceButton(lock, named(holder, holders_total), "small") },
-      ], items, (line) => line.lock), pager(counted(items.length, "lock"), next)];
-    }, 5)),
+    hasSeenLocks &&
+      picture(wanted.slice(0, PICTURED_MAX), wanted.length > PICTURED_MAX && `${PICTURED_MAX} of ${wanted.length} locks with waiters`),
+    h(
+      "section.card",
+      h("header", filter("prefix", "Filter by the start of the name")),
+      loaded(
+        state,
+        ({ items, next }) => {
+          if (items.length === 0 && prefix) return empty("search", "No lock matches", `No lock in use begins with “${prefix}”.`);
+          if (items.length === 0 && !after)
+            return empty(
+              "locks",
+              "No lock is in use",
+              "A lock shows here while it is held or waited for.",
+              "trine lock run report -- sleep 60",
+            );
+          return [
+            table(
+              "Locks",
+              [
+                { title: "Lock", class: "main", cell: ({ lock }) => h("a.row", { href: href(["locks", lock]), title: lock }, lock) },
+                {
+                  title: "Holder",
+                  class: "wide",
+                  cell: ({ holder, holders_total }) => (holder ? named(holder, holders_total) : h("span.zero", "–")),
+                },
+                { title: "Mode", class: "wide", cell: ({ holder }) => holder && h("span.muted", mode(holder)) },
+                { title: "Held for", class: "number wide", cell: ({ holder }) => holder && age(holder.held_ms + passedMs) },
+                { title: "Lease", class: "number", cell: ({ lock, holder }) => holder && lease(lock, holder, passedMs) },
+                { title: "Waiters", class: "number", cell: (line) => figure(line.waiters_total, "delayed") },
+                {
+                  title: "Actions",
+                  class: "buttons wide",
+                  cell: ({ lock, holder, holders_total }) => holder && forceButton(lock, named(holder, holders_total), "small"),
+                },
+              ],
+              items,
+              (line) => line.lock,
+            ),
+            pager(counted(items.length, "lock"), next),
+          ];
+        },
+        5,
+      ),
+    ),
   ];
 }
 
@@ -100,24 +135,68 @@ export function lockView(lock) {
       badges: data && (data.holders_total ? badge("held", "accent") : badge("free")),
       actions: data?.holders[0] && forceButton(lock, named(data.holders[0], data.holders_total), ""),
     }),
-    loaded(state, ({ holders, holders_total, waiters, waiters_total, delayed_ms, previous }) => [
-      delayed_ms > 0 && notice("warning", `Nobody gets the lock for ${duration(delayed_ms)}. `, "Its last holder has asked for that delay."),
-      previous && previous.ending !== "released" &&
-        notice("info", `The grant of ${previous.client} ${previous.ending === "forced" ? "was force-released" : "has expired"}. `, "It may have stopped half-way."),
-      picture(waiters.length > 0 ? [lock] : [], null),
-      card("Holders", first(holders.length, holders_total), holders.length === 0 ? h("p.remark", "Nobody holds the lock.") : table("Holders", [
-        { title: "Client", class: "main", cell: (holder) => [client(holder), holder.note && h("span.muted", ` · ${holder.note}`)] },
-        { title: "Mode", class: "wide", cell: mode },
-        { title: "Token", class: "number", cell: (holder) => h("code", holder.token) },
-        { title: "Held for", class: "number wide", cell: (holder) => age(holder.held_ms + passedMs) },
-        { title: "Lease", class: "number", cell: (holder) => lease(lock, holder, passedMs) },
-      ], holders, (holder) => `${holder.token} ${holder.client}`)),
-      card("Waiters", first(waiters.length, waiters_total), waiters.length === 0 ? h("p.remark", "Nobody waits for it.") : table("Waiters", [
-        { title: "Client", class: "main", cell: (waiter) => [client(waiter), waiter.locks.length > 1 && h("span.muted", ` · wants ${waiter.locks.join(", ")}`)] },
-        { title: "Mode", class: "wide", cell: mode },
-        { title: "Has waited", class: "number", cell: (waiter) => age(waiter.waited_ms + passedMs) },
-        { title: "Gives up in", class: "number", cell: ({ gives_up_in_ms }) => (gives_up_in_ms ? age(gives_up_in_ms - passedMs) : "never") },
-      ], waiters, (waiter) => waiters.indexOf(waiter))),
-    ], 5),
+    loaded(
+      state,
+      ({ holders, holders_total, waiters, waiters_total, delayed_ms, previous }) => [
+        delayed_ms > 0 &&
+          notice("warning", `Nobody gets the lock for ${duration(delayed_ms)}. `, "Its last holder has asked for that delay."),
+        previous &&
+          previous.ending !== "released" &&
+          notice(
+            "info",
+            `The grant of ${previous.client} ${previous.ending === "forced" ? "was force-released" : "has expired"}. `,
+            "It may have stopped half-way.",
+          ),
+        picture(waiters.length > 0 ? [lock] : [], null),
+        card(
+          "Holders",
+          first(holders.length, holders_total),
+          holders.length === 0
+            ? h("p.remark", "Nobody holds the lock.")
+            : table(
+                "Holders",
+                [
+                  {
+                    title: "Client",
+                    class: "main",
+                    cell: (holder) => [client(holder), holder.note && h("span.muted", ` · ${holder.note}`)],
+                  },
+                  { title: "Mode", class: "wide", cell: mode },
+                  { title: "Token", class: "number", cell: (holder) => h("code", holder.token) },
+                  { title: "Held for", class: "number wide", cell: (holder) => age(holder.held_ms + passedMs) },
+                  { title: "Lease", class: "number", cell: (holder) => lease(lock, holder, passedMs) },
+                ],
+                holders,
+                (holder) => `${holder.token} ${holder.client}`,
+              ),
+        ),
+        card(
+          "Waiters",
+          first(waiters.length, waiters_total),
+          waiters.length === 0
+            ? h("p.remark", "Nobody waits for it.")
+            : table(
+                "Waiters",
+                [
+                  {
+                    title: "Client",
+                    class: "main",
+                    cell: (waiter) => [client(waiter), waiter.locks.length > 1 && h("span.muted", ` · wants ${waiter.locks.join(", ")}`)],
+                  },
+                  { title: "Mode", class: "wide", cell: mode },
+                  { title: "Has waited", class: "number", cell: (waiter) => age(waiter.waited_ms + passedMs) },
+                  {
+                    title: "Gives up in",
+                    class: "number",
+                    cell: ({ gives_up_in_ms }) => (gives_up_in_ms ? age(gives_up_in_ms - passedMs) : "never"),
+                  },
+                ],
+                waiters,
+                (waiter) => waiters.indexOf(waiter),
+              ),
+        ),
+      ],
+      5,
+    ),
   ];
 }

@@ -39,21 +39,34 @@ export function messageView(queue, id) {
   const state = STATE_OF_JOB[word ?? ""];
   return [
     heading(`Message ${id}`, {
-      trail: [["Queues", "#/queues"], [queue, href(["queues", queue], { state })]],
+      trail: [
+        ["Queues", "#/queues"],
+        [queue, href(["queues", queue], { state })],
+      ],
       badges: word && (state ? badge(STATES[state], state) : badge(word, word === "done" ? "good" : "")),
       actions: state && jobButtons(queue, id, state, ""),
     }),
-    loaded(shown, (job) => [
-      why(job),
-      h("div.split",
-        h("div.stack",
-          job.traceback && card("Traceback", null, block(job.traceback)),
-          job.content ? data("Body", job.content.body) : !may("queue:take", queue) && card("Body", null, forbidden(`queue:take ${queue}`, "bodies")),
-          job.progress && data("Progress", job.progress),
-          job.result && data("Result", job.result),
-          !!job.message?.history.length && attempts(job.message)),
-        h("div.stack", card("Details", null, details(queue, job, since(shown))), job.content && headers(job.content))),
-    ], 6),
+    loaded(
+      shown,
+      (job) => [
+        why(job),
+        h(
+          "div.split",
+          h(
+            "div.stack",
+            job.traceback && card("Traceback", null, block(job.traceback)),
+            job.content
+              ? data("Body", job.content.body)
+              : !may("queue:take", queue) && card("Body", null, forbidden(`queue:take ${queue}`, "bodies")),
+            job.progress && data("Progress", job.progress),
+            job.result && data("Result", job.result),
+            !!job.message?.history.length && attempts(job.message),
+          ),
+          h("div.stack", card("Details", null, details(queue, job, since(shown))), job.content && headers(job.content)),
+        ),
+      ],
+      6,
+    ),
   ];
 }
 
@@ -63,7 +76,11 @@ export const data = (title, content) => card(title, show(content).kind, show(con
 /** @param {Content} content */
 export function headers(content) {
   const rows = Object.entries(content.headers);
-  return card("Headers", null, rows.length ? facts(rows.map(([name, value]) => [name, h("code", value)])) : h("p.remark", "The message has none."));
+  return card(
+    "Headers",
+    null,
+    rows.length ? facts(rows.map(([name, value]) => [name, h("code", value)])) : h("p.remark", "The message has none."),
+  );
 }
 
 /** @param {Job} job */
@@ -93,8 +110,25 @@ function details(queue, { state, message, content, unique, join }, passedMs) {
 
 /** @param {Course} message */
 function attempts({ history }) {
-  return card("Failed attempts", "newest first", h("ol.attempts", [...history].reverse().map(({ end, reason, consumer, ended_ms }) =>
-    h("li",
-      h("div", h("strong", end === "timed_out" ? "Timed out" : "Returned"), consumer && h("span.muted", ` · ${consumer}`), moment(ended_ms)),
-      reason && h("code", reason)))));
+  return card(
+    "Failed attempts",
+    "newest first",
+    h(
+      "ol.attempts",
+      [...history]
+        .reverse()
+        .map(({ end, reason, consumer, ended_ms }) =>
+          h(
+            "li",
+            h(
+              "div",
+              h("strong", end === "timed_out" ? "Timed out" : "Returned"),
+              consumer && h("span.muted", ` · ${consumer}`),
+              moment(ended_ms),
+            ),
+            reason && h("code", reason),
+          ),
+        ),
+    ),
+  );
 }

@@ -29,12 +29,23 @@ export function messages(queue, state, counts) {
   const peeked = live("queue/peek", { queue, state, after, count_max: PAGE, ...group }, { slot: `${state} ${queue}`, everyMs: 3_000 });
   return [
     state === "dead" && !!counts?.dead && reasons(queue, counts.dead, group),
-    card(title, group && h("a", { href: withQuery({ reason: undefined, note: undefined }) }, "Show all reasons"), loaded(peeked, (page) => {
-      if (page.messages.length === 0 && !after && !page.next) return empty("queues", `No ${title.toLowerCase()}`, NONE[state]);
-      const shown = columns(partitionName(queue, page.partition), state, since(peeked));
-      const summary = page.partition === undefined ? "By id" : `Partition ${page.partition}, by id`;
-      return [table(title, shown, page.messages, (message) => message.id), pager(group ? `${summary}, of one reason` : summary, page.next)];
-    }, 5)),
+    card(
+      title,
+      group && h("a", { href: withQuery({ reason: undefined, note: undefined }) }, "Show all reasons"),
+      loaded(
+        peeked,
+        (page) => {
+          if (page.messages.length === 0 && !after && !page.next) return empty("queues", `No ${title.toLowerCase()}`, NONE[state]);
+          const shown = columns(partitionName(queue, page.partition), state, since(peeked));
+          const summary = page.partition === undefined ? "Ordered by id" : `Partition ${page.partition}, ordered by id`;
+          return [
+            table(title, shown, page.messages, (message) => message.id),
+            pager(group ? `${summary}, of one reason` : summary, page.next),
+          ];
+        },
+        5,
+      ),
+    ),
   ];
 }
 
@@ -46,9 +57,12 @@ export function messages(queue, state, counts) {
  */
 function columns(queue, state, passedMs) {
   /** @type {[string, (message: Message) => Child]} */
-  const [title, cell] = state === "dead" ? ["Died", ({ dead }) => dead && moment(dead.since_ms)]
-    : state === "ready" ? ["Age", (message) => age(message.age_ms + passedMs)]
-    : [state === "delayed" ? "Due in" : "Times out in", ({ due_in_ms }) => (due_in_ms ? age(due_in_ms - passedMs) : "–")];
+  const [title, cell] =
+    state === "dead"
+      ? ["Died", ({ dead }) => dead && moment(dead.since_ms)]
+      : state === "ready"
+        ? ["Age", (message) => age(message.age_ms + passedMs)]
+        : [state === "delayed" ? "Due in" : "Times out in", ({ due_in_ms }) => (due_in_ms ? age(due_in_ms - passedMs) : "–")];
   return [
     { title: "Id", cell: ({ id }) => h("a.row", { href: href(["queues", queue, id]), "aria-label": `Message ${id}` }, id) },
     { title: "Body", class: "main fills", cell: (message) => h("code", preview(message.body)) },
@@ -62,16 +76,47 @@ function columns(queue, state, passedMs) {
 function reasons(queue, dead, chosen) {
   const mayRetry = may("queue:manage", queue);
   const all = mayRetry && button(`Retry all ${count(dead)}`, "retry", () => retryAll(queue, dead), "small primary");
-  return card("Why they died", all, loaded(live("queue/dead-reasons", { queue }, { everyMs: 5_000 }), ({ groups, more }) => [
-    h("ul.reasons", groups.map((group) => {
-      const { reason, note = "" } = group;
-      const isChosen = chosen?.reason === reason && chosen.note === note;
-      return h("li", { key: `${reason} ${note}`, style: { share: group.count / groups[0].count } },
-        h("a", { href: withQuery(isChosen ? { reason: undefined, note: undefined } : { reason, note }), "aria-current": isChosen && "true" },
-          h("strong", count(group.count)),
-          h("div", h("code", note || "No reason was given"), h("small", badge(REASONS[reason] ?? reason), " last ", moment(group.newest_ms)))),
-        mayRetry && button("Retry", "retry", () => retryAll(queue, group.count, group), "small", `Retry ${counted(group.count, "message")}: ${note || reason}`));
-    })),
-    more && h("p.remark", "These are the most frequent reasons of the newest 10,000."),
-  ], 2));
+  return card(
+    "Why they died",
+    all,
+    loaded(
+      live("queue/dead-reasons", { queue }, { everyMs: 5_000 }),
+      ({ groups, more }) => [
+        h(
+          "ul.reasons",
+          groups.map((group) => {
+            const { reason, note = "" } = group;
+            const isChosen = chosen?.reason === reason && chosen.note === note;
+            return h(
+              "li",
+              { key: `${reason} ${note}`, style: { share: group.count / groups[0].count } },
+              h(
+                "a",
+                {
+                  href: withQuery(isChosen ? { reason: undefined, note: undefined } : { reason, note }),
+                  "aria-current": isChosen && "true",
+                },
+                h("strong", count(group.count)),
+                h(
+                  "div",
+                  h("code", note || "No reason was given"),
+                  h("small", badge(REASONS[reason] ?? reason), " last ", moment(group.newest_ms)),
+                ),
+              ),
+              mayRetry &&
+                button(
+                  "Retry",
+                  "retry",
+                  () => retryAll(queue, group.count, group),
+                  "small",
+                  `Retry ${counted(group.count, "message")}: ${note || reason}`,
+                ),
+            );
+          }),
+        ),
+        more && h("p.remark", "These are the most frequent reasons of the newest 10,000."),
+      ],
+      2,
+    ),
+  );
 }

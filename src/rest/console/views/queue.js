@@ -3,7 +3,7 @@
 import { h } from "../lib/dom.js";
 import { age, bytes, count, duration, sentence, short } from "../lib/format.js";
 import { live } from "../lib/live.js";
-import { rate, STATE_NAMES, STATES, TRAFFIC } from "../lib/queues.js";
+import { rate, STATE_NAMES, STATES, TRAFFIC, WAIT_MS_MIN } from "../lib/queues.js";
 import { here, href } from "../lib/route.js";
 import { may } from "../lib/session.js";
 import { badge, button, card, facts, figure, forbidden, heading, loaded, notice } from "../parts/basics.js";
@@ -14,13 +14,20 @@ import { purge, sendTest, setFlow } from "./queue-actions.js";
 
 /** The causes that stop a queue until somebody acts. */
 const STUCK = ["NoQuorum", "Paused", "Draining", "LimitReached", "NobodyAsks"];
+/** Those that a busy queue has between any two deliveries. */
+const PASSING = ["NobodyAsks", "NothingReady", "Next"];
 const CAUSES_MAX = 6;
 
 /** @param {string} queue */
 export function queueView(queue) {
   const whole = queue.match(/^(.+)#\d+$/)?.[1];
   /** @type {[string, string][]} */
-  const trail = whole ? [["Queues", "#/queues"], [whole, href(["queues", whole])]] : [["Queues", "#/queues"]];
+  const trail = whole
+    ? [
+        ["Queues", "#/queues"],
+        [whole, href(["queues", whole])],
+      ]
+    : [["Queues", "#/queues"]];
   if (!may("queue:look", queue)) return [heading(queue, { trail }), h("section.card", forbidden(`queue:look ${queue}`, "this queue"))];
   const shown = live("queue/show", { queue }, { sample });
   const { data } = shown;
@@ -28,18 +35,36 @@ export function queueView(queue) {
   return [
     heading(queue, {
       trail,
-      badges: data && [data.flow !== "open" && badge(data.flow, "warning"), data.policy?.partitions > 1 && badge(`${data.policy?.partitions} partitions`)],
+      badges: data && [
+        data.flow !== "open" && badge(data.flow, "warning"),
+        data.policy?.partitions > 1 && badge(`${data.policy?.partitions} partitions`),
+      ],
       actions: data && actions(data),
     }),
-    why(queue),
-    h("nav.tiles", { "aria-label": "Messages by state" }, STATE_NAMES.map((name) =>
-      h("a.tile", { class: name, href: href(["queues", queue], { state: name }), "aria-current": name === state && "page" },
-        h("span", h("span.dot"), STATES[name]),
-        h("strong", data ? count(data[name]) : "–"),
-        name === "ready" && !!data?.ready && h("small", `oldest ${age(data.oldest_ready_ms)}`)))),
-    h("div.split",
+    why(queue, shown),
+    h(
+      "nav.tiles",
+      { "aria-label": "Messages by state" },
+      STATE_NAMES.map((name) =>
+        h(
+          "a.tile",
+          { class: name, href: href(["queues", queue], { state: name }), "aria-current": name === state && "page" },
+          h("span", h("span.dot"), STATES[name]),
+          h("strong", data ? count(data[name]) : "–"),
+          name === "ready" && !!data?.ready && h("small", `oldest ${age(data.oldest_ready_ms)}`),
+        ),
+      ),
+    ),
+    h(
+      "div.split",
       h("div.stack", messages(queue, state, data)),
-      h("div.stack", chart("Traffic", "per second", shown.samples, TRAFFIC, short), consumers(queue), card("Policy", null, loaded(shown, policy)))),
+      h(
+        "div.stack",
+        chart("Traffic", "per second", shown.samples, TRAFFIC, short),
+        consumers(queue),
+        card("Policy", null, loaded(shown, policy)),
+      ),
+    ),
   ];
 }
 
@@ -56,31 +81,57 @@ function actions(data) {
   return [
     may("queue:send", queue) && button("Send a test message", "send", () => sendTest(queue)),
     may("queue:manage", queue) && [
-      flow === "open" ? button("Pause", "pause", () => setFlow(queue, "paused")) : button("Resume", "play", () => setFlow(queue, "open"), "primary"),
+      flow === "open"
+        ? button("Pause", "pause", () => setFlow(queue, "paused"))
+        : button("Resume", "play", () => setFlow(queue, "open"), "primary"),
       button("Purge", "remove", () => purge(data), "danger"),
     ],
   ];
 }
 
-/** @param {string} queue */
-function why(queue) {
-  return loaded(live("queue/explain", { queue }), ({ causes }) => {
-    const told = causes.slice(0, CAUSES_MAX).map((cause) => (cause.queue === queue ? "" : `${cause.queue}: `) + sentence(cause.sentence));
-    const tone = causes.some((cause) => STUCK.includes(cause.name)) ? "warning" : "info";
-    return notice(tone, told[0] ?? "Nothing holds this queue up.", " ", h("span.muted", told.slice(1).join(" ")));
-  }, 1);
+/** @param {string} queue @param {Live<Queue>} shown */
+function why(queue, { data, samples }) {
+  const keepsUp = !!samples.at(-1)?.figures.acknowledged && (data?.oldest_ready_ms ?? 0) < WAIT_MS_MIN;
+  return loaded(
+    live("queue/explain", { queue }),
+    (explained) => {
+      // The dead messages have their own tile.
+      const causes = explained.causes.filter(({ name }) => name !== "DeadMessages");
+      if (keepsUp && causes.every(({ name }) => PASSING.includes(name))) return notice("good", "The consumers keep up with this queue.");
+      const told = causes.slice(0, CAUSES_MAX).map((cause) => (cause.queue === queue ? "" : `${cause.queue}: `) + sentence(cause.sentence));
+      const tone = causes.some((cause) => STUCK.includes(cause.name)) ? "warning" : "info";
+      return notice(tone, told[0] ?? "Nothing holds this queue up.", " ", h("span.muted", told.slice(1).join(" ")));
+    },
+    1,
+  );
 }
 
 /** @param {string} queue */
 function consumers(queue) {
-  return card("Consumers", null, loaded(live("queue/consumers", { queue }), ({ items, more }) => {
-    if (items.length === 0) return h("p.remark", "Nobody holds a message or waits for one.");
-    return [table("Consumers", [
-      { title: "Name", class: "main fills", cell: ({ consumer }) => consumer || h("span.muted", "without a name") },
-      { title: "Holds", class: "number", cell: (line) => figure(line.in_flight) },
-      { title: "Asks", class: "number", cell: (line) => figure(line.waiting) },
-    ], items, (line) => line.consumer), more && h("p.remark", "There are more.")];
-  }, 1));
+  return card(
+    "Consumers",
+    null,
+    loaded(
+      live("queue/consumers", { queue }),
+      ({ items, more }) => {
+        if (items.length === 0) return h("p.remark", "Nobody holds a message or waits for one.");
+        return [
+          table(
+            "Consumers",
+            [
+              { title: "Name", class: "main fills", cell: ({ consumer }) => consumer || h("span.muted", "without a name") },
+              { title: "Holds", class: "number", cell: (line) => figure(line.in_flight) },
+              { title: "Asks", class: "number", cell: (line) => figure(line.waiting) },
+            ],
+            items,
+            (line) => line.consumer,
+          ),
+          more && h("p.remark", "There are more."),
+        ];
+      },
+      1,
+    ),
+  );
 }
 
 /** @param {Record<string, any>} rule */
@@ -112,7 +163,14 @@ function policy({ declared, policy = {}, limits = {} }) {
       ["Deduplication window", given("dedup_window_ms", duration)],
       ["Priority rises every", given("ageing_ms", duration)],
       ["In flight for each key", given("key_in_flight_max", count)],
-      ["Fair among tenants", set.fair && (Object.entries(set.weights ?? {}).map(([tenant, weight]) => `${tenant} × ${weight}`).join(", ") || "yes")],
+      [
+        "Fair among tenants",
+        set.fair &&
+          (Object.entries(set.weights ?? {})
+            .map(([tenant, weight]) => `${tenant} × ${weight}`)
+            .join(", ") ||
+            "yes"),
+      ],
     ]),
     !declared && h("p.remark", "The queue is not declared, so these are the defaults. A message may bring its own."),
   ];

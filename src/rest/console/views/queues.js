@@ -19,9 +19,18 @@ export const noQueues = () =>
  * The messages of several queues by state.
  * @param {Counts | undefined} sums
  */
-export const totals = (sums) => h("div.tiles", STATE_NAMES.map((state) =>
-  h("a.tile", { class: state, href: href(["queues"], { sort: state, contains: here().query.contains }) },
-    h("span", h("span.dot"), STATES[state]), h("strong", sums ? count(sums[state]) : "–"))));
+export const totals = (sums) =>
+  h(
+    "div.tiles",
+    STATE_NAMES.map((state) =>
+      h(
+        "a.tile",
+        { class: state, href: href(["queues"], { sort: state, contains: here().query.contains }) },
+        h("span", h("span.dot"), STATES[state]),
+        h("strong", sums ? count(sums[state]) : "–"),
+      ),
+    ),
+  );
 
 export function queuesView() {
   const title = heading("Queues", { actions: may("queue:send") && button("Send a test message", "send", () => sendTest()) });
@@ -31,20 +40,34 @@ export function queuesView() {
   return [
     title,
     totals(state.data?.sums),
-    h("section.card", h("header", filter("contains", "Filter by name")), loaded(state, ({ items, next, total, sums }) => {
-      if (total === 0) return contains ? empty("search", "No queue matches", `No name contains “${contains}”. Case counts.`) : noQueues();
-      return [table("Queues", columns(state.samples), items, (line) => line.queue), pager(`${counted(total, "queue")} · ${bytes(sums.bytes)}`, next)];
-    }, 6)),
+    h(
+      "section.card",
+      h("header", filter("contains", "Filter by name")),
+      loaded(
+        state,
+        ({ items, next, total, sums }) => {
+          if (total === 0)
+            return contains ? empty("search", "No queue matches", `No name contains “${contains}”. Case counts.`) : noQueues();
+          return [
+            table("Queues", columns(state.samples), items, (line) => line.queue),
+            pager(`${counted(total, "queue")} · ${bytes(sums.bytes)}`, next),
+          ];
+        },
+        6,
+      ),
+    ),
   ];
 }
 
 /** @param {Ranking} now @param {Ranking} before @param {number} seconds @returns {Figures} */
 function sample(now, before, seconds) {
   const old = new Map(before.items.map((line) => [line.queue, line]));
-  return Object.fromEntries(now.items.flatMap(({ queue, sent, acknowledged }) => [
-    [`in ${queue}`, rate(sent, old.get(queue)?.sent, seconds)],
-    [`out ${queue}`, rate(acknowledged, old.get(queue)?.acknowledged, seconds)],
-  ]));
+  return Object.fromEntries(
+    now.items.flatMap(({ queue, sent, acknowledged }) => [
+      [`in ${queue}`, rate(sent, old.get(queue)?.sent, seconds)],
+      [`out ${queue}`, rate(acknowledged, old.get(queue)?.acknowledged, seconds)],
+    ]),
+  );
 }
 
 /** @param {Sample[]} samples @returns {import("../parts/table.js").Column<QueueLine>[]} */
@@ -54,14 +77,24 @@ function columns(samples) {
     return h("span", { class: !value && "zero" }, value === undefined ? "–" : short(value));
   };
   /** @param {QueueLine} line */
-  const name = (line) => h("span.named", h("a.row", { href: queueHref(line), title: line.queue }, line.queue), line.flow !== "open" && badge(line.flow, "warning"));
+  const name = (line) =>
+    h(
+      "span.named",
+      h("a.row", { href: queueHref(line), title: line.queue }, line.queue),
+      line.flow !== "open" && badge(line.flow, "warning"),
+    );
   return [
     { title: "Queue", sort: "name", class: "main", cell: name },
     { title: "Ready", sort: "ready", class: "number", cell: (line) => figure(line.ready) },
     { title: "In flight", sort: "in_flight", class: "number wide", cell: (line) => figure(line.in_flight) },
     { title: "Delayed", sort: "delayed", class: "number wide", cell: (line) => figure(line.delayed) },
     { title: "Dead", sort: "dead", class: "number", cell: (line) => figure(line.dead, "dead") },
-    { title: "Oldest", sort: "oldest_ready_ms", class: "number", cell: (line) => (line.ready ? age(line.oldest_ready_ms) : h("span.zero", "–")) },
+    {
+      title: "Oldest",
+      sort: "oldest_ready_ms",
+      class: "number",
+      cell: (line) => (line.ready ? age(line.oldest_ready_ms) : h("span.zero", "–")),
+    },
     { title: "In/s", class: "number wide", cell: (line) => perSecond(`in ${line.queue}`) },
     { title: "Out/s", class: "number wide", cell: (line) => perSecond(`out ${line.queue}`) },
     { title: "Trend", class: "wide", cell: (line) => trend(samples.slice(-TREND_SAMPLES), line.queue) },
@@ -76,9 +109,15 @@ function columns(samples) {
  */
 function trend(samples, queue) {
   const [sent, done] = ["in", "out"].map((way) => samples.map(({ figures }) => figures[`${way} ${queue}`] ?? 0));
-  const top = Math.max(1, ...sent, ...done);
+  const top = 1.25 * Math.max(1, ...sent, ...done);
   const line = (/** @type {number[]} */ values) =>
-    values.map((value, at) => `${at ? "L" : "M"}${(at * 80) / Math.max(1, values.length - 1)} ${(19 - (18 * value) / top).toFixed(1)}`).join("");
-  return h("svg.trend", { viewBox: "0 0 80 20", "aria-hidden": "true" },
-    h("path.line", { class: done.some(Boolean) && "good", d: line(done) }), h("path.line", { class: sent.some(Boolean) && "ready", d: line(sent) }));
+    values
+      .map((value, at) => `${at ? "L" : "M"}${(at * 80) / Math.max(1, values.length - 1)} ${(19 - (18 * value) / top).toFixed(1)}`)
+      .join("");
+  return h(
+    "svg.trend",
+    { viewBox: "0 0 80 20", "aria-hidden": "true" },
+    h("path.line", { class: done.some(Boolean) && "good", d: line(done) }),
+    h("path.line", { class: sent.some(Boolean) && "ready", d: line(sent) }),
+  );
 }

@@ -15,7 +15,8 @@ import { data, headers } from "./message.js";
 const PAGE = 50;
 
 /** @param {Schedule} line */
-const timing = ({ cron, zone, every_ms = 0 }) => (cron ? [h("code", cron), " ", h("span.muted", zone ?? "UTC")] : `every ${duration(every_ms)}`);
+const timing = ({ cron, zone, every_ms = 0 }) =>
+  cron ? [h("code", cron), h("span.muted", ` · ${zone ?? "UTC"}`)] : `every ${duration(every_ms)}`;
 /** @param {Schedule} line */
 const badges = ({ paused, trouble }) => [paused && badge("paused", "warning"), trouble && badge("refused", "bad")];
 /** @param {Schedule} line */
@@ -26,33 +27,66 @@ const lastRun = ({ last_ms }) => (last_ms ? moment(last_ms) : h("span.zero", "ne
 export function schedulesView() {
   if (!may("queue:look")) return [heading("Schedules"), h("section.card", forbidden("queue:look", "schedules"))];
   const { prefix, after = "" } = here().query;
-  const state = live("schedule/list", { queue_prefix: prefix, after: parsed(after) }, { slot: "table", everyMs: 3_000 });
-  return [heading("Schedules"), h("section.card", h("header", filter("prefix", "Filter by the start of the queue")), loaded(state, ({ items, next }) => {
-    if (items.length === 0 && prefix) return empty("search", "No schedule matches", `No queue that begins with “${prefix}” has one.`);
-    if (items.length === 0 && !after) return empty("schedules", "No schedules yet", "A schedule sends a message at recurring times.", "trine schedule --help");
-    const rows = items.slice(0, PAGE);
-    const last = items.length > PAGE ? { schedule: rows[PAGE - 1].schedule, queue: rows[PAGE - 1].queue } : next;
-    return [table("Schedules", [
-      { title: "Schedule", class: "main", cell: (line) => h("span.named", h("a.row", { href: href(["schedules", line.queue, line.schedule]) }, line.schedule), badges(line)) },
-      { title: "Queue", class: "wide", cell: ({ queue }) => h("a", { href: href(["queues", queue]) }, queue) },
-      { title: "When", class: "wide", cell: timing },
-      { title: "Next run", class: "number", cell: nextRun },
-      { title: "Last run", class: "number", cell: lastRun },
-      { title: "Sent", class: "number wide", cell: (line) => figure(line.sent) },
-      { title: "Actions", class: "buttons wide", cell: (line) => buttons(line, "small bare") },
-    ], rows, (line) => JSON.stringify([line.queue, line.schedule])), pager(counted(rows.length, "schedule"), last && JSON.stringify(last))];
-  }, 5))];
+  const state = live(
+    "schedule/list",
+    { queue_prefix: prefix, after: parsed(after) },
+    { slot: "table", everyMs: ({ items }) => 2_000 + 10 * items.length },
+  );
+  return [
+    heading("Schedules"),
+    h(
+      "section.card",
+      h("header", filter("prefix", "Filter by the start of the queue")),
+      loaded(
+        state,
+        ({ items, next }) => {
+          if (items.length === 0 && prefix) return empty("search", "No schedule matches", `No queue that begins with “${prefix}” has one.`);
+          if (items.length === 0 && !after)
+            return empty("schedules", "No schedules yet", "A schedule sends a message at recurring times.", "trine schedule --help");
+          const rows = items.slice(0, PAGE);
+          const last = items.length > PAGE ? { schedule: rows[PAGE - 1].schedule, queue: rows[PAGE - 1].queue } : next;
+          return [
+            table(
+              "Schedules",
+              [
+                {
+                  title: "Schedule",
+                  class: "main",
+                  cell: (line) =>
+                    h("span.named", h("a.row", { href: href(["schedules", line.queue, line.schedule]) }, line.schedule), badges(line)),
+                },
+                { title: "Queue", class: "wide", cell: ({ queue }) => h("a", { href: href(["queues", queue]) }, queue) },
+                { title: "When", class: "wide", cell: timing },
+                { title: "Next run", class: "number", cell: nextRun },
+                { title: "Last run", class: "number", cell: lastRun },
+                { title: "Sent", class: "number wide", cell: (line) => figure(line.sent) },
+                { title: "Actions", class: "buttons wide", cell: (line) => buttons(line, "small bare") },
+              ],
+              rows,
+              (line) => JSON.stringify([line.queue, line.schedule]),
+            ),
+            pager(counted(rows.length, "schedule"), last && JSON.stringify(last)),
+          ];
+        },
+        5,
+      ),
+    ),
+  ];
 }
 
 /** @param {Schedule} line @param {string} kind */
 function buttons({ schedule, queue, paused }, kind) {
   const verb = paused ? "Resume" : "Pause";
-  const run = () => ask({ title: `Run ${schedule} now?`, text: `This sends its message to ${queue}. Its next run stays as it is.`, verb: "Run now" },
-    async () => `Sent message ${(await call("schedule/run", { schedule, queue })).id} to ${queue}.`);
-  const change = () => act(async () => {
-    await call(paused ? "schedule/resume" : "schedule/pause", { schedule, queue });
-    return `${verb}d ${schedule}.`;
-  });
+  const run = () =>
+    ask(
+      { title: `Run ${schedule} now?`, text: `This sends its message to ${queue}. Its next run stays as it is.`, verb: "Run now" },
+      async () => `Sent message ${(await call("schedule/run", { schedule, queue })).id} to ${queue}.`,
+    );
+  const change = () =>
+    act(async () => {
+      await call(paused ? "schedule/resume" : "schedule/pause", { schedule, queue });
+      return `${verb}d ${schedule}.`;
+    });
   const label = (/** @type {string} */ text) => (kind ? `${text}: ${schedule}` : undefined);
   return [
     may("queue:send", queue) && button("Run now", "send", run, kind, label("Run now")),
@@ -68,26 +102,46 @@ export function scheduleView(queue, schedule) {
   const state = live("schedule/show", { schedule, queue });
   return [
     heading(schedule, { trail, badges: state.data && badges(state.data), actions: state.data && buttons(state.data, "") }),
-    loaded(state, (shown) => [
-      shown.trouble && notice("bad", "The queue refuses its message. ", sentence(shown.trouble)),
-      h("div.split",
-        h("div.stack",
-          card("Next runs", "in your time zone", shown.upcoming.length
-            ? facts(shown.upcoming.map(({ at_ms }) => [instant(at_ms), moment(at_ms)]))
-            : h("p.remark", "A paused schedule has none.")),
-          data("Message", shown.message.body)),
-        h("div.stack", card("Details", null, facts([
-          ["Queue", h("a", { href: href(["queues", queue]) }, queue)],
-          ["When", timing(shown)],
-          ["Last run", lastRun(shown)],
-          ["Last message", shown.last_id && h("a", { href: href(["queues", queue, shown.last_id]) }, shown.last_id)],
-          ["Sent", count(shown.sent)],
-          ["Skipped", count(shown.skipped)],
-          ["Missed", count(shown.missed)],
-          ["After an outage", shown.catch_up === "skip" ? "sends nothing" : "sends one message"],
-          ["While its job runs", shown.skip_if_unfinished && "skips a run"],
-          ["Source", shown.source],
-        ])), headers(shown.message))),
-    ], 6),
+    loaded(
+      state,
+      (shown) => [
+        shown.trouble && notice("bad", "The queue refuses its message. ", sentence(shown.trouble)),
+        h(
+          "div.split",
+          h(
+            "div.stack",
+            card(
+              "Next runs",
+              "in your time zone",
+              shown.upcoming.length
+                ? facts(shown.upcoming.map(({ at_ms }) => [instant(at_ms), moment(at_ms)]))
+                : h("p.remark", "A paused schedule has none."),
+            ),
+            data("Message", shown.message.body),
+          ),
+          h(
+            "div.stack",
+            card(
+              "Details",
+              null,
+              facts([
+                ["Queue", h("a", { href: href(["queues", queue]) }, queue)],
+                ["When", timing(shown)],
+                ["Last run", lastRun(shown)],
+                ["Last message", shown.last_id && h("a", { href: href(["queues", queue, shown.last_id]) }, shown.last_id)],
+                ["Sent", count(shown.sent)],
+                ["Skipped", count(shown.skipped)],
+                ["Missed", count(shown.missed)],
+                ["After an outage", shown.catch_up === "skip" ? "sends nothing" : "sends one message"],
+                ["While its job runs", shown.skip_if_unfinished && "skips a run"],
+                ["Source", shown.source],
+              ]),
+            ),
+            headers(shown.message),
+          ),
+        ),
+      ],
+      6,
+    ),
   ];
 }

@@ -29,14 +29,23 @@ export function signInView() {
   const { data, error } = access();
   const problem = complaint || (token() && error && "The node no longer accepts your token.");
   const mayStay = !error && data && (!data.restricted || data.granted.length > 0);
-  return h("main.sign-in", { key: "sign-in" },
+  return h(
+    "main.sign-in",
+    { key: "sign-in" },
     h("div.brand", brand()),
-    h("form.card", { onsubmit: submit },
+    h(
+      "form.card",
+      { onsubmit: submit },
       h("h1", { tabindex: -1 }, "Sign in"),
       h("p.muted", "The console shows what your token may see, and offers what it may do."),
-      field("Access token", h("input", { name: "token", type: "password", required: true, autofocus: true, autocomplete: "current-password" })),
+      field(
+        "Access token",
+        h("input", { name: "token", type: "password", required: true, autofocus: true, autocomplete: "current-password" }),
+      ),
       h("div", { role: "alert" }, problem && notice("bad", "", problem)),
       h("button.button.primary", "Sign in"),
-      mayStay && h("button.button", { type: "button", onclick: () => showSignIn(false) }, "Go on without a token")),
-    h("p.muted", "This tab keeps the token until it closes. ", h("code", "trine access token NAME"), " makes a new one."));
+      mayStay && h("button.button", { type: "button", onclick: () => showSignIn(false) }, "Go on without a token"),
+    ),
+    h("p.muted", "This tab keeps the token until it closes. ", h("code", "trine access token NAME"), " makes a new one."),
+  );
 }

@@ -37,9 +37,11 @@ function graph(locks) {
   const boxOf = (/** @type {typeof locks[0]} */ { lock, waiters_total }) => box(`lock ${lock}`, lock, `${waiters_total} waiting`);
   // Waiters come first, so that a client that holds and waits shows its wait.
   for (const it of locks) {
-    for (const waiter of some(it.waiters, it.waiters_total, `waiters ${it.lock}`, (waiter) => `waiting ${age(waiter.waited_ms)}`)) waiter.to.push(boxOf(it));
+    for (const waiter of some(it.waiters, it.waiters_total, `waiters ${it.lock}`, (waiter) => `waiting ${age(waiter.waited_ms)}`))
+      waiter.to.push(boxOf(it));
   }
-  for (const it of locks) boxOf(it).to.push(...some(it.holders, it.holders_total, `holders ${it.lock}`, (holder) => `holding ${age(holder.held_ms)}`));
+  for (const it of locks)
+    boxOf(it).to.push(...some(it.holders, it.holders_total, `holders ${it.lock}`, (holder) => `holding ${age(holder.held_ms)}`));
   return [...boxes.values()];
 }
 
@@ -72,7 +74,14 @@ function place(boxes) {
     box.row = Math.max(free[box.column] ?? 0, rows.length ? (Math.min(...rows) + Math.max(...rows)) / 2 : top);
     free[box.column] = box.row + 1;
   }
-  for (const box of [...boxes].sort((one, other) => one.column - other.column)) {
+  /** @param {Box} box @returns {Box} */
+  function end(box) {
+    const next = box.to.find((other) => other.column === box.column - 1);
+    return next ? end(next) : box;
+  }
+  // The longest chain comes first, with the other holders of its locks beside it.
+  const byLength = [...boxes].sort((one, other) => other.column - one.column);
+  for (const box of [...byLength.flatMap((box) => [end(box), ...box.to.filter((next) => next.column === 0)]), ...boxes]) {
     const sharesLock = boxes.some((other) => other.row >= 0 && other.to.includes(box));
     if (box.row < 0) row(box, sharesLock ? 0 : Math.max(0, ...boxes.filter((other) => other.row >= 0).map((other) => other.row + 1.25)));
   }
@@ -93,23 +102,47 @@ export function waits(locks, hasWaits) {
   const x = (/** @type {Box} */ box) => (isUpright ? box.row * (WIDTH + GAP) : (columns - box.column) * (WIDTH + 2 * ARROW));
   const y = (/** @type {Box} */ box) => (isUpright ? (columns - box.column) * (HEIGHT + ARROW) : box.row * (HEIGHT + GAP));
   const [width, height] = [Math.max(0, ...boxes.map(x)) + WIDTH, Math.max(0, ...boxes.map(y)) + HEIGHT];
-  const arrows = boxes.flatMap((from) => from.to.map((to) => {
-    const [line, head] = isUpright
-      ? downwards(x(from) + WIDTH / 2, y(from) + HEIGHT, x(to) + WIDTH / 2, y(to) - 3)
-      : rightwards(x(from) + WIDTH, y(from) + HEIGHT / 2, x(to) - 3, y(to) + HEIGHT / 2);
-    return h("g", { class: from.isLock ? "accent" : "delayed" }, h("path", { class: !from.isLock && "dashed", d: line }), h("path", { d: head }));
-  }));
-  const drawn = boxes.map((box) => h(box.isLock ? "a.box.lock" : "div.box", {
-    key: box.id,
-    class: box.to.length === 0 && "last",
-    href: box.isLock && href(["locks", box.name]),
-    title: box.name,
-    style: { x: `${x(box)}px`, y: `${y(box)}px`, width: `${WIDTH}px`, height: `${HEIGHT}px` },
-  }, icon(box.isLock ? "locks" : "person"), h("div", h("strong", box.name), h("small", box.about)),
-    box.to.length > 0 && h("span.unseen", `${box.isLock ? "is held by" : "waits for"} ${box.to.map((next) => next.name).join(", ")}`)));
+  const arrows = boxes.flatMap((from) =>
+    from.to.map((to) => {
+      const [line, head] = isUpright
+        ? downwards(x(from) + WIDTH / 2, y(from) + HEIGHT, x(to) + WIDTH / 2, y(to) - 3)
+        : rightwards(x(from) + WIDTH, y(from) + HEIGHT / 2, x(to) - 3, y(to) + HEIGHT / 2);
+      return h(
+        "g",
+        { class: from.isLock ? "accent" : "delayed" },
+        h("path", { class: !from.isLock && "dashed", d: line }),
+        h("path", { d: head }),
+      );
+    }),
+  );
+  const drawn = boxes.map((box) =>
+    h(
+      box.isLock ? "a.box.lock" : "div.box",
+      {
+        key: box.id,
+        class: box.to.length === 0 && "last",
+        href: box.isLock && href(["locks", box.name]),
+        title: box.name,
+        style: { x: `${x(box)}px`, y: `${y(box)}px`, width: `${WIDTH}px`, height: `${HEIGHT}px` },
+      },
+      icon(box.isLock ? "locks" : "person"),
+      h("div", h("strong", box.name), h("small", box.about)),
+      box.to.length > 0 && h("span.unseen", `${box.isLock ? "is held by" : "waits for"} ${box.to.map((next) => next.name).join(", ")}`),
+    ),
+  );
   return [
-    h("div.scrolls.canvas", { tabindex: 0, role: "group", "aria-label": "Who waits for whom" },
-      !hasWaits ? empty("good", "Nobody waits", "Waits for these locks show here.") : h("div.waits", { style: { width: `${width}px`, height: `${height}px` } }, h("svg", { width, height, "aria-hidden": "true" }, arrows), drawn)),
+    h(
+      "div.scrolls.canvas",
+      { tabindex: 0, role: "group", "aria-label": "Who waits for whom" },
+      !hasWaits
+        ? empty("good", "Nobody waits", "Waits for these locks show here.")
+        : h(
+            "div.waits",
+            { style: { width: `${width}px`, height: `${height}px` } },
+            h("svg", { width, height, "aria-hidden": "true" }, arrows),
+            drawn,
+          ),
+    ),
     h("p.key", h("span.delayed", h("span.stroke.dashed"), "waits for"), h("span.accent", h("span.stroke"), "is held by")),
   ];
 }
