@@ -143,10 +143,20 @@ class Operator(Browsing):
         self.node("lock/acquire", lock=MARKUP, client=MARKUP, lease_ms=600_000, note=MARKUP)
         self.wait_for_lock(MARKUP, "<b>waiter")
         self.node("cache/put", key=MARKUP, value={"text": MARKUP}, through=True)
-        views = ["", "queues?contains=img", f"queues/{queue}?state=dead", "schedules", f"schedules/{queue}/%3Cb%3Enightly", "locks"]
-        for number, address in enumerate([*views, f"locks/{name}", f"cache/{name}", f"queues/{queue}/{job}"]):
+        views = [
+            ("", "Overview"),
+            ("queues?contains=img", "Queues"),
+            (f"queues/{queue}?state=dead", MARKUP[:28]),
+            ("schedules", "Schedules"),
+            ("locks", "Locks"),
+            (f"locks/{name}", MARKUP),
+            (f"schedules/{queue}/%3Cb%3Enightly", "<b>nightly"),
+            (f"cache/{name}", MARKUP),
+            (f"queues/{queue}/{job}", f"Message {job}"),
+        ]
+        for number, (address, title) in enumerate(views):
             self.open(address)
-            self.page.reload()
+            expect(self.page).to_have_title(f"{title} · Trine")
             self.page.emulate_media(color_scheme="dark" if number % 2 else "light")
             expect(self.main).to_contain_text(MARKUP[:28])
             self.assert_accessible()
