@@ -91,7 +91,7 @@ bank! {
     NewLevelWrittenEarly 1 10 two_versions "Trine 0.1.0: a replica that skips an entry of a newer version differs from then on";
     StaleReceiptTaken 0 10 busy_queues "bullmq 3183: the stalled worker and its replacement both finish";
     BatchHalfDone 0 10 batches "a batch that fails half-way and reports that nothing was done";
-    BatchesForgottenAtRestart 0 10 batches "an index in memory that a restart does not rebuild";
+    BatchesForgottenAtRestart 16 10 batches "an index in memory that a restart does not rebuild";
     DeliveredEarly 0 10 busy_queues "pulsar 22716: delays that are lost with the broker";
     KeyOrderIgnored 1 10 busy_queues "nats-server 2043: no order per key";
     DeliveriesNotCounted 1 30 busy_queues "nats-server 7817: messages delivered more often than allowed";

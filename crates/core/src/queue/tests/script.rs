@@ -299,16 +299,20 @@ impl goldenscript::Runner for Runner {
     }
 }
 
+fn receipt(id: u64, token: &str) -> Result<Receipt, Box<dyn Error>> {
+    Ok(Receipt { id, token: parse_token(token)? })
+}
+
+fn receipts(which: &str) -> Result<Vec<Receipt>, Box<dyn Error>> {
+    let one = |text: &str| -> Result<Receipt, Box<dyn Error>> {
+        let (id, token) = text.split_once('/').ok_or("a receipt is ID/TOKEN")?;
+        receipt(id.parse()?, token)
+    };
+    which.split_whitespace().map(one).collect()
+}
+
 impl Runner {
     fn what(&mut self, step: &Step) -> Result<What, Box<dyn Error>> {
-        let receipt = |id: &u64, token: &str| Ok::<_, Box<dyn Error>>(Receipt { id: *id, token: parse_token(token)? });
-        let receipts = |which: &str| {
-            let one = |text: &str| {
-                let (id, token) = text.split_once('/').ok_or("a receipt is ID/TOKEN")?;
-                receipt(&id.parse()?, token)
-            };
-            which.split_whitespace().map(one).collect::<Result<Vec<_>, _>>()
-        };
         let command = match step {
             Step::Enqueue { queue, body, options } => {
                 let body = Bytes::from(expand(body));
@@ -349,12 +353,12 @@ impl Runner {
             }
             Step::Extend { queue, id, token, visibility } => Command::Extend(Extend {
                 queue: expand(queue),
-                receipt: receipt(id, token)?,
+                receipt: receipt(*id, token)?,
                 visibility_ms: *visibility,
             }),
             Step::Nack { queue, id, token, delay, reason } => Command::Nack(Nack {
                 queue: expand(queue),
-                receipt: receipt(id, token)?,
+                receipt: receipt(*id, token)?,
                 delay_ms: *delay,
                 reason: expand(reason),
                 reject: false,
@@ -362,7 +366,7 @@ impl Runner {
             }),
             Step::Reject { queue, id, token, reason } => Command::Nack(Nack {
                 queue: expand(queue),
-                receipt: receipt(id, token)?,
+                receipt: receipt(*id, token)?,
                 delay_ms: None,
                 reason: expand(reason),
                 reject: true,

@@ -73,7 +73,8 @@ impl Order {
     /// The dequeue at this log index delivered a message for the first time, which was ready since its enqueue.
     pub(super) fn first_delivery(&mut self, at: u64, sent_us: u64, first: Ready) -> Check {
         self.firsts.entry(at).or_default().push(first);
-        let between = self.taken.range(first.id + 1..at);
+        // An id is at or above the index of its entry, so all of these came after the enqueue.
+        let between = self.taken.range(at.min(first.id + 1)..at);
         between.into_iter().try_for_each(|(earlier, (last, all))| check_left_behind(*earlier, *last, *all, &first))?;
         let in_vain = |(from_us, to_us): &&(u64, u64)| first.known_us < *from_us && *to_us < sent_us;
         match self.empty.iter().find(in_vain) {
