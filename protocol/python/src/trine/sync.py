@@ -409,13 +409,15 @@ class Queue(Twin):
         return answer
 
     def send_many(
-        self, bodies: Iterable[object], *, if_token: Held | None=None, if_delivery: Job | None=None, keep: Duration | None=None, **options: Unpack[JobOptions]
+        self, bodies: Iterable[object], *, if_token: Held | None=None, if_delivery: Job | None=None, keep: Duration | None=None, atomic: bool=False, **options: Unpack[JobOptions]
     ) -> list[Sent]:
         """Sends several messages together, which is faster. The arguments are those of `send`, and apply to each message.
 
         Nothing is sent if a body cannot be converted. After an error of the cluster, some of the messages may be stored.
+
+        atomic: Stores all messages or none: 256 at most, with 1 MiB in all, and without `unique`.
         """
-        answer: list[Sent] = self._wait(self._it.send_many(bodies, if_token=bare(if_token), if_delivery=bare(if_delivery), keep=keep, **options))
+        answer: list[Sent] = self._wait(self._it.send_many(bodies, if_token=bare(if_token), if_delivery=bare(if_delivery), keep=keep, atomic=atomic, **options))
         return answer
 
     def prepare(self, body: object, *, keep: Duration | None=None, **options: Unpack[JobOptions]) -> Prepared:
@@ -478,9 +480,20 @@ class Queue(Twin):
         answer: list[Job] = self._wait(self._it.get_many(count, wait=wait, visibility=visibility, consumer=consumer))
         return answer
 
-    def ack_many(self, jobs: Sequence[Job]) -> list[Job]:
-        """Acknowledges several jobs at once, which is faster. Returns those that were another's by then."""
-        answer: list[Job] = self._wait(self._it.ack_many(bare(jobs)))
+    def ack_many(self, jobs: Sequence[Job], *, atomic: bool=False) -> list[Job]:
+        """Acknowledges several jobs at once, which is faster. Returns those that were another's by then.
+
+        atomic: Acknowledges all or none, and raises the error of a job that is another's. They are 256 at most, of one partition.
+        """
+        answer: list[Job] = self._wait(self._it.ack_many(bare(jobs), atomic=atomic))
+        return answer
+
+    def ack_and_get(self, jobs: Sequence[Job], count: int, *, wait: Duration=0, visibility: Duration | None=None) -> list[Job]:
+        """Acknowledges jobs like `ack_many`, and takes the next ones like `get_many`: in one step, if the queue has no partitions.
+
+        A job that was another's by then is skipped.
+        """
+        answer: list[Job] = self._wait(self._it.ack_and_get(bare(jobs), count, wait=wait, visibility=visibility))
         return answer
 
     def __iter__(self) -> Iterator[Job]:

@@ -76,8 +76,11 @@ FENCES_LISTED_MAX = 1_000
 VISIBILITY_MS_MAX = 43_200_000
 # Visibility timeout in milliseconds if the request gives none.
 VISIBILITY_MS_DEFAULT = 30_000
-# Messages in one dequeue; above it InvalidArgument.
+# Messages in one dequeue or batch, and receipts in one command; above it InvalidArgument.
 BATCH_MAX = 256
+# Bytes of all bodies and headers in one batch of messages; above it TooLarge. The same as for one message, because a
+# batch is one log entry.
+ENQUEUE_BATCH_BYTES_MAX = 1_052_672
 # Bytes of all bodies in one answer to a dequeue; messages beyond it stay in the queue. Half a frame, so that the answer
 # also fits a frame when one node forwards it to another.
 DEQUEUE_BYTES_MAX = 2_097_152
@@ -219,6 +222,7 @@ Ending: TypeAlias = Literal["Released", "Expired", "Forced"]
 Expired: TypeAlias = Literal["Drop", "Bury"]
 Flow: TypeAlias = Literal["Open", "Paused", "Draining"]
 JobState: TypeAlias = Literal["Waiting", "Delayed", "Running", "Dead", "Done", "Cancelled", "Replaced", "Removed", "Gone"]
+KeyWrite: TypeAlias = str | Mapping[str, Any]
 LimitBy: TypeAlias = Literal["Queue", "Key", "Tenant"]
 LineState: TypeAlias = Literal["M", "E", "S", "I"]
 LockStep: TypeAlias = str | Mapping[str, Any]
@@ -811,7 +815,7 @@ class Durability(NamedTuple):
     """How durable a message is.
 
     term: Term of the leader that accepted it.
-    index: Its index in the log of its group.
+    index: The index of its entry in the log of its group.
     replicas: Replicas known to have flushed it to disk, including the leader. At least a majority.
     voters: Number of voters in the group at that time.
     flushed: Whether each of replicas has it on disk and not only in memory.
@@ -2451,6 +2455,160 @@ class Schedules(NamedTuple):
     more: bool
 
 
+class BatchJob(NamedTuple):
+    """The options that make a message of a batch a job.
+
+    unique: As in Submit.unique.
+    keep_ms: As in Submit.keep_ms.
+    join: As in Submit.join.
+    member: As in Submit.member.
+    """
+
+    unique: Unique | None = None
+    keep_ms: int = 0
+    join: Join | None = None
+    member: Member | None = None
+
+
+class BatchMessage(NamedTuple):
+    """A message of an EnqueueBatch.
+
+    body: At most VALUE_BYTES_MAX bytes.
+    headers: As in Transact.headers.
+    options: As in Enqueue.options.
+    job: The options that only a Submit has.
+    """
+
+    body: bytes
+    headers: Sequence[Header] = ()
+    options: EnqueueOptions | None = None
+    job: BatchJob | None = None
+
+
+class EnqueueBatch(NamedTuple):
+    """Appends messages to one queue in their order. Each is stored or refused by itself, as an Enqueue or a Submit
+    would be, unless the batch is atomic. Needs feature level 3.
+
+    queue: Name of the queue.
+    messages: 1 to BATCH_MAX, with at most ENQUEUE_BATCH_BYTES_MAX bytes of bodies and headers.
+    atomic: Stores all messages or none. A duplicate counts as stored. No message may have unique, join or member.
+    if_token: The lock grant that must be active, if any.
+    if_delivery: As in Transact.if_delivery.
+    """
+
+    queue: str
+    messages: Sequence[BatchMessage]
+    atomic: bool = False
+    if_token: IfToken | None = None
+    if_delivery: QueueReceipt | None = None
+
+    def answer(self, raw: object) -> EnqueuedBatch:
+        """Reads the answer to this command."""
+        answer: EnqueuedBatch = READERS[EnqueuedBatch](raw)
+        return answer
+
+
+class MatchedMessage(NamedTuple):
+    """A message of a batch that has met an earlier one with its deduplication id, its unique key or its place in a
+    join.
+
+    place: Its position in the request, from 0.
+    submitted: Its answer.
+    """
+
+    place: int
+    submitted: Submitted
+
+
+class RefusedMessages(NamedTuple):
+    """Consecutive messages or receipts of a batch that have the same error.
+
+    place: The position of the first one in the request, from 0.
+    count: How many they are.
+    error: The error that each would get as a command of its own.
+    """
+
+    place: int
+    count: int  # type: ignore[assignment]
+    error: Error
+
+
+class EnqueuedBatch(NamedTuple):
+    """Answer to EnqueueBatch. A message that neither list has is stored, and its id is first_id plus its position in
+    the request.
+
+    first_id: The id for position 0.
+    matched: The messages that are duplicates or have replaced a job, in the order of the request.
+    refused: The messages that were not stored, in the order of the request. The session keeps these errors too, so
+        another attempt needs a new sequence.
+    reached: As in Enqueued.reached.
+    """
+
+    first_id: int
+    matched: Sequence[MatchedMessage]
+    refused: Sequence[RefusedMessages]
+    reached: Durability | None = None
+
+
+class AckBatch(NamedTuple):
+    """Acknowledges deliveries of one queue. Unlike AckMany, it gives each refused receipt its whole error, and can be
+    atomic. Needs feature level 3.
+
+    queue: Name of the queue.
+    receipts: 1 to BATCH_MAX.
+    atomic: Removes all messages or none.
+    if_token: The lock grant that must be active, if any.
+    """
+
+    queue: str
+    receipts: Sequence[Receipt]
+    atomic: bool = False
+    if_token: IfToken | None = None
+
+    def answer(self, raw: object) -> AckedBatch:
+        """Reads the answer to this command."""
+        answer: AckedBatch = READERS[AckedBatch](raw)
+        return answer
+
+
+class AckedBatch(NamedTuple):
+    """Answer to AckBatch. Every message that is not listed has been removed.
+
+    refused: The refused receipts, in the order of the request.
+    """
+
+    refused: Sequence[RefusedMessages]
+
+
+class AckAndDequeue(NamedTuple):
+    """Acknowledges deliveries and then takes the next messages, in one log entry. So the messages that waited for the
+    keys or the limits of the acknowledged ones are among them. Needs feature level 3.
+
+    ack: The first step.
+    dequeue: The second step, at any queue of the same group. Its wait_ms is 0: if it finds nothing, wait with a
+        Dequeue.
+    """
+
+    ack: AckBatch
+    dequeue: Dequeue
+
+    def answer(self, raw: object) -> AckedAndDequeued:
+        """Reads the answer to this command."""
+        answer: AckedAndDequeued = READERS[AckedAndDequeued](raw)
+        return answer
+
+
+class AckedAndDequeued(NamedTuple):
+    """Answer to AckAndDequeue.
+
+    acked: The answer of the first step.
+    deliveries: As in Dequeued.deliveries.
+    """
+
+    acked: AckedBatch
+    deliveries: Sequence[Delivery]
+
+
 class RankPlace(NamedTuple):
     """A place in a ranking.
 
@@ -3325,7 +3483,7 @@ class MultiGot(NamedTuple):
 
 
 class MultiPut(NamedTuple):
-    """Writes several keys, each as if by its own Put: each write succeeds or fails independently.
+    """Writes several keys like a WriteKeys that is not atomic: each write succeeds or fails independently.
 
     puts: 1 to MULTI_MAX writes, with values of MULTI_BYTES_MAX bytes in total.
     """
@@ -3622,6 +3780,35 @@ class AddExpiring(NamedTuple):
         return answer
 
 
+class WriteKeys(NamedTuple):
+    """Writes and deletes keys. The keys of each group take one log entry, and a majority has them before the answer. No
+    node owns them afterwards. Each write succeeds or fails by itself, unless atomic is set. Writes of one key are done
+    in their order. Below feature level 3 each write takes its own entry, and no value is marked.
+
+    writes: 1 to MULTI_MAX writes, with values of MULTI_BYTES_MAX bytes in total.
+    atomic: All writes or none, at one instant. Their keys and locks must be in one group.
+    evictable: The values may be evicted when main memory is full. A later write without the mark removes the mark.
+    """
+
+    writes: Sequence[KeyWrite]
+    atomic: bool = False
+    evictable: bool = False
+
+    def answer(self, raw: object) -> KeysWritten:
+        """Reads the answer to this command."""
+        answer: KeysWritten = READERS[KeysWritten](raw)
+        return answer
+
+
+class KeysWritten(NamedTuple):
+    """Answer to WriteKeys.
+
+    results: One result per write, in the order of the request.
+    """
+
+    results: Sequence[Mapping[str, Any]]
+
+
 class Pushed(NamedTuple):
     """Deliveries of a subscription, each hidden from others for its visibility timeout from now on, or its end.
 
@@ -3790,6 +3977,16 @@ READERS[ScheduleLine] = struct(ScheduleLine, text, text, READERS[Timing], text, 
 READERS[ScheduleShown] = struct(ScheduleShown, READERS[ScheduleLine], READERS[Schedule], listed(integer))
 READERS[ListSchedules] = struct(ListSchedules, integer, text, text, text, text)
 READERS[Schedules] = struct(Schedules, listed(READERS[ScheduleLine]), boolean)
+READERS[BatchJob] = struct(BatchJob, optional(READERS[Unique]), integer, optional(READERS[Join]), optional(READERS[Member]))
+READERS[BatchMessage] = struct(BatchMessage, data, listed(READERS[Header]), optional(READERS[EnqueueOptions]), optional(READERS[BatchJob]))
+READERS[EnqueueBatch] = struct(EnqueueBatch, text, listed(READERS[BatchMessage]), boolean, optional(READERS[IfToken]), optional(READERS[QueueReceipt]))
+READERS[MatchedMessage] = struct(MatchedMessage, integer, READERS[Submitted])
+READERS[RefusedMessages] = struct(RefusedMessages, integer, integer, READERS[Error])
+READERS[EnqueuedBatch] = struct(EnqueuedBatch, integer, listed(READERS[MatchedMessage]), listed(READERS[RefusedMessages]), optional(READERS[Durability]))
+READERS[AckBatch] = struct(AckBatch, text, listed(READERS[Receipt]), boolean, optional(READERS[IfToken]))
+READERS[AckedBatch] = struct(AckedBatch, listed(READERS[RefusedMessages]))
+READERS[AckAndDequeue] = struct(AckAndDequeue, READERS[AckBatch], READERS[Dequeue])
+READERS[AckedAndDequeued] = struct(AckedAndDequeued, READERS[AckedBatch], listed(READERS[Delivery]))
 READERS[RankPlace] = struct(RankPlace, integer, text)
 READERS[RankQueues] = struct(RankQueues, integer, optional(case), text, case, boolean, optional(READERS[RankPlace]), integer, text, integer)
 READERS[RankedQueue] = struct(RankedQueue, integer, READERS[QueueLine])
@@ -3868,6 +4065,8 @@ READERS[CopiesKept] = struct(CopiesKept, optional(READERS[CopyLease]))
 READERS[DropCopies] = struct(DropCopies, integer, integer, integer)
 READERS[CopiesDropped] = struct(CopiesDropped)
 READERS[AddExpiring] = struct(AddExpiring, text, integer, integer, optional(READERS[IfToken]))
+READERS[WriteKeys] = struct(WriteKeys, listed(case), boolean, boolean)
+READERS[KeysWritten] = struct(KeysWritten, listed(result(READERS[Written], READERS[Error])))
 READERS[Pushed] = struct(Pushed, integer, listed(READERS[Delivery]), optional(READERS[Error]))
 READERS[CopiesGone] = struct(CopiesGone, integer, integer, listed(text))
 
@@ -3927,6 +4126,9 @@ COMMANDS: dict[type, Command] = {
     ChangeSchedule: Command(0x0221, "ChangeSchedule", "queue", "InSession"),
     ShowSchedule: Command(0x0222, "ShowSchedule", "queue", "Freely"),
     ListSchedules: Command(0x0223, "ListSchedules", "queue", "Freely"),
+    EnqueueBatch: Command(0x0224, "EnqueueBatch", "queue", "InSession"),
+    AckBatch: Command(0x0225, "AckBatch", "queue", "InSession"),
+    AckAndDequeue: Command(0x0226, "AckAndDequeue", "queue", "InSession"),
     RankQueues: Command(0x0230, "RankQueues", "queue", "Freely"),
     CountDead: Command(0x0231, "CountDead", "queue", "Freely"),
     FindDead: Command(0x0232, "FindDead", "queue", "Freely"),
@@ -3964,4 +4166,5 @@ COMMANDS: dict[type, Command] = {
     KeepCopies: Command(0x040f, "KeepCopies", "cache", "Freely"),
     DropCopies: Command(0x0410, "DropCopies", "cache", "Freely"),
     AddExpiring: Command(0x0411, "AddExpiring", "cache", "Never"),
+    WriteKeys: Command(0x0412, "WriteKeys", "cache", "Never"),
 }
