@@ -1,4 +1,4 @@
-"""Sends or acknowledges many messages with one command. On an older cluster, the older commands do what they can."""
+"""Sends many messages with one command. On an older cluster, each message is a command of its own."""
 
 from __future__ import annotations
 
@@ -9,9 +9,8 @@ from typing import NamedTuple
 
 from .. import tracing, wire
 from ..client import Caller
-from ..errors import InvalidArgument, NotColocated, NotDone, QueuePartitioned, StaleReceipt, TrineError, UnknownCommand, error_of
+from ..errors import InvalidArgument, NotColocated, NotDone, QueuePartitioned, TrineError, UnknownCommand, error_of
 from ..guards import before_write
-from .job import give_back
 from .offers import if_offered, is_too_old
 from .options import JobOptions, headers_to_wire, with_headers
 from .partitions import Partitions, Sent
@@ -25,10 +24,6 @@ class Outgoing(NamedTuple):
 
     job: wire.Submit
     options: JobOptions
-
-
-class Unexplained(StaleReceipt):
-    """An older cluster has refused a receipt. Only a single acknowledgement tells whether its job was cancelled."""
 
 
 def errors_of(refused: Sequence[wire.RefusedMessages]) -> dict[int, TrineError]:
@@ -121,25 +116,3 @@ def _sent(queue: str, answer: wire.EnqueuedBatch, count: int) -> list[Sent]:
     """The answer of each message, if it was not refused."""
     matched = {message.place: message.submitted for message in answer.matched}
     return [submitted_to(queue, matched.get(place) or wire.Submitted(answer.first_id + place, False, False, 0), answer.reached) for place in range(count)]
-
-
-async def acknowledge(caller: Caller, batch: wire.AckBatch, then: wire.Dequeue | None = None) -> tuple[dict[int, TrineError], Sequence[wire.Delivery]]:
-    """Returns the errors by the places of their receipts, and what `then` has taken in the same step. An older cluster takes nothing."""
-
-    def late(done: wire.AckedAndDequeued) -> None:
-        """Nobody waits any more for what has come."""
-        caller.spawn(give_back(caller, batch.queue, done.deliveries))
-
-    async def call() -> wire.AckedAndDequeued:
-        if then:
-            return await caller.call(wire.AckAndDequeue(batch, then), 0, late)
-        return wire.AckedAndDequeued(await caller.call(batch), ())
-
-    try:
-        done = await if_offered(caller, OFFER, call, is_level_only=True)
-    except (UnknownCommand, InvalidArgument) as error:
-        if batch.atomic or not is_too_old(error):
-            raise
-        refused = (await caller.call(wire.AckMany(batch.queue, batch.receipts))).refused
-        return {receipt.place: Unexplained("the message is another worker's by now, or gone") for receipt in refused}, ()
-    return errors_of(done.acked.refused), done.deliveries

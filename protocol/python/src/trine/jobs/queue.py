@@ -19,7 +19,8 @@ from ..guards import before_write
 from ..hold import Duration, ms
 from ..locks import Held
 from . import manage
-from .batches import Outgoing, acknowledge, send_many
+from .acks import acknowledge
+from .batches import Outgoing, send_many
 from .job import Job, give_back
 from .joins import Join, OnCancelled, OnDead, Prepared, send_join
 from .manage import Message

@@ -14,7 +14,7 @@ from ..client import Caller
 from ..errors import Forbidden, InvalidArgument, Lost, NotDone, NotInFlight, Refused, StaleReceipt, TrineError, Unknown
 from ..hold import Duration
 from ..jobs import Job, Queue, Snooze, give_back
-from ..jobs.batches import Unexplained, acknowledge
+from ..jobs.acks import Unexplained, acknowledge
 from ..jobs.reasons import describe, reason_of, traceback_of
 from ..routes import Backoff
 from .journal import State

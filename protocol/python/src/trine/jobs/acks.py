@@ -1,0 +1,38 @@
+"""Acknowledges many jobs with one command, and takes the next ones in the same step."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from .. import wire
+from ..client import Caller
+from ..errors import InvalidArgument, StaleReceipt, TrineError, UnknownCommand
+from .batches import OFFER, errors_of
+from .job import give_back
+from .offers import if_offered, is_too_old
+
+
+class Unexplained(StaleReceipt):
+    """An older cluster has refused a receipt. Only a single acknowledgement tells whether its job was cancelled."""
+
+
+async def acknowledge(caller: Caller, batch: wire.AckBatch, then: wire.Dequeue | None = None) -> tuple[dict[int, TrineError], Sequence[wire.Delivery]]:
+    """Returns the errors by the places of their receipts, and what `then` has taken in the same step. An older cluster takes nothing."""
+
+    def late(done: wire.AckedAndDequeued) -> None:
+        """Nobody waits any more for what has come."""
+        caller.spawn(give_back(caller, batch.queue, done.deliveries))
+
+    async def call() -> wire.AckedAndDequeued:
+        if then:
+            return await caller.call(wire.AckAndDequeue(batch, then), 0, late)
+        return wire.AckedAndDequeued(await caller.call(batch), ())
+
+    try:
+        done = await if_offered(caller, OFFER, call, is_level_only=True)
+    except (UnknownCommand, InvalidArgument) as error:
+        if batch.atomic or not is_too_old(error):
+            raise
+        refused = (await caller.call(wire.AckMany(batch.queue, batch.receipts))).refused
+        return {receipt.place: Unexplained("the message is another worker's by now, or gone") for receipt in refused}, ()
+    return errors_of(done.acked.refused), done.deliveries
