@@ -212,14 +212,16 @@ groups:
         annotations:
           summary: "{{ $labels.node }} throws messages between nodes away"
           description: "A buffer is full because a peer, or this node, does not keep up. All is sent again, later."
+  # An alert with `or on (group)` names the queue, and the group alone only if no queue with metrics is beyond the
+  # threshold. `last_over_time` bridges the seconds in which a group has no leader to report its queues.
   - name: trine-queue
     rules:
       - alert: TrineQueueBacklog
-        expr: 'max by (group) (trine_queue_ready) > 100000'
+        expr: 'max by (group, queue) (last_over_time(trine_per_queue_messages{state="ready"}[1m])) > 100000 or on (group) max by (group) (trine_queue_ready) > 100000'
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "More than 100,000 messages wait in group {{ $labels.group }}"
+          summary: "More than 100,000 messages wait in {{ with $labels.queue }}queue {{ . }} of {{ end }}group {{ $labels.group }}"
           description: "Consumers do not keep up, or are gone. The group takes 10 million."
       - alert: TrineQueueAlmostFull
         expr: 'max by (group) (trine_queue_ready + trine_queue_in_flight + trine_queue_delayed + trine_queue_dead) > 9000000'
@@ -229,32 +231,32 @@ groups:
           summary: "Group {{ $labels.group }} has room for less than a million messages"
           description: "At 10 million, delayed and dead ones included, all queues of the group refuse messages with QueueFull."
       - alert: TrineQueueOldestMessage
-        expr: 'max by (group) (trine_queue_oldest_ready_seconds) > 60'
+        expr: 'max by (group, queue) (last_over_time(trine_per_queue_oldest_ready_seconds[1m])) > 60 or on (group) max by (group) (trine_queue_oldest_ready_seconds) > 60'
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "A message of group {{ $labels.group }} waits for more than a minute"
-          description: "Its queue has no consumer, or too few. `trine queue` and the consumers' logs tell which it is."
+          summary: "A message of {{ with $labels.queue }}queue {{ . }} of {{ end }}group {{ $labels.group }} waits for more than a minute"
+          description: "Its queue has no consumer, or too few. `trine queue explain` tells which it is."
       - alert: TrineQueueNotConsumed
-        expr: 'max by (group) (trine_queue_ready) > 0 and max by (group) (rate(trine_queue_delivered_total[5m])) == 0'
+        expr: 'max by (group, queue) (last_over_time(trine_per_queue_messages{state="ready"}[1m])) > 0 and sum by (group, queue) (rate(trine_per_queue_delivered_total[5m])) == 0 or on (group) max by (group) (trine_queue_ready) > 0 and max by (group) (rate(trine_queue_delivered_total[5m])) == 0'
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "Messages wait in group {{ $labels.group }} and nobody takes any"
-          description: "No delivery in any queue of the group for five minutes: the consumers are gone."
+          summary: "Messages wait in {{ with $labels.queue }}queue {{ . }} of {{ end }}group {{ $labels.group }} and nobody takes any"
+          description: "No delivery for five minutes: the consumers are gone, or the queue is paused."
       - alert: TrineQueueInFlight
-        expr: 'max by (group) (trine_queue_in_flight) > 50000'
+        expr: 'max by (group, queue) (last_over_time(trine_per_queue_messages{state="in_flight"}[1m])) > 50000 or on (group) max by (group) (trine_queue_in_flight) > 50000'
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "More than 50,000 messages of group {{ $labels.group }} are being processed"
+          summary: "More than 50,000 messages of {{ with $labels.queue }}queue {{ . }} of {{ end }}group {{ $labels.group }} are being processed"
           description: "Consumers take messages and do not acknowledge them, or take far more than they can process."
       - alert: TrineQueueBytes
-        expr: 'max by (group) (trine_queue_bytes) > 4294967296'
+        expr: 'max by (group, queue) (last_over_time(trine_per_queue_bytes[1m])) > 4294967296 or on (group) max by (group) (trine_queue_bytes) > 4294967296'
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "The messages of group {{ $labels.group }} have more than 4 GiB"
+          summary: "The messages of {{ with $labels.queue }}queue {{ . }} of {{ end }}group {{ $labels.group }} have more than 4 GiB"
           description: "All of it lies on the disk of every replica, and a node that was away for long is sent it in one piece."
       - alert: TrineQueueRedeliveries
         expr: 'max by (group) (rate(trine_queue_redelivered_total[5m])) / (max by (group) (rate(trine_queue_delivered_total[5m])) > 0) > 0.1'
@@ -263,12 +265,19 @@ groups:
         annotations:
           summary: "More than 10 % of the deliveries of group {{ $labels.group }} are repeated"
           description: "Consumers die, are slower than their visibility timeout, or cannot digest a message. A policy with max_deliveries takes it out of their way."
+      - alert: TrineQueueFailing
+        expr: 'sum by (queue) (rate(trine_per_queue_failed_total[5m])) / (sum by (queue) (rate(trine_per_queue_delivered_total[5m])) > 0) > 0.5'
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "More than half of the deliveries of queue {{ $labels.queue }} fail"
+          description: "Its consumers nack them, or are slower than the visibility timeout. The history of its delayed and dead messages has the reasons."
       - alert: TrineQueueDead
-        expr: 'max by (group) (trine_queue_dead) > 0'
+        expr: 'max by (group, queue) (last_over_time(trine_per_queue_messages{state="dead"}[1m])) > 0 or on (group) max by (group) (trine_queue_dead) > 0'
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "Dead messages in group {{ $labels.group }}"
+          summary: "Dead messages in {{ with $labels.queue }}queue {{ . }} of {{ end }}group {{ $labels.group }}"
           description: "Nobody could digest them, or their time was over. `trine queue peek --state dead` shows each with its history; redrive them when the cause is gone, or purge them."
       - alert: TrineQueueNoCredit
         expr: 'sum(trine_queue_consumers) > 0 and sum(trine_queue_credit) == 0 and sum(max by (group) (trine_queue_ready)) > 0'

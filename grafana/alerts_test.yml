@@ -712,6 +712,25 @@ tests:
             exp_annotations:
               summary: "More than 100,000 messages wait in group 0"
               description: "Consumers do not keep up, or are gone. The group takes 10 million."
+  - name: TrineQueueBacklog names its queue through a change of leader
+    interval: 15s
+    input_series:
+      - series: 'trine_queue_ready{node="node1",group="0"}'
+        values: "200001x80"
+      - series: 'trine_per_queue_messages{node="node1",group="0",queue="mail",state="ready"}'
+        values: "100001x76 stale"
+      - series: 'trine_per_queue_messages{node="node2",group="0",queue="mail",state="ready"}'
+        values: "_x78 100001x2"
+      - series: 'trine_per_queue_messages{node="node1",group="0",queue="calm",state="ready"}'
+        values: "100000x80"
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: TrineQueueBacklog
+        exp_alerts:
+          - exp_labels: { group: "0", queue: "mail", severity: "warning" }
+            exp_annotations:
+              summary: "More than 100,000 messages wait in queue mail of group 0"
+              description: "Consumers do not keep up, or are gone. The group takes 10 million."
   - name: TrineQueueBacklog is quiet next to its threshold
     interval: 15s
     input_series:
@@ -767,7 +786,26 @@ tests:
           - exp_labels: { group: "0", severity: "warning" }
             exp_annotations:
               summary: "A message of group 0 waits for more than a minute"
-              description: "Its queue has no consumer, or too few. `trine queue` and the consumers' logs tell which it is."
+              description: "Its queue has no consumer, or too few. `trine queue explain` tells which it is."
+  - name: TrineQueueOldestMessage names its queue through a change of leader
+    interval: 15s
+    input_series:
+      - series: 'trine_queue_oldest_ready_seconds{node="node1",group="0"}'
+        values: "121x80"
+      - series: 'trine_per_queue_oldest_ready_seconds{node="node1",group="0",queue="mail"}'
+        values: "61x76 stale"
+      - series: 'trine_per_queue_oldest_ready_seconds{node="node2",group="0",queue="mail"}'
+        values: "_x78 61x2"
+      - series: 'trine_per_queue_oldest_ready_seconds{node="node1",group="0",queue="calm"}'
+        values: "60x80"
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: TrineQueueOldestMessage
+        exp_alerts:
+          - exp_labels: { group: "0", queue: "mail", severity: "warning" }
+            exp_annotations:
+              summary: "A message of queue mail of group 0 waits for more than a minute"
+              description: "Its queue has no consumer, or too few. `trine queue explain` tells which it is."
   - name: TrineQueueOldestMessage is quiet next to its threshold
     interval: 15s
     input_series:
@@ -791,7 +829,36 @@ tests:
           - exp_labels: { group: "0", severity: "warning" }
             exp_annotations:
               summary: "Messages wait in group 0 and nobody takes any"
-              description: "No delivery in any queue of the group for five minutes: the consumers are gone."
+              description: "No delivery for five minutes: the consumers are gone, or the queue is paused."
+  - name: TrineQueueNotConsumed names its queue through a change of leader
+    interval: 15s
+    input_series:
+      - series: 'trine_queue_ready{node="node1",group="0"}'
+        values: "1x80"
+      - series: 'trine_per_queue_messages{node="node1",group="0",queue="mail",state="ready"}'
+        values: "1x76 stale"
+      - series: 'trine_per_queue_messages{node="node2",group="0",queue="mail",state="ready"}'
+        values: "_x78 1x2"
+      - series: 'trine_per_queue_messages{node="node1",group="0",queue="calm",state="ready"}'
+        values: "0x80"
+      - series: 'trine_queue_delivered_total{node="node1",group="0"}'
+        values: "0+1x80"
+      - series: 'trine_per_queue_delivered_total{node="node1",group="0",queue="mail"}'
+        values: "5x76 stale"
+      - series: 'trine_per_queue_delivered_total{node="node2",group="0",queue="mail"}'
+        values: "_x78 0x2"
+      - series: 'trine_per_queue_messages{node="node1",group="0",queue="busy",state="ready"}'
+        values: "9x80"
+      - series: 'trine_per_queue_delivered_total{node="node1",group="0",queue="busy"}'
+        values: "0+1x80"
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: TrineQueueNotConsumed
+        exp_alerts:
+          - exp_labels: { group: "0", queue: "mail", severity: "warning" }
+            exp_annotations:
+              summary: "Messages wait in queue mail of group 0 and nobody takes any"
+              description: "No delivery for five minutes: the consumers are gone, or the queue is paused."
   - name: TrineQueueNotConsumed is quiet next to its threshold
     interval: 15s
     input_series:
@@ -816,6 +883,25 @@ tests:
             exp_annotations:
               summary: "More than 50,000 messages of group 0 are being processed"
               description: "Consumers take messages and do not acknowledge them, or take far more than they can process."
+  - name: TrineQueueInFlight names its queue through a change of leader
+    interval: 15s
+    input_series:
+      - series: 'trine_queue_in_flight{node="node1",group="0"}'
+        values: "100001x80"
+      - series: 'trine_per_queue_messages{node="node1",group="0",queue="mail",state="in_flight"}'
+        values: "50001x76 stale"
+      - series: 'trine_per_queue_messages{node="node2",group="0",queue="mail",state="in_flight"}'
+        values: "_x78 50001x2"
+      - series: 'trine_per_queue_messages{node="node1",group="0",queue="calm",state="in_flight"}'
+        values: "50000x80"
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: TrineQueueInFlight
+        exp_alerts:
+          - exp_labels: { group: "0", queue: "mail", severity: "warning" }
+            exp_annotations:
+              summary: "More than 50,000 messages of queue mail of group 0 are being processed"
+              description: "Consumers take messages and do not acknowledge them, or take far more than they can process."
   - name: TrineQueueInFlight is quiet next to its threshold
     interval: 15s
     input_series:
@@ -837,6 +923,25 @@ tests:
           - exp_labels: { group: "0", severity: "warning" }
             exp_annotations:
               summary: "The messages of group 0 have more than 4 GiB"
+              description: "All of it lies on the disk of every replica, and a node that was away for long is sent it in one piece."
+  - name: TrineQueueBytes names its queue through a change of leader
+    interval: 15s
+    input_series:
+      - series: 'trine_queue_bytes{node="node1",group="0"}'
+        values: "8589934593x80"
+      - series: 'trine_per_queue_bytes{node="node1",group="0",queue="mail"}'
+        values: "4294967297x76 stale"
+      - series: 'trine_per_queue_bytes{node="node2",group="0",queue="mail"}'
+        values: "_x78 4294967297x2"
+      - series: 'trine_per_queue_bytes{node="node1",group="0",queue="calm"}'
+        values: "4294967296x80"
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: TrineQueueBytes
+        exp_alerts:
+          - exp_labels: { group: "0", queue: "mail", severity: "warning" }
+            exp_annotations:
+              summary: "The messages of queue mail of group 0 have more than 4 GiB"
               description: "All of it lies on the disk of every replica, and a node that was away for long is sent it in one piece."
   - name: TrineQueueBytes is quiet next to its threshold
     interval: 15s
@@ -873,6 +978,32 @@ tests:
       - eval_time: 20m
         alertname: TrineQueueRedeliveries
         exp_alerts: []
+  - name: TrineQueueFailing fires
+    interval: 15s
+    input_series:
+      - series: 'trine_per_queue_failed_total{node="node1",group="0",queue="mail"}'
+        values: "0+51x80"
+      - series: 'trine_per_queue_delivered_total{node="node1",group="0",queue="mail"}'
+        values: "0+100x80"
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: TrineQueueFailing
+        exp_alerts:
+          - exp_labels: { queue: "mail", severity: "warning" }
+            exp_annotations:
+              summary: "More than half of the deliveries of queue mail fail"
+              description: "Its consumers nack them, or are slower than the visibility timeout. The history of its delayed and dead messages has the reasons."
+  - name: TrineQueueFailing is quiet next to its threshold
+    interval: 15s
+    input_series:
+      - series: 'trine_per_queue_failed_total{node="node1",group="0",queue="mail"}'
+        values: "0+49x80"
+      - series: 'trine_per_queue_delivered_total{node="node1",group="0",queue="mail"}'
+        values: "0+100x80"
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: TrineQueueFailing
+        exp_alerts: []
   - name: TrineQueueDead fires
     interval: 15s
     input_series:
@@ -885,6 +1016,25 @@ tests:
           - exp_labels: { group: "0", severity: "warning" }
             exp_annotations:
               summary: "Dead messages in group 0"
+              description: "Nobody could digest them, or their time was over. `trine queue peek --state dead` shows each with its history; redrive them when the cause is gone, or purge them."
+  - name: TrineQueueDead names its queue through a change of leader
+    interval: 15s
+    input_series:
+      - series: 'trine_queue_dead{node="node1",group="0"}'
+        values: "1x80"
+      - series: 'trine_per_queue_messages{node="node1",group="0",queue="mail",state="dead"}'
+        values: "1x76 stale"
+      - series: 'trine_per_queue_messages{node="node2",group="0",queue="mail",state="dead"}'
+        values: "_x78 1x2"
+      - series: 'trine_per_queue_messages{node="node1",group="0",queue="calm",state="dead"}'
+        values: "0x80"
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: TrineQueueDead
+        exp_alerts:
+          - exp_labels: { group: "0", queue: "mail", severity: "warning" }
+            exp_annotations:
+              summary: "Dead messages in queue mail of group 0"
               description: "Nobody could digest them, or their time was over. `trine queue peek --state dead` shows each with its history; redrive them when the cause is gone, or purge them."
   - name: TrineQueueDead is quiet next to its threshold
     interval: 15s

@@ -322,4 +322,12 @@ impl<G: Gateway> Gateway for Gate<G> {
     fn metrics(&self) -> String {
         self.gateway.metrics()
     }
+
+    fn queue_metrics(&self, is_shown: &dyn Fn(&str) -> bool) -> String {
+        let client = self.client.as_ref().filter(|client| client.access.rules().mode == Mode::Enforce);
+        let may_look = |queue: &str| {
+            client.is_none_or(|it| it.access.allows(&it.admission.caller, &[Need::On(Action::QueueLook, queue)]))
+        };
+        self.gateway.queue_metrics(&|queue| is_shown(queue) && may_look(queue))
+    }
 }

@@ -24,8 +24,10 @@ use trine_core::node::roster::{Listed, NODES_MAX};
 use trine_protocol::cluster::NodeStanding;
 use trine_protocol::{limits, saved};
 
+mod queue_metrics;
 mod secret;
 
+pub use queue_metrics::QueueMetricsArgs;
 pub use secret::Secret;
 
 /// Default number of groups: with three nodes, each node leads one.
@@ -73,6 +75,9 @@ pub struct ServeArgs {
     /// and probes.
     #[arg(long, env = "TRINE_LISTEN_METRICS", value_name = "ADDR")]
     pub listen_metrics: Option<Address>,
+    /// Which queues have metrics with their name.
+    #[command(flatten)]
+    pub queue_metrics: QueueMetricsArgs,
     /// Id of the cluster, up to 16 hexadecimal digits of your choice; needed at the first start only, the same on every
     /// node.
     #[arg(long, env = "TRINE_CLUSTER_ID", value_name = "HEX", value_parser = parse_cluster_id)]
@@ -370,6 +375,8 @@ pub struct ServeConfig {
     pub listen_http: Vec<Address>,
     /// Address on which the node serves only its metrics and its health.
     pub listen_metrics: Option<Address>,
+    /// Which queues have metrics with their name.
+    pub queue_metrics: QueueMetricsArgs,
     /// Id of the cluster, if it was given.
     pub cluster_id: Option<u64>,
     /// Whether a new data directory without that id gets a random one.
@@ -452,6 +459,7 @@ impl ServeConfig {
             listen_peer: args.listen_peer.unwrap_or(own.peer),
             listen_http,
             listen_metrics: args.listen_metrics,
+            queue_metrics: args.queue_metrics,
             cluster_id: args.cluster_id,
             random_cluster_id: args.random_cluster_id && members.len() == 1 && !args.join,
             groups: args.groups,

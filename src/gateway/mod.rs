@@ -169,4 +169,9 @@ pub trait Gateway: Clone + Send + Sync + 'static {
     fn readiness(&self) -> Result<(), String>;
     /// Every metric in Prometheus' text form.
     fn metrics(&self) -> String;
+    /// The same for the metrics with the name of a queue, as far as the client may look at the queue and `is_shown`
+    /// agrees.
+    fn queue_metrics(&self, _is_shown: &dyn Fn(&str) -> bool) -> String {
+        String::new()
+    }
 }

@@ -69,6 +69,7 @@ handles! {
     /// Queues.
     QueueMetrics {
         queues: gauge "trine_queues",
+        without_metrics: gauge "trine_queues_without_metrics",
         ready: gauge "trine_queue_ready",
         delayed: gauge "trine_queue_delayed",
         dead: gauge "trine_queue_dead",

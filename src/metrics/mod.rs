@@ -9,7 +9,8 @@
 //! # Invariants
 //! - Only metrics in [`TABLE`] can be made: handles come from [`counter`], [`gauge`] and [`histogram`], which assert
 //!   that the table has the name with this kind and these labels.
-//! - Labels have few values, all known when the node starts, except for a bounded number of identities. The name of a queue, lock or key is never a label.
+//! - Labels have few values, all known when the node starts, except for a bounded number of identities and of
+//!   queues ([`render_queues`]). The name of a lock or key is never a label.
 //! - There are no metrics for features that Trine does not have: a line that is always zero would suggest that all is
 //!   well.
 //!
@@ -25,6 +26,7 @@
 
 mod group;
 mod node;
+mod queues;
 mod table;
 
 use std::sync::OnceLock;
@@ -37,6 +39,7 @@ pub use node::{
     Direction, NodeMetrics, ProcessMetrics, Refused, StorageMetrics, node, peer_clock_ahead, peer_connected, process,
     storage,
 };
+pub use queues::render_queues;
 pub(crate) use table::REQUEST as REQUEST_SECONDS;
 pub use table::{Metric, MetricKind, TABLE};
 

@@ -159,6 +159,17 @@ table! {
     "trine_schedule_skipped_total" Counter "instants" ["group"] "Instants that were skipped because the last job was unfinished.";
     "trine_schedule_missed_total" Counter "instants" ["group"] "Instants that got no message because of an outage.";
     "trine_schedule_refused_total" Counter "attempts" ["group"] "Attempts of schedules that their queue has refused.";
+    // Single queues, on the leader of their group.
+    "trine_queues_without_metrics" Gauge "queues" ["group"] "Queues that --queue-metrics names and --queue-metrics-max leaves out; 0 if this node does not lead.";
+    "trine_per_queue_messages" Gauge "messages" ["group", "queue", "partition", "state"] "Messages of the queue by their state: ready, delayed, in_flight, dead.";
+    "trine_per_queue_bytes" Gauge "bytes" ["group", "queue", "partition"] "Bytes of the bodies of the queue's messages.";
+    "trine_per_queue_oldest_ready_seconds" Gauge "seconds" ["group", "queue", "partition"] "Age of the queue's oldest ready message, in log time; 0 if none is ready.";
+    "trine_per_queue_paused" Gauge "boolean" ["group", "queue", "partition"] "1 if the queue is paused.";
+    "trine_per_queue_sent_total" Counter "messages" ["group", "queue", "partition"] "Messages put into the queue under this leader.";
+    "trine_per_queue_delivered_total" Counter "deliveries" ["group", "queue", "partition"] "Deliveries under this leader, repeated ones included.";
+    "trine_per_queue_acknowledged_total" Counter "messages" ["group", "queue", "partition"] "Messages acknowledged under this leader.";
+    "trine_per_queue_failed_total" Counter "deliveries" ["group", "queue", "partition"] "Deliveries that were nacked or timed out under this leader.";
+    "trine_per_queue_died_total" Counter "messages" ["group", "queue", "partition"] "Messages that became dead under this leader.";
     // Locks, as this node has applied them.
     "trine_locks_held" Gauge "locks" ["group"] "Locks of the group that are held.";
     "trine_lock_oldest_held_seconds" Gauge "seconds" ["group"] "How long the oldest holder has held its lock, in log time; 0 if no lock is held.";

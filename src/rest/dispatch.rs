@@ -301,7 +301,10 @@ async fn perform<G: Gateway>(
         Operation::Metrics => {
             // It sums up the samples since the last time, which would hold up the replicas on this thread.
             let gateway = service.gateway().clone();
-            let text = tokio::task::spawn_blocking(move || gateway.metrics()).await;
+            let names_queues = !service.options().only_health || service.options().public_queue_metrics;
+            let text =
+                tokio::task::spawn_blocking(move || gateway.metrics() + &gateway.queue_metrics(&|_| names_queues))
+                    .await;
             Ok(node::metrics(text.map_err(|error| {
                 trine_protocol::Error::new(trine_protocol::ErrorCode::Internal, format!("no metrics: {error}"))
             })?))

@@ -105,6 +105,8 @@ pub struct RestOptions {
     pub allow_foreign_hosts: bool,
     /// Whether only the routes of a node's health and metrics are served.
     pub only_health: bool,
+    /// Whether such an address has the metrics with the names of queues.
+    pub public_queue_metrics: bool,
     /// Connections at once, over all listeners; further ones get 503 and are closed.
     pub connections_max: usize,
     /// Those of them that may come from one address. A proxy needs many; the rest is for others.
@@ -136,6 +138,7 @@ impl Default for RestOptions {
             hosts: Vec::new(),
             allow_foreign_hosts: false,
             only_health: false,
+            public_queue_metrics: false,
             connections_max: CONNECTIONS_MAX,
             connections_of_address_max: 4_096,
             memory: RequestMemory::default(),

@@ -1,7 +1,8 @@
 //! Reads a replica's counts and sizes about once a second and updates the metrics of its group.
 //!
 //! The core modules keep plain numbers that can be read without walking over their contents: reading all of them takes
-//! microseconds, whether a group has ten messages or ten million.
+//! microseconds, whether a group has ten messages or ten million. Only the choice of the queues with metrics of their
+//! own walks, over the queues of a group that this node leads.
 //!
 //! # Invariants
 //! - Nothing here changes the behaviour of a replica.
@@ -11,6 +12,7 @@
 //!   sign of a missing leader.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use ::metrics::Gauge;
@@ -22,6 +24,9 @@ use trine_core::{lock, queue, raft};
 use trine_protocol::cluster::{GroupStatus, Role};
 
 use crate::gateway::inquiry::GroupCounts;
+use trine_protocol::queue::QueueLine;
+
+use crate::config::QueueMetricsArgs;
 use crate::metrics;
 
 /// A replica's counts and sizes at one instant.
@@ -31,6 +36,9 @@ pub(super) struct Sample {
     lags: Vec<(NodeId, u64)>,
     log_time_ms: u64,
     queue: queue::Totals,
+    /// The queues with metrics of their own, and how many more have no room.
+    pub(super) queues: Arc<[QueueLine]>,
+    queues_left_out: usize,
     polls: usize,
     locks: lock::Stats,
     lock_counts: lock::Counts,
@@ -43,7 +51,7 @@ pub(super) struct Sample {
 }
 
 impl Sample {
-    pub(super) fn of(replica: &Replica, now: Now) -> Self {
+    pub(super) fn of(replica: &Replica, now: Now, chosen: &QueueMetricsArgs) -> Self {
         let mut sample = Self {
             cache: replica.agent().stats(),
             copies: replica.copies(),
@@ -62,6 +70,14 @@ impl Sample {
             sample.lock_counts = machine.lock().counts();
             sample.cache_memory_bytes = machine.memory().bytes();
             sample.cache_memory_resident_bytes = machine.memory().footprint();
+            // Before the first entry of its term, a leader has the counts that the last one has reported.
+            let leads = |raft: &raft::Raft| raft.role() == raft::Role::Leader && raft.term() == machine.applied().term;
+            if chosen.queue_metrics_max > 0 && replica.raft().is_some_and(leads) {
+                let now = queue::Instants { stamp_ms: sample.log_time_ms, ..queue::Instants::default() };
+                let (lines, left_out) =
+                    machine.queue().busiest(now, &|name| chosen.has(name), chosen.queue_metrics_max as usize);
+                (sample.queues, sample.queues_left_out) = (lines.into(), left_out);
+            }
         }
         sample
     }
@@ -120,6 +136,7 @@ impl Meter {
         let queue = &mut self.handles.queue;
         let totals = &sample.queue;
         queue.queues.set(totals.queues as f64);
+        queue.without_metrics.set(sample.queues_left_out as f64);
         queue.ready.set(totals.ready as f64);
         queue.delayed.set(totals.delayed as f64);
         queue.dead.set(totals.dead as f64);

@@ -13,7 +13,7 @@ use trine_core::node::{Replica, Roster, Setup, Timing};
 use trine_storage::{Recovered, StateDisk, read_records, redis};
 
 use crate::clock;
-use crate::config::{ServeConfig, TimingArgs};
+use crate::config::{QueueMetricsArgs, ServeConfig, TimingArgs};
 use crate::transport::Outbox;
 
 use super::budget::Budget;
@@ -44,6 +44,7 @@ pub(super) struct SharedResources {
     pub(super) received_roster: watch::Sender<Roster>,
     /// The main memory of the cache, if the nodes do not keep it.
     pub(super) redis: Option<redis::Server>,
+    pub(super) queue_metrics: QueueMetricsArgs,
     /// Stops the node; called with the reason.
     pub(super) fatal: fn(&str),
 }
@@ -73,6 +74,7 @@ impl SharedResources {
                 received_roster: self.received_roster.clone(),
                 main_memory: self.redis.clone().map(|server| main_memory::start(group, server, Arc::clone(inbox))),
                 meter: Meter::new(group),
+                queue_metrics: self.queue_metrics.clone(),
                 latencies: Latencies::default(),
                 fatal: self.fatal,
             };

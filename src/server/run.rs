@@ -211,6 +211,7 @@ impl Node {
             disk: Arc::new(writers.disk()),
             received_roster: received_sender,
             redis: redis.clone(),
+            queue_metrics: config.queue_metrics.clone(),
             fatal: die,
         };
         let stages = Stages::default();
@@ -258,6 +259,7 @@ impl Node {
         node.accept_clients(ports.client, &node.gate(&access, config.tls_client), permits);
         let options = rest::RestOptions {
             allow_foreign_hosts: !refuses_foreign_hosts,
+            public_queue_metrics: config.queue_metrics.queue_metrics_public,
             memory,
             door: node.doors.http.clone(),
             ..http_options(config, connections)

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use serde_json::Value;
 
 /// Every dashboard, in the order of the names.
-pub(crate) const DASHBOARDS: [&str; 5] = ["cache", "locks", "overview", "queues", "raft"];
+pub(crate) const DASHBOARDS: [&str; 6] = ["cache", "locks", "overview", "queue", "queues", "raft"];
 
 /// One panel with queries.
 #[derive(Clone, Debug)]
@@ -60,7 +60,11 @@ pub(crate) fn metrics_of(query: &str) -> BTreeSet<&str> {
     words.filter(|word| word.starts_with("trine_")).collect()
 }
 
-/// The query as Grafana sends it when every node and group is selected.
+/// The query as Grafana sends it when every node, group and queue is selected.
 pub(crate) fn filled(query: &str, rate_interval: &str) -> String {
-    query.replace("$__rate_interval", rate_interval).replace("$node", ".*").replace("$group", ".*")
+    query
+        .replace("$__rate_interval", rate_interval)
+        .replace("$node", ".*")
+        .replace("$group", ".*")
+        .replace("$queue", ".*")
 }

@@ -34,6 +34,8 @@ const RATE_INTERVAL: &str = "8s";
 const QUIET: &[(&str, &str)] = &[
     ("Refused because full", "no queue of the run is full"),
     ("Schedules in trouble", "no group is without a leader for long, and no queue is full"),
+    ("Paused", "no queue of the run is paused"),
+    ("Queues without metrics", "the run has few queues"),
     ("Evictions", "no group has more than 64 MiB of lines"),
     ("Copies in clients", "no client of the run keeps copies"),
     ("Notices to clients", "no client of the run keeps copies"),
@@ -202,6 +204,8 @@ async fn every_panel_and_every_alert_is_answered_by_a_real_prometheus() {
     loading.abort();
     assert!(in_time, "without an answer: {:#?}\nalways zero: {:#?}", missing.answer, missing.value);
     println!("{queries} queries were answered");
+    let odd = format!("last_over_time(trine_per_queue_bytes{{queue={}}}[5m])", Value::from(load::ODD_QUEUE));
+    wait::until("the queue with the odd name", PATIENCE, async || prometheus.values(&odd).pop()).await;
     check_rules(&prometheus);
     prometheus.process.signal(Signal::TERM);
     prometheus.process.exit_within(PATIENCE);

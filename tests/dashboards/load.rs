@@ -16,6 +16,8 @@ const LARGE_BYTES: usize = 1_000_000;
 const NAMES: usize = 12;
 /// Time between two rounds, so that other tests get the processor, too.
 const PAUSE: Duration = Duration::from_millis(20);
+/// A name with all that the text format of metrics has to escape, and more.
+pub(crate) const ODD_QUEUE: &str = "a\\\"} 1\n# b\r\u{1}ö\\";
 
 fn names(prefix: &str) -> Vec<String> {
     (0..NAMES).map(|number| format!("{prefix}-{number}")).collect()
@@ -91,6 +93,7 @@ async fn queue_round(client: &Client, round: u64) -> Result<(), Error> {
 
 /// Messages that are rejected, extended, delayed, dead, redriven, expired, purged, or duplicates.
 async fn special_round(client: &Client, round: u64) -> Result<(), Error> {
+    client.enqueue(ODD_QUEUE, "waits").await?;
     for name in names("special") {
         let delayed =
             EnqueueOptions { delay_ms: 600_000, dedup_id: format!("{}", round / 2), ..EnqueueOptions::default() };

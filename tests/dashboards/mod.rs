@@ -136,10 +136,11 @@ fn every_dashboard_is_one_that_grafana_12_takes() {
             .map(|variable| variable["name"].as_str().expect("a name"))
             .collect();
         let text = json["panels"].to_string();
-        for variable in ["node", "group"] {
+        for variable in ["node", "group", "queue"] {
             assert_eq!(variables.contains(&variable), text.contains(&format!("${variable}")), "{name}: {variable}");
         }
-        assert!(variables.contains(&"node"), "{name}");
+        // Only a queue's leader has its metrics, so a choice of nodes would hide queues.
+        assert_eq!(variables.contains(&"node"), !variables.contains(&"queue"), "{name}");
         let panels = json["panels"].as_array().expect("panels");
         check_places(name, panels);
         let titles: BTreeSet<String> = panels.iter().map(|panel| panel["title"].to_string()).collect();

@@ -1,6 +1,8 @@
 //! A running node exports every metric of the table, and work leaves a trace in the metrics that count it. Metrics
 //! belong to a process, so each node is one.
 
+mod queues;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -17,6 +19,40 @@ use trine_testkit::{http, wait};
 use crate::TRINE;
 
 const PATIENCE: Duration = Duration::from_secs(60);
+/// Metrics that stay at zero in a few seconds of a healthy cluster.
+const QUIET: &[&str] = &[
+    "trine_clock_pauses_total",
+    "trine_disk_wait_seconds",
+    "trine_exposed",
+    "trine_log_lines_dropped_total",
+    "trine_file_unusable",
+    "trine_peer_clock_ahead_seconds",
+    "trine_refused_total",
+    "trine_room_short",
+    "trine_requests_in_flight",
+    "trine_peer_dropped_total",
+    "trine_log_waiting",
+    "trine_state_fsync_seconds",
+    "trine_state_checkpoints_total",
+    "trine_snapshots_installed_total",
+    "trine_raft_peer_lag_entries",
+    "trine_raft_proposals_refused_total",
+    "trine_cache_dirty_lines",
+    "trine_cache_dirty_bytes",
+    "trine_cache_oldest_dirty_seconds",
+    "trine_queue_disk_bytes",
+    "trine_queue_live_bytes",
+    "trine_cache_evictions_total",
+    "trine_cache_client_copies",
+    "trine_cache_copy_notices_total",
+    "trine_cache_writes_lost_total",
+    "trine_cache_coherence_violations_total",
+    "trine_bus_lease_lapses_total",
+    "trine_schedule_missed_total",
+    "trine_queues_without_metrics",
+    "trine_per_queue_paused",
+    "trine_schedule_refused_total",
+];
 
 /// Starts one of two nodes.
 fn start(sandbox: &Sandbox, node: usize) -> Process {
@@ -154,44 +190,12 @@ async fn every_metric_is_there_and_what_is_worked_with_is_counted() {
     for (name, value) in jobs.await {
         sums.entry(name).and_modify(|sum| *sum = sum.max(value));
     }
-    // Metrics that stay at zero in a few seconds of a healthy cluster.
-    let quiet = [
-        "trine_clock_pauses_total",
-        "trine_disk_wait_seconds",
-        "trine_exposed",
-        "trine_log_lines_dropped_total",
-        "trine_file_unusable",
-        "trine_peer_clock_ahead_seconds",
-        "trine_refused_total",
-        "trine_room_short",
-        "trine_requests_in_flight",
-        "trine_peer_dropped_total",
-        "trine_log_waiting",
-        "trine_state_fsync_seconds",
-        "trine_state_checkpoints_total",
-        "trine_snapshots_installed_total",
-        "trine_raft_peer_lag_entries",
-        "trine_raft_proposals_refused_total",
-        "trine_cache_dirty_lines",
-        "trine_cache_dirty_bytes",
-        "trine_cache_oldest_dirty_seconds",
-        "trine_queue_disk_bytes",
-        "trine_queue_live_bytes",
-        "trine_cache_evictions_total",
-        "trine_cache_client_copies",
-        "trine_cache_copy_notices_total",
-        "trine_cache_writes_lost_total",
-        "trine_cache_coherence_violations_total",
-        "trine_bus_lease_lapses_total",
-        "trine_schedule_missed_total",
-        "trine_schedule_refused_total",
-    ];
     for metric in TABLE {
         let name = match metric.kind {
             MetricKind::Histogram => format!("{}_count", metric.name),
             _ => metric.name.to_owned(),
         };
-        match (sums.get(&name), quiet.contains(&metric.name)) {
+        match (sums.get(&name), QUIET.contains(&metric.name)) {
             (None, _) => panic!("{name} is in the table but not on the page"),
             (Some(value), false) => assert!(*value > 0.0, "{name} stays at zero"),
             _ => {}

@@ -19,7 +19,8 @@ CONTRACT = PACKAGE.parent / "README.md"
 
 def as_sent(value: Any) -> Any:
     """The value as nodes send it: they leave out the last field of these while it is empty."""
-    if isinstance(value, (wire.Attributes, wire.QueueShown, wire.ExplainedQueue, wire.HolderView, wire.WaiterView)) and not value[-1]:
+    growing = (wire.Attributes, wire.QueueLine, wire.QueueShown, wire.ExplainedQueue, wire.HolderView, wire.WaiterView)
+    if isinstance(value, growing) and not value[-1]:
         value = value[:-1]
     return tuple.__new__(type(value), map(as_sent, value)) if isinstance(value, tuple) else value
 

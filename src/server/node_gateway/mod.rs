@@ -26,7 +26,7 @@ use trine_core::node::claim::{Claim, Won};
 use trine_protocol::cache::{
     DeletePrefix, Explain, Filling, Got, KeyWrite, KeysWritten, LineState, MultiWritten, Source, WriteKeys, Written,
 };
-use trine_protocol::cluster::{BackupBegun, BackupRead, BackupReplica, GroupStatus, NodeStatus, RefusalsListed};
+use trine_protocol::cluster::{BackupBegun, BackupRead, BackupReplica, GroupStatus, NodeStatus, RefusalsListed, Role};
 use trine_protocol::placement::Ring;
 use trine_protocol::{Error, ErrorCode, Request, Response, Rpc, requests};
 use trine_storage::{StorageStats, redis};
@@ -506,6 +506,16 @@ impl Gateway for NodeGateway {
     fn metrics(&self) -> String {
         self.update_metrics();
         metrics::render()
+    }
+
+    fn queue_metrics(&self, is_shown: &dyn Fn(&str) -> bool) -> String {
+        let led = |handle: &GroupHandle| {
+            let health = handle.health.borrow();
+            (health.status.role == Role::Leader).then(|| (health.status.group, Arc::clone(&health.queues)))
+        };
+        let groups = Vec::from_iter(self.router.groups.iter().filter_map(led));
+        let queues = groups.iter().flat_map(|(group, lines)| lines.iter().map(move |line| (*group, line)));
+        metrics::render_queues(&Vec::from_iter(queues.filter(|(_, line)| is_shown(&line.queue))))
     }
 }
 

@@ -35,8 +35,10 @@ use trine_core::node::redis::MainMemory;
 use trine_core::node::{Replica, Roster};
 use trine_core::raft::{self, Raft};
 use trine_protocol::cluster::{GroupStatus, Role};
+use trine_protocol::queue::QueueLine;
 
 use crate::clock;
+use crate::config::QueueMetricsArgs;
 use crate::gateway::inquiry::GroupCounts;
 use crate::metrics;
 use crate::transport::Outbox;
@@ -74,7 +76,7 @@ pub(super) trait Replicated: Send + 'static {
     fn lacks_room(&self) -> bool {
         false
     }
-    fn sample(&self, now: Now) -> Sample;
+    fn sample(&self, now: Now, chosen: &QueueMetricsArgs) -> Sample;
     /// The group's commit index, if this node leads.
     fn commit_of_leader(&self) -> Option<Index>;
     /// The lock grants that ended since the last call.
@@ -108,8 +110,8 @@ impl Replicated for Replica {
         Replica::lacks_room(self)
     }
 
-    fn sample(&self, now: Now) -> Sample {
-        Sample::of(self, now)
+    fn sample(&self, now: Now, chosen: &QueueMetricsArgs) -> Sample {
+        Sample::of(self, now, chosen)
     }
 
     fn commit_of_leader(&self) -> Option<Index> {
@@ -148,6 +150,8 @@ pub(super) struct GroupHealth {
     pub(super) lacks_room: bool,
     /// How full the tables were at the last measurement.
     pub(super) usage: Arc<[Usage]>,
+    /// The queues with metrics of their own at the last measurement, if this node led then.
+    pub(super) queues: Arc<[QueueLine]>,
     /// The counts of that measurement.
     pub(super) counts: GroupCounts,
 }
@@ -166,6 +170,7 @@ pub(super) struct Shell<D> {
     /// The connection to Redis, if the cache's main memory is there.
     pub(super) main_memory: Option<mpsc::UnboundedSender<MainMemory>>,
     pub(super) meter: Meter,
+    pub(super) queue_metrics: QueueMetricsArgs,
     pub(super) latencies: Latencies,
     /// Stops the node; called with the reason, at most once.
     pub(super) fatal: fn(&str),
@@ -317,8 +322,9 @@ impl<D: Disk> Shell<D> {
     /// Publishes the replica's health if it has changed and, if `measure` is set, updates its metrics.
     fn report<R: Replicated>(&mut self, replica: &R, measure: bool) {
         let now = clock::now();
-        let sample = measure.then(|| replica.sample(now));
+        let sample = measure.then(|| replica.sample(now, &self.queue_metrics));
         let usage = sample.as_ref().map(|sample| sample.usage.as_slice().into());
+        let queues = sample.as_ref().map(|sample| Arc::clone(&sample.queues));
         let health = GroupHealth {
             counts: sample.as_ref().map_or_else(|| self.health.borrow().counts, |sample| sample.counts(now)),
             status: replica.status(now),
@@ -327,6 +333,7 @@ impl<D: Disk> Shell<D> {
             lost_entries: replica.lost_entries(),
             lacks_room: replica.lacks_room(),
             usage: usage.unwrap_or_else(|| Arc::clone(&self.health.borrow().usage)),
+            queues: queues.unwrap_or_else(|| Arc::clone(&self.health.borrow().queues)),
         };
         self.health.send_if_modified(|known| {
             let changed = *known != health;
@@ -368,6 +375,7 @@ pub(super) fn not_started(group: GroupId) -> GroupHealth {
         lost_entries: Vec::new(),
         lacks_room: false,
         usage: Arc::default(),
+        queues: Arc::default(),
         counts: GroupCounts::default(),
     }
 }

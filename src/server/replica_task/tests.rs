@@ -45,7 +45,7 @@ impl Replicated for Scripted {
         self.script.is_empty()
     }
 
-    fn sample(&self, _: Now) -> Sample {
+    fn sample(&self, _: Now, _: &QueueMetricsArgs) -> Sample {
         Sample::default()
     }
 
@@ -134,6 +134,7 @@ fn start(script: impl FnOnce(&Arc<ReplyTable>, &Arc<SharedLines>) -> Vec<Effects
         received_roster: watch::channel(trine_core::node::Roster::default()).0,
         main_memory: None,
         meter: Meter::new(GROUP),
+        queue_metrics: QueueMetricsArgs::default(),
         latencies: Latencies::default(),
         fatal: |reason| FATAL.lock().unwrap().push(reason.to_owned()),
     };
