@@ -78,6 +78,7 @@ def samples(tag: str) -> list[Any]:
         wire.Nack(q, receipt, 1, "reason"),
         wire.AckMany(q, [receipt]),
         wire.EnqueueBatch(q, [wire.BatchMessage(b"m", [header], keyed, wire.BatchJob(wire.Unique("u", True, 1), 1))]),
+        wire.AckBatch(q, [receipt]),
         wire.AckAndDequeue(wire.AckBatch(q, [receipt]), wire.Dequeue(q)),
         wire.GiveBack(q, [receipt]),
         wire.Declare(q, wire.Policy(back_off={"Linear": (1, 1)}, weights=weights)),

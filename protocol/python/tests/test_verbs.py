@@ -16,7 +16,7 @@ import trine
 import trine.sync
 import trine.testing
 from trine import errors, wire
-from trine.jobs import joins
+from trine.jobs import batches, joins
 from trine.jobs.record import RESULT
 from trine.worker import Worker
 
@@ -349,16 +349,15 @@ class Verbs(WithWorker):
             await (await taken(self.queue)).results()
 
     async def test_a_sender_that_dies_half_way_starts_over(self) -> None:
-        queue, send = self.queue, joins.send  # type: ignore[attr-defined]
+        queue = self.queue
         await queue.declare(partitions=2)
         members = [queue.prepare(number) for number in range(3)]
 
-        async def dying(*arguments: Any) -> trine.Sent:
-            if arguments[2].member and arguments[2].member.place == 1:
-                raise OSError
-            return await send(*arguments)
+        async def dying(caller: Any, partitions: Any, messages: Any) -> None:
+            await batches.send_many(caller, partitions, messages[::2])
+            raise OSError
 
-        with mock.patch.object(joins, "send", dying), self.assertRaises(OSError):
+        with mock.patch.object(joins, "send_many", dying), self.assertRaises(OSError):
             await queue.join("after", members, unique="run 7")
         self.assertTrue((await self.queue.join("after", members, unique="run 7")).duplicate)
         seen = []

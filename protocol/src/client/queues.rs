@@ -10,7 +10,7 @@ use super::Client;
 use super::call::Call;
 use super::joining::each_result;
 use crate::command::Request;
-use crate::error::{Error, Outcome};
+use crate::error::{Error, ErrorCode, Outcome};
 use crate::operations::{self, Acks, Each, Queue, has_room};
 use crate::queue::{
     About, AckBatch, AckMany, AckedBatch, AckedMany, Declare, Declared, Delivery, Dequeue, Dequeued, Enqueue,
@@ -168,12 +168,20 @@ impl Client {
             };
             each_result(&request, result)
         };
-        let mut commands = commands_for(requests, self.shared.routes.has_batches()).into_iter();
+        let mut has_batches = self.shared.routes.has_batches();
         // The first command opens the session and finds the leader if necessary. After that, a call is sent as soon as it is polled, and this
         // task polls the calls in order.
-        let mut answers = match commands.next() {
-            Some(first) => one(first).await,
-            None => Vec::new(),
+        let (mut answers, commands) = loop {
+            let mut commands = commands_for(requests, has_batches).into_iter();
+            let Some(first) = commands.next() else { return Vec::new() };
+            let answers = one(first).await;
+            // The node may not have heard of the cluster's feature level yet.
+            let codes = [ErrorCode::UnknownCommand, ErrorCode::InvalidArgument];
+            let is_refused = answers.iter().all(|it| it.as_ref().is_err_and(|error| codes.contains(&error.code)));
+            if !has_batches || !is_refused || requests[0].check().is_err() {
+                break (answers, commands);
+            }
+            has_batches = false;
         };
         let mut in_flight = FuturesOrdered::new();
         for command in commands {

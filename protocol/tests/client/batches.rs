@@ -189,6 +189,18 @@ async fn many_messages_are_divided_by_queue_and_size_and_an_invalid_one_fails_al
 }
 
 #[tokio::test]
+async fn many_messages_go_one_by_one_to_a_node_that_has_not_heard_of_the_level() {
+    let (mut server, client) = start(3).await;
+    let message = |body: &'static str| Enqueue { queue: "q".into(), body: body.into(), ..Enqueue::default() };
+    let (results, ()) = tokio::join!(client.enqueue_many(vec![message("a"), message("b")]), async {
+        expect(&mut server, Command::EnqueueBatch, "ab").await.fail(ErrorCode::InvalidArgument);
+        expect(&mut server, Command::Enqueue, "a").await.answer(enqueued(2));
+        expect(&mut server, Command::Enqueue, "b").await.answer(enqueued(3));
+    });
+    assert_eq!(results.into_iter().map(|result| result.unwrap().id).collect::<Vec<_>>(), [2, 3]);
+}
+
+#[tokio::test]
 async fn acknowledging_and_taking_is_one_step_or_two_on_an_older_cluster() {
     let receipts = [1, 2].map(|id| Receipt { id, token: 9 });
     let dequeue = Dequeue { queue: "q".into(), ..Dequeue::default() };

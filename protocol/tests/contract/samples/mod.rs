@@ -276,14 +276,13 @@ fn requests() -> Vec<(String, RequestHeader, Request)> {
         ("write back", cache, WriteBack { key: text("user:123") }.into()),
         ("write back all", cache, WriteBackAll { group: 2 }.into()),
     ];
-    let queues = queue_samples::requests()
-        .into_iter()
-        .chain(jobs::requests())
-        .chain(figures::requests())
-        .chain(batches::requests())
-        .map(|(name, request)| (name, HEADER, request));
-    let list = list.into_iter().chain(reshapes()).chain(locks::requests(HEADER, cache)).chain(queues);
+    let list = list.into_iter().chain(reshapes()).chain(locks::requests(HEADER, cache)).chain(of_queues());
     list.map(|(name, header, request)| (name.to_string(), header, request)).collect()
+}
+
+fn of_queues() -> impl Iterator<Item = (&'static str, RequestHeader, Request)> {
+    let older = queue_samples::requests().into_iter().chain(jobs::requests());
+    older.chain(figures::requests()).chain(batches::requests()).map(|(name, request)| (name, HEADER, request))
 }
 
 /// Changes of the cluster's nodes.
