@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use trine_protocol::client::Client;
 use trine_testkit::cluster::Cluster;
-use trine_testkit::ports::QUEUE_HTTP;
+use trine_testkit::ports::{LOCK_HTTP, QUEUE_HTTP};
 use trine_testkit::sandbox::{CLUSTER_ID, Sandbox};
 use trine_testkit::{http, wait};
 
@@ -43,7 +43,7 @@ async fn the_fullest_chosen_queues_are_named_to_those_who_may_look_at_them() {
         let may = r#"["node:metrics", "queue:send,take,manage *", "queue:look mail*", "queue:look other"]"#;
         std::fs::write(sandbox.folder().join("access.toml"), format!("[identity.anyone]\nmay = {may}\n")).unwrap();
         // A port that the node does not use otherwise.
-        let (own, open) = ([sandbox.address(QUEUE_HTTP, 1)], [sandbox.address(QUEUE_HTTP, 2)]);
+        let (own, open) = ([sandbox.address(LOCK_HTTP, 1)], [sandbox.address(QUEUE_HTTP, 1)]);
         let line = format!(
             "serve --cluster-id {CLUSTER_ID} --node node1 --data-dir node1 --member {} --groups 1 --access access.toml \
              --listen-metrics {} --queue-metrics mail* --queue-metrics secret --queue-metrics-max 3",
