@@ -70,13 +70,13 @@ def main() -> None:
         up = subprocess.Popen([arguments.trine, "up", "--data-dir", data, "--port-offset", str(arguments.port_offset)], stdout=subprocess.PIPE)
         try:
             # Another cluster may have the ports, and must not get the shop's data.
-            if not any(b"/v1" in line or b"/enqueue" in line for line in up.stdout or []):
+            if not any(b"/console" in line for line in up.stdout or []):
                 raise SystemExit("the cluster has not started")
             while not is_healthy(nodes[0]):
                 time.sleep(0.2)
             shop.stock(nodes)
             shop.bustle(nodes)
-            page = chromium(playwright).new_page(viewport={"width": 1440, "height": 790})
+            page = chromium(playwright).new_page(viewport={"width": 1440, "height": 774})
             page.goto(nodes[0].url)
             page.wait_for_timeout(WATCH_MS)
             if arguments.all:

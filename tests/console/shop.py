@@ -55,7 +55,8 @@ def stock(nodes: list[Node]) -> None:
     fill(node, "exports", 7, "reports:export")
     node("queue/amend", queue="webhooks", settings={"rate": {"count": 120, "per_ms": 60_000}})
     fill(node, "webhooks", 420, "hooks:notify")
-    node("queue/send", queue="uploads", body={"base64": base64.b64encode(b"\x89PNG\r\n\x1a\n" + random.randbytes(120)).decode()})
+    image = {"body": {"base64": base64.b64encode(b"\x89PNG\r\n\x1a\n" + random.randbytes(120)).decode()}}
+    node("queue/send-batch", queue="uploads", messages=[image] * 2)
     fill(node, "payments", 5, "billing:capture")
     node("queue/receive", queue="payments", count_max=5, visibility_ms=HOUR_MS, consumer="billing-1")
     for name, queue, cron in [("nightly-report", "exports", "0 3 * * *"), ("weekly-digest", "mail", "0 8 * * mon")]:

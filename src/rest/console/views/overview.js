@@ -31,9 +31,16 @@ export function overview() {
   ];
 }
 
+/**
+ * A node puts commands between backticks.
+ * @param {string} text
+ */
+const withCode = (text) => text.split("`").map((part, at) => (at % 2 ? h("code", part) : part));
+
 /** @param {Cluster} data @param {number} dead */
 function verdict({ problems, warnings, nodes }, dead) {
-  const [first, ...others] = [...problems, ...warnings].map(sentence);
+  const [worst, ...others] = [...problems, ...warnings].map(sentence);
+  const [first, ...advice] = worst?.split(/(?<=\.) /) ?? [];
   const tone = problems.length ? "bad" : warnings.length ? "warning" : "good";
   const well = nodes.length === 1 ? "Its node is ready." : `All ${nodes.length} nodes are ready, and every group has a leader.`;
   return h(
@@ -43,12 +50,13 @@ function verdict({ problems, warnings, nodes }, dead) {
     h(
       "div",
       { role: "status" },
-      h("strong", first ?? "The cluster is healthy."),
+      h("strong", withCode(first ?? "The cluster is healthy.")),
+      advice.length > 0 && h("p", withCode(advice.join(" "))),
       !first && h("span.muted", well),
       others.length > 0 &&
         h(
           "ul",
-          others.map((line) => h("li", line)),
+          others.map((line) => h("li", withCode(line))),
         ),
     ),
     dead > 0 && h("a.badge.dead", { href: href(["queues"], { sort: "dead" }) }, counted(dead, "dead message"), icon("right")),
@@ -80,6 +88,7 @@ function charts(samples) {
         ["slowest", "99th percentile", "delayed"],
       ],
       latency,
+      1_000,
     ),
   );
 }
