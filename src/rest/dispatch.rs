@@ -254,7 +254,11 @@ fn find_route(head: &Parts, only_health: bool) -> Result<Routed, Failure> {
         };
     }
     let route = table::find(head.uri.path()).filter(|route| !only_health || route.operation.is_health());
-    let route = route.ok_or(Failure::NotFound)?;
+    let Some(route) = route else {
+        let is_read = !only_health && matches!(head.method, Method::GET | Method::HEAD);
+        let file = is_read.then(|| docs::file(head.uri.path(), &head.headers)).flatten();
+        return file.map(Routed::Answered).ok_or(Failure::NotFound);
+    };
     match &head.method {
         method if route.takes(method) => Ok(Routed::Found(route)),
         &Method::OPTIONS => Ok(Routed::Answered(allowed(&route.allow()))),
@@ -297,7 +301,10 @@ async fn perform<G: Gateway>(
         Operation::Metrics => {
             // It sums up the samples since the last time, which would hold up the replicas on this thread.
             let gateway = service.gateway().clone();
-            let text = tokio::task::spawn_blocking(move || gateway.metrics()).await;
+            let names_queues = !service.options().only_health || service.options().public_queue_metrics;
+            let text =
+                tokio::task::spawn_blocking(move || gateway.metrics() + &gateway.queue_metrics(&|_| names_queues))
+                    .await;
             Ok(node::metrics(text.map_err(|error| {
                 trine_protocol::Error::new(trine_protocol::ErrorCode::Internal, format!("no metrics: {error}"))
             })?))

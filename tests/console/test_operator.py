@@ -99,6 +99,17 @@ class Operator(Browsing):
         expect(rows.first).to_contain_text("page-09")
         expect(moving).to_be_focused()
 
+    def test_a_schedule_is_run_and_paused(self) -> None:
+        self.node("schedule/put", schedule="report", queue="exports", cron="@yearly", message={"body": {"text": "m"}})
+        self.open("schedules")
+        row = self.main.get_by_role("row", name=re.compile("^report"))
+        expect(row).to_contain_text(re.compile(r"in \d+"))
+        self.button("Run now: report").click()
+        self.confirm("sends its message to exports", "Run now")
+        self.assertEqual(self.node("queue/show", queue="exports")["ready"], 1)
+        self.button("Pause: report").click()
+        expect(row).to_contain_text("paused")
+
     def test_a_chain_of_waits_is_pictured_and_a_lock_is_forced(self) -> None:
         for lock, client in [("ledger", "migration"), ("stock", "checkout")]:
             self.node("lock/acquire", lock=lock, client=client, lease_ms=600_000)
@@ -132,10 +143,20 @@ class Operator(Browsing):
         self.node("lock/acquire", lock=MARKUP, client=MARKUP, lease_ms=600_000, note=MARKUP)
         self.wait_for_lock(MARKUP, "<b>waiter")
         self.node("cache/put", key=MARKUP, value={"text": MARKUP}, through=True)
-        views = ["", "queues?contains=img", f"queues/{queue}?state=dead", "schedules", f"schedules/{queue}/%3Cb%3Enightly", "locks"]
-        for number, address in enumerate([*views, f"locks/{name}", f"cache/{name}", f"queues/{queue}/{job}"]):
+        views = [
+            ("", "Overview"),
+            ("queues?contains=img", "Queues"),
+            (f"queues/{queue}?state=dead", MARKUP[:28]),
+            ("schedules", "Schedules"),
+            ("locks", "Locks"),
+            (f"locks/{name}", MARKUP),
+            (f"schedules/{queue}/%3Cb%3Enightly", "<b>nightly"),
+            (f"cache/{name}", MARKUP),
+            (f"queues/{queue}/{job}", f"Message {job}"),
+        ]
+        for number, (address, title) in enumerate(views):
             self.open(address)
-            self.page.reload()
+            expect(self.page).to_have_title(f"{title} · Trine")
             self.page.emulate_media(color_scheme="dark" if number % 2 else "light")
             expect(self.main).to_contain_text(MARKUP[:28])
             self.assert_accessible()

@@ -40,11 +40,13 @@ const sum = (/** @type {number[]} */ numbers) => numbers.reduce((all, one) => al
  * @param {"sent" | "acknowledged" | "failed"} name
  */
 function messages(now, before, name) {
-  return sum(now.groups.map(({ counts, term }, group) => {
-    const old = before.groups[group];
-    if (!counts || !old?.counts || old.term !== term || counts.at_ms <= old.counts.at_ms) return 0;
-    return (Math.max(0, counts[name] - old.counts[name]) * 1_000) / (counts.at_ms - old.counts.at_ms);
-  }));
+  return sum(
+    now.groups.map(({ counts, term }, group) => {
+      const old = before.groups[group];
+      if (!counts || !old?.counts || old.term !== term || counts.at_ms <= old.counts.at_ms) return 0;
+      return (Math.max(0, counts[name] - old.counts[name]) * 1_000) / (counts.at_ms - old.counts.at_ms);
+    }),
+  );
 }
 
 /**
@@ -60,7 +62,7 @@ function answered(now, before, commands) {
     if (!old?.requests.length || (old.uptime_ms ?? 0) > (node.uptime_ms ?? 0)) continue;
     for (const { command, buckets } of node.requests.filter((it) => commands.test(it.command))) {
       const had = old.requests.find((it) => it.command === command)?.buckets;
-      buckets.forEach((count, at) => (all[at] += Math.max(0, count - (had?.[at] ?? 0))));
+      for (const [at, count] of buckets.entries()) all[at] += Math.max(0, count - (had?.[at] ?? 0));
     }
   }
   return all;

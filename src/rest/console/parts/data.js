@@ -25,7 +25,10 @@ export function parsed(text) {
  */
 function indented(text) {
   let depth = 0;
-  const newline = (/** @type {number} */ step) => `\n${"  ".repeat(Math.min(INDENT_MAX, (depth += step)))}`;
+  const newline = (/** @type {number} */ step) => {
+    depth += step;
+    return `\n${"  ".repeat(Math.min(INDENT_MAX, depth))}`;
+  };
   return [...text.matchAll(TOKENS)].map(([token, string, colon]) => {
     if (string) return colon ? [h("span.name", string), ": "] : h("span.string", string);
     if (token === "{" || token === "[") return token + newline(1);
@@ -36,7 +39,7 @@ function indented(text) {
 
 /** @param {string} binary One character for each byte. */
 function dump(binary) {
-  return (binary.match(/[^]{1,16}/g) ?? []).map((row, number) => {
+  return (binary.match(/.{1,16}/gs) ?? []).map((row, number) => {
     const hex = [...row].map((byte) => byte.charCodeAt(0).toString(16).padStart(2, "0")).join(" ");
     return [h("span.muted", (16 * number).toString(16).padStart(4, "0")), `  ${hex.padEnd(47)}  ${row.replace(/[^ -~]/g, "·")}\n`];
   });
@@ -80,9 +83,12 @@ export const block = (content, kind) => h("pre.block", { tabindex: 0, class: kin
  * @param {Data} data
  */
 export function preview({ text, base64 = "" }) {
-  if (text === undefined) return `binary, ${bytes(base64.replace(/=+$/, "").length * 0.75 | 0)}`;
+  if (text === undefined) return `binary, ${bytes((base64.replace(/=+$/, "").length * 0.75) | 0)}`;
   const { task, args, kwargs } = (text.length < 10 * PREVIEW_MAX && parsed(text)) || {};
   if (typeof task !== "string" || !Array.isArray(args ?? [])) return text.slice(0, PREVIEW_MAX) || "(empty)";
   const named = Object.entries(kwargs ?? {}).map(([name, value]) => `${name}=${JSON.stringify(value)}`);
-  return `${task}(${[...(args ?? []).map((/** @type {unknown} */ value) => JSON.stringify(value)), ...named].join(", ")})`.slice(0, PREVIEW_MAX);
+  return `${task}(${[...(args ?? []).map((/** @type {unknown} */ value) => JSON.stringify(value)), ...named].join(", ")})`.slice(
+    0,
+    PREVIEW_MAX,
+  );
 }

@@ -14,11 +14,17 @@ const toasts = /** @type {HTMLElement} */ (document.getElementById("toasts"));
 let shown = [];
 let made = 0;
 
+/** @param {Tree[]} all */
+function showToasts(all) {
+  shown = all;
+  patch(toasts, all);
+}
+
 /** @param {"good" | "bad"} tone @param {string} text */
 function toast(tone, text) {
   const own = h("div.toast", { key: made++, class: tone }, icon(tone), h("span", text));
-  patch(toasts, (shown = [...shown.slice(-2), own]));
-  setTimeout(() => patch(toasts, (shown = shown.filter((other) => other !== own))), tone === "bad" ? 2 * TOAST_MS : TOAST_MS);
+  showToasts([...shown.slice(-2), own]);
+  setTimeout(() => showToasts(shown.filter((other) => other !== own)), tone === "bad" ? 2 * TOAST_MS : TOAST_MS);
 }
 
 /**
@@ -26,7 +32,12 @@ function toast(tone, text) {
  * @param {() => Promise<string>} action
  */
 export function act(action) {
-  action().then((text) => toast("good", text), (error) => toast("bad", sentence(error.message))).finally(refresh);
+  action()
+    .then(
+      (text) => toast("good", text),
+      (error) => toast("bad", sentence(error.message)),
+    )
+    .finally(refresh);
 }
 
 export const closeDialog = () => dialog.close();
@@ -43,14 +54,21 @@ export function ask({ title, text, fields, verb, destroys }, action) {
   const key = made++;
   /** @param {boolean} isBusy @param {string} [error] */
   function draw(isBusy, error) {
-    patch(dialog, [h("form", { key, onsubmit: isBusy ? (/** @type {Event} */ event) => event.preventDefault() : submit },
-      h("h2", { id: "dialog-title" }, title),
-      h("p.muted", text),
-      fields,
-      h("div", { role: "alert" }, error && notice("bad", "", sentence(error))),
-      h("footer",
-        h("button.button", { type: "button", onclick: closeDialog, autofocus: destroys }, "Go back"),
-        h("button.button", { class: destroys ? "destroys" : "primary", "aria-disabled": isBusy && "true" }, verb)))]);
+    patch(dialog, [
+      h(
+        "form",
+        { key, onsubmit: isBusy ? (/** @type {Event} */ event) => event.preventDefault() : submit },
+        h("h2", { id: "dialog-title" }, title),
+        h("p.muted", text),
+        fields,
+        h("div", { role: "alert" }, error && notice("bad", "", sentence(error))),
+        h(
+          "footer",
+          h("button.button", { type: "button", onclick: closeDialog, autofocus: destroys }, "Go back"),
+          h("button.button", { class: destroys ? "destroys" : "primary", "aria-disabled": isBusy && "true" }, verb),
+        ),
+      ),
+    ]);
   }
   /** @param {Event & { target: HTMLFormElement }} event */
   async function submit(event) {
