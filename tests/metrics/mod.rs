@@ -43,6 +43,7 @@ const QUIET: &[&str] = &[
     "trine_queue_disk_bytes",
     "trine_queue_live_bytes",
     "trine_cache_evictions_total",
+    "trine_cache_evicted_values_total",
     "trine_cache_client_copies",
     "trine_cache_copy_notices_total",
     "trine_cache_writes_lost_total",
