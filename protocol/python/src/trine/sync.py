@@ -54,7 +54,7 @@ class Cache(Twin):
         return answer
 
     def set(
-        self, key: str, value: object, *, ttl: Duration=0, only_if: wire.Version | wire.OnlyIf='Anything', through: bool=False, content_type: str='', if_token: Held | None=None, if_delivery: Job | None=None
+        self, key: str, value: object, *, ttl: Duration=0, only_if: wire.Version | wire.OnlyIf='Anything', through: bool=False, content_type: str='', if_token: Held | None=None, if_delivery: Job | None=None, evictable: bool=False
     ) -> wire.Version:
         """Writes a key. When this returns, nobody reads the old value any more.
 
@@ -63,13 +63,18 @@ class Cache(Twin):
         through: Waits until a majority has the value, and not only the disk of one node.
         if_token: A lock that has to be held when the value is written.
         if_delivery: A job that has to be this worker's then. Otherwise the error is `StaleReceipt`. The key needs the job's `{tag}`.
+        evictable: Lets a full cache evict the value. Implies `through`. Not with `if_delivery`.
         """
-        answer: wire.Version = self._wait(self._it.set(key, value, ttl=ttl, only_if=only_if, through=through, content_type=content_type, if_token=bare(if_token), if_delivery=bare(if_delivery)))
+        answer: wire.Version = self._wait(self._it.set(key, value, ttl=ttl, only_if=only_if, through=through, content_type=content_type, if_token=bare(if_token), if_delivery=bare(if_delivery), evictable=evictable))
         return answer
 
-    def set_many(self, values: Mapping[str, object], *, ttl: Duration=0) -> None:
-        """Writes several keys, each for itself. Raises the first error; the others may be written all the same."""
-        self._wait(self._it.set_many(values, ttl=ttl))
+    def set_many(self, values: Mapping[str, object], *, ttl: Duration=0, atomic: bool=False, evictable: bool=False) -> None:
+        """Writes several keys, each for itself. Raises the first error; the others may be written all the same.
+
+        atomic: Writes all or none. The keys, at most 256, need a common `{tag}`.
+        evictable: Lets a full cache evict the values.
+        """
+        self._wait(self._it.set_many(values, ttl=ttl, atomic=atomic, evictable=evictable))
 
     def add(self, key: str, by: int=1, *, ttl: Duration=0, if_token: Held | None=None, if_delivery: Job | None=None) -> int:
         """Adds to the number in a key, which is 0 if the key does not exist. Returns the sum.
@@ -85,6 +90,13 @@ class Cache(Twin):
         """Deletes a key. When this returns, nobody reads the old value any more."""
         self._wait(self._it.delete(key, only_if=only_if, if_token=bare(if_token), if_delivery=bare(if_delivery)))
 
+    def delete_many(self, keys: Iterable[str], *, atomic: bool=False) -> None:
+        """Deletes several keys, each for itself. Raises the first error; the others may be deleted all the same.
+
+        atomic: Deletes all or none. The keys, at most 256, need a common `{tag}`.
+        """
+        self._wait(self._it.delete_many(keys, atomic=atomic))
+
     def delete_prefix(self, prefix: str) -> int:
         """Deletes all keys that begin so. Returns their number."""
         answer: int = self._wait(self._it.delete_prefix(prefix))
@@ -95,13 +107,14 @@ class Cache(Twin):
         answer: Iterator[str] = self._iterate(self._it.keys(prefix))
         return answer
 
-    def get_or_fill(self, key: str, fill: Fill, *, ttl: Duration=0, lease: Duration=30.0) -> bytes:
+    def get_or_fill(self, key: str, fill: Fill, *, ttl: Duration=0, lease: Duration=30.0, evictable: bool=False) -> bytes:
         """The value, or what `fill` returns, which is then stored. One caller in the cluster fills; the others wait for it.
 
         lease: Time for `fill`. After it, or if `fill` raises an exception, the next caller may fill. A value that is too
             large is returned and not stored.
+        evictable: Lets a full cache evict the value.
         """
-        answer: bytes = self._wait(self._it.get_or_fill(key, in_thread(fill), ttl=ttl, lease=lease))
+        answer: bytes = self._wait(self._it.get_or_fill(key, in_thread(fill), ttl=ttl, lease=lease, evictable=evictable))
         return answer
 
 
@@ -804,7 +817,7 @@ class Trine(Twin):
         """Keeps the results of a function, async or not, in the cache. One caller in the cluster computes each; all read near copies.
 
         key: A format with the parameters that the result depends on, such as `"user:{user}"`. A tag has double braces.
-        ttl: Time to live; 0 for no expiry.
+        ttl: Time to live; 0 for no expiry. A full cache may evict a result earlier.
         lease: Time for the function. After it, the next caller runs it too.
         """
         answer: Callable[[Callable[P, R]], Cached[P, R]] = self._wrap(self._it.cached(key, ttl=ttl, lease=lease))
