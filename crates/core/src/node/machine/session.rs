@@ -140,6 +140,7 @@ fn bytes_of(result: &Stored) -> usize {
         Ok(Answer::Queue(
             queue::Answer::AckedMany(AckedMany { refused, .. }) | queue::Answer::GivenBack(GivenBack { refused, .. }),
         )) => refused.len() * REFUSED_BYTES,
+        Ok(Answer::Written(done)) => done.failed.len() * MESSAGE_BYTES,
         Ok(Answer::Lock(lock::Answer::Granted(granted))) => {
             let previous = granted.previous.iter();
             previous.map(|it| DETAILS_BYTES + it.lock.len() + it.client.len() + it.left.len()).sum()
