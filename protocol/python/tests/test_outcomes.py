@@ -323,6 +323,27 @@ class Outcomes(IsolatedAsyncioTestCase):
             await task.send_many([()] * 100)
             self.assertEqual(await self.outcomes(200), {"task done": 200})
 
+    async def test_send_many_repeats_nothing_that_one_partition_has_taken_at_the_moment_of_an_upgrade(self) -> None:
+        queues = self.t.memory.queues
+        store = queues.EnqueueBatch
+        for name, second in (("stored", None), ("unknown", errors.OutcomeUnknown("cut off"))):
+            queue, refusals = self.t.queue(name), [second, errors.UnknownCommand("an older node")]
+            await queue.declare(partitions=2)
+            await queue.send("first")
+
+            def answer(*args: object, refusals: list[errors.TrineError | None] = refusals) -> object:
+                if refusal := refusals.pop():
+                    raise refusal
+                return store(*args)  # type: ignore[arg-type]
+
+            with mock.patch.object(queues, "EnqueueBatch", answer), mock.patch("trine.jobs.batches.if_offered", lambda _, __, call, **___: call()):
+                if second:
+                    with self.assertRaises(errors.OutcomeUnknown):
+                        await queue.send_many("abcd")
+                else:
+                    self.assertEqual(len(await queue.send_many("abcd")), 4)
+            self.assertEqual((refusals, await queue.size()), ([], 1 if second else 5))
+
     async def test_send_many_sends_nothing_if_a_call_is_wrong(self) -> None:
         task = self.t.task(name="task")(lambda number: None)
         for wrong in ((1, 2), 1, {"other": 1}):

@@ -218,12 +218,8 @@ impl Backups {
             Step::Reread(mut keys, round) => {
                 let reader = self.reader.clone();
                 let group = backup.group;
-                let chunk = keys.drain(..keys.len().min(1024)).collect::<Vec<_>>();
-                let values = blocking(move || reader.read_each(group, chunk)).await?;
-                // A record that is being replaced right now counts as changed, and is read again later.
-                for (key, value) in values.into_iter().filter_map(|(key, value)| Some((key, value?))) {
-                    pairs::put(&mut progress.bytes, &key, value.as_deref());
-                }
+                let (bytes, keys) = blocking(move || Ok((read_part_of(&reader, group, &mut keys)?, keys))).await?;
+                progress.bytes.extend(bytes);
                 progress.step = if keys.is_empty() { Step::Decide(round) } else { Step::Reread(keys, round) };
             }
             Step::Decide(round) if round >= ROUNDS_MAX => {
@@ -301,6 +297,21 @@ impl Backups {
             self.end(id);
         }
     }
+}
+
+/// Takes keys off the front and reads their records, until these fill a part. A count would bound nothing: a run of
+/// the cache's cells is one record.
+fn read_part_of(reader: &StateReader, group: GroupId, keys: &mut VecDeque<Vec<u8>>) -> Result<Vec<u8>, StorageError> {
+    let mut bytes = Vec::new();
+    while bytes.len() < BACKUP_PART_BYTES_MAX
+        && let Some(key) = keys.pop_front()
+    {
+        // A record that is being replaced right now counts as changed, and is read again later.
+        if let Some((key, Some(value))) = reader.read_each(group, vec![key])?.pop() {
+            pairs::put(&mut bytes, &key, value.as_deref());
+        }
+    }
+    Ok(bytes)
 }
 
 /// Runs disk work on a blocking thread.

@@ -186,6 +186,20 @@ async fn what_has_changed_too_much_to_be_read_at_once_is_read_again_first() {
 }
 
 #[tokio::test]
+async fn large_records_are_read_again_a_part_at_a_time() {
+    let bench = Bench::new(1, 0);
+    let keys: VecDeque<Vec<u8>> = (0..32).map(trine_core::record::run_key).collect();
+    let run = |key: &Vec<u8>| Change { key: key.clone(), value: Some(vec![1; BACKUP_PART_BYTES_MAX / 4]) };
+    bench.world.lock().unwrap().write(keys.iter().map(run).collect(), false);
+    let id = bench.begin().await.unwrap();
+    let backup = Arc::clone(&bench.backups.lock()[&id]);
+    backup.progress.lock().await.step = Step::Reread(keys, 1);
+    assert_eq!(bench.read(id, 0).await.unwrap().bytes.len(), BACKUP_PART_BYTES_MAX);
+    let ahead = backup.progress.lock().await.bytes.len();
+    assert!(ahead < BACKUP_PART_BYTES_MAX, "{ahead} bytes are read ahead");
+}
+
+#[tokio::test]
 async fn so_many_copies_are_made_at_once_and_no_more() {
     let bench = Bench::new(1, 10);
     let mut backups = Vec::new();

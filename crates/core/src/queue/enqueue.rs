@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use trine_protocol::limits::{DEDUP_WINDOW_MS_DEFAULT, VALUE_BYTES_MAX};
+use trine_protocol::limits::{BATCH_MAX, DEDUP_WINDOW_MS_DEFAULT, VALUE_BYTES_MAX};
 use trine_protocol::queue::{Enqueue, EnqueueOptions, Flow, JobState, Overflow};
 use trine_protocol::{Error, ErrorCode};
 
@@ -31,7 +31,9 @@ impl State {
         }
         let slot = self.open_queue(&enqueue.queue);
         let bytes = enqueue.body.len() as u32;
-        self.make_room(slot, u64::from(bytes));
+        // The further messages of a batch share one budget, because they are one entry.
+        let drops_max = if id == self.first_id(at) { DUE_MAX } else { DUE_MAX / BATCH_MAX as usize };
+        self.make_room(slot, u64::from(bytes), drops_max);
         self.mark_dirty(id);
         self.messages.insert(id, Message { digest: Digest::of(&enqueue.body), enqueued_ms: at.stamp_ms, bytes, slot });
         self.charge_message(id, self.ledger.identity());
@@ -106,14 +108,14 @@ impl State {
     }
 
     /// Under a `DropOldest` policy, drops the oldest messages that are not in flight until a body of this size fits. If
-    /// that takes more than [`DUE_MAX`], the next entries drop the rest.
-    fn make_room(&mut self, slot: Slot, bytes: u64) {
+    /// that takes more than `drops_max`, the next entries drop the rest.
+    fn make_room(&mut self, slot: Slot, bytes: u64, drops_max: usize) {
         if self.next_to_drop(slot, 1, bytes).is_none() {
             return;
         }
         let name = Arc::clone(&self.queues[slot].name);
         let gradual = self.declarations.get(&name).is_some_and(|declared| declared.gradual);
-        self.drop_oldest(slot, 1, bytes, if gradual { DUE_MAX } else { usize::MAX });
+        self.drop_oldest(slot, 1, bytes, if gradual { drops_max } else { usize::MAX });
         if gradual && self.next_to_drop(slot, 1, bytes).is_some() {
             self.set_overfull(&name, true);
         }

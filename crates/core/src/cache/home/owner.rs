@@ -212,7 +212,7 @@ impl Home {
         }
         let mut state = self.share(turn, key, node, copy);
         if let Some(entry) = self.directory.get_mut(key) {
-            entry.copied = Some(CopiedValue::of(&stored));
+            entry.copied = Some(CopiedValue::sent(turn.memory, key, &stored));
             if reader_waits && state == LineState::E {
                 // The reader gets a copy in this same step.
                 entry.exclusive = None;

@@ -25,7 +25,7 @@ impl Home {
         let copy = Sharer { lease: request.tag.number, request: request.number };
         let state = self.share(turn, key, request.node, copy);
         if let Some(entry) = self.directory.get_mut(key) {
-            let new = CopiedValue::of(&value);
+            let new = CopiedValue::sent(turn.memory, key, &value);
             match entry.copied.filter(|copied| value.value.is_none() && copied.checksum == new.checksum) {
                 Some(copied) => value.version = copied.version,
                 None => entry.copied = Some(new),

@@ -64,7 +64,7 @@ impl Home {
             // Only Redis has the value: the copies count.
             None if !turn.memory.is_authoritative(key) => {
                 match self.directory.view(key).and_then(|entry| entry.copied) {
-                    Some(copied) => (copied.version, Some(copied.checksum)),
+                    Some(copied) => (copied.version, copied.known_checksum()),
                     None => return,
                 }
             }

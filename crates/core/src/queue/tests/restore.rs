@@ -2,7 +2,8 @@
 
 use proptest::prelude::*;
 use trine_protocol::queue::{
-    Ack, AckWhich, Acked, Declare, Dequeue, Enqueue, EnqueueOptions, Expired, GiveBack, Nack, Overflow, Policy, Receipt,
+    Ack, AckWhich, Acked, BatchMessage, Declare, Dequeue, Enqueue, EnqueueBatch, EnqueueOptions, Expired, GiveBack,
+    Nack, Overflow, Policy, Receipt,
 };
 
 use super::super::delivery::{Delivery, DeliveryDetails};
@@ -162,6 +163,23 @@ fn a_declaration_of_the_first_level_leaves_nothing_for_later_entries() {
     group.put("q", 0);
     group.command(Command::Declare(declare));
     group.assert_same_after_a_restart(1);
+}
+
+#[test]
+fn a_batch_leaves_the_drops_beyond_its_budget_to_later_entries() {
+    let mut group = Group::new();
+    (0..4 * DUE_MAX).for_each(|_| group.put("q", 0));
+    let policy = Policy { messages_max: 5, overflow: Overflow::DropOldest, ..Policy::default() };
+    group.command(Command::DeclareGradual(Declare { queue: "q".into(), policy }));
+    let before = group.state.totals().ready;
+    group.command(Command::EnqueueBatch(EnqueueBatch::new("q", vec![BatchMessage::default(); 256])));
+    let dropped = before + 256 - group.state.totals().ready;
+    assert!(dropped <= 2 * DUE_MAX as u64, "{dropped}");
+    while group.state.next_deadline_ms().is_some() {
+        group.state.expire(1, 1);
+    }
+    group.state.check_invariants();
+    assert_eq!(group.state.totals().ready, 5);
 }
 
 #[test]

@@ -37,23 +37,26 @@ async def send_many(caller: Caller, partitions: Partitions, messages: Sequence[O
         job, options = messages[0]
         whole = partial(_send_whole, caller, partitions, [message.job for message in messages])
         return await with_headers(job.enqueue.queue, options, lambda headers: partitions.follow(partial(whole, headers)))
-    done: list[Sent] = []
+    done: dict[int, Sent] = {}
     # A traced message has a span of its own, and goes without its trace if there is no room for it.
     for part in () if tracing.is_on() else _parts(messages):
         try:
-            done += await _send_part(caller, partitions, part)
+            await _send_part(caller, partitions, part, done)
         except (UnknownCommand, InvalidArgument) as error:
             if not is_too_old(error):
                 raise
             break
-    return done + await together([partial(send, caller, partitions, *message) for message in messages[len(done) :]])
+    # During an upgrade, one partition may take its batch while another refuses.
+    rest = [place for place in range(len(messages)) if place not in done]
+    done.update(zip(rest, await together([partial(send, caller, partitions, *messages[place]) for place in rest])))
+    return [done[place] for place in range(len(messages))]
 
 
-def _parts(messages: Sequence[Outgoing]) -> Iterator[list[Outgoing]]:
-    """As many messages at a time as one command takes, each with its headers."""
-    part: list[Outgoing] = []
+def _parts(messages: Sequence[Outgoing]) -> Iterator[dict[int, Outgoing]]:
+    """As many messages at a time as one command takes, by their places, each with its headers."""
+    part: dict[int, Outgoing] = {}
     total = 0
-    for message in messages:
+    for place, message in enumerate(messages):
         size = len(message.job.enqueue.body)
         if "headers" in message.options:
             headers = headers_to_wire(message.options["headers"] or {})
@@ -61,16 +64,16 @@ def _parts(messages: Sequence[Outgoing]) -> Iterator[list[Outgoing]]:
             size += sum(len(text.encode()) for header in headers for text in header)
         if part and (len(part) == wire.BATCH_MAX or total + size > wire.ENQUEUE_BATCH_BYTES_MAX):
             yield part
-            part, total = [], 0
-        part.append(message)
+            part, total = {}, 0
+        part[place] = message
         total += size
     if part:
         yield part
 
 
-async def _send_part(caller: Caller, partitions: Partitions, part: Sequence[Outgoing]) -> list[Sent]:
+async def _send_part(caller: Caller, partitions: Partitions, part: dict[int, Outgoing], done: dict[int, Sent]) -> None:
+    """Adds the answer of each stored message to `done`, also if others fail."""
     before_write()
-    done: dict[int, Sent] = {}
 
     async def to_partition(queue: str, places: list[int]) -> None:
         call = partial(caller.call, _batch(queue, [part[place].job for place in places]))
@@ -85,16 +88,15 @@ async def _send_part(caller: Caller, partitions: Partitions, part: Sequence[Outg
 
     async def attempt(count: int) -> None:
         queues: dict[str, list[int]] = {}
-        for place, (job, _) in enumerate(part):
+        for place, (job, _) in part.items():
             if place not in done:
                 queues.setdefault(partitions.address(partition_key(job) if count > 1 else None, count), []).append(place)
         ends = await asyncio.gather(*(to_partition(*of_queue) for of_queue in queues.items()), return_exceptions=True)
-        # Only the refusal of a partition is safe to repeat, so any other error comes first.
-        for error in sorted((end for end in ends if end), key=lambda end: isinstance(end, (QueuePartitioned, NotColocated))):
+        # Only the refusal of a partition or of an older cluster is safe to repeat, so any other error comes first.
+        for error in sorted((end for end in ends if end), key=lambda end: isinstance(end, (QueuePartitioned, NotColocated)) or is_too_old(end)):
             raise error
 
     await partitions.follow(attempt)
-    return [done[place] for place in range(len(part))]
 
 
 async def _send_whole(caller: Caller, partitions: Partitions, jobs: Sequence[wire.Submit], headers: Sequence[wire.Header], count: int) -> list[Sent]:

@@ -149,7 +149,23 @@ pub(super) struct CopiedValue {
     pub(super) checksum: u64,
 }
 
+/// Stands for the checksum of a filed value, which the home never sees. No value has it: theirs are 0 or odd.
+const UNKNOWN_CHECKSUM: u64 = 2;
+
 impl CopiedValue {
+    /// The value that the home sends for a key now.
+    pub(super) fn sent(memory: &Memory, key: &str, value: &Versioned) -> Self {
+        let is_empty = value.value.as_ref().is_some_and(|value| value.is_empty());
+        match is_empty && memory.is_authoritative(key) && memory.filed(key).is_some() {
+            true => Self { version: value.version, checksum: UNKNOWN_CHECKSUM },
+            false => Self::of(value),
+        }
+    }
+
+    pub(super) fn known_checksum(&self) -> Option<u64> {
+        (self.checksum != UNKNOWN_CHECKSUM).then_some(self.checksum)
+    }
+
     pub(super) fn is_absence(&self) -> bool {
         self.checksum == 0
     }

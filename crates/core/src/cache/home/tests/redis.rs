@@ -5,6 +5,7 @@ use trine_protocol::cache::OnlyIf;
 use super::*;
 use crate::cache::Expires;
 use crate::cache::home::redis::FETCHES_MAX;
+use crate::cache::memory::FILED_BYTES_MIN;
 use crate::record::prefix;
 
 /// A home whose values are in Redis, and node 1 with a lease.
@@ -242,4 +243,20 @@ fn copies_that_cannot_be_compared_at_once_go() {
     }
     let out = answers(&mut scene, RedisAnswer::All);
     assert_eq!((out.redis.len(), out.to_node.len()), (FETCHES_MAX, 2), "fetches, and copies to drop");
+}
+
+#[test]
+fn a_copy_of_a_filed_value_is_not_taken_for_an_empty_one_once_redis_has_the_value() {
+    static LARGE: [u8; FILED_BYTES_MIN] = [b'x'; FILED_BYTES_MIN];
+    let mut scene = Scene::new();
+    scene.memory.begin_entry(0, true);
+    let version = lacking(&mut scene, "k", std::str::from_utf8(&LARGE).ok(), Expires::Never);
+    assert!(scene.memory.filed("k").is_some());
+    scene.redis = RedisStatus::Ready;
+    apply(&mut scene, Command::UseRedis);
+    let tag = scene.registers(1).expect("a lease");
+    assert!(matches!(&reads(&mut scene, 2, tag)[..], [ToNode::Filled { .. }]));
+    is_flushed(&mut scene, version);
+    let (said, _) = scene.says(ToHome::Audit { request: 3, key: "k".into(), tag }, true);
+    assert_eq!(said, [ToNode::Audited { request: 3, tag, newest: version, checksum: None }]);
 }
