@@ -325,8 +325,6 @@ impl NodeAddresses {
 }
 
 /// Returns the [`Status`] of all nodes, for a client that reaches only one of them. Since version 0.2.0.
-///
-/// Errors: `Overloaded` if four surveys are running on the node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Survey {}
 

@@ -16,7 +16,7 @@ use trine_protocol::needs::{Action, Need};
 use trine_protocol::{Command, Error, ErrorCode, Request, Response};
 
 use crate::clock;
-use crate::gateway::inquiry::{Question, Report, Rights};
+use crate::gateway::inquiry::{Inquired, Question, Rights};
 use crate::gateway::request_memory::RequestMemory;
 use crate::gateway::{CallOptions, Credentials, Gateway, Pushes, check_sizes};
 
@@ -301,13 +301,13 @@ impl<G: Gateway> Gateway for Gate<G> {
         status
     }
 
-    fn inquire(&self, question: Question) -> BoxFuture<'_, Result<Vec<Report>, Error>> {
+    fn inquire(&self, question: Question) -> BoxFuture<'_, Result<Inquired, Error>> {
         let Some(client) = &self.client else { return self.gateway.inquire(question) };
         Box::pin(async move {
             client.permit(&question.needs())?;
-            let mut reports = self.gateway.inquire(question).await?;
-            reports.iter_mut().for_each(|report| client.hide_shares(&mut report.status));
-            Ok(reports)
+            let mut inquired = self.gateway.inquire(question).await?;
+            inquired.reports.iter_mut().for_each(|report| client.hide_shares(&mut report.status));
+            Ok(inquired)
         })
     }
 

@@ -6,10 +6,13 @@
 
 use trine_protocol::cluster::{GroupStatus, NodeStatus, Role};
 
-use super::Answers;
+use super::{Answers, is_too_old};
 
-/// The way out, if a group lacks its majority.
+/// The way out, if a group lacks its majority. A node that runs and cannot be asked may be a part of one.
 pub(crate) fn advice(answers: &Answers) -> Option<String> {
+    if answers.values().any(is_too_old) {
+        return None;
+    }
     let groups = answers.values().flatten().map(|status| status.groups.len()).max()?;
     (0..groups).find_map(|group| of_group(answers, group))
 }

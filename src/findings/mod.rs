@@ -9,8 +9,8 @@
 
 use std::collections::BTreeMap;
 
-use trine_protocol::Error;
 use trine_protocol::cluster::{GroupStatus, NodeStanding, NodeStatus, Role, Security};
+use trine_protocol::{Error, ErrorCode};
 
 pub(crate) mod limits;
 pub(crate) mod majority;
@@ -19,11 +19,16 @@ pub(crate) mod security;
 /// Each node's answer, by the node's name.
 pub(crate) type Answers = BTreeMap<String, Result<NodeStatus, Error>>;
 
+/// Whether the node runs, and only its version keeps it from answering.
+fn is_too_old(answer: &Result<NodeStatus, Error>) -> bool {
+    answer.as_ref().is_err_and(|error| error.code == ErrorCode::UnsupportedVersion)
+}
+
 /// What fails now, the worst first.
 pub(crate) fn problems(answers: &Answers) -> Vec<String> {
     let groups = answers.values().flatten().map(|status| status.groups.len()).max().unwrap_or(0) as u32;
     let leaderless = (0..groups).filter(|group| newest(answers, *group).is_none_or(|view| view.leader.is_none()));
-    let silent = answers.iter().filter(|(_, answer)| answer.is_err());
+    let silent = answers.iter().filter(|(_, answer)| answer.is_err() && !is_too_old(answer));
     let unready = |status: &NodeStatus| Some(format!("{} is not ready: {}", status.node, state(answers, status)?));
     (majority::advice(answers).into_iter())
         .chain(leaderless.map(|group| format!("group {group} has no leader")))
@@ -36,7 +41,15 @@ pub(crate) fn problems(answers: &Answers) -> Vec<String> {
 /// What works, and needs an operator's attention.
 pub(crate) fn warnings(answers: &Answers) -> Vec<String> {
     let security = security::warnings(&protection(answers));
-    limits::lines(answers).into_iter().chain(upgrade(answers)).chain(changes(answers)).chain(security).collect()
+    let older = answers.values().filter(|answer| is_too_old(answer));
+    let older = older.filter_map(|answer| Some(answer.as_ref().err()?.message.clone()));
+    limits::lines(answers)
+        .into_iter()
+        .chain(older)
+        .chain(upgrade(answers))
+        .chain(changes(answers))
+        .chain(security)
+        .collect()
 }
 
 /// The first reason why the node is not ready; None if it is ready.

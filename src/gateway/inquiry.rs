@@ -2,6 +2,8 @@
 //!
 //! [`Question`] and [`Report`] also travel between nodes, so new cases and fields come last.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 use trine_protocol::cache::Explained;
 use trine_protocol::cluster::NodeStatus;
@@ -27,6 +29,15 @@ impl Question {
             Self::Line(key) => vec![Need::On(Action::CacheLook, key)],
         }
     }
+}
+
+/// What the nodes have answered to a [`Question`].
+#[derive(Clone, Debug)]
+pub struct Inquired {
+    /// That of the asked node, and then those of the nodes that have answered within a second.
+    pub reports: Vec<Report>,
+    /// Name and version of each connected node that is too old to be asked.
+    pub older: BTreeMap<String, String>,
 }
 
 /// One node's answer to a [`Question`].

@@ -17,6 +17,7 @@ pub mod log_limit;
 mod pushes;
 pub mod request_memory;
 
+use std::collections::BTreeMap;
 use std::future::Future;
 use std::time::Duration;
 
@@ -31,7 +32,7 @@ use trine_protocol::{Error, Request, Response};
 
 use crate::tls::Proof;
 
-use inquiry::{Question, Report, Rights};
+use inquiry::{Inquired, Question, Rights};
 use request_memory::RequestMemory;
 
 pub use pushes::{PushClients, Pushes};
@@ -151,12 +152,12 @@ pub trait Gateway: Clone + Send + Sync + 'static {
     fn listen(&self, client: u64) -> Option<Pushes>;
     /// The node's status, without a message to any other node.
     fn status(&self) -> NodeStatus;
-    /// Asks every node. The report of this one comes first, and a node that does not answer within a second has none.
+    /// Asks every node.
     ///
     /// # Errors
-    /// `Forbidden`; `Overloaded` if too many inquiries are running.
-    fn inquire(&self, _question: Question) -> BoxFuture<'_, Result<Vec<Report>, Error>> {
-        Box::pin(std::future::ready(Ok(vec![self.status().into()])))
+    /// `Forbidden`; `Overloaded` if too many questions about keys are running.
+    fn inquire(&self, _question: Question) -> BoxFuture<'_, Result<Inquired, Error>> {
+        Box::pin(std::future::ready(Ok(Inquired { reports: vec![self.status().into()], older: BTreeMap::new() })))
     }
     /// Who the client is, and what it may do.
     fn rights(&self) -> Rights {

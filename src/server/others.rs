@@ -3,15 +3,17 @@
 //! A client behind a forwarded port or a load balancer may find nothing at their addresses, or nodes of another
 //! cluster.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tokio::sync::Semaphore;
+use tokio::sync::{Mutex, Semaphore};
 use trine_core::node::Roster;
 use trine_protocol::cluster::NodeAddresses;
 use trine_protocol::{Error, ErrorCode};
 
+use crate::clock;
 use crate::gateway::inquiry::{Question, Report};
 use crate::transport::peer::Arrivals;
 use crate::transport::{NodeIdentity, Outbox};
@@ -21,21 +23,30 @@ use super::roster_task;
 
 /// Timeout for the answers of the other nodes, so that a hanging node does not delay the rest.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
-/// Concurrent surveys. Each opens a connection to every node, and needs no grant; one more is refused with
-/// `Overloaded`.
-const SURVEYS_MAX: usize = 4;
+/// Concurrent surveys about keys. Each opens a connection to every node; one more is refused with `Overloaded`.
+const KEY_SURVEYS_MAX: usize = 4;
+
+/// The last survey of a question that is the same for all clients. The next one holds its lock.
+#[derive(Debug, Default)]
+struct Round {
+    began_us: u64,
+    reports: Vec<Report>,
+}
 
 /// The connections to and from the other nodes.
 #[derive(Clone, Debug)]
 pub(super) struct Others {
     arrivals: Arrivals,
     outbox: Outbox,
-    surveys: Arc<Semaphore>,
+    statuses: Arc<Mutex<Round>>,
+    activities: Arc<Mutex<Round>>,
+    key_surveys: Arc<Semaphore>,
 }
 
 impl Others {
     pub(super) fn new(arrivals: Arrivals, outbox: Outbox) -> Self {
-        Self { arrivals, outbox, surveys: Arc::new(Semaphore::new(SURVEYS_MAX)) }
+        let key_surveys = Arc::new(Semaphore::new(KEY_SURVEYS_MAX));
+        Self { arrivals, outbox, statuses: Arc::default(), activities: Arc::default(), key_surveys }
     }
 
     /// The nodes of a roster, each with its incarnation. The roster itself has none for a founder.
@@ -48,14 +59,38 @@ impl Others {
         nodes
     }
 
+    /// Name and version of each connected node that is too old for a survey.
+    pub(super) fn older(&self) -> BTreeMap<String, String> {
+        self.outbox.older()
+    }
+
     /// The report of each other node that answers in time.
+    ///
+    /// A status needs no grant, so a limit would let strangers keep operators out. Instead, all who wait share the next
+    /// survey.
     pub(super) async fn survey(&self, own: &NodeIdentity, question: &Question) -> Result<Vec<Report>, Error> {
-        let Ok(_permit) = self.surveys.try_acquire() else {
-            let message = format!("{SURVEYS_MAX} surveys are running on this node");
-            return Err(Error::new(ErrorCode::Overloaded, message).retry_after(RETRY_AFTER_MS));
+        let asked_us = clock::mono_us();
+        let mut last = match question {
+            Question::Status => self.statuses.lock().await,
+            Question::Activity => self.activities.lock().await,
+            Question::Line(_) => {
+                let Ok(_permit) = self.key_surveys.try_acquire() else {
+                    let message = format!("this node is asking the others about {KEY_SURVEYS_MAX} keys already");
+                    return Err(Error::new(ErrorCode::Overloaded, message).retry_after(RETRY_AFTER_MS));
+                };
+                return Ok(self.ask(own, question).await);
+            }
         };
+        if last.began_us <= asked_us {
+            let began_us = clock::mono_us();
+            *last = Round { began_us, reports: self.ask(own, question).await };
+        }
+        Ok(last.reports.clone())
+    }
+
+    async fn ask(&self, own: &NodeIdentity, question: &Question) -> Vec<Report> {
         let inquiries =
             self.outbox.inquire(own, question).into_iter().map(|inquiry| tokio::time::timeout(ANSWER_MAX, inquiry));
-        Ok(join_all(inquiries).await.into_iter().flatten().flatten().collect())
+        join_all(inquiries).await.into_iter().flatten().flatten().collect()
     }
 }

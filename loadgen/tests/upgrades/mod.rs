@@ -11,10 +11,11 @@ use std::process::Command;
 use std::time::Duration;
 
 use rustix::process::Signal;
-use serde_json::Value;
+use serde_json::{Value, json};
+use trine_testkit::ports::QUEUE_HTTP;
 use trine_testkit::process::{self, Process};
 use trine_testkit::sandbox::Sandbox;
-use trine_testkit::wait;
+use trine_testkit::{http, wait};
 
 use crate::PATIENCE;
 use crate::generator::{Generator, UNTIL_ENDED};
@@ -107,6 +108,28 @@ fn nodes_of_the_first_release_go_to_the_new_version_and_back_under_load_and_the_
 #[ignore = "upgrades: needs the released binaries"]
 fn nodes_of_the_second_release_go_to_the_new_version_and_back_under_load_and_the_level_rises_at_the_end() {
     go_forth_and_back_under_load(&SECOND);
+}
+
+#[test]
+#[ignore = "upgrades: needs the released binaries"]
+fn a_new_node_takes_older_ones_for_neither_dead_nor_lost() {
+    let mut nodes = Nodes::of(&SECOND);
+    nodes.processes[0].kill();
+    nodes.processes[0] = Nodes::serve(&nodes.sandbox, &crate::trine(), 1, &[]);
+    nodes.wait_until_ready();
+    let address = nodes.sandbox.address(QUEUE_HTTP, 1);
+    let until_shown = |what: &str, is_it: &dyn Fn(&Value) -> bool| {
+        let show = || http::post(address, "/v1/cluster/show", &json!({})).expect("an answer").json();
+        wait::until_blocking(what, PATIENCE, || Some(show()).filter(is_it))
+    };
+    let shown = until_shown("no problem", &|shown| shown["problems"] == json!([]));
+    assert!(
+        shown["warnings"][0].as_str().is_some_and(|it| it.starts_with("node2 is connected and runs 0.1.1")),
+        "{shown}"
+    );
+    assert_eq!(shown["nodes"][2]["version"], "0.1.1");
+    nodes.processes[2].kill();
+    until_shown("a dead node", &|shown| shown["problems"] == json!(["node3 does not answer"]));
 }
 
 #[test]

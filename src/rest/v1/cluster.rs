@@ -7,7 +7,7 @@ use trine_protocol::cluster::{NodeAddresses, NodeStatus};
 use trine_protocol::{Error, ErrorCode, Request};
 
 use crate::findings::{self, Answers};
-use crate::gateway::inquiry::{Granted, Question, Report};
+use crate::gateway::inquiry::{Granted, Inquired, Question, Report};
 use crate::metrics::REQUEST_SECONDS;
 
 use super::cache::KEY;
@@ -47,7 +47,7 @@ const NODE_SUMMARY: Shape = Shape::new(
         required("client", Kind::Text, "`host:port` of the native protocol."),
         required("http", Kind::Text, "`host:port` of REST."),
         ANSWERS,
-        optional("version", Kind::Text, "The version of its binary."),
+        optional("version", Kind::Text, "The version of its binary; also if that is too old to answer."),
         optional("uptime_ms", NUMBER, "The time since its start."),
         optional("not_ready", Kind::Text, "Why it is not ready."),
         required("replicas", list(&Kind::Object(&REPLICA)), "Its view of each group."),
@@ -183,17 +183,27 @@ fn report_of<'a>(reports: &'a [Report], node: &str) -> Option<&'a Report> {
 }
 
 async fn show(caller: Caller<'_>, input: &mut Input) -> Answer {
-    let reports =
+    let Inquired { reports, older } =
         caller.node.inquire(if input.flag("activity") { Question::Activity } else { Question::Status }).await?;
     let own = &reports[0].status;
     let answer = |node: &str| {
         let status = report_of(&reports, node).map(|report| report.status.clone());
-        status.ok_or_else(|| Error::new(ErrorCode::Unreachable, "no answer"))
+        status.ok_or_else(|| match older.get(node) {
+            None => Error::new(ErrorCode::Unreachable, "no answer"),
+            Some(version) => {
+                let why = format!("{node} is connected and runs {version}: only `trine status` shows its state");
+                Error::new(ErrorCode::UnsupportedVersion, why)
+            }
+        })
     };
     // A node that waits to be admitted is not on its own list.
     let names = own.nodes.iter().map(|listed| &listed.node).chain([&own.node]);
     let answers: Answers = names.map(|node| (node.clone(), answer(node))).collect();
-    let mut nodes = own.nodes.iter().map(|listed| node(listed, report_of(&reports, &listed.node), &answers));
+    let mut nodes = own.nodes.iter().map(|listed| {
+        let report = report_of(&reports, &listed.node);
+        let version = report.map(|report| &report.status.version).or_else(|| older.get(&listed.node));
+        node(listed, report, &answers).text_if("version", version.map_or("", String::as_str))
+    });
     let mut groups = own.groups.iter().map(|view| {
         let newest = findings::newest(&answers, view.group).unwrap_or(view);
         let leader = newest.leader.as_deref().unwrap_or_default();
@@ -235,7 +245,6 @@ fn node(listed: &NodeAddresses, report: Option<&Report>, answers: &Answers) -> J
         .text("client", &listed.client)
         .text("http", &listed.http)
         .flag("answers", status.is_some())
-        .text_if("version", status.map_or("", |status| &status.version))
         .maybe("uptime_ms", status.map(|status| status.uptime_ms.into()))
         .text_if("not_ready", &status.and_then(|status| findings::state(answers, status)).unwrap_or_default())
         .list("replicas", &mut replicas)
@@ -245,7 +254,7 @@ fn node(listed: &NodeAddresses, report: Option<&Report>, answers: &Answers) -> J
 async fn explain(caller: Caller<'_>, input: &mut Input) -> Answer {
     let key = input.text("key");
     Request::from(trine_protocol::cache::Explain { key: key.clone() }).check()?;
-    let reports = caller.node.inquire(Question::Line(key)).await?;
+    let reports = caller.node.inquire(Question::Line(key)).await?.reports;
     let mut nodes = reports[0].status.nodes.iter().map(|listed| {
         let explained = report_of(&reports, &listed.node).and_then(|report| report.line.as_ref());
         let node = Json::new().text("node", &listed.node).flag("answers", explained.is_some());

@@ -9,7 +9,7 @@ use trine_protocol::{Error, Request, Response};
 
 use crate::clock;
 use crate::gateway::Gateway;
-use crate::gateway::inquiry::{Question, Report, Rights};
+use crate::gateway::inquiry::{Inquired, Question, Rights};
 use crate::rest::room::Room;
 use crate::rest::service::RestService;
 
@@ -20,7 +20,7 @@ pub(in crate::rest) trait Node: Call {
     fn call_waiting(&self, request: Request, wait_ms: u32) -> Pending<'_>;
     fn share(&self) -> Room;
     fn status(&self) -> NodeStatus;
-    fn inquire(&self, question: Question) -> BoxFuture<'_, Result<Vec<Report>, Error>>;
+    fn inquire(&self, question: Question) -> BoxFuture<'_, Result<Inquired, Error>>;
     fn rights(&self) -> Rights;
     fn deadline_ms(&self) -> u64;
 }
@@ -38,7 +38,7 @@ impl<G: Gateway> Node for RestService<G> {
         self.gateway().status()
     }
 
-    fn inquire(&self, question: Question) -> BoxFuture<'_, Result<Vec<Report>, Error>> {
+    fn inquire(&self, question: Question) -> BoxFuture<'_, Result<Inquired, Error>> {
         self.gateway().inquire(question)
     }
 

@@ -32,7 +32,7 @@ use trine_protocol::{Error, ErrorCode, Request, Response, Rpc, requests};
 use trine_storage::{StorageStats, redis};
 
 use crate::clock;
-use crate::gateway::inquiry::{Activity, Question, Report};
+use crate::gateway::inquiry::{Activity, Inquired, Question, Report};
 use crate::gateway::{CallOptions, Gateway, Pushes};
 use crate::metrics::{self, Refused};
 use crate::transport::NodeIdentity;
@@ -480,11 +480,11 @@ impl Gateway for NodeGateway {
         }
     }
 
-    fn inquire(&self, question: Question) -> BoxFuture<'_, Result<Vec<Report>, Error>> {
+    fn inquire(&self, question: Question) -> BoxFuture<'_, Result<Inquired, Error>> {
         let NodeInfo { others, identity, .. } = &self.router.node;
         Box::pin(async move {
-            let (own, others) = tokio::join!(self.clone().report(question.clone()), others.survey(identity, &question));
-            Ok([own].into_iter().chain(others?).collect())
+            let (own, rest) = tokio::join!(self.clone().report(question.clone()), others.survey(identity, &question));
+            Ok(Inquired { reports: [own].into_iter().chain(rest?).collect(), older: others.older() })
         })
     }
 

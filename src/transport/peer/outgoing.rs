@@ -63,6 +63,8 @@ const PAUSE_MAX: Duration = Duration::from_millis(400);
 /// The lowest feature level whose nodes read the news in a ping. Only one process reads a connection, and its handshake
 /// states its level; so the level of the cluster does not matter here.
 const NEWS_LEVEL: u32 = 2;
+/// The same for an inquiry. An older node would refuse each one, and log that.
+const INQUIRY_LEVEL: u32 = 3;
 
 /// When a peer counts as gone.
 #[derive(Clone, Copy, Debug)]
@@ -95,6 +97,8 @@ struct PeerQueue {
     sender: mpsc::Sender<Queued>,
     /// Whether the peer is connected without TLS.
     is_plain: Arc<AtomicBool>,
+    /// The peer's version, while it is connected and too old for an inquiry.
+    older: watch::Receiver<Option<String>>,
 }
 
 impl Outbox {
@@ -122,16 +126,33 @@ impl Outbox {
             }
             let (sender, queue) = mpsc::channel(QUEUE_MESSAGES_MAX);
             let is_plain = Arc::default();
-            queues.insert(node, PeerQueue { address: address.clone(), sender, is_plain: Arc::clone(&is_plain) });
+            let older = watch::Sender::new(None);
+            let peer = PeerQueue {
+                address: address.clone(),
+                sender,
+                is_plain: Arc::clone(&is_plain),
+                older: older.subscribe(),
+            };
+            queues.insert(node, peer);
             let connected = metrics::peer_connected(node.as_str());
             let dialer = self.dialer.clone();
             let silence = Silence::default();
-            senders.push(PeerSender { node, address, queue, connected, silence, dialer, had_tls: false, is_plain });
+            senders.push(PeerSender {
+                node,
+                address,
+                queue,
+                connected,
+                silence,
+                dialer,
+                had_tls: false,
+                is_plain,
+                older,
+            });
         }
         senders
     }
 
-    /// One future for each peer, which asks the peer the question.
+    /// One future for each peer that may know inquiries, which asks the peer the question.
     pub(crate) fn inquire<'a>(
         &self,
         own: &'a NodeIdentity,
@@ -142,8 +163,15 @@ impl Outbox {
         let way = |queue: &PeerQueue| (self.dialer.clone(), !queue.is_plain.load(Ordering::Relaxed));
         queues
             .iter()
+            .filter(|(_, queue)| queue.older.borrow().is_none())
             .map(|(node, queue)| super::inquiry::ask(way(queue), *node, queue.address.clone(), own, question))
             .collect()
+    }
+
+    /// Name and version of each connected peer that is too old for an inquiry.
+    pub(crate) fn older(&self) -> BTreeMap<String, String> {
+        let queues = self.queues.read().unwrap_or_else(PoisonError::into_inner);
+        queues.iter().filter_map(|(node, queue)| Some((node.to_string(), queue.older.borrow().clone()?))).collect()
     }
 
     /// The number of peers that are connected without TLS.
@@ -179,6 +207,7 @@ pub struct PeerSender {
     /// Whether the peer has spoken TLS since this node started.
     had_tls: bool,
     is_plain: Arc<AtomicBool>,
+    older: watch::Sender<Option<String>>,
 }
 
 /// Why a connection to a peer closed or failed.
@@ -227,10 +256,12 @@ impl PeerSender {
                     (pause, failures) = (PAUSE_MIN, 0);
                     self.connected.set(1.0);
                     self.is_plain.store(!self.had_tls, Ordering::Relaxed);
+                    self.older.send_replace((build.level_max < INQUIRY_LEVEL).then(|| build.version.clone()));
                     let news = (build.level_max >= NEWS_LEVEL).then(|| handler.news());
                     let end = self.converse(connection, &handler, news, &close).await;
                     self.connected.set(0.0);
                     self.is_plain.store(false, Ordering::Relaxed);
+                    self.older.send_replace(None);
                     match end {
                         Ok(()) => return,
                         Err(broken) => broken,

@@ -1,6 +1,8 @@
 //! What one node tells about all nodes, and about its client.
 
+use rustix::process::Signal;
 use serde_json::{Value, json};
+use trine_testkit::cluster::Cluster;
 use trine_testkit::http;
 use trine_testkit::ports::QUEUE_HTTP;
 use trine_testkit::wait;
@@ -23,6 +25,19 @@ fn one_node_shows_all_nodes_with_their_counts() {
         assert_eq!(sum(sends["buckets"].clone()), 1, "{node}");
     }
     assert_eq!(api.ok("access/show", json!({})), json!({ "restricted": false, "granted": [] }));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn everybody_who_asks_at_once_learns_that_a_node_hangs() {
+    let mut cluster = Cluster::start(crate::TRINE).await;
+    cluster.node(3).signal(Signal::STOP);
+    let address = cluster.sandbox.address(QUEUE_HTTP, 1);
+    let ask = |activity| move || http::post(address, "/v1/cluster/show", &json!({ "activity": activity })).unwrap();
+    let asking = [false, true].repeat(8).into_iter().map(|activity| std::thread::spawn(ask(activity)));
+    for asked in Vec::from_iter(asking) {
+        let answer = asked.join().unwrap();
+        assert!(answer.status == 200 && answer.text().contains("node3 does not answer"), "{}", answer.text());
+    }
 }
 
 #[test]
