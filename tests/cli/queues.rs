@@ -176,6 +176,12 @@ async fn json_has_a_field_for_each_value_beside_the_debug_text() {
         "fair": true, "weights": { "eu": 3 }, "partitions": 0,
     });
     assert_eq!(shown["policy_settings"], settings);
+    let piped = node.trine("queue show orders").await;
+    let line = "max_deliveries: 3, back_off: exponential, first_ms: 100, max_ms: 9000, jitter_percent: 0, \
+                visibility_ms: 30000, messages_max: 0, bytes_max: 0, age_ms_max: 0, drop_oldest: true, \
+                bury_expired: false, dedup_window_ms: 300000, ageing_ms: 0, key_in_flight_max: 0, fair: true, \
+                weights: eu=3, partitions: 0";
+    assert_eq!(Vec::from_iter(piped.text().lines().skip(1)), ["group 2", line]);
 
     let peeked = node.trine("queue peek orders --json").await.json();
     let debug = r#"Attempt { token: 5, consumer: "worker", end: GivenBack("disk full"), ended_ms: 1000 }"#;

@@ -4,7 +4,9 @@ use std::num::ParseIntError;
 
 use clap::{Args, ValueEnum};
 use serde_json::{Map, Value, json};
-use trine_protocol::limits::{RATE_COUNT_MAX, RATE_PERIOD_MS_MAX, RATE_PERIOD_MS_MIN, TTL_MS_MAX};
+use trine_protocol::limits::{
+    DEDUP_WINDOW_MS_DEFAULT, RATE_COUNT_MAX, RATE_PERIOD_MS_MAX, RATE_PERIOD_MS_MIN, TTL_MS_MAX, VISIBILITY_MS_DEFAULT,
+};
 use trine_protocol::operations::{self, Replaced};
 use trine_protocol::queue::{
     BackOff, Expired, LimitBy, Overflow, Policy, QueueLimits, QueueShown, Rate, Setting, TenantWeight,
@@ -277,6 +279,41 @@ pub(super) fn settings_json(policy: &Policy) -> Value {
         "weights": weights.collect::<Map<String, Value>>(),
         "partitions": policy.partitions,
     })
+}
+
+/// The settings that apply, on one line for a pipe. Scripts find a number by its name and colon.
+pub(super) fn settings_line(policy: &Policy) -> String {
+    let Policy {
+        max_deliveries,
+        messages_max,
+        bytes_max,
+        age_ms_max,
+        ageing_ms,
+        key_in_flight_max,
+        fair,
+        partitions,
+        ..
+    } = policy;
+    let back_off = match policy.back_off {
+        BackOff::None => "none".to_owned(),
+        BackOff::Fixed { ms } => format!("fixed, ms: {ms}"),
+        BackOff::Linear { step_ms, max_ms } => format!("linear, step_ms: {step_ms}, max_ms: {max_ms}"),
+        BackOff::Exponential { first_ms, max_ms, jitter_percent } => {
+            format!("exponential, first_ms: {first_ms}, max_ms: {max_ms}, jitter_percent: {jitter_percent}")
+        }
+    };
+    let or = |ms, default| if ms == 0 { default } else { ms };
+    format!(
+        "max_deliveries: {max_deliveries}, back_off: {back_off}, visibility_ms: {}, messages_max: {messages_max}, \
+         bytes_max: {bytes_max}, age_ms_max: {age_ms_max}, drop_oldest: {}, bury_expired: {}, dedup_window_ms: {}, \
+         ageing_ms: {ageing_ms}, key_in_flight_max: {key_in_flight_max}, fair: {fair}, weights: {}, \
+         partitions: {partitions}",
+        or(policy.visibility_ms, VISIBILITY_MS_DEFAULT),
+        policy.overflow == Overflow::DropOldest,
+        policy.expired == Expired::Bury,
+        or(policy.dedup_window_ms, DEDUP_WINDOW_MS_DEFAULT),
+        weights_text(policy),
+    )
 }
 
 fn back_off_json(back_off: BackOff) -> Value {

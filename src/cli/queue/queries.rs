@@ -13,7 +13,7 @@ use crate::cli::{Exit, Failure, human, print, print_data};
 use crate::printable::escaped;
 
 use super::admin::no_queue;
-use super::policy::{limits_json, limits_text, settings_json};
+use super::policy::{limits_json, limits_text, settings_json, settings_line};
 use super::screen;
 
 pub(super) fn state_name(state: MessageState) -> &'static str {
@@ -90,14 +90,14 @@ pub(super) async fn show(client: &ClientArgs, queue: &str) -> Result<Exit, Failu
     let mut json = line_json(&shown.line);
     if let Value::Object(object) = &mut json {
         object.insert("group".into(), shown.group.into());
-        object.insert("policy".into(), policy.clone().into());
+        object.insert("policy".into(), policy.into());
         object.insert("policy_settings".into(), shown.policy.as_deref().map(settings_json).into());
         object.insert("limits".into(), shown.limits.map(limits_json).into());
     }
     if is_for_people() {
         return client.answer_lines(screen::show(&shown), &json);
     }
-    let policy = policy.unwrap_or_else(|| "not declared".to_owned());
+    let policy = shown.policy.as_deref().map_or_else(|| "not declared".to_owned(), settings_line);
     let limits = shown.limits.map(|limits| format!("\n{}", limits_text(limits))).unwrap_or_default();
     client.answer_lines(format!("{}group {}\n{policy}{limits}", line_text(&shown.line), shown.group), &json)
 }
