@@ -106,8 +106,10 @@ class Outcomes(IsolatedAsyncioTestCase):
             raising(ValueError("ö" * 9000 + " no such customer"))
 
         await task.send()
-        self.start()
-        self.assertEqual(await self.outcomes(2), {"task failed": 1, "task dead": 1})
+        with mock.patch.object(self.t._caller, "call", wraps=self.t._caller.call) as call:
+            self.start()
+            self.assertEqual(await self.outcomes(2), {"task failed": 1, "task dead": 1})
+        self.assertEqual([made.args[0].evictable for made in call.call_args_list if isinstance(made.args[0], wire.WriteKeys)], [True])
         (message,) = await self.messages("Dead")
         stored = (await self.t.call(wire.Get(f"{{tasks}}:job:{message.id}:traceback"))).value
         delivery, _, text = (stored or b"").decode().partition("\n")

@@ -85,11 +85,11 @@ class Record:
                         raise unknown or error from None
                 await asyncio.sleep(backoff.next())
 
-    async def leave_traceback(self, token: int, text: str) -> None:
-        """Stores the traceback of the delivery that the job has died of, for `/v1/queue/state`."""
+    async def traceback_put(self, token: int, text: str) -> wire.Put:
+        """The write that stores the traceback of the delivery that the job has died of, for `/v1/queue/state`."""
         key = key_of(self.queue, self.identity % TRACEBACKS_MAX, await self._caller.groups()) + ":traceback"
         value = f"{self.identity} {token}\n{text}".encode()
-        await self._caller.call(wire.Put(key, value, through=True, ttl_ms=TRACEBACK_S * 1000, content_type="text/plain"), anywhere=True)
+        return wire.Put(key, value, through=True, ttl_ms=TRACEBACK_S * 1000, content_type="text/plain")
 
     async def has_result(self, value: bytes) -> bool:
         """Whether this result is certainly stored."""

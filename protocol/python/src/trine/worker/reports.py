@@ -10,6 +10,7 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from .. import wire
+from ..batches import write_each
 from ..client import Caller
 from ..errors import Forbidden, InvalidArgument, Lost, NotDone, NotInFlight, Refused, StaleReceipt, TrineError, Unknown
 from ..hold import Duration
@@ -109,7 +110,9 @@ class Reporter:
         if job.queue in self._without_tracebacks:
             return
         try:
-            await asyncio.wait_for(job._record.leave_traceback(job.token, traceback_of(error)), TRACEBACK_WAIT_S)
+            put = await job._record.traceback_put(job.token, traceback_of(error))
+            # Without the mark, the tracebacks of many queues could fill the cache for a week.
+            await asyncio.wait_for(write_each(self._caller, [put], evictable=True, anywhere=True), TRACEBACK_WAIT_S)
         except Forbidden:
             self._without_tracebacks.add(job.queue)
         except (TrineError, asyncio.TimeoutError):
