@@ -119,6 +119,18 @@ fn no_late_duplicate_is_taken_of_a_batch_that_was_one_too_many() {
 }
 
 #[test]
+fn a_forwarded_batch_with_more_writes_than_places_is_refused() {
+    let mut alone = Alone::new();
+    let mut step = Step::new(alone.now);
+    let (at, request) = (Position { stream: 7, position: 1 }, batch('a', 0, 1 << 16, 0).into());
+    let forward = Forward { id: 1, session: 9, sequence: 1, acked_below: 1, request, at, payer: Payer::default() };
+    alone.replica.handle_forward(&mut step, forward, Some(NodeId::numbered(2)));
+    let sent = step.effects.send.pop().map(|(_, message)| message);
+    let Some(GroupMessage::Answer(Answer { result: Err(error), .. })) = sent.as_deref() else { panic!("{sent:?}") };
+    assert!(error.message.contains("writes") && step.batches.is_empty(), "{error:?}");
+}
+
+#[test]
 fn a_large_memory_takes_marked_values_for_ever_and_keeps_the_others_and_the_newest() {
     let mut alone = with_room(200_000);
     assert_eq!(alone.writes(Payer::NOBODY, batch('u', 0, 250, 12)), []);

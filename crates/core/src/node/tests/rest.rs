@@ -1,6 +1,9 @@
 //! A replica that gets no ticks while it rests does everything at the same instants as one that gets them all.
 
+use trine_protocol::cache::{Delete, Put};
+
 use super::*;
+use crate::cache::FILED_BYTES_MIN;
 
 const TICK_US: u64 = 20_000;
 
@@ -28,6 +31,23 @@ fn an_idle_replica_needs_one_tick_for_each_heartbeat_and_keeps_its_lease() {
     assert_eq!(pass(&mut alone, true).0, 20);
     // The last renewal is at most two heartbeats old.
     assert!(alone.replica.agent().lease_left_us(alone.now.mono_us) > 750_000);
+}
+
+#[test]
+fn a_resting_replica_frees_the_space_of_a_deleted_value() {
+    let mut alone = Alone::with(Timing { remove_us: 1_500_000, ..Timing::default() });
+    let files = |alone: &Alone| alone.store.keys().filter(|key| !crate::record::is_loaded(key)).count();
+    alone.request(
+        1,
+        Put { key: "k".into(), value: vec![b'v'; FILED_BYTES_MIN].into(), through: true, ..Put::default() },
+    );
+    alone.replica.complete_state_store().expect("it takes part");
+    alone.wait();
+    alone.request(2, Delete { key: "k".into(), through: true, ..Delete::default() });
+    assert_eq!(files(&alone), 1);
+    let entries = alone.replica.member.raft.last_index();
+    assert!(pass(&mut alone, true).0 < 30);
+    assert_eq!((files(&alone), alone.replica.member.raft.last_index()), (0, entries));
 }
 
 #[test]

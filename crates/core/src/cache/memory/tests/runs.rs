@@ -146,6 +146,27 @@ fn below_level_3_each_key_is_a_record_and_later_they_move_into_runs() {
 }
 
 #[test]
+fn the_step_to_level_3_handles_no_cell_and_misses_none() {
+    let mut stored = Stored::default();
+    let holders = |stored: &Stored| Vec::from_iter(stored.memory.cells.from("").map(Packed::holders));
+    ["restored", "deleted", "replaced"].into_iter().for_each(|key| stored.write(key, Some("old".into()), true));
+    stored.checkpoint();
+    stored.restart();
+    stored.write("written", Some("new".into()), true);
+    stored.checkpoint();
+    assert!(!stored.memory.has_waste(0), "nothing moves below level 3");
+    stored.write("deleted", None, true);
+    stored.write("replaced", Some("new".into()), true);
+    let before = holders(&stored);
+    stored.memory.pack();
+    assert_eq!(holders(&stored), before, "all replicas would stand still for as long as it takes to list the cells");
+    stored.checkpoint();
+    assert!(stored.records.keys().all(|key| key[0] != prefix::CACHE));
+    stored.restart();
+    assert_eq!(stored.values(), stored.expected);
+}
+
+#[test]
 fn writes_at_random_cost_the_disk_a_small_multiple_of_their_bytes() {
     let (mut random, mut stored, mut written) = (Random::new(1), Stored::packed(), 0);
     for _ in 0..200 {
