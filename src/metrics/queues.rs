@@ -60,7 +60,8 @@ mod tests {
 
     #[test]
     fn a_name_stays_inside_its_label() {
-        let line = QueueLine { queue: "a\\\"} 1\nb\\#2".into(), oldest_ready_ms: 1_500, ..QueueLine::default() };
+        let name = "a\\\"} 1\nb\\";
+        let line = QueueLine { queue: format!("{name}#2"), oldest_ready_ms: 1_500, ..QueueLine::default() };
         let text = render_queues(&[(1, &line)]);
         let age = r#"trine_per_queue_oldest_ready_seconds{group="1",queue="a\\\"} 1\nb\\",partition="2"} 1.5"#;
         assert!(text.lines().any(|line| line == age), "{text}");
