@@ -329,7 +329,8 @@ class Outcomes(IsolatedAsyncioTestCase):
         queues = self.t.memory.queues
         store = queues.EnqueueBatch
         for name, second in (("stored", None), ("unknown", errors.OutcomeUnknown("cut off"))):
-            queue, refusals = self.t.queue(name), [second, errors.UnknownCommand("an older node")]
+            queue = self.t.queue(name)
+            refusals: list[errors.TrineError | None] = [second, errors.UnknownCommand("an older node")]
             await queue.declare(partitions=2)
             await queue.send("first")
 

@@ -2,7 +2,7 @@
 
 /// Memory that a line takes beside its key and value: its slot, its place in the readers' table and in the order of
 /// eviction, and a ghost. All of them share one copy of the key.
-pub const LINE_OVERHEAD_BYTES: usize = 640;
+pub const LINE_OVERHEAD_BYTES: usize = 736;
 
 /// Durations are in microseconds of the monotonic clock.
 #[derive(Clone, Debug)]
