@@ -89,12 +89,13 @@ impl From<KeyWrite> for crate::Request {
     }
 }
 
-/// Checks that no key is written twice, as one entry demands.
+/// Checks the number of writes, and that no key is written twice, as one entry demands.
 ///
 /// # Errors
 /// `InvalidArgument`.
 #[doc(hidden)]
 pub fn check_distinct(writes: &[KeyWrite]) -> Result<(), Error> {
+    crate::validate::count("writes", writes, 1, crate::limits::MULTI_MAX)?;
     let mut keys: Vec<&str> = writes.iter().map(KeyWrite::key).collect();
     keys.sort_unstable();
     let Some(twice) = keys.windows(2).find(|pair| pair[0] == pair[1]) else { return Ok(()) };
