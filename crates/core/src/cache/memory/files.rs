@@ -142,7 +142,6 @@ impl Memory {
     pub(super) fn pack(&mut self) {
         if !self.is_packed() {
             (self.files.next, self.files.changed) = (Some(0), true);
-            self.begin_runs();
         }
     }
 

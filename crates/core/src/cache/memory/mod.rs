@@ -403,7 +403,7 @@ impl Memory {
         {
             self.files.release(filed);
         }
-        self.runs.note(new);
+        self.runs.note(new, self.files.next().is_some());
     }
 
     /// Changes the table, and all that is derived from it. Returns the old cell.

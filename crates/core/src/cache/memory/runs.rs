@@ -54,7 +54,8 @@ pub(super) struct Runs {
     carried_bytes: usize,
     /// Keys that have a loose record, from feature level 3 on.
     loose: BTreeSet<String>,
-    /// More such keys, whose cells belong into a run.
+    /// More such keys, whose cells belong into a run. Below feature level 3 it has all keys already, so that the step to
+    /// that level takes no time.
     unmoved: BTreeSet<Packed>,
 }
 
@@ -77,7 +78,10 @@ impl RunWriter {
 }
 
 impl Runs {
-    pub(super) fn note(&mut self, changed: Packed) {
+    pub(super) fn note(&mut self, changed: Packed, is_packed: bool) {
+        if !is_packed {
+            self.unmoved.replace(changed.clone());
+        }
         self.changed.push(changed);
     }
 
@@ -110,15 +114,13 @@ impl Runs {
 }
 
 impl Memory {
-    /// From now on cells go into runs. All that the state store has so far are loose.
-    pub(super) fn begin_runs(&mut self) {
-        self.runs.unmoved = self.cells.from("").chain(&self.runs.changed).cloned().collect();
-    }
-
     /// The records of the cells that changed since the last call.
     pub(super) fn take_cell_changes(&mut self) -> Vec<Change> {
         if !self.is_packed() {
             let keys = BTreeSet::from_iter(std::mem::take(&mut self.runs.changed));
+            for gone in keys.iter().filter(|it| self.cells.get(it.key()).is_none()) {
+                self.runs.unmoved.remove(gone);
+            }
             return keys.iter().map(|it| loose_change(it.key(), self.cell(it.key()).as_ref())).collect();
         }
         self.move_some();
@@ -196,10 +198,10 @@ impl Memory {
     pub(super) fn restore_loose(&mut self, key: &str, cell: &Cell) {
         let packed = Packed::new(key, cell);
         self.set(key, (packed.clone(), cell.owner));
-        if !self.is_loose(&packed) {
-            self.runs.unmoved.insert(packed);
-        } else if self.is_packed() {
+        if self.is_packed() && self.is_loose(&packed) {
             self.runs.loose.insert(key.to_owned());
+        } else {
+            self.runs.unmoved.insert(packed);
         }
     }
 
@@ -219,8 +221,8 @@ impl Memory {
 
     /// Whether a checkpoint is worth writing even if nothing changes, because space comes back with it.
     pub(crate) fn has_waste(&self, slack_bytes: usize) -> bool {
-        let Runs { cleaned, unmoved, .. } = &self.runs;
-        self.files.dead_bytes() > 0 || !cleaned.is_empty() || !unmoved.is_empty() || self.excess_bytes(slack_bytes) > 0
+        let moves = !self.runs.cleaned.is_empty() || (self.is_packed() && !self.runs.unmoved.is_empty());
+        moves || self.files.dead_bytes() > 0 || self.excess_bytes(slack_bytes) > 0
     }
 
     /// Bytes that the next checkpoint frees on disk or takes in memory, which the size of the entries does not tell.
