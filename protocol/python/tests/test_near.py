@@ -15,7 +15,7 @@ import trine.sync
 import trine.testing
 from trine import errors, wire
 from trine.codec import pack
-from trine.near.kept import COPY_BYTES, Kept
+from trine.near.kept import COPY_BYTES, REPORT_S, REPORTS_MAX, Kept
 
 from .cluster import ADDRESSES, OnMemory, OnNodes, needs_nodes, until
 from .node import Asked, Node
@@ -85,6 +85,16 @@ class Rules(unittest.TestCase):
         self.kept.finish(self.kept.ask("b" * 9999), copy())
         self.assertEqual((self.valid(), self.kept.bytes), ("acd", 3 * (COPY_BYTES + 2)))
 
+    def test_a_copy_in_use_is_reported_once_in_a_while(self) -> None:
+        self.kept = Kept(1 << 20)
+        keys = [str(number) for number in range(REPORTS_MAX + 1)]
+        for key in [*keys, "unused"]:
+            self.kept.finish(self.kept.ask(key), copy(lease_ms=60_000))
+        for passed, reported in ((0, []), (REPORT_S, keys[:-1]), (0, keys[-1:]), (0, []), (REPORT_S, keys[:-1])):
+            self.now += passed
+            self.assertTrue(all(map(self.kept.read, keys * 2)))
+            self.assertEqual(self.kept.to_report(), reported)
+
     @unittest.skipUnless(hasattr(os, "fork"), "no fork here")
     def test_a_forked_process_has_no_copies(self) -> None:
         program = """if True:
@@ -127,6 +137,13 @@ class Frames(unittest.IsolatedAsyncioTestCase):
         await until(lambda: self.node.of(wire.DropCopies))
         self.assertEqual(self.node.of(wire.DropCopies)[0].message, (0, self.node.of(wire.GetCopy)[0].message.copies, 9))
         self.assertEqual(self.t.near.stats.copies, 0)
+
+    async def test_the_node_hears_that_a_copy_is_in_use(self) -> None:
+        with patch("trine.near.kept.REPORT_S", 0):
+            self.assertEqual([await self.t.near.get("a"), await self.t.near.get("a")], [b"v", b"v"])
+        await until(lambda: self.node.of(wire.Get))
+        self.assertEqual([asked.message.key for asked in self.node.of(wire.Get)], ["a"])
+        self.assertEqual(self.t.near.stats[:3], (1, 1, 1))
 
     async def test_copies_end_with_their_connection(self) -> None:
         await self.t.near.get("a")

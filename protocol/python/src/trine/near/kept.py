@@ -12,7 +12,7 @@ gets a second chance when room is needed.
 from __future__ import annotations
 
 import os
-from collections import OrderedDict
+from collections import OrderedDict, deque
 from dataclasses import dataclass
 from weakref import WeakSet
 
@@ -21,6 +21,10 @@ from ..clock import certain_until, lease_time
 
 # The memory that Python needs for a copy beyond its key and value.
 COPY_BYTES = 500
+# A full cache evicts what no node has served for longest, which would be the very keys that are read most from copies. So the node is
+# asked again for a key in use after this time, and for at most this many keys with each renewal.
+REPORT_S = 5.0
+REPORTS_MAX = 16
 
 
 @dataclass(slots=True)
@@ -38,6 +42,7 @@ class Copy:
     got: wire.Got
     lease: Lease
     size: int
+    report_at: float
     is_used: bool = False
 
 
@@ -58,6 +63,7 @@ class Kept:
         self.copies: OrderedDict[str, Copy] = OrderedDict()
         self._leases: dict[int, Lease] = {}
         self._to_store: set[Fetch] = set()
+        self._to_report: deque[str] = deque()
         _ALL.add(self)
 
     def read(self, key: str) -> wire.Got | None:
@@ -65,9 +71,14 @@ class Kept:
         copy = self.copies.get(key)
         if copy is None:
             return None
-        lease = copy.lease
+        lease, now = copy.lease, lease_time()
         copy.is_used = lease.is_used = True
-        return copy.got if lease_time() < lease.until else None
+        if now >= lease.until:
+            return None
+        if now >= copy.report_at and len(self._to_report) < REPORTS_MAX:
+            copy.report_at = now + REPORT_S
+            self._to_report.append(key)
+        return copy.got
 
     def ask(self, key: str) -> Fetch:
         """Begins a read from the node. `finish` ends it."""
@@ -88,7 +99,8 @@ class Kept:
             lease = self._leases[given.group] = Lease(given.number)
         if lease.number == given.number:
             lease.prolong(fetch.sent, given)
-            self._store(fetch.key, Copy(answer.got, lease, len(fetch.key) + len(answer.got.value or b"") + COPY_BYTES))
+            size = len(fetch.key) + len(answer.got.value or b"") + COPY_BYTES
+            self._store(fetch.key, Copy(answer.got, lease, size, fetch.sent + REPORT_S))
 
     def _store(self, key: str, copy: Copy) -> None:
         self._remove(key)
@@ -111,6 +123,10 @@ class Kept:
         for _, lease in used:
             lease.is_used = False
         return used
+
+    def to_report(self) -> list[str]:
+        """The keys in use that the node has not been asked for lately."""
+        return [self._to_report.popleft() for _ in range(len(self._to_report))]
 
     def renewed(self, group: int, lease: Lease, sent: float, given: wire.CopyLease | None) -> None:
         """An answer prolongs only the lease that it was asked for: a notice may have ended that meanwhile."""

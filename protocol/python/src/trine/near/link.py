@@ -6,6 +6,7 @@ import asyncio
 import secrets
 import time
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 
 from .. import wire
 from ..clock import lease_time
@@ -60,7 +61,12 @@ class Link:
 
     async def _keep(self) -> None:
         while not self.connection.lost:
-            await asyncio.gather(asyncio.sleep(RENEW_S), *(self._renew(group, lease) for group, lease in self.kept.to_renew()))
+            renewals = [self._renew(group, lease) for group, lease in self.kept.to_renew()]
+            await asyncio.gather(asyncio.sleep(RENEW_S), *renewals, *map(self._report, self.kept.to_report()))
+
+    async def _report(self, key: str) -> None:
+        with suppress(Failure):
+            await self.connection.request(wire.RequestHeader(), wire.Get(key), RENEW_S)
 
     async def _renew(self, group: int, lease: Lease) -> None:
         sent = lease_time()
