@@ -105,8 +105,8 @@ class Queues(OnMemory):
         queue = self.t.queue(f"{self.tag}a")
         await queue.declare(messages_max=3)
         with self.assertRaises(trine.errors.TooLarge):
-            await queue.send_many("abcd", atomic=True)
-        sent = await queue.send_many("abc", atomic=True, key="k", headers={"a": "b"})
+            await queue.send_many(list("abcd"), atomic=True)
+        sent = await queue.send_many(list("abc"), atomic=True, key="k", headers={"a": "b"})
         (first,) = await queue.get_many(9)
         with self.assertRaises(trine.errors.NotInFlight):
             await queue.ack_many([first, first], atomic=True)
@@ -122,8 +122,17 @@ class Queues(OnMemory):
         sent = await queue.send_many(bodies)
         jobs = await queue.get_many(256) + await queue.get_many(256)
         self.assertTrue([(job.id, job.body) for job in jobs] == [(one.id, body) for one, body in zip(sent, bodies)])
-        first, second = await queue.send_many("ab", unique="u")
+        first, second = await queue.send_many(list("ab"), unique="u")
         self.assertEqual((first.duplicate, second.duplicate, second.id), (False, True, first.id))
+
+    async def test_nothing_is_sent_of_one_body_in_place_of_many_or_if_one_is_too_large(self) -> None:
+        queue = self.t.queue(f"{self.tag}a")
+        for body in ("order", b"order", bytearray(b"order"), {"order": 17}):
+            with self.assertRaisesRegex(TypeError, "use `send`"):
+                await queue.send_many(body)
+        with self.assertRaisesRegex(errors.TooLarge, "message 300: body has 1048577 bytes"):
+            await queue.send_many([b"x"] * 300 + [bytes(wire.VALUE_BYTES_MAX + 1)])
+        self.assertEqual(await queue.size(), 0)
 
     async def test_several_jobs_are_acknowledged_at_once(self) -> None:
         queue = self.t.queue(f"{self.tag}a")
@@ -131,7 +140,7 @@ class Queues(OnMemory):
             await queue.send(str(number))
         jobs = await queue.get_many(9)
         await jobs[1].ack()
-        self.assertEqual(await queue.ack_many(jobs), [jobs[1]])
+        self.assertEqual(await queue.ack_many([*jobs, jobs[0]]), [jobs[1]])
         self.assertEqual(await queue.size(), 0)
 
     async def test_a_duplicate_is_told(self) -> None:

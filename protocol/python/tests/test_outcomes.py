@@ -342,9 +342,9 @@ class Outcomes(IsolatedAsyncioTestCase):
             with mock.patch.object(queues, "EnqueueBatch", answer), mock.patch("trine.jobs.batches.if_offered", lambda _, __, call, **___: call()):
                 if second:
                     with self.assertRaises(errors.OutcomeUnknown):
-                        await queue.send_many("abcd")
+                        await queue.send_many(list("abcd"))
                 else:
-                    self.assertEqual(len(await queue.send_many("abcd")), 4)
+                    self.assertEqual(len(await queue.send_many(list("abcd"))), 4)
             self.assertEqual((refusals, await queue.size()), ([], 1 if second else 5))
 
     async def test_send_many_sends_nothing_if_a_call_is_wrong(self) -> None:

@@ -87,7 +87,7 @@ class Partitions(OnMemory):
         queue, first = await self.partitioned(), self.t.queue(f"{self.tag}first")
         await first.send("m")
         job = await taken(first)
-        self.assertEqual({sent.queue for sent in await queue.send_many("abc", if_delivery=job)}, {f"{queue.name}#0"})
+        self.assertEqual({sent.queue for sent in await queue.send_many(list("abc"), if_delivery=job)}, {f"{queue.name}#0"})
         await job.hand_off(queue.name, "d", write=trine.Add(f"{self.tag}n"), headers={"h": "1"})
         self.assertEqual((await self.t.queue(f"{queue.name}#0").size(), await self.t.cache.get(f"{self.tag}n")), (4, b"1"))
 
@@ -134,7 +134,7 @@ class Partitions(OnMemory):
         queue = await self.partitioned(2)
         self.assertEqual((await queue.size(), await queue.pause()), (0, "Open"))
         other = await self.partitioned(4)
-        await other.send_many("abcd")
+        await other.send_many(list("abcd"))
         await other.send("e", delay=600)
         self.assertIsNone(await other.get())
         self.assertEqual((await queue.purge("Delayed"), await queue.resume()), (1, "Paused"))
@@ -172,7 +172,7 @@ class OtherClusters(OnMemory):
         with mock.patch.object(Queues, "ShowQueue", side_effect=errors.Forbidden("no queue:look")):
             await queue.declare(partitions=3)
             await queue.pause()
-            await queue.send_many("abc")
+            await queue.send_many(list("abc"))
             self.assertIsNone(await queue.get())
             await queue.resume()
             await taken(queue)
@@ -186,7 +186,7 @@ class OtherClusters(OnMemory):
     def test_the_methods_are_there_without_await(self) -> None:
         queue = trine.sync.Trine(trine.testing.connect()).queue("q")
         queue.declare(partitions=2)
-        queue.send_many("ab")
+        queue.send_many(list("ab"))
         self.assertEqual((queue.pause(), queue.get(), queue.resume()), ("Open", None, "Paused"))
         (first,) = queue.peek(count=1)
         self.assertEqual(sorted([first.text, queue.peek(after=first)[0].text]), ["a", "b"])

@@ -426,7 +426,7 @@ class Queue(Twin):
     ) -> list[Sent]:
         """Sends several messages together, which is faster. The arguments are those of `send`, and apply to each message.
 
-        Nothing is sent if a body cannot be converted. After an error of the cluster, some of the messages may be stored.
+        Nothing is sent if a body cannot be converted or is too large. After an error of the cluster, some of the messages may be stored.
 
         atomic: Stores all messages or none: 256 at most, with 1 MiB in all, and without `unique`.
         """

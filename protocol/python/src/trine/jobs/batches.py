@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from .. import tracing, wire
 from ..client import Caller
-from ..errors import InvalidArgument, NotColocated, NotDone, QueuePartitioned, TrineError, UnknownCommand, error_of
+from ..errors import InvalidArgument, NotColocated, NotDone, QueuePartitioned, TooLarge, TrineError, UnknownCommand, error_of
 from ..guards import before_write
 from .offers import if_offered, is_too_old
 from .options import JobOptions, headers_to_wire, with_headers
@@ -33,6 +33,10 @@ def errors_of(refused: Sequence[wire.RefusedMessages]) -> dict[int, TrineError]:
 async def send_many(caller: Caller, partitions: Partitions, messages: Sequence[Outgoing], *, atomic: bool = False) -> list[Sent]:
     """Sends messages in their order. The first error ends that. All messages of an atomic batch have the same options."""
     before_write()
+    # A node would refuse it only after the earlier parts are stored, and count from the start of its part.
+    for place, message in enumerate(messages):
+        if (size := len(message.job.enqueue.body)) > wire.VALUE_BYTES_MAX:
+            raise TooLarge(f"message {place}: body has {size} bytes, {wire.VALUE_BYTES_MAX} are allowed")
     if atomic and messages:
         job, options = messages[0]
         whole = partial(_send_whole, caller, partitions, [message.job for message in messages])

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Iterable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 from weakref import WeakKeyDictionary
@@ -84,10 +84,12 @@ class Queue:
     ) -> list[Sent]:
         """Sends several messages together, which is faster. The arguments are those of `send`, and apply to each message.
 
-        Nothing is sent if a body cannot be converted. After an error of the cluster, some of the messages may be stored.
+        Nothing is sent if a body cannot be converted or is too large. After an error of the cluster, some of the messages may be stored.
 
         atomic: Stores all messages or none: 256 at most, with 1 MiB in all, and without `unique`.
         """
+        if isinstance(bodies, (str, bytes, bytearray, memoryview, Mapping)):
+            raise TypeError(f"`send_many` takes several bodies, and would take this {type(bodies).__name__} apart: use `send`, or a list")
         job = self._job(b"", if_token, if_delivery, keep, options)
         messages = [Outgoing(job._replace(enqueue=job.enqueue._replace(body=to_bytes(body))), options) for body in bodies]
         return await send_many(self._caller, self._partitions, messages, atomic=atomic)
@@ -198,6 +200,7 @@ class Queue:
         """
         before_write()
         queues = {job.queue for job in jobs}
+        jobs = jobs if atomic else list(dict.fromkeys(jobs))  # the cluster would call the second mention a lost job
         if atomic and len(queues) > 1:
             raise NotColocated(f"the jobs are from {' and '.join(sorted(queues))}: acknowledge those of each by themselves")
         refused, step = [], len(jobs) if atomic else wire.BATCH_MAX

@@ -120,7 +120,7 @@ def _check_together(part: Any) -> None:
         case wire.MultiPut():
             _at_most("values", sum(len(put.value) for put in part.puts), wire.MULTI_BYTES_MAX)
         case wire.WriteKeys():
-            _at_most("values", sum(len(getattr(write, "value", b"")) for write in writes_of(part)), wire.MULTI_BYTES_MAX)
+            _at_most("the batch", sum(len(getattr(write, "value", b"")) for write in writes_of(part)), wire.MULTI_BYTES_MAX)
             _unique("key", [write.key for write in writes_of(part) if part.atomic])
         case wire.HandOff():
             _holds(any(part), "a hand-off does nothing: an ack, an enqueue or a lock is to be named")
