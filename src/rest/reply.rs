@@ -196,6 +196,8 @@ pub(crate) enum Failure {
     MethodNotAllowed { allow: String },
     /// The body is over the limit of bytes.
     TooLarge { bytes_max: usize },
+    /// The data of the item at this location is over the limit of bytes.
+    ItemTooLarge { at: String, bytes_max: usize },
     /// The body did not arrive in time.
     BodyTimeout,
     /// The client stopped sending the body.
@@ -247,6 +249,16 @@ impl From<Error> for Failure {
 }
 
 impl Failure {
+    /// Says which item of a list in the request has failed.
+    pub(crate) fn in_item(self, list: &str, place: &str) -> Self {
+        let at = format!("/{list}/{place}");
+        match self {
+            Self::TooLarge { bytes_max } => Self::ItemTooLarge { at, bytes_max },
+            Self::Node(error) => Self::Node(Error { message: format!("{at}: {}", error.message), ..error }),
+            other => other,
+        }
+    }
+
     pub(crate) fn into_reply(self) -> Reply {
         match self {
             Self::Invalid(problems) => {
@@ -262,6 +274,9 @@ impl Failure {
             }
             Self::TooLarge { bytes_max } => {
                 plain(StatusCode::PAYLOAD_TOO_LARGE, &format!("the limit is {bytes_max} bytes"))
+            }
+            Self::ItemTooLarge { at, bytes_max } => {
+                plain(StatusCode::PAYLOAD_TOO_LARGE, &format!("{at}: the limit is {bytes_max} bytes"))
             }
             Self::BodyTimeout => plain(StatusCode::REQUEST_TIMEOUT, "the body did not arrive in time"),
             Self::BodyCut => plain(StatusCode::BAD_REQUEST, "the connection ended before the end of the body"),

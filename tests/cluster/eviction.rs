@@ -164,3 +164,17 @@ async fn plain_writes_of_keys_with_a_marked_prefix_evict_each_other() {
     assert!(count(&clients[0], "page-large").await < 24);
     assert_eq!(clients[1].get("{e}page0").await.unwrap().value, None);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_atomic_batch_without_room_says_how_much_it_needs() {
+    let cluster = start(&[]).await;
+    let client = cluster.sandbox.patient_client(&[1]).await;
+    let put = |key: &str| KeyWrite::Put(Put { key: key.into(), value: vec![7; 600_000].into(), ..Put::default() });
+    let batch = WriteKeys { writes: vec![put("{e}a"), put("{e}b")], atomic: true, evictable: true };
+    let error = ask(&client, batch).await.unwrap_err();
+    assert!(
+        error.message.contains("'{e}b': the batch needs 1200008 bytes up to this key, there are 0 bytes"),
+        "{error}"
+    );
+    assert_eq!(count(&client, "").await, 0);
+}

@@ -73,10 +73,12 @@ impl KeyWrite {
     }
 
     fn check(&self) -> Result<(), Error> {
-        match self {
+        let checked = match self {
             Self::Put(put) => put.check(),
             Self::Delete(delete) => delete.check(),
-        }
+        };
+        // Not its place: a client may have split its caller's list. The key is cut, because it may be too long.
+        checked.map_err(|error| Error { message: format!("key '{:.64}': {}", self.key(), error.message), ..error })
     }
 }
 
@@ -125,7 +127,7 @@ specs! {
         check: [
             count("writes", writes, 1, MULTI_MAX),
             writes.iter().try_for_each(KeyWrite::check),
-            at_most("values", value_bytes(writes), MULTI_BYTES_MAX),
+            at_most("the batch", value_bytes(writes), MULTI_BYTES_MAX),
             if *atomic { check_distinct(writes) } else { Ok(()) },
         ],
         needs: [Each(writes)],

@@ -273,7 +273,10 @@ fn show(written: Written) -> Json {
 }
 
 async fn put_batch(caller: Caller<'_>, input: &mut Input) -> Answer {
-    let puts = input.entries("entries").iter_mut().map(|(_, entry)| put_of(entry).map(KeyWrite::Put));
+    let puts = input
+        .entries("entries")
+        .iter_mut()
+        .map(|(place, entry)| put_of(entry).map(KeyWrite::Put).map_err(|failure| failure.in_item("entries", place)));
     let writes = puts.collect::<Result<Vec<_>, Failure>>()?;
     write_keys(caller, WriteKeys { writes, atomic: input.flag("atomic"), evictable: input.flag("evictable") }).await
 }

@@ -93,7 +93,7 @@ pub(in crate::rest) fn reply(failure: Failure) -> Reply {
         Failure::Invalid(problems) => {
             return invalid(&problems.iter().map(|problem| (String::new(), problem.msg.clone())).collect::<Vec<_>>());
         }
-        Failure::TooLarge { .. } => ErrorCode::TooLarge,
+        Failure::TooLarge { .. } | Failure::ItemTooLarge { .. } => ErrorCode::TooLarge,
         Failure::BodyTimeout | Failure::BodyCut | Failure::SeveralHosts => ErrorCode::MalformedBody,
         Failure::ForeignPage(_) | Failure::ForeignHost(_) => ErrorCode::Forbidden,
         Failure::NotFound | Failure::MethodNotAllowed { .. } => ErrorCode::UnknownCommand,

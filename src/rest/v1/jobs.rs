@@ -304,9 +304,10 @@ async fn hold(caller: Caller<'_>, input: &mut Input) -> Answer {
 async fn join(caller: Caller<'_>, input: &mut Input) -> Answer {
     let (queue, trace) = (input.text("queue"), send::trace(caller));
     let mut members = Vec::new();
-    for (_, member) in input.entries("members") {
+    for (place, member) in input.entries("members") {
         let own = Some(member.text("queue")).filter(|own| !own.is_empty());
-        members.push(send::read_job(own.unwrap_or_else(|| queue.clone()), &trace, member)?);
+        let job = send::read_job(own.unwrap_or_else(|| queue.clone()), &trace, member);
+        members.push(job.map_err(|failure| failure.in_item("members", place))?);
     }
     let rule = send::read_join_rule(input);
     let job = Submit { join: Some(rule), ..send::read_job(queue, &trace, input)? };

@@ -1,6 +1,5 @@
 //! Sends messages.
 
-use trine_protocol::Error;
 use trine_protocol::limits::{
     BATCH_MAX, DEDUP_ID_BYTES_MAX, HEADERS_BYTES_MAX, HEADERS_MAX, JOIN_MEMBERS_MAX, ORDER_KEY_BYTES_MAX, PRIORITY_MAX,
     TENANT_BYTES_MAX, UNIQUE_KEY_BYTES_MAX,
@@ -209,10 +208,11 @@ async fn send_batch(caller: Caller<'_>, input: &mut Input) -> Answer {
     let trace = trace(caller);
     let mut batch = EnqueueBatch { queue, messages: Vec::new(), atomic: input.flag("atomic"), if_token, if_delivery };
     for (place, message) in input.entries("messages") {
-        let Transact { enqueue, headers, .. } = read(String::new(), None, &trace, message)?;
+        let locate = |failure: Failure| failure.in_item("messages", place);
+        let Transact { enqueue, headers, .. } = read(String::new(), None, &trace, message).map_err(locate)?;
         let Enqueue { body, options, .. } = *enqueue.unwrap_or_default();
         let message = BatchMessage { body, headers, options, job: None };
-        message.check().map_err(|error| Error { message: format!("/messages/{place}: {}", error.message), ..error })?;
+        message.check().map_err(|error| locate(error.into()))?;
         batch.messages.push(message);
     }
     let results = Queue::new(batch.queue.as_str()).send_batch(caller.node, &batch).await?;

@@ -98,3 +98,29 @@ fn a_batch_has_a_result_for_each_key_or_is_atomic() {
     assert_eq!(api.ok("cache/delete-batch", json!({ "keys": ["{t}a", "{t}b", "c"] }))["failed"], 0);
     assert_eq!(texts(&["{t}a", "c"]), json!([null, null]));
 }
+
+#[test]
+fn a_list_with_an_item_beyond_a_limit_is_refused_and_the_item_is_named() {
+    let api = Api::start(1);
+    let large = "x".repeat(trine_protocol::limits::VALUE_BYTES_MAX + 1);
+    let messages = json!([{ "body": { "text": "a" } }, { "body": { "text": large } }]);
+    let entries = |key: &str, text: &str| json!({ "entries": [put("a", "1", json!({})), put(key, text, json!({}))] });
+    let long_key = format!("key '{}': key has 1200 bytes", "é".repeat(64));
+    for (route, body, status, detail) in [
+        ("queue/send-batch", json!({ "queue": "q", "messages": messages }), 413, "/messages/1: the limit"),
+        (
+            "queue/join",
+            json!({ "queue": "q", "body": { "text": "a" }, "members": messages }),
+            413,
+            "/members/1: the limit",
+        ),
+        ("cache/put-batch", entries("b", &large), 413, "/entries/1: the limit"),
+        ("cache/put-batch", entries(&"é".repeat(600), "1"), 409, long_key.as_str()),
+        ("cache/delete-batch", json!({ "keys": ["a", "é".repeat(600)] }), 409, long_key.as_str()),
+    ] {
+        let answer = api.ask(route, &body);
+        assert_eq!((answer.status, &answer.json()["code"]), (status, &json!("TooLarge")), "{route}");
+        assert!(answer.text().contains(detail), "{route}: {}", answer.text());
+    }
+    assert_eq!(api.ok("cache/get", json!({ "key": "a" })), json!({}));
+}

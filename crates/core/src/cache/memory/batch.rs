@@ -128,7 +128,13 @@ impl Memory {
             let own = memory.growth(write.key(), size_of(write), &payer);
             let all = Growth { more: before.more + own.more, taken: before.taken + own.taken };
             if let Some(bytes_max) = bytes_max {
-                memory.check_room(&payer, all, bytes_max)?;
+                memory.check_room(&payer, all, bytes_max).map_err(|error| match before.more {
+                    0 => error,
+                    _ => Error {
+                        message: format!("the batch needs {} bytes up to this key, {}", all.more, error.message),
+                        ..error
+                    },
+                })?;
             }
             Ok((own, all))
         };
