@@ -159,10 +159,10 @@ async fn the_pages_need_nothing_from_elsewhere() {
         assert!(page.header("content-security-policy").unwrap().starts_with("default-src 'none'"));
         let text = page.text();
         assert!(text.contains("<title>Trine") && !text.contains("//"), "{text}");
-        let files = Vec::from_iter(text.split('"').filter(|value| value.starts_with("/docs/")));
+        let files = Vec::from_iter(text.split('"').filter(|value| value.starts_with("docs/")));
         assert!(files.len() >= 2, "{text}");
         for file in files {
-            let answer = service.get(file).await;
+            let answer = service.get(&format!("/{file}")).await;
             assert_eq!((answer.status, answer.header("content-encoding")), (200, None), "{file}");
             assert!(!answer.text().is_empty(), "{file}");
         }

@@ -17,8 +17,13 @@ const visibleAnswers = {
 
 document.documentElement.classList.toggle("dark-mode", matchMedia("(prefers-color-scheme: dark)").matches);
 
+// A proxy may serve the node under a prefix, which the description does not know.
+const root = new URL(".", location).href;
+
 SwaggerUIBundle({
-  url: "/openapi.json",
+  url: `${root}openapi.json`,
+  requestInterceptor: (request) =>
+    request.loadSpec ? request : Object.assign(request, { url: request.url.replace(`${location.origin}/`, () => root) }),
   dom_id: "#page",
   plugins: [visibleAnswers],
   // The default sends the address of the description to another site.

@@ -75,7 +75,7 @@ function fields(api, schema) {
 function heading(api) {
   return element("header", {}, element("h1", {}, `${api.info.title} ${api.info.version}`),
     element("p", {}, api.info.summary, " ", ...prose(api.info.description)),
-    element("p", {}, element("a", { href: "/docs" }, "Try it"), " · ", element("a", { href: "/openapi.json" }, "openapi.json")));
+    element("p", {}, element("a", { href: "docs" }, "Try it"), " · ", element("a", { href: "openapi.json" }, "openapi.json")));
 }
 
 function anchor(tag) {
@@ -128,7 +128,7 @@ function common(api) {
 
 async function render() {
   try {
-    const api = await (await fetch("/openapi.json")).json();
+    const api = await (await fetch("openapi.json")).json();
     const groups = operations(api);
     const chapters = groups.flatMap(({ tag, operations }) => [element("h2", { id: anchor(tag) }, tag.name),
       element("p", {}, ...prose(tag.description)), ...operations.flatMap((one) => section(api, one))]);
