@@ -3,12 +3,14 @@
 import http.client
 import json
 import shutil
+import time
 from typing import Any
 from urllib.parse import urlsplit
 
 from playwright.sync_api import Browser, Playwright
 
 Json = dict[str, Any]
+TRIES_MAX = 40
 
 
 class Refused(Exception):
@@ -20,17 +22,25 @@ class Node:
         self.url, self.token = url, token
 
     def __call__(self, route: str, **request: object) -> Json:
+        """Sends again what was not done, as while a group changes its leader."""
+        for _ in range(TRIES_MAX):
+            status, answer = self.post(route, request)
+            if status == 200:
+                return answer
+            if answer.get("outcome") != "not_done":
+                break
+            time.sleep(answer.get("retry_after_ms", 250) / 1_000)
+        raise Refused(f"{route}: {answer}")
+
+    def post(self, route: str, request: Json) -> tuple[int, Json]:
         connection = http.client.HTTPConnection(urlsplit(self.url).netloc, timeout=70)
         try:
             headers = {"authorization": f"Bearer {self.token}"} if self.token else {}
             connection.request("POST", f"/v1/{route}", json.dumps(request), headers)
             response = connection.getresponse()
-            answer: Json = json.load(response)
+            return response.status, json.load(response)
         finally:
             connection.close()
-        if response.status != 200:
-            raise Refused(f"{route}: {answer}")
-        return answer
 
     def take(self, queue: str, **more: object) -> Json:
         message: Json = self("queue/receive", queue=queue, wait_ms=30_000, **more)["messages"][0]

@@ -19,6 +19,7 @@ from playwright.sync_api import Page, expect, sync_playwright
 PICTURE = Path(__file__).parents[2] / "docs/pictures/console.png"
 # The charts need some past.
 WATCH_MS = 70_000
+PATIENCE_MS = 120_000
 
 
 def views(node: Node) -> dict[str, str]:
@@ -44,7 +45,7 @@ def take_all(page: Page, node: Node, folder: Path, wanted: dict[str, str]) -> No
     for name, address in wanted.items():
         page.goto(f"{node.url}/console/#/{address}")
         page.wait_for_timeout(7_000 if name in ("queues", "queue", "dead") else 1_500)
-        expect(page.get_by_label("Loading")).to_have_count(0)
+        expect(page.get_by_label("Loading")).to_have_count(0, timeout=PATIENCE_MS)
         for width, height in [(1440, 900), (390, 844)]:
             page.set_viewport_size({"width": width, "height": height})
             for dark in [False, True]:
@@ -77,6 +78,7 @@ def main() -> None:
             shop.stock(nodes)
             shop.bustle(nodes)
             page = chromium(playwright).new_page(viewport={"width": 1440, "height": 774})
+            page.set_default_timeout(PATIENCE_MS)
             page.goto(nodes[0].url)
             page.wait_for_timeout(WATCH_MS)
             if arguments.all:

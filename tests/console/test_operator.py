@@ -5,6 +5,7 @@ import os
 import re
 import signal
 import threading
+import time
 from urllib.parse import quote
 
 from browsing import URLS, Browsing
@@ -168,17 +169,70 @@ class Operator(Browsing):
         self.button("Delete").click()
         self.assert_accessible()
 
-    def test_the_console_works_behind_a_prefix_and_rests_in_a_hidden_tab(self) -> None:
-        asked: list[str] = []
+    def test_a_task_keeps_its_numbers_and_the_node_s_words_are_plain(self) -> None:
+        body = '{"task":"bill","args":[1970670598291982290,"7"],"kwargs":{"sum":[-1.10]}}'
+        job = self.node("queue/send", queue="bills", body={"text": body})["id"]
+        self.open("queues/bills")
+        expect(self.main).to_contain_text('bill(1970670598291982290, "7", sum=[-1.10])')
+        expect(self.main).to_contain_text("1 message is ready, and nobody asks for it.")
+        self.open(f"queues/bills/{job}")
+        expect(self.main).to_contain_text("the next consumer gets it.")
+        self.node.take("bills", consumer="1 keys", visibility_ms=600_000)
+        expect(self.main).to_contain_text("It is delivered to '1 keys' in attempt 1, with token")
 
+    def test_times_go_by_the_clock_of_the_node(self) -> None:
+        self.bury("late", "no reason")
+        self.page.clock.install(time=time.time() + 3 * 86_400)
+        self.open("queues/late?state=dead")
+        expect(self.main.locator("td time")).to_have_text(re.compile(r"^(now|(\d+ (s|min) )+ago)$"))
+
+    def test_a_wrong_address_has_a_way_back(self) -> None:
+        self.open("queues/mail/first")
+        expect(self.page).to_have_title("No such page · Trine")
+        self.open("queues?sort=colour")
+        self.main.get_by_role("link", name="Leave out its options").click()
+        expect(self.page).to_have_url(re.compile("#/queues$"))
+
+    def test_a_filter_does_not_make_the_page_rank_many_queues_more_often(self) -> None:
+        filtered: list[bool] = []
+
+        def rank(route: Route) -> None:
+            has_filter = "contains" in (route.request.post_data or "")
+            filtered.append(has_filter)
+            route.fulfill(json=self.node("queue/rank", contains="no-such-name") | {"total": 0 if has_filter else 100_000})
+
+        self.page.route("**/v1/queue/rank", rank)
+        began = time.monotonic()
+        self.open("queues?contains=no-such-name")
+        for _ in range(6):
+            self.page.wait_for_event("response", lambda response: response.url.endswith("/cluster/show"))
+        expect(self.main).to_contain_text("No queue matches")
+        # The first answer may come before the number of all queues.
+        self.assertLessEqual(sum(filtered), 2 + (time.monotonic() - began) / 30)
+
+    def serve_behind_a_prefix(self) -> None:
         def proxy(route: Route) -> None:
-            asked.append(route.request.url)
             if "/trine/" in route.request.url:
                 route.continue_(url=route.request.url.replace("/trine/", "/"))
             else:
                 route.abort()
 
         self.page.route("**/*", proxy)
+
+    def test_the_api_reference_works_behind_a_prefix(self) -> None:
+        self.serve_behind_a_prefix()
+        self.page.goto(f"{URLS[0]}/trine/docs")
+        form = self.page.locator(".opblock", has=self.page.locator('[data-path="/v1/access/show"]'))
+        form.locator(".opblock-summary-control").click()
+        expect(form.locator("textarea")).to_contain_text("{")
+        form.get_by_role("button", name="Execute").click()
+        expect(form.locator(".live-responses-table")).to_contain_text('"restricted": false')
+        self.page.get_by_role("link", name="The reference on one page").click()
+        expect(self.main).to_contain_text("/v1/lock/fence")
+        expect(self.page).to_have_url(f"{URLS[0]}/trine/redoc")
+
+    def test_the_console_works_behind_a_prefix_and_rests_in_a_hidden_tab(self) -> None:
+        self.serve_behind_a_prefix()
         self.page.clock.install()
         self.page.goto(f"{URLS[0]}/trine/console/#/schedules")
         expect(self.page.get_by_role("link", name="Healthy")).to_be_visible()
@@ -206,6 +260,11 @@ class Operator(Browsing):
         expect(self.main.get_by_role("row", name=re.compile("^node3"))).to_contain_text("No answer")
         self.assert_accessible()
         expect(own.get_by_role("alert")).to_contain_text("node3 does not answer")
+        own.get_by_role("link", name="Overview").click()
+        expect(own.get_by_role("heading", name="Groups")).to_be_visible()
+        expect(own.get_by_role("main")).not_to_contain_text("healthy")
+        own.get_by_role("link", name="Locks").click()
+        expect(own).to_have_title("Locks · Trine")
         own.get_by_role("alert").get_by_role("link", name="node2").click()
         expect(own.get_by_role("link", name="via node2")).to_be_visible()
         expect(own.get_by_role("heading", level=1)).to_have_text("Locks")

@@ -9,7 +9,7 @@ import { onChange, redraw, tracking } from "./lib/live.js";
 import { here } from "./lib/route.js";
 import { access, mustSignIn } from "./lib/session.js";
 import { closeDialog } from "./parts/dialog.js";
-import { empty } from "./parts/basics.js";
+import { empty, heading } from "./parts/basics.js";
 import { shell } from "./parts/shell.js";
 import { cacheView } from "./views/cache.js";
 import { locksView, lockView } from "./views/locks.js";
@@ -22,13 +22,16 @@ import { signInView } from "./views/sign-in.js";
 
 const app = /** @type {HTMLElement} */ (document.getElementById("app"));
 
+const noPage = () => [heading("No such page"), empty("search", "There is no such page", "The navigation lists the pages of the console.")];
+
 /** @param {string[]} path @returns {Child} */
 function view([section, name, part]) {
   switch (section) {
     case undefined:
       return overview();
     case "queues":
-      return !name ? queuesView() : part ? messageView(name, Number(part)) : queueView(name);
+      if (!part) return name ? queueView(name) : queuesView();
+      return /^[1-9]\d*$/.test(part) ? messageView(name, Number(part)) : noPage();
     case "schedules":
       return name && part ? scheduleView(name, part) : schedulesView();
     case "locks":
@@ -36,7 +39,7 @@ function view([section, name, part]) {
     case "cache":
       return cacheView(name);
     default:
-      return empty("search", "There is no such page", "The navigation lists the pages of the console.");
+      return noPage();
   }
 }
 
@@ -48,13 +51,13 @@ function draw() {
     const isKnown = access().data !== undefined;
     patch(app, [mustSignIn() ? signInView() : shell(path[0] ?? "", isKnown ? view(path) : null)]);
   });
-  const heading = app.querySelector("h1");
-  document.title = heading ? `${heading.textContent} · Trine` : "Trine";
+  const title = app.querySelector("h1");
+  document.title = title ? `${title.textContent} · Trine` : "Trine";
   if (drawnPath !== path.join("/")) {
     drawnPath = path.join("/");
     closeDialog();
     // The keyboard stays where it is if its element has outlived the view, as in a list beside its details.
-    if (!app.querySelector("main")?.contains(document.activeElement)) heading?.focus();
+    if (!app.querySelector("main")?.contains(document.activeElement)) title?.focus();
     scrollTo(0, 0);
   }
 }

@@ -12,6 +12,22 @@ export class ApiError extends Error {
   }
 }
 
+/** How far the node's clock is ahead of the browser's. */
+let aheadMs = 0;
+
+/** The time on the node's clock, which has made the instants in its answers. */
+export const nodeNowMs = () => Date.now() + aheadMs;
+
+/**
+ * Corrects the clock as little as an answer allows: its `Date` has whole seconds, and is from some time during the request.
+ * @param {Response} response
+ * @param {number} askedMs
+ */
+function setClock(response, askedMs) {
+  const dateMs = Date.parse(response.headers.get("date") ?? "");
+  if (dateMs) aheadMs = Math.min(Math.max(aheadMs, dateMs - Date.now()), dateMs + 1_000 - askedMs);
+}
+
 /** The token of this tab. It ends with the tab. */
 export const token = () => sessionStorage.getItem(TOKEN);
 
@@ -30,6 +46,7 @@ export function setToken(text) {
 export async function call(route, request, bearer = token()) {
   const late = new AbortController();
   setTimeout(() => late.abort(), ANSWER_MS_MAX);
+  const askedMs = Date.now();
   let response, answer;
   try {
     response = await fetch(`../v1/${route}`, {
@@ -38,6 +55,7 @@ export async function call(route, request, bearer = token()) {
       body: JSON.stringify(request),
       signal: late.signal,
     });
+    setClock(response, askedMs);
     answer = await response.json();
   } catch {
     // Only a proxy answers without JSON.

@@ -34,12 +34,15 @@ export const queueHref = (line) => href(["queues", line.queue], { state: STATE_N
 export const partitionName = (queue, partition) => (partition === undefined ? queue : `${queue}#${partition}`);
 
 /**
- * A ranking goes through all queues, so the more there are, the less often the page asks.
- * @param {object} request
+ * A ranking goes through all queues, even with a filter. So the more there are, the less often the page asks.
+ * @param {Record<string, unknown>} request
  * @param {import("./live.js").Options<Ranking>} options
  */
-export const ranking = (request, options) =>
-  live("queue/rank", request, { everyMs: ({ total }) => Math.min(30_000, Math.max(2_000, total / 2)), ...options });
+export function ranking(request, options) {
+  const all = request.contains ? live("queue/rank", { count_max: 1 }, { everyMs: 60_000 }) : undefined;
+  const everyMs = (/** @type {Ranking} */ { total }) => Math.min(30_000, Math.max(2_000, (all?.data?.total ?? total) / 2));
+  return live("queue/rank", request, { everyMs, ...options });
+}
 
 /**
  * Counters start again with a new leader, which leaves no rate.

@@ -1,7 +1,9 @@
 // The small parts of every view: headings, cards, buttons, notices, and the states without data.
 
+import { nodeNowMs } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { count, instant, relative, sentence } from "../lib/format.js";
+import { here, href } from "../lib/route.js";
 import { access } from "../lib/session.js";
 import { icon } from "./icons.js";
 
@@ -20,7 +22,7 @@ export function heading(title, { trail, badges, about, actions } = {}) {
         h(
           "nav.trail",
           { "aria-label": "Breadcrumbs" },
-          trail.map(([name, href]) => [h("a", { href }, name), icon("right")]),
+          trail.map(([name, address]) => [h("a", { href: address }, name), icon("right")]),
         ),
       h("div.title", h("h1", { tabindex: -1 }, title), badges),
       about && h("p.muted", about),
@@ -79,7 +81,16 @@ export const facts = (rows) =>
 export const figure = (number, tone) => h("span", { class: number === 0 ? "zero" : tone && `toned ${tone}` }, count(number));
 
 /** @param {number} atMs */
-export const moment = (atMs) => h("time", { title: instant(atMs), datetime: new Date(atMs).toISOString() }, relative(atMs));
+export const moment = (atMs) => h("time", { title: instant(atMs), datetime: new Date(atMs).toISOString() }, relative(atMs - nodeNowMs()));
+
+/** @param {{ code: string, message: string }} error */
+function failed({ code, message }) {
+  if (code !== "InvalidArgument")
+    return empty("warning", code === "Forbidden" ? "Not allowed" : "This cannot be shown now", sentence(message));
+  const { path, query } = here();
+  const back = Object.keys(query).length > 0 && h("a", { href: href(path) }, "Leave out its options");
+  return empty("search", "The address has a mistake", [sentence(message), " ", back]);
+}
 
 /**
  * Draws an answer, or its wait or its error. An answer that could not be refreshed stays below the error.
@@ -89,7 +100,7 @@ export const moment = (atMs) => h("time", { title: instant(atMs), datetime: new 
  */
 export function loaded({ data, error, isStale }, draw, lines = 3) {
   if (data === undefined) {
-    if (error) return empty("warning", error.code === "Forbidden" ? "Not allowed" : "This cannot be shown now", sentence(error.message));
+    if (error) return failed(error);
     return h(
       "div.skeleton",
       { key: "wait", role: "img", "aria-label": "Loading" },

@@ -63,7 +63,7 @@ export function chart(title, unit, samples, lines, format, topMin = 1) {
   };
   return card(
     title,
-    share !== undefined && shown ? relative(shown.atMs) : unit,
+    share !== undefined && shown ? relative(shown.atMs - Date.now()) : unit,
     h(
       "dl.legend",
       lines.map(([name, label, tone]) => {

@@ -84,11 +84,12 @@ export const block = (content, kind) => h("pre.block", { tabindex: 0, class: kin
  */
 export function preview({ text, base64 = "" }) {
   if (text === undefined) return `binary, ${bytes((base64.replace(/=+$/, "").length * 0.75) | 0)}`;
-  const { task, args, kwargs } = (text.length < 10 * PREVIEW_MAX && parsed(text)) || {};
-  if (typeof task !== "string" || !Array.isArray(args ?? [])) return text.slice(0, PREVIEW_MAX) || "(empty)";
-  const named = Object.entries(kwargs ?? {}).map(([name, value]) => `${name}=${JSON.stringify(value)}`);
-  return `${task}(${[...(args ?? []).map((/** @type {unknown} */ value) => JSON.stringify(value)), ...named].join(", ")})`.slice(
-    0,
-    PREVIEW_MAX,
-  );
+  const isTask = text.length < 10 * PREVIEW_MAX && typeof parsed(text)?.task === "string";
+  // A parser would round long numbers, so each passes it as a string that begins with a NUL.
+  const guarded = (/** @type {string} */ token) => (/^-?\d/.test(token) ? `"\\u0000${token}"` : token);
+  const written = (/** @type {unknown} */ value) => JSON.stringify(value).replace(/"\\u0000(-?\d[\d.eE+-]*)"/g, "$1");
+  const { task, args, kwargs } = (isTask && parsed(text.replace(TOKENS, guarded))) || {};
+  if (!isTask || !Array.isArray(args ?? []) || typeof (kwargs ?? {}) !== "object") return text.slice(0, PREVIEW_MAX) || "(empty)";
+  const named = Object.entries(kwargs ?? {}).map(([name, value]) => `${name}=${written(value)}`);
+  return `${task}(${[...(args ?? []).map(written), ...named].join(", ")})`.slice(0, PREVIEW_MAX);
 }

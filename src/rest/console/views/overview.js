@@ -21,7 +21,8 @@ export function overview() {
   const [oldest, dead] = may("queue:look") ? [top("oldest_ready_ms"), top("dead")] : [];
   return [
     heading("Overview", { actions: state.data && h("span.muted.wide", "Cluster ", h("code", state.data.cluster_id)) }),
-    loaded(state, (data) => verdict(data, dead?.data?.sums.dead ?? 0), 1),
+    // Without its node, the page cannot know that all is well.
+    !(state.data && state.error?.code === "NoAnswer") && loaded(state, (data) => verdict(data, dead?.data?.sums.dead ?? 0), 1),
     oldest && totals(oldest.data?.sums),
     may("node:metrics")
       ? charts(state.samples)
@@ -52,7 +53,7 @@ function verdict({ problems, warnings, nodes }, dead) {
       { role: "status" },
       h("strong", withCode(first ?? "The cluster is healthy.")),
       advice.length > 0 && h("p", withCode(advice.join(" "))),
-      !first && h("span.muted", well),
+      !first && [" ", h("span.muted", well)],
       others.length > 0 &&
         h(
           "ul",
