@@ -38,7 +38,7 @@
 //! | `Sharers` | 3 | 2 writes, 1 read, 1 repeat | 24,353, all | 29 |
 //! | `Refill` | 2 of 3 | 2 writes, 3 reads, 1 repeat | 22,129, all | 23 |
 //! | `Modified` | 3 | 2 writes, 1 read, 1 write-back | 102,716, all | 33 |
-//! | `Grant` | 3 | 1 write, 1 read, 1 repeat, 1 client gives up | 12,677, all | 23 |
+//! | `Grant` | 3 | 1 write, 1 read, 1 repeat, 1 client gives up | 18,316, all | 23 |
 //! | `Lapse` | 2 of 3 | 1 write, 1 read, 3 moves of the clock | over 790,516 | 29 |
 //! | `LateRenewal` | 2 of 3 | 1 write, 1 read, 2 moves | over 747,050 | 26 |
 //! | `LateGrant` | 2 of 3 | 1 write, 1 read, 2 moves | over 868,530 | 28 |
@@ -54,7 +54,7 @@
 //! | `Lagging` | 3 | 1 read, 1 move, 1 election | 691,335, all | 29 |
 //! | `Cramped` | 2, 2 keys | 2 writes, 1 read | 57,411, all | 24 |
 //! | `TwoKeys` | 2, 2 keys | 2 writes, 2 reads, 1 repeat | over 843,019 | 25 |
-//! | `Deleted` | 3 | 1 write, 1 deletion, 1 read | 4,381, all | 23 |
+//! | `Deleted` | 3 | 1 write, 1 deletion, 1 read | 4,577, all | 23 |
 //! | `Refused` | 3 | 1 write, 1 read, 1 move, 1 entry refused | 135,801, all | 28 |
 //! | `Drained` | 3 | 1 write, 1 move, 1 election, 1 node goes | over 736,533 | 31 |
 //!
@@ -212,7 +212,7 @@ walks! {
     copies_are_invalidated: Sharers at_least 18_000;
     a_reader_misses_again_and_again: Refill at_least 16_000;
     an_owner_is_snooped: Modified at_least 19_000;
-    a_grant_is_on_its_way: Grant all 12_677;
+    a_grant_is_on_its_way: Grant all 18_316;
     leases_run_out: Lapse at_least 25_000;
     a_renewal_is_late: LateRenewal at_least 22_000;
     a_grant_outlives_its_lease: LateGrant at_least 24_000;
@@ -228,7 +228,7 @@ walks! {
     a_log_is_applied_late: Lagging at_least 17_000;
     lines_need_room: Cramped at_least 19_000;
     two_keys: TwoKeys at_least 22_000;
-    a_key_is_deleted: Deleted all 4_381;
+    a_key_is_deleted: Deleted all 4_577;
     an_entry_is_refused: Refused at_least 17_000;
     a_node_goes: Drained at_least 21_000;
     batches_meet_lines: Batched at_least 1_000;
