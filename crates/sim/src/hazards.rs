@@ -42,6 +42,8 @@ pub struct Hazards {
     /// Whether the operator removes nodes by force down to the last one, and a voter restarts just as it becomes the
     /// only one.
     pub sole_voters: bool,
+    /// Whether most nodes go back to the old version just as the level first rises. No seed draws this.
+    pub goes_back: bool,
     /// Whether messages between nodes stay as slow as they are after everything else has healed.
     pub distant: bool,
     /// No node, link or disk fails. So a node must take back whatever a client that hung up has won.

@@ -110,6 +110,7 @@ impl Cluster {
             let delay_us = self.hazard_random.below(2 * self.swarm.disk.sync_us.1);
             self.schedule.after(delay_us, Event::Restart { place, boot: self.nodes[place].boots });
         }
+        self.go_back_at_a_rise(place, group);
         self.charge(place, group, entries, records)?;
         if std::mem::take(&mut self.nodes[place].pause_armed) {
             self.pause(place, vec![(group, effects)]);

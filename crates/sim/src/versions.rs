@@ -11,10 +11,13 @@
 //! # Caveats
 //! - Nodes learn which versions the others run even if a partition separates them.
 
+use std::collections::BTreeSet;
+
 use trine_core::ids::GroupId;
 use trine_core::level;
 use trine_core::node::effect::Input;
 use trine_core::node::{Command, Timing};
+use trine_core::raft::Entry;
 use trine_core::random::Random;
 
 use super::checker::Check;
@@ -41,6 +44,8 @@ pub(crate) struct Versions {
     pub(crate) two: bool,
     /// Whether the cluster stays at the first feature level, as one of the first release that nobody upgrades.
     first: bool,
+    /// The nodes whose next start installs the old version. None until the level is about to rise.
+    going_back: Option<BTreeSet<NodeIndex>>,
 }
 
 impl Versions {
@@ -49,7 +54,7 @@ impl Versions {
         let mut random = Random::new(seed ^ STREAM);
         let drawn = random.chance(PER_MILLE) && draws;
         let two = swarm.two_versions || drawn;
-        Self { random, two, first: !two && seed % 8 == 7 }
+        Self { random, two, first: !two && seed % 8 == 7, going_back: None }
     }
 
     /// When a cluster that can have a higher feature level has it: with two versions after a while, and otherwise at
@@ -63,6 +68,12 @@ impl Versions {
     pub(crate) fn may_rise(&self) -> bool {
         !self.first
     }
+}
+
+/// Whether the entry raises the cluster to the level that only the next version knows.
+fn raises(entry: &Entry) -> bool {
+    let Ok(Some(command)) = Command::read(entry, u32::MAX) else { return false };
+    command.level() >= level::REHEARSAL && matches!(command, Command::Upgrade(_) | Command::Found(_))
 }
 
 impl Cluster {
@@ -83,6 +94,24 @@ impl Cluster {
         }
     }
 
+    /// If a replica has just appended the first entry that raises the level, most nodes restart with the old version
+    /// while that entry is on its way.
+    pub(crate) fn go_back_at_a_rise(&mut self, place: NodeIndex, group: GroupId) {
+        if !self.swarm.hazards.goes_back || self.versions.going_back.is_some() {
+            return;
+        }
+        let raft = self.nodes[place].replicas.get(&group).and_then(|replica| replica.raft());
+        if !raft.and_then(|raft| raft.entry(raft.last_index())).is_some_and(raises) {
+            return;
+        }
+        let places: BTreeSet<NodeIndex> = (0..self.nodes.len()).filter(|_| self.versions.random.chance(700)).collect();
+        for &place in &places {
+            let delay_us = self.versions.random.below(2 * (self.swarm.disk.sync_us.1 + self.swarm.network.delay_us.1));
+            self.schedule.after(delay_us, Event::Restart { place, boot: self.nodes[place].boots });
+        }
+        self.versions.going_back = Some(places);
+    }
+
     /// Chooses the version for a node that is about to start.
     pub(crate) fn choose_version(&mut self, place: NodeIndex) {
         if !self.versions.two {
@@ -90,7 +119,8 @@ impl Cluster {
         }
         let needed = self.nodes[place].roster.level() >= level::REHEARSAL || self.nodes[place].too_old;
         let late_per_mille = 1_000 * self.now_us() / self.options.faulty_us.max(1);
-        let next = self.versions.random.chance(300 + late_per_mille) || self.phase != Phase::Faulty;
+        let goes_back = self.versions.going_back.as_mut().is_some_and(|places| places.remove(&place));
+        let next = (self.versions.random.chance(300 + late_per_mille) && !goes_back) || self.phase != Phase::Faulty;
         self.nodes[place].next_version = next || needed;
         let version = if next || needed { "next" } else { "old" };
         self.note(|| format!("n{place} runs the {version} version"));
@@ -131,7 +161,6 @@ impl Cluster {
     /// The level has risen once its entry is committed. No list of nodes shows that yet if the first node to apply the
     /// entry went back to the old version after it was proposed.
     fn has_level_risen(&self) -> bool {
-        let raises = |entry| matches!(Command::read(entry, u32::MAX), Ok(Some(command)) if command.level() >= level::REHEARSAL && matches!(command, Command::Upgrade(_) | Command::Found(_)));
         let logs = self.nodes.iter().filter_map(|node| node.replicas.get(&GroupId(0))?.raft());
         let mut committed =
             logs.flat_map(|raft| (raft.base().index + 1..=raft.commit()).filter_map(|index| raft.entry(index)));

@@ -206,27 +206,14 @@ fn every_bug_is_in_the_bank() {
     assert_eq!((by_seed, by_model), (of_the_bank, of_the_model));
 }
 
-/// Runs a seed that has to pass, with the old disks and transactions that it draws, and returns its trace.
-fn trace_of<const SEED: u64, const TWO_VERSIONS: bool>() -> String {
-    let adjust = |swarm: &mut trine_sim::Swarm| {
-        swarm.choose_old_copies(SEED);
-        swarm.choose_transactions(SEED);
-        swarm.two_versions = TWO_VERSIONS;
-    };
-    let report = trine_sim::run(SEED, &Options { adjust: Some(adjust), trace: true, ..Options::default() });
-    assert_eq!(report.violation, None, "seed {SEED}");
-    report.trace.join("\n")
-}
-
 #[test]
 fn a_node_that_goes_back_while_the_level_rises_stops_and_the_cluster_recovers() {
-    for trace in [
-        trace_of::<10_782, true>(),
-        trace_of::<11_867, true>(),
-        trace_of::<18_748, true>(),
-        trace_of::<39_410, true>(),
-        trace_of::<39_697, true>(),
-    ] {
-        assert!(trace.lines().any(|line| line.contains("is too old") && line.contains("cannot read entry")));
-    }
+    let adjust = |swarm: &mut trine_sim::Swarm| (swarm.two_versions, swarm.hazards.goes_back) = (true, true);
+    let options = Options { adjust: Some(adjust), trace: true, ..Options::default() };
+    let has_a_stop = |seed: &u64| {
+        let report = trine_sim::run(*seed, &options);
+        assert_eq!(report.violation, None, "seed {seed}");
+        report.trace.iter().any(|line| line.contains("is too old") && line.contains("cannot read entry"))
+    };
+    assert_eq!((0..50).filter(has_a_stop).take(5).count(), 5, "too few seeds stop a node at a newer entry");
 }
