@@ -185,6 +185,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         frame.append_to(&mut self.outgoing)
     }
 
+    /// Encodes a frame for another node into the write buffer. Returns its length.
+    pub(super) fn put_peer(&mut self, body: impl FnOnce(&mut Vec<u8>)) -> Result<usize, FrameError> {
+        let before = self.outgoing.len();
+        Frame::append_peer(&mut self.outgoing, body)?;
+        Ok(self.outgoing.len() - before)
+    }
+
     /// Encodes an answer into the write buffer. Returns false, with the buffer unchanged, if the answer is too large
     /// for a frame, or if there is no memory for it beside `waiting_bytes`.
     pub(super) fn put_response(&mut self, id: u64, response: &Response, waiting_bytes: usize) -> bool {

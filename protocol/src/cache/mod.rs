@@ -108,6 +108,7 @@ pub struct Put {
     /// 1 to [`crate::limits::KEY_BYTES_MAX`] bytes.
     pub key: String,
     /// At most [`crate::limits::VALUE_BYTES_MAX`] bytes.
+    #[serde(deserialize_with = "crate::codec::sliced")]
     pub value: Bytes,
     /// The condition of the write.
     #[serde(default)]

@@ -25,6 +25,7 @@
 
 mod decoder;
 mod malformed;
+mod sliced;
 
 use std::cell::Cell;
 
@@ -37,6 +38,8 @@ use crate::error::{Error, ErrorCode};
 
 use decoder::{Decoder, UnknownFields};
 use malformed::Malformed;
+pub use sliced::decode_sliced;
+pub(crate) use sliced::sliced;
 
 /// The largest message after which a thread keeps its buffer.
 const SCRATCH_BYTES_MAX: usize = 128 * 1024;
@@ -71,7 +74,8 @@ pub fn encode_to_vec<T: Serialize>(message: &T) -> Vec<u8> {
 }
 
 /// Appends a message to `bytes`.
-pub(crate) fn encode_into<T: Serialize>(message: &T, bytes: &mut Vec<u8>) {
+#[doc(hidden)]
+pub fn encode_into<T: Serialize>(message: &T, bytes: &mut Vec<u8>) {
     rmp_serde::encode::write(bytes, message).expect("our own messages have a MessagePack form");
 }
 

@@ -175,6 +175,15 @@ impl Frame {
         append(buffer, Kind::Request, id, request.command().code(), |buffer| request.encode_into(header, buffer))
     }
 
+    /// Appends the bytes of [`Frame::peer`] to a buffer, with the body that `body` appends.
+    ///
+    /// # Errors
+    /// As [`Frame::append_to`].
+    #[doc(hidden)]
+    pub fn append_peer(buffer: &mut Vec<u8>, body: impl FnOnce(&mut Vec<u8>)) -> Result<(), FrameError> {
+        append(buffer, Kind::Peer, 0, 0, body)
+    }
+
     /// Appends the bytes of [`Frame::response`] to a buffer, without a copy in between.
     ///
     /// # Errors

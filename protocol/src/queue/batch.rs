@@ -43,6 +43,7 @@ pub struct EnqueueBatch {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BatchMessage {
     /// At most [`crate::limits::VALUE_BYTES_MAX`] bytes.
+    #[serde(deserialize_with = "crate::codec::sliced")]
     pub body: Bytes,
     /// As in [`super::Transact::headers`].
     #[serde(default)]

@@ -5,85 +5,44 @@
 //! filled in last.
 //!
 //! # Invariants
-//! - A frame never exceeds the protocol's limit. If a body would grow beyond [`BATCH_BYTES_MAX`], the message goes into
-//!   the next one.
+//! - A body beyond [`BATCH_BYTES_MAX`] has one message. So if a frame exceeds the protocol's limit, only that one is lost.
 //! - Decoding applies the depth limit of every body of the protocol.
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use trine_core::ids::GroupId;
 use trine_core::node::message::{GroupMessage, PeerBatch};
-use trine_protocol::limits::FRAME_BYTES_MAX;
-use trine_protocol::{Error, codec, frame};
+use trine_protocol::{Error, codec};
 
 /// Bytes from which a body takes no further message: as much as one append, so that a heartbeat never waits behind
 /// several.
 pub const BATCH_BYTES_MAX: usize = 1024 * 1024;
-/// The largest body that a frame can hold.
-const BODY_BYTES_MAX: usize = FRAME_BYTES_MAX - frame::HEADER_BYTES;
 /// MessagePack's header of an array with one element, the list of messages.
 const ARRAY_OF_ONE: u8 = 0x91;
 /// MessagePack's header of an array with a count of four bytes.
 const ARRAY_32: u8 = 0xdd;
 const HEADER_BYTES: usize = 6;
 
-/// A body that is being built.
-#[derive(Debug)]
-pub struct Batch {
-    body: Vec<u8>,
-    count: u32,
-}
-
-/// A message that is too large for a frame. The limits of its parts should prevent that.
-#[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a message between nodes of {bytes} bytes does not fit a frame")]
-pub struct MessageTooLarge {
-    /// The size of the message.
-    pub bytes: usize,
-}
-
-impl Default for Batch {
-    fn default() -> Self {
-        let mut body = Vec::with_capacity(1024);
-        body.extend([ARRAY_OF_ONE, ARRAY_32, 0, 0, 0, 0]);
-        Self { body, count: 0 }
-    }
-}
-
-impl Batch {
-    /// Adds a message. If the body is full, returns it, and starts the next one with the message.
-    ///
-    /// # Errors
-    /// [`MessageTooLarge`]; the batch is unchanged.
-    pub fn add(
-        &mut self,
-        group: GroupId,
-        message: &Arc<GroupMessage>,
-    ) -> Result<Option<(Bytes, u32)>, MessageTooLarge> {
-        let start = self.body.len();
-        rmp_serde::encode::write(&mut self.body, &(group, &**message)).expect("our own types have a MessagePack form");
-        let bytes = self.body.len() - start;
-        if HEADER_BYTES + bytes > BODY_BYTES_MAX {
-            self.body.truncate(start);
-            return Err(MessageTooLarge { bytes });
+/// Appends a body with as many of the first messages as belong into one frame, at least one. Returns their number.
+pub fn put_body(buffer: &mut Vec<u8>, messages: &[(GroupId, Arc<GroupMessage>)]) -> usize {
+    let start = buffer.len();
+    buffer.extend([ARRAY_OF_ONE, ARRAY_32, 0, 0, 0, 0]);
+    let mut count = 0u32;
+    for (group, message) in messages {
+        let before = buffer.len();
+        codec::encode_into(&(group, &**message), buffer);
+        if count > 0 && buffer.len() - start > BATCH_BYTES_MAX {
+            buffer.truncate(before);
+            break;
         }
-        if self.count > 0 && self.body.len() > BATCH_BYTES_MAX {
-            let mut next = Self::default();
-            next.body.extend_from_slice(&self.body[start..]);
-            next.count = 1;
-            self.body.truncate(start);
-            return Ok(std::mem::replace(self, next).finish());
+        count += 1;
+        // The next message is likely to be as long, and would be encoded in vain.
+        if (buffer.len() - start) + (buffer.len() - before) > BATCH_BYTES_MAX {
+            break;
         }
-        self.count += 1;
-        Ok(None)
     }
-
-    /// The body and its number of messages, unless it is empty.
-    pub fn finish(mut self) -> Option<(Bytes, u32)> {
-        self.body[HEADER_BYTES - 4..HEADER_BYTES].copy_from_slice(&self.count.to_be_bytes());
-        (self.count > 0).then(|| (Bytes::from(self.body), self.count))
-    }
+    buffer[start + HEADER_BYTES - 4..start + HEADER_BYTES].copy_from_slice(&count.to_be_bytes());
+    count as usize
 }
 
 /// Decodes a body.
@@ -96,6 +55,7 @@ pub fn decode(body: &[u8]) -> Result<PeerBatch, Error> {
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
     use trine_core::cache::{BusMessage, LeaseTag, ToHome, Versioned};
     use trine_core::ids::NodeId;
     use trine_core::node::message::Forward;
@@ -142,16 +102,20 @@ mod tests {
         let batches: Vec<PeerBatch> = frames.iter().map(|(body, _)| decode(body).unwrap()).collect();
         for (batch, (body, count)) in batches.iter().zip(frames) {
             assert_eq!(batch.messages.len(), *count as usize);
-            assert!(body.len() <= BODY_BYTES_MAX);
+            assert!(body.len() <= BATCH_BYTES_MAX || *count == 1);
         }
         batches.into_iter().flat_map(|batch| batch.messages).collect()
     }
 
-    fn write(messages: &[(GroupId, Arc<GroupMessage>)]) -> Vec<(Bytes, u32)> {
-        let mut batch = Batch::default();
-        let mut frames: Vec<_> =
-            messages.iter().filter_map(|(group, message)| batch.add(*group, message).unwrap()).collect();
-        frames.extend(batch.finish());
+    fn write(mut messages: &[(GroupId, Arc<GroupMessage>)]) -> Vec<(Bytes, u32)> {
+        let mut frames = Vec::new();
+        while !messages.is_empty() {
+            let mut buffer = b"an earlier frame".to_vec();
+            let start = buffer.len();
+            let count = put_body(&mut buffer, messages);
+            frames.push((Bytes::from(buffer.split_off(start)), count as u32));
+            messages = &messages[count..];
+        }
         frames
     }
 
@@ -176,18 +140,9 @@ mod tests {
             .map(|m| (GroupId(1), m))
             .into();
         let frames = write(&messages);
-        assert_eq!(frames.iter().map(|(_, count)| *count).collect::<Vec<_>>(), [2, 2, 1, 1]);
+        assert_eq!(frames.iter().map(|(_, count)| *count).collect::<Vec<_>>(), [2, 1, 1, 1, 1]);
         let expected: Vec<_> = messages.iter().map(|(group, message)| (*group, (**message).clone())).collect();
         assert_eq!(read(&frames), expected);
-    }
-
-    #[test]
-    fn a_message_over_the_frame_is_refused_and_the_others_stay() {
-        let mut batch = Batch::default();
-        assert_eq!(batch.add(GroupId(1), &vote(1)), Ok(None));
-        assert!(batch.add(GroupId(1), &append(FRAME_BYTES_MAX)).is_err());
-        assert_eq!(read(&[batch.finish().unwrap()]), [(GroupId(1), (*vote(1)).clone())]);
-        assert_eq!(Batch::default().finish(), None);
     }
 
     #[test]

@@ -39,7 +39,7 @@ use crate::metrics;
 use crate::tls::{Dialer, Socket};
 use crate::transport::{Connection, NodeIdentity};
 
-use super::batch::Batch;
+use super::batch;
 use super::{Age, PeerHandler};
 
 /// Messages that wait for one peer; further ones are dropped. A leader has at most 64 appends in flight per group and
@@ -315,7 +315,7 @@ impl PeerSender {
                         taken.push(queued);
                     }
                     recent = recent / 2 + taken.len();
-                    put_batches(&mut connection, &mut taken)?;
+                    put_batches(&mut connection, &mut taken);
                 }
                 progress = connection.progress(true) => {
                     let progress = progress?;
@@ -411,20 +411,18 @@ async fn connect<H: PeerHandler>(
     timeout(CONNECT_TIMEOUT, connecting).await.unwrap_or(Err(LinkError::Silent(CONNECT_TIMEOUT)))
 }
 
-fn put_batches(connection: &mut Connection<Socket>, taken: &mut Vec<Queued>) -> Result<(), LinkError> {
-    let mut batch = Batch::default();
-    let mut put = |full: Option<(bytes::Bytes, u32)>| -> Result<(), LinkError> {
-        let Some((body, count)) = full else { return Ok(()) };
-        let frame = Frame::peer(body);
-        let sent = &metrics::node().sent;
-        sent.frames.increment(1);
-        sent.bytes.increment(frame.wire_bytes() as u64);
-        sent.messages.increment(count.into());
-        Ok(connection.put_frame(&frame)?)
-    };
-    for (group, message) in taken.drain(..) {
-        match batch.add(group, &message) {
-            Ok(full) => put(full)?,
+fn put_batches(connection: &mut Connection<Socket>, taken: &mut Vec<Queued>) {
+    let mut rest = &taken[..];
+    while let Some((group, _)) = rest.first() {
+        let mut count = 0;
+        match connection.put_peer(|buffer| count = batch::put_body(buffer, rest)) {
+            Ok(bytes) => {
+                let sent = &metrics::node().sent;
+                sent.frames.increment(1);
+                sent.bytes.increment(bytes as u64);
+                sent.messages.increment(count as u64);
+            }
+            // The limits of a message's parts should prevent that.
             Err(error) => {
                 metrics::node().dropped_full.increment(1);
                 if let Some(suppressed) = log_limit::allow("message too large") {
@@ -432,8 +430,9 @@ fn put_batches(connection: &mut Connection<Socket>, taken: &mut Vec<Queued>) -> 
                 }
             }
         }
+        rest = &rest[count..];
     }
-    put(batch.finish())
+    taken.clear();
 }
 
 /// Reads the answers on a connection that carries messages in one direction: pongs, and a goodbye.

@@ -213,14 +213,14 @@ impl<M: Medium> BodyFiles<M> {
         if !self.active.as_ref().is_some_and(fits) {
             self.begin(record)?;
         }
+        if self.active.as_ref().is_some_and(|active| active.buffer.len() + record as usize > BUFFER_BYTES_MAX) {
+            self.write()?;
+        }
         let active = self.active.as_mut().expect("it was begun");
         let offset = active.written + active.buffer.len() as u64;
         Record { group, id, body }.put(&mut active.buffer, active.number, offset);
         active.synced = false;
         let number = active.number;
-        if active.buffer.len() >= BUFFER_BYTES_MAX {
-            self.write()?;
-        }
         Ok(BodyLocation { file: number, offset, bytes: u32::try_from(body.len()).expect("a body is far below 4 GiB") })
     }
 

@@ -221,6 +221,13 @@ pub(super) struct Position {
 
 /// Appends a record to `buffer` and returns its CRC.
 pub(super) fn put_record(buffer: &mut Vec<u8>, owner: &Owner, at: Position, kind: Kind, payload: &[u8]) -> u32 {
+    let crc = put_header(buffer, owner, at, kind, payload);
+    buffer.extend_from_slice(payload);
+    crc
+}
+
+/// The same without the payload, which has to follow.
+pub(super) fn put_header(buffer: &mut Vec<u8>, owner: &Owner, at: Position, kind: Kind, payload: &[u8]) -> u32 {
     let length = u32::try_from(payload.len()).expect("bounded by RECORD_BYTES_MAX");
     let mut header = [0; RECORD_HEADER_BYTES];
     header[..4].copy_from_slice(&length.to_be_bytes());
@@ -231,7 +238,6 @@ pub(super) fn put_record(buffer: &mut Vec<u8>, owner: &Owner, at: Position, kind
     let crc = checksum(owner, at.segment, at.offset, &header[..28], payload);
     header[28..].copy_from_slice(&crc.to_be_bytes());
     buffer.extend_from_slice(&header);
-    buffer.extend_from_slice(payload);
     crc
 }
 
@@ -273,9 +279,9 @@ struct WriteIn {
 
 /// Encodes the payload of a [`Kind::Write`]. `suffix_kept` says whether the entries after its snapshot stay. It is
 /// stored because recovery may no longer have the entry that decides it.
-pub(super) fn encode_write(write: &Write, suffix_kept: bool) -> Vec<u8> {
+pub(super) fn encode_write(write: &Write, suffix_kept: bool, payload: &mut Vec<u8>) {
     let raft = write.raft.as_ref();
-    trine_core::record::encode(&WriteOut {
+    let out = WriteOut {
         group: write.group,
         hard_state: raft.and_then(|raft| raft.hard_state),
         truncate_from: raft.and_then(|raft| raft.truncate_from),
@@ -283,7 +289,9 @@ pub(super) fn encode_write(write: &Write, suffix_kept: bool) -> Vec<u8> {
         entries: raft.map_or(&[], |raft| &raft.entries),
         journal: &write.journal,
         compact: write.compact.as_ref(),
-    })
+    };
+    payload.clear();
+    codec::encode_into(&out, payload);
 }
 
 /// Decodes the payload of [`encode_write`]: the write, and whether the entries after its snapshot stay.

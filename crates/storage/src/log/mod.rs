@@ -61,7 +61,7 @@ use super::fold::{Fold, RecordLocation};
 use super::identity::Identity;
 use super::{LogRecovered, LogStore, StorageError};
 use format::{Base, Kind, Mark, Owner, Position, RECORD_HEADER_BYTES, SEGMENT_HEADER_BYTES};
-use format::{SegmentHeader, put_record};
+use format::{SegmentHeader, put_header, put_record};
 pub use medium::{Folder, Medium, MediumFile};
 pub use segment::segment_number;
 use segment::{Directory, Segment, Spare};
@@ -71,6 +71,8 @@ use segment::{Directory, Segment, Spare};
 pub const SEGMENT_BYTES: u64 = 16 * 1024 * 1024;
 /// Bytes buffered in memory before they are written without a sync; far more than a normal round.
 const BUFFER_BYTES_MAX: usize = 8 * 1024 * 1024;
+/// The memory of a larger write is not kept for the next one.
+const PAYLOAD_KEPT_BYTES_MAX: usize = 1024 * 1024;
 /// A segment's live records are carried only once this many segments follow it: most of them die by themselves before.
 pub const CARRY_AGE_SEGMENTS: u64 = 4;
 /// Bytes carried after one round, at least one record; more if the round itself was larger.
@@ -99,6 +101,8 @@ pub struct SegmentLog<M: Medium = Folder> {
     options: LogOptions,
     segment: Segment<M>,
     spare: Option<Spare<M>>,
+    /// Memory in which the next write is encoded.
+    payload: Vec<u8>,
     /// The state of each group's log, which knows only the locations of its entries.
     groups: BTreeMap<GroupId, Fold>,
     next_sequence: u64,
@@ -184,6 +188,7 @@ impl<M: Medium> SegmentLog<M> {
             options,
             segment,
             spare: None,
+            payload: Vec::new(),
             groups: index,
             next_sequence: recovery.next_sequence,
             previous_crc: recovery.previous_crc,
@@ -212,6 +217,7 @@ impl<M: Medium> SegmentLog<M> {
             options,
             segment,
             spare: None,
+            payload: Vec::new(),
             groups: BTreeMap::new(),
             next_sequence: 2,
             previous_crc,
@@ -262,8 +268,12 @@ impl<M: Medium> SegmentLog<M> {
         // The group is added only after its first write has a location: if that write starts a new segment, the
         // segment's base must not name the group.
         let suffix_kept = self.groups.get(&write.group).is_some_and(|fold| fold.will_keep_suffix(write));
-        let payload = format::encode_write(write, suffix_kept);
+        let mut payload = std::mem::take(&mut self.payload);
+        format::encode_write(write, suffix_kept, &mut payload);
         let location = self.put(Kind::Write, &payload)?;
+        if payload.len() <= PAYLOAD_KEPT_BYTES_MAX {
+            self.payload = payload;
+        }
         let forgets = |raft: &trine_core::raft::Persist| raft.snapshot.is_some() || raft.truncate_from.is_some();
         self.recount |= write.compact.is_some() || write.raft.as_ref().is_some_and(forgets);
         let fold = self.groups.entry(write.group).or_default();
@@ -295,7 +305,8 @@ impl<M: Medium> SegmentLog<M> {
             durable_through: self.durable_through,
             previous_crc: self.previous_crc,
         };
-        self.previous_crc = put_record(&mut self.segment.buffer, &self.directory.owner, position, kind, payload);
+        self.previous_crc = put_header(&mut self.segment.buffer, &self.directory.owner, position, kind, payload);
+        self.segment.append(payload)?;
         self.next_sequence += 1;
         self.bytes_since_idle += bytes;
         Ok(location)

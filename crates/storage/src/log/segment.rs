@@ -24,6 +24,9 @@ const ZEROS_AHEAD_BYTES: usize = 128 * 1024;
 /// The largest round after which it does so. For larger ones, writing each block twice costs more than the metadata.
 const SMALL_ROUND_BYTES_MAX: u64 = 16 * 1024;
 
+/// A payload of this length skips the buffer.
+const UNBUFFERED_BYTES_MIN: usize = 128 * 1024;
+
 /// The directory with the segments of one node's log.
 #[derive(Debug)]
 pub(super) struct Directory<M> {
@@ -159,6 +162,18 @@ impl<M: Medium> Segment<M> {
     /// The offset of the next record.
     pub(super) fn offset(&self) -> u64 {
         self.written + self.buffer.len() as u64
+    }
+
+    /// Adds bytes. Many go to the operating system at once, because a system call costs less than their copy.
+    pub(super) fn append(&mut self, bytes: &[u8]) -> Result<(), StorageError> {
+        if bytes.len() < UNBUFFERED_BYTES_MIN {
+            self.buffer.extend_from_slice(bytes);
+            return Ok(());
+        }
+        self.write()?;
+        self.file.write_at(bytes, self.written).map_err(failed("write", &self.path))?;
+        self.written += bytes.len() as u64;
+        Ok(())
     }
 
     /// Hands the buffer to the operating system.

@@ -94,6 +94,8 @@ impl Source {
                     {
                         left_out_if_empty = true;
                     }
+                    // It reads the same forms as `Bytes`.
+                    sliced if sliced.ends_with("::codec::sliced\"") => {}
                     other => panic!("the schema does not know the serde attribute `{other}` of {name}"),
                 }
             }

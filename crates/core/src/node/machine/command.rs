@@ -15,7 +15,7 @@ use crate::fingerprint::{self, Fingerprint};
 use crate::ids::{Index, NodeId};
 use crate::ledger::Payer;
 use crate::raft::Entry;
-use crate::record::{self, BadRecord};
+use crate::record::BadRecord;
 use crate::{cache, level, lock, queue};
 
 use crate::node::machine::session_id;
@@ -184,7 +184,8 @@ impl Command {
         if entry.data.is_empty() {
             return Ok(None);
         }
-        let command: Self = record::decode(&[], &entry.data)?;
+        let command: Self =
+            trine_protocol::codec::decode_sliced(&entry.data).map_err(|why| BadRecord { key: Vec::new(), why })?;
         let level = command.level();
         if level > level_max {
             return Err(BadRecord { key: Vec::new(), why: format!("it has feature level {level}") });
