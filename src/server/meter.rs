@@ -22,12 +22,19 @@ use trine_core::ledger::{Table, Usage};
 use trine_core::node::Replica;
 use trine_core::{lock, queue, raft};
 use trine_protocol::cluster::{GroupStatus, Role};
-
-use crate::gateway::inquiry::GroupCounts;
 use trine_protocol::queue::QueueLine;
 
 use crate::config::QueueMetricsArgs;
+use crate::gateway::inquiry::GroupCounts;
 use crate::metrics;
+
+/// The most queues that a leader walks over in an average second. The walk holds up its group.
+const WALKED_MAX: u64 = 10_000;
+
+/// Whether the measurement at this time walks over the queues of a group that has so many.
+fn is_walk_due(mono_us: u64, queues: u64) -> bool {
+    (mono_us / 1_000_000).is_multiple_of(queues.div_ceil(WALKED_MAX).max(1))
+}
 
 /// A replica's counts and sizes at one instant.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -39,6 +46,8 @@ pub(super) struct Sample {
     /// The queues with metrics of their own, and how many more have no room.
     pub(super) queues: Arc<[QueueLine]>,
     queues_left_out: usize,
+    /// Whether those two are not measured, and stay as they were.
+    pub(super) skips_queues: bool,
     polls: usize,
     locks: lock::Stats,
     lock_counts: lock::Counts,
@@ -75,7 +84,9 @@ impl Sample {
             sample.cache_memory_resident_bytes = machine.memory().footprint();
             // Before the first entry of its term, a leader has the counts that the last one has reported.
             let leads = |raft: &raft::Raft| raft.role() == raft::Role::Leader && raft.term() == machine.applied().term;
-            if chosen.queue_metrics_max > 0 && replica.raft().is_some_and(leads) {
+            let reports = chosen.queue_metrics_max > 0 && replica.raft().is_some_and(leads);
+            sample.skips_queues = reports && !is_walk_due(now.mono_us, sample.queue.queues);
+            if reports && !sample.skips_queues {
                 let now = queue::Instants { stamp_ms: sample.log_time_ms, ..queue::Instants::default() };
                 let (lines, left_out) =
                     machine.queue().busiest(now, &|name| chosen.has(name), chosen.queue_metrics_max as usize);
@@ -139,7 +150,9 @@ impl Meter {
         let queue = &mut self.handles.queue;
         let totals = &sample.queue;
         queue.queues.set(totals.queues as f64);
-        queue.without_metrics.set(sample.queues_left_out as f64);
+        if !sample.skips_queues {
+            queue.without_metrics.set(sample.queues_left_out as f64);
+        }
         queue.ready.set(totals.ready as f64);
         queue.delayed.set(totals.delayed as f64);
         queue.dead.set(totals.dead as f64);
@@ -258,6 +271,12 @@ fn age_seconds(log_time_ms: u64, since_ms: Option<u64>) -> f64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn many_queues_are_walked_over_less_often() {
+        let walks = |queues| (0..60).filter(|second| is_walk_due(second * 1_000_000 + 20_000, queues)).count();
+        assert_eq!([0, 10_000, 10_001, 100_000].map(walks), [60, 60, 30, 6]);
+    }
 
     #[test]
     fn an_age_counts_from_its_beginning_and_is_nothing_without_one() {

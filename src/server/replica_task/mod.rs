@@ -345,7 +345,7 @@ impl<D: Disk> Shell<D> {
         let now = clock::now();
         let sample = measure.then(|| replica.sample(now, &self.queue_metrics));
         let usage = sample.as_ref().map(|sample| sample.usage.as_slice().into());
-        let queues = sample.as_ref().map(|sample| Arc::clone(&sample.queues));
+        let queues = sample.as_ref().filter(|sample| !sample.skips_queues).map(|sample| Arc::clone(&sample.queues));
         let health = GroupHealth {
             counts: sample.as_ref().map_or_else(|| self.health.borrow().counts, |sample| sample.counts(now)),
             status: replica.status(now),
