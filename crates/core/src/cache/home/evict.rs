@@ -90,7 +90,7 @@ enum Scope {
 /// The hand of one scope.
 #[derive(Clone, Debug, Default, Hash)]
 struct Sweep {
-    /// Who needs room, and for how many bytes.
+    /// Who needs room, and the bytes of the largest write that waits for it.
     wanted: Option<(Payer, u64)>,
     /// The next key.
     hand: String,
@@ -241,7 +241,13 @@ impl Home {
             is_coming = sweep.marked_bytes_max.is_none_or(|bytes| bytes + room.reserved.marked_bytes >= least);
             if is_coming {
                 let before = sweep.wanted.as_ref().map_or(0, |(_, bytes)| *bytes);
-                sweep.wanted = Some((payer.clone(), before.max(more)));
+                // A write that has its room counts among the reserved or the stored bytes from now on.
+                let waiting = match room.excess(more, 0) {
+                    0 if before == more => 0,
+                    0 => before,
+                    _ => before.max(more),
+                };
+                sweep.wanted = Some((payer.clone(), waiting));
             }
             self.eviction.sweeps.insert(room.scope.clone(), sweep);
         }
