@@ -198,7 +198,9 @@ async fn every_route_at_its_largest_and_beyond_leaves_a_node_within_its_memory()
                     token == ADMIN && !case.is_beyond && (case.query.contains("wait") || case.body.contains("wait"));
                 let line = format!("{method} {path}?{}", case.query);
                 let within = if may_wait { Duration::from_millis(500) } else { PATIENCE };
-                let is_public = route["parameters"].is_null() && route["requestBody"].is_null();
+                // Every client may see its own rights.
+                let is_public =
+                    path == "/v1/access/show" || (route["parameters"].is_null() && route["requestBody"].is_null());
                 let answer = timeout(within, node.ask_over_http(token, &line, &case.body)).await.ok();
                 let is_expected = match &answer {
                     Some(Answer { status: ..400, .. }) => !case.is_beyond && (token == ADMIN || is_public),

@@ -56,6 +56,7 @@ const BOUNDS: &[(&str, &[&str])] = &[
 const NOT_BY_REQUESTS: &[(&str, &str)] = &[
     ("src/access/file.rs", "the access file"),
     ("src/cli/", "the work of one subcommand"),
+    ("src/gateway/inquiry.rs", "nodes"),
     ("src/rest/compat/field.rs", "the fields of a route"),
     ("src/server/disk.rs", "groups"),
     ("src/server/main_memory/expiries.rs", "the keys in Redis, up to 8 MiB"),
