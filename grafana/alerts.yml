@@ -64,8 +64,8 @@ groups:
           summary: "{{ $labels.node }} is short of room: {{ $labels.resource }}"
           description: "The groups of this node refuse messages, cache writes and declarations. They still take everything that makes room."
       - alert: TrineNearALimit
-        # A cache that evicts is meant to be full.
-        expr: 'max by (table, identity) (trine_limit_used_ratio unless (trine_limit_used_ratio{table="cache_bytes"} and on () max(trine_cache_evicted_values_total) > 0)) > 0.8'
+        # A cache that evicts is meant to be full, but eviction keeps it below 31/32.
+        expr: 'max by (table, identity) (trine_limit_used_ratio unless (trine_limit_used_ratio{table="cache_bytes"} <= 0.97 and on () max(trine_cache_evicted_values_total) > 0)) > 0.8'
         for: 5m
         labels: { severity: warning }
         annotations:

@@ -176,6 +176,8 @@ tests:
         values: "0.81x80"
       - series: 'trine_limit_used_ratio{node="node1",table="cache_bytes"}'
         values: "0.95x80"
+      - series: 'trine_limit_used_ratio{node="node1",table="cache_bytes",identity="jobs"}'
+        values: "0.98x80"
       - series: 'trine_cache_evicted_values_total{node="node2",group="0"}'
         values: "7x80"
     alert_rule_test:
@@ -185,6 +187,10 @@ tests:
           - exp_labels: { table: "fences", identity: "billing", severity: "warning" }
             exp_annotations:
               summary: "The table fences is more than 80 % full for billing"
+              description: "At the limit, requests that add to it are refused. `trine status` names the group. Remove what is not needed, or raise the share in the access file."
+          - exp_labels: { table: "cache_bytes", identity: "jobs", severity: "warning" }
+            exp_annotations:
+              summary: "The table cache_bytes is more than 80 % full for jobs"
               description: "At the limit, requests that add to it are refused. `trine status` names the group. Remove what is not needed, or raise the share in the access file."
   - name: TrineNearALimit is quiet next to its threshold
     interval: 15s
