@@ -48,6 +48,8 @@ def take_all(page: Page, node: Node, folder: Path, wanted: dict[str, str]) -> No
         expect(page.get_by_label("Loading")).to_have_count(0, timeout=PATIENCE_MS)
         for width, height in [(1440, 900), (390, 844)]:
             page.set_viewport_size({"width": width, "height": height})
+            # The picture of waits follows the width at the next drawing.
+            page.wait_for_timeout(1_200)
             for dark in [False, True]:
                 page.emulate_media(color_scheme="dark" if dark else "light", reduced_motion="reduce")
                 page.screenshot(path=folder / f"{name}-{width}-{'dark' if dark else 'light'}.png", full_page=True)

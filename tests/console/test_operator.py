@@ -6,6 +6,7 @@ import re
 import signal
 import threading
 import time
+from collections.abc import Callable
 from urllib.parse import quote
 
 from browsing import URLS, Browsing
@@ -209,6 +210,67 @@ class Operator(Browsing):
         expect(self.main).to_contain_text("No queue matches")
         # The first answer may come before the number of all queues.
         self.assertLessEqual(sum(filtered), 2 + (time.monotonic() - began) / 30)
+
+    def test_a_lock_that_passes_on_during_the_question_is_not_forced(self) -> None:
+        token = self.node("lock/acquire", lock="turn", client="first", lease_ms=600_000)["token"]
+        self.open("locks/turn")
+        self.button("Force-release").click()
+        self.node("lock/release", lock="turn", client="first", token=token)
+        self.node("lock/acquire", lock="turn", client="second", lease_ms=600_000)
+        self.dialog.get_by_role("button", name="Force-release").click()
+        expect(self.dialog).to_contain_text("The holders have changed")
+        self.assertEqual(self.node("lock/explain", lock="turn")["holders"][0]["client"], "second")
+
+    def test_the_question_before_a_retry_understates_neither_number_nor_rate(self) -> None:
+        self.node("queue/declare", queue="wide", policy={"partitions": 4})
+        for reason in ["timeout", "bad address"]:
+            self.bury("wide", reason)
+        incomplete = self.node("queue/dead-reasons", queue="wide") | {"more": True}
+        self.page.route("**/v1/queue/dead-reasons", lambda route: route.fulfill(json=incomplete))
+        self.open("queues/wide?state=dead")
+        self.button("Retry at least 1 message: timeout").click()
+        self.dialog.get_by_label("Messages per second in each of 4 partitions").fill("10")
+        self.confirm("Retry at least 1 dead message of wide, and up to 2?", "Retry")
+        self.assertEqual(self.node("queue/show", queue="wide")["dead"], 1)
+
+    def test_names_that_differ_in_white_space_look_different(self) -> None:
+        for end in ["", "\n", " ", "\u200b"]:
+            self.node("queue/send", queue=f"twin{end}", body={"text": "m"})
+        self.open("queues?contains=twin")
+        expect(self.main.locator("tbody a")).to_have_text(["twin", r"twin\u{a}", r"twin\u{20}", r"twin\u{200b}"])
+
+    def test_large_bodies_are_fetched_less_often(self) -> None:
+        self.node("queue/send", queue="videos", body={"text": "m" * 1_000_000})
+        asked: list[str] = []
+        self.page.on("request", lambda request: asked.append(request.url))
+        began = time.monotonic()
+        self.open("queues/videos")
+        expect(self.main).to_contain_text("mmmm")
+        for _ in range(3):
+            self.page.wait_for_event("response", lambda response: response.url.endswith("/queue/show"))
+        self.assertLessEqual(sum(url.endswith("/peek") for url in asked), 1 + (time.monotonic() - began) / 10)
+
+    def test_batches_count_as_requests_of_the_cache(self) -> None:
+        def write_first(route: Route) -> None:
+            self.node("cache/put-batch", entries=[{"key": "loaded", "value": {"text": "v"}}])
+            route.continue_()
+
+        self.page.route("**/v1/cluster/show", write_first)
+        self.open("")
+        expect(self.main.locator(".legend div", has_text="Cache")).to_contain_text(re.compile("[1-9]"))
+
+    def test_an_expired_sign_in_at_a_proxy_is_not_taken_for_a_dead_node(self) -> None:
+        self.open("locks")
+        refusals: list[Callable[[Route], None]] = [
+            lambda route: route.fulfill(status=401, body="{}"),
+            lambda route: route.fulfill(status=302, headers={"location": "/sign-in"}),
+            lambda route: route.fulfill(content_type="text/html", body="<form>"),
+        ]
+        for refuse in refusals:
+            expect(self.page.get_by_role("link", name="via node1")).to_be_visible()
+            self.page.route("**/v1/**", refuse)
+            expect(self.main.get_by_role("alert")).to_contain_text("Reload the page to sign in")
+            self.page.unroute("**/v1/**")
 
     def serve_behind_a_prefix(self) -> None:
         def proxy(route: Route) -> None:

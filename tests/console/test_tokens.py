@@ -38,6 +38,17 @@ class Tokens(Browsing):
         self.page.get_by_role("button", name="Sign out viewer").click()
         expect(self.page.get_by_label("Access token")).to_be_visible()
 
+    def test_a_value_is_not_shown_to_the_next_user(self) -> None:
+        self.node("cache/put", key="salary", value={"text": "a secret value"}, through=True)
+        self.open("cache/salary")
+        self.sign_in("token-of-admin")
+        self.button("Read through node1").click()
+        expect(self.main).to_contain_text("a secret value")
+        self.page.get_by_role("button", name="Sign out admin").click()
+        self.sign_in("token-of-viewer")
+        expect(self.main).to_contain_text("Main memory")
+        expect(self.main).not_to_contain_text("a secret value")
+
     def test_a_team_sees_and_manages_its_own_queues(self) -> None:
         for queue in ["invoices", "orders"]:
             self.node("queue/send", queue=queue, body={"text": "m"})

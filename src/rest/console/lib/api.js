@@ -12,6 +12,23 @@ export class ApiError extends Error {
   }
 }
 
+/** A proxy has kept the request from the node, as when a single sign-on has expired. */
+export class TurnedAway extends ApiError {
+  constructor() {
+    super("NoAnswer", "A proxy does not let the request through. Reload the page to sign in there again.");
+  }
+}
+
+/** @type {WeakMap<object, number>} */
+const sizes = new WeakMap();
+
+/** The characters of JSON in which an answer came. */
+export const sizeOf = (/** @type {object} */ answer) => sizes.get(answer) ?? 0;
+
+/** Whether an answer that is not the node's is a refusal, a page to sign in, or the way to one. */
+const turnsAway = (/** @type {Response} */ { type, status, ok, headers }) =>
+  type === "opaqueredirect" || status === 401 || status === 403 || (ok && !headers.get("content-type")?.includes("json"));
+
 /** How far the node's clock is ahead of the browser's. */
 let aheadMs = 0;
 
@@ -53,15 +70,20 @@ export async function call(route, request, bearer = token()) {
       method: "POST",
       headers: { "content-type": "application/json", ...(bearer ? { authorization: `Bearer ${bearer}` } : {}) },
       body: JSON.stringify(request),
+      redirect: "manual",
       signal: late.signal,
     });
     setClock(response, askedMs);
-    answer = await response.json();
+    const text = await response.text();
+    answer = JSON.parse(text);
+    sizes.set(answer, text.length);
   } catch {
     // Only a proxy answers without JSON.
+    if (response && turnsAway(response)) throw new TurnedAway();
     throw new ApiError("NoAnswer", `The node does not answer${response ? `: its proxy says ${response.status}` : ""}.`);
   }
   if (response.ok) return answer;
+  if (!answer.code && !answer.detail && turnsAway(response)) throw new TurnedAway();
   const doubt = answer.outcome === "unknown" ? " (it may have been done all the same)" : "";
   throw new ApiError(answer.code ?? "NoAnswer", `${answer.detail ?? `status ${response.status}`}${doubt}`);
 }

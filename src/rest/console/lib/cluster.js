@@ -8,7 +8,7 @@ import { may } from "./session.js";
 const SERVICES = {
   queue: /^(Enqueue|Submit|Dequeue|Ack|Nack|Extend|HandOff|Transact|Snooze|GiveBack)/,
   lock: /^(Acquire|Renew|Release|Fence)/,
-  cache: /^(Get|Put$|Delete$|Add|Multi)/,
+  cache: /^(Get|Put$|Delete$|Add|Multi|WriteKeys)/,
 };
 /** Those that go through the log and wait for nothing else. */
 const WRITES = /^(Enqueue|Submit|Ack|Nack|HandOff|Transact|Renew|Release)/;

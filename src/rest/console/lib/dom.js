@@ -3,9 +3,11 @@
 // A string only ever becomes a text node or an attribute. An element that stays is changed in place, so focus, selection
 // and scroll positions outlive a refresh.
 
+import { escaped } from "./format.js";
+
 const SVG = "http://www.w3.org/2000/svg";
 /** Characters that act and are not shown, such as the marks that turn the text around them backwards. */
-const ACTING = /[\0-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f\u061c\u200e\u200f\u202a-\u202e\u2066-\u2069]/g;
+const ACTING = /[\0-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f\u061c\u200b\u200e\u200f\u2028-\u202e\u2060-\u206f\ufeff]/g;
 
 /**
  * The description that each element has now.
@@ -71,7 +73,7 @@ function create(parent, tree) {
 /** @param {Node} node @param {Tree | string} tree */
 function update(node, tree) {
   if (typeof tree === "string") {
-    const text = tree.replace(ACTING, (character) => `\\u{${character.charCodeAt(0).toString(16)}}`);
+    const text = tree.replace(ACTING, escaped);
     if (node.nodeValue !== text) node.nodeValue = text;
     return;
   }

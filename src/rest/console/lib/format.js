@@ -10,6 +10,11 @@ const UNITS = [
   [1_000, "s"],
 ];
 
+export const escaped = (/** @type {string} */ character) => `\\u{${character.charCodeAt(0).toString(16)}}`;
+
+/** A name with the white space that a browser would drop, so that "mail " does not pass for "mail". */
+export const visible = (/** @type {string} */ name) => name.replace(/[\t\n\r]|^\s|\s$|(?<= ) /g, escaped);
+
 export const count = (/** @type {number} */ number) => WHOLE.format(number);
 
 /**

@@ -3,9 +3,11 @@
 // A view calls `live` each time it is drawn. An answer that a drawing has not used is dropped, and nobody asks for it any
 // more. A hidden tab asks for nothing.
 
-import { call } from "./api.js";
+import { call, sizeOf } from "./api.js";
 
 const EVERY_MS = 2_000;
+/** Large answers, such as a page of large bodies, are asked for so rarely that they take 100 kB a second. */
+const CHARACTERS_PER_MS = 100;
 /** Samples of one answer: ten minutes at the usual pace. */
 const SAMPLES_MAX = 300;
 
@@ -78,7 +80,8 @@ async function ask(source) {
     }
     Object.assign(state, result, { atMs: nowMs, isStale: false });
   }
-  source.dueMs = nowMs + (typeof everyMs === "number" ? everyMs : state.data ? everyMs(state.data) : EVERY_MS);
+  const pauseMs = typeof everyMs === "number" ? everyMs : state.data ? everyMs(state.data) : EVERY_MS;
+  source.dueMs = nowMs + Math.max(pauseMs, sizeOf(result.data) / CHARACTERS_PER_MS);
   redraw();
 }
 

@@ -2,7 +2,7 @@
 
 import { nodeNowMs } from "../lib/api.js";
 import { h } from "../lib/dom.js";
-import { count, instant, relative, sentence } from "../lib/format.js";
+import { count, instant, relative, sentence, visible } from "../lib/format.js";
 import { here, href } from "../lib/route.js";
 import { access } from "../lib/session.js";
 import { icon } from "./icons.js";
@@ -22,9 +22,9 @@ export function heading(title, { trail, badges, about, actions } = {}) {
         h(
           "nav.trail",
           { "aria-label": "Breadcrumbs" },
-          trail.map(([name, address]) => [h("a", { href: address }, name), icon("right")]),
+          trail.map(([name, address]) => [h("a", { href: address }, visible(name)), icon("right")]),
         ),
-      h("div.title", h("h1", { tabindex: -1 }, title), badges),
+      h("div.title", h("h1", { tabindex: -1 }, visible(title)), badges),
       about && h("p.muted", about),
     ),
     h("div.actions", actions),

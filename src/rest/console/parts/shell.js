@@ -1,6 +1,6 @@
 // The frame around every view: navigation, the cluster's health, the user, and the notice that the node is gone.
 
-import { token } from "../lib/api.js";
+import { token, TurnedAway } from "../lib/api.js";
 import { cluster } from "../lib/cluster.js";
 import { h } from "../lib/dom.js";
 import { age, counted } from "../lib/format.js";
@@ -94,7 +94,8 @@ function health({ data, error }) {
 }
 
 /** @param {Live<Cluster>} state */
-function lost({ data, atMs }) {
+function lost({ data, atMs, error }) {
+  if (error instanceof TurnedAway) return notice("bad", "This page is not up to date", h("p", error.message));
   const others = data?.nodes.filter((node) => node.node !== data.node && node.answers) ?? [];
   const link = (/** @type {ClusterNode} */ node) =>
     h("a", { href: `${location.protocol}//${node.http}/console/${location.hash}` }, node.node);

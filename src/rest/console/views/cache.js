@@ -1,7 +1,7 @@
 // The keys of the cache by prefix, beside the chosen one.
 
 import { h } from "../lib/dom.js";
-import { counted } from "../lib/format.js";
+import { counted, visible } from "../lib/format.js";
 import { live } from "../lib/live.js";
 import { here, href } from "../lib/route.js";
 import { may } from "../lib/session.js";
@@ -17,8 +17,8 @@ export function cacheView(key) {
   const { query } = here();
   const { prefix = "", after } = query;
   const state = live("cache/list", { prefix, after, count_max: PAGE }, { slot: "list", everyMs: 5_000 });
-  const link = (/** @type {string} */ name, /** @type {Child} */ text) =>
-    h("a", { href: href(["cache", name], query), title: name, "aria-current": name === key && "page" }, text);
+  const link = (/** @type {string} */ name, /** @type {string} */ text) =>
+    h("a", { href: href(["cache", name], query), title: name, "aria-current": name === key && "page" }, visible(text));
   return [
     key
       ? heading(key, { trail: [["Cache", href(["cache"], query)]], actions: keyActions(key) })

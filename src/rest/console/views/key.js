@@ -1,6 +1,6 @@
 // One key of the cache: its line on each node, the last minute of each line, and the reasons for the changes.
 
-import { call } from "../lib/api.js";
+import { call, token } from "../lib/api.js";
 import { cluster } from "../lib/cluster.js";
 import { h } from "../lib/dom.js";
 import { age, bytes, counted, duration, sentence } from "../lib/format.js";
@@ -45,7 +45,7 @@ const REASONS = {
 
 /**
  * The value that the user has read last. Reading changes the states, so the page never does so by itself.
- * @type {{ key: string, entry: Answers["cache/get"]["entry"] } | undefined}
+ * @type {{ key: string, reader: string | null, atMs: number, entry: Answers["cache/get"]["entry"] } | undefined}
  */
 let read;
 
@@ -64,7 +64,7 @@ export function keyActions(key) {
   const node = cluster().data?.node ?? "this node";
   const get = () =>
     act(async () => {
-      read = { key, entry: (await call("cache/get", { key })).entry };
+      read = { key, reader: token(), atMs: Date.now(), entry: (await call("cache/get", { key })).entry };
       return `Read the key through ${node}.`;
     });
   const remove = () =>
@@ -85,11 +85,13 @@ export function keyActions(key) {
 /** @param {string} key */
 export function keyDetails(key) {
   const state = live("cache/explain", { key }, { everyMs: 1_000 });
+  if (read?.reader !== token() || !may("cache:read", read.key)) read = undefined;
+  const when = read && `read ${age(Date.now() - read.atMs)} ago`;
   const value =
     read?.key === key &&
     (read.entry
-      ? card("Value", `${show(read.entry.value).kind}, version ${read.entry.version}`, show(read.entry.value).block)
-      : card("Value", null, h("p.remark", "The key does not exist.")));
+      ? card("Value", `${show(read.entry.value).kind}, version ${read.entry.version}, ${when}`, show(read.entry.value).block)
+      : card("Value", when, h("p.remark", "The key does not exist.")));
   return loaded(
     state,
     ({ nodes, home }) => [
@@ -115,7 +117,7 @@ export function keyDetails(key) {
 /** @param {Line} node */
 function line({ node, answers, state = "", version, waiting, lease_ms }) {
   const [name, meaning] = !answers
-    ? ["No answer", "The node is down or cut off"]
+    ? ["No answer", "The node is down, cut off, or too old to be asked"]
     : (STATES[state] ?? [PASSING[state] ?? state, "It waits for the home"]);
   return h(
     "li",

@@ -2,7 +2,7 @@
 
 import { call } from "../lib/api.js";
 import { h } from "../lib/dom.js";
-import { age, counted, duration } from "../lib/format.js";
+import { age, counted, duration, visible } from "../lib/format.js";
 import { live, since } from "../lib/live.js";
 import { here, href } from "../lib/route.js";
 import { may } from "../lib/session.js";
@@ -36,8 +36,23 @@ const mode = ({ mode, permits }) => (permits ? `${permits.count} of ${counted(pe
 /** @param {Claimant} claimant */
 const client = ({ client, identity }) => [client, identity && h("span.muted", ` of ${identity}`)];
 
-/** @param {string} lock @param {string} holders @param {string} kind */
-function forceButton(lock, holders, kind) {
+/**
+ * The lock may pass on while its user reads the question.
+ * @param {string} lock
+ * @param {Holder} first
+ * @param {number} total
+ */
+async function releaseIfUnchanged(lock, first, total) {
+  const { holders, holders_total } = await call("lock/explain", { lock });
+  if (holders_total > total || !holders.some(({ token }) => token === first.token))
+    throw new Error("the holders have changed, so nothing was released. Go back and look again");
+  const { clients, token } = await call("lock/force-release", { lock });
+  return `Took ${lock} from ${named(clients[0] ?? "nobody", clients.length)}. Token ${token} fences its former holders off.`;
+}
+
+/** @param {string} lock @param {Holder} first @param {number} total @param {string} kind */
+function forceButton(lock, first, total, kind) {
+  const holders = named(first.client, total);
   const force = () =>
     ask(
       {
@@ -46,13 +61,13 @@ function forceButton(lock, holders, kind) {
         verb: "Force-release",
         destroys: true,
       },
-      async () => `Released ${lock}. Token ${(await call("lock/force-release", { lock })).token} fences its former holders off.`,
+      () => releaseIfUnchanged(lock, first, total),
     );
   return may("lock:force", lock) && button("Force-release", "cancel", force, kind || "danger", kind ? `Force-release ${lock}` : undefined);
 }
 
-/** @param {Holder} first @param {number} total */
-const named = (first, total) => (total > 1 ? `${first.client} and ${counted(total - 1, "other")}` : first.client);
+/** @param {string} first @param {number} total */
+const named = (first, total) => (total > 1 ? `${first} and ${counted(total - 1, "other")}` : first);
 
 /** @param {string[]} locks @param {Child} aside */
 function picture(locks, aside) {
@@ -95,11 +110,15 @@ export function locksView() {
             table(
               "Locks",
               [
-                { title: "Lock", class: "main", cell: ({ lock }) => h("a.row", { href: href(["locks", lock]), title: lock }, lock) },
+                {
+                  title: "Lock",
+                  class: "main",
+                  cell: ({ lock }) => h("a.row", { href: href(["locks", lock]), title: lock }, visible(lock)),
+                },
                 {
                   title: "Holder",
                   class: "wide",
-                  cell: ({ holder, holders_total }) => (holder ? named(holder, holders_total) : h("span.zero", "–")),
+                  cell: ({ holder, holders_total }) => (holder ? named(holder.client, holders_total) : h("span.zero", "–")),
                 },
                 { title: "Mode", class: "wide", cell: ({ holder }) => holder && h("span.muted", mode(holder)) },
                 { title: "Held for", class: "number wide", cell: ({ holder }) => holder && age(holder.held_ms + passedMs) },
@@ -108,7 +127,7 @@ export function locksView() {
                 {
                   title: "Actions",
                   class: "buttons wide",
-                  cell: ({ lock, holder, holders_total }) => holder && forceButton(lock, named(holder, holders_total), "small"),
+                  cell: ({ lock, holder, holders_total }) => holder && forceButton(lock, holder, holders_total, "small"),
                 },
               ],
               items,
@@ -133,7 +152,7 @@ export function lockView(lock) {
     heading(lock, {
       trail: [["Locks", "#/locks"]],
       badges: data && (data.holders_total ? badge("held", "accent") : badge("free")),
-      actions: data?.holders[0] && forceButton(lock, named(data.holders[0], data.holders_total), ""),
+      actions: data?.holders[0] && forceButton(lock, data.holders[0], data.holders_total, ""),
     }),
     loaded(
       state,

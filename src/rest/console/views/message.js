@@ -27,9 +27,9 @@ async function load(queue, id, before) {
   const mayPeek = may("queue:take", queue);
   const job = await call("queue/state", { queue, job: { id } });
   const state = STATE_OF_JOB[job.state];
-  if (before?.content || !state || !mayPeek) return { ...job, content: before?.content };
+  if (before?.content || !state || !mayPeek) return Object.assign(job, { content: before?.content });
   const { messages } = await call("queue/peek", { queue, state, after: `0.${id - 1}`, count_max: 1 });
-  return { ...job, content: messages.find((message) => message.id === id) };
+  return Object.assign(job, { content: messages.find((message) => message.id === id) });
 }
 
 /** @param {string} queue @param {number} id */

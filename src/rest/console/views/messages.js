@@ -28,7 +28,7 @@ export function messages(queue, state, counts) {
   const group = state === "dead" && reason ? { reason, note } : undefined;
   const peeked = live("queue/peek", { queue, state, after, count_max: PAGE, ...group }, { slot: `${state} ${queue}`, everyMs: 3_000 });
   return [
-    state === "dead" && !!counts?.dead && reasons(queue, counts.dead, group),
+    state === "dead" && !!counts?.dead && reasons(counts, group),
     card(
       title,
       group && h("a", { href: withQuery({ reason: undefined, note: undefined }) }, "Show all reasons"),
@@ -72,10 +72,11 @@ function columns(queue, state, passedMs) {
   ];
 }
 
-/** @param {string} queue @param {number} dead @param {{ reason: string, note: string } | undefined} chosen */
-function reasons(queue, dead, chosen) {
+/** @param {Queue} counts @param {{ reason: string, note: string } | undefined} chosen */
+function reasons(counts, chosen) {
+  const { queue, dead } = counts;
   const mayRetry = may("queue:manage", queue);
-  const all = mayRetry && button(`Retry all ${count(dead)}`, "retry", () => retryAll(queue, dead), "small primary");
+  const all = mayRetry && button(`Retry all ${count(dead)}`, "retry", () => retryAll(counts), "small primary");
   return card(
     "Why they died",
     all,
@@ -107,9 +108,9 @@ function reasons(queue, dead, chosen) {
                 button(
                   "Retry",
                   "retry",
-                  () => retryAll(queue, group.count, group),
+                  () => retryAll(counts, group, more),
                   "small",
-                  `Retry ${counted(group.count, "message")}: ${note || reason}`,
+                  `Retry ${more ? "at least " : ""}${counted(group.count, "message")}: ${note || reason}`,
                 ),
             );
           }),

@@ -2,7 +2,7 @@
 
 import { cluster } from "../lib/cluster.js";
 import { h } from "../lib/dom.js";
-import { age, count, counted, latency, sentence, short } from "../lib/format.js";
+import { age, count, counted, latency, sentence, short, visible } from "../lib/format.js";
 import { live } from "../lib/live.js";
 import { ranking, REASONS, TRAFFIC, WAIT_MS_MIN } from "../lib/queues.js";
 import { href } from "../lib/route.js";
@@ -102,7 +102,7 @@ const row = (queue, state, reason, value) =>
     h(
       "a",
       { href: href(["queues", queue], { state }) },
-      h("div", h("strong", queue), h("span.muted", reason ?? "\u00a0")),
+      h("div", h("strong", visible(queue)), h("span.muted", reason ?? "\u00a0")),
       h("span", { class: state === "dead" && "toned dead" }, value),
     ),
   );

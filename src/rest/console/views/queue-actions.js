@@ -91,24 +91,31 @@ async function repeat(most, request) {
   }
 }
 
-/** @param {string} queue @param {number} dead @param {DeadGroup} [group] */
-export function retryAll(queue, dead, group) {
+/**
+ * @param {Queue} counts
+ * @param {DeadGroup} [group] Without it, all dead messages.
+ * @param {boolean} [mayHaveMore] Whether the count of the group leaves older messages out. The retry does not.
+ */
+export function retryAll({ queue, dead, policy }, group, mayHaveMore) {
+  const known = counted(group?.count ?? dead, "dead message");
+  const most = group && !mayHaveMore ? group.count : dead;
+  const each = policy?.partitions > 1 && !/#\d+$/.test(queue) ? ` in each of ${policy?.partitions} partitions` : "";
   ask(
     {
-      title: `Retry ${counted(dead, "dead message")} of ${queue}?`,
+      title: mayHaveMore ? `Retry at least ${known} of ${queue}, and up to ${count(dead)}?` : `Retry ${known} of ${queue}?`,
       text: ["They become ready with fresh attempts", group ? [", if they died of ", h("code", group.note ?? REASONS[group.reason])] : "."],
       fields: field(
-        "Messages per second",
+        `Messages per second${each}`,
         h("input", { name: "rate", type: "number", min: 1, placeholder: "All at once" }),
-        dead > REDRIVE_MAX ? `With a rate, this retries the first ${count(REDRIVE_MAX)}.` : "A rate spares what has just recovered.",
+        most > REDRIVE_MAX ? `With a rate, this retries the first ${count(REDRIVE_MAX)}.` : "A rate spares what has just recovered.",
       ),
       verb: "Retry",
     },
     async ({ rate }) => {
       const request = { queue, per_second: Number(rate) || undefined, ...(group && { reason: group.reason, note: group.note ?? "" }) };
       // A second request would double the rate.
-      const retried = await repeat(rate ? 0 : dead, () => call("queue/redrive", request));
-      return `Retrying ${counted(retried, "message")}${rate ? `, ${rate} a second` : ""}.`;
+      const retried = await repeat(rate ? 0 : most, () => call("queue/redrive", request));
+      return `Retrying ${counted(retried, "message")}${rate ? `, ${rate} a second${each}` : ""}.`;
     },
   );
 }

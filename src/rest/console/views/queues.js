@@ -1,7 +1,7 @@
 // The table of all queues.
 
 import { h } from "../lib/dom.js";
-import { age, bytes, count, counted, short } from "../lib/format.js";
+import { age, bytes, count, counted, short, visible } from "../lib/format.js";
 import { queueHref, ranking, rate, STATE_NAMES, STATES } from "../lib/queues.js";
 import { here, href } from "../lib/route.js";
 import { may } from "../lib/session.js";
@@ -80,7 +80,7 @@ function columns(samples) {
   const name = (line) =>
     h(
       "span.named",
-      h("a.row", { href: queueHref(line), title: line.queue }, line.queue),
+      h("a.row", { href: queueHref(line), title: line.queue }, visible(line.queue)),
       line.flow !== "open" && badge(line.flow, "warning"),
     );
   return [

@@ -2,7 +2,7 @@
 
 import { call } from "../lib/api.js";
 import { h } from "../lib/dom.js";
-import { count, counted, duration, instant, sentence } from "../lib/format.js";
+import { count, counted, duration, instant, sentence, visible } from "../lib/format.js";
 import { live } from "../lib/live.js";
 import { here, href } from "../lib/route.js";
 import { may } from "../lib/session.js";
@@ -53,7 +53,11 @@ export function schedulesView() {
                   title: "Schedule",
                   class: "main",
                   cell: (line) =>
-                    h("span.named", h("a.row", { href: href(["schedules", line.queue, line.schedule]) }, line.schedule), badges(line)),
+                    h(
+                      "span.named",
+                      h("a.row", { href: href(["schedules", line.queue, line.schedule]) }, visible(line.schedule)),
+                      badges(line),
+                    ),
                 },
                 { title: "Queue", class: "wide", cell: ({ queue }) => h("a", { href: href(["queues", queue]) }, queue) },
                 { title: "When", class: "wide", cell: timing },
@@ -79,7 +83,11 @@ function buttons({ schedule, queue, paused }, kind) {
   const verb = paused ? "Resume" : "Pause";
   const run = () =>
     ask(
-      { title: `Run ${schedule} now?`, text: `This sends its message to ${queue}. Its next run stays as it is.`, verb: "Run now" },
+      {
+        title: `Run ${schedule} now?`,
+        text: `This sends its message to ${queue}. Its last run, next run and counts stay as they are.`,
+        verb: "Run now",
+      },
       async () => `Sent message ${(await call("schedule/run", { schedule, queue })).id} to ${queue}.`,
     );
   const change = () =>
