@@ -6,6 +6,14 @@ const SIZES: [&str; 6] = ["KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
 /// How the nodes' sentences name the reasons of death, and how the options do.
 const REASONS: [(&str, &str); 4] =
     [("MaxDeliveries", "max-deliveries"), ("Rejected", "rejected"), ("Expired", "expired"), ("TooOld", "too-old")];
+/// The nodes' sentences have only plurals. Each phrase begins with a space, so that 21 is not taken for 1.
+const SINGULARS: [(&str, &str); 5] = [
+    (" 1 messages are ready, and nobody asks for them", " 1 message is ready, and nobody asks for it"),
+    (" 1 messages wait for earlier ones", " 1 message waits for an earlier one"),
+    (" their 1 keys", " the same key"),
+    (" 1 deliveries", " 1 delivery"),
+    (" 1 are before", " 1 is before"),
+];
 
 /// A duration in its two largest units, rounded down. The options take the same form.
 pub(super) fn span(ms: u64) -> String {
@@ -55,7 +63,8 @@ fn reworded(text: &str) -> String {
     let head = REASONS.iter().fold(with_spans(&text[..start]), |head, (name, word)| {
         head.replace(&format!("dead: {name}"), &format!("dead: {word}"))
     });
-    head + &text[start..end] + &with_spans(&text[end..])
+    let head = SINGULARS.iter().fold(format!(" {head}"), |head, (plural, singular)| head.replace(plural, singular));
+    head[1..].to_owned() + &text[start..end] + &with_spans(&text[end..])
 }
 
 fn with_spans(text: &str) -> String {

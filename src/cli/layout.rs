@@ -26,8 +26,15 @@ const PARAGRAPH_MIN: usize = 24;
 
 /// A table for standard output. The first row is its heading.
 pub(super) fn table(rows: &[Vec<String>]) -> String {
-    let rows: Vec<Vec<_>> = rows.iter().map(|row| row.iter().map(|cell| escaped(cell)).collect()).collect();
-    output::columns().map_or_else(|| aligned(&rows), |columns| fitted(&rows, columns))
+    let mut rows: Vec<Vec<_>> = rows.iter().map(|row| row.iter().map(|cell| escaped(cell)).collect()).collect();
+    let Some(columns) = output::columns() else { return aligned(&rows) };
+    for row in &mut rows {
+        // The padding would hide a space at the end of a name.
+        if let Some(name) = row[0].strip_suffix(' ') {
+            row[0] = format!("{name}\\u{{20}}").into();
+        }
+    }
+    fitted(&rows, columns)
 }
 
 /// The same with the heading apart.

@@ -114,6 +114,7 @@ async fn tables_and_explanations_fit_and_are_for_people() {
     run(&format!("cache put {long} value --ttl 90m --through"));
     for (line, wanted) in [
         ("queue ls".to_owned(), &["QUEUE", "OLDEST", "2 KiB", long][..]),
+        (format!("queue explain {long}"), &["1 message is ready, and nobody asks for it"]),
         ("queue show mail".to_owned(), &["visibility 30s (default)", "up to 5m", "3.4 MiB", "rate 10/s"]),
         ("queue peek mail --state dead".to_owned(), &["AGE", "max-deliveries", "column"]),
         ("queue peek mail --state delayed".to_owned(), &["DUE IN", "1h2"]),
@@ -130,6 +131,8 @@ async fn tables_and_explanations_fit_and_are_for_people() {
         assert!(wanted.iter().all(|text| words(&shown).contains(text)), "{line}: {shown}");
         assert!([" ms", "{", "MaxDeliveries"].iter().all(|raw| !shown.contains(raw)), "{line}: {shown}");
     }
+    run("queue push mail~ typo");
+    assert!(run("queue ls").contains(r"mail\u{20}"));
     // On a busy machine a node may be without its lease for a moment, so the exit code says nothing here.
     let (_, shown) = typed(&endpoints, "status --deadline 30s");
     assert!(shown.contains("node3") && shown.contains("leader"), "{shown}");
