@@ -51,8 +51,16 @@ impl Request {
     /// How many milliseconds the request waits for a message or for the end of a job. Its deadline needs that much more.
     pub fn wait_ms(&self) -> u32 {
         match self {
-            Self::Dequeue(queue::Dequeue { wait_ms, .. }) | Self::ShowJob(queue::ShowJob { wait_ms, .. }) => *wait_ms,
-            _ => 0,
+            Self::ShowJob(show) => show.wait_ms,
+            _ => self.dequeue().map_or(0, |dequeue| dequeue.wait_ms),
+        }
+    }
+
+    /// The dequeue of a request that may wait for messages.
+    pub fn dequeue(&self) -> Option<&queue::Dequeue> {
+        match self {
+            Self::Dequeue(dequeue) | Self::Receive(queue::Receive { dequeue, .. }) => Some(dequeue),
+            _ => None,
         }
     }
 
@@ -70,7 +78,7 @@ impl Request {
     /// leader until there is a message for it. A transaction with a cache write goes the way of that write.
     pub fn answered_by(&self) -> AnsweredBy {
         match self {
-            Self::Dequeue(dequeue) if dequeue.wait_ms > 0 => AnsweredBy::Leader,
+            Self::Dequeue(_) | Self::Receive(_) if self.wait_ms() > 0 => AnsweredBy::Leader,
             Self::Transact(transact) if transact.write.is_some() => AnsweredBy::Cache,
             other => other.command().answered_by(),
         }
@@ -81,7 +89,7 @@ impl Request {
     /// after their visibility timeout. A transaction with a cache write has no session either, like that write.
     pub fn repeat(&self) -> Repeat {
         match self {
-            Self::Dequeue(dequeue) if dequeue.wait_ms > 0 => Repeat::Freely,
+            Self::Dequeue(_) | Self::Receive(_) if self.wait_ms() > 0 => Repeat::Freely,
             Self::Transact(transact) if transact.write.is_some() => Repeat::Never,
             other => other.command().repeat(),
         }
@@ -316,6 +324,10 @@ commands! {
         0x0233 RedriveNoted: queue -> NotedRedriven, InSession, level 3;
         0x0224 EnqueueBatch: queue -> EnqueuedBatch, InSession, level 3;
         0x0225 AckBatch: queue -> AckedBatch, InSession, level 3;
+        0x0241 Retime: queue -> Retimed, InSession, level 3;
+        0x0242 StartMove: queue -> MoveStarted, InSession, level 3;
+        0x0243 CancelMove: queue -> MoveCancelled, InSession, level 3;
+        0x0244 SettleMove: queue -> MoveSettled, InSession, level 3;
     }
     // The same for locks.
     Lock by Log {
@@ -338,6 +350,7 @@ commands! {
         0x0210 HandOff: queue -> HandedOff, InSession, level 1;
         0x0215 Transact: queue -> Transacted, InSession, level 2;
         0x0226 AckAndDequeue: queue -> AckedAndDequeued, InSession, level 3;
+        0x0240 Receive: queue -> ReceivedMessages, InSession, level 3;
         0x0301 Acquire: lock -> Granted, InSession, level 1;
         0x0303 Renew: lock -> Granted, InSession, level 1;
         0x0412 WriteKeys: cache -> KeysWritten, Never, level 3;
@@ -357,6 +370,7 @@ commands! {
         0x0231 CountDead: queue -> DeadCounted, Freely, level 3;
         0x0232 FindDead: queue -> DeadFound, Freely, level 3;
         0x0234 ListConsumers: queue -> Consumers, Freely, level 3;
+        0x0245 ListSources: queue -> Sources, Freely, level 3;
         0x0304 Inspect: lock -> Inspected, Freely, level 1;
         0x0308 ExplainLock: lock -> LockExplained, Freely, level 1;
         0x0309 ExplainClient: lock -> ClientExplained, Freely, level 1;

@@ -81,6 +81,7 @@ errors! {
     45 NoSuchJob Refused "The queue has no such job; the hint has its last state, such as `done` or `gone`.";
     46 NoSuchSchedule Refused "The queue has no schedule of this name.";
     47 UniqueHeld Refused "Another job holds the unique key of this dead one; the hint has its id.";
+    48 NoSuchQueue Refused "The command demands a declared queue, and this one is not declared.";
     50 LockHeld Refused "Another grant of the lock is active.";
     51 LockNotHeld Refused "Nobody holds the lock.";
     52 LockHeldByOther Refused "Another client holds the lock.";

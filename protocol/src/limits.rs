@@ -44,13 +44,13 @@ limits! {
     VISIBILITY_MS_MAX: u32 = 43_200_000, "Longest visibility timeout in milliseconds, 12 hours; above it `InvalidArgument`.";
     VISIBILITY_MS_DEFAULT: u32 = 30_000, "Visibility timeout in milliseconds if the request gives none.";
     BATCH_MAX: u32 = 256, "Messages in one dequeue or batch, and receipts in one command; above it `InvalidArgument`.";
-    ENQUEUE_BATCH_BYTES_MAX: usize = VALUE_BYTES_MAX + HEADERS_BYTES_MAX, "Bytes of all bodies and headers in one batch of messages; above it `TooLarge`. The same as for one message, because a batch is one log entry.";
+    ENQUEUE_BATCH_BYTES_MAX: usize = 3 * VALUE_BYTES_MAX / 2, "Bytes of all bodies and headers in one batch of messages; above it `TooLarge`. A batch is one log entry. Has room for a mebibyte of headers in base64.";
     DEQUEUE_BYTES_MAX: usize = 2 * 1024 * 1024, "Bytes of all bodies in one answer to a dequeue; messages beyond it stay in the queue. Half a frame, so that the answer also fits a frame when one node forwards it to another.";
     PRIORITY_MAX: u8 = 31, "Highest priority of a message; above it `InvalidArgument`.";
     ORDER_KEY_BYTES_MAX: usize = 128, "Bytes of the key that keeps messages in order; above it `TooLarge`.";
     TENANT_BYTES_MAX: usize = 64, "Bytes of a tenant's name; above it `TooLarge`.";
     HEADERS_MAX: usize = 64, "Headers of a message; above it `InvalidArgument`.";
-    HEADERS_BYTES_MAX: usize = 4096, "Bytes of all names and values of a message's headers; above it `TooLarge`. The headers of a full batch fit into a frame beside its bodies.";
+    HEADERS_BYTES_MAX: usize = 4096, "Bytes of all names and values of a message's headers; above it `TooLarge`. The headers of a full answer fit into a frame beside its bodies. A message of a batch may have more, which then count like its body.";
     DEDUP_ID_BYTES_MAX: usize = 128, "Bytes of a message's deduplication id; above it `TooLarge`.";
     CONSUMER_BYTES_MAX: usize = 64, "Bytes of a consumer's name; above it `TooLarge`. Sixty-four of them share a record on disk.";
     REASON_BYTES_MAX: usize = 256, "Bytes of the reason for returning a message. A node cuts a longer one; before version 0.2.0 it answers `TooLarge`.";
@@ -76,6 +76,9 @@ limits! {
     JOIN_OPEN_MS_DEFAULT: u32 = 60_000, "How long a join waits for its next missing member if it does not say, in milliseconds.";
     MEMBERS_LISTED_MAX: usize = 1_000, "Members of a join in one answer to a listing.";
     SETTINGS_MAX: usize = 256, "Settings in one amendment; above it `InvalidArgument`.";
+    ATTRIBUTES_MAX: usize = 128, "Attributes of a queue; above it `InvalidArgument`.";
+    ATTRIBUTES_BYTES_MAX: usize = 48 * 1024, "Bytes of all names and values of a queue's attributes; above it `TooLarge`. They share a record on disk.";
+    MOVES_KEPT_MAX: usize = 10, "Moves that a queue remembers; the oldest are dropped.";
     RATE_COUNT_MAX: u32 = 100_000, "Deliveries in one period of a rate; above it `InvalidArgument`.";
     RATE_PERIOD_MS_MIN: u32 = 1_000, "Shortest period of a rate in milliseconds; below it `InvalidArgument`. A leader looks at its timers each 20 ms.";
     RATE_PERIOD_MS_MAX: u32 = 2_678_400_000, "Longest period of a rate in milliseconds, 31 days; above it `InvalidArgument`.";

@@ -31,6 +31,8 @@ pub trait Spec {
 pub enum Place {
     /// The group of the first name among its needs. All other names must be in that group too.
     Names,
+    /// The same, but the other names may be in any group.
+    FirstName,
     /// The group with this number.
     Group(u32),
     /// None: the asked node answers the request, or splits it by group.

@@ -159,8 +159,12 @@ pub(crate) fn about(about: &About) -> Result<(), Error> {
 }
 
 pub(crate) fn headers(headers: &[Header]) -> Result<(), Error> {
+    headers_within(headers, HEADERS_BYTES_MAX)
+}
+
+pub(crate) fn headers_within(headers: &[Header], bytes_max: usize) -> Result<(), Error> {
     count("the number of headers", headers, 0, HEADERS_MAX)?;
-    at_most("the list of headers", Header::bytes(headers), HEADERS_BYTES_MAX)?;
+    at_most("the list of headers", Header::bytes(headers), bytes_max)?;
     for (place, Header { name, .. }) in headers.iter().enumerate() {
         not_empty("the name of a header", name)?;
         if headers[..place].iter().any(|earlier| earlier.name == *name) {

@@ -330,7 +330,13 @@ impl World {
                 let policy = self.policies.get(&show.queue).cloned();
                 let known = policy.is_some() || self.queues.contains_key(&show.queue);
                 let line = QueueLine { queue: if known { show.queue } else { String::new() }, ..QueueLine::default() };
-                Response::ShowQueue(QueueShown { line, policy: policy.map(Box::new), group: 2, limits: None })
+                Response::ShowQueue(QueueShown {
+                    line,
+                    policy: policy.map(Box::new),
+                    group: 2,
+                    limits: None,
+                    profile: None,
+                })
             }
             Request::ExplainQueue(_) => {
                 let causes = vec![Cause::Paused, Cause::HeldByKeys { messages: 2, keys: 1 }];

@@ -104,6 +104,18 @@ bugs! {
         BatchHalfDone,
         /// A replica that restarts forgets the batches in its log, and so looks for bodies in the wrong entries.
         BatchesForgottenAtRestart,
+        /// A command is executed although the queue does not meet its condition.
+        QueueNotDemanded,
+        /// A run of a key continues with its newest message.
+        RunOutOfOrder,
+        /// A delivery that has timed out takes its key back, which another consumer may hold.
+        KeyTakenBackLate,
+        /// A named receive is repeated although one of its deliveries has ended.
+        ChangedAttemptRepeated,
+        /// A move removes messages that their target has not confirmed.
+        RemovedWithoutCopy,
+        /// A deleted queue keeps its deduplication ids.
+        DedupOutlivesDeletion,
         /// A scheduled message is delivered before its time.
         DeliveredEarly,
         /// Messages with the same key are delivered in parallel and in any order.

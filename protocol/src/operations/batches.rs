@@ -106,15 +106,18 @@ impl Queue {
     }
 
     fn request(&self, batch: &EnqueueBatch, part: &Part, has_batches: bool) -> Request {
-        let EnqueueBatch { queue: _, messages, atomic, if_token, if_delivery } = batch;
+        let EnqueueBatch { queue: _, messages, atomic, if_token, if_delivery, if_queue } = batch;
         let mut batch = EnqueueBatch {
+            if_queue: *if_queue,
             queue: self.name_of(part.partition),
             messages: part.places.iter().map(|place| messages[*place].clone()).collect(),
             atomic: *atomic,
             if_token: if_token.clone(),
             if_delivery: if_delivery.clone(),
         };
-        let Some(only) = (!has_batches).then(|| batch.messages.pop()).flatten() else { return batch.into() };
+        let Some(only) = (!has_batches && if_queue.is_none()).then(|| batch.messages.pop()).flatten() else {
+            return batch.into();
+        };
         match batch.single(only) {
             job if job.is_plain() => {
                 plain(Transact { if_delivery: job.if_delivery, ..Transact::enqueue(job.enqueue, job.headers) })
@@ -213,7 +216,10 @@ fn batches(Acks { deliveries, atomic, if_token }: &Acks) -> Result<Vec<(Vec<usiz
     let count_max = if *atomic { usize::MAX } else { BATCH_MAX as usize };
     let batch = |queue: &str, places: &[usize]| {
         let receipts = places.iter().map(|place| deliveries[*place].receipt).collect();
-        (places.to_vec(), AckBatch { queue: queue.to_owned(), receipts, atomic: *atomic, if_token: if_token.clone() })
+        (
+            places.to_vec(),
+            AckBatch { queue: queue.to_owned(), receipts, atomic: *atomic, if_token: if_token.clone(), in_time: false },
+        )
     };
     Ok(queues.iter().flat_map(|(queue, places)| places.chunks(count_max).map(|part| batch(queue, part))).collect())
 }

@@ -98,7 +98,7 @@ pub async fn declare_with_limits(
         call_each(node, new.get(old.len()..).unwrap_or_default(), |queue| SetFlow { queue, flow }.into()).await?;
     }
     if has_limits {
-        call_each(node, &new, |queue| Amend { queue, settings: settings.clone() }.into()).await?;
+        call_each(node, &new, |queue| Amend::new(queue, settings.clone()).into()).await?;
     }
     made |= ask(node, declare).await?.made;
     call_each(node, old.get(new.len()..).unwrap_or_default(), |queue| Undeclare { queue }.into()).await?;
@@ -129,7 +129,7 @@ pub async fn amend(node: &dyn Call, queue: &str, settings: &[Setting]) -> Result
 }
 
 async fn amend_all(node: &dyn Call, queue: &str, settings: &[Setting]) -> Result<Amended, Error> {
-    let amend = |queue| Amend { queue, settings: settings.to_vec() };
+    let amend = |queue: String| Amend::new(queue, settings.to_vec());
     // The queue itself comes first: it refuses what does not suit partitions, and tells their number.
     let amended = ask(node, amend(queue.to_owned())).await?;
     if let Err(error) = call_each(node, &partition_names(queue, amended.policy.partitions), |it| amend(it).into()).await
@@ -260,7 +260,7 @@ async fn delete_each(
 ) -> Result<(), Error> {
     let mut begun = Vec::new();
     for queue in queues {
-        let result = ask(node, DeleteQueue { queue: queue.clone() }).await;
+        let result = ask(node, DeleteQueue::new(queue.clone())).await;
         let first = result.map_err(|error| deleted.progress.stopped_by(error))?;
         deleted.existed |= first.existed;
         deleted.progress.messages += first.messages;
@@ -273,7 +273,7 @@ async fn delete_each(
                 deleted.progress.more = true;
                 return Ok(());
             }
-            let result = ask(node, DeleteQueue { queue: queue.clone() }).await;
+            let result = ask(node, DeleteQueue::new(queue.clone())).await;
             let messages = result.map_err(|error| deleted.progress.stopped_by(error))?.messages;
             left = if messages < left { messages } else { 0 };
         }

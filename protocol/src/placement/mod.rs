@@ -153,7 +153,7 @@ impl Ring {
         match request.place() {
             Place::Node => None,
             Place::Group(group) => (group < self.groups).then_some(group),
-            Place::Names => {
+            Place::Names | Place::FirstName => {
                 let mut group = None;
                 each_name(request, |action, name| group = group.or_else(|| Some(self.group_of_name(action, name))));
                 group

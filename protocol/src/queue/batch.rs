@@ -6,11 +6,11 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Delivery, Dequeue, Durability, Enqueue, EnqueueOptions, Header, Join, Member, QueueReceipt, Receipt, Submit,
-    Submitted, Unique,
+    Delivery, Dequeue, Durability, Enqueue, EnqueueOptions, Header, IfQueue, Join, Member, QueueReceipt, Receipt,
+    Submit, Submitted, Unique,
 };
 use crate::error::Error;
-use crate::limits::{TTL_MS_MAX, VALUE_BYTES_MAX};
+use crate::limits::{ENQUEUE_BATCH_BYTES_MAX, TTL_MS_MAX, VALUE_BYTES_MAX};
 use crate::lock::IfToken;
 use crate::needs::{Action, Need};
 use crate::spec::{Needs, specs};
@@ -19,7 +19,7 @@ use crate::validate;
 /// Appends messages to one queue in their order. Each is stored or refused by itself, as an [`Enqueue`] or a [`Submit`]
 /// would be, unless the batch is `atomic`. Needs feature level 3.
 ///
-/// Errors: those of `if_token` and `if_delivery`; with `atomic`, that of a message that cannot be stored, or `TooLarge`
+/// Errors: those of the conditions; with `atomic`, that of a message that cannot be stored, or `TooLarge`
 /// if the batch exceeds the limits of an empty queue. No message is stored then.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EnqueueBatch {
@@ -37,6 +37,9 @@ pub struct EnqueueBatch {
     /// As in [`super::Transact::if_delivery`].
     #[serde(default)]
     pub if_delivery: Option<QueueReceipt>,
+    /// The condition on the queue, if any.
+    #[serde(default)]
+    pub if_queue: Option<IfQueue>,
 }
 
 /// A message of an [`EnqueueBatch`].
@@ -45,7 +48,7 @@ pub struct BatchMessage {
     /// At most [`crate::limits::VALUE_BYTES_MAX`] bytes.
     #[serde(deserialize_with = "crate::codec::sliced")]
     pub body: Bytes,
-    /// As in [`super::Transact::headers`].
+    /// As in [`super::Transact::headers`], but only the batch limits their bytes.
     #[serde(default)]
     pub headers: Vec<Header>,
     /// As in [`Enqueue::options`].
@@ -125,6 +128,9 @@ pub struct AckBatch {
     /// The lock grant that must be active, if any.
     #[serde(default)]
     pub if_token: Option<IfToken>,
+    /// Refuses a delivery that has timed out with `StaleReceipt`, even if its message was not delivered again.
+    #[serde(default)]
+    pub in_time: bool,
 }
 
 /// Answer to [`AckBatch`]. Every message that is not listed has been removed.
@@ -174,7 +180,7 @@ impl BatchMessage {
     pub fn check(&self) -> Result<(), Error> {
         let Self { body, headers, options, job } = self;
         validate::at_most("body", body.len(), VALUE_BYTES_MAX)?;
-        validate::headers(headers)?;
+        validate::headers_within(headers, ENQUEUE_BATCH_BYTES_MAX - body.len())?;
         options.as_deref().map_or(Ok(()), validate::options)?;
         let Some(BatchJob { unique, keep_ms, join, member }) = job.as_deref() else { return Ok(()) };
         validate::in_range("keep_ms", *keep_ms, 0, TTL_MS_MAX)?;
@@ -246,7 +252,7 @@ impl RefusedMessages {
         }
     }
 
-    fn fill_in<T>(list: &[Self], mut results: Vec<Result<T, Error>>) -> Vec<Result<T, Error>> {
+    pub(super) fn fill_in<T>(list: &[Self], mut results: Vec<Result<T, Error>>) -> Vec<Result<T, Error>> {
         for Self { place, count, error } in list {
             let refused = results.iter_mut().skip(*place as usize).take(*count as usize);
             refused.for_each(|result| *result = Err(error.clone()));
@@ -275,7 +281,7 @@ impl<'a> Needs<'a> for &'a Vec<BatchMessage> {
 }
 
 specs! {
-    EnqueueBatch { queue, messages, atomic, if_token, if_delivery } {
+    EnqueueBatch { queue, messages, atomic, if_token, if_delivery, if_queue } {
         check: [
             name("queue", queue),
             validate::if_token(if_token.as_ref()),
@@ -294,7 +300,7 @@ specs! {
             ..Effect::NONE
         },
     }
-    AckBatch { queue, receipts, atomic, if_token } {
+    AckBatch { queue, receipts, atomic, if_token, in_time } {
         check: [
             name("queue", queue),
             validate::if_token(if_token.as_ref()),

@@ -13,8 +13,10 @@ mod figures;
 mod hand_off;
 mod job;
 mod policy;
+mod profile;
 mod push;
 mod queries;
+mod receive;
 mod repartition;
 mod schedule;
 mod throttle;
@@ -33,8 +35,10 @@ pub use figures::*;
 pub use hand_off::*;
 pub use job::*;
 pub use policy::*;
+pub use profile::*;
 pub use push::*;
 pub use queries::*;
+pub use receive::*;
 pub use repartition::{Repartition, RepartitionStep, Repartitioned};
 pub use schedule::*;
 pub use throttle::*;
@@ -235,7 +239,7 @@ impl Delivery {
 
     /// The value of a header, such as `traceparent`.
     pub fn header(&self, name: &str) -> Option<&str> {
-        self.headers().iter().find(|header| header.name == name).map(|header| header.value.as_str())
+        Header::find(self.headers(), name)
     }
 }
 

@@ -10,6 +10,7 @@ use super::admin::{DeadReason, Flow};
 use super::delivery::MessageState;
 use super::figures::QueueTraffic;
 use super::policy::Policy;
+use super::profile::Profile;
 use super::throttle::QueueLimits;
 use crate::spec::specs;
 
@@ -65,6 +66,9 @@ pub struct PeekedMessage {
     /// How its latest deliveries ended, oldest first, at most [`crate::limits::HISTORY_MAX`]. Kept only if the message
     /// can die of them, or if a delivery was returned with a reason.
     pub history: Vec<Attempt>,
+    /// As in [`super::MessageDates::first_delivery_ms`]; nil if there was none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub first_delivery_ms: Option<u64>,
 }
 
 /// Why a message is dead.
@@ -165,9 +169,12 @@ pub struct QueueShown {
     pub policy: Option<Box<Policy>>,
     /// The queue's group.
     pub group: u32,
-    /// Its limits; nil if it has none.
+    /// Its limits; nil if it has neither limits nor a profile.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limits: Option<QueueLimits>,
+    /// Its profile; nil if it has none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub profile: Option<Box<Profile>>,
 }
 
 /// Explains why a queue, a message or a consumer does not move. Works without a quorum, which is then the cause.
@@ -207,7 +214,7 @@ pub struct ExplainedQueue {
 /// A cause in words. Later versions add kinds.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FurtherCause {
-    /// `Rate`, `Held`, `InFlightMax`, `Snoozed`, `Join`, `Deleting` or `DeadMessages`.
+    /// `Rate`, `Held`, `InFlightMax`, `Snoozed`, `Join`, `Deleting`, `Moving` or `DeadMessages`.
     pub kind: String,
     /// The sentence for people to read.
     pub sentence: String,

@@ -2,9 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{BackOff, Expired, Overflow, Policy, Receipt, TenantWeight};
+use super::{BackOff, Expired, Header, IfQueue, Overflow, Policy, Profile, Receipt, TenantWeight};
 use crate::error::Error;
-use crate::limits::{KEY_IN_FLIGHT_MAX, RATE_COUNT_MAX, RATE_PERIOD_MS_MAX, RATE_PERIOD_MS_MIN, TTL_MS_MAX};
+use crate::limits::{
+    KEY_IN_FLIGHT_MAX, NAME_BYTES_MAX, RATE_COUNT_MAX, RATE_PERIOD_MS_MAX, RATE_PERIOD_MS_MIN, TTL_MS_MAX,
+};
 use crate::spec::specs;
 use crate::validate::{self, in_range};
 
@@ -46,7 +48,7 @@ pub enum LimitBy {
     Tenant,
 }
 
-/// A field of [`Policy`] or [`QueueLimits`], with its new value.
+/// A field of [`Policy`], [`QueueLimits`] or [`Profile`], with its new value.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Setting {
@@ -86,18 +88,28 @@ pub enum Setting {
     LimitBy(LimitBy),
     /// [`QueueLimits::dead_ms_max`]
     DeadMsMax(u64),
+    /// [`Profile::dead_to`], for which the client needs `queue:send`. With a target, a message whose last delivery has
+    /// timed out stays ready, and dies when a dequeue reaches it.
+    DeadTo(String),
+    /// One of [`Profile::attributes`]; the others stay.
+    Attribute(Header),
+    /// Removes the attribute with this name.
+    NoAttribute(String),
 }
 
 /// Changes some settings of a queue in one step and keeps the others, so two clients lose no change of each other.
 /// Declares the queue if necessary. Each partition needs the command too. Needs feature level 3.
 ///
-/// Errors: those of [`super::Declare`]; `InvalidArgument` if the result breaks a rule of [`Policy`] or [`QueueLimits`].
+/// Errors: those of [`super::Declare`] and of `if_queue`; `InvalidArgument` or `TooLarge` if the result breaks a rule.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Amend {
     /// Name of the queue.
     pub queue: String,
     /// The changes, in their order; at most [`crate::limits::SETTINGS_MAX`].
     pub settings: Vec<Setting>,
+    /// The condition on the queue, if any.
+    #[serde(default)]
+    pub if_queue: Option<IfQueue>,
 }
 
 /// Answer to [`Amend`].
@@ -163,11 +175,17 @@ pub struct Held {
 /// finishes the work by itself. Until then the queue delivers nothing, and an enqueue gets `QueueDraining`. Schedules
 /// stay. Needs feature level 3.
 ///
-/// Errors: `QueuePartitioned`.
+/// Errors: `QueuePartitioned`; those of `if_queue`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeleteQueue {
     /// Name of the queue.
     pub queue: String,
+    /// The condition on the queue, if any.
+    #[serde(default)]
+    pub if_queue: Option<IfQueue>,
+    /// Only empties the queue: its declaration stays, with its limits and its profile.
+    #[serde(default)]
+    pub keeps_declaration: bool,
 }
 
 /// Answer to [`DeleteQueue`].
@@ -177,6 +195,26 @@ pub struct QueueDeleted {
     pub existed: bool,
     /// Number of its messages.
     pub messages: u64,
+}
+
+impl Amend {
+    /// An amendment without a condition.
+    pub fn new(queue: impl Into<String>, settings: Vec<Setting>) -> Self {
+        Self { queue: queue.into(), settings, if_queue: None }
+    }
+}
+
+impl DeleteQueue {
+    /// A whole deletion without a condition.
+    pub fn new(queue: impl Into<String>) -> Self {
+        Self { queue: queue.into(), ..Self::default() }
+    }
+}
+
+/// The queue to which these settings send dead messages.
+fn dead_to(settings: &[Setting]) -> Option<&str> {
+    let last = settings.iter().rev().find_map(|it| if let Setting::DeadTo(to) = it { Some(to.as_str()) } else { None });
+    last.filter(|to| !to.is_empty())
 }
 
 impl LimitBy {
@@ -233,7 +271,7 @@ impl QueueLimits {
 }
 
 impl Setting {
-    /// Writes the value into its field.
+    /// Writes the value into its field, unless that is in the profile.
     pub fn apply(&self, policy: &mut Policy, limits: &mut QueueLimits) {
         match self.clone() {
             Self::MaxDeliveries(it) => policy.max_deliveries = it,
@@ -257,14 +295,46 @@ impl Setting {
             Self::InFlightMax(it) => limits.in_flight_max = it,
             Self::LimitBy(it) => limits.by = it,
             Self::DeadMsMax(it) => limits.dead_ms_max = it,
+            Self::DeadTo(_) | Self::Attribute(_) | Self::NoAttribute(_) => {}
+        }
+    }
+
+    /// Whether its field is in the profile.
+    pub fn is_of_profile(&self) -> bool {
+        matches!(self, Self::DeadTo(_) | Self::Attribute(_) | Self::NoAttribute(_))
+    }
+
+    /// Writes the value into its field, if that is in the profile.
+    pub fn apply_to_profile(&self, profile: &mut Profile) {
+        match self {
+            Self::DeadTo(to) => (profile.dead_to, profile.trouble) = (to.clone(), String::new()),
+            Self::Attribute(new) => match profile.attributes.binary_search_by(|it| it.name.cmp(&new.name)) {
+                Ok(place) => profile.attributes[place] = new.clone(),
+                Err(place) => profile.attributes.insert(place, new.clone()),
+            },
+            Self::NoAttribute(name) => profile.attributes.retain(|it| it.name != *name),
+            _ => {}
+        }
+    }
+
+    fn attribute_bytes(&self) -> usize {
+        match self {
+            Self::Attribute(Header { name, value }) => name.len() + value.len(),
+            Self::NoAttribute(name) => name.len(),
+            _ => 0,
         }
     }
 
     /// Checks the value by itself.
     fn check(&self) -> Result<(), Error> {
         let (mut policy, mut limits) = Default::default();
-        if let Self::Weights(weights) = self {
-            validate::count("weights", weights, 0, crate::limits::WEIGHTS_MAX)?;
+        match self {
+            Self::Weights(weights) => validate::count("weights", weights, 0, crate::limits::WEIGHTS_MAX)?,
+            Self::DeadTo(to) => validate::at_most("dead_to", to.len(), NAME_BYTES_MAX)?,
+            Self::Attribute(Header { name, .. }) | Self::NoAttribute(name) => {
+                validate::not_empty("the name of an attribute", name)?
+            }
+            _ => {}
         }
         self.apply(&mut policy, &mut limits);
         limits.check(&policy)
@@ -272,14 +342,16 @@ impl Setting {
 }
 
 specs! {
-    Amend { queue, settings } {
+    Amend { queue, settings, if_queue } {
         check: [
             name("queue", queue),
             count("settings", settings, 0, SETTINGS_MAX),
             settings.iter().try_for_each(Setting::check),
+            at_most("the list of attributes", settings.iter().map(Setting::attribute_bytes).sum(), ATTRIBUTES_BYTES_MAX),
+            validate::holds(dead_to(settings) != Some(queue), "dead messages cannot move to their own queue: name another one"),
         ],
-        needs: [On(QueueManage, queue)],
-        place: Names,
+        needs: [On(QueueManage, queue), dead_to(settings).map(|to| On(QueueSend, to))],
+        place: FirstName,
         // It can make room: it shortens the stay of dead messages, or lifts a rate.
         effect: Effect::NONE,
     }
@@ -303,7 +375,7 @@ specs! {
         place: Names,
         effect: Effect { grows: (*for_ms > 0).then_some(Growth::Other), ..Effect::NONE },
     }
-    DeleteQueue { queue } {
+    DeleteQueue { queue, if_queue, keeps_declaration } {
         check: [name("queue", queue)],
         needs: [On(QueueManage, queue)],
         place: Names,

@@ -207,6 +207,7 @@ fn line() -> QueueLine {
 fn peeked() -> PeekedMessage {
     let attempt = |token, end| Attempt { token, consumer: "worker1".into(), end, ended_ms: 1_800_000_000_000 };
     PeekedMessage {
+        first_delivery_ms: None,
         id: 41,
         body: Bytes::from_static(b"hello"),
         state: MessageState::Dead,
@@ -273,7 +274,7 @@ pub(crate) fn pushes() -> [(&'static str, Pushed); 2] {
 
 answers! {
     let refused = vec![RefusedReceipt { place: 1, code: ErrorCode::StaleReceipt }];
-    let shown = QueueShown { line: line(), policy: Some(Box::new(policy())), group: 2, limits: None };
+    let shown = QueueShown { line: line(), policy: Some(Box::new(policy())), group: 2, limits: None, profile: None };
     let explained = |causes| ExplainedQueue { summary: "no quorum in group 2".into(), causes, further: Vec::new() };
     let mut first = causes();
     let rest = first.split_off(10);

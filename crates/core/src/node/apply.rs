@@ -1,11 +1,12 @@
 //! Applies committed entries to the machine, and passes the results to their waiters.
 
 use std::collections::BTreeMap;
+use std::mem::take;
 
 use bytes::Bytes;
 use trine_protocol::queue::{
-    AckedAndDequeued, AckedBatch, Delivery, Dequeued, Durability, Enqueued, EnqueuedBatch, HandedOff, PeekedMessage,
-    Transacted,
+    AckedAndDequeued, Delivery, Dequeued, Durability, Enqueued, EnqueuedBatch, HandedOff, PeekedMessage,
+    ReceivedMessages, Transacted,
 };
 use trine_protocol::{Error, ErrorCode, Request, Response, error};
 
@@ -65,8 +66,27 @@ pub(crate) enum FetchFor {
 #[derive(Clone, Debug)]
 pub(crate) struct Taken {
     pub(crate) messages: Vec<queue::DeliveredMessage>,
-    /// The answer of the acknowledgements before, if the command had any.
-    pub(crate) acked: Option<AckedBatch>,
+    /// The command's answer, still without its deliveries.
+    response: Box<Response>,
+}
+
+impl Taken {
+    /// None for the answer of a command that delivers nothing.
+    pub(crate) fn of(answer: &mut queue::Answer) -> Option<Self> {
+        let deliveries = Vec::new();
+        let (messages, response) = match answer {
+            queue::Answer::Delivered(messages) => (take(messages), Response::Dequeue(Dequeued { deliveries })),
+            queue::Answer::AckedAndDelivered(acked, messages) => {
+                (take(messages), Response::AckAndDequeue(AckedAndDequeued { acked: take(acked), deliveries }))
+            }
+            queue::Answer::Received(received) => {
+                let queue::Received { messages, dates, died } = take(&mut **received);
+                (messages, Response::Receive(ReceivedMessages { deliveries, dates, died }))
+            }
+            _ => return None,
+        };
+        Some(Self { messages, response: Box::new(response) })
+    }
 }
 
 impl Replica {
@@ -135,8 +155,8 @@ impl Replica {
             }
             Some(Waiter::Batch(write)) => self.batch_applied(step, write, outcome),
             Some(Waiter::Dequeue { ticket }) => match outcome {
-                Outcome::Polled(result) => self.dequeue_applied(step, ticket, result),
-                _ => self.dequeue_applied(step, ticket, Ok(Vec::new())),
+                Outcome::Polled(result) => self.dequeue_applied(step, ticket, result.map(|mut it| Taken::of(&mut it))),
+                _ => self.dequeue_applied(step, ticket, Ok(None)),
             },
             None => {}
         }
@@ -161,12 +181,10 @@ impl Replica {
                 let timeout_ms = self.member.machine.sessions().timeout_ms(session).unwrap_or_default();
                 session_opened(session, timeout_ms)
             }),
-            Outcome::Once { result: Ok(Answer::Queue(queue::Answer::Delivered(messages))), .. } => {
-                return self.deliver(step, node, id, Taken { messages, acked: None }, &BTreeMap::new());
-            }
-            Outcome::Once { result: Ok(Answer::Queue(queue::Answer::AckedAndDelivered(acked, messages))), .. } => {
-                return self.deliver(step, node, id, Taken { messages, acked: Some(acked) }, &BTreeMap::new());
-            }
+            Outcome::Once { result: Ok(Answer::Queue(mut answer)), .. } => match Taken::of(&mut answer) {
+                Some(taken) => return self.deliver(step, node, id, taken, &BTreeMap::new()),
+                None => self.response(Ok(Answer::Queue(answer))),
+            },
             Outcome::Once { result, .. } => self.response(result),
             Outcome::Nothing | Outcome::Bus(_) | Outcome::Buses(_) | Outcome::Polled(_) => {
                 Err(Error::new(ErrorCode::Internal, "the entry is no command of a client"))
@@ -197,11 +215,13 @@ impl Replica {
             }
             Some(Delivery { id, token, deliveries, body, attributes })
         });
-        let deliveries = deliveries.collect();
-        let response = match taken.acked {
-            None => Response::Dequeue(Dequeued { deliveries }),
-            Some(acked) => Response::AckAndDequeue(AckedAndDequeued { acked, deliveries }),
-        };
+        let mut response = *taken.response;
+        if let Response::Dequeue(Dequeued { deliveries: list })
+        | Response::AckAndDequeue(AckedAndDequeued { deliveries: list, .. })
+        | Response::Receive(ReceivedMessages { deliveries: list, .. }) = &mut response
+        {
+            list.extend(deliveries);
+        }
         self.answer(step, node, id, Ok(response));
     }
 

@@ -20,12 +20,15 @@ use std::collections::BTreeSet;
 
 use trine_protocol::queue::{
     AckAndDequeue, AckBatch, AckedBatch, BatchMessage, Enqueue, EnqueueBatch, EnqueuedBatch, JobState, MatchedMessage,
-    Overflow, RefusedMessages, Submit, Submitted,
+    Overflow, Receipt, RefusedMessages, Submit, Submitted,
 };
 use trine_protocol::{Error, ErrorCode, Request};
 
 use super::enqueue::RETRY_AFTER_MS;
+use super::jobs::large_header_bytes;
+use super::receive::too_late;
 use super::state::State;
+use super::table::Slot;
 use super::{Answer, Handle, Progress};
 use crate::bugs::{self, Bug};
 use crate::ids::{At, Index};
@@ -39,6 +42,7 @@ const SKEW_MAX: u64 = 1 << 52;
 impl Handle<EnqueueBatch> for State {
     fn handle(&mut self, at: At, batch: &EnqueueBatch, _: Progress) -> Result<EnqueuedBatch, Error> {
         batch.check()?;
+        self.check_queue_is(&batch.queue, batch.if_queue)?;
         batch.if_delivery.as_ref().map_or(Ok(()), |delivery| self.check_delivery(delivery))?;
         let mut enqueue = Enqueue { queue: batch.queue.clone(), ..Enqueue::default() };
         if batch.atomic {
@@ -52,9 +56,15 @@ impl Handle<EnqueueBatch> for State {
         let mut answer = EnqueuedBatch { first_id: self.first_id(at), ..EnqueuedBatch::default() };
         for (place, message) in (0..).zip(&batch.messages) {
             let id = answer.first_id + u64::from(place);
-            let result = if message.job.is_some() {
+            let header_bytes = large_header_bytes(message);
+            let result = if header_bytes > 0
+                && let Err(error) = self.check_room_for_messages(0, message.payload_bytes())
+            {
+                Err(error)
+            } else if message.job.is_some() {
                 // The condition holds for the whole batch, even if an earlier message has dropped that delivery.
-                let result = self.submit(at, id, &Submit { if_delivery: None, ..batch.single(message.clone()) });
+                let job = Submit { if_delivery: None, headers: Vec::new(), ..batch.single(message.clone()) };
+                let result = self.submit(at, id, &job);
                 // A job that replaces another one waives the shares, for itself only.
                 self.ledger.set_payer(Some(payer.clone()));
                 result
@@ -64,6 +74,9 @@ impl Handle<EnqueueBatch> for State {
                     other => unreachable!("an enqueue answered by {other:?}"),
                 })
             };
+            if header_bytes > 0 && self.is_live(id) {
+                self.charge_headers(id, header_bytes);
+            }
             match result {
                 Ok(Submitted { duplicate: false, replaced: 0, .. }) => {}
                 Ok(submitted) => answer.matched.push(MatchedMessage { place, submitted }),
@@ -134,7 +147,7 @@ impl State {
             (count, bytes) = (count + 1, bytes + message.body.len());
         }
         self.dedup.check_room(&self.ledger, dedup_ids.len())?;
-        self.check_room_for_messages(count, bytes)?;
+        self.check_room_for_messages(count, bytes + batch.messages.iter().map(large_header_bytes).sum::<usize>())?;
         let Some(queue) = self.queues.find(&batch.queue).map(|slot| &self.queues[slot]) else { return Ok(()) };
         let (name, policy) = (&queue.name, queue.policy());
         let limits =
@@ -158,7 +171,7 @@ impl State {
         if batch.atomic && !bugs::has(Bug::BatchHalfDone) {
             let mut ids = BTreeSet::new();
             for receipt in &batch.receipts {
-                if !ids.insert(self.find_receipt(&batch.queue, slot.clone()?, *receipt)?) {
+                if !ids.insert(self.find_acked(batch, slot.clone()?, *receipt)?) {
                     let why = format!("message {} is twice in the batch: name each delivery once", receipt.id);
                     return Err(Error::new(ErrorCode::NotInFlight, why));
                 }
@@ -166,7 +179,7 @@ impl State {
         }
         let mut refused = Vec::new();
         for (place, receipt) in (0..).zip(&batch.receipts) {
-            match slot.clone().and_then(|slot| self.find_receipt(&batch.queue, slot, *receipt)) {
+            match slot.clone().and_then(|slot| self.find_acked(batch, slot, *receipt)) {
                 Ok(id) => {
                     self.remove_message(id, JobState::Done);
                     self.counts.acknowledged += 1;
@@ -178,6 +191,12 @@ impl State {
             }
         }
         Ok(AckedBatch { refused })
+    }
+
+    fn find_acked(&self, batch: &AckBatch, slot: Option<Slot>, receipt: Receipt) -> Result<Index, Error> {
+        let id = self.find_receipt(&batch.queue, slot, receipt)?;
+        let is_late = batch.in_time && !self.queues[self.messages[id].slot].deliveries[&id].is_in_flight();
+        if is_late { Err(too_late(id)) } else { Ok(id) }
     }
 
     pub(super) fn ack_and_dequeue(&mut self, at: At, step: &AckAndDequeue) -> Result<Answer, Error> {

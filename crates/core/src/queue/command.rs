@@ -10,7 +10,7 @@ use trine_protocol::queue::{self as wire, AckWhich};
 use trine_protocol::spec::{Effect, Spec};
 use trine_protocol::{Command as Row, Error, Request, Response, Rpc};
 
-use super::{DeliveredMessage, Progress, State};
+use super::{DeliveredMessage, Progress, Received, State};
 use crate::fingerprint::Fingerprint;
 use crate::ids::{At, Index};
 
@@ -33,6 +33,8 @@ macro_rules! commands {
             DeclareGradual(wire::Declare),
             /// Acknowledges deliveries, and delivers the next messages.
             AckAndDequeue(Box<wire::AckAndDequeue>),
+            /// A dequeue with more options.
+            Receive(Box<wire::Receive>),
             $(#[doc = concat!("[`wire::", stringify!($name), "`]")] $name(wire::$name),)*
         }
 
@@ -51,6 +53,8 @@ macro_rules! commands {
             Delivered(Vec<DeliveredMessage>),
             /// The answers of both steps.
             AckedAndDelivered(wire::AckedBatch, Vec<DeliveredMessage>),
+            /// The consumer has these messages.
+            Received(Box<Received>),
             $(#[doc = concat!("[`wire::", stringify!($answer), "`]")] $answer(wire::$answer),)*
         }
 
@@ -68,6 +72,7 @@ macro_rules! commands {
                     Self::Dequeue(_) => Row::Dequeue,
                     Self::DeclareGradual(_) => Row::Declare,
                     Self::AckAndDequeue(_) => Row::AckAndDequeue,
+                    Self::Receive(_) => Row::Receive,
                     $(Self::$name(_) => Row::$name,)*
                 }
             }
@@ -78,6 +83,7 @@ macro_rules! commands {
                     Self::Dequeue(it) => it.effect(),
                     Self::DeclareGradual(it) => it.effect(),
                     Self::AckAndDequeue(it) => it.effect(),
+                    Self::Receive(it) => it.effect(),
                     $(Self::$name(it) => it.effect(),)*
                 }
             }
@@ -89,6 +95,7 @@ macro_rules! commands {
                     Self::Dequeue(it) => print.text(&it.queue).text(&it.consumer),
                     Self::DeclareGradual(it) => print.all(it),
                     Self::AckAndDequeue(it) => print.all(it),
+                    Self::Receive(it) => print.all(it),
                     $(Self::$name(it) => print.all(it),)*
                 }
             }
@@ -100,6 +107,7 @@ macro_rules! commands {
                     Self::Enqueued { .. } => Row::Enqueue,
                     Self::Delivered(_) => Row::Dequeue,
                     Self::AckedAndDelivered(..) => Row::AckAndDequeue,
+                    Self::Received(_) => Row::Receive,
                     $(Self::$answer(_) => Row::$name,)*
                 }
             }
@@ -107,7 +115,7 @@ macro_rules! commands {
             /// The answer for the client. None if the replica has to add something: durability, or bodies.
             pub(crate) fn into_response(self) -> Option<Response> {
                 match self {
-                    Self::Enqueued { .. } | Self::Delivered(_) | Self::AckedAndDelivered(..) => None,
+                    Self::Enqueued { .. } | Self::Delivered(_) | Self::AckedAndDelivered(..) | Self::Received(_) => None,
                     $(Self::$answer(it) => Some(Response::$name(it)),)*
                 }
             }
@@ -123,6 +131,7 @@ macro_rules! commands {
                     Command::Enqueue(it) => self.enqueue(at, self.first_id(at), it),
                     Command::Dequeue(it) => self.dequeue(at, it).map(Answer::Delivered),
                     Command::AckAndDequeue(it) => self.ack_and_dequeue(at, it),
+                    Command::Receive(it) => self.receive(at, it).map(Box::new).map(Answer::Received),
                     Command::DeclareGradual(it) => self.declare(it, true).map(Answer::Declared),
                     $(Command::$name(it) => Handle::<wire::$name>::handle(self, at, it, from).map(Answer::$answer),)*
                 }

@@ -1,7 +1,7 @@
 //! The newest delivery of a message, as it is kept in memory and in records; and the index that finds it by the
 //! message's body.
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 
 use super::table::{Digest, Message, Slot};
 use crate::ids::Index;
@@ -22,7 +22,7 @@ pub(super) struct Delivery {
 }
 
 /// The optional fields of a delivery.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 pub(super) struct DeliveryDetails {
     /// The receipt is void: the consumer nacked the delivery, or the message was redriven. `deadline_ms` is then the
     /// end of the back-off.
@@ -32,8 +32,43 @@ pub(super) struct DeliveryDetails {
     /// Log time of the delivery; 0 if the consumer gave no name.
     pub since_ms: u64,
     /// The consumer has put the message off, from feature level 3.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[serde(default)]
     pub snoozed: bool,
+    /// Present once a receive has delivered the message, from feature level 3.
+    #[serde(default)]
+    pub reception: Option<Box<Reception>>,
+}
+
+/// Leaves out the last fields while they have their defaults.
+impl Serialize for DeliveryDetails {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Self { void, consumer, since_ms, snoozed, reception } = self;
+        match reception {
+            Some(reception) => (void, consumer, since_ms, snoozed, reception).serialize(serializer),
+            None if *snoozed => (void, consumer, since_ms, snoozed).serialize(serializer),
+            None => (void, consumer, since_ms).serialize(serializer),
+        }
+    }
+}
+
+/// What a receive keeps about a message. The dates pass from one delivery to the next.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Reception {
+    pub sent_ms: u64,
+    pub first_ms: u64,
+    /// Present while the delivery is in flight as a named receive made it.
+    pub mark: Option<AttemptMark>,
+}
+
+/// A delivery's place among the `count` deliveries of a named receive.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct AttemptMark {
+    /// The hash of the name.
+    pub attempt: u64,
+    pub place: u32,
+    pub count: u32,
+    /// Log time of the receive.
+    pub since_ms: u64,
 }
 
 impl Delivery {
@@ -49,6 +84,14 @@ impl Delivery {
     /// The consumer's name; empty if it gave none.
     pub(super) fn consumer(&self) -> &str {
         self.details.as_ref().map_or("", |details| &details.consumer)
+    }
+
+    pub(super) fn reception(&self) -> Option<&Reception> {
+        self.details.as_ref()?.reception.as_deref()
+    }
+
+    pub(super) fn attempt(&self) -> Option<AttemptMark> {
+        self.reception()?.mark
     }
 
     pub(super) fn make_void(&mut self) {

@@ -79,6 +79,7 @@ impl State {
                 "queue '{name}' is overfull"
             );
         }
+        self.check_attempts();
         self.check_attributes();
         self.check_jobs();
         self.dedup.check_invariants();
@@ -105,6 +106,13 @@ impl State {
         let backs_off = delivery.is_some_and(|delivery| delivery.deadline_ms.is_some() && delivery.is_void());
         assert_eq!(delayed, scheduled || backs_off, "message {id} waits for its time");
         assert!(!(scheduled && backs_off), "message {id} waits for two times");
+    }
+
+    fn check_attempts(&self) {
+        let all = self.queues.iter().flat_map(|(slot, queue)| queue.deliveries.iter().map(move |it| (slot, it)));
+        let in_flight = all.filter(|(_, (_, delivery))| delivery.is_in_flight());
+        let marks = in_flight.filter_map(|(slot, (id, delivery))| Some((slot, delivery.attempt()?.attempt, *id)));
+        assert_eq!(self.by_attempt, marks.collect(), "deliveries of named receives");
     }
 
     fn check_attributes(&self) {

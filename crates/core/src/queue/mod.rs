@@ -5,7 +5,7 @@
 //! slow. A queue is created by its first message and vanishes with its last one, unless it was declared.
 //!
 //! Start reading at [`State::apply`], which has a handler for each [`Command`]. `queues` shows what a queue consists
-//! of. `jobs` adds unique keys, joins, limits and schedules.
+//! of. `jobs` adds unique keys, joins, limits and schedules. `mover` takes messages to another queue.
 //!
 //! # Life of a message
 //!
@@ -90,6 +90,7 @@ mod give_back;
 mod invariants;
 mod jobs;
 mod lanes;
+mod mover;
 mod nack;
 mod order;
 mod partitions;
@@ -99,6 +100,7 @@ mod policy;
 mod queries;
 mod queues;
 mod rank;
+mod receive;
 mod records;
 mod state;
 mod stored;
@@ -123,10 +125,12 @@ pub use command::{Answer, Command};
 pub use dedup::DEDUP_IDS_MAX;
 pub use explain::Demand;
 pub use jobs::{
-    Calendar, ENDINGS_MAX, Firing, GATES_MAX, JOIN_MEMBERS_PER_GROUP_MAX, JobTotals, SCHEDULE_BYTES_MAX, SCHEDULES_MAX,
-    ScheduleKey,
+    Calendar, DueMoves, ENDINGS_MAX, Firing, GATES_MAX, JOIN_MEMBERS_PER_GROUP_MAX, JobTotals, PROFILE_BYTES_MAX,
+    SCHEDULE_BYTES_MAX, SCHEDULES_MAX, ScheduleKey,
 };
+pub use mover::{MoveStep, Mover};
 pub use queries::{Counts, Instants, Stats, Totals};
+pub use receive::Received;
 pub use records::{Finishing, is_dedup};
 pub use state::State;
 pub use stored::TRANSITION_PREFIX;

@@ -36,12 +36,8 @@ impl Handle<Extend> for State {
         let id = extend.receipt.id;
         let slot = self.find_in_flight(&extend.queue, extend.receipt)?;
         let visibility_ms = u64::from(self.visibility_ms(slot, extend.visibility_ms).min(VISIBILITY_MS_MAX));
-        self.mark_dirty(id);
-        let delivery = self.queues[slot].deliveries.get_mut(&id).expect("found above");
-        let deadline_ms = at.stamp_ms.saturating_add(visibility_ms);
-        let previous_ms = delivery.deadline_ms.replace(deadline_ms).expect("it is in flight");
-        self.timers.deadlines.remove(&(previous_ms, id));
-        self.timers.deadlines.insert((deadline_ms, id));
+        self.forget_attempt(slot, id);
+        self.move_deadline(slot, id, at.stamp_ms.saturating_add(visibility_ms));
         self.counts.extended += 1;
         Ok(Extended { id })
     }
@@ -77,6 +73,15 @@ impl Handle<Nack> for State {
 }
 
 impl State {
+    /// Lets a delivery in flight time out at another log time.
+    pub(super) fn move_deadline(&mut self, slot: Slot, id: Index, deadline_ms: u64) {
+        self.mark_dirty(id);
+        let delivery = self.queues[slot].deliveries.get_mut(&id).expect("it was delivered");
+        let previous_ms = delivery.deadline_ms.replace(deadline_ms).expect("it is in flight");
+        self.timers.deadlines.remove(&(previous_ms, id));
+        self.timers.deadlines.insert((deadline_ms, id));
+    }
+
     /// The slot of the queue in which this delivery is in flight.
     pub(super) fn find_in_flight(&self, queue: &str, receipt: Receipt) -> Result<Slot, Error> {
         let Receipt { id, token } = receipt;
@@ -163,5 +168,8 @@ impl State {
         self.counts.buried += 1;
         self.queues[slot].traffic.died += 1;
         self.job_died(slot, id);
+        if self.queues[slot].dead.len() == 1 {
+            self.update_due_moves(slot);
+        }
     }
 }

@@ -417,7 +417,7 @@ impl State {
         }
     }
 
-    fn key_of(&self, id: Index) -> Option<String> {
+    pub(super) fn key_of(&self, id: Index) -> Option<String> {
         self.attributes.get(&id).map(|attributes| attributes.key.clone()).filter(|key| !key.is_empty())
     }
 

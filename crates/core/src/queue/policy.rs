@@ -88,6 +88,8 @@ impl State {
         let name = Arc::clone(&self.queues[slot].name);
         self.declarations.remove(&name);
         self.timers.overfull.remove(&name);
+        self.remove_profile(&name);
+        self.retired.push(name);
         self.set_limits(slot, QueueLimits::default());
         let features = self.enable_features(slot);
         features.declared = false;

@@ -217,7 +217,10 @@ impl State {
         let Some(slot) = self.queues.find(queue) else { return QueueShown::default() };
         let queue = &self.queues[slot];
         let policy = queue.is_declared().then(|| Box::new(queue.policy().clone()));
-        QueueShown { line: self.queue_line(now, slot), policy, group: 0, limits: self.jobs.limits_of(&queue.name) }
+        let profile = self.profile(&queue.name).cloned().map(Box::new);
+        // The wire knows fields by their positions, so the limits cannot be left out before a profile.
+        let limits = self.jobs.limits_of(&queue.name).or_else(|| profile.as_ref().map(|_| queue.limits()));
+        QueueShown { line: self.queue_line(now, slot), policy, group: 0, limits, profile }
     }
 
     /// A page of the messages in one state, and whether there are more. The caller fills in the bodies; the page ends
@@ -234,7 +237,7 @@ impl State {
         let mut messages = Vec::new();
         let mut bytes = 0;
         while let Some(id) = ids.peek().copied() {
-            bytes += self.messages[id].bytes as usize;
+            bytes += self.answer_bytes(id);
             let full = messages.len() >= peek.count_max.max(1) as usize;
             if full || (bytes > self.limits.batch_bytes_max && !messages.is_empty()) {
                 break;
@@ -277,6 +280,7 @@ impl State {
             attributes: attributes.and_then(Attributes::to_wire).unwrap_or_default(),
             dead: attributes.and_then(|attributes| attributes.dead.clone()),
             history: attributes.map_or_else(Vec::new, |attributes| attributes.history.clone()),
+            first_delivery_ms: delivery.and_then(|delivery| Some(delivery.reception()?.first_ms)),
         }
     }
 

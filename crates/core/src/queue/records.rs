@@ -226,6 +226,7 @@ impl State {
             if !void {
                 self.by_body.insert(BodyKey::new(id, &message, &delivery));
             }
+            self.by_attempt.extend(delivery.attempt().map(|mark| (slot, mark.attempt, id)));
             queue.deliveries.insert(id, delivery);
         }
     }
@@ -264,6 +265,8 @@ impl State {
         if !finishing.declared {
             finishing.declared = true;
             finishing.with_features.extend(self.restore_declarations());
+            self.restore_profiles();
+            self.restore_headers();
         }
         loop {
             let Some(rebuild) = &mut finishing.rebuild else {

@@ -63,6 +63,8 @@ pub struct State {
     // Derived indexes, kept up to date so that nothing has to be searched.
     pub(super) timers: Timers,
     pub(super) by_body: BTreeSet<BodyKey>,
+    /// The deliveries in flight that a named receive has made, by the hash of its name.
+    pub(super) by_attempt: BTreeSet<(Slot, u64, Index)>,
     pub(super) gauges: Gauges,
     pub(super) ledger: Ledger,
 
@@ -76,7 +78,7 @@ pub struct State {
     pub(super) removed: Vec<Index>,
     /// Queues that got deliverable messages since the last [`State::take_refilled`].
     pub(super) refilled: Vec<Slot>,
-    /// Partitions that were retired since then. They have no slot.
+    /// Partitions that were retired since then, and queues that lost their declaration. They may have no slot.
     pub(super) retired: Vec<Arc<str>>,
     /// See [`State::take_unfinished`].
     pub(super) unfinished: Option<Progress>,
@@ -165,6 +167,7 @@ impl State {
 
     /// Ends the flight of a message. The caller puts it into its next state.
     pub(super) fn leave_in_flight(&mut self, slot: Slot, id: Index) {
+        self.forget_attempt(slot, id);
         let bytes = self.messages[id].bytes;
         let queue = &mut self.queues[slot];
         let delivery = queue.deliveries.get_mut(&id).expect("a message in flight has a delivery");
@@ -196,6 +199,9 @@ impl State {
         self.queues[slot].dead.remove(&id);
         self.gauges.dead -= 1;
         self.attributes.get_mut(&id).expect("a dead message has attributes").dead = None;
+        if self.queues[slot].dead.is_empty() {
+            self.update_due_moves(slot);
+        }
     }
 
     /// Takes a message out of its state, whichever that is. Call [`State::mark_dirty`] first. Its newest delivery

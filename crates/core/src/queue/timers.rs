@@ -137,8 +137,13 @@ impl State {
         self.date_ahead_ms.map(|ahead_ms| span_ms.saturating_add_signed(ahead_ms))
     }
 
+    /// The date of an entry. Span time stands in until the log knows dates.
+    pub(super) fn date_now_ms(&self, at: At) -> u64 {
+        self.date_ms(at.span_ms).unwrap_or(at.span_ms)
+    }
+
     /// Ends a delivery that timed out, or a back-off. Returns whether it was a timeout.
-    fn deadline_reached(&mut self, id: Index, now: Instants) -> bool {
+    pub(super) fn deadline_reached(&mut self, id: Index, now: Instants) -> bool {
         self.mark_dirty(id);
         let message = self.messages[id];
         let slot = message.slot;
@@ -156,7 +161,8 @@ impl State {
         self.leave_in_flight(slot, id);
         self.queues[slot].traffic.failed += 1;
         self.record_attempt(id, Attempt { token, consumer, end: AttemptEnd::TimedOut, ended_ms: now.span_ms });
-        if self.deliveries_exhausted(id) {
+        // A late acknowledgement could not follow a message to another queue, so that one dies as late as it can.
+        if self.deliveries_exhausted(id) && !self.moves_dead(slot) {
             self.bury(id, DeadReason::MaxDeliveries, String::new(), now.span_ms);
         } else {
             self.requeue(id, now);

@@ -41,7 +41,8 @@ impl Workload {
                     receipts.extend(is_taken.then(|| delivery.receipt()));
                     !is_taken || random.chance(100)
                 });
-                let ack = AckBatch { queue: queue.clone(), receipts, atomic: random.chance(400), if_token };
+                let ack =
+                    AckBatch { queue: queue.clone(), receipts, atomic: random.chance(400), if_token, in_time: false };
                 let (visibility_ms, count_max) = (random.between(100, 2_500) as u32, random.between(1, 8) as u32);
                 let dequeue = Dequeue { queue, visibility_ms, count_max, ..Dequeue::default() };
                 if random.chance(500) { AckAndDequeue { ack, dequeue }.into() } else { ack.into() }

@@ -129,10 +129,10 @@ impl Known {
         if is_declared && random.chance(150) {
             *due_us = now_us + random.below(400_000);
             let undeclares = !is_judged(&queue) && random.chance(500);
-            return Some(if undeclares { Undeclare { queue }.into() } else { DeleteQueue { queue }.into() });
+            return Some(if undeclares { Undeclare { queue }.into() } else { DeleteQueue::new(queue).into() });
         }
         *due_us = now_us + random.between(500_000, 4_000_000) / if is_judged(&queue) { 1 } else { 4 };
-        Some(Amend { settings: settings(random, &queue), queue }.into())
+        Some(Amend { settings: settings(random, &queue), queue, if_queue: None }.into())
     }
 }
 

@@ -10,11 +10,14 @@ use std::collections::BTreeMap;
 use trine_protocol::cache::Keys;
 use trine_protocol::cluster::BackupBegun;
 use trine_protocol::limits::{KEYS_MAX, QUEUES_LISTED_MAX};
-use trine_protocol::lock::{Inspected, LockExplained};
-use trine_protocol::queue::{About, Cause, ExplainQueue, ExplainedQueue, Peeked, PeekedMessage, QueueLine, Queues};
+use trine_protocol::lock::{Inspected, LockExplained, Observe};
+use trine_protocol::queue::{
+    About, Cause, ExplainQueue, ExplainedQueue, Peeked, PeekedMessage, QueueLine, Queues, Sources,
+};
 use trine_protocol::{Error, ErrorCode, Request, Response, requests};
 
 use crate::ids::{GroupId, Index, NodeId};
+use crate::ledger::Payer;
 use crate::level;
 use crate::queue::{Demand, Instants};
 
@@ -116,6 +119,10 @@ impl Replica {
                 return self.answer(step, node, id, result.map(Response::ShowSchedule));
             }
             Request::ListSchedules(list) => Response::ListSchedules(queues.list_schedules(list)),
+            Request::ListSources(list) => {
+                let (queues, more) = page(queues.sources(&list.queue, &list.after), QUEUES_LISTED_MAX);
+                Response::ListSources(Sources { queues, more })
+            }
             Request::RankQueues(rank) => Response::RankQueues(queues.rank(now, rank, &waiting)),
             Request::CountDead(count) => return self.answer(step, node, id, self.count_dead(step, &count.queue)),
             Request::FindDead(find) => {
@@ -135,14 +142,7 @@ impl Replica {
             }
             Request::ListLocks(list) => Response::ListLocks(locks.list_locks(&list.prefix, &list.after, now.stamp_ms)),
             Request::ListFences(list) => Response::ListFences(locks.list_fences(list, now.stamp_ms)),
-            Request::Observe(observe) => {
-                if locks.observe(&observe.lock).token == observe.seen {
-                    let what = format!("the holder of '{}' is the one that was seen", observe.lock);
-                    self.answer(step, node, id, Err(Error::new(ErrorCode::StillWaiting, what)));
-                }
-                let observer = Observer { payer, seen: observe.seen, since_us: now_us };
-                return self.observe(step, (node, id), &observe.lock, observer);
-            }
+            Request::Observe(observe) => return self.begin_observing(step, (node, id), payer, observe),
             Request::ListKeys(list) => {
                 let (keys, more) = page(machine.memory().keys(&list.prefix, &list.after).map(str::to_owned), KEYS_MAX);
                 Response::ListKeys(Keys { keys, more })
@@ -152,6 +152,15 @@ impl Replica {
             }
         };
         self.answer(step, node, id, Ok(response));
+    }
+
+    fn begin_observing(&mut self, step: &mut Step, (node, id): (Option<NodeId>, u64), payer: Payer, observe: &Observe) {
+        if self.member.machine.lock().observe(&observe.lock).token == observe.seen {
+            let what = format!("the holder of '{}' is the one that was seen", observe.lock);
+            self.answer(step, node, id, Err(Error::new(ErrorCode::StillWaiting, what)));
+        }
+        let observer = Observer { payer, seen: observe.seen, since_us: step.now.mono_us };
+        self.observe(step, (node, id), &observe.lock, observer);
     }
 
     fn explain_queue(&self, now: Instants, explain: &ExplainQueue, demand: Demand) -> Response {

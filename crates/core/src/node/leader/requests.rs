@@ -247,7 +247,7 @@ impl Replica {
                 let result = self.evacuate(step, &evacuate.node);
                 self.answer(step, from, id, result);
             }
-            Request::Dequeue(dequeue) => self.wait_for_messages(step, from, id, &payer, dequeue),
+            Request::Dequeue(_) | Request::Receive(_) => self.wait_for_messages(step, from, id, &payer, request),
             requests!(Read) => self.confirm_read(step, Read { node: from, id, payer, request }),
             requests!(Queue, Lock, Log, Cache, Node, Connection) => {
                 self.answer(step, from, id, Err(not_for_the_leader(&request)));

@@ -29,17 +29,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use trine_protocol::queue::{Dequeue, Dequeued};
-use trine_protocol::{Error, Response};
+use trine_protocol::queue::Dequeue;
+use trine_protocol::{Error, Request};
 
 use crate::ids::NodeId;
 use crate::ledger::{Fill, Identity, Ledger, Payer, Table, Usage};
 use crate::marks::{Rare, mark};
-use crate::queue::{DeliveredMessage, Demand};
+use crate::queue::{self, Demand};
 use crate::record;
 
 use crate::node::apply::{Taken, Waiter};
 use crate::node::machine::command::Command;
+use crate::node::requests::claim::no_messages;
 use crate::node::{Replica, Step};
 
 /// Dequeues that can wait at one leader; one more gets `Overloaded`. Each takes about 300 bytes.
@@ -50,7 +51,8 @@ struct WaitingDequeue {
     node: Option<NodeId>,
     id: u64,
     identity: Identity,
-    dequeue: Dequeue,
+    /// A `Dequeue` or a `Receive`.
+    request: Box<Request>,
     since_us: u64,
     until_us: u64,
     /// When its node last resent the dequeue.
@@ -60,9 +62,20 @@ struct WaitingDequeue {
 }
 
 impl WaitingDequeue {
+    fn dequeue(&self) -> &Dequeue {
+        self.request.dequeue().expect("only dequeues wait here")
+    }
+
+    fn entry(&self) -> Command {
+        match &*self.request {
+            Request::Receive(receive) => Command::PollReceive(Box::new(receive.clone())),
+            _ => Command::Poll(self.dequeue().clone()),
+        }
+    }
+
     /// How many of the queue's messages are meant for it.
     fn promised(&self) -> u64 {
-        self.dequeue.count_max.max(1).into()
+        self.dequeue().count_max.max(1).into()
     }
 
     /// Whether the dequeue's node is this one, or has resent it since this time.
@@ -111,7 +124,7 @@ impl WaitingDequeues {
         self.next_ticket += 1;
         let ticket = self.next_ticket;
         self.by_origin.insert((poll.node, poll.id), ticket);
-        self.by_queue.entry(poll.dequeue.queue.clone()).or_default().insert(ticket);
+        self.by_queue.entry(poll.dequeue().queue.clone()).or_default().insert(ticket);
         self.by_deadline.insert((poll.until_us, ticket));
         self.by_ticket.insert(ticket, poll);
     }
@@ -121,10 +134,10 @@ impl WaitingDequeues {
         self.ledger.remove(Table::Dequeues, &poll.identity, 1);
         self.by_origin.remove(&(poll.node, poll.id));
         self.by_deadline.remove(&(poll.until_us, ticket));
-        if let Some(tickets) = self.by_queue.get_mut(&poll.dequeue.queue) {
+        if let Some(tickets) = self.by_queue.get_mut(&poll.dequeue().queue) {
             tickets.remove(&ticket);
             if tickets.is_empty() {
-                self.by_queue.remove(&poll.dequeue.queue);
+                self.by_queue.remove(&poll.dequeue().queue);
             }
         }
         Some(poll)
@@ -170,7 +183,7 @@ impl WaitingDequeues {
 
     /// Chooses the dequeues to propose at a queue with this many deliverable messages, among those resent since
     /// `heard_us`.
-    fn to_propose(&self, queue: &str, messages: u64, heard_us: u64) -> Vec<u64> {
+    fn to_propose(&self, queue: &str, messages: u64, heard_us: u64, queues: &queue::State) -> Vec<u64> {
         let Some(tickets) = self.by_queue.get(queue) else { return Vec::new() };
         let mut promised: u64 = 0;
         let mut chosen = Vec::new();
@@ -182,10 +195,8 @@ impl WaitingDequeues {
         }
         for ticket in tickets {
             let poll = &self.by_ticket[ticket];
-            if promised >= messages {
-                break;
-            }
-            if !poll.proposed && poll.is_heard(heard_us) {
+            let needs_no_message = || matches!(&*poll.request, Request::Receive(it) if queues.answers_at_once(it));
+            if !poll.proposed && poll.is_heard(heard_us) && (promised < messages || needs_no_message()) {
                 promised += poll.promised();
                 chosen.push(*ticket);
             }
@@ -196,7 +207,7 @@ impl WaitingDequeues {
     /// The consumer of each dequeue that waits at a queue.
     pub(crate) fn consumers(&self, queue: &str) -> Vec<&str> {
         let tickets = self.by_queue.get(queue).into_iter().flatten();
-        tickets.map(|ticket| self.by_ticket[ticket].dequeue.consumer.as_str()).collect()
+        tickets.map(|ticket| self.by_ticket[ticket].dequeue().consumer.as_str()).collect()
     }
 
     /// How many dequeues wait at a queue.
@@ -208,7 +219,7 @@ impl WaitingDequeues {
     pub(crate) fn demand(&self, queue: &str, consumer: &str, now_us: u64) -> Demand {
         let Some(tickets) = self.by_queue.get(queue) else { return Demand::default() };
         let of_consumer = tickets.iter().map(|ticket| &self.by_ticket[ticket]);
-        let since_us = of_consumer.filter(|poll| poll.dequeue.consumer == consumer).map(|poll| poll.since_us).min();
+        let since_us = of_consumer.filter(|poll| poll.dequeue().consumer == consumer).map(|poll| poll.since_us).min();
         let consumer_since_ms = since_us.map(|since_us| now_us.saturating_sub(since_us) / 1_000);
         Demand { waiting: tickets.len() as u64, consumer_since_ms }
     }
@@ -222,9 +233,9 @@ impl Replica {
         node: Option<NodeId>,
         id: u64,
         payer: &Payer,
-        dequeue: Dequeue,
+        request: Request,
     ) {
-        let Some(leadership) = &mut self.member.leadership else { return };
+        let (Some(leadership), Some(dequeue)) = (&mut self.member.leadership, request.dequeue()) else { return };
         let since_us = step.now.mono_us;
         // A wait of 1 ms is over at once.
         let until_us = since_us + u64::from(dequeue.wait_ms.saturating_sub(1)) * 1_000;
@@ -243,9 +254,9 @@ impl Replica {
             return self.answer(step, node, id, Err(error));
         }
         let queue = dequeue.queue.clone();
-        let identity = payer.identity().clone();
+        let (identity, request) = (payer.identity().clone(), Box::new(request));
         let poll =
-            WaitingDequeue { node, id, identity, dequeue, since_us, until_us, heard_us: since_us, proposed: false };
+            WaitingDequeue { node, id, identity, request, since_us, until_us, heard_us: since_us, proposed: false };
         leadership.dequeues.park(poll);
         self.serve_dequeues(step, &queue);
     }
@@ -258,11 +269,11 @@ impl Replica {
         else {
             return;
         };
-        let messages = member.machine.queue().deliverable(queue);
         let heard_us = step.now.mono_us.saturating_sub(self.setup.timing.copy_overdue_us());
-        for ticket in leadership.dequeues.to_propose(queue, messages, heard_us) {
+        let queues = member.machine.queue();
+        for ticket in leadership.dequeues.to_propose(queue, queues.deliverable(queue), heard_us, queues) {
             let waiting = leadership.dequeues.by_ticket.get_mut(&ticket).expect("it waits");
-            let command = Command::Poll(waiting.dequeue.clone());
+            let command = waiting.entry();
             // If the log is full, the next sweep tries again.
             let Ok(index) = member.raft.propose(step.now, record::encode(&command).into()) else {
                 leadership.dequeues.unserved.insert(queue.to_owned());
@@ -282,30 +293,24 @@ impl Replica {
     }
 
     /// Answers a dequeue whose entry was applied, or keeps it waiting.
-    pub(crate) fn dequeue_applied(
-        &mut self,
-        step: &mut Step,
-        ticket: u64,
-        result: Result<Vec<DeliveredMessage>, Error>,
-    ) {
+    pub(crate) fn dequeue_applied(&mut self, step: &mut Step, ticket: u64, result: Result<Option<Taken>, Error>) {
         let Some(leadership) = &mut self.member.leadership else { return };
         let Some(waiting) = leadership.dequeues.by_ticket.get_mut(&ticket) else { return };
         waiting.proposed = false;
-        if matches!(&result, Ok(handed) if handed.is_empty()) && step.now.mono_us < waiting.until_us {
+        let took = result.iter().flatten().next().map_or(0, |taken| taken.messages.len() as u64);
+        if result.is_ok() && took == 0 && step.now.mono_us < waiting.until_us {
             // Other consumers took the messages.
-            let queue = waiting.dequeue.queue.clone();
+            let queue = waiting.dequeue().queue.clone();
             return self.serve_dequeues(step, &queue);
         }
         let Some(poll) = leadership.dequeues.answer(ticket, step.now.mono_us) else { return };
-        let took = result.as_ref().map_or(0, Vec::len) as u64;
-        let is_rest_free = took < poll.promised();
-        let WaitingDequeue { node, id, dequeue, .. } = poll;
         match result {
-            Ok(messages) => self.deliver(step, node, id, Taken { messages, acked: None }, &BTreeMap::new()),
-            Err(error) => self.answer(step, node, id, Err(error)),
+            Ok(Some(taken)) => self.deliver(step, poll.node, poll.id, taken, &BTreeMap::new()),
+            other => self.answer(step, poll.node, poll.id, other.map(|_| no_messages(&poll.request))),
         }
-        if is_rest_free {
-            self.serve_dequeues(step, &dequeue.queue);
+        // A run has taken more than the one message of its key that was counted as deliverable.
+        if took < poll.promised() || matches!(*poll.request, Request::Receive(_)) {
+            self.serve_dequeues(step, &poll.dequeue().queue);
         }
     }
 
@@ -332,8 +337,8 @@ impl Replica {
         let due: Vec<u64> = due.collect();
         let ended: Vec<WaitingDequeue> =
             due.into_iter().filter_map(|ticket| leadership.dequeues.answer(ticket, step.now.mono_us)).collect();
-        for WaitingDequeue { node, id, .. } in ended {
-            self.answer(step, node, id, Ok(Response::Dequeue(Dequeued { deliveries: Vec::new() })));
+        for WaitingDequeue { node, id, request, .. } in ended {
+            self.answer(step, node, id, Ok(no_messages(&request)));
         }
     }
 
@@ -353,7 +358,7 @@ mod tests {
             node: None,
             id,
             identity: Identity::default(),
-            dequeue,
+            request: Box::new(dequeue.into()),
             since_us: id * 1_000,
             until_us: 1_000_000,
             heard_us: 0,
@@ -365,14 +370,14 @@ mod tests {
     fn those_who_wait_for_longest_are_served_first_and_no_more_than_there_is() {
         let mut polls = WaitingDequeues::default();
         [poll(1, 1), poll(2, 3), poll(3, 1)].into_iter().for_each(|poll| polls.park(poll));
-        assert_eq!(polls.to_propose("q", 0, 0), [0; 0]);
-        assert_eq!(polls.to_propose("q", 1, 0), [1]);
-        assert_eq!(polls.to_propose("q", 2, 0), [1, 2]);
-        assert_eq!(polls.to_propose("q", 100, 0), [1, 2, 3]);
+        assert_eq!(polls.to_propose("q", 0, 0, &queue::State::default()), [0; 0]);
+        assert_eq!(polls.to_propose("q", 1, 0, &queue::State::default()), [1]);
+        assert_eq!(polls.to_propose("q", 2, 0, &queue::State::default()), [1, 2]);
+        assert_eq!(polls.to_propose("q", 100, 0, &queue::State::default()), [1, 2, 3]);
         polls.by_ticket.get_mut(&1).unwrap().proposed = true;
-        assert_eq!(polls.to_propose("q", 1, 0), [0; 0], "the one message is promised");
-        assert_eq!(polls.to_propose("q", 2, 0), [2]);
-        assert_eq!(polls.to_propose("r", 5, 0), [0; 0]);
+        assert_eq!(polls.to_propose("q", 1, 0, &queue::State::default()), [0; 0], "the one message is promised");
+        assert_eq!(polls.to_propose("q", 2, 0, &queue::State::default()), [2]);
+        assert_eq!(polls.to_propose("r", 5, 0, &queue::State::default()), [0; 0]);
     }
 
     #[test]

@@ -7,7 +7,7 @@
 use serde::{Deserialize, Serialize, Serializer};
 use trine_protocol::cluster::{Reshape, Reshaping};
 use trine_protocol::lock::Acquire;
-use trine_protocol::queue::{Dequeue, Enqueue, EnqueueBatch, EnqueueOptions, HandOff, Transact};
+use trine_protocol::queue::{Dequeue, Enqueue, EnqueueBatch, EnqueueOptions, HandOff, Receive, Transact};
 use trine_protocol::spec::{Effect, Spec};
 use trine_protocol::{Command as Row, Error, Request, requests};
 
@@ -60,6 +60,8 @@ pub enum Command {
     OpenSessionBy(u64, u32, Payer),
     /// Several commands of the cache's home, about different keys.
     Buses(Vec<cache::Command>),
+    /// Like [`Command::Poll`], for a receive.
+    PollReceive(Box<Receive>),
 }
 
 /// See [`Command::Once`].
@@ -169,7 +171,7 @@ pub enum Outcome {
     /// Results of several.
     Buses(Vec<cache::Applied>),
     /// The messages for a dequeue that waited.
-    Polled(Result<Vec<queue::DeliveredMessage>, Error>),
+    Polled(Result<queue::Answer, Error>),
 }
 
 /// The result of a session's command, as the session stores it.
@@ -202,6 +204,7 @@ impl Command {
             Self::Move(..) => level::MOVES,
             Self::Fire(_) => level::JOBS,
             Self::Buses(_) => level::CACHE_BATCHES,
+            Self::PollReceive(_) => Row::Receive.level(),
             Self::Date(_) => level::DATES,
             Self::Rehearse => level::REHEARSAL,
             Self::Once(once) => once.level(),
@@ -266,6 +269,7 @@ impl Operation {
             requests!(Lock) => lock::Command::of(request).map(Self::Lock),
             Request::Enqueue(enqueue) => Some(Self::Queue(queue::Command::Enqueue(enqueue))),
             Request::Dequeue(dequeue) => Some(Self::Queue(queue::Command::Dequeue(dequeue))),
+            Request::Receive(receive) => Some(Self::Queue(queue::Command::Receive(Box::new(receive)))),
             Request::AckAndDequeue(step) => Some(Self::Queue(queue::Command::AckAndDequeue(Box::new(step)))),
             Request::Acquire(acquire) => Some(Self::Lock(lock::Command::Acquire(acquire))),
             Request::Renew(renew) => Some(Self::Lock(lock::Command::Renew(renew))),
@@ -372,10 +376,10 @@ impl Operation {
 
     /// Whether its answer can be much larger than the others.
     pub(crate) fn has_large_answer(&self) -> bool {
-        use queue::Command::{AckAndDequeue, AckBatch, Dequeue, EnqueueBatch};
+        use queue::Command::{AckAndDequeue, AckBatch, Dequeue, EnqueueBatch, Receive, Retime};
         matches!(
             self,
-            Self::Queue(Dequeue(_) | EnqueueBatch(_) | AckBatch(_) | AckAndDequeue(_))
+            Self::Queue(Dequeue(_) | EnqueueBatch(_) | AckBatch(_) | AckAndDequeue(_) | Receive(_) | Retime(_))
                 | Self::Lock(lock::Command::Acquire(_))
         )
     }

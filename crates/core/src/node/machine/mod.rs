@@ -25,7 +25,6 @@ use std::sync::Arc;
 
 use trine_protocol::cluster::{Reshape, Reshaping};
 use trine_protocol::lock::IfToken;
-use trine_protocol::queue::Dequeue;
 use trine_protocol::{Error, ErrorCode};
 
 use crate::bugs::{self, Bug};
@@ -165,7 +164,8 @@ impl Machine {
                 self.queue.expect_gap(false);
                 outcome
             }
-            Command::Poll(dequeue) => Outcome::Polled(self.poll(at, dequeue)),
+            Command::Poll(it) => Outcome::Polled(self.queue.apply(at, &queue::Command::Dequeue(it.clone()))),
+            Command::PollReceive(it) => Outcome::Polled(self.queue.apply(at, &queue::Command::Receive(it.clone()))),
             Command::Bus(command) => Outcome::Bus(self.memory.apply(at, command)),
             Command::Buses(commands) => Outcome::Buses(commands.iter().map(|it| self.memory.apply(at, it)).collect()),
             Command::Found(roster) => {
@@ -204,14 +204,6 @@ impl Machine {
                 self.rehearsals.count();
                 Outcome::Nothing
             }
-        }
-    }
-
-    /// Executes a dequeue that waited for messages.
-    fn poll(&mut self, at: At, dequeue: &Dequeue) -> Result<Vec<queue::DeliveredMessage>, Error> {
-        match self.queue.apply(at, &queue::Command::Dequeue(dequeue.clone()))? {
-            queue::Answer::Delivered(handed) => Ok(handed),
-            other => unreachable!("a dequeue answered by {other:?}"),
         }
     }
 

@@ -133,6 +133,8 @@ fn bytes_of(result: &Stored) -> usize {
         Ok(Answer::Queue(queue::Answer::EnqueuedBatch(batch))) => {
             batch.matched.len() * ITEM_BYTES + errors(&batch.refused)
         }
+        Ok(Answer::Queue(queue::Answer::Received(it))) => delivered(&it.messages) + it.dates.len() * ITEM_BYTES,
+        Ok(Answer::Queue(queue::Answer::Retimed(retimed))) => errors(&retimed.refused),
         Ok(Answer::Queue(queue::Answer::AckedBatch(acked))) => errors(&acked.refused),
         Ok(Answer::Queue(queue::Answer::AckedAndDelivered(acked, messages))) => {
             errors(&acked.refused) + delivered(messages)

@@ -5,7 +5,7 @@
 
 use trine_protocol::lock::{Acquire, Cancel, Release};
 use trine_protocol::placement::Ring;
-use trine_protocol::queue::{AckedAndDequeued, Delivery, Dequeued, Nack, Receipt};
+use trine_protocol::queue::{AckedAndDequeued, Delivery, Dequeued, Nack, Receipt, ReceivedMessages};
 use trine_protocol::{Request, Response, requests};
 
 use crate::node::effect::SessionRef;
@@ -29,8 +29,10 @@ impl Claim {
     pub fn of(request: &Request, session: Option<SessionRef>) -> Option<Self> {
         use Request::*;
         Some(match request {
-            Dequeue(dequeue) if dequeue.wait_ms == 0 && session.is_some() => return None,
-            Dequeue(dequeue) => Self::Messages { queue: dequeue.queue.clone() },
+            Dequeue(_) | Receive(_) if request.wait_ms() == 0 && session.is_some() => return None,
+            // The client of a named receive may have these very deliveries from a repeat.
+            Receive(receive) if !receive.attempt.is_empty() => return None,
+            Dequeue(_) | Receive(_) => Self::Messages { queue: request.dequeue()?.queue.clone() },
             AckAndDequeue(_) if session.is_some() => return None,
             AckAndDequeue(step) => Self::Messages { queue: step.dequeue.queue.clone() },
             Acquire(_) if session.is_some() => return None,
@@ -54,6 +56,7 @@ impl Claim {
             (
                 Self::Messages { queue },
                 Response::Dequeue(Dequeued { deliveries })
+                | Response::Receive(ReceivedMessages { deliveries, .. })
                 | Response::AckAndDequeue(AckedAndDequeued { deliveries, .. }),
             ) if !deliveries.is_empty() => {
                 Won::Messages { queue, receipts: deliveries.iter().map(Delivery::receipt).collect() }
@@ -91,6 +94,14 @@ impl Won {
     }
 }
 
+/// The answer to a wait for messages that has won none.
+pub(crate) fn no_messages(request: &Request) -> Response {
+    match request {
+        Request::Receive(_) => Response::Receive(ReceivedMessages::default()),
+        _ => Response::Dequeue(Dequeued { deliveries: Vec::new() }),
+    }
+}
+
 /// The command that gives back a delivery that no consumer has seen.
 pub(crate) fn nack(queue: &str, receipt: Receipt) -> Request {
     let reason = "its consumer was gone before it came".to_owned();
@@ -105,7 +116,8 @@ pub(crate) fn cancellation(acquire: &Acquire, sequence: u64) -> Cancel {
 
 /// Whether a request can win something.
 pub(crate) fn wins(request: &Request) -> bool {
-    matches!(request, Request::Dequeue(_) | Request::AckAndDequeue(_) | Request::Acquire(_) | Request::GetOrFill(_))
+    request.dequeue().is_some()
+        || matches!(request, Request::AckAndDequeue(_) | Request::Acquire(_) | Request::GetOrFill(_))
 }
 
 /// Whether a node sends this request itself, to undo a wait or a win that has no client. It then has to succeed.

@@ -22,7 +22,7 @@
 //! - A dequeue that waits is forgotten with its leader. If that leader had already proposed it, its messages come back
 //!   after their visibility timeout.
 
-use trine_protocol::queue::GiveBack;
+use trine_protocol::queue::{GiveBack, Receive};
 use trine_protocol::{Error, ErrorCode, Request, Response};
 
 use crate::bugs::{self, Bug};
@@ -108,7 +108,7 @@ impl Replica {
             let what = "the request was never sent";
             return self.reply(step, id, Err(Error::new(ErrorCode::WaitCancelled, what)));
         }
-        if let Request::Dequeue(dequeue) = &mut sent.request
+        if let Request::Dequeue(dequeue) | Request::Receive(Receive { dequeue, .. }) = &mut sent.request
             && dequeue.wait_ms > 0
         {
             dequeue.wait_ms = LAST_WAIT_MS;

@@ -1,10 +1,11 @@
 //! Waits of clients at the leader: dequeues for messages, acquires for locks, observers for the next holder.
 
-use trine_protocol::queue::Dequeued;
-use trine_protocol::{Error, ErrorCode, Request, Response};
+use trine_protocol::queue::Receive;
+use trine_protocol::{Error, ErrorCode, Request};
 
 use crate::node::{Replica, Step};
 
+use super::claim::no_messages;
 use super::table::LeaderRequest;
 
 /// How much earlier than the request's deadline the wait of a dequeue ends.
@@ -15,10 +16,7 @@ const RESEND_DOUBLINGS_MAX: u32 = 2;
 
 /// How long a dequeue may wait for messages; 0 for other requests.
 pub(super) fn dequeue_wait_ms(request: &Request) -> u32 {
-    match request {
-        Request::Dequeue(dequeue) => dequeue.wait_ms,
-        _ => 0,
-    }
+    request.dequeue().map_or(0, |dequeue| dequeue.wait_ms)
 }
 
 /// Whether a request may use its sequence for long, because it waits for a lock.
@@ -44,7 +42,7 @@ pub(super) fn resend_us(sent: &LeaderRequest, shortest_us: u64) -> u64 {
 
 /// Caps the wait of a dequeue, so that the leader answers before this node times the request out.
 pub(super) fn cap(request: &mut Request, left_us: u64) {
-    if let Request::Dequeue(dequeue) = request {
+    if let Request::Dequeue(dequeue) | Request::Receive(Receive { dequeue, .. }) = request {
         let left_ms = left_us.saturating_sub(MARGIN_US) / 1_000;
         dequeue.wait_ms = dequeue.wait_ms.min(u32::try_from(left_ms).unwrap_or(u32::MAX));
     }
@@ -64,7 +62,9 @@ impl Replica {
             self.reply(step, id, Err(Error::new(ErrorCode::StillWaiting, what)));
         }
         for id in self.requests.table.chosen(|sent| dequeue_wait_ms(&sent.request) > 0) {
-            self.abandon(step, id, Ok(Response::Dequeue(Dequeued { deliveries: Vec::new() })));
+            if let Some(none) = self.requests.table.for_leader(id).map(|sent| no_messages(&sent.request)) {
+                self.abandon(step, id, Ok(none));
+            }
         }
     }
 }

@@ -147,7 +147,14 @@ fn messages_in(entry: &Entry) -> Option<Vec<Message<'_>>> {
     }
     #[derive(Deserialize)]
     enum OfQueue<'a> {
-        EnqueueBatch(IgnoredAny, #[serde(borrow)] Vec<Message<'a>>, IgnoredAny, IgnoredAny, IgnoredAny),
+        EnqueueBatch(
+            IgnoredAny,
+            #[serde(borrow)] Vec<Message<'a>>,
+            IgnoredAny,
+            IgnoredAny,
+            IgnoredAny,
+            #[serde(default)] IgnoredAny,
+        ),
     }
     let (Command::Once(once) | Command::OnceBeforeGap(once, _)) = codec::decode_stored(&entry.data).ok()?;
     let Operation::Queue(OfQueue::EnqueueBatch(_, messages, ..)) = once.operation;

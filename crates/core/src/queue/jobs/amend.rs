@@ -10,9 +10,10 @@ use crate::queue::table::Slot;
 use crate::queue::{Handle, Progress};
 
 impl Handle<Amend> for State {
-    fn handle(&mut self, _: At, amend: &Amend, _: Progress) -> Result<Amended, Error> {
+    fn handle(&mut self, at: At, amend: &Amend, _: Progress) -> Result<Amended, Error> {
         amend.check()?;
         let name = amend.queue.as_str();
+        self.check_queue_is(name, amend.if_queue)?;
         let queue = self.find_or_check_room(name)?.map(|slot| &self.queues[slot]);
         // A removed partition that is declared again is about to return, and needs its limits before that.
         if !queue.is_some_and(|queue| queue.is_declared()) {
@@ -31,9 +32,11 @@ impl Handle<Amend> for State {
             }
         }
         limits.check(&policy)?;
+        let profile = self.amended_profile(at, amend)?;
         let slot = self.open_queue(name);
         self.set_limits(slot, limits);
         let made = self.set_declaration(name, policy, flow, true);
+        self.set_profile(name, profile);
         Ok(Amended { made, policy: Box::new(self.queues[slot].policy().clone()), limits })
     }
 }

@@ -8,6 +8,7 @@ use trine_protocol::{Error, ErrorCode};
 
 use super::gates::{Gate, GateKey, spacing_us};
 use super::timed::Row;
+use crate::bugs::{self, Bug};
 use crate::ids::{At, Index};
 use crate::queue::state::State;
 use crate::queue::table::Slot;
@@ -46,9 +47,13 @@ impl Row for Chore {
 impl Handle<DeleteQueue> for State {
     fn handle(&mut self, _: At, delete: &DeleteQueue, _: Progress) -> Result<QueueDeleted, Error> {
         delete.check()?;
+        self.check_queue_is(&delete.queue, delete.if_queue)?;
         let slot = self.find_unpartitioned(&delete.queue)?;
         let messages = slot.map_or(0, |slot| self.queues[slot].len());
-        let existed = self.remove_declaration(&delete.queue) || messages > 0;
+        let existed = self.declarations.find(&delete.queue).is_some() || messages > 0;
+        if !delete.keeps_declaration {
+            self.remove_declaration(&delete.queue);
+        }
         self.begin_chore(&delete.queue, ChoreKind::Delete);
         self.do_chore(&(delete.queue.clone(), ChoreKind::Delete));
         Ok(QueueDeleted { existed, messages })
@@ -116,7 +121,8 @@ impl State {
             self.counts.purged += 1;
         }
         self.queues.resting.take(queue);
-        let ids_are_left = self.dedup.forget_queue(&mut self.ledger, queue, changes_max);
+        let ids_are_left =
+            !bugs::has(Bug::DedupOutlivesDeletion) && self.dedup.forget_queue(&mut self.ledger, queue, changes_max);
         let gates = self.next_gates(queue, None);
         let gates_are_left = gates.len() == changes_max;
         gates.into_iter().for_each(|(key, gate)| self.set_gate(key, Gate { closed: gate.closed, ..Gate::default() }));

@@ -1,6 +1,6 @@
 //! The causes of waiting that jobs add, in words.
 
-use trine_protocol::queue::{FurtherCause, JoinLine, LimitBy, Rate};
+use trine_protocol::queue::{FurtherCause, JoinLine, LimitBy, MoveTask, Rate};
 
 use super::gates::{Gate, GateKey};
 use crate::ids::Index;
@@ -88,7 +88,23 @@ impl State {
         let joins =
             queue.delayed.iter().take(if self.jobs.joins.len() > 0 { usize::MAX } else { 0 }).filter(waits).count();
         let joins = (joins > 0).then(|| cause("Join", format!("{joins} of the delayed messages wait for a join"), 0));
-        joins.into_iter().chain(dead).collect()
+        joins.into_iter().chain(self.move_causes(slot)).chain(dead).collect()
+    }
+
+    /// The moves that are under way, and why they wait.
+    fn move_causes(&self, slot: Slot) -> Vec<FurtherCause> {
+        let queue = &self.queues[slot];
+        let Some(profile) = self.profile(&queue.name) else { return Vec::new() };
+        let moving = |what: String, trouble: &str| match trouble {
+            "" => cause("Moving", what, 0),
+            _ => cause("Moving", format!("{what}, and the next one waits: {trouble}"), 0),
+        };
+        let dead = (self.moves_dead(slot) && !queue.dead.is_empty())
+            .then(|| moving(format!("dead messages move to '{}'", profile.dead_to), &profile.trouble));
+        let task = profile.running().map(|MoveTask { task, moved, messages, trouble, .. }| {
+            moving(format!("move {task} has taken {moved} of {messages} messages"), trouble)
+        });
+        dead.into_iter().chain(task).collect()
     }
 
     fn whole_queue_causes(&self, now: Instants, slot: Slot) -> Vec<FurtherCause> {

@@ -7,6 +7,8 @@
 //! | `joins` | a job that waits for others |
 //! | `gates` | rates, maximums in flight, holds, snoozes |
 //! | `amend` | changes single settings of a queue |
+//! | `profiles` | attributes of a queue, conditions on it, and its moves |
+//! | `headers` | the sizes of large headers |
 //! | `chores` | work on a whole queue that takes several entries: deletion, old dead messages, a new rate |
 //! | `schedules`, `calendar` | recurring messages, and their instants |
 //! | `explain` | the sentences for these causes of waiting |
@@ -26,13 +28,16 @@ mod calendar;
 mod chores;
 mod explain;
 mod gates;
+mod headers;
 mod joins;
 mod one;
+mod profiles;
 mod schedules;
 mod submit;
 mod timed;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use trine_protocol::queue::{JobState, QueueLimits};
@@ -48,11 +53,15 @@ pub use calendar::Calendar;
 use chores::{Chore, ChoreKind};
 pub use gates::GATES_MAX;
 use gates::{Gate, GateKey};
+use headers::LargeHeaders;
+pub(super) use headers::large_header_bytes;
 pub(super) use joins::FOR_MEMBERS_MS;
 pub use joins::JOIN_MEMBERS_PER_GROUP_MAX;
 use joins::{JoinState, MemberState};
 pub use one::ENDINGS_MAX;
 use one::Ending;
+use profiles::StoredProfile;
+pub use profiles::{DueMoves, PROFILE_BYTES_MAX};
 use schedules::StoredSchedule;
 pub use schedules::{Firing, SCHEDULE_BYTES_MAX, SCHEDULES_MAX, ScheduleKey};
 use timed::{Records, Row, Timed};
@@ -69,12 +78,18 @@ pub(super) struct Jobs {
     gates: Timed<GateKey, Gate>,
     chores: Timed<(String, ChoreKind), Chore>,
     schedules: Timed<ScheduleKey, StoredSchedule>,
+    profiles: Timed<String, StoredProfile>,
+    headers: Timed<Index, LargeHeaders>,
 
     // Derived.
     /// The holder of each unique key.
     uniques: BTreeMap<(Slot, String), Index>,
     /// Bytes of the messages in `schedules`.
     schedule_bytes: usize,
+    profile_bytes: usize,
+    /// Each queue that gets dead messages, with each queue that they come from.
+    sources: BTreeSet<(String, String)>,
+    due_moves: Arc<DueMoves>,
 
     /// The times of the current entry.
     pub(super) now: Instants,
@@ -104,9 +119,11 @@ macro_rules! tables {
             (b'c', $($borrow)+ $jobs.chores as $($borrow)+ dyn Records),
             (b'e', $($borrow)+ $jobs.endings),
             (b'g', $($borrow)+ $jobs.gates),
+            (b'h', $($borrow)+ $jobs.headers),
             (b'j', $($borrow)+ $jobs.jobs),
             (b'l', $($borrow)+ $jobs.limits),
             (b'm', $($borrow)+ $jobs.members),
+            (b'p', $($borrow)+ $jobs.profiles),
             (b's', $($borrow)+ $jobs.schedules),
             (b'w', $($borrow)+ $jobs.joins),
         ]
@@ -187,6 +204,7 @@ impl State {
         of_schedules
             .chain(self.jobs.members.ledger.usage(self.members_fill()))
             .chain(self.jobs.gates.ledger.usage(self.gates_fill()))
+            .chain(self.jobs.profiles.ledger.usage(self.profiles_fill()))
     }
 
     /// Handles the rows that are due.
@@ -214,6 +232,7 @@ impl State {
     /// Notes that a message is about to leave its queue for good.
     pub(super) fn job_left(&mut self, id: Index, end: JobState) {
         self.jobs.ended.push((id, end));
+        self.refund_headers(id);
         let job = self.jobs.jobs.remove(&id);
         self.remember_ending(id, end, job.as_ref().map_or(0, |job| job.keep_ms));
         let Some(job) = job else { return };
@@ -292,5 +311,6 @@ impl State {
             );
         }
         self.check_joins();
+        self.check_profiles();
     }
 }

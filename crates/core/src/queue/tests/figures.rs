@@ -79,7 +79,7 @@ fn counters_outlive_the_empty_moments_of_a_queue_but_not_its_deletion() {
     bench.state.restart_traffic();
     for queue in ["q", "empty"] {
         assert_eq!(bench.state.traffic(bench.now, queue), Some(QueueTraffic::default()));
-        bench.apply(Command::DeleteQueue(DeleteQueue { queue: queue.into() }));
+        bench.apply(Command::DeleteQueue(DeleteQueue::new(queue)));
         assert_eq!(bench.state.traffic(bench.now, queue), None);
     }
 }

@@ -340,8 +340,12 @@ impl Runner {
             }
             Step::Batch { queue, messages, atomic } => Command::EnqueueBatch(parse_batch(queue, messages, *atomic)?),
             Step::AckBatch { queue, receipts: which, atomic, then, from } => {
-                let ack =
-                    AckBatch { queue: queue.clone(), receipts: receipts(which)?, atomic: *atomic, if_token: None };
+                let ack = AckBatch {
+                    queue: queue.clone(),
+                    receipts: receipts(which)?,
+                    atomic: *atomic,
+                    ..AckBatch::default()
+                };
                 let queue = from.as_ref().unwrap_or(queue).clone();
                 match then.map(|count_max| Dequeue { queue, count_max, ..Dequeue::default() }) {
                     Some(dequeue) => Command::AckAndDequeue(Box::new(AckAndDequeue { ack, dequeue })),
@@ -406,7 +410,7 @@ impl Runner {
             Step::Cancel(queue, job) => Command::CancelJob(CancelJob { queue, job: job_steps::which(&job)? }),
             Step::Run(queue, job) => Command::RunJob(RunJob { queue, job: job_steps::which(&job)? }),
             Step::Amend { queue, words } => {
-                Command::Amend(Amend { queue, settings: job_steps::settings(&Words(words))? })
+                Command::Amend(Amend { queue, settings: job_steps::settings(&Words(words))?, if_queue: None })
             }
             Step::Snooze { queue, id, token, ms, hold } => Command::Snooze(Snooze {
                 queue,
@@ -417,7 +421,7 @@ impl Runner {
             Step::Hold(queue, by, subject, for_ms) => {
                 Command::Hold(Hold { queue, by: job_steps::limit_by(&by)?, subject, for_ms })
             }
-            Step::Delete(queue) => Command::DeleteQueue(DeleteQueue { queue }),
+            Step::Delete(queue) => Command::DeleteQueue(DeleteQueue::new(queue)),
             Step::Schedule { name, queue, words } => Command::PutSchedule(PutSchedule {
                 queue,
                 schedule: name,

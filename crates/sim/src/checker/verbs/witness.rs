@@ -98,8 +98,8 @@ impl Witness {
                 Some(Command::Once(once) | Command::OnceBeforeGap(once, _)),
                 Outcome::Once { result: Ok(answer), repeated: false },
             ) => event_of(once.operation, answer),
-            (Some(Command::Poll(dequeue)), Outcome::Polled(Ok(messages))) => {
-                Event::Queue(Box::new(queue::Command::Dequeue(dequeue)), queue::Answer::Delivered(messages))
+            (Some(Command::Poll(dequeue)), Outcome::Polled(Ok(answer))) => {
+                Event::Queue(Box::new(queue::Command::Dequeue(dequeue)), answer)
             }
             (Some(Command::Fire(firing)), _) => Event::Fire(firing, self.machine.queue().is_live(id)),
             (Some(Command::Date(ahead_ms)), _) => Event::Date(ahead_ms),

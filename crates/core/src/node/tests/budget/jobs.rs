@@ -68,7 +68,7 @@ fn probe() -> u64 {
         (0..UNIQUE_KEYS).for_each(|number| drop(full.queue("submit", unique(number, false))))
     });
     let settings = vec![Setting::Rate(Rate { count: 1, per_ms: 10_000 }), Setting::LimitBy(LimitBy::Key)];
-    full.queue("amend", queue::Command::Amend(Amend { queue: "limited".into(), settings }));
+    full.queue("amend", queue::Command::Amend(Amend { queue: "limited".into(), settings, if_queue: None }));
     (0..2 * LIMITED_KEYS).for_each(|number| full.put("limited", format!("customer:{:07}", number / 2), ""));
     let gate = full.bytes_of(LIMITED_KEYS, Full::use_rates);
     assert_eq!(full.machine.queue().totals().jobs.gates, LIMITED_KEYS);
@@ -81,7 +81,7 @@ fn probe() -> u64 {
         let job = WhichJob::Unique(format!("digest:{number:09}"));
         full.queue("cancel", queue::Command::CancelJob(CancelJob { queue: "unique".into(), job }));
     }
-    full.queue("delete", queue::Command::DeleteQueue(DeleteQueue { queue: "unique".into() }));
+    full.queue("delete", queue::Command::DeleteQueue(DeleteQueue::new("unique")));
     full.pass("go on deleting", 0);
     let mut longest = Duration::ZERO;
     eprintln!("bytes: {schedule} a schedule, {key} a unique job, {gate} a limited key");

@@ -1,0 +1,228 @@
+//! The profile of a declared queue, conditions on it, and messages that move to another queue. All need feature level 3.
+
+use serde::{Deserialize, Serialize};
+
+use super::Header;
+use crate::spec::specs;
+
+/// The attributes of a declared queue, and where its messages move. The first [`super::Amend`] that sets one of these,
+/// or that has a condition, gives a queue its profile. A [`super::Declare`] leaves the profile as it is.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Profile {
+    /// Rises with each amendment, and is never used again, not even by a later queue of the same name.
+    pub version: u64,
+    /// The date of the first version, in milliseconds since 1970.
+    pub created_ms: u64,
+    /// The date of this version.
+    pub changed_ms: u64,
+    /// Text for clients, ordered by name. The cluster only stores it.
+    pub attributes: Vec<Header>,
+    /// The declared queue to which dead messages move; empty if they stay.
+    pub dead_to: String,
+    /// Why that queue has refused the last dead message; empty if it has not.
+    pub trouble: String,
+    /// The last [`crate::limits::MOVES_KEPT_MAX`] moves of ready messages, newest first.
+    pub moves: Vec<MoveTask>,
+}
+
+/// A condition on a queue, checked in the entry of its command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum IfQueue {
+    /// The queue is declared; otherwise `NoSuchQueue`.
+    Declared,
+    /// The queue is not declared; otherwise `VersionMismatch`.
+    Undeclared,
+    /// The queue is declared, and has this [`Profile::version`], or no profile for 0; otherwise `NoSuchQueue` or
+    /// `VersionMismatch`.
+    Version(u64),
+}
+
+/// A move of a queue's ready messages.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MoveTask {
+    /// Its id. It takes only messages with lower ids, which were sent before it.
+    pub task: u64,
+    /// As in [`StartMove::to`].
+    pub to: String,
+    /// As in [`StartMove::per_second`].
+    pub per_second: u32,
+    /// Its start, in milliseconds since 1970.
+    pub started_ms: u64,
+    /// The messages that were ready then.
+    pub messages: u64,
+    /// The messages that it has moved.
+    pub moved: u64,
+    /// Its state.
+    pub state: MoveState,
+    /// Why it has failed or waits; empty otherwise.
+    pub trouble: String,
+}
+
+/// The state of a [`MoveTask`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum MoveState {
+    /// It moves messages, or waits for room at their target.
+    #[default]
+    Running,
+    /// It ends after the messages that are on their way.
+    Cancelling,
+    /// None of its messages is ready any more.
+    Completed,
+    /// It was cancelled.
+    Cancelled,
+    /// A message has no target that could take it, and stays with the rest.
+    Failed,
+}
+
+/// Moves the ready messages of a declared queue to another one, where they are new messages. The cluster does the work
+/// by itself. A crash may double a message, and never loses one. Needs feature level 3.
+///
+/// Errors: `NoSuchQueue`; `QueuePartitioned`; `VersionMismatch` while another move of the queue runs.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StartMove {
+    /// Name of the queue.
+    pub queue: String,
+    /// A declared queue of any group. If empty, each message goes back to the queue in which it died, provided that
+    /// this is still that queue's [`Profile::dead_to`].
+    #[serde(default)]
+    pub to: String,
+    /// Most messages a second; 0 for no limit.
+    #[serde(default)]
+    pub per_second: u32,
+}
+
+/// Answer to [`StartMove`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MoveStarted {
+    /// [`MoveTask::task`].
+    pub task: u64,
+}
+
+/// Stops a move. The messages that have moved stay at their target. Needs feature level 3.
+///
+/// Errors: `NoSuchQueue`; `NoSuchJob` if no such move runs.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CancelMove {
+    /// Name of the queue.
+    pub queue: String,
+    /// [`MoveTask::task`].
+    pub task: u64,
+}
+
+/// Answer to [`CancelMove`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MoveCancelled {
+    /// The messages that have moved so far.
+    pub moved: u64,
+}
+
+/// Removes messages whose copies another queue has stored, and records how their move goes. The leader of the queue's
+/// group sends this itself. Needs feature level 3.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SettleMove {
+    /// Name of the queue.
+    pub queue: String,
+    /// [`MoveTask::task`], or 0 for dead messages.
+    pub task: u64,
+    /// At most [`crate::limits::BATCH_MAX`].
+    pub ids: Vec<u64>,
+    /// Why the next message cannot move, at most [`crate::limits::REASON_BYTES_MAX`] bytes; empty if it can.
+    pub trouble: String,
+    /// Whether the task is over. With `trouble` it has failed.
+    pub ends: bool,
+}
+
+/// Answer to [`SettleMove`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MoveSettled {
+    /// The messages that were still in the queue.
+    pub removed: u32,
+}
+
+/// Lists the queues of a group whose dead messages move to one queue, ordered by name. Needs feature level 3.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListSources {
+    /// The group.
+    pub group: u32,
+    /// Their [`Profile::dead_to`].
+    pub queue: String,
+    /// Only queues after this name: for the next page, the last name of the previous one.
+    #[serde(default)]
+    pub after: String,
+}
+
+/// Answer to [`ListSources`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Sources {
+    /// At most [`crate::limits::QUEUES_LISTED_MAX`].
+    pub queues: Vec<String>,
+    /// Whether more queues follow.
+    pub more: bool,
+}
+
+impl Profile {
+    /// The value of an attribute.
+    pub fn attribute(&self, name: &str) -> Option<&str> {
+        Header::find(&self.attributes, name)
+    }
+
+    /// The move that has not ended yet.
+    pub fn running(&self) -> Option<&MoveTask> {
+        self.moves.first().filter(|task| matches!(task.state, MoveState::Running | MoveState::Cancelling))
+    }
+}
+
+impl Header {
+    /// When the message was sent, in milliseconds since 1970. A moved message has this, and so has one from SQS.
+    pub const SENT_MS: &str = "trine:sent_ms";
+    /// The queue in which a moved message has died.
+    pub const DIED_IN: &str = "trine:died_in";
+    /// Why it died there.
+    pub const DIED_OF: &str = "trine:died_of";
+    /// The first id and queue of such a message, as `ID@QUEUE`.
+    pub const FIRST_ID: &str = "trine:first_id";
+    /// The date of its first delivery, if a [`super::Receive`] made that.
+    pub const FIRST_DELIVERY_MS: &str = "trine:first_delivery_ms";
+    /// Its deliveries in the queues before.
+    pub const DELIVERIES: &str = "trine:deliveries";
+
+    /// The value of one of these headers.
+    pub fn find<'a>(headers: &'a [Self], name: &str) -> Option<&'a str> {
+        headers.iter().find(|header| header.name == name).map(|header| header.value.as_str())
+    }
+}
+
+specs! {
+    StartMove { queue, to, per_second } {
+        check: [
+            name("queue", queue),
+            at_most("to", to.len(), NAME_BYTES_MAX),
+            validate::holds(to != queue, "messages cannot move to their own queue: name another one"),
+        ],
+        needs: [On(QueueManage, queue), On(QueueTake, queue), (!to.is_empty()).then_some(On(QueueSend, to))],
+        place: FirstName,
+        effect: Effect { grows: Some(Growth::Other), ..Effect::NONE },
+    }
+    CancelMove { queue, task } {
+        check: [name("queue", queue)],
+        needs: [On(QueueManage, queue)],
+        place: Names,
+        effect: Effect::NONE,
+    }
+    SettleMove { queue, task, ids, trouble, ends } {
+        check: [
+            name("queue", queue),
+            count("ids", ids, 0, BATCH_MAX as usize),
+            at_most("trouble", trouble.len(), REASON_BYTES_MAX),
+        ],
+        needs: [On(QueueManage, queue)],
+        place: Names,
+        effect: Effect::NONE,
+    }
+    ListSources { group, queue, after } {
+        check: [name("queue", queue), at_most("after", after.len(), NAME_BYTES_MAX)],
+        needs: [On(QueueLook, queue)],
+        place: Group(*group),
+        effect: Effect::NONE,
+    }
+}
