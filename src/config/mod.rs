@@ -26,9 +26,11 @@ use trine_protocol::{limits, saved};
 
 mod queue_metrics;
 mod secret;
+mod sqs;
 
 pub use queue_metrics::QueueMetricsArgs;
 pub use secret::Secret;
+pub use sqs::SqsArgs;
 
 /// Default number of groups: with three nodes, each node leads one.
 pub const GROUPS_DEFAULT: u32 = 3;
@@ -78,6 +80,9 @@ pub struct ServeArgs {
     /// Which queues have metrics with their name.
     #[command(flatten)]
     pub queue_metrics: QueueMetricsArgs,
+    /// The port that speaks SQS.
+    #[command(flatten)]
+    pub sqs: SqsArgs,
     /// Id of the cluster, up to 16 hexadecimal digits of your choice; needed at the first start only, the same on every
     /// node.
     #[arg(long, env = "TRINE_CLUSTER_ID", value_name = "HEX", value_parser = parse_cluster_id)]
@@ -377,6 +382,8 @@ pub struct ServeConfig {
     pub listen_metrics: Option<Address>,
     /// Which queues have metrics with their name.
     pub queue_metrics: QueueMetricsArgs,
+    /// The port that speaks SQS.
+    pub sqs: SqsArgs,
     /// Id of the cluster, if it was given.
     pub cluster_id: Option<u64>,
     /// Whether a new data directory without that id gets a random one.
@@ -460,6 +467,7 @@ impl ServeConfig {
             listen_http,
             listen_metrics: args.listen_metrics,
             queue_metrics: args.queue_metrics,
+            sqs: args.sqs,
             cluster_id: args.cluster_id,
             random_cluster_id: args.random_cluster_id && members.len() == 1 && !args.join,
             groups: args.groups,

@@ -125,6 +125,8 @@ pub struct NodeMetrics {
     pub dropped_full: Counter,
     /// Pauses of the machine, as the clocks show them.
     pub clock_pauses: Counter,
+    /// Receives of SQS that got an empty answer in place of an error.
+    pub sqs_excused_receives: Counter,
     /// Lines of the log that standard error did not take.
     pub log_lines_dropped: Counter,
     /// Seconds since the start.
@@ -171,6 +173,7 @@ impl NodeMetrics {
             client_bytes_received: counter("trine_client_bytes_total", &["received"]),
             dropped_away: counter("trine_peer_dropped_total", &["away"]),
             dropped_full: counter("trine_peer_dropped_total", &["full"]),
+            sqs_excused_receives: counter("trine_sqs_excused_receives_total", &[]),
             clock_pauses: counter("trine_clock_pauses_total", &[]),
             log_lines_dropped: counter("trine_log_lines_dropped_total", &[]),
             uptime_seconds: gauge("trine_uptime_seconds", &[]),

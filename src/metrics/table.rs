@@ -73,6 +73,7 @@ table! {
     "trine_clock_pauses_total" Counter "pauses" [] "How often this node's wall clock went forward by itself: the machine was paused, or somebody set the clock.";
     "trine_connections" Gauge "connections" ["role"] "Open connections by role: client, peer.";
     "trine_refused_total" Counter "refusals" ["reason"] "Connections and requests refused before they reached a group.";
+    "trine_sqs_excused_receives_total" Counter "requests" [] "Receives of SQS that got an empty answer in place of an error: their group had no leader, or the node was draining or overloaded.";
     "trine_requests_total" Counter "requests" ["command", "outcome"] "Answered requests by command and outcome: ok, refused, not_done, unknown.";
     "trine_request_seconds" Histogram "seconds" ["command"] in REQUEST "Time from receiving a request to its answer.";
     "trine_requests_in_flight" Gauge "requests" [] "Requests that wait for a replica's answer.";

@@ -7,12 +7,14 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt;
 use hyper::body::{Body, Incoming};
+use hyper::header::EXPECT;
+use hyper::http::request::Parts;
 use serde::de::{Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
 use crate::metrics::{self, Refused};
 
-use super::BODY_BYTES_MAX;
+use super::RestOptions;
 use super::compat::field::Field;
 use super::problem::{Part, Problem};
 use super::reply::Failure;
@@ -28,20 +30,21 @@ const DISCARDED_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// # Errors
 /// `TooLarge`, `BodyTimeout`, or `Overloaded` if the memory for requests is used up.
 pub(crate) async fn receive(
+    head: &Parts,
     mut body: Incoming,
-    expects_continue: bool,
-    time: Duration,
+    bytes_max: usize,
+    options: &RestOptions,
     room: &mut Room,
 ) -> Result<Bytes, Failure> {
     if body.is_end_stream() {
         return Ok(Bytes::new());
     }
-    let too_large = body.size_hint().lower() > BODY_BYTES_MAX as u64;
-    if too_large && expects_continue {
+    let too_large = body.size_hint().lower() > bytes_max as u64;
+    if too_large && head.headers.contains_key(EXPECT) {
         // The client asked before sending the body, so it can be refused without reading it.
-        return Err(Failure::TooLarge { bytes_max: BODY_BYTES_MAX });
+        return Err(Failure::TooLarge { bytes_max });
     }
-    match tokio::time::timeout(time, collect(&mut body, room)).await {
+    match tokio::time::timeout(Duration::from_millis(options.body_ms_max), collect(&mut body, bytes_max, room)).await {
         Ok(received) => received,
         Err(_) => {
             metrics::node().refuse(Refused::TooSlow);
@@ -50,15 +53,15 @@ pub(crate) async fn receive(
     }
 }
 
-async fn collect(body: &mut Incoming, room: &mut Room) -> Result<Bytes, Failure> {
+async fn collect(body: &mut Incoming, bytes_max: usize, room: &mut Room) -> Result<Bytes, Failure> {
     let mut bytes = BytesMut::new();
     let mut total = 0;
     let mut failure = None;
     while let Some(frame) = body.frame().await {
         let Some(data) = frame.map_err(|_| Failure::BodyCut)?.into_data().ok() else { continue };
         total += data.len();
-        if total > BODY_BYTES_MAX {
-            failure = Some(Failure::TooLarge { bytes_max: BODY_BYTES_MAX });
+        if total > bytes_max {
+            failure = Some(Failure::TooLarge { bytes_max });
         }
         if total > DISCARDED_BYTES_MAX {
             break;

@@ -4,12 +4,11 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
-use std::time::Duration;
 
 use futures_util::stream::{BoxStream, StreamExt};
 use http_body_util::Full;
 use hyper::body::{Body, Bytes, Incoming};
-use hyper::header::{ALLOW, CONNECTION, EXPECT, HeaderValue, X_CONTENT_TYPE_OPTIONS};
+use hyper::header::{ALLOW, CONNECTION, HeaderValue, X_CONTENT_TYPE_OPTIONS};
 use hyper::http::request::Parts;
 use hyper::http::uri::Scheme;
 use hyper::{Method, Request, Response, StatusCode};
@@ -31,7 +30,7 @@ use super::room::Room;
 use super::service::RestService;
 use super::socket::Watch;
 use super::unknown::Unknown;
-use super::{RestOptions, authorization, body, console, docs, encoding, host, node, origin, v1};
+use super::{BODY_BYTES_MAX, RestOptions, authorization, body, console, docs, encoding, host, node, origin, sqs, v1};
 
 /// More than the names and numbers in the answers of `/enqueue` and `/ack` take.
 const ECHO_FRAME_BYTES: usize = 1_024;
@@ -84,15 +83,23 @@ pub(super) async fn answer<G: Gateway>(
     if came.over_tls {
         head.extensions.insert(Scheme::HTTPS);
     }
-    let (reply, whole) = match admit(service, came, &head) {
-        Ok(admitted) => tokio::select! {
-            biased;
-            // Dropping the request cancels its wait.
-            error = came.withdrawn() => (refusal(&head, error.into()), false),
-            answered = receive(admitted.as_ref().unwrap_or(service), watch, &head, incoming) => answered,
-        },
-        // Strangers get no memory for a body. Whoever is still sending one may miss this answer.
-        Err(failure) => (refusal(&head, failure), incoming.is_end_stream()),
+    let answered = async {
+        let is_probe = head.method != Method::POST && ["/healthz", "/readyz"].contains(&head.uri.path());
+        if let Some(endpoint) = service.options().sqs.as_ref().filter(|_| !is_probe) {
+            // Boxed, so that the future of a REST connection stays small.
+            return Box::pin(sqs::answer(service, endpoint, (came, watch), &head, incoming)).await;
+        }
+        match admit(service, came, &head) {
+            Ok(admitted) => receive(admitted.as_ref().unwrap_or(service), watch, &head, incoming).await,
+            // Strangers get no memory for a body. Whoever is still sending one may miss this answer.
+            Err(failure) => (refusal(&head, failure), incoming.is_end_stream()),
+        }
+    };
+    let (reply, whole) = tokio::select! {
+        biased;
+        // Dropping the request cancels its wait.
+        error = came.withdrawn() => (refusal(&head, error.into()), false),
+        answered = answered => answered,
     };
     tracing::debug!(method = %head.method, path = head.uri.path(), status = reply.status().as_u16(), "REST");
     let mut response = reply.into_response();
@@ -112,21 +119,36 @@ fn admit<G: Gateway>(
     came: &Arrival<G>,
     head: &Parts,
 ) -> Result<Option<RestService<G>>, Failure> {
-    let Arrival { proof, at_loopback, over_tls, client, .. } = came;
+    check_arrival(service.options(), came, head)?;
+    let given = authorization::read(&head.headers);
+    let name = given.as_ref().and_then(|given| given.name.as_deref());
+    let secret = given.as_ref().map(|given| given.secret.as_slice());
+    admit_as(service, came, &Credentials { proof: &came.proof, name, secret, is_asked: false })
+}
+
+/// Checks the name under which the request has reached this node.
+pub(super) fn check_arrival<G>(options: &RestOptions, came: &Arrival<G>, head: &Parts) -> Result<(), Failure> {
+    let Arrival { proof, at_loopback, over_tls, .. } = came;
     if head.headers.get_all(hyper::header::HOST).iter().nth(1).is_some() {
         return Err(Failure::SeveralHosts);
     }
     // Over TLS, a browser checks the name itself.
     if *at_loopback && !over_tls && matches!(proof, Proof::Nothing | Proof::InClear) {
-        check_host(service.options(), head)?;
+        check_host(options, head)?;
     }
-    let given = authorization::read(&head.headers);
-    let name = given.as_ref().and_then(|given| given.name.as_deref());
-    let secret = given.as_ref().map(|given| given.secret.as_slice());
+    Ok(())
+}
+
+/// Authenticates the client, whose connection this is from now on.
+pub(super) fn admit_as<G: Gateway>(
+    service: &RestService<G>,
+    came: &Arrival<G>,
+    shown: &Credentials<'_>,
+) -> Result<Option<RestService<G>>, Failure> {
     // No change can panic halfway.
-    let mut client = client.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut client = came.client.lock().unwrap_or_else(PoisonError::into_inner);
     *client = None;
-    let admitted = service.admit(&Credentials { proof, name, secret, is_asked: false });
+    let admitted = service.admit(shown);
     let admitted = admitted.inspect_err(|error| {
         if error.code == ErrorCode::Unauthenticated {
             metrics::node().refuse(Refused::Unauthenticated);
@@ -156,23 +178,33 @@ async fn receive<G: Gateway>(
     incoming: Incoming,
 ) -> (Reply, bool) {
     // Receive the body before judging what it is for: a client that is still sending would not read the answer.
-    let expects_continue = head.headers.contains_key(EXPECT);
-    let time = Duration::from_millis(service.options().body_ms_max);
     let mut room = service.share();
-    let received = body::receive(incoming, expects_continue, time, &mut room).await;
+    let received = body::receive(head, incoming, BODY_BYTES_MAX, service.options(), &mut room).await;
     let whole = received.is_ok();
-    let mut reply = reply(service, head, received, &mut room).await.unwrap_or_else(|failure| refusal(head, failure));
+    let reply = reply(service, head, received, &mut room).await.unwrap_or_else(|failure| refusal(head, failure));
+    match hand_over(service, watch, reply, room).await {
+        Ok(reply) => (reply, whole),
+        Err(error) => {
+            let is_there = error.code != ErrorCode::WaitCancelled;
+            (refusal(head, error.into()), whole && is_there)
+        }
+    }
+}
+
+/// Finds memory for an answer. Gives its winnings back if there is none, or if the client is gone.
+pub(super) async fn hand_over<G: Gateway>(
+    service: &RestService<G>,
+    watch: &Watch,
+    mut reply: Reply,
+    room: Room,
+) -> Result<Reply, trine_protocol::Error> {
     let mut unsent = Unsent { gateway: service.gateway(), won: reply.take_won() };
-    let reply = match reply.within(room) {
-        Ok(reply) => reply,
-        Err(error) => return (refusal(head, error.into()), whole),
-    };
+    let reply = reply.within(room)?;
     if unsent.won.is_some() && !watch.is_there().await {
-        let gone = trine_protocol::Error::new(ErrorCode::WaitCancelled, "the client has closed the connection");
-        return (refusal(head, gone.into()), false);
+        return Err(trine_protocol::Error::new(ErrorCode::WaitCancelled, "the client has closed the connection"));
     }
     unsent.won = None;
-    (reply, whole)
+    Ok(reply)
 }
 
 /// The deliveries or grants in an answer that is not sent yet. Dropping this gives them back, also if the connection

@@ -67,6 +67,7 @@ mod reply;
 mod room;
 mod service;
 mod socket;
+pub mod sqs;
 mod unknown;
 mod v1;
 
@@ -105,6 +106,8 @@ pub struct RestOptions {
     pub allow_foreign_hosts: bool,
     /// Whether only the routes of a node's health and metrics are served.
     pub only_health: bool,
+    /// Present for an address that speaks SQS instead, beside `/healthz` and `/readyz`.
+    pub sqs: Option<Arc<sqs::Endpoint>>,
     /// Whether such an address has the metrics with the names of queues.
     pub public_queue_metrics: bool,
     /// Connections at once, over all listeners; further ones get 503 and are closed.
@@ -138,6 +141,7 @@ impl Default for RestOptions {
             hosts: Vec::new(),
             allow_foreign_hosts: false,
             only_health: false,
+            sqs: None,
             public_queue_metrics: false,
             connections_max: CONNECTIONS_MAX,
             connections_of_address_max: 4_096,

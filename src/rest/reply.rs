@@ -334,7 +334,7 @@ pub(crate) const fn status_of(code: ErrorCode) -> StatusCode {
         E::LockHeld | E::LockNotHeld | E::StaleToken | E::VersionMismatch => StatusCode::CONFLICT,
         E::ConditionFailed | E::NotANumber | E::StaleFill => StatusCode::CONFLICT,
         E::LockTimeout | E::Deadlock | E::WaitCancelled => StatusCode::CONFLICT,
-        E::NoSuchJob | E::NoSuchSchedule => StatusCode::NOT_FOUND,
+        E::NoSuchJob | E::NoSuchSchedule | E::NoSuchQueue => StatusCode::NOT_FOUND,
         E::UniqueHeld => StatusCode::CONFLICT,
         E::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
         E::InvalidArgument => StatusCode::UNPROCESSABLE_ENTITY,

@@ -36,13 +36,16 @@ pub(crate) struct RestService<G> {
 struct Common {
     /// The node's name.
     node: String,
+    /// The id of its cluster, and the number of groups.
+    cluster: (u64, u32),
     options: RestOptions,
 }
 
 impl<G: Gateway> RestService<G> {
     pub(crate) fn new(gateway: G, options: RestOptions) -> Self {
-        let node = gateway.status().node;
-        Self { gateway, common: Arc::new(Common { node, options }) }
+        let status = gateway.status();
+        let cluster = (status.cluster_id, status.groups.len() as u32);
+        Self { gateway, common: Arc::new(Common { node: status.node, cluster, options }) }
     }
 
     /// The service for the client with these credentials; None if every client has all rights.
@@ -52,6 +55,15 @@ impl<G: Gateway> RestService<G> {
     pub(crate) fn admit(&self, shown: &Credentials<'_>) -> Result<Option<Self>, Error> {
         let admitted = self.gateway.admit(shown)?;
         Ok(admitted.map(|gateway| Self { gateway, common: Arc::clone(&self.common) }))
+    }
+
+    /// The service without the client's grants and limits.
+    pub(crate) fn unchecked(&self) -> Self {
+        Self { gateway: self.gateway.unchecked(), common: Arc::clone(&self.common) }
+    }
+
+    pub(crate) fn cluster(&self) -> (u64, u32) {
+        self.common.cluster
     }
 
     pub(crate) fn options(&self) -> &RestOptions {

@@ -24,6 +24,7 @@ mod latencies;
 mod lines;
 mod main_memory;
 mod meter;
+mod movers;
 mod node_gateway;
 mod others;
 mod peers;

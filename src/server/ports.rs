@@ -21,6 +21,7 @@ pub(super) struct Ports {
     pub(super) http: Vec<TcpListener>,
     /// For metrics and health alone.
     pub(super) metrics: Option<TcpListener>,
+    pub(super) sqs: Option<TcpListener>,
 }
 
 /// An address that the node cannot listen on, as one line for a person.
@@ -45,7 +46,11 @@ impl Ports {
             Some(address) => Some(bind(address, "metrics").await?),
             None => None,
         };
-        let ports = Self { client, peer, http, metrics };
+        let sqs = match &config.sqs.listen_sqs {
+            Some(address) => Some(bind(address, "SQS").await?),
+            None => None,
+        };
+        let ports = Self { client, peer, http, metrics, sqs };
         if let Some(warning) = ports.loopback_warning(config) {
             tracing::warn!("{warning}");
         }

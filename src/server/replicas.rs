@@ -24,6 +24,7 @@ use super::latencies::Latencies;
 use super::lines::SharedLines;
 use super::main_memory;
 use super::meter::Meter;
+use super::movers::Due;
 use super::replica_task::{self, GroupHealth, Shell};
 use super::reply_table::ReplyTable;
 
@@ -32,6 +33,7 @@ use super::reply_table::ReplyTable;
 pub(super) struct GroupHandle {
     pub(super) inbox: Arc<Inbox>,
     pub(super) health: watch::Receiver<GroupHealth>,
+    pub(super) moves: watch::Receiver<Due>,
 }
 
 /// The resources that all replicas of a node share.
@@ -62,7 +64,8 @@ impl SharedResources {
         for ((number, replica), inbox) in (0..).zip(replicas).zip(inboxes) {
             let group = GroupId(number);
             let (health_sender, health) = watch::channel(replica_task::not_started(group));
-            groups.push(GroupHandle { inbox: Arc::clone(inbox), health });
+            let moves = watch::Sender::new(None);
+            groups.push(GroupHandle { inbox: Arc::clone(inbox), health, moves: moves.subscribe() });
             let shell = Shell {
                 group,
                 inbox: Arc::clone(inbox),
@@ -71,6 +74,7 @@ impl SharedResources {
                 outbox: self.outbox.clone(),
                 disk: Arc::clone(&self.disk),
                 health: health_sender,
+                moves,
                 received_roster: self.received_roster.clone(),
                 main_memory: self.redis.clone().map(|server| main_memory::start(group, server, Arc::clone(inbox))),
                 meter: Meter::new(group),

@@ -51,7 +51,7 @@ use super::room::{self, Rooms};
 use super::roster_task::RosterTask;
 use super::security::Protection;
 use super::standing::Standing;
-use super::{hangs, process, start, systemd};
+use super::{hangs, movers, process, start, systemd};
 
 /// Longest shutdown. Every supervisor waits longer before it kills a node: `trine up`, `docker-compose.yml`,
 /// `trine.service`.
@@ -264,6 +264,8 @@ impl Node {
             door: node.doors.http.clone(),
             ..http_options(config, connections)
         };
+        node.serve_sqs(config, ports.sqs, &access, &options);
+        node.move_messages(&access);
         node.serve_http(ports.http, ports.metrics, node.gate(&access, config.tls_http), options);
         node.peer_tasks.spawn(follow(access, close()));
         Ok(node)
@@ -309,6 +311,28 @@ impl Node {
             self.client_tasks.spawn(rest::serve(vec![port], gate, options, stop.clone()));
         }
         self.client_tasks.spawn(rest::serve(ports, gate, options, stop.clone()));
+    }
+
+    /// Serves SQS until the drain is over, because a refused connection ends some workers.
+    fn serve_sqs(
+        &self,
+        config: &ServeConfig,
+        port: Option<TcpListener>,
+        access: &Arc<Access>,
+        options: &rest::RestOptions,
+    ) {
+        let Some(port) = port else { return };
+        let endpoint = rest::sqs::Endpoint::new(config.sqs.sqs_account.clone(), config.sqs.sqs_url.clone());
+        let options =
+            rest::RestOptions { sqs: Some(Arc::new(endpoint)), allow_foreign_hosts: false, ..options.clone() };
+        let gate = self.gate(access, config.tls_http);
+        self.client_tasks.spawn(rest::serve(vec![port], gate, options, self.stages.close_clients.clone()));
+    }
+
+    fn move_messages(&self, access: &Arc<Access>) {
+        for group in &self.groups {
+            self.peer_tasks.spawn(movers::run(self.gateway.clone(), Arc::clone(access), group.moves.clone()));
+        }
     }
 
     /// Accepts the connections of other nodes.

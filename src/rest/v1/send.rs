@@ -206,7 +206,14 @@ async fn send(caller: Caller<'_>, input: &mut Input) -> Answer {
 async fn send_batch(caller: Caller<'_>, input: &mut Input) -> Answer {
     let (queue, if_token, if_delivery) = (input.text("queue"), if_token(input), if_delivery(input));
     let trace = trace(caller);
-    let mut batch = EnqueueBatch { queue, messages: Vec::new(), atomic: input.flag("atomic"), if_token, if_delivery };
+    let mut batch = EnqueueBatch {
+        queue,
+        messages: Vec::new(),
+        atomic: input.flag("atomic"),
+        if_token,
+        if_delivery,
+        if_queue: None,
+    };
     for (place, message) in input.entries("messages") {
         let locate = |failure: Failure| failure.in_item("messages", place);
         let Transact { enqueue, headers, .. } = read(String::new(), None, &trace, message).map_err(locate)?;

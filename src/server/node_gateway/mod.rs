@@ -252,7 +252,7 @@ impl Router {
     /// Puts a valid request into the inbox of its group.
     fn hand_to(&self, group: u32, request: Request, options: &CallOptions) -> Result<Submitted, Error> {
         let claim = Claim::of(&request, options.session);
-        let wins = claim.is_some() || matches!(request, Request::Acquire(_));
+        let wins = claim.is_some() || matches!(request, Request::Acquire(_) | Request::Receive(_));
         let registered = self.replies.register(&request, &options.payer, claim);
         let mut reply = registered.inspect_err(|_| metrics::node().refuse(Refused::Overloaded))?;
         let deadline_us = clock::mono_us().saturating_add(micros(options.deadline));

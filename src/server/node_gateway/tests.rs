@@ -41,8 +41,13 @@ fn bench_at(level: u32) -> Bench {
     let inboxes: Vec<Arc<Inbox>> = (0..GROUPS).map(|_| Arc::default()).collect();
     let health: Vec<_> = (0..GROUPS).map(|group| watch::channel(not_started(GroupId(group))).0).collect();
     let doors = inboxes.iter().zip(&health);
-    let groups =
-        doors.map(|(inbox, health)| GroupHandle { inbox: Arc::clone(inbox), health: health.subscribe() }).collect();
+    let groups = doors
+        .map(|(inbox, health)| GroupHandle {
+            inbox: Arc::clone(inbox),
+            health: health.subscribe(),
+            moves: watch::channel(None).1,
+        })
+        .collect();
     let identity = NodeIdentity {
         node: NodeId::numbered(1),
         incarnation: Incarnation(7),

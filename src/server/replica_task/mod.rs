@@ -45,6 +45,7 @@ use super::inbox::Inbox;
 use super::latencies::Latencies;
 use super::lines::SharedLines;
 use super::meter::{Meter, Sample};
+use super::movers::Due;
 use super::reply_table::ReplyTable;
 
 /// Time between two ticks of a replica that does not rest. It needs one every 50 ms at least.
@@ -78,6 +79,10 @@ pub(super) trait Replicated: Send + 'static {
     fn lacks_room(&self) -> bool {
         false
     }
+    fn due_moves(&self) -> Due {
+        None
+    }
+
     fn sample(&self, now: Now, chosen: &QueueMetricsArgs) -> Sample;
     /// The group's commit index, if this node leads.
     fn commit_of_leader(&self) -> Option<Index>;
@@ -114,6 +119,11 @@ impl Replicated for Replica {
 
     fn lacks_room(&self) -> bool {
         Replica::lacks_room(self)
+    }
+
+    fn due_moves(&self) -> Due {
+        let due = self.machine()?.queue().due_moves();
+        (!due.is_empty() && self.commit_of_leader().is_some()).then(|| Arc::clone(due))
     }
 
     fn sample(&self, now: Now, chosen: &QueueMetricsArgs) -> Sample {
@@ -171,6 +181,7 @@ pub(super) struct Shell<D> {
     pub(super) outbox: Outbox,
     pub(super) disk: Arc<D>,
     pub(super) health: watch::Sender<GroupHealth>,
+    pub(super) moves: watch::Sender<Due>,
     /// The newest roster that any replica of this node has received.
     pub(super) received_roster: watch::Sender<Roster>,
     /// The connection to Redis, if the cache's main memory is there.
@@ -269,6 +280,10 @@ impl<D: Disk> Shell<D> {
         }
         self.meter.ended(replica.take_ended_locks());
         self.meter.waited(replica.take_waited());
+        let due = replica.due_moves();
+        if due.as_ref().map(Arc::as_ptr) != self.moves.borrow().as_ref().map(Arc::as_ptr) {
+            self.moves.send_replace(due);
+        }
         Ok(())
     }
 

@@ -136,6 +136,7 @@ fn start(script: impl FnOnce(&Arc<ReplyTable>, &Arc<SharedLines>) -> Vec<Effects
         main_memory: None,
         meter: Meter::new(GROUP),
         queue_metrics: QueueMetricsArgs::default(),
+        moves: watch::Sender::new(None),
         latencies: Latencies::default(),
         fatal: |reason| FATAL.lock().unwrap().push(reason.to_owned()),
     };

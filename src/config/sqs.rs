@@ -1,0 +1,28 @@
+//! The settings of the port that speaks SQS.
+
+use super::Address;
+
+/// The port that speaks SQS.
+#[derive(Clone, Debug, clap::Args)]
+pub struct SqsArgs {
+    /// Address on which to listen for clients of Amazon SQS; by default, none.
+    #[arg(long, env = "TRINE_LISTEN_SQS", value_name = "ADDR")]
+    pub listen_sqs: Option<Address>,
+    /// Start of the URLs of SQS queues, for a proxy that changes the Host; by default, the address in each request.
+    #[arg(long, env = "TRINE_SQS_URL", value_name = "URL", value_parser = parse_url)]
+    pub sqs_url: Option<String>,
+    /// Account in the URLs and ARNs of SQS queues.
+    #[arg(long, env = "TRINE_SQS_ACCOUNT", value_name = "DIGITS", default_value = "000000000000", value_parser = parse_account)]
+    pub sqs_account: String,
+}
+
+fn parse_url(text: &str) -> Result<String, String> {
+    let is_base = |url: hyper::Uri| matches!(url.scheme_str(), Some("http" | "https")) && url.query().is_none();
+    let url = Some(text.trim().trim_end_matches('/')).filter(|url| url.parse().is_ok_and(is_base));
+    url.map(str::to_owned).ok_or_else(|| "expected a URL such as https://sqs.example".to_owned())
+}
+
+fn parse_account(text: &str) -> Result<String, String> {
+    let account = Some(text.trim()).filter(|it| it.len() == 12 && it.bytes().all(|byte| byte.is_ascii_digit()));
+    account.map(str::to_owned).ok_or_else(|| "expected 12 digits".to_owned())
+}

@@ -1,0 +1,143 @@
+//! Reads the parameters of both protocols into one tree.
+//!
+//! The Query protocol flattens the tree into names with dots, numbers the items of a list, writes a map as a list of
+//! pairs, and uses the singular: `Attribute.1.Name`. So a list or a map is asked for by both its names.
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+
+use percent_encoding::percent_decode;
+use serde_json::{Map, Value};
+
+use super::fault::{Fault, Kind};
+
+/// Values in one request. The largest batch has about 550; each takes far more memory than its text.
+const VALUES_MAX: usize = 1_024;
+/// Parts of a name, as in `SendMessageBatchRequestEntry.1.MessageAttribute.1.Value.StringValue`.
+const DEPTH_MAX: usize = 6;
+
+fn too_many() -> Fault {
+    Kind::InvalidValue.of(format!("a request has at most {VALUES_MAX} values"))
+}
+
+/// Parses a body of the JSON protocol.
+pub(super) fn json(body: &[u8]) -> Result<Value, Fault> {
+    let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body).trim_ascii();
+    if count_values(body) > VALUES_MAX {
+        return Err(too_many());
+    }
+    match serde_json::from_slice(if body.is_empty() { b"{}" } else { body }) {
+        Ok(object @ Value::Object(_)) => Ok(object),
+        Ok(_) => Err(Kind::Malformed.of("expected a JSON object")),
+        Err(error) => Err(Kind::Malformed.of(format!("expected a JSON object in UTF-8: {error}"))),
+    }
+}
+
+fn count_values(json: &[u8]) -> usize {
+    let (mut count, mut in_string, mut bytes) = (0, false, json.iter());
+    while let Some(byte) = bytes.next() {
+        match byte {
+            b'"' => in_string = !in_string,
+            b'\\' => drop(bytes.next()),
+            b',' | b'[' | b'{' if !in_string => count += 1,
+            _ => {}
+        }
+    }
+    count
+}
+
+/// Parses the query string and the form of the Query protocol.
+pub(super) fn query(parts: [&[u8]; 2]) -> Result<Value, Fault> {
+    let mut root = Value::Object(Map::new());
+    let pairs = parts.into_iter().flat_map(|part| part.split(|byte| *byte == b'&')).filter(|pair| !pair.is_empty());
+    for (number, pair) in pairs.enumerate() {
+        if number == VALUES_MAX {
+            return Err(too_many());
+        }
+        let mut sides = pair.splitn(2, |byte| *byte == b'=');
+        let name = decode(sides.next().unwrap_or_default())?;
+        let mut place = &mut root;
+        for part in name.splitn(DEPTH_MAX, '.') {
+            if !place.is_object() {
+                *place = Value::Object(Map::with_capacity(1));
+            }
+            place = &mut place[part];
+        }
+        *place = decode(sides.next().unwrap_or_default())?.into();
+    }
+    Ok(root)
+}
+
+fn decode(text: &[u8]) -> Result<String, Fault> {
+    let spaced = Vec::from_iter(text.iter().map(|byte| if *byte == b'+' { b' ' } else { *byte }));
+    String::from_utf8(percent_decode(&spaced).collect()).map_err(|_| Kind::Contents.of("a parameter is not in UTF-8"))
+}
+
+/// A value in the tree of parameters.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Input<'a>(pub(super) &'a Value);
+
+impl<'a> Input<'a> {
+    fn member(self, name: &str) -> Option<&'a Value> {
+        self.0.get(name).filter(|value| !value.is_null())
+    }
+
+    /// This value, which is the text of the named parameter.
+    pub(super) fn as_text(self, name: &str) -> Result<&'a str, Fault> {
+        let text = if self.0.is_null() { Some("") } else { self.0.as_str() };
+        text.ok_or_else(|| Kind::InvalidValue.of(format!("{name:.80} has to be a string")))
+    }
+
+    pub(super) fn text(self, name: &str) -> Result<Option<&'a str>, Fault> {
+        self.member(name).map(|value| Input(value).as_text(name)).transpose()
+    }
+
+    /// A text that is there and not empty.
+    pub(super) fn required(self, name: &str) -> Result<&'a str, Fault> {
+        self.text(name)?.filter(|text| !text.is_empty()).ok_or_else(|| missing(name))
+    }
+
+    pub(super) fn number(self, name: &str, range: RangeInclusive<u32>) -> Result<Option<u32>, Fault> {
+        let Some(value) = self.member(name) else { return Ok(None) };
+        let number = value.as_f64().or_else(|| value.as_str()?.parse().ok());
+        let whole = number.and_then(|number| Some(number as u32).filter(|whole| f64::from(*whole) == number));
+        whole.filter(|whole| range.contains(whole)).map(Some).ok_or_else(|| {
+            let (value, min, max) = (value.to_string(), range.start(), range.end());
+            Kind::InvalidValue.of(format!("{name} is {value:.40}, and has to be a whole number from {min} to {max}"))
+        })
+    }
+
+    /// The items of a list; none if it is missing.
+    pub(super) fn list(self, json: &str, query: &str) -> Vec<Self> {
+        match self.member(query).or_else(|| self.member(json)) {
+            None => Vec::new(),
+            // Some SDKs write an empty list as a name without a value.
+            Some(Value::String(text)) if text.is_empty() => Vec::new(),
+            Some(Value::Array(items)) => items.iter().map(Input).collect(),
+            Some(value) => {
+                let members = value.get("member").unwrap_or(value).as_object().into_iter().flatten();
+                let numbered = members.filter_map(|(number, item)| Some((number.parse::<u32>().ok()?, Input(item))));
+                let items = Vec::from_iter(BTreeMap::from_iter(numbered).into_values());
+                // A single item needs no number.
+                if items.is_empty() { vec![Input(value)] } else { items }
+            }
+        }
+    }
+
+    pub(super) fn texts(self, json: &str, query: &str) -> Result<Vec<&'a str>, Fault> {
+        self.list(json, query).into_iter().map(|item| item.as_text(query)).collect()
+    }
+
+    /// The pairs of a map, in the order of their keys. In the Query protocol a pair has the members `key` and `Value`.
+    pub(super) fn map(self, json: &str, query: &str, key: &str) -> Result<BTreeMap<&'a str, Self>, Fault> {
+        if let Some(Value::Object(pairs)) = self.member(json) {
+            return Ok(pairs.iter().map(|(name, value)| (name.as_str(), Input(value))).collect());
+        }
+        let pair = |pair: Self| Ok((pair.text(key)?.unwrap_or_default(), Input(&pair.0["Value"])));
+        self.list(json, query).into_iter().map(pair).collect()
+    }
+}
+
+pub(super) fn missing(name: &str) -> Fault {
+    Kind::Missing.of(format!("the request needs the parameter {name}"))
+}

@@ -1,0 +1,63 @@
+//! Runs the moves between queues that are due in a group, while this node leads it. The rules are in [`Mover`].
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use tokio::sync::{Semaphore, watch};
+use trine_core::ledger::Payer;
+use trine_core::queue::{DueMoves, MoveStep, Mover};
+use trine_protocol::Request;
+
+use crate::access::Access;
+use crate::clock;
+use crate::gateway::{CallOptions, Gateway};
+
+/// Rounds of one group at a time. Each holds a page of messages.
+const ROUNDS_MAX: usize = 4;
+
+/// The moves that are due; None unless this node leads and there are some.
+pub(super) type Due = Option<Arc<DueMoves>>;
+
+/// Ends with the group's replica.
+pub(super) async fn run(gateway: impl Gateway, access: Arc<Access>, mut due: watch::Receiver<Due>) {
+    let (gateway, turns) = (&gateway, &Semaphore::new(ROUNDS_MAX));
+    let (mut running, mut rounds) = (BTreeSet::new(), FuturesUnordered::new());
+    loop {
+        let next = tokio::select! {
+            changed = due.changed() => match changed {
+                Ok(()) => None,
+                Err(_) => return,
+            },
+            Some(ended) = rounds.next() => running.take(&ended),
+        };
+        let Some(all) = due.borrow().clone() else { continue };
+        for (key, identity) in next.as_ref().map_or_else(|| all.range(..), |key| all.range(key..=key)) {
+            if running.insert(key.clone()) {
+                let payer = if identity.is_nobody() { Payer::default() } else { access.payer_of(identity.as_str()) };
+                let key = key.clone();
+                rounds.push(async move {
+                    tokio::time::sleep(round(gateway, turns, &key, payer).await).await;
+                    key
+                });
+            }
+        }
+    }
+}
+
+/// Returns the pause before the next round.
+async fn round(gateway: &impl Gateway, turns: &Semaphore, (queue, task): &(Arc<str>, u64), payer: Payer) -> Duration {
+    let _turn = turns.acquire().await;
+    let (mut mover, mut step) = Mover::begin(queue, *task);
+    loop {
+        let request = match step {
+            MoveStep::Ask(request) => *request,
+            MoveStep::Pause(ms) => return Duration::from_millis(ms),
+        };
+        let payer = if matches!(request, Request::EnqueueBatch(_)) { payer.clone() } else { Payer::default() };
+        let result = gateway.call(request, CallOptions { payer, ..CallOptions::default() }).await;
+        step = mover.next(result, clock::wall_ms());
+    }
+}
