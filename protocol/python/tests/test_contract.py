@@ -18,10 +18,10 @@ CONTRACT = PACKAGE.parent / "README.md"
 
 
 def as_sent(value: Any) -> Any:
-    """The value as nodes send it: they leave out the last field of these while it is empty."""
-    growing = (wire.Attributes, wire.QueueLine, wire.QueueShown, wire.ExplainedQueue, wire.HolderView, wire.WaiterView)
+    """The value as nodes send it: they leave out the last fields of these while they are empty."""
+    growing = (wire.Attributes, wire.QueueLine, wire.QueueShown, wire.ExplainedQueue, wire.HolderView, wire.WaiterView, wire.PeekedMessage)
     if isinstance(value, growing) and not value[-1]:
-        value = value[:-1]
+        value = value[: -2 if isinstance(value, wire.QueueShown) and not value.limits else -1]
     return tuple.__new__(type(value), map(as_sent, value)) if isinstance(value, tuple) else value
 
 

@@ -118,7 +118,7 @@ class Queues(OnMemory):
 
     async def test_many_messages_are_divided_among_commands_and_keep_their_own_answers(self) -> None:
         queue = self.t.queue(f"{self.tag}a")
-        bodies = [b"x" * 700_000] * 2 + [str(number).encode() for number in range(300)]
+        bodies = [b"x" * (wire.ENQUEUE_BATCH_BYTES_MAX // 2 + 1)] * 2 + [str(number).encode() for number in range(300)]
         sent = await queue.send_many(bodies)
         jobs = await queue.get_many(256) + await queue.get_many(256)
         self.assertTrue([(job.id, job.body) for job in jobs] == [(one.id, body) for one, body in zip(sent, bodies)])

@@ -169,7 +169,7 @@ def edges(request: Any, path: Path, value: Any) -> list[Callable[[Any], Any]]:
     """Makers of values for one part of a request: empty, at its limit, beyond it, and of another type."""
     if value is None or isinstance(value, bool):
         return [lambda _: 1.5]
-    start, most = (value, 2**64 - 1) if isinstance(value, int) else (len(value), 600 if isinstance(value, list) else 1_100_000)
+    start, most = (value, 2**64 - 1) if isinstance(value, int) else (len(value), 600 if isinstance(value, list) else wire.ENQUEUE_BATCH_BYTES_MAX + 1)
     if path[-1] in ("flow", "state", "overflow", "expired", "only_if", "on_dead", "on_cancelled", "change", "catch_up") or value == "Key" or value == "Rejected":
         return [str.lower]
     limit = highest_accepted(lambda size: replaced(request, path, sized(value, size)), start, most)
@@ -352,6 +352,20 @@ class InMemory(OnMemory):
             await self.t.queue("q").send("m", key="k" * 129)
         with self.assertRaisesRegex(errors.MalformedBody, "policy.overflow is 'drop', expected one of the cases Reject, DropOldest"):
             await self.t.queue("q").declare(overflow="drop")
+
+    async def test_what_only_nodes_do_is_refused_by_its_name(self) -> None:
+        requests: dict[str, Any] = {
+            "Receive": wire.Receive(wire.Dequeue("q")),
+            "StartMove": wire.StartMove("q", "other"),
+            "DeadTo": wire.Amend("q", [{"DeadTo": "other"}]),
+            "Attribute": wire.Amend("q", [{"Attribute": wire.Header("a", "b")}]),
+            "if_queue": wire.EnqueueBatch("q", [wire.BatchMessage(b"m")], if_queue={"Version": 0}),
+            "in_time": wire.AckBatch("q", [wire.Receipt(1, 1)], in_time=True),
+            "keeps_declaration": wire.DeleteQueue("q", keeps_declaration=True),
+        }
+        for name, request in requests.items():
+            with self.assertRaisesRegex(errors.UnknownCommand, f"{name} is not there without a server"):
+                await self.t.call(request)
 
     async def test_a_long_reason_is_cut(self) -> None:
         queue = self.t.queue("q")

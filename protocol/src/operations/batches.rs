@@ -1,7 +1,7 @@
 //! Sends and acknowledges many messages with few commands.
 //!
-//! Below feature level 3, a message is a command of its own and receipts go in an `AckMany`. An atomic batch has no such
-//! form, so the cluster refuses it.
+//! Below feature level 3, a message is a command of its own and receipts go in an `AckMany`. A batch that is atomic or
+//! has a condition on its queue has no such form, so the cluster refuses it.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
@@ -12,8 +12,8 @@ use crate::error::{Error, ErrorCode};
 use crate::limits::{BATCH_MAX, ENQUEUE_BATCH_BYTES_MAX};
 use crate::lock::IfToken;
 use crate::queue::{
-    AckAndDequeue, AckBatch, AckMany, AckedBatch, BatchMessage, Dequeue, EnqueueBatch, Enqueued, QueueReceipt,
-    RefusedMessages, Submitted, Transact, Transacted,
+    AckAndDequeue, AckBatch, AckMany, AckedBatch, BatchMessage, Dequeue, EnqueueBatch, Enqueued, IfQueue, QueueReceipt,
+    RefusedMessages, Submit, Submitted, Transact, Transacted,
 };
 
 /// Deliveries to acknowledge, each with the name of its queue or partition.
@@ -53,7 +53,7 @@ impl Queue {
     /// partitions and whether the client may send. `NotColocated` if the keys of an atomic batch belong to several
     /// partitions.
     pub async fn send_batch(&self, node: &dyn Call, batch: &EnqueueBatch) -> Result<Each<Sent>, Error> {
-        let has_batches = batch.atomic || node.has_batches();
+        let has_batches = batch.atomic || batch.if_queue.is_some() || node.has_batches();
         let request = move |part: &Part| self.request(batch, part, has_batches);
         let attempt = move |count: u32| async move {
             let parts = self.split(batch, count, has_batches)?;
@@ -72,6 +72,21 @@ impl Queue {
             results.extend(of_part.unwrap_or_else(|error| vec![Err(error); part.places.len()]));
         }
         Ok(in_order(parts.iter().flat_map(|part| &part.places), results))
+    }
+
+    /// As [`Queue::submit`], but only if the queue is declared. Needs feature level 3.
+    ///
+    /// # Errors
+    /// `NoSuchQueue`; those of `Submit`.
+    pub async fn submit_if_declared(&self, node: &dyn Call, job: &Submit) -> Result<Sent, Error> {
+        job.check()?;
+        let batch = EnqueueBatch {
+            if_token: job.enqueue.if_token.clone(),
+            if_delivery: job.if_delivery.clone(),
+            if_queue: Some(IfQueue::Declared),
+            ..EnqueueBatch::new(&self.name, [job.clone().into()])
+        };
+        self.send_batch(node, &batch).await?.pop().expect("each message has a result")
     }
 
     /// Divides the messages among commands. Those of one partition keep their order.
@@ -115,7 +130,7 @@ impl Queue {
             if_token: if_token.clone(),
             if_delivery: if_delivery.clone(),
         };
-        let Some(only) = (!has_batches && if_queue.is_none()).then(|| batch.messages.pop()).flatten() else {
+        let Some(only) = (!has_batches).then(|| batch.messages.pop()).flatten() else {
             return batch.into();
         };
         match batch.single(only) {

@@ -49,7 +49,7 @@ impl Progress {
 }
 
 /// Declares a queue and its partitions, or replaces their policy. The number of partitions may change while the queue
-/// is empty. The limits stay, and new partitions get them too.
+/// is empty. The limits and the profile stay. New partitions get the limits and the dead-letter queue too.
 ///
 /// # Errors
 /// Those of `Declare` and of [`check_empty`].
@@ -93,12 +93,17 @@ pub async fn declare_with_limits(
     let old = partition_names(queue, count);
     // The partitions come first, so that no client finds the queue without their policy, limits and flow.
     call_each(node, &new, |queue| Declare { queue, policy: Policy { partitions: 0, ..policy.clone() } }.into()).await?;
+    let added = new.get(old.len()..).unwrap_or_default();
     let flow = before.as_ref().map_or(Flow::Open, |shown| shown.line.flow);
     if flow != Flow::Open {
-        call_each(node, new.get(old.len()..).unwrap_or_default(), |queue| SetFlow { queue, flow }.into()).await?;
+        call_each(node, added, |queue| SetFlow { queue, flow }.into()).await?;
     }
     if has_limits {
         call_each(node, &new, |queue| Amend::new(queue, settings.clone()).into()).await?;
+    }
+    let dead_to = before.as_ref().ok().and_then(|shown| Some(&shown.profile.as_ref()?.dead_to));
+    if let Some(to) = dead_to.filter(|to| !to.is_empty()) {
+        call_each(node, added, |queue| Amend::new(queue, vec![Setting::DeadTo(to.clone())]).into()).await?;
     }
     made |= ask(node, declare).await?.made;
     call_each(node, old.get(new.len()..).unwrap_or_default(), |queue| Undeclare { queue }.into()).await?;
@@ -115,11 +120,12 @@ async fn has_level_of(node: &dyn Call, command: Command) -> Result<bool, Error> 
 
 /// Changes some settings of a queue and its partitions, and keeps the others. Declares the queue if necessary. Below
 /// feature level 3 this reads the policy and declares it again, so a change by another client in between is lost.
+/// A setting of the profile is refused there. Partitions get no attributes.
 ///
 /// # Errors
 /// Those of `Amend`; below feature level 3, those of `ShowQueue` and [`declare`].
 pub async fn amend(node: &dyn Call, queue: &str, settings: &[Setting]) -> Result<Amended, Error> {
-    if has_level_of(node, Command::Amend).await? {
+    if settings.iter().any(Setting::is_of_profile) || has_level_of(node, Command::Amend).await? {
         return amend_all(node, queue, settings).await;
     }
     let (mut policy, mut limits) = (show_one(node, queue).await?.policy.unwrap_or_default(), QueueLimits::default());
@@ -129,11 +135,11 @@ pub async fn amend(node: &dyn Call, queue: &str, settings: &[Setting]) -> Result
 }
 
 async fn amend_all(node: &dyn Call, queue: &str, settings: &[Setting]) -> Result<Amended, Error> {
-    let amend = |queue: String| Amend::new(queue, settings.to_vec());
     // The queue itself comes first: it refuses what does not suit partitions, and tells their number.
-    let amended = ask(node, amend(queue.to_owned())).await?;
-    if let Err(error) = call_each(node, &partition_names(queue, amended.policy.partitions), |it| amend(it).into()).await
-    {
+    let amended = ask(node, Amend::new(queue, settings.to_vec())).await?;
+    let shared = settings.iter().filter(|it| !matches!(it, Setting::Attribute(_) | Setting::NoAttribute(_)));
+    let amend = |queue: String| Amend::new(queue, shared.clone().cloned().collect()).into();
+    if let Err(error) = call_each(node, &partition_names(queue, amended.policy.partitions), amend).await {
         let why = format!("some partitions of '{queue}' may lack the change, so repeat it: {error}");
         return Err(Error::new(ErrorCode::OutcomeUnknown, why));
     }

@@ -116,6 +116,8 @@ impl Queue {
             let count = match error.code {
                 // After the refusal of a partition, the queue itself either accepts the command or tells the number.
                 ErrorCode::QueuePartitioned => count_in_refusal(&error).unwrap_or(1),
+                // A partition that was removed is not declared any more.
+                ErrorCode::NoSuchQueue => 1,
                 // The node compares the groups of a command's names before it asks the queue. A partition may be in the
                 // right one.
                 ErrorCode::NotColocated => partition_count(node, &self.name).await.unwrap_or(used),

@@ -12,7 +12,7 @@
 //! | file | operations |
 //! | --- | --- |
 //! | `messages` | [`Queue`]: send, submit, receive, acknowledge by body |
-//! | `batches` | [`Queue::send_batch`], [`ack_all`], [`Queue::ack_and_receive`] |
+//! | `batches` | [`Queue::send_batch`], [`Queue::submit_if_declared`], [`ack_all`], [`Queue::ack_and_receive`] |
 //! | `manage` | [`declare`], [`amend`], [`undeclare`], [`delete`], [`set_flow`], [`purge`], [`redrive`] |
 //! | `queries` | [`show`], [`list`], [`peek`], [`explain`] |
 //! | `figures` | [`dead_groups`], [`peek_dead`], [`consumers`], [`traceback`] |

@@ -4,8 +4,8 @@ use super::{Call, answer, ask, call_each, count_in_refusal, count_of, partition_
 use crate::error::{Error, Outcome};
 use crate::placement::partition_name;
 use crate::queue::{
-    About, Cause, ExplainQueue, ExplainedQueue, FurtherCause, ListQueues, Peek, PeekedMessage, QueueLine, QueueShown,
-    ShowQueue,
+    About, Cause, ExplainQueue, ExplainedQueue, FurtherCause, ListQueues, Peek, PeekedMessage, QueueLimits, QueueLine,
+    QueueShown, ShowQueue,
 };
 
 /// A page of messages from one partition.
@@ -70,15 +70,20 @@ impl Explanation {
     }
 }
 
-/// Shows a queue, with the messages of all its partitions counted.
+/// Shows a queue, with the messages of all its partitions counted. Its profile has the trouble of the first partition
+/// that has any, and its limits are None if all are the default.
 ///
 /// # Errors
 /// Those of `ShowQueue`.
 pub async fn show(node: &dyn Call, queue: &str) -> Result<QueueShown, Error> {
     let mut shown = show_one(node, queue).await?;
+    shown.limits.take_if(|limits| *limits == QueueLimits::default());
     let parts = partition_names(queue, count_of(&shown));
     for response in call_each(node, &parts, |queue| ShowQueue { queue }.into()).await? {
-        let (all, part) = (&mut shown.line, answer::<ShowQueue>(response)?.line);
+        let (all, QueueShown { line: part, profile, .. }) = (&mut shown.line, answer::<ShowQueue>(response)?);
+        if let Some((whole, own)) = shown.profile.as_mut().filter(|whole| whole.trouble.is_empty()).zip(profile) {
+            whole.trouble = own.trouble;
+        }
         // A consumer waits at every partition.
         let waiting = all.waiting.max(part.waiting);
         all.add(&part);

@@ -6,7 +6,7 @@ use super::Header;
 use crate::spec::specs;
 
 /// The attributes of a declared queue, and where its messages move. The first [`super::Amend`] that sets one of these,
-/// or that has a condition, gives a queue its profile. A [`super::Declare`] leaves the profile as it is.
+/// or that has a condition, gives a queue its profile. A [`super::Declare`] only raises its version.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Profile {
     /// Rises with each amendment, and is never used again, not even by a later queue of the same name.
@@ -86,7 +86,7 @@ pub struct StartMove {
     /// this is still that queue's [`Profile::dead_to`].
     #[serde(default)]
     pub to: String,
-    /// Most messages a second; 0 for no limit.
+    /// Most messages a second; 0 means 500. Each takes a deduplication id at its target.
     #[serde(default)]
     pub per_second: u32,
 }

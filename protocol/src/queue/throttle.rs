@@ -88,8 +88,8 @@ pub enum Setting {
     LimitBy(LimitBy),
     /// [`QueueLimits::dead_ms_max`]
     DeadMsMax(u64),
-    /// [`Profile::dead_to`], for which the client needs `queue:send`. With a target, a message whose last delivery has
-    /// timed out stays ready, and dies when a dequeue reaches it.
+    /// [`Profile::dead_to`], in any group; the client needs `queue:send` there. With a target, a message whose last
+    /// delivery has timed out stays ready, and dies when a dequeue reaches it.
     DeadTo(String),
     /// One of [`Profile::attributes`]; the others stay.
     Attribute(Header),
@@ -215,6 +215,11 @@ impl DeleteQueue {
 fn dead_to(settings: &[Setting]) -> Option<&str> {
     let last = settings.iter().rev().find_map(|it| if let Setting::DeadTo(to) = it { Some(to.as_str()) } else { None });
     last.filter(|to| !to.is_empty())
+}
+
+/// Whether a name is that of a queue or of one of its partitions.
+fn is_within(name: &str, queue: &str) -> bool {
+    name == queue || crate::placement::partition(name).is_some_and(|(whole, _)| whole == queue)
 }
 
 impl LimitBy {
@@ -348,9 +353,14 @@ specs! {
             count("settings", settings, 0, SETTINGS_MAX),
             settings.iter().try_for_each(Setting::check),
             at_most("the list of attributes", settings.iter().map(Setting::attribute_bytes).sum(), ATTRIBUTES_BYTES_MAX),
-            validate::holds(dead_to(settings) != Some(queue), "dead messages cannot move to their own queue: name another one"),
+            validate::holds(dead_to(settings).is_none_or(|to| !is_within(to, queue)), "dead messages cannot move to their own queue: name another one"),
         ],
-        needs: [On(QueueManage, queue), dead_to(settings).map(|to| On(QueueSend, to))],
+        needs: [
+            On(QueueManage, queue),
+            // The client may be able to read the bodies at the target.
+            dead_to(settings).map(|_| On(QueueTake, queue)),
+            dead_to(settings).map(|to| On(QueueSend, to)),
+        ],
         place: FirstName,
         // It can make room: it shortens the stay of dead messages, or lifts a rate.
         effect: Effect::NONE,

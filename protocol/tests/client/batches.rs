@@ -3,7 +3,7 @@
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use trine_protocol::client::Client;
-use trine_protocol::limits::VALUE_BYTES_MAX;
+use trine_protocol::limits::{ENQUEUE_BATCH_BYTES_MAX, VALUE_BYTES_MAX};
 use trine_protocol::queue::{
     AckWhich, Acked, AckedAndDequeued, AckedBatch, AckedMany, Dequeue, Dequeued, Enqueue, Enqueued, EnqueuedBatch,
     MatchedMessage, Receipt, RefusedMessages, RefusedReceipt, Submitted,
@@ -176,7 +176,7 @@ async fn many_messages_are_divided_by_queue_and_size_and_an_invalid_one_fails_al
         body: vec![letter; bytes].into(),
         ..Enqueue::default()
     };
-    let large = VALUE_BYTES_MAX * 2 / 3;
+    let large = ENQUEUE_BATCH_BYTES_MAX / 2 + 1;
     let sizes = [("q", 1), ("q", large), ("q", large), ("q", VALUE_BYTES_MAX + 1), ("r", 1), ("r", 1)];
     let messages = (b'a'..).zip(sizes).map(|(letter, (queue, bytes))| message(queue, letter, bytes)).collect();
     let (results, ()) = tokio::join!(client.enqueue_many(messages), async {

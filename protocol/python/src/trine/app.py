@@ -14,7 +14,7 @@ from . import wire
 from .bodies import to_bytes
 from .cache import Cache
 from .cached import Cached
-from .call import Waited
+from .call import Waited, poll_ms
 from .client import Caller, Client, Settings
 from .connection import Request
 from .guards import before_write
@@ -309,10 +309,10 @@ class Trine:
         return hook
 
     async def call(self, request: Request[A]) -> A:
-        """Sends any command of `trine.wire`."""
+        """Sends any command of `trine.wire`. A wait for messages adds to the deadline."""
         if type(request) in WRITES:
             before_write()
-        return await self._caller.call(request)
+        return await self._caller.call(request, max(poll_ms(request), 0) / 1000)
 
     async def status(self) -> wire.NodeStatus:
         """The state of a node, and its view of the cluster."""

@@ -104,6 +104,12 @@ def is_of_endpoint(failure: Failure) -> bool:
     return not isinstance(failure.error, TooManyInFlight)
 
 
+def poll_ms(request: object) -> int:
+    """How long a request waits for messages."""
+    dequeue = request.dequeue if type(request) is wire.Receive else request
+    return dequeue.wait_ms if type(dequeue) is wire.Dequeue else 0
+
+
 class Call:
     """A request and the state of its attempts."""
 
@@ -116,7 +122,7 @@ class Call:
         self.roams = client.settings.cache_any
         self.waits = type(request) is wire.Acquire and request.wait_ms > 0
         # A dequeue that waits has no session. It may be repeated: messages in a lost answer return by themselves.
-        self.is_poll = (type(request) is wire.Dequeue and request.wait_ms > 0) or type(request) is wire.GetOrFill
+        self.is_poll = poll_ms(request) > 0 or type(request) is wire.GetOrFill
         if self.is_poll:
             self.repeat = "Freely"
         self.group: int | None = None

@@ -235,6 +235,12 @@ class UniqueHeld(Refused):
     code = 47
 
 
+class NoSuchQueue(Refused):
+    """The command demands a declared queue, and this one is not declared."""
+
+    code = 48
+
+
 class LockHeld(Refused):
     """Another grant of the lock is active."""
 
@@ -338,9 +344,9 @@ CODES: dict[int, type[TrineError]] = {
         TooManyConnections, TooManyInFlight, Unreachable, LostData, Forbidden, InvalidArgument, TooLarge, NotColocated,
         VersionMismatch, NotLeader, NoLeader, DeadlineExceeded, Overloaded, ShuttingDown, NotReady, SessionExpired,
         OutcomeUnknown, QueueFull, NotInFlight, StaleReceipt, QueueDraining, QueuePartitioned, NoSuchJob,
-        NoSuchSchedule, UniqueHeld, LockHeld, LockNotHeld, LockHeldByOther, StaleToken, LockTimeout, StillWaiting,
-        Deadlock, WaitCancelled, BusLeaseLapsed, OwnerAway, NotWrittenHere, ConditionFailed, NotANumber, StaleFill,
-        MainMemoryAway, Internal,
+        NoSuchSchedule, UniqueHeld, NoSuchQueue, LockHeld, LockNotHeld, LockHeldByOther, StaleToken, LockTimeout,
+        StillWaiting, Deadlock, WaitCancelled, BusLeaseLapsed, OwnerAway, NotWrittenHere, ConditionFailed, NotANumber,
+        StaleFill, MainMemoryAway, Internal,
     )
 }
 

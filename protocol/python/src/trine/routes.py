@@ -341,7 +341,7 @@ def _place(message: Any) -> tuple[str, int] | None:
     """Where the name or number is that a command's group follows from."""
     if message in (wire.Credit, wire.Unsubscribe, wire.BackupRead, wire.HandOff, wire.Transact, wire.Reshape):
         return None
-    for field, kind in (("queue", "queue"), ("lock", "lock"), ("resource", "lock"), ("key", "key"), ("group", "group")):
+    for field, kind in (("group", "group"), ("queue", "queue"), ("lock", "lock"), ("resource", "lock"), ("key", "key")):
         if field in message._fields:
             return kind, message._fields.index(field)
     return None
@@ -369,6 +369,8 @@ def group_of(ring: Ring, request: Any) -> int | None:
     if place is None:
         if isinstance(request, wire.Submit):
             return group_of(ring, request.enqueue)
+        if isinstance(request, wire.Receive):
+            return group_of(ring, request.dequeue)
         if isinstance(request, wire.AckAndDequeue):
             return group_of(ring, request.ack)
         if isinstance(request, wire.WriteKeys):

@@ -920,7 +920,7 @@ class Trine(Twin):
         return answer
 
     def call(self, request: Request[A]) -> A:
-        """Sends any command of `trine.wire`."""
+        """Sends any command of `trine.wire`. A wait for messages adds to the deadline."""
         answer: A = self._wait(self._it.call(request))
         return answer
 

@@ -78,9 +78,9 @@ VISIBILITY_MS_MAX = 43_200_000
 VISIBILITY_MS_DEFAULT = 30_000
 # Messages in one dequeue or batch, and receipts in one command; above it InvalidArgument.
 BATCH_MAX = 256
-# Bytes of all bodies and headers in one batch of messages; above it TooLarge. The same as for one message, because a
-# batch is one log entry.
-ENQUEUE_BATCH_BYTES_MAX = 1_052_672
+# Bytes of all bodies and headers in one batch of messages; above it TooLarge. A batch is one log entry. Has room for a
+# mebibyte of headers in base64.
+ENQUEUE_BATCH_BYTES_MAX = 1_572_864
 # Bytes of all bodies in one answer to a dequeue; messages beyond it stay in the queue. Half a frame, so that the answer
 # also fits a frame when one node forwards it to another.
 DEQUEUE_BYTES_MAX = 2_097_152
@@ -92,8 +92,8 @@ ORDER_KEY_BYTES_MAX = 128
 TENANT_BYTES_MAX = 64
 # Headers of a message; above it InvalidArgument.
 HEADERS_MAX = 64
-# Bytes of all names and values of a message's headers; above it TooLarge. The headers of a full batch fit into a frame
-# beside its bodies.
+# Bytes of all names and values of a message's headers; above it TooLarge. The headers of a full answer fit into a frame
+# beside its bodies. A message of a batch may have more, which then count like its body.
 HEADERS_BYTES_MAX = 4_096
 # Bytes of a message's deduplication id; above it TooLarge.
 DEDUP_ID_BYTES_MAX = 128
@@ -145,6 +145,12 @@ JOIN_OPEN_MS_DEFAULT = 60_000
 MEMBERS_LISTED_MAX = 1_000
 # Settings in one amendment; above it InvalidArgument.
 SETTINGS_MAX = 256
+# Attributes of a queue; above it InvalidArgument.
+ATTRIBUTES_MAX = 128
+# Bytes of all names and values of a queue's attributes; above it TooLarge. They share a record on disk.
+ATTRIBUTES_BYTES_MAX = 49_152
+# Moves that a queue remembers; the oldest are dropped.
+MOVES_KEPT_MAX = 10
 # Deliveries in one period of a rate; above it InvalidArgument.
 RATE_COUNT_MAX = 100_000
 # Shortest period of a rate in milliseconds; below it InvalidArgument. A leader looks at its timers each 20 ms.
@@ -221,6 +227,7 @@ DeadReason: TypeAlias = Literal["MaxDeliveries", "Rejected", "Expired", "TooOld"
 Ending: TypeAlias = Literal["Released", "Expired", "Forced"]
 Expired: TypeAlias = Literal["Drop", "Bury"]
 Flow: TypeAlias = Literal["Open", "Paused", "Draining"]
+IfQueue: TypeAlias = str | Mapping[str, Any]
 JobState: TypeAlias = Literal["Waiting", "Delayed", "Running", "Dead", "Done", "Cancelled", "Replaced", "Removed", "Gone"]
 KeyWrite: TypeAlias = str | Mapping[str, Any]
 LimitBy: TypeAlias = Literal["Queue", "Key", "Tenant"]
@@ -228,6 +235,7 @@ LineState: TypeAlias = Literal["M", "E", "S", "I"]
 LockStep: TypeAlias = str | Mapping[str, Any]
 MessageState: TypeAlias = Literal["Ready", "Delayed", "InFlight", "Dead"]
 Mode: TypeAlias = str | Mapping[str, Any]
+MoveState: TypeAlias = Literal["Running", "Cancelling", "Completed", "Cancelled", "Failed"]
 NodeStanding: TypeAlias = Literal["Voter", "Learner", "Leaving"]
 OnCancelled: TypeAlias = Literal["Fail", "Count"]
 OnDead: TypeAlias = Literal["Fail", "Count", "Wait"]
@@ -1321,6 +1329,7 @@ class PeekedMessage(NamedTuple):
     dead: Why it is dead, if it is.
     history: How its latest deliveries ended, oldest first, at most HISTORY_MAX. Kept only if the message can die of
         them, or if a delivery was returned with a reason.
+    first_delivery_ms: As in MessageDates.first_delivery_ms; nil if there was none.
     """
 
     id: int
@@ -1334,6 +1343,7 @@ class PeekedMessage(NamedTuple):
     attributes: Attributes
     dead: DeadLetter | None
     history: Sequence[Attempt]
+    first_delivery_ms: int | None = None
 
 
 class Peeked(NamedTuple):
@@ -1462,19 +1472,66 @@ class QueueLimits(NamedTuple):
     dead_ms_max: int = 0
 
 
+class MoveTask(NamedTuple):
+    """A move of a queue's ready messages.
+
+    task: Its id. It takes only messages with lower ids, which were sent before it.
+    to: As in StartMove.to.
+    per_second: As in StartMove.per_second.
+    started_ms: Its start, in milliseconds since 1970.
+    messages: The messages that were ready then.
+    moved: The messages that it has moved.
+    state: Its state.
+    trouble: Why it has failed or waits; empty otherwise.
+    """
+
+    task: int
+    to: str
+    per_second: int
+    started_ms: int
+    messages: int
+    moved: int
+    state: MoveState
+    trouble: str
+
+
+class Profile(NamedTuple):
+    """The attributes of a declared queue, and where its messages move. The first Amend that sets one of these, or that
+    has a condition, gives a queue its profile. A Declare only raises its version.
+
+    version: Rises with each amendment, and is never used again, not even by a later queue of the same name.
+    created_ms: The date of the first version, in milliseconds since 1970.
+    changed_ms: The date of this version.
+    attributes: Text for clients, ordered by name. The cluster only stores it.
+    dead_to: The declared queue to which dead messages move; empty if they stay.
+    trouble: Why that queue has refused the last dead message; empty if it has not.
+    moves: The last MOVES_KEPT_MAX moves of ready messages, newest first.
+    """
+
+    version: int
+    created_ms: int
+    changed_ms: int
+    attributes: Sequence[Header]
+    dead_to: str
+    trouble: str
+    moves: Sequence[MoveTask]
+
+
 class QueueShown(NamedTuple):
     """Answer to ShowQueue.
 
     line: The summary; an empty name and zeros if the queue does not exist.
     policy: Its policy; nil if it was not declared.
     group: The queue's group.
-    limits: Its limits; nil if it has none.
+    limits: Its limits; nil if it has neither limits nor a profile.
+    profile: Its profile; nil if it has none.
     """
 
     line: QueueLine
     policy: Policy | None
     group: int
     limits: QueueLimits | None = None
+    profile: Profile | None = None
 
 
 class ExplainQueue(NamedTuple):
@@ -1496,7 +1553,7 @@ class ExplainQueue(NamedTuple):
 class FurtherCause(NamedTuple):
     """A cause in words. Later versions add kinds.
 
-    kind: Rate, Held, InFlightMax, Snoozed, Join, Deleting or DeadMessages.
+    kind: Rate, Held, InFlightMax, Snoozed, Join, Deleting, Moving or DeadMessages.
     sentence: The sentence for people to read.
     ends_in_ms: Milliseconds until the cause ends; 0 if no time ends it.
     """
@@ -2145,10 +2202,12 @@ class Amend(NamedTuple):
 
     queue: Name of the queue.
     settings: The changes, in their order; at most SETTINGS_MAX.
+    if_queue: The condition on the queue, if any.
     """
 
     queue: str
     settings: Sequence[Setting]
+    if_queue: IfQueue | None = None
 
     def answer(self, raw: object) -> Amended:
         """Reads the answer to this command."""
@@ -2235,9 +2294,13 @@ class DeleteQueue(NamedTuple):
     stay. Needs feature level 3.
 
     queue: Name of the queue.
+    if_queue: The condition on the queue, if any.
+    keeps_declaration: Only empties the queue: its declaration stays, with its limits and its profile.
     """
 
     queue: str
+    if_queue: IfQueue | None = None
+    keeps_declaration: bool = False
 
     def answer(self, raw: object) -> QueueDeleted:
         """Reads the answer to this command."""
@@ -2474,7 +2537,7 @@ class BatchMessage(NamedTuple):
     """A message of an EnqueueBatch.
 
     body: At most VALUE_BYTES_MAX bytes.
-    headers: As in Transact.headers.
+    headers: As in Transact.headers, but only the batch limits their bytes.
     options: As in Enqueue.options.
     job: The options that only a Submit has.
     """
@@ -2494,6 +2557,7 @@ class EnqueueBatch(NamedTuple):
     atomic: Stores all messages or none. A duplicate counts as stored. No message may have unique, join or member.
     if_token: The lock grant that must be active, if any.
     if_delivery: As in Transact.if_delivery.
+    if_queue: The condition on the queue, if any.
     """
 
     queue: str
@@ -2501,6 +2565,7 @@ class EnqueueBatch(NamedTuple):
     atomic: bool = False
     if_token: IfToken | None = None
     if_delivery: QueueReceipt | None = None
+    if_queue: IfQueue | None = None
 
     def answer(self, raw: object) -> EnqueuedBatch:
         """Reads the answer to this command."""
@@ -2558,12 +2623,14 @@ class AckBatch(NamedTuple):
     receipts: 1 to BATCH_MAX.
     atomic: Removes all messages or none.
     if_token: The lock grant that must be active, if any.
+    in_time: Refuses a delivery that has timed out with StaleReceipt, even if its message was not delivered again.
     """
 
     queue: str
     receipts: Sequence[Receipt]
     atomic: bool = False
     if_token: IfToken | None = None
+    in_time: bool = False
 
     def answer(self, raw: object) -> AckedBatch:
         """Reads the answer to this command."""
@@ -2819,6 +2886,213 @@ class Consumers(NamedTuple):
     """
 
     consumers: Sequence[ConsumerLine]
+    more: bool
+
+
+class Receive(NamedTuple):
+    """A Dequeue with more options, which waits and may be repeated in the same way. Needs feature level 3.
+
+    dequeue: The queue, and the options of every dequeue.
+    if_queue: The condition on the queue, if any.
+    visible: A visibility timeout of zero: the deliveries count, and time out at once.
+    runs: Takes all ready messages of a free key in their order, and then those of the next key. The key stays held
+        until each of these deliveries has ended. A queue with a rate or a maximum in flight delivers no runs.
+    attempt: Names this request, in at most DEDUP_ID_BYTES_MAX bytes; empty for no name. Within DEDUP_WINDOW_MS_DEFAULT,
+        a request of the same name gets the same deliveries with a new timeout, unless one of them has ended or was
+        extended.
+    """
+
+    dequeue: Dequeue
+    if_queue: IfQueue | None = None
+    visible: bool = False
+    runs: bool = False
+    attempt: str = ""
+
+    def answer(self, raw: object) -> ReceivedMessages:
+        """Reads the answer to this command."""
+        answer: ReceivedMessages = READERS[ReceivedMessages](raw)
+        return answer
+
+
+class MessageDates(NamedTuple):
+    """The dates of a message, in milliseconds since 1970.
+
+    id: The message's id.
+    sent_ms: Its arrival in the queue. Too late by the time for which the whole group was down before the first
+        delivery.
+    first_delivery_ms: Its first delivery by a Receive.
+    """
+
+    id: int
+    sent_ms: int
+    first_delivery_ms: int
+
+
+class ReceivedMessages(NamedTuple):
+    """Answer to Receive.
+
+    deliveries: As in Dequeued.deliveries.
+    dates: The dates of those messages.
+    died: The messages that had no delivery left, and now move to Profile.dead_to.
+    """
+
+    deliveries: Sequence[Delivery]
+    dates: Sequence[MessageDates]
+    died: int
+
+
+class NewTimeout(NamedTuple):
+    """An item of Retime.
+
+    receipt: The delivery.
+    visibility_ms: Milliseconds of log time from now, 0 to VISIBILITY_MS_MAX. With 0 the delivery times out at once, and
+        can still be acknowledged.
+    """
+
+    receipt: Receipt
+    visibility_ms: int
+
+
+class Retime(NamedTuple):
+    """Sets the visibility timeouts of deliveries, each by itself. Unlike Extend, it also takes a delivery that has
+    timed out, if the message is ready, has no key, and its queue has no rate and no maximum in flight. Needs feature
+    level 3.
+
+    queue: Name of the queue.
+    timeouts: 1 to BATCH_MAX.
+    """
+
+    queue: str
+    timeouts: Sequence[NewTimeout]
+
+    def answer(self, raw: object) -> Retimed:
+        """Reads the answer to this command."""
+        answer: Retimed = READERS[Retimed](raw)
+        return answer
+
+
+class Retimed(NamedTuple):
+    """Answer to Retime.
+
+    refused: The refused items, in the order of the request: NotInFlight if the message is gone or was returned,
+        StaleReceipt if it is too late.
+    """
+
+    refused: Sequence[RefusedMessages]
+
+
+class StartMove(NamedTuple):
+    """Moves the ready messages of a declared queue to another one, where they are new messages. The cluster does the
+    work by itself. A crash may double a message, and never loses one. Needs feature level 3.
+
+    queue: Name of the queue.
+    to: A declared queue of any group. If empty, each message goes back to the queue in which it died, provided that
+        this is still that queue's Profile.dead_to.
+    per_second: Most messages a second; 0 means 500. Each takes a deduplication id at its target.
+    """
+
+    queue: str
+    to: str = ""
+    per_second: int = 0
+
+    def answer(self, raw: object) -> MoveStarted:
+        """Reads the answer to this command."""
+        answer: MoveStarted = READERS[MoveStarted](raw)
+        return answer
+
+
+class MoveStarted(NamedTuple):
+    """Answer to StartMove.
+
+    task: MoveTask.task.
+    """
+
+    task: int
+
+
+class CancelMove(NamedTuple):
+    """Stops a move. The messages that have moved stay at their target. Needs feature level 3.
+
+    queue: Name of the queue.
+    task: MoveTask.task.
+    """
+
+    queue: str
+    task: int
+
+    def answer(self, raw: object) -> MoveCancelled:
+        """Reads the answer to this command."""
+        answer: MoveCancelled = READERS[MoveCancelled](raw)
+        return answer
+
+
+class MoveCancelled(NamedTuple):
+    """Answer to CancelMove.
+
+    moved: The messages that have moved so far.
+    """
+
+    moved: int
+
+
+class SettleMove(NamedTuple):
+    """Removes messages whose copies another queue has stored, and records how their move goes. The leader of the
+    queue's group sends this itself. Needs feature level 3.
+
+    queue: Name of the queue.
+    task: MoveTask.task, or 0 for dead messages.
+    ids: At most BATCH_MAX.
+    trouble: Why the next message cannot move, at most REASON_BYTES_MAX bytes; empty if it can.
+    ends: Whether the task is over. With trouble it has failed.
+    """
+
+    queue: str
+    task: int
+    ids: Sequence[int]
+    trouble: str
+    ends: bool
+
+    def answer(self, raw: object) -> MoveSettled:
+        """Reads the answer to this command."""
+        answer: MoveSettled = READERS[MoveSettled](raw)
+        return answer
+
+
+class MoveSettled(NamedTuple):
+    """Answer to SettleMove.
+
+    removed: The messages that were still in the queue.
+    """
+
+    removed: int
+
+
+class ListSources(NamedTuple):
+    """Lists the queues of a group whose dead messages move to one queue, ordered by name. Needs feature level 3.
+
+    group: The group.
+    queue: Their Profile.dead_to.
+    after: Only queues after this name: for the next page, the last name of the previous one.
+    """
+
+    group: int
+    queue: str
+    after: str = ""
+
+    def answer(self, raw: object) -> Sources:
+        """Reads the answer to this command."""
+        answer: Sources = READERS[Sources](raw)
+        return answer
+
+
+class Sources(NamedTuple):
+    """Answer to ListSources.
+
+    queues: At most QUEUES_LISTED_MAX.
+    more: Whether more queues follow.
+    """
+
+    queues: Sequence[str]
     more: bool
 
 
@@ -3906,7 +4180,7 @@ READERS[Redriven] = struct(Redriven, integer, boolean)
 READERS[Peek] = struct(Peek, text, case, integer, integer)
 READERS[DeadLetter] = struct(DeadLetter, case, text, integer)
 READERS[Attempt] = struct(Attempt, integer, text, case, integer)
-READERS[PeekedMessage] = struct(PeekedMessage, integer, data, case, integer, integer, integer, text, integer, READERS[Attributes], optional(READERS[DeadLetter]), listed(READERS[Attempt]))
+READERS[PeekedMessage] = struct(PeekedMessage, integer, data, case, integer, integer, integer, text, integer, READERS[Attributes], optional(READERS[DeadLetter]), listed(READERS[Attempt]), optional(integer))
 READERS[Peeked] = struct(Peeked, listed(READERS[PeekedMessage]), boolean)
 READERS[ListQueues] = struct(ListQueues, integer, text)
 READERS[QueueTraffic] = struct(QueueTraffic, integer, integer, integer, integer, integer)
@@ -3915,7 +4189,9 @@ READERS[Queues] = struct(Queues, listed(READERS[QueueLine]), boolean)
 READERS[ShowQueue] = struct(ShowQueue, text)
 READERS[Rate] = struct(Rate, integer, integer)
 READERS[QueueLimits] = struct(QueueLimits, optional(READERS[Rate]), integer, case, integer)
-READERS[QueueShown] = struct(QueueShown, READERS[QueueLine], optional(READERS[Policy]), integer, optional(READERS[QueueLimits]))
+READERS[MoveTask] = struct(MoveTask, integer, text, integer, integer, integer, integer, case, text)
+READERS[Profile] = struct(Profile, integer, integer, integer, listed(READERS[Header]), text, text, listed(READERS[MoveTask]))
+READERS[QueueShown] = struct(QueueShown, READERS[QueueLine], optional(READERS[Policy]), integer, optional(READERS[QueueLimits]), optional(READERS[Profile]))
 READERS[ExplainQueue] = struct(ExplainQueue, text, case)
 READERS[FurtherCause] = struct(FurtherCause, text, text, integer)
 READERS[ExplainedQueue] = struct(ExplainedQueue, text, listed(case), listed(READERS[FurtherCause]))
@@ -3957,13 +4233,13 @@ READERS[JobReadied] = struct(JobReadied, integer, case)
 READERS[ListMembers] = struct(ListMembers, text, integer, integer)
 READERS[MemberLine] = struct(MemberLine, integer, text, integer, case)
 READERS[Members] = struct(Members, listed(READERS[MemberLine]), boolean)
-READERS[Amend] = struct(Amend, text, listed(case))
+READERS[Amend] = struct(Amend, text, listed(case), optional(case))
 READERS[Amended] = struct(Amended, boolean, READERS[Policy], READERS[QueueLimits])
 READERS[Snooze] = struct(Snooze, text, READERS[Receipt], integer, boolean)
 READERS[Snoozed] = struct(Snoozed, optional(case))
 READERS[Hold] = struct(Hold, text, case, text, integer)
 READERS[Held] = struct(Held, integer)
-READERS[DeleteQueue] = struct(DeleteQueue, text)
+READERS[DeleteQueue] = struct(DeleteQueue, text, optional(case), boolean)
 READERS[QueueDeleted] = struct(QueueDeleted, boolean, integer)
 READERS[Timing] = struct(Timing, text, text, integer)
 READERS[Schedule] = struct(Schedule, READERS[Timing], data, listed(READERS[Header]), optional(READERS[EnqueueOptions]), integer, case, boolean, text)
@@ -3979,11 +4255,11 @@ READERS[ListSchedules] = struct(ListSchedules, integer, text, text, text, text)
 READERS[Schedules] = struct(Schedules, listed(READERS[ScheduleLine]), boolean)
 READERS[BatchJob] = struct(BatchJob, optional(READERS[Unique]), integer, optional(READERS[Join]), optional(READERS[Member]))
 READERS[BatchMessage] = struct(BatchMessage, data, listed(READERS[Header]), optional(READERS[EnqueueOptions]), optional(READERS[BatchJob]))
-READERS[EnqueueBatch] = struct(EnqueueBatch, text, listed(READERS[BatchMessage]), boolean, optional(READERS[IfToken]), optional(READERS[QueueReceipt]))
+READERS[EnqueueBatch] = struct(EnqueueBatch, text, listed(READERS[BatchMessage]), boolean, optional(READERS[IfToken]), optional(READERS[QueueReceipt]), optional(case))
 READERS[MatchedMessage] = struct(MatchedMessage, integer, READERS[Submitted])
 READERS[RefusedMessages] = struct(RefusedMessages, integer, integer, READERS[Error])
 READERS[EnqueuedBatch] = struct(EnqueuedBatch, integer, listed(READERS[MatchedMessage]), listed(READERS[RefusedMessages]), optional(READERS[Durability]))
-READERS[AckBatch] = struct(AckBatch, text, listed(READERS[Receipt]), boolean, optional(READERS[IfToken]))
+READERS[AckBatch] = struct(AckBatch, text, listed(READERS[Receipt]), boolean, optional(READERS[IfToken]), boolean)
 READERS[AckedBatch] = struct(AckedBatch, listed(READERS[RefusedMessages]))
 READERS[AckAndDequeue] = struct(AckAndDequeue, READERS[AckBatch], READERS[Dequeue])
 READERS[AckedAndDequeued] = struct(AckedAndDequeued, READERS[AckedBatch], listed(READERS[Delivery]))
@@ -4001,6 +4277,20 @@ READERS[NotedRedriven] = struct(NotedRedriven, integer, boolean)
 READERS[ListConsumers] = struct(ListConsumers, text)
 READERS[ConsumerLine] = struct(ConsumerLine, text, integer, integer)
 READERS[Consumers] = struct(Consumers, listed(READERS[ConsumerLine]), boolean)
+READERS[Receive] = struct(Receive, READERS[Dequeue], optional(case), boolean, boolean, text)
+READERS[MessageDates] = struct(MessageDates, integer, integer, integer)
+READERS[ReceivedMessages] = struct(ReceivedMessages, listed(READERS[Delivery]), listed(READERS[MessageDates]), integer)
+READERS[NewTimeout] = struct(NewTimeout, READERS[Receipt], integer)
+READERS[Retime] = struct(Retime, text, listed(READERS[NewTimeout]))
+READERS[Retimed] = struct(Retimed, listed(READERS[RefusedMessages]))
+READERS[StartMove] = struct(StartMove, text, text, integer)
+READERS[MoveStarted] = struct(MoveStarted, integer)
+READERS[CancelMove] = struct(CancelMove, text, integer)
+READERS[MoveCancelled] = struct(MoveCancelled, integer)
+READERS[SettleMove] = struct(SettleMove, text, integer, listed(integer), text, boolean)
+READERS[MoveSettled] = struct(MoveSettled, integer)
+READERS[ListSources] = struct(ListSources, integer, text, text)
+READERS[Sources] = struct(Sources, listed(text), boolean)
 READERS[Acquire] = struct(Acquire, text, text, integer, case, integer, listed(text), integer, boolean, integer, data)
 READERS[Previous] = struct(Previous, text, case, text, integer, data)
 READERS[Granted] = struct(Granted, integer, integer, integer, listed(READERS[Previous]))
@@ -4134,6 +4424,12 @@ COMMANDS: dict[type, Command] = {
     FindDead: Command(0x0232, "FindDead", "queue", "Freely"),
     RedriveNoted: Command(0x0233, "RedriveNoted", "queue", "InSession"),
     ListConsumers: Command(0x0234, "ListConsumers", "queue", "Freely"),
+    Receive: Command(0x0240, "Receive", "queue", "InSession"),
+    Retime: Command(0x0241, "Retime", "queue", "InSession"),
+    StartMove: Command(0x0242, "StartMove", "queue", "InSession"),
+    CancelMove: Command(0x0243, "CancelMove", "queue", "InSession"),
+    SettleMove: Command(0x0244, "SettleMove", "queue", "InSession"),
+    ListSources: Command(0x0245, "ListSources", "queue", "Freely"),
     Acquire: Command(0x0301, "Acquire", "lock", "InSession"),
     Release: Command(0x0302, "Release", "lock", "InSession"),
     Renew: Command(0x0303, "Renew", "lock", "InSession"),

@@ -26,6 +26,7 @@ mod batches;
 mod figures;
 mod jobs;
 mod locks;
+mod profiles;
 
 use super::queue_samples;
 
@@ -59,6 +60,7 @@ const _: () = {
             || has(queue_samples::ANSWERED, *command)
             || has(figures::ANSWERED, *command)
             || has(batches::ANSWERED, *command)
+            || has(profiles::ANSWERED, *command)
             || has(jobs::ANSWERED, *command);
         assert!(has_sample, "{}", command.name());
         commands = rest;
@@ -94,6 +96,7 @@ pub(crate) fn all() -> Vec<Sample> {
         jobs::responses(),
         figures::responses(),
         batches::responses(),
+        profiles::responses(),
     ]
     .concat()
     {
@@ -282,7 +285,11 @@ fn requests() -> Vec<(String, RequestHeader, Request)> {
 
 fn of_queues() -> impl Iterator<Item = (&'static str, RequestHeader, Request)> {
     let older = queue_samples::requests().into_iter().chain(jobs::requests());
-    older.chain(figures::requests()).chain(batches::requests()).map(|(name, request)| (name, HEADER, request))
+    older
+        .chain(figures::requests())
+        .chain(batches::requests())
+        .chain(profiles::requests())
+        .map(|(name, request)| (name, HEADER, request))
 }
 
 /// Changes of the cluster's nodes.

@@ -67,6 +67,9 @@ async def declare(caller: Caller, queue: str, policy: wire.Policy, limits: Seque
         await caller.call(wire.Declare(name, policy._replace(partitions=0)))
     for name in new[len(old) :] if flow != "Open" else ():
         await caller.call(wire.SetFlow(name, flow))
+    if shown and shown.profile and shown.profile.dead_to:
+        for name in new[len(old) :]:
+            await caller.call(wire.Amend(name, [{"DeadTo": shown.profile.dead_to}]))
     declared = await caller.call(wire.Declare(queue, policy))
     for name in old[len(new) :]:
         await caller.call(wire.Undeclare(name))

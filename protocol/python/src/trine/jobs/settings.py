@@ -22,12 +22,13 @@ UNITS_MS = {
 
 
 class Settings(TypedDict, total=False):
-    """The settings of a queue. The first four hold over all workers; the others are fields of its policy.
+    """The settings of a queue. The first four hold over all workers; those after `dead_to` are fields of its policy.
 
     rate: The most deliveries in a period, evenly spread: `"10/s"`, `"100/5m"`, `"1000/h"`, or a count and a time; None for no limit.
     in_flight_max: The most jobs that run at the same time; 0 for no limit.
     limit_by: Whether these two count for the whole `"queue"`, for each `"key"` or for each `"tenant"`.
     dead_ms_max: A dead message is removed after this time; 0 for never.
+    dead_to: The declared queue to which dead messages move; None if they stay. Only `amend` takes it.
     back_off: As for `send`, or in the form of the wire.
     weights: The weights of all tenants.
     weight: The weights of some tenants; the others stay.
@@ -37,6 +38,7 @@ class Settings(TypedDict, total=False):
     in_flight_max: int
     limit_by: LimitBy
     dead_ms_max: int
+    dead_to: str | None
     max_deliveries: int
     back_off: Duration | tuple[Duration, Duration] | wire.BackOff
     visibility_ms: int
@@ -77,6 +79,8 @@ def _value_to_wire(name: str, value: Any) -> Any:
         return back_off_to_wire(value)
     if name in ("weights", "weight") and isinstance(value, Mapping):
         return [wire.TenantWeight(*weight) for weight in value.items()]
+    if name == "dead_to" and value is None:
+        return ""
     if name == "limit_by":
         check_case(name, value, LimitBy)
         return value.capitalize()

@@ -6,7 +6,7 @@ from collections.abc import Sequence, Sized
 from typing import Any
 
 from .. import wire
-from ..errors import InvalidArgument, TooLarge
+from ..errors import InvalidArgument, TooLarge, UnknownCommand
 from ..jobs.job import INSTANT_HEADER, SCHEDULE_HEADER
 from ..routes import writes_of
 from .limits import amended
@@ -21,7 +21,7 @@ BYTES_MAX = {
     **dict.fromkeys(["EnqueueOptions.key", "RedriveFilter.key"], wire.ORDER_KEY_BYTES_MAX),
     **dict.fromkeys(["body", "value", "Body"], wire.VALUE_BYTES_MAX),
     **dict.fromkeys(["consumer", "Consumer"], wire.CONSUMER_BYTES_MAX),
-    **dict.fromkeys(["Header.name", "Header.value"], wire.HEADERS_BYTES_MAX),
+    **dict.fromkeys(["Header.name", "Header.value"], wire.ENQUEUE_BATCH_BYTES_MAX),
     **dict.fromkeys(["Unique.key", "Unique"], wire.UNIQUE_KEY_BYTES_MAX),
     **dict.fromkeys(["schedule", "after_schedule", "source"], wire.SCHEDULE_NAME_BYTES_MAX),
     **dict.fromkeys(["queue_prefix", "after_queue"], wire.NAME_BYTES_MAX),
@@ -66,16 +66,20 @@ BOUNDS = {
     "GetOrFill.lease_ms": (1, wire.FILL_MS_MAX),
     **dict.fromkeys(["Put.ttl_ms", "FenceFor.ttl_ms"], (0, wire.TTL_MS_MAX)),
 }
+# The fields and settings that the cluster in memory does not model.
+NEED_A_SERVER = {"if_queue", "in_time", "keeps_declaration", "DeadTo", "Attribute", "NoAttribute"}
 
 
 def check(request: Any) -> None:
-    """Raises `InvalidArgument` or `TooLarge` for a decoded request that no node executes."""
+    """Raises `InvalidArgument` or `TooLarge` for a decoded request that no node executes, and `UnknownCommand` for one that only nodes do."""
     _check_value("", "", request)
 
 
 def _check_value(owner: str, field: str, value: Any) -> None:
     """A rule for `Owner.field` comes before one for every field of that name."""
     full = f"{owner}.{field}"
+    if value and (named := next(iter(value)) if isinstance(value, dict) and field == "settings" else field) in NEED_A_SERVER:
+        raise UnknownCommand(f"{named} is not there without a server: test it on `trine up`")
     if isinstance(value, dict) and field == "settings":
         policy, limits = amended(wire.Policy(), wire.QueueLimits(), [value])
         check(policy)
@@ -133,7 +137,7 @@ def _check_together(part: Any) -> None:
             _check_headers(part.headers)
             _check_job(part)
         case wire.BatchMessage():
-            _check_headers(part.headers)
+            _check_headers(part.headers, wire.ENQUEUE_BATCH_BYTES_MAX - len(part.body))
             _check_job(wire.Submit(wire.Enqueue("", b"", None, part.options), (), None, *part.job or ()))
         case wire.EnqueueBatch():
             meets_jobs = any(job.unique or job.join or job.member for message in part.messages if (job := message.job))
@@ -159,8 +163,8 @@ def _check_together(part: Any) -> None:
             check(wire.Submit(wire.Enqueue(part.queue, b""), (*headers, *added)))
 
 
-def _check_headers(headers: Sequence[wire.Header]) -> None:
-    _at_most("the list of headers", sum(_bytes(text) for header in headers for text in header), wire.HEADERS_BYTES_MAX)
+def _check_headers(headers: Sequence[wire.Header], bytes_max: int = wire.HEADERS_BYTES_MAX) -> None:
+    _at_most("the list of headers", sum(_bytes(text) for header in headers for text in header), bytes_max)
     _unique("header", [header.name for header in headers])
 
 

@@ -1,0 +1,87 @@
+"""Dead-letter queues, large headers, and the commands for queues that have no method."""
+
+from __future__ import annotations
+
+import unittest
+
+import trine
+from trine import errors, wire
+from trine.placement import Ring
+from trine.routes import group_of
+
+from .cluster import OnNodes, needs_nodes, taken
+from .node import Asked, Cut, Node
+from .test_verbs import WithWorker
+
+
+class Calls(unittest.IsolatedAsyncioTestCase):
+    def test_a_command_goes_to_the_group_of_its_first_name_or_of_its_number(self) -> None:
+        ring = Ring(3)
+        own, other = ring.group("queue", "q#0"), ring.group("queue", "q#1")
+        for request in (wire.Receive(wire.Dequeue("q#0")), wire.StartMove("q#0", "q#1"), wire.Amend("q#0", [{"DeadTo": "q#1"}])):
+            self.assertEqual(group_of(ring, request), own)
+        self.assertEqual(group_of(ring, wire.ListSources(other, "q#0")), other)
+
+    async def test_a_receive_is_repeated_in_a_session_unless_it_waits(self) -> None:
+        def answer(_: Asked) -> wire.ReceivedMessages:
+            if len(node.of(wire.Receive)) % 2:
+                raise Cut
+            return wire.ReceivedMessages((), (), 0)
+
+        node = await Node(answer).start()
+        self.addAsyncCleanup(node.stop)
+        async with trine.connect(node.address) as t:
+            for wait_ms in (0, wire.WAIT_MS_MAX):
+                await t.call(wire.Receive(wire.Dequeue("q", wait_ms=wait_ms)))
+        first, again, waiting, _ = (asked.header for asked in node.of(wire.Receive))
+        self.assertTrue(first.session and not waiting.session)
+        self.assertEqual((first.session, first.sequence), (again.session, again.sequence))
+        self.assertGreater(waiting.remaining_ms, wire.WAIT_MS_MAX)
+
+
+class LargeHeaders(WithWorker):
+    async def test_a_worker_retries_the_message_and_hands_it_off(self) -> None:
+        headers, onward = {"stamps": "x" * wire.VALUE_BYTES_MAX}, self.t.queue(f"{self.tag}b")
+
+        @self.t.task(queue=self.queue.name, back_off=0)
+        async def forward(job: trine.Job) -> None:
+            if job.attempt == 1:
+                raise ValueError("not yet")
+            await onward.send_many(["copy"], headers=job.headers, if_delivery=job, atomic=True)
+            await job.hand_off(onward.name, "next")
+
+        await forward.send()
+        (call,) = await self.queue.peek()
+        await self.queue.purge()
+        await self.queue.send_many([call.body], headers=headers)
+        self.work()
+        self.assertTrue((await taken(onward)).headers == headers)
+        self.assertEqual((await taken(onward)).text, "next")
+
+
+@needs_nodes
+class Profiles(OnNodes, LargeHeaders):
+    async def test_new_partitions_move_their_dead_messages_too(self) -> None:
+        failed = self.t.queue(f"{self.tag}failed")
+        await failed.declare()
+        await self.queue.amend(dead_to=failed.name)
+        await self.queue.declare(partitions=2)
+        second = self.t.queue(f"{self.queue.name}#1")
+        await second.send("m")
+        await (await taken(second)).reject("broken")
+        headers = (await taken(failed)).headers
+        self.assertEqual((headers["trine:died_in"], headers["trine:died_of"]), (second.name, "broken"))
+        await self.queue.amend(dead_to=None)
+        profile = (await self.t.call(wire.ShowQueue(second.name))).profile
+        self.assertEqual(profile and profile.dead_to, "")
+
+    async def test_a_run_is_received_from_a_declared_queue_and_retimed(self) -> None:
+        receive = wire.Receive(wire.Dequeue(self.queue.name, 600_000, 10, wait_ms=20_000), "Declared", runs=True)
+        with self.assertRaises(errors.NoSuchQueue):
+            await self.t.call(receive)
+        await self.queue.declare()
+        await self.queue.send_many(["a", "b"], key="k")
+        for count in (1, 2):
+            run = (await self.t.call(receive)).deliveries
+            self.assertEqual([(one.body, one.deliveries) for one in run], [(b"a", count), (b"b", count)])
+            await self.t.call(wire.Retime(self.queue.name, [wire.NewTimeout(wire.Receipt(one.id, one.token), 0) for one in run]))
