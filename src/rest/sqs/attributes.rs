@@ -20,7 +20,9 @@ pub(super) const NOT_BEFORE: &str = "sqs:not_before_ms";
 pub(super) const DELAY_SECONDS_MAX: u32 = 900;
 pub(super) const WAIT_SECONDS_MAX: u32 = 20;
 pub(super) const VISIBILITY_SECONDS_MAX: u32 = 43_200;
-const REDRIVE: &str = "RedrivePolicy";
+/// The ARN of the dead-letter queue as it was given. Terraform waits until it reads the same one.
+const TARGET_ARN: &str = "sqs:dead_letter_arn";
+pub(super) const REDRIVE: &str = "RedrivePolicy";
 const ALLOW: &str = "RedriveAllowPolicy";
 /// The attributes that only the cluster changes.
 const FIGURES: [&str; 6] = [
@@ -119,8 +121,12 @@ pub(super) fn value(queue: &Queue, name: &str) -> Option<String> {
 }
 
 fn setting(cx: &Context<'_>, queue: &Queue, name: &str) -> Option<String> {
+    if name != REDRIVE {
+        return value(queue, name);
+    }
     let (target, count) = (&queue.profile.dead_to, queue.policy.max_deliveries);
-    if name == REDRIVE { (!target.is_empty()).then(|| redrive_text(cx, target, count)) } else { value(queue, name) }
+    let given = queue.profile.attribute(TARGET_ARN).filter(|arn| queue_of_arn("", arn) == Ok(target));
+    (!target.is_empty() && count > 0).then(|| redrive_text(given.unwrap_or(&cx.arn(target)), count))
 }
 
 /// The attributes with these names, or all for `All`.
@@ -150,12 +156,12 @@ pub(super) fn texts(input: Input<'_>) -> Result<BTreeMap<&str, String>, Fault> {
 }
 
 /// Checks each attribute by itself.
-pub(super) fn read(cx: &Context<'_>, queue: &str, texts: &BTreeMap<&str, String>) -> Result<Given, Fault> {
+pub(super) fn read(queue: &str, texts: &BTreeMap<&str, String>) -> Result<Given, Fault> {
     let mut given = Given::new();
     for (name, text) in texts {
         let (name, rule, _) = row(queue, name)?;
         let value = match name {
-            REDRIVE => redrive_of(text)?.map(|(target, count)| redrive_text(cx, &target, count)).unwrap_or_default(),
+            REDRIVE => redrive_of(text)?.map(|(arn, count)| redrive_text(&arn, count)).unwrap_or_default(),
             ALLOW if !text.is_empty() => allows(text, queue).and_then(|_| rule.read(name, text))?,
             _ => rule.read(name, text)?,
         };
@@ -189,30 +195,37 @@ pub(super) async fn settings(cx: &Context<'_>, queue: &Queue, given: &Given) -> 
             // In a policy, 0 means the default.
             "VisibilityTimeout" => settings.extend([Setting::VisibilityMs(ms()), stored(ms() == 0)]),
             "MessageRetentionPeriod" => settings.push(Setting::AgeMsMax(ms().into())),
-            REDRIVE => {
-                let (target, count) = redrive_of(value)?.unwrap_or_default();
-                if !target.is_empty() {
-                    check_target(cx, queue.name(), &target).await?;
+            REDRIVE => settings.extend(match redrive_of(value)? {
+                None => {
+                    [Setting::DeadTo(String::new()), Setting::MaxDeliveries(0), Setting::NoAttribute(TARGET_ARN.into())]
                 }
-                settings.extend([Setting::DeadTo(target), Setting::MaxDeliveries(count)]);
-            }
+                Some((arn, count)) => {
+                    let target = queue_of_arn("deadLetterTargetArn", &arn)?.to_owned();
+                    check_target(cx, queue.name(), &target).await?;
+                    [
+                        Setting::DeadTo(target),
+                        Setting::MaxDeliveries(count),
+                        Setting::Attribute(Header::new(TARGET_ARN, arn)),
+                    ]
+                }
+            }),
             _ => settings.push(stored(!value.is_empty())),
         }
     }
     Ok(settings)
 }
 
-fn redrive_text(cx: &Context<'_>, target: &str, count: u32) -> String {
-    json!({ "deadLetterTargetArn": cx.arn(target), "maxReceiveCount": count }).to_string()
+fn redrive_text(arn: &str, count: u32) -> String {
+    json!({ "deadLetterTargetArn": arn, "maxReceiveCount": count }).to_string()
 }
 
-/// The target and the count of a redrive policy; None for an empty text.
+/// The ARN and the count of a redrive policy; None for an empty text.
 fn redrive_of(text: &str) -> Result<Option<(String, u32)>, Fault> {
     let read = || -> Result<_, Fault> {
         let policy = input::json(text.as_bytes())?;
-        let target = queue_of_arn("deadLetterTargetArn", Input(&policy).required("deadLetterTargetArn")?)?;
+        let arn = Input(&policy).required("deadLetterTargetArn")?;
         let count = Input(&policy).number("maxReceiveCount", 1..=1_000)?;
-        Ok((target.to_owned(), count.ok_or_else(|| input::missing("maxReceiveCount"))?))
+        Ok((arn.to_owned(), count.ok_or_else(|| input::missing("maxReceiveCount"))?))
     };
     (!text.is_empty()).then(read).transpose().map_err(|it| Kind::InvalidValue.of(format!("{REDRIVE}: {}", it.message)))
 }

@@ -130,7 +130,8 @@ impl<'a> Input<'a> {
 
     /// The pairs of a map, in the order of their keys. In the Query protocol a pair has the members `key` and `Value`.
     pub(super) fn map(self, json: &str, query: &str, key: &str) -> Result<BTreeMap<&'a str, Self>, Fault> {
-        if let Some(Value::Object(pairs)) = self.member(json) {
+        // Java's SDKs number the pairs under the plural.
+        if let Some(Value::Object(pairs)) = self.member(json).filter(|map| map["1"].get(key).is_none()) {
             return Ok(pairs.iter().map(|(name, value)| (name.as_str(), Input(value))).collect());
         }
         let pair = |pair: Self| Ok((pair.text(key)?.unwrap_or_default(), Input(&pair.0["Value"])));

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 use trine_protocol::needs::Action;
-use trine_protocol::queue::{Amend, DeleteQueue, Header, IfQueue, Setting};
+use trine_protocol::queue::{Amend, DeleteQueue, Header, IfQueue, Redrive, Setting};
 
 use crate::clock;
 
-use super::attributes::{self, Given, NOT_BEFORE};
+use super::attributes::{self, Given, NOT_BEFORE, REDRIVE};
 use super::context::Context;
 use super::fault::{Fault, Kind};
 use super::input::{Input, missing};
@@ -37,7 +37,7 @@ pub(super) async fn create(cx: &Context<'_>, input: Input<'_>) -> Result<Value, 
         let why = format!("a queue's name has {NAME_RULE}, and ends with .fifo if and only if FifoQueue is true");
         return Err(Kind::InvalidValue.of(why));
     }
-    let given = attributes::read(cx, cx.permitted(Action::QueueManage, name)?, &texts)?;
+    let given = attributes::read(cx.permitted(Action::QueueManage, name)?, &texts)?;
     let tags = read_tags(input, "tags")?;
     until_unchanged!(cx, create_once(cx, name, &given, &tags).await)?;
     Ok(object([("QueueUrl", cx.url(name).into())]))
@@ -80,7 +80,7 @@ pub(super) async fn get(cx: &Context<'_>, input: Input<'_>) -> Result<Value, Fau
 
 pub(super) async fn set(cx: &Context<'_>, input: Input<'_>) -> Result<Value, Fault> {
     let name = cx.name(input, Action::QueueManage)?;
-    let given = attributes::read(cx, name, &attributes::texts(input)?)?;
+    let given = attributes::read(name, &attributes::texts(input)?)?;
     until_unchanged!(cx, set_once(cx, name, &given).await)
 }
 
@@ -97,7 +97,12 @@ async fn set_once(cx: &Context<'_>, name: &str, given: &Given) -> Result<Value, 
         let until_ms = clock::wall_ms() + u64::from(before.delay_seconds) * 1_000 + DELAY_MARGIN_MS;
         settings.push(Setting::Attribute(Header::new(NOT_BEFORE, until_ms.max(before.not_before_ms).to_string())));
     }
-    amend(cx, name, queue.unchanged(), settings).await
+    amend(cx, name, queue.unchanged(), settings).await?;
+    if given.get(REDRIVE).is_some_and(String::is_empty) && !queue.profile.dead_to.is_empty() {
+        // SQS could neither see nor receive the dead messages that have not moved.
+        while cx.ask(Redrive { queue: name.to_owned(), ..Redrive::default() }).await?.more {}
+    }
+    Ok(Value::Null)
 }
 
 fn tags_of(queue: &Queue) -> impl Iterator<Item = (&str, &str)> {
