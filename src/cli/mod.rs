@@ -153,9 +153,14 @@ impl Failure {
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
         let exit = match (error.code, error.code.outcome()) {
-            (ErrorCode::NotInFlight | ErrorCode::LockNotHeld | ErrorCode::NoSuchJob | ErrorCode::NoSuchSchedule, _) => {
-                Exit::Nothing
-            }
+            (
+                ErrorCode::NotInFlight
+                | ErrorCode::LockNotHeld
+                | ErrorCode::NoSuchJob
+                | ErrorCode::NoSuchSchedule
+                | ErrorCode::NoSuchQueue,
+                _,
+            ) => Exit::Nothing,
             (_, Outcome::Refused) => Exit::Refused,
             (_, Outcome::NotDone) => Exit::NotDone,
             (_, Outcome::Unknown) => Exit::Unknown,

@@ -178,3 +178,35 @@ async fn schedules_are_put_listed_run_paused_and_removed() {
     node.trine("schedule put x tomorrow --queue a").await.fails(REFUSED, &["0 3 * * MON-FRI"]);
     node.trine("schedule put x --queue a").await.rejects_arguments("CRON");
 }
+
+#[tokio::test]
+async fn dead_messages_move_to_another_queue_and_show_has_the_profile() {
+    let node = Real::start().await;
+    node.trine("queue push q m --if-declared").await.fails(NOTHING, &["not declared"]);
+    node.ok("queue declare q").await;
+    let plain = node.ok("queue show q").await;
+    assert_eq!(node.trine("queue show q --json").await.json().get("profile"), None);
+    let set = node.trine("queue set q --dead-to failed --attribute team=a=b").await;
+    for said in ["'failed' is not declared", "dead-to none -> failed", "attribute team none -> a=b"] {
+        assert!(set.code == DONE && set.errors.contains(said), "{set:?}");
+    }
+    assert_eq!(node.ok("queue show q").await, format!("{plain}\ndead-to failed\nattribute team=a=b"));
+    node.trine("queue move q --to failed").await.fails(REFUSED, &["not declared"]);
+
+    node.ok("queue declare failed").await;
+    node.ok("queue push q m --if-declared").await;
+    node.ok(&format!("queue nack q {} --reject", node.pull("q").await)).await;
+    node.ok(&format!("queue nack failed {}", node.pull("failed").await)).await;
+    node.ok("queue move failed").await;
+    assert_eq!(node.ok("queue pull q --wait 20s --ack").await, "m");
+
+    node.ok("queue drain failed").await;
+    node.ok("queue push q stays").await;
+    let task = node.ok("queue move q --to failed --per-second 5").await;
+    assert!(node.ok("queue show q").await.contains(&format!("move {task} running, 0 of 1 moved to failed")));
+    assert_eq!(node.trine(&format!("queue move q --cancel {task} --json")).await.json()["moved"], 0);
+    node.trine("queue move q --cancel 0").await.fails(NOTHING, &["no running move"]);
+    node.ok("queue set q --no-dead-to --no-attribute team").await;
+    let profile = node.trine("queue show q --json").await.json()["profile"].take();
+    assert_eq!((&profile["dead_to"], &profile["attributes"]), (&json!(null), &json!({})));
+}

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use trine_protocol::Request;
 use trine_protocol::queue::{About, BackOff, DeadReason};
 
-use super::{DONE, NOTHING, Node, USAGE};
+use super::{DONE, NOTHING, Node, REFUSED, USAGE};
 
 #[tokio::test]
 async fn messages_are_pushed_pulled_and_acknowledged() {
@@ -193,4 +193,16 @@ async fn json_has_a_field_for_each_value_beside_the_debug_text() {
     let explained = node.trine("queue explain orders --json").await.json();
     let details = json!([{ "cause": "Paused" }, { "cause": "HeldByKeys", "messages": 2, "keys": 1 }]);
     assert_eq!(explained["details"], details);
+}
+
+#[tokio::test]
+async fn an_older_cluster_refuses_a_profile_and_a_condition_instead_of_dropping_them() {
+    let node = Node::start().await;
+    assert_eq!(node.trine("queue declare q").await.code, DONE);
+    for line in ["queue set q --dead-to failed", "queue set q --attribute a=b", "queue push q m --if-declared"] {
+        node.trine(line).await.fails(REFUSED, &[]);
+    }
+    node.trine("queue set q --dead-to failed --no-dead-to").await.rejects_arguments("--no-dead-to");
+    node.trine("queue set q --attribute team").await.rejects_arguments("NAME=VALUE");
+    node.trine("queue move q --cancel 7 --to failed").await.rejects_arguments("--to");
 }

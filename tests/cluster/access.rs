@@ -237,6 +237,8 @@ const ROUTES: &[(&str, &[&str])] = &[
     ("/v1/queue/purge", &["queue:manage jobs"]),
     ("/v1/queue/delete", &["queue:manage jobs"]),
     ("/v1/queue/amend", &["queue:manage jobs"]),
+    ("/v1/queue/start-move", &["queue:manage failed", "queue:take failed", "queue:send jobs"]),
+    ("/v1/queue/cancel-move", &["queue:manage failed"]),
     ("/v1/queue/state", &["queue:look jobs"]),
     ("/v1/queue/result", &["queue:look jobs", "cache:read {jobs}:job:*"]),
     ("/v1/queue/cancel", &["queue:manage jobs"]),

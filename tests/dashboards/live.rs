@@ -34,6 +34,7 @@ const RATE_INTERVAL: &str = "8s";
 const QUIET: &[(&str, &str)] = &[
     ("Refused because full", "no queue of the run is full"),
     ("Schedules in trouble", "no group is without a leader for long, and no queue is full"),
+    ("SQS receives excused", "no client of the run speaks SQS"),
     ("Paused", "no queue of the run is paused"),
     ("Queues without metrics", "the run has few queues"),
     ("Evictions", "no group has more than 64 MiB of lines"),

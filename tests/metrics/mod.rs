@@ -28,6 +28,7 @@ const QUIET: &[&str] = &[
     "trine_file_unusable",
     "trine_peer_clock_ahead_seconds",
     "trine_refused_total",
+    "trine_sqs_excused_receives_total",
     "trine_room_short",
     "trine_requests_in_flight",
     "trine_peer_dropped_total",

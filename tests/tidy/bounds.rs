@@ -15,6 +15,7 @@ const BOUNDS: &[(&str, &[&str])] = &[
     ("src/gateway/connection_slots.rs", &["CONNECTIONS_MAX"]),
     ("src/gateway/pushes.rs", &["CONNECTIONS_MAX", "PUSHES_MAX"]),
     ("src/log_lines.rs", &["WAITING_BYTES_MAX"]),
+    ("src/rest/sqs/queue.rs", &["KNOWN_QUEUES_MAX"]),
     ("src/rest/unknown.rs", &["NAMES_MAX"]),
     ("src/server/backup/", &["BACKUPS_MAX", "CHANGED_BYTES_MAX"]),
     ("src/server/inbox.rs", &["REQUESTS_MAX"]),
@@ -48,13 +49,17 @@ const BOUNDS: &[(&str, &[&str])] = &[
     ("crates/core/src/node/requests/", &["UNANSWERED_MAX"]),
     ("crates/core/src/node/settle.rs", &["UNANSWERED_MAX"]),
     ("crates/core/src/queue/", &["QUEUES_MAX", "MESSAGES_MAX", "DEDUP_IDS_MAX", "RESTING_MAX"]),
-    ("crates/core/src/queue/jobs/", &["ENDINGS_MAX", "GATES_MAX", "JOIN_MEMBERS_PER_GROUP_MAX", "SCHEDULE_BYTES_MAX"]),
+    (
+        "crates/core/src/queue/jobs/",
+        &["ENDINGS_MAX", "GATES_MAX", "JOIN_MEMBERS_PER_GROUP_MAX", "SCHEDULE_BYTES_MAX", "PROFILE_BYTES_MAX"],
+    ),
     ("crates/core/src/sequence.rs", &["WINDOW_MAX"]),
 ];
 
 /// The files and folders whose tables grow with something else.
 const NOT_BY_REQUESTS: &[(&str, &str)] = &[
     ("src/access/file.rs", "the access file"),
+    ("src/access/keys.rs", "the file of the access keys"),
     ("src/cli/", "the work of one subcommand"),
     ("src/gateway/inquiry.rs", "nodes"),
     ("src/rest/compat/field.rs", "the fields of a route"),

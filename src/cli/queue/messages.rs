@@ -31,10 +31,14 @@ pub(super) fn read_receipt(queue: &str, text: &str) -> Result<QueueReceipt, Fail
     receipt::read_in(queue, text).ok_or_else(|| Failure::new(Exit::Usage, format!("'{text}' is not a receipt")))
 }
 
-pub(super) async fn push(job: Submit, client: &ClientArgs) -> Result<Exit, Failure> {
+pub(super) async fn push(job: Submit, if_declared: bool, client: &ClientArgs) -> Result<Exit, Failure> {
     let is_plain = job.is_plain();
     let replaces = job.unique.as_ref().is_some_and(|unique| unique.replace);
-    let sent = client.connect().await?.submit(job).await?;
+    let (connected, queue) = (client.connect().await?, Queue::new(job.enqueue.queue.as_str()));
+    let sent = match if_declared {
+        true => queue.submit_if_declared(&connected, &job).await?,
+        false => queue.submit(&connected, &job).await?,
+    };
     if replaces && sent.submitted.duplicate {
         let why = if sent.submitted.running { "is running" } else { "cannot be replaced" };
         print_error(&format!("nothing was sent, because job {} {why}", sent_id(&sent)));

@@ -3,7 +3,7 @@
 //! Each command is an adapter of [`trine_protocol::operations`]: it parses arguments and prints the result.
 //!
 //! The arguments are here. Commands for messages and deliveries are in `messages`, `declare` and `set` in `policy`,
-//! other commands that change a whole queue in `admin`, those on one job in `jobs`, and commands that only read in
+//! attributes and moves in `profile`, other commands that change a whole queue in `admin`, those on one job in `jobs`, and commands that only read in
 //! `queries`, with their forms for a terminal in `screen`. Receipts look the same as in REST, so a message that was received here can be acknowledged there, and the
 //! other way round.
 
@@ -11,6 +11,7 @@ mod admin;
 mod jobs;
 mod messages;
 mod policy;
+mod profile;
 mod queries;
 mod screen;
 
@@ -41,6 +42,9 @@ pub(super) enum QueueCommand {
         if_token: Option<IfToken>,
         #[command(flatten)]
         if_delivery: IfDelivery,
+        /// Send only if the queue is declared; otherwise the exit code is 3.
+        #[arg(long)]
+        if_declared: bool,
         /// A header, which `pull --json` and `peek --json` show; may be repeated.
         #[arg(long = "header", value_name = "NAME=VALUE", value_parser = delivery::header)]
         headers: Vec<Header>,
@@ -111,7 +115,7 @@ pub(super) enum QueueCommand {
         #[command(flatten)]
         client: ClientArgs,
     },
-    /// Shows the message counts and the policy of a queue.
+    /// Shows the message counts, the policy, the attributes and the moves of a queue.
     Show {
         queue: String,
         #[command(flatten)]
@@ -183,6 +187,10 @@ pub(super) enum QueueCommand {
     },
     /// Makes dead messages ready for delivery again.
     Redrive(admin::RedriveArgs),
+    /// Starts to move the ready messages of a declared queue to another one, and prints the id of the move.
+    ///
+    /// The cluster does the work by itself; `show` tells how far it is. A crash may double a message, and loses none.
+    Move(profile::MoveArgs),
     /// Deletes the messages of a queue.
     Purge {
         queue: String,
@@ -313,14 +321,26 @@ impl State {
 impl QueueCommand {
     pub(super) async fn run(self) -> Result<Exit, Failure> {
         match self {
-            Self::Push { queue, message, if_token, if_delivery, headers, options, dedup_id, job, client } => {
+            Self::Push {
+                queue,
+                message,
+                if_token,
+                if_delivery,
+                if_declared,
+                headers,
+                options,
+                dedup_id,
+                job,
+                client,
+            } => {
                 let job = job.job(Enqueue {
                     queue,
                     body: value_or_input(message)?,
                     if_token,
                     options: options.to_wire(dedup_id),
                 });
-                messages::push(Submit { headers, if_delivery: if_delivery.if_delivery, ..job }, &client).await
+                messages::push(Submit { headers, if_delivery: if_delivery.if_delivery, ..job }, if_declared, &client)
+                    .await
             }
             Self::Pull { queue, count, visibility, wait, consumer, ack, client } => {
                 let (visibility_ms, wait_ms) = (visibility.ms(), wait.ms());
@@ -360,6 +380,7 @@ impl QueueCommand {
             Self::Pause { queue, off, client } => admin::pause(&client, &queue, off).await,
             Self::Drain { queue, off, client } => admin::drain(&client, &queue, off).await,
             Self::Redrive(redrive) => redrive.run().await,
+            Self::Move(moving) => moving.run().await,
             Self::Purge { queue, state, accept_loss, client } => {
                 admin::purge(&client, &queue, state.map(State::to_wire), accept_loss).await
             }

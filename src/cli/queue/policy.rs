@@ -18,6 +18,7 @@ use crate::log_lines;
 use crate::printable::escaped;
 
 use super::admin::no_queue;
+use super::profile::{self, ProfileSettings};
 
 /// The settings that a command line names.
 #[derive(Debug, Args)]
@@ -234,28 +235,35 @@ pub(in crate::cli) struct SetArgs {
     #[command(flatten)]
     settings: Settings,
     #[command(flatten)]
+    profile: ProfileSettings,
+    #[command(flatten)]
     client: ClientArgs,
 }
 
 impl SetArgs {
     pub(super) async fn run(self) -> Result<Exit, Failure> {
-        let Self { queue, settings, client } = self;
+        let Self { queue, settings, profile, client } = self;
         let connected = client.connect().await?;
-        let shown = connected.show_queue(queue.as_str()).await?;
+        let mut shown = connected.show_queue(queue.as_str()).await?;
         if shown.line.queue.is_empty() {
             return Err(no_queue(&connected, &queue).await);
         }
+        let (old_profile, of_profile) = (*shown.profile.take().unwrap_or_default(), profile.named());
         let before = settings_of(shown);
         let after = if settings.partitions.is_some() {
             let (mut policy, limits) = settings.change(before.clone());
             operations::declare_with_limits(&connected, &queue, &policy, Some(limits)).await?;
+            if !of_profile.is_empty() {
+                operations::amend(&connected, &queue, &of_profile).await?;
+            }
             limits.suit(&mut policy);
             (policy, limits)
         } else {
-            let amended = connected.amend(&queue, settings.named()).await?;
+            let amended = connected.amend(&queue, [settings.named(), of_profile.clone()].concat()).await?;
             (*amended.policy, amended.limits)
         };
         print_changes(&before, &after);
+        profile::print_changes(&connected, old_profile, &of_profile).await;
         client.answer("set", &json!({ "status": "set", "queue": queue }))
     }
 }

@@ -14,7 +14,7 @@ use crate::printable::escaped;
 
 use super::admin::no_queue;
 use super::policy::{limits_json, limits_text, settings_json, settings_line};
-use super::screen;
+use super::{profile, screen};
 
 pub(super) fn state_name(state: MessageState) -> &'static str {
     match state {
@@ -93,13 +93,16 @@ pub(super) async fn show(client: &ClientArgs, queue: &str) -> Result<Exit, Failu
         object.insert("policy".into(), policy.into());
         object.insert("policy_settings".into(), shown.policy.as_deref().map(settings_json).into());
         object.insert("limits".into(), shown.limits.map(limits_json).into());
+        object.extend(shown.profile.as_deref().map(|it| ("profile".into(), profile::json(it))));
     }
     if is_for_people() {
         return client.answer_lines(screen::show(&shown), &json);
     }
     let policy = shown.policy.as_deref().map_or_else(|| "not declared".to_owned(), settings_line);
-    let limits = shown.limits.map(|limits| format!("\n{}", limits_text(limits))).unwrap_or_default();
-    client.answer_lines(format!("{}group {}\n{policy}{limits}", line_text(&shown.line), shown.group), &json)
+    let mut lines = vec![format!("{}group {}", line_text(&shown.line), shown.group), policy];
+    lines.extend(shown.limits.map(limits_text));
+    lines.extend(shown.profile.iter().flat_map(|it| profile::facts(it)).map(|(name, text)| format!("{name} {text}")));
+    client.answer_lines(lines.join("\n"), &json)
 }
 
 pub(super) async fn peek(

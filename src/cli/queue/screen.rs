@@ -29,7 +29,7 @@ pub(super) fn list(lines: &[QueueLine]) -> String {
     layout::headed(heading, lines.iter().map(row))
 }
 
-pub(super) fn show(QueueShown { line, group, policy, limits, .. }: &QueueShown) -> String {
+pub(super) fn show(QueueShown { line, group, policy, limits, profile }: &QueueShown) -> String {
     let QueueLine { ready, in_flight, delayed, dead, .. } = line;
     let mut facts = vec![
         ("queue", format!("{}, in group {group}", escaped(&name(line)))),
@@ -41,6 +41,7 @@ pub(super) fn show(QueueShown { line, group, policy, limits, .. }: &QueueShown) 
     facts.push(("policy", if policy.is_some() { "declared" } else { "not declared" }.to_owned()));
     facts.extend(settings(&policy.as_deref().cloned().unwrap_or_default()));
     facts.extend(limits.map(|limits| ("limits", limits_text(limits))));
+    facts.extend(profile.iter().flat_map(|profile| super::profile::facts(profile)));
     Vec::from_iter(facts.iter().map(|(name, value)| format!("{name:21}{value}"))).join("\n")
 }
 

@@ -2,7 +2,9 @@
 
 use trine_core::node::claim::Won;
 use trine_protocol::Error;
-use trine_protocol::limits::{BATCH_MAX, CONSUMER_BYTES_MAX, VALUE_BYTES_MAX, VISIBILITY_MS_MAX, WAIT_MS_MAX};
+use trine_protocol::limits::{
+    BATCH_MAX, CONSUMER_BYTES_MAX, HEADERS_MAX, VALUE_BYTES_MAX, VISIBILITY_MS_MAX, WAIT_MS_MAX,
+};
 use trine_protocol::operations::{self, Acks, Each, Queue, RESULT_MS_DEFAULT, Received, ask};
 use trine_protocol::queue::{Ack, AckWhich, Attributes, CacheWrite, Delivery, Dequeue, Extend, Nack, QueueReceipt};
 
@@ -18,7 +20,6 @@ use super::input::Input;
 use super::json::Json;
 use super::node::Caller;
 use super::queries::STATES;
-use super::send::HEADERS;
 use super::shape::{Kind, Member, NUMBER, Shape, list, name, optional, range, required, text};
 use super::{Answer, Route};
 
@@ -28,6 +29,8 @@ const VISIBILITY_MS: Member = optional(
     range(1, VISIBILITY_MS_MAX),
     "How long the message is hidden from others; by default the queue's setting, or 30,000.",
 );
+/// A message from a batch or from SQS may have longer headers than a request here.
+const HEADERS: Kind = Kind::Map { names: &Kind::Text, of: &Kind::Text, max: HEADERS_MAX };
 /// The members that [`content`] writes.
 pub(super) const CONTENT: &[Member] = &[
     required("body", DATA, "The body."),

@@ -36,6 +36,7 @@ mod locks;
 mod manage;
 mod node;
 mod policy;
+mod profile;
 mod queries;
 mod schedules;
 mod send;
@@ -76,6 +77,7 @@ const TABLE: &[&[Route]] = &[
     figures::ROUTES,
     jobs::ROUTES,
     manage::ROUTES,
+    profile::ROUTES,
     schedules::ROUTES,
     locks::ROUTES,
     cache::ROUTES,

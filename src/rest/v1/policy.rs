@@ -8,6 +8,7 @@ use trine_protocol::queue::{BackOff, Expired, LimitBy, Overflow, Policy, QueueLi
 
 use super::input::Input;
 use super::json::Json;
+use super::profile::{self, OF_PROFILE};
 use super::shape::{Kind, Member, NUMBER, POSITIVE, Rule, Shape, Words, optional, range, required, text, words};
 
 const OVERFLOWS: Words<Overflow> =
@@ -95,7 +96,8 @@ const OF_POLICY: &[Member] = &[
     optional("fair", Kind::Flag, "As in a policy."),
     optional("weights", WEIGHTS, "The weights of these tenants. The others stay."),
 ];
-pub(super) const SETTINGS: Kind = Kind::Object(&Shape::new("Settings", &[OF_POLICY, OF_LIMITS]).with(Rule::AtLeastOne));
+pub(super) const SETTINGS: Kind =
+    Kind::Object(&Shape::new("Settings", &[OF_POLICY, OF_LIMITS, OF_PROFILE]).with(Rule::AtLeastOne));
 
 pub(super) fn back_off(input: &mut Input) -> Option<BackOff> {
     let given = input.part("back_off")?;
@@ -132,7 +134,8 @@ pub(super) fn settings(input: &mut Input) -> Vec<Setting> {
         input.choice("limit_by", &LIMIT_BY).map(Setting::LimitBy),
         input.number_if("dead_ms_max").map(Setting::DeadMsMax),
     ];
-    given.into_iter().chain(input.entries("weights").iter_mut().map(weight)).flatten().collect()
+    let of_profile = profile::settings(input);
+    given.into_iter().chain(input.entries("weights").iter_mut().map(weight)).flatten().chain(of_profile).collect()
 }
 
 /// Reads a policy or limits, with the default for each member that is absent.

@@ -13,6 +13,7 @@ use super::input::Input;
 use super::json::Json;
 use super::node::Caller;
 use super::policy::{self, LIMITS, POLICY};
+use super::profile::{self, PROFILE};
 use super::shape::{Kind, Member, NUMBER, Rule, Shape, Words, list, optional, range, required, text, words};
 use super::{Answer, Route};
 
@@ -136,6 +137,7 @@ pub(super) const ROUTES: &[Route] = &[
                 &[
                     optional("policy", POLICY, "Present if it is declared."),
                     optional("limits", LIMITS, "Present if it has some."),
+                    optional("profile", PROFILE, "Present once it has had attributes, a dead-letter queue or a move."),
                 ],
             ],
         ),
@@ -242,6 +244,7 @@ async fn show(caller: Caller<'_>, input: &mut Input) -> Answer {
     Ok(summary(&all)
         .object("policy", shown.policy.as_deref().map(policy::show))
         .object("limits", shown.limits.map(policy::show_limits))
+        .object("profile", shown.profile.as_deref().map(profile::show))
         .reply())
 }
 

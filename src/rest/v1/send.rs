@@ -7,8 +7,8 @@ use trine_protocol::limits::{
 use trine_protocol::lock::IfToken;
 use trine_protocol::operations::{Queue, Sent};
 use trine_protocol::queue::{
-    self, BatchMessage, Enqueue, EnqueueBatch, EnqueueOptions, Header, Join, OnCancelled, OnDead, Submit, Transact,
-    Unique,
+    self, BatchMessage, Enqueue, EnqueueBatch, EnqueueOptions, Header, IfQueue, Join, OnCancelled, OnDead, Submit,
+    Transact, Unique,
 };
 
 use crate::rest::reply::Failure;
@@ -29,14 +29,13 @@ const HEADERS_LEVEL: u32 = 2;
 
 pub(super) const ORDER_KEY: Kind = name(ORDER_KEY_BYTES_MAX);
 pub(super) const TENANT: Kind = name(TENANT_BYTES_MAX);
-pub(super) const HEADERS: Kind =
-    Kind::Map { names: &name(HEADERS_BYTES_MAX), of: &text(HEADERS_BYTES_MAX), max: HEADERS_MAX };
+const HEADERS: Kind = Kind::Map { names: &name(HEADERS_BYTES_MAX), of: &text(HEADERS_BYTES_MAX), max: HEADERS_MAX };
 pub(super) const MESSAGE: &[Member] = &[
     required("body", DATA, "At most 1 MiB."),
     optional(
         "headers",
         HEADERS,
-        "At most 4 KiB of names and values. The request's `traceparent` and `tracestate` are added.",
+        "At most 4 KiB in all, or each in a batch. The request's `traceparent` and `tracestate` are added.",
     ),
     optional("priority", range(0, PRIORITY_MAX as u32), "Higher ones are delivered first; by default 0."),
     optional("key", ORDER_KEY, "Messages with the same key are delivered in order, one at a time."),
@@ -94,6 +93,8 @@ pub(super) const SENT: Shape = Shape::new(
         optional("replaced", NUMBER, "The id of the job that this one has replaced."),
     ]],
 );
+const IF_DECLARED: Member =
+    optional("if_declared", Kind::Flag, "Only if the queue is declared; otherwise `NoSuchQueue`.");
 const MESSAGES: Kind =
     Kind::List { of: &Kind::Object(&Shape::new("Message", &[MESSAGE])), min: 1, max: BATCH_MAX as usize };
 const RESULT: Shape = Shape::new("SendResult", &[&[optional("sent", Kind::Object(&SENT), "The message."), ERROR]]);
@@ -103,7 +104,7 @@ pub(super) const ROUTES: &[Route] = &[
         path: "/v1/queue/send",
         summary: "Appends a message. The answer comes when a majority has it on disk.",
         changes: true,
-        request: &Shape::new("SendRequest", &[&[QUEUE], MESSAGE, JOB, &[IF_TOKEN, IF_DELIVERY]]),
+        request: &Shape::new("SendRequest", &[&[QUEUE], MESSAGE, JOB, &[IF_TOKEN, IF_DELIVERY, IF_DECLARED]]),
         example: r#"{"queue": "jobs", "body": {"json": {"order": 17}}, "priority": 3}"#,
         response: &SENT,
         handler: |caller, input| Box::pin(send(caller, input)),
@@ -120,6 +121,7 @@ pub(super) const ROUTES: &[Route] = &[
                 ATOMIC,
                 IF_TOKEN,
                 IF_DELIVERY,
+                IF_DECLARED,
             ]],
         ),
         example: r#"{"queue": "jobs", "messages": [{"body": {"text": "one"}}, {"body": {"text": "two"}}]}"#,
@@ -199,7 +201,11 @@ pub(super) fn show_job(Sent { partition, submitted, .. }: &Sent) -> Json {
 
 async fn send(caller: Caller<'_>, input: &mut Input) -> Answer {
     let job = read_job(input.text("queue"), &trace(caller), input)?;
-    let sent = Queue::new(job.enqueue.queue.as_str()).submit(caller.node, &job).await?;
+    let queue = Queue::new(job.enqueue.queue.as_str());
+    let sent = match input.flag("if_declared") {
+        true => queue.submit_if_declared(caller.node, &job).await?,
+        false => queue.submit(caller.node, &job).await?,
+    };
     Ok(show_job(&sent).reply())
 }
 
@@ -212,7 +218,7 @@ async fn send_batch(caller: Caller<'_>, input: &mut Input) -> Answer {
         atomic: input.flag("atomic"),
         if_token,
         if_delivery,
-        if_queue: None,
+        if_queue: input.flag("if_declared").then_some(IfQueue::Declared),
     };
     for (place, message) in input.entries("messages") {
         let locate = |failure: Failure| failure.in_item("messages", place);

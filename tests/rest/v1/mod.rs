@@ -7,6 +7,7 @@ mod gone;
 mod input;
 mod jobs;
 mod locks;
+mod profiles;
 mod queues;
 mod verbs;
 

@@ -1,7 +1,7 @@
 // One queue: why it waits, its messages, its traffic, its consumers and its policy.
 
 import { h } from "../lib/dom.js";
-import { age, bytes, count, duration, sentence, short } from "../lib/format.js";
+import { age, bytes, count, duration, sentence, short, visible } from "../lib/format.js";
 import { live } from "../lib/live.js";
 import { rate, STATE_NAMES, STATES, TRAFFIC, WAIT_MS_MIN } from "../lib/queues.js";
 import { here, href } from "../lib/route.js";
@@ -63,6 +63,7 @@ export function queueView(queue) {
         chart("Traffic", "per second", shown.samples, TRAFFIC, short),
         consumers(queue),
         card("Policy", null, loaded(shown, policy)),
+        attributes(data?.profile),
       ),
     ),
   ];
@@ -134,6 +135,12 @@ function consumers(queue) {
   );
 }
 
+/** @param {Profile} [profile] */
+function attributes(profile) {
+  const all = Object.entries(profile?.attributes ?? {});
+  return all.length > 0 && card("Attributes", null, facts(all.map(([name, value]) => [visible(name), visible(value) || "–"])));
+}
+
 /** @param {Record<string, any>} rule */
 function backOff({ fixed_ms, linear, exponential }) {
   if (linear) return `${duration(linear.step_ms)} longer each time, up to ${duration(linear.max_ms)}`;
@@ -142,7 +149,7 @@ function backOff({ fixed_ms, linear, exponential }) {
 }
 
 /** @param {Queue} data */
-function policy({ declared, policy = {}, limits = {} }) {
+function policy({ declared, policy = {}, limits = {}, profile }) {
   const set = { ...policy, ...limits };
   const each = set.limit_by && set.limit_by !== "queue" ? ` for each ${set.limit_by}` : "";
   /** @param {string} name @param {(value: any) => string} write */
@@ -159,6 +166,7 @@ function policy({ declared, policy = {}, limits = {} }) {
       ["When full", (set.messages_max || set.bytes_max) && (set.overflow === "drop_oldest" ? "drops the oldest" : "refuses")],
       ["Messages expire after", given("age_ms_max", duration)],
       ["Expired messages", set.expired === "bury" && "become dead"],
+      ["Dead-letter queue", profile?.dead_to && h("a", { href: href(["queues", profile.dead_to]) }, visible(profile.dead_to))],
       ["Dead messages stay for", given("dead_ms_max", duration)],
       ["Deduplication window", given("dedup_window_ms", duration)],
       ["Priority rises every", given("ageing_ms", duration)],
