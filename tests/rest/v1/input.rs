@@ -15,6 +15,7 @@ fn every_route_takes_its_example_and_nothing_beside_it() {
     let api = Api::start(1);
     let paths = api.description["paths"].as_object().unwrap().iter().filter(|(_, verbs)| is_v1(&verbs["post"]));
     assert_eq!(paths.clone().count(), 63);
+    api.ok("queue/declare", json!({ "queue": "failed" }));
     for (path, verbs) in paths {
         let route = path.strip_prefix("/v1/").unwrap();
         let example = &verbs["post"]["requestBody"]["content"]["application/json"]["example"];
@@ -40,7 +41,7 @@ fn every_route_takes_its_example_and_nothing_beside_it() {
         let foreign = api.finish(api.begin(route, "origin: https://other.example\r\n", example));
         assert_eq!(foreign.status == 403, !reads, "{path}");
         let answer = api.ask(route, example);
-        let is_made_up = ["receipt", "token", "job", "id"].iter().any(|name| example.get(name).is_some());
+        let is_made_up = ["receipt", "token", "job", "id", "task"].iter().any(|name| example.get(name).is_some());
         assert!(answer.status == 200 || is_made_up && answer.status == 409, "{path}: {}", answer.text());
     }
 }
