@@ -6,7 +6,7 @@
 #   docker compose down                                        ends it; the data stays, unless `--volumes` is said
 #
 # The addresses are those of `trine up`: REST on 8000 to 8002 (queue), 9000 to 9002 (lock), 7000 to 7002 (cache), the
-# native protocol on 4101 to 4103. They are published on the loopback address of this machine only: there is no TLS.
+# native protocol on 4101 to 4103, SQS on 9324 to 9326. They are published on loopback only: there is no TLS.
 
 # No file grows without a limit, the logs of a container neither.
 x-logging: &logging
@@ -61,7 +61,8 @@ services:
       TRINE_LISTEN_CLIENT: 0.0.0.0:4101
       TRINE_LISTEN_PEER: 0.0.0.0:4201
       TRINE_LISTEN_HTTP: 0.0.0.0:8000 0.0.0.0:9000 0.0.0.0:7000
-    ports: ["127.0.0.1:4101:4101", "127.0.0.1:8000:8000", "127.0.0.1:9000:9000", "127.0.0.1:7000:7000"]
+      TRINE_LISTEN_SQS: 0.0.0.0:9324
+    ports: ["127.0.0.1:4101:4101", "127.0.0.1:8000:8000", "127.0.0.1:9000:9000", "127.0.0.1:7000:7000", "127.0.0.1:9324:9324"]
     volumes: ["node1:/var/lib/trine"]
 
   node2:
@@ -73,7 +74,8 @@ services:
       TRINE_LISTEN_CLIENT: 0.0.0.0:4102
       TRINE_LISTEN_PEER: 0.0.0.0:4202
       TRINE_LISTEN_HTTP: 0.0.0.0:8001 0.0.0.0:9001 0.0.0.0:7001
-    ports: ["127.0.0.1:4102:4102", "127.0.0.1:8001:8001", "127.0.0.1:9001:9001", "127.0.0.1:7001:7001"]
+      TRINE_LISTEN_SQS: 0.0.0.0:9325
+    ports: ["127.0.0.1:4102:4102", "127.0.0.1:8001:8001", "127.0.0.1:9001:9001", "127.0.0.1:7001:7001", "127.0.0.1:9325:9325"]
     volumes: ["node2:/var/lib/trine"]
 
   node3:
@@ -85,7 +87,8 @@ services:
       TRINE_LISTEN_CLIENT: 0.0.0.0:4103
       TRINE_LISTEN_PEER: 0.0.0.0:4203
       TRINE_LISTEN_HTTP: 0.0.0.0:8002 0.0.0.0:9002 0.0.0.0:7002
-    ports: ["127.0.0.1:4103:4103", "127.0.0.1:8002:8002", "127.0.0.1:9002:9002", "127.0.0.1:7002:7002"]
+      TRINE_LISTEN_SQS: 0.0.0.0:9326
+    ports: ["127.0.0.1:4103:4103", "127.0.0.1:8002:8002", "127.0.0.1:9002:9002", "127.0.0.1:7002:7002", "127.0.0.1:9326:9326"]
     volumes: ["node3:/var/lib/trine"]
 
   # Not published, as many a machine has a Redis of its own: `docker compose exec redis redis-cli` is the way to it.

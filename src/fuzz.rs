@@ -7,8 +7,9 @@
 //! | `frames` | the codec of both ports of the native protocol |
 //! | `requests`, `answers`, `hellos`, `batches` | the decoders of their bodies |
 //! | `http` | the checks between hyper and the node: credentials, host, origin, encoding, query, fields |
+//! | `sqs` | the readers of signatures, of both protocols of SQS, and of messages |
 //! | `certificates` | the reader of PEM and of the names in a certificate |
-//! | `access` | the reader of the access file |
+//! | `access` | the readers of the access file and of the keys |
 //! | `backups` | the reader of backup files, and that of the records in them |
 
 use bytes::{Bytes, BytesMut};
@@ -22,7 +23,7 @@ use trine_protocol::{Request, Response, codec};
 use trine_storage::backup::Reader;
 use trine_storage::backup::pairs::Pairs;
 
-use crate::access::Rules;
+use crate::access::{Keys, Rules};
 use crate::rest;
 use crate::transport::peer::batch;
 
@@ -30,7 +31,7 @@ use crate::transport::peer::batch;
 type FuzzTarget = fn(&[u8]);
 
 /// Each kind of input with its target.
-pub const TARGETS: [(&str, FuzzTarget); 9] = [
+pub const TARGETS: [(&str, FuzzTarget); 10] = [
     ("frames", frames),
     ("requests", requests),
     ("answers", answers),
@@ -40,6 +41,7 @@ pub const TARGETS: [(&str, FuzzTarget); 9] = [
     ("certificates", |bytes| drop(Files::in_one(bytes).certificates())),
     ("access", access),
     ("backups", backups),
+    ("sqs", rest::sqs::read),
 ];
 
 /// Runs a function, and returns the most bytes that it had allocated at one time. The caller brings the allocator.
@@ -65,7 +67,9 @@ fn allocated_bytes_max(kind: &str, input_bytes: u64) -> u64 {
     const KIB: u64 = 1024;
     match kind {
         // Anybody may send these. A short item takes many times its bytes, but the number of items has a limit.
-        "frames" | "requests" | "hellos" | "http" => 256 * KIB + (256 * input_bytes).min(4096 * KIB + 12 * input_bytes),
+        "frames" | "requests" | "hellos" | "http" | "sqs" => {
+            256 * KIB + (256 * input_bytes).min(4096 * KIB + 12 * input_bytes)
+        }
         // These come from nodes and administrators, and their lists are as long as their bytes allow.
         _ => 4096 * KIB + 1024 * input_bytes,
     }
@@ -119,6 +123,7 @@ fn hellos(bytes: &[u8]) {
 
 fn access(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else { return };
+    drop(Keys::parse(text));
     let Ok(rules) = Rules::parse(text) else { return };
     for (identity, granted) in &rules.identities {
         for grant in &granted.may {

@@ -81,6 +81,12 @@ pub(super) struct Account {
     turns: Arc<Turns>,
 }
 
+impl AsRef<RequestMemory> for Account {
+    fn as_ref(&self) -> &RequestMemory {
+        &self.memory
+    }
+}
+
 #[derive(Debug)]
 struct Count {
     taken: AtomicUsize,

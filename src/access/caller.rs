@@ -15,8 +15,8 @@ use trine_protocol::saved::{compared, visible};
 use trine_protocol::{Error, ErrorCode, Request};
 
 use crate::config::Secret;
-use crate::gateway::Credentials;
 use crate::gateway::inquiry::{Granted, Rights};
+use crate::gateway::{Credentials, Signed};
 use crate::metrics::{self, Refused};
 use crate::tls::{Listed, Proof};
 
@@ -25,7 +25,7 @@ use super::file::{ANYONE, Mode, administers, missing, refusal, without_names};
 use super::fill_rights::FillRights;
 use super::listing::Visible;
 use super::refusals::{Refusals, change_of};
-use super::{Digest, Grant, Rules};
+use super::{Digest, Grant, Key, Keys, Rules};
 
 /// Time between two reads of the access file. A change takes effect at the second read that finds it, which leaves
 /// connections one of the promised two seconds to close.
@@ -39,12 +39,17 @@ const LOGIN_IN_CLEAR: &str = "log in without TLS";
 const WRONG_OR_IN_CLEAR: &str = "the credentials are missing or wrong, or they are a token that came without TLS, so that others can read it \
                                  on its way: use --tls-dir, or https:// for HTTP";
 
+/// The same for an access key that the node does not have.
+const SIGN_UNKNOWN: &str = "sign with an unknown access key";
+const UNKNOWN_KEY: &str =
+    "this node has no such access key: `trine access key` makes one for the file of --access-keys";
+
 /// The audit entry for credentials that are wrong, or those of another identity, beside a valid certificate.
 const LOGIN_TWICE: &str = "show credentials beside its certificate, which alone counts";
 
 /// The advice for an unauthenticated client on a port that demands TLS.
-const HOW_TO_PROVE: &str =
-    "show a certificate of `trine cert client` (--tls-dir, or --cert of curl), or the secret of the nodes";
+const HOW_TO_PROVE: &str = "show a certificate of `trine cert client` (--tls-dir, or --cert of curl), or the secret of the nodes. A signature \
+     of SQS needs nodes with --access and --access-keys";
 
 /// The result of authenticating a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -56,6 +61,8 @@ pub(super) enum Caller {
     Certified(Arc<str>),
     /// A client with this access token, which belongs to this identity as long as the file lists it.
     Token(Arc<str>, Digest),
+    /// A client that has signed with this key, which counts as long as its file lists it.
+    Key(Arc<Key>),
     /// An unauthenticated client.
     Anyone,
 }
@@ -82,6 +89,7 @@ impl Caller {
         match self {
             Self::Cluster => "the cluster",
             Self::Certified(name) | Self::Token(name, _) => name,
+            Self::Key(key) => &key.identity,
             Self::Anyone => ANYONE,
         }
     }
@@ -97,6 +105,8 @@ impl Caller {
 pub(crate) struct Access {
     /// The access file. Without one, every authenticated client may do everything.
     path: Option<PathBuf>,
+    /// The file of the access keys.
+    keys_path: Option<PathBuf>,
     /// The secret of `--credentials`; empty if none.
     secret: Secret,
     rules: watch::Sender<Arc<Rules>>,
@@ -122,6 +132,17 @@ impl Access {
         Self { path: Some(path), ..Self::without_file(secret, rules) }
     }
 
+    /// Adds the access keys of a file, if there is one.
+    ///
+    /// # Errors
+    /// As [`Access::open`].
+    pub(crate) fn with_keys(self, keys_path: Option<PathBuf>) -> Result<Self, String> {
+        if let Some(path) = &keys_path {
+            self.replace_keys(Keys::read(path)?);
+        }
+        Ok(Self { keys_path, ..self })
+    }
+
     /// For ports that demand authentication although there is no access file.
     pub(crate) fn of_proof(secret: Secret) -> Self {
         Self::without_file(secret, Rules::default())
@@ -133,6 +154,7 @@ impl Access {
         listed.replace(rules.lists.clone());
         Self {
             path: None,
+            keys_path: None,
             secret,
             rules: watch::Sender::new(Arc::new(rules)),
             complaint: Mutex::default(),
@@ -147,9 +169,11 @@ impl Access {
         self.path.is_some()
     }
 
-    /// The digest of the access file in effect.
+    /// The digests of the access file and of the keys in effect.
     pub(crate) fn digest(&self) -> Option<String> {
-        self.has_file().then(|| self.rules().digest.to_string())
+        let rules = self.rules();
+        let keys = self.keys_path.as_ref().map(|_| format!(", keys {}", rules.keys.digest())).unwrap_or_default();
+        self.has_file().then(|| format!("{}{keys}", rules.digest))
     }
 
     /// Why the file is refused now, if it is. Every client may read this.
@@ -189,6 +213,10 @@ impl Access {
         self.rules.send_replace(Arc::new(rules));
     }
 
+    pub(super) fn replace_keys(&self, keys: Keys) {
+        self.rules.send_modify(|rules| Arc::make_mut(rules).keys = Arc::new(keys));
+    }
+
     /// The account that counts the caller's usage; None if the caller has no limits.
     pub(super) fn account(&self, caller: &Caller) -> Option<Arc<Account>> {
         let is_limited = self.has_file() && *caller != Caller::Cluster;
@@ -225,6 +253,14 @@ impl Access {
         if *caller == Caller::Cluster { Payer::default() } else { self.payer_of(caller.name()) }
     }
 
+    /// The terms for a request that the node makes for an identity.
+    ///
+    /// # Errors
+    /// `Forbidden` unless the identity's grants cover these needs now.
+    pub(crate) fn acting_for(&self, identity: &str, needs: &[Need<'_>]) -> Result<Payer, Error> {
+        self.permit(&Caller::Certified(identity.into()), needs).map(|()| self.payer_of(identity))
+    }
+
     /// The terms of an identity; nobody's without an access file.
     pub(crate) fn payer_of(&self, identity: &str) -> Payer {
         if self.has_file() { self.rules.borrow().payer(identity) } else { Payer::default() }
@@ -246,6 +282,16 @@ impl Access {
         Ok(is_settled)
     }
 
+    /// The same for the file of the keys. A mistake in one of the two files holds up no change of the other.
+    pub(super) fn look_at_keys(&self, seen: &mut Option<Keys>) -> Result<bool, String> {
+        let Some(path) = &self.keys_path else { return Ok(false) };
+        let before = seen.take();
+        *seen = Some(Keys::read(path)?).filter(|keys| *keys != *self.rules().keys);
+        let Some(settled) = before.filter(|before| seen.as_ref() == Some(before)) else { return Ok(false) };
+        self.replace_keys(settled);
+        Ok(true)
+    }
+
     /// Authenticates a client.
     ///
     /// # Errors
@@ -257,6 +303,10 @@ impl Access {
             Proof::Nothing => false,
             Proof::InClear => true,
         };
+        // Without a file there is no key, so a signature proves nothing.
+        if let Some(signed) = shown.signed.as_ref().filter(|_| self.has_file()) {
+            return self.signer(signed);
+        }
         let Some(secret) = shown.secret else { return Ok(Caller::Anyone.into()) };
         if self.is_own(secret) {
             return Ok(Caller::Cluster.into());
@@ -284,6 +334,21 @@ impl Access {
         }
         let caller = owner.map_or(Caller::Anyone, |(name, token)| Caller::Token(name.into(), token));
         Ok(Admission { is_tolerated, ..caller.into() })
+    }
+
+    /// Admits the owner of an access key. Its secret does not travel, so it counts without TLS too.
+    fn signer(&self, signed: &Signed<'_>) -> Result<Admission, Error> {
+        let rules = self.rules();
+        let (what, why) = match rules.keys.0.get(signed.key).map(|key| (key, (signed.check)(key.secret.reveal()))) {
+            Some((key, Ok(()))) => return Ok(Caller::Key(Arc::clone(key)).into()),
+            Some((key, Err(why))) => (format!("show a wrong or expired signature of '{}'", key.identity), why),
+            None => (SIGN_UNKNOWN.to_owned(), UNKNOWN_KEY.to_owned()),
+        };
+        self.refusals.note(ANYONE, what, rules.mode == Mode::Enforce);
+        match rules.mode {
+            Mode::Enforce => Err(Error::new(ErrorCode::Unauthenticated, why)),
+            Mode::Observe => Ok(Admission { is_tolerated: true, ..Caller::Anyone.into() }),
+        }
     }
 
     /// Whether this is the cluster's secret.
@@ -327,7 +392,7 @@ impl Access {
         if !refused {
             return Ok(());
         }
-        check_token(&rules, caller)?;
+        check_revocation(&rules, caller)?;
         metrics::node().refuse(Refused::Forbidden);
         let why = match self.has_file() {
             true => refusal(caller.name(), grants, &need),
@@ -360,7 +425,7 @@ impl Access {
         match caller {
             Caller::Cluster => true,
             Caller::Certified(_) => !self.has_file(),
-            Caller::Token(..) | Caller::Anyone => false,
+            Caller::Token(..) | Caller::Key(_) | Caller::Anyone => false,
         }
     }
 
@@ -386,7 +451,7 @@ impl Admission {
             let why = "this connection was let in only while the access file observed, and it is enforced now";
             return Err(Error::new(ErrorCode::Unauthenticated, why));
         }
-        check_token(rules, &self.caller)
+        check_revocation(rules, &self.caller)
     }
 
     /// Whether the client may keep under the rules `now` every copy that it could get under those `before`.
@@ -422,10 +487,14 @@ fn owner<'a>(rules: &'a Rules, token: &[u8]) -> Option<(&'a str, Digest)> {
     find(token).or_else(|| find(&compared(token)))
 }
 
-fn check_token(rules: &Rules, caller: &Caller) -> Result<(), Error> {
+fn check_revocation(rules: &Rules, caller: &Caller) -> Result<(), Error> {
     match caller {
         Caller::Token(name, token) if !rules.has(name, token) => {
             let why = format!("this token of '{name}' is revoked: the access file does not list it any more");
+            Err(Error::new(ErrorCode::Unauthenticated, why))
+        }
+        Caller::Key(key) if rules.keys.0.get(&key.id) != Some(key) => {
+            let why = format!("this access key of '{}' is revoked: its file does not list it any more", key.identity);
             Err(Error::new(ErrorCode::Unauthenticated, why))
         }
         _ => Ok(()),
@@ -434,16 +503,12 @@ fn check_token(rules: &Rules, caller: &Caller) -> Result<(), Error> {
 
 /// The grants that a caller has now.
 fn grants<'a>(rules: &'a Rules, caller: &Caller) -> &'a [Grant] {
-    match caller {
-        // The token may have been revoked since.
-        Caller::Token(name, token) if !rules.has(name, token) => &[],
-        _ => rules.grants(caller.name()),
-    }
+    if check_revocation(rules, caller).is_ok() { rules.grants(caller.name()) } else { &[] }
 }
 
 /// Reads the access file again whenever it changes, if there is one, and writes the audit log, until `close`.
 pub(crate) async fn follow(access: Arc<Access>, close: CancellationToken) {
-    let mut seen = None;
+    let mut seen = (None, None);
     while close.run_until_cancelled(crate::clock::sleep_to_multiple(LOOK_EVERY)).await.is_some() {
         access.refusals.write(false);
         if !access.has_file() {
@@ -451,18 +516,16 @@ pub(crate) async fn follow(access: Arc<Access>, close: CancellationToken) {
         }
         let looking = Arc::clone(&access);
         let look = move || {
-            let looked = looking.look(&mut seen);
+            let looked = [looking.look(&mut seen.0), looking.look_at_keys(&mut seen.1)];
             (looked, seen)
         };
         // This fails only if the runtime shuts down.
         let Ok((looked, found)) = tokio::task::spawn_blocking(look).await else { break };
         seen = found;
-        if looked == Ok(true) {
-            access
-                .refusals
-                .audit(json!({ "event": "access file changed", "digest": access.rules().digest.to_string() }));
+        if looked.contains(&Ok(true)) {
+            access.refusals.audit(json!({ "event": "access file changed", "digest": access.digest() }));
         }
-        access.complain(looked.err());
+        access.complain(looked.into_iter().find_map(Result::err));
     }
     access.refusals.write(true);
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::Read;
 use std::path::Path;
+use std::sync::Arc;
 
 use serde::Deserialize;
 use toml::Spanned;
@@ -16,7 +17,7 @@ use trine_protocol::tls::DOMAIN;
 use crate::tls::Lists;
 
 use super::account::Limits;
-use super::{Digest, Grant, token};
+use super::{Digest, Grant, Keys, token};
 
 /// The identity of unauthenticated clients.
 pub(super) const ANYONE: &str = "anyone";
@@ -127,6 +128,8 @@ pub(crate) struct Rules {
     pub(crate) lists: Lists,
     /// The digest of the whole file.
     pub(crate) digest: Digest,
+    /// The access keys, which come from a file of their own.
+    pub(super) keys: Arc<Keys>,
 }
 
 /// One identity of the file.
@@ -140,7 +143,13 @@ pub(crate) struct Identity {
 
 impl Default for Rules {
     fn default() -> Self {
-        Self { mode: Mode::default(), identities: BTreeMap::new(), lists: Lists::default(), digest: Digest::of(b"") }
+        Self {
+            mode: Mode::default(),
+            identities: BTreeMap::new(),
+            lists: Lists::default(),
+            digest: Digest::of(b""),
+            keys: Arc::default(),
+        }
     }
 }
 
@@ -162,7 +171,8 @@ impl Rules {
         if Digest::of(text.as_bytes()) == self.digest {
             return Ok(None);
         }
-        Self::parse(&text).map(Some).map_err(|why| in_file(path, why))
+        let rules = Self::parse(&text).map_err(|why| in_file(path, why))?;
+        Ok(Some(Self { keys: Arc::clone(&self.keys), ..rules }))
     }
 
     /// Reads the text of a file.
@@ -228,7 +238,7 @@ impl Rules {
             known.payer = Terms { identity: ledger::Identity::named(&name), administers, shares, fence_ttl_ms }.into();
             identities.insert(name, known);
         }
-        Ok(Self { mode: written.mode, identities, lists, digest: Digest::of(text.as_bytes()) })
+        Ok(Self { mode: written.mode, identities, lists, digest: Digest::of(text.as_bytes()), keys: Arc::default() })
     }
 
     /// The entries that are valid, but most likely not what their author means.
@@ -304,16 +314,20 @@ pub(super) fn administers(grants: &[Grant]) -> bool {
     actions.any(|action| missing(grants, &[Need::Somewhere(*action)]).is_none())
 }
 
-fn read_text(path: &Path) -> Result<String, String> {
-    let wrong = |why: String| in_file(path, why);
+/// The text of a file, as any editor saves it.
+pub(super) fn contents(path: &Path) -> Result<String, String> {
     let mut bytes = Vec::new();
     let read = File::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
-    read.map_err(|error| wrong(error.to_string()))?;
+    read.map_err(|error| error.to_string())?;
     if bytes.len() as u64 > FILE_BYTES_MAX {
-        return Err(wrong(format!("an access file has at most {FILE_BYTES_MAX} bytes")));
+        return Err(format!("an access file has at most {FILE_BYTES_MAX} bytes"));
     }
-    let text =
-        String::from_utf8(saved::decoded(bytes)).map_err(|_| wrong("the file is no text in UTF-8".to_owned()))?;
+    String::from_utf8(saved::decoded(bytes)).map_err(|_| "the file is no text in UTF-8".to_owned())
+}
+
+fn read_text(path: &Path) -> Result<String, String> {
+    let wrong = |why: String| in_file(path, why);
+    let text = contents(path).map_err(wrong)?;
     if saved::visible(&text).is_empty() {
         // An empty file would revoke all grants. Most likely it was truncated, or is a pipe that was read before.
         return Err(wrong("the file is empty".to_owned()));
@@ -342,7 +356,7 @@ pub(crate) fn refusal(identity: &str, grants: &[Grant], need: &Need<'_>) -> Stri
 }
 
 /// An identity's name must also be valid in a certificate and in `Basic NAME:TOKEN`.
-fn check_name(name: &str) -> Result<(), String> {
+pub(super) fn check_name(name: &str) -> Result<(), String> {
     let fits = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
     if name.is_empty() || name.len() > 128 || !name.bytes().all(fits) {
         return Err(format!("'{name}' is no name of an identity: expected 1 to 128 letters, digits, '.', '_' and '-'"));

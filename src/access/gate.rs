@@ -13,12 +13,14 @@ use trine_core::node::session_id::{self, Owner};
 use trine_protocol::cache::{KeyWrite, Put};
 use trine_protocol::cluster::NodeStatus;
 use trine_protocol::needs::{Action, Need};
+use trine_protocol::placement::partition;
+use trine_protocol::queue::QueueNames;
 use trine_protocol::{Command, Error, ErrorCode, Request, Response};
 
 use crate::clock;
 use crate::gateway::inquiry::{Inquired, Question, Rights};
 use crate::gateway::request_memory::RequestMemory;
-use crate::gateway::{CallOptions, Credentials, Gateway, Pushes, check_sizes};
+use crate::gateway::{CallOptions, Credentials, Gateway, OwnMemory, Pushes, check_sizes};
 
 use super::account::{Account, Counted, Resource};
 use super::caller::{Admission, Caller};
@@ -74,6 +76,13 @@ impl Client {
 
     /// The needs of a request. A backup begins with a write-back, which changes no value, so its grant will do too.
     fn needs<'a>(&self, request: &'a Request) -> Vec<Need<'a>> {
+        // The grant for `a` covers `a#1`, but not the names that look like partitions of that.
+        if let Request::RankQueues(rank) = request
+            && let Some(QueueNames::Whole(queue)) = &rank.within
+            && partition(queue).is_some()
+        {
+            return vec![Need::OnAll(Action::QueueLook, queue)];
+        }
         let (own, backup) = (request.needs(), [Need::Somewhere(Action::ClusterBackup)]);
         let backs_up =
             request.command() == Command::WriteBackAll && self.access.allows(&self.admission.caller, &backup);
@@ -259,6 +268,12 @@ impl<G: Gateway> Gateway for Gate<G> {
     fn memory(&self) -> Option<RequestMemory> {
         let (account, _) = self.client.as_ref()?.account.as_ref()?;
         Some(account.memory().clone())
+    }
+
+    fn memory_for(&self, shown: &Credentials<'_>) -> Result<Option<OwnMemory>, Error> {
+        let access = self.client.as_ref().map(|client| &client.access);
+        let Some(access) = access.filter(|access| access.rules().mode == Mode::Enforce) else { return Ok(None) };
+        Ok(access.account(&access.judge(shown)?.caller).map(|account| account as OwnMemory))
     }
 
     fn has_its_share(&self) -> bool {

@@ -22,7 +22,7 @@
 //!   front ends [review](crate::gateway::Gateway::review) their connections after each change.
 //! - There are no denials, so the order of grants does not matter.
 //! - Each identity has its own limits of connections, requests and memory on a node, so one cannot lock out the others.
-//! - Neither a token nor its digest is ever in a log or in an error.
+//! - No token, digest of a token or secret of a key is ever in a log or in an error.
 //!
 //! # Caveats
 //! - Unauthenticated clients are one identity, and share its limits.
@@ -33,6 +33,7 @@ mod file;
 mod fill_rights;
 mod gate;
 mod grant;
+mod keys;
 mod listing;
 mod ranking;
 mod refusals;
@@ -42,6 +43,7 @@ pub(crate) use caller::{Access, follow};
 pub(crate) use file::{Rules, missing, refusal};
 pub(crate) use gate::Gate;
 pub(crate) use grant::Grant;
+pub(crate) use keys::{Key, Keys};
 pub(crate) use token::{Digest, new_token, without_tokens};
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! `trine access`: checks access files, makes access tokens, tests an identity's grants, and lists refusals.
+//! `trine access`: checks access files, makes tokens and keys, tests an identity's grants, and lists refusals.
 //!
 //! Only `refusals` needs a node, so the others work before a file is in use.
 
@@ -11,7 +11,7 @@ use trine_protocol::cluster::{ListRefusals, RefusalView};
 use trine_protocol::operations::ask;
 use trine_protocol::{Error, ErrorCode};
 
-use crate::access::{Digest, Grant, Rules, missing, new_token, refusal};
+use crate::access::{Digest, Grant, Key, Keys, Rules, missing, new_token, refusal};
 use crate::clock;
 
 use super::client::ClientArgs;
@@ -24,6 +24,9 @@ pub(super) enum AccessCommand {
     Check {
         /// The file.
         file: PathBuf,
+        /// The file of the access keys, to check it too.
+        #[arg(long, value_name = "FILE")]
+        access_keys: Option<PathBuf>,
     },
     /// Answers whether an identity may do something, without doing it. The exit code is 4 if it may not.
     Test {
@@ -43,6 +46,15 @@ pub(super) enum AccessCommand {
         #[arg(long)]
         json: bool,
     },
+    /// Makes a new access key for clients of SQS, and prints its line for the file of --access-keys: the identity, the
+    /// key id and the secret.
+    Key {
+        /// Name of the identity.
+        identity: String,
+        /// Print JSON.
+        #[arg(long)]
+        json: bool,
+    },
     /// Shows what each node has refused lately. While a file only observes, it shows what the node would have refused.
     Refusals {
         #[command(flatten)]
@@ -53,12 +65,12 @@ pub(super) enum AccessCommand {
 impl AccessCommand {
     pub(super) async fn run(self) -> Result<Exit, Failure> {
         match self {
-            Self::Check { file } => {
+            Self::Check { file, access_keys } => {
                 let rules = read(&file)?;
                 rules.doubts().iter().for_each(|doubt| print_error(&format!("warning: {doubt}")));
                 let count = rules.identities.len();
                 print_prose(&format!("{}: fine, {count} identities, {}\n", file.display(), rules.digest))?;
-                Ok(Exit::Done)
+                access_keys.map_or(Ok(Exit::Done), |file| check_keys(&file, &rules))
             }
             Self::Test { identity, grant, access } => {
                 let rules = read(&access)?;
@@ -75,6 +87,7 @@ impl AccessCommand {
                 Ok(Exit::Done)
             }
             Self::Token { identity, json } => token(&identity, json),
+            Self::Key { identity, json } => key(identity, json),
             Self::Refusals { client } => refusals(&client).await,
         }
     }
@@ -88,7 +101,7 @@ fn token(identity: &str, json: bool) -> Result<Exit, Failure> {
     // The file's parser decides which names are allowed.
     let lines = |digest: &Digest| format!("[identity.{}]\ntokens = [\"{digest}\"]\n", json!(identity));
     Rules::parse(&lines(&Digest::of(b""))).map_err(|line| Failure::new(Exit::Usage, line))?;
-    let token = new_token().map_err(|error| Failure::new(Exit::Failed, format!("no random numbers: {error}")))?;
+    let token = new_token().map_err(no_randomness)?;
     let digest = Digest::of(token.as_bytes());
     if json {
         let object = json!({ "identity": identity, "token": token, "digest": digest.to_string() });
@@ -100,6 +113,33 @@ fn token(identity: &str, json: bool) -> Result<Exit, Failure> {
         output::print_aside(format!("\n{advice}\n"));
         crate::log_lines::print(lines(&digest));
     }
+    Ok(Exit::Done)
+}
+
+fn no_randomness(error: getrandom::Error) -> Failure {
+    Failure::new(Exit::Failed, format!("no random numbers: {error}"))
+}
+
+fn key(identity: String, json: bool) -> Result<Exit, Failure> {
+    Key::check_identity(&identity).map_err(|line| Failure::new(Exit::Usage, line))?;
+    let Key { identity, id, secret } = Key::new(identity).map_err(no_randomness)?;
+    if json {
+        print(format!("{}\n", json!({ "identity": identity, "key_id": id, "secret": secret.reveal() })).as_bytes())?;
+    } else {
+        print(format!("{identity} {id} {}\n", secret.reveal()).as_bytes())?;
+        let advice = "The line is for the file of --access-keys on every node. Its last two words are the client's \
+                      AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.";
+        output::print_aside(format!("\n{advice}\n"));
+    }
+    Ok(Exit::Done)
+}
+
+fn check_keys(file: &std::path::Path, rules: &Rules) -> Result<Exit, Failure> {
+    let keys = Keys::read(file).map_err(|line| Failure::new(Exit::Failed, line))?;
+    for key in keys.0.values().filter(|key| rules.grants(&key.identity).is_empty()) {
+        print_error(&format!("warning: the identity of the key {} has no grants", key.id));
+    }
+    print_prose(&format!("{}: fine, {} keys, {}\n", file.display(), keys.0.len(), keys.digest()))?;
     Ok(Exit::Done)
 }
 

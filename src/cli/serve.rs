@@ -13,7 +13,7 @@ use rustix::process::{Resource, Rlimit, setrlimit};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
-use crate::config::{Secret, ServeArgs, ServeConfig};
+use crate::config::{Secret, ServeArgs, ServeConfig, SqsFiles};
 use crate::{log_lines, server};
 
 use super::directory_lock::{self, DirectoryLock};
@@ -29,7 +29,8 @@ pub(super) async fn run(mut args: ServeArgs) -> Result<Exit, Failure> {
     let until_stdin_closes = args.until_stdin_closes;
     args.memory_mb = args.memory_mb.or_else(|| Some(server::default_memory_mb(1)));
     let config = ServeConfig::new(args).map_err(|error| Failure::new(Exit::Failed, error.to_string()))?;
-    if config.tls_dir.is_some() || config.main_memory.is_some() || config.credentials != Secret::default() {
+    let has_keys = config.tls_dir.is_some() || config.sqs.files != SqsFiles::default();
+    if has_keys || config.main_memory.is_some() || config.credentials != Secret::default() {
         // A core dump would have the key and the secrets in it. Lowering a limit cannot fail.
         let _ = setrlimit(Resource::Core, Rlimit { current: Some(0), maximum: Some(0) });
     }
@@ -64,7 +65,8 @@ async fn wait_for_previous_process(config: &ServeConfig) {
     let addresses = [&config.listen_client, &config.listen_peer]
         .into_iter()
         .chain(&config.listen_http)
-        .chain(&config.listen_metrics);
+        .chain(&config.listen_metrics)
+        .chain(&config.sqs.listen_sqs);
     let addresses: Vec<&str> = addresses.map(|address| address.as_str()).collect();
     let is_taken =
         |address: &&str| TcpListener::bind(*address).is_err_and(|error| error.kind() == ErrorKind::AddrInUse);

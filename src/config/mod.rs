@@ -30,7 +30,7 @@ mod sqs;
 
 pub use queue_metrics::QueueMetricsArgs;
 pub use secret::Secret;
-pub use sqs::SqsArgs;
+pub use sqs::{SqsArgs, SqsFiles};
 
 /// Default number of groups: with three nodes, each node leads one.
 pub const GROUPS_DEFAULT: u32 = 3;
@@ -560,6 +560,11 @@ impl ServeConfig {
         Ok(())
     }
 
+    /// Whether clients of SQS use TLS.
+    pub fn tls_sqs(&self) -> TlsMode {
+        if self.sqs.files.sqs_certificate.is_some() { TlsMode::Demand } else { self.tls_http }
+    }
+
     /// The entry of this node in the list of members.
     pub fn own(&self) -> &Member {
         self.members.iter().find(|member| member.name == self.node).expect("`new` checked that the node is a member")
@@ -569,7 +574,10 @@ impl ServeConfig {
     pub fn own_hosts(&self) -> Vec<String> {
         let members = self.members.iter().flat_map(|member| [&member.client, &member.peer, &member.http]);
         let own = members.chain([&self.listen_client, &self.listen_peer]).chain(&self.listen_http);
-        own.map(|address| address.host().to_ascii_lowercase()).chain(self.http_hosts.iter().cloned()).collect()
+        let own = own.chain(&self.sqs.listen_sqs);
+        let of_sqs = self.sqs.sqs_url.as_ref().and_then(|url| url.parse::<hyper::Uri>().ok());
+        let own = own.map(Address::host).chain(of_sqs.as_ref().and_then(hyper::Uri::host));
+        own.map(str::to_ascii_lowercase).chain(self.http_hosts.iter().cloned()).collect()
     }
 
     /// The list of nodes with which the cluster starts. A node that joins uses it to find the cluster.

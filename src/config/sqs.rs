@@ -1,5 +1,7 @@
 //! The settings of the port that speaks SQS.
 
+use std::path::PathBuf;
+
 use super::Address;
 
 /// The port that speaks SQS.
@@ -14,6 +16,21 @@ pub struct SqsArgs {
     /// Account in the URLs and ARNs of SQS queues.
     #[arg(long, env = "TRINE_SQS_ACCOUNT", value_name = "DIGITS", default_value = "000000000000", value_parser = parse_account)]
     pub sqs_account: String,
+    /// The files that protect the port.
+    #[command(flatten)]
+    pub files: SqsFiles,
+}
+
+/// The files that protect the port, which `trine up` takes too.
+#[derive(Clone, Debug, Default, PartialEq, Eq, clap::Args)]
+pub struct SqsFiles {
+    /// File with the access keys of SQS clients, which `trine access key` makes; it needs --access.
+    #[arg(long, env = "TRINE_ACCESS_KEYS", value_name = "FILE", requires = "access")]
+    pub access_keys: Option<PathBuf>,
+    /// PEM file with a public certificate and its key, or a folder of certbot or cert-manager; the SQS port then demands
+    /// TLS with it.
+    #[arg(long, env = "TRINE_SQS_CERTIFICATE", value_name = "PATH")]
+    pub sqs_certificate: Option<PathBuf>,
 }
 
 fn parse_url(text: &str) -> Result<String, String> {

@@ -19,6 +19,7 @@ pub mod request_memory;
 
 use std::collections::BTreeMap;
 use std::future::Future;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -84,7 +85,20 @@ pub struct Credentials<'a> {
     pub(crate) secret: Option<&'a [u8]>,
     /// Whether the protocol has always asked for the cluster's secret, so that every client needs it if there is one.
     pub(crate) is_asked: bool,
+    /// The signature of the request, in place of a secret.
+    pub(crate) signed: Option<Signed<'a>>,
 }
+
+/// A request's claim to be signed with an access key.
+pub(crate) struct Signed<'a> {
+    /// The id of the key.
+    pub(crate) key: &'a str,
+    /// Checks the signature against the key's secret. The client reads the error.
+    pub(crate) check: &'a dyn Fn(&str) -> Result<(), String>,
+}
+
+/// An identity's memory for requests. All its clients share it for as long as this value lives.
+pub type OwnMemory = Arc<dyn AsRef<RequestMemory> + Send + Sync>;
 
 /// One node, as its front ends see it. A trait, so that the front ends can be tested without a node behind them.
 pub trait Gateway: Clone + Send + Sync + 'static {
@@ -116,6 +130,13 @@ pub trait Gateway: Clone + Send + Sync + 'static {
     /// The memory that the requests and answers of this client may take; None if only the limit of the node counts.
     fn memory(&self) -> Option<RequestMemory> {
         None
+    }
+    /// The same for a client that is not admitted yet, because its signature covers a body that is still to come.
+    ///
+    /// # Errors
+    /// As [`Gateway::admit`].
+    fn memory_for(&self, _shown: &Credentials<'_>) -> Result<Option<OwnMemory>, Error> {
+        Ok(None)
     }
     /// Whether the client has reached its fair share of requests while others use the node too. Its next request should
     /// wait for an answer.

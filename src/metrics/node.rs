@@ -139,6 +139,8 @@ pub struct NodeMetrics {
     pub exposed: Gauge,
     /// Whether the certificates on disk cannot be used.
     pub certificates_unusable: Gauge,
+    /// The same for the public certificate of the SQS port.
+    pub sqs_certificate_unusable: Gauge,
     /// The same for the access file.
     pub access_file_unusable: Gauge,
 }
@@ -181,6 +183,7 @@ impl NodeMetrics {
             certificate_left_seconds,
             exposed: gauge("trine_exposed", &[]),
             certificates_unusable: gauge("trine_file_unusable", &["certificates"]),
+            sqs_certificate_unusable: gauge("trine_file_unusable", &["sqs_certificate"]),
             access_file_unusable: gauge("trine_file_unusable", &["access"]),
         }
     }

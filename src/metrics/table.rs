@@ -69,7 +69,7 @@ table! {
     "trine_ready" Gauge "boolean" [] "1 if the node can serve every kind of request, as /readyz reports.";
     "trine_certificate_left_seconds" Gauge "seconds" [] "Seconds until the node's certificate ends; infinite if it has none, negative if it has ended.";
     "trine_exposed" Gauge "boolean" [] "1 if a port off loopback does not demand TLS, unless the node has --insecure.";
-    "trine_file_unusable" Gauge "boolean" ["file"] "1 while the node cannot use a changed file and keeps the one before it, by file: certificates, access.";
+    "trine_file_unusable" Gauge "boolean" ["file"] "1 while the node cannot use a changed file and keeps the one before it, by file: certificates, sqs_certificate, access.";
     "trine_clock_pauses_total" Counter "pauses" [] "How often this node's wall clock went forward by itself: the machine was paused, or somebody set the clock.";
     "trine_connections" Gauge "connections" ["role"] "Open connections by role: client, peer.";
     "trine_refused_total" Counter "refusals" ["reason"] "Connections and requests refused before they reached a group.";

@@ -18,7 +18,7 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-use trine_protocol::ErrorCode;
+use trine_protocol::{Error, ErrorCode};
 
 use crate::gateway::connection_slots::{Full, Slot, Slots};
 use crate::gateway::{Gateway, keepalive, log_limit};
@@ -30,7 +30,7 @@ use super::io::WriteTimeout;
 use super::reply::outcome_of;
 use super::service::RestService;
 use super::socket::{self, ClientSocket, Watch};
-use super::{HEAD_BYTES_MAX, RestOptions, dispatch};
+use super::{HEAD_BYTES_MAX, dispatch, sqs};
 
 /// How long an evicted or revoked connection has to finish the answer that it is sending.
 const LAST_ANSWER_MAX: Duration = Duration::from_secs(1);
@@ -40,6 +40,8 @@ const KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
 /// Connections at a time that get the answer that there are too many; further ones are just closed, because answering
 /// costs memory too.
 const REFUSALS_MAX: usize = 64;
+/// How long a client of SQS that is not let in has for its request and the answer.
+const SQS_REFUSAL_MAX: Duration = Duration::from_secs(3);
 /// Time beyond the advertised keep-alive for which an idle connection stays open, so that a request that a client sends
 /// in the last moment still finds it open.
 const KEEP_ALIVE_GRACE_MS: u64 = 2_000;
@@ -81,7 +83,7 @@ async fn accept<G: Gateway>(
         match accepted {
             Ok((stream, address)) => match slots.take(address.ip()) {
                 Ok(slot) => drop(connections.spawn(connection(stream, service.clone(), stop.clone(), slot))),
-                Err(full) => refuse(stream, address.ip(), full, &refusals),
+                Err(full) => refuse(stream, address.ip(), full, &service, &refusals),
             },
             Err(error) => {
                 if let Some(suppressed) = log_limit::allow("HTTP accept failed") {
@@ -94,7 +96,13 @@ async fn accept<G: Gateway>(
 }
 
 /// Answers a connection above the limit. Does not wait if the socket's buffer cannot take the answer.
-fn refuse(mut stream: TcpStream, address: IpAddr, full: Full, refusals: &Arc<Semaphore>) {
+fn refuse<G: Gateway>(
+    mut stream: TcpStream,
+    address: IpAddr,
+    full: Full,
+    service: &Arc<RestService<G>>,
+    refusals: &Arc<Semaphore>,
+) {
     metrics::node().refuse(match full {
         Full::Node => Refused::TooManyConnections,
         Full::Address => Refused::TooManyFromAddress,
@@ -104,14 +112,38 @@ fn refuse(mut stream: TcpStream, address: IpAddr, full: Full, refusals: &Arc<Sem
         tracing::warn!(%address, suppressed, "an HTTP connection was refused: {why}");
     }
     let Ok(permit) = Arc::clone(refusals).try_acquire_owned() else { return };
+    let service = Arc::clone(service);
     tokio::spawn(async move {
-        let told = async {
-            stream.write_all(refusal("503 Service Unavailable", why).as_bytes()).await?;
-            stream.shutdown().await
-        };
-        drop(tokio::time::timeout(Duration::from_secs(1), told).await);
+        if service.options().sqs.is_none() {
+            let told = async {
+                stream.write_all(refusal("503 Service Unavailable", why).as_bytes()).await?;
+                stream.shutdown().await
+            };
+            drop(tokio::time::timeout(Duration::from_secs(1), told).await);
+        } else if let Ok(Some((stream, _, _watch))) =
+            tokio::time::timeout(SQS_REFUSAL_MAX, enter(stream, &service)).await
+        {
+            refuse_sqs(stream, &service, Error::new(ErrorCode::TooManyConnections, why)).await;
+        }
         drop(permit);
     });
+}
+
+/// Reads one request, because its protocol and its action decide the form of a refusal.
+async fn refuse_sqs<G: Gateway>(stream: Stream<ClientSocket>, service: &RestService<G>, error: Error) {
+    let answer = service_fn(|request| {
+        let reply = sqs::refuse(service, request, error.clone());
+        async { Ok::<_, Infallible>(reply.await.into_response()) }
+    });
+    let connection = http().keep_alive(false).serve_connection(TokioIo::new(stream), answer);
+    drop(tokio::time::timeout(SQS_REFUSAL_MAX, connection).await);
+}
+
+fn http() -> http1::Builder {
+    let mut builder = http1::Builder::new();
+    // The socket limits the time for a head, because hyper has one limit for a head and for a rest between two requests.
+    builder.header_read_timeout(None).half_close(true).max_buf_size(HEAD_BYTES_MAX);
+    builder
 }
 
 fn reason(full: Full) -> &'static str {
@@ -137,7 +169,11 @@ fn refusal(status: &str, why: &str) -> String {
 }
 
 /// Lets a connection in, with TLS if it begins with it. One that is refused hears why.
-async fn enter(stream: TcpStream, options: &RestOptions) -> Option<(Stream<ClientSocket>, Proof, Watch)> {
+async fn enter<G: Gateway>(
+    stream: TcpStream,
+    service: &RestService<G>,
+) -> Option<(Stream<ClientSocket>, Proof, Watch)> {
+    let options = service.options();
     let head_max = Duration::from_millis(options.head_ms_max);
     let rest_max = Duration::from_millis(options.keep_alive_ms + KEEP_ALIVE_GRACE_MS);
     let first = options.door.look(&stream, head_max).await;
@@ -161,7 +197,11 @@ async fn enter(stream: TcpStream, options: &RestOptions) -> Option<(Stream<Clien
         },
     };
     metrics::node().refuse(Refused::Unauthenticated);
-    turn_away(stream, &refusal(status, &why)).await;
+    match options.sqs {
+        // Boxed, so that the future of a connection stays small.
+        Some(_) => Box::pin(refuse_sqs(stream, service, Error::new(ErrorCode::Forbidden, why))).await,
+        None => turn_away(stream, &refusal(status, &why)).await,
+    }
     None
 }
 
@@ -186,7 +226,7 @@ async fn connection<G: Gateway>(stream: TcpStream, service: Arc<RestService<G>>,
     let evicted = slot.evicted();
     let entered = tokio::select! {
         biased;
-        entered = enter(stream, &options) => entered,
+        entered = enter(stream, &service) => entered,
         () = stop.cancelled() => None,
         () = evicted.cancelled() => None,
     };
@@ -215,14 +255,7 @@ async fn connection<G: Gateway>(stream: TcpStream, service: Arc<RestService<G>>,
             Ok::<_, Infallible>(response)
         }
     });
-    let connection = http1::Builder::new()
-        // The socket limits the time for a head, because hyper has one limit for a head and for a rest between two
-        // requests.
-        .header_read_timeout(None)
-        .half_close(true)
-        .max_buf_size(HEAD_BYTES_MAX)
-        .serve_connection(io, answer);
-    let mut connection = pin!(connection);
+    let mut connection = pin!(http().serve_connection(io, answer));
     let served = async {
         tokio::select! {
             ended = connection.as_mut() => return ended,

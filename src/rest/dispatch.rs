@@ -123,7 +123,7 @@ fn admit<G: Gateway>(
     let given = authorization::read(&head.headers);
     let name = given.as_ref().and_then(|given| given.name.as_deref());
     let secret = given.as_ref().map(|given| given.secret.as_slice());
-    admit_as(service, came, &Credentials { proof: &came.proof, name, secret, is_asked: false })
+    admit_as(service, came, &Credentials { proof: &came.proof, name, secret, is_asked: false, signed: None })
 }
 
 /// Checks the name under which the request has reached this node.
@@ -391,8 +391,8 @@ fn pairs(query: &str) -> Result<BTreeMap<String, String>, Problem> {
     Ok(pairs)
 }
 
-/// Checks a request without a connection and a node: for [`inputs`](crate::inputs).
-pub(super) fn read(bytes: &[u8]) {
+/// The head and the body in a fuzzer's input. None if hyper would refuse it.
+pub(super) fn split(bytes: &[u8]) -> Option<(Parts, &[u8])> {
     let end = bytes.windows(2).position(|two| two == b"\n\n").unwrap_or(bytes.len());
     let (head, body) = (String::from_utf8_lossy(&bytes[..end]), bytes.get(end + 2..).unwrap_or_default());
     let mut lines = head.lines();
@@ -401,8 +401,12 @@ pub(super) fn read(bytes: &[u8]) {
     let request = headers.fold(Request::builder().method(method).uri(target), |request, (name, value)| {
         request.header(name.trim(), value.trim())
     });
-    // Hyper refuses what it cannot read.
-    let Ok((head, ())) = request.body(()).map(Request::into_parts) else { return };
+    request.body(body).map(Request::into_parts).ok()
+}
+
+/// Checks a request without a connection and a node, for the fuzzer.
+pub(super) fn read(bytes: &[u8]) {
+    let Some((head, body)) = split(bytes) else { return };
     drop(authorization::read(&head.headers));
     drop((host::check(&head.headers, &[]), origin::check(&head.headers, &[])));
     let Ok(text) = encoding::text(body, &head.headers) else { return };

@@ -184,3 +184,18 @@ async fn probes_need_no_tls_at_an_address_for_health() {
         shutdown.cancel();
     }
 }
+
+#[tokio::test]
+async fn a_receive_of_sqs_above_the_limit_of_connections_gets_an_empty_answer() {
+    let sqs = Some(Arc::new(super::sqs::Endpoint::new("0".repeat(12), None)));
+    let (address, shutdown) = start_with("", RestOptions { sqs, connections_max: 0, ..RestOptions::default() }).await;
+    for (headers, body, status, words) in [
+        ("x-amz-target: AmazonSQS.ReceiveMessage\r\n", "{}", 200, "{}"),
+        ("", "Action=ReceiveMessage", 200, "<ReceiveMessageResult>"),
+        ("", "Action=SendMessage", 503, "<Code>RequestThrottled</Code>"),
+    ] {
+        let answer = ask(address, "POST", "/", headers, body).await;
+        assert!(answer.status == status && answer.text().contains(words), "{}", answer.text());
+    }
+    shutdown.cancel();
+}

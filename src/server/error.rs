@@ -35,6 +35,12 @@ pub enum ServeError {
     /// The access file is wrong.
     #[error("--access {0}")]
     Access(String),
+    /// The file of the access keys is wrong.
+    #[error("{0}")]
+    Keys(String),
+    /// The public certificate cannot be used.
+    #[error("--sqs-certificate {0}")]
+    Public(String),
     /// `--main-memory` is not the URL of a Redis.
     #[error("--main-memory: {0}")]
     MainMemory(String),

@@ -57,10 +57,11 @@ impl Ports {
         Ok(ports)
     }
 
-    /// The bound addresses for clients, for peers and for HTTP. The configuration may give only host names.
-    pub(super) fn addresses(&self) -> [String; 3] {
+    /// The bound addresses for clients, for peers, for HTTP and for SQS. The configuration may give only host names.
+    pub(super) fn addresses(&self) -> [String; 4] {
         let bound = |port: &TcpListener| port.local_addr().map(|address| address.to_string()).unwrap_or_default();
-        [bound(&self.client), bound(&self.peer), self.http.iter().map(bound).collect::<Vec<_>>().join(" ")]
+        let sqs = self.sqs.as_ref().map(bound).unwrap_or_default();
+        [bound(&self.client), bound(&self.peer), self.http.iter().map(bound).collect::<Vec<_>>().join(" "), sqs]
     }
 
     /// Names the ports that only this machine can reach, although the configuration seems meant for others.
@@ -71,8 +72,9 @@ impl Ports {
             ("--listen-peer", &config.listen_peer, &self.peer, has_far_peers),
         ];
         let http = config.listen_http.iter().zip(&self.http).map(|(given, port)| ("--listen-http", given, port, false));
+        let sqs = config.sqs.listen_sqs.iter().zip(&self.sqs).map(|(given, port)| ("--listen-sqs", given, port, false));
         let (mut addresses, mut flags) = (Vec::new(), Vec::new());
-        for (flag, given, port, is_for_others) in named.into_iter().chain(http) {
+        for (flag, given, port, is_for_others) in named.into_iter().chain(http).chain(sqs) {
             let Ok(bound) = port.local_addr() else { continue };
             if bound.ip().to_canonical().is_loopback() && (is_for_others || !given.is_loopback()) {
                 addresses.push(if given.is_loopback() {
@@ -108,24 +110,26 @@ async fn bind(address: &Address, what: &'static str) -> Result<TcpListener, Cann
 pub(super) struct Connections {
     /// Of the native protocol.
     pub(super) native: usize,
+    /// Of HTTP, and as many again of SQS.
     pub(super) http: usize,
 }
 
 impl Connections {
     /// As many connections as fit beside the node's own files, under a limit of `files`.
-    fn within(files: u64) -> Self {
+    fn within(files: u64, has_sqs: bool) -> Self {
         let most = Self { native: CLIENT_CONNECTIONS_MAX, http: rest::CONNECTIONS_MAX };
         let left = usize::try_from(files.saturating_sub(OWN_FILES.min(files / 2))).unwrap_or(usize::MAX);
-        if left >= most.native + most.http {
+        let services = 1 + usize::from(has_sqs);
+        if left >= most.native + services * most.http {
             return most;
         }
-        Self { native: left * 3 / 4, http: left / 4 }
+        Self { native: left * 3 / (3 + services), http: left / (3 + services) }
     }
 }
 
 /// Raises the limit of open files, usually 1,024, to the highest value that the system allows. Returns the connections
 /// that fit into the limit: if clients could take all descriptors, the node could not open its own files.
-pub(super) fn raise_open_files() -> Connections {
+pub(super) fn raise_open_files(has_sqs: bool) -> Connections {
     let limit = getrlimit(Resource::Nofile);
     let raised = Rlimit { current: limit.maximum, maximum: limit.maximum };
     let mut files = raised.current;
@@ -133,7 +137,7 @@ pub(super) fn raise_open_files() -> Connections {
         tracing::warn!(limit = ?limit.current, "cannot raise the limit of open files");
         files = limit.current;
     }
-    Connections::within(files.unwrap_or(u64::MAX))
+    Connections::within(files.unwrap_or(u64::MAX), has_sqs)
 }
 
 #[cfg(test)]
@@ -170,11 +174,13 @@ mod tests {
     #[test]
     fn connections_leave_files_to_the_node() {
         let most = Connections { native: 16_256, http: 5_120 };
-        assert_eq!([Connections::within(u64::MAX), Connections::within(23_424)], [most; 2]);
-        for files in [0, 256, 1_024, 4_096, 20_000, 23_000] {
-            let Connections { native, http } = Connections::within(files);
-            assert!((native + http) as u64 <= files - OWN_FILES.min(files / 2), "{files}");
+        assert_eq!([Connections::within(28_544, true), Connections::within(23_424, false)], [most; 2]);
+        for files in [0, 256, 1_024, 4_096, 20_000, 23_000, 28_543, u64::MAX] {
+            for services in [1, 2] {
+                let Connections { native, http } = Connections::within(files, services == 2);
+                assert!((native + services * http) as u64 <= files - OWN_FILES.min(files / 2), "{files}");
+            }
         }
-        assert_eq!(Connections::within(20_000), Connections { native: 13_464, http: 4_488 });
+        assert_eq!(Connections::within(20_000, false), Connections { native: 13_464, http: 4_488 });
     }
 }

@@ -34,7 +34,7 @@ use crate::config::{ServeConfig, TlsMode};
 use crate::gateway::request_memory::RequestMemory;
 use crate::metrics;
 use crate::rest;
-use crate::tls::{Dialer, Door, Port, Tls};
+use crate::tls::{Dialer, Door, Port, Public, Tls};
 use crate::transport::peer::Arrivals;
 use crate::transport::{NodeIdentity, Outbox, Permits, listener, peer, session};
 
@@ -71,7 +71,7 @@ const AGE_INTERVAL: Duration = Duration::from_secs(10);
 /// # Errors
 /// If the node cannot start. After a later error the process exits.
 pub async fn run(config: ServeConfig, shutdown: CancellationToken) -> Result<(), ServeError> {
-    let connections = raise_open_files();
+    let connections = raise_open_files(config.sqs.listen_sqs.is_some());
     let tls = match &config.tls_dir {
         Some(path) => Tls::read(path, config.node).map_err(ServeError::Tls)?,
         None => Tls::default(),
@@ -79,9 +79,11 @@ pub async fn run(config: ServeConfig, shutdown: CancellationToken) -> Result<(),
     let open = |path: &PathBuf| Access::open(path.clone(), config.credentials.clone());
     let access = config.access.as_ref().map(open).transpose().map_err(ServeError::Access)?;
     let access = access.unwrap_or_else(|| Access::of_proof(config.credentials.clone()));
-    let tls = tls.heeding(access.listed());
+    let access = access.with_keys(config.sqs.files.access_keys.clone()).map_err(ServeError::Keys)?;
+    let public = config.sqs.files.sqs_certificate.as_deref().map(Public::read).transpose();
+    let tls = tls.heeding(access.listed()).with_public(public.map_err(ServeError::Public)?);
     let ports = Ports::bind(&config).await?;
-    let [client, peer, http] = ports.addresses();
+    let [client, peer, http, sqs] = ports.addresses();
     let task_config = config.clone();
     let opened =
         tokio::task::spawn_blocking(move || start::open(&task_config)).await.expect("opening does not panic")?;
@@ -93,6 +95,7 @@ pub async fn run(config: ServeConfig, shutdown: CancellationToken) -> Result<(),
         %client,
         %peer,
         http,
+        sqs = Some(sqs).filter(|address| !address.is_empty()),
         "serving"
     );
     systemd::notify(systemd::READY);
@@ -264,7 +267,7 @@ impl Node {
             door: node.doors.http.clone(),
             ..http_options(config, connections)
         };
-        node.serve_sqs(config, ports.sqs, &access, &options);
+        node.serve_sqs(config, tls, ports.sqs, &access, &options);
         node.move_messages(&access);
         node.serve_http(ports.http, ports.metrics, node.gate(&access, config.tls_http), options);
         node.peer_tasks.spawn(follow(access, close()));
@@ -317,14 +320,23 @@ impl Node {
     fn serve_sqs(
         &self,
         config: &ServeConfig,
+        tls: &Tls,
         port: Option<TcpListener>,
         access: &Arc<Access>,
         options: &rest::RestOptions,
     ) {
         let Some(port) = port else { return };
         let endpoint = rest::sqs::Endpoint::new(config.sqs.sqs_account.clone(), config.sqs.sqs_url.clone());
-        let options =
-            rest::RestOptions { sqs: Some(Arc::new(endpoint)), allow_foreign_hosts: false, ..options.clone() };
+        let options = rest::RestOptions {
+            sqs: Some(Arc::new(endpoint)),
+            allow_foreign_hosts: false,
+            door: Door::new(tls, config.tls_sqs(), Port::Sqs),
+            ..options.clone()
+        };
+        if let Some(public) = tls.public() {
+            self.peer_tasks.spawn(Arc::clone(public).watch(self.stages.close_peers.clone()));
+        }
+        // A public certificate only encrypts. Whether a client has to prove anything is as for HTTP.
         let gate = self.gate(access, config.tls_http);
         self.client_tasks.spawn(rest::serve(vec![port], gate, options, self.stages.close_clients.clone()));
     }

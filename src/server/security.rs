@@ -38,6 +38,7 @@ impl Protection {
         // The bound addresses count, because a host name may resolve to loopback.
         let http = ports.http.iter().map(|listener| (Port::Http, listener));
         let all = [(Port::Peer, &ports.peer), (Port::Client, &ports.client)].into_iter().chain(http);
+        let all = all.chain(ports.sqs.iter().map(|listener| (Port::Sqs, listener)));
         let bound: Vec<_> = all.filter_map(|(port, listener)| Some((port, listener.local_addr().ok()?))).collect();
         Self {
             warning: warning(config, &bound),
@@ -56,9 +57,11 @@ impl Protection {
 
     pub(super) fn status(&self) -> Security {
         let access = self.access.as_ref().and_then(|access| access.complaint());
+        let public = self.tls.public().and_then(|public| public.complaint());
         let notices = [
             access.map(|why| format!("has refused its access file, and keeps the one before it: {why}")),
             self.tls.complaint().map(|why| format!("has refused its certificates, and keeps those before them: {why}")),
+            public.map(|why| format!("cannot use the files of --sqs-certificate: {why}")),
             self.has_empty_secret.then(|| EMPTY_SECRET.to_owned()),
         ];
         Security {
@@ -96,7 +99,10 @@ fn warning(config: &ServeConfig, bound: &[(Port, SocketAddr)]) -> Option<String>
         let (flag, mode) = match port {
             Port::Peer => ("--tls-peer demand", config.tls_peer),
             Port::Client => ("--tls-client demand", config.tls_client),
-            Port::Http => ("--tls-http demand", config.tls_http),
+            // A public certificate encrypts, and keeps nobody out.
+            Port::Sqs if config.sqs.files.sqs_certificate.is_some() && config.access.is_some() => continue,
+            Port::Sqs if config.sqs.files.sqs_certificate.is_some() => ("--access", config.tls_http),
+            Port::Http | Port::Sqs => ("--tls-http demand", config.tls_http),
         };
         if config.insecure || mode == TlsMode::Demand || address.ip().to_canonical().is_loopback() {
             continue;
@@ -117,7 +123,7 @@ fn warning(config: &ServeConfig, bound: &[(Port, SocketAddr)]) -> Option<String>
     }
     let (_, worst) = harms.into_iter().min()?;
     flags.dedup();
-    let certificates = if config.tls_dir.is_some() { "" } else { "--tls-dir and " };
+    let certificates = if config.tls_dir.is_some() || flags == ["--access"] { "" } else { "--tls-dir and " };
     Some(format!("{worst}: set {certificates}{}, or --insecure if this is meant", flags.join(" ")))
 }
 
@@ -148,12 +154,15 @@ mod tests {
             ("--tls-dir d", all, "set --tls-peer demand --tls-client demand --tls-http demand, or"),
             ("--credentials s", all, "can read, change and delete all data: set --tls-dir and"),
             ("--credentials s", &all[..2], "the secret too"),
+            ("--access f", &[Port::Sqs], "in clear"),
+            ("--sqs-certificate c", &[Port::Sqs], "all data: set --access, or"),
             ("--access f", &all[1..], "access file"),
             ("--tls-dir d --tls-peer demand --tls-client demand", all, "set --tls-http demand, or"),
         ] {
             let warning = warned(flags, ports, "0.0.0.0:1").unwrap();
             assert!(warning.contains(words), "{flags}: {warning}");
         }
+        assert_eq!(warned("--sqs-certificate c --access f", &[Port::Sqs], "[::]:1"), None);
         let closed = "--tls-dir d --tls-peer demand --tls-client demand --tls-http demand";
         for (flags, address) in [("", "127.0.0.1:1"), ("", "[::1]:1"), ("--insecure", "[::]:1"), (closed, "[::]:1")] {
             assert_eq!(warned(flags, all, address), None, "{flags} on {address}");

@@ -29,6 +29,8 @@ pub enum Port {
     Client,
     /// Clients of HTTP.
     Http,
+    /// Clients of SQS.
+    Sqs,
 }
 
 /// The entrance of a port. By default it accepts every plain connection, and no TLS.
@@ -96,8 +98,12 @@ impl Door {
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
-        let loaded = self.tls.loaded().ok_or(io::ErrorKind::Unsupported)?;
-        let acceptor = if self.port == Port::Http { &loaded.http } else { &loaded.native };
+        let acceptor = match (self.port, self.tls.public(), self.tls.loaded()) {
+            (Port::Sqs, Some(public), _) => public.acceptor(),
+            (Port::Sqs | Port::Http, _, Some(loaded)) => loaded.http.clone(),
+            (Port::Peer | Port::Client, _, Some(loaded)) => loaded.native.clone(),
+            (_, _, None) => return Err(io::ErrorKind::Unsupported.into()),
+        };
         // Boxed, so that the future of a plain connection stays small.
         let stream = Box::pin(acceptor.accept(stream)).await?;
         Ok(match self.judge(stream.get_ref().1.peer_certificates().unwrap_or_default()) {

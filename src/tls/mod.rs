@@ -25,6 +25,7 @@ mod dialer;
 mod door;
 mod listed;
 mod proof;
+mod public;
 mod stream;
 
 use std::fmt;
@@ -47,6 +48,7 @@ pub use stream::{Secured, Socket, Stream};
 pub(crate) use door::{First, PLAIN_REFUSED};
 pub(crate) use listed::{Listed, Lists, Owner, Pass, Witness, key_digest, withdrawal};
 pub(crate) use proof::Proof;
+pub(crate) use public::Public;
 
 /// Time between two reads of the files. Their contents are compared, because their timestamps are unreliable. A
 /// change counts at the second read that finds it: half a file may be valid, and lack an authority.
@@ -57,6 +59,8 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 pub struct Tls {
     source: Option<Arc<Source>>,
     listed: Listed,
+    /// The certificate of the SQS port, if that has one of its own.
+    public: Option<Arc<Public>>,
 }
 
 struct Source {
@@ -89,12 +93,20 @@ impl Tls {
             .and_then(|files| Loaded::new(files, node).map_err(|why| format!("{}: {why}", path.display())))?;
         let source =
             Source { path: path.to_owned(), node, loaded: RwLock::new(Arc::new(loaded)), complaint: Mutex::default() };
-        Ok(Self { source: Some(Arc::new(source)), listed: Listed::default() })
+        Ok(Self { source: Some(Arc::new(source)), ..Self::default() })
     }
 
     /// Applies the lists of the node's access file to these certificates.
     pub(crate) fn heeding(self, listed: Listed) -> Self {
         Self { listed, ..self }
+    }
+
+    pub(crate) fn with_public(self, public: Option<Arc<Public>>) -> Self {
+        Self { public, ..self }
+    }
+
+    pub(crate) fn public(&self) -> Option<&Arc<Public>> {
+        self.public.as_ref()
     }
 
     fn loaded(&self) -> Option<Arc<Loaded>> {

@@ -138,13 +138,14 @@ fn nodes_have_a_volume_and_ports_of_their_own_and_wait_for_redis() {
         assert_eq!(at(environment, "TRINE_ENDPOINTS").as_str(), Some(&own[..]));
         let members = at(environment, "TRINE_MEMBERS").as_str().unwrap_or_default();
         assert!(members.contains(&format!("{name},{own},{name}:{}", 4201 + index)), "{members}");
-        for base in [4101, 7000, 8000, 9000] {
+        assert_eq!(at(environment, "TRINE_LISTEN_SQS").as_str(), Some(&format!("0.0.0.0:{}", 9324 + index)[..]));
+        for base in [4101, 7000, 8000, 9000, 9324] {
             let port = format!("127.0.0.1:{0}:{0}", base + index);
             assert!(words(at(service, "ports")).contains(&port.as_str()), "{name} does not publish {port}");
             ports.insert(port);
         }
     }
-    assert_eq!(ports.len(), 12);
+    assert_eq!(ports.len(), 15);
     let load = &compose["services"]["load"];
     assert_eq!(keys(at(load, "depends_on")), BTreeSet::from(["node1", "node2", "node3"]));
 }

@@ -1,6 +1,6 @@
 //! Port offsets that no other test uses at the same time, in this process or in another one.
 //!
-//! A cluster at offset `o` listens on five families of ports: node 1 on `family + o`, node 2 on the port after it, and
+//! A cluster at offset `o` listens on six families of ports: node 1 on `family + o`, node 2 on the port after it, and
 //! so on. Two offsets are safe together if their difference is not the difference of two families. That holds for the
 //! multiples of ten inside one block of ninety. A process owns a block while it holds the block's guard port, so two
 //! test runs on one machine stay apart.
@@ -20,9 +20,11 @@ pub const CACHE_HTTP: u16 = 7000;
 pub const QUEUE_HTTP: u16 = 8000;
 /// HTTP port of node 1 that users of locks know. The nodes tell it to each other as theirs.
 pub const LOCK_HTTP: u16 = 9000;
+/// Port of node 1 for SQS.
+pub const SQS: u16 = 9324;
 
 /// Every family of ports.
-pub const FAMILIES: [u16; 5] = [CLIENT, PEER, CACHE_HTTP, QUEUE_HTTP, LOCK_HTTP];
+pub const FAMILIES: [u16; 6] = [CLIENT, PEER, CACHE_HTTP, QUEUE_HTTP, LOCK_HTTP, SQS];
 /// Nodes that a cluster may have before its ports meet those of the next offset.
 pub const NODES_MAX: u16 = 7;
 
@@ -32,7 +34,7 @@ const OFFSETS_PER_BLOCK: u16 = 9;
 const GUARD: u16 = 13_000;
 /// The first offset of each block. All ports stay below 32,768, from which on Linux takes the ports of outgoing
 /// connections.
-const BLOCKS: [u16; 10] = [10_000, 10_200, 10_400, 10_600, 10_800, 20_000, 20_200, 20_400, 20_600, 20_800];
+const BLOCKS: [u16; 10] = [10_000, 10_210, 10_420, 10_630, 10_840, 20_000, 20_210, 20_420, 20_630, 20_840];
 
 /// The block of this process.
 struct Block {
@@ -130,10 +132,11 @@ mod tests {
     }
 
     #[test]
-    fn no_two_clusters_of_one_process_meet() {
+    fn no_two_clusters_meet() {
         let offsets: Vec<PortOffset> = (0..OFFSETS_PER_BLOCK).map(|_| PortOffset::take()).collect();
-        let ports = offsets.iter().flat_map(|offset| {
-            FAMILIES.iter().flat_map(move |family| (0..NODES_MAX).map(move |node| family + offset.get() + node))
+        let all = BLOCKS.iter().flat_map(|first| offsets.iter().map(move |it| it.get() - block().first + first));
+        let ports = all.flat_map(|offset| {
+            FAMILIES.iter().flat_map(move |family| (0..NODES_MAX).map(move |node| family + offset + node))
         });
         let mut ports: Vec<u16> = ports.collect();
         let count = ports.len();

@@ -19,8 +19,38 @@ const PEER: u8 = 10;
 /// The files of the messages that belong to no command.
 const GOLDEN_FRAMES: [&str; 2] = ["frames", "handshake"];
 
+/// When botocore 1.45 signed [`SIGNED`] and [`PRESIGNED`], with the secret `sesame`.
+pub const SIGNED_AT_SECONDS: u64 = 1_767_323_045;
+/// A request of SQS with its signature in a header.
+pub const SIGNED: &str = "POST /\nhost: localhost:9324\nx-amz-target: AmazonSQS.ListQueues\nx-note: a   b\n\
+    x-amz-date: 20260102T030405Z\nauthorization: AWS4-HMAC-SHA256 Credential=KEY/20260102/eu-west-1/sqs/aws4_request, \
+    SignedHeaders=host;x-amz-date;x-amz-target;x-note, \
+    Signature=d17d917d05cd4fa55acc7c7b5a01153ba05d373372719c6313c57e3075f4a78d\n\n{}";
+/// One with its signature in the query string.
+pub const PRESIGNED: &str = "GET //0%200/q/?Action=SendMessage&MessageBody=%C3%B6%20%2B~%2A&A.1=&A=1\
+    &X-Amz-Algorithm=AWS4-HMAC-SHA256&X-Amz-Credential=KEY%2F20260102%2Feu-west-1%2Fsqs%2Faws4_request\
+    &X-Amz-Date=20260102T030405Z&X-Amz-Expires=3600&X-Amz-SignedHeaders=host\
+    &X-Amz-Signature=c60935cb79e7c405b71362680142af55b0fac5aa5701901ee5d0ae49e789c31f\nhost: localhost:9324\n\n";
+
 /// One sample for each reader that the golden messages have nothing for.
-const OTHERS: [(&str, &str); 8] = [
+const OTHERS: [(&str, &str); 14] = [
+    ("sqs", SIGNED),
+    ("sqs", PRESIGNED),
+    (
+        "sqs",
+        concat!(
+            "POST /\n\n",
+            r#"{"Entries":[{"Id":"a","MessageBody":"\u00f6","DelaySeconds":5,"MessageGroupId":"g","#,
+            r#""MessageAttributes":{"n":{"DataType":"Number.x","StringValue":"-1.5e3"}}}]}"#
+        ),
+    ),
+    (
+        "sqs",
+        "POST /\n\nMessageBody=a+%C3%B6&MessageAttribute.1.Name=b&MessageAttribute.1.Value.DataType=Binary\
+         &MessageAttribute.1.Value.BinaryValue=AAE%3D",
+    ),
+    ("sqs", "POST /?Action=CreateQueue\n\nAttribute.1.Name=DelaySeconds&Attribute.1.Value=5"),
+    ("access", "# keys\r\nbilling KEY1 sesame-sesame-sesame\n"),
     ("http", "GET /dequeue?queue=orders&visibility_ms=5\nhost: localhost:8000\nauthorization: Bearer trine_x\n\n"),
     (
         "http",

@@ -14,7 +14,7 @@ use crate::tls::Proof;
 use super::{Behind, rules};
 
 fn admit(access: &Arc<Access>, proof: &Proof, secret: &str) -> Option<Gate<Behind>> {
-    let shown = Credentials { proof, name: None, secret: Some(secret.as_bytes()), is_asked: true };
+    let shown = Credentials { proof, name: None, secret: Some(secret.as_bytes()), is_asked: true, signed: None };
     Gate::new(Behind::default(), Some(Arc::clone(access))).admit(&shown).ok().flatten()
 }
 

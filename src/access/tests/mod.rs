@@ -1,6 +1,7 @@
 //! Every command at the gate, with a node behind it that only counts the requests that pass.
 
 mod changes;
+mod keys;
 mod listing;
 mod sessions;
 
@@ -11,7 +12,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use trine_protocol::cluster::{ListRefusals, NodeStatus};
 use trine_protocol::needs::{Action, Need};
-use trine_protocol::queue::{Dequeue, Enqueue, Subscribe};
+use trine_protocol::queue::{Dequeue, Enqueue, QueueNames, RankQueues, Subscribe};
 use trine_protocol::{Command, Error, ErrorCode, Request, Response};
 use trine_testkit::samples::{grants, requests};
 
@@ -114,6 +115,14 @@ fn the_grant_for_backups_writes_dirty_lines_back_and_deletes_nothing() {
 }
 
 #[test]
+fn the_grant_for_a_queue_ranks_nothing_below_its_partitions() {
+    let gate = Gate::new(Behind::default(), Some(access("enforce", &["queue:look a".to_owned()])));
+    let names = [QueueNames::Whole("a".into()), QueueNames::Alone("a#1".into()), QueueNames::Whole("a#1".into())];
+    let codes = names.map(|names| call(&gate, RankQueues { within: Some(names), ..RankQueues::default() }.into()));
+    assert_eq!(codes, [ErrorCode::NotReady, ErrorCode::NotReady, ErrorCode::Forbidden]);
+}
+
+#[test]
 fn a_hit_needs_the_grant_for_its_key() {
     for (key, reaches) in [("own", 1), ("foreign", 0)] {
         let behind = Behind::default();
@@ -162,7 +171,13 @@ fn a_token_gives_the_rights_of_its_identity_as_long_as_the_file_says_so() {
     let access = Arc::new(Access::new(PathBuf::new(), Secret::default(), rules("enforce", "billing", &may)));
     let gate = Gate::new(Behind::default(), Some(Arc::clone(&access)));
     let admit = |name, secret: &'static str| {
-        gate.admit(&Credentials { proof: &Proof::Nothing, name, secret: Some(secret.as_bytes()), is_asked: true })
+        gate.admit(&Credentials {
+            proof: &Proof::Nothing,
+            name,
+            secret: Some(secret.as_bytes()),
+            is_asked: true,
+            signed: None,
+        })
     };
     let enqueue = || Request::from(Enqueue { queue: "orders".into(), ..Enqueue::default() });
     assert_eq!(call(&gate, enqueue()), ErrorCode::Forbidden, "nobody has said who it is");
@@ -183,7 +198,8 @@ fn the_secret_of_the_cluster_and_its_nodes_may_do_everything() {
     let secret = Secret::from("sesame".to_owned());
     let access = Arc::new(Access::new(PathBuf::new(), secret, rules("enforce", "anyone", &[])));
     let gate = Gate::new(Behind::default(), Some(access));
-    let admit = |proof: &Proof, secret| gate.admit(&Credentials { proof, name: None, secret, is_asked: true });
+    let admit =
+        |proof: &Proof, secret| gate.admit(&Credentials { proof, name: None, secret, is_asked: true, signed: None });
     let node = Proof::Node("node1".into());
     for (proof, secret) in [(&Proof::Nothing, Some(&b"sesame"[..])), (&node, None)] {
         let admitted = admit(proof, secret).unwrap().expect("there is a file");
@@ -198,7 +214,7 @@ fn the_secret_of_the_cluster_and_its_nodes_may_do_everything() {
 fn without_a_file_a_port_that_demands_proof_serves_whoever_gives_any() {
     let admit = |own: &str, proof: &Proof, secret: &'static str| {
         let access = Access::of_proof(Secret::from(own.to_owned()));
-        let shown = Credentials { proof, name: None, secret: Some(secret.as_bytes()), is_asked: true };
+        let shown = Credentials { proof, name: None, secret: Some(secret.as_bytes()), is_asked: true, signed: None };
         Gate::new(Behind::default(), Some(Arc::new(access))).admit(&shown).map(|gate| gate.expect("it judges"))
     };
     let (node, client) = (Proof::Node("node1".into()), Proof::Client("billing".into()));
@@ -272,7 +288,7 @@ fn a_changed_file_counts_once_nobody_writes_to_it() {
 /// The error for a client that presents these credentials to a node with the secret `own`; None if it is admitted.
 fn refusal(mode: &str, own: &str, proof: &Proof, secret: &str, is_asked: bool) -> Option<String> {
     let access = Access::new(PathBuf::new(), Secret::from(own.to_owned()), rules(mode, "billing", &[]));
-    let shown = Credentials { proof, name: None, secret: Some(secret.as_bytes()), is_asked };
+    let shown = Credentials { proof, name: None, secret: Some(secret.as_bytes()), is_asked, signed: None };
     access.judge(&shown).err().map(|error| error.message)
 }
 

@@ -97,7 +97,9 @@ impl Supervised {
         // Other users can read arguments, but not the environment. Inherited values must not count.
         command.env_remove("TRINE_MAIN_MEMORY").env_remove("TRINE_MAIN_MEMORY_FILE");
         // All nodes would listen on that address.
-        command.env_remove("TRINE_LISTEN_METRICS");
+        command.env_remove("TRINE_LISTEN_METRICS").env_remove("TRINE_LISTEN_SQS");
+        // Not a flag: the program may have been replaced by an older one, which would refuse that.
+        command.envs(self.node.sqs.map(|address| ("TRINE_LISTEN_SQS", address.to_string())));
         for variable in ["TRINE_TLS_DIR", "TRINE_TLS_PEER", "TRINE_TLS_CLIENT", "TRINE_TLS_HTTP"] {
             command.env_remove(variable);
         }

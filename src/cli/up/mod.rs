@@ -46,7 +46,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use trine_protocol::tls::Tls;
 
-use crate::config::{MEMORY_MB_MIN, Member, Secret, parse_host, parse_origin};
+use crate::config::{MEMORY_MB_MIN, Member, Secret, SqsFiles, parse_host, parse_origin};
 use crate::log_lines;
 
 use super::cert;
@@ -79,7 +79,7 @@ pub(super) struct UpArgs {
     /// Add this to every port.
     #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u16).range(0..=i64::from(PORT_OFFSET_MAX)))]
     pub(super) port_offset: u16,
-    /// Listen for clients and for HTTP on all network interfaces; by default, only programs of this machine reach the
+    /// Listen for clients, HTTP and SQS on all network interfaces; by default, only programs of this machine reach the
     /// nodes.
     #[arg(long, env = "TRINE_ALL_INTERFACES")]
     pub(super) all_interfaces: bool,
@@ -104,6 +104,12 @@ pub(super) struct UpArgs {
     /// File that says who may do what, see docs/grants.md; without one, every client may do everything.
     #[arg(long, env = "TRINE_ACCESS", value_name = "FILE")]
     pub(super) access: Option<PathBuf>,
+    /// The files that protect the ports for SQS.
+    #[command(flatten)]
+    pub(super) sqs: SqsFiles,
+    /// Do not serve SQS, and leave its ports to other programs.
+    #[arg(long)]
+    pub(super) no_sqs: bool,
     /// Redis that keeps the values of the cache, such as redis://127.0.0.1:6379/0; by default, the nodes keep them.
     #[arg(long, env = "TRINE_MAIN_MEMORY", hide_env_values = true, value_name = "URL", group = "redis")]
     pub(super) main_memory: Option<Secret>,
@@ -160,6 +166,8 @@ pub(super) fn members(path: &Path, nodes: u8, groups: u32) -> Vec<(Member, PathB
         http_origins: Vec::new(),
         http_hosts: Vec::new(),
         access: None,
+        sqs: SqsFiles::default(),
+        no_sqs: true,
         main_memory: None,
         main_memory_file: None,
         write_through: Vec::new(),
@@ -202,6 +210,7 @@ pub(super) async fn run(mut args: UpArgs) -> Result<Exit, Failure> {
     let mut signals = StopSignals::new().map_err(|error| failed(format!("cannot wait for signals: {error}")))?;
     let directory = directory.take()?;
     let mut plan = Plan::new(&args, directory.cluster_id());
+    ports::leave_out_taken_sqs(&mut plan).await;
     if args.secure {
         plan.tls = Some(make_certificates(&plan)?);
     }

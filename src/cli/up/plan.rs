@@ -1,5 +1,6 @@
 //! The addresses and arguments of every node.
 
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use trine_protocol::tls::Tls;
@@ -17,6 +18,10 @@ pub(super) const PORTS: [(&str, u16); 5] =
 pub(super) fn port(base: u16, number: u8, offset: u16) -> u16 {
     base + u16::from(number) + offset
 }
+
+/// The ports for SQS. Only three nodes have one: no other port of three nodes ends in these digits, so these meet none of
+/// another such cluster at any offset that is a multiple of ten.
+const SQS_PORTS: [u16; 3] = [9_324, 9_325, 9_326];
 
 const LOOPBACK: &str = "127.0.0.1";
 const ALL_INTERFACES: &str = "0.0.0.0";
@@ -45,6 +50,8 @@ pub(super) struct Node {
     pub(super) queue_http: String,
     pub(super) lock_http: String,
     pub(super) cache_http: String,
+    /// Where it listens for SQS, if it does.
+    pub(super) sqs: Option<SocketAddr>,
     /// The directory of this node, with its data in `data` and its log in `log`.
     pub(super) directory: PathBuf,
     /// The command line without the name of the program.
@@ -60,7 +67,21 @@ impl Node {
             PORTS.map(|(_, base)| address(port(base, number, args.port_offset)));
         let directory = args.data_dir.join(&name);
         let main_memory = args.main_memory.clone();
-        Self { name, client, peer, queue_http, lock_http, cache_http, directory, arguments: Vec::new(), main_memory }
+        let host = if args.all_interfaces { Ipv4Addr::UNSPECIFIED } else { Ipv4Addr::LOCALHOST };
+        let sqs = SQS_PORTS.get(usize::from(number - 1)).filter(|_| !args.no_sqs);
+        let sqs = sqs.and_then(|port| Some((host, port.checked_add(args.port_offset)?).into()));
+        Self {
+            name,
+            client,
+            peer,
+            queue_http,
+            lock_http,
+            cache_http,
+            sqs,
+            directory,
+            arguments: Vec::new(),
+            main_memory,
+        }
     }
 
     /// The value for `--member`. Of the three HTTP addresses it names the one for locks, because redirects lead there.
@@ -86,6 +107,7 @@ pub(super) struct Plan {
     port_offset: u16,
     all_interfaces: bool,
     secure: bool,
+    sqs_scheme: &'static str,
     /// The certificates of a client, once they are made.
     pub(super) tls: Option<Tls>,
 }
@@ -99,7 +121,8 @@ impl Plan {
         }
         let data_dir = args.data_dir.clone();
         let UpArgs { port_offset, all_interfaces, secure, .. } = *args;
-        Self { nodes, cluster_id, data_dir, port_offset, all_interfaces, secure, tls: None }
+        let sqs_scheme = if secure || args.sqs.sqs_certificate.is_some() { "https" } else { "http" };
+        Self { nodes, cluster_id, data_dir, port_offset, all_interfaces, secure, sqs_scheme, tls: None }
     }
 
     /// The text for when the cluster is ready: all addresses, and three commands to try.
@@ -125,6 +148,10 @@ impl Plan {
         let who = if self.secure { "  (with --cert, as below)" } else { "" };
         out += &format!("\n  console        {scheme}://{http}/console");
         out += &format!("\n  documentation  {scheme}://{http}/docs\n  metrics        {scheme}://{http}/metrics{who}\n");
+        let sqs = Vec::from_iter(self.nodes.iter().filter_map(|node| Some(format!(":{}", node.sqs?.port()))));
+        if !sqs.is_empty() {
+            out += &format!("  SQS            {}://{LOOPBACK}{}\n", self.sqs_scheme, sqs.join(" "));
+        }
         out += "\nTry, in another terminal:\n";
         let endpoints: Vec<&str> = self.nodes.iter().map(|node| node.client.as_str()).collect();
         if self.port_offset != 0 || count < 3 {
@@ -189,8 +216,12 @@ fn arguments(node: &Node, members: &[String], args: &UpArgs, cluster_id: u64) ->
     for host in &args.http_hosts {
         flag("--http-host", host);
     }
-    if let Some(access) = &args.access {
-        flag("--access", &access.to_string_lossy());
+    for (name, path) in [
+        ("--access", &args.access),
+        ("--access-keys", &args.sqs.access_keys),
+        ("--sqs-certificate", &args.sqs.sqs_certificate),
+    ] {
+        path.iter().for_each(|path| flag(name, &path.to_string_lossy()));
     }
     flag("--log-format", "text");
     if args.all_interfaces {
@@ -244,6 +275,17 @@ mod tests {
         let moved = super::tests::plan("--port-offset 100 --nodes 1");
         assert_eq!(moved.nodes[0].cache_http, "127.0.0.1:7100");
         assert!(moved.announcement().contains("TRINE_ENDPOINTS=127.0.0.1:4201\n"));
+    }
+
+    #[test]
+    fn three_nodes_serve_sqs_if_there_are_such_ports() {
+        assert!(plan("--nodes 5 --port-offset 10").announcement().contains("http://127.0.0.1:9334 :9335 :9336\n"));
+        assert_eq!(plan("--all-interfaces").nodes[1].sqs, "0.0.0.0:9325".parse().ok());
+        for options in ["--no-sqs", &format!("--port-offset {PORT_OFFSET_MAX}")] {
+            assert!(!plan(options).announcement().contains("SQS"), "{options}");
+        }
+        let mut others = PORTS.iter().flat_map(|(_, base)| (1..=3).map(|number| port(*base, number, 0)));
+        assert!(others.all(|other| SQS_PORTS.iter().all(|sqs| sqs % 10 != other % 10)));
     }
 
     #[test]

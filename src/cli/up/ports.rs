@@ -3,9 +3,9 @@
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, TcpListener};
 
-use super::plan::{PORTS, port};
+use super::plan::{PORTS, Plan, port};
 use super::{NODES_MAX, PORT_OFFSET_MAX};
-use crate::cli::{Exit, Failure};
+use crate::cli::{Exit, Failure, directory_lock, print_error};
 
 /// How many offsets (10, 20 and so on) are tried to find one to suggest.
 const SUGGESTIONS_MAX: u16 = 500;
@@ -37,6 +37,20 @@ pub(super) fn check(nodes: u8, offset: u16) -> Result<(), Failure> {
     };
     let line = format!("port {} for {} {why}{more}: {advice}", first.port, first.use_for);
     Err(Failure::new(Exit::Failed, line))
+}
+
+/// Lets each node start without SQS if that port is taken, as by ElasticMQ, and says so.
+pub(super) async fn leave_out_taken_sqs(plan: &mut Plan) {
+    let are_free = || plan.nodes.iter().filter_map(|node| node.sqs).all(|at| TcpListener::bind(at).is_ok());
+    directory_lock::wait_for_ports(are_free).await;
+    for node in &mut plan.nodes {
+        if let Some(address) = node.sqs
+            && let Err(why) = TcpListener::bind(address)
+        {
+            print_error(&format!("{} starts without SQS: port {} cannot be used: {why}", node.name, address.port()));
+            node.sqs = None;
+        }
+    }
 }
 
 /// Whether no port is in use.

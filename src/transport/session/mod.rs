@@ -107,7 +107,8 @@ pub async fn serve<G, S>(
     let changes = gateway.changes();
     let admitted = OnceLock::new();
     let admit = async |hello: &Hello, _: &Frame, welcome: Welcome| {
-        let shown = Credentials { proof: &proof, name: None, secret: Some(&hello.credentials), is_asked: true };
+        let shown =
+            Credentials { proof: &proof, name: None, secret: Some(&hello.credentials), is_asked: true, signed: None };
         let client = gateway.admit(&shown)?;
         if let Some(slot) = &mut slot {
             slot.confirm(client.as_ref().is_some_and(Gateway::administers))?;
