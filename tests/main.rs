@@ -14,6 +14,7 @@ mod fake;
 mod largest;
 mod metrics;
 mod rest;
+mod sqs;
 mod surface;
 mod tidy;
 mod torture;

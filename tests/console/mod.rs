@@ -3,21 +3,23 @@
 use std::path::Path;
 
 use sha2::{Digest, Sha256};
-use trine_testkit::cluster::Cluster;
-use trine_testkit::ports::QUEUE_HTTP;
+use trine_testkit::ports::{QUEUE_HTTP, SQS};
 use trine_testkit::sandbox::Sandbox;
 use trine_testkit::{process, python};
 
 use crate::TRINE;
+use crate::sqs::clients as sqs;
 
 /// Runs the scenarios of one file against node 1. They may kill node 3.
-fn browse(cluster: &mut Cluster, scenarios: &str) {
-    let addresses = [1, 2, 3].map(|node| format!("http://{}", cluster.sandbox.address(QUEUE_HTTP, node)));
+async fn browse(sandbox: &Sandbox, more: &[&str], scenarios: &str) {
+    let nodes = sqs::start(sandbox, more).await;
+    let addresses = [1, 2, 3].map(|node| format!("http://{}", sandbox.address(QUEUE_HTTP, node)));
     let ended = process::command_with_default_signals(python::with(&["playwright", "axe_playwright_python"]))
         .args(["-B", "-m", "unittest", scenarios])
         .current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/console"))
         .env("TRINE_URLS", addresses.join(","))
-        .env("TRINE_NODE3_PID", cluster.node(3).pid().as_raw_nonzero().to_string())
+        .env("TRINE_SQS_ADDRESS", sandbox.address(SQS, 2).to_string())
+        .env("TRINE_NODE3_PID", nodes[2].pid().as_raw_nonzero().to_string())
         .output()
         .expect("python3 starts");
     let printed = String::from_utf8_lossy(&ended.stderr);
@@ -27,7 +29,7 @@ fn browse(cluster: &mut Cluster, scenarios: &str) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs Chromium, and the Playwright that .ci/python installs"]
 async fn an_operator_uses_the_console() {
-    browse(&mut Cluster::start_in(Sandbox::busy(TRINE), &[]).await, "test_operator");
+    browse(&Sandbox::busy(TRINE), &[], "test_operator").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -47,5 +49,5 @@ async fn the_console_follows_the_grants_of_a_token() {
     ];
     let file = sandbox.folder().join("access.toml");
     std::fs::write(&file, identities.map(identity).concat()).unwrap();
-    browse(&mut Cluster::start_in(sandbox, &["--access", file.to_str().unwrap()]).await, "test_tokens");
+    browse(&sandbox, &["--access", file.to_str().unwrap()], "test_tokens").await;
 }

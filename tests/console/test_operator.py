@@ -1,6 +1,8 @@
 """An operator's tasks on a cluster without an access file. The tests run in the order of their names."""
 
 import contextlib
+import http.client
+import json
 import os
 import re
 import signal
@@ -47,6 +49,19 @@ class Operator(Browsing):
         self.node("queue/ack", queue="mail", receipt=self.node.take("mail")["receipt"])
         expect(self.main.locator("header").get_by_text("done", exact=True)).to_be_visible()
 
+    def test_a_message_from_sqs_shows_its_body_and_its_attributes(self) -> None:
+        self.node("queue/declare", queue="from-sqs", policy={})
+        self.addCleanup(self.node, "queue/delete", queue="from-sqs")
+        attributes = {"weight": {"DataType": "Number.kg", "StringValue": "12.75"}}
+        request = {"QueueUrl": "from-sqs", "MessageBody": "a parcel", "MessageGroupId": "north-depot", "MessageAttributes": attributes}
+        with contextlib.closing(http.client.HTTPConnection(os.environ["TRINE_SQS_ADDRESS"], timeout=70)) as connection:
+            connection.request("POST", "/", json.dumps(request), {"X-Amz-Target": "AmazonSQS.SendMessage"})
+            self.assertIn("MessageId", json.load(connection.getresponse()))
+        self.open("queues/from-sqs?state=ready")
+        self.main.get_by_role("link", name=re.compile("^Message ")).click()
+        for text in ["Number.kg", "weight", "12.75", "north-depot", "a parcel"]:
+            expect(self.main).to_contain_text(text)
+
     def test_dead_messages_are_retried_by_reason_and_purged_after_a_question(self) -> None:
         for reason in ["timeout", "timeout", "bad address"]:
             self.bury("hooks", reason)
@@ -79,6 +94,13 @@ class Operator(Browsing):
         self.button("Cancel").click()
         self.confirm("for good", "Cancel the message")
         self.assertEqual(self.node("queue/show", queue="clicks")["ready"], 0)
+
+    def test_a_queue_shows_its_attributes_and_links_to_its_dead_letter_queue(self) -> None:
+        self.node("queue/amend", queue="letters", settings={"dead_to": "lost-letters", "attributes": {"team": "<b>post</b>"}})
+        self.open("queues/letters")
+        expect(self.main).to_contain_text("<b>post</b>")
+        self.main.get_by_role("link", name="lost-letters").click()
+        expect(self.main.locator("h1")).to_have_text("lost-letters")
 
     def test_queues_are_filtered_sorted_and_paged_and_a_refresh_disturbs_nothing(self) -> None:
         for number in [*range(55), 7]:
