@@ -5,7 +5,8 @@
 //! promises, such as that no confirmed message is lost, and ends with exit code 1 if one was broken.
 //!
 //! `compare` runs the same work on Trine and on other systems in turn. `backlog` starts a cluster of its own and
-//! measures a deep queue. `judge` applies the checks to what other programs have recorded.
+//! measures a deep queue. `judge` applies the checks to what other programs have recorded. `sqs` compares the port for
+//! SQS with the native protocol.
 
 mod arguments;
 mod backlog;
@@ -25,6 +26,7 @@ mod progress;
 mod report;
 mod rest;
 mod schedule;
+mod sqs;
 mod tag;
 mod workload;
 
@@ -71,6 +73,8 @@ enum Command {
     Rest(RestCommand),
     /// The same work on Trine and on other systems, in turn.
     Compare(compare::Arguments),
+    /// The same batches over SQS, over the native protocol and on another server of SQS, in turn.
+    Sqs(sqs::Arguments),
     /// A deep queue: fill it, restart the cluster, drain it.
     Backlog(backlog::Arguments),
     /// Apply the checks of --verify to what other programs have recorded.
@@ -173,6 +177,7 @@ async fn run(command: &Command) -> Result<ExitCode, Failure> {
                 Ok(()) = tokio::signal::ctrl_c() => Ok(ExitCode::from(INTERRUPTED)),
             };
         }
+        Command::Sqs(arguments) => return sqs::main(arguments, run).await.map(|()| ExitCode::SUCCESS),
         Command::Judge(arguments) => history::main(arguments)?,
         Command::Backlog(arguments) => return backlog::main(arguments).await,
     };

@@ -6,6 +6,7 @@
 
 mod faults;
 mod generator;
+mod sqs;
 mod upgrades;
 mod verify;
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
 use hyper::client::conn::http1::{SendRequest, handshake};
-use hyper::header::{CONTENT_TYPE, HOST, HeaderValue};
+use hyper::header::{CONTENT_TYPE, HOST, HeaderMap, HeaderValue};
 use hyper::{Method, Request, StatusCode, Uri};
 use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
@@ -24,7 +24,7 @@ const RESPONSE_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// `host:port` of a service.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Address {
+pub(crate) struct Address {
     text: String,
     host: HeaderValue,
 }
@@ -35,7 +35,9 @@ impl FromStr for Address {
     /// Parses `host:port` and `http://host:port`.
     fn from_str(text: &str) -> Result<Self, String> {
         if text.starts_with("https://") {
-            return Err(format!("`{text}` needs TLS, which `rest` does not speak: give a port that takes plain HTTP"));
+            return Err(format!(
+                "`{text}` needs TLS, which this load does not speak: give a port that takes plain HTTP"
+            ));
         }
         let text = text.trim_start_matches("http://").trim_end_matches('/');
         let port = text.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());
@@ -52,14 +54,14 @@ impl Address {
 
 /// A response with its whole body.
 #[derive(Debug)]
-pub(super) struct Response {
+pub(crate) struct Response {
     pub(super) status: StatusCode,
-    pub(super) body: Bytes,
+    pub(crate) body: Bytes,
 }
 
 impl Response {
     /// Returns the response if its status is 2xx, and a failure otherwise.
-    pub(super) fn require_success(self) -> Result<Self, Failure> {
+    pub(crate) fn require_success(self) -> Result<Self, Failure> {
         if self.status.is_success() {
             return Ok(self);
         }
@@ -94,19 +96,30 @@ struct Connection {
 
 impl User {
     /// A user with a connection to each address.
-    pub(super) fn new(addresses: &[Address]) -> Self {
+    pub(crate) fn new(addresses: &[Address]) -> Self {
         let connection = |address: &Address| Connection { address: address.clone(), sender: Mutex::new(None) };
         Self { connections: addresses.iter().map(connection).collect() }
     }
 
     /// Sends a GET request on the `index`th connection.
     pub(super) async fn get(&self, index: usize, path: &'static str) -> Result<Response, Failure> {
-        self.request(index, Method::GET, path, Bytes::new()).await
+        self.request(index, Method::GET, path, HeaderMap::new(), Bytes::new()).await
     }
 
     /// Sends a POST request on the `index`th connection.
     pub(super) async fn post(&self, index: usize, path: &'static str, body: String) -> Result<Response, Failure> {
-        self.request(index, Method::POST, path, body.into()).await
+        self.post_with(index, path, HeaderMap::new(), body.into()).await
+    }
+
+    /// The same with more headers.
+    pub(crate) async fn post_with(
+        &self,
+        index: usize,
+        path: &'static str,
+        headers: HeaderMap,
+        body: Bytes,
+    ) -> Result<Response, Failure> {
+        self.request(index, Method::POST, path, headers, body).await
     }
 
     async fn request(
@@ -114,9 +127,10 @@ impl User {
         index: usize,
         method: Method,
         path: &'static str,
+        headers: HeaderMap,
         body: Bytes,
     ) -> Result<Response, Failure> {
-        match tokio::time::timeout(REQUEST_MAX, self.connections[index].request(method, path, body)).await {
+        match tokio::time::timeout(REQUEST_MAX, self.connections[index].request(method, path, headers, body)).await {
             Ok(result) => result,
             Err(_) => {
                 Err(Failure { name: "timeout", unknown: true, text: format!("no response within {REQUEST_MAX:?}") })
@@ -126,7 +140,13 @@ impl User {
 }
 
 impl Connection {
-    async fn request(&self, method: Method, path: &'static str, body: Bytes) -> Result<Response, Failure> {
+    async fn request(
+        &self,
+        method: Method,
+        path: &'static str,
+        headers: HeaderMap,
+        body: Bytes,
+    ) -> Result<Response, Failure> {
         // The sender is taken out for the whole request, so a request that is cancelled drops its connection with it.
         let mut kept = self.sender.lock().await;
         let mut sender = match kept.take() {
@@ -142,9 +162,10 @@ impl Connection {
         let mut request = Request::new(Full::new(body));
         *request.method_mut() = method;
         *request.uri_mut() = Uri::from_static(path);
+        *request.headers_mut() = headers;
         request.headers_mut().insert(HOST, self.address.host.clone());
         if has_body {
-            request.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+            request.headers_mut().entry(CONTENT_TYPE).or_insert(HeaderValue::from_static("application/json"));
         }
         let response = sender.send_request(request).await.map_err(cut_off)?;
         let status = response.status();

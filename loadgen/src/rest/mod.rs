@@ -21,7 +21,7 @@
 //! - With a pause of 0 the users do not hold the lock either.
 //! - In the open loop users do not pause: the timetable decides when a round begins.
 
-mod http;
+pub(crate) mod http;
 mod lock;
 mod queue;
 mod ring;
