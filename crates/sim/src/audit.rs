@@ -16,7 +16,7 @@ use super::network::NodeIndex;
 use super::outsider;
 use super::swarm::Swarm;
 use super::workload::queue::revive;
-use super::workload::{PlannedRequest, keys, name, verbs};
+use super::workload::{PlannedRequest, keys, moves, name, verbs};
 use trine_core::ids::{GroupId, Index};
 
 /// The visibility timeout while a queue is drained. If an answer is lost, its messages are delivered again after it.
@@ -115,7 +115,12 @@ impl Audit {
             let questions = verbs::queues(group).map(|queue| Question::Sample { queue }).collect();
             Task { place: up[0], group, questions }
         });
-        let tasks = reads.chain(drains).chain(shared).chain(probes).chain(samples).collect();
+        let moved = moves::QUEUES.into_iter().filter(|_| swarm.moves).map(|(queue, group)| Task {
+            place: up[0],
+            group,
+            questions: vec![Question::Sample { queue: queue.to_owned() }],
+        });
+        let tasks = reads.chain(drains).chain(shared).chain(probes).chain(samples).chain(moved).collect();
         Self { tasks, begun_us, ends: BTreeMap::new() }
     }
 

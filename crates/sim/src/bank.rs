@@ -92,6 +92,12 @@ bank! {
     StaleReceiptTaken 0 10 busy_queues "bullmq 3183: the stalled worker and its replacement both finish";
     BatchHalfDone 0 10 batches "a batch that fails half-way and reports that nothing was done";
     BatchesForgottenAtRestart 16 10 batches "an index in memory that a restart does not rebuild";
+    QueueNotDemanded 0 10 moves "a check before the command, which a deletion overtakes";
+    RunOutOfOrder 0 10 steady_moves "a batch that is gathered from the wrong end";
+    KeyTakenBackLate 0 10 steady_moves "a heartbeat after the timeout gives a group two consumers";
+    ChangedAttemptRepeated 0 10 steady_moves "SQS repeats an attempt only while none of its messages has changed";
+    RemovedWithoutCopy 0 10 moves "dead letters that are sent without a confirmation";
+    DedupOutlivesDeletion 0 10 moves "a queue that is made again confirms a message and drops it";
     DeliveredEarly 0 10 busy_queues "pulsar 22716: delays that are lost with the broker";
     KeyOrderIgnored 1 10 busy_queues "nats-server 2043: no order per key";
     DeliveriesNotCounted 1 30 busy_queues "nats-server 7817: messages delivered more often than allowed";
@@ -218,6 +224,20 @@ fn bookmarks(swarm: &mut Swarm) {
 fn batches(swarm: &mut Swarm) {
     busy_queues(swarm);
     swarm.batches = true;
+}
+
+/// Busy clients receive, move messages between two groups, and hang up now and then.
+fn moves(swarm: &mut Swarm) {
+    batches(swarm);
+    (swarm.moves, swarm.groups, swarm.think_us_max) = (true, 2, 60_000);
+    swarm.hazards.hang_up_per_mille = 30;
+}
+
+/// As [`moves`] without any fault, so that receives that wait must be served in time.
+fn steady_moves(swarm: &mut Swarm) {
+    steady_verbs(swarm);
+    moves(swarm);
+    swarm.verbs = false;
 }
 
 /// Busy clients write a few keys in batches.

@@ -74,7 +74,7 @@ impl Cluster {
             return;
         }
         let claim = Claim::of(request, session);
-        let wins = claim.is_some() || matches!(request, Request::Acquire(_));
+        let wins = claim.is_some() || matches!(request, Request::Acquire(_) | Request::Receive(_));
         let asked = Asked { place, boot: self.nodes[place].boots, group, wins, claim };
         let has_given_up = self.flights.client(id).is_none();
         if !is_planned {

@@ -40,6 +40,8 @@
 //! - In one seed of three, clients use the verbs of jobs: unique keys, joins whose senders die half-way, cancels with
 //!   late writes, waits for a job, snoozes, holds, rates and maximums, deletions, and schedules with pauses.
 //!
+//! Only the worlds of the bank have receives, conditions on queues, and moves between groups (`workload::moves`).
+//!
 //! It also draws [`Hazards`], the faults around the replicas:
 //!
 //! - Clients hang up at any step of a request, and then ask again or abandon it (`hang_ups`). Answers wait for their
@@ -71,6 +73,7 @@
 //! - For the verbs of jobs, with every committed entry (`checker::verbs`): one message for each instant of a schedule,
 //!   and one holder of a unique key. No rate is exceeded, and none is under-used by more than a tenth while a consumer
 //!   asks. A join fires once, when its members have finished. Nothing of a cancelled job is written.
+//! - For moves, likewise: a message leaves its queue only after another has stored its copy, and keys keep their order.
 //! - For load: no step is busy with the state for an election timeout, no command is proposed while it is under way,
 //!   and no wait holds back the results of short commands.
 //! - At the end: every node reads what Redis has, a new key can be cached, and, in seeds without faults, no lock is
@@ -178,6 +181,8 @@ pub struct Report {
     pub delivered: BTreeMap<&'static str, u64>,
     /// Rare branches that ran, and how often.
     pub marks: BTreeMap<&'static str, u64>,
+    /// How often each rule of receives and moves was put to the test, if the run has them.
+    pub moves: BTreeMap<&'static str, u64>,
     /// Virtual time that passed, in microseconds.
     pub virtual_us: u64,
     /// The first broken promise or invariant, if any.
@@ -220,6 +225,7 @@ pub fn run(seed: u64, options: &Options) -> Report {
         faults: cluster.counts.faults.clone(),
         delivered: KINDS.into_iter().zip(cluster.counts.delivered.iter().copied()).collect(),
         marks,
+        moves: cluster.services.verbs.moves.take().unwrap_or_default().reached,
         virtual_us: cluster.now_us(),
         violation: checked.err().map(|what| Violation { step, what }),
         trace_hash: cluster.trace.hash(),

@@ -104,6 +104,8 @@ pub struct Swarm {
     pub verbs: bool,
     /// Whether clients send and acknowledge in batches. Ids are then ahead of log indexes.
     pub batches: bool,
+    /// Whether clients use receives and conditions, and move messages. Needs batches and two groups. No seed draws this.
+    pub moves: bool,
     /// Whether clients write keys in batches.
     pub key_batches: bool,
     /// Whether clients write more marked values than main memory holds. Needs batches of keys, and no Redis.
@@ -245,6 +247,7 @@ impl Swarm {
             transactions: false,
             verbs: false,
             batches: false,
+            moves: false,
             key_batches: false,
             full_memory: false,
             hazards: Hazards::default(),

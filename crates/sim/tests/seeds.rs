@@ -217,3 +217,18 @@ fn a_node_that_goes_back_while_the_level_rises_stops_and_the_cluster_recovers() 
     };
     assert_eq!((0..50).filter(has_a_stop).take(5).count(), 5, "too few seeds stop a node at a newer entry");
 }
+
+#[test]
+fn receives_and_moves_keep_every_promise() {
+    let mut reached: BTreeMap<&str, u64> = BTreeMap::new();
+    for (bug, seeds) in [(Bug::RemovedWithoutCopy, 24), (Bug::RunOutOfOrder, 3)] {
+        let world = BANK.iter().find(|case| case.bug == bug).expect("it is in the bank");
+        for seed in 0..seeds {
+            let report = trine_sim::run(seed, &world.options());
+            assert_eq!(report.violation, None, "replay: trine-sim --world-of {} --seed {seed} --trace", world.name);
+            report.moves.into_iter().for_each(|(rule, count)| *reached.entry(rule).or_default() += count);
+        }
+    }
+    println!("{reached:?}");
+    assert_eq!(reached.values().filter(|count| **count >= 20).count(), 8, "a rule is hardly tested: {reached:?}");
+}

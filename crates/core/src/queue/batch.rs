@@ -58,6 +58,7 @@ impl Handle<EnqueueBatch> for State {
             let id = answer.first_id + u64::from(place);
             let header_bytes = large_header_bytes(message);
             let result = if header_bytes > 0
+                && self.dedup.find(&batch.queue, dedup_id_of(message)).is_none()
                 && let Err(error) = self.check_room_for_messages(0, message.payload_bytes())
             {
                 Err(error)
@@ -85,6 +86,10 @@ impl Handle<EnqueueBatch> for State {
         }
         Ok(answer)
     }
+}
+
+fn dedup_id_of(message: &BatchMessage) -> &str {
+    message.options.as_ref().map_or("", |options| &options.dedup_id)
 }
 
 /// Reuses one command for the messages of a batch, so that the queue's name is not copied for each.
@@ -131,9 +136,9 @@ impl State {
 
     /// Checks that every message of a batch would be stored, or is a duplicate.
     fn check_whole_batch(&self, batch: &EnqueueBatch, enqueue: &mut Enqueue) -> Result<(), Error> {
-        let (mut count, mut bytes, mut dedup_ids) = (0, 0, BTreeSet::new());
+        let (mut count, mut bytes, mut header_bytes, mut dedup_ids) = (0, 0, 0, BTreeSet::new());
         for message in &batch.messages {
-            let dedup_id = message.options.as_ref().map_or("", |options| &options.dedup_id);
+            let dedup_id = dedup_id_of(message);
             if dedup_ids.contains(dedup_id) || self.check_enqueue(with_message(enqueue, message))?.is_some() {
                 continue;
             }
@@ -145,9 +150,10 @@ impl State {
             }
             dedup_ids.extend(Some(dedup_id).filter(|id| !id.is_empty()));
             (count, bytes) = (count + 1, bytes + message.body.len());
+            header_bytes += large_header_bytes(message);
         }
         self.dedup.check_room(&self.ledger, dedup_ids.len())?;
-        self.check_room_for_messages(count, bytes + batch.messages.iter().map(large_header_bytes).sum::<usize>())?;
+        self.check_room_for_messages(count, bytes + header_bytes)?;
         let Some(queue) = self.queues.find(&batch.queue).map(|slot| &self.queues[slot]) else { return Ok(()) };
         let (name, policy) = (&queue.name, queue.policy());
         let limits =

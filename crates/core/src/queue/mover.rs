@@ -23,6 +23,8 @@ use crate::record;
 
 /// The pause after a round that has moved nothing.
 const RETRY_MS: u64 = 500;
+/// The rate of a task that names none. At full speed its copies would use up the deduplication ids of their group.
+const PER_SECOND_DEFAULT: u32 = 500;
 /// Rounds in a second of a move with a rate.
 const ROUNDS_PER_SECOND: u32 = 10;
 
@@ -79,10 +81,13 @@ impl Mover {
                 None => self.settle(String::new(), false),
                 Some(refused) => self.refused(&refused.error),
             },
-            Ok(Response::SettleMove(_)) if !self.copies.is_empty() => {
-                MoveStep::Pause((self.copies.len() as u64 * 1_000).checked_div(self.per_second.into()).unwrap_or(0))
-            }
+            Ok(Response::SettleMove(_)) if !self.copies.is_empty() => match self.per_second {
+                0 => MoveStep::Pause(0),
+                per_second => MoveStep::Pause((self.copies.len() as u64 * 1_000).div_ceil(per_second.into())),
+            },
             Err(error) if was_send => self.refused(&error),
+            // The source has got partitions, so its task would never end.
+            Err(error) if error.code == ErrorCode::QueuePartitioned => self.report(&error),
             _ => MoveStep::Pause(RETRY_MS),
         }
     }
@@ -91,7 +96,8 @@ impl Mover {
         let state = match profile.running().filter(|running| running.task == self.task).cloned() {
             Some(task) if task.state == MoveState::Cancelling => return self.settle(String::new(), true),
             Some(task) => {
-                (self.to, self.per_second, self.trouble) = (task.to, task.per_second, task.trouble);
+                (self.to, self.trouble) = (task.to, task.trouble);
+                self.per_second = if task.per_second == 0 { PER_SECOND_DEFAULT } else { task.per_second };
                 MessageState::Ready
             }
             None if self.task == 0 && !profile.dead_to.is_empty() => {

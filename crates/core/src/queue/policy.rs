@@ -76,6 +76,7 @@ impl State {
         }
         let flow = slot.map_or(Flow::Open, |slot| self.queues[slot].flow());
         let made = self.set_declaration(&declare.queue, declare.policy.clone(), flow, gradual);
+        self.raise_version(&declare.queue);
         Ok(Declared { made })
     }
 

@@ -10,6 +10,7 @@ use trine_protocol::{Error, ErrorCode};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::delivery::{AttemptMark, BodyKey, Reception};
+use super::jobs::holds;
 use super::state::State;
 use super::table::Slot;
 use super::{DeliveredMessage, Handle, Progress};
@@ -64,9 +65,10 @@ impl State {
         Ok(Received { messages, dates, died })
     }
 
-    /// Whether a waiting receive may get its answer although no message is ready.
-    pub fn answers_at_once(&self, receive: &Receive) -> bool {
-        self.check_queue_is(&receive.dequeue.queue, receive.if_queue).is_err() || !self.marked(receive).is_empty()
+    /// Tells which of the receives that wait at a queue may get their answer although no message is ready.
+    pub fn answers_at_once(&self, queue: &str) -> impl Fn(&Receive) -> bool {
+        let version = self.version_of(queue);
+        move |receive| receive.if_queue.is_some_and(|it| !holds(it, version)) || !self.marked(receive).is_empty()
     }
 
     /// The messages that an earlier request with this one's name has in flight.
@@ -84,7 +86,8 @@ impl State {
         let AttemptMark { count, since_ms, .. } = mark(&ids[0]);
         ids.sort_by_key(|id| mark(id).place);
         let is_whole = ids.len() == count as usize || bugs::has(Bug::ChangedAttemptRepeated);
-        if !is_whole || at.stamp_ms >= since_ms.saturating_add(DEDUP_WINDOW_MS_DEFAULT.into()) {
+        let is_late = at.stamp_ms >= since_ms.saturating_add(DEDUP_WINDOW_MS_DEFAULT.into());
+        if !is_whole || is_late || self.is_deleting(&receive.dequeue.queue) {
             ids.iter().for_each(|id| self.forget_attempt(slot, *id));
             return None;
         }

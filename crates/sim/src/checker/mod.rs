@@ -35,6 +35,7 @@ use trine_protocol::lock::{Granted, Released};
 use trine_protocol::queue::{HandOff, LockStep};
 
 use crate::swarm::Swarm;
+use crate::workload::moves;
 use received::Fate;
 
 /// The result of a check; an error says what is wrong.
@@ -139,7 +140,7 @@ impl Services {
 
     /// A client sends an operation for the first time.
     pub(crate) fn sent(&mut self, operation: &Operation) {
-        if verbs::queue_of(&operation.request).is_some() {
+        if verbs::queue_of(&operation.request).is_some() || moves::queue_of(&operation.request).is_some() {
             return;
         }
         if let Some(parts) = batches::parts(operation, &Verdict::Unknown) {
@@ -171,6 +172,13 @@ impl Services {
             && response.command() != operation.request.command()
         {
             return Err(format!("{:?} was answered by {response:?}", operation.request));
+        }
+        if let Some((checker, (queue, group))) = self.verbs.moves.as_ref().zip(moves::queue_of(&operation.request)) {
+            let Verdict::Answered(response) = verdict else { return Ok(()) };
+            if let Response::Receive(got) = response {
+                got.deliveries.iter().try_for_each(|one| self.deliveries.note(group, one.receipt(), Fate::Received))?;
+            }
+            return checker.answered(now_us, operation, queue, response);
         }
         if let Some(parts) = batches::parts(operation, verdict) {
             batches::check_whole(operation, &parts)?;

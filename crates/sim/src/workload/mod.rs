@@ -5,7 +5,7 @@
 //! hot keys.
 //!
 //! This file has the plain queues and the cache. The submodules have locks, holders, job queues, managed queues,
-//! batches and the verbs of jobs.
+//! batches, moves and the verbs of jobs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,6 +21,7 @@ mod holder;
 pub(crate) mod keys;
 mod lock;
 pub(crate) mod managed;
+pub(crate) mod moves;
 
 use super::checker::{Operation, Verdict};
 use super::long_faults::HOLDERS;
@@ -57,6 +58,8 @@ pub(crate) struct Workload {
     managed: Option<managed::Known>,
     /// Their view of the queues for the verbs of jobs, if the seed has any.
     verbs: Option<verbs::Known>,
+    /// The same for moves.
+    moves: Option<moves::Known>,
     transactions: bool,
     batches: bool,
     key_batches: bool,
@@ -124,6 +127,7 @@ impl Workload {
             values: 0,
             managed: swarm.managed.then(managed::Known::default),
             verbs: swarm.verbs.then(verbs::Known::default),
+            moves: swarm.moves.then(moves::Known::default),
             transactions: swarm.transactions,
             batches: swarm.batches,
             key_batches: swarm.key_batches,
@@ -166,6 +170,7 @@ impl Workload {
             _ if self.clients[client].sessions.is_some() && random.chance(20) => {
                 (group, KeepAlive { group: group.0 }.into())
             }
+            _ if self.moves.is_some() && random.chance(950) => self.next_move(random, now_us, client),
             _ if self.verbs.is_some() && random.chance(700) => self.next_verb(random, now_us, client, group),
             _ if self.managed.is_some() && drawn < queue && random.chance(500) => {
                 self.next_managed_queue_request(random, client, group)
@@ -292,6 +297,7 @@ impl Workload {
                 }
             }
         }
+        self.moves.iter_mut().for_each(|known| known.ended(operation, verdict));
         let Verdict::Answered(response) = verdict else { return };
         self.verbs.iter_mut().for_each(|known| known.answered(operation, response));
         match (&operation.request, response) {

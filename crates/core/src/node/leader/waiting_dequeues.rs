@@ -187,6 +187,7 @@ impl WaitingDequeues {
         let Some(tickets) = self.by_queue.get(queue) else { return Vec::new() };
         let mut promised: u64 = 0;
         let mut chosen = Vec::new();
+        let answers_at_once = queues.answers_at_once(queue);
         for ticket in tickets {
             let poll = &self.by_ticket[ticket];
             if poll.proposed {
@@ -195,7 +196,7 @@ impl WaitingDequeues {
         }
         for ticket in tickets {
             let poll = &self.by_ticket[ticket];
-            let needs_no_message = || matches!(&*poll.request, Request::Receive(it) if queues.answers_at_once(it));
+            let needs_no_message = || matches!(&*poll.request, Request::Receive(it) if answers_at_once(it));
             if !poll.proposed && poll.is_heard(heard_us) && (promised < messages || needs_no_message()) {
                 promised += poll.promised();
                 chosen.push(*ticket);
@@ -309,7 +310,9 @@ impl Replica {
             other => self.answer(step, poll.node, poll.id, other.map(|_| no_messages(&poll.request))),
         }
         // A run has taken more than the one message of its key that was counted as deliverable.
-        if took < poll.promised() || matches!(*poll.request, Request::Receive(_)) {
+        let is_rest_free = took < poll.promised() || matches!(*poll.request, Request::Receive(_));
+        // A change of the queue ends all its waits, and none of them has to walk the others again.
+        if is_rest_free && (took > 0 || self.member.machine.queue().deliverable(&poll.dequeue().queue) > 0) {
             self.serve_dequeues(step, &poll.dequeue().queue);
         }
     }

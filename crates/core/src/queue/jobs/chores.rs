@@ -76,7 +76,7 @@ impl State {
         }
     }
 
-    pub(super) fn is_deleting(&self, queue: &str) -> bool {
+    pub(in crate::queue) fn is_deleting(&self, queue: &str) -> bool {
         self.jobs.chores.find(|| (queue.to_owned(), ChoreKind::Delete)).is_some()
     }
 

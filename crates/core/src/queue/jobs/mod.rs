@@ -61,6 +61,7 @@ use joins::{JoinState, MemberState};
 pub use one::ENDINGS_MAX;
 use one::Ending;
 use profiles::StoredProfile;
+pub(super) use profiles::holds;
 pub use profiles::{DueMoves, PROFILE_BYTES_MAX};
 use schedules::StoredSchedule;
 pub use schedules::{Firing, SCHEDULE_BYTES_MAX, SCHEDULES_MAX, ScheduleKey};

@@ -61,6 +61,16 @@ impl Row for StoredProfile {
     }
 }
 
+/// Whether a queue with this version meets a condition.
+pub(in crate::queue) fn holds(condition: IfQueue, version: Option<u64>) -> bool {
+    match condition {
+        _ if bugs::has(Bug::QueueNotDemanded) => true,
+        IfQueue::Declared => version.is_some(),
+        IfQueue::Undeclared => version.is_none(),
+        IfQueue::Version(wanted) => version == Some(wanted),
+    }
+}
+
 impl Handle<StartMove> for State {
     fn handle(&mut self, at: At, start: &StartMove, _: Progress) -> Result<MoveStarted, Error> {
         start.check()?;
@@ -78,6 +88,8 @@ impl Handle<StartMove> for State {
         stored.task_payer = self.ledger.identity();
         let stored = self.charged(&queue, stored)?;
         self.set_profile(&queue, Some(stored));
+        // A first profile changes the version that a waiting receive may demand.
+        self.queues.find(&queue).into_iter().for_each(|slot| self.note_refilled(slot));
         Ok(MoveStarted { task })
     }
 }
@@ -149,16 +161,24 @@ impl State {
         rest.take_while(move |(to, _)| to == target).map(|(_, source)| source.clone())
     }
 
+    /// The version of a declared queue.
+    pub(in crate::queue) fn version_of(&self, queue: &str) -> Option<u64> {
+        self.declarations.find(queue).map(|_| self.profile(queue).map_or(0, |profile| profile.version))
+    }
+
+    /// Tells clients that a whole policy was replaced. The version stays at or below the id of the current entry.
+    pub(in crate::queue) fn raise_version(&mut self, queue: &String) {
+        self.jobs.profiles.update(queue, |stored| stored.profile.version += 1);
+    }
+
     pub(in crate::queue) fn check_queue_is(&self, queue: &str, condition: Option<IfQueue>) -> Result<(), Error> {
-        let Some(condition) = condition.filter(|_| !bugs::has(Bug::QueueNotDemanded)) else { return Ok(()) };
-        let version = self.declarations.find(queue).map(|_| self.profile(queue).map_or(0, |profile| profile.version));
-        match (condition, version) {
-            (IfQueue::Undeclared, None) | (IfQueue::Declared, Some(_)) => Ok(()),
-            (IfQueue::Version(wanted), Some(version)) if wanted == version => Ok(()),
-            (_, None) => {
+        let Some(condition) = condition else { return Ok(()) };
+        match self.version_of(queue) {
+            version if holds(condition, version) => Ok(()),
+            None => {
                 Err(Error::new(ErrorCode::NoSuchQueue, format!("queue '{queue}' is not declared: declare it first")))
             }
-            (_, Some(version)) => {
+            Some(version) => {
                 let why = format!("queue '{queue}' is declared, and has version {version}: read it again");
                 Err(Error::new(ErrorCode::VersionMismatch, why).with_hint(version.to_string()))
             }

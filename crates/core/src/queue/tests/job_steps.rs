@@ -15,7 +15,7 @@ type Outcome<T> = Result<T, Box<dyn Error>>;
 pub(super) struct Words(pub(super) BTreeMap<String, String>);
 
 impl Words {
-    fn take<T: FromStr<Err: Error + 'static> + Default>(&mut self, word: &str) -> Outcome<T> {
+    pub(super) fn take<T: FromStr<Err: Error + 'static> + Default>(&mut self, word: &str) -> Outcome<T> {
         Ok(self.0.remove(word).map(|value| expand(&value).parse()).transpose()?.unwrap_or_default())
     }
 
@@ -70,10 +70,11 @@ pub(super) fn submit(queue: &str, body: &str, mut words: Words) -> Outcome<Submi
         }
         None => None,
     };
+    let header = words.0.remove("header").map(|value| Header::new("h", expand(&value)));
     let keep_ms = words.take("keep")?;
     let enqueue =
         Enqueue { queue: queue.into(), body: expand(body).into(), if_token: None, options: steps::options(&words.0)? };
-    Ok(Submit { unique, keep_ms, join, member, if_delivery, ..Submit::new(enqueue) })
+    Ok(Submit { unique, keep_ms, join, member, if_delivery, headers: Vec::from_iter(header), ..Submit::new(enqueue) })
 }
 
 pub(super) fn settings(words: &Words) -> Outcome<Vec<Setting>> {
@@ -83,6 +84,9 @@ pub(super) fn settings(words: &Words) -> Outcome<Vec<Setting>> {
             ("weight", Some((tenant, weight))) => {
                 Setting::Weight(TenantWeight { tenant: tenant.into(), weight: weight.parse()? })
             }
+            ("set", Some((name, value))) => Setting::Attribute(Header::new(name, expand(value))),
+            ("unset", _) => Setting::NoAttribute(value.clone()),
+            ("dead_to", _) => Setting::DeadTo(value.clone()),
             ("in_flight", _) => Setting::InFlightMax(value.parse()?),
             ("by", _) => Setting::LimitBy(limit_by(value)?),
             ("dead", _) => Setting::DeadMsMax(value.parse()?),

@@ -7,6 +7,8 @@ mod job_steps;
 #[cfg(target_os = "linux")]
 mod memory;
 mod model;
+mod mover;
+mod profile_steps;
 mod restore;
 mod script;
 mod steps;

@@ -14,8 +14,10 @@ use trine_protocol::queue::{
 
 use super::disk::Disk;
 use super::job_steps::{self, Words};
+use super::profile_steps::{self, condition};
 use super::steps::{self, Step, expand, parse_state, parse_token};
 use crate::ids::At;
+use crate::ledger::Payer;
 use crate::queue::stored::{self, Kind, StoredMessage};
 use crate::queue::{Answer, Command, Demand, Firing, Instants, State};
 
@@ -27,6 +29,7 @@ pub(super) struct Runner {
     at: At,
     /// The firing that `plan` has held up.
     planned: Option<Firing>,
+    payer: Option<Payer>,
 }
 
 type Outcome = Result<String, Box<dyn Error>>;
@@ -34,7 +37,7 @@ type Outcome = Result<String, Box<dyn Error>>;
 impl Runner {
     fn new() -> Self {
         let at = At { index: 0, stamp_ms: 0, span_ms: 0, generation: 0, token_floor: 0 };
-        Self { state: State::default(), disk: Disk::default(), at, planned: None }
+        Self { state: State::default(), disk: Disk::default(), at, planned: None, payer: None }
     }
 
     /// Applies the next log entry: its time first, then its command.
@@ -58,6 +61,9 @@ impl Runner {
         }
         let Some(command) = command else { return output };
         write!(output, "{index}: ").unwrap();
+        if self.payer.is_some() {
+            self.state.ledger.set_payer(self.payer.clone());
+        }
         match self.state.apply(self.at, &command) {
             Ok(answer) => writeln!(output, "{}", describe(&answer)).unwrap(),
             Err(error) if error.retry_after_ms > 0 => {
@@ -168,6 +174,14 @@ fn describe(answer: &Answer) -> String {
         Answer::AckedAndDelivered(acked, handed) => {
             format!("acked, and {}{}", describe(&Answer::Delivered(handed.clone())), describe_refused(&acked.refused))
         }
+        Answer::Received(got) => {
+            let died = if got.died > 0 { format!("; {} died", got.died) } else { String::new() };
+            let dates = got.dates.iter().filter(|it| it.first_delivery_ms > 0);
+            let dates =
+                dates.map(|it| format!("\n  {}: sent at {}, first at {}", it.id, it.sent_ms, it.first_delivery_ms));
+            format!("{}{died}{}", describe(&Answer::Delivered(got.messages.clone())), dates.collect::<String>())
+        }
+        Answer::Retimed(retimed) => format!("retimed{}", describe_refused(&retimed.refused)),
         other => job_steps::describe(other),
     }
 }
@@ -176,7 +190,7 @@ fn describe_refused(refused: &[RefusedMessages]) -> String {
     refused.iter().map(|run| format!("\n  {:?}: {}", run.place..run.place + run.count, run.error)).collect()
 }
 
-fn parse_batch(queue: &str, messages: &str, atomic: bool) -> Result<EnqueueBatch, Box<dyn Error>> {
+fn parse_batch(queue: &str, messages: &str, atomic: bool, when: &str) -> Result<EnqueueBatch, Box<dyn Error>> {
     let message = |text: &str| {
         let mut words = text.split_whitespace();
         let body = expand(words.next().unwrap_or_default());
@@ -184,7 +198,7 @@ fn parse_batch(queue: &str, messages: &str, atomic: bool) -> Result<EnqueueBatch
         job_steps::submit(queue, &body, Words(words.collect())).map(BatchMessage::from)
     };
     let messages = messages.split(',').map(message).collect::<Result<Vec<_>, _>>()?;
-    Ok(EnqueueBatch { atomic, ..EnqueueBatch::new(queue, messages) })
+    Ok(EnqueueBatch { atomic, if_queue: condition(when)?, ..EnqueueBatch::new(queue, messages) })
 }
 
 fn state_name(state: MessageState) -> &'static str {
@@ -338,14 +352,12 @@ impl Runner {
             Step::AckMany { queue, receipts: which } => {
                 Command::AckMany(AckMany { queue: expand(queue), receipts: receipts(which)?, if_token: None })
             }
-            Step::Batch { queue, messages, atomic } => Command::EnqueueBatch(parse_batch(queue, messages, *atomic)?),
-            Step::AckBatch { queue, receipts: which, atomic, then, from } => {
-                let ack = AckBatch {
-                    queue: queue.clone(),
-                    receipts: receipts(which)?,
-                    atomic: *atomic,
-                    ..AckBatch::default()
-                };
+            Step::Batch { queue, messages, atomic, when } => {
+                Command::EnqueueBatch(parse_batch(queue, messages, *atomic, when)?)
+            }
+            Step::AckBatch { queue, receipts: which, atomic, in_time, then, from } => {
+                let (receipts, atomic, in_time) = (receipts(which)?, *atomic, *in_time);
+                let ack = AckBatch { queue: queue.clone(), receipts, atomic, in_time, if_token: None };
                 let queue = from.as_ref().unwrap_or(queue).clone();
                 match then.map(|count_max| Dequeue { queue, count_max, ..Dequeue::default() }) {
                     Some(dequeue) => Command::AckAndDequeue(Box::new(AckAndDequeue { ack, dequeue })),
@@ -409,8 +421,9 @@ impl Runner {
             Step::Submit { queue, body, words } => Command::Submit(job_steps::submit(&queue, &body, Words(words))?),
             Step::Cancel(queue, job) => Command::CancelJob(CancelJob { queue, job: job_steps::which(&job)? }),
             Step::Run(queue, job) => Command::RunJob(RunJob { queue, job: job_steps::which(&job)? }),
-            Step::Amend { queue, words } => {
-                Command::Amend(Amend { queue, settings: job_steps::settings(&Words(words))?, if_queue: None })
+            Step::Amend { queue, mut words } => {
+                let if_queue = condition(&words.remove("when").unwrap_or_default())?;
+                Command::Amend(Amend { queue, settings: job_steps::settings(&Words(words))?, if_queue })
             }
             Step::Snooze { queue, id, token, ms, hold } => Command::Snooze(Snooze {
                 queue,
@@ -421,7 +434,9 @@ impl Runner {
             Step::Hold(queue, by, subject, for_ms) => {
                 Command::Hold(Hold { queue, by: job_steps::limit_by(&by)?, subject, for_ms })
             }
-            Step::Delete(queue) => Command::DeleteQueue(DeleteQueue::new(queue)),
+            Step::Delete { queue, when, keep } => {
+                Command::DeleteQueue(DeleteQueue { queue, if_queue: condition(&when)?, keeps_declaration: keep })
+            }
             Step::Schedule { name, queue, words } => Command::PutSchedule(PutSchedule {
                 queue,
                 schedule: name,
@@ -430,7 +445,10 @@ impl Runner {
             Step::Change(schedule, queue, change) => {
                 Command::ChangeSchedule(ChangeSchedule { queue, schedule, change: job_steps::change(&change)? })
             }
-            _ => return self.look_at_jobs(step).map(What::Look),
+            _ => match profile_steps::command(step)? {
+                Some(command) => command,
+                None => return self.look_at_jobs(step).map(What::Look),
+            },
         };
         Ok(What::Entry(Some(command)))
     }
@@ -460,6 +478,7 @@ impl Runner {
             }
             Step::Plan(name, queue) => self.planned = self.state.plan_firing(&(name, queue), now_ms, 0),
             Step::FirePlanned => output = self.planned.take().map(|firing| self.fire(&firing)).ok_or("no plan")?,
+            Step::Payer(identity, share) => self.payer = Some(profile_steps::payer(&identity, share)),
             Step::Gap(before_gap) => self.state.expect_gap(before_gap),
             Step::Deliverable(queue) => output = format!("{} deliverable\n", self.state.deliverable(&queue)),
             Step::Date(ahead_ms) => self.state.set_date_ahead(ahead_ms),
@@ -543,7 +562,7 @@ impl Runner {
                 let causes = further.chain(explained.causes.iter().map(|cause| format!("- {cause}\n")));
                 return Ok(format!("{}\n{}", explained.summary, causes.collect::<String>()));
             }
-            _ => unreachable!("an entry of the log"),
+            _ => return profile_steps::look(&mut self.state, step),
         }
         Ok(String::new())
     }

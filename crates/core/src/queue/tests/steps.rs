@@ -37,14 +37,16 @@ pub(super) enum Step {
     AckBody(String, String),
     /// `ack_many QUEUE "ID/TOKEN ID/TOKEN..."`
     AckMany { queue: String, receipts: String },
-    /// `batch QUEUE "BODY WORD=VALUE..., BODY..." [atomic=true]`, with the words of `submit`
+    /// `batch QUEUE "BODY WORD=VALUE..., BODY..." [atomic=true] [when=CONDITION]`, with the words of `submit`
     Batch {
         queue: String,
         messages: String,
         #[arg(key, optional)]
+        when: String,
+        #[arg(key, optional)]
         atomic: bool,
     },
-    /// `ack_batch QUEUE "ID/TOKEN ID/TOKEN..." [atomic=true] [then=COUNT] [from=QUEUE]`: `then` also dequeues.
+    /// `ack_batch QUEUE "ID/TOKEN ID/TOKEN..." [atomic=true] [in_time=true] [then=COUNT] [from=QUEUE]`: `then` also dequeues.
     AckBatch {
         queue: String,
         receipts: String,
@@ -52,6 +54,8 @@ pub(super) enum Step {
         atomic: bool,
         #[arg(key)]
         then: Option<u32>,
+        #[arg(key, optional)]
+        in_time: bool,
         #[arg(key)]
         from: Option<String>,
     },
@@ -115,7 +119,7 @@ pub(super) enum Step {
         words: BTreeMap<String, String>,
     },
     /// `submit QUEUE BODY [unique= replace= latest= keep= members= on_dead= on_cancelled= open= member=QUEUE/ID/PLACE
-    /// if_delivery=ID/TOKEN]`, and the options of `enqueue`
+    /// if_delivery=ID/TOKEN header=VALUE]`, and the options of `enqueue`
     Submit {
         queue: String,
         body: String,
@@ -126,7 +130,8 @@ pub(super) enum Step {
     Cancel(String, String),
     /// `run QUEUE JOB`
     Run(String, String),
-    /// `amend QUEUE [rate=COUNT/MS in_flight= by= dead= deaths= visibility= at_once= weight=TENANT/WEIGHT]`
+    /// `amend QUEUE [rate=COUNT/MS in_flight= by= dead= deaths= visibility= at_once= weight=TENANT/WEIGHT dead_to=
+    /// set=NAME/VALUE unset=NAME when=CONDITION]`
     Amend {
         queue: String,
         #[arg(key, many, optional)]
@@ -143,8 +148,60 @@ pub(super) enum Step {
     },
     /// `hold QUEUE queue|key|tenant SUBJECT MS`
     Hold(String, String, String, u64),
-    /// `delete QUEUE`
-    Delete(String),
+    /// `delete QUEUE [when=CONDITION] [keep=true]`
+    Delete {
+        queue: String,
+        #[arg(key, optional)]
+        when: String,
+        #[arg(key, optional)]
+        keep: bool,
+    },
+    /// `receive QUEUE [count= visibility= when=CONDITION visible=true runs=true attempt=]`
+    Receive {
+        queue: String,
+        #[arg(key, many, optional)]
+        words: BTreeMap<String, String>,
+    },
+    /// `at_once QUEUE`, with the words of `receive`: whether its wait ends without a ready message.
+    AtOnce {
+        queue: String,
+        #[arg(key, many, optional)]
+        words: BTreeMap<String, String>,
+    },
+    /// `woken`: the queues whose waiting dequeues were woken since the last such step.
+    Woken,
+    /// `retime QUEUE "ID/TOKEN/MS ID/TOKEN/MS..."`
+    Retime(String, String),
+    /// `attributes QUEUE COUNT`: sets so many, with numbers as their names.
+    Attributes(String, u32),
+    /// `profile QUEUE`
+    Profile(String),
+    /// `sources QUEUE [after=NAME]`
+    Sources {
+        queue: String,
+        #[arg(key, optional)]
+        after: String,
+    },
+    /// `start_move QUEUE TO`
+    StartMove(String, String),
+    /// `cancel_move QUEUE TASK`
+    CancelMove(String, u64),
+    /// `settle QUEUE TASK "ID ID..." [trouble=TEXT] [ends=true]`
+    Settle {
+        queue: String,
+        task: u64,
+        ids: String,
+        #[arg(key, optional)]
+        trouble: String,
+        #[arg(key, optional)]
+        ends: bool,
+    },
+    /// `moves`: those that are due.
+    Moves,
+    /// `payer IDENTITY SHARE`: who sends the next commands, and its share of the bytes of messages and of attributes.
+    Payer(String, u64),
+    /// `usage`: how many of those bytes each identity pays for.
+    Usage,
     /// `schedule NAME QUEUE [cron= zone= every= body= catch_up=skip alone=true]`, and the options of `enqueue`
     Schedule {
         name: String,

@@ -191,7 +191,7 @@ impl Ledger {
                 }
             }
             Event::Date(ahead_ms) => self.schedules.set_date(now, *ahead_ms),
-            Event::Write(_) | Event::Fire(..) | Event::Nothing => {}
+            Event::Write(_) | Event::Fire(..) | Event::Refused(..) | Event::Nothing => {}
         }
         if self.patience_us.is_none() {
             return Ok(());

@@ -11,12 +11,15 @@
 //! - Nothing is accepted under the receipt of a cancelled job.
 //! - In a world without faults, a client that waits for a message or for the end of a job is served in time.
 //!
+//! `moves` judges receives, conditions and moves between queues by the same witness.
+//!
 //! # Caveats
 //! - The model has no budget. If an entry comes near its budget, the model gives that group up.
 //! - The model leaves out the [wild](crate::workload::verbs) queues. The checks of the witness cover them.
 
 mod ledger;
 mod limits;
+mod moves;
 mod schedules;
 mod witness;
 
@@ -30,14 +33,17 @@ use trine_protocol::{Request, Response};
 use super::raft::RaftChecker;
 use super::{Check, Operation, Verdict, lasts_us};
 use crate::swarm::Swarm;
+use crate::workload::moves::QUEUES;
 use crate::workload::verbs::{self, is_judged};
 use ledger::Ledger;
+use moves::MovesChecker;
 use witness::Witness;
 
 /// The groups that have such queues.
 #[derive(Debug, Default)]
 pub(crate) struct VerbsChecker {
     groups: BTreeMap<GroupId, Group>,
+    pub(crate) moves: Option<MovesChecker>,
 }
 
 #[derive(Debug)]
@@ -75,10 +81,12 @@ fn patience_us(swarm: &Swarm) -> Option<u64> {
 impl VerbsChecker {
     pub(crate) fn new(swarm: &Swarm) -> Self {
         let group = |group| {
-            let ledger = Some(Ledger::new(patience_us(swarm)));
+            let ledger = swarm.verbs.then(|| Ledger::new(patience_us(swarm)));
             (group, Group { written: BTreeMap::new(), witness: Witness::new(group), ledger })
         };
-        Self { groups: verbs::groups(swarm).map(group).collect() }
+        let of_moves = QUEUES.into_iter().filter(|_| swarm.moves).map(|(_, group)| group);
+        let moves = swarm.moves.then(|| MovesChecker::new(patience_us(swarm)));
+        Self { groups: verbs::groups(swarm).chain(of_moves).map(group).collect(), moves }
     }
 
     /// A node writes entries.
@@ -96,7 +104,7 @@ impl VerbsChecker {
             let Some(term) = consensus.committed_term(id, index) else { return Ok(()) };
             let entry = group.written.remove(&(index, term));
             let entry = entry.ok_or_else(|| format!("{id}: entry {index} is committed, and no node has written it"))?;
-            group.apply(now_us, id, &entry)?;
+            group.apply(now_us, id, &entry, self.moves.as_mut())?;
             group.witness.compare(consensus)?;
         }
     }
@@ -105,7 +113,10 @@ impl VerbsChecker {
     pub(crate) fn backed_up(&mut self, now_us: u64, id: GroupId, entries: &[Entry]) -> Check {
         let Some(group) = self.groups.get_mut(&id) else { return Ok(()) };
         let through = group.witness.index();
-        entries.iter().filter(|entry| entry.index > through).try_for_each(|entry| group.apply(now_us, id, entry))
+        entries
+            .iter()
+            .filter(|entry| entry.index > through)
+            .try_for_each(|entry| group.apply(now_us, id, entry, self.moves.as_mut()))
     }
 
     /// A group begins again with this state. The model goes on: a restore keeps every job, limit and schedule.
@@ -125,12 +136,15 @@ impl VerbsChecker {
 }
 
 impl Group {
-    fn apply(&mut self, now_us: u64, id: GroupId, entry: &Entry) -> Check {
+    fn apply(&mut self, now_us: u64, id: GroupId, entry: &Entry, moves: Option<&mut MovesChecker>) -> Check {
         let at = |what| format!("{id}, entry {} at {} ms: {what}", entry.index, entry.stamp_ms);
         let applied = self.witness.apply(entry).map_err(at)?;
         self.ledger.take_if(|_| applied.is_near_budget());
         self.ledger.as_mut().map_or(Ok(()), |ledger| ledger.apply(now_us, entry, &applied)).map_err(at)?;
-        self.witness.check(&applied).map_err(at)
+        let woken = self.witness.check(&applied).map_err(at)?;
+        moves
+            .map_or(Ok(()), |moves| moves.apply(now_us, (id, entry), &applied, self.witness.queues(), &woken))
+            .map_err(at)
     }
 }
 

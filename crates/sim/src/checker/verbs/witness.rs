@@ -6,6 +6,7 @@
 //! - The leader is told when a queue has more to deliver than it counted. Otherwise consumers wait in vain.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use trine_core::cache::{Applied as Written, Own, Steps, WriteDone};
 use trine_core::ids::{GroupId, Index};
@@ -14,6 +15,7 @@ use trine_core::queue::{self, Firing};
 use trine_core::raft::{Entry, Snapshot};
 use trine_core::record;
 use trine_protocol::queue::QueueReceipt;
+use trine_protocol::{Error, ErrorCode};
 
 use crate::checker::Check;
 use crate::checker::raft::{COMPARED_EVERY, RaftChecker, hash_of};
@@ -33,13 +35,15 @@ const PLACE: NodeIndex = 99;
 pub(super) enum Event {
     /// A command for a queue has succeeded.
     Queue(Box<queue::Command>, queue::Answer),
+    /// It was refused.
+    Refused(Box<queue::Command>, ErrorCode),
     /// A cache write under this delivery has succeeded.
     Write(QueueReceipt),
     /// An entry of a schedule, and whether a message has come of it.
     Fire(Box<Firing>, bool),
     /// The date is so far ahead of span time.
     Date(i64),
-    /// A refusal, a duplicate, or something that is not about queues.
+    /// A duplicate, or something that is not about queues.
     Nothing,
 }
 
@@ -86,6 +90,10 @@ impl Witness {
         self.machine.applied().index
     }
 
+    pub(super) fn queues(&self) -> &queue::State {
+        self.machine.queue()
+    }
+
     pub(super) fn apply(&mut self, entry: &Entry) -> Result<Applied, String> {
         let command = Command::read(entry, u32::MAX).map_err(|bad| bad.to_string())?;
         let timed_out = |machine: &Machine| machine.queue().totals().counts.timed_out;
@@ -96,8 +104,11 @@ impl Witness {
         let event = match (command, outcome) {
             (
                 Some(Command::Once(once) | Command::OnceBeforeGap(once, _)),
-                Outcome::Once { result: Ok(answer), repeated: false },
-            ) => event_of(once.operation, answer),
+                Outcome::Once { result, repeated: false },
+            ) => event_of(once.operation, result),
+            (Some(Command::PollReceive(receive)), Outcome::Polled(result)) => {
+                event_of(Operation::Queue(queue::Command::Receive(receive)), result.map(Answer::Queue))
+            }
             (Some(Command::Poll(dequeue)), Outcome::Polled(Ok(answer))) => {
                 Event::Queue(Box::new(queue::Command::Dequeue(dequeue)), answer)
             }
@@ -108,8 +119,8 @@ impl Witness {
         Ok(Applied { event, id, by_log, timed_out: timed_out(&self.machine) - before })
     }
 
-    /// Checks what the last entry tells the dequeues that wait.
-    pub(super) fn check(&mut self, applied: &Applied) -> Check {
+    /// Checks what the last entry tells the dequeues that wait. Returns the queues at which it wakes them.
+    pub(super) fn check(&mut self, applied: &Applied) -> Result<Vec<Arc<str>>, String> {
         let refilled = self.machine.take_refilled_queues(true);
         let queues = self.machine.queue();
         // A change of a deep queue's policy goes on in the next entry.
@@ -131,7 +142,7 @@ impl Witness {
                 return Err(format!("{name} can deliver {deliverable} messages, and the leader knows of {counted}"));
             }
         }
-        Ok(())
+        Ok(refilled)
     }
 
     /// Compares the state with that of the replicas, and restores it, if either is due.
@@ -162,12 +173,13 @@ impl Witness {
     }
 }
 
-fn event_of(operation: Operation, answer: Answer) -> Event {
+fn event_of(operation: Operation, answer: Result<Answer, Error>) -> Event {
     match (operation, answer) {
-        (Operation::Queue(command), Answer::Queue(answer)) => Event::Queue(Box::new(command), answer),
+        (Operation::Queue(command), Err(error)) => Event::Refused(Box::new(command), error.code),
+        (Operation::Queue(command), Ok(Answer::Queue(answer))) => Event::Queue(Box::new(command), answer),
         (
             Operation::Own(Own { steps: Some(Steps(transact)), .. }),
-            Answer::Own(Written::Transacted(WriteDone { steps: Some(_), .. })),
+            Ok(Answer::Own(Written::Transacted(WriteDone { steps: Some(_), .. }))),
         ) => transact.if_delivery.map_or(Event::Nothing, Event::Write),
         _ => Event::Nothing,
     }

@@ -1,0 +1,306 @@
+//! Rounds of a [`Mover`] against real queues, which are restored before every request.
+
+use std::collections::BTreeMap;
+
+use trine_protocol::limits::{ENQUEUE_BATCH_BYTES_MAX, HEADERS_MAX, NAME_BYTES_MAX, VALUE_BYTES_MAX};
+use trine_protocol::queue::*;
+use trine_protocol::{Error, ErrorCode, Request, Response};
+
+use super::disk::Disk;
+use crate::ids::At;
+use crate::queue::{Command, Instants, MoveStep, Mover, State};
+
+const DATE_MS: u64 = 7_000;
+
+#[derive(Default)]
+struct Group {
+    state: State,
+    disk: Disk,
+    index: u64,
+    contents: BTreeMap<u64, BatchMessage>,
+}
+
+impl Group {
+    fn with(queues: &[&str]) -> Self {
+        let mut group = Self::default();
+        queues.iter().for_each(|queue| group.declare(queue, Policy::default()));
+        group
+    }
+
+    fn call(&mut self, request: impl Into<Request>) -> Result<Response, Error> {
+        self.state.check_invariants();
+        self.disk.checkpoint(&mut self.state);
+        self.state = self.disk.restore(self.state.limits);
+        let command = match request.into() {
+            Request::ShowQueue(show) => {
+                return Ok(Response::ShowQueue(self.state.show(Instants::default(), &show.queue)));
+            }
+            Request::Peek(peek) => return self.peek(&peek).map(Response::Peek),
+            other => Command::of(other).unwrap(),
+        };
+        let at = self.next_entry();
+        let answer = self.state.apply(at, &command);
+        if let Command::EnqueueBatch(batch) = command {
+            self.contents.extend((self.state.first_id(at)..).zip(batch.messages.clone()));
+            self.state.use_ids(&batch);
+        }
+        Ok(answer?.into_response().unwrap())
+    }
+
+    fn next_entry(&mut self) -> At {
+        self.index += 1;
+        self.state.expire(0, DATE_MS);
+        At { index: self.index, stamp_ms: 0, span_ms: DATE_MS, generation: 0, token_floor: 0 }
+    }
+
+    fn peek(&self, peek: &Peek) -> Result<Peeked, Error> {
+        let (mut messages, more) = self.state.peek(Instants::default(), peek)?;
+        for message in &mut messages {
+            let BatchMessage { body, headers, .. } = self.contents[&message.id].clone();
+            (message.body, message.attributes.headers) = (body, headers);
+        }
+        Ok(Peeked { messages, more })
+    }
+
+    fn messages(&self, queue: &str) -> Vec<PeekedMessage> {
+        let page = |state| self.peek(&Peek { queue: queue.into(), state, after: 0, count_max: 99 }).unwrap().messages;
+        [MessageState::Dead, MessageState::Ready].map(page).concat()
+    }
+
+    /// The first letter of each body in these queues.
+    fn letters<const N: usize>(&self, queues: [&str; N]) -> [String; N] {
+        queues.map(|queue| self.messages(queue).iter().map(|message| char::from(message.body[0])).collect())
+    }
+
+    fn declare(&mut self, queue: &str, policy: Policy) {
+        self.call(Declare { queue: queue.into(), policy }).unwrap();
+    }
+
+    /// Sends a message for each letter.
+    fn send(&mut self, queue: &str, letters: &str) {
+        self.call(EnqueueBatch::new(queue, letters.chars().map(|it| BatchMessage::new(it.to_string())))).unwrap();
+    }
+
+    /// Lets the messages of a queue die, on their way to another one.
+    fn kill(&mut self, queue: &str, to: &str) {
+        self.call(Amend::new(queue, vec![Setting::MaxDeliveries(1), Setting::DeadTo(to.into())])).unwrap();
+        let dequeue = Dequeue { queue: queue.into(), ..Dequeue::default() };
+        let receive = Receive { dequeue, visible: true, ..Receive::default() };
+        while self.state.deliverable(queue) > 0 {
+            let at = self.next_entry();
+            self.state.receive(at, &receive).unwrap();
+        }
+    }
+
+    fn start(&mut self, queue: &str, to: &str, per_second: u32) -> u64 {
+        self.call(StartMove { queue: queue.into(), to: to.into(), per_second }).unwrap();
+        self.task(queue).task
+    }
+
+    fn task(&self, queue: &str) -> &MoveTask {
+        &self.state.profile(queue).unwrap().moves[0]
+    }
+
+    /// Goes on with a round for at most so many requests.
+    fn steps(&mut self, (mut mover, mut step): (Mover, MoveStep), count: usize) -> (Mover, MoveStep) {
+        for _ in 0..count {
+            let MoveStep::Ask(request) = step else { break };
+            step = mover.next(self.call(*request), DATE_MS);
+        }
+        (mover, step)
+    }
+
+    /// Returns the pause after the round.
+    fn finish(&mut self, round: (Mover, MoveStep)) -> u64 {
+        let (_, MoveStep::Pause(ms)) = self.steps(round, 9) else { panic!("the round does not end") };
+        ms
+    }
+
+    /// Runs the first move that is due, for at most nine rounds. Returns the pauses.
+    fn run(&mut self) -> Vec<u64> {
+        let round = |_| {
+            let (queue, task) = self.state.due_moves().keys().next()?.clone();
+            Some(self.finish(Mover::begin(&queue, task)))
+        };
+        (0..9).map_while(round).collect()
+    }
+}
+
+/// Three dead messages in `q`, which move to `dead`.
+fn three_dead() -> Group {
+    let mut group = Group::with(&["dead"]);
+    group.send("q", "abc");
+    group.kill("q", "dead");
+    group
+}
+
+#[test]
+fn a_dead_message_keeps_its_past_over_two_moves_and_a_task_makes_it_new() {
+    let mut group = Group::with(&["second", "third"]);
+    let options = EnqueueOptions { key: "k".into(), tenant: "t".into(), priority: 3, ..EnqueueOptions::default() };
+    let headers = vec![Header::new("own", "1")];
+    let message = BatchMessage { headers, options: Some(Box::new(options)), ..BatchMessage::new("a") };
+    group.call(EnqueueBatch::new("first", [message])).unwrap();
+    let sent = group.messages("first").remove(0);
+    for (from, to) in [("first", "second"), ("second", "third")] {
+        group.kill(from, to);
+        assert_eq!(group.run(), [0]);
+    }
+    let past = [
+        ("own", "1"),
+        (Header::DIED_IN, "second"),
+        (Header::FIRST_ID, "3@first"),
+        (Header::SENT_MS, "7000"),
+        (Header::DELIVERIES, "2"),
+        (Header::FIRST_DELIVERY_MS, "7000"),
+        (Header::DIED_OF, "MaxDeliveries"),
+    ];
+    assert_eq!(group.messages("third")[0].attributes.headers, past.map(|(name, value)| Header::new(name, value)));
+    group.start("third", "first", 0);
+    group.run();
+    assert_eq!(PeekedMessage { id: sent.id, ..group.messages("first").remove(0) }, sent);
+}
+
+#[test]
+fn dead_messages_wait_for_a_missing_or_partitioned_target_and_a_task_fails() {
+    let to = "é".repeat(NAME_BYTES_MAX / 4);
+    for code in [ErrorCode::NoSuchQueue, ErrorCode::QueuePartitioned] {
+        let mut group = Group::with(&["q"]);
+        if code == ErrorCode::QueuePartitioned {
+            group.declare(&to, Policy { partitions: 2, ..Policy::default() });
+        }
+        group.send("q", "abc");
+        group.start("q", &to, 0);
+        group.run();
+        assert!(group.task("q").state == MoveState::Failed && group.task("q").trouble.starts_with(code.name()));
+        group.kill("q", &to);
+        let before = group.index;
+        assert_eq!(group.run(), [500; 9]);
+        assert_eq!(group.index - before, 9 + 1, "the same trouble is recorded once");
+        assert!(group.state.profile("q").unwrap().trouble.starts_with(code.name()));
+        group.declare("better", Policy::default());
+        group.kill("q", "better");
+        group.run();
+        assert_eq!(group.letters(["q", "better"]), ["", "abc"]);
+    }
+}
+
+#[test]
+fn a_full_target_takes_what_fits_and_the_rest_later() {
+    let mut group = Group::with(&["q"]);
+    group.declare("small", Policy { messages_max: 2, ..Policy::default() });
+    group.send("q", "abcd");
+    group.start("q", "small", 0);
+    assert_eq!(group.run()[..4], [2, 2, 500, 500]);
+    assert_eq!(group.letters(["q", "small"]), ["cd", "ab"]);
+    assert!(group.task("q").state == MoveState::Running && group.task("q").trouble.starts_with("QueueFull"));
+    group.declare("small", Policy::default());
+    group.run();
+    assert_eq!(group.letters(["q", "small"]), ["", "abcd"]);
+    assert_eq!((group.task("q").state, group.task("q").moved), (MoveState::Completed, 4));
+}
+
+#[test]
+fn each_message_goes_back_to_its_source() {
+    let mut group = Group::with(&["dead"]);
+    for (queue, letter) in [("one", "a"), ("two", "b"), ("one", "c")] {
+        group.send(queue, letter);
+        group.kill(queue, "dead");
+        group.run();
+    }
+    group.start("dead", "", 0);
+    group.run();
+    assert_eq!(group.letters(["one", "two", "dead"]), ["ac", "b", ""]);
+}
+
+#[test]
+fn a_message_goes_back_only_to_a_queue_that_sends_its_dead_here() {
+    for died_in in [None, Some(""), Some("other"), Some("dead")] {
+        let mut group = Group::with(&["dead", "other"]);
+        let headers = Vec::from_iter(died_in.map(|queue| Header::new(Header::DIED_IN, queue)));
+        group.call(EnqueueBatch::new("dead", [BatchMessage { headers, ..BatchMessage::new("a") }])).unwrap();
+        group.start("dead", "", 0);
+        group.run();
+        assert!(group.task("dead").state == MoveState::Failed && group.task("dead").trouble.ends_with("name a target"));
+        assert_eq!(group.letters(["dead", "other"]), ["a", ""]);
+    }
+}
+
+#[test]
+fn a_task_keeps_its_rate_and_leaves_later_messages() {
+    for (per_second, pauses) in [(3, &[334, 334, 334, 500][..]), (20, &[100, 50, 500])] {
+        let mut group = Group::with(&["q", "to"]);
+        group.send("q", "abc");
+        group.start("q", "to", per_second);
+        group.send("q", "d");
+        assert_eq!(group.run(), pauses);
+        assert_eq!(group.letters(["q", "to"]), ["d", "abc"]);
+    }
+}
+
+#[test]
+fn a_cancelled_task_ends_after_the_messages_on_their_way() {
+    for (steps, letters) in [(0, ["abc", ""]), (1, ["bc", "a"]), (3, ["bc", "a"])] {
+        let mut group = Group::with(&["q", "to"]);
+        group.send("q", "abc");
+        let task = group.start("q", "to", 1);
+        let round = group.steps(Mover::begin("q", task), steps);
+        group.call(CancelMove { queue: "q".into(), task }).unwrap();
+        group.finish(round);
+        assert_eq!(group.task("q").state, MoveState::Cancelled);
+        group.finish(Mover::begin("q", task));
+        assert_eq!(group.letters(["q", "to"]), letters);
+    }
+}
+
+#[test]
+fn a_task_fails_if_its_queue_gets_partitions() {
+    let mut group = Group::with(&["q", "to"]);
+    group.start("q", "to", 0);
+    group.declare("q", Policy { partitions: 2, ..Policy::default() });
+    group.run();
+    assert_eq!(group.task("q").state, MoveState::Failed);
+}
+
+#[test]
+fn a_round_that_another_overtakes_at_any_step_doubles_nothing() {
+    for steps in 0..4 {
+        let mut group = three_dead();
+        let slow = group.steps(Mover::begin("q", 0), steps);
+        group.send("q", "d");
+        group.kill("q", "dead");
+        group.run();
+        group.finish(slow);
+        assert_eq!(group.letters(["q", "dead"]), ["", "abcd"], "after {steps} steps");
+    }
+}
+
+#[test]
+fn an_unknown_outcome_at_any_step_loses_and_doubles_nothing() {
+    for (steps, is_executed) in (0..4).flat_map(|steps| [(steps, false), (steps, true)]) {
+        let mut group = three_dead();
+        let (mut mover, step) = group.steps(Mover::begin("q", 0), steps);
+        group.steps((mover.clone(), step), is_executed.into());
+        let step = mover.next(Err(Error::new(ErrorCode::OutcomeUnknown, "")), DATE_MS);
+        group.finish((mover, step));
+        group.run();
+        assert_eq!(group.letters(["q", "dead"]), ["", "abc"], "after {steps} steps");
+        assert_eq!(group.state.profile("q").unwrap().trouble, "");
+    }
+}
+
+#[test]
+fn messages_at_the_limits_move_without_their_past() {
+    let many = Vec::from_iter((0..HEADERS_MAX).map(|number| Header::new(number.to_string(), "")));
+    let large = vec![Header::new("h", "x".repeat(ENQUEUE_BATCH_BYTES_MAX - VALUE_BYTES_MAX - 1))];
+    for headers in [many, large] {
+        let mut group = Group::with(&["dead"]);
+        let message = BatchMessage { headers: headers.clone(), ..BatchMessage::new(vec![b'a'; VALUE_BYTES_MAX]) };
+        for _ in 0..2 {
+            group.call(EnqueueBatch::new("q", [message.clone()])).unwrap();
+        }
+        group.kill("q", "dead");
+        assert_eq!(group.run(), [0, 0], "a batch holds one of them");
+        assert!(group.messages("dead")[0].attributes.headers == headers && group.state.len() == 2);
+    }
+}

@@ -1,0 +1,254 @@
+//! Checks receives, conditions and [moves](crate::workload::moves), with each committed entry of both groups.
+//!
+//! - A message stays until it is acknowledged, its queue is deleted, or another queue has stored its copy.
+//! - A key has one holder, and keeps its order in deliveries and in moves.
+//! - A command is refused for its condition if and only if that fails.
+//! - A message is a duplicate if and only if its queue has seen its id since the last deletion.
+//! - Clients see what the log says. Waiting receives are woken, and in a world without faults served in time.
+//!
+//! # Caveats
+//! - Movers stop with the faults, so nothing here demands that a move ends.
+
+mod model;
+
+use std::collections::BTreeMap;
+use std::fmt::Debug;
+use std::sync::Arc;
+
+use trine_core::ids::GroupId;
+use trine_core::queue::{Answer, Command, DeliveredMessage, Instants, State};
+use trine_core::raft::Entry;
+use trine_protocol::limits::DEDUP_WINDOW_MS_DEFAULT;
+use trine_protocol::queue::{
+    BatchMessage, Delivery, Header, IfQueue, Receipt, Receive, Setting, SettleMove, Submitted,
+};
+use trine_protocol::{Error, ErrorCode, Request, Response};
+
+use super::witness::{Applied, Event};
+use crate::checker::{Check, Operation};
+use crate::workload::moves::{ORIGIN, QUEUES};
+use model::{Message, Queue};
+
+type Name = &'static str;
+
+#[derive(Debug, Default)]
+pub(crate) struct MovesChecker {
+    queues: BTreeMap<Name, Queue>,
+    /// Every message that was ever stored.
+    stored: BTreeMap<(Name, u64), BatchMessage>,
+    /// Since when a queue has had a message to deliver.
+    servable_us: BTreeMap<Name, u64>,
+    /// When a queue got its version, or lost it.
+    changed_us: BTreeMap<Name, u64>,
+    patience_us: Option<u64>,
+    /// How often each rule was put to the test.
+    pub(crate) reached: BTreeMap<&'static str, u64>,
+}
+
+fn same<T: PartialEq + Debug>(what: &str, is: T, right: T) -> Check {
+    if is == right { Ok(()) } else { Err(format!("{what}: {is:?}, and not {right:?}")) }
+}
+
+fn accepted(results: &[Result<(), Error>]) -> Vec<bool> {
+    results.iter().map(Result::is_ok).collect()
+}
+
+/// The queue that a command changes, and its condition.
+fn subject(command: &Command) -> Option<(&str, Option<IfQueue>)> {
+    Some(match command {
+        Command::EnqueueBatch(it) => (&it.queue, it.if_queue),
+        Command::Receive(it) => (&it.dequeue.queue, it.if_queue),
+        Command::Amend(it) => (&it.queue, it.if_queue),
+        Command::DeleteQueue(it) => (&it.queue, it.if_queue),
+        Command::Dequeue(it) => (&it.queue, None),
+        Command::AckBatch(it) => (&it.queue, None),
+        Command::Retime(it) => (&it.queue, None),
+        Command::GiveBack(it) => (&it.queue, None),
+        Command::SettleMove(it) => (&it.queue, None),
+        _ => return None,
+    })
+}
+
+impl MovesChecker {
+    pub(super) fn new(patience_us: Option<u64>) -> Self {
+        Self { queues: QUEUES.map(|(name, _)| (name, Queue::default())).into(), patience_us, ..Self::default() }
+    }
+
+    fn queue(&mut self, name: Name) -> &mut Queue {
+        self.queues.entry(name).or_default()
+    }
+
+    fn reach(&mut self, rule: &'static str, is_reached: bool) {
+        *self.reached.entry(rule).or_default() += u64::from(is_reached);
+    }
+
+    /// Judges an entry, the state after it, and the queues whose waiting receives it wakes.
+    pub(super) fn apply(
+        &mut self,
+        now_us: u64,
+        (group, entry): (GroupId, &Entry),
+        applied: &Applied,
+        state: &State,
+        woken: &[Arc<str>],
+    ) -> Check {
+        for (name, _) in QUEUES.into_iter().filter(|(_, home)| *home == group) {
+            let version = self.queues[name].version;
+            self.queue(name).advance(entry.index, entry.stamp_ms);
+            self.judge(name, entry, applied).map_err(|what| format!("queue {name}: {what}"))?;
+            let (queue, line) = (&self.queues[name], state.show(Instants::default(), name).line);
+            same("ready, in flight and dead", (name, [line.ready, line.in_flight, line.dead]), (name, queue.counts()))?;
+            let (is_servable, has_changed) = (queue.next().is_some(), queue.version != version);
+            same("the leader counts a message", state.deliverable(name) > 0, is_servable)?;
+            let since_us = self.servable_us.remove(name);
+            self.servable_us.extend(is_servable.then(|| (name, since_us.unwrap_or(now_us))));
+            self.changed_us.extend(has_changed.then_some((name, now_us)));
+            if (has_changed || (is_servable && since_us.is_none())) && !woken.iter().any(|queue| **queue == *name) {
+                return Err(format!("the receives that wait at {name} are not woken"));
+            }
+        }
+        Ok(())
+    }
+
+    fn judge(&mut self, name: Name, entry: &Entry, applied: &Applied) -> Check {
+        let (command, answer) = match &applied.event {
+            Event::Queue(command, answer) => (&**command, Some(answer)),
+            Event::Refused(command, ErrorCode::NoSuchQueue | ErrorCode::VersionMismatch) => (&**command, None),
+            _ => return Ok(()),
+        };
+        let Some((_, condition)) = subject(command).filter(|(queue, _)| *queue == name) else { return Ok(()) };
+        self.reach("failed condition", answer.is_none());
+        let queue = self.queue(name);
+        same("executed under its condition", (condition, answer.is_some()), (condition, queue.meets(condition)))?;
+        let Some(answer) = answer else { return Ok(()) };
+        match (command, answer) {
+            (Command::Amend(amend), Answer::Amended(amended)) => {
+                (queue.version, queue.max_deliveries) = (Some(applied.id), amended.policy.max_deliveries);
+                queue.moves_dead = !amend.settings.contains(&Setting::DeadTo(String::new()));
+            }
+            (Command::DeleteQueue(delete), _) => {
+                queue.version.take_if(|_| !delete.keeps_declaration);
+                (queue.messages, queue.dedup, queue.attempts) = Default::default();
+            }
+            (Command::EnqueueBatch(batch), Answer::EnqueuedBatch(got)) => {
+                for (message, result) in batch.messages.iter().zip(got.results(batch.messages.len())) {
+                    result.map_or(Ok(()), |got| self.enqueued(name, entry.span_ms, message, got))?;
+                }
+            }
+            (Command::Receive(receive), Answer::Received(got)) => self.received(name, receive, &got.messages)?,
+            (Command::Dequeue(dequeue), Answer::Delivered(messages)) => {
+                self.received(name, &Receive { dequeue: dequeue.clone(), ..Receive::default() }, messages)?;
+            }
+            (Command::AckBatch(ack), Answer::AckedBatch(got)) => {
+                let right = Vec::from_iter(ack.receipts.iter().map(|receipt| queue.ack(*receipt, ack.in_time)));
+                same("acknowledged", accepted(&got.results(right.len())), right)?;
+            }
+            (Command::Retime(retime), Answer::Retimed(got)) => {
+                let right = Vec::from_iter(retime.timeouts.iter().map(|timeout| queue.retime(*timeout)));
+                same("retimed", accepted(&got.results(right.len())), right)?;
+            }
+            (Command::GiveBack(back), _) => back.receipts.iter().for_each(|receipt| queue.give_back(*receipt)),
+            (Command::SettleMove(settle), _) => self.settled(name, settle)?,
+            _ => return Err(format!("{command:?} is answered by {answer:?}")),
+        }
+        Ok(())
+    }
+
+    fn received(&mut self, name: Name, receive: &Receive, messages: &[DeliveredMessage]) -> Check {
+        self.reach("repeated attempt", self.queues[name].attempts.contains_key(&receive.attempt));
+        self.reach(
+            "run",
+            messages.windows(2).any(|it| it[0].attributes.is_some() && it[0].attributes == it[1].attributes),
+        );
+        let right = self.queue(name).receive(receive, messages.first().map_or(0, |first| first.token));
+        let got = messages.iter().map(|it| (Receipt { id: it.id, token: it.token }, it.deliveries));
+        same("delivered", got.collect(), right)
+    }
+
+    fn enqueued(&mut self, name: Name, span_ms: u64, message: &BatchMessage, got: Submitted) -> Check {
+        let origin = Header::find(&message.headers, ORIGIN);
+        self.reach("repeated copy", origin.is_some() && got.duplicate);
+        let queue = self.queue(name);
+        let dedup_id = message.options.as_ref().map(|options| &options.dedup_id).filter(|id| !id.is_empty());
+        // An id that came right after an outage lasts for longer in span time.
+        let is_kept = |since_ms: u64| got.duplicate || span_ms < since_ms + u64::from(DEDUP_WINDOW_MS_DEFAULT);
+        let first = dedup_id.and_then(|id| queue.dedup.get(id)).filter(|(_, since_ms)| is_kept(*since_ms));
+        same("a duplicate of", got.duplicate.then_some(got.id), first.map(|(id, _)| *id))?;
+        if got.duplicate {
+            return Ok(());
+        }
+        queue.dedup.extend(dedup_id.map(|id| (id.clone(), (got.id, span_ms))));
+        queue.messages.insert(got.id, Message::new(message));
+        self.stored.insert((name, got.id), message.clone());
+        origin.map_or(Ok(()), |origin| self.copied(origin, message))
+    }
+
+    fn copied(&mut self, origin: &str, copy: &BatchMessage) -> Check {
+        let of_queue = |(name, _): (Name, _)| Some((name, origin.strip_suffix(name)?.strip_suffix('@')?.parse().ok()?));
+        let (name, id): (Name, u64) = QUEUES.into_iter().find_map(of_queue).ok_or("a copy of nothing")?;
+        let content = |it: &BatchMessage| (it.body.clone(), it.headers.first().cloned(), Message::new(it).key);
+        same("a copy", Some(content(copy)), self.stored.get(&(name, id)).map(content))?;
+        let messages = &self.queues[name].messages;
+        let Some(original) = messages.get(&id) else { return Ok(()) };
+        let died_in = |id: u64| Header::find(&self.stored[&(name, id)].headers, Header::DIED_IN);
+        // Whoever has seen the original has seen these too, on their way to the same target.
+        let goes_first = |other: u64, it: &Message| match Header::find(&copy.headers, Header::DIED_IN) {
+            Some(_) => it.died.is_some() && it.died <= original.died,
+            None => it.token == 0 && died_in(other) == died_in(id),
+        };
+        if let Some((other, _)) = messages.range(..id).find(|(other, it)| !it.is_copied && goes_first(**other, it)) {
+            return Err(format!("the copy of {origin} overtakes message {other}"));
+        }
+        self.queue(name).messages.entry(id).and_modify(|original| original.is_copied = true);
+        Ok(())
+    }
+
+    fn settled(&mut self, name: Name, settle: &SettleMove) -> Check {
+        self.reach("target that refuses", !settle.trouble.is_empty());
+        for id in &settle.ids {
+            let is_copied = self.queues[name].messages.get(id).map(|message| message.is_copied);
+            self.reach("late round", is_copied.is_none());
+            self.reach("dead message moved", is_copied.is_some() && settle.task == 0);
+            self.reach("message moved by a task", is_copied.is_some() && settle.task > 0);
+            match is_copied {
+                Some(true) => self.queue(name).remove(*id),
+                Some(false) => return Err(format!("message {id} is removed, and no queue has stored its copy")),
+                None => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// A client has an answer about this queue.
+    pub(crate) fn answered(&self, now_us: u64, operation: &Operation, name: Name, response: &Response) -> Check {
+        match (&operation.request, response) {
+            (Request::EnqueueBatch(batch), Response::EnqueueBatch(got)) => {
+                let results = batch.messages.iter().zip(got.results(batch.messages.len()));
+                let mut new = results.filter_map(|(sent, got)| Some((sent, got.ok().filter(|got| !got.duplicate)?.id)));
+                new.try_for_each(|(sent, id)| same("a confirmed message", self.stored.get(&(name, id)), Some(sent)))
+            }
+            (Request::Receive(receive), Response::Receive(got)) if got.deliveries.is_empty() => {
+                let is_met = self.queues[name].meets(receive.if_queue);
+                let due_us = if is_met { self.servable_us.get(name) } else { self.changed_us.get(name) };
+                let late_us = due_us.map_or(0, |due_us| now_us - operation.sent_us.max(*due_us));
+                match receive.dequeue.wait_ms > 0 && self.patience_us.is_some_and(|patience_us| late_us > patience_us) {
+                    true => Err(format!("{receive:?} ends empty, {late_us} us after its answer was due")),
+                    false => Ok(()),
+                }
+            }
+            (_, Response::Receive(got)) => self.check_contents(name, &got.deliveries),
+            (_, Response::Dequeue(got)) => self.check_contents(name, &got.deliveries),
+            _ => Ok(()),
+        }
+    }
+
+    /// An answer has the contents that were sent, and lacks only messages that are gone.
+    fn check_contents(&self, name: Name, deliveries: &[Delivery]) -> Check {
+        for one in deliveries {
+            let sent = self.stored.get(&(name, one.id)).map(|sent| (&sent.body, sent.headers.as_slice()));
+            same("the content of a delivery", Some((&one.body, one.headers())), sent)?;
+        }
+        let token = deliveries.first().map(|first| first.token);
+        let mut taken = self.queues[name].messages.iter().filter(|(_, it)| Some(it.token) == token).map(|(id, _)| *id);
+        same("an answer lacks a message", taken.find(|id| deliveries.iter().all(|one| one.id != *id)), None)
+    }
+}

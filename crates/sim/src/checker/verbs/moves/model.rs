@@ -1,0 +1,163 @@
+//! A naive queue, which says what each receive, retime and acknowledgement has to answer.
+
+use std::collections::BTreeMap;
+
+use trine_protocol::queue::{BatchMessage, IfQueue, NewTimeout, Receipt, Receive};
+
+#[derive(Debug, Default)]
+pub(super) struct Message {
+    pub(super) key: String,
+    /// Of its newest delivery, or 0.
+    pub(super) token: u64,
+    deliveries: u32,
+    is_given_back: bool,
+    /// The log time at which its flight ends.
+    until_ms: Option<u64>,
+    /// The entry with which it died.
+    pub(super) died: Option<u64>,
+    /// Whether another queue has stored a copy.
+    pub(super) is_copied: bool,
+}
+
+impl Message {
+    pub(super) fn new(sent: &BatchMessage) -> Self {
+        Self { key: sent.options.as_ref().map(|options| options.key.clone()).unwrap_or_default(), ..Self::default() }
+    }
+
+    fn is_ready(&self) -> bool {
+        self.until_ms.is_none() && self.died.is_none()
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Queue {
+    /// None unless it is declared.
+    pub(super) version: Option<u64>,
+    pub(super) max_deliveries: u32,
+    pub(super) moves_dead: bool,
+    pub(super) messages: BTreeMap<u64, Message>,
+    /// The first message with each deduplication id, and its span time.
+    pub(super) dedup: BTreeMap<String, (u64, u64)>,
+    /// The messages of each named receive that can be repeated.
+    pub(super) attempts: BTreeMap<String, Vec<u64>>,
+    /// The current entry and its log time.
+    index: u64,
+    now_ms: u64,
+}
+
+impl Queue {
+    pub(super) fn meets(&self, condition: Option<IfQueue>) -> bool {
+        condition.is_none_or(|condition| match condition {
+            IfQueue::Declared => self.version.is_some(),
+            IfQueue::Undeclared => self.version.is_none(),
+            IfQueue::Version(version) => self.version == Some(version),
+        })
+    }
+
+    /// The messages that are ready, in flight and dead.
+    pub(super) fn counts(&self) -> [u64; 3] {
+        let count = |is: fn(&Message) -> bool| self.messages.values().filter(|message| is(message)).count() as u64;
+        [count(Message::is_ready), count(|it| it.until_ms.is_some()), count(|it| it.died.is_some())]
+    }
+
+    /// Begins an entry.
+    pub(super) fn advance(&mut self, index: u64, now_ms: u64) {
+        (self.index, self.now_ms) = (index, now_ms);
+        while let Some(id) = self.first(|it| it.until_ms.is_some_and(|until_ms| until_ms <= now_ms)) {
+            self.hide(id, 0);
+        }
+    }
+
+    fn first(&self, is: impl Fn(&Message) -> bool) -> Option<u64> {
+        self.messages.iter().find(|(_, message)| is(message)).map(|(id, _)| *id)
+    }
+
+    /// The oldest ready message whose key nobody holds.
+    pub(super) fn next(&self) -> Option<u64> {
+        let is_held = |key: &str| !key.is_empty() && self.first(|it| it.until_ms.is_some() && it.key == key).is_some();
+        self.first(|it| it.is_ready() && !is_held(&it.key))
+    }
+
+    /// Every change of a message ends its attempt.
+    fn change(&mut self, id: u64) -> &mut Message {
+        self.attempts.retain(|_, ids| !ids.contains(&id));
+        self.messages.get_mut(&id).expect("only a live message changes")
+    }
+
+    pub(super) fn remove(&mut self, id: u64) {
+        self.change(id);
+        self.messages.remove(&id);
+    }
+
+    fn is_exhausted(&self, id: u64) -> bool {
+        (1..=self.messages[&id].deliveries).contains(&self.max_deliveries)
+    }
+
+    /// Keeps a message in flight for so long. With 0 it times out.
+    fn hide(&mut self, id: u64, visibility_ms: u32) {
+        self.change(id).until_ms = (visibility_ms > 0).then_some(self.now_ms + u64::from(visibility_ms));
+        if visibility_ms == 0 && self.is_exhausted(id) && !self.moves_dead {
+            self.change(id).died = Some(self.index);
+        }
+    }
+
+    /// The receipts and counts of the deliveries. New ones get this token.
+    pub(super) fn receive(&mut self, receive: &Receive, token: u64) -> Vec<(Receipt, u32)> {
+        let ids = self.attempts.remove(&receive.attempt).unwrap_or_else(|| self.take(receive, token));
+        ids.iter().for_each(|id| self.hide(*id, if receive.visible { 0 } else { receive.dequeue.visibility_ms }));
+        if !receive.visible && !receive.attempt.is_empty() && !ids.is_empty() {
+            self.attempts.insert(receive.attempt.clone(), ids.clone());
+        }
+        let delivery = |id| (Receipt { id, token: self.messages[&id].token }, self.messages[&id].deliveries);
+        ids.into_iter().map(delivery).collect()
+    }
+
+    fn take(&mut self, receive: &Receive, token: u64) -> Vec<u64> {
+        let mut ids: Vec<u64> = Vec::new();
+        while ids.len() < receive.dequeue.count_max as usize {
+            let run = ids.last().map(|id| &self.messages[id].key).filter(|key| receive.runs && !key.is_empty());
+            let Some(id) = self.first(|it| it.is_ready() && Some(&it.key) == run).or_else(|| self.next()) else {
+                break;
+            };
+            if self.moves_dead && self.is_exhausted(id) {
+                self.change(id).died = Some(self.index);
+                continue;
+            }
+            let message = self.change(id);
+            (message.token, message.deliveries, message.is_given_back) = (token, message.deliveries + 1, false);
+            self.hide(id, receive.dequeue.visibility_ms);
+            ids.push(id);
+        }
+        ids
+    }
+
+    fn delivered(&self, receipt: Receipt) -> Option<&Message> {
+        self.messages.get(&receipt.id).filter(|it| it.token == receipt.token && !it.is_given_back)
+    }
+
+    /// Returns whether the receipt is accepted.
+    pub(super) fn ack(&mut self, receipt: Receipt, in_time: bool) -> bool {
+        let is_accepted = self.delivered(receipt).is_some_and(|it| !in_time || it.until_ms.is_some());
+        if is_accepted {
+            self.remove(receipt.id);
+        }
+        is_accepted
+    }
+
+    /// Returns whether the receipt is accepted.
+    pub(super) fn retime(&mut self, NewTimeout { receipt, visibility_ms }: NewTimeout) -> bool {
+        let Some(message) = self.delivered(receipt) else { return false };
+        let changes = message.until_ms.is_some() || (visibility_ms > 0 && message.is_ready() && message.key.is_empty());
+        if changes {
+            self.hide(receipt.id, visibility_ms);
+        }
+        changes || visibility_ms == 0
+    }
+
+    pub(super) fn give_back(&mut self, receipt: Receipt) {
+        if self.delivered(receipt).is_some_and(|it| it.until_ms.is_some()) {
+            let message = self.change(receipt.id);
+            (message.until_ms, message.deliveries, message.is_given_back) = (None, message.deliveries - 1, true);
+        }
+    }
+}

@@ -1,0 +1,204 @@
+//! How clients use receives and conditions, and move messages between the queues of two groups.
+//!
+//! Any client may run a round of the real [`Mover`], as the leader of a group does. So rounds overlap, stall and stop
+//! at every step. An operator amends the queues, deletes them and creates them again.
+
+use std::collections::BTreeMap;
+
+use trine_core::ids::GroupId;
+use trine_core::queue::{MoveStep, Mover};
+use trine_core::random::Random;
+use trine_protocol::limits::HEADERS_BYTES_MAX;
+use trine_protocol::queue::{
+    AckBatch, Amend, BatchMessage, CancelMove, DeleteQueue, Delivery, Dequeue, EnqueueBatch, EnqueueOptions, Header,
+    IfQueue, NewTimeout, Receipt, Receive, Retime, Setting, ShowQueue, StartMove,
+};
+use trine_protocol::{Error, ErrorCode, Request, Response};
+
+use super::{Workload, forget_oldest};
+use crate::checker::{Operation, Verdict};
+
+/// The queues, with their groups. Dead messages mostly move to [`DEAD`].
+pub(crate) const QUEUES: [(&str, GroupId); 3] = [("far", GroupId(0)), ("near", GroupId(1)), (DEAD, GroupId(1))];
+const DEAD: &str = "dead";
+/// The header that tells the checker which message a copy is of, as `ID@QUEUE`.
+pub(crate) const ORIGIN: &str = "origin";
+
+/// The clients' shared view of these queues.
+#[derive(Debug, Default)]
+pub(super) struct Known {
+    queues: BTreeMap<String, KnownQueue>,
+    /// By client.
+    rounds: BTreeMap<usize, Round>,
+}
+
+#[derive(Debug, Default)]
+struct KnownQueue {
+    is_declared: bool,
+    version: u64,
+    /// The move that runs, or 0.
+    task: u64,
+    receipts: Vec<Receipt>,
+}
+
+#[derive(Debug)]
+struct Round {
+    mover: Mover,
+    request: Request,
+    /// When the request is sent; None once it was.
+    due_us: Option<u64>,
+}
+
+/// The queue of a request and its group, if it is one of these.
+pub(crate) fn queue_of(request: &Request) -> Option<(&'static str, GroupId)> {
+    let queue = match request {
+        Request::EnqueueBatch(it) => &it.queue,
+        Request::AckBatch(it) => &it.queue,
+        Request::Retime(it) => &it.queue,
+        Request::Amend(it) => &it.queue,
+        Request::DeleteQueue(it) => &it.queue,
+        Request::StartMove(it) => &it.queue,
+        Request::CancelMove(it) => &it.queue,
+        Request::SettleMove(it) => &it.queue,
+        Request::ShowQueue(it) => &it.queue,
+        Request::Peek(it) => &it.queue,
+        other => &other.dequeue()?.queue,
+    };
+    QUEUES.into_iter().find(|(name, _)| name == queue)
+}
+
+impl Known {
+    /// Learns from a verdict.
+    pub(super) fn ended(&mut self, operation: &Operation, verdict: &Verdict) {
+        let Some((name, _)) = queue_of(&operation.request) else { return };
+        let mut result = match verdict {
+            Verdict::Answered(response) => Ok(response.clone()),
+            Verdict::NotExecuted(code) => Err(Error::new(*code, "")),
+            Verdict::Unknown => Err(Error::new(ErrorCode::OutcomeUnknown, "")),
+        };
+        let queue = self.queues.entry(name.to_owned()).or_default();
+        match &mut result {
+            Ok(Response::ShowQueue(shown)) => {
+                let profile = shown.profile.clone().unwrap_or_default();
+                (queue.is_declared, queue.version) = (shown.line.declared, profile.version);
+                queue.task = profile.running().map_or(0, |running| running.task);
+            }
+            Ok(Response::Amend(_)) => queue.is_declared = true,
+            Ok(Response::StartMove(started)) => queue.task = started.task,
+            Ok(Response::Receive(got)) => queue.receipts.extend(got.deliveries.iter().map(Delivery::receipt)),
+            Ok(Response::Peek(peeked)) => {
+                for message in &mut peeked.messages {
+                    message.attributes.headers.retain(|header| header.name != ORIGIN);
+                    message.attributes.headers.push(Header::new(ORIGIN, format!("{}@{name}", message.id)));
+                }
+            }
+            _ => {}
+        }
+        forget_oldest(&mut queue.receipts);
+        let round = self.rounds.get_mut(&operation.client);
+        let Some(round) = round.filter(|round| round.due_us.is_none() && round.request == operation.request) else {
+            return;
+        };
+        match round.mover.next(result, operation.sent_us / 1_000) {
+            MoveStep::Ask(request) => (round.request, round.due_us) = (*request, Some(0)),
+            MoveStep::Pause(_) => drop(self.rounds.remove(&operation.client)),
+        }
+    }
+
+    /// The next request of the client's round, if it has one or begins one.
+    fn go_on(&mut self, random: &mut Random, now_us: u64, client: usize) -> Option<Request> {
+        let (name, _) = *random.pick(&QUEUES);
+        let task = self.queues.get(name).filter(|_| random.chance(800)).map_or(0, |queue| queue.task);
+        if random.chance(200)
+            && let (mover, MoveStep::Ask(request)) = Mover::begin(name, task)
+        {
+            self.rounds.entry(client).or_insert(Round { mover, request: *request, due_us: Some(0) });
+        }
+        let round = self.rounds.get_mut(&client).filter(|round| round.due_us.is_some_and(|due_us| due_us <= now_us))?;
+        match random.below(100) {
+            0..5 => drop(self.rounds.remove(&client)),
+            5..12 => round.due_us = Some(now_us + random.below(1_500_000)),
+            _ => return round.due_us.take().map(|_| round.request.clone()),
+        }
+        None
+    }
+}
+
+impl Workload {
+    pub(super) fn next_move(&mut self, random: &mut Random, now_us: u64, client: usize) -> (GroupId, Request) {
+        let known = self.moves.as_mut().expect("asked only where there are moves");
+        if let Some(request) = known.go_on(random, now_us, client) {
+            return (queue_of(&request).expect("a mover asks about these queues").1, request);
+        }
+        let (name, group) = *random.pick(&QUEUES);
+        let (queue, known) = (name.to_owned(), known.queues.entry(name.to_owned()).or_default());
+        let if_queue = Some(if random.chance(300) { IfQueue::Version(known.version) } else { IfQueue::Declared });
+        let mut receipts = known.receipts.clone();
+        receipts.retain(|_| random.chance(300));
+        let request = match random.below(1_000) {
+            _ if !known.is_declared && random.chance(500) => {
+                Amend { queue, settings: settings(random, name), if_queue: Some(IfQueue::Undeclared) }.into()
+            }
+            0..25 => Amend { queue, settings: settings(random, name), if_queue }.into(),
+            25..40 => DeleteQueue { queue, if_queue, keeps_declaration: random.chance(300) }.into(),
+            40..50 => CancelMove { queue, task: known.task }.into(),
+            50..100 => ShowQueue { queue }.into(),
+            100..400 if name == DEAD || random.chance(20) => {
+                let to = if random.chance(600) { "" } else { other_than(random, name) };
+                StartMove { queue, to: to.to_owned(), per_second: *random.pick(&[0, 0, 30]) }.into()
+            }
+            100..400 => {
+                let messages = Vec::from_iter((0..random.between(1, 5)).map(|_| self.keyed_message(random)));
+                EnqueueBatch { if_queue, atomic: random.chance(300), ..EnqueueBatch::new(queue, messages) }.into()
+            }
+            400..500 if !receipts.is_empty() => {
+                AckBatch { queue, receipts, in_time: random.chance(500), ..AckBatch::default() }.into()
+            }
+            500..620 if !receipts.is_empty() => {
+                let timeout = |receipt| NewTimeout { receipt, visibility_ms: *random.pick(&[0, 50, 500]) };
+                Retime { queue, timeouts: receipts.into_iter().map(timeout).collect() }.into()
+            }
+            _ => Receive { if_queue, ..receive(random, queue) }.into(),
+        };
+        (group, request)
+    }
+
+    fn keyed_message(&mut self, random: &mut Random) -> BatchMessage {
+        let key = (*random.pick(&["", "k0", "k1", "k2"])).to_owned();
+        let dedup_id = if random.chance(300) { format!("d{}", random.below(8)) } else { String::new() };
+        let padding = ".".repeat(if random.chance(20) { HEADERS_BYTES_MAX } else { 0 });
+        BatchMessage {
+            headers: vec![Header::new("number", format!("{}{padding}", self.values))],
+            options: Some(Box::new(EnqueueOptions { key, dedup_id, ..EnqueueOptions::default() })),
+            ..BatchMessage::new(self.value(random))
+        }
+    }
+}
+
+fn other_than(random: &mut Random, queue: &str) -> &'static str {
+    random.pick(&Vec::from_iter(QUEUES.into_iter().filter(|(name, _)| *name != queue))).0
+}
+
+fn receive(random: &mut Random, queue: String) -> Receive {
+    let (visibility_ms, count_max) = (random.between(20, 600) as u32, random.between(1, 6) as u32);
+    let wait_ms = if random.chance(300) { random.between(50, 1_500) as u32 } else { 0 };
+    Receive {
+        dequeue: Dequeue { queue, visibility_ms, count_max, wait_ms, ..Dequeue::default() },
+        if_queue: None,
+        visible: random.chance(150),
+        runs: random.chance(600),
+        attempt: (*random.pick(&["", "", "a0", "a1"])).to_owned(),
+    }
+}
+
+/// The queues stay far below the budget of an entry, which the checker's model lacks.
+fn settings(random: &mut Random, queue: &str) -> Vec<Setting> {
+    let (max_deliveries, dead_to) = match random.below(10) {
+        0 => (2, ""),
+        1 => (2, other_than(random, queue)),
+        _ if queue == DEAD => (0, ""),
+        _ => (random.between(1, 3) as u32, DEAD),
+    };
+    let messages_max = Setting::MessagesMax(*random.pick(&[8, 30, 60]));
+    vec![Setting::MaxDeliveries(max_deliveries), Setting::DeadTo(dead_to.to_owned()), messages_max]
+}
