@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tokio::sync::{Semaphore, watch};
-use trine_core::ledger::Payer;
+use trine_core::ledger::{Identity, Payer};
 use trine_core::queue::{DueMoves, MoveStep, Mover};
 use trine_protocol::Request;
 
@@ -23,7 +23,7 @@ pub(super) type Due = Option<Arc<DueMoves>>;
 
 /// Ends with the group's replica.
 pub(super) async fn run(gateway: impl Gateway, access: Arc<Access>, mut due: watch::Receiver<Due>) {
-    let (gateway, turns) = (&gateway, &Semaphore::new(ROUNDS_MAX));
+    let (gateway, access, turns) = (&gateway, &*access, &Semaphore::new(ROUNDS_MAX));
     let (mut running, mut rounds) = (BTreeSet::new(), FuturesUnordered::new());
     loop {
         let next = tokio::select! {
@@ -36,10 +36,12 @@ pub(super) async fn run(gateway: impl Gateway, access: Arc<Access>, mut due: wat
         let Some(all) = due.borrow().clone() else { continue };
         for (key, identity) in next.as_ref().map_or_else(|| all.range(..), |key| all.range(key..=key)) {
             if running.insert(key.clone()) {
-                let payer = if identity.is_nobody() { Payer::default() } else { access.payer_of(identity.as_str()) };
-                let key = key.clone();
+                let (key, identity) = (key.clone(), identity.clone());
                 rounds.push(async move {
-                    tokio::time::sleep(round(gateway, turns, &key, payer).await).await;
+                    let turn = turns.acquire().await;
+                    let pause = round(gateway, access, &key, &identity).await;
+                    drop(turn);
+                    tokio::time::sleep(pause).await;
                     key
                 });
             }
@@ -48,16 +50,22 @@ pub(super) async fn run(gateway: impl Gateway, access: Arc<Access>, mut due: wat
 }
 
 /// Returns the pause before the next round.
-async fn round(gateway: &impl Gateway, turns: &Semaphore, (queue, task): &(Arc<str>, u64), payer: Payer) -> Duration {
-    let _turn = turns.acquire().await;
+async fn round(gateway: &impl Gateway, access: &Access, (queue, task): &(Arc<str>, u64), by: &Identity) -> Duration {
     let (mut mover, mut step) = Mover::begin(queue, *task);
     loop {
         let request = match step {
             MoveStep::Ask(request) => *request,
             MoveStep::Pause(ms) => return Duration::from_millis(ms),
         };
-        let payer = if matches!(request, Request::EnqueueBatch(_)) { payer.clone() } else { Payer::default() };
-        let result = gateway.call(request, CallOptions { payer, ..CallOptions::default() }).await;
+        let payer = match request {
+            Request::EnqueueBatch(_) if by.is_nobody() => Ok(Payer::default()),
+            Request::EnqueueBatch(_) if *task == 0 => Ok(access.payer_of(by.as_str())),
+            // The messages of a task may name their target, so no gate has checked it.
+            Request::EnqueueBatch(_) => access.acting_for(by.as_str(), &request.needs()),
+            _ => Ok(Payer::default()),
+        };
+        let result =
+            async { gateway.call(request, CallOptions { payer: payer?, ..CallOptions::default() }).await }.await;
         step = mover.next(result, clock::wall_ms());
     }
 }

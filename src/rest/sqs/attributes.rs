@@ -20,8 +20,6 @@ pub(super) const NOT_BEFORE: &str = "sqs:not_before_ms";
 pub(super) const DELAY_SECONDS_MAX: u32 = 900;
 pub(super) const WAIT_SECONDS_MAX: u32 = 20;
 pub(super) const VISIBILITY_SECONDS_MAX: u32 = 43_200;
-/// The ARN of the dead-letter queue as it was given. Terraform waits until it reads the same one.
-const TARGET_ARN: &str = "sqs:dead_letter_arn";
 pub(super) const REDRIVE: &str = "RedrivePolicy";
 const ALLOW: &str = "RedriveAllowPolicy";
 /// The attributes that only the cluster changes.
@@ -125,8 +123,14 @@ fn setting(cx: &Context<'_>, queue: &Queue, name: &str) -> Option<String> {
         return value(queue, name);
     }
     let (target, count) = (&queue.profile.dead_to, queue.policy.max_deliveries);
-    let given = queue.profile.attribute(TARGET_ARN).filter(|arn| queue_of_arn("", arn) == Ok(target));
-    (!target.is_empty() && count > 0).then(|| redrive_text(given.unwrap_or(&cx.arn(target)), count))
+    // Terraform waits until it reads the ARN that it gave, whatever its account and region.
+    let given = queue.profile.attribute(REDRIVE);
+    let arn = given.and_then(|text| redrive_of(text).ok()?).map(|(arn, _)| arn);
+    let names = |name: &str| arn.as_deref().filter(|arn| queue_of_arn("", arn) == Ok(name));
+    if target.is_empty() {
+        return names(queue.name()).and(given).map(str::to_owned);
+    }
+    (count > 0).then(|| redrive_text(names(target).unwrap_or(&cx.arn(target)), count))
 }
 
 /// The attributes with these names, or all for `All`.
@@ -195,20 +199,10 @@ pub(super) async fn settings(cx: &Context<'_>, queue: &Queue, given: &Given) -> 
             // In a policy, 0 means the default.
             "VisibilityTimeout" => settings.extend([Setting::VisibilityMs(ms()), stored(ms() == 0)]),
             "MessageRetentionPeriod" => settings.push(Setting::AgeMsMax(ms().into())),
-            REDRIVE => settings.extend(match redrive_of(value)? {
-                None => {
-                    [Setting::DeadTo(String::new()), Setting::MaxDeliveries(0), Setting::NoAttribute(TARGET_ARN.into())]
-                }
-                Some((arn, count)) => {
-                    let target = queue_of_arn("deadLetterTargetArn", &arn)?.to_owned();
-                    check_target(cx, queue.name(), &target).await?;
-                    [
-                        Setting::DeadTo(target),
-                        Setting::MaxDeliveries(count),
-                        Setting::Attribute(Header::new(TARGET_ARN, arn)),
-                    ]
-                }
-            }),
+            REDRIVE => {
+                let (target, count) = dead_letters(cx, queue.name(), value).await?.unwrap_or_default();
+                settings.extend([Setting::DeadTo(target), Setting::MaxDeliveries(count), stored(!value.is_empty())]);
+            }
             _ => settings.push(stored(!value.is_empty())),
         }
     }
@@ -244,14 +238,17 @@ fn allows(text: &str, source: &str) -> Result<bool, Fault> {
     }
 }
 
-async fn check_target(cx: &Context<'_>, source: &str, target: &str) -> Result<(), Fault> {
+/// The checked target of a redrive policy, and its count. None if messages stay, as in a queue that is its own target.
+async fn dead_letters(cx: &Context<'_>, source: &str, policy: &str) -> Result<Option<(String, u32)>, Fault> {
+    let Some((arn, count)) = redrive_of(policy)? else { return Ok(None) };
+    let target = queue_of_arn("deadLetterTargetArn", &arn)?;
     let why = match cx.find(cx.permitted(Action::QueueSend, target)?).await? {
         None => "does not exist: create it first",
         Some(_) if is_fifo(source) != is_fifo(target) => "has to be a FIFO queue if and only if its source is one",
         Some(found) if value(&found, ALLOW).is_some_and(|policy| allows(&policy, source) == Ok(false)) => {
             "has a RedriveAllowPolicy that leaves this queue out"
         }
-        Some(_) => return Ok(()),
+        Some(_) => return Ok((target != source).then(|| (target.to_owned(), count))),
     };
     Err(Kind::InvalidValue.of(format!("{REDRIVE}: the dead-letter queue '{target}' {why}")))
 }

@@ -79,6 +79,12 @@ impl<'a> Context<'a> {
         self.permitted(action, name.ok_or_else(|| missing("QueueUrl"))?)
     }
 
+    /// Whether the request goes to the URL of a queue.
+    pub(super) fn is_at_queue(&self) -> bool {
+        let mut segments = self.path.rsplit('/');
+        segments.next().is_some_and(is_name) && segments.next() == Some(&self.endpoint.account)
+    }
+
     pub(super) fn url(&self, queue: &str) -> String {
         format!("{}/{}/{queue}", self.base, self.endpoint.account)
     }

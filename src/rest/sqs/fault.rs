@@ -43,9 +43,12 @@ kinds! {
     Malformed 400 "SerializationException" "MalformedInput";
     MissingAction 400 "MissingAction" "MissingAction";
     InvalidAction 400 "InvalidAction" "InvalidAction";
+    UnknownOperation 404 "UnknownOperationException" "UnknownOperationException";
     NotFound 404 "ResourceNotFoundException" "ResourceNotFoundException";
     Denied 403 "AccessDeniedException" "AccessDenied";
     UnknownKey 403 "UnrecognizedClientException" "InvalidClientTokenId";
+    Signature 403 "InvalidSignatureException" "SignatureDoesNotMatch";
+    Incomplete 400 "IncompleteSignatureException" "IncompleteSignature";
     OverLimit 403 "OverLimit" "OverLimit";
     Timeout 408 "RequestTimeout" "RequestTimeout";
     Throttled 503 "RequestThrottled" "RequestThrottled";

@@ -6,7 +6,7 @@ use md5::{Digest, Md5};
 use serde_json::Value;
 use trine_protocol::ErrorCode;
 use trine_protocol::needs::Action;
-use trine_protocol::queue::{AckBatch, NewTimeout, Receipt, Retime};
+use trine_protocol::queue::{AckBatch, NewTimeout, Receipt, Retime, ShowJob, WhichJob};
 
 use super::attributes::VISIBILITY_SECONDS_MAX;
 use super::batch::{self, Results};
@@ -80,10 +80,19 @@ async fn change_all(cx: &Context<'_>, queue: &str, entries: &[Input<'_>]) -> Res
         Ok(NewTimeout { receipt, visibility_ms: seconds.ok_or_else(|| missing("VisibilityTimeout"))? * 1_000 })
     }));
     let timeouts = Vec::from_iter(checked.iter().flatten().copied());
-    let results = match timeouts.len() {
+    let mut results = match timeouts.len() {
         0 => Vec::new(),
         count => cx.ask(Retime { queue: queue.into(), timeouts }).await?.results(count),
     };
+    // In a standard queue, an old handle changes the newest delivery of its message.
+    for (result, mut timeout) in results.iter_mut().zip(Vec::from_iter(checked.iter().flatten().copied())) {
+        if !is_fifo(queue) && result.as_ref().is_err_and(|error| error.code == ErrorCode::StaleReceipt) {
+            let show =
+                ShowJob { queue: queue.into(), job: WhichJob::Id(timeout.receipt.id), wait_ms: 0, as_consumer: true };
+            timeout.receipt.token = cx.ask(show).await?.message.map_or(0, |message| message.token);
+            *result = cx.ask(Retime { queue: queue.into(), timeouts: vec![timeout] }).await?.results(1).remove(0);
+        }
+    }
     if results.iter().all(Result::is_err) {
         cx.queue(queue).await?;
     }

@@ -33,6 +33,7 @@ mod output;
 mod queue;
 mod receive;
 mod send;
+mod signature;
 
 use serde_json::Value;
 
@@ -40,8 +41,8 @@ use context::Context;
 use fault::{Fault, Kind};
 use input::Input;
 
-pub(super) use exchange::answer;
 pub(crate) use exchange::read;
+pub(super) use exchange::{answer, refuse};
 
 /// Bytes of a request's body. Some JSON writers spend six bytes on `<`.
 const BODY_BYTES_MAX: usize = 6 * message::MESSAGE_BYTES_MAX + 64 * 1024;
@@ -65,6 +66,10 @@ impl Endpoint {
 /// Performs an action, and returns the members of its result; null if it has no result.
 async fn perform(cx: &Context<'_>, action: &str, input: Input<'_>) -> Result<Value, Fault> {
     match action {
+        "" if cx.is_at_queue() => Err(Kind::UnknownOperation.of("name an action")),
+        "CreateQueue" | "ListQueues" if cx.is_at_queue() => {
+            Err(Kind::InvalidAction.of(format!("{action} is no action of one queue: send it to the path /")))
+        }
         "SendMessage" => send::one(cx, input).await,
         "SendMessageBatch" => send::many(cx, input).await,
         "ReceiveMessage" => receive::receive(cx, input).await,

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use crate::rest::reply::Reply;
 
-use super::fault::Fault;
+use super::fault::{Fault, Kind};
 use super::message::is_allowed;
 
 const JSON: &str = "application/x-amz-json-1.0";
@@ -64,6 +64,8 @@ impl Output {
         let reply = if self.is_json {
             let error = json!({ "__type": format!("com.amazonaws.sqs#{}", kind.shape()), "message": message });
             self.reply(kind.status(), JSON, json_bytes(&error))
+        } else if *kind == Kind::UnknownOperation {
+            self.reply(kind.status(), XML, format!("<{}/>", kind.code()).into())
         } else {
             let error = json!({ "Type": side, "Code": kind.code(), "Message": message, "Detail": "" });
             self.reply(kind.status(), XML, document("Error", &json!({ "Error": error, "RequestId": self.request_id })))
@@ -97,6 +99,9 @@ fn document(action: &str, members: &Value) -> Vec<u8> {
 type Xml = Writer<Vec<u8>>;
 
 fn element(writer: &mut Xml, action: &str, name: &str, value: &Value) -> io::Result<()> {
+    if value.as_object().is_some_and(|members| members.is_empty()) {
+        return writer.create_element(name).write_empty().map(drop);
+    }
     writer.create_element(name).write_inner_content(|writer| content(writer, action, value)).map(drop)
 }
 

@@ -57,7 +57,7 @@ pub(super) async fn receive(cx: &Context<'_>, input: Input<'_>) -> Result<Value,
         system_names,
         attribute_names: input.texts("MessageAttributeNames", "MessageAttributeName")?,
     };
-    let ReceivedMessages { deliveries, dates, died } = asked.take(cx).await?;
+    let ReceivedMessages { mut deliveries, dates, died } = asked.take(cx).await?;
     if deliveries.is_empty() && died > 0 {
         // On AWS they are there when this receive returns. If they cannot move now, `explain` says why.
         drop(tokio::time::timeout(MOVED_WITHIN, dead_have_moved(cx, queue)).await);
@@ -68,6 +68,10 @@ pub(super) async fn receive(cx: &Context<'_>, input: Input<'_>) -> Result<Value,
         *cx.won.lock().unwrap_or_else(PoisonError::into_inner) = Some(Won::Messages { queue: queue.into(), receipts });
     }
     let dates_of = |id: u64| dates.iter().find(|dates| dates.id == id).copied().unwrap_or_default();
+    // As on AWS, the groups that return follow those that are new.
+    let key = |delivery: &Delivery| delivery.attributes.as_ref().map(|it| it.key.clone()).filter(|key| !key.is_empty());
+    let returning = Vec::from_iter(deliveries.iter().filter(|delivery| delivery.deliveries > 1).filter_map(key));
+    deliveries.sort_by_cached_key(|delivery| key(delivery).is_some_and(|key| returning.contains(&key)));
     Ok(object([("Messages", deliveries.iter().map(|it| asked.show(cx, it, dates_of(it.id))).collect())]))
 }
 

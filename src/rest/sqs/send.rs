@@ -128,6 +128,8 @@ pub(super) async fn many(cx: &Context<'_>, input: Input<'_>) -> Result<Value, Fa
     if size > MESSAGE_BYTES_MAX {
         return Err(Kind::BatchTooLong.of(format!("the batch has {size} bytes, {MESSAGE_BYTES_MAX} are allowed")));
     }
+    let have_groups = !is_fifo(queue) || messages.iter().flatten().all(|message| message.group.is_some());
+    Kind::InvalidValue.unless(have_groups, "each message of a FIFO queue needs a MessageGroupId")?;
     Ok(batch::answer(&entries, send(cx, queue, &messages).await?))
 }
 
