@@ -37,6 +37,12 @@ class Fifo(Case):
         queue.hide(first, 0)
         self.assertEqual(bodies(queue.take()), ["a1", "a2", "a3"])
 
+    def test_the_first_of_a_run_returns_alone_and_behind_a_new_group(self) -> None:
+        queue = fifo()
+        queue.send_grouped("a1", "a2", "a3", "b1")
+        queue.hide(queue.take(2)[0], 0)
+        self.assertEqual(bodies(queue.take()), ["b1", "a1"])
+
     def test_a_duplicate_is_acknowledged_and_dropped_also_after_a_delete(self) -> None:
         queue, by_content = fifo(), hashlib.sha256(b"a").hexdigest()
         queue.send_grouped("a", "a")

@@ -38,7 +38,7 @@ pub struct EnqueueBatch {
     #[serde(default)]
     pub if_delivery: Option<QueueReceipt>,
     /// The condition on the queue, if any.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub if_queue: Option<IfQueue>,
 }
 
@@ -129,7 +129,7 @@ pub struct AckBatch {
     #[serde(default)]
     pub if_token: Option<IfToken>,
     /// Refuses a delivery that has timed out with `StaleReceipt`, even if its message was not delivered again.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub in_time: bool,
 }
 

@@ -18,8 +18,8 @@ pub struct Receive {
     /// A visibility timeout of zero: the deliveries count, and time out at once.
     #[serde(default)]
     pub visible: bool,
-    /// Takes all ready messages of a free key in their order, and then those of the next key. The key stays held until
-    /// each of these deliveries has ended. A queue with a rate or a maximum in flight delivers no runs.
+    /// Takes all ready messages of a free key in their order, and then those of the next key. Each of these deliveries
+    /// holds up the later messages of its key. A queue with a rate or a maximum in flight delivers no runs.
     #[serde(default)]
     pub runs: bool,
     /// Names this request, in at most [`crate::limits::DEDUP_ID_BYTES_MAX`] bytes; empty for no name. Within

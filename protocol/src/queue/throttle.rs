@@ -88,8 +88,8 @@ pub enum Setting {
     LimitBy(LimitBy),
     /// [`QueueLimits::dead_ms_max`]
     DeadMsMax(u64),
-    /// [`Profile::dead_to`], in any group; the client needs `queue:send` there. With a target, a message whose last
-    /// delivery has timed out stays ready, and dies when a dequeue reaches it.
+    /// [`Profile::dead_to`], in any group; the client needs `queue:take` here and `queue:send` there. With a target, a
+    /// message whose last delivery has timed out stays ready, and dies when a dequeue reaches it.
     DeadTo(String),
     /// One of [`Profile::attributes`]; the others stay.
     Attribute(Header),
@@ -108,7 +108,7 @@ pub struct Amend {
     /// The changes, in their order; at most [`crate::limits::SETTINGS_MAX`].
     pub settings: Vec<Setting>,
     /// The condition on the queue, if any.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub if_queue: Option<IfQueue>,
 }
 
@@ -181,10 +181,10 @@ pub struct DeleteQueue {
     /// Name of the queue.
     pub queue: String,
     /// The condition on the queue, if any.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub if_queue: Option<IfQueue>,
-    /// Only empties the queue: its declaration stays, with its limits and its profile.
-    #[serde(default)]
+    /// Only empties the queue: its declaration stays, with its limits and its profile. Needs `if_queue`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub keeps_declaration: bool,
 }
 
@@ -386,7 +386,10 @@ specs! {
         effect: Effect { grows: (*for_ms > 0).then_some(Growth::Other), ..Effect::NONE },
     }
     DeleteQueue { queue, if_queue, keeps_declaration } {
-        check: [name("queue", queue)],
+        check: [
+            name("queue", queue),
+            validate::holds(!keeps_declaration || if_queue.is_some(), "keeps_declaration needs if_queue: give Declared"),
+        ],
         needs: [On(QueueManage, queue)],
         place: Names,
         effect: Effect::NONE,

@@ -49,7 +49,10 @@ fn count_values(json: &[u8]) -> usize {
 /// Parses the query string and the form of the Query protocol.
 pub(super) fn query(parts: [&[u8]; 2]) -> Result<Value, Fault> {
     let mut root = Value::Object(Map::new());
-    let pairs = parts.into_iter().flat_map(|part| part.split(|byte| *byte == b'&')).filter(|pair| !pair.is_empty());
+    let pairs = parts
+        .into_iter()
+        .flat_map(|part| part.trim_ascii_end().split(|byte| *byte == b'&'))
+        .filter(|pair| !pair.is_empty());
     for (number, pair) in pairs.enumerate() {
         if number == VALUES_MAX {
             return Err(too_many());

@@ -65,10 +65,11 @@ impl State {
         Ok((delivered, died as u32))
     }
 
-    /// The first ready message with the key of this one.
+    /// The first ready message with the key of this one, unless a holder of the key is between the two.
     fn next_of_key(&self, slot: Slot, id: Index) -> Option<Index> {
-        let waiting = &self.queues[slot].features.as_ref()?.keys.get(&self.attributes.get(&id)?.key)?.waiting;
-        if bugs::has(Bug::RunOutOfOrder) { waiting.last() } else { waiting.first() }.copied()
+        let of_key = self.queues[slot].features.as_ref()?.keys.get(&self.attributes.get(&id)?.key)?;
+        let next = if bugs::has(Bug::RunOutOfOrder) { of_key.waiting.last() } else { of_key.waiting.first() }?;
+        of_key.holders.range(id + 1..).next().is_none_or(|holder| next < holder).then_some(*next)
     }
 
     /// The visibility timeout for a request: its own, else that of the queue's policy, else the default.

@@ -187,8 +187,7 @@ impl State {
             keys.entry(key_of(id)).or_default().holders.insert(*id);
         }
         for (text, key) in &mut keys {
-            let free = key.holders.len() < features.holders_max(text) && !self.is_closed(slot, LimitBy::Key, text);
-            key.candidate = key.waiting.first().copied().filter(|_| free);
+            key.candidate = queue.first_of_key(text).filter(|_| !self.is_closed(slot, LimitBy::Key, text));
             if let Some(id) = key.candidate {
                 assert!(self.is_in_lane(features, id), "message {id} of queue {name} is in no lane");
                 in_lanes += 1;

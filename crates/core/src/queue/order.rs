@@ -11,6 +11,8 @@
 //! timeouts and back-offs. Two kinds of messages do not hold their key: a scheduled message that was never delivered,
 //! which takes its place when its time comes, and a dead message, so that the following ones can go on.
 //!
+//! If the first messages of a run time out while later ones are in flight, they are delivered again at once, as in SQS.
+//!
 //! A plain queue needs none of this (it has no [`Features`]): it delivers the lowest ready id.
 //!
 //! # Invariants
@@ -262,11 +264,9 @@ impl State {
             return;
         }
         let is_closed = self.is_closed(slot, LimitBy::Key, key);
+        let next = self.queues[slot].first_of_key(key).filter(|_| !is_closed);
         let features = self.features(slot);
-        let in_flight_max = if is_closed { 0 } else { features.holders_max(key) };
         let Some(of_key) = features.keys.get_mut(key) else { return };
-        let free = of_key.holders.len() < in_flight_max;
-        let next = of_key.waiting.first().copied().filter(|_| free);
         let previous = std::mem::replace(&mut of_key.candidate, next);
         if of_key.waiting.is_empty() && of_key.holders.is_empty() {
             features.keys.remove(key);

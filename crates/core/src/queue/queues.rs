@@ -161,6 +161,16 @@ impl Queue {
         self.features.as_ref().map_or(self.ready.len(), |features| features.lanes.len())
     }
 
+    /// The first ready message of a key, unless it has to wait for the key's holders.
+    pub(super) fn first_of_key(&self, key: &str) -> Option<ids::Index> {
+        let features = self.features.as_ref()?;
+        let KeyMessages { waiting, holders, .. } = features.keys.get(key)?;
+        let first = waiting.first()?;
+        let has_timed_out = || self.deliveries.get(first).is_some_and(|it| it.reception().is_some() && !it.is_void());
+        (holders.len() < features.holders_max(key) || (Some(first) < holders.first() && has_timed_out()))
+            .then_some(*first)
+    }
+
     pub(super) fn policy(&self) -> &Policy {
         self.features.as_ref().map_or(&UNDECLARED, |features| &features.policy)
     }

@@ -90,7 +90,7 @@ impl Source {
                 match argument.as_str() {
                     "default" => default = Some(self.default_of(&kind)),
                     skip if skip.starts_with("skip_serializing_if")
-                        && (skip.ends_with("::is_empty\"") || skip.ends_with("::is_none\"")) =>
+                        && ["::is_empty\"", "::is_none\"", "::not\""].iter().any(|end| skip.ends_with(end)) =>
                     {
                         left_out_if_empty = true;
                     }

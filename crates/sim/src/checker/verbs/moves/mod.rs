@@ -1,7 +1,7 @@
 //! Checks receives, conditions and [moves](crate::workload::moves), with each committed entry of both groups.
 //!
 //! - A message stays until it is acknowledged, its queue is deleted, or another queue has stored its copy.
-//! - A key has one holder, and keeps its order in deliveries and in moves.
+//! - A delivery holds up the later messages of its key, which keeps its order in moves too.
 //! - A command is refused for its condition if and only if that fails.
 //! - A message is a duplicate if and only if its queue has seen its id since the last deletion.
 //! - Clients see what the log says. Waiting receives are woken, and in a world without faults served in time.
@@ -134,7 +134,12 @@ impl MovesChecker {
                     result.map_or(Ok(()), |got| self.enqueued(name, entry.span_ms, message, got))?;
                 }
             }
-            (Command::Receive(receive), Answer::Received(got)) => self.received(name, receive, &got.messages)?,
+            (Command::Receive(receive), Answer::Received(got)) => {
+                self.received(name, receive, &got.messages)?;
+                for message in &got.messages {
+                    self.queue(name).messages.entry(message.id).and_modify(|it| it.is_received = true);
+                }
+            }
             (Command::Dequeue(dequeue), Answer::Delivered(messages)) => {
                 self.received(name, &Receive { dequeue: dequeue.clone(), ..Receive::default() }, messages)?;
             }

@@ -11,6 +11,8 @@ pub(super) struct Message {
     pub(super) token: u64,
     deliveries: u32,
     is_given_back: bool,
+    /// Whether one of its deliveries that count was by a receive.
+    pub(super) is_received: bool,
     /// The log time at which its flight ends.
     until_ms: Option<u64>,
     /// The entry with which it died.
@@ -72,10 +74,18 @@ impl Queue {
         self.messages.iter().find(|(_, message)| is(message)).map(|(id, _)| *id)
     }
 
-    /// The oldest ready message whose key nobody holds.
+    /// The oldest ready message whose key nobody holds, or that has timed out before all its holders.
     pub(super) fn next(&self) -> Option<u64> {
         let is_held = |key: &str| !key.is_empty() && self.first(|it| it.until_ms.is_some() && it.key == key).is_some();
-        self.first(|it| it.is_ready() && !is_held(&it.key))
+        let returns =
+            |id: u64, it: &Message| it.is_received && !it.is_given_back && self.behind(0, &it.key) == Some(id);
+        let mut ready = self.messages.iter().filter(|(_, it)| it.is_ready());
+        ready.find(|(id, it)| !is_held(&it.key) || returns(**id, it)).map(|(id, _)| *id)
+    }
+
+    /// The next message of a key that is not dead.
+    fn behind(&self, id: u64, key: &str) -> Option<u64> {
+        self.messages.range(id + 1..).find(|(_, it)| it.key == key && it.died.is_none()).map(|(id, _)| *id)
     }
 
     /// Every change of a message ends its attempt.
@@ -116,7 +126,8 @@ impl Queue {
         let mut ids: Vec<u64> = Vec::new();
         while ids.len() < receive.dequeue.count_max as usize {
             let run = ids.last().map(|id| &self.messages[id].key).filter(|key| receive.runs && !key.is_empty());
-            let Some(id) = self.first(|it| it.is_ready() && Some(&it.key) == run).or_else(|| self.next()) else {
+            let in_run = run.and_then(|key| self.behind(*ids.last()?, key)).filter(|id| self.messages[id].is_ready());
+            let Some(id) = in_run.or_else(|| self.next()) else {
                 break;
             };
             if self.moves_dead && self.is_exhausted(id) {
@@ -158,6 +169,7 @@ impl Queue {
         if self.delivered(receipt).is_some_and(|it| it.until_ms.is_some()) {
             let message = self.change(receipt.id);
             (message.until_ms, message.deliveries, message.is_given_back) = (None, message.deliveries - 1, true);
+            message.is_received &= message.deliveries > 0;
         }
     }
 }
