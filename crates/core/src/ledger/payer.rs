@@ -119,12 +119,16 @@ impl Payer {
         !self.administers() || self.set_share(table).is_some()
     }
 
+    /// How much of a table of this size is not reserved for others.
+    pub(crate) fn reach(&self, max: u64) -> u64 {
+        if self.administers() { max } else { max - max / RESERVE_PARTS }
+    }
+
     /// How much of a table it may have now, if `own` of it is its own.
     ///
     /// By default an identity takes at most half of what the others leave, so any number of them leave room for one more.
     pub fn share(&self, own: u64, Fill { table, used, max }: Fill) -> u64 {
-        let reserve = if self.administers() { 0 } else { max / RESERVE_PARTS };
-        let left = (max - reserve).saturating_sub(used.saturating_sub(own));
+        let left = self.reach(max).saturating_sub(used.saturating_sub(own));
         match self.set_share(table) {
             Some(share) => share.min(left),
             None if self.administers() => left,

@@ -9,8 +9,7 @@
 //! # Invariants
 //! - No node serves a copy of a held key, and none gets one. So a batch takes effect at the instant of its commit, all
 //!   keys at once, and whichever home answers it.
-//! - Batches take their places in the order in which they came, at all their keys in one step. So no two wait for each
-//!   other.
+//! - A batch takes its places at all its keys in one step. So no two wait for each other.
 //! - No node repeats a `Hold`, so the home never drops one.
 //! - A batch for which the home has found room keeps that room: the log does not check again, as for a single write.
 //!   The log checks the other batches, write by write.
@@ -106,14 +105,14 @@ impl Home {
         if self.batches.arrived.is_empty() || !self.is_serving(turn) {
             return;
         }
-        // One identity at its share holds up no other.
+        // One identity at its share holds up no other, and no batch that needs no room.
         let mut waiting: Vec<Payer> = Vec::new();
         for (id, batch, payer) in std::mem::take(&mut self.batches.arrived) {
-            if waiting.contains(&payer) {
+            let growth = |write: &KeyWrite| turn.memory.growth(write.key(), size_of(write), &payer).more;
+            if waiting.contains(&payer) && batch.request.writes.iter().any(|write| growth(write) > 0) {
                 self.batches.arrived.push_back((id, batch, payer));
                 continue;
             }
-            let growth = |write: &KeyWrite| turn.memory.growth(write.key(), size_of(write), &payer).more;
             let more = batch.request.writes.iter().map(growth).sum();
             match self.ask_for_room(turn, &payer, more) {
                 Fits::Yes => self.place(turn, id, Batch { bytes_max: None, ..batch }, &payer),

@@ -9,7 +9,7 @@
 //!
 //! # Invariants
 //! - No value is evicted that is not marked, or was written since the hand saw it.
-//! - An identity with a share evicts its own values, and those of nobody if they narrow its share.
+//! - An identity with a share evicts its own values, and those of others only while they narrow its share.
 //! - A write waits only while the marked values could make room for it. Otherwise it is refused, and they stay.
 //! - A victim that has an owner is taken back from it first: an owner may never give it back by itself.
 //! - One step looks at a bounded number of keys.
@@ -84,7 +84,8 @@ pub(super) enum Fits {
 enum Scope {
     All,
     Own(Identity),
-    OwnAndNobodys(Identity),
+    /// Everybody's, for an identity whose share the others narrow.
+    AllFor(Identity),
 }
 
 /// The hand of one scope.
@@ -116,6 +117,8 @@ struct Room {
     limit_max: u64,
     /// The bytes of the placed batches that count against the limit.
     reserved: Reserved,
+    /// The bytes of others that have to go before the limit rises above 0.
+    crowding: u64,
 }
 
 impl Room {
@@ -126,7 +129,7 @@ impl Room {
 
     /// The bytes that have to go even if the placed batches add nothing. At least one, or nothing can be evicted.
     fn least_to_evict(&self, more: u64) -> u64 {
-        (self.own + more).saturating_sub(self.limit).max(1)
+        (self.crowding + self.own + more).saturating_sub(self.limit).max(1)
     }
 }
 
@@ -137,9 +140,8 @@ impl Scope {
             return false;
         }
         match self {
-            Self::All => true,
+            Self::All | Self::AllFor(_) => true,
             Self::Own(own) => memory.identity(key) == *own,
-            Self::OwnAndNobodys(own) => [own, &Identity::default()].contains(&&memory.identity(key)),
         }
     }
 }
@@ -202,18 +204,26 @@ impl Home {
         }
     }
 
-    fn room(&self, memory: &Memory, payer: &Payer) -> Room {
+    /// A share that others narrow is reckoned as if they had so many parts more. Else their next write would take the
+    /// room that eviction has made.
+    fn room(&self, memory: &Memory, payer: &Payer, spare_parts: u64) -> Room {
         let fill = Table::CacheBytes.at(memory.bytes(), self.config.memory_bytes_max);
         let all = self.batches.reserved();
         if !payer.is_limited_in(Table::CacheBytes) {
-            return Room { scope: Scope::All, own: fill.used, limit: fill.max, limit_max: fill.max, reserved: all };
+            let Fill { used: own, max: limit, .. } = fill;
+            return Room { scope: Scope::All, own, limit, limit_max: limit, reserved: all, crowding: 0 };
         }
         let identity = payer.identity().clone();
         let (own, reserved) = (memory.ledger.of(Table::CacheBytes, &identity), self.batches.reserved_by(&identity));
-        let limit = payer.share(own, Fill { used: fill.used + all.bytes - reserved.bytes, ..fill });
+        let fill = Fill { used: fill.used + all.bytes - reserved.bytes, ..fill };
         let limit_max = payer.share(0, Fill { used: 0, ..fill });
-        let scope = if limit < limit_max { Scope::OwnAndNobodys(identity) } else { Scope::Own(identity) };
-        Room { scope, own, limit, limit_max, reserved }
+        if payer.share(own, fill) == limit_max {
+            return Room { scope: Scope::Own(identity), own, limit: limit_max, limit_max, reserved, crowding: 0 };
+        }
+        let spare = fill.max / FREE_PART * spare_parts;
+        let limit = payer.share(own, Fill { used: fill.used + spare, ..fill });
+        let crowding = (memory.bytes() as u64 + spare).saturating_sub(own + payer.reach(fill.max));
+        Room { scope: Scope::AllFor(identity), own, limit, limit_max, reserved, crowding }
     }
 
     /// Whether a value is marked, in the scope, and not with an owner that is away.
@@ -225,7 +235,15 @@ impl Home {
     /// Whether a write that adds so many bytes has room. Lets eviction begin if little would be left.
     pub(super) fn ask_for_room(&mut self, turn: &HomeTurn<'_>, payer: &Payer, more: usize) -> Fits {
         let (memory, more) = (turn.memory, more as u64);
-        let room = self.room(memory, payer);
+        let room = self.room(memory, payer, 0);
+        let has_room = room.excess(more, 0) == 0;
+        // A write that has its room counts among the reserved or the stored bytes from now on.
+        if has_room
+            && let Some((_, waiting)) = self.eviction.sweeps.get_mut(&room.scope).and_then(|it| it.wanted.as_mut())
+            && *waiting == more
+        {
+            *waiting = 0;
+        }
         if more == 0 || room.excess(more, 1) == 0 {
             return Fits::Yes;
         }
@@ -241,20 +259,14 @@ impl Home {
             is_coming = sweep.marked_bytes_max.is_none_or(|bytes| bytes + room.reserved.marked_bytes >= least);
             if is_coming {
                 let before = sweep.wanted.as_ref().map_or(0, |(_, bytes)| *bytes);
-                // A write that has its room counts among the reserved or the stored bytes from now on.
-                let waiting = match room.excess(more, 0) {
-                    0 if before == more => 0,
-                    0 => before,
-                    _ => before.max(more),
-                };
-                sweep.wanted = Some((payer.clone(), waiting));
+                sweep.wanted = Some((payer.clone(), if has_room { before } else { before.max(more) }));
             }
             self.eviction.sweeps.insert(room.scope.clone(), sweep);
         }
-        match room.excess(more, 0) {
-            0 => Fits::Yes,
-            _ if is_coming => Fits::Later,
-            _ => Fits::Hardly,
+        match has_room {
+            true => Fits::Yes,
+            false if is_coming => Fits::Later,
+            false => Fits::Hardly,
         }
     }
 
@@ -296,12 +308,13 @@ impl Home {
     /// Moves a hand until it has enough victims. Stops at the end of a round that has some, so that none is chosen twice.
     fn sweep(&self, turn: &HomeTurn<'_>, scope: &Scope, sweep: &mut Sweep, mut looks: usize) -> Vec<(String, Version)> {
         let memory = turn.memory;
-        let wanted = sweep.wanted.as_ref().map(|(payer, more)| (self.room(memory, payer), *more));
-        let Some((room, more)) = wanted.filter(|(room, more)| room.scope == *scope && room.excess(*more, 2) > 0) else {
+        let Some((payer, more)) = sweep.wanted.clone() else { return Vec::new() };
+        let (room, goal) = (self.room(memory, &payer, 0), self.room(memory, &payer, 1));
+        let mut excess = goal.crowding + goal.excess(more, 2);
+        if room.scope != *scope || excess == 0 {
             sweep.wanted = None;
             return Vec::new();
-        };
-        let mut excess = room.excess(more, 2);
+        }
         if sweep.cutoff.is_none() && sweep.spared >= SAMPLES_MAX as u64 && room.excess(more, 0) > 0 {
             sweep.cutoff = sweep.least_used();
         }

@@ -240,7 +240,7 @@ impl Home {
         turn: &mut HomeTurn<'_>,
         results: impl IntoIterator<Item = (&'a Proposal, Committed)>,
     ) {
-        let mut has_changed_keys = false;
+        let (mut has_changed_keys, mut removed) = (false, 0);
         for (proposal, committed) in results {
             if self.finish_standalone(&proposal.command) {
                 continue;
@@ -248,10 +248,12 @@ impl Home {
             if !matches!(proposal.command, Command::Remove(_)) && self.config.marks(&proposal.key) {
                 self.note_written(turn.memory, &proposal.key);
             }
+            removed += usize::from(matches!(committed, Committed::Applied(Applied::Removed)));
             self.take_result(turn, proposal, committed);
             has_changed_keys = true;
         }
         if has_changed_keys {
+            self.remove_backlog(turn, removed);
             self.after_commit(turn);
         }
     }

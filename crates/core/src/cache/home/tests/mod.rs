@@ -1,5 +1,6 @@
 //! A home's answers about leases, step by step.
 
+mod backlogs;
 mod operations;
 mod recall;
 mod redis;
