@@ -42,7 +42,8 @@ enum Effect {
     Shared,
     /// Only this, which can be given back.
     Won(Option<Box<Won>>),
-    Lasting,
+    /// One that stays, and perhaps winnings too.
+    Lasting(Option<Box<Won>>),
 }
 
 impl Reply {
@@ -135,16 +136,26 @@ impl Reply {
         Self { effect: Effect::Won(won.map(Box::new)), ..self }
     }
 
+    /// Notes that the request has changed something for good, beside what it has won.
+    #[must_use]
+    pub(crate) fn lasting(mut self) -> Self {
+        Self { effect: Effect::Lasting(self.take_won().map(Box::new)), ..self }
+    }
+
     /// Takes out what the answer brings to its client.
     pub(crate) fn take_won(&mut self) -> Option<Won> {
-        let Effect::Won(won) = &mut self.effect else { return None };
+        let (Effect::Won(won) | Effect::Lasting(won)) = &mut self.effect else { return None };
         won.take().map(|won| *won)
     }
 
     /// Notes whether the request has changed something, unless [`Reply::winning`] has said what.
     #[must_use]
     pub(crate) fn changing(self, changes: bool) -> Self {
-        if changes && matches!(self.effect, Effect::None) { Self { effect: Effect::Lasting, ..self } } else { self }
+        if changes && matches!(self.effect, Effect::None) {
+            Self { effect: Effect::Lasting(None), ..self }
+        } else {
+            self
+        }
     }
 
     /// The same, which takes memory until the client has read it.
@@ -158,7 +169,7 @@ impl Reply {
         match (room.keep(self.body, matches!(self.effect, Effect::Won(_))), self.effect) {
             (Ok(body), effect) => Ok(Self { body, effect, ..self }),
             (Err(error), Effect::None | Effect::Shared | Effect::Won(_)) => Err(error),
-            (Err(_), Effect::Lasting) => {
+            (Err(_), Effect::Lasting(_)) => {
                 let what = "the request was executed, but there is no memory for its answer";
                 Err(Error::new(ErrorCode::OutcomeUnknown, what))
             }

@@ -71,6 +71,16 @@ async fn a_change_whose_answer_finds_no_room_is_not_reported_as_not_done() {
 }
 
 #[tokio::test]
+async fn acknowledgements_are_not_reported_as_not_done_if_the_next_messages_go_back() {
+    let service = start(1_000).await;
+    let waiting = [(1, "x".repeat(MESSAGE_BYTES).into())].into();
+    service.node.change(|world| drop(world.queues.insert("q".into(), waiting)));
+    let answer = service.post("/v1/queue/ack-and-receive", r#"{"queue":"q","receipts":["a-c"]}"#).await;
+    assert_eq!((answer.status, &answer.json()["outcome"]), (503, &json!("unknown")));
+    service.node.change(|world| assert_eq!(world.taken_back.len(), 1));
+}
+
+#[tokio::test]
 async fn a_small_request_is_served_although_all_memory_is_taken() {
     let service = start(0).await;
     let lock = r#"{"lock_name":"l","client_id":"c"}"#;

@@ -191,7 +191,8 @@ async fn ack_and_receive(caller: Caller<'_>, input: &mut Input) -> Answer {
     let (dequeue, encoding) = read_dequeue(input.text("queue"), input);
     let acks = read_acks(&dequeue.queue, input);
     let (results, received) = Queue::new(dequeue.queue.as_str()).ack_and_receive(caller.node, &acks, &dequeue).await?;
-    Ok(with_messages(error::with_results(show_acks(&acks, results)), received, encoding))
+    let reply = with_messages(error::with_results(show_acks(&acks, results)), received, encoding);
+    Ok(if acks.deliveries.is_empty() { reply } else { reply.lasting() })
 }
 
 /// Ends an answer with [`MESSAGES`].

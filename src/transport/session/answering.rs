@@ -47,8 +47,8 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> ClientTask<G, S> {
         if answer.result.is_ok() && !answer.settles.is_empty() {
             self.subscriptions.note_settled(&answer.settles);
         }
-        if let (Ok(_), Some(used)) = (&answer.result, &answer.fills) {
-            self.fills.forget(used);
+        if let Ok(response) = &answer.result {
+            self.fills.forget(&answer.fills, response);
         }
         self.fills.note(answer.won.as_ref());
         if let Ok(response) = &answer.result
@@ -82,8 +82,10 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> ClientTask<G, S> {
     fn without_answer(&self, answer: &mut Completion, bytes: usize, error: Error) -> Error {
         if let Some(won) = answer.won.take() {
             self.gateway.take_back(won);
-            // The next winnings may be smaller.
-            return error;
+            // The next winnings may be smaller. But acknowledgements that came with the request stand.
+            if answer.command != Command::AckAndDequeue.code() {
+                return error;
+            }
         }
         match Command::from_code(answer.command).map(Command::repeat) {
             Some(Repeat::Freely) => self.connection.refusal(bytes, error),

@@ -8,8 +8,9 @@
 use std::collections::VecDeque;
 
 use trine_core::node::claim::Won;
-use trine_protocol::Request;
+use trine_protocol::cache::Put;
 use trine_protocol::needs::{Action, Need};
+use trine_protocol::{Request, Response};
 
 use crate::gateway::Gateway;
 
@@ -21,11 +22,16 @@ const FILLS_MAX: usize = 1_024;
 pub(super) struct Fills(VecDeque<Won>);
 
 impl Fills {
-    /// The right that this request uses up if it succeeds.
-    pub(super) fn used_by(request: &Request) -> Option<Won> {
+    /// The rights that this request uses up if it succeeds, each with the place of its write.
+    pub(super) fn used_by(request: &Request) -> Vec<(usize, Won)> {
+        let right =
+            |place, put: &Put| (put.fill != 0).then(|| (place, Won::Fill { key: put.key.clone(), token: put.fill }));
         match request {
-            Request::Put(put) if put.fill != 0 => Some(Won::Fill { key: put.key.clone(), token: put.fill }),
-            _ => None,
+            Request::Put(put) => Vec::from_iter(right(0, put)),
+            Request::WriteKeys(batch) => {
+                batch.writes.iter().enumerate().filter_map(|(place, write)| right(place, write.put()?)).collect()
+            }
+            _ => Vec::new(),
         }
     }
 
@@ -38,9 +44,13 @@ impl Fills {
         self.0.push_back(right.clone());
     }
 
-    /// Forgets a right that the client has used.
-    pub(super) fn forget(&mut self, used: &Won) {
-        self.0.retain(|right| right != used);
+    /// Forgets the rights of the writes that this answer reports as done.
+    pub(super) fn forget(&mut self, used: &[(usize, Won)], response: &Response) {
+        for (place, used) in used {
+            if !matches!(response, Response::WriteKeys(done) if done.results.get(*place).is_none_or(Result::is_err)) {
+                self.0.retain(|right| right != used);
+            }
+        }
     }
 
     /// Gives back the rights for keys that the client may no longer write.
@@ -58,5 +68,24 @@ impl Fills {
     /// The rights that the client may still have.
     pub(super) fn unused(self) -> impl Iterator<Item = Won> {
         self.0.into_iter()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use trine_protocol::cache::{KeyWrite, KeysWritten, Version, WriteKeys, Written};
+    use trine_protocol::{Error, ErrorCode};
+
+    use super::*;
+
+    #[test]
+    fn a_batch_uses_up_the_rights_of_the_writes_that_it_has_done() {
+        let right = |key: &str| Won::Fill { key: key.into(), token: 7 };
+        let mut fills = Fills([right("done"), right("refused")].into());
+        let writes = ["done", "refused"].map(|key| KeyWrite::Put(Put { key: key.into(), fill: 7, ..Put::default() }));
+        let used = Fills::used_by(&WriteKeys { writes: writes.into(), atomic: false, evictable: true }.into());
+        let results = vec![Ok(Written { version: Version::default() }), Err(Error::new(ErrorCode::TooLarge, ""))];
+        fills.forget(&used, &Response::WriteKeys(KeysWritten { results }));
+        assert_eq!(Vec::from_iter(fills.unused()), [right("refused")]);
     }
 }

@@ -172,8 +172,8 @@ struct Completion {
     won: Option<Won>,
     /// The deliveries of subscriptions that the request settles if it succeeds.
     settles: Vec<Receipt>,
-    /// The right to fill that the request uses up if it succeeds.
-    fills: Option<Won>,
+    /// The rights to fill that the request uses up if it succeeds.
+    fills: Vec<(usize, Won)>,
 }
 
 type InFlight = FuturesUnordered<Pin<Box<dyn Future<Output = Completion> + Send>>>;
@@ -478,7 +478,7 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> ClientTask<G, S> {
                 waited: false,
                 won: None,
                 settles: Vec::new(),
-                fills: None,
+                fills: Vec::new(),
             });
         }
         if let Err(error) = self.take_pushes(&request) {
