@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use trine_core::ids::GroupId;
 use trine_core::node::message::{GroupMessage, PeerBatch};
+use trine_core::raft;
 use trine_protocol::{Error, codec};
 
 /// Bytes from which a body takes no further message: as much as one append, so that a heartbeat never waits behind
@@ -22,6 +23,8 @@ const ARRAY_OF_ONE: u8 = 0x91;
 /// MessagePack's header of an array with a count of four bytes.
 const ARRAY_32: u8 = 0xdd;
 const HEADER_BYTES: usize = 6;
+/// More than an entry usually takes in a message beside its data.
+const AROUND_ENTRY_BYTES: usize = 128;
 
 /// Appends a body with as many of the first messages as belong into one frame, at least one. Returns their number.
 pub fn put_body(buffer: &mut Vec<u8>, messages: &[(GroupId, Arc<GroupMessage>)]) -> usize {
@@ -30,6 +33,10 @@ pub fn put_body(buffer: &mut Vec<u8>, messages: &[(GroupId, Arc<GroupMessage>)])
     let mut count = 0u32;
     for (group, message) in messages {
         let before = buffer.len();
+        if let GroupMessage::Raft(raft::Message { body: raft::Body::Append { entries, .. }, .. }) = &**message {
+            // A vector that grows by large entries is copied at each of them.
+            buffer.reserve(entries.iter().map(|entry| entry.data.len() + AROUND_ENTRY_BYTES).sum());
+        }
         codec::encode_into(&(group, &**message), buffer);
         if count > 0 && buffer.len() - start > BATCH_BYTES_MAX {
             buffer.truncate(before);
@@ -59,7 +66,6 @@ mod tests {
     use trine_core::cache::{BusMessage, LeaseTag, ToHome, Versioned};
     use trine_core::ids::NodeId;
     use trine_core::node::message::Forward;
-    use trine_core::raft;
     use trine_protocol::ErrorCode;
     use trine_protocol::cache::{Put, Version};
 

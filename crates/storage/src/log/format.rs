@@ -277,6 +277,9 @@ struct WriteIn {
     compact: Option<SnapshotMeta>,
 }
 
+/// More than an entry usually takes in a write beside its data.
+const AROUND_ENTRY_BYTES: usize = 128;
+
 /// Encodes the payload of a [`Kind::Write`]. `suffix_kept` says whether the entries after its snapshot stay. It is
 /// stored because recovery may no longer have the entry that decides it.
 pub(super) fn encode_write(write: &Write, suffix_kept: bool, payload: &mut Vec<u8>) {
@@ -291,6 +294,8 @@ pub(super) fn encode_write(write: &Write, suffix_kept: bool, payload: &mut Vec<u
         compact: write.compact.as_ref(),
     };
     payload.clear();
+    // A vector that grows by large entries is copied at each of them.
+    payload.reserve(out.entries.iter().map(|entry| entry.data.len() + AROUND_ENTRY_BYTES).sum());
     codec::encode_into(&out, payload);
 }
 
