@@ -110,7 +110,7 @@ impl Cluster {
             2 if here.len() >= 3 && roster.replicas >= 3 => Job::Replace(*self.random.pick(&here)),
             _ => return Ok(()),
         };
-        if matches!(job, Job::Replace(_)) && !self.is_settled(roster) {
+        if matches!(job, Job::Replace(place) if !self.is_settled(roster) || self.is_last_known(place)) {
             return Ok(());
         }
         self.begin_job(job);
@@ -137,7 +137,14 @@ impl Cluster {
             |place: NodeIndex| roster.nodes.contains_key(&NodeId::numbered(place)) && !self.nodes[place].absent;
         let here = (0..self.nodes.len()).filter(|place| listed(*place)).count();
         let spare = roster.version > 0 && listed(place) && here >= 3 && roster.replicas >= 3;
-        spare && self.operator.is_idle() && self.is_settled(&roster)
+        spare && self.operator.is_idle() && self.is_settled(&roster) && !self.is_last_known(place)
+    }
+
+    /// Whether another node accepts only this one. Without it, that node [is stranded](Self::is_stranded), so the loss of
+    /// one disk would take two voters.
+    fn is_last_known(&self, place: NodeIndex) -> bool {
+        let others = || (0..self.nodes.len()).filter(move |other| *other != place && !self.nodes[*other].absent);
+        others().any(|to| others().all(|from| from == to || !self.accepts_peer(to, from)))
     }
 
     /// Makes the operator replace a node as soon as it has an empty disk.

@@ -120,7 +120,10 @@ impl Cluster {
         let needed = self.nodes[place].roster.level() >= level::REHEARSAL || self.nodes[place].too_old;
         let late_per_mille = 1_000 * self.now_us() / self.options.faulty_us.max(1);
         let goes_back = self.versions.going_back.as_mut().is_some_and(|places| places.remove(&place));
-        let next = (self.versions.random.chance(300 + late_per_mille) && !goes_back) || self.phase != Phase::Faulty;
+        // Nodes go back only while there are faults, so the level has to rise early.
+        let hurries = self.swarm.hazards.goes_back && self.versions.going_back.is_none();
+        let per_mille = if hurries { 800 } else { 300 } + late_per_mille;
+        let next = (self.versions.random.chance(per_mille) && !goes_back) || self.phase != Phase::Faulty;
         self.nodes[place].next_version = next || needed;
         let version = if next || needed { "next" } else { "old" };
         self.note(|| format!("n{place} runs the {version} version"));

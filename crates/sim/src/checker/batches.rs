@@ -7,7 +7,7 @@ use trine_protocol::cache::{KeyWrite, KeysWritten, Put, WriteKeys};
 use trine_protocol::queue::{
     Ack, AckBatch, AckWhich, Acked, AckedBatch, Dequeued, EnqueueBatch, Enqueued, EnqueuedBatch, Submitted,
 };
-use trine_protocol::{Error, Request, Response};
+use trine_protocol::{Error, ErrorCode, Request, Response};
 
 use super::{Check, Operation, Verdict};
 
@@ -16,6 +16,12 @@ pub(super) fn parts(operation: &Operation, verdict: &Verdict) -> Option<Vec<(Ope
     let response = if let Verdict::Answered(response) = verdict { Some(response) } else { None };
     let (requests, results): (Vec<Request>, Vec<_>) = match (&operation.request, response) {
         (Request::EnqueueBatch(batch), Some(Response::EnqueueBatch(done))) => (enqueues(batch), enqueued(batch, done)),
+        (Request::EnqueueBatch(batch), _) if *verdict == Verdict::NotExecuted(ErrorCode::QueueFull) => {
+            // The batch does not fit as a whole. The first part checks that, while the others still count as possible.
+            // They may fit by themselves, so their refusal says nothing about the queue.
+            let first = vec![Err(Error::new(ErrorCode::QueueFull, ""))];
+            return Some(with(operation, enqueues(batch), first, &Verdict::NotExecuted(ErrorCode::Overloaded)));
+        }
         (Request::EnqueueBatch(batch), _) => (enqueues(batch), Vec::new()),
         (Request::AckBatch(batch), Some(Response::AckBatch(done))) => {
             (acks(batch).collect(), acked(batch, done).collect())

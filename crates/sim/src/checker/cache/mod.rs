@@ -455,9 +455,9 @@ mod tests {
     #[test]
     fn an_atomic_batch_is_complete_once_one_of_its_values_is_read() {
         let mut history = with_two();
-        let writes = [put("c"), Put { key: "other".into(), ..put("d") }].map(KeyWrite::Put).to_vec();
+        let writes = [put("c"), Put { key: "k2".into(), ..put("d") }].map(KeyWrite::Put).to_vec();
         history.send(5, WriteKeys { writes, atomic: true, evictable: false });
-        history.run(6, Get { key: "other".into() }, got(Some("d"), 9, 0)).unwrap();
+        history.run(6, Get { key: "k2".into() }, got(Some("d"), 9, 0)).unwrap();
         rejected(history.run(8, get(), got(Some("b"), 5, 1)), "stale read");
     }
 

@@ -1,8 +1,8 @@
 //! Handwritten histories of managed queues: correct ones, and one for each broken promise.
 
 use trine_protocol::queue::{
-    AckMany, AckedMany, Declare, Declared, Enqueue, EnqueueOptions, Enqueued, FlowSet, QueueLine, Redrive, Redriven,
-    SetFlow, ShowQueue,
+    AckMany, AckedMany, BatchMessage, Declare, Declared, Enqueue, EnqueueBatch, EnqueueOptions, Enqueued, FlowSet,
+    QueueLine, Redrive, Redriven, SetFlow, ShowQueue,
 };
 
 use super::super::history::History;
@@ -263,6 +263,14 @@ fn limits_are_kept_and_nothing_is_refused_below_them() {
     with(FEW, 3).run(20, show(), shown(3)).unwrap();
     rejected(&mut with(FEW, 3), 20, show(), shown(2), "it is shown with 2 messages, and has 3 to 3");
     rejected(&mut with(FEW, 6), 20, show(), shown(7), "there are 7 messages, 6 are allowed");
+}
+
+#[test]
+fn an_atomic_batch_is_refused_only_if_it_does_not_fit_as_a_whole() {
+    let messages = ["a", "b"].map(|body| BatchMessage { body: body.into(), ..BatchMessage::default() }).to_vec();
+    let batch = EnqueueBatch { queue: FEW.into(), messages, atomic: true, ..EnqueueBatch::default() };
+    refused(&mut with(FEW, 5), 20, batch.clone(), ErrorCode::QueueFull).unwrap();
+    refused(&mut with(FEW, 4), 20, batch, ErrorCode::QueueFull).unwrap_err();
 }
 
 #[test]
