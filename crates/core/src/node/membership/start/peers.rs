@@ -332,6 +332,8 @@ impl Peers {
             let address = source.nodes.get(&node).map(|listed| listed.peer.clone());
             ways.extend(address.filter(|address| !ways.contains(address)));
         }
+        // A list that comes after the peer's own word may still be older: that of an earlier move.
+        ways.extend(self.moved.get(&node).map(|(_, said)| said.peer.clone()).filter(|address| !ways.contains(address)));
         ways
     }
 }

@@ -230,7 +230,8 @@ fn a_peer_is_called_where_it_says_it_is_and_then_where_flags_and_list_have_it() 
     second.peers = Peers::new(second.restart(with_node2_at("said:1"), None));
     assert_eq!(first.hear(&second), (None, None));
     assert_eq!(first.peers.ways_to(node(2), first.roster()), ["said:1", "flag:1", "node2:4200"]);
-    assert_eq!(first.peers.ways_to(node(2), &with_node2_at("newer:1")), ["newer:1", "flag:1"]);
+    // The list may have changed by a move before the one that the peer has told of.
+    assert_eq!(first.peers.ways_to(node(2), &with_node2_at("newer:1")), ["newer:1", "flag:1", "said:1"]);
     assert_eq!(second.restart(with_node2_at("0.0.0.0:1"), None).addresses(), None);
     // A copy at other addresses does not call the original.
     let mut elsewhere = with_node2_at("copy:2");
