@@ -107,8 +107,8 @@ enum Call {
     /// Begins a backup of this group, whose replica has the request. The function wraps the answer.
     Backup(GroupId, Submitted, fn(BackupBegun) -> Response),
     BackupRead(BackupRead),
-    /// Reads of several keys, already submitted.
-    Reads(Vec<Submitted>),
+    /// Reads of several keys, of which the first are submitted.
+    Reads(Box<multi::Reads>),
     /// Writes of several keys, of which the first are submitted. The function wraps the results.
     Writes(Box<Writes>, WrapResults),
     /// Lists the keys first, then deletes them.
@@ -426,7 +426,7 @@ impl Gateway for NodeGateway {
                     Box::pin(router.begin_backup(group, submitted, options.deadline)).await.map(answer)
                 }
                 Call::BackupRead(read) => Box::pin(Arc::clone(&router).read_backup(read)).await,
-                Call::Reads(reads) => Box::pin(router.join_reads(reads, options.deadline)).await,
+                Call::Reads(reads) => Box::pin(router.join_reads(*reads, &options)).await,
                 Call::Writes(writes, answer) => answer(Box::pin(writes.join(&router)).await),
                 Call::Survey(own) => Box::pin(router.survey(*own)).await,
                 Call::Declare(change) => Box::pin(Arc::clone(&router).declare(*change, options)).await,

@@ -304,6 +304,31 @@ async fn a_batch_fails_as_a_whole_only_if_all_its_writes_may_be_sent_again() {
     assert_eq!(codes(MultiPut { puts }.into(), Some(NoLeader)).await, Ok(vec![Some(NoLeader), Some(Overloaded)]));
 }
 
+#[tokio::test]
+async fn a_multi_get_fetches_few_values_that_its_answer_has_no_room_for() {
+    for (bytes, rounds, answered) in [(100, vec![16, 240], 256), (100_000, vec![16, 5], 20), (400_000, vec![16], 5)] {
+        let bench = bench();
+        bench.line("key", u64::MAX);
+        let (hit, _) = bench.gateway.router.hit(GroupId(bench.ring.group_of_key("key")), "key").unwrap();
+        let got = Got { value: Some(vec![0; bytes].into()), ..hit };
+        let keys = (0..MULTI_MAX).map(|number| number.to_string()).collect();
+        let mut call = std::pin::pin!(tokio::task::unconstrained(
+            bench.gateway.call(MultiGet { keys }.into(), CallOptions::default())
+        ));
+        for round in rounds {
+            assert!(call.as_mut().now_or_never().is_none());
+            let inputs = Vec::from_iter((0..GROUPS).flat_map(|group| bench.inputs(group)));
+            assert_eq!(inputs.len(), round);
+            for input in inputs {
+                let Input::Request { id, .. } = input else { panic!("{input:?}") };
+                bench.replies.answer(id, Ok(Response::Get(got.clone())));
+            }
+        }
+        let Ok(Response::MultiGet(all)) = call.await else { panic!("no answer") };
+        assert_eq!((all.results.len(), all.results.iter().flatten().count()), (MULTI_MAX, answered));
+    }
+}
+
 async fn delete_prefix(level: u32, answer: impl Fn(u32, &KeyWrite) -> Option<ErrorCode>) -> Result<u64, ErrorCode> {
     match execute(level, DeletePrefix { prefix: "p:".into() }, answer).await.0? {
         Response::DeletePrefix(deleted) => Ok(deleted.deleted),
