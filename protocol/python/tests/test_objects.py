@@ -347,6 +347,12 @@ class Cache(OnMemory):
         self.assertEqual([key async for key in self.t.cache.keys(self.tag)], list(values))
         self.assertEqual(await self.t.cache.delete_prefix(self.tag), 300)
 
+    async def test_a_value_that_is_too_large_stops_no_other_write(self) -> None:
+        a, b, c = (f"{self.tag}{name}" for name in "abc")
+        with self.assertRaises(errors.TooLarge):
+            await self.t.cache.set_many({a: "1", b: bytes(wire.VALUE_BYTES_MAX + 1), c: "1"})
+        self.assertEqual(await self.t.cache.get_many([a, b, c]), {a: b"1", c: b"1"})
+
     async def test_a_batch_of_keys_is_atomic_if_that_is_asked_for(self) -> None:
         cache, (a, b, c) = self.t.cache, (f"{self.tag}{name}" for name in "abc")
         await cache.set_many({a: "1", b: "1", c: "1"}, atomic=True, evictable=True)

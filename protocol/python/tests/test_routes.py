@@ -182,6 +182,16 @@ class Routes(unittest.IsolatedAsyncioTestCase):
                 await t.cache.set_many({"busy": 1, "refused": 2, "done": 3})
         self.assertEqual([[write["Put"][0] for write in asked.message.writes] for asked in node.asked], [["busy", "refused", "done"], ["busy"]])
 
+    async def test_marked_values_that_have_no_room_together_go_in_smaller_batches(self) -> None:
+        def answer(asked: Asked) -> object:
+            count = len(asked.message.writes)
+            return wire.KeysWritten([{"Err": wire.Error(errors.TooLarge.code, "full")} if count > 2 else {"Ok": WRITTEN}] * count)
+
+        node = await self.node("node1", 1, answer)
+        async with trine.connect(node.address, deadline=20) as t:
+            await t.cache.set_many(dict.fromkeys("abcd", 1), evictable=True)
+        self.assertEqual([len(asked.message.writes) for asked in node.asked], [4, 2, 2])
+
     async def test_an_older_node_gets_the_older_commands_and_no_atomic_batch(self) -> None:
         def answer(asked: Asked) -> object:
             if isinstance(asked.message, wire.WriteKeys):

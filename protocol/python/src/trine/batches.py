@@ -12,7 +12,7 @@ from typing import Any, TypeAlias
 
 from . import wire
 from .client import Caller
-from .errors import InvalidArgument, NotDone, TrineError, UnknownCommand, error_of
+from .errors import InvalidArgument, NotDone, TooLarge, TrineError, UnknownCommand, error_of
 from .jobs.offers import if_offered, is_too_old
 
 KeyWrite: TypeAlias = wire.Put | wire.Delete
@@ -32,7 +32,7 @@ async def write_each(caller: Caller, writes: Iterable[KeyWrite], *, evictable: b
 
     anywhere: Applies to the older commands, and to a right to fill.
     """
-    results = [result for part in _parts(writes) for result in await _write_part(caller, part, evictable, anywhere)]
+    results = [result for part in _parts(writes) for result in await _write_or_halve(caller, part, evictable, anywhere)]
     versions = []
     for result in results:
         if isinstance(result, TrineError):
@@ -62,6 +62,23 @@ def _parts(writes: Iterable[KeyWrite]) -> Iterator[list[KeyWrite]]:
 
 def _results(answers: Sequence[Mapping[str, Any]]) -> list[Result]:
     return [answer["Ok"].version if "Ok" in answer else error_of(answer["Err"]) for answer in answers]
+
+
+async def _write_or_halve(caller: Caller, part: Sequence[KeyWrite], evictable: bool, anywhere: bool) -> list[Result]:
+    """Repeats in halves what may be too large only together: a part with one oversize write, or marked values that can evict each other."""
+    try:
+        results = await _write_part(caller, part, evictable, anywhere)
+    except TooLarge as error:
+        results = [error] * len(part)
+    else:
+        if not evictable:
+            return results
+    refused = [place for place, result in enumerate(results) if isinstance(result, TooLarge)]
+    if len(part) > 1:
+        for half in filter(None, (refused[: len(refused) // 2], refused[len(refused) // 2 :])):
+            for place, result in zip(half, await _write_or_halve(caller, [part[place] for place in half], evictable, anywhere)):
+                results[place] = result
+    return results
 
 
 async def _write_part(caller: Caller, part: Sequence[KeyWrite], evictable: bool, anywhere: bool) -> list[Result]:

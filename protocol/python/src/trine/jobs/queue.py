@@ -13,7 +13,7 @@ from ..bodies import to_bytes
 from ..call import WAIT_S_MAX
 from ..client import Caller
 from ..clock import lease_time
-from ..errors import NotColocated, NotDone, Refused, TrineError, Unknown
+from ..errors import InvalidArgument, NotColocated, NotDone, Refused, TrineError, Unknown
 from ..guards import before_write
 from ..hold import Duration, ms
 from ..locks import Held, if_token_of
@@ -217,6 +217,8 @@ class Queue:
 
         A job that was another's by then is skipped.
         """
+        if count > wire.BATCH_MAX:
+            raise InvalidArgument(f"count is {count}, at most {wire.BATCH_MAX} are allowed")
         if not 0 < len(jobs) <= wire.BATCH_MAX or any(job.queue != self._name for job in jobs):
             await self.ack_many(jobs)
             return await self.get_many(count, wait=wait, visibility=visibility)
