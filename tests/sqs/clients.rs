@@ -58,8 +58,9 @@ async fn sqs_and_native_clients_share_a_queue_through_any_node() {
     let sandbox = Sandbox::new(TRINE);
     let _nodes = start(&sandbox, &[]).await;
     let ask = |node, query: &str, status| {
+        let path = if query.starts_with("CreateQueue") { "/" } else { "/000000000000/jobs.fifo" };
         let answer = wait::until_blocking(query, wait::PATIENCE, || {
-            let answer = http::get(sandbox.address(SQS, node), &format!("/000000000000/jobs.fifo?Action={query}"));
+            let answer = http::get(sandbox.address(SQS, node), &format!("{path}?Action={query}"));
             answer.ok().filter(|answer| answer.status != 503)
         });
         assert_eq!(answer.status, status, "{}", answer.text());
@@ -70,6 +71,10 @@ async fn sqs_and_native_clients_share_a_queue_through_any_node() {
                 &MessageAttribute.1.Value.StringValue=en";
     assert!(ask(2, send, 400).contains("NonExistentQueue"));
     ask(1, "CreateQueue&QueueName=jobs.fifo&Attribute.1.Name=FifoQueue&Attribute.1.Value=true", 200);
+    assert!(ask(1, "ListQueues", 400).contains("InvalidAction") && ask(1, "", 404).contains("UnknownOperation"));
+    // Java's SDKs write tags in this way.
+    ask(1, "TagQueue&Tags.1.Key=team&Tags.1.Value=shop", 200);
+    assert!(ask(2, "ListQueueTags", 200).contains("<Tag><Key>team</Key><Value>shop</Value></Tag>"));
     for node in [2, 3] {
         // The digest of "abc" in RFC 1321.
         assert!(ask(node, send, 200).contains("<MD5OfMessageBody>900150983cd24fb0d6963f7d28e17f72<"));

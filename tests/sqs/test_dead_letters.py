@@ -49,6 +49,22 @@ class DeadLetters(Case):
         until("an explanation", lambda: not queue.poll() and dead.name in str(CLUSTER.v1("queue/explain", queue=queue.name)))
         self.assertEqual(bodies(dead.create().take()), ["m"])
 
+    def test_a_message_that_could_not_move_returns_when_the_policy_goes(self) -> None:
+        dead = standard()
+        queue = standard(RedrivePolicy=dead.as_target())
+        dead.delete_queue()
+        queue.send("m")
+        queue.take(VisibilityTimeout=0)
+        until("its death", lambda: not queue.poll() and queue.counts() == [0, 0, 0])
+        queue.set(RedrivePolicy="")
+        self.assertEqual(bodies(queue.take()), ["m"])
+
+    def test_a_policy_is_shown_as_it_was_given(self) -> None:
+        queue = standard()
+        for policy in [standard().as_target().replace(":000000000000:", ":123456789012:"), queue.as_target()]:
+            queue.set(RedrivePolicy=policy)
+            self.assertEqual(json.loads(queue.attributes()["RedrivePolicy"]), json.loads(policy))
+
     def test_policies_are_checked_listed_and_removed(self) -> None:
         dead, closed = standard(), standard(RedriveAllowPolicy='{"redrivePermission": "denyAll"}')
         self.assertEqual(dead.list_dead_letter_source_queues().get("queueUrls"), [] if PROTOCOL == "json" else None)

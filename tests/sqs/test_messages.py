@@ -129,6 +129,13 @@ class Messages(Case):
             self.assertEqual((failures(answer), answer["Successful"]), ({"0": "ReceiptHandleIsInvalid"}, [{"Id": "1"}, {"Id": "2"}]))
         self.assertEqual(queue.counts(), [0, 0, 0])
 
+    def test_an_old_handle_changes_the_newest_delivery(self) -> None:
+        queue = standard()
+        queue.send("m")
+        old, _ = queue.take(VisibilityTimeout=0) + queue.take(VisibilityTimeout=600)
+        queue.hide(old, 0)
+        self.assertEqual(queue.counts(), [1, 0, 0])
+
     def test_a_handle_works_until_the_next_receive(self) -> None:
         queue, other = standard(VisibilityTimeout="1"), standard()
         queue.send("m")

@@ -19,7 +19,7 @@ from sqs_case import CLUSTER, MIB, PROTOCOL, Case, bodies
 
 ACCESS = """
 [identity.billing]
-may = ["queue:* invoices"]
+may = ["queue:* invoices", "queue:* payments", "queue:manage salaries"]
 [identity.small]
 may = ["queue:* invoices"]
 connections_max = 1
@@ -86,6 +86,24 @@ class Keys(Case):
             self.sqs.send_message(**message)
         received = self.sqs.receive_message(QueueUrl=self.url, MaxNumberOfMessages=10)
         self.assertEqual(bodies(received["Messages"]), [message["MessageBody"]])
+
+    def test_no_move_reads_or_writes_beyond_the_grants_of_its_identity(self) -> None:
+        self.up()
+        arn = "arn:aws:sqs:us-east-1:000000000000:invoices"
+        attributes = {"RedrivePolicy": json.dumps({"deadLetterTargetArn": arn, "maxReceiveCount": 1})}
+        with self.refused("AccessDenied", 403, "queue:take 'salaries'"):
+            self.sqs.create_queue(QueueName="salaries", Attributes=attributes)
+        payments = self.sqs.create_queue(QueueName="payments", Attributes=attributes)["QueueUrl"]
+        self.sqs.send_message(QueueUrl=payments, MessageBody="m")
+
+        def has_moved() -> bool:
+            self.sqs.receive_message(QueueUrl=payments, VisibilityTimeout=0)
+            return "Messages" in self.sqs.receive_message(QueueUrl=self.url, VisibilityTimeout=0)
+
+        until("a dead letter", has_moved)
+        self.client(*self.small).start_message_move_task(SourceArn=arn)
+        reason = until("a failure", lambda: self.sqs.list_message_move_tasks(SourceArn=arn)["Results"][0].get("FailureReason"))
+        self.assertIn("'small' may not queue:send 'payments'", reason)
 
     def test_a_revoked_key_ends_its_long_poll_and_no_secret_is_logged(self) -> None:
         self.up()
