@@ -96,7 +96,7 @@ bank! {
     RunOutOfOrder 0 10 steady_moves "a batch that is gathered from the wrong end";
     KeyTakenBackLate 0 10 steady_moves "a heartbeat after the timeout gives a group two consumers";
     ChangedAttemptRepeated 0 10 steady_moves "SQS repeats an attempt only while none of its messages has changed";
-    RemovedWithoutCopy 0 10 moves "dead letters that are sent without a confirmation";
+    RemovedWithoutCopy 2 10 moves "dead letters that are sent without a confirmation";
     DedupOutlivesDeletion 0 10 moves "a queue that is made again confirms a message and drops it";
     DeliveredEarly 0 10 busy_queues "pulsar 22716: delays that are lost with the broker";
     KeyOrderIgnored 1 10 busy_queues "nats-server 2043: no order per key";
