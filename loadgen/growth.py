@@ -26,7 +26,7 @@ from trine import wire
 
 SECONDS = 4
 READY_WITHIN_S = 120
-BATCH = 100
+BATCH = 250
 
 
 async def write_keys(cluster: trine.Trine, numbers: range) -> None:
@@ -50,7 +50,7 @@ class Row:
 
 ROWS = [
     Row("nothing"),
-    *(Row(f"{count:,} keys", count=count, fill=write_keys) for count in (100_000, 1_000_000)),
+    *(Row(f"{count:,} keys", count=count, fill=write_keys) for count in (100_000, 1_000_000, 10_000_000)),
     *(Row(f"{count:,} held locks", count=count, fill=hold_locks) for count in (10_000, 100_000)),
     *(Row(f"{count:,} connections", f"mixed --clients {count} --names 1000") for count in (1_000, 10_000)),
     *(Row(f"{count} groups", groups=count) for count in (6, 64)),
