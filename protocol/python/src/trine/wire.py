@@ -2295,7 +2295,7 @@ class DeleteQueue(NamedTuple):
 
     queue: Name of the queue.
     if_queue: The condition on the queue, if any.
-    keeps_declaration: Only empties the queue: its declaration stays, with its limits and its profile.
+    keeps_declaration: Only empties the queue: its declaration stays, with its limits and its profile. Needs if_queue.
     """
 
     queue: str
@@ -2895,8 +2895,8 @@ class Receive(NamedTuple):
     dequeue: The queue, and the options of every dequeue.
     if_queue: The condition on the queue, if any.
     visible: A visibility timeout of zero: the deliveries count, and time out at once.
-    runs: Takes all ready messages of a free key in their order, and then those of the next key. The key stays held
-        until each of these deliveries has ended. A queue with a rate or a maximum in flight delivers no runs.
+    runs: Takes all ready messages of a free key in their order, and then those of the next key. Each of these
+        deliveries holds up the later messages of its key. A queue with a rate or a maximum in flight delivers no runs.
     attempt: Names this request, in at most DEDUP_ID_BYTES_MAX bytes; empty for no name. Within DEDUP_WINDOW_MS_DEFAULT,
         a request of the same name gets the same deliveries with a new timeout, unless one of them has ended or was
         extended.
