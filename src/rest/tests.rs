@@ -191,7 +191,7 @@ async fn a_receive_of_sqs_above_the_limit_of_connections_gets_an_empty_answer() 
     let (address, shutdown) = start_with("", RestOptions { sqs, connections_max: 0, ..RestOptions::default() }).await;
     for (headers, body, status, words) in [
         ("x-amz-target: AmazonSQS.ReceiveMessage\r\n", "{}", 200, "{}"),
-        ("", "Action=ReceiveMessage", 200, "<ReceiveMessageResult>"),
+        ("", "Action=ReceiveMessage", 200, "<ReceiveMessageResult/>"),
         ("", "Action=SendMessage", 503, "<Code>RequestThrottled</Code>"),
     ] {
         let answer = ask(address, "POST", "/", headers, body).await;
