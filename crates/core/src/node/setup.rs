@@ -60,7 +60,7 @@ pub struct Timing {
     /// A lock is not handed to a waiter whose node has been silent for this long. Nodes renew their bus leases more
     /// than twice as often.
     pub silent_us: u64,
-    /// A node sends a keepalive in its own session after this much idle time.
+    /// Time between two keepalives in a node's own session.
     pub keep_alive_us: u64,
     /// Whether the first voter of a group should win its first election.
     pub first_leads: bool,

@@ -309,6 +309,22 @@ mod tests {
     }
 
     #[test]
+    fn a_write_that_waits_for_a_session_is_sent_whether_or_not_the_node_has_a_copy() {
+        for key in ["copied", "other"] {
+            let mut scene = Scene::new(Config::default());
+            let filled = scene.miss("copied", Versioned::new(Version::default(), None));
+            let early = scene.act(|agent, turn| {
+                agent.handle(turn, filled);
+                turn.sequences.closed();
+                agent.operation(turn, 7, key, CacheOperation::Write(Mutation::delete()));
+                turn.sequences.opened(2);
+            });
+            assert_eq!(writes(&early), []);
+            assert_eq!(sent_again(&mut scene).1, WriteId { session: 2, sequence: 1 });
+        }
+    }
+
+    #[test]
     fn a_write_that_was_sent_once_and_refused_was_not_done() {
         for code in [ErrorCode::Overloaded, ErrorCode::ConditionFailed] {
             let mut scene = Scene::new(Config::default());

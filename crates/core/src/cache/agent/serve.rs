@@ -358,7 +358,8 @@ impl Agent {
             Some(State::Reading(_)) => self.ask_to_read(turn, key),
             Some(State::Writing(_)) => self.send_write(turn, key),
             Some(State::Leaving(_)) => self.send_write_back(turn, key),
-            Some(State::Invalid) => self.serve_waiting(turn, key),
+            // A write waits for the node's session.
+            Some(State::Invalid | State::Clean(_)) => self.serve_waiting(turn, key),
             Some(State::Owned(owned)) => {
                 let half_us = self.config.dirty_us_max / 2;
                 let is_idle = owned.unflushed.is_empty() && turn.now_us >= owned.written_us + half_us;
@@ -372,7 +373,7 @@ impl Agent {
                 }
                 self.schedule(key, Some(turn.now_us + half_us / 4));
             }
-            Some(State::Clean(_)) | None => {}
+            None => {}
         }
     }
 

@@ -55,7 +55,7 @@ impl Replica {
         }
         let must_succeed = self.requests.must_succeed(id) && !bugs::has(Bug::UndoSentOnce);
         let Some(sent) = self.requests.table.for_leader_mut(id) else { return };
-        let own_session = sent.slot.map(|slot| slot.session).filter(|_| sent.own_session);
+        let own_session = sent.own_session && sent.slot.is_some();
         let sent_once = sent.sends <= 1 && !must_succeed;
         match next(result.as_ref().err(), sent.own_session, sent_once) {
             Next::Reply => {}
@@ -72,13 +72,14 @@ impl Replica {
             }
             Next::SendAgain => return self.requests.table.send_at(id, now_us + resend_us / 2),
         }
-        let Some(own_session) = own_session else { return self.reply(step, id, result) };
+        if !own_session {
+            return self.reply(step, id, result);
+        }
         if let Ok(Response::OpenSession(opened)) = &result {
             self.requests.sessions.opened(id, opened.session, now_us);
             self.reply(step, id, result);
             return self.dispatch_each(step, |sent| sent.slot.is_none());
         }
-        self.requests.sessions.used(own_session, now_us);
         self.reply(step, id, result.map_err(Error::without_stored));
     }
 

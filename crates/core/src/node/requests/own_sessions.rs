@@ -25,8 +25,9 @@ pub(crate) struct OwnSessions {
     pub(crate) commands: Sequences,
     /// The request that opens the session for commands, while it is in flight.
     opening: Option<u64>,
-    /// When that session was last used.
-    used_us: u64,
+    /// When that session was opened or got its last keepalive. Other requests do not count, because the leader answers
+    /// reads without the log.
+    kept_us: u64,
     waits: WaitSessions,
 }
 
@@ -73,14 +74,7 @@ impl OwnSessions {
             return self.waits.opened(session, now_us);
         }
         self.commands.opened(session);
-        self.used_us = now_us;
-    }
-
-    /// Notes that the leader has answered a command in this session.
-    pub(super) fn used(&mut self, session: u64, now_us: u64) {
-        if self.commands.session() == Some(session) {
-            self.used_us = now_us;
-        }
+        self.kept_us = now_us;
     }
 
     /// Notes that a session has expired.
@@ -114,8 +108,8 @@ impl Replica {
             let id = self.open_session(step);
             self.requests.sessions.opening = Some(id);
             self.dispatch(step, id);
-        } else if now_us >= sessions.used_us + keep_alive_us {
-            sessions.used_us = now_us;
+        } else if now_us >= sessions.kept_us + keep_alive_us {
+            sessions.kept_us = now_us;
             self.ask_for_itself(step, Request::KeepAlive(KeepAlive { group: self.setup.group.0 }));
         }
     }

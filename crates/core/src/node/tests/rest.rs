@@ -1,6 +1,7 @@
 //! A replica that gets no ticks while it rests does everything at the same instants as one that gets them all.
 
 use trine_protocol::cache::{Delete, Put};
+use trine_protocol::lock::Inspect;
 
 use super::*;
 use crate::cache::FILED_BYTES_MIN;
@@ -31,6 +32,18 @@ fn an_idle_replica_needs_one_tick_for_each_heartbeat_and_keeps_its_lease() {
     assert_eq!(pass(&mut alone, true).0, 20);
     // The last renewal is at most two heartbeats old.
     assert!(alone.replica.agent().lease_left_us(alone.now.mono_us) > 750_000);
+}
+
+#[test]
+fn a_node_that_only_reads_keeps_its_session() {
+    let mut alone = Alone::new();
+    for id in 1..40 {
+        alone.request(id, Inspect { lock: "l".into() });
+        pass(&mut alone, true);
+    }
+    alone.request(40, Put { key: "k".into(), ..Put::default() });
+    let written = &alone.replies[&RequestId(40)];
+    assert!(written.is_ok(), "{written:?}");
 }
 
 #[test]
