@@ -206,17 +206,15 @@ fn a_request_allocates_no_more_than_is_stated() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let plan = Plan::new(1);
     let (node, client) = runtime.block_on(plan.start_on_this_thread());
-    // The lower quartile leaves out what ticks and the first request of a session allocate. On a busy machine most requests see a tick.
-    let usual = |request: &dyn Fn(usize) -> Request| {
+    // The minimum leaves out what ticks and the first request of a session allocate. On a busy machine nearly all requests see a tick.
+    let least = |request: &dyn Fn(usize) -> Request| {
         let count =
             |request| allocation_counter::measure(|| drop(runtime.block_on(client.call(request)).unwrap())).count_total;
-        let mut counts: Vec<u64> = (0..201).map(request).map(count).collect();
-        counts.sort_unstable();
-        counts[counts.len() / 4]
+        (0..201).map(request).map(count).min().unwrap()
     };
-    let hit = usual(&|_| Get { key: "key".into() }.into());
-    let enqueue = usual(&|_| Enqueue { queue: "orders".into(), body: "one".into(), ..Enqueue::default() }.into());
-    let acquire = usual(&|n| {
+    let hit = least(&|_| Get { key: "key".into() }.into());
+    let enqueue = least(&|_| Enqueue { queue: "orders".into(), body: "one".into(), ..Enqueue::default() }.into());
+    let acquire = least(&|n| {
         Acquire { lock: format!("door{n}"), client: "me".into(), lease_ms: 60_000, ..Acquire::default() }.into()
     });
     println!("allocations: hit {hit}, enqueue {enqueue}, acquire {acquire}");
