@@ -57,7 +57,9 @@ impl Redis {
     /// Runs a command as another client, such as `redis-cli`.
     async fn outside(&self, words: &[&str]) -> redis::Value {
         let client = redis::Client::open(self.url()).expect("a URL");
-        let mut connection = client.get_multiplexed_async_connection().await.expect("a connection");
+        // A sync on a busy disk outlasts the client's default timeouts.
+        let config = redis::AsyncConnectionConfig::new().set_connection_timeout(None).set_response_timeout(None);
+        let mut connection = client.get_multiplexed_async_connection_with_config(&config).await.expect("a connection");
         let mut command = redis::cmd(words[0]);
         for word in &words[1..] {
             command.arg(*word);
