@@ -1,7 +1,7 @@
 //! Receive and retime: deliveries with dates, named attempts, and exact visibility timeouts.
 //!
-//! An attempt has no table of its own. Each of its deliveries carries a mark while it is in flight and unchanged, so an
-//! attempt can be repeated as long as all its marks are there, and takes no memory afterwards.
+//! The queue keeps no table of attempts. A delivery carries the mark of its attempt while in flight and unchanged.
+//! A client can repeat an attempt if all its deliveries still have the mark.
 
 use serde::{Deserialize, Serialize};
 use trine_protocol::limits::DEDUP_WINDOW_MS_DEFAULT;
