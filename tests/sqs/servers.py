@@ -4,6 +4,7 @@ import contextlib
 import http.client
 import json
 import os
+import shutil
 import subprocess
 import tempfile
 import time
@@ -56,13 +57,17 @@ class Cluster:
 
     @contextlib.contextmanager
     def running(self) -> Iterator[None]:
-        with tempfile.TemporaryDirectory() as folder:
-            self.folder, self.id = Path(folder), os.urandom(8).hex()
-            try:
-                self.start()
-                yield
-            finally:
-                self.kill(*self.processes)
+        """After a failure, the data and the logs stay."""
+        self.folder, self.id = Path(tempfile.mkdtemp()), os.urandom(8).hex()
+        try:
+            self.start()
+            yield
+        except Exception:
+            print(f"the nodes' files stay in {self.folder}", flush=True)
+            raise
+        finally:
+            self.kill(*self.processes)
+        shutil.rmtree(self.folder)
 
     def start(self) -> None:
         """Starts the nodes that are missing, and waits until all are ready."""
