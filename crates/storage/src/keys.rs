@@ -19,7 +19,7 @@ const TAG_INLINE: u8 = 0;
 const TAG_CHUNKED: u8 = 1;
 
 /// The generation of a group's pointer and staged changes; records begin at generation 1.
-const POINTER_GENERATION: u32 = 0;
+pub(super) const POINTER_GENERATION: u32 = 0;
 const AREA_RECORDS: u8 = 0;
 const AREA_CHUNKS: u8 = 1;
 

@@ -197,7 +197,19 @@ impl SledStore {
             }
             key = keys::generation(group, generation).end;
         }
+        // A group without a pointer may have the staged chunks of its first checkpoint. They share their generation with
+        // the pointer to come, so they must not be removed later.
+        for (group, _) in leftovers.extract_if(.., |(_, generation)| *generation == keys::POINTER_GENERATION) {
+            self.remove(keys::all_staged(group))?;
+        }
         self.dead = leftovers;
+        for (group, generation) in self.dead.clone() {
+            // 0.1.1 could lose a pointer. New records must not join the dead ones that it left.
+            if generation == self.pointer(group).generation {
+                let pointer = Pointer { generation: self.next_generation(group), ..Pointer::default() };
+                self.write(CountedBatch::default(), Some((group, pointer)))?;
+            }
+        }
         for (group, pointer) in self.pointers.clone() {
             if pointer.staged > 0 {
                 self.apply_staged(group, pointer)?;

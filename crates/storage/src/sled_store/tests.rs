@@ -231,3 +231,43 @@ fn mostly_dead_store_is_rewritten_with_the_same_contents() {
     assert_eq!((values(&store), store.database.number, half.exists()), (of(&small), number, false));
     assert_eq!(store.load(G).unwrap().0.index, index + 1);
 }
+
+/// The leftovers of a crash are removed only after the next checkpoint.
+fn keeps_the_next_checkpoint(path: &Path, case: &str) {
+    let new = many(3, "new");
+    let mut store = SledStore::open(path, false, CACHE).unwrap();
+    let (applied, records) = store.load(G).unwrap();
+    assert_eq!(applied.index == 0, records.is_empty(), "{case}");
+    store.checkpoint(&put(&new, 9)).unwrap();
+    while store.reclaim().unwrap() {}
+    drop(store);
+    let store = SledStore::open(path, false, CACHE).unwrap();
+    assert_eq!(store.applied_meta(G).index, 9, "{case}");
+    assert!(values(&store).starts_with(&of(&new)), "{case}");
+}
+
+#[test]
+fn a_crash_in_the_first_write_of_a_group_costs_no_later_checkpoint() {
+    let old = many(1100, "old");
+    let pairs: Vec<_> = old.iter().map(|(key, value)| (key.as_str(), value.as_str())).collect();
+    for (is_snapshot, batches) in [(false, 1), (false, 2), (false, 3), (false, 4), (true, 1)] {
+        let directory = tempfile::tempdir().unwrap();
+        let mut store = SledStore::open(directory.path(), false, CACHE).unwrap();
+        store.batches_left = Some(batches);
+        let written =
+            if is_snapshot { store.install(G, &snapshot(5, 1, &pairs)) } else { store.checkpoint(&put(&old, 5)) };
+        assert!(written.is_err());
+        drop(store);
+        keeps_the_next_checkpoint(directory.path(), &format!("snapshot: {is_snapshot}, after {batches} batches"));
+    }
+}
+
+#[test]
+fn records_without_their_pointer_are_no_part_of_the_state() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut store = SledStore::open(directory.path(), false, CACHE).unwrap();
+    store.checkpoint(&put(&many(5, "old"), 5)).unwrap();
+    store.database.tree.remove(keys::pointer(G)).unwrap();
+    drop(store);
+    keeps_the_next_checkpoint(directory.path(), "no pointer");
+}
