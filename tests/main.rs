@@ -13,6 +13,7 @@ mod docs;
 mod fake;
 mod largest;
 mod metrics;
+mod pods;
 mod rest;
 mod sqs;
 mod surface;

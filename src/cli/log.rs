@@ -5,6 +5,7 @@ use std::io::{self, Write};
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
+use tracing_subscriber::{Registry, reload};
 
 use crate::config::{LogFormat, ServeArgs};
 use crate::log_lines;
@@ -17,12 +18,13 @@ const LEVELS: &str = "expected off, error, warn, info, debug or trace";
 const TARGETS: [&str; 2] = ["trine", "audit"];
 
 /// Starts the log that the flags ask for.
-pub(super) fn start(args: &ServeArgs) -> Result<(), Failure> {
+pub(super) fn start(args: &ServeArgs) -> Result<LogFilter, Failure> {
     let wrong = |error| Failure::new(Exit::Usage, format!("--log {}: {error}", args.log_filter));
     let Filter { targets, unknown } = filter(&args.log_filter).map_err(wrong)?;
     let failed = |error: &dyn std::error::Error| Failure::new(Exit::Failed, format!("cannot start the log: {error}"));
     log_lines::start(|lines| tracing::warn!(lines, "log lines were dropped, because standard error did not take them"))
         .map_err(|error| failed(&error))?;
+    let (targets, handle) = reload::Layer::new(targets);
     let registry = tracing_subscriber::registry().with(targets);
     let lines = tracing_subscriber::fmt::layer()
         .with_ansi(false)
@@ -37,7 +39,28 @@ pub(super) fn start(args: &ServeArgs) -> Result<(), Failure> {
     for word in unknown {
         tracing::warn!("--log: `{word}` is neither a level nor a part of Trine, so the level is warn: {LEVELS}");
     }
-    Ok(())
+    Ok(LogFilter { text: args.log_filter.clone(), handle })
+}
+
+/// Checks a filter. Unlike a flag, which earlier versions took, it must have no word that selects nothing.
+pub(super) fn check(text: &str) -> Result<(), String> {
+    filter(text)?.unknown.first().map_or(Ok(()), |word| Err(format!("`{word}` is no level: {LEVELS}")))
+}
+
+/// The filter of the running log.
+pub(super) struct LogFilter {
+    text: String,
+    handle: reload::Handle<Targets, Registry>,
+}
+
+impl LogFilter {
+    /// Takes a filter that has passed [`check`].
+    pub(super) fn change(&mut self, text: &str) {
+        if self.text != text && filter(text).is_ok_and(|filter| self.handle.reload(filter.targets).is_ok()) {
+            tracing::info!("the log filter is `{text}` now");
+            text.clone_into(&mut self.text);
+        }
+    }
 }
 
 /// A parsed filter.

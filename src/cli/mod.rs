@@ -16,6 +16,7 @@ mod cache;
 mod cert;
 mod client;
 mod cluster;
+mod config;
 mod delivery;
 mod directory_lock;
 mod duration;
@@ -86,6 +87,9 @@ enum Command {
     Up(up::UpArgs),
     /// Runs one node of a cluster.
     Serve(Box<crate::config::ServeArgs>),
+    /// Checks settings files.
+    #[command(subcommand)]
+    Config(config::ConfigCommand),
     /// Reads and writes cache keys.
     #[command(subcommand)]
     Cache(cache::CacheCommand),
@@ -189,6 +193,13 @@ fn run(arguments: Vec<OsString>) -> ExitCode {
         // Returns only on failure. clap then reports the invalid variable.
         drop(execute_again(&Vec::from_iter(tidied.iter().map(|(name, value)| (name.as_str(), value.as_str())))));
     }
+    let arguments = match config::with_file(arguments) {
+        Ok(arguments) => arguments,
+        Err(line) => {
+            print_error(&line);
+            return ExitCode::from(Exit::Usage as u8);
+        }
+    };
     let parsed = command.try_get_matches_from_mut(&arguments);
     let arguments = match parsed.and_then(|matches| Arguments::from_arg_matches(&matches)) {
         Ok(arguments) => arguments,
@@ -204,6 +215,7 @@ fn run(arguments: Vec<OsString>) -> ExitCode {
         Command::Serve(args) => {
             in_threads(args.threads.map_or_else(|| default_threads(1), usize::from), Box::pin(serve::run(*args)))
         }
+        Command::Config(command) => command.run(),
         Command::Cache(command) => in_one_thread(Box::pin(command.run())),
         Command::Queue(command) => in_one_thread(Box::pin(command.run())),
         Command::Schedule(command) => in_one_thread(Box::pin(command.run())),

@@ -25,7 +25,10 @@ pub(super) async fn run(mut args: ServeArgs) -> Result<Exit, Failure> {
     Secret::check_once("--credentials", args.credentials.as_ref(), args.credentials_file.as_deref())
         .map_err(|line| Failure::new(Exit::Usage, line))?;
     keep_from_others();
-    log::start(&args)?;
+    let filter = log::start(&args)?;
+    if let Some(path) = args.file.log_from.clone() {
+        tokio::spawn(super::config::follow(path, filter));
+    }
     let until_stdin_closes = args.until_stdin_closes;
     args.memory_mb = args.memory_mb.or_else(|| Some(server::default_memory_mb(1)));
     let config = ServeConfig::new(args).map_err(|error| Failure::new(Exit::Failed, error.to_string()))?;

@@ -9,6 +9,7 @@
 
 use std::any::TypeId;
 use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::path::PathBuf;
 
 use clap::{Arg, ArgAction, Command};
@@ -27,7 +28,7 @@ pub(super) fn tidied(command: &Command, read: &impl Fn(&str) -> Option<String>) 
 }
 
 /// A tidy value stays as it is, so the program restarts only once.
-fn tidy(argument: &Arg, value: &str) -> String {
+pub(super) fn tidy(argument: &Arg, value: &str) -> String {
     if matches!(argument.get_action(), ArgAction::SetTrue) {
         return match value.trim().to_ascii_lowercase().as_str() {
             "true" | "1" | "yes" | "on" => "true",
@@ -41,8 +42,9 @@ fn tidy(argument: &Arg, value: &str) -> String {
         return items.filter(|item| !item.is_empty()).collect::<Vec<_>>().join(&delimiter.to_string());
     }
     let kind = argument.get_value_parser().type_id();
-    let is_exact =
-        [TypeId::of::<Secret>(), TypeId::of::<PathBuf>(), TypeId::of::<String>()].iter().any(|it| kind == *it);
+    let is_exact = [TypeId::of::<Secret>(), TypeId::of::<PathBuf>(), TypeId::of::<String>(), TypeId::of::<OsString>()]
+        .iter()
+        .any(|it| kind == *it);
     if is_exact { value } else { value.trim() }.to_owned()
 }
 

@@ -24,13 +24,17 @@ use trine_core::node::roster::{Listed, NODES_MAX};
 use trine_protocol::cluster::NodeStanding;
 use trine_protocol::{limits, saved};
 
+mod file;
 mod queue_metrics;
 mod secret;
 mod sqs;
+mod stateful_set;
 
+pub use file::FileArgs;
 pub use queue_metrics::QueueMetricsArgs;
 pub use secret::Secret;
 pub use sqs::{SqsArgs, SqsFiles};
+pub use stateful_set::{Pods, StatefulSet, StatefulSetArgs};
 
 /// Default number of groups: with three nodes, each node leads one.
 pub const GROUPS_DEFAULT: u32 = 3;
@@ -48,6 +52,9 @@ pub const MEMBERS_MAX: usize = NODES_MAX;
 /// The arguments of `trine serve`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct ServeArgs {
+    /// The settings file.
+    #[command(flatten)]
+    pub file: FileArgs,
     /// Name of this node; it must be one of the members.
     #[arg(long, env = "TRINE_NODE", value_name = "NAME")]
     pub node: NodeId,
@@ -61,7 +68,7 @@ pub struct ServeArgs {
         value_name = "NAME,CLIENT_ADDR,PEER_ADDR,HTTP_ADDR"
     )]
     pub members: Vec<Member>,
-    /// Data directory of this node; created if it does not exist.
+    /// Data directory of this node; created if it does not exist. On a local disk, or on NFS if its file locks work.
     #[arg(long, env = "TRINE_DATA_DIR", value_name = "DIR")]
     pub data_dir: PathBuf,
     /// Address on which to listen for clients; by default, the one in --member.
@@ -95,6 +102,9 @@ pub struct ServeArgs {
     /// one of the cluster.
     #[arg(long, env = "TRINE_JOIN")]
     pub join: bool,
+    /// The StatefulSet that this node is a pod of.
+    #[command(flatten)]
+    pub set: StatefulSetArgs,
     /// Accept disks that are old copies, for example after all machines were restored from images. What was
     /// acknowledged since is lost. Set this for one start of every node.
     #[arg(long, env = "TRINE_ACCEPT_OLD_COPY")]
@@ -136,7 +146,8 @@ pub struct ServeArgs {
     /// repeated. Give all nodes the same prefixes.
     #[arg(long, env = "TRINE_EVICTABLE", value_name = "PREFIX", value_delimiter = ' ', value_parser = crate::config::prefix)]
     pub evictable: Vec<String>,
-    /// MiB of cache keys and values in each group. Beyond it, marked values are evicted, or writes are refused.
+    /// MiB of cache keys and values in each group. Beyond it, marked values are evicted, or writes are refused. The
+    /// same on every node.
     #[arg(long, env = "TRINE_CACHE_MB", value_name = "MIB", default_value_t = 1024, value_parser = clap::value_parser!(u32).range(1..))]
     pub cache_mb: u32,
     /// MiB of memory for caches and buffers; None for as much as fits.
@@ -171,10 +182,10 @@ pub struct ServeArgs {
     /// accept with --tls-dir]
     #[arg(long, env = "TRINE_TLS_PEER", value_enum, value_name = "MODE")]
     pub tls_peer: Option<TlsMode>,
-    /// The same for clients of the native protocol.
+    /// TLS for clients of the native protocol, as --tls-peer.
     #[arg(long, env = "TRINE_TLS_CLIENT", value_enum, value_name = "MODE")]
     pub tls_client: Option<TlsMode>,
-    /// The same for HTTP.
+    /// TLS for HTTP, as --tls-peer.
     #[arg(long, env = "TRINE_TLS_HTTP", value_enum, value_name = "MODE")]
     pub tls_http: Option<TlsMode>,
     /// File that says who may do what, see docs/grants.md; without one, every client may do everything, but needs a
@@ -394,6 +405,8 @@ pub struct ServeConfig {
     pub replicas: u32,
     /// Whether the node joins an existing cluster.
     pub join: bool,
+    /// The StatefulSet that this node is a pod of.
+    pub set: Option<StatefulSet>,
     /// Whether the node accepts an old copy of its own disk, and nodes that have one.
     pub accept_old_copy: bool,
     /// Whether a follower redirects lock requests over HTTP.
@@ -447,6 +460,10 @@ impl ServeConfig {
     /// The first mistake, in one line.
     pub fn new(args: ServeArgs) -> Result<Self, ConfigError> {
         let mut members = args.members;
+        let set = args.set.check(args.node, &members).map_err(ConfigError)?;
+        let later_pod = set.as_ref().filter(|set| set.ordinal >= set.founders).map(|set| set.pods[set.ordinal].clone());
+        let join = args.join || later_pod.is_some();
+        members.extend(later_pod);
         members.sort_by_key(|member| member.name);
         let own = members.iter().find(|member| member.name == args.node).cloned();
         let own = own.ok_or_else(|| {
@@ -469,10 +486,11 @@ impl ServeConfig {
             queue_metrics: args.queue_metrics,
             sqs: args.sqs,
             cluster_id: args.cluster_id,
-            random_cluster_id: args.random_cluster_id && members.len() == 1 && !args.join,
+            random_cluster_id: args.random_cluster_id && members.len() == 1 && !join,
             groups: args.groups,
             replicas: args.replicas,
-            join: args.join,
+            join,
+            set,
             accept_old_copy: args.accept_old_copy,
             redirect_locks: args.redirect_locks,
             http_origins: args.http_origins,

@@ -20,7 +20,7 @@ pub struct QueueMetricsArgs {
         value_parser = parse_pattern
     )]
     pub queue_patterns: Vec<String>,
-    /// Most such queues in each group; those with the most messages come first.
+    /// Most such queues in each group, up to 10,000; those with the most messages come first.
     #[arg(
         long,
         env = "TRINE_QUEUE_METRICS_MAX",

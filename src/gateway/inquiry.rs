@@ -49,11 +49,28 @@ pub struct Report {
     pub activity: Option<Activity>,
     /// Present for [`Question::Line`], unless the node's cache has not answered in time.
     pub line: Option<Explained>,
+    /// Where the node is in the life of a pod.
+    #[serde(default)]
+    pub pod: PodState,
+}
+
+/// The stages in the life of a pod of a StatefulSet.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum PodState {
+    /// The node takes part, or tries to.
+    #[default]
+    Running,
+    /// The node has no data, and waits to be let in.
+    Waiting,
+    /// The node is about to stop, so no other may count on it.
+    Stopping,
+    /// The node was removed, and has handed everything over.
+    Left,
 }
 
 impl From<NodeStatus> for Report {
     fn from(status: NodeStatus) -> Self {
-        Self { status, activity: None, line: None }
+        Self { status, activity: None, line: None, pod: PodState::Running }
     }
 }
 

@@ -40,6 +40,7 @@ mod security;
 mod shares;
 mod standing;
 mod start;
+mod stateful_set;
 mod systemd;
 
 pub use error::ServeError;
@@ -47,5 +48,5 @@ pub use ports::CannotListen;
 pub use process::execute_again;
 pub(crate) use process::program;
 pub(crate) use room::default_memory_mb;
-pub(crate) use run::STOP_MAX;
 pub use run::run;
+pub(crate) use run::{STOP_MAX, read_protection};

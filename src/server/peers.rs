@@ -87,6 +87,19 @@ impl NodePeers {
         self.admissions.directory().keep_roster(roster)
     }
 
+    /// Restarts this node with an empty data directory, because the cluster has forgotten the present one. Blocks.
+    pub(super) fn start_empty(&self, has_handed_over: bool) {
+        let why = "the cluster no longer lists this node's data directory";
+        if !has_handed_over {
+            return self.admissions.set_aside(why, "");
+        }
+        let mut directory = self.admissions.directory();
+        match directory.discard() {
+            Ok(()) => (self.admissions.exits.restart)(&format!("{why}, and has all its data. It starts empty"), ""),
+            Err(failed) => (self.admissions.exits.fatal)(&format!("{why}, which cannot be emptied: {failed}")),
+        }
+    }
+
     /// Writes to disk that this node is still running, and the ages of its peers. Blocks.
     pub(super) fn grow_older(&self) {
         let ages = std::mem::take(&mut self.admissions.heard().ages);

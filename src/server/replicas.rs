@@ -127,6 +127,10 @@ fn timing(config: &ServeConfig) -> Timing {
     if config.no_auto_upgrade {
         timing.auto_upgrade_us = None;
     }
+    if config.set.is_some() {
+        // Kubernetes replaces lost volumes without asking anybody, so an absent founder may have the only data.
+        timing.gather_us = u64::MAX / 2;
+    }
     timing.cache.through.clone_from(&config.write_through);
     // As in a grant, a prefix may end with a star.
     timing.cache.evictable = config.evictable.iter().map(|it| it.strip_suffix('*').unwrap_or(it).to_owned()).collect();

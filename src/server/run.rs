@@ -51,6 +51,7 @@ use super::room::{self, Rooms};
 use super::roster_task::RosterTask;
 use super::security::Protection;
 use super::standing::Standing;
+use super::stateful_set::Pod;
 use super::{hangs, movers, process, start, systemd};
 
 /// Longest shutdown. Every supervisor waits longer before it kills a node: `trine up`, `docker-compose.yml`,
@@ -72,16 +73,7 @@ const AGE_INTERVAL: Duration = Duration::from_secs(10);
 /// If the node cannot start. After a later error the process exits.
 pub async fn run(config: ServeConfig, shutdown: CancellationToken) -> Result<(), ServeError> {
     let connections = raise_open_files(config.sqs.listen_sqs.is_some());
-    let tls = match &config.tls_dir {
-        Some(path) => Tls::read(path, config.node).map_err(ServeError::Tls)?,
-        None => Tls::default(),
-    };
-    let open = |path: &PathBuf| Access::open(path.clone(), config.credentials.clone());
-    let access = config.access.as_ref().map(open).transpose().map_err(ServeError::Access)?;
-    let access = access.unwrap_or_else(|| Access::of_proof(config.credentials.clone()));
-    let access = access.with_keys(config.sqs.files.access_keys.clone()).map_err(ServeError::Keys)?;
-    let public = config.sqs.files.sqs_certificate.as_deref().map(Public::read).transpose();
-    let tls = tls.heeding(access.listed()).with_public(public.map_err(ServeError::Public)?);
+    let (tls, access) = read_protection(&config)?;
     let ports = Ports::bind(&config).await?;
     let [client, peer, http, sqs] = ports.addresses();
     let task_config = config.clone();
@@ -99,9 +91,15 @@ pub async fn run(config: ServeConfig, shutdown: CancellationToken) -> Result<(),
         "serving"
     );
     systemd::notify(systemd::READY);
+    let pod = node.pod.take();
+    let may_stop = async {
+        match pod {
+            Some(pod) => pod.run(&shutdown).await,
+            None => drop(shutdown.run_until_cancelled(node.left.cancelled()).await),
+        }
+    };
     tokio::select! {
-        () = shutdown.cancelled() => {}
-        () = node.left.cancelled() => {}
+        () = may_stop => {}
         // A replica's task exits by itself only after a fatal error, which it has logged, or after a panic.
         ended = node.replica_tasks.join_next() => die(&format!("a replica has ended: {ended:?}")),
     }
@@ -109,6 +107,21 @@ pub async fn run(config: ServeConfig, shutdown: CancellationToken) -> Result<(),
     node.stop().await;
     tracing::info!(node = %config.node, "stopped");
     Ok(())
+}
+
+/// Reads the certificates, the access file and its keys.
+pub(crate) fn read_protection(config: &ServeConfig) -> Result<(Tls, Access), ServeError> {
+    let tls = match &config.tls_dir {
+        Some(path) => Tls::read(path, config.node).map_err(ServeError::Tls)?,
+        None => Tls::default(),
+    };
+    let open = |path: &PathBuf| Access::open(path.clone(), config.credentials.clone());
+    let access = config.access.as_ref().map(open).transpose().map_err(ServeError::Access)?;
+    let access = access.unwrap_or_else(|| Access::of_proof(config.credentials.clone()));
+    let access = access.with_keys(config.sqs.files.access_keys.clone()).map_err(ServeError::Keys)?;
+    let public = config.sqs.files.sqs_certificate.as_deref().map(Public::read).transpose();
+    let tls = tls.heeding(access.listed()).with_public(public.map_err(ServeError::Public)?);
+    Ok((tls, access))
 }
 
 /// Exits after an error that makes every further answer unsafe.
@@ -153,6 +166,7 @@ struct Node {
     doors: Doors,
     /// Cancelled when this node has left the cluster.
     left: CancellationToken,
+    pod: Option<Pod>,
 }
 
 /// The entrance of each port.
@@ -230,7 +244,7 @@ impl Node {
             NodeInfo { identity: Arc::clone(&identity), standing: Arc::clone(&standing), protection, others, redis };
         let ring = Ring::new(config.groups).expect("the number of groups was checked");
         let backups = Some(writers.backups());
-        let node = Self {
+        let mut node = Self {
             gateway: NodeGateway::new(info, ring, groups.clone(), shared.lines, shared.replies, stats, backups),
             identity,
             groups,
@@ -241,6 +255,7 @@ impl Node {
             stages,
             doors: Doors::new(tls, config),
             left: CancellationToken::new(),
+            pod: None,
         };
         let close = || node.stages.close_peers.clone();
         node.peer_tasks.spawn(warning);
@@ -250,10 +265,11 @@ impl Node {
 
         let rooms = node.watch_room(config, inboxes.clone());
         let exits = Exits { fatal: die, restart, accepts_old_copy: config.accept_old_copy };
-        let peers = NodePeers::new(standing, inboxes, rooms, directory, exits);
+        let peers = NodePeers::new(Arc::clone(&standing), inboxes, rooms, directory, exits);
         node.accept_peers(ports.peer, peers.clone(), arrivals);
         let replica = ReplicaId::of(config.node, incarnation, joins);
         let roster_task = node.roster_task(replica, peers, shared.outbox);
+        node.pod = config.set.clone().map(|set| Pod::new(set, node.gateway.clone(), standing, &roster_task));
         roster_task.connect(&stored_roster.borrow());
         node.peer_tasks.spawn(roster_task.run(received_roster, stored_roster));
 

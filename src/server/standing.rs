@@ -11,6 +11,7 @@ use trine_core::node::Roster;
 use trine_core::node::start::{Peers, Progress, Start};
 
 use crate::clock;
+use crate::gateway::inquiry::PodState;
 
 use super::replicas::GroupHandle;
 
@@ -24,11 +25,21 @@ pub(super) struct Standing {
     peers: Mutex<Peers>,
     /// Why this node and a peer do not work together, and when that was last reported.
     line: Mutex<(String, u64)>,
+    pod: Mutex<PodFacts>,
+}
+
+/// What a node adds to its standing as a pod of a StatefulSet.
+#[derive(Debug, Default)]
+pub(super) struct PodFacts {
+    /// Why the pod must not count as ready.
+    pub(super) unready: Option<String>,
+    pub(super) is_stopping: bool,
+    pub(super) has_left: bool,
 }
 
 impl Standing {
     pub(super) fn new(start: Start, roster: watch::Receiver<Roster>, groups: Vec<GroupHandle>) -> Self {
-        Self { roster, groups, peers: Mutex::new(Peers::new(start)), line: Mutex::default() }
+        Self { roster, groups, peers: Mutex::new(Peers::new(start)), line: Mutex::default(), pod: Mutex::default() }
     }
 
     pub(super) fn peers(&self) -> MutexGuard<'_, Peers> {
@@ -44,6 +55,21 @@ impl Standing {
         let peers = self.peers();
         let roster = self.roster.borrow();
         question(&peers, &roster, peers.progress(&roster, has_entries, has_leader))
+    }
+
+    pub(super) fn pod(&self) -> MutexGuard<'_, PodFacts> {
+        self.pod.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn pod_state(&self) -> PodState {
+        if self.ask(|peers, roster, _| peers.start().joins && roster.version == 0) {
+            return PodState::Waiting;
+        }
+        match *self.pod() {
+            PodFacts { has_left: true, .. } => PodState::Left,
+            PodFacts { is_stopping: true, .. } => PodState::Stopping,
+            _ => PodState::Running,
+        }
     }
 
     /// The roster with the newest addresses.

@@ -27,6 +27,7 @@ mod nodes;
 mod pipes;
 mod queues;
 mod screen;
+mod settings;
 mod terminal;
 mod under_lock;
 

@@ -140,7 +140,7 @@ fn help(command: &[&str]) -> String {
 
 #[test]
 fn flags_variables_and_exit_codes_are_those_of_the_binary() {
-    let page = Page::read("docs/operating.md");
+    let page = Page::read("docs/settings.md");
     let named: BTreeSet<&str> = quoted(&page.text).into_iter().flat_map(str::split_whitespace).collect();
     let mut known = BTreeSet::new();
     for command in ["serve", "up", "status"] {
@@ -151,12 +151,13 @@ fn flags_variables_and_exit_codes_are_those_of_the_binary() {
     }
     assert!(known.len() > 30, "{known:?}");
     for word in known.iter().filter(|word| *word != "--help") {
-        assert!(named.contains(word.as_str()), "docs/operating.md does not name {word}");
+        assert!(named.contains(word.as_str()), "docs/settings.md does not name {word}");
     }
 
     let help = help(&[]);
     let (_, codes) = help.split_once("Exit codes:\n").expect("the exit codes");
     let codes: Vec<&str> = codes.split_whitespace().filter(|word| word.parse::<u8>().is_ok()).collect();
+    let page = Page::read("docs/operating.md");
     let rows = page.table("Exit codes");
     let listed: Vec<&str> = rows.iter().map(|row| row[0]).collect();
     assert_eq!(listed, codes);

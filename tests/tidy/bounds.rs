@@ -68,6 +68,7 @@ const NOT_BY_REQUESTS: &[(&str, &str)] = &[
     ("src/server/meter.rs", "nodes"),
     ("src/server/peers.rs", "nodes"),
     ("src/server/room/", "nodes"),
+    ("src/server/stateful_set/", "nodes"),
     ("src/server/shares.rs", "identities, up to 256 series"),
     ("src/transport/peer/incoming.rs", "nodes"),
     ("crates/core/src/ledger/", "the identities that have something in the tables above"),

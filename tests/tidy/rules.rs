@@ -73,7 +73,21 @@ pub(super) const LAYERS: &[Layers] = &[
             ("access", &["gateway", "metrics", "clock", "config", "tls", "printable"]),
             ("transport", &["gateway", "tls", "metrics", "clock", "printable"]),
             ("rest", &["findings", "gateway", "tls", "metrics", "clock"]),
-            ("server", &["access", "transport", "rest", "gateway", "tls", "metrics", "clock", "config", "log_lines"]),
+            (
+                "server",
+                &[
+                    "access",
+                    "findings",
+                    "transport",
+                    "rest",
+                    "gateway",
+                    "tls",
+                    "metrics",
+                    "clock",
+                    "config",
+                    "log_lines",
+                ],
+            ),
             ("fuzz", &["access", "transport", "rest"]),
             (
                 "cli",

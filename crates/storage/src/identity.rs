@@ -181,7 +181,15 @@ impl DataDirectory {
     /// # Errors
     /// If the disk fails.
     pub fn set_aside(&mut self) -> Result<PathBuf, StorageError> {
-        outdated::set_aside(&self.path, self.identity.cluster)
+        outdated::set_aside(&self.path, self.identity.cluster, false)
+    }
+
+    /// Makes the next start delete the data, and wait to be admitted.
+    ///
+    /// # Errors
+    /// If the disk fails.
+    pub fn discard(&mut self) -> Result<(), StorageError> {
+        outdated::set_aside(&self.path, self.identity.cluster, true).map(drop)
     }
 
     /// Closes the directory to other users, unless something else is in it.

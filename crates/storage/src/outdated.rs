@@ -1,7 +1,7 @@
 //! Sets the content of a data directory aside that turned out to be an old copy, and takes it back.
 //!
 //! A node on an old copy lacks what it has acknowledged since. So it starts empty, as one that lost its disk, and waits
-//! to be admitted. Nothing is deleted: the copy may be the newest data that is left.
+//! to be admitted. The copy may be the newest data that is left, so only that of a node that has left is deleted.
 //!
 //! ```text
 //!   <data>/identity, log, state, ...  ── set aside ──▶  <data>/old-copy-1/identity, log, state, ...
@@ -42,6 +42,9 @@ pub(super) struct Moving {
     back: bool,
     /// The cluster of the node.
     pub(super) cluster: Option<u64>,
+    /// Whether the copy is deleted after the move.
+    #[serde(default)]
+    discard: bool,
 }
 
 /// Whether files are being moved, so that the directory may be incomplete.
@@ -70,14 +73,14 @@ fn write(path: &Path, moving: &Moving) -> Result<(), StorageError> {
 }
 
 /// Makes the next start set the content aside. Returns the folder that it goes to.
-pub(super) fn set_aside(path: &Path, cluster: Option<u64>) -> Result<PathBuf, StorageError> {
+pub(super) fn set_aside(path: &Path, cluster: Option<u64>, discard: bool) -> Result<PathBuf, StorageError> {
     let is_taken =
         |name: &String| path.join(name).exists() || FOLDERS.iter().any(|folder| path.join(folder).join(name).exists());
     let free = (1..=COPIES_MAX).map(|number| format!("{FOLDER}{number}")).find(|name| !is_taken(name));
     let folder = free.ok_or_else(|| StorageError::Refused {
         what: format!("data directory {}: it holds {COPIES_MAX} old copies; remove some", path.display()),
     })?;
-    write(path, &Moving { folder: folder.clone(), back: false, cluster })?;
+    write(path, &Moving { folder: folder.clone(), back: false, cluster, discard })?;
     Ok(path.join(folder))
 }
 
@@ -85,7 +88,7 @@ pub(super) fn set_aside(path: &Path, cluster: Option<u64>) -> Result<PathBuf, St
 pub(super) fn take_back(path: &Path) -> Result<(), StorageError> {
     let moving = read(path)?.map(|moving| moving.folder);
     if let Some(folder) = moving.or_else(|| copies(path).next_back()) {
-        write(path, &Moving { folder, back: true, cluster: None })?;
+        write(path, &Moving { folder, back: true, cluster: None, discard: false })?;
     }
     finish(path).map(drop)
 }
@@ -121,9 +124,11 @@ pub(super) fn finish(path: &Path) -> Result<Option<Moving>, StorageError> {
 
 /// Notes that the move is complete.
 pub(super) fn end(path: &Path) -> Result<(), StorageError> {
+    let discarded = read(path)?.filter(|moving| moving.discard).map(|moving| path.join(moving.folder));
     let marker = path.join(MOVING);
     std::fs::remove_file(&marker).map_err(failed("remove", &marker))?;
-    sync_directory(path)
+    sync_directory(path)?;
+    discarded.map_or(Ok(()), |copy| std::fs::remove_dir_all(&copy).map_err(failed("remove", &copy)))
 }
 
 /// Moves what a node keeps to the folder of the copy. Everything else stays, because a node may not be able to move it:
@@ -265,7 +270,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         set_aside_on_its_disk(directory.path());
         fs::remove_dir(directory.path().join("old-copy-1")).unwrap();
-        let folder = set_aside(directory.path(), None).unwrap();
+        let folder = set_aside(directory.path(), None, false).unwrap();
         assert_eq!(folder, directory.path().join("old-copy-2"));
     }
 }

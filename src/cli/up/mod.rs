@@ -46,7 +46,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use trine_protocol::tls::Tls;
 
-use crate::config::{MEMORY_MB_MIN, Member, Secret, SqsFiles, parse_host, parse_origin};
+use crate::config::{FileArgs, MEMORY_MB_MIN, Member, Secret, SqsFiles, parse_host, parse_origin};
 use crate::log_lines;
 
 use super::cert;
@@ -67,7 +67,9 @@ const PORT_OFFSET_MAX: u16 = u16::MAX - (8_999 + NODES_MAX as u16);
 
 #[derive(Clone, Debug, Args)]
 pub(super) struct UpArgs {
-    /// Number of nodes; the cluster keeps working while more than half of them run.
+    #[command(flatten)]
+    pub(super) file: FileArgs,
+    /// Number of nodes, 1 to 7; the cluster keeps working while more than half of them run.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=i64::from(NODES_MAX)))]
     pub(super) nodes: u8,
     /// Directory for the data and logs of the nodes.
@@ -154,6 +156,7 @@ pub(super) fn may_restore(path: &Path) -> Result<(), Failure> {
 /// The members of a cluster in this directory, and the data directory of each.
 pub(super) fn members(path: &Path, nodes: u8, groups: u32) -> Vec<(Member, PathBuf)> {
     let args = UpArgs {
+        file: FileArgs::default(),
         nodes,
         data_dir: path.to_owned(),
         fresh: false,

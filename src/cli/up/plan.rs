@@ -58,6 +58,8 @@ pub(super) struct Node {
     pub(super) arguments: Vec<String>,
     /// The URL of Redis, which may contain a password and so is not one of the arguments.
     pub(super) main_memory: Option<Secret>,
+    /// The settings file whose log filter the node follows.
+    pub(super) log_from: Option<PathBuf>,
 }
 
 impl Node {
@@ -81,6 +83,7 @@ impl Node {
             directory,
             arguments: Vec::new(),
             main_memory,
+            log_from: args.file.log_from.clone(),
         }
     }
 

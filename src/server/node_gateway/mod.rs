@@ -170,7 +170,7 @@ impl NodeGateway {
 
     /// This node's answer to a question.
     pub(super) async fn report(self, question: Question) -> Report {
-        let mut report = Report::from(self.status());
+        let mut report = Report { pod: self.router.node.standing.pod_state(), ..Report::from(self.status()) };
         match question {
             Question::Status => {}
             Question::Activity => {
@@ -492,6 +492,7 @@ impl Gateway for NodeGateway {
         if self.router.shutting_down.load(Ordering::Relaxed) {
             return Err("the node is shutting down".to_owned());
         }
+        self.router.node.standing.pod().unready.clone().map_or(Ok(()), Err)?;
         let outside = self.router.node.standing.outside();
         if !outside.is_empty() {
             return Err(outside);

@@ -168,6 +168,19 @@ impl Outbox {
             .collect()
     }
 
+    /// Asks one node, which need not be a peer yet.
+    pub(crate) async fn inquire_at(
+        &self,
+        node: NodeId,
+        address: String,
+        own: &NodeIdentity,
+        question: &Question,
+    ) -> Option<Report> {
+        let is_plain = |queue: &PeerQueue| queue.is_plain.load(Ordering::Relaxed);
+        let needs_tls = !self.queues.read().unwrap_or_else(PoisonError::into_inner).get(&node).is_some_and(is_plain);
+        super::inquiry::ask((self.dialer.clone(), needs_tls), node, address, own, question).await
+    }
+
     /// Name and version of each connected peer that is too old for an inquiry.
     pub(crate) fn older(&self) -> BTreeMap<String, String> {
         let queues = self.queues.read().unwrap_or_else(PoisonError::into_inner);

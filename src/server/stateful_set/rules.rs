@@ -1,0 +1,160 @@
+//! The decisions of a pod, as pure functions of one look at the cluster.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use trine_core::ids::{GroupId, NodeId};
+use trine_core::node::Roster;
+use trine_protocol::cluster::{GroupStatus, NewNode, NodeStanding, NodeStatus, Reshaping, Role};
+use trine_protocol::{Error, ErrorCode};
+
+use crate::config::StatefulSet;
+use crate::findings::{Answers, majority};
+use crate::gateway::inquiry::{PodState, Report};
+
+/// One look at the cluster.
+#[derive(Debug)]
+pub(super) struct Look<'a> {
+    pub(super) set: &'a StatefulSet,
+    /// This node's list of nodes.
+    pub(super) roster: Roster,
+    /// The nodes that answer, this one included.
+    pub(super) reports: BTreeMap<NodeId, Report>,
+    /// The names of the connected nodes that are too old to be asked.
+    pub(super) older: BTreeSet<String>,
+}
+
+impl Look<'_> {
+    fn node(&self) -> NodeId {
+        self.set.pods[self.set.ordinal].name
+    }
+
+    pub(super) fn own(&self) -> &NodeStatus {
+        &self.reports[&self.node()].status
+    }
+
+    /// Whether a set of so many pods takes this one out of the cluster. A set without pods only stops the cluster.
+    fn is_surplus(&self, ordinal: usize, pods: usize) -> bool {
+        pods > 0 && ordinal >= pods.max(self.set.founders).max(self.roster.replicas as usize)
+    }
+
+    /// The view of each group's leader, or the first group without one. A leader steps down without its majority, and
+    /// has every committed entry.
+    fn leaders(&self) -> Result<Vec<&GroupStatus>, usize> {
+        let leader = |group: usize| {
+            let views = self.reports.values().filter_map(|report| report.status.groups.get(group));
+            views.filter(|view| view.role == Role::Leader).max_by_key(|view| view.term).ok_or(group)
+        };
+        (0..self.own().groups.len()).map(leader).collect()
+    }
+
+    /// The next change of the list of nodes. `pods` is 0 if unknown; `is_dead` names the nodes that have long been
+    /// silent.
+    ///
+    /// The list is only the desired state. Each group follows when that is safe, so no change waits for the one before.
+    pub(super) fn next_change(&self, pods: usize, is_dead: impl Fn(NodeId) -> bool) -> Option<Reshaping> {
+        let leaders = self.leaders().ok().filter(|_| self.roster.version > 0)?;
+        self.set.pods.iter().enumerate().find_map(|(ordinal, pod)| {
+            let node = pod.name.to_string();
+            let report = self.reports.get(&pod.name);
+            let new = report.filter(|report| report.pod == PodState::Waiting).map(|report| NewNode {
+                node: node.clone(),
+                incarnation: report.status.incarnation,
+                client: pod.client.to_string(),
+                peer: pod.peer.to_string(),
+                http: pod.http.to_string(),
+            });
+            let Some(listed) = self.roster.nodes.get(&pod.name) else {
+                return new.filter(|_| ordinal < pods).map(Reshaping::Add);
+            };
+            if listed.standing == NodeStanding::Leaving {
+                let mut replicas = leaders.iter().flat_map(|view| view.voters.iter().chain(&view.learners));
+                let has_left = report.map_or(is_dead(pod.name), |it| it.pod == PodState::Left) || new.is_some();
+                return (has_left && replicas.all(|it| node_of(it) != node)).then_some(Reshaping::Forget(node));
+            }
+            if self.is_surplus(ordinal, pods) {
+                return Some(Reshaping::Remove { node, force: false });
+            }
+            match new.filter(|new| listed.incarnation.is_none_or(|listed| listed.0 != new.incarnation)) {
+                Some(by) => Some(Reshaping::Replace { node, by }),
+                None => (listed.standing == NodeStanding::Learner && report.is_some() && ordinal < pods)
+                    .then_some(Reshaping::Promote(node)),
+            }
+        })
+    }
+
+    /// Why this pod goes on although it is to stop; None if it may stop. Another voter counts once it has the entries
+    /// that were committed in `earlier`, a status of this node: under load, no follower has the very last one.
+    pub(super) fn why_stay(&self, pods: usize, earlier: &NodeStatus) -> Option<String> {
+        if self.reports[&self.node()].pod == PodState::Waiting || self.is_forgotten() {
+            return None;
+        }
+        if self.is_surplus(self.set.ordinal, pods) || self.reports[&self.node()].pod == PodState::Left {
+            return Some("it hands its replicas over to the pods that stay".to_owned());
+        }
+        let own = self.roster.replica(self.node())?.to_string();
+        let mut voted = self.own().groups.iter().zip(&earlier.groups).filter(|(view, _)| view.voters.contains(&own));
+        voted.find_map(|(view, earlier)| {
+            let others = || view.voters.iter().filter(|voter| **voter != own && !self.older.contains(node_of(voter)));
+            let is_fit = |(pod, other): (PodState, &GroupStatus)| {
+                pod == PodState::Running && other.last_index >= earlier.commit_index
+            };
+            let away = others().filter(|voter| self.voter(voter, view.group).is_none()).count();
+            let unfit = others().filter(|voter| !self.voter(voter, view.group).is_some_and(is_fit));
+            let unfit = Vec::from_iter(unfit.map(|voter| node_of(voter)));
+            let has_majority_without = |count: usize| (view.voters.len() - count) * 2 > view.voters.len();
+            // Waiting is of no use if nobody is missing, or if the majority is lost already.
+            (!unfit.is_empty() && has_majority_without(away) && !has_majority_without(unfit.len() + 1)).then(|| {
+                format!("group {} needs it while {} is away, behind or stopping", view.group, unfit.join(" or "))
+            })
+        })
+    }
+
+    /// The state of a voter that answers with its data.
+    fn voter(&self, replica: &str, group: u32) -> Option<(PodState, &GroupStatus)> {
+        let node = node_of(replica).parse().ok()?;
+        let Report { status, pod, .. } = self.reports.get(&node)?;
+        let is_same = status.outside.is_empty() && self.roster.replica(node)?.to_string() == replica;
+        Some((*pod, status.groups.get(group as usize).filter(|_| is_same)?))
+    }
+
+    /// Whether the cluster works, and no longer lists this node's data directory.
+    pub(super) fn is_forgotten(&self) -> bool {
+        let own = self.own();
+        let lacks_this = |other: &NodeStatus| {
+            other.nodes_version > own.nodes_version
+                && other.groups.first().is_some_and(|view| view.role == Role::Leader)
+                && !other.nodes.iter().any(|it| it.node == own.node && it.may_have(own.incarnation))
+        };
+        own.nodes_version > 0 && self.reports.values().any(|report| lacks_this(&report.status))
+    }
+
+    /// Why this node, which has no data, is not let in yet.
+    pub(super) fn why_not_admitted(&self) -> String {
+        let listed = self.reports.values().flat_map(|report| &report.status.nodes);
+        let mut answers: Answers =
+            listed.map(|it| (it.node.clone(), Err(Error::new(ErrorCode::Unreachable, "")))).collect();
+        answers.extend(self.reports.values().map(|report| (report.status.node.clone(), Ok(report.status.clone()))));
+        let why = match self.leaders() {
+            Ok(_) => "the leader of group 0 does that, or says in its log why not".to_owned(),
+            Err(group) => majority::advice(&answers).unwrap_or_else(|| {
+                format!("it reaches no leader of group {group} with version 0.2.0 or later, so no majority is known to have all data")
+            }),
+        };
+        format!("{} has no data, and waits to be let in: {why}", self.node())
+    }
+}
+
+/// Why a node is not yet a full member; None if it votes wherever the list wants it to.
+pub(super) fn why_not_voting(roster: &Roster, node: NodeId, groups: &[GroupStatus]) -> Option<String> {
+    let Some(own) = roster.replica(node).filter(|_| roster.nodes[&node].standing == NodeStanding::Voter) else {
+        return Some(format!("{node} is no voter of the cluster"));
+    };
+    let mut placed = groups.iter().filter(|view| roster.placement(GroupId(view.group), false).contains(&own));
+    let late = placed.find(|view| !view.voters.contains(&own.to_string()))?;
+    Some(format!("{node} catches up, and does not vote in group {} yet", late.group))
+}
+
+/// The name of a replica that joined is followed by its incarnation.
+fn node_of(replica: &str) -> &str {
+    replica.split('.').next().unwrap_or(replica)
+}

@@ -1,0 +1,120 @@
+use trine_core::ids::{GroupId, Incarnation};
+use trine_protocol::cluster::{GroupStatus, NodeStanding, NodeStatus, Reshaping};
+
+use crate::config::roster_of;
+use crate::gateway::inquiry::Report;
+use crate::server::replica_task::not_started;
+use crate::server::roster_task::addresses;
+
+use super::*;
+
+fn set(ordinal: usize) -> StatefulSet {
+    let pods = (0..7).map(|it| format!("node{it},h{it}:1,h{it}:2,h{it}:3").parse().unwrap()).collect();
+    StatefulSet { name: "trine".into(), pods, ordinal, founders: 3, service_account: "".into() }
+}
+
+/// A healthy cluster of so many nodes.
+fn healthy(set: &StatefulSet, nodes: usize) -> Look<'_> {
+    let mut roster = roster_of(&set.pods[..nodes], 3);
+    roster.version = 5;
+    let view = |node: NodeId, group| {
+        let placed = roster.placement(group, false);
+        let outside = not_started(group).status;
+        let Some(place) = placed.iter().position(|it| it.node == node) else { return outside };
+        let role = if place == 0 { Role::Leader } else { Role::Follower };
+        let voters = placed.iter().map(ToString::to_string).collect();
+        GroupStatus { role, voters, last_index: 9, commit_index: 9, ..outside }
+    };
+    let report = |node: NodeId| {
+        let groups = [0, 1, 2].map(|group| view(node, GroupId(group)));
+        let status = serde_json::json!({
+            "node": node.as_str(), "cluster_id": 1, "incarnation": 1, "version": "", "uptime_ms": 0,
+            "nodes": addresses(&roster), "groups": groups, "nodes_version": 5,
+        });
+        (node, Report::from(serde_json::from_value::<NodeStatus>(status).unwrap()))
+    };
+    let reports = roster.names().into_iter().map(report).collect();
+    Look { set, roster, reports, older: Default::default() }
+}
+
+fn node(ordinal: usize) -> NodeId {
+    format!("node{ordinal}").parse().unwrap()
+}
+
+fn report<'a>(look: &'a mut Look<'_>, ordinal: usize) -> &'a mut Report {
+    look.reports.get_mut(&node(ordinal)).unwrap()
+}
+
+#[test]
+fn only_pods_beyond_the_founders_are_removed_and_none_for_a_stopped_set() {
+    let set = set(0);
+    let removal = |ordinal| Some(Reshaping::Remove { node: node(ordinal).to_string(), force: false });
+    let changes = [0, 1, 3, 4, 5, 6].map(|pods| healthy(&set, 5).next_change(pods, |_| false));
+    assert_eq!(changes, [None, removal(3), removal(3), removal(4), None, None]);
+    assert_eq!(healthy(&set, 3).next_change(1, |_| true), None);
+}
+
+#[test]
+fn an_empty_pod_is_readmitted_once_and_only_while_every_group_has_a_leader() {
+    let set = set(0);
+    let mut look = healthy(&set, 5);
+    report(&mut look, 4).status.outside = "run `trine cluster replace node4`".into();
+    assert_eq!(look.next_change(5, |_| false), None, "it has the data of another cluster");
+    report(&mut look, 4).pod = PodState::Waiting;
+    assert!(matches!(look.next_change(0, |_| false), Some(Reshaping::Replace { node, .. }) if node == "node4"));
+    report(&mut look, 2).status.groups[2].role = Role::Candidate;
+    assert_eq!(look.next_change(5, |_| false), None);
+    report(&mut look, 2).status.groups[2].role = Role::Leader;
+    look.roster.nodes.get_mut(&node(4)).unwrap().incarnation = Some(Incarnation(1));
+    assert_eq!(look.next_change(5, |_| false), None);
+    let groups = &look.reports[&node(4)].status.groups;
+    assert!(rules::why_not_voting(&look.roster, node(4), groups).unwrap().contains("group 2"));
+}
+
+#[test]
+fn a_removed_node_is_forgotten_when_it_holds_nothing_and_has_left_or_is_dead() {
+    let set = set(0);
+    let mut look = healthy(&set, 5);
+    let forget = Some(Reshaping::Forget("node4".into()));
+    look.roster.nodes.get_mut(&node(4)).unwrap().standing = NodeStanding::Leaving;
+    report(&mut look, 4).pod = PodState::Left;
+    assert_eq!(look.next_change(4, |_| false), None, "it still votes");
+    report(&mut look, 2).status.groups[2].voters.pop();
+    assert_eq!(look.next_change(4, |_| false), forget);
+    report(&mut look, 4).pod = PodState::Running;
+    assert_eq!(look.next_change(4, |_| false), None);
+    look.reports.remove(&node(4));
+    assert_eq!([false, true].map(|is_dead| look.next_change(4, |_| is_dead)), [None, forget]);
+}
+
+#[test]
+fn a_pod_stays_while_that_keeps_a_majority() {
+    let set = set(0);
+    let stays = |nodes, change: fn(&mut Look<'_>)| {
+        let mut look = healthy(&set, nodes);
+        change(&mut look);
+        look.why_stay(nodes, look.own()).is_some()
+    };
+    assert!([1, 2, 3, 5].iter().all(|nodes| !stays(*nodes, |_| {})));
+    assert!(stays(3, |look| drop(look.reports.remove(&node(1)))));
+    assert!(stays(3, |look| report(look, 1).pod = PodState::Stopping));
+    assert!(stays(3, |look| (1..3).for_each(|other| report(look, other).pod = PodState::Stopping)));
+    assert!(stays(3, |look| report(look, 1).status.groups[2].last_index = 8));
+    assert!(stays(3, |look| look.roster.nodes.get_mut(&node(1)).unwrap().incarnation = Some(Incarnation(2))));
+    assert!(!stays(3, |look| look.reports.retain(|it, _| *it == node(0))), "the majority is lost anyway");
+    assert!(!stays(5, |look| drop(look.reports.remove(&node(4)))), "the two share no group");
+    assert!(!stays(3, |look| look.older.extend(look.reports.remove(&node(1)).map(|it| it.status.node))));
+}
+
+#[test]
+fn only_a_newer_list_of_the_leader_shows_that_a_node_is_forgotten() {
+    let set = set(4);
+    for (other, version, is_forgotten) in [(0, 6, true), (0, 4, false), (1, 6, false)] {
+        let mut look = healthy(&set, 5);
+        report(&mut look, other).status.nodes_version = version;
+        assert!(!look.is_forgotten());
+        report(&mut look, other).status.nodes.pop();
+        assert_eq!(look.is_forgotten(), is_forgotten);
+        assert_eq!(look.why_stay(3, look.own()).is_none(), is_forgotten);
+    }
+}

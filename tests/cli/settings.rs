@@ -1,0 +1,71 @@
+//! Settings in a file, with real nodes.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use trine_testkit::process::command;
+use trine_testkit::sandbox::Sandbox;
+use trine_testkit::wait;
+
+use crate::TRINE;
+
+const WITHIN: Duration = Duration::from_secs(60);
+
+#[test]
+fn a_flag_beats_a_variable_which_beats_the_file() {
+    let folder = tempfile::tempdir().unwrap();
+    let text = "node = 'a'\nmember = 'a,h:1,h:2,h:3'\ndata-dir = 'data'\ngroups = 4\nreplicas = 4\ninsecure = true\ncredentials = 'hunter2'";
+    std::fs::write(folder.path().join("a.toml"), text).unwrap();
+    let variables =
+        [("TRINE_GROUPS", "5"), ("TRINE_REPLICAS", "5"), ("TRINE_INSECURE", "no"), ("TRINE_CREDENTIALS", "")];
+    let check = |flag: &str| {
+        let arguments = ["config", "check", "a.toml", "--json", "--", flag];
+        command(TRINE).current_dir(&folder).envs(variables).args(arguments).output().unwrap()
+    };
+    let output = check("--groups=6");
+    assert!(output.status.success(), "{output:?}");
+    let rows = Vec::from_iter(serde_json::Deserializer::from_slice(&output.stdout).into_iter::<Value>().flatten());
+    for (key, value, origin) in [
+        ("groups", "6", "flag"),
+        ("replicas", "5", "variable"),
+        ("insecure", "false", "variable"),
+        ("credentials", "(hidden)", "file"),
+        ("cache-mb", "1024", "default"),
+    ] {
+        let row = rows.iter().find(|row| row["key"] == key).unwrap();
+        assert_eq!((&row["values"], &row["origin"]), (&json!([value]), &json!(origin)), "{key}");
+    }
+    for (flag, code) in [("--node=b", 1), ("--access=missing.toml", 1), ("--access-keys=keys", 2)] {
+        assert_eq!(check(flag).status.code(), Some(code), "{flag}");
+    }
+    assert!(!folder.path().join("data").exists());
+}
+
+#[tokio::test]
+async fn a_running_node_follows_the_log_filter_of_its_file() {
+    for is_up in [false, true] {
+        let sandbox = Sandbox::new(TRINE);
+        let of_serve = format!("node = 'node1'\nmember = '{}'\ncluster-id = 5", sandbox.member(1));
+        let (fixed, log) = if is_up { ("nodes = 1", "d/node1/log") } else { (of_serve.as_str(), "node1.log") };
+        let save = |more: &str| {
+            std::fs::write(sandbox.folder().join("new"), format!("data-dir = 'd'\n{more}\n{fixed}")).unwrap();
+            std::fs::rename(sandbox.folder().join("new"), sandbox.folder().join("a.toml")).unwrap();
+        };
+        let logged = async |words: &str| {
+            let read =
+                async || std::fs::read_to_string(sandbox.folder().join(log)).ok().filter(|it| it.contains(words));
+            wait::until(words, WITHIN, read).await
+        };
+        save("log = 'warn'");
+        let _node = if is_up {
+            sandbox.up(&["--config", "a.toml"])
+        } else {
+            sandbox.start("node1", ["serve", "--config=a.toml"])
+        };
+        sandbox.ready(&[1]).await;
+        save("lgo = 'info'");
+        assert!(!logged("line 2: `lgo` is no setting").await.contains("INFO"));
+        save("log = 'info'\ncache-mb = 5");
+        logged("`cache-mb` has changed").await;
+    }
+}
