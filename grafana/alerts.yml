@@ -120,6 +120,30 @@ groups:
         annotations:
           summary: "{{ $labels.node }} needs a new certificate within 7 days"
           description: "When the old one has ended, other nodes and clients refuse to connect. Connections that are open stay."
+      - alert: TrineSqsCertificateEnds
+        # Public certificates are renewed at 30 days, so an earlier alert would fire at each renewal.
+        expr: 'trine_sqs_certificate_left_seconds < 1209600'
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The SQS port of {{ $labels.node }} needs a new certificate within 14 days"
+          description: "Its renewal has failed. When the certificate has ended, clients of SQS refuse to connect."
+      - alert: TrineBackupOld
+        # A node that was away has missed a backup, so the node with the newest one counts.
+        expr: 'min(bottomk(1, trine_backup_age_seconds < Inf) > trine_backup_age_limit_seconds)'
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The last verified backup is overdue"
+          description: "The job that runs `trine backup` has stopped or fails. Its output says why."
+      - alert: TrineNoBackup
+        # A new cluster gets a day for its first backup.
+        expr: 'min(trine_backup_age_seconds) == Inf and max(trine_uptime_seconds) > 93600'
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The cluster has no backup"
+          description: "Replicas do not undo a mistake. Run `trine backup --every 6h --keep 14 DIR`, or silence this alert if the data needs no backup."
       - alert: TrineExposed
         expr: 'trine_exposed == 1'
         for: 5m

@@ -391,6 +391,112 @@ tests:
       - eval_time: 20m
         alertname: TrineCertificateEndsSoon
         exp_alerts: []
+  - name: TrineSqsCertificateEnds fires
+    interval: 1m
+    input_series:
+      - series: 'trine_sqs_certificate_left_seconds{node="node1"}'
+        values: "1209599x10"
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: TrineSqsCertificateEnds
+        exp_alerts:
+          - exp_labels: { node: "node1", severity: "warning" }
+            exp_annotations:
+              summary: "The SQS port of node1 needs a new certificate within 14 days"
+              description: "Its renewal has failed. When the certificate has ended, clients of SQS refuse to connect."
+  - name: TrineSqsCertificateEnds is quiet next to its threshold
+    interval: 1m
+    input_series:
+      - series: 'trine_sqs_certificate_left_seconds{node="node1"}'
+        values: "1209600x10"
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: TrineSqsCertificateEnds
+        exp_alerts: []
+  - name: TrineBackupOld fires
+    interval: 1m
+    input_series:
+      - series: 'trine_backup_age_seconds{node="node1"}'
+        values: "43801x10"
+      - series: 'trine_backup_age_limit_seconds{node="node1"}'
+        values: "43800x10"
+      - series: 'trine_backup_age_seconds{node="node2"}'
+        values: "Inf Inf Inf Inf Inf Inf Inf Inf Inf Inf Inf"
+      - series: 'trine_backup_age_limit_seconds{node="node2"}'
+        values: "93600x10"
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: TrineBackupOld
+        exp_alerts:
+          - exp_labels: { severity: "warning" }
+            exp_annotations:
+              summary: "The last verified backup is overdue"
+              description: "The job that runs `trine backup` has stopped or fails. Its output says why."
+  - name: TrineBackupOld is quiet next to its threshold
+    interval: 1m
+    input_series:
+      - series: 'trine_backup_age_seconds{node="node1"}'
+        values: "43800x10"
+      - series: 'trine_backup_age_limit_seconds{node="node1"}'
+        values: "43800x10"
+      - series: 'trine_backup_age_seconds{node="node2"}'
+        values: "99999x10"
+      - series: 'trine_backup_age_limit_seconds{node="node2"}'
+        values: "720x10"
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: TrineBackupOld
+        exp_alerts: []
+  - name: TrineBackupOld is quiet without any backup
+    interval: 1m
+    input_series:
+      - series: 'trine_backup_age_seconds{node="node1"}'
+        values: "Inf Inf Inf Inf Inf Inf Inf Inf Inf Inf Inf"
+      - series: 'trine_backup_age_limit_seconds{node="node1"}'
+        values: "93600x10"
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: TrineBackupOld
+        exp_alerts: []
+  - name: TrineNoBackup fires
+    interval: 1m
+    input_series:
+      - series: 'trine_backup_age_seconds{node="node1"}'
+        values: "Inf Inf Inf Inf Inf Inf Inf Inf Inf Inf Inf"
+      - series: 'trine_uptime_seconds{node="node1"}'
+        values: "93601x10"
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: TrineNoBackup
+        exp_alerts:
+          - exp_labels: { severity: "warning" }
+            exp_annotations:
+              summary: "The cluster has no backup"
+              description: "Replicas do not undo a mistake. Run `trine backup --every 6h --keep 14 DIR`, or silence this alert if the data needs no backup."
+  - name: TrineNoBackup is quiet next to its threshold
+    interval: 1m
+    input_series:
+      - series: 'trine_backup_age_seconds{node="node1"}'
+        values: "Inf Inf Inf Inf Inf Inf Inf Inf Inf Inf Inf"
+      - series: 'trine_uptime_seconds{node="node1"}'
+        values: "93600x10"
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: TrineNoBackup
+        exp_alerts: []
+  - name: TrineNoBackup is quiet if one node knows of a backup
+    interval: 1m
+    input_series:
+      - series: 'trine_backup_age_seconds{node="node1"}'
+        values: "Inf Inf Inf Inf Inf Inf Inf Inf Inf Inf Inf"
+      - series: 'trine_backup_age_seconds{node="node2"}'
+        values: "60x10"
+      - series: 'trine_uptime_seconds{node="node1"}'
+        values: "93601x10"
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: TrineNoBackup
+        exp_alerts: []
   - name: TrineExposed fires
     interval: 15s
     input_series:

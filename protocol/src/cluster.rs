@@ -333,7 +333,46 @@ pub struct Survey {}
 pub struct Surveyed {
     /// The status of the asked node, and then that of each other node that has answered it within a second.
     pub nodes: Vec<NodeStatus>,
+    /// The nodes that are connected to the asked one, and too old to answer it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub older: Vec<OlderNode>,
 }
+
+/// A node of a version before 0.2.0.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OlderNode {
+    /// Name of the node.
+    pub node: String,
+    /// Version of its binary.
+    pub version: String,
+}
+
+/// Returns what each node measures of its machine and its links, for `trine doctor`. Since version 0.2.0.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Examine {}
+
+/// Answer to [`Examine`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Examined {
+    /// A JSON object with a member for the asked node, and for each other node that has answered it within a second.
+    /// The contents of a member are not part of the contract.
+    pub vitals: String,
+}
+
+/// Records that a backup of the whole cluster has just been verified. The asked node stores the time, and passes it on
+/// to the nodes that it reaches. The request needs no leader. Since version 0.2.0.
+///
+/// Errors: `NotReady` if the asked node cannot store the time.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NoteBackup {
+    /// Milliseconds from one backup to the next, from which the nodes tell when a backup is overdue; 0 if not known.
+    #[serde(default)]
+    pub every_ms: u64,
+}
+
+/// Answer to [`NoteBackup`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupNoted {}
 
 /// The part of a node in the cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -425,6 +464,18 @@ specs! {
     Survey {} {
         check: [],
         needs: [],
+        place: Node,
+        effect: Effect::NONE,
+    }
+    Examine {} {
+        check: [],
+        needs: [Somewhere(NodeMetrics)],
+        place: Node,
+        effect: Effect::NONE,
+    }
+    NoteBackup { every_ms } {
+        check: [],
+        needs: [Somewhere(ClusterBackup)],
         place: Node,
         effect: Effect::NONE,
     }

@@ -155,7 +155,7 @@ macro_rules! specs {
         const _: () = {
             use $crate::limits::*;
             use $crate::needs::{Action::{self, CacheCopy, CacheLook, CacheRead, ClusterAccess, ClusterBackup, ClusterChange}, Need::*};
-            use $crate::needs::Action::{LockForce, LockHold, LockLook, QueueLook, QueueManage, QueueSend, QueueTake};
+            use $crate::needs::Action::{LockForce, LockHold, LockLook, NodeMetrics, QueueLook, QueueManage, QueueSend, QueueTake};
             use $crate::spec::{Effect, Growth, Needs, Place::*, Settles};
             use $crate::validate::{self, at_most, count, in_range, name, not_empty};
 

@@ -6,8 +6,10 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use trine_protocol::cache::Explained;
-use trine_protocol::cluster::NodeStatus;
+use trine_protocol::cluster::{NodeStatus, NoteBackup};
 use trine_protocol::needs::{Action, Need};
+
+use super::vitals::Vitals;
 
 /// A question to every node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -18,6 +20,8 @@ pub enum Question {
     Activity,
     /// The status, and the state of this key of the cache.
     Line(String),
+    /// The status, after the node has noted a backup.
+    Note(NoteBackup),
 }
 
 impl Question {
@@ -27,6 +31,7 @@ impl Question {
             Self::Status => Vec::new(),
             Self::Activity => vec![Need::Somewhere(Action::NodeMetrics)],
             Self::Line(key) => vec![Need::On(Action::CacheLook, key)],
+            Self::Note(_) => vec![Need::Somewhere(Action::ClusterBackup)],
         }
     }
 }
@@ -57,13 +62,16 @@ impl From<NodeStatus> for Report {
     }
 }
 
-/// A node's counts since its start.
+/// A node's counts since its start, and its measurements.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Activity {
     /// For each command that the node has answered: its name, and its answers in each bucket of latency.
     pub requests: Vec<(String, Vec<u64>)>,
     /// By the number of the group.
     pub groups: Vec<GroupCounts>,
+    /// The state of its machine and its links.
+    #[serde(default)]
+    pub vitals: Vitals,
 }
 
 /// The counts of one replica at its last measurement.

@@ -68,6 +68,9 @@ table! {
     "trine_uptime_seconds" Gauge "seconds" [] "Seconds since the process started, on the monotonic clock.";
     "trine_ready" Gauge "boolean" [] "1 if the node can serve every kind of request, as /readyz reports.";
     "trine_certificate_left_seconds" Gauge "seconds" [] "Seconds until the node's certificate ends; infinite if it has none, negative if it has ended.";
+    "trine_sqs_certificate_left_seconds" Gauge "seconds" [] "Seconds until the public certificate of the SQS port ends; infinite if the node has none.";
+    "trine_backup_age_seconds" Gauge "seconds" [] "Seconds since the last verified backup that this node has heard of; infinite if there is none. The lowest of all nodes counts.";
+    "trine_backup_age_limit_seconds" Gauge "seconds" [] "The age at which that backup is overdue: two of its intervals and 10 minutes, or 26 hours without an interval.";
     "trine_exposed" Gauge "boolean" [] "1 if a port off loopback does not demand TLS, unless the node has --insecure.";
     "trine_file_unusable" Gauge "boolean" ["file"] "1 while the node cannot use a changed file and keeps the one before it, by file: certificates, sqs_certificate, access.";
     "trine_clock_pauses_total" Counter "pauses" [] "How often this node's wall clock went forward by itself: the machine was paused, or somebody set the clock.";

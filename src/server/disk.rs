@@ -24,6 +24,7 @@ use crate::metrics;
 
 use super::backup::{Backups, ChangeTracker, TrackedStore};
 use super::budget::Budget;
+use super::examiner::time_sync;
 use super::hangs::{self, Work, watch, watch_bulk};
 use super::inbox::Inbox;
 use super::replica_task::Disk;
@@ -182,7 +183,7 @@ impl<L: LogStore> LogStore for Measured<L> {
 
     fn sync(&mut self) -> Result<(), StorageError> {
         metrics::storage().log_rounds.increment(1);
-        timed(Work::Log, &metrics::storage().log_fsync_seconds, || self.0.sync())
+        timed(Work::Log, &metrics::storage().log_fsync_seconds, || time_sync(|| self.0.sync()))
     }
 
     fn idle(&mut self, now_us: u64) -> Result<(), StorageError> {

@@ -175,7 +175,7 @@ fn probe(data_dir: &Path) -> std::io::Result<()> {
     let directory = File::open(data_dir)?;
     let time = |tv_nsec| Timespec { tv_sec: 0, tv_nsec };
     futimens(&directory, &Timestamps { last_access: time(UTIME_NOW), last_modification: time(UTIME_OMIT) })?;
-    directory.sync_all()
+    super::examiner::time_sync(|| directory.sync_all())
 }
 
 #[cfg(test)]

@@ -18,6 +18,7 @@ mod backup;
 mod budget;
 mod disk;
 mod error;
+mod examiner;
 mod hangs;
 mod inbox;
 mod latencies;

@@ -24,6 +24,7 @@ use super::roster_task;
 /// Timeout for the answers of the other nodes, so that a hanging node does not delay the rest.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
 /// Concurrent surveys about keys. Each opens a connection to every node; one more is refused with `Overloaded`.
+/// The note of a backup counts as one, and waits for its turn.
 const KEY_SURVEYS_MAX: usize = 4;
 
 /// The last survey of a question that is the same for all clients. The next one holds its lock.
@@ -73,6 +74,10 @@ impl Others {
         let mut last = match question {
             Question::Status => self.statuses.lock().await,
             Question::Activity => self.activities.lock().await,
+            Question::Note(_) => {
+                let _permit = self.key_surveys.acquire().await;
+                return Ok(self.ask(own, question).await);
+            }
             Question::Line(_) => {
                 let Ok(_permit) = self.key_surveys.try_acquire() else {
                     let message = format!("this node is asking the others about {KEY_SURVEYS_MAX} keys already");

@@ -11,8 +11,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fs, io};
 
+use rustix::io::Errno;
 use rustix::process::{Resource, getrlimit};
 
+use crate::gateway::vitals::Machine;
 use crate::metrics;
 
 /// The path of this program. If its file was removed or replaced since the start, `/proc/self/exe` still leads to the
@@ -35,22 +37,31 @@ pub fn execute_again(variables: &[(&str, &str)]) -> io::Error {
     }
 }
 
-/// Updates the gauges. Blocks: lists a directory with an entry for each open file.
-pub(super) fn update_metrics(data_dir: &Path) {
-    let gauges = metrics::process();
-    if let Ok(files) = fs::read_dir("/proc/self/fd") {
-        // One of the entries is the directory being read.
-        gauges.open_files.set(files.count().saturating_sub(1) as f64);
-    }
+/// Asks the operating system, and updates the gauges. Blocks: lists a directory with an entry for each open file.
+pub(super) fn measure(data_dir: &Path) -> Machine {
+    let disk = rustix::fs::statvfs(data_dir);
     // No limit is reported as the largest number.
-    gauges.open_files_max.set(getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX) as f64);
-    if let Some(bytes) = fs::read_to_string("/proc/self/status").ok().as_deref().and_then(resident_bytes) {
-        gauges.memory_bytes.set(bytes as f64);
-    }
-    if let Ok(disk) = rustix::fs::statvfs(data_dir) {
-        gauges.disk_free_bytes.set(disk.f_bavail.saturating_mul(disk.f_frsize) as f64);
-        gauges.disk_size_bytes.set(disk.f_blocks.saturating_mul(disk.f_frsize) as f64);
-    }
+    let open_files_max = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+    let machine = Machine {
+        open_files: match fs::read_dir("/proc/self/fd") {
+            // One of the entries is the directory being read.
+            Ok(files) => files.count().saturating_sub(1) as u64,
+            Err(error) if Errno::from_io_error(&error) == Some(Errno::MFILE) => open_files_max,
+            Err(_) => 0,
+        },
+        open_files_max,
+        memory_bytes: fs::read_to_string("/proc/self/status").ok().as_deref().and_then(resident_bytes).unwrap_or(0),
+        disk_size_bytes: disk.as_ref().map_or(0, |disk| disk.f_blocks.saturating_mul(disk.f_frsize)),
+        disk_free_bytes: disk.as_ref().map_or(0, |disk| disk.f_bavail.saturating_mul(disk.f_frsize)),
+        file_system: rustix::fs::statfs(data_dir).map_or(0, |disk| disk.f_type as u32),
+    };
+    let gauges = metrics::process();
+    gauges.open_files.set(machine.open_files as f64);
+    gauges.open_files_max.set(machine.open_files_max as f64);
+    gauges.memory_bytes.set(machine.memory_bytes as f64);
+    gauges.disk_size_bytes.set(machine.disk_size_bytes as f64);
+    gauges.disk_free_bytes.set(machine.disk_free_bytes as f64);
+    machine
 }
 
 /// Reads the resident set size from a line like `VmRSS:   1234 kB`.

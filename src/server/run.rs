@@ -40,6 +40,7 @@ use crate::transport::{NodeIdentity, Outbox, Permits, listener, peer, session};
 
 use super::disk::{self, Writers};
 use super::error::ServeError;
+use super::examiner::Examiner;
 use super::inbox::Inbox;
 use super::lines::SharedLines;
 use super::node_gateway::{NodeGateway, NodeInfo};
@@ -225,9 +226,16 @@ impl Node {
         let arrivals = Arrivals::default();
         start.roster.nodes.keys().for_each(|node| arrivals.note(*node, start.known.get(node).copied()));
         let others = Others::new(arrivals.clone(), shared.outbox.clone());
+        let examiner = Examiner::new(config, tls, &arrivals, &shared.outbox);
         let standing = Arc::new(Standing::new(start, stored_roster.subscribe(), groups.clone()));
-        let info =
-            NodeInfo { identity: Arc::clone(&identity), standing: Arc::clone(&standing), protection, others, redis };
+        let info = NodeInfo {
+            identity: Arc::clone(&identity),
+            standing: Arc::clone(&standing),
+            protection,
+            others,
+            examiner,
+            redis,
+        };
         let ring = Ring::new(config.groups).expect("the number of groups was checked");
         let backups = Some(writers.backups());
         let node = Self {
@@ -246,7 +254,7 @@ impl Node {
         node.peer_tasks.spawn(warning);
         node.peer_tasks.spawn(hangs::report(config.data_dir.clone(), close()));
         node.peer_tasks.spawn(tls.clone().watch(close()));
-        node.peer_tasks.spawn(update_metrics(node.gateway.clone(), config.data_dir.clone(), close()));
+        node.peer_tasks.spawn(update_metrics(node.gateway.clone(), close()));
 
         let rooms = node.watch_room(config, inboxes.clone());
         let exits = Exits { fatal: die, restart, accepts_old_copy: config.accept_old_copy };
@@ -456,7 +464,7 @@ async fn grow_older(peers: NodePeers, close: CancellationToken) {
 }
 
 /// Updates the metrics that no event updates, until `close`.
-async fn update_metrics(gateway: NodeGateway, data_dir: PathBuf, close: CancellationToken) {
+async fn update_metrics(gateway: NodeGateway, close: CancellationToken) {
     let mut interval = tokio::time::interval(METRICS_INTERVAL);
     loop {
         tokio::select! {
@@ -464,12 +472,12 @@ async fn update_metrics(gateway: NodeGateway, data_dir: PathBuf, close: Cancella
             () = close.cancelled() => return,
         }
         gateway.update_metrics();
-        let data_dir = data_dir.clone();
+        let examiner = gateway.examiner();
         // This fails only if the runtime shuts down, and then the metrics have no reader.
         let _ = tokio::task::spawn_blocking(move || {
             // Millions of samples may wait to be summed up.
             metrics::upkeep();
-            process::update_metrics(&data_dir);
+            examiner.measure();
         })
         .await;
     }

@@ -125,6 +125,11 @@ impl Tls {
         }
     }
 
+    /// The first expiry in the node's chain, in seconds since 1970.
+    pub(crate) fn ends(&self) -> Option<u64> {
+        self.loaded().map(|loaded| loaded.ends)
+    }
+
     /// Why changed files are refused now, if they are.
     pub(crate) fn complaint(&self) -> Option<String> {
         self.source.as_ref()?.complaint.lock().unwrap_or_else(PoisonError::into_inner).clone()

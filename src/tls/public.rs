@@ -65,6 +65,11 @@ impl Public {
         self.state().loaded.acceptor.clone()
     }
 
+    /// The certificate's expiry in seconds since 1970.
+    pub(crate) fn ends(&self) -> u64 {
+        self.state().loaded.certificate.ends
+    }
+
     /// What is wrong with the files now. Every client may read this.
     pub(crate) fn complaint(&self) -> Option<String> {
         self.state().complaint.clone()

@@ -62,6 +62,7 @@ const NOT_BY_REQUESTS: &[(&str, &str)] = &[
     ("src/access/keys.rs", "the file of the access keys"),
     ("src/cli/", "the work of one subcommand"),
     ("src/gateway/inquiry.rs", "nodes"),
+    ("src/gateway/vitals.rs", "nodes"),
     ("src/rest/compat/field.rs", "the fields of a route"),
     ("src/server/disk.rs", "groups"),
     ("src/server/main_memory/expiries.rs", "the keys in Redis, up to 8 MiB"),

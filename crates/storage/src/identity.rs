@@ -7,6 +7,7 @@
 //! <data>/peers       the incarnation of each founder that this node has met or heard of
 //! <data>/lives       the lives of this node and the newest of each peer, see [`lives`](super::lives)
 //! <data>/nodes       the newest known list of nodes
+//! <data>/backed-up   when the cluster was last backed up, as far as this node has heard
 //! <data>/restoring   exists while a backup is being restored; no node uses such a directory
 //! <data>/recovering  the same during `trine recover`
 //! <data>/log/        the segments
@@ -44,9 +45,9 @@ use super::StorageError;
 use super::files::{create_directory, failed, names_in, read_if_exists, replace, sync_ancestors, sync_directory};
 use super::lives::Lives;
 use super::lock::{Locked, lock_file};
-use super::outdated;
 use super::permissions::{DirectoryAccess, restrict_permissions};
 use super::recovery::Recovery;
+use super::{last_backup, outdated};
 
 /// The format of a new data directory. Every version of the program reads it.
 pub const FORMAT_VERSION: u32 = 1;
@@ -188,7 +189,17 @@ impl DataDirectory {
     pub fn restrict_permissions(&self) -> DirectoryAccess {
         restrict_permissions(&self.path, |name| {
             let name = name.strip_suffix(".new").unwrap_or(name);
-            let files = ["founding", "identity", "lives", "lock", "nodes", "peers", outdated::MOVING, RESTORING];
+            let files = [
+                last_backup::FILE,
+                "founding",
+                "identity",
+                "lives",
+                "lock",
+                "nodes",
+                "peers",
+                outdated::MOVING,
+                RESTORING,
+            ];
             files.contains(&name) || ["log", "state"].contains(&name) || name.starts_with(outdated::FOLDER)
         })
     }

@@ -38,6 +38,7 @@ use crate::metrics::{self, Refused};
 use crate::transport::NodeIdentity;
 
 use super::backup::{BackupSource, Backups};
+use super::examiner::Examiner;
 use super::inbox::Queued;
 use super::lines::SharedLines;
 use super::others::Others;
@@ -51,6 +52,7 @@ use super::{disk, hangs};
 use declare::Declaration;
 use writes::{Writes, keys_written};
 
+mod all_nodes;
 mod declare;
 mod multi;
 mod writes;
@@ -69,6 +71,7 @@ pub(super) struct NodeInfo {
     pub(super) standing: Arc<Standing>,
     pub(super) protection: Protection,
     pub(super) others: Others,
+    pub(super) examiner: Arc<Examiner>,
     /// The cache's main memory, if that is Redis.
     pub(super) redis: Option<redis::Server>,
 }
@@ -115,8 +118,8 @@ enum Call {
     DeletePrefix(DeletePrefix),
     /// Guards a change of the number of partitions.
     Declare(Box<Declaration>),
-    /// Asks the other nodes for their status, and adds it to this one.
-    Survey(Box<NodeStatus>),
+    /// Involves every node.
+    AllNodes(BoxFuture<'static, Result<Response, Error>>),
 }
 
 impl Call {
@@ -155,6 +158,10 @@ impl NodeGateway {
         self.router.shutting_down.store(true, Ordering::Relaxed);
     }
 
+    pub(super) fn examiner(&self) -> Arc<Examiner> {
+        Arc::clone(&self.router.node.examiner)
+    }
+
     /// Updates the metrics that derive from the clock or from several groups.
     pub(super) fn update_metrics(&self) {
         let passed_us = clock::mono_us().saturating_sub(self.router.started_us);
@@ -162,6 +169,7 @@ impl NodeGateway {
         metrics::node().ready.set(if self.readiness().is_ok() { 1.0 } else { 0.0 });
         metrics::node().log_lines_dropped.absolute(crate::log_lines::dropped());
         self.router.shares.update(&self.levels());
+        self.router.node.examiner.update_metrics();
         disk::update_metrics(&self.router.storage);
         if let Some(backups) = &self.router.backups {
             backups.sweep();
@@ -175,8 +183,11 @@ impl NodeGateway {
             Question::Status => {}
             Question::Activity => {
                 let groups = self.router.groups.iter().map(|group| group.health.borrow().counts).collect();
-                report.activity = Some(Activity { requests: metrics::node().answers(), groups });
+                let vitals = self.router.node.examiner.vitals(&self.router.storage);
+                report.activity = Some(Activity { requests: metrics::node().answers(), groups, vitals });
             }
+            // The node that asks has a copy of its own.
+            Question::Note(note) => drop(self.router.node.examiner.note_backup(&note).await),
             Question::Line(key) => {
                 let submitted = self.router.submit(Explain { key }.into(), &CallOptions::within(EXPLAIN_MAX));
                 report.line = self.router.answer(submitted, EXPLAIN_MAX).await.ok().and_then(Explain::answer);
@@ -303,12 +314,6 @@ impl Router {
         }
     }
 
-    async fn survey(&self, own: NodeStatus) -> Result<Response, Error> {
-        let others = self.node.others.survey(&self.node.identity, &Question::Status).await?;
-        let others = others.into_iter().map(|report| report.status);
-        Ok(Response::Survey(trine_protocol::cluster::Surveyed { nodes: [own].into_iter().chain(others).collect() }))
-    }
-
     fn backups(&self) -> Result<&Arc<Backups>, Error> {
         self.backups.as_ref().ok_or_else(|| Error::new(ErrorCode::NotReady, "this node makes no backups"))
     }
@@ -379,7 +384,9 @@ impl Gateway for NodeGateway {
                 Response::BackupReplica,
             ),
             Request::BackupRead(read) => Call::BackupRead(read),
-            Request::Survey(_) => Call::Survey(Box::new(self.status())),
+            Request::Survey(_) => Call::AllNodes(Box::pin(self.clone().survey())),
+            Request::Examine(_) => Call::AllNodes(Box::pin(self.clone().examine())),
+            Request::NoteBackup(note) => Call::AllNodes(Box::pin(self.clone().note_backup(note))),
             // A node with an access file answers at its gate.
             Request::ListRefusals(_) => {
                 let none = RefusalsListed { refusals: Vec::new() };
@@ -428,7 +435,7 @@ impl Gateway for NodeGateway {
                 Call::BackupRead(read) => Box::pin(Arc::clone(&router).read_backup(read)).await,
                 Call::Reads(reads) => Box::pin(router.join_reads(*reads, &options)).await,
                 Call::Writes(writes, answer) => answer(Box::pin(writes.join(&router)).await),
-                Call::Survey(own) => Box::pin(router.survey(*own)).await,
+                Call::AllNodes(call) => call.await,
                 Call::Declare(change) => Box::pin(Arc::clone(&router).declare(*change, options)).await,
                 Call::DeletePrefix(delete) => Box::pin(router.delete_prefix(delete, &options)).await,
             };

@@ -61,6 +61,7 @@ fn bench_at(level: u32) -> Bench {
         standing: Arc::new(Standing::of_node1(roster)),
         protection: Protection::default(),
         others: Others::new(crate::transport::peer::Arrivals::default(), crate::transport::Outbox::default()),
+        examiner: Arc::default(),
         redis: None,
     };
     let gateway =

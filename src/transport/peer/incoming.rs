@@ -10,7 +10,6 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use ::metrics::Gauge;
 use futures_util::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::interval;
@@ -48,6 +47,8 @@ pub struct Arrivals {
 struct Arrival {
     /// The incarnation with which the node was last admitted.
     incarnation: Option<Incarnation>,
+    /// By how much this wall clock was ahead of that in the last ping of the node.
+    clock_ahead_ms: Option<i64>,
     /// Cancelled when a newer connection of the node arrives.
     replaced: CancellationToken,
     /// Held by the connection that is being read.
@@ -71,6 +72,18 @@ impl Arrivals {
     /// The incarnation with which a node was admitted last.
     pub(crate) fn incarnation_of(&self, node: NodeId) -> Option<Incarnation> {
         self.by_node.lock().unwrap_or_else(PoisonError::into_inner).get(&node)?.incarnation
+    }
+
+    /// By how many milliseconds this wall clock was ahead of that in the last ping of each node.
+    pub(crate) fn clocks(&self) -> BTreeMap<String, i64> {
+        let by_node = self.by_node.lock().unwrap_or_else(PoisonError::into_inner);
+        by_node.iter().filter_map(|(node, arrival)| Some((node.to_string(), arrival.clock_ahead_ms?))).collect()
+    }
+
+    fn note_clock(&self, node: NodeId, ahead_seconds: Option<f64>) {
+        metrics::peer_clock_ahead(node.as_str()).set(ahead_seconds.unwrap_or(0.0));
+        let mut by_node = self.by_node.lock().unwrap_or_else(PoisonError::into_inner);
+        by_node.entry(node).or_default().clock_ahead_ms = ahead_seconds.map(|seconds| (seconds * 1_000.0) as i64);
     }
 
     /// Cancels the older connection of a node. The newer one holds the lock while it is read, and closes with its
@@ -126,7 +139,7 @@ pub async fn serve<H, S>(
     let _reading = reading.lock().await;
     tracing::info!(peer = %node, "peer connected");
     tokio::select! {
-        () = receive(connection, node, handler, close) => {}
+        () = receive(connection, node, handler, &arrivals, close) => {}
         () = replaced.cancelled() => tracing::info!(peer = %node, "peer reconnected"),
     }
 }
@@ -135,17 +148,21 @@ fn name_of(hello: &Hello) -> Result<NodeId, Error> {
     hello.name.parse().map_err(|complaint: String| Error::new(ErrorCode::WrongCluster, complaint))
 }
 
-async fn receive<H, S>(mut connection: Connection<S>, node: NodeId, handler: H, close: CancellationToken)
-where
+async fn receive<H, S>(
+    mut connection: Connection<S>,
+    node: NodeId,
+    handler: H,
+    arrivals: &Arrivals,
+    close: CancellationToken,
+) where
     H: PeerHandler,
     S: AsyncRead + AsyncWrite + Unpin,
 {
-    let clock_ahead = metrics::peer_clock_ahead(node.as_str());
     let mut closing = pin!(close.cancelled());
     // One timer for all reads: moving it to a later time takes no lock.
     let mut silence = interval(SILENCE_MAX);
     let error = loop {
-        if let Err(error) = take_frames(&mut connection, node, &handler, &clock_ahead) {
+        if let Err(error) = take_frames(&mut connection, node, &handler, arrivals) {
             break error;
         }
         silence.reset();
@@ -181,7 +198,7 @@ fn take_frames<H, S>(
     connection: &mut Connection<S>,
     node: NodeId,
     handler: &H,
-    clock_ahead: &Gauge,
+    arrivals: &Arrivals,
 ) -> Result<(), Error>
 where
     H: PeerHandler,
@@ -191,9 +208,7 @@ where
         match frame.kind {
             Kind::Peer => take_batch(&frame, node, handler)?,
             Kind::Ping => {
-                if let Some(ahead_seconds) = clock_difference(clock::wall_ms(), frame.id) {
-                    clock_ahead.set(ahead_seconds);
-                }
+                arrivals.note_clock(node, clock_difference(clock::wall_ms(), frame.id));
                 let (age, news) = Age::split(&frame.body);
                 handler.hear_of_age(node, age)?;
                 handler.hear(node, news);

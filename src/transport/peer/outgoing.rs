@@ -35,6 +35,7 @@ use trine_protocol::{Error, ErrorCode};
 use crate::clock;
 use crate::gateway::inquiry::{Question, Report};
 use crate::gateway::log_limit;
+use crate::gateway::vitals::{Link, Recent};
 use crate::metrics;
 use crate::tls::{Dialer, Socket};
 use crate::transport::{Connection, NodeIdentity};
@@ -82,6 +83,8 @@ impl Default for Silence {
 }
 
 type Queued = (GroupId, Arc<GroupMessage>);
+/// The milliseconds that the last pings took.
+type RoundTrips = Recent<9>;
 
 /// Takes messages for other nodes. Never waits.
 #[derive(Clone, Debug, Default)]
@@ -99,6 +102,7 @@ struct PeerQueue {
     is_plain: Arc<AtomicBool>,
     /// The peer's version, while it is connected and too old for an inquiry.
     older: watch::Receiver<Option<String>>,
+    link: watch::Receiver<Link>,
 }
 
 impl Outbox {
@@ -127,11 +131,13 @@ impl Outbox {
             let (sender, queue) = mpsc::channel(QUEUE_MESSAGES_MAX);
             let is_plain = Arc::default();
             let older = watch::Sender::new(None);
+            let link = watch::Sender::new(Link::default());
             let peer = PeerQueue {
                 address: address.clone(),
                 sender,
                 is_plain: Arc::clone(&is_plain),
                 older: older.subscribe(),
+                link: link.subscribe(),
             };
             queues.insert(node, peer);
             let connected = metrics::peer_connected(node.as_str());
@@ -147,6 +153,7 @@ impl Outbox {
                 had_tls: false,
                 is_plain,
                 older,
+                link,
             });
         }
         senders
@@ -172,6 +179,12 @@ impl Outbox {
     pub(crate) fn older(&self) -> BTreeMap<String, String> {
         let queues = self.queues.read().unwrap_or_else(PoisonError::into_inner);
         queues.iter().filter_map(|(node, queue)| Some((node.to_string(), queue.older.borrow().clone()?))).collect()
+    }
+
+    /// The state of the connection to each peer.
+    pub(crate) fn links(&self) -> BTreeMap<String, Link> {
+        let queues = self.queues.read().unwrap_or_else(PoisonError::into_inner);
+        queues.iter().map(|(node, queue)| (node.to_string(), queue.link.borrow().clone())).collect()
     }
 
     /// The number of peers that are connected without TLS.
@@ -208,6 +221,7 @@ pub struct PeerSender {
     had_tls: bool,
     is_plain: Arc<AtomicBool>,
     older: watch::Sender<Option<String>>,
+    link: watch::Sender<Link>,
 }
 
 /// Why a connection to a peer closed or failed.
@@ -255,6 +269,7 @@ impl PeerSender {
                     tracing::info!(peer = %self.node, address = self.address, "connected to peer");
                     (pause, failures) = (PAUSE_MIN, 0);
                     self.connected.set(1.0);
+                    self.report(None, None);
                     self.is_plain.store(!self.had_tls, Ordering::Relaxed);
                     self.older.send_replace((build.level_max < INQUIRY_LEVEL).then(|| build.version.clone()));
                     let news = (build.level_max >= NEWS_LEVEL).then(|| handler.news());
@@ -269,6 +284,7 @@ impl PeerSender {
                 }
                 Err(broken) => broken,
             };
+            self.report(Some(broken.to_string()), None);
             // A refusal by the other side concerns this node; one by this node does not.
             if let LinkError::Refused(error) = &broken {
                 handler.refused(self.node, error);
@@ -285,6 +301,10 @@ impl PeerSender {
         }
     }
 
+    fn report(&self, error: Option<String>, round_trip_ms: Option<u64>) {
+        self.link.send_replace(Link { address: self.address.clone(), error, round_trip_ms });
+    }
+
     /// Sends the queued messages. Returns Ok if the node shuts down.
     async fn converse<H: PeerHandler>(
         &mut self,
@@ -298,6 +318,7 @@ impl PeerSender {
         let mut heard_us = clock::mono_us();
         let mut taken: Vec<Queued> = Vec::with_capacity(TAKE_MAX);
         let mut recent = 0;
+        let mut round_trips = RoundTrips::new();
         let mut closing = pin!(close.cancelled());
         loop {
             let may_take = connection.waiting_bytes() < WRITE_BUFFER_BYTES_MAX;
@@ -321,7 +342,8 @@ impl PeerSender {
                     let progress = progress?;
                     if progress.read > 0 {
                         heard_us = clock::mono_us();
-                        listen(&mut connection)?;
+                        listen(&mut connection, &mut round_trips)?;
+                        self.report(None, round_trips.median());
                     }
                     if progress.ended {
                         return Err(LinkError::Closed);
@@ -436,10 +458,10 @@ fn put_batches(connection: &mut Connection<Socket>, taken: &mut Vec<Queued>) {
 }
 
 /// Reads the answers on a connection that carries messages in one direction: pongs, and a goodbye.
-fn listen(connection: &mut Connection<Socket>) -> Result<(), LinkError> {
+fn listen(connection: &mut Connection<Socket>, round_trips: &mut RoundTrips) -> Result<(), LinkError> {
     while let Some(frame) = connection.take_frame()? {
         match frame.kind {
-            Kind::Pong => {}
+            Kind::Pong => round_trips.add(clock::wall_ms().saturating_sub(frame.id)),
             Kind::Goodbye => return Err(frame.decode_error()?.into()),
             other => {
                 let message = format!("a listening peer may not send a frame of the kind {}", other.name());

@@ -747,13 +747,65 @@ class Survey(NamedTuple):
         return answer
 
 
+class OlderNode(NamedTuple):
+    """A node of a version before 0.2.0.
+
+    node: Name of the node.
+    version: Version of its binary.
+    """
+
+    node: str
+    version: str
+
+
 class Surveyed(NamedTuple):
     """Answer to Survey.
 
     nodes: The status of the asked node, and then that of each other node that has answered it within a second.
+    older: The nodes that are connected to the asked one, and too old to answer it.
     """
 
     nodes: Sequence[NodeStatus]
+    older: Sequence[OlderNode] = ()
+
+
+class Examine(NamedTuple):
+    """Returns what each node measures of its machine and its links, for trine doctor. Since version 0.2.0."""
+
+    def answer(self, raw: object) -> Examined:
+        """Reads the answer to this command."""
+        answer: Examined = READERS[Examined](raw)
+        return answer
+
+
+class Examined(NamedTuple):
+    """Answer to Examine.
+
+    vitals: A JSON object with a member for the asked node, and for each other node that has answered it within a
+        second. The contents of a member are not part of the contract.
+    """
+
+    vitals: str
+
+
+class NoteBackup(NamedTuple):
+    """Records that a backup of the whole cluster has just been verified. The asked node stores the time, and passes it
+    on to the nodes that it reaches. The request needs no leader. Since version 0.2.0.
+
+    every_ms: Milliseconds from one backup to the next, from which the nodes tell when a backup is overdue; 0 if not
+        known.
+    """
+
+    every_ms: int = 0
+
+    def answer(self, raw: object) -> BackupNoted:
+        """Reads the answer to this command."""
+        answer: BackupNoted = READERS[BackupNoted](raw)
+        return answer
+
+
+class BackupNoted(NamedTuple):
+    """Answer to NoteBackup."""
 
 
 class IfToken(NamedTuple):
@@ -4143,7 +4195,12 @@ READERS[RefusalView] = struct(RefusalView, integer, text, text, integer, boolean
 READERS[RefusalsListed] = struct(RefusalsListed, listed(READERS[RefusalView]))
 READERS[BackupReplica] = struct(BackupReplica, integer, boolean)
 READERS[Survey] = struct(Survey)
-READERS[Surveyed] = struct(Surveyed, listed(READERS[NodeStatus]))
+READERS[OlderNode] = struct(OlderNode, text, text)
+READERS[Surveyed] = struct(Surveyed, listed(READERS[NodeStatus]), listed(READERS[OlderNode]))
+READERS[Examine] = struct(Examine)
+READERS[Examined] = struct(Examined, text)
+READERS[NoteBackup] = struct(NoteBackup, integer)
+READERS[BackupNoted] = struct(BackupNoted)
 READERS[IfToken] = struct(IfToken, text, integer)
 READERS[EnqueueOptions] = struct(EnqueueOptions, integer, text, text, integer, integer, integer, text, integer, optional(case))
 READERS[Enqueue] = struct(Enqueue, text, data, optional(READERS[IfToken]), optional(READERS[EnqueueOptions]))
@@ -4381,6 +4438,8 @@ COMMANDS: dict[type, Command] = {
     ListRefusals: Command(0x0108, "ListRefusals", "cluster", "Freely"),
     BackupReplica: Command(0x0109, "BackupReplica", "cluster", "Freely"),
     Survey: Command(0x010a, "Survey", "cluster", "Freely"),
+    Examine: Command(0x010b, "Examine", "cluster", "Freely"),
+    NoteBackup: Command(0x010c, "NoteBackup", "cluster", "Freely"),
     Enqueue: Command(0x0201, "Enqueue", "queue", "InSession"),
     Dequeue: Command(0x0202, "Dequeue", "queue", "InSession"),
     Ack: Command(0x0203, "Ack", "queue", "InSession"),

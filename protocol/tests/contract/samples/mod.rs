@@ -11,9 +11,10 @@ use trine_protocol::cache::{
     MultiWritten, OnlyIf, Put, Source, Transition, Version, WriteBack, WriteBackAll, WriteKeys, Written, WrittenBack,
 };
 use trine_protocol::cluster::{
-    Backup, BackupBegun, BackupPart, BackupRead, BackupReplica, BackupStands, GroupStatus, KeepAlive, Kept,
-    ListRefusals, NewNode, NodeAddresses, NodeStanding, NodeStatus, OpenSession, RefusalView, RefusalsListed, Reshape,
-    Reshaped, Reshaping, Role, SessionOpened, Status, Transfer, Transferring,
+    Backup, BackupBegun, BackupNoted, BackupPart, BackupRead, BackupReplica, BackupStands, Examine, Examined,
+    GroupStatus, KeepAlive, Kept, ListRefusals, NewNode, NodeAddresses, NodeStanding, NodeStatus, NoteBackup,
+    OlderNode, OpenSession, RefusalView, RefusalsListed, Reshape, Reshaped, Reshaping, Role, SessionOpened, Status,
+    Survey, Surveyed, Transfer, Transferring,
 };
 use trine_protocol::command::RequestHeader;
 use trine_protocol::frame::{Frame, FrameCodec, Kind};
@@ -209,7 +210,9 @@ fn requests() -> Vec<(String, RequestHeader, Request)> {
     let list: Vec<(&str, RequestHeader, Request)> = vec![
         ("status", none, Status {}.into()),
         ("open session", cache, OpenSession { group: 2, timeout_ms: 0 }.into()),
-        ("survey", cache, trine_protocol::cluster::Survey {}.into()),
+        ("survey", cache, Survey {}.into()),
+        ("examine", cache, Examine {}.into()),
+        ("note backup", cache, NoteBackup { every_ms: 21_600_000 }.into()),
         ("keep alive", HEADER, KeepAlive { group: 2 }.into()),
         ("transfer", cache, Transfer { group: 2, node: text("node3") }.into()),
         ("backup", cache, Backup { group: 2 }.into()),
@@ -354,6 +357,7 @@ answers! {
         times: 3,
         refused: true,
     };
+    let older = vec![OlderNode { node: "node2".into(), version: "0.1.1".into() }];
     [
         ("answer to status", Response::Status(status())),
         ("answer to open session", Response::OpenSession(SessionOpened { session: 1_000, timeout_ms: 60_000 })),
@@ -365,7 +369,9 @@ answers! {
         ("answer to backup read, the last", Response::BackupRead(BackupPart { bytes: Bytes::new(), stands })),
         ("answer to list refusals", Response::ListRefusals(RefusalsListed { refusals: vec![refusal] })),
         ("answer to backup replica", Response::BackupReplica(BackupBegun { backup: 1 << 40, index: 39 })),
-        ("answer to survey", Response::Survey(trine_protocol::cluster::Surveyed { nodes: vec![status()] })),
+        ("answer to survey", Response::Survey(Surveyed { nodes: vec![status()], older })),
+        ("answer to examine", Response::Examine(Examined { vitals: "{}".into() })),
+        ("answer to note backup", Response::NoteBackup(BackupNoted {})),
         ("answer to inspect", Response::Inspect(Inspected { client: "c1".into(), token: 99 })),
         ("answer to inspect, not held", Response::Inspect(Inspected { client: String::new(), token: 0 })),
         ("answer to enqueue", Response::Enqueue(queue_samples::enqueued())),

@@ -1,0 +1,35 @@
+//! The requests that this node passes on to all others, because its client may reach only this one.
+
+use std::collections::BTreeMap;
+
+use trine_protocol::cluster::{BackupNoted, Examined, NoteBackup, OlderNode, Surveyed};
+use trine_protocol::{Error, Response};
+
+use crate::gateway::Gateway;
+use crate::gateway::inquiry::{Inquired, Question};
+
+use super::{NodeGateway, NodeInfo};
+
+impl NodeGateway {
+    pub(super) async fn survey(self) -> Result<Response, Error> {
+        let Inquired { reports, older } = self.inquire(Question::Status).await?;
+        Ok(Response::Survey(Surveyed {
+            nodes: reports.into_iter().map(|report| report.status).collect(),
+            older: older.into_iter().map(|(node, version)| OlderNode { node, version }).collect(),
+        }))
+    }
+
+    pub(super) async fn examine(self) -> Result<Response, Error> {
+        let reports = self.inquire(Question::Activity).await?.reports.into_iter();
+        let vitals = BTreeMap::from_iter(reports.filter_map(|it| Some((it.status.node, it.activity?.vitals))));
+        let vitals = serde_json::to_string(&vitals).expect("names and numbers have a JSON form");
+        Ok(Response::Examine(Examined { vitals }))
+    }
+
+    pub(super) async fn note_backup(self, note: NoteBackup) -> Result<Response, Error> {
+        let NodeInfo { examiner, others, identity, .. } = &self.router.node;
+        let question = Question::Note(note.clone());
+        let (kept, _) = tokio::join!(examiner.note_backup(&note), others.survey(identity, &question));
+        kept.map(|()| Response::NoteBackup(BackupNoted {}))
+    }
+}
