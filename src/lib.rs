@@ -14,3 +14,4 @@ pub mod rest;
 pub mod server;
 pub mod tls;
 pub mod transport;
+mod units;

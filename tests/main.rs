@@ -10,6 +10,7 @@ mod compose;
 mod console;
 mod dashboards;
 mod docs;
+mod doctor;
 mod fake;
 mod largest;
 mod metrics;

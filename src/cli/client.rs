@@ -92,7 +92,7 @@ impl ClientArgs {
         Ok(Way { config, tls: self.tls()? })
     }
 
-    fn tls(&self) -> Result<Option<Tls>, Failure> {
+    pub(super) fn tls(&self) -> Result<Option<Tls>, Failure> {
         let Some(path) = &self.tls_dir else { return Ok(None) };
         if self.tls.get().is_none() {
             let tls = Tls::read(path).map_err(|why| Failure::new(Exit::Failed, format!("--tls-dir {why}")))?;

@@ -1,8 +1,9 @@
 //! Durations and sizes as people read them: `1m26s`, `3.4 MiB`. Scripts rely on the exact numbers, so a pipe gets those.
 
+pub(super) use crate::units::{size, span};
+
 use super::output::is_for_people;
 
-const SIZES: [&str; 6] = ["KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
 /// How the nodes' sentences name the reasons of death, and how the options do.
 const REASONS: [(&str, &str); 4] =
     [("MaxDeliveries", "max-deliveries"), ("Rejected", "rejected"), ("Expired", "expired"), ("TooOld", "too-old")];
@@ -14,33 +15,6 @@ const SINGULARS: [(&str, &str); 5] = [
     (" 1 deliveries", " 1 delivery"),
     (" 1 are before", " 1 is before"),
 ];
-
-/// A duration in its two largest units, rounded down. The options take the same form.
-pub(super) fn span(ms: u64) -> String {
-    let seconds = ms / 1_000;
-    let two = |large: u64, unit: &str, small: u64, small_unit: &str| match small {
-        0 => format!("{large}{unit}"),
-        _ => format!("{large}{unit}{small}{small_unit}"),
-    };
-    match seconds {
-        0 => format!("{ms}ms"),
-        1..10 if ms % 1_000 >= 100 => format!("{seconds}.{}s", ms % 1_000 / 100),
-        1..60 => format!("{seconds}s"),
-        60..3_600 => two(seconds / 60, "m", seconds % 60, "s"),
-        3_600..86_400 => two(seconds / 3_600, "h", seconds / 60 % 60, "m"),
-        _ => two(seconds / 86_400, "d", seconds / 3_600 % 24, "h"),
-    }
-}
-
-/// A size in its largest unit, rounded down.
-pub(super) fn size(bytes: u64) -> String {
-    let Some(power) = bytes.checked_ilog(1_024).filter(|power| *power > 0) else { return format!("{bytes} B") };
-    let (tenths, unit) = (u128::from(bytes) * 10 / 1_024_u128.pow(power), SIZES[power as usize - 1]);
-    match (tenths / 10, tenths % 10) {
-        (whole @ 0..10, tenth @ 1..) => format!("{whole}.{tenth} {unit}"),
-        (whole, _) => format!("{whole} {unit}"),
-    }
-}
 
 /// A duration for standard output.
 pub(super) fn ms(ms: u64) -> String {
@@ -87,14 +61,6 @@ mod tests {
     use trine_protocol::queue::{Cause, DeadReason};
 
     use super::*;
-
-    #[test]
-    fn durations_and_sizes_are_short() {
-        let spans = [0, 999, 1_000, 2_590, 59_999, 86_064, 300_000, 3_524_893, 5_400_000, 180_000_000].map(span);
-        assert_eq!(spans, ["0ms", "999ms", "1s", "2.5s", "59s", "1m26s", "5m", "58m44s", "1h30m", "2d2h"]);
-        let sizes = [0, 1_023, 1_024, 1_536, 20_000, 1_048_575, 3_600_000, u64::MAX].map(size);
-        assert_eq!(sizes, ["0 B", "1023 B", "1 KiB", "1.5 KiB", "19 KiB", "1023 KiB", "3.4 MiB", "15 EiB"]);
-    }
 
     #[test]
     fn a_sentence_is_reworded_except_for_what_clients_wrote() {

@@ -18,6 +18,7 @@ mod client;
 mod cluster;
 mod delivery;
 mod directory_lock;
+mod doctor;
 mod duration;
 mod explain;
 mod generate;
@@ -112,6 +113,8 @@ enum Command {
     Recover(recover::RecoverArgs),
     /// Shows the state of every node and group.
     Status(status::StatusArgs),
+    /// Checks every node and every link, and says what to do about each finding.
+    Doctor(doctor::DoctorArgs),
     /// Checks that the given nodes are ready, for health checks. Other nodes do not count.
     Health(health::HealthArgs),
     /// Makes and shows the certificates with which nodes and clients use TLS.
@@ -214,6 +217,7 @@ fn run(arguments: Vec<OsString>) -> ExitCode {
         Command::Restore(args) => in_one_thread(Box::pin(restore::run(args))),
         Command::Recover(args) => in_one_thread(Box::pin(recover::run(args))),
         Command::Status(args) => in_one_thread(Box::pin(status::run(args))),
+        Command::Doctor(args) => in_one_thread(Box::pin(doctor::run(args))),
         Command::Health(args) => in_one_thread(Box::pin(health::run(args))),
         Command::Cert(command) => in_one_thread(Box::pin(command.run())),
         Command::Completions(args) => generate::completions(&args, Arguments::command()),

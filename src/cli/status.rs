@@ -15,14 +15,12 @@ use trine_protocol::cluster::{NodeStatus, Survey};
 use trine_protocol::tls::date;
 
 use crate::clock;
+use crate::findings::machines::CERTIFICATE_DAYS_MIN;
 use crate::findings::{self, Answers, limits, majority, role, security, standing, upgrade, why_not_ready};
 use crate::printable::escaped;
 
 use super::client::ClientArgs;
 use super::{Exit, Failure, layout, nodes, print, print_prose};
-
-/// A node's certificate is mentioned if it expires in fewer days than this.
-const CERTIFICATE_DAYS_MIN: u64 = 30;
 
 #[derive(Debug, Args)]
 pub(super) struct StatusArgs {
@@ -34,17 +32,19 @@ pub(super) struct StatusArgs {
 type Expiries = BTreeMap<String, u64>;
 
 /// The answers of the nodes, and how they came.
-struct Asked {
-    first: NodeStatus,
-    answers: Answers,
-    expiries: Expiries,
+pub(super) struct Asked {
+    pub(super) first: NodeStatus,
+    pub(super) answers: Answers,
+    /// A client of each node that this machine reaches.
+    pub(super) clients: BTreeMap<String, Client>,
+    pub(super) expiries: Expiries,
     /// For each node that this machine does not reach: the node that has asked it instead.
     through: BTreeMap<String, String>,
 }
 
 /// Prints the state of the cluster. The exit code is 5 unless every node answers and is ready.
 pub(super) async fn run(args: StatusArgs) -> Result<Exit, Failure> {
-    let Asked { first, answers, expiries, through } = ask_each(&args.client.connect().await?, &args.client).await?;
+    let Asked { first, answers, expiries, through, .. } = ask_each(&args.client.connect().await?, &args.client).await?;
     if args.client.json {
         let mut object = object(&first, &answers, &expiries);
         for (position, node) in first.nodes.iter().enumerate() {
@@ -69,13 +69,15 @@ pub(super) async fn ask(client: &Client, args: &ClientArgs) -> Result<(NodeStatu
     Ok((first, answers))
 }
 
-async fn ask_each(client: &Client, args: &ClientArgs) -> Result<Asked, Failure> {
+pub(super) async fn ask_each(client: &Client, args: &ClientArgs) -> Result<Asked, Failure> {
     let first = client.status().await?;
     let (mut answers, mut expiries, mut through) = (Answers::new(), Expiries::new(), BTreeMap::new());
+    let mut clients = BTreeMap::new();
     for (name, reached) in nodes::reach(args, &first).await? {
         if let Some(end) = reached.as_ref().ok().and_then(|(client, _)| client.certificate_ends()) {
             expiries.insert(name.clone(), end);
         }
+        clients.extend(reached.iter().map(|(client, _)| (name.clone(), client.clone())));
         // Behind a load balancer, another connection may have led to another node.
         let own = |error| if name == first.node { Ok(first.clone()) } else { Err(error) };
         let answer = reached.map(|(_, status)| status).or_else(own);
@@ -84,6 +86,11 @@ async fn ask_each(client: &Client, args: &ClientArgs) -> Result<Asked, Failure> 
     if answers.values().any(Result::is_err)
         && let Ok(Response::Survey(surveyed)) = client.call(Survey {}).await
     {
+        for older in &surveyed.older {
+            if let Some(Err(error)) = answers.get_mut(&older.node) {
+                *error = findings::too_old(&older.node, &older.version);
+            }
+        }
         for status in &surveyed.nodes {
             if let Some(answer @ Err(_)) = answers.get_mut(&status.node) {
                 through.insert(status.node.clone(), surveyed.nodes[0].node.clone());
@@ -91,7 +98,7 @@ async fn ask_each(client: &Client, args: &ClientArgs) -> Result<Asked, Failure> 
             }
         }
     }
-    Ok(Asked { first, answers, expiries, through })
+    Ok(Asked { first, answers, clients, expiries, through })
 }
 
 /// A line that names the nodes which this machine does not reach, although they run.

@@ -1,8 +1,9 @@
-//! Judges a cluster by the statuses of its nodes, for `trine status` and `/v1/cluster/show`.
+//! Judges a cluster by the answers of its nodes, for `trine status`, `trine doctor` and `/v1/cluster/show`.
 //!
-//! A node knows only its own view of each group, so a finding takes the answers of all nodes. [`majority`] has the
-//! remedy for a group without a majority, [`limits`] the tables that are nearly full, and [`security`] the state of TLS
-//! and of the access files.
+//! A node knows only its own view of each group, so a finding takes the answers of all nodes. [`judge`] applies every
+//! rule to the [`Evidence`]: [`cluster`] has the rules on statuses, [`links`] and [`machines`] those on vitals, and
+//! [`queues`] those on messages. [`majority`] has the remedy for a group without a majority, [`limits`] the tables that
+//! are nearly full, and [`security`] the state of TLS and of the access files.
 //!
 //! # Caveats
 //! - The nodes answer at slightly different times, so their indexes may differ although no replica lags.
@@ -12,8 +13,17 @@ use std::collections::BTreeMap;
 use trine_protocol::cluster::{GroupStatus, NodeStanding, NodeStatus, Role, Security};
 use trine_protocol::{Error, ErrorCode};
 
+use crate::gateway::vitals::Vitals;
+
+pub(crate) use finding::{Check, Finding, Severity};
+
+mod cluster;
+mod finding;
 pub(crate) mod limits;
+mod links;
+pub(crate) mod machines;
 pub(crate) mod majority;
+pub(crate) mod queues;
 pub(crate) mod security;
 
 /// Each node's answer, by the node's name.
@@ -24,32 +34,34 @@ fn is_too_old(answer: &Result<NodeStatus, Error>) -> bool {
     answer.as_ref().is_err_and(|error| error.code == ErrorCode::UnsupportedVersion)
 }
 
-/// What fails now, the worst first.
-pub(crate) fn problems(answers: &Answers) -> Vec<String> {
-    let groups = answers.values().flatten().map(|status| status.groups.len()).max().unwrap_or(0) as u32;
-    let leaderless = (0..groups).filter(|group| newest(answers, *group).is_none_or(|view| view.leader.is_none()));
-    let silent = answers.iter().filter(|(_, answer)| answer.is_err() && !is_too_old(answer));
-    let unready = |status: &NodeStatus| Some(format!("{} is not ready: {}", status.node, state(answers, status)?));
-    (majority::advice(answers).into_iter())
-        .chain(leaderless.map(|group| format!("group {group} has no leader")))
-        .chain(full(answers))
-        .chain(silent.map(|(node, _)| format!("{node} does not answer")))
-        .chain(answers.values().flatten().filter_map(unready))
-        .collect()
+/// The vitals of each node that has given them.
+pub(crate) type Measured = BTreeMap<String, Vitals>;
+
+/// The stand-in for the answer of a node that is connected, and too old to be asked by another node.
+pub(crate) fn too_old(node: &str, version: &str) -> Error {
+    let why = format!("{node} is connected and runs {version}, which tells other nodes nothing of its state");
+    Error::new(ErrorCode::UnsupportedVersion, why)
 }
 
-/// What works, and needs an operator's attention.
-pub(crate) fn warnings(answers: &Answers) -> Vec<String> {
-    let security = security::warnings(&protection(answers));
-    let older = answers.values().filter(|answer| is_too_old(answer));
-    let older = older.filter_map(|answer| Some(answer.as_ref().err()?.message.clone()));
-    limits::lines(answers)
-        .into_iter()
-        .chain(older)
-        .chain(upgrade(answers))
-        .chain(changes(answers))
-        .chain(security)
-        .collect()
+/// What is known of the nodes.
+pub(crate) struct Evidence<'a> {
+    pub(crate) answers: &'a Answers,
+    pub(crate) vitals: &'a Measured,
+    /// Seconds since 1970.
+    pub(crate) now: u64,
+    /// The age at which a backup is overdue, in place of the nodes' own limit.
+    pub(crate) backup_age_ms: Option<u64>,
+}
+
+/// The findings on the nodes together with `more`, the worst first.
+pub(crate) fn judge(evidence: &Evidence<'_>, more: Vec<Finding>) -> Vec<Finding> {
+    let mut all = cluster::findings(evidence.answers);
+    all.extend(security::findings(&protection(evidence.answers)));
+    all.extend(links::findings(evidence));
+    all.extend(machines::findings(evidence));
+    all.extend(more);
+    all.sort_by_key(|finding| finding.severity);
+    all
 }
 
 /// The first reason why the node is not ready; None if it is ready.

@@ -6,14 +6,28 @@ use trine_protocol::cluster::Security;
 
 use crate::printable::escaped;
 
-/// The state of TLS and of the access files, and the [`warnings`].
+use super::Severity::Warning;
+use super::{Check, Finding};
+
+/// The state of TLS and of the access files, and the [`findings`].
 pub(crate) fn lines(nodes: &[(&str, &Security)]) -> Vec<String> {
     let facts = plain_peers(nodes).into_iter().chain(access_files(nodes));
-    open(nodes).chain(facts).chain(mistakes(nodes)).map(|line| escaped(&line).to_string()).collect()
+    let mistakes = different_files(nodes).into_iter().chain(notices(nodes).map(|it| format!("warning: {it}")));
+    open(nodes).chain(facts).chain(mistakes).map(|line| escaped(&line).to_string()).collect()
 }
 
-pub(super) fn warnings(nodes: &[(&str, &Security)]) -> Vec<String> {
-    open(nodes).chain(mistakes(nodes)).collect()
+pub(super) fn findings(nodes: &[(&str, &Security)]) -> Vec<Finding> {
+    // These lines end with their remedy.
+    let divided = |check: Check, line: &str| {
+        let (text, advice) = line.rsplit_once(": ").unwrap_or((line, "read the node's log"));
+        check.finds(Warning, text, advice)
+    };
+    let notice =
+        |text| Check::Settings.finds(Warning, text, "correct the file or the setting before the node restarts");
+    (open(nodes).map(|line| divided(Check::Ports, &line)))
+        .chain(different_files(nodes).map(|line| divided(Check::Settings, &line)))
+        .chain(notices(nodes).map(notice))
+        .collect()
 }
 
 fn open(nodes: &[(&str, &Security)]) -> impl Iterator<Item = String> {
@@ -21,13 +35,13 @@ fn open(nodes: &[(&str, &Security)]) -> impl Iterator<Item = String> {
     open.map(|(node, security)| format!("{node} is open: {}", security.warning))
 }
 
-fn mistakes(nodes: &[(&str, &Security)]) -> impl Iterator<Item = String> {
+fn different_files(nodes: &[(&str, &Security)]) -> Option<String> {
     let differ = nodes.windows(2).any(|two| two[0].1.access_digest != two[1].1.access_digest);
-    let differ = differ.then(|| "the access files differ: put the same one on every node".to_owned());
-    let notices = nodes
-        .iter()
-        .flat_map(|(node, security)| security.notices.iter().map(move |it| format!("warning: {node} {it}")));
-    differ.into_iter().chain(notices)
+    differ.then(|| "the access files differ: put the same one on every node".to_owned())
+}
+
+fn notices(nodes: &[(&str, &Security)]) -> impl Iterator<Item = String> {
+    nodes.iter().flat_map(|(node, security)| security.notices.iter().map(move |it| format!("{node} {it}")))
 }
 
 fn plain_peers(nodes: &[(&str, &Security)]) -> Option<String> {

@@ -30,7 +30,7 @@ class Operator(Browsing):
 
     def test_00_an_empty_cluster_says_how_to_begin(self) -> None:
         self.page.goto(URLS[0])
-        expect(self.main).to_contain_text("The cluster is healthy.")
+        expect(self.main).to_contain_text("All 3 nodes are ready")
         expect(self.main).to_contain_text("trine queue push")
         for section, text in [("Schedules", "No schedules yet"), ("Locks", "No lock is in use"), ("Cache", "The cache is empty")]:
             self.page.get_by_role("link", name=section, exact=True).click()
@@ -272,6 +272,13 @@ class Operator(Browsing):
             self.page.wait_for_event("response", lambda response: response.url.endswith("/queue/show"))
         self.assertLessEqual(sum(url.endswith("/peek") for url in asked), 1 + (time.monotonic() - began) / 10)
 
+    def test_the_overview_has_the_findings_on_queues(self) -> None:
+        self.node("queue/send", queue="doomed", body={"text": "m"})
+        self.node("queue/nack", queue="doomed", receipt=self.node.take("doomed")["receipt"], reject=True)
+        self.open("")
+        expect(self.main.get_by_label("Health")).to_contain_text(re.compile("Dead messages lie in .* redrive or purge"))
+        self.assert_accessible()
+
     def test_batches_count_as_requests_of_the_cache(self) -> None:
         def write_first(route: Route) -> None:
             self.node("cache/put-batch", entries=[{"key": "loaded", "value": {"text": "v"}}])
@@ -319,7 +326,7 @@ class Operator(Browsing):
         self.serve_behind_a_prefix()
         self.page.clock.install()
         self.page.goto(f"{URLS[0]}/trine/console/#/schedules")
-        expect(self.page.get_by_role("link", name="Healthy")).to_be_visible()
+        expect(self.page.get_by_role("link", name="3 of 3 nodes")).to_be_visible()
         expect(self.page.get_by_label("Loading")).to_have_count(0)
         # The page counts its own requests, because those under way reach the proxy later.
         self.page.evaluate("""() => {
@@ -337,16 +344,16 @@ class Operator(Browsing):
         own = self.page.context.new_page()
         own.goto(f"{URLS[2]}/console/#/locks")
         self.open("")
-        expect(own.get_by_role("link", name="Healthy")).to_be_visible()
-        expect(self.main).to_contain_text("The cluster is healthy.")
+        expect(own.get_by_role("link", name="3 of 3 nodes")).to_be_visible()
+        expect(self.main).to_contain_text("All 3 nodes are ready")
         os.kill(int(os.environ["TRINE_NODE3_PID"]), signal.SIGKILL)
-        expect(self.main.get_by_label("Health")).to_contain_text("node3 does not answer.")
+        expect(self.main.get_by_label("Health")).to_contain_text("node3 does not answer. Start the node.")
         expect(self.main.get_by_role("row", name=re.compile("^node3"))).to_contain_text("No answer")
         self.assert_accessible()
         expect(own.get_by_role("alert")).to_contain_text("node3 does not answer")
         own.get_by_role("link", name="Overview").click()
         expect(own.get_by_role("heading", name="Groups")).to_be_visible()
-        expect(own.get_by_role("main")).not_to_contain_text("healthy")
+        expect(own.get_by_role("main")).not_to_contain_text("nodes are ready")
         own.get_by_role("link", name="Locks").click()
         expect(own).to_have_title("Locks · Trine")
         own.get_by_role("alert").get_by_role("link", name="node2").click()

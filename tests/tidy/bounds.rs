@@ -61,6 +61,7 @@ const NOT_BY_REQUESTS: &[(&str, &str)] = &[
     ("src/access/file.rs", "the access file"),
     ("src/access/keys.rs", "the file of the access keys"),
     ("src/cli/", "the work of one subcommand"),
+    ("src/findings/", "nodes"),
     ("src/gateway/inquiry.rs", "nodes"),
     ("src/gateway/vitals.rs", "nodes"),
     ("src/rest/compat/field.rs", "the fields of a route"),

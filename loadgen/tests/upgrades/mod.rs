@@ -128,6 +128,12 @@ fn a_new_node_takes_older_ones_for_neither_dead_nor_lost() {
         "{shown}"
     );
     assert_eq!(shown["nodes"][2]["version"], "0.1.1");
+    for endpoint in [1, 2].map(|node| nodes.sandbox.endpoints(&[node])) {
+        let said = wait::until_blocking("a doctor that finds no problem", PATIENCE, || {
+            Some(nodes.sandbox.run(["doctor", "--endpoints", &endpoint])).filter(|said| said.code == 7)
+        });
+        assert!(said.printed.contains("[versions]") && said.printed.contains("node2, node3 are unknown"), "{said:?}");
+    }
     nodes.processes[2].kill();
     until_shown("a dead node", &|shown| shown["problems"] == json!(["node3 does not answer"]));
 }

@@ -36,7 +36,7 @@ const FILES: &[(&str, &str)] = files! {
     "styles/base.css" "styles/parts.css" "styles/views.css"
     "views/cache.js" "views/key.js" "views/locks.js" "views/message.js" "views/messages.js" "views/overview.js"
     "views/queue-actions.js" "views/queue.js" "views/queues.js" "views/schedules.js" "views/sign-in.js"
-    "views/waits.js"
+    "views/verdict.js" "views/waits.js"
 };
 
 /// One tag for all files, because they belong together.

@@ -26,9 +26,11 @@ type ClusterNode = {
   requests: { command: string; buckets: number[] }[];
 };
 type Group = { group: number; leader?: string; term: number; committed: number; counts?: Traffic & { at_ms: number } };
+type Finding = { severity: "problem" | "warning" | "unchecked"; check: string; text: string; advice: string };
 type Cluster = {
   cluster_id: string;
   node: string;
+  findings: Finding[];
   problems: string[];
   warnings: string[];
   nodes: ClusterNode[];

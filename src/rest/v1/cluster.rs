@@ -6,7 +6,8 @@ use trine_protocol::cache::{Explained, HomeView, Transition};
 use trine_protocol::cluster::{NodeAddresses, NodeStatus};
 use trine_protocol::{Error, ErrorCode, Request};
 
-use crate::findings::{self, Answers};
+use crate::clock;
+use crate::findings::{self, Answers, Evidence, Finding, Severity, queues};
 use crate::gateway::inquiry::{Granted, Inquired, Question, Report};
 use crate::metrics::REQUEST_SECONDS;
 
@@ -71,6 +72,15 @@ const GROUP_SUMMARY: Shape = Shape::new(
         required("term", NUMBER, "The newest term."),
         required("committed", NUMBER, "The last committed entry."),
         optional("counts", Kind::Object(&COUNTS), "With `activity`. Compare only the counts of one leader."),
+    ]],
+);
+const FINDING: Shape = Shape::new(
+    "Finding",
+    &[&[
+        required("severity", Kind::Choice { name: "Severity", words: &Severity::NAMES }, "How bad it is."),
+        required("check", Kind::Text, "The check of `trine doctor`, such as `clocks`."),
+        required("text", Kind::Text, "What is wrong."),
+        required("advice", Kind::Text, "What to do."),
     ]],
 );
 const TRANSITION: Shape = Shape::new(
@@ -143,7 +153,10 @@ pub(super) const ROUTES: &[Route] = &[
         changes: false,
         request: &Shape::new(
             "ShowClusterRequest",
-            &[&[optional("activity", Kind::Flag, "Adds counts of messages and requests; needs `node:metrics`.")]],
+            &[&[
+                optional("activity", Kind::Flag, "Adds counts, and checks machines and links; needs `node:metrics`."),
+                optional("queues", Kind::Flag, "Checks each queue that the client may look at."),
+            ]],
         ),
         example: r#"{"activity": true}"#,
         response: &Shape::new(
@@ -151,8 +164,9 @@ pub(super) const ROUTES: &[Route] = &[
             &[&[
                 required("cluster_id", Kind::Text, "The id of the cluster."),
                 required("node", Kind::Text, "The asked node."),
-                required("problems", list(&Kind::Text), "What fails now, the worst first."),
-                required("warnings", list(&Kind::Text), "What works, and needs attention."),
+                required("findings", list(&Kind::Object(&FINDING)), "Those of `trine doctor`, the worst first."),
+                required("problems", list(&Kind::Text), "The texts of the findings that are problems."),
+                required("warnings", list(&Kind::Text), "The texts of the other findings."),
                 required("nodes", list(&Kind::Object(&NODE_SUMMARY)), "Ordered by name."),
                 required("groups", list(&Kind::Object(&GROUP_SUMMARY)), "Ordered by number."),
                 required("buckets_us", list(&NUMBER), "The upper bounds of the buckets of latency, in microseconds."),
@@ -183,6 +197,7 @@ fn report_of<'a>(reports: &'a [Report], node: &str) -> Option<&'a Report> {
 }
 
 async fn show(caller: Caller<'_>, input: &mut Input) -> Answer {
+    let with_queues = input.flag("queues");
     let Inquired { reports, older } =
         caller.node.inquire(if input.flag("activity") { Question::Activity } else { Question::Status }).await?;
     let own = &reports[0].status;
@@ -190,15 +205,22 @@ async fn show(caller: Caller<'_>, input: &mut Input) -> Answer {
         let status = report_of(&reports, node).map(|report| report.status.clone());
         status.ok_or_else(|| match older.get(node) {
             None => Error::new(ErrorCode::Unreachable, "no answer"),
-            Some(version) => {
-                let why = format!("{node} is connected and runs {version}: only `trine status` shows its state");
-                Error::new(ErrorCode::UnsupportedVersion, why)
-            }
+            Some(version) => findings::too_old(node, version),
         })
     };
     // A node that waits to be admitted is not on its own list.
     let names = own.nodes.iter().map(|listed| &listed.node).chain([&own.node]);
     let answers: Answers = names.map(|node| (node.clone(), answer(node))).collect();
+    let mut of_queues = Vec::new();
+    if with_queues {
+        (_, of_queues) = queues::examine(caller.node, &answers, queues::AGE_MS_DEFAULT).await;
+    }
+    let vitals =
+        reports.iter().filter_map(|it| Some((it.status.node.clone(), it.activity.as_ref()?.vitals.clone()))).collect();
+    let evidence = Evidence { answers: &answers, vitals: &vitals, now: clock::wall_seconds(), backup_age_ms: None };
+    let found = findings::judge(&evidence, of_queues);
+    let texts = Vec::from_iter(found.iter().map(|finding| finding.text.clone()));
+    let (problems, warnings) = texts.split_at(found.partition_point(|finding| finding.severity == Severity::Problem));
     let mut nodes = own.nodes.iter().map(|listed| {
         let report = report_of(&reports, &listed.node);
         let version = report.map(|report| &report.status.version).or_else(|| older.get(&listed.node));
@@ -219,8 +241,9 @@ async fn show(caller: Caller<'_>, input: &mut Input) -> Answer {
     Ok(Json::new()
         .text("cluster_id", &format!("{:016x}", own.cluster_id))
         .text("node", &own.node)
-        .texts("problems", &findings::problems(&answers))
-        .texts("warnings", &findings::warnings(&answers))
+        .list("findings", &mut found.iter().map(finding))
+        .texts("problems", problems)
+        .texts("warnings", warnings)
         .list("nodes", &mut nodes)
         .list("groups", &mut groups)
         .numbers(
@@ -228,6 +251,10 @@ async fn show(caller: Caller<'_>, input: &mut Input) -> Answer {
             &REQUEST_SECONDS.iter().map(|seconds| (seconds * 1e6).round() as u64).collect::<Vec<_>>(),
         )
         .reply())
+}
+
+fn finding(Finding { severity, check, text, advice }: &Finding) -> Json {
+    Json::new().text("severity", severity.name()).text("check", &check.name()).text("text", text).text("advice", advice)
 }
 
 fn node(listed: &NodeAddresses, report: Option<&Report>, answers: &Answers) -> Json {

@@ -103,6 +103,8 @@ const reworded = (words) =>
  */
 export function sentence(text) {
   const timed = text.replace(/('[^']*')|[^']+/g, (part, quoted) => quoted ?? reworded(part));
-  const hasName = /^\S+ (does not answer|is not ready|is open)/.test(timed);
+  const hasName = /^\S+ (does not answer|is not ready|is open|is connected|has refused its|cannot use the files|asks for no secret)/.test(
+    timed,
+  );
   return `${hasName ? timed : timed.charAt(0).toUpperCase() + timed.slice(1)}${/[.?!]$/.test(timed) ? "" : "."}`;
 }

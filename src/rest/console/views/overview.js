@@ -2,16 +2,16 @@
 
 import { cluster } from "../lib/cluster.js";
 import { h } from "../lib/dom.js";
-import { age, count, counted, latency, sentence, short, visible } from "../lib/format.js";
+import { age, count, latency, sentence, short, visible } from "../lib/format.js";
 import { live } from "../lib/live.js";
 import { ranking, REASONS, TRAFFIC, WAIT_MS_MIN } from "../lib/queues.js";
 import { href } from "../lib/route.js";
 import { may } from "../lib/session.js";
 import { badge, card, empty, heading, loaded } from "../parts/basics.js";
 import { chart } from "../parts/chart.js";
-import { icon } from "../parts/icons.js";
 import { table } from "../parts/table.js";
 import { noQueues, totals } from "./queues.js";
+import { verdict } from "./verdict.js";
 
 const LISTED_MAX = 4;
 
@@ -22,46 +22,14 @@ export function overview() {
   return [
     heading("Overview", { actions: state.data && h("span.muted.wide", "Cluster ", h("code", state.data.cluster_id)) }),
     // Without its node, the page cannot know that all is well.
-    !(state.data && state.error?.code === "NoAnswer") && loaded(state, (data) => verdict(data, dead?.data?.sums.dead ?? 0), 1),
+    !(state.data && state.error?.code === "NoAnswer") && loaded(state, (data) => verdict(data, dead?.data), 1),
     oldest && totals(oldest.data?.sums),
     may("node:metrics")
       ? charts(state.samples)
-      : h("p.muted", "Charts of rates and latency need the grant ", h("code", "node:metrics"), "."),
+      : h("p.muted", "The charts, and the checks of links, disks and backups, need the grant ", h("code", "node:metrics"), "."),
     oldest && dead && (oldest.data?.total === 0 ? h("section.card", noQueues()) : h("div.columns", waiting(oldest), dying(dead))),
     state.data && h("div.columns", nodes(state.data), groups(state.data)),
   ];
-}
-
-/**
- * A node puts commands between backticks.
- * @param {string} text
- */
-const withCode = (text) => text.split("`").map((part, at) => (at % 2 ? h("code", part) : part));
-
-/** @param {Cluster} data @param {number} dead */
-function verdict({ problems, warnings, nodes }, dead) {
-  const [worst, ...others] = [...problems, ...warnings].map(sentence);
-  const [first, ...advice] = worst?.split(/(?<=\.) /) ?? [];
-  const tone = problems.length ? "bad" : warnings.length ? "warning" : "good";
-  const well = nodes.length === 1 ? "Its node is ready." : `All ${nodes.length} nodes are ready, and every group has a leader.`;
-  return h(
-    "section.verdict",
-    { class: tone, "aria-label": "Health" },
-    icon(tone),
-    h(
-      "div",
-      { role: "status" },
-      h("strong", withCode(first ?? "The cluster is healthy.")),
-      advice.length > 0 && h("p", withCode(advice.join(" "))),
-      !first && [" ", h("span.muted", well)],
-      others.length > 0 &&
-        h(
-          "ul",
-          others.map((line) => h("li", withCode(line))),
-        ),
-    ),
-    dead > 0 && h("a.badge.dead", { href: href(["queues"], { sort: "dead" }) }, counted(dead, "dead message"), icon("right")),
-  );
 }
 
 /** @param {Sample[]} samples */

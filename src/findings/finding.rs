@@ -1,0 +1,70 @@
+//! What a finding consists of. Scripts rely on the names of the checks and the severities.
+
+use clap::ValueEnum;
+use serde::Serialize;
+
+/// The worst comes first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Severity {
+    /// Something fails now, or is about to.
+    Problem,
+    /// The cluster works, and needs attention.
+    Warning,
+    /// A check lacks its facts.
+    Unchecked,
+}
+
+impl Severity {
+    pub(crate) const NAMES: [&str; 3] = ["problem", "warning", "unchecked"];
+
+    pub(crate) const fn name(self) -> &'static str {
+        Self::NAMES[self as usize]
+    }
+}
+
+/// The subject of a finding. docs/doctor.md has the rule of each.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ValueEnum)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Check {
+    Nodes,
+    Groups,
+    Links,
+    Clocks,
+    Syncs,
+    Room,
+    Limits,
+    Versions,
+    Certificates,
+    Ports,
+    Settings,
+    Leaders,
+    Descriptors,
+    FileSystem,
+    Backup,
+    DeadMessages,
+    OldMessages,
+    Measurements,
+    Queues,
+}
+
+impl Check {
+    pub(crate) fn name(self) -> String {
+        self.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
+    }
+
+    pub(crate) fn finds(self, severity: Severity, text: impl Into<String>, advice: impl Into<String>) -> Finding {
+        Finding { severity, check: self, text: text.into(), advice: advice.into() }
+    }
+}
+
+/// Both texts may quote names that clients have chosen, so a terminal needs them escaped.
+#[derive(Clone, Debug, Serialize)]
+pub(crate) struct Finding {
+    pub(crate) severity: Severity,
+    pub(crate) check: Check,
+    /// What is wrong.
+    pub(crate) text: String,
+    /// What to do.
+    pub(crate) advice: String,
+}
