@@ -12,17 +12,15 @@ const CLOCK_APART_MS_MAX: i64 = 1_000;
 
 pub(super) fn findings(Evidence { answers, vitals, .. }: &Evidence<'_>) -> Vec<Finding> {
     let mut found = Vec::new();
+    let is_outside = |node: &str| matches!(answers.get(node), Some(Ok(status)) if !status.outside.is_empty());
     for (to, answer) in *answers {
         let links = || vitals.iter().filter_map(|(from, vitals)| Some((from, vitals.links.get(to)?)));
         // A node that is down or not admitted has a finding of its own, which explains all its links.
-        let takes_part = match answer {
-            Ok(status) => status.outside.is_empty(),
-            Err(_) => links().any(|(_, link)| link.round_trip_ms.is_some()),
-        };
-        if !takes_part {
+        let runs = answer.is_ok() || links().any(|(_, link)| link.round_trip_ms.is_some());
+        if !runs || is_outside(to) {
             continue;
         }
-        found.extend(links().filter_map(|(from, state)| link(from, to, state)));
+        found.extend(links().filter(|(from, _)| !is_outside(from)).filter_map(|(from, state)| link(from, to, state)));
         // A late ping looks like one from a clock that is behind. Only a ping from the future proves a difference.
         let behind = vitals.iter().filter_map(|(node, vitals)| {
             let ms = vitals.clock_ahead_ms.get(to).filter(|ms| **ms < -CLOCK_APART_MS_MAX)?;

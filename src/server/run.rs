@@ -228,14 +228,8 @@ impl Node {
         let others = Others::new(arrivals.clone(), shared.outbox.clone());
         let examiner = Examiner::new(config, tls, &arrivals, &shared.outbox);
         let standing = Arc::new(Standing::new(start, stored_roster.subscribe(), groups.clone()));
-        let info = NodeInfo {
-            identity: Arc::clone(&identity),
-            standing: Arc::clone(&standing),
-            protection,
-            others,
-            examiner,
-            redis,
-        };
+        let (own, stands) = (Arc::clone(&identity), Arc::clone(&standing));
+        let info = NodeInfo { identity: own, standing: stands, protection, others, examiner, redis };
         let ring = Ring::new(config.groups).expect("the number of groups was checked");
         let backups = Some(writers.backups());
         let node = Self {

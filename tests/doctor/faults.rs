@@ -10,7 +10,7 @@ use trine_testkit::wait::{self, PATIENCE, until_blocking};
 use super::Ward;
 
 #[test]
-fn piled_up_leaders_a_dead_node_and_a_lost_majority_are_found() {
+fn piled_up_leaders_a_dead_node_a_lost_disk_and_a_lost_majority_are_found() {
     let ward = Ward::new();
     let mut nodes = [1, 2, 3].map(|node| ward.serve(node, ""));
     until_blocking("one leader of all groups", PATIENCE, || {
@@ -19,6 +19,10 @@ fn piled_up_leaders_a_dead_node_and_a_lost_majority_are_found() {
     });
     nodes[2].kill();
     ward.all_find(&["problem nodes: node3 does not answer"]);
+    std::fs::remove_dir_all(ward.sandbox.data(3)).expect("its data");
+    nodes[2] = ward.serve(3, "");
+    ward.all_find(&["problem nodes: node3 is not ready: node3 waits to be admitted"]);
+    nodes[2].kill();
     nodes[1].kill();
     let report = ward.finds(
         "--deadline 2s",

@@ -104,6 +104,8 @@ impl Ward {
 
     /// Gives a queue a dead message.
     fn bury(&self, queue: &str, flags: &str) {
+        // A command that timed out and ran again would count twice.
+        let flags = format!("{flags} --deadline 20s");
         self.done(&format!("queue push {queue} private-body {flags}"));
         let taken: Value =
             serde_json::from_str(&self.done(&format!("queue pull {queue} --json {flags}"))).expect("a message");

@@ -4,6 +4,9 @@
 //!
 //! # Invariants
 //! - A check that lacks its facts is a finding, so that the exit code 0 never hides one.
+//!
+//! # Caveats
+//! - A visit sees one moment, so an election or a restart that is under way counts as a problem.
 
 mod bundle;
 mod visit;

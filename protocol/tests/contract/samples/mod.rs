@@ -208,17 +208,6 @@ fn requests() -> Vec<(String, RequestHeader, Request)> {
         ..put.clone()
     };
     let list: Vec<(&str, RequestHeader, Request)> = vec![
-        ("status", none, Status {}.into()),
-        ("open session", cache, OpenSession { group: 2, timeout_ms: 0 }.into()),
-        ("survey", cache, Survey {}.into()),
-        ("examine", cache, Examine {}.into()),
-        ("note backup", cache, NoteBackup { every_ms: 21_600_000 }.into()),
-        ("keep alive", HEADER, KeepAlive { group: 2 }.into()),
-        ("transfer", cache, Transfer { group: 2, node: text("node3") }.into()),
-        ("backup", cache, Backup { group: 2 }.into()),
-        ("backup read", cache, BackupRead { backup: 1 << 40, part: 17 }.into()),
-        ("list refusals", cache, ListRefusals {}.into()),
-        ("backup replica", cache, BackupReplica { group: 2, stale: true }.into()),
         (
             "enqueue",
             HEADER,
@@ -282,8 +271,29 @@ fn requests() -> Vec<(String, RequestHeader, Request)> {
         ("write back", cache, WriteBack { key: text("user:123") }.into()),
         ("write back all", cache, WriteBackAll { group: 2 }.into()),
     ];
-    let list = list.into_iter().chain(reshapes()).chain(locks::requests(HEADER, cache)).chain(of_queues());
+    let list = of_the_cluster(none, cache)
+        .into_iter()
+        .chain(list)
+        .chain(reshapes())
+        .chain(locks::requests(HEADER, cache))
+        .chain(of_queues());
     list.map(|(name, header, request)| (name.to_string(), header, request)).collect()
+}
+
+fn of_the_cluster(none: RequestHeader, cache: RequestHeader) -> Vec<(&'static str, RequestHeader, Request)> {
+    vec![
+        ("status", none, Status {}.into()),
+        ("open session", cache, OpenSession { group: 2, timeout_ms: 0 }.into()),
+        ("survey", cache, Survey {}.into()),
+        ("examine", cache, Examine {}.into()),
+        ("note backup", cache, NoteBackup { every_ms: 21_600_000 }.into()),
+        ("keep alive", HEADER, KeepAlive { group: 2 }.into()),
+        ("transfer", cache, Transfer { group: 2, node: "node3".into() }.into()),
+        ("backup", cache, Backup { group: 2 }.into()),
+        ("backup read", cache, BackupRead { backup: 1 << 40, part: 17 }.into()),
+        ("list refusals", cache, ListRefusals {}.into()),
+        ("backup replica", cache, BackupReplica { group: 2, stale: true }.into()),
+    ]
 }
 
 fn of_queues() -> impl Iterator<Item = (&'static str, RequestHeader, Request)> {
