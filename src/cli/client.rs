@@ -92,6 +92,20 @@ impl ClientArgs {
         Ok(Way { config, tls: self.tls()? })
     }
 
+    /// The same arguments, which read their files again: certificates and tokens are exchanged while a command runs.
+    /// What came from a pipe is kept.
+    pub(super) fn renewed(&self) -> Self {
+        let is_stored = |path: &Option<PathBuf>| path.as_ref().is_some_and(|path| path.is_file() || path.is_dir());
+        let mut renewed = self.clone();
+        if is_stored(&self.credentials_file) {
+            renewed.secret.take();
+        }
+        if is_stored(&self.tls_dir) {
+            renewed.tls.take();
+        }
+        renewed
+    }
+
     fn tls(&self) -> Result<Option<Tls>, Failure> {
         let Some(path) = &self.tls_dir else { return Ok(None) };
         if self.tls.get().is_none() {

@@ -26,7 +26,7 @@ use trine_storage::{Recovery, RecoveryPlan};
 
 use crate::config::{REPLICAS_DEFAULT, roster_of};
 
-use super::backup::{self, stopped};
+use super::backup::{self, Source, stopped};
 use super::client::ClientArgs;
 use super::directory_lock::DirectoryLock;
 use super::restore::{Restore, new_restore_id};
@@ -65,16 +65,16 @@ pub(super) async fn run(args: RecoverArgs) -> Result<Exit, Failure> {
     DirectoryLock::recovery(path).wait(print_error).await;
     let mut recovery = match Recovery::resume(path)? {
         Some(recovery) => {
-            backup::warn_of_gaps(&backup::check(&Recovery::backup(path))?.backup.summary);
+            backup::warn_of_gaps(&backup::check(Source::open(&Recovery::backup(path), &[])?)?.backup.summary);
             recovery
         }
         None => begin(&args).await?,
     };
     let cluster = up::stopped_cluster(path)?;
     let file = Recovery::backup(path);
-    let checked = backup::check(&file)?;
+    let checked = backup::check(Source::open(&file, &[])?)?;
     let RecoveryPlan { id, roster, nodes } = recovery.plan().clone();
-    let restore = Restore::new(&file, &checked, Some(id))?;
+    let restore = Restore::new(&checked, Some(id))?;
     for (node, data) in &nodes {
         restore.node(*node, &roster, |claim, founding| recovery.restore(data, claim, founding))?;
     }
@@ -141,7 +141,7 @@ async fn begin(args: &RecoverArgs) -> Result<Recovery, Failure> {
         }
     };
     // Below feature level 3, the file does not name the stale groups.
-    backup::warn_of_gaps(&stopped::write(&old, &Recovery::backup(path), true)?.summary);
+    backup::warn_of_gaps(&stopped::write(&old, &Recovery::backup(path))?.summary);
     Ok(Recovery::begin(path, plan)?)
 }
 

@@ -89,5 +89,6 @@ mod spread;
 mod strangers;
 mod tls;
 mod transactions;
+mod unattended;
 mod walkthrough;
 mod workers;

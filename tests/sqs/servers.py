@@ -69,13 +69,17 @@ class Cluster:
             self.kill(*self.processes)
         shutil.rmtree(self.folder)
 
+    def more_flags(self, node: int) -> list[str]:
+        """What a subclass adds to the command line of a node."""
+        return []
+
     def start(self) -> None:
         """Starts the nodes that are missing, and waits until all are ready."""
         members = [f"--member=node{it},{self.address(CLIENT, it)},127.0.0.1:{self.peer_ports[it]},{self.address(HTTP, it)}" for it in NODES]
         environment = {name: value for name, value in os.environ.items() if not name.startswith("TRINE_")}
         for node in set(NODES) - set(self.processes):
             flags = [f"--node=node{node}", f"--data-dir={self.folder}/node{node}", f"--cluster-id={self.id}", *members]
-            flags += [f"--listen-peer={self.address(PEER, node)}", f"--listen-sqs={self.address(SQS, node)}"]
+            flags += [f"--listen-peer={self.address(PEER, node)}", f"--listen-sqs={self.address(SQS, node)}", *self.more_flags(node)]
             with (self.folder / f"node{node}.log").open("a") as log:
                 self.processes[node] = subprocess.Popen([*TIED, self.trine, "serve", *flags], stdout=log, stderr=log, env=environment)
         until("all nodes to be ready", lambda: all(self.is_ready(node) for node in NODES))

@@ -1,90 +1,113 @@
 //! `trine backup`: writes the state of every group to one file, and checks such files.
 //!
 //! The state comes from a cluster while its clients keep working (`running`), or from the data directories of stopped
-//! nodes (`stopped`). The backup goes to `FILE.partial`, which is synced and renamed when complete. Standard error and
-//! the file's summary report possible gaps.
+//! nodes (`stopped`). The backup goes to `FILE.partial`, which is synced, read back and renamed (`make`). Standard
+//! error and the file's summary report possible gaps. `series` keeps a `folder` of backups.
+//!
+//! ```text
+//!   running, stopped ──▶ spool: gzip, age ──▶ file ──▶ source: age, gzip ──▶ check, restore
+//! ```
 //!
 //! # Caveats
 //! - Writes during the backup may or may not be in it.
 
+mod folder;
+mod keys;
+mod make;
 mod nodes;
 mod running;
+mod series;
+mod source;
+mod spool;
 pub(super) mod stopped;
 
-use std::fs::File;
-use std::io::BufReader;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
 use serde_json::{Value, json};
 use trine_storage::backup::cleanse::Survey;
-use trine_storage::backup::file::Partial;
 use trine_storage::backup::{self, Damage, GroupEnd, Missing, Reader, Summary, Verified};
 
 use crate::printable::escaped;
 
 use super::client::ClientArgs;
-use super::{Exit, Failure, human, print_error};
+use super::{Exit, Failure, duration, human, print_error};
 
 pub(super) use nodes::dial_all;
+pub(super) use source::Source;
 
 /// Pause between two attempts, long enough for an election.
 const PAUSE: Duration = Duration::from_millis(500);
 
-#[derive(Debug, Args)]
+/// The range of `--every`: names count in seconds, and more than a year is a typing error.
+const EVERY_MS: std::ops::RangeInclusive<u64> = 1_000..=366 * 86_400_000;
+
+#[derive(Clone, Debug, Args)]
 pub(super) struct BackupArgs {
-    /// The file to write.
+    /// The file to write, or - for standard output; with --every or --keep, a directory.
     file: PathBuf,
     /// Replace the file if it exists.
     #[arg(long)]
     force: bool,
-    /// Only check that an existing backup is complete and undamaged.
-    #[arg(long, conflicts_with = "force")]
+    /// Only check that an existing backup is complete and undamaged; - is standard input, and a directory stands for
+    /// its newest backup.
+    #[arg(long, conflicts_with_all = ["force", "every", "keep", "compress", "recipient", "recipients_file"])]
     verify: bool,
     /// Read the data directory of a stopped node, or the directory of `trine up`, and ask no node; may be repeated.
     #[arg(long, value_name = "DIR", conflicts_with = "verify")]
     data_dir: Vec<PathBuf>,
+    /// Keep running, and add a compressed backup to the directory at this interval, such as 6h.
+    #[arg(long, value_name = "TIME", value_parser = duration::within::<u64>(EVERY_MS), conflicts_with_all = ["force", "data_dir"])]
+    every: Option<u64>,
+    /// Add a compressed backup to the directory, and then delete all but this many good ones of the cluster.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..), conflicts_with_all = ["force", "data_dir"])]
+    keep: Option<u32>,
+    /// Compress the backup with gzip.
+    #[arg(long)]
+    compress: bool,
+    /// Compress the backup, and encrypt it for this public key of age; may be repeated.
+    #[arg(long, value_name = "age1...")]
+    recipient: Vec<String>,
+    /// File with such keys, one on each line; may be repeated.
+    #[arg(long, value_name = "FILE")]
+    recipients_file: Vec<PathBuf>,
+    /// File with the private key of an encrypted backup, for --verify; may be repeated.
+    #[arg(long, value_name = "FILE")]
+    identity: Vec<PathBuf>,
     #[command(flatten)]
     client: ClientArgs,
 }
 
-/// Makes a backup, or only checks one.
-pub(super) async fn run(args: BackupArgs) -> Result<Exit, Failure> {
-    let path = &args.file;
-    if args.verify {
-        let checked = check(path)?;
-        return args.client.answer_lines(text(path, &checked.backup), &object("whole", path, &checked.backup));
+impl BackupArgs {
+    fn is_series(&self) -> bool {
+        self.every.is_some() || self.keep.is_some()
     }
-    let verified = if args.data_dir.is_empty() {
-        from_cluster(&args).await?
-    } else {
-        let nodes = stopped::open(&args.data_dir).await?;
-        stopped::check_groups(&nodes, &[], "name the data directory of a node that has one with another --data-dir")?;
-        stopped::write(&nodes, path, args.force)?
-    };
-    let Summary { missing, stale, .. } = &verified.summary;
-    warn_of_gaps(&verified.summary);
-    // An operator who names directories asks for their contents, stale or not.
-    let complete = missing.is_empty() && (stale.is_empty() || !args.data_dir.is_empty());
-    let said = object(if complete { "complete" } else { "incomplete" }, path, &verified);
-    args.client.answer_lines(text(path, &verified), &said)?;
-    Ok(if complete { Exit::Done } else { Exit::Incomplete })
+
+    fn recipients(&self) -> Result<keys::Recipients, Failure> {
+        keys::Recipients::read(&self.recipient, &self.recipients_file)
+    }
 }
 
-async fn from_cluster(args: &BackupArgs) -> Result<Verified, Failure> {
-    let unwritable = |error: std::io::Error| unusable(&args.file, &error);
-    let (partial, file) = Partial::create(&args.file, args.force).map_err(unwritable)?;
-    let (file, verified) = running::write(&args.client, &args.file, file).await?;
-    if !verified.summary.stale.is_empty() && args.file.exists() {
-        let line = format!(
-            "a group has no leader, and {} may be newer than its replicas: name another file",
-            args.file.display()
-        );
-        return Err(Failure::new(Exit::NotDone, line));
+/// Makes backups, or only checks one.
+pub(super) async fn run(args: BackupArgs) -> Result<Exit, Failure> {
+    if args.verify {
+        let Checked { source, backup, .. } = check(Source::open(&args.file, &args.identity)?)?;
+        args.client.answer_lines(text(&source.path, &backup), &object("whole", &source.path, &backup))
+    } else if !args.identity.is_empty() {
+        Err(Failure::new(Exit::Usage, "--identity is for --verify; to encrypt, give the public key with --recipient"))
+    } else if args.is_series() {
+        series::run(&args).await
+    } else if is_stream(&args.file) {
+        make::to_output(&args).await
+    } else {
+        make::to_file(&args).await
     }
-    partial.keep(&file, args.force).map_err(unwritable)?;
-    Ok(verified)
+}
+
+/// Whether the path stands for standard input or output.
+fn is_stream(path: &Path) -> bool {
+    path.as_os_str() == "-"
 }
 
 /// Warns on standard error of the possible gaps in a backup.
@@ -110,8 +133,14 @@ fn unusable(path: &Path, error: &std::io::Error) -> Failure {
     Failure::new(Exit::Failed, format!("{}: {error}", path.display()))
 }
 
+pub(super) fn no_temporary(error: std::io::Error) -> Failure {
+    let line = unusable(&std::env::temp_dir(), &error).line;
+    Failure::new(Exit::Failed, format!("{line}; set TMPDIR to a directory with room for the backup"))
+}
+
 /// A backup that this version can restore.
 pub(super) struct Checked {
+    pub(super) source: Source,
     pub(super) backup: Verified,
     /// The survey of each group's records.
     pub(super) surveys: Vec<Survey>,
@@ -121,15 +150,15 @@ pub(super) struct Checked {
 ///
 /// # Errors
 /// One line with the position of the damage, or the version that can read the file.
-pub(super) fn check(path: &Path) -> Result<Checked, Failure> {
-    let open = || File::open(path).map(BufReader::new).map_err(|error| unusable(path, &error));
+pub(super) fn check(source: Source) -> Result<Checked, Failure> {
+    let path = &source.path;
     let damaged = |damage: Damage| Failure::new(Exit::Failed, format!("{} is damaged: {damage}", path.display()));
     let too_new = |why: String| Failure::new(Exit::Failed, format!("{}: {why}", path.display()));
-    let reader = Reader::open(open()?)
+    let reader = Reader::open(source.read()?)
         .map_err(|damage| if damage.is_too_new { too_new(damage.why) } else { damaged(damage) })?;
     reader.header().level.as_ref().map_or(Ok(()), backup::check_level).map_err(too_new)?;
     let mut surveys: Vec<Survey> = Vec::new();
-    let verified = backup::verify(open()?, |group, changes| {
+    let verified = backup::verify_rest(reader, |group, changes| {
         surveys.resize_with(surveys.len().max(group as usize + 1), Survey::default);
         let survey = &mut surveys[group as usize];
         let checked = changes.into_iter().try_for_each(|change| {
@@ -143,7 +172,7 @@ pub(super) fn check(path: &Path) -> Result<Checked, Failure> {
     levels.try_for_each(backup::check_level).map_err(too_new)?;
     let backup = verified.map_err(damaged)?;
     surveys.resize_with(backup.groups.len(), Survey::default);
-    Ok(Checked { backup, surveys })
+    Ok(Checked { source, backup, surveys })
 }
 
 /// Describes a backup for people.

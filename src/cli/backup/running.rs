@@ -14,7 +14,6 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
-use std::fs::File;
 use std::path::Path;
 
 use tokio::task::JoinSet;
@@ -42,8 +41,8 @@ const LEADERLESS_ROUNDS: u32 = 10;
 /// Keys that are read at once, so that their owners write them back.
 const READS_MAX: usize = 64;
 
-/// Writes a backup to `file`, which gets the name `path` later.
-pub(super) async fn write(args: &ClientArgs, path: &Path, mut file: File) -> Result<(File, Verified), Failure> {
+/// Writes a backup to `file`. Errors name `path`.
+pub(super) async fn write(args: &ClientArgs, path: &Path, file: &mut dyn Cut) -> Result<Verified, Failure> {
     let begun_ms = clock::wall_ms();
     let unwritable = |error: std::io::Error| unusable(path, &error);
     let first = args.connect().await?.status().await?;
@@ -53,7 +52,7 @@ pub(super) async fn write(args: &ClientArgs, path: &Path, mut file: File) -> Res
     let mut level = level_of(&first);
     loop {
         let header = Header::new(first.cluster_id, groups, begun_ms, level.clone());
-        let writer = Writer::begin(file, &header).map_err(unwritable)?;
+        let writer = Writer::begin(&mut *file as &mut dyn Cut, &header).map_err(unwritable)?;
         let mut copying = Copying { path, nodes: &nodes, written_back: &written_back, writer, leaderless: 0 };
         let (mut ends, mut surveys, mut stale) = (Vec::new(), Vec::new(), Vec::new());
         for group in 0..groups {
@@ -67,14 +66,13 @@ pub(super) async fn write(args: &ClientArgs, path: &Path, mut file: File) -> Res
             None => "it lost its data directory since it wrote them, or has left the cluster".to_owned(),
         };
         let summary = Summary::of(&ends, &surveys, cleanse::missing(&surveys, why), stale);
-        let (written, bytes, digest) = copying.writer.finish(&summary).map_err(unwritable)?;
-        file = written;
+        let (_, bytes, digest) = copying.writer.finish(&summary).map_err(unwritable)?;
         // The header names the level, which may have risen while the groups were copied.
         let now = nodes.statuses().await.into_iter().map(|(_, status)| level_of(&status));
         let copied = surveys.iter().filter_map(|survey| survey.roster.as_ref()?.raised.clone());
         level = now.chain(copied).max_by_key(|it| it.level).unwrap_or(level);
         if header.covers(level.level) {
-            return Ok((file, Verified { header, groups: ends, summary, bytes, digest }));
+            return Ok(Verified { header, groups: ends, summary, bytes, digest });
         }
         file.cut(0).map_err(unwritable)?;
     }
@@ -93,7 +91,7 @@ struct Copying<'a> {
     nodes: &'a Nodes,
     /// The nodes that wrote their dirty lines back, each with its incarnation.
     written_back: &'a BTreeSet<(String, u64)>,
-    writer: Writer<File>,
+    writer: Writer<&'a mut dyn Cut>,
     /// Rounds since a leader was last seen.
     leaderless: u32,
 }

@@ -70,10 +70,10 @@ pub(in crate::cli) fn check_groups(nodes: &[Stopped], given_up: &[u32], way_out:
     Err(Failure::new(Exit::Refused, line))
 }
 
-/// Writes the backup of these nodes.
-pub(in crate::cli) fn write(nodes: &[Stopped], path: &Path, force: bool) -> Result<Verified, Failure> {
-    let (partial, file): (Partial, File) = Partial::create(path, force).map_err(|error| unusable(path, &error))?;
+/// Writes a plain backup of these nodes, in place of any file at `path`.
+pub(in crate::cli) fn write(nodes: &[Stopped], path: &Path) -> Result<Verified, Failure> {
+    let (partial, file): (Partial, File) = Partial::create(path, true).map_err(|error| unusable(path, &error))?;
     let (file, verified) = stopped::write(nodes, file, clock::wall_ms(), print_error)?;
-    partial.keep(&file, force).map_err(|error| unusable(path, &error))?;
+    partial.keep(&file, true).map_err(|error| unusable(path, &error))?;
     Ok(verified)
 }

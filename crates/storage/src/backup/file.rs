@@ -27,13 +27,24 @@ impl Partial {
         let mut name = path.file_name().unwrap_or_default().to_owned();
         name.push(".partial");
         let partial = path.with_file_name(name);
-        let file = File::options().write(true).create(true).truncate(false).open(&partial)?;
+        let file = File::options().read(true).write(true).create(true).truncate(false).open(&partial)?;
         if !lock_file(&file, false)? {
             let what = format!("another backup is writing {}", partial.display());
             return Err(io::Error::new(io::ErrorKind::ResourceBusy, what));
         }
         file.set_len(0)?;
         Ok((Self { path: path.to_owned(), partial, kept: false }, file))
+    }
+
+    /// The directory of the file.
+    pub fn folder(&self) -> &Path {
+        self.path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."))
+    }
+
+    /// Changes the name that the file gets, within its directory.
+    pub fn named(mut self, path: &Path) -> Self {
+        self.path = path.to_owned();
+        self
     }
 
     /// Gives the file its name, durably. Without `force`, a file that was created in the meantime is not replaced.
@@ -50,8 +61,7 @@ impl Partial {
             _ => fs::rename(&self.partial, &self.path)?,
         }
         self.kept = true;
-        let folder = self.path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        File::open(folder)?.sync_all()
+        File::open(self.folder())?.sync_all()
     }
 }
 

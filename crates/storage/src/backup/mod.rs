@@ -24,7 +24,7 @@
 //!   restored from the same file in one restore form one cluster, and others do not join it.
 //!
 //! # Caveats
-//! - The file is neither encrypted nor compressed. Pipe it through the tools that you use for other files.
+//! - The format has neither compression nor encryption: the command line puts gzip and `age` around it.
 //! - The backup is no single instant across groups: if a client changed one group and then another, only part of that
 //!   may be included.
 
@@ -42,7 +42,7 @@ use trine_core::level;
 use trine_core::node::roster::Raised;
 use trine_core::raft::SnapshotMeta;
 
-pub use read::{Damage, Item, Reader, Verified, verify};
+pub use read::{Damage, Item, Reader, Verified, verify, verify_rest};
 pub use restore_id::{RestoreId, cluster_id};
 pub use stopped::Stopped;
 pub use write::{Cut, Mark, Writer};

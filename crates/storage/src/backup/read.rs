@@ -229,11 +229,18 @@ pub struct Verified {
 ///
 /// # Errors
 /// The damaged part.
-pub fn verify<R: Read>(
-    input: R,
+pub fn verify<R: Read>(input: R, each: impl FnMut(u32, Vec<Change>) -> Result<(), String>) -> Result<Verified, Damage> {
+    verify_rest(Reader::open(input)?, each)
+}
+
+/// The same for a backup of which only the header was read.
+///
+/// # Errors
+/// The damaged part.
+pub fn verify_rest<R: Read>(
+    mut reader: Reader<R>,
     mut each: impl FnMut(u32, Vec<Change>) -> Result<(), String>,
 ) -> Result<Verified, Damage> {
-    let mut reader = Reader::open(input)?;
     let mut groups = Vec::new();
     let mut pairs = Pairs::default();
     let mut records = 0;

@@ -25,6 +25,12 @@ impl Cut for File {
     }
 }
 
+impl<W: Cut + ?Sized> Cut for &mut W {
+    fn cut(&mut self, bytes: u64) -> io::Result<()> {
+        (**self).cut(bytes)
+    }
+}
+
 impl Cut for Vec<u8> {
     fn cut(&mut self, bytes: u64) -> io::Result<()> {
         self.truncate(usize::try_from(bytes).unwrap_or(usize::MAX));

@@ -17,11 +17,13 @@
 //!   earlier versions rely on this.
 //! - As at a first start, nodes that were restored with different members or replicas do not form a cluster.
 
-use std::fs::File;
-use std::path::{Path, PathBuf};
+mod rehearse;
+
+use std::path::PathBuf;
 
 use clap::Args;
 use serde_json::json;
+use tokio_util::sync::CancellationToken;
 
 use crate::clock;
 use crate::config::{Member, REPLICAS_DEFAULT, roster_of};
@@ -31,17 +33,23 @@ use trine_core::node::start::Founding;
 use trine_storage::backup::{self, Missing, RestoreId, cleanse};
 use trine_storage::{Claim, Restoring, StorageError};
 
-use super::backup::{Checked, check, object, stale, text};
+use super::backup::{Checked, Source, check, object, stale, text};
 use super::up::{self, NODES_MAX};
 use super::{Exit, Failure, keep_from_others, print, print_error, print_prose};
 
 #[derive(Debug, Args)]
 pub(super) struct RestoreArgs {
-    /// The backup file.
+    /// The backup: a file, - for standard input, or a directory for its newest backup.
     file: PathBuf,
     /// Only check that the backup is complete and undamaged.
     #[arg(long)]
     check: bool,
+    /// Only try the restore: start one node on a copy in TMPDIR, apart from any cluster, count its data, and remove it.
+    #[arg(long, conflicts_with_all = ["check", "data_dir", "node", "members", "restore_id", "replicas", "nodes"])]
+    rehearse: bool,
+    /// File with the private key of an encrypted backup; may be repeated.
+    #[arg(long, value_name = "FILE")]
+    identity: Vec<PathBuf>,
     /// Directory to create; it must be empty or not exist.
     #[arg(long, default_value = "trine-data", value_name = "DIR")]
     data_dir: PathBuf,
@@ -66,20 +74,34 @@ pub(super) struct RestoreArgs {
     json: bool,
 }
 
-/// Restores the backup, or only checks it.
+/// Restores the backup, or only checks or rehearses it.
 pub(super) async fn run(args: RestoreArgs) -> Result<Exit, Failure> {
     keep_from_others();
-    let checked = check(&args.file)?;
-    let backup = &checked.backup;
-    if args.check {
-        return args.answer(text(&args.file, backup), &object("whole", &args.file, backup));
+    if args.file.is_dir() && args.members.len() > 1 {
+        let line = "name a file and not a directory: every node needs the same backup, and a newer one may come";
+        return Err(Failure::new(Exit::Usage, line));
     }
+    let source = Source::open(&args.file, &args.identity)?;
+    if args.check {
+        let Checked { source, backup, .. } = check(source)?;
+        return args.answer(text(&source.path, &backup), &object("whole", &source.path, &backup));
+    }
+    let checked = check(source.repeatable()?)?;
+    if args.rehearse {
+        let (text, object) = rehearse::run(checked).await?;
+        return args.answer(text, &object);
+    }
+    restore(&args, &checked)
+}
+
+fn restore(args: &RestoreArgs, checked: &Checked) -> Result<Exit, Failure> {
+    let backup = &checked.backup;
     let id = match args.restore_id {
         // No other node needs the id.
         None if args.members.len() <= 1 => Some(new_restore_id().map_err(|error| Failure::new(Exit::Failed, error))?),
         given => given,
     };
-    let restore = Restore::new(&args.file, &checked, id)?;
+    let restore = Restore::new(checked, id)?;
     let Restore { cluster_id, generation, .. } = restore;
     let begin = match args.node {
         Some(node) => {
@@ -156,7 +178,8 @@ pub(super) fn new_restore_id() -> Result<RestoreId, String> {
 
 /// A restore from a verified file.
 pub(super) struct Restore<'a> {
-    file: &'a Path,
+    /// Cancelled to give the restore up.
+    stop: CancellationToken,
     checked: &'a Checked,
     id: Option<RestoreId>,
     /// The id of the new cluster.
@@ -166,14 +189,14 @@ pub(super) struct Restore<'a> {
 }
 
 impl<'a> Restore<'a> {
-    pub(super) fn new(file: &'a Path, checked: &'a Checked, id: Option<RestoreId>) -> Result<Self, Failure> {
+    pub(super) fn new(checked: &'a Checked, id: Option<RestoreId>) -> Result<Self, Failure> {
         let Some(generation) = checked.backup.summary.generation.checked_add(1) else {
             let line = "the cluster was restored 65535 times, and there are no higher tokens left for a new one";
             return Err(Failure::new(Exit::Refused, line));
         };
         let digest = &checked.backup.digest;
         let cluster_id = id.map_or_else(|| backup::cluster_id(digest), |restore| restore.cluster_id(digest));
-        Ok(Self { file, checked, id, cluster_id, generation })
+        Ok(Self { stop: CancellationToken::new(), checked, id, cluster_id, generation })
     }
 
     /// Fills the data directory of one node, which `begin` opens.
@@ -183,22 +206,25 @@ impl<'a> Restore<'a> {
         roster: &Roster,
         begin: impl FnOnce(&Claim, &Founding) -> Result<Restoring, StorageError>,
     ) -> Result<(), Failure> {
-        let Checked { backup, surveys } = self.checked;
+        let Checked { source, backup, surveys } = self.checked;
         let groups = backup.header.groups;
         let votes = |group: u32| roster.placement(GroupId(group), false).iter().any(|replica| replica.node == node);
         let claim = Claim { node, cluster: Some(self.cluster_id), groups, joins: false };
         let mut restoring = begin(&claim, &Founding::restored(roster.clone(), clock::wall_ms()))?;
-        let file = File::open(self.file).map_err(|error| Failure::new(Exit::Failed, error.to_string()))?;
-        let again = backup::verify(std::io::BufReader::new(file), |group, changes| {
+        let again = backup::verify(source.read()?, |group, changes| {
+            if self.stop.is_cancelled() {
+                return Err("the restore was stopped".to_owned());
+            }
             let found = backup.groups.get(group as usize).zip(surveys.get(group as usize));
             let Some((end, survey)) = found.filter(|_| votes(group)) else { return Ok(()) };
             let kept = changes.into_iter().filter_map(|change| survey.cleanse(change).transpose());
             let kept = kept.collect::<Result<Vec<_>, _>>().map_err(|bad| bad.to_string())?;
             restoring.put(GroupId(group), &end.meta(self.id), kept).map_err(|error| error.to_string())
         });
-        let again = again.map_err(|damage| Failure::new(Exit::Failed, format!("{}: {damage}", self.file.display())))?;
+        let again =
+            again.map_err(|damage| Failure::new(Exit::Failed, format!("{}: {damage}", source.path.display())))?;
         if again.digest != backup.digest {
-            return Err(Failure::new(Exit::Failed, format!("{} changed while it was read", self.file.display())));
+            return Err(Failure::new(Exit::Failed, format!("{} changed while it was read", source.path.display())));
         }
         for end in backup.groups.iter().filter(|end| votes(end.group)) {
             restoring.put(GroupId(end.group), &end.meta(self.id), vec![cleanse::raise(backup.summary.generation)])?;
