@@ -9,6 +9,7 @@ check fails, and the files stay then. A person judges the warnings, which are pr
 
 import argparse
 import contextlib
+import itertools
 import json
 import os
 import re
@@ -22,7 +23,7 @@ from pathlib import Path
 
 sys.dont_write_bytecode = True
 sys.path.insert(0, str(Path(__file__).parent / "sqs"))
-from servers import CLIENT, NODES, PATIENCE_S, TIED, Cluster, Json, until  # noqa: E402
+from servers import CLIENT, NODES, PATIENCE_S, TIED, Cluster, Json, until
 
 BACKUP_S, KEEP = 60, 5
 # No divisor of a minute, so that the kills meet every phase of the backups.
@@ -135,7 +136,7 @@ class Soak(Cluster):
         made: list[Json] = [json.loads(line) for line in (self.folder / "scheduler.json").read_text().splitlines()]
         good = [it for it in made if it["status"] == "complete"]
         times = [it["begun_ms"] / 1000 for it in good] + [time.time()]
-        gap = max((later - earlier for earlier, later in zip(times, times[1:])), default=seconds)
+        gap = max((later - earlier for earlier, later in itertools.pairwise(times)), default=seconds)
         figures = f"backups: {len(good)} complete, {len(made) - len(good)} incomplete, longest gap {gap:.0f} s"
         self.check(gap <= 2 * BACKUP_S and len(good) >= 0.8 * (seconds // BACKUP_S), figures)
         kept = sorted(it for it in (self.folder / "backups").iterdir() if it.name != ".trine.lock" and "incomplete" not in it.name)
