@@ -139,6 +139,9 @@ class Soak(Cluster):
         gap = max((later - earlier for earlier, later in itertools.pairwise(times)), default=seconds)
         figures = f"backups: {len(good)} complete, {len(made) - len(good)} incomplete, longest gap {gap:.0f} s"
         self.check(gap <= 2 * BACKUP_S and len(good) >= 0.8 * (seconds // BACKUP_S), figures)
+        noted = re.search(r"^trine_backup_age_seconds\S* (\S+)", self.rest(1, "/metrics") or "", re.MULTILINE)
+        age = float(noted[1] if noted else "inf")
+        self.check(age <= 2 * BACKUP_S, f"node1 knows of a backup that is {age:.0f} s old")
         kept = sorted(it for it in (self.folder / "backups").iterdir() if it.name != ".trine.lock" and "incomplete" not in it.name)
         read = [json.loads(self.command("backup", "--verify", str(it), "--identity=key", "--json")) for it in kept]
         is_newest = all(it["begun_ms"] >= good[-KEEP:][0]["begun_ms"] for it in read)

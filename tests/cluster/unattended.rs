@@ -6,9 +6,10 @@ use rustix::process::Signal;
 use serde_json::json;
 use trine_testkit::cluster::Cluster;
 use trine_testkit::disk::SmallDisk;
+use trine_testkit::ports::QUEUE_HTTP;
 use trine_testkit::process::{Process, command_with_default_signals};
 use trine_testkit::sandbox::Sandbox;
-use trine_testkit::wait;
+use trine_testkit::{http, wait};
 
 use crate::TRINE;
 use crate::cluster::backup::object;
@@ -45,6 +46,11 @@ fn files(sandbox: &Sandbox, folder: &str) -> Vec<String> {
     names.retain(|name| name != ".trine.lock");
     names.sort();
     names
+}
+
+/// The value of a gauge of node1.
+fn gauge(sandbox: &Sandbox, name: &str) -> f64 {
+    http::metric(http::get(sandbox.address(QUEUE_HTTP, 1), "/metrics").unwrap().text(), name, "")
 }
 
 /// A cluster with more data than one piece of a compressed file holds.
@@ -108,6 +114,19 @@ async fn a_directory_keeps_the_newest_backups_and_the_rhythm_whatever_the_clock_
     run(sandbox, "trine backup --verify all", 0, "all/trine-000006-");
 }
 
+#[tokio::test]
+async fn an_incomplete_backup_replaces_no_good_one_and_quiets_no_alert() {
+    let mut cluster = Cluster::start(TRINE).await;
+    run(&cluster.sandbox, "trine backup --keep 1 all", 0, "");
+    let path = cluster.sandbox.data(1).join("backed-up");
+    let note = wait::until_blocking("the note of the backup", SOON, || std::fs::read(&path).ok());
+    cluster.node(2).kill();
+    cluster.node(3).kill();
+    run(&cluster.sandbox, "trine backup --keep 1 all --deadline 2s", 7, ".incomplete.bak.gz");
+    run(&cluster.sandbox, "trine backup --verify all", 0, "all/trine-000001-");
+    assert_eq!(std::fs::read(&path).unwrap(), note);
+}
+
 #[test]
 fn a_scheduler_waits_for_its_cluster_and_takes_a_new_certificate() {
     let sandbox = &Sandbox::new(TRINE);
@@ -120,6 +139,8 @@ fn a_scheduler_waits_for_its_cluster_and_takes_a_new_certificate() {
     let _node = start(sandbox, "node", &format!("{serve} --member {}", sandbox.member(1)));
     until_it_says(&scheduler, "sha256", 2);
     assert!(files(sandbox, "all").iter().filter(|name| name.ends_with(".bak.gz")).count() >= 2);
+    let knows_period = || (gauge(sandbox, "trine_backup_age_limit_seconds") == 602.0).then_some(());
+    wait::until_blocking("a limit of two periods and 10 minutes", SOON, knows_period);
 }
 
 #[tokio::test]
@@ -147,6 +168,6 @@ async fn a_full_disk_costs_no_good_backup() {
     let before = files(sandbox, "all");
     run(sandbox, backup, 1, "No space left");
     assert_eq!(files(sandbox, "all"), before);
-    disk.make_room();
+    run(sandbox, "rm all/other", 0, "");
     run(sandbox, backup, 0, "trine-000002-");
 }

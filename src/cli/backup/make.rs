@@ -5,6 +5,9 @@ use std::io::{self, Read, Seek};
 use std::path::Path;
 
 use rustix::fs::{Advice, fadvise};
+use trine_protocol::ErrorCode;
+use trine_protocol::cluster::NoteBackup;
+use trine_protocol::operations::ask;
 use trine_storage::backup::file::Partial;
 use trine_storage::backup::{self, Cut, Verified};
 
@@ -123,6 +126,26 @@ impl Made {
         } else {
             print_aside(text);
         }
-        Ok(if self.is_complete { Exit::Done } else { Exit::Incomplete })
+        if !self.is_complete {
+            return Ok(Exit::Incomplete);
+        }
+        if args.data_dir.is_empty()
+            && let Err(Failure { line, .. }) = self.note(args).await
+        {
+            print_error(&format!("the backup is good, but the nodes do not know it, and may call it overdue: {line}"));
+        }
+        Ok(Exit::Done)
+    }
+
+    async fn note(&self, args: &BackupArgs) -> Result<(), Failure> {
+        let client = args.client.connect().await?;
+        if client.status().await?.cluster_id != self.backup.header.cluster_id {
+            return Err(Failure::new(Exit::Refused, "another cluster answers at --endpoints now"));
+        }
+        match ask(&client, NoteBackup { every_ms: args.every.unwrap_or(0) }).await {
+            // Older nodes do not watch the age of backups.
+            Err(error) if error.code != ErrorCode::UnknownCommand => Err(error.into()),
+            _ => Ok(()),
+        }
     }
 }

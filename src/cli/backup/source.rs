@@ -64,7 +64,8 @@ impl Source {
 
 /// Decrypts and decompresses, as far as the input needs it.
 pub(super) fn unpacked<'a>(input: impl Read + 'a, keys: &[Key]) -> io::Result<Box<dyn Read + 'a>> {
-    let (head, input) = peek(decrypted(BufReader::new(input), keys)?)?;
+    let (head, input) = peek(decrypted(BufReader::new(input), keys)?)
+        .map_err(|error| io::Error::other(format!("the beginning of the backup is damaged: {error}")))?;
     if let Some((_, tool)) = OTHERS.iter().find(|(magic, _)| head.starts_with(magic)) {
         let what = format!("{tool} has compressed this file: pipe it through `{tool} -dc`, and name the file `-`");
         return Err(io::Error::other(what));
