@@ -6,7 +6,7 @@ use rustix::process::Signal;
 use serde_json::json;
 use trine_testkit::cluster::Cluster;
 use trine_testkit::disk::SmallDisk;
-use trine_testkit::ports::QUEUE_HTTP;
+use trine_testkit::ports::LOCK_HTTP;
 use trine_testkit::process::{Process, command_with_default_signals};
 use trine_testkit::sandbox::Sandbox;
 use trine_testkit::{http, wait};
@@ -50,7 +50,7 @@ fn files(sandbox: &Sandbox, folder: &str) -> Vec<String> {
 
 /// The value of a gauge of node1.
 fn gauge(sandbox: &Sandbox, name: &str) -> f64 {
-    http::metric(http::get(sandbox.address(QUEUE_HTTP, 1), "/metrics").unwrap().text(), name, "")
+    http::metric(http::get(sandbox.address(LOCK_HTTP, 1), "/metrics").unwrap().text(), name, "")
 }
 
 /// A cluster with more data than one piece of a compressed file holds.
