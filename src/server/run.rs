@@ -483,7 +483,7 @@ mod tests {
     fn whoever_stops_a_node_waits_until_it_has_ended() {
         let files = [
             ("stop_grace_period: ", include_str!("../../docker-compose.yml")),
-            ("TimeoutStopSec=", include_str!("../../.ci/debian/trine.service")),
+            ("TimeoutStopSec=", include_str!("../../deploy/debian/trine.service")),
         ];
         for (name, text) in files {
             let seconds = |line: &str| line.trim().strip_prefix(name)?.trim_end_matches('s').parse::<u64>().ok();

@@ -151,7 +151,7 @@ async fn one_node_alone_is_a_cluster() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn two_installations_of_the_package_have_different_cluster_ids_and_keep_them() {
-    let variables = include_str!("../../.ci/debian/trine.env");
+    let variables = include_str!("../../deploy/debian/trine.env");
     assert!(!variables.lines().any(|line| line.starts_with("TRINE_CLUSTER_ID")));
     assert!(variables.lines().any(|line| line == "TRINE_RANDOM_CLUSTER_ID=true"));
     let id_of = async |plan: &Plan| {
