@@ -1,0 +1,95 @@
+{{/* What the pods of nodes, backups and restores have in common. */}}
+{{- define "trine.pod" -}}
+{{/* The links of a Service named trine would be variables that begin with TRINE_. */ -}}
+enableServiceLinks: false
+securityContext: {{- toYaml .Values.podSecurityContext | nindent 2 }}
+{{- range $key, $value := pick .Values "imagePullSecrets" "nodeSelector" "tolerations" "priorityClassName" }}
+{{- if $value }}
+{{ dict $key $value | toYaml }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{- define "trine.container" -}}
+image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
+imagePullPolicy: {{ .Values.image.pullPolicy }}
+terminationMessagePolicy: FallbackToLogsOnError
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities:
+    drop: [ALL]
+{{- end }}
+
+{{/* Takes the root and a component, whose pods it spreads over machines and zones. */}}
+{{- define "trine.spread" -}}
+{{ $values := (first .).Values -}}
+{{ $pods := dict "matchLabels" (include "trine.selector" . | fromYaml) -}}
+{{ $machine := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" $pods -}}
+{{ $term := eq $values.spread "required" | ternary $machine (dict "weight" 100 "podAffinityTerm" $machine) -}}
+{{ $apart := dict (print $values.spread "DuringSchedulingIgnoredDuringExecution") (list $term) -}}
+{{ $zones := dict "topologyKey" "topology.kubernetes.io/zone" "maxSkew" 1 "whenUnsatisfiable" "ScheduleAnyway" -}}
+affinity: {{- set (deepCopy $values.affinity) "podAntiAffinity" ($values.affinity.podAntiAffinity | default $apart) | toYaml | nindent 2 }}
+topologySpreadConstraints:
+  {{- range $values.topologySpreadConstraints | default (list $zones) }}
+  {{- set (deepCopy .) "labelSelector" (.labelSelector | default $pods) | list | toYaml | nindent 2 }}
+  {{- end }}
+{{- end }}
+
+{{/* A node plans with its limit of memory, so by default it requests all of that. */}}
+{{- define "trine.resources" -}}
+{{ $given := .Values.resources | default dict | deepCopy -}}
+{{ $memory := coalesce ($given.limits).memory ($given.requests).memory (print (mul 4 .Values.memoryMb) "Mi") -}}
+{{ merge $given (dict "requests" (dict "memory" $memory) "limits" (dict "memory" $memory)) | toYaml }}
+{{- end }}
+
+{{/* Takes a `storage` of the values. */}}
+{{- define "trine.claim" -}}
+accessModes: [ReadWriteOnce]
+{{- with .className }}
+storageClassName: {{ quote . }}
+{{- end }}
+resources:
+  requests:
+    storage: {{ .size }}
+{{- end }}
+
+{{/* Variables and not flags, because an older version ignores those that it does not know. */}}
+{{- define "trine.variables" -}}
+TRINE_NODE: node$(INDEX)
+TRINE_MEMBERS: {{ include "trine.founders" . | quote }}
+TRINE_MEMBER_PATTERN: {{ include "trine.memberPattern" . | quote }}
+TRINE_STATEFUL_SET: {{ include "trine.name" . }}
+TRINE_CLUSTER_ID: {{ include "trine.clusterId" . | quote }}
+# The top of a volume belongs to root.
+TRINE_DATA_DIR: /var/lib/trine/data
+TRINE_CONFIG: /etc/trine/settings/trine.toml
+TRINE_MEMORY_MB: "{{ int .Values.memoryMb }}"
+# For `kubectl exec`.
+TRINE_ENDPOINTS: 127.0.0.1:4101
+{{- range $name, $port := include "trine.ports" . | fromYaml }}
+TRINE_LISTEN_{{ upper $name }}: "{{ $.Values.listenHost }}:{{ $port }}"
+{{- end }}
+{{- if .Values.tls.enabled }}
+TRINE_TLS_DIR: /etc/trine/tls/node$(INDEX)
+TRINE_TLS_PEER: {{ quote .Values.tls.peer }}
+TRINE_TLS_CLIENT: {{ quote .Values.tls.client }}
+TRINE_TLS_HTTP: {{ quote .Values.tls.http }}
+{{- end }}
+{{- if .Values.access.secret }}
+TRINE_ACCESS: /etc/trine/access/access.toml
+{{- end }}
+{{- if .Values.access.keys }}
+TRINE_ACCESS_KEYS: /etc/trine/access/access.keys
+{{- end }}
+{{- end }}
+
+{{- define "trine.ports" -}}
+client: 4101
+peer: 4201
+http: 9000
+metrics: 9100
+{{- if .Values.sqs.enabled }}
+sqs: 9324
+{{- end }}
+{{- end }}

@@ -1,0 +1,48 @@
+{{- /* The rules about values that values.schema.json cannot state. This file renders no object. */}}
+{{- $name := include "trine.name" . }}
+{{- $replicas := int .Values.replicas }}
+{{- $founders := int .Values.founders }}
+
+{{- /* The name of a CronJob has at most 52 characters. */}}
+{{- if not (regexMatch "^[a-z][a-z0-9-]{0,44}$" $name) }}
+{{- fail (printf "%s cannot name the objects: set fullnameOverride to a letter and up to 44 letters, digits and dashes" $name) }}
+{{- end }}
+{{- if and $replicas (lt $replicas $founders) }}
+{{- fail (printf "replicas must be 0, or at least founders (%d); for a smaller new cluster, set founders=%d too" $founders $replicas) }}
+{{- end }}
+{{- if and .Values.tls.enabled (gt $replicas (int .Values.tls.nodes)) }}
+{{- fail (printf "each node needs a certificate: raise tls.nodes to %d" $replicas) }}
+{{- end }}
+{{- if and .Values.access.secret (not .Values.tls.enabled) }}
+{{- fail "access.secret needs tls.enabled=true: without TLS, tokens are refused and anybody can pose as a node" }}
+{{- end }}
+{{- if and .Values.access.keys (not .Values.access.secret) }}
+{{- fail "access.keys needs access.secret, the Secret with access.toml and access.keys" }}
+{{- end }}
+{{- if ne (empty .Values.restore.file) (empty .Values.restore.claim) }}
+{{- fail "a restore needs both restore.claim and restore.file" }}
+{{- end }}
+
+{{- $variables := include "trine.variables" . | fromYaml }}
+{{- range keys .Values.settings }}
+{{- if or (eq . "member") (hasKey $variables (print "TRINE_" (upper . | replace "-" "_"))) }}
+{{- fail (printf "settings.%s would have no effect, because the chart sets that flag: use its value in values.yaml" .) }}
+{{- end }}
+{{- end }}
+
+{{- $limit := (include "trine.resources" . | fromYaml).limits.memory | toString }}
+{{- $unit := regexFind "[A-Za-z]*$" $limit }}
+{{- $bytes := get (dict "" 1 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 "Ki" 1024 "Mi" 1048576 "Gi" 1073741824 "Ti" 1099511627776) $unit }}
+{{- if lt (mulf (trimSuffix $unit $limit) $bytes) (mulf 2 1048576 .Values.memoryMb) }}
+{{- fail (printf "%s of memory leaves too little for the state: give at least twice memoryMb, %dMi" $limit (mul 2 .Values.memoryMb)) }}
+{{- end }}
+
+{{- /* Empty under `helm template`, which asks no cluster. */}}
+{{- $installed := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
+{{- $before := dig "metadata" "annotations" "trine/founders" $founders $installed | int }}
+{{- if ne $before $founders }}
+{{- fail (printf "founders is fixed after the install: set founders=%d, and scale with replicas" $before) }}
+{{- end }}
+{{- if and .Values.restore.file (dig "spec" "replicas" 0 $installed) }}
+{{- fail "a restore makes a new cluster: install it as another release, or uninstall this one first" }}
+{{- end }}

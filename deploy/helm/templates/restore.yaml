@@ -1,0 +1,70 @@
+{{- if .Values.restore.file }}
+{{- $restore := .Values.restore }}
+{{- range until (int .Values.founders) }}
+{{- $claim := printf "data-%s-%d" (include "trine.name" $) . }}
+---
+# The StatefulSet finds this claim by its name.
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata:
+  name: {{ $claim }}
+  namespace: {{ quote $.Release.Namespace }}
+  labels: {{- include "trine.selector" (list $ "node") | nindent 4 }}
+  annotations:
+    helm.sh/resource-policy: keep
+spec: {{- include "trine.claim" $.Values.storage | nindent 2 }}
+---
+apiVersion: batch/v1
+kind: Job
+metadata: {{- include "trine.metadata" (list $ (print "-restore-" .) "restore") | nindent 2 }}
+spec:
+  # A second attempt would find a directory that is not empty.
+  backoffLimit: 0
+  template:
+    metadata:
+      labels: {{- merge (include "trine.selector" (list $ "restore") | fromYaml) $.Values.podLabels | toYaml | nindent 8 }}
+    spec:
+      {{- include "trine.pod" $ | nindent 6 }}
+      # A volume may stay where its first pod ran.
+      {{- include "trine.spread" (list $ "restore") | nindent 6 }}
+      automountServiceAccountToken: false
+      restartPolicy: Never
+      containers:
+        - name: restore
+          {{- include "trine.container" $ | nindent 10 }}
+          args:
+            - restore
+            - {{ print "/backups/" (trimPrefix "/backups/" $restore.file) | quote }}
+            - --node=node{{ . }}
+            - --data-dir={{ (include "trine.variables" $ | fromYaml).TRINE_DATA_DIR }}
+            {{- range include "trine.founders" $ | splitList " " }}
+            - --member={{ . }}
+            {{- end }}
+            {{- with $.Values.settings.replicas }}
+            - --replicas={{ . }}
+            {{- end }}
+            {{- if $restore.identitySecret }}
+            - --identity=/etc/trine/age/identity
+            {{- end }}
+          resources: {{- include "trine.resources" $ | nindent 12 }}
+          volumeMounts:
+            - {name: data, mountPath: /var/lib/trine}
+            - {name: backups, mountPath: /backups, readOnly: true}
+            {{- if $restore.identitySecret }}
+            - {name: identity, mountPath: /etc/trine/age, readOnly: true}
+            {{- end }}
+      volumes:
+        - name: data
+          persistentVolumeClaim:
+            claimName: {{ $claim }}
+        - name: backups
+          persistentVolumeClaim:
+            claimName: {{ quote $restore.claim }}
+        {{- with $restore.identitySecret }}
+        - name: identity
+          secret:
+            secretName: {{ quote . }}
+            defaultMode: 0440
+        {{- end }}
+{{- end }}
+{{- end }}

@@ -1,0 +1,110 @@
+{{- $name := include "trine.name" . -}}
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  {{- include "trine.metadata" (list . "" "node") | nindent 2 }}
+  annotations:
+    trine/founders: {{ quote .Values.founders }}
+spec:
+  replicas: {{ if .Values.restore.file }}0{{ else }}{{ .Values.replicas }}{{ end }}
+  serviceName: {{ $name }}-nodes
+  # No pod is ready without a majority, so none may wait for the one before it.
+  podManagementPolicy: Parallel
+  updateStrategy:
+    type: RollingUpdate
+  persistentVolumeClaimRetentionPolicy:
+    whenDeleted: Retain
+    whenScaled: Retain
+  selector:
+    matchLabels: {{- include "trine.selector" (list . "node") | nindent 6 }}
+  # Nothing below depends on the number of replicas, so scaling restarts no pod.
+  template:
+    metadata:
+      labels: {{- merge (include "trine.selector" (list . "node") | fromYaml) .Values.podLabels | toYaml | nindent 8 }}
+      annotations:
+        # A running node follows `log`. The other settings need a restart.
+        checksum/settings: {{ omit .Values.settings "log" | toJson | sha256sum | quote }}
+        {{- with .Values.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
+    spec:
+      {{- include "trine.pod" . | nindent 6 }}
+      {{- include "trine.spread" (list . "node") | nindent 6 }}
+      serviceAccountName: {{ $name }}
+      terminationGracePeriodSeconds: {{ int .Values.terminationGracePeriodSeconds }}
+      containers:
+        - name: trine
+          {{- include "trine.container" . | nindent 10 }}
+          args: [serve]
+          env:
+            - name: INDEX
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.labels['apps.kubernetes.io/pod-index']
+            {{- range $variable, $value := include "trine.variables" . | fromYaml }}
+            - name: {{ $variable }}
+              value: {{ quote $value }}
+            {{- end }}
+            {{- with .Values.extraEnv }}{{ toYaml . | nindent 12 }}{{ end }}
+          ports:
+            {{- range $port, $number := include "trine.ports" . | fromYaml }}
+            - {name: {{ $port }}, containerPort: {{ $number }}}
+            {{- end }}
+          # The port is silent while a large state opens, which may take an hour.
+          startupProbe:
+            httpGet: {path: /healthz, port: metrics}
+            periodSeconds: 2
+            timeoutSeconds: 2
+            failureThreshold: 1800
+          livenessProbe:
+            httpGet: {path: /healthz, port: metrics}
+            periodSeconds: 10
+            timeoutSeconds: 5
+            failureThreshold: 6
+            # A node that hangs hands nothing over.
+            terminationGracePeriodSeconds: 15
+          # Five failures outlast an election, which would otherwise take all pods out of the Service.
+          readinessProbe:
+            httpGet: {path: /readyz, port: metrics}
+            periodSeconds: 2
+            timeoutSeconds: 2
+            failureThreshold: 5
+          resources: {{- include "trine.resources" . | nindent 12 }}
+          volumeMounts:
+            - {name: data, mountPath: /var/lib/trine}
+            - {name: settings, mountPath: /etc/trine/settings, readOnly: true}
+            {{- if .Values.tls.enabled }}
+            - {name: tls, mountPath: /etc/trine/tls, readOnly: true}
+            {{- end }}
+            {{- if .Values.access.secret }}
+            - {name: access, mountPath: /etc/trine/access, readOnly: true}
+            {{- end }}
+            {{- with .Values.extraVolumeMounts }}{{ toYaml . | nindent 12 }}{{ end }}
+      volumes:
+        - name: settings
+          configMap:
+            name: {{ $name }}
+        {{- if .Values.tls.enabled }}
+        # The name of a Secret cannot depend on the pod, so each pod mounts those of all nodes.
+        - name: tls
+          projected:
+            defaultMode: 0440
+            sources:
+              {{- range until (int .Values.tls.nodes) }}
+              - secret:
+                  name: {{ $name }}-node{{ . }}-tls
+                  items:
+                    - {key: tls.crt, path: node{{ . }}/tls.crt}
+                    - {key: tls.key, path: node{{ . }}/tls.key}
+                    - {key: ca.crt, path: node{{ . }}/ca.crt}
+              {{- end }}
+        {{- end }}
+        {{- with .Values.access.secret }}
+        - name: access
+          secret:
+            secretName: {{ quote . }}
+            defaultMode: 0440
+        {{- end }}
+        {{- with .Values.extraVolumes }}{{ toYaml . | nindent 8 }}{{ end }}
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec: {{- include "trine.claim" .Values.storage | nindent 8 }}

@@ -1,0 +1,131 @@
+# docs/kubernetes.md is the manual.
+
+# Number of nodes, from `founders` to 32; 0 stops the cluster. The number of copies is `settings.replicas`.
+replicas: 3
+# The first pods, which found the cluster; 1 for a trial. Fixed after the install.
+founders: 3
+# Up to 16 hexadecimal digits, in quotes. By default derived from namespace and release. A restore prints the id to set.
+clusterId: ""
+
+image:
+  repository: trine
+  # By default the version of the chart.
+  tag: ""
+  pullPolicy: IfNotPresent
+imagePullSecrets: []
+
+# MiB for caches and buffers (--memory-mb). A pod gets four times as much, unless `resources` names its memory.
+memoryMb: 256
+resources:
+  requests:
+    cpu: 250m
+
+# The volume of each node. Fixed after the install.
+storage:
+  size: 10Gi
+  # By default the cluster's default class.
+  className: ""
+
+# Flags of `trine serve` by their names, such as `cache-mb: 512`. A change restarts the pods, except one of `log`.
+settings: {}
+# More for the nodes' container, such as TRINE_MAIN_MEMORY from a Secret.
+extraEnv: []
+extraVolumes: []
+extraVolumeMounts: []
+
+# The Service for clients.
+service:
+  type: ClusterIP
+  annotations: {}
+sqs:
+  enabled: false
+clusterDomain: cluster.local
+# "[::]" if pods have IPv6 addresses.
+listenHost: 0.0.0.0
+
+tls:
+  enabled: false
+  # Number of node certificates, and so the most replicas. A change restarts the pods.
+  nodes: 7
+  # `demand`, or `accept` while some connections still come without TLS.
+  peer: demand
+  client: demand
+  http: demand
+  certManager:
+    # Without cert-manager, you make the Secrets.
+    enabled: true
+    # An issuer that writes ca.crt, such as {kind: ClusterIssuer, name: company}. By default the chart makes an authority.
+    issuerRef: {}
+    # Identities that get a certificate, each in the Secret NAME-client-IDENTITY-tls.
+    clients: []
+    # More names under which HTTP clients reach the nodes.
+    hosts: []
+
+access:
+  # A Secret with the key access.toml. Needs TLS.
+  secret: ""
+  # Whether that Secret also has access.keys, for SQS.
+  keys: false
+
+# A ServiceMonitor and a PrometheusRule for the Prometheus Operator.
+monitoring:
+  enabled: false
+  # The labels by which your Prometheus selects both.
+  labels: {}
+  interval: 5s
+  # Names of alerts to leave out.
+  disabledAlerts: []
+
+backup:
+  enabled: false
+  schedule: "0 */6 * * *"
+  keep: 14
+  # Public keys (age1...) for which each backup is encrypted.
+  recipients: []
+  # A backup that takes longer is ended, so that the next one can run.
+  deadlineSeconds: 10800
+  # A PersistentVolumeClaim of yours. By default the chart makes one from `storage`, which outlives the release.
+  claim: ""
+  storage:
+    size: 20Gi
+    className: ""
+  extraEnv: []
+  resources:
+    requests:
+      cpu: 100m
+      memory: 256Mi
+
+# While `file` is set, no node runs, and one Job for each founder fills that founder's volume.
+restore:
+  # The PersistentVolumeClaim with the backup, and the backup's path in it.
+  claim: ""
+  file: ""
+  # For an encrypted backup: a Secret with the private key under the key `identity`.
+  identitySecret: ""
+
+# `required` never puts two nodes on one machine. `preferred` also runs on fewer machines than nodes.
+spread: preferred
+# These two replace the chart's spread over machines (with podAntiAffinity) and over zones.
+# A constraint without a labelSelector gets that of the nodes.
+affinity: {}
+topologySpreadConstraints: []
+nodeSelector: {}
+tolerations: []
+priorityClassName: ""
+podLabels: {}
+podAnnotations: {}
+# The longest that a pod may take to hand over, or wait for another pod to come back.
+terminationGracePeriodSeconds: 1800
+
+# Set the three numbers to null where the platform assigns them.
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 10001
+  runAsGroup: 10001
+  fsGroup: 10001
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile:
+    type: RuntimeDefault
+
+# NAME, with which the name of each object begins. By default the release, with "-trine" unless it has that word.
+fullnameOverride: ""

@@ -1,0 +1,125 @@
+"""An installed chart named trine, in a namespace of its own, and load on it."""
+
+import json
+import shutil
+import signal
+import socket
+import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+from control_plane import WAIT_SECONDS_MAX, Object, enter_namespace, get, helm, kubectl, run
+from machine import Machine
+
+NODES = "--selector=app.kubernetes.io/component=node"
+
+
+def pods() -> list[Object]:
+    return list(get(f"pods {NODES}")["items"])
+
+
+def uids() -> set[str]:
+    return {pod["metadata"]["uid"] for pod in pods()}
+
+
+def listens(pod: Object) -> bool:
+    with suppress(KeyError, OSError), socket.create_connection((pod["status"]["podIP"], 9100), timeout=1):
+        return True
+    return False
+
+
+def is_ready(pod: Object) -> bool:
+    return "deletionTimestamp" not in pod["metadata"] and any(each["ready"] for each in pod["status"].get("containerStatuses", []))
+
+
+def trine(line: str, pod: int = 0) -> str:
+    return kubectl(f"exec trine-{pod} -- trine {line}")
+
+
+def curl(*arguments: str) -> str:
+    return run("curl", "--silent", "--show-error", "--noproxy", "*", "--max-time", "10", *arguments)
+
+
+class Release:
+    def __init__(self, machine: Machine, namespace: str, loadgen: Path) -> None:
+        enter_namespace(namespace)
+        self.machine = machine
+        self.loadgen = loadgen
+        self.host = f"trine.{namespace}.svc.cluster.local"
+        self.values: Object = {}
+
+    def set(self, **values: object) -> None:
+        self.values |= values
+        helm("upgrade --install --reset-values trine", self.values)
+
+    def wait_for_nodes(self, count: int, running_min: int = 0) -> None:
+        """Waits until just these pods exist, are up to date and ready, and are the cluster's voters."""
+
+        def has_settled() -> bool:
+            self.keep_logs()
+            wanted, found = get("statefulset trine"), pods()
+            running = [pod["metadata"]["name"] for pod in found if listens(pod)]
+            # The list may be older than a pod's address, so a second look confirms.
+            assert len(running) >= running_min or sum(map(listens, pods())) >= running_min, f"only {running} run"
+            if wanted["status"].get("observedGeneration") != wanted["metadata"]["generation"] or not all(map(is_ready, found)):
+                return False
+            if [pod["metadata"]["labels"]["controller-revision-hash"] for pod in found] != [wanted["status"]["updateRevision"]] * count:
+                return False
+            nodes = [(node["node"], node["part"], node.get("ready")) for node in json.loads(trine("status --json"))["nodes"]]
+            return sorted(nodes) == [(f"node{ordinal}", "voter", True) for ordinal in range(count)]
+
+        self.machine.wait(f"{count} nodes are ready", has_settled)
+
+    def wait_for_no_pod(self) -> None:
+        self.machine.wait("all pods have ended", lambda: not pods())
+
+    def keep_logs(self) -> None:
+        """The kubelet deletes the log of a pod that is gone."""
+        kept = self.machine.folder / "pods"
+        kept.mkdir(exist_ok=True)
+        with suppress(FileNotFoundError):
+            for log in self.machine.folder.glob("log/pods/*/*/*.log"):
+                with suppress(FileExistsError):
+                    (kept / f"{log.parents[1].name}-{log.name}").hardlink_to(log)
+
+    def volume(self, claim: str) -> Path:
+        return self.machine.folder / "volumes" / str(get(f"pvc {claim}")["spec"]["volumeName"])
+
+    def lose_volumes(self, *ordinals: int) -> None:
+        """Replaces their claims, and leaves their pods a second to end."""
+        claims = [f"data-trine-{ordinal}" for ordinal in ordinals]
+        folders = [self.volume(claim) for claim in claims]
+        kubectl(f"delete pvc --wait=false {' '.join(claims)}")
+        kubectl("delete pod --grace-period=1 " + " ".join(f"trine-{ordinal}" for ordinal in ordinals))
+        for folder in folders:
+            shutil.rmtree(folder / "data")
+
+    def log_of_job(self, name: str) -> str:
+        """Waits for the Job, which must succeed at its first attempt."""
+        self.machine.wait(f"{name} has ended", lambda: get(f"job {name}")["status"].keys() & {"succeeded", "failed"})
+        log = kubectl(f"logs job/{name}")
+        assert "failed" not in get(f"job {name}")["status"], log
+        return log
+
+    def uninstall(self) -> None:
+        run("helm", "uninstall", "trine")
+        self.wait_for_no_pod()
+
+    @contextmanager
+    def load(self, *flags: str) -> Iterator[None]:
+        """Runs `mixed --verify` through the Service for clients."""
+        arguments = f"mixed --verify --json --quiet --duration=120m --rate=20 --clients=6 --names=16 --endpoints={self.host}:4101"
+        with subprocess.Popen([self.loadgen, *arguments.split(), *flags], stdout=subprocess.PIPE, text=True) as process:
+            try:
+                self.machine.wait("the load has begun", lambda: "loadgen:" in trine("queue ls") or process.poll() is not None)
+                yield
+                assert process.poll() is None, "the load has ended early"
+                process.send_signal(signal.SIGINT)
+                report = json.loads(process.communicate(timeout=WAIT_SECONDS_MAX)[0])
+            finally:
+                process.kill()
+        (self.machine.folder / f"load-{self.host}.json").write_text(json.dumps(report))
+        totals = {key: sum(each[key] for each in report["operations"].values()) for key in ["count", "failed", "unknown"]}
+        print(f"  load: {totals} {report['checks']} {report['notes']}", flush=True)
+        assert totals["count"] and report["checks"] and not any(report["checks"].values()) and not report["incomplete"], report
