@@ -103,6 +103,10 @@ restore:
   # For an encrypted backup: a Secret with the private key under the key `identity`.
   identitySecret: ""
 
+recover:
+  # The claim of the last node with data. While it is set, no node runs, and a Job runs `trine recover --accept-loss` on it.
+  claim: ""
+
 # `required` never puts two nodes on one machine. `preferred` also runs on fewer machines than nodes.
 spread: preferred
 # These two replace the chart's spread over machines (with podAntiAffinity) and over zones.

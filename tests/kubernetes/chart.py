@@ -16,6 +16,7 @@ VARIANTS: dict[str, Object] = {
     "trial": {"replicas": 1, "founders": 1, "resources": None},
     "own-issuer": {"tls": {"enabled": True, "certManager": {"issuerRef": {"kind": "ClusterIssuer", "name": "company"}}}},
     "own-secrets": {"tls": {"enabled": True, "certManager": {"enabled": False}}, "backup": {"enabled": True, "claim": "mine"}},
+    "recover": {**ALL, "recover": {"claim": "last"}},
     "restore": {**ALL, "settings": {"replicas": 5}, "restore": {"claim": "backups", "file": "last", "identitySecret": "age"}},
 }
 MISTAKES: list[tuple[Object, str]] = [
@@ -89,7 +90,7 @@ class Chart(unittest.TestCase):
         helm("upgrade trine", {"replicas": 5})
         with self.assertRaisesRegex(Failed, "set founders=3"):
             helm("upgrade trine", {"replicas": 5, "founders": 5})
-        with self.assertRaisesRegex(Failed, "a restore makes a new cluster"):
+        with self.assertRaisesRegex(Failed, "uninstall the running one"):
             helm("upgrade trine", {"restore": {"claim": "backups", "file": "last"}})
 
     def test_a_mistake_is_told_what_would_be_right(self) -> None:

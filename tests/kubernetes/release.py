@@ -37,6 +37,14 @@ def trine(line: str, pod: int = 0) -> str:
     return kubectl(f"exec trine-{pod} -- trine {line}")
 
 
+def groups() -> list[Object]:
+    return list(json.loads(trine("status --json"))["nodes"][0]["groups"])
+
+
+def committed() -> int:
+    return sum(group["commit_index"] for group in groups())
+
+
 def curl(*arguments: str) -> str:
     return run("curl", "--silent", "--show-error", "--noproxy", "*", "--max-time", "10", *arguments)
 
@@ -110,9 +118,10 @@ class Release:
     def load(self, *flags: str) -> Iterator[None]:
         """Runs `mixed --verify` through the Service for clients."""
         arguments = f"mixed --verify --json --quiet --duration=120m --rate=20 --clients=6 --names=16 --endpoints={self.host}:4101"
+        before = committed()
         with subprocess.Popen([self.loadgen, *arguments.split(), *flags], stdout=subprocess.PIPE, text=True) as process:
             try:
-                self.machine.wait("the load has begun", lambda: "loadgen:" in trine("queue ls") or process.poll() is not None)
+                self.machine.wait("the load has begun", lambda: committed() > before + 50 or process.poll() is not None)
                 yield
                 assert process.poll() is None, "the load has ended early"
                 process.send_signal(signal.SIGINT)

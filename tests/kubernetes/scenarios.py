@@ -1,7 +1,6 @@
 """Runs the Helm chart under a real kubelet. Start it with `.ci/run kubernetes`. A failed run keeps its logs."""
 
 import argparse
-import json
 import os
 import re
 import shutil
@@ -16,10 +15,11 @@ import yaml
 from certificates import issue
 from control_plane import CHART, get, kubectl, of_kind, render, run
 from machine import Machine, run_apart
-from release import NODES, Release, curl, is_ready, listens, pods, trine, uids
+from release import NODES, Release, curl, groups, is_ready, listens, pods, trine, uids
 
 # Longer than a node takes to drain, and than a name leads to an old address.
 HOLD_SECONDS = 40
+CLUSTER_ID = r"cluster ([0-9a-f]{16})"
 ACCESS = """
 mode = "enforce"
 identity.backup.may = ["cluster:backup"]
@@ -131,13 +131,21 @@ def disaster(release: Release) -> None:
             assert not any(map(is_ready, pods()[1:]))
         reason = curl(f"http://{get('pod trine-1')['status']['podIP']}:9100/readyz")
         assert "majority" in reason, reason
+    with step("recover from the last volume"):
+        release.uninstall()
+        release.set(recover={"claim": "data-trine-0"})
+        cluster_id = re.findall(CLUSTER_ID, release.log_of_job("trine-recover"))[0]
+        kubectl("delete pvc data-trine-1 data-trine-2")
+        release.set(recover={}, clusterId=cluster_id, settings={"join": True})
+        release.wait_for_nodes(3)
+        assert "precious" in trine("queue peek kept")
     with step("restore the encrypted backup"):
         release.uninstall()
         kubectl(f"delete pvc {NODES}")
         kubectl("create secret generic age --from-file=identity=/dev/stdin", key)
         release.set(restore={"claim": "trine-backup", "file": file.name, "identitySecret": "age"})
         logs = "".join(release.log_of_job(f"trine-restore-{ordinal}") for ordinal in range(3))
-        [cluster_id] = set(re.findall(r"cluster ([0-9a-f]{16})", logs))
+        [cluster_id] = set(re.findall(CLUSTER_ID, logs))
         release.set(restore={}, clusterId=cluster_id)
         release.wait_for_nodes(3)
         assert "precious" in trine("queue pull kept")
@@ -182,8 +190,13 @@ def trial(release: Release) -> None:
     with step("grow to 3"):
         release.set(replicas=3)
         release.wait_for_nodes(3)
-        groups = json.loads(trine("status --json"))["nodes"][0]["groups"]
-        assert [len(group["voters"]) for group in groups] == [3, 3, 3], groups
+        assert [len(group["voters"]) for group in groups()] == [3, 3, 3]
+    with step("uninstall, and install on the same volumes"):
+        trine("queue push kept precious")
+        release.uninstall()
+        release.set()
+        release.wait_for_nodes(3)
+        assert "precious" in trine("queue pull kept")
 
 
 def main() -> int:
@@ -212,8 +225,9 @@ def main() -> int:
             release = Release(machine, name, arguments.loadgen.resolve())
             try:
                 scenarios[name](release)
-                with step("uninstall"):
-                    release.uninstall()
+                with step("delete the namespace"):
+                    kubectl(f"delete namespace {name} --wait=false")
+                    release.wait_for_no_pod()
             finally:
                 (machine.folder / f"{name}.log").write_text(kubectl("get pods,pvc,events --output=wide"))
     return 0

@@ -1,4 +1,4 @@
-{{/* What the pods of nodes, backups and restores have in common. */}}
+{{/* What all pods have in common. */}}
 {{- define "trine.pod" -}}
 {{/* The links of a Service named trine would be variables that begin with TRINE_. */ -}}
 enableServiceLinks: false

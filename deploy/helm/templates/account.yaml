@@ -9,8 +9,13 @@ kind: Role
 metadata: {{- include "trine.metadata" (list . "" "node") | nindent 2 }}
 rules:
   - apiGroups: [apps]
-    resources: [statefulsets/scale]
+    resources: [statefulsets]
     resourceNames: [{{ $name }}]
+    verbs: [get]
+  # In a namespace that is being deleted, the pods go before the set, and must not wait for each other.
+  - apiGroups: [""]
+    resources: [namespaces]
+    resourceNames: [{{ quote .Release.Namespace }}]
     verbs: [get]
 ---
 apiVersion: rbac.authorization.k8s.io/v1

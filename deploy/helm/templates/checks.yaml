@@ -43,6 +43,6 @@
 {{- if ne $before $founders }}
 {{- fail (printf "founders is fixed after the install: set founders=%d, and scale with replicas" $before) }}
 {{- end }}
-{{- if and .Values.restore.file (dig "spec" "replicas" 0 $installed) }}
-{{- fail "a restore makes a new cluster: install it as another release, or uninstall this one first" }}
+{{- if and (or .Values.restore.file .Values.recover.claim) (dig "spec" "replicas" 0 $installed) }}
+{{- fail "restore and recover make a new cluster: uninstall the running one first" }}
 {{- end }}

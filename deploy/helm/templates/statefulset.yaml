@@ -6,7 +6,7 @@ metadata:
   annotations:
     trine/founders: {{ quote .Values.founders }}
 spec:
-  replicas: {{ if .Values.restore.file }}0{{ else }}{{ .Values.replicas }}{{ end }}
+  replicas: {{ if or .Values.restore.file .Values.recover.claim }}0{{ else }}{{ .Values.replicas }}{{ end }}
   serviceName: {{ $name }}-nodes
   # No pod is ready without a majority, so none may wait for the one before it.
   podManagementPolicy: Parallel
