@@ -420,7 +420,7 @@ fn settled(answers: &Answers, version: u64) -> Result<(), String> {
             return Err(format!("group {group}: {}", view.change));
         }
         let leaving = status.nodes.iter().filter(|node| node.standing == NodeStanding::Leaving);
-        let holds = |name: &str| view.voters.iter().chain(&view.learners).any(|it| it.split('.').next() == Some(name));
+        let holds = |name: &str| view.voters.iter().chain(&view.learners).any(|it| majority::node_of(it) == name);
         if let Some(node) = leaving.map(|node| &node.node).find(|name| holds(name)) {
             return Err(format!("group {group} to leave {node}"));
         }

@@ -22,6 +22,11 @@ pub(super) fn waits_for_admission(status: &NodeStatus) -> bool {
     status.outside.contains("trine cluster replace")
 }
 
+/// The name of a replica that joined is followed by its incarnation.
+pub(crate) fn node_of(replica: &str) -> &str {
+    replica.split('.').next().unwrap_or(replica)
+}
+
 fn of_group(answers: &Answers, group: usize) -> Option<String> {
     let views = || answers.values().flatten().filter_map(|status| Some((status, status.groups.get(group)?)));
     if views().any(|(_, view)| view.leader.is_some()) {
@@ -39,8 +44,7 @@ fn of_group(answers: &Answers, group: usize) -> Option<String> {
             )
         });
     };
-    // The name of a voter that joined is followed by its incarnation.
-    let is_voter = |node: &str| view.voters.iter().any(|voter| voter.split('.').next() == Some(node));
+    let is_voter = |node: &str| view.voters.iter().any(|voter| node_of(voter) == node);
     let left = views().filter(|(status, _)| status.outside.is_empty() && is_voter(&status.node)).count();
     let silent = answers.iter().filter(|(node, answer)| answer.is_err() && is_voter(node));
     let silent: Vec<&str> = silent.map(|(node, _)| node.as_str()).collect();

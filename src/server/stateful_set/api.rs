@@ -1,7 +1,7 @@
 //! Asks the API server of Kubernetes how many pods the set should have.
 //!
-//! The crate `kube` is not used: two GET requests do not justify the types of the whole API. Each request reads the
-//! files of the service account anew, because the kubelet renews them.
+//! The crate `kube` is not used: two GET requests do not justify the types of the whole API. The kubelet rotates the
+//! token, so each request reads the files of the service account.
 
 use std::error::Error;
 use std::sync::Arc;

@@ -8,7 +8,8 @@ use trine_protocol::cluster::{GroupStatus, NewNode, NodeStanding, NodeStatus, Re
 use trine_protocol::{Error, ErrorCode};
 
 use crate::config::StatefulSet;
-use crate::findings::{Answers, majority};
+use crate::findings::Answers;
+use crate::findings::majority::{self, node_of};
 use crate::gateway::inquiry::{PodState, Report};
 
 /// One look at the cluster.
@@ -152,9 +153,4 @@ pub(super) fn why_not_voting(roster: &Roster, node: NodeId, groups: &[GroupStatu
     let mut placed = groups.iter().filter(|view| roster.placement(GroupId(view.group), false).contains(&own));
     let late = placed.find(|view| !view.voters.contains(&own.to_string()))?;
     Some(format!("{node} catches up, and does not vote in group {} yet", late.group))
-}
-
-/// The name of a replica that joined is followed by its incarnation.
-fn node_of(replica: &str) -> &str {
-    replica.split('.').next().unwrap_or(replica)
 }
