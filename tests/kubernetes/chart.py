@@ -1,6 +1,7 @@
 """Checks what the Helm chart renders, and that a real API server accepts it. No pod runs. Start it with `.ci/run chart`."""
 
 import json
+import re
 import tempfile
 import tomllib
 import unittest
@@ -92,6 +93,10 @@ class Chart(unittest.TestCase):
             helm("upgrade trine", {"replicas": 5, "founders": 5})
         with self.assertRaisesRegex(Failed, "uninstall the running one"):
             helm("upgrade trine", {"restore": {"claim": "backups", "file": "last"}})
+
+    def test_the_jobs_of_a_restore_share_an_id_that_no_other_restore_has(self) -> None:
+        [first], [second] = (set(re.findall(r"--restore-id=\w{16}\b", str(render(VARIANTS["restore"])))) for _ in range(2))
+        self.assertNotEqual(first, second)
 
     def test_a_mistake_is_told_what_would_be_right(self) -> None:
         for values, advice in MISTAKES:

@@ -1,5 +1,7 @@
 {{- if .Values.restore.file }}
 {{- $restore := .Values.restore }}
+{{- /* All Jobs need one new id. As in `--restore-id new`, that is the seconds since 2020 and a random number. */}}
+{{- $id := printf "%08x%08x" (sub (now | unixEpoch) 1577836800) (randInt 0 2147483647) }}
 {{- range until (int .Values.founders) }}
 {{- $claim := printf "data-%s-%d" (include "trine.name" $) . }}
 ---
@@ -35,6 +37,7 @@ spec:
           args:
             - restore
             - {{ print "/backups/" (trimPrefix "/backups/" $restore.file) | quote }}
+            - --restore-id={{ $id }}
             - --node=node{{ . }}
             - --data-dir={{ (include "trine.variables" $ | fromYaml).TRINE_DATA_DIR }}
             {{- range include "trine.founders" $ | splitList " " }}
