@@ -58,13 +58,13 @@ struct Heard {
     lost_entries: BTreeSet<NodeId>,
 }
 
-/// The ways out for a node that cannot continue; each is called with the reason.
+/// The ways out for a node that cannot continue.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Exits {
-    /// Stops the node.
+    /// Stops the node; gets the reason.
     pub(super) fatal: fn(&str),
-    /// Restarts the node; also gets the introduction of the peer that is the reason, or nothing.
-    pub(super) restart: fn(&str, &str),
+    /// Restarts the node; gets the introduction of the peer that is the reason, or nothing.
+    pub(super) restart: fn(&str),
     /// Whether the operator wants the node to continue with an old copy of its disk.
     pub(super) accepts_old_copy: bool,
 }
@@ -95,7 +95,10 @@ impl NodePeers {
         }
         let mut directory = self.admissions.directory();
         match directory.discard() {
-            Ok(()) => (self.admissions.exits.restart)(&format!("{why}, and has all its data. It starts empty"), ""),
+            Ok(()) => {
+                tracing::info!("this node restarts: {why}, and has all its data. It starts empty");
+                (self.admissions.exits.restart)("");
+            }
             Err(failed) => (self.admissions.exits.fatal)(&format!("{why}, which cannot be emptied: {failed}")),
         }
     }
@@ -170,10 +173,10 @@ impl Admissions {
         match directory.set_aside() {
             Ok(folder) => {
                 let folder = folder.display();
-                (self.exits.restart)(
-                    &format!("{why}. It keeps its data in {folder} and waits to be readmitted{advice}"),
-                    "",
+                tracing::error!(
+                    "this node restarts: {why}. It keeps its data in {folder} and waits to be readmitted{advice}"
                 );
+                (self.exits.restart)("");
             }
             Err(failed) => (self.exits.fatal)(&format!("{why}, and its data cannot be set aside: {failed}")),
         }
@@ -220,10 +223,8 @@ impl Admissions {
             None => return,
             Some(Reaction::Defers) => return object(true),
             Some(Reaction::StartAgain) => {
-                return (self.exits.restart)(
-                    &format!("it has no data, and {node} knows more of the cluster"),
-                    &encode(heard),
-                );
+                tracing::info!("this node restarts: it has no data, and {node} knows more of the cluster");
+                return (self.exits.restart)(&encode(heard));
             }
             // The next start would take the data back.
             Some(Reaction::Yields(why)) if self.exits.accepts_old_copy => {
@@ -364,7 +365,7 @@ mod tests {
         let member = |number| format!("node{number},h:410{number},h:420{number},h:900{number}").parse().unwrap();
         let standing = Standing::of_node1(crate::config::roster_of(&[1, 2, 3].map(member), 3));
         let rooms = Arc::new(Rooms::new(node, Vec::new()));
-        let exits = Exits { fatal: |_| {}, restart: |_, _| {}, accepts_old_copy: false };
+        let exits = Exits { fatal: |_| {}, restart: |_| {}, accepts_old_copy: false };
         NodePeers::new(Arc::new(standing), vec![Arc::default()], rooms, directory, exits)
     }
 

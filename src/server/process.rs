@@ -56,11 +56,17 @@ pub(super) fn measure(data_dir: &Path) -> Machine {
         file_system: rustix::fs::statfs(data_dir).map_or(0, |disk| disk.f_type as u32),
     };
     let gauges = metrics::process();
-    gauges.open_files.set(machine.open_files as f64);
     gauges.open_files_max.set(machine.open_files_max as f64);
-    gauges.memory_bytes.set(machine.memory_bytes as f64);
-    gauges.disk_size_bytes.set(machine.disk_size_bytes as f64);
-    gauges.disk_free_bytes.set(machine.disk_free_bytes as f64);
+    // A measurement that fails, as when descriptors run out, must not end an alert.
+    for (gauge, value) in [(&gauges.open_files, machine.open_files), (&gauges.memory_bytes, machine.memory_bytes)] {
+        if value > 0 {
+            gauge.set(value as f64);
+        }
+    }
+    if disk.is_ok() {
+        gauges.disk_size_bytes.set(machine.disk_size_bytes as f64);
+        gauges.disk_free_bytes.set(machine.disk_free_bytes as f64);
+    }
     machine
 }
 

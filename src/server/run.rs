@@ -132,8 +132,7 @@ fn die(reason: &str) {
 }
 
 /// Restarts the node in the same process. `heard` is the introduction of the peer that is the reason, or empty.
-fn restart(reason: &str, heard: &str) {
-    tracing::error!("this node restarts: {reason}");
+fn restart(heard: &str) {
     let failed = process::execute_again(&[(start::HEARD_VARIABLE, heard)]);
     die(&format!("cannot restart: {failed}"));
 }

@@ -62,7 +62,7 @@ impl Standing {
     }
 
     pub(super) fn pod_state(&self) -> PodState {
-        if self.ask(|peers, roster, _| peers.start().joins && roster.version == 0) {
+        if self.ask(|peers, roster, _| peers.waits(roster)) {
             return PodState::Waiting;
         }
         match *self.pod() {

@@ -65,7 +65,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Stream<S> {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Self::Plain(stream) => Pin::new(stream).poll_read(cx, buf),
-            Self::Tls(secured) => secured.checked(cx)?.poll_read(cx, buf),
+            Self::Tls(secured) => secured.checked(cx)?.poll_read(cx, buf).map_err(|error| match error.kind() {
+                // The text of rustls reads like a fault of TLS, but any process that is killed closes like this.
+                kind @ io::ErrorKind::UnexpectedEof => io::Error::new(kind, "the other side closed the connection"),
+                _ => error,
+            }),
         }
     }
 }

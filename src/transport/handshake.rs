@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite};
 use trine_core::ids::{Incarnation, NodeId};
+use trine_core::node::start::Introduction;
 use trine_protocol::build::Build;
 use trine_protocol::frame::{Frame, Kind};
 use trine_protocol::handshake::{self, Hello, Role, Welcome};
@@ -175,7 +176,12 @@ pub(super) async fn refuse<S: AsyncRead + AsyncWrite + Unpin>(connection: Connec
         _ => Refused::Handshake,
     });
     if let Some(suppressed) = log_limit::allow("handshake refused") {
-        tracing::warn!(%error, suppressed, "handshake refused");
+        // Every node that joins is refused for a moment. The dialing side warns if that lasts.
+        if serde_json::from_str::<Introduction>(&error.hint).is_ok() {
+            tracing::info!(%error, suppressed, "handshake refused");
+        } else {
+            tracing::warn!(%error, suppressed, "handshake refused");
+        }
     }
     connection.close_with(&Frame::goodbye(error)).await;
 }

@@ -148,6 +148,10 @@ async fn the_cluster_follows_the_number_of_pods() {
         set.end(&[3, 4]);
         set.has_its_messages();
     }
+    for line in set.pods.values().flat_map(|pod| Vec::from_iter(pod.printed().lines().map(str::to_owned))) {
+        let is_alarm = line.contains("ERROR") || (line.contains("WARN") && line.contains("handshake"));
+        assert!(!is_alarm, "scaling needs no operator: {line}");
+    }
     set.scale(0);
     set.end(&[0]);
     set.end(&[1, 2]);

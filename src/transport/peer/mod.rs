@@ -15,6 +15,7 @@
 pub mod batch;
 mod incoming;
 pub(super) mod inquiry;
+mod outage;
 mod outgoing;
 
 use std::future::Future;

@@ -41,6 +41,7 @@ use crate::tls::{Dialer, Socket};
 use crate::transport::{Connection, NodeIdentity};
 
 use super::batch;
+use super::outage::Outage;
 use super::{Age, PeerHandler};
 
 /// Messages that wait for one peer; further ones are dropped. A leader has at most 64 appends in flight per group and
@@ -166,12 +167,12 @@ impl Outbox {
         question: &'a Question,
     ) -> Vec<impl Future<Output = Option<Report>> + use<'a>> {
         let queues = self.queues.read().unwrap_or_else(PoisonError::into_inner);
-        // The secret goes without TLS only to a peer that has such a connection anyway.
-        let way = |queue: &PeerQueue| (self.dialer.clone(), !queue.is_plain.load(Ordering::Relaxed));
         queues
             .iter()
             .filter(|(_, queue)| queue.older.borrow().is_none())
-            .map(|(node, queue)| super::inquiry::ask(way(queue), *node, queue.address.clone(), own, question))
+            .map(|(node, queue)| {
+                super::inquiry::ask(self.way(Some(queue)), *node, queue.address.clone(), own, question)
+            })
             .collect()
     }
 
@@ -183,9 +184,14 @@ impl Outbox {
         own: &NodeIdentity,
         question: &Question,
     ) -> Option<Report> {
-        let is_plain = |queue: &PeerQueue| queue.is_plain.load(Ordering::Relaxed);
-        let needs_tls = !self.queues.read().unwrap_or_else(PoisonError::into_inner).get(&node).is_some_and(is_plain);
-        super::inquiry::ask((self.dialer.clone(), needs_tls), node, address, own, question).await
+        let way = self.way(self.queues.read().unwrap_or_else(PoisonError::into_inner).get(&node));
+        super::inquiry::ask(way, node, address, own, question).await
+    }
+
+    /// The dialer of an inquiry, and whether it needs TLS. The secret goes without TLS only to a peer that has such a
+    /// connection anyway.
+    fn way(&self, queue: Option<&PeerQueue>) -> (Dialer, bool) {
+        (self.dialer.clone(), !queue.is_some_and(|queue| queue.is_plain.load(Ordering::Relaxed)))
     }
 
     /// Name and version of each connected peer that is too old for an inquiry.
@@ -265,6 +271,7 @@ impl PeerSender {
     pub async fn run<H: PeerHandler>(mut self, identity: Arc<NodeIdentity>, handler: H, close: CancellationToken) {
         let mut pause = PAUSE_MIN;
         let mut failures = 0;
+        let mut outage = None;
         while !close.is_cancelled() {
             let ways = handler.ways_to(self.node);
             if !ways.is_empty() {
@@ -286,7 +293,9 @@ impl PeerSender {
                     self.is_plain.store(!self.had_tls, Ordering::Relaxed);
                     self.older.send_replace((build.level_max < INQUIRY_LEVEL).then(|| build.version.clone()));
                     let news = (build.level_max >= NEWS_LEVEL).then(|| handler.news());
+                    let connected_us = clock::mono_us();
                     let end = self.converse(connection, &handler, news, &close).await;
+                    outage.take_if(|_| Outage::is_ended_by(connected_us, clock::mono_us()));
                     self.connected.set(0.0);
                     self.is_plain.store(false, Ordering::Relaxed);
                     self.older.send_replace(None);
@@ -302,9 +311,7 @@ impl PeerSender {
             if let LinkError::Refused(error) = &broken {
                 handler.refused(self.node, error);
             }
-            if let Some(suppressed) = log_limit::allow("peer unreachable") {
-                tracing::warn!(peer = %self.node, address = self.address, error = %broken, suppressed, "no connection to peer");
-            }
+            self.log(outage.get_or_insert_with(|| Outage::new(clock::mono_us())), broken.to_string());
             let waited = timeout(pause, discard(&mut self.queue));
             tokio::select! {
                 waited = waited => if waited.is_ok() { return },
@@ -312,6 +319,19 @@ impl PeerSender {
             }
             pause = (pause * 2).min(PAUSE_MAX);
         }
+    }
+
+    fn log(&self, outage: &mut Outage, error: String) {
+        let (peer, address, now_us) = (self.node, &self.address, clock::mono_us());
+        let Some(level) = outage.level(&error, now_us) else { return };
+        let Some(suppressed) = log_limit::allow("peer unreachable") else { return };
+        if level == tracing::Level::WARN {
+            let seconds = (now_us - outage.since_us) / 1_000_000;
+            tracing::warn!(%peer, address, %error, seconds, suppressed, "no connection to peer");
+        } else {
+            tracing::info!(%peer, address, %error, suppressed, "no connection to peer");
+        }
+        outage.logged(error, now_us);
     }
 
     fn report(&self, error: Option<String>, round_trip_ms: Option<u64>) {

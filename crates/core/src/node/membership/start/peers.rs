@@ -295,7 +295,7 @@ impl Peers {
     }
 
     /// Whether this node waits to be let in.
-    fn waits(&self, roster: &Roster) -> bool {
+    pub fn waits(&self, roster: &Roster) -> bool {
         self.start.joins && roster.version == 0
     }
 
