@@ -142,7 +142,7 @@ class Soak(Cluster):
         noted = re.search(r"^trine_backup_age_seconds\S* (\S+)", self.rest(1, "/metrics") or "", re.MULTILINE)
         age = float(noted[1] if noted else "inf")
         self.check(age <= 2 * BACKUP_S, f"node1 knows of a backup that is {age:.0f} s old")
-        kept = sorted(it for it in (self.folder / "backups").iterdir() if it.name != ".trine.lock" and "incomplete" not in it.name)
+        kept = sorted(it for it in (self.folder / "backups").glob("trine-*") if "incomplete" not in it.name)
         read = [json.loads(self.command("backup", "--verify", str(it), "--identity=key", "--json")) for it in kept]
         is_newest = all(it["begun_ms"] >= good[-KEEP:][0]["begun_ms"] for it in read)
         self.check(is_newest and min(KEEP, len(good)) <= len(kept) <= KEEP, f"kept and whole: {[it.stat().st_size for it in kept]} bytes")

@@ -43,7 +43,7 @@ fn until_it_says(process: &Process, text: &str, times: usize) {
 fn files(sandbox: &Sandbox, folder: &str) -> Vec<String> {
     let entries = std::fs::read_dir(sandbox.folder().join(folder)).unwrap();
     let mut names = Vec::from_iter(entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()));
-    names.retain(|name| name != ".trine.lock");
+    names.retain(|name| name != ".trine.lock" && !name.starts_with(".trine.series-"));
     names.sort();
     names
 }
@@ -90,6 +90,9 @@ async fn age_and_gzip_open_our_backups_and_we_open_theirs() {
     run(sandbox, "head -c -1 ours >short; trine backup --verify short --identity a", 1, "damaged");
     assert!(!run(sandbox, "trine backup new --recipients-file a", 2, "a public key").contains("SECRET"));
     run(sandbox, "trine backup new --recipients-file /dev/null", 2, "has no key");
+    assert!(!run(sandbox, "trine backup new --recipients-file $(tail -1 a)", 2, "name of a file").contains("SECRET"));
+    run(sandbox, "mkfifo pipe; trine backup --force pipe", 1, "`-` for standard output");
+    run(sandbox, "ln -s /proc/self/fd/1 out; trine backup --force out", 1, "`-` for standard output");
     run(sandbox, "trine backup - | true", 1, "left before the end");
     assert_eq!(files(sandbox, "tmp"), [""; 0]);
 }

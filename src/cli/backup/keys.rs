@@ -104,9 +104,6 @@ pub(super) fn identities(files: &[PathBuf]) -> Result<Vec<Key>, Failure> {
     let mut all = Vec::new();
     for file in files {
         let wrong = || Failure::new(Exit::Usage, format!("--identity {}: {PRIVATE_EXPECTED}", file.display()));
-        if file.to_string_lossy().contains("AGE-SECRET-KEY-") {
-            return Err(Failure::new(Exit::Usage, "--identity takes the name of a file, and not the key itself"));
-        }
         let text = keys_in(file, PRIVATE_EXPECTED)?.join("\n");
         let parsed = IdentityFile::from_buffer(text.as_bytes()).map_err(|_| wrong())?;
         all.extend(parsed.into_identities().map_err(|_| wrong())?);
@@ -116,6 +113,12 @@ pub(super) fn identities(files: &[PathBuf]) -> Result<Vec<Key>, Failure> {
 
 /// The lines of a file that are no comments. An empty file is an error, or it would turn the encryption off.
 fn keys_in(file: &Path, expected: &str) -> Result<Vec<String>, Failure> {
+    if file.to_string_lossy().contains("AGE-SECRET-KEY-") {
+        return Err(Failure::new(
+            Exit::Usage,
+            "each of --identity and --recipients-file takes the name of a file, and not the key itself",
+        ));
+    }
     let bytes = saved::decoded(std::fs::read(file).map_err(|error| unusable(file, &error))?);
     let text = saved::visible(&String::from_utf8_lossy(&bytes));
     let keys = Vec::from_iter(text.lines().filter(|line| !line.starts_with('#')).map(str::to_owned));

@@ -34,6 +34,11 @@ pub(super) async fn to_file(args: &BackupArgs) -> Result<Exit, Failure> {
         let line = format!("{} is a directory: name a file, or add --keep or --every", path.display());
         return Err(Failure::new(Exit::Failed, line));
     }
+    // The finished file would replace the name. `/dev/stdout` is a link into `/proc`, also when it leads to a file.
+    if (path.exists() && !path.is_file()) || path.read_link().is_ok_and(|target| target.starts_with("/proc")) {
+        let line = format!("{} is a pipe or a device: name a file, or `-` for standard output", path.display());
+        return Err(Failure::new(Exit::Failed, line));
+    }
     let unwritable = |error| unusable(path, &error);
     let (partial, file) = Partial::create(path, args.force).map_err(unwritable)?;
     let made = make(args, args.recipients()?, file, partial.folder()).await?;

@@ -108,7 +108,9 @@ async fn add(args: &BackupArgs) -> Result<Exit, Failure> {
     let name = Name { number, begun, cluster_id, is_complete: made.is_complete, is_encrypted };
     let path = args.file.join(name.to_string());
     partial.named(&path).keep(&made.file, true).map_err(unwritable)?;
+    let first = folder::first_of_series(&args.file, &name, made.backup.groups.iter().map(|group| group.index).sum());
     names.push(name);
+    names.retain(|name| name.number >= first);
     for old in folder::surplus(&names, cluster_id, args.keep.unwrap_or(u32::MAX)) {
         let old = args.file.join(old.to_string());
         if let Err(error) = std::fs::remove_file(&old) {
