@@ -2,7 +2,7 @@
 
 # Number of nodes, from `founders` to 32; 0 stops the cluster. The number of copies is `settings.replicas`.
 replicas: 3
-# The first pods, which found the cluster; 1 for a trial. Fixed after the install.
+# The first pods, which found the cluster; 1 for a trial, which cannot grow. Fixed after the install.
 founders: 3
 # Up to 16 hexadecimal digits, in quotes. By default derived from namespace and release. A restore prints the id to set.
 clusterId: ""

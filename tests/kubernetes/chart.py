@@ -24,6 +24,10 @@ MISTAKES: list[tuple[Object, str]] = [
     ({"replicaCount": 5}, "replicaCount"),
     ({"replicas": 33}, "32"),
     ({"replicas": 1}, "set founders=1"),
+    ({"founders": 1}, "does not grow"),
+    ({"settings": {"log": False}}, "TARGET=LEVEL"),
+    ({"settings": {"log": "info,trine=verbose"}}, "trine=verbose"),
+    ({"settings": {"main-memory": "redis://:word@host"}}, "not secret"),
     ({"replicas": 8, "tls": {"enabled": True}}, "raise tls.nodes to 8"),
     ({"access": {"secret": "access"}}, "needs tls.enabled"),
     ({"access": {"keys": True}}, "needs access.secret"),
@@ -91,6 +95,8 @@ class Chart(unittest.TestCase):
         helm("upgrade trine", {"replicas": 5})
         with self.assertRaisesRegex(Failed, "set founders=3"):
             helm("upgrade trine", {"replicas": 5, "founders": 5})
+        with self.assertRaisesRegex(Failed, "below its 5 copies"):
+            helm("upgrade trine", {"settings": {"replicas": 5}})
         with self.assertRaisesRegex(Failed, "uninstall the running one"):
             helm("upgrade trine", {"restore": {"claim": "backups", "file": "last"}})
 

@@ -15,7 +15,7 @@ import yaml
 from certificates import issue
 from control_plane import CHART, get, kubectl, of_kind, render, run
 from machine import Machine, run_apart
-from release import NODES, Release, curl, groups, is_ready, listens, pods, trine, uids
+from release import NODES, Release, curl, is_ready, listens, pods, trine, uids
 
 # Longer than a node takes to drain, and than a name leads to an old address.
 HOLD_SECONDS = 40
@@ -187,15 +187,11 @@ def trial(release: Release) -> None:
         release.wait_for_nodes(1)
         kubectl("delete pod trine-0")
         release.wait_for_nodes(1)
-    with step("grow to 3"):
-        release.set(replicas=3)
-        release.wait_for_nodes(3)
-        assert [len(group["voters"]) for group in groups()] == [3, 3, 3]
     with step("uninstall, and install on the same volumes"):
         trine("queue push kept precious")
         release.uninstall()
         release.set()
-        release.wait_for_nodes(3)
+        release.wait_for_nodes(1)
         assert "precious" in trine("queue pull kept")
 
 

@@ -113,10 +113,10 @@ impl Set {
         pods.iter().for_each(|pod| self.probe_says(*pod, "\"ready\""));
     }
 
-    fn is_held(&mut self, pod: u8) {
+    fn is_held(&mut self, pod: u8, why: &str) {
         let seen = self.pod(pod).printed().len();
         self.pod(pod).signal(Signal::TERM);
-        wait::until_blocking("a pod to stay", WITHIN, || self.pods[&pod].printed()[seen..].find("needs it while"));
+        wait::until_blocking("a pod to stay", WITHIN, || self.pods[&pod].printed()[seen..].find(why));
     }
 
     fn end(&mut self, pods: &[u8]) {
@@ -180,12 +180,15 @@ async fn an_empty_pod_is_let_in_only_by_a_majority_with_data() {
 async fn no_pod_stops_while_another_is_away() {
     let mut set = Set::install().await;
     set.pod(1).kill();
-    set.is_held(2);
+    set.is_held(2, "needs it while");
     set.has_its_messages();
     set.start(&[1]);
     assert!(set.pod(2).exit_within(WITHIN).success());
 
-    set.is_held(1);
+    set.objects.lock().unwrap().remove(SET);
+    set.is_held(1, "stops later, because the API server answers 403");
+    set.scale(3);
+    wait::until_blocking("the pod to stay", WITHIN, || set.pods[&1].printed().find("needs it while"));
     set.objects.lock().unwrap().insert(NAMESPACE, json!({ "metadata": { "deletionTimestamp": "now" } }));
     assert!(set.pod(1).exit_within(WITHIN).success());
 }

@@ -6,8 +6,10 @@
 {{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
 {{- end }}
 
+{{/* Two aliases of this chart in one release are two clusters. */}}
 {{- define "trine.clusterId" -}}
-{{ .Values.clusterId | default (print .Release.Namespace "/" .Release.Name | sha256sum | trunc 16) }}
+{{ $alias := eq .Chart.Name "trine" | ternary "" (print "/" .Chart.Name) -}}
+{{ .Values.clusterId | default (print .Release.Namespace "/" .Release.Name $alias | sha256sum | trunc 16) }}
 {{- end }}
 
 {{/* The DNS name of a node, with {} for its ordinal. */}}
@@ -27,7 +29,7 @@ node{},{{ $host }}:4101,{{ $host }}:4201,{{ $host }}:9000
 
 {{/* Takes the root and a component. */}}
 {{- define "trine.selector" -}}
-app.kubernetes.io/name: trine
+app.kubernetes.io/name: {{ (first .).Chart.Name | quote }}
 app.kubernetes.io/instance: {{ (first .).Release.Name | quote }}
 app.kubernetes.io/component: {{ last . }}
 {{- end }}

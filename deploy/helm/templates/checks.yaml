@@ -10,6 +10,9 @@
 {{- if and $replicas (lt $replicas $founders) }}
 {{- fail (printf "replicas must be 0, or at least founders (%d); for a smaller new cluster, set founders=%d too" $founders $replicas) }}
 {{- end }}
+{{- if and (eq $founders 1) (gt $replicas 1) }}
+{{- fail "a set with one founder does not grow: restore its backup into a release with founders=3" }}
+{{- end }}
 {{- if and .Values.tls.enabled (gt $replicas (int .Values.tls.nodes)) }}
 {{- fail (printf "each node needs a certificate: raise tls.nodes to %d" $replicas) }}
 {{- end }}
@@ -21,6 +24,18 @@
 {{- end }}
 {{- if ne (empty .Values.restore.file) (empty .Values.restore.claim) }}
 {{- fail "a restore needs both restore.claim and restore.file" }}
+{{- end }}
+
+{{- if or .Values.settings.credentials (contains "@" (get .Values.settings "main-memory" | toString)) }}
+{{- fail "settings go into a ConfigMap, which is not secret: set TRINE_MAIN_MEMORY from a Secret with extraEnv, and use tls and access in place of credentials" }}
+{{- end }}
+{{- /* A new filter restarts no pod, so a wrong one would show only when a pod cannot start again. */}}
+{{- if hasKey .Values.settings "log" }}
+{{- range .Values.settings.log | toString | nospace | splitList "," }}
+{{- if not (regexMatch "^(?i)(.+=)?(off|error|warn|info|debug|trace)$" .) }}
+{{- fail (printf "settings.log has '%s': write LEVEL or TARGET=LEVEL in quotes, with off, error, warn, info, debug or trace" .) }}
+{{- end }}
+{{- end }}
 {{- end }}
 
 {{- $variables := include "trine.variables" . | fromYaml }}
@@ -42,6 +57,10 @@
 {{- $before := dig "metadata" "annotations" "trine/founders" $founders $installed | int }}
 {{- if ne $before $founders }}
 {{- fail (printf "founders is fixed after the install: set founders=%d, and scale with replicas" $before) }}
+{{- end }}
+{{- $copies := .Values.settings.replicas | default 3 | int }}
+{{- if and $replicas (lt $replicas (min $copies (dig "spec" "replicas" 0 $installed))) }}
+{{- fail (printf "a cluster does not shrink below its %d copies: keep replicas, or stop it with replicas=0" $copies) }}
 {{- end }}
 {{- if and (or .Values.restore.file .Values.recover.claim) (dig "spec" "replicas" 0 $installed) }}
 {{- fail "restore and recover make a new cluster: uninstall the running one first" }}

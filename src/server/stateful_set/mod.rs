@@ -55,6 +55,8 @@ const LOOK_SOON: Duration = Duration::from_millis(250);
 const ANSWER_MAX: Duration = Duration::from_secs(3);
 /// A removed node that is silent for this long writes no dirty line back any more.
 const DEAD_AFTER_US: u64 = 15_000_000;
+/// A pod that is to stop believes only after this long that its majority is lost, or that its set is uninstalled.
+const PATIENCE_US: u64 = 20_000_000;
 
 /// A node that is a pod.
 pub(super) struct Pod {
@@ -204,16 +206,30 @@ impl Pod {
         let mut last = LastLine::default();
         let mut earlier = self.gateway.status();
         let mut pods = 0;
+        let (mut allowed_us, mut needed_us) = (clock::mono_us(), clock::mono_us());
         loop {
             match api::replicas(&self.set).await {
                 Ok(0) => return,
-                Err(refused @ api::Unknown::Refused(_)) => return tracing::info!("this pod stops now: {refused}"),
+                Err(refused @ api::Unknown::Refused(_)) => {
+                    if clock::mono_us() >= allowed_us + PATIENCE_US {
+                        return tracing::info!("this pod stops now: {refused}");
+                    }
+                    if last.is_new(&refused.to_string()) {
+                        tracing::info!("this pod stops later, because {refused}");
+                    }
+                    sleep(LOOK_EVERY).await;
+                    continue;
+                }
                 Ok(replicas) => pods = replicas,
                 Err(api::Unknown::Unreachable(_)) => {}
             }
+            allowed_us = clock::mono_us();
             self.standing.pod().is_stopping = true;
             let look = self.look(0).await;
-            let Some(why) = look.why_stay(pods, &earlier) else { return };
+            if look.why_stay(pods, &earlier, false).is_some() {
+                needed_us = clock::mono_us();
+            }
+            let Some(why) = look.why_stay(pods, &earlier, clock::mono_us() < needed_us + PATIENCE_US) else { return };
             self.standing.pod().is_stopping = false;
             if api::is_namespace_being_deleted(&self.set).await {
                 return;

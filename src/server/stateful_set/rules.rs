@@ -38,6 +38,11 @@ impl Look<'_> {
         pods > 0 && ordinal >= pods.max(self.set.founders).max(self.roster.replicas as usize)
     }
 
+    /// A sole founder that loses its volume has nobody to ask. It would found a second cluster beside the other pods.
+    fn may_grow(&self) -> bool {
+        self.set.founders > 1
+    }
+
     /// The view of each group's leader, or the first group without one. A leader steps down without its majority, and
     /// has every committed entry.
     fn leaders(&self) -> Result<Vec<&GroupStatus>, usize> {
@@ -65,7 +70,7 @@ impl Look<'_> {
                 http: pod.http.to_string(),
             });
             let Some(listed) = self.roster.nodes.get(&pod.name) else {
-                return new.filter(|_| ordinal < pods).map(Reshaping::Add);
+                return new.filter(|_| ordinal < pods && self.may_grow()).map(Reshaping::Add);
             };
             if listed.standing == NodeStanding::Leaving {
                 let mut replicas = leaders.iter().flat_map(|view| view.voters.iter().chain(&view.learners));
@@ -85,7 +90,8 @@ impl Look<'_> {
 
     /// Why this pod goes on although it is to stop; None if it may stop. Another voter counts once it has the entries
     /// that were committed in `earlier`, a status of this node: under load, no follower has the very last one.
-    pub(super) fn why_stay(&self, pods: usize, earlier: &NodeStatus) -> Option<String> {
+    /// With `is_patient`, a majority that seems lost may only have missed this look.
+    pub(super) fn why_stay(&self, pods: usize, earlier: &NodeStatus, is_patient: bool) -> Option<String> {
         if self.reports[&self.node()].pod == PodState::Waiting || self.is_forgotten() {
             return None;
         }
@@ -104,7 +110,8 @@ impl Look<'_> {
             let unfit = Vec::from_iter(unfit.map(|voter| node_of(voter)));
             let has_majority_without = |count: usize| (view.voters.len() - count) * 2 > view.voters.len();
             // Waiting is of no use if nobody is missing, or if the majority is lost already.
-            (!unfit.is_empty() && has_majority_without(away) && !has_majority_without(unfit.len() + 1)).then(|| {
+            let may_have_majority = is_patient || view.leader.is_some() || has_majority_without(away);
+            (!unfit.is_empty() && may_have_majority && !has_majority_without(unfit.len() + 1)).then(|| {
                 format!("group {} needs it while {} is away, behind or stopping", view.group, unfit.join(" or "))
             })
         })
@@ -136,6 +143,7 @@ impl Look<'_> {
             listed.map(|it| (it.node.clone(), Err(Error::new(ErrorCode::Unreachable, "")))).collect();
         answers.extend(self.reports.values().map(|report| (report.status.node.clone(), Ok(report.status.clone()))));
         let why = match self.leaders() {
+            Ok(_) if !self.may_grow() => "a set with one founder does not grow, so restore its backup into a set with three".to_owned(),
             Ok(_) => "the leader of group 0 does that, or says in its log why not".to_owned(),
             Err(group) => majority::advice(&answers).unwrap_or_else(|| {
                 format!("it reaches no leader of group {group} with version 0.2.0 or later, so no majority is known to have all data")

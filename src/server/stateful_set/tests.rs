@@ -93,7 +93,7 @@ fn a_pod_stays_while_that_keeps_a_majority() {
     let stays = |nodes, change: fn(&mut Look<'_>)| {
         let mut look = healthy(&set, nodes);
         change(&mut look);
-        look.why_stay(nodes, look.own()).is_some()
+        look.why_stay(nodes, look.own(), false).is_some()
     };
     assert!([1, 2, 3, 5].iter().all(|nodes| !stays(*nodes, |_| {})));
     assert!(stays(3, |look| drop(look.reports.remove(&node(1)))));
@@ -107,6 +107,29 @@ fn a_pod_stays_while_that_keeps_a_majority() {
 }
 
 #[test]
+fn a_look_without_answers_releases_no_pod_at_once_and_none_that_has_a_leader() {
+    let set = set(0);
+    let mut look = healthy(&set, 3);
+    assert_eq!(look.why_stay(3, look.own(), true), None);
+    look.reports.retain(|it, _| *it == node(0));
+    assert!(look.why_stay(3, look.own(), true).is_some());
+    report(&mut look, 0).status.groups[0].leader = Some("node1".into());
+    assert!(look.why_stay(3, look.own(), false).is_some());
+}
+
+#[test]
+fn a_set_with_one_founder_does_not_grow() {
+    for founders in [1, 3] {
+        let set = StatefulSet { founders, ..set(0) };
+        let mut look = healthy(&set, founders + 1);
+        look.roster.nodes.remove(&node(founders));
+        report(&mut look, founders).pod = PodState::Waiting;
+        assert_eq!(look.next_change(founders + 1, |_| false).is_some(), founders == 3);
+        assert_eq!(look.why_not_admitted().contains("does not grow"), founders == 1);
+    }
+}
+
+#[test]
 fn only_a_newer_list_of_the_leader_shows_that_a_node_is_forgotten() {
     let set = set(4);
     for (other, version, is_forgotten) in [(0, 6, true), (0, 4, false), (1, 6, false)] {
@@ -115,6 +138,6 @@ fn only_a_newer_list_of_the_leader_shows_that_a_node_is_forgotten() {
         assert!(!look.is_forgotten());
         report(&mut look, other).status.nodes.pop();
         assert_eq!(look.is_forgotten(), is_forgotten);
-        assert_eq!(look.why_stay(3, look.own()).is_none(), is_forgotten);
+        assert_eq!(look.why_stay(3, look.own(), true).is_none(), is_forgotten);
     }
 }
