@@ -75,7 +75,8 @@ class Machine(ControlPlane):
         )
         self.start("coredns")
         self.wait("names resolve", lambda: run("getent", "hosts", "kubernetes.default.svc.cluster.local"))
-        self.add_volumes(24)
+        # No volume is used twice, and all scenarios together claim 26.
+        self.add_volumes(40)
 
     def mount(self) -> None:
         """Gives the programs their usual paths without touching those of the host."""
