@@ -13,7 +13,7 @@ use rustix::process::{Resource, Rlimit, setrlimit};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
-use crate::config::{Secret, ServeArgs, ServeConfig, SqsFiles};
+use crate::config::{FileArgs, Secret, ServeArgs, ServeConfig, SqsFiles};
 use crate::{log_lines, server};
 
 use super::directory_lock::{self, DirectoryLock};
@@ -26,12 +26,14 @@ pub(super) async fn run(mut args: ServeArgs) -> Result<Exit, Failure> {
         .map_err(|line| Failure::new(Exit::Usage, line))?;
     keep_from_others();
     let filter = log::start(&args)?;
-    if let Some(path) = args.file.log_from.clone() {
-        tokio::spawn(super::config::follow(path, filter));
-    }
+    let FileArgs { config: file, log_from } = args.file.clone();
+    let filter = log_from.is_some().then_some(filter);
     let until_stdin_closes = args.until_stdin_closes;
     args.memory_mb = args.memory_mb.or_else(|| Some(server::default_memory_mb(1)));
     let config = ServeConfig::new(args).map_err(|error| Failure::new(Exit::Failed, error.to_string()))?;
+    if let Some(path) = log_from.or(file.map(PathBuf::from).filter(|path| path.is_file())) {
+        tokio::spawn(super::config::follow(path, filter, config.refuses_file.clone()));
+    }
     let has_keys = config.tls_dir.is_some() || config.sqs.files != SqsFiles::default();
     if has_keys || config.main_memory.is_some() || config.credentials != Secret::default() {
         // A core dump would have the key and the secrets in it. Lowering a limit cannot fail.
@@ -65,12 +67,7 @@ async fn wait_for_previous_process(config: &ServeConfig) {
         return;
     }
     directory.wait(|line| tracing::info!("{line}")).await;
-    let addresses = [&config.listen_client, &config.listen_peer]
-        .into_iter()
-        .chain(&config.listen_http)
-        .chain(&config.listen_metrics)
-        .chain(&config.sqs.listen_sqs);
-    let addresses: Vec<&str> = addresses.map(|address| address.as_str()).collect();
+    let addresses: Vec<&str> = config.listening().map(|address| address.as_str()).collect();
     let is_taken =
         |address: &&str| TcpListener::bind(*address).is_err_and(|error| error.kind() == ErrorKind::AddrInUse);
     directory_lock::wait_for_ports(|| !addresses.iter().any(is_taken)).await;

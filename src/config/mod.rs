@@ -17,6 +17,8 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::str::FromStr;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use trine_core::ids::NodeId;
 use trine_core::node::Roster;
@@ -437,6 +439,8 @@ pub struct ServeConfig {
     pub credentials: Secret,
     /// Whether that secret was given, but empty: most likely a variable that was meant to have one.
     pub has_empty_secret: bool,
+    /// Whether the settings file has a mistake now, so that the node would not start again.
+    pub refuses_file: Arc<AtomicBool>,
     /// File or directory with the node's certificates; None if it has none.
     pub tls_dir: Option<PathBuf>,
     /// Whether connections between nodes use TLS.
@@ -505,6 +509,7 @@ impl ServeConfig {
             memory_mb: args.memory_mb.unwrap_or(MEMORY_MB_DEFAULT),
             memory_reserve_mb: args.memory_reserve_mb,
             has_empty_secret: credentials == Some(Secret::default()),
+            refuses_file: Arc::default(),
             credentials: credentials.unwrap_or_default(),
             tls_dir: args.tls_dir,
             tls_peer: args.tls_peer.unwrap_or(tls_default),
@@ -542,11 +547,8 @@ impl ServeConfig {
                 }
             }
         }
-        if !(1..=limits::GROUPS_MAX).contains(&self.groups) {
-            return fail(format!("--groups {} is out of range: expected 1 to {}", self.groups, limits::GROUPS_MAX));
-        }
-        if self.replicas == 0 {
-            return fail("--replicas 0 is out of range: expected 1 or more; 3 survive the loss of one node".into());
+        for (flag, count) in [("groups", self.groups), ("replicas", self.replicas)] {
+            check_count(flag, count).or_else(|why| fail(format!("--{flag} {why}")))?;
         }
         let bytes = self.credentials.reveal().len();
         if bytes > limits::CREDENTIALS_BYTES_MAX {
@@ -578,6 +580,12 @@ impl ServeConfig {
         Ok(())
     }
 
+    /// All addresses on which the node listens.
+    pub fn listening(&self) -> impl Iterator<Item = &Address> {
+        let others = self.listen_http.iter().chain(&self.listen_metrics).chain(&self.sqs.listen_sqs);
+        [&self.listen_client, &self.listen_peer].into_iter().chain(others)
+    }
+
     /// Whether clients of SQS use TLS.
     pub fn tls_sqs(&self) -> TlsMode {
         if self.sqs.files.sqs_certificate.is_some() { TlsMode::Demand } else { self.tls_http }
@@ -601,6 +609,17 @@ impl ServeConfig {
     /// The list of nodes with which the cluster starts. A node that joins uses it to find the cluster.
     pub fn roster(&self) -> Roster {
         roster_of(&self.members, self.replicas)
+    }
+}
+
+/// Checks the ranges that clap does not, because these flags end with another exit code than clap's.
+pub(crate) fn check_count(flag: &str, count: u32) -> Result<(), String> {
+    match flag {
+        "groups" if !(1..=limits::GROUPS_MAX).contains(&count) => {
+            Err(format!("{count} is out of range: expected 1 to {}", limits::GROUPS_MAX))
+        }
+        "replicas" if count == 0 => Err("0 is out of range: expected 1 or more; 3 survive the loss of one node".into()),
+        _ => Ok(()),
     }
 }
 

@@ -48,6 +48,7 @@ pub use error::ServeError;
 pub use ports::CannotListen;
 pub use process::execute_again;
 pub(crate) use process::program;
+pub(crate) use replicas::redis_server;
 pub(crate) use room::default_memory_mb;
 pub use run::run;
 pub(crate) use run::{STOP_MAX, read_protection};

@@ -89,7 +89,7 @@ impl SharedResources {
 }
 
 /// The Redis that `--main-memory` names, if it is given.
-pub(super) fn redis_server(config: &ServeConfig, cluster_id: u64) -> Result<Option<redis::Server>, ServeError> {
+pub(crate) fn redis_server(config: &ServeConfig, cluster_id: u64) -> Result<Option<redis::Server>, ServeError> {
     let Some(url) = &config.main_memory else { return Ok(None) };
     let authority = config.main_memory_ca.as_ref().map(std::fs::read).transpose();
     let authority = authority.map_err(|error| ServeError::MainMemory(format!("--main-memory-ca: {error}")))?;

@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
@@ -23,11 +24,15 @@ const WARN_EVERY: Duration = Duration::from_secs(3_600);
 const EMPTY_SECRET: &str =
     "asks for no secret, because TRINE_CREDENTIALS or --credentials is empty: set it, or leave it out";
 
+/// Every client sees a notice, so the mistake itself, which may quote a value, is only in the log.
+const REFUSED_FILE: &str = "has refused its settings file, and would not start with it: its log names the mistake";
+
 #[derive(Clone, Debug, Default)]
 pub(super) struct Protection {
     warning: Option<String>,
     has_certificate: bool,
     has_empty_secret: bool,
+    refuses_file: Arc<AtomicBool>,
     tls: Tls,
     access: Option<Arc<Access>>,
     outbox: Outbox,
@@ -44,6 +49,7 @@ impl Protection {
             warning: warning(config, &bound),
             has_certificate: config.tls_dir.is_some(),
             has_empty_secret: config.has_empty_secret,
+            refuses_file: Arc::clone(&config.refuses_file),
             tls: tls.clone(),
             access: Some(Arc::clone(access)),
             outbox: outbox.clone(),
@@ -63,6 +69,7 @@ impl Protection {
             self.tls.complaint().map(|why| format!("has refused its certificates, and keeps those before them: {why}")),
             public.map(|why| format!("cannot use the files of --sqs-certificate: {why}")),
             self.has_empty_secret.then(|| EMPTY_SECRET.to_owned()),
+            self.refuses_file.load(Ordering::Relaxed).then(|| REFUSED_FILE.to_owned()),
         ];
         Security {
             notices: notices.into_iter().flatten().collect(),

@@ -35,7 +35,13 @@ fn a_flag_beats_a_variable_which_beats_the_file() {
         let row = rows.iter().find(|row| row["key"] == key).unwrap();
         assert_eq!((&row["values"], &row["origin"]), (&json!([value]), &json!(origin)), "{key}");
     }
-    for (flag, code) in [("--node=b", 1), ("--access=missing.toml", 1), ("--access-keys=keys", 2)] {
+    for (flag, code) in [
+        ("--node=b", 1),
+        ("--access=missing.toml", 1),
+        ("--access-keys=keys", 2),
+        ("--main-memory=host", 1),
+        ("--listen-metrics=h:3", 1),
+    ] {
         assert_eq!(check(flag).status.code(), Some(code), "{flag}");
     }
     assert!(!folder.path().join("data").exists());
@@ -56,6 +62,10 @@ async fn a_running_node_follows_the_log_filter_of_its_file() {
                 async || std::fs::read_to_string(sandbox.folder().join(log)).ok().filter(|it| it.contains(words));
             wait::until(words, WITHIN, read).await
         };
+        let doctor_objects = || {
+            let output = command(TRINE).args(["doctor", "--endpoints", &sandbox.endpoints(&[1])]).output().unwrap();
+            String::from_utf8_lossy(&output.stdout).contains("[settings]: node1 has refused its settings file")
+        };
         save("log = 'warn'");
         let _node = if is_up {
             sandbox.up(&["--config", "a.toml"])
@@ -65,7 +75,9 @@ async fn a_running_node_follows_the_log_filter_of_its_file() {
         sandbox.ready(&[1]).await;
         save("lgo = 'info'");
         assert!(!logged("line 2: `lgo` is no setting").await.contains("INFO"));
+        assert!(doctor_objects());
         save("log = 'info'\ncache-mb = 5");
         logged("`cache-mb` has changed").await;
+        assert!(!doctor_objects());
     }
 }

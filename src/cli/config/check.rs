@@ -1,12 +1,13 @@
 //! `trine config check`: reads settings as a start does, and shows each value with its origin.
 
+use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::path::PathBuf;
 
 use clap::{Arg, ArgMatches, Args, Command, FromArgMatches, Subcommand};
 use serde::Serialize;
 
-use crate::cli::{Exit, Failure, layout, log, print, print_prose};
+use crate::cli::{Exit, Failure, layout, log, print, print_error, print_prose};
 use crate::config::{ServeArgs, ServeConfig};
 use crate::server;
 
@@ -79,14 +80,27 @@ impl ConfigCommand {
         if command.get_name() == "serve" {
             let args = ServeArgs::from_arg_matches(&matches).map_err(refused)?;
             log::check(&args.log_filter).map_err(wrong)?;
-            let failed = |why: String| Failure::new(Exit::Failed, why);
-            let config = ServeConfig::new(args).map_err(|error| failed(error.to_string()))?;
-            server::read_protection(&config).map_err(|error| failed(error.to_string()))?;
+            check_node(args).map_err(|error| Failure::new(Exit::Failed, error.to_string()))?;
+        }
+        if file.entries.is_empty() {
+            print_error(&format!("{} sets nothing", file.path.display()));
         }
         if !json {
             print_prose(&format!("\n`trine {command}` accepts these settings\n"))?;
         }
         Ok(Exit::Done)
+    }
+}
+
+/// Finds what a start would refuse, as far as that needs no socket and no data directory.
+fn check_node(args: ServeArgs) -> Result<(), Box<dyn std::error::Error>> {
+    let config = ServeConfig::new(args)?;
+    server::read_protection(&config)?;
+    server::redis_server(&config, config.cluster_id.unwrap_or_default())?;
+    let mut seen = BTreeSet::new();
+    match config.listening().find(|address| address.port() != 0 && !seen.insert(*address)) {
+        Some(address) => Err(format!("the node would listen twice on {address}: each port needs its own").into()),
+        None => Ok(()),
     }
 }
 

@@ -23,6 +23,7 @@ const FILE_BYTES_MAX: u64 = 1024 * 1024;
 /// Flags that a file must not have, each with the reason.
 const NOT_IN_A_FILE: [(&str, &str); 2] =
     [("config", "a file cannot name another one"), ("fresh", "it would delete the data at every start")];
+const EMPTY: &str = "the value is empty: give one, or remove the line";
 
 /// A settings file whose syntax is right.
 #[derive(Debug)]
@@ -56,7 +57,8 @@ impl SettingsFile {
         let mut file = Self { path: path.to_owned(), entries: Vec::new() };
         let table = DeTable::parse(text).map_err(|error| {
             let why = format!("{}. Expected TOML, such as `cache-mb = 512` or `log = \"info\"`", error.message());
-            file.at(line_of(error.span().map_or(0, |span| span.start)), &why)
+            let line = line_of(error.span().map_or(0, |span| span.start));
+            file.at(line, &(why + text.lines().nth(line - 1).map_or("", pasted)))
         })?;
         for (key, value) in table.get_ref() {
             let (line, key) = (line_of(key.span().start), key.get_ref().to_string());
@@ -140,6 +142,12 @@ impl Entry {
     }
 }
 
+/// A hint for a line from a web page or a word processor, whose mistake nobody can see.
+fn pasted(line: &str) -> &'static str {
+    let is_odd = |letter: char| !letter.is_ascii() && (letter.is_whitespace() || "\u{200b}‘’“”".contains(letter));
+    if line.contains(is_odd) { ". The line has a space or a quote that is not ASCII: type it again" } else { "" }
+}
+
 fn spelled(key: &str) -> String {
     key.to_ascii_lowercase().replace('_', "-").trim_start_matches("--").trim_start_matches("trine-").to_owned()
 }
@@ -168,8 +176,11 @@ fn unknown(entry: &Entry, command: &Command) -> String {
 
 /// Runs the flag's own parser on a value.
 fn check(argument: &Arg, value: &str) -> Result<(), String> {
-    if argument.get_long() == Some("log") {
-        return crate::cli::log::check(value);
+    match (argument.get_long(), value.parse()) {
+        (Some("log"), _) if value.trim().is_empty() => return Err(EMPTY.to_owned()),
+        (Some("log"), _) => return crate::cli::log::check(value),
+        (Some(flag), Ok(count)) => crate::config::check_count(flag, count)?,
+        _ => {}
     }
     let parser = argument.get_value_parser().clone();
     let alone = Arg::new("value").value_parser(parser).value_delimiter(argument.get_value_delimiter());
@@ -180,7 +191,7 @@ fn check(argument: &Arg, value: &str) -> Result<(), String> {
             format!("expected a whole number without a unit, not '{value}'")
         }
         Some(why) => why.to_string(),
-        None if possible.is_empty() => "the value is empty: give one, or remove the line".to_owned(),
+        None if possible.is_empty() => EMPTY.to_owned(),
         None => format!("expected one of {}, not '{value}'", possible.join(", ")),
     })
 }

@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use crate::cli::log::LogFilter;
@@ -13,18 +15,21 @@ const LOOK_EVERY: Duration = Duration::from_secs(2);
 
 type Values = BTreeMap<String, Vec<String>>;
 
-/// Runs for ever.
-pub(in crate::cli) async fn follow(path: PathBuf, mut filter: LogFilter) {
+/// Runs for ever. There is no filter to change if a flag or a variable sets it.
+pub(in crate::cli) async fn follow(path: PathBuf, mut filter: Option<LogFilter>, is_refused: Arc<AtomicBool>) {
     let (mut last, mut last_good) = (None, None::<Values>);
     loop {
         let path = path.clone();
         // This fails only if the runtime shuts down.
         let Ok(now) = tokio::task::spawn_blocking(move || read(&path)).await else { return };
+        is_refused.store(now.is_err(), Ordering::Relaxed);
         match &now {
             _ if last.as_ref() == Some(&now) => {}
             Err(why) => tracing::warn!("{why}. The node keeps its settings; mend the file before the next start"),
             Ok(values) => {
-                filter.change(values.get("log").and_then(|values| values.first()).map_or("info", String::as_str));
+                if let Some(filter) = &mut filter {
+                    filter.change(values.get("log").and_then(|values| values.first()).map_or("info", String::as_str));
+                }
                 if let Some(before) = last_good.replace(values.clone()) {
                     let keys = BTreeSet::from_iter(before.keys().chain(values.keys()));
                     for key in keys.into_iter().filter(|key| *key != "log" && before.get(*key) != values.get(*key)) {

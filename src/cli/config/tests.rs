@@ -49,6 +49,9 @@ fn a_mistake_has_its_line_and_what_would_be_right() {
         ("GROUPS = 3", "as `groups` in line 1"),
         ("config = 'x'", "only a flag"),
         ("log = 'trine=loud'", "expected off"),
+        ("log = ''", "empty"),
+        ("replicas = 0", "1 or more"),
+        ("node =\u{a0}'a'", "not ASCII"),
         ("credentials = hunter2", "Expected TOML"),
     ] {
         let error = read(format!("groups = 3\n\n{line}\n"), &[]).unwrap_err();
