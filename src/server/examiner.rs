@@ -37,6 +37,13 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+fn age_limit_ms(every_ms: u64) -> u64 {
+    match every_ms {
+        0 => BACKUP_AGE_MS_DEFAULT,
+        _ => every_ms.saturating_mul(2).saturating_add(BACKUP_GRACE_MS),
+    }
+}
+
 /// Runs a sync, and records its time.
 pub(super) fn time_sync<T>(sync: impl FnOnce() -> T) -> T {
     let began_us = clock::mono_us();
@@ -99,17 +106,18 @@ impl Examiner {
 
     fn backup(&self) -> Option<BackupAge> {
         let LastBackup { at_ms, every_ms } = (*locked(&self.last_backup))?;
-        let limit_ms = match every_ms {
-            0 => BACKUP_AGE_MS_DEFAULT,
-            _ => every_ms.saturating_mul(2).saturating_add(BACKUP_GRACE_MS),
-        };
         // A note from a clock that was far ahead must not pass for a new one.
-        Some(BackupAge { age_ms: clock::wall_ms().abs_diff(at_ms), limit_ms })
+        Some(BackupAge { age_ms: clock::wall_ms().abs_diff(at_ms), limit_ms: age_limit_ms(every_ms) })
     }
 
     /// If the disk fails, the note still counts until the node stops.
     pub(super) async fn note_backup(&self, noted: &NoteBackup) -> Result<(), Error> {
-        let note = LastBackup { at_ms: clock::wall_ms(), every_ms: noted.every_ms };
+        let every_ms = match *locked(&self.last_backup) {
+            // A backup by hand must not make the next weekly one overdue.
+            Some(last) if noted.every_ms == 0 && age_limit_ms(last.every_ms) > BACKUP_AGE_MS_DEFAULT => last.every_ms,
+            _ => noted.every_ms,
+        };
+        let note = LastBackup { at_ms: clock::wall_ms(), every_ms };
         *locked(&self.last_backup) = Some(note);
         let data_dir = self.data_dir.clone();
         let keep = async {

@@ -78,6 +78,7 @@ async fn age_and_gzip_open_our_backups_and_we_open_theirs() {
     for script in [
         "age -d -i a ours | gzip -d >plain; trine backup --verify plain",
         "trine restore --check ours --identity c --identity b",
+        "cat a | trine restore --check ours --identity -",
         "gzip <plain | trine backup --verify -",
         "age -e -i c <plain | trine backup --verify - --identity c",
         "gzip <plain | age -e -a -i c | trine restore --rehearse - --identity c",
@@ -91,6 +92,8 @@ async fn age_and_gzip_open_our_backups_and_we_open_theirs() {
     assert!(!run(sandbox, "trine backup new --recipients-file a", 2, "a public key").contains("SECRET"));
     run(sandbox, "trine backup new --recipients-file /dev/null", 2, "has no key");
     assert!(!run(sandbox, "trine backup new --recipients-file $(tail -1 a)", 2, "name of a file").contains("SECRET"));
+    run(sandbox, "trine backup --every 1h all --recipients-file <(cat public)", 2, "a regular file");
+    run(sandbox, "trine backup plain.age", 0, "not encrypted");
     run(sandbox, "mkfifo pipe; trine backup --force pipe", 1, "`-` for standard output");
     run(sandbox, "ln -s /proc/self/fd/1 out; trine backup --force out", 1, "`-` for standard output");
     run(sandbox, "trine backup - | true", 1, "left before the end");
@@ -115,6 +118,7 @@ async fn a_directory_keeps_the_newest_backups_and_the_rhythm_whatever_the_clock_
     let left = Vec::from_iter(left.iter().map(|name| name.get(..12).unwrap_or(name)));
     assert_eq!(left, ["notes", "trine-000002", "trine-000005", "trine-000006"]);
     run(sandbox, "trine backup --verify all", 0, "all/trine-000006-");
+    run(sandbox, "umask 022; trine backup --keep 1 own; stat -c %A own/*", 0, "-rw-r-----");
 }
 
 #[tokio::test]
@@ -144,6 +148,9 @@ fn a_scheduler_waits_for_its_cluster_and_takes_a_new_certificate() {
     assert!(files(sandbox, "all").iter().filter(|name| name.ends_with(".bak.gz")).count() >= 2);
     let knows_period = || (gauge(sandbox, "trine_backup_age_limit_seconds") == 602.0).then_some(());
     wait::until_blocking("a limit of two periods and 10 minutes", SOON, knows_period);
+    drop(scheduler);
+    run(sandbox, "export TRINE_TLS_DIR=saver.pem; trine backup weekly --period 7d; trine backup by-hand", 0, "");
+    run(sandbox, "trine doctor --tls-dir saver.pem --bundle - || true", 0, "\"limit_ms\": 1210200000");
 }
 
 #[tokio::test]
@@ -166,7 +173,7 @@ async fn a_full_disk_costs_no_good_backup() {
     let Cluster { sandbox, .. } = &filled().await;
     let disk = SmallDisk::mount(&sandbox.folder().join("all"), 1024 * 1024);
     let backup = "TMPDIR=missing trine backup --keep 1 all";
-    run(sandbox, backup, 0, "");
+    run(sandbox, &format!("chown 4711 all; {backup}; stat -c 'owner %u' all/.trine.lock"), 0, "owner 4711");
     disk.fill();
     let before = files(sandbox, "all");
     run(sandbox, backup, 1, "No space left");

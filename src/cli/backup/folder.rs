@@ -9,6 +9,7 @@
 //! does not: a clock may jump. A file with any other name is never touched.
 
 use std::fs::{self, File};
+use std::os::unix::fs::{MetadataExt, fchown};
 use std::path::{Path, PathBuf};
 use std::{fmt, io};
 
@@ -67,6 +68,10 @@ pub(super) async fn lock(folder: &Path) -> Result<File, Failure> {
     fs::create_dir_all(folder).map_err(|error| unusable(folder, &error))?;
     let path = folder.join(".trine.lock");
     let unlockable = |error| unusable(&path, &error);
+    if let (Ok(new), Ok(owner)) = (File::create_new(&path), folder.metadata()) {
+        // One run by root must not lock the directory's owner out. Other users cannot give a file away.
+        let _ = fchown(new, Some(owner.uid()), Some(owner.gid()));
+    }
     let file = File::options().append(true).create(true).open(&path).map_err(unlockable)?;
     let mut has_said = false;
     while !lock_file(&file, false).map_err(unlockable)? {

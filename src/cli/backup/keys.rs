@@ -16,7 +16,7 @@ use trine_protocol::saved;
 
 use crate::cli::{Exit, Failure};
 
-use super::unusable;
+use super::{is_stream, unusable};
 
 const PUBLIC_EXPECTED: &str = "expected a public key such as age1..., which `age-keygen -y KEY_FILE` prints";
 const PRIVATE_EXPECTED: &str = "expected the file that `age-keygen` writes, with a line AGE-SECRET-KEY-...";
@@ -119,6 +119,7 @@ fn keys_in(file: &Path, expected: &str) -> Result<Vec<String>, Failure> {
             "each of --identity and --recipients-file takes the name of a file, and not the key itself",
         ));
     }
+    let file = if is_stream(file) { Path::new("/dev/stdin") } else { file };
     let bytes = saved::decoded(std::fs::read(file).map_err(|error| unusable(file, &error))?);
     let text = saved::visible(&String::from_utf8_lossy(&bytes));
     let keys = Vec::from_iter(text.lines().filter(|line| !line.starts_with('#')).map(str::to_owned));

@@ -39,9 +39,13 @@ pub(super) async fn to_file(args: &BackupArgs) -> Result<Exit, Failure> {
         let line = format!("{} is a pipe or a device: name a file, or `-` for standard output", path.display());
         return Err(Failure::new(Exit::Failed, line));
     }
+    let recipients = args.recipients()?;
+    if recipients.is_empty() && path.extension().is_some_and(|extension| extension == "age") {
+        print_error(&format!("{} is not encrypted, in spite of its name: add --recipient", path.display()));
+    }
     let unwritable = |error| unusable(path, &error);
     let (partial, file) = Partial::create(path, args.force).map_err(unwritable)?;
-    let made = make(args, args.recipients()?, file, partial.folder()).await?;
+    let made = make(args, recipients, file, partial.folder()).await?;
     if args.data_dir.is_empty() && !made.backup.summary.stale.is_empty() && path.exists() {
         let line =
             format!("a group has no leader, and {} may be newer than its replicas: name another file", path.display());
@@ -147,7 +151,7 @@ impl Made {
         if client.status().await?.cluster_id != self.backup.header.cluster_id {
             return Err(Failure::new(Exit::Refused, "another cluster answers at --endpoints now"));
         }
-        match ask(&client, NoteBackup { every_ms: args.every.unwrap_or(0) }).await {
+        match ask(&client, NoteBackup { every_ms: args.every.or(args.period).unwrap_or(0) }).await {
             // Older nodes do not watch the age of backups.
             Err(error) if error.code != ErrorCode::UnknownCommand => Err(error.into()),
             _ => Ok(()),

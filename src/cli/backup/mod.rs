@@ -63,6 +63,10 @@ pub(super) struct BackupArgs {
     /// Add a compressed backup to the directory, and then delete all but this many good ones of the cluster.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..), conflicts_with_all = ["force", "data_dir"])]
     keep: Option<u32>,
+    /// The interval at which cron or a CronJob runs this command, such as 7d, so that the nodes know when a backup is
+    /// overdue.
+    #[arg(long, value_name = "TIME", value_parser = duration::within::<u64>(EVERY_MS), conflicts_with_all = ["every", "verify", "data_dir"])]
+    period: Option<u64>,
     /// Compress the backup with gzip.
     #[arg(long)]
     compress: bool,

@@ -22,6 +22,8 @@ const RETRY_MS_MIN: u64 = 2_000;
 const RETRY_MS_MAX: u64 = 600_000;
 /// Attempts in a period while backups are incomplete. Each copies the whole of a cluster that lacks a node.
 const INCOMPLETE_PER_PERIOD: u64 = 4;
+/// A backup has all data, so only its owner and its group may read it.
+const FILE_MODE: u32 = 0o660;
 
 pub(super) async fn run(args: &BackupArgs) -> Result<Exit, Failure> {
     if is_stream(&args.file) {
@@ -50,6 +52,10 @@ pub(super) async fn run(args: &BackupArgs) -> Result<Exit, Failure> {
 /// Returns only if the settings are wrong from the start: an operator still watches then.
 async fn repeat(args: &BackupArgs, every_ms: u64) -> Result<Exit, Failure> {
     args.recipients()?;
+    if let Some(pipe) = args.recipients_file.iter().find(|file| !file.is_file()) {
+        let line = format!("--every reads {} for each backup: name a regular file, or use --recipient", pipe.display());
+        return Err(Failure::new(Exit::Usage, line));
+    }
     args.client.way(Vec::new())?;
     drop(folder::lock(&args.file).await?);
     let mut retry_ms = RETRY_MS_MIN;
@@ -100,7 +106,7 @@ async fn add(args: &BackupArgs) -> Result<Exit, Failure> {
     let is_encrypted = !recipients.is_empty();
     let begun = Timestamp::from_second(clock::wall_seconds() as i64).unwrap_or_default();
     // The name is always the same, so the next backup overwrites what a killed one has left.
-    let (partial, file) = Partial::create(&args.file.join(".trine"), true).map_err(unwritable)?;
+    let (partial, file) = Partial::with_mode(&args.file.join(".trine"), true, FILE_MODE).map_err(unwritable)?;
     let made = make::make(args, recipients, file, &args.file).await?;
     let cluster_id = made.backup.header.cluster_id;
     let mut names = folder::list(&args.file)?;

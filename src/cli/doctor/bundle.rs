@@ -14,17 +14,21 @@ use crate::clock;
 
 use super::Visit;
 
-/// Adds the evidence to the object of `--json`, and returns the name of the file. Replaces no file.
-pub(super) fn write(path: Option<PathBuf>, mut object: Value, visit: &Visit) -> Result<String, Failure> {
+/// Adds the evidence to the object of `--json`.
+pub(super) fn with_evidence(mut object: Value, visit: &Visit) -> Value {
     let nodes = visit.answers.iter().map(|(node, answer)| {
         let error = answer.as_ref().err().map(ToString::to_string);
         json!({ "node": node, "error": error, "status": answer.as_ref().ok(), "vitals": visit.vitals.get(node) })
     });
-    let now_ms = clock::wall_ms();
     object["version"] = env!("CARGO_PKG_VERSION").into();
-    object["at_ms"] = now_ms.into();
+    object["at_ms"] = clock::wall_ms().into();
     object["nodes"] = nodes.collect();
-    let path = path.unwrap_or_else(|| format!("trine-doctor-{now_ms}.json").into());
+    object
+}
+
+/// Returns the name of the file. Replaces no file.
+pub(super) fn write(path: Option<PathBuf>, object: &Value) -> Result<String, Failure> {
+    let path = path.unwrap_or_else(|| format!("trine-doctor-{}.json", object["at_ms"]).into());
     let file = File::options().write(true).create_new(true).mode(0o600).open(&path);
     file.and_then(|mut file| file.write_all(format!("{object:#}\n").as_bytes())).map_err(|error| {
         let hint = if error.kind() == ErrorKind::AlreadyExists { "; name a file that does not exist yet" } else { "" };

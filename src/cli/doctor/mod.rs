@@ -20,7 +20,7 @@ use crate::findings::{Check, Finding, Severity};
 use crate::printable::escaped;
 
 use super::client::ClientArgs;
-use super::{Exit, Failure, duration};
+use super::{Exit, Failure, duration, print};
 
 use visit::Visit;
 
@@ -32,7 +32,7 @@ const EXIT_CODES: &str = "Exit codes:
 #[derive(Debug, Args)]
 #[command(after_help = EXIT_CODES)]
 pub(super) struct DoctorArgs {
-    /// Also write a file for support, without secrets and bodies; by default trine-doctor-TIME.json.
+    /// Also write a file for support, without secrets and bodies; by default trine-doctor-TIME.json. With -, print only that file.
     #[arg(long, value_name = "FILE")]
     bundle: Option<Option<PathBuf>>,
     /// Leave out the findings of these checks.
@@ -66,19 +66,24 @@ pub(super) async fn run(args: DoctorArgs) -> Result<Exit, Failure> {
         "skipped": args.skip,
         "findings": visit.findings,
     });
+    let exit = match worst {
+        None => Exit::Done,
+        Some(Severity::Problem) => Exit::NotDone,
+        Some(Severity::Warning | Severity::Unchecked) => Exit::Incomplete,
+    };
+    if args.bundle == Some(Some("-".into())) {
+        return print(format!("{:#}\n", bundle::with_evidence(object, &visit)).as_bytes()).map(|()| exit);
+    }
     let mut text = visit.findings.iter().map(paragraph).collect::<String>() + &summary(&visit);
-    let written = args.bundle.map(|path| bundle::write(path, object.clone(), &visit)).transpose();
+    let written =
+        args.bundle.map(|path| bundle::write(path, &bundle::with_evidence(object.clone(), &visit))).transpose();
     if let Ok(Some(path)) = &written {
         text += &format!("\nwrote {}", escaped(path));
         object["bundle"] = path.as_str().into();
     }
     args.client.answer_lines(text, &object)?;
     written?;
-    Ok(match worst {
-        None => Exit::Done,
-        Some(Severity::Problem) => Exit::NotDone,
-        Some(Severity::Warning | Severity::Unchecked) => Exit::Incomplete,
-    })
+    Ok(exit)
 }
 
 fn paragraph(Finding { severity, check, text, advice }: &Finding) -> String {

@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::io;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use crate::lock::lock_file;
@@ -20,6 +21,14 @@ impl Partial {
     /// # Errors
     /// `AlreadyExists`, or any disk error.
     pub fn create(path: &Path, force: bool) -> io::Result<(Self, File)> {
+        Self::with_mode(path, force, 0o666)
+    }
+
+    /// The same with these permissions, less the umask.
+    ///
+    /// # Errors
+    /// As [`Self::create`].
+    pub fn with_mode(path: &Path, force: bool, mode: u32) -> io::Result<(Self, File)> {
         if !force && fs::symlink_metadata(path).is_ok() {
             let what = format!("{} exists already; use --force to replace it", path.display());
             return Err(io::Error::new(io::ErrorKind::AlreadyExists, what));
@@ -27,7 +36,7 @@ impl Partial {
         let mut name = path.file_name().unwrap_or_default().to_owned();
         name.push(".partial");
         let partial = path.with_file_name(name);
-        let file = File::options().read(true).write(true).create(true).truncate(false).open(&partial)?;
+        let file = File::options().read(true).write(true).create(true).truncate(false).mode(mode).open(&partial)?;
         if !lock_file(&file, false)? {
             let what = format!("another backup is writing {}", partial.display());
             return Err(io::Error::new(io::ErrorKind::ResourceBusy, what));
