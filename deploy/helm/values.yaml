@@ -58,7 +58,7 @@ tls:
     issuerRef: {}
     # Identities that get a certificate, each in the Secret NAME-client-IDENTITY-tls.
     clients: []
-    # More names under which HTTP clients reach the nodes.
+    # More names or IP addresses under which HTTP clients reach the nodes.
     hosts: []
 
 access:
@@ -79,6 +79,8 @@ monitoring:
 backup:
   enabled: false
   schedule: "0 */6 * * *"
+  # The longest gap of that schedule, such as 7d. A backup is overdue after two of them; by default, after 26 hours.
+  period: ""
   keep: 14
   # Public keys (age1...) for which each backup is encrypted.
   recipients: []

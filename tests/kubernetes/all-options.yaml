@@ -19,12 +19,13 @@ tls:
   nodes: 5
   client: accept
   http: "off"
-  certManager: {clients: [billing], hosts: [queues.example]}
+  certManager: {clients: [billing], hosts: [queues.example, 192.0.2.1]}
 access: {secret: access, keys: true}
 monitoring: {enabled: true, labels: {release: prometheus}, interval: 15s, disabledAlerts: [TrineDiskHangs]}
 backup:
   enabled: true
   schedule: "@hourly"
+  period: 1h
   keep: 48
   recipients: [age1first, age1second]
   deadlineSeconds: 3000

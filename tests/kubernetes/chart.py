@@ -15,6 +15,13 @@ VARIANTS: dict[str, Object] = {
     "no-options": {},
     "all-options": ALL,
     "trial": {"replicas": 1, "founders": 1, "resources": None},
+    # YAML reads a key whose lines are all comments as null.
+    "nulls": {
+        **dict.fromkeys(["settings", "podLabels", "podAnnotations", "affinity", "nodeSelector", "extraEnv"]),
+        "tls": {"enabled": True, "certManager": dict.fromkeys(["clients", "hosts", "issuerRef"])},
+        "monitoring": {"enabled": True, "labels": None, "disabledAlerts": None},
+        "restore": {"claim": "backups", "file": "last"},
+    },
     "own-issuer": {"tls": {"enabled": True, "certManager": {"issuerRef": {"kind": "ClusterIssuer", "name": "company"}}}},
     "own-secrets": {"tls": {"enabled": True, "certManager": {"enabled": False}}, "backup": {"enabled": True, "claim": "mine"}},
     "recover": {**ALL, "recover": {"claim": "last"}},
@@ -34,6 +41,7 @@ MISTAKES: list[tuple[Object, str]] = [
     ({"restore": {"file": "last"}}, "restore.claim"),
     ({"settings": {"memory-mb": 64}}, "the chart sets that flag"),
     ({"resources": {"limits": {"memory": "512M"}}}, "at least twice memoryMb, 512Mi"),
+    ({"resources": {"limits": {"memory": "2GB"}}}, "such as 2Gi"),
     ({"fullnameOverride": "a" * 46}, "up to 44"),
 ]
 CUSTOM_KINDS = {"cert-manager.io": ["Certificate", "Issuer"], "monitoring.coreos.com": ["ServiceMonitor", "PrometheusRule"]}
@@ -117,6 +125,14 @@ class Chart(unittest.TestCase):
     def test_settings_keep_their_types(self) -> None:
         written = tomllib.loads(of_kind("ConfigMap", render(ALL))[0]["data"]["trine.toml"])
         self.assertEqual(json.dumps(written, sort_keys=True), json.dumps(ALL["settings"], sort_keys=True))
+
+    def test_jobs_get_the_annotations_of_pods(self) -> None:
+        [job] = of_kind("Job", render(VARIANTS["recover"]))
+        self.assertEqual(job["spec"]["template"]["metadata"]["annotations"], ALL["podAnnotations"])
+
+    def test_an_ip_address_is_no_dns_name(self) -> None:
+        [node] = [it["spec"] for it in of_kind("Certificate", render(ALL)) if it["metadata"]["name"].endswith("node0")]
+        self.assertEqual((node["dnsNames"][-1], node["ipAddresses"]), ("queues.example", ["192.0.2.1"]))
 
     def test_memory_follows_the_flag(self) -> None:
         resources = node_pod({"memoryMb": 100})["spec"]["containers"][0]["resources"]

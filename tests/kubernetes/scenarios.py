@@ -4,6 +4,7 @@ import argparse
 import os
 import re
 import shutil
+import subprocess
 import sys
 import tempfile
 import time
@@ -95,7 +96,7 @@ def update_without_pod_0(release: Release) -> None:
 
 def back_up(release: Release, *recipients: str) -> Path:
     with step("the Job of the CronJob backs up"):
-        release.set(backup={"enabled": True, "schedule": "@yearly", "recipients": recipients})
+        release.set(backup={"enabled": True, "schedule": "@yearly", "period": "366d", "recipients": recipients})
         kubectl("create job now --from=cronjob/trine-backup")
         log = release.log_of_job("now")
         [file] = [file for file in release.volume("trine-backup").iterdir() if file.name in log]
@@ -179,6 +180,9 @@ def secure(release: Release) -> None:
             release.lose_volumes(1)
             release.wait_for_nodes(3, running_min=2)
         back_up(release)
+    with step("take a backup out of a pod"):
+        copy = subprocess.check_output(["kubectl", "exec", "trine-0", "--", "trine", "backup", "-", "--compress"])
+        subprocess.run(["kubectl", "exec", "-i", "trine-1", "--", "trine", "backup", "--verify", "-"], input=copy, check=True)
 
 
 def trial(release: Release) -> None:

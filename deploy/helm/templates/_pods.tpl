@@ -10,6 +10,14 @@ securityContext: {{- toYaml .Values.podSecurityContext | nindent 2 }}
 {{- end }}
 {{- end }}
 
+{{/* Takes the root and a component. The annotations come last, so that more can follow. */}}
+{{- define "trine.podMetadata" -}}
+{{ $values := (first .).Values -}}
+labels: {{- merge (include "trine.selector" . | fromYaml) ($values.podLabels | default dict) | toYaml | nindent 2 }}
+annotations:
+  {{- with $values.podAnnotations }}{{ toYaml . | nindent 2 }}{{ end }}
+{{- end }}
+
 {{- define "trine.container" -}}
 image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
 imagePullPolicy: {{ .Values.image.pullPolicy }}
@@ -29,7 +37,8 @@ securityContext:
 {{ $term := eq $values.spread "required" | ternary $machine (dict "weight" 100 "podAffinityTerm" $machine) -}}
 {{ $apart := dict (print $values.spread "DuringSchedulingIgnoredDuringExecution") (list $term) -}}
 {{ $zones := dict "topologyKey" "topology.kubernetes.io/zone" "maxSkew" 1 "whenUnsatisfiable" "ScheduleAnyway" -}}
-affinity: {{- set (deepCopy $values.affinity) "podAntiAffinity" ($values.affinity.podAntiAffinity | default $apart) | toYaml | nindent 2 }}
+{{ $affinity := $values.affinity | default dict | deepCopy -}}
+affinity: {{- set $affinity "podAntiAffinity" ($affinity.podAntiAffinity | default $apart) | toYaml | nindent 2 }}
 topologySpreadConstraints:
   {{- range $values.topologySpreadConstraints | default (list $zones) }}
   {{- set (deepCopy .) "labelSelector" (.labelSelector | default $pods) | list | toYaml | nindent 2 }}

@@ -18,7 +18,7 @@ spec:
             onExitCodes: {operator: In, values: [7]}
       template:
         metadata:
-          labels: {{- merge (include "trine.selector" (list . "backup") | fromYaml) .Values.podLabels | toYaml | nindent 12 }}
+          {{- include "trine.podMetadata" (list . "backup") | nindent 10 }}
         spec:
           {{- include "trine.pod" . | nindent 10 }}
           automountServiceAccountToken: false
@@ -29,6 +29,9 @@ spec:
               args:
                 - backup
                 - --keep={{ int $backup.keep }}
+                {{- with $backup.period }}
+                - --period={{ . }}
+                {{- end }}
                 {{- range $backup.recipients }}
                 - --recipient={{ . }}
                 {{- end }}

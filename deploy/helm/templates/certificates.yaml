@@ -4,14 +4,18 @@
 {{- /* Releases that share an issuer must not accept each other's certificates. */}}
 {{- $cluster := printf "%s-%s.trine.internal" $name (sha256sum .Release.Namespace | trunc 16) }}
 {{- $short := print $name "." .Release.Namespace }}
-{{- $hosts := concat (list $name $short (print $short ".svc") (print $name "." (include "trine.domain" .)) "localhost") $manager.hosts }}
+{{- $hosts := list $name $short (print $short ".svc") (print $name "." (include "trine.domain" .)) "localhost" }}
+{{- $addresses := list }}
+{{- range $manager.hosts }}
+{{- if regexMatch "^[0-9.]+$|:" . }}{{ $addresses = append $addresses . }}{{ else }}{{ $hosts = append $hosts . }}{{ end }}
+{{- end }}
 
 {{- $owners := dict }}
 {{- range until (int .Values.tls.nodes) }}
 {{- $own := list (printf "node%d.%s" . $cluster) (include "trine.host" $ | replace "{}" (toString .)) }}
 {{- $_ := set $owners (print "node" .) (concat $own $hosts) }}
 {{- end }}
-{{- range concat $manager.clients (.Values.backup.enabled | ternary (list "backup") list) }}
+{{- range concat ($manager.clients | default list) (.Values.backup.enabled | ternary (list "backup") list) }}
 {{- $_ := set $owners (print "client-" .) (list (print . ".client." $cluster)) }}
 {{- end }}
 
@@ -23,6 +27,9 @@ metadata: {{- include "trine.metadata" (list $ (print "-" $owner) "tls") | ninde
 spec:
   secretName: {{ $name }}-{{ $owner }}-tls
   dnsNames: {{- toYaml $names | nindent 4 }}
+  {{- if and $addresses (hasPrefix "node" $owner) }}
+  ipAddresses: {{ toJson $addresses }}
+  {{- end }}
   subject:
     organizations: [trine]
   usages: [digital signature, client auth{{ if hasPrefix "node" $owner }}, server auth{{ end }}]

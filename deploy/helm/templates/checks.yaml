@@ -1,6 +1,7 @@
 {{- /* The rules about values that values.schema.json cannot state. This file renders no object. */}}
 {{- $name := include "trine.name" . }}
 {{- $replicas := int .Values.replicas }}
+{{- $settings := .Values.settings | default dict }}
 {{- $founders := int .Values.founders }}
 
 {{- /* The name of a CronJob has at most 52 characters. */}}
@@ -26,12 +27,12 @@
 {{- fail "a restore needs both restore.claim and restore.file" }}
 {{- end }}
 
-{{- if or .Values.settings.credentials (contains "@" (get .Values.settings "main-memory" | toString)) }}
+{{- if or $settings.credentials (contains "@" (get $settings "main-memory" | toString)) }}
 {{- fail "settings go into a ConfigMap, which is not secret: set TRINE_MAIN_MEMORY from a Secret with extraEnv, and use tls and access in place of credentials" }}
 {{- end }}
 {{- /* A new filter restarts no pod, so a wrong one would show only when a pod cannot start again. */}}
-{{- if hasKey .Values.settings "log" }}
-{{- range .Values.settings.log | toString | nospace | splitList "," }}
+{{- if hasKey $settings "log" }}
+{{- range $settings.log | toString | nospace | splitList "," }}
 {{- if not (regexMatch "^(?i)(.+=)?(off|error|warn|info|debug|trace)$" .) }}
 {{- fail (printf "settings.log has '%s': write LEVEL or TARGET=LEVEL in quotes, with off, error, warn, info, debug or trace" .) }}
 {{- end }}
@@ -39,7 +40,7 @@
 {{- end }}
 
 {{- $variables := include "trine.variables" . | fromYaml }}
-{{- range keys .Values.settings }}
+{{- range keys $settings }}
 {{- if or (eq . "member") (hasKey $variables (print "TRINE_" (upper . | replace "-" "_"))) }}
 {{- fail (printf "settings.%s would have no effect, because the chart sets that flag: use its value in values.yaml" .) }}
 {{- end }}
@@ -48,7 +49,9 @@
 {{- $limit := (include "trine.resources" . | fromYaml).limits.memory | toString }}
 {{- $unit := regexFind "[A-Za-z]*$" $limit }}
 {{- $bytes := get (dict "" 1 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 "Ki" 1024 "Mi" 1048576 "Gi" 1073741824 "Ti" 1099511627776) $unit }}
-{{- if lt (mulf (trimSuffix $unit $limit) $bytes) (mulf 2 1048576 .Values.memoryMb) }}
+{{- if not $bytes }}
+{{- fail (printf "%s of memory has no unit of Kubernetes: write Mi or Gi, such as 2Gi" $limit) }}
+{{- else if lt (mulf (trimSuffix $unit $limit) $bytes) (mulf 2 1048576 .Values.memoryMb) }}
 {{- fail (printf "%s of memory leaves too little for the state: give at least twice memoryMb, %dMi" $limit (mul 2 .Values.memoryMb)) }}
 {{- end }}
 
@@ -58,7 +61,7 @@
 {{- if ne $before $founders }}
 {{- fail (printf "founders is fixed after the install: set founders=%d, and scale with replicas" $before) }}
 {{- end }}
-{{- $copies := .Values.settings.replicas | default 3 | int }}
+{{- $copies := $settings.replicas | default 3 | int }}
 {{- if and $replicas (lt $replicas (min $copies (dig "spec" "replicas" 0 $installed))) }}
 {{- fail (printf "a cluster does not shrink below its %d copies: keep replicas, or stop it with replicas=0" $copies) }}
 {{- end }}

@@ -6,7 +6,7 @@ spec:
   backoffLimit: 0
   template:
     metadata:
-      labels: {{- merge (include "trine.selector" (list $ "recover") | fromYaml) $.Values.podLabels | toYaml | nindent 8 }}
+      {{- include "trine.podMetadata" (list $ "recover") | nindent 6 }}
     spec:
       {{- include "trine.pod" $ | nindent 6 }}
       automountServiceAccountToken: false

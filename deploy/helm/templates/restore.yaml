@@ -24,7 +24,7 @@ spec:
   backoffLimit: 0
   template:
     metadata:
-      labels: {{- merge (include "trine.selector" (list $ "restore") | fromYaml) $.Values.podLabels | toYaml | nindent 8 }}
+      {{- include "trine.podMetadata" (list $ "restore") | nindent 6 }}
     spec:
       {{- include "trine.pod" $ | nindent 6 }}
       # A volume may stay where its first pod ran.
@@ -43,7 +43,7 @@ spec:
             {{- range include "trine.founders" $ | splitList " " }}
             - --member={{ . }}
             {{- end }}
-            {{- with $.Values.settings.replicas }}
+            {{- with ($.Values.settings).replicas }}
             - --replicas={{ . }}
             {{- end }}
             {{- if $restore.identitySecret }}

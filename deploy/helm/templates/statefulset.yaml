@@ -20,11 +20,9 @@ spec:
   # Nothing below depends on the number of replicas, so scaling restarts no pod.
   template:
     metadata:
-      labels: {{- merge (include "trine.selector" (list . "node") | fromYaml) .Values.podLabels | toYaml | nindent 8 }}
-      annotations:
+      {{- include "trine.podMetadata" (list . "node") | nindent 6 }}
         # A running node follows `log`. The other settings need a restart.
-        checksum/settings: {{ omit .Values.settings "log" | toJson | sha256sum | quote }}
-        {{- with .Values.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
+        checksum/settings: {{ omit (.Values.settings | default dict) "log" | toJson | sha256sum | quote }}
     spec:
       {{- include "trine.pod" . | nindent 6 }}
       {{- include "trine.spread" (list . "node") | nindent 6 }}
@@ -70,6 +68,7 @@ spec:
           resources: {{- include "trine.resources" . | nindent 12 }}
           volumeMounts:
             - {name: data, mountPath: /var/lib/trine}
+            - {name: tmp, mountPath: /tmp}
             - {name: settings, mountPath: /etc/trine/settings, readOnly: true}
             {{- if .Values.tls.enabled }}
             - {name: tls, mountPath: /etc/trine/tls, readOnly: true}
@@ -79,6 +78,9 @@ spec:
             {{- end }}
             {{- with .Values.extraVolumeMounts }}{{ toYaml . | nindent 12 }}{{ end }}
       volumes:
+        # For `trine backup -` under `kubectl exec`.
+        - name: tmp
+          emptyDir: {}
         - name: settings
           configMap:
             name: {{ $name }}
