@@ -18,6 +18,7 @@
 //! - A node that is silent holds up all keys of a batch until its lease has expired, if it has a copy of one.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 
 use trine_protocol::cache::{KeyWrite, WriteKeys};
 
@@ -28,7 +29,7 @@ use crate::ids::NodeId;
 use crate::ledger::{Identity, Payer};
 use crate::marks::{Rare, mark};
 
-use super::directory::{BusRequest, Phase, RequestKind};
+use super::directory::{BusRequest, Phase, RequestKind, Transaction};
 use super::evict::Fits;
 use super::{Home, HomeTurn};
 
@@ -80,7 +81,7 @@ impl Batches {
 
 #[derive(Clone, Debug, Hash)]
 struct Placed {
-    keys: Vec<String>,
+    keys: Vec<Arc<str>>,
     /// The keys that are not held yet.
     missing: usize,
     identity: Identity,
@@ -113,7 +114,10 @@ impl Home {
                 self.batches.arrived.push_back((id, batch, payer));
                 continue;
             }
-            let more = batch.request.writes.iter().map(growth).sum();
+            // The exact growth costs a search for each key, and matters only near the bound.
+            let most = batch.request.writes.iter().map(size_of).sum();
+            let has_plenty = self.has_plenty_of_room(turn.memory, &payer, most);
+            let more = if has_plenty { most } else { batch.request.writes.iter().map(growth).sum() };
             match self.ask_for_room(turn, &payer, more) {
                 Fits::Yes => self.place(turn, id, Batch { bytes_max: None, ..batch }, &payer),
                 Fits::Hardly => self.place(turn, id, batch, &payer),
@@ -126,7 +130,7 @@ impl Home {
     }
 
     fn place(&mut self, turn: &mut HomeTurn<'_>, id: WriteId, batch: Batch, payer: &Payer) {
-        let keys: Vec<String> = batch.request.writes.iter().map(|write| write.key().to_owned()).collect();
+        let keys: Vec<Arc<str>> = batch.request.writes.iter().map(|write| write.key().into()).collect();
         // The whole values count, because those that they replace may be gone by then.
         let reserve = |write: &KeyWrite| {
             let bytes = size_of(write) as u64;
@@ -140,14 +144,15 @@ impl Home {
         // Until the end of this function, one more key than there are is missing.
         let placed = Placed { keys: Vec::new(), missing: keys.len() + 1, identity, reserved, batch: Some(batch) };
         self.batches.placed.insert(id, placed);
+        let request = BusRequest::of_home(self.node, RequestKind::Hold(id));
+        // No message names this transaction, so it takes an id that none has.
+        let hold = Arc::new(Transaction { id: u64::MAX, request, phase: Phase::Held, sent_us: turn.now_us() });
         for key in &keys {
-            let request = BusRequest::of_home(self.node, RequestKind::Hold(id));
-            if self.directory.contains(key) || turn.memory.owner(key).is_some() {
+            if turn.memory.owner(key).is_some() || !self.directory.hold(key, &hold) {
                 mark(Rare::BatchMeetsLine);
-                self.directory.entry(key).waiting.push_back(request);
+                self.directory.entry(key).waiting.push_back(hold.request.clone());
                 self.advance(turn, key);
             } else {
-                self.begin(turn, key, request, Phase::Held);
                 self.key_is_held(turn, id);
             }
         }
@@ -192,6 +197,9 @@ impl Home {
             placed.keys.iter().for_each(|key| self.note_written(turn.memory, key));
         }
         for (place, key) in placed.keys.iter().enumerate() {
+            if self.directory.release(key) {
+                continue;
+            }
             if let Some(entry) = self.directory.get_mut(key) {
                 entry.transaction = None;
                 entry.copied = None;

@@ -232,6 +232,11 @@ impl Home {
             && turn.memory.owner(key).is_none_or(|owner| self.leases.is_present(owner, turn.now_us()))
     }
 
+    /// Whether so many more bytes neither begin an eviction nor meet one.
+    pub(super) fn has_plenty_of_room(&self, memory: &Memory, payer: &Payer, more: usize) -> bool {
+        self.eviction.rests() && self.room(memory, payer, 0).excess(more as u64, 1) == 0
+    }
+
     /// Whether a write that adds so many bytes has room. Lets eviction begin if little would be left.
     pub(super) fn ask_for_room(&mut self, turn: &HomeTurn<'_>, payer: &Payer, more: usize) -> Fits {
         let (memory, more) = (turn.memory, more as u64);
@@ -335,7 +340,10 @@ impl Home {
                 }
                 sweep.met_bytes += cell.size as u64;
                 let last_use = cell.version.epoch.max(self.eviction.uses.last(key));
-                if sweep.cutoff.is_some_and(|cutoff| last_use <= cutoff) && !self.busy.contains(key) {
+                if sweep.cutoff.is_some_and(|cutoff| last_use <= cutoff)
+                    && !self.busy.contains(key)
+                    && !self.directory.is_held(key)
+                {
                     excess = excess.saturating_sub(cell.size as u64);
                     victims.push((key.to_owned(), cell.version));
                 } else {

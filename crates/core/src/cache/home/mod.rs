@@ -196,7 +196,7 @@ pub struct Home {
     directory: Directory,
     /// The last key whose copies were taken back to make room.
     last_recalled: String,
-    /// Keys with a transaction or waiting requests.
+    /// Keys with a transaction or waiting requests, except those that a batch only holds.
     busy: BTreeSet<String>,
     /// When each right to fill ends.
     fill_deadlines: BTreeSet<(u64, String)>,

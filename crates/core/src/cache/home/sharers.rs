@@ -3,14 +3,18 @@
 //!
 //! An *idle* key has a bit for each node with a copy. The lease of the copy, and a bound on the number of its request,
 //! are kept once for the node. The bound may be too high, which costs an invalidation that was not needed.
+//!
+//! A *held* key has no copy and no request, except the hold of a batch. It gets a whole entry when a request meets it.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::ops::Bound;
+use std::sync::Arc;
 
 use crate::ids::NodeId;
 
-use super::directory::{DirectoryEntry, Sharer};
+use super::directory::{DirectoryEntry, Sharer, Transaction};
 use super::redis::CopiedValue;
 
 /// The keys that a home knows more about than the log does.
@@ -18,6 +22,8 @@ use super::redis::CopiedValue;
 pub(super) struct Directory {
     active: BTreeMap<String, DirectoryEntry>,
     idle: BTreeMap<Box<str>, Idle>,
+    /// The keys of a batch share their transaction.
+    held: BTreeMap<Arc<str>, Arc<Transaction>>,
     /// The values of idle keys that main memory does not tell: absences, and those in Redis.
     copied: BTreeMap<Box<str>, CopiedValue>,
     /// The meaning of each bit.
@@ -46,13 +52,33 @@ struct Bit {
 
 impl Directory {
     pub(super) fn len(&self) -> usize {
-        self.active.len() + self.idle.len()
+        self.active.len() + self.idle.len() + self.held.len()
     }
 
     pub(super) fn contains(&self, key: &str) -> bool {
-        self.active.contains_key(key) || self.idle.contains_key(key)
+        self.active.contains_key(key) || self.idle.contains_key(key) || self.is_held(key)
     }
 
+    pub(super) fn is_held(&self, key: &str) -> bool {
+        self.held.contains_key(key)
+    }
+
+    /// Holds a key. Returns false, and changes nothing, if the directory has the key.
+    pub(super) fn hold(&mut self, key: &Arc<str>, hold: &Arc<Transaction>) -> bool {
+        if self.active.contains_key(&**key) || self.idle.contains_key(&**key) {
+            return false;
+        }
+        let Entry::Vacant(place) = self.held.entry(Arc::clone(key)) else { return false };
+        place.insert(Arc::clone(hold));
+        true
+    }
+
+    /// Forgets a held key. Returns false if it has a whole entry.
+    pub(super) fn release(&mut self, key: &str) -> bool {
+        self.held.remove(key).is_some()
+    }
+
+    /// The keys that may have copies or requests.
     pub(super) fn keys(&self) -> impl Iterator<Item = &str> {
         self.active.keys().map(String::as_str).chain(self.idle.keys().map(|key| &**key))
     }
@@ -63,7 +89,7 @@ impl Directory {
         later.chain(&self.idle).next().map(|(key, _)| &**key)
     }
 
-    /// The entry of a key that is not idle.
+    /// The entry of a key that is neither idle nor held.
     pub(super) fn get(&self, key: &str) -> Option<&DirectoryEntry> {
         self.active.get(key)
     }
@@ -75,13 +101,15 @@ impl Directory {
     /// The entry of any key.
     pub(super) fn view(&self, key: &str) -> Option<Cow<'_, DirectoryEntry>> {
         let idle = || self.idle.get(key).map(|idle| Cow::Owned(self.unfold(*idle, self.copied.get(key).copied())));
-        self.active.get(key).map(Cow::Borrowed).or_else(idle)
+        let held = || self.held.get(key).map(|hold| Cow::Owned(entry_of(hold)));
+        self.active.get(key).map(Cow::Borrowed).or_else(idle).or_else(held)
     }
 
     /// The entry of any key, or a new one. It stays whole until [`Directory::settle`].
     pub(super) fn entry(&mut self, key: &str) -> &mut DirectoryEntry {
         let woken = self.idle.remove(key).map(|idle| (idle, self.copied.remove(key)));
         let woken = woken.map(|(idle, copied)| self.unfold(idle, copied));
+        let woken = woken.or_else(|| self.held.remove(key).as_deref().map(entry_of));
         self.active.entry(key.to_owned()).or_insert_with(|| woken.unwrap_or_default())
     }
 
@@ -134,6 +162,10 @@ impl Directory {
         let exclusive = exclusive.filter(|node| sharers.contains_key(node));
         DirectoryEntry { sharers, exclusive, copied, ..DirectoryEntry::default() }
     }
+}
+
+fn entry_of(hold: &Transaction) -> DirectoryEntry {
+    DirectoryEntry { transaction: Some(Box::new(hold.clone())), ..DirectoryEntry::default() }
 }
 
 #[cfg(test)]

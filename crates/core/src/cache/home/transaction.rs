@@ -137,7 +137,11 @@ impl Home {
     pub(super) fn advance(&mut self, turn: &mut HomeTurn<'_>, key: &str) {
         loop {
             let Some(entry) = self.directory.get_mut(key) else { return };
-            if entry.transaction.is_some() {
+            if let Some(transaction) = &entry.transaction {
+                // A held key is not busy until a request meets it.
+                if matches!(transaction.phase, Phase::Held) {
+                    self.busy.insert(key.to_owned());
+                }
                 return;
             }
             let Some(request) = entry.waiting.pop_front() else {

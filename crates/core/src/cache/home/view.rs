@@ -54,7 +54,7 @@ impl Home {
 
     /// An auditor asks for the newest complete version of a key. While the key has a transaction, that is unknown.
     pub(super) fn audit(&self, turn: &mut HomeTurn<'_>, from: NodeId, request: u64, key: &str, tag: LeaseTag) {
-        let busy = self.directory.get(key).is_some_and(|entry| entry.transaction.is_some());
+        let busy = self.directory.view(key).is_some_and(|entry| entry.transaction.is_some());
         if busy || !self.is_serving(turn) || !self.holds_lease(from, tag, turn.now_us()) {
             return;
         }

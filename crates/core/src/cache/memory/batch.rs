@@ -118,6 +118,11 @@ impl Memory {
         let WriteKeys { writes, atomic, evictable } = &batch.request;
         let payer = self.ledger.payer().clone();
         let bytes_max = batch.bytes_max.map(|bytes| usize::try_from(bytes).unwrap_or(usize::MAX));
+        // Without a bound, a key's old value decides only who pays. That is worth no search if one payer has all values.
+        let is_sole_payer = match payer.identity() {
+            nobody if nobody.is_nobody() => self.ledger.sum(Table::CacheBytes) == 0,
+            identity => self.ledger.of(Table::CacheBytes, identity) == self.bytes as u64,
+        };
         let check = |memory: &Self, place: u16, write: &KeyWrite, before: Growth| {
             if batch.stale_fills.contains(&place) {
                 let what = "the right to fill the key is over: it has expired, or somebody wrote the key";
@@ -125,7 +130,10 @@ impl Memory {
             }
             memory.check_condition(write)?;
             write.if_token().map_or(Ok(()), &check_token)?;
-            let own = memory.growth(write.key(), size_of(write), &payer);
+            let own = match bytes_max {
+                None if is_sole_payer => Growth { more: size_of(write), taken: 0 },
+                _ => memory.growth(write.key(), size_of(write), &payer),
+            };
             let all = Growth { more: before.more + own.more, taken: before.taken + own.taken };
             if let Some(bytes_max) = bytes_max {
                 memory.check_room(&payer, all, bytes_max).map_err(|error| match before.more {

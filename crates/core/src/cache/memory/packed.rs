@@ -214,9 +214,17 @@ impl Borrow<[u8]> for Packed {
 }
 
 impl Ord for Packed {
+    /// The order of bytes. Most keys differ early, where a call of `memcmp` costs more than the comparison.
     #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
-        <[u8]>::cmp(self.borrow(), other.borrow())
+        let (mut ours, mut theirs): (&[u8], &[u8]) = (self.borrow(), other.borrow());
+        while let (Some(our), Some(their)) = (ours.split_first_chunk(), theirs.split_first_chunk()) {
+            match u64::from_be_bytes(*our.0).cmp(&u64::from_be_bytes(*their.0)) {
+                Ordering::Equal => (ours, theirs) = (our.1, their.1),
+                order => return order,
+            }
+        }
+        ours.iter().cmp(theirs)
     }
 }
 
@@ -273,4 +281,18 @@ fn take_number(rest: &mut &[u8]) -> Option<u64> {
 pub(super) fn take_bytes<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
     let length = usize::try_from(take_number(rest)?).ok()?;
     rest.split_off(..length)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cells_have_the_order_of_their_keys() {
+        let stems = (0..18).chain([127, 128]).map(|length| "k".repeat(length));
+        let keys = Vec::from_iter(stems.flat_map(|stem| ["", "\0", "az", "za", "é"].map(|end| stem.clone() + end)));
+        for (one, other) in keys.iter().flat_map(|one| keys.iter().map(move |other| (one, other))) {
+            assert_eq!(Packed::gone(one).cmp(&Packed::gone(other)), one.cmp(other), "{one:?} and {other:?}");
+        }
+    }
 }

@@ -143,3 +143,25 @@ fn a_walk_begins_at_a_key_and_goes_on_in_order() {
     assert_eq!(walked.collect::<Vec<_>>(), [("ab", 2, 7), ("b", 1, 6), ("bb", 5, 2), ("c", 3, 6)]);
     assert_eq!(kept.memory.keys("b", "b").collect::<Vec<_>>(), ["bb"]);
 }
+
+#[test]
+fn a_batch_has_the_same_payers_whether_the_log_checks_its_room_or_not() {
+    use trine_protocol::cache::{KeyWrite, Put, WriteKeys};
+    let payers = [Payer::default(), Payer::named("one"), Payer::named("other")];
+    // Each sequence of three writes, by three payers, of two keys and two sizes.
+    for sequence in 0..12 * 12 * 12 {
+        let [checked, unchecked] = [Some(1 << 30), None].map(|bytes_max| {
+            let mut memory = Memory::default();
+            for (index, choice) in (1..).zip([sequence, sequence / 12, sequence / 144]) {
+                memory.ledger.set_payer(Some(payers[choice % 3].clone()));
+                let (key, value) = (["a", "b"][choice / 3 % 2].into(), ["", "long"][choice / 6 % 2].into());
+                let writes = vec![KeyWrite::Put(Put { key, value, ..Put::default() })];
+                let request = WriteKeys { writes, atomic: true, evictable: false };
+                let batch = Batch { request, writer: node(1).0, bytes_max, stale_fills: Vec::new() };
+                memory.write_batch(at(index), &batch, |_| Ok(())).unwrap();
+            }
+            memory
+        });
+        assert_eq!(checked, unchecked, "{sequence}");
+    }
+}
