@@ -238,7 +238,7 @@ impl Inbox {
         if std::mem::take(&mut inputs.drain) {
             taken.push(Input::Drain);
         }
-        for _ in 0..inputs_max.div_ceil(2) {
+        for _ in 0..inputs_max.div_ceil(2).min(inputs.peers.len().max(inputs.clients.len())) {
             if let Some((from, message, bytes)) = inputs.peers.pop_front() {
                 inputs.peer_bytes -= bytes;
                 taken.push(Input::Peer { from, message });
