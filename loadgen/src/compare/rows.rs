@@ -102,7 +102,7 @@ pub(crate) const ROWS: &[Row] = &[
         "queue-batch-100",
         Kind::Queue { batch: 100 },
         8,
-        "messages; 8 clients; p50 is that of a batch of 100, from the first publish to the last acknowledgement; Trine: 100 enqueues that its client joins, a dequeue of up to 100, one batch of acks; Redis: one LPUSH, 100 LMOVE in a pipeline, one LTRIM",
+        "messages; 8 clients; p50 is that of a batch of 100, from the first publish to the last acknowledgement; Trine: one batch of enqueues, a dequeue of up to 100, one batch of acks; Redis: one LPUSH, 100 LMOVE in a pipeline, one LTRIM",
     ),
     row(
         "hit-1x50",

@@ -2,8 +2,8 @@
 //!
 //! - The `number`th client uses the cache of the `number`th node. The client itself sends queue and lock commands to
 //!   the leader of their group, in a session, so that a retry is not executed twice.
-//! - The client joins the enqueues that start together into one batch. Several acknowledgements are one `AckBatch`,
-//!   or one `AckMany` on a cluster that lacks it.
+//! - Several messages are one `EnqueueBatch` and one `AckBatch`; a cluster without those gets single enqueues and one
+//!   `AckMany`. The client also joins single calls that start together.
 //! - Clients of a hot lock wait in its line, so the release of one is the grant of the next.
 //! - The queues of a run are not removed, so the messages that are left stay on the cluster.
 
@@ -12,12 +12,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::try_join_all;
 use trine_protocol::cache::{Got, MultiPut, Put, Source};
 use trine_protocol::client::Client;
 use trine_protocol::client::lock::Guard;
-use trine_protocol::queue::{AckBatch, Delivery};
+use trine_protocol::queue::{AckBatch, BatchMessage, Delivery, EnqueueBatch, RefusedMessages};
 use trine_protocol::tls::Tls;
-use trine_protocol::{ErrorCode, Response};
+use trine_protocol::{Error, ErrorCode, Response};
 
 use crate::failure::Failure;
 use crate::native;
@@ -46,6 +47,24 @@ impl Trine {
     pub(in super::super) fn waiting_in_line(self) -> Self {
         Self { waits: true, ..self }
     }
+
+    /// The answer to a batch; None if the cluster has no batches.
+    async fn batched<T>(&self, call: impl Future<Output = Result<T, Error>>) -> Result<Option<T>, Error> {
+        if self.lacks_batches.load(Ordering::Relaxed) {
+            return Ok(None);
+        }
+        match call.await {
+            Err(error) if matches!(error.code, ErrorCode::UnknownCommand | ErrorCode::InvalidArgument) => {
+                self.lacks_batches.store(true, Ordering::Relaxed);
+                Ok(None)
+            }
+            answer => answer.map(Some),
+        }
+    }
+}
+
+fn none_refused(mut refused: Vec<RefusedMessages>) -> Result<(), Failure> {
+    refused.pop().map_or(Ok(()), |refused| Err(refused.error.into()))
 }
 
 /// A lock that is held.
@@ -116,6 +135,17 @@ impl Queues for Trine {
         Ok(())
     }
 
+    async fn publish_all(&self, connection: &Client, queue: &str, bodies: Vec<Bytes>) -> Result<(), Failure> {
+        if let [only] = &bodies[..] {
+            return self.publish(connection, queue, only.clone()).await;
+        }
+        let batch = EnqueueBatch::new(queue, bodies.iter().cloned().map(BatchMessage::new));
+        match self.batched(connection.enqueue_batch(batch)).await? {
+            Some(sent) => none_refused(sent.refused),
+            None => try_join_all(bodies.into_iter().map(|body| self.publish(connection, queue, body))).await.map(drop),
+        }
+    }
+
     async fn take(&self, connection: &Client, queue: &str, count: usize) -> Result<Vec<Delivery>, Failure> {
         let count = u32::try_from(count).unwrap_or(u32::MAX);
         Ok(connection.dequeue(queue, 0, count).await?.deliveries)
@@ -128,14 +158,9 @@ impl Queues for Trine {
             [only] => return Ok(connection.ack(queue, only).await.map(drop)?),
             _ => {}
         }
-        if !self.lacks_batches.load(Ordering::Relaxed) {
-            let batch = AckBatch { queue: queue.to_owned(), receipts: receipts(), ..AckBatch::default() };
-            match connection.ack_batch(batch).await {
-                Err(error) if matches!(error.code, ErrorCode::UnknownCommand | ErrorCode::InvalidArgument) => {
-                    self.lacks_batches.store(true, Ordering::Relaxed);
-                }
-                acked => return acked?.refused.pop().map_or(Ok(()), |refused| Err(refused.error.into())),
-            }
+        let batch = AckBatch { queue: queue.to_owned(), receipts: receipts(), ..AckBatch::default() };
+        if let Some(acked) = self.batched(connection.ack_batch(batch)).await? {
+            return none_refused(acked.refused);
         }
         match connection.ack_many(queue, receipts()).await?.refused.first() {
             Some(refused) => Err(Failure { name: "Refused", unknown: false, text: format!("{refused:?}") }),
