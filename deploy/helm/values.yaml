@@ -79,8 +79,8 @@ monitoring:
 backup:
   enabled: false
   schedule: "0 */6 * * *"
-  # The longest gap of that schedule, such as 7d. A backup is overdue after two of them; by default, after 26 hours.
-  period: ""
+  # Up to 99m, 99h or 99d. A backup is overdue after twice this time, so raise it for a schedule that is rarer than daily.
+  period: 13h
   keep: 14
   # Public keys (age1...) for which each backup is encrypted.
   recipients: []
@@ -119,7 +119,9 @@ nodeSelector: {}
 tolerations: []
 priorityClassName: ""
 podLabels: {}
+# For the pods of nodes, and for those of Jobs, which a sidecar may keep from completing.
 podAnnotations: {}
+jobAnnotations: {}
 # The longest that a pod may take to hand over, or wait for another pod to come back.
 terminationGracePeriodSeconds: 1800
 

@@ -43,6 +43,7 @@ tolerations: [{key: data, operator: Exists}]
 priorityClassName: data
 podLabels: {team: platform}
 podAnnotations: {example.com/owner: platform}
+jobAnnotations: {example.com/sidecar: "false"}
 terminationGracePeriodSeconds: 3600
 podSecurityContext: {runAsUser: null, runAsGroup: null, fsGroup: null}
 fullnameOverride: the-longest-name-that-all-objects-can-have-45

@@ -126,9 +126,9 @@ class Chart(unittest.TestCase):
         written = tomllib.loads(of_kind("ConfigMap", render(ALL))[0]["data"]["trine.toml"])
         self.assertEqual(json.dumps(written, sort_keys=True), json.dumps(ALL["settings"], sort_keys=True))
 
-    def test_jobs_get_the_annotations_of_pods(self) -> None:
+    def test_jobs_have_annotations_of_their_own(self) -> None:
         [job] = of_kind("Job", render(VARIANTS["recover"]))
-        self.assertEqual(job["spec"]["template"]["metadata"]["annotations"], ALL["podAnnotations"])
+        self.assertEqual(job["spec"]["template"]["metadata"]["annotations"], ALL["jobAnnotations"])
 
     def test_an_ip_address_is_no_dns_name(self) -> None:
         [node] = [it["spec"] for it in of_kind("Certificate", render(ALL)) if it["metadata"]["name"].endswith("node0")]

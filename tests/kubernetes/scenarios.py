@@ -96,7 +96,7 @@ def update_without_pod_0(release: Release) -> None:
 
 def back_up(release: Release, *recipients: str) -> Path:
     with step("the Job of the CronJob backs up"):
-        release.set(backup={"enabled": True, "schedule": "@yearly", "period": "366d", "recipients": recipients})
+        release.set(backup={"enabled": True, "schedule": "@yearly", "recipients": recipients})
         kubectl("create job now --from=cronjob/trine-backup")
         log = release.log_of_job("now")
         [file] = [file for file in release.volume("trine-backup").iterdir() if file.name in log]

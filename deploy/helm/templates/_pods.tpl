@@ -15,7 +15,7 @@ securityContext: {{- toYaml .Values.podSecurityContext | nindent 2 }}
 {{ $values := (first .).Values -}}
 labels: {{- merge (include "trine.selector" . | fromYaml) ($values.podLabels | default dict) | toYaml | nindent 2 }}
 annotations:
-  {{- with $values.podAnnotations }}{{ toYaml . | nindent 2 }}{{ end }}
+  {{- with get $values (eq (last .) "node" | ternary "podAnnotations" "jobAnnotations") }}{{ toYaml . | nindent 2 }}{{ end }}
 {{- end }}
 
 {{- define "trine.container" -}}
