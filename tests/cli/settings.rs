@@ -41,6 +41,7 @@ fn a_flag_beats_a_variable_which_beats_the_file() {
         ("--access-keys=keys", 2),
         ("--main-memory=host", 1),
         ("--listen-metrics=h:3", 1),
+        ("--listen-metrics=0.0.0.0:3", 1),
     ] {
         assert_eq!(check(flag).status.code(), Some(code), "{flag}");
     }

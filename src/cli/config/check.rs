@@ -1,6 +1,5 @@
 //! `trine config check`: reads settings as a start does, and shows each value with its origin.
 
-use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::path::PathBuf;
 
@@ -8,7 +7,7 @@ use clap::{Arg, ArgMatches, Args, Command, FromArgMatches, Subcommand};
 use serde::Serialize;
 
 use crate::cli::{Exit, Failure, layout, log, print, print_error, print_prose};
-use crate::config::{ServeArgs, ServeConfig};
+use crate::config::{Address, ServeArgs, ServeConfig};
 use crate::server;
 
 use super::file::SettingsFile;
@@ -97,8 +96,11 @@ fn check_node(args: ServeArgs) -> Result<(), Box<dyn std::error::Error>> {
     let config = ServeConfig::new(args)?;
     server::read_protection(&config)?;
     server::redis_server(&config, config.cluster_id.unwrap_or_default())?;
-    let mut seen = BTreeSet::new();
-    match config.listening().find(|address| address.port() != 0 && !seen.insert(*address)) {
+    let covers = |one: &Address, other: &Address| {
+        one == other || (one.port() == other.port() && one.host() == "0.0.0.0" && !other.host().starts_with('['))
+    };
+    let is_shared = |one: &&Address| one.port() != 0 && config.listening().filter(|it| covers(one, it)).count() > 1;
+    match config.listening().find(is_shared) {
         Some(address) => Err(format!("the node would listen twice on {address}: each port needs its own").into()),
         None => Ok(()),
     }
