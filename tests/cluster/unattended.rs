@@ -93,6 +93,7 @@ async fn age_and_gzip_open_our_backups_and_we_open_theirs() {
     run(sandbox, "trine backup new --recipients-file /dev/null", 2, "has no key");
     assert!(!run(sandbox, "trine backup new --recipients-file $(tail -1 a)", 2, "name of a file").contains("SECRET"));
     run(sandbox, "trine backup --every 1h all --recipients-file <(cat public)", 2, "a regular file");
+    run(sandbox, "trine backup --verify - --identity - <ours", 2, "only one of");
     run(sandbox, "trine backup plain.age", 0, "not encrypted");
     run(sandbox, "mkfifo pipe; trine backup --force pipe", 1, "`-` for standard output");
     run(sandbox, "ln -s /proc/self/fd/1 out; trine backup --force out", 1, "`-` for standard output");
@@ -173,7 +174,7 @@ async fn a_full_disk_costs_no_good_backup() {
     let Cluster { sandbox, .. } = &filled().await;
     let disk = SmallDisk::mount(&sandbox.folder().join("all"), 1024 * 1024);
     let backup = "TMPDIR=missing trine backup --keep 1 all";
-    run(sandbox, &format!("chown 4711 all; {backup}; stat -c 'owner %u' all/.trine.lock"), 0, "owner 4711");
+    run(sandbox, &format!("chown 4711 all; {backup}; stat -c %u all/.trine.lock all/*"), 0, "4711\n4711");
     disk.fill();
     let before = files(sandbox, "all");
     run(sandbox, backup, 1, "No space left");

@@ -24,6 +24,8 @@ use crate::cli::{Exit, Failure, print_error};
 use super::{PAUSE, unusable};
 
 const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
+/// A backup has all data, so only its owner and its group may read it.
+const FILE_MODE: u32 = 0o660;
 
 /// The name of a backup. Older ones sort first.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -68,9 +70,8 @@ pub(super) async fn lock(folder: &Path) -> Result<File, Failure> {
     fs::create_dir_all(folder).map_err(|error| unusable(folder, &error))?;
     let path = folder.join(".trine.lock");
     let unlockable = |error| unusable(&path, &error);
-    if let (Ok(new), Ok(owner)) = (File::create_new(&path), folder.metadata()) {
-        // One run by root must not lock the directory's owner out. Other users cannot give a file away.
-        let _ = fchown(new, Some(owner.uid()), Some(owner.gid()));
+    if let Ok(new) = File::create_new(&path) {
+        give_to_owner(&new, folder);
     }
     let file = File::options().append(true).create(true).open(&path).map_err(unlockable)?;
     let mut has_said = false;
@@ -81,6 +82,18 @@ pub(super) async fn lock(folder: &Path) -> Result<File, Failure> {
         tokio::time::sleep(PAUSE).await;
     }
     Ok(file)
+}
+
+/// Creates the file of the next backup in a locked directory, in place of one that a killed backup has left.
+pub(super) fn begin(folder: &Path) -> io::Result<(Partial, File)> {
+    // If the old file stays, the next step fails.
+    let _ = fs::remove_file(folder.join(".trine.partial"));
+    Partial::create_new(&folder.join(".trine"), FILE_MODE).inspect(|(_, new)| give_to_owner(new, folder))
+}
+
+/// One run by root must not lock the directory's owner out. Other users cannot give a file away, and keep theirs.
+fn give_to_owner(new: &File, folder: &Path) {
+    let _ = folder.metadata().and_then(|owner| fchown(new, Some(owner.uid()), Some(owner.gid())));
 }
 
 /// The backups in a directory, the oldest first.

@@ -7,7 +7,6 @@
 use std::time::Duration;
 
 use jiff::Timestamp;
-use trine_storage::backup::file::Partial;
 
 use crate::cli::signals::StopSignals;
 use crate::cli::{Exit, Failure, human, print_error};
@@ -22,8 +21,6 @@ const RETRY_MS_MIN: u64 = 2_000;
 const RETRY_MS_MAX: u64 = 600_000;
 /// Attempts in a period while backups are incomplete. Each copies the whole of a cluster that lacks a node.
 const INCOMPLETE_PER_PERIOD: u64 = 4;
-/// A backup has all data, so only its owner and its group may read it.
-const FILE_MODE: u32 = 0o660;
 
 pub(super) async fn run(args: &BackupArgs) -> Result<Exit, Failure> {
     if is_stream(&args.file) {
@@ -105,8 +102,7 @@ async fn add(args: &BackupArgs) -> Result<Exit, Failure> {
     let recipients = args.recipients()?;
     let is_encrypted = !recipients.is_empty();
     let begun = Timestamp::from_second(clock::wall_seconds() as i64).unwrap_or_default();
-    // The name is always the same, so the next backup overwrites what a killed one has left.
-    let (partial, file) = Partial::with_mode(&args.file.join(".trine"), true, FILE_MODE).map_err(unwritable)?;
+    let (partial, file) = folder::begin(&args.file).map_err(unwritable)?;
     let made = make::make(args, recipients, file, &args.file).await?;
     let cluster_id = made.backup.header.cluster_id;
     let mut names = folder::list(&args.file)?;

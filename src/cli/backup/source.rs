@@ -33,6 +33,9 @@ pub(in crate::cli) struct Source {
 impl Source {
     /// Opens a file, the newest backup of a directory, or for `-` standard input.
     pub(in crate::cli) fn open(path: &Path, identities: &[PathBuf]) -> Result<Self, Failure> {
+        if is_stream(path) && identities.iter().any(|file| is_stream(file)) {
+            return Err(Failure::new(Exit::Usage, "only one of the backup and --identity can be standard input"));
+        }
         let keys = keys::identities(identities)?;
         let path = if path.is_dir() && !is_stream(path) { folder::newest(path)? } else { path.to_owned() };
         let file =

@@ -21,14 +21,18 @@ impl Partial {
     /// # Errors
     /// `AlreadyExists`, or any disk error.
     pub fn create(path: &Path, force: bool) -> io::Result<(Self, File)> {
-        Self::with_mode(path, force, 0o666)
+        Self::open(path, force, File::options().create(true).truncate(false))
     }
 
-    /// The same with these permissions, less the umask.
+    /// Creates a `FILE.partial` that must not exist, with these permissions less the umask.
     ///
     /// # Errors
     /// As [`Self::create`].
-    pub fn with_mode(path: &Path, force: bool, mode: u32) -> io::Result<(Self, File)> {
+    pub fn create_new(path: &Path, mode: u32) -> io::Result<(Self, File)> {
+        Self::open(path, true, File::options().create_new(true).mode(mode))
+    }
+
+    fn open(path: &Path, force: bool, options: &mut fs::OpenOptions) -> io::Result<(Self, File)> {
         if !force && fs::symlink_metadata(path).is_ok() {
             let what = format!("{} exists already; use --force to replace it", path.display());
             return Err(io::Error::new(io::ErrorKind::AlreadyExists, what));
@@ -36,7 +40,7 @@ impl Partial {
         let mut name = path.file_name().unwrap_or_default().to_owned();
         name.push(".partial");
         let partial = path.with_file_name(name);
-        let file = File::options().read(true).write(true).create(true).truncate(false).mode(mode).open(&partial)?;
+        let file = options.read(true).write(true).open(&partial)?;
         if !lock_file(&file, false)? {
             let what = format!("another backup is writing {}", partial.display());
             return Err(io::Error::new(io::ErrorKind::ResourceBusy, what));
