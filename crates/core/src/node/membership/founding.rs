@@ -86,7 +86,8 @@ impl Replica {
         if absent.is_empty() {
             return None;
         }
-        if self.founding_level() < level::TOKEN_FLOOR {
+        // A founding in the log shows that the founders have met, so a majority may complete it.
+        if self.founding_level() < level::TOKEN_FLOOR && !self.has_found_entry() {
             return Some(format!("{}: below feature level 3, all founders are needed", list(&absent)));
         }
         (now.mono_us < since_us + timing.gather_us).then(|| list(&absent))

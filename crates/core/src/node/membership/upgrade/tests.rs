@@ -58,6 +58,21 @@ fn the_next_versions_entries_are_read_by_the_next_version_only() {
     assert!(commit(&mut follower(level::this_build(false)), b"\xa8Rehearse").is_some());
 }
 
+#[test]
+fn a_majority_completes_a_founding_of_the_first_level_that_is_in_its_log() {
+    let mut replica = follower(level::this_build(false));
+    (replica.setup.founds, replica.setup.timing.auto_upgrade_us) = (true, None);
+    let from = NodeId::numbered(1);
+    replica.handle(NOW, Input::PeerBuild { node: from, build: level::this_build(false) });
+    let later = Now { mono_us: 60 * NOW.mono_us, ..NOW };
+    assert!(replica.gathers(NOW) && replica.gathers(later), "the third founder is absent");
+    let data = crate::record::encode(&crate::node::Command::Found(replica.roster.clone())).into();
+    let entries = vec![Entry { index: 1, term: 1, stamp_ms: 1, span_ms: 0, data, membership: None }];
+    let body = Body::Append { prev_index: 0, prev_term: 0, entries, commit: 0, round: 1, log_time_ms: 1 };
+    replica.handle(later, Input::Peer { from, message: GroupMessage::Raft(Message::new(1, body)) });
+    assert!(replica.roster.version == 0 && !replica.gathers(later));
+}
+
 fn asked(replica: &mut Replica, to: u32) -> Result<(), String> {
     let mut request = Reshape { change: Reshaping::Upgrade(to), at_version: None }.into();
     let checked = replica.check_level_of(&mut request).map_err(|error| error.message);
