@@ -41,8 +41,9 @@ impl Replica {
     fn write_keys(&mut self, step: &mut Step, forward: Forward, from: Option<NodeId>) {
         let Forward { id, session, sequence, acked_below, mut request, at, payer } = forward;
         let sender = from.unwrap_or(self.setup.node);
+        let checked = self.check_level_of_forwarded(&mut request);
         if let Some(leadership) = self.member.leadership.as_mut().filter(|it| it.streams.admits(sender, at))
-            && let Err(error) = leadership.batches.check_room(WriteId { session, sequence })
+            && let Err(error) = checked.and_then(|()| leadership.batches.check_room(WriteId { session, sequence }))
         {
             // As for a full log: no copy of a refused batch may have been taken, or be taken later.
             if !leadership.streams.has(sender, at) {
@@ -55,10 +56,9 @@ impl Replica {
             return;
         }
         let asker = Asker { node: from, id, acked_below, payer, bytes: request.effect().payload_bytes };
-        match (self.check_level_of_forwarded(&mut request), request) {
-            (Ok(()), Request::WriteKeys(keys)) => self.take_batch(step, WriteId { session, sequence }, asker, keys),
-            (Ok(()), other) => self.answer(step, from, id, Err(not_for_the_leader(&other))),
-            (Err(error), _) => self.answer(step, from, id, Err(error)),
+        match request {
+            Request::WriteKeys(keys) => self.take_batch(step, WriteId { session, sequence }, asker, keys),
+            other => self.answer(step, from, id, Err(not_for_the_leader(&other))),
         }
     }
 
@@ -125,8 +125,12 @@ impl Replica {
             return self.refuse_out_of_order(step, from, at.stream);
         }
         if let Err(error) = checked {
-            // The command takes its position all the same, or later commands would be out of order.
-            leadership.streams.take(sender, at);
+            match error.code {
+                // This node is about to learn of the level, and would then execute a late duplicate.
+                ErrorCode::NotReady => leadership.streams.close(sender, at),
+                // The command takes its position all the same, or later commands would be out of order.
+                _ => leadership.streams.take(sender, at),
+            }
             return self.answer(step, from, id, Err(error));
         }
         if !matches!(number, Ok(Some(_))) {

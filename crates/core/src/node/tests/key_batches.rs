@@ -160,3 +160,22 @@ fn an_identity_without_marks_is_refused_at_its_share_while_others_write_marked_v
     });
     assert_eq!(answered, Some(vec![ErrorCode::TooLarge]));
 }
+
+#[test]
+fn a_late_duplicate_of_a_batch_that_came_before_its_level_is_not_executed() {
+    use trine_protocol::queue::{BatchMessage, EnqueueBatch};
+    for request in [Request::from(batch('a', 0, 1, 1)), EnqueueBatch::new("q", [BatchMessage::new("m")]).into()] {
+        let mut alone = Alone::new();
+        let is_proposed = |alone: &mut Alone, stream| {
+            let (at, request, payer) = (Position { stream, position: 1 }, request.clone(), Payer::default());
+            let forward = Forward { id: 1, session: 9, sequence: 1, acked_below: 1, request, at, payer };
+            let before = alone.entries();
+            alone.handle(Input::Peer { from: NodeId::numbered(1), message: GroupMessage::Forward(forward) });
+            alone.entries() > before
+        };
+        let raised = alone.replica.roster.raised.take();
+        assert!(!is_proposed(&mut alone, 7));
+        alone.replica.roster.raised = raised;
+        assert!(!is_proposed(&mut alone, 7) && is_proposed(&mut alone, 8));
+    }
+}
