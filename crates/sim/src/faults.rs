@@ -476,7 +476,7 @@ impl Cluster {
             }
         }
         self.correct_flags()?;
-        self.schedule.after(super::phases::LEADER_US_MAX, Event::CheckLeaders);
+        self.schedule.after(self.leader_us_max(), Event::CheckLeaders);
         self.schedule.after(super::phases::CHECK_PROGRESS_US, Event::CheckProgress);
         Ok(())
     }

@@ -12,6 +12,7 @@ use trine_protocol::{Error, ErrorCode, Request, Response};
 use super::checker::{Operation, Verdict};
 use super::network::NodeIndex;
 use trine_core::ids::GroupId;
+use trine_core::level;
 use trine_core::node::effect::{RequestId, SessionRef};
 
 /// How often an operation is sent before the client gives up with an unknown outcome.
@@ -161,7 +162,11 @@ impl Flight {
     /// The verdict after an error, or None to resend the operation.
     fn verdict_for(&mut self, code: ErrorCode) -> Option<Verdict> {
         let known = |maybe_executed| if maybe_executed { Verdict::Unknown } else { Verdict::NotExecuted(code) };
+        // The protocol lets a node give this before it looks into the session, as one does that is behind the
+        // cluster's feature level. Only commands of a later level get that leeway here.
+        let is_early = code == ErrorCode::InvalidArgument && self.operation.request.command().level() > level::FIRST;
         match code.outcome() {
+            Outcome::Refused if is_early => return Some(known(self.maybe_executed)),
             // In a session this is the answer of the only execution, whichever send brought it.
             Outcome::Refused => return Some(known(self.maybe_executed && self.session.is_none())),
             Outcome::Unknown if code == ErrorCode::SessionExpired => return Some(known(self.maybe_executed)),

@@ -7,18 +7,23 @@ use super::cluster::{Cluster, Event, Phase, debug_short};
 use super::network::NodeIndex;
 use super::workload::verbs;
 use trine_core::ids::GroupId;
-use trine_core::node::Replica;
+use trine_core::node::{Replica, Timing};
 use trine_core::raft::Role;
 use trine_protocol::ErrorCode;
 
 /// The longest time until every group has a leader after healing: a restarted voter's refusal, then five elections.
-pub(crate) const LEADER_US_MAX: u64 = 8_000_000;
+const LEADER_US_MAX: u64 = 8_000_000;
 /// The time between two checks whether the current phase is complete.
 pub(crate) const CHECK_PROGRESS_US: u64 = 50_000;
 /// The longest pause between two questions of an audit task.
 const QUESTION_US_MAX: u64 = 20_000;
 
 impl Cluster {
+    /// Founders first wait for one that is absent.
+    pub(crate) fn leader_us_max(&self) -> u64 {
+        LEADER_US_MAX + if self.swarm.mistakes.is_some() { Timing::default().gather_us } else { 0 }
+    }
+
     pub(crate) fn check_leaders(&mut self) -> Check {
         if self.blunders.is_restored {
             // The restored cluster may be in its first election. The audit needs its leaders soon enough.
@@ -27,7 +32,7 @@ impl Cluster {
         let leads = |replica: &Replica| replica.raft().is_some_and(|raft| raft.role() == Role::Leader);
         for group in (0..self.swarm.groups).map(GroupId) {
             if !self.nodes.iter().any(|node| node.replicas.get(&group).is_some_and(leads)) {
-                return Err(format!("{group} has no leader {LEADER_US_MAX} us after everything healed"));
+                return Err(format!("{group} has no leader {} us after everything healed", self.leader_us_max()));
             }
         }
         Ok(())
