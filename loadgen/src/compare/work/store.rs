@@ -59,6 +59,12 @@ impl<S: Store> Workload for HitWork<S> {
     }
 
     async fn round(&self, worker: &mut Worker<S::Connection>) -> bool {
+        if worker.rounds == 0 {
+            // A client gets its own copies only by reading. An error shows again in the reads that are measured.
+            for key in &self.keys {
+                drop(self.system.read(&worker.connection, key).await);
+            }
+        }
         let key = &self.keys[usize::try_from(worker.chance(HIT_KEYS)).unwrap_or(0)];
         // Pinned here, or each layer of the meter would copy the future.
         let hit = std::pin::pin!(self.hit(&worker.connection, key));
