@@ -214,10 +214,14 @@ impl Borrow<[u8]> for Packed {
 }
 
 impl Ord for Packed {
-    /// The order of bytes. Most keys differ early, where a call of `memcmp` costs more than the comparison.
+    /// The order of bytes. For short keys, a call of `memcmp` costs more than the comparison.
     #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
+        const SHORT_BYTES_MAX: usize = 48;
         let (mut ours, mut theirs): (&[u8], &[u8]) = (self.borrow(), other.borrow());
+        if ours.len() > SHORT_BYTES_MAX {
+            return ours.cmp(theirs);
+        }
         while let (Some(our), Some(their)) = (ours.split_first_chunk(), theirs.split_first_chunk()) {
             match u64::from_be_bytes(*our.0).cmp(&u64::from_be_bytes(*their.0)) {
                 Ordering::Equal => (ours, theirs) = (our.1, their.1),
