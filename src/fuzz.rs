@@ -24,8 +24,9 @@ use trine_storage::backup::Reader;
 use trine_storage::backup::pairs::Pairs;
 
 use crate::access::{Keys, Rules};
-use crate::rest;
-use crate::transport::peer::batch;
+use crate::api::http;
+use crate::api::native::peer::batch;
+use crate::api::sqs;
 
 /// Parses an input, and panics if the code has a bug.
 type FuzzTarget = fn(&[u8]);
@@ -37,11 +38,11 @@ pub const TARGETS: [(&str, FuzzTarget); 10] = [
     ("answers", answers),
     ("hellos", hellos),
     ("batches", |bytes| drop(batch::decode(bytes))),
-    ("http", rest::read),
+    ("http", http::read),
     ("certificates", |bytes| drop(Files::in_one(bytes).certificates())),
     ("access", access),
     ("backups", backups),
-    ("sqs", rest::sqs::read),
+    ("sqs", sqs::read),
 ];
 
 /// Runs a function, and returns the most bytes that it had allocated at one time. The caller brings the allocator.

@@ -1,6 +1,8 @@
 //! Trine: a durable queue, a fenced lock and a coherent cache on a cluster of nodes.
 
 pub mod access;
+mod admin;
+pub mod api;
 pub mod cli;
 pub mod clock;
 pub mod config;
@@ -9,9 +11,7 @@ pub mod fuzz;
 pub mod gateway;
 mod log_lines;
 pub mod metrics;
-pub mod printable;
-pub mod rest;
 pub mod server;
+mod terminal;
+pub mod text;
 pub mod tls;
-pub mod transport;
-mod units;

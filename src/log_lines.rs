@@ -19,7 +19,7 @@ use std::io::{self, Write as _};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
-use crate::printable::harmless;
+use crate::text::printable::harmless;
 
 /// Bytes of the lines that wait: some thousand lines.
 const WAITING_BYTES_MAX: usize = 1024 * 1024;

@@ -3,24 +3,14 @@
 //! They share one binary: it is linked once, and tests that wait run beside those of other topics.
 //! `cargo test --test all cli::` runs one topic. Only `serve` is a binary of its own, and says why.
 
-mod calendar;
+mod api;
 mod cli;
 mod cluster;
-mod compose;
-mod console;
-mod dashboards;
-mod docs;
-mod doctor;
-mod fake;
-mod largest;
-mod metrics;
-mod pods;
-mod rest;
-mod sqs;
-mod surface;
-mod tidy;
+mod deploy;
+mod monitoring;
+mod rules;
+mod support;
 mod torture;
-mod wire;
 
 /// The binary under test.
 const TRINE: &str = env!("CARGO_BIN_EXE_trine");

@@ -23,7 +23,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 sys.dont_write_bytecode = True
-sys.path.insert(0, str(Path(__file__).parent / "sqs"))
+sys.path.insert(0, str(Path(__file__).parent / "api/sqs"))
 from servers import CLIENT, NODES, PATIENCE_S, TIED, Cluster, Json, until
 
 BACKUP_S, KEEP = 60, 5

@@ -24,7 +24,7 @@ use trine_protocol::limits::{KEY_BYTES_MAX, NAME_BYTES_MAX};
 use trine_protocol::tls::Name;
 
 use crate::clock;
-use crate::printable::{cut, escaped_json};
+use crate::text::printable::{cut, escaped_json};
 use crate::tls::{Owner, Witness};
 
 use super::file::ANYONE;
@@ -346,7 +346,7 @@ mod tests {
         let mut shares = Shares::default();
         shares.refuse(0, "billing", need, true);
         let line = line(&shares.due(None)[0]);
-        assert_eq!(crate::printable::escaped(&line), line);
+        assert_eq!(crate::text::printable::escaped(&line), line);
         assert_eq!(serde_json::from_str::<Value>(&line).unwrap()["need"], need);
     }
 }

@@ -14,9 +14,9 @@ use trine_protocol::{Error, ErrorCode};
 use crate::access::{Digest, Grant, Key, Keys, Rules, missing, new_token, refusal};
 use crate::clock;
 
-use super::client::ClientArgs;
 use super::status::duration;
-use super::{Exit, Failure, layout, output, print, print_error, print_prose, shown};
+use crate::terminal::client::ClientArgs;
+use crate::terminal::{Exit, Failure, layout, output, print, print_error, print_prose, shown};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum AccessCommand {
@@ -148,7 +148,7 @@ async fn refusals(args: &ClientArgs) -> Result<Exit, Failure> {
     let first = args.connect().await?.status().await?;
     let mut rows = vec![["node", "ago", "identity", "may not", "times", ""].map(String::from).to_vec()];
     let mut exit = Exit::Done;
-    for (node, reached) in super::nodes::reach(args, &first).await? {
+    for (node, reached) in crate::admin::nodes::reach(args, &first).await? {
         let listed = match reached {
             Ok((client, _)) => of_node(&client).await,
             Err(error) => Err(error),

@@ -8,9 +8,10 @@ use trine_protocol::lock::IfToken;
 use trine_protocol::operations::ask;
 use trine_protocol::queue::{CacheWrite, Transact, Transacted};
 
-use super::client::{ClientArgs, text_member, value_or_input};
 use super::delivery::IfDelivery;
-use super::{Exit, Failure, duration, explain, shown};
+use super::explain;
+use crate::terminal::client::{ClientArgs, text_member, value_or_input};
+use crate::terminal::{Exit, Failure, duration, shown};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum CacheCommand {

@@ -24,10 +24,11 @@ use crate::clock;
 
 use crate::findings::{Answers, majority};
 
-use super::client::ClientArgs;
-use super::directory_lock::DirectoryLock;
 use super::status::{self, StatusArgs};
-use super::{Exit, Failure, damage, nodes};
+use crate::admin::directory_lock::DirectoryLock;
+use crate::admin::{damage, nodes};
+use crate::terminal::client::ClientArgs;
+use crate::terminal::{Exit, Failure};
 
 /// Attempts to make a change while others change the list of nodes too.
 const ATTEMPTS_MAX: u32 = 5;
@@ -174,7 +175,7 @@ impl Wait {
 
     async fn remove(&self, node: &str, force: bool) -> Result<Exit, Failure> {
         let client = self.client.connect().await?;
-        let (_, answers) = status::ask(&client, &self.client).await?;
+        let (_, answers) = nodes::ask(&client, &self.client).await?;
         let silent: Vec<&str> =
             answers.iter().filter(|(name, it)| *name != node && it.is_err()).map(|(name, _)| name.as_str()).collect();
         if !force && !silent.is_empty() {
@@ -194,7 +195,7 @@ impl Wait {
     async fn until_empty(&self, node: &str, directory: &Path) -> Result<(), Failure> {
         let client = self.client.connect().await?;
         let is_up = |answers: &Answers| answers.get(node).is_some_and(Result::is_ok);
-        let (first, answers) = status::ask(&client, &self.client).await?;
+        let (first, answers) = nodes::ask(&client, &self.client).await?;
         match answers.get(node) {
             None => return Err(Failure::new(Exit::Refused, format!("there is no node {node}"))),
             // The command is repeated.
@@ -208,7 +209,7 @@ impl Wait {
         // A supervisor starts the node again and again, and each attempt has the directory until it finds the damage.
         drop(tokio::time::timeout(Duration::from_secs(self.wait), DirectoryLock::node(directory).released()).await);
         damage::set_aside(node, directory, &first, &answers)?;
-        let started = poll(Duration::from_secs(self.wait), async || match status::ask(&client, &self.client).await {
+        let started = poll(Duration::from_secs(self.wait), async || match nodes::ask(&client, &self.client).await {
             Ok((_, answers)) if is_up(&answers) => Ok(()),
             _ => Err(format!("{node} has not started: start it, and repeat this command")),
         });
@@ -220,7 +221,7 @@ impl Wait {
         let by = match address {
             Some(address) => self.new_node(&client, &address).await?,
             None => {
-                let (first, mut answers) = status::ask(&client, &self.client).await?;
+                let (first, mut answers) = nodes::ask(&client, &self.client).await?;
                 let listed = first.nodes.iter().find(|it| it.node == node).zip(answers.remove(node));
                 let (listed, answer) =
                     listed.ok_or_else(|| Failure::new(Exit::Refused, format!("there is no node {node}")))?;
@@ -240,7 +241,7 @@ impl Wait {
     async fn upgrade(&self, level: Option<u32>) -> Result<Exit, Failure> {
         let client = self.client.connect().await?;
         // The request goes to the leader, whose version must know feature levels.
-        let (_, answers) = status::ask(&client, &self.client).await?;
+        let (_, answers) = nodes::ask(&client, &self.client).await?;
         let old = answers.values().flatten().filter(|status| status.level == 0);
         let old: Vec<String> = old.map(|status| format!("{} ({})", status.node, status.version)).collect();
         if !old.is_empty() {
@@ -313,7 +314,7 @@ impl Wait {
                     at_version = error.hint.parse().map_err(|_| Failure::from(error))?;
                 }
                 Err(error) => {
-                    let answers = status::ask(client, &self.client).await.ok();
+                    let answers = nodes::ask(client, &self.client).await.ok();
                     let way_out = answers.and_then(|(_, answers)| majority::advice(&answers));
                     let Failure { exit, line } = error.into();
                     return Err(Failure {
@@ -344,7 +345,7 @@ impl Wait {
     /// change on any of them.
     async fn let_followers_learn(&self, client: &Client, version: u64) {
         let learnt = poll(FOLLOWERS_WITHIN, async || {
-            let (_, answers) = status::ask(client, &self.client).await.map_err(|failure| failure.line)?;
+            let (_, answers) = nodes::ask(client, &self.client).await.map_err(|failure| failure.line)?;
             behind(&answers, version).map_or(Ok(()), |node| Err(node.to_owned()))
         });
         // The change is committed whether or not they have learnt of it.
@@ -361,7 +362,7 @@ impl Wait {
     ) -> Result<Reached, Failure> {
         let mut all_know = true;
         let looked = poll(Duration::from_secs(self.wait), async || {
-            let (_, answers) = status::ask(client, &self.client).await.map_err(|failure| failure.line)?;
+            let (_, answers) = nodes::ask(client, &self.client).await.map_err(|failure| failure.line)?;
             all_know = behind(&answers, version).is_none();
             settled(&answers, version).and_then(|()| done(&answers))
         });

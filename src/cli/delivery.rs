@@ -7,7 +7,7 @@ use trine_protocol::client::Client;
 use trine_protocol::operations::{self, Executed};
 use trine_protocol::queue::{Header, QueueReceipt, Transact};
 
-use crate::rest::receipt;
+use crate::api::receipt;
 
 #[derive(Debug, Args)]
 pub(super) struct IfDelivery {

@@ -5,10 +5,11 @@ use std::fmt::Write;
 use serde_json::{Value, json};
 use trine_protocol::cache::{Explained, HomeView};
 
-use crate::printable::escaped;
+use crate::text::printable::escaped;
 
-use super::client::ClientArgs;
-use super::{Exit, Failure, human, nodes};
+use crate::admin::nodes;
+use crate::terminal::client::ClientArgs;
+use crate::terminal::{Exit, Failure, human};
 
 /// Shows the state of a key on every node of the cluster.
 pub(super) async fn explain(client: &ClientArgs, key: &str) -> Result<Exit, Failure> {

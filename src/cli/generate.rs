@@ -7,7 +7,7 @@ use clap::{Args, ValueEnum};
 use clap_complete::Generator;
 use clap_complete::aot::{Bash, Fish, Zsh};
 
-use super::{Exit, Failure, print};
+use crate::terminal::{Exit, Failure, print};
 
 #[derive(Debug, Args)]
 pub(super) struct CompletionsArgs {

@@ -9,8 +9,8 @@ use trine_protocol::cluster::NodeStatus;
 
 use crate::findings::why_not_ready;
 
-use super::client::ClientArgs;
-use super::{Exit, Failure};
+use crate::terminal::client::ClientArgs;
+use crate::terminal::{Exit, Failure};
 
 #[derive(Debug, Args)]
 pub(super) struct HealthArgs {

@@ -1,47 +1,24 @@
 //! The command line: one binary that is the cluster on this machine, a single node, and the client.
 //!
-//! `trine` without a subcommand is `trine up`. Each subcommand has its own file. They share the arguments of clients
-//! (`client`), the exit codes (`EXIT_CODES`), and the `output`: answers go to standard output, as text for people or,
-//! with `--json`, as one JSON object per line for programs; an error is one line on standard error.
-//! Only a terminal gets wrapped lines (`layout`) and rounded numbers (`human`).
+//! `trine` without a subcommand is `trine up`. A file here reads flags, calls the cluster and prints the answer.
+//! Whole programs are in `admin`, and what all subcommands share is in `terminal`.
 //!
 //! # Caveats
 //! - Each invocation opens its own connection, and a session if it writes: a script that loops is slower than a program
 //!   that stays connected.
-//! - The process table shows a secret that is given on the command line; a file or the environment variable hides it.
 
 mod access;
-mod backup;
 mod cache;
-mod cert;
-mod client;
 mod cluster;
-mod config;
-mod damage;
 mod delivery;
-mod directory_lock;
-mod doctor;
-mod duration;
 mod explain;
 mod generate;
 mod health;
 mod hints;
-mod human;
-mod layout;
 mod lock;
-mod log;
-mod nodes;
-mod output;
-mod owner;
 mod queue;
-mod recover;
-mod restore;
 mod schedule;
-mod serve;
-mod signals;
 mod status;
-mod up;
-mod variables;
 
 use std::ffi::OsString;
 use std::pin::Pin;
@@ -49,36 +26,18 @@ use std::process::ExitCode;
 
 use clap::parser::ValueSource;
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
-use rustix::fs::Mode;
 use tokio::runtime;
-use trine_protocol::error::Outcome;
-use trine_protocol::{Error, ErrorCode};
 
+use crate::admin::{backup, cert, default_threads, doctor, recover, restore, serve, settings, up};
 use crate::log_lines;
-use crate::server::{execute_again, program};
-
-use output::{has_reader, print, print_data, print_error, print_prose, shown, shown_body};
-
-/// The meaning of each exit code. `--help` prints this text, and scripts rely on it.
-const EXIT_CODES: &str = "Exit codes:
-  0  done
-  1  failed on this machine: a port in use, a directory with other files in it,
-     unreadable standard input
-  2  wrong arguments
-  3  nothing there: no such key, an empty queue, a lock that nobody holds,
-     a delivery that is no longer in flight
-  4  refused: another client holds the lock, the token is stale,
-     the value is too large
-  5  not done, safe to retry: no node can be reached, a group has no leader,
-     a buffer is full
-  6  unknown: it may have been done
-  7  done in part: a warning says what is missing";
+use crate::server::execute_again;
+use crate::terminal::{EXIT_CODES, Exit, Failure, output, print_error, variables};
 
 /// A durable queue, a fenced lock and a coherent cache on a cluster of nodes. Without a command, `trine` does the same
 /// as `trine up`.
 #[derive(Debug, Parser)]
 #[command(name = "trine", version, after_help = EXIT_CODES, args_conflicts_with_subcommands = true)]
-struct Arguments {
+pub(crate) struct Arguments {
     #[command(subcommand)]
     command: Option<Command>,
     #[command(flatten)]
@@ -105,7 +64,7 @@ enum Command {
     Serve(Box<crate::config::ServeArgs>),
     /// Checks settings files.
     #[command(subcommand)]
-    Config(config::ConfigCommand),
+    Config(settings::ConfigCommand),
     /// Reads and writes cache keys.
     #[command(subcommand)]
     Cache(cache::CacheCommand),
@@ -146,58 +105,6 @@ enum Command {
     Manual(generate::ManualArgs),
 }
 
-/// The outcome of a subcommand. The number is the exit code; [`EXIT_CODES`] explains each.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Exit {
-    Done = 0,
-    Failed = 1,
-    Usage = 2,
-    Nothing = 3,
-    Refused = 4,
-    NotDone = 5,
-    Unknown = 6,
-    Incomplete = 7,
-}
-
-/// Why a subcommand failed: one line for standard error, and the exit code.
-#[derive(Debug)]
-struct Failure {
-    exit: Exit,
-    line: String,
-}
-
-impl Failure {
-    fn new(exit: Exit, line: impl Into<String>) -> Self {
-        Self { exit, line: line.into() }
-    }
-}
-
-impl From<Error> for Failure {
-    fn from(error: Error) -> Self {
-        let exit = match (error.code, error.code.outcome()) {
-            (
-                ErrorCode::NotInFlight
-                | ErrorCode::LockNotHeld
-                | ErrorCode::NoSuchJob
-                | ErrorCode::NoSuchSchedule
-                | ErrorCode::NoSuchQueue,
-                _,
-            ) => Exit::Nothing,
-            (_, Outcome::Refused) => Exit::Refused,
-            (_, Outcome::NotDone) => Exit::NotDone,
-            (_, Outcome::Unknown) => Exit::Unknown,
-        };
-        let hint = if error.hint.is_empty() { String::new() } else { format!(" ({})", error.hint) };
-        Self::new(exit, format!("{error}{hint}"))
-    }
-}
-
-impl From<trine_storage::StorageError> for Failure {
-    fn from(error: trine_storage::StorageError) -> Self {
-        Self::new(Exit::Failed, error.to_string())
-    }
-}
-
 /// Runs the command that the arguments of this process name.
 pub fn main() -> ExitCode {
     run(std::env::args_os().collect())
@@ -211,7 +118,7 @@ fn run(arguments: Vec<OsString>) -> ExitCode {
         // Returns only on failure. clap then reports the invalid variable.
         drop(execute_again(&Vec::from_iter(tidied.iter().map(|(name, value)| (name.as_str(), value.as_str())))));
     }
-    let arguments = match config::with_file(arguments) {
+    let arguments = match settings::with_file(arguments) {
         Ok(arguments) => arguments,
         Err(line) => {
             print_error(&line);
@@ -274,13 +181,6 @@ fn in_threads(threads: usize, subcommand: Running) -> Result<Exit, Failure> {
     block_on(builder, subcommand)
 }
 
-/// The default of `--threads` for each of `nodes` that share this machine. One core of each node is left to its log:
-/// threads without a core of their own spend their time waking each other.
-fn default_threads(nodes: usize) -> usize {
-    let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    (cores / nodes).saturating_sub(1).max(1)
-}
-
 fn block_on(mut builder: runtime::Builder, subcommand: Running) -> Result<Exit, Failure> {
     let runtime = builder
         .enable_all()
@@ -290,11 +190,6 @@ fn block_on(mut builder: runtime::Builder, subcommand: Running) -> Result<Exit, 
     // A thread may wait for a disk that hangs, or for a reader that has stopped.
     runtime.shutdown_timeout(std::time::Duration::from_secs(1));
     outcome
-}
-
-/// Sets the umask, so that only its user can read the files of this process: data, and logs that name the data.
-fn keep_from_others() {
-    rustix::process::umask(Mode::RWXG | Mode::RWXO);
 }
 
 #[cfg(test)]
@@ -315,17 +210,5 @@ mod tests {
         assert!(Arguments::try_parse_from(["trine", "--nodes", "0"]).is_err());
         let named = Arguments::try_parse_from(["trine", "up", "--no-restart"]).unwrap();
         assert!(matches!(named.command, Some(Command::Up(up)) if up.no_restart && up.nodes == 3));
-    }
-
-    #[test]
-    fn every_error_has_an_exit_code_that_says_whether_to_try_again() {
-        for code in ErrorCode::ALL {
-            let exit = Failure::from(Error::new(*code, "why")).exit;
-            match code.outcome() {
-                Outcome::Refused => assert!(matches!(exit, Exit::Refused | Exit::Nothing), "{}", code.name()),
-                Outcome::NotDone => assert_eq!(exit, Exit::NotDone, "{}", code.name()),
-                Outcome::Unknown => assert_eq!(exit, Exit::Unknown, "{}", code.name()),
-            }
-        }
     }
 }

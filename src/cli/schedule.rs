@@ -13,14 +13,14 @@ use trine_protocol::limits::{EVERY_MS_MIN, TTL_MS_MAX};
 use trine_protocol::operations::Scheduled;
 use trine_protocol::queue::{CatchUp, Header, Runs, Schedule, ScheduleChange, ScheduleLine, ScheduleShown, Timing};
 
-use crate::printable::escaped;
-use crate::rest::missing;
+use crate::text::missing;
+use crate::text::printable::escaped;
 
-use super::client::{ClientArgs, text_member, value_or_input};
 use super::delivery::{self, headers_json};
-use super::output::is_for_people;
 use super::queue::{PushOptions, sent_id, sent_json};
-use super::{Exit, Failure, duration, layout, print};
+use crate::terminal::client::{ClientArgs, text_member, value_or_input};
+use crate::terminal::output::is_for_people;
+use crate::terminal::{Exit, Failure, duration, layout, print};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum ScheduleCommand {
@@ -164,7 +164,10 @@ impl ScheduleCommand {
                 let sent = connected.run_schedule(&named.name, named.queue.as_deref()).await;
                 let sent = named.found(&connected, sent).await?;
                 if sent.submitted.duplicate {
-                    super::print_error(&format!("nothing was sent, because job {} is unfinished", sent_id(&sent)));
+                    crate::terminal::print_error(&format!(
+                        "nothing was sent, because job {} is unfinished",
+                        sent_id(&sent)
+                    ));
                 }
                 named.client.answer(sent_id(&sent), &sent_json(&sent))
             }

@@ -2,44 +2,29 @@
 //!
 //! The first endpoint gives the list of nodes, and each listed node is then asked directly, because a node knows only
 //! its own view of each group. A node that this machine cannot reach is asked through the first one, with `Survey`.
-//! [`findings`] judges the answers. `trine cluster` uses [`ask`] to follow the progress of a change.
+//! [`findings`] judges the answers.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use clap::Args;
 use serde_json::{Value, json};
-use trine_protocol::Response;
-use trine_protocol::client::Client;
-use trine_protocol::cluster::{NodeStatus, Survey};
+use trine_protocol::cluster::NodeStatus;
 use trine_protocol::tls::date;
 
+use crate::admin::nodes::{Asked, Expiries, ask_each};
 use crate::clock;
 use crate::findings::machines::CERTIFICATE_DAYS_MIN;
 use crate::findings::{self, Answers, limits, majority, role, security, standing, upgrade, why_not_ready};
-use crate::printable::escaped;
+use crate::text::printable::escaped;
 
-use super::client::ClientArgs;
-use super::{Exit, Failure, layout, nodes, print, print_prose};
+use crate::terminal::client::ClientArgs;
+use crate::terminal::{Exit, Failure, layout, print, print_prose};
 
 #[derive(Debug, Args)]
 pub(super) struct StatusArgs {
     #[command(flatten)]
     client: ClientArgs,
-}
-
-/// The expiry of each node's certificate in seconds since 1970, where TLS has shown it.
-type Expiries = BTreeMap<String, u64>;
-
-/// The answers of the nodes, and how they came.
-pub(super) struct Asked {
-    pub(super) first: NodeStatus,
-    pub(super) answers: Answers,
-    /// A client of each node that this machine reaches.
-    pub(super) clients: BTreeMap<String, Client>,
-    pub(super) expiries: Expiries,
-    /// For each node that this machine does not reach: the node that has asked it instead.
-    through: BTreeMap<String, String>,
 }
 
 /// Prints the state of the cluster. The exit code is 5 unless every node answers and is ready.
@@ -61,44 +46,6 @@ pub(super) async fn run(args: StatusArgs) -> Result<Exit, Failure> {
     }
     let well = answers.values().all(|answer| answer.as_ref().is_ok_and(|status| why_not_ready(status).is_none()));
     Ok(if well { Exit::Done } else { Exit::NotDone })
-}
-
-/// Asks one node for the list of nodes, and then each node on it.
-pub(super) async fn ask(client: &Client, args: &ClientArgs) -> Result<(NodeStatus, Answers), Failure> {
-    let Asked { first, answers, .. } = ask_each(client, args).await?;
-    Ok((first, answers))
-}
-
-pub(super) async fn ask_each(client: &Client, args: &ClientArgs) -> Result<Asked, Failure> {
-    let first = client.status().await?;
-    let (mut answers, mut expiries, mut through) = (Answers::new(), Expiries::new(), BTreeMap::new());
-    let mut clients = BTreeMap::new();
-    for (name, reached) in nodes::reach(args, &first).await? {
-        if let Some(end) = reached.as_ref().ok().and_then(|(client, _)| client.certificate_ends()) {
-            expiries.insert(name.clone(), end);
-        }
-        clients.extend(reached.iter().map(|(client, _)| (name.clone(), client.clone())));
-        // Behind a load balancer, another connection may have led to another node.
-        let own = |error| if name == first.node { Ok(first.clone()) } else { Err(error) };
-        let answer = reached.map(|(_, status)| status).or_else(own);
-        answers.insert(name, answer);
-    }
-    if answers.values().any(Result::is_err)
-        && let Ok(Response::Survey(surveyed)) = client.call(Survey {}).await
-    {
-        for older in &surveyed.older {
-            if let Some(Err(error)) = answers.get_mut(&older.node) {
-                *error = findings::too_old(&older.node, &older.version);
-            }
-        }
-        for status in &surveyed.nodes {
-            if let Some(answer @ Err(_)) = answers.get_mut(&status.node) {
-                through.insert(status.node.clone(), surveyed.nodes[0].node.clone());
-                *answer = Ok(status.clone());
-            }
-        }
-    }
-    Ok(Asked { first, answers, clients, expiries, through })
 }
 
 /// A line that names the nodes which this machine does not reach, although they run.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use trine_protocol::cluster::NearLimit;
 
 use super::Answers;
-use crate::printable::escaped;
+use crate::text::printable::escaped;
 
 /// A line for each. Every replica of a group reports its tables, so the highest number counts.
 pub(crate) fn lines(answers: &Answers) -> Vec<String> {

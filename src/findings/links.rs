@@ -1,7 +1,7 @@
 //! The rules on pairs of nodes: the connection in each direction, and the two clocks.
 
 use crate::gateway::vitals::Link;
-use crate::units::span;
+use crate::text::units::span;
 
 use super::Severity::{Problem, Warning};
 use super::{Check, Evidence, Finding};

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use trine_protocol::tls::date;
 
 use crate::gateway::vitals::{BACKUP_AGE_MS_DEFAULT, Machine, Vitals};
-use crate::units::{size, span};
+use crate::text::units::{size, span};
 
 use super::Severity::{Problem, Warning};
 use super::{Check, Evidence, Finding};

@@ -9,8 +9,8 @@ use trine_protocol::operations::{Call, ask};
 use trine_protocol::queue::{Flow, ListQueues, QueueLine};
 use trine_protocol::{Error, ErrorCode};
 
-use crate::printable::escaped;
-use crate::units::span;
+use crate::text::printable::escaped;
+use crate::text::units::span;
 
 use super::Severity::{Unchecked, Warning};
 use super::cluster::leaders;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use trine_protocol::cluster::Security;
 
-use crate::printable::escaped;
+use crate::text::printable::escaped;
 
 use super::Severity::Warning;
 use super::{Check, Finding};

@@ -15,11 +15,11 @@ use trine_protocol::cluster::NoteBackup;
 use trine_protocol::{Error, ErrorCode};
 use trine_storage::{LastBackup, StorageStats};
 
+use crate::api::native::Outbox;
+use crate::api::native::peer::Arrivals;
 use crate::config::ServeConfig;
 use crate::gateway::vitals::{BACKUP_AGE_MS_DEFAULT, BackupAge, Machine, Recent, Vitals};
 use crate::tls::Tls;
-use crate::transport::Outbox;
-use crate::transport::peer::Arrivals;
 use crate::{clock, metrics};
 
 use super::budget::Budget;

@@ -21,6 +21,7 @@ mod error;
 mod examiner;
 mod hangs;
 mod inbox;
+pub(crate) mod kubernetes;
 mod latencies;
 mod lines;
 mod main_memory;
@@ -42,7 +43,6 @@ mod security;
 mod shares;
 mod standing;
 mod start;
-mod stateful_set;
 mod systemd;
 
 pub use error::ServeError;

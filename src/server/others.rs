@@ -13,10 +13,10 @@ use trine_core::node::Roster;
 use trine_protocol::cluster::NodeAddresses;
 use trine_protocol::{Error, ErrorCode};
 
+use crate::api::native::peer::Arrivals;
+use crate::api::native::{NodeIdentity, Outbox};
 use crate::clock;
 use crate::gateway::inquiry::{Question, Report};
-use crate::transport::peer::Arrivals;
-use crate::transport::{NodeIdentity, Outbox};
 
 use super::reply_table::RETRY_AFTER_MS;
 use super::roster_task;

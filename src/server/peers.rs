@@ -21,10 +21,10 @@ use trine_protocol::build::{Build, Life};
 use trine_protocol::{Error, ErrorCode};
 use trine_storage::{DataDirectory, Outdated, StorageError};
 
+use crate::api::native::PeerHandler;
+use crate::api::native::peer::{Age, OLD_COPY};
 use crate::gateway::log_limit;
 use crate::metrics;
-use crate::transport::PeerHandler;
-use crate::transport::peer::{Age, OLD_COPY};
 
 use super::hangs::{Watched, Work};
 use super::inbox::Inbox;

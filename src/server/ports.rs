@@ -6,9 +6,9 @@ use std::io;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::net::TcpListener;
 
+use crate::api::http;
+use crate::api::native::limits::CLIENT_CONNECTIONS_MAX;
 use crate::config::{Address, ServeConfig};
-use crate::rest;
-use crate::transport::limits::CLIENT_CONNECTIONS_MAX;
 
 /// File descriptors that are kept from clients: for the storage, for peers, and for unauthenticated connections.
 const OWN_FILES: u64 = 2_048;
@@ -117,7 +117,7 @@ pub(super) struct Connections {
 impl Connections {
     /// As many connections as fit beside the node's own files, under a limit of `files`.
     fn within(files: u64, has_sqs: bool) -> Self {
-        let most = Self { native: CLIENT_CONNECTIONS_MAX, http: rest::CONNECTIONS_MAX };
+        let most = Self { native: CLIENT_CONNECTIONS_MAX, http: http::CONNECTIONS_MAX };
         let left = usize::try_from(files.saturating_sub(OWN_FILES.min(files / 2))).unwrap_or(usize::MAX);
         let services = 1 + usize::from(has_sqs);
         if left >= most.native + services * most.http {

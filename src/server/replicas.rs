@@ -13,9 +13,9 @@ use trine_core::node::start::Start;
 use trine_core::node::{Replica, Roster, Setup, Timing};
 use trine_storage::{Recovered, StateDisk, read_records, redis};
 
+use crate::api::native::Outbox;
 use crate::clock;
 use crate::config::{QueueMetricsArgs, ServeConfig, TimingArgs};
-use crate::transport::Outbox;
 
 use super::budget::Budget;
 use super::disk::NodeDisk;

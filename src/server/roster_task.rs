@@ -18,7 +18,7 @@ use trine_core::ids::{NodeId, ReplicaId};
 use trine_core::node::Roster;
 use trine_protocol::cluster::{NodeAddresses, Role};
 
-use crate::transport::{NodeIdentity, Outbox};
+use crate::api::native::{NodeIdentity, Outbox};
 
 use super::peers::NodePeers;
 use super::replica_task::GroupHealth;

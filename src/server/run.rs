@@ -29,18 +29,20 @@ use trine_protocol::placement::Ring;
 use trine_storage::StorageStats;
 
 use crate::access::{Access, Gate, follow};
+use crate::api::http;
+use crate::api::native::peer::Arrivals;
+use crate::api::native::{NodeIdentity, Outbox, Permits, listener, peer, session};
+use crate::api::sqs;
 use crate::config::{ServeConfig, TlsMode};
 use crate::gateway::request_memory::RequestMemory;
 use crate::metrics;
-use crate::rest;
 use crate::tls::{Dialer, Door, Port, Public, Tls};
-use crate::transport::peer::Arrivals;
-use crate::transport::{NodeIdentity, Outbox, Permits, listener, peer, session};
 
 use super::disk::Writers;
 use super::error::ServeError;
 use super::examiner::Examiner;
 use super::inbox::Inbox;
+use super::kubernetes::Pod;
 use super::lines::SharedLines;
 use super::node_gateway::{NodeGateway, NodeInfo};
 use super::others::Others;
@@ -52,7 +54,6 @@ use super::roster_task::RosterTask;
 use super::security::Protection;
 use super::standing::Standing;
 use super::start::Started;
-use super::stateful_set::Pod;
 use super::{hangs, movers, process, start, systemd};
 
 /// Longest shutdown. Every supervisor waits longer before it kills a node: `trine up`, `docker-compose.yml`,
@@ -276,7 +277,7 @@ impl Node {
         let memory = RequestMemory::default();
         let permits = Permits::for_clients_up_to(connections.native).within(memory.clone());
         node.accept_clients(ports.client, &node.gate(&access, config.tls_client), permits);
-        let options = rest::RestOptions {
+        let options = http::RestOptions {
             allow_foreign_hosts: !refuses_foreign_hosts,
             public_queue_metrics: config.queue_metrics.queue_metrics_public,
             memory,
@@ -320,16 +321,16 @@ impl Node {
         ports: Vec<TcpListener>,
         metrics: Option<TcpListener>,
         gate: Gate<NodeGateway>,
-        options: rest::RestOptions,
+        options: http::RestOptions,
     ) {
         let stop = &self.stages.stop_accepting;
         if let Some(port) = metrics {
             // Scrapers and probes have no tokens.
             let options = options.clone().for_health();
             let gate = Gate::new(self.gateway.clone(), None);
-            self.client_tasks.spawn(rest::serve(vec![port], gate, options, stop.clone()));
+            self.client_tasks.spawn(http::serve(vec![port], gate, options, stop.clone()));
         }
-        self.client_tasks.spawn(rest::serve(ports, gate, options, stop.clone()));
+        self.client_tasks.spawn(http::serve(ports, gate, options, stop.clone()));
     }
 
     /// Serves SQS until the drain is over, because a refused connection ends some workers.
@@ -339,11 +340,11 @@ impl Node {
         tls: &Tls,
         port: Option<TcpListener>,
         access: &Arc<Access>,
-        options: &rest::RestOptions,
+        options: &http::RestOptions,
     ) {
         let Some(port) = port else { return };
-        let endpoint = rest::sqs::Endpoint::new(config.sqs.sqs_account.clone(), config.sqs.sqs_url.clone());
-        let options = rest::RestOptions {
+        let endpoint = sqs::Endpoint::new(config.sqs.sqs_account.clone(), config.sqs.sqs_url.clone());
+        let options = http::RestOptions {
             sqs: Some(Arc::new(endpoint)),
             allow_foreign_hosts: false,
             door: Door::new(tls, config.tls_sqs(), Port::Sqs),
@@ -354,7 +355,7 @@ impl Node {
         }
         // A public certificate only encrypts. Whether a client has to prove anything is as for HTTP.
         let gate = self.gate(access, config.tls_http);
-        self.client_tasks.spawn(rest::serve(vec![port], gate, options, self.stages.close_clients.clone()));
+        self.client_tasks.spawn(http::serve(vec![port], gate, options, self.stages.close_clients.clone()));
     }
 
     fn move_messages(&self, access: &Arc<Access>) {
@@ -440,14 +441,14 @@ impl Node {
     }
 }
 
-fn http_options(config: &ServeConfig, connections: Connections) -> rest::RestOptions {
-    rest::RestOptions {
+fn http_options(config: &ServeConfig, connections: Connections) -> http::RestOptions {
+    http::RestOptions {
         redirect_locks: config.redirect_locks,
         origins: config.http_origins.clone(),
         hosts: config.own_hosts().into_iter().chain(process::machine()).collect(),
         connections_max: connections.http,
         connections_of_address_max: connections.http / 5 * 4,
-        ..rest::RestOptions::default()
+        ..http::RestOptions::default()
     }
 }
 

@@ -10,10 +10,10 @@ use trine_core::ledger::Payer;
 use trine_protocol::cluster::Security;
 
 use crate::access::Access;
+use crate::api::native::Outbox;
 use crate::config::{ServeConfig, TlsMode};
 use crate::metrics;
 use crate::tls::{Port, Tls};
-use crate::transport::Outbox;
 
 use super::ports::Ports;
 

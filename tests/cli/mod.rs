@@ -12,14 +12,14 @@ use tokio::net::TcpListener;
 use tokio::process::Command;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-use trine::transport::{NodeIdentity, Permits, listener, session};
+use trine::api::native::{NodeIdentity, Permits, listener, session};
 use trine_core::ids::{Incarnation, NodeId};
 use trine_protocol::limits::VALUE_BYTES_MAX;
 use trine_protocol::{ErrorCode, Request};
 use trine_testkit::ports::{ClosedPort, PortOffset};
 use trine_testkit::process;
 
-use crate::fake::Fake;
+use crate::support::fake::Fake;
 
 mod generated;
 mod jobs;
@@ -168,7 +168,7 @@ async fn a_value_may_come_from_standard_input_and_be_any_bytes() {
 async fn a_name_acts_in_no_answer_and_json_keeps_its_value() {
     let node = Node::start().await;
     let name = "k\u{1b}[2J\u{7f}\u{9b}\u{202e}";
-    let is_harmless = |text: &str| text.lines().all(|line| trine::printable::escaped(line) == line);
+    let is_harmless = |text: &str| text.lines().all(|line| trine::text::printable::escaped(line) == line);
     for line in [format!("cache put {name} {name}"), format!("lock acquire {name}"), format!("lock release {name}")] {
         let ended = node.trine(&line).await;
         assert!(ended.code == DONE && is_harmless(ended.text()), "{ended:?}");

@@ -13,7 +13,7 @@
 //!    └─ ids, ledger, level, record, sequence, marks, random, bugs: shared by them
 //! ```
 //!
-//! This crate depends only on `trine-protocol`. The workspace's tests in `tests/tidy` reject code that is not pure.
+//! This crate depends only on `trine-protocol`. The workspace's tests in `tests/rules/tidy` reject code that is not pure.
 
 pub mod bugs;
 pub mod cache;

@@ -100,7 +100,7 @@
 //! - The code around the replicas: sockets, threads, HTTP, the command line, the files of backups, and requests that
 //!   span groups. Tests with real processes cover it.
 //! - The client, apart from the state of its near cache: its windows, subscriptions, partitioned queues and clock.
-//!   There are no futures here; `tests/cluster/dropped.rs` of the server drops the real ones at each await.
+//!   There are no futures here; `tests/cluster/clients/dropped.rs` of the server drops the real ones at each await.
 //! - The libraries for Redis and sled, and our code that calls them. `DroppedNoticeSwallowed` and
 //!   `CheckpointErrorSwallowed` are planted in their models: they show that the checks notice a swallowed error, not
 //!   that the real code has none.

@@ -5,8 +5,8 @@ use trine_protocol::lock::FenceView;
 use trine_protocol::operations::{list_fences, unfence_prefix};
 
 use super::queries::seconds;
-use crate::cli::client::ClientArgs;
-use crate::cli::{Exit, Failure, layout, print};
+use crate::terminal::client::ClientArgs;
+use crate::terminal::{Exit, Failure, layout, print};
 
 /// Checks a token for a resource.
 pub(super) async fn fence(

@@ -9,16 +9,14 @@
 //! # Caveats
 //! - If a script is stopped between `acquire` and its use of the token, the lock stays held until the lease expires.
 
-mod family;
 mod fences;
-mod front;
-mod keeper;
 mod queries;
 mod run;
 
 use std::ffi::OsString;
 use std::time::Duration;
 
+use crate::admin::lock_run::keeper;
 use clap::{Args, Subcommand};
 use serde_json::json;
 use trine_protocol::client::Client;
@@ -26,8 +24,8 @@ use trine_protocol::client::lock::LockRequest;
 use trine_protocol::limits::{LEASE_MS_MAX, WAIT_MS_FOREVER};
 use trine_protocol::lock::{Granted, IfToken};
 
-use super::client::ClientArgs;
-use super::{Exit, Failure, duration, shown};
+use crate::terminal::client::ClientArgs;
+use crate::terminal::{Exit, Failure, duration, shown};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum LockCommand {

@@ -8,10 +8,10 @@ use trine_protocol::error::Outcome;
 use trine_protocol::lock::{ClientExplained, Ending, HolderView, LockExplained, LockView, Mode, Previous, WaiterView};
 use trine_protocol::{Error, ErrorCode};
 
-use crate::cli::client::{ClientArgs, text_member};
-use crate::cli::output::is_for_people;
-use crate::cli::{Exit, Failure, human, layout, print, print_error, shown};
-use crate::printable::escaped;
+use crate::terminal::client::{ClientArgs, text_member};
+use crate::terminal::output::is_for_people;
+use crate::terminal::{Exit, Failure, human, layout, print, print_error, shown};
+use crate::text::printable::escaped;
 
 /// A duration for standard output.
 pub(super) fn seconds(ms: u64) -> String {

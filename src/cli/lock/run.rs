@@ -11,17 +11,18 @@ use serde_json::json;
 use tokio::time::{sleep, timeout};
 use trine_protocol::lock::Observed;
 
-use super::keeper::Keeper;
-use super::{Ask, Holder, Lease, front};
-use crate::cli::client::{ClientArgs, text_member};
-use crate::cli::signals::StopSignals;
-use crate::cli::{Exit, Failure, duration, has_reader, shown};
+use super::{Ask, Holder, Lease};
+use crate::admin::lock_run::front;
+use crate::admin::lock_run::keeper::Keeper;
+use crate::terminal::client::{ClientArgs, text_member};
+use crate::terminal::signals::StopSignals;
+use crate::terminal::{Exit, Failure, duration, has_reader, shown};
 
 /// Time between two checks whether an observer's output still has a reader.
 const READER_CHECK_EVERY: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Args)]
-pub(in crate::cli) struct RunArgs {
+pub(crate) struct RunArgs {
     #[command(flatten)]
     holder: Holder,
     #[command(flatten)]
@@ -46,7 +47,7 @@ pub(in crate::cli) struct RunArgs {
 }
 
 #[derive(Debug, Args)]
-pub(in crate::cli) struct ElectArgs {
+pub(crate) struct ElectArgs {
     #[command(flatten)]
     holder: Holder,
     /// Text that observers see while this candidate leads, such as its address.

@@ -7,9 +7,9 @@ use trine_protocol::limits::REDRIVE_MAX;
 use trine_protocol::operations::{self, Deleted};
 use trine_protocol::queue::{DeadReason, Flow, MessageState, Redrive, RedriveFilter};
 
-use crate::cli::client::ClientArgs;
-use crate::cli::{Exit, Failure, print_error};
-use crate::rest::missing;
+use crate::terminal::client::ClientArgs;
+use crate::terminal::{Exit, Failure, print_error};
+use crate::text::missing;
 
 /// The failure for a queue that does not exist.
 pub(super) async fn no_queue(connected: &Client, queue: &str) -> Failure {
@@ -101,7 +101,7 @@ enum Reason {
 
 /// Which dead messages to redrive, and how fast.
 #[derive(Debug, Args)]
-pub(in crate::cli) struct RedriveArgs {
+pub(crate) struct RedriveArgs {
     queue: String,
     /// Only messages that are dead for this reason.
     #[arg(long, value_enum)]

@@ -14,17 +14,17 @@ use trine_protocol::queue::{
     Enqueue, Hold, JobState, Join, LimitBy, OnCancelled, OnDead, QueueReceipt, Submit, Unique, WhichJob,
 };
 
-use crate::cli::client::{ClientArgs, text_member, value_or_input};
-use crate::cli::output::is_for_people;
-use crate::cli::{Exit, Failure, duration, human, layout, print, print_data};
-use crate::printable::escaped;
+use crate::terminal::client::{ClientArgs, text_member, value_or_input};
+use crate::terminal::output::is_for_people;
+use crate::terminal::{Exit, Failure, duration, human, layout, print, print_data};
+use crate::text::printable::escaped;
 
 use super::admin::warn_if_missing;
 use super::messages::read_receipt;
 use super::queries::{message_json, with_partition};
 
 #[derive(Debug, Subcommand)]
-pub(in crate::cli) enum JobCommand {
+pub(crate) enum JobCommand {
     /// Shows whether a job is waiting, delayed, running or dead, or how it has ended; exit code 3 if it is gone.
     State(JobArgs),
     /// Removes a job. The writes of its worker are refused from then on.
@@ -96,7 +96,7 @@ pub(in crate::cli) enum JobCommand {
 
 /// The id of a job, and its partition if it names one.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::cli) struct Id(u64, Option<u32>);
+pub(crate) struct Id(u64, Option<u32>);
 
 fn id(text: &str) -> Result<Id, String> {
     let (id, number) = partition(text).map_or((text, None), |(id, number)| (id, Some(number)));
@@ -117,7 +117,7 @@ impl Id {
 
 /// Names one job.
 #[derive(Debug, Args)]
-pub(in crate::cli) struct JobArgs {
+pub(crate) struct JobArgs {
     queue: String,
     /// The id that `push` printed; with its partition if the queue has several, as in 21#1.
     #[arg(value_parser = id, required_unless_present = "unique", conflicts_with = "unique")]
@@ -152,7 +152,7 @@ impl JobArgs {
 
 /// What makes a message a job.
 #[derive(Debug, Args)]
-pub(in crate::cli) struct JobOptions {
+pub(crate) struct JobOptions {
     /// Send nothing while a job with this key is unfinished, and print the id of that job.
     #[arg(long, value_name = "KEY")]
     unique: Option<String>,
@@ -176,11 +176,11 @@ impl JobOptions {
 }
 
 /// The id of a job that was sent, as the other commands take it.
-pub(in crate::cli) fn sent_id(sent: &Sent) -> String {
+pub(crate) fn sent_id(sent: &Sent) -> String {
     Id(sent.submitted.id, sent.partition).text()
 }
 
-pub(in crate::cli) fn sent_json(Sent { queue, partition, submitted, reached }: &Sent) -> Value {
+pub(crate) fn sent_json(Sent { queue, partition, submitted, reached }: &Sent) -> Value {
     let status = if submitted.duplicate { "duplicate" } else { "enqueued" };
     let mut json = json!({ "status": status, "queue": queue, "id": submitted.id });
     if let Some(reached) = reached {
@@ -212,7 +212,7 @@ enum Cancelled {
 
 /// A join and its members.
 #[derive(Debug, Args)]
-pub(in crate::cli) struct JoinArgs {
+pub(crate) struct JoinArgs {
     queue: String,
     /// The message of the job that waits.
     message: String,

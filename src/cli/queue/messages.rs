@@ -12,10 +12,10 @@ use serde_json::{Map, Value};
 use trine_protocol::operations::{Queue, Received};
 use trine_protocol::queue::{Delivery, Dequeue, QueueReceipt, Submit};
 
-use crate::cli::client::{ClientArgs, text_member};
+use crate::api::receipt;
 use crate::cli::delivery::headers_json;
-use crate::cli::{Exit, Failure, has_reader, print_data, print_error, shown_body};
-use crate::rest::receipt;
+use crate::terminal::client::{ClientArgs, text_member};
+use crate::terminal::{Exit, Failure, has_reader, print_data, print_error, shown_body};
 
 use super::jobs::{sent_id, sent_json};
 

@@ -24,9 +24,9 @@ use trine_protocol::queue::{
     AckWhich, Dequeue, Enqueue, EnqueueOptions, Header, MessageState, QueueReceipt, Receipt, Submit,
 };
 
-use super::client::{ClientArgs, value_or_input};
 use super::delivery::{self, IfDelivery};
-use super::{Exit, Failure, duration};
+use crate::terminal::client::{ClientArgs, value_or_input};
+use crate::terminal::{Exit, Failure, duration};
 pub(super) use jobs::{sent_id, sent_json};
 use messages::read_receipt;
 

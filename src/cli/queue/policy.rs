@@ -12,10 +12,10 @@ use trine_protocol::queue::{
     BackOff, Expired, LimitBy, Overflow, Policy, QueueLimits, QueueShown, Rate, Setting, TenantWeight,
 };
 
-use crate::cli::client::ClientArgs;
-use crate::cli::{Exit, Failure, duration, print_error, shown};
 use crate::log_lines;
-use crate::printable::escaped;
+use crate::terminal::client::ClientArgs;
+use crate::terminal::{Exit, Failure, duration, print_error, shown};
+use crate::text::printable::escaped;
 
 use super::admin::no_queue;
 use super::profile::{self, ProfileSettings};
@@ -192,7 +192,7 @@ fn settings_of(shown: QueueShown) -> (Policy, QueueLimits) {
 /// A queue, and its whole policy.
 #[derive(Debug, Args)]
 #[command(mut_arg("weights", |weights| weights.requires("fair")))]
-pub(in crate::cli) struct DeclareArgs {
+pub(crate) struct DeclareArgs {
     queue: String,
     #[command(flatten)]
     settings: Settings,
@@ -230,7 +230,7 @@ impl DeclareArgs {
     mut_group("settings", |settings| settings.required(true)),
     override_usage = "trine queue set [OPTIONS] <QUEUE>"
 )]
-pub(in crate::cli) struct SetArgs {
+pub(crate) struct SetArgs {
     queue: String,
     #[command(flatten)]
     settings: Settings,

@@ -6,11 +6,11 @@ use trine_protocol::client::Client;
 use trine_protocol::operations::ask;
 use trine_protocol::queue::{CancelMove, Header, MoveState, MoveTask, Profile, Setting, StartMove};
 
-use crate::cli::client::ClientArgs;
 use crate::cli::delivery::{header, headers_json};
-use crate::cli::{Exit, Failure, print_error};
 use crate::log_lines;
-use crate::printable::escaped;
+use crate::terminal::client::ClientArgs;
+use crate::terminal::{Exit, Failure, print_error};
+use crate::text::printable::escaped;
 
 /// The changes of a profile that a command line names.
 #[derive(Debug, Args)]
@@ -75,7 +75,7 @@ fn given(text: &str) -> Option<&str> {
 
 /// A move to start or to cancel.
 #[derive(Debug, Args)]
-pub(in crate::cli) struct MoveArgs {
+pub(crate) struct MoveArgs {
     queue: String,
     /// A declared queue; by default, each message goes back to the queue in which it died.
     #[arg(long, value_name = "QUEUE", value_parser = clap::builder::NonEmptyStringValueParser::new())]

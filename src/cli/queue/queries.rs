@@ -6,11 +6,11 @@ use trine_protocol::queue::{
     About, Attempt, AttemptEnd, Cause, DeadReason, Flow, MessageState, Peek, PeekedMessage, QueueLine,
 };
 
-use crate::cli::client::{ClientArgs, text_member};
 use crate::cli::delivery::headers_json;
-use crate::cli::output::is_for_people;
-use crate::cli::{Exit, Failure, human, print, print_data};
-use crate::printable::escaped;
+use crate::terminal::client::{ClientArgs, text_member};
+use crate::terminal::output::is_for_people;
+use crate::terminal::{Exit, Failure, human, print, print_data};
+use crate::text::printable::escaped;
 
 use super::admin::no_queue;
 use super::policy::{limits_json, limits_text, settings_json, settings_line};

@@ -3,10 +3,10 @@
 use trine_protocol::limits::{DEDUP_WINDOW_MS_DEFAULT, VISIBILITY_MS_DEFAULT};
 use trine_protocol::queue::{BackOff, Expired, Flow, Overflow, PeekedMessage, Policy, QueueLine, QueueShown};
 
-use crate::cli::duration::text_of;
-use crate::cli::human::{size, span};
-use crate::cli::layout;
-use crate::printable::escaped;
+use crate::terminal::duration::text_of;
+use crate::terminal::human::{size, span};
+use crate::terminal::layout;
+use crate::text::printable::escaped;
 
 use super::policy::{limits_text, weights_text};
 use super::queries::{flow_name, reason_name};

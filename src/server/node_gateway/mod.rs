@@ -32,11 +32,11 @@ use trine_protocol::placement::Ring;
 use trine_protocol::{Error, ErrorCode, Request, Response, Rpc, requests};
 use trine_storage::{StorageStats, redis};
 
+use crate::api::native::NodeIdentity;
 use crate::clock;
 use crate::gateway::inquiry::{Activity, Inquired, Question, Report};
 use crate::gateway::{CallOptions, Gateway, Pushes};
 use crate::metrics::{self, Refused};
-use crate::transport::NodeIdentity;
 
 use super::backup::{BackupSource, Backups};
 use super::examiner::Examiner;

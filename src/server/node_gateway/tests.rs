@@ -61,7 +61,7 @@ fn bench_at(level: u32) -> Bench {
         identity: Arc::new(identity),
         standing: Arc::new(Standing::of_node1(roster)),
         protection: Protection::default(),
-        others: Others::new(crate::transport::peer::Arrivals::default(), crate::transport::Outbox::default()),
+        others: Others::new(crate::api::native::peer::Arrivals::default(), crate::api::native::Outbox::default()),
         examiner: Arc::default(),
         redis: None,
     };

@@ -36,11 +36,11 @@ use trine_core::raft::{self, Raft};
 use trine_protocol::cluster::{GroupStatus, Role};
 use trine_protocol::queue::QueueLine;
 
+use crate::api::native::Outbox;
 use crate::clock;
 use crate::config::QueueMetricsArgs;
 use crate::gateway::inquiry::GroupCounts;
 use crate::metrics;
-use crate::transport::Outbox;
 
 use super::inbox::Inbox;
 use super::latencies::Latencies;

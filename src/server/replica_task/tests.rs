@@ -10,7 +10,7 @@ use trine_protocol::cache::{Get, LineState, Version};
 use trine_protocol::cluster::Kept;
 use trine_protocol::{Request, Response};
 
-use crate::transport::peer::PeerSender;
+use crate::api::native::peer::PeerSender;
 
 use super::*;
 

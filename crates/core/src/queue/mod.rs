@@ -75,42 +75,17 @@
 //!   timeouts that are due. Later levels spread them over entries (`admin`, `transition`, `timers`), and other commands
 //!   can come in between.
 
-mod ack;
-mod admin;
-mod attributes;
-mod batch;
-mod census;
 mod command;
-mod dedup;
-mod delivery;
-mod dequeue;
-mod enqueue;
-mod explain;
-mod give_back;
-mod invariants;
+mod commands;
+mod inspect;
 mod jobs;
-mod lanes;
 mod mover;
-mod nack;
-mod order;
-mod partitions;
-mod passes;
-mod payers;
-mod policy;
-mod queries;
-mod queues;
-mod rank;
-mod receive;
-mod records;
+mod scheduling;
+mod settings;
 mod state;
-mod stored;
-mod table;
+mod store;
 #[cfg(test)]
 mod tests;
-mod timers;
-mod tracked;
-mod traffic;
-mod transition;
 
 use serde::{Deserialize, Serialize};
 use trine_protocol::limits::DEQUEUE_BYTES_MAX;
@@ -118,22 +93,22 @@ use trine_protocol::queue::Attributes;
 
 use crate::ids::Index;
 
-pub use admin::Progress;
-pub use batch::ID_MAX;
 use command::Handle;
 pub use command::{Answer, Command};
-pub use dedup::DEDUP_IDS_MAX;
-pub use explain::Demand;
+pub use commands::admin::Progress;
+pub use commands::batch::ID_MAX;
+pub use commands::receive::Received;
+pub use inspect::explain::Demand;
+pub use inspect::queries::{Counts, Instants, Stats, Totals};
 pub use jobs::{
     Calendar, DueMoves, ENDINGS_MAX, Firing, GATES_MAX, JOIN_MEMBERS_PER_GROUP_MAX, JobTotals, PROFILE_BYTES_MAX,
     SCHEDULE_BYTES_MAX, SCHEDULES_MAX, ScheduleKey, can_move,
 };
 pub use mover::{MoveStep, Mover};
-pub use queries::{Counts, Instants, Stats, Totals};
-pub use receive::Received;
-pub use records::{Finishing, is_dedup};
 pub use state::State;
-pub use stored::{SKEW_KEY, TRANSITION_PREFIX};
+pub use store::dedup::DEDUP_IDS_MAX;
+pub use store::records::{Finishing, is_dedup};
+pub use store::stored::{SKEW_KEY, TRANSITION_PREFIX};
 
 /// Messages in all queues of one group; one more gets `QueueFull`. Bounds the memory that a backlog takes.
 pub const MESSAGES_MAX: usize = 10_000_000;

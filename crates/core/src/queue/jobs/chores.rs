@@ -7,11 +7,11 @@ use trine_protocol::queue::{DeleteQueue, JobState, LimitBy, MessageState, QueueD
 use trine_protocol::{Error, ErrorCode};
 
 use super::gates::{Gate, GateKey, spacing_us};
-use super::timed::Row;
 use crate::bugs::{self, Bug};
 use crate::ids::{At, Index};
 use crate::queue::state::State;
-use crate::queue::table::Slot;
+use crate::queue::store::table::Slot;
+use crate::queue::store::timed::Row;
 use crate::queue::{Handle, Progress};
 
 /// Bounds of the time between two looks at the dead messages of a queue. A look needs no index of them by age.
@@ -20,7 +20,7 @@ const DEAD_PAUSE_MS: (u64, u64) = (250, 3_600_000);
 const RETRY_AFTER_MS: u32 = 100;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(super) enum ChoreKind {
+pub(in crate::queue) enum ChoreKind {
     /// Removes messages, deduplication ids and gates.
     Delete,
     /// Lets no gate wait for longer than the new rate asks.
@@ -30,7 +30,7 @@ pub(super) enum ChoreKind {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Chore {
+pub(in crate::queue) struct Chore {
     /// Log time. An unfinished chore gets the current time, so that long chores take turns.
     due_ms: u64,
     /// The last message and the last gate that it has looked at.
@@ -61,7 +61,7 @@ impl Handle<DeleteQueue> for State {
 }
 
 impl State {
-    pub(super) fn begin_chore(&mut self, queue: &str, kind: ChoreKind) {
+    pub(in crate::queue) fn begin_chore(&mut self, queue: &str, kind: ChoreKind) {
         self.jobs.chores.insert((queue.to_owned(), kind), Chore { due_ms: self.jobs.now.stamp_ms, ..Chore::default() });
     }
 

@@ -4,10 +4,10 @@ use trine_protocol::queue::{FurtherCause, JoinLine, LimitBy, MoveTask, Rate};
 
 use super::gates::{Gate, GateKey};
 use crate::ids::Index;
-use crate::queue::order::tenant_of;
-use crate::queue::queries::Instants;
+use crate::queue::inspect::queries::Instants;
+use crate::queue::scheduling::order::tenant_of;
 use crate::queue::state::State;
-use crate::queue::table::Slot;
+use crate::queue::store::table::Slot;
 
 /// Gates that the explanation of a queue looks at.
 const GATES_LOOKED_MAX: usize = 10_000;

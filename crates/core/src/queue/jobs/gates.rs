@@ -13,13 +13,13 @@ use serde::{Deserialize, Serialize};
 use trine_protocol::queue::{Held, Hold, LimitBy, Rate, Snooze, Snoozed};
 use trine_protocol::{Error, ErrorCode};
 
-use super::timed::Row;
 use crate::bugs::{self, Bug};
 use crate::ids::{At, Index};
 use crate::ledger::{Fill, Identity, Table};
-use crate::queue::order::{Pass, tenant_of};
+use crate::queue::scheduling::order::{Pass, tenant_of};
 use crate::queue::state::State;
-use crate::queue::table::Slot;
+use crate::queue::store::table::Slot;
+use crate::queue::store::timed::Row;
 use crate::queue::{Handle, Progress};
 
 /// Gates of one group. At this number a hold gets `Overloaded`, and so does a message for a queue with a rate by key or
@@ -184,7 +184,7 @@ impl State {
     }
 
     /// Takes a tenant out of the turns, or lets it back in. Like a tenant without messages, it saves nothing up.
-    pub(super) fn update_turn(&mut self, slot: Slot, tenant: &str) {
+    pub(in crate::queue) fn update_turn(&mut self, slot: Slot, tenant: &str) {
         let has_turn = self.has_turn(slot, tenant);
         if has_turn != self.features(slot).lanes.sits_out(tenant) {
             return;

@@ -22,11 +22,11 @@ use trine_protocol::queue::{
 use trine_protocol::{Error, ErrorCode};
 
 use super::one::no_such_job;
-use super::timed::Row;
 use crate::bugs::{self, Bug};
 use crate::ids::Index;
 use crate::ledger::{Fill, Identity, Table};
 use crate::queue::state::State;
+use crate::queue::store::timed::Row;
 
 /// Members of all joins of one group; one more gets `QueueFull`. A member counts until its join has left the queue.
 pub const JOIN_MEMBERS_PER_GROUP_MAX: usize = 1_000_000;

@@ -6,9 +6,6 @@
 //! | `one` | shows, cancels and runs one job, and remembers how jobs have ended |
 //! | `joins` | a job that waits for others |
 //! | `gates` | rates, maximums in flight, holds, snoozes |
-//! | `amend` | changes single settings of a queue |
-//! | `profiles` | attributes of a queue, conditions on it, and its moves |
-//! | `headers` | the sizes of large headers |
 //! | `chores` | work on a whole queue that takes several entries: deletion, old dead messages, a new rate |
 //! | `schedules`, `calendar` | recurring messages, and their instants |
 //! | `explain` | the sentences for these causes of waiting |
@@ -23,49 +20,47 @@
 //! - An entry handles at most a budget of the due rows of each table. Rows store whether they were handled, so a
 //!   restored replica goes on like the others.
 
-mod amend;
 mod calendar;
-mod chores;
+pub(super) mod chores;
 mod explain;
 mod gates;
-mod headers;
 mod joins;
 mod one;
-mod profiles;
 mod schedules;
 mod submit;
-mod timed;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use crate::queue::settings::profiles;
+use crate::queue::store::timed;
 use serde::{Deserialize, Serialize};
 use trine_protocol::queue::{JobState, QueueLimits};
 
-use super::queries::Instants;
+use super::inspect::queries::Instants;
 use super::state::State;
-use super::table::Slot;
+use super::store::table::Slot;
 use crate::ids::Index;
 use crate::ledger::Usage;
 use crate::record::{BadRecord, Change};
 
+use super::settings::profiles::StoredProfile;
+pub(super) use super::settings::profiles::holds;
+pub use super::settings::profiles::{DueMoves, PROFILE_BYTES_MAX, can_move};
+use super::store::headers::LargeHeaders;
+pub(super) use super::store::headers::large_header_bytes;
+use super::store::timed::{Records, Row, Timed};
 pub use calendar::Calendar;
 use chores::{Chore, ChoreKind};
 pub use gates::GATES_MAX;
 use gates::{Gate, GateKey};
-use headers::LargeHeaders;
-pub(super) use headers::large_header_bytes;
 pub(super) use joins::FOR_MEMBERS_MS;
 pub use joins::JOIN_MEMBERS_PER_GROUP_MAX;
 use joins::{JoinState, MemberState};
 pub use one::ENDINGS_MAX;
 use one::Ending;
-use profiles::StoredProfile;
-pub(super) use profiles::holds;
-pub use profiles::{DueMoves, PROFILE_BYTES_MAX, can_move};
 use schedules::StoredSchedule;
 pub use schedules::{Firing, SCHEDULE_BYTES_MAX, SCHEDULES_MAX, ScheduleKey};
-use timed::{Records, Row, Timed};
 
 /// The side tables.
 #[derive(Clone, Debug, Default)]
@@ -75,22 +70,22 @@ pub(super) struct Jobs {
     joins: Timed<Index, JoinState>,
     /// By join and place.
     members: Timed<(Index, u32), MemberState>,
-    limits: Timed<String, QueueLimits>,
+    pub(super) limits: Timed<String, QueueLimits>,
     gates: Timed<GateKey, Gate>,
     chores: Timed<(String, ChoreKind), Chore>,
     schedules: Timed<ScheduleKey, StoredSchedule>,
-    profiles: Timed<String, StoredProfile>,
-    headers: Timed<Index, LargeHeaders>,
+    pub(super) profiles: Timed<String, StoredProfile>,
+    pub(super) headers: Timed<Index, LargeHeaders>,
 
     // Derived.
     /// The holder of each unique key.
     uniques: BTreeMap<(Slot, String), Index>,
     /// Bytes of the messages in `schedules`.
     schedule_bytes: usize,
-    profile_bytes: usize,
+    pub(super) profile_bytes: usize,
     /// Each queue that gets dead messages, with each queue that they come from.
-    sources: BTreeSet<(String, String)>,
-    due_moves: Arc<DueMoves>,
+    pub(super) sources: BTreeSet<(String, String)>,
+    pub(super) due_moves: Arc<DueMoves>,
 
     /// The times of the current entry.
     pub(super) now: Instants,

@@ -8,12 +8,12 @@ use trine_protocol::limits::ENDING_MS_DEFAULT;
 use trine_protocol::queue::{About, CancelJob, JobCancelled, JobReadied, JobShown, JobState, RunJob, WhichJob};
 use trine_protocol::{Error, ErrorCode};
 
-use super::timed::Row;
 use crate::ids::{At, Index};
 use crate::ledger::{Identity, Table};
-use crate::queue::queries::Instants;
-use crate::queue::queues::STATES;
+use crate::queue::inspect::queries::Instants;
 use crate::queue::state::State;
+use crate::queue::store::queues::STATES;
+use crate::queue::store::timed::Row;
 use crate::queue::{Demand, Handle, Progress};
 
 /// Endings of one group. One more evicts the one that expires first, of the identity that has the most.

@@ -27,11 +27,11 @@ use trine_protocol::queue::{
 use trine_protocol::{Error, ErrorCode};
 
 use super::Calendar;
-use super::timed::Row;
 use crate::bugs::{self, Bug};
 use crate::ids::{At, Index};
 use crate::ledger::{Fill, Identity, Payer, Table};
 use crate::queue::state::State;
+use crate::queue::store::timed::Row;
 use crate::queue::{Handle, Progress};
 
 /// Schedules of one group.

@@ -6,11 +6,11 @@ use trine_protocol::queue::{
     Nack, Overflow, Policy, Receipt,
 };
 
-use super::super::delivery::{Delivery, DeliveryDetails};
-use super::super::stored::{StoredBucket, StoredMessage, bucket_key};
 use super::disk::Disk;
 use crate::ids::At;
-use crate::queue::timers::DUE_MAX;
+use crate::queue::scheduling::timers::DUE_MAX;
+use crate::queue::store::delivery::{Delivery, DeliveryDetails};
+use crate::queue::store::stored::{StoredBucket, StoredMessage, bucket_key};
 use crate::queue::{Answer, Command, DeliveredMessage, State};
 use crate::record::encode;
 

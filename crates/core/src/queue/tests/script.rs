@@ -18,7 +18,7 @@ use super::profile_steps::{self, condition};
 use super::steps::{self, Step, expand, parse_state, parse_token};
 use crate::ids::At;
 use crate::ledger::Payer;
-use crate::queue::stored::{self, Kind, StoredMessage};
+use crate::queue::store::stored::{self, Kind, StoredMessage};
 use crate::queue::{Answer, Command, Demand, Firing, Instants, State};
 
 /// The state that a script drives. `steps` lists the commands. A name or body such as `x@600` stands for 600 times `x`,

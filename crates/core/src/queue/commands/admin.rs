@@ -1,0 +1,189 @@
+//! Operations on many messages of one queue: purge, and redrive of dead messages.
+//!
+//! Both go through the queue by id. If the budget of an entry ends first, the caller keeps the [`Progress`], and a
+//! later entry with the same command goes on from there. No message is taken twice, nor one that came after the first
+//! entry.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+use trine_protocol::Error;
+use trine_protocol::limits::{PURGE_MAX, REDRIVE_MAX};
+use trine_protocol::queue::{
+    JobState, MessageState, NotedRedriven, Purge, Purged, Redrive, RedriveFilter, RedriveNoted, Redriven,
+};
+
+use crate::bugs::{self, Bug};
+use crate::ids::{At, Index};
+use crate::queue::Handle;
+use crate::queue::jobs::FOR_MEMBERS_MS;
+use crate::queue::state::{State, check_name, check_unpartitioned};
+use crate::queue::store::attributes::Attributes;
+use crate::queue::store::delivery::BodyKey;
+use crate::queue::store::table::Slot;
+
+/// How far a purge or a redrive has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Progress {
+    /// The id of its first entry. Later messages have higher ones.
+    began: Index,
+    /// The last message that it looked at.
+    through: Index,
+    /// How many messages it has taken.
+    messages: u32,
+}
+
+impl Progress {
+    pub(crate) fn new(began: Index) -> Self {
+        Self { began, through: 0, messages: 0 }
+    }
+}
+
+/// The messages that one entry takes.
+struct Part {
+    ids: Vec<Index>,
+    /// Whether others match, or may match.
+    more: bool,
+    /// Where the budget ended, if it did.
+    unfinished: Option<Progress>,
+}
+
+impl Handle<Purge> for State {
+    /// Removes the oldest messages, of one state or of all, up to [`PURGE_MAX`].
+    fn handle(&mut self, _: At, purge: &Purge, from: Progress) -> Result<Purged, Error> {
+        check_name(&purge.queue)?;
+        let Some(slot) = self.queues.find(&purge.queue) else {
+            return Ok(Purged { messages: from.messages, more: false });
+        };
+        let queue = &self.queues[slot];
+        check_unpartitioned(queue)?;
+        let candidates: Box<dyn Iterator<Item = Index>> = match purge.state {
+            None => Box::new(std::iter::successors(queue.after(from.through), |id| queue.after(*id))),
+            // Not `in_state`, which would skip the deliveries that have ended without counting them.
+            Some(MessageState::InFlight) => Box::new(queue.deliveries.range(from.through + 1..).map(|(id, _)| *id)),
+            Some(state) => queue.in_state(state, from.through),
+        };
+        let spared = |id| bugs::has(Bug::PurgeSparesFlights) && queue.has(MessageState::InFlight, id);
+        let wanted = |id| purge.state.is_none_or(|state| queue.has(state, id)) && !spared(id);
+        let Part { ids, more, unfinished } = self.next_part(candidates, wanted, from, PURGE_MAX);
+        ids.iter().for_each(|id| self.remove_message(*id, JobState::Removed));
+        self.counts.purged += ids.len() as u64;
+        self.unfinished = unfinished;
+        Ok(Purged { messages: from.messages + ids.len() as u32, more })
+    }
+}
+
+impl Handle<Redrive> for State {
+    fn handle(&mut self, at: At, redrive: &Redrive, from: Progress) -> Result<Redriven, Error> {
+        redrive.check()?;
+        self.redrive(at, redrive, None, from)
+    }
+}
+
+impl Handle<RedriveNoted> for State {
+    fn handle(&mut self, at: At, noted: &RedriveNoted, from: Progress) -> Result<NotedRedriven, Error> {
+        noted.check()?;
+        let Redriven { messages, more } = self.redrive(at, &noted.redrive, Some(&noted.note), from)?;
+        Ok(NotedRedriven { messages, more })
+    }
+}
+
+impl State {
+    /// Makes the oldest dead messages that match the filter ready again: at once, or spread over time if the request
+    /// limits the rate.
+    fn redrive(&mut self, at: At, redrive: &Redrive, note: Option<&str>, from: Progress) -> Result<Redriven, Error> {
+        let Some(slot) = self.queues.find(&redrive.queue) else {
+            return Ok(Redriven { messages: from.messages, more: false });
+        };
+        let queue = &self.queues[slot];
+        check_unpartitioned(queue)?;
+        let count_max = if redrive.count_max == 0 { REDRIVE_MAX } else { redrive.count_max };
+        let named: BTreeSet<Index> = redrive.filter.iter().flat_map(|filter| &filter.ids).copied().collect();
+        let candidates: Box<dyn Iterator<Item = Index>> = match named.is_empty() {
+            true => queue.in_state(MessageState::Dead, from.through),
+            false => Box::new(named.into_iter().filter(|id| *id > from.through && queue.dead.contains(id))),
+        };
+        let mut keys = BTreeSet::new();
+        let wanted = |id| {
+            let attributes = self.attributes.get(&id).expect("a dead message has attributes");
+            // A job stays dead while another one holds its unique key.
+            redrive.filter.as_ref().is_none_or(|filter| matches(filter, attributes))
+                && note.is_none_or(|note| self.dead_letter(id).note == note)
+                && self.needed_key(id).is_none_or(|(key, holder)| holder.is_none() && keys.insert(key))
+        };
+        let Part { ids, more, unfinished } = self.next_part(candidates, wanted, from, count_max);
+        for (position, id) in (u64::from(from.messages)..).zip(&ids) {
+            let wait_ms = match redrive.per_second {
+                0 => 0,
+                per_second => position * 1_000 / u64::from(per_second),
+            };
+            self.revive(slot, *id, (wait_ms > 0).then(|| self.span_now_ms(at).saturating_add(wait_ms)));
+        }
+        self.counts.redriven += ids.len() as u64;
+        self.unfinished = unfinished;
+        Ok(Redriven { messages: from.messages + ids.len() as u32, more })
+    }
+
+    /// How far the last command came, if it has to be [resumed](State::resume). Its answer counts what is done so far.
+    pub fn take_unfinished(&mut self) -> Option<Progress> {
+        self.unfinished.take()
+    }
+
+    /// Chooses wanted messages until the command has `count_max` and knows whether there are more, or until the budget
+    /// ends.
+    fn next_part(
+        &self,
+        candidates: impl Iterator<Item = Index>,
+        mut wanted: impl FnMut(Index) -> bool,
+        mut progress: Progress,
+        count_max: u32,
+    ) -> Part {
+        let budget = self.budget();
+        let began = progress.began;
+        let mut ids = Vec::new();
+        for (looks, id) in candidates.take_while(|id| *id < began).enumerate() {
+            if looks == budget.looks_max || ids.len() == budget.changes_max {
+                return Part { ids, more: true, unfinished: Some(progress) };
+            }
+            if wanted(id) {
+                if progress.messages >= count_max {
+                    return Part { ids, more: true, unfinished: None };
+                }
+                progress.messages += 1;
+                ids.push(id);
+            }
+            progress.through = id;
+        }
+        Part { ids, more: false, unfinished: None }
+    }
+
+    /// Makes a dead message ready, now or at a time by the clock of [`State::span_now_ms`].
+    pub(crate) fn revive(&mut self, slot: Slot, id: Index, due_ms: Option<u64>) {
+        let due_ms = if self.job_revived(slot, id) { Some(FOR_MEMBERS_MS) } else { due_ms };
+        self.mark_dirty(id);
+        self.leave_state(slot, id);
+        let delivery = self.queues[slot].deliveries.get_mut(&id);
+        let deliveries = delivery.as_ref().map_or(0, |delivery| delivery.count);
+        if let Some(delivery) = delivery.filter(|delivery| !delivery.is_void()) {
+            self.by_body.remove(&BodyKey::new(id, &self.messages[id], delivery));
+            delivery.make_void();
+        }
+        let attributes = self.attributes.get_mut(&id).expect("a message that was dead has attributes");
+        attributes.forgiven = deliveries;
+        // No second time to live: a message that expired once would expire again at once.
+        attributes.expires_ms = None;
+        attributes.due_ms = due_ms;
+        attributes.by_log = self.before_gap && due_ms.is_some();
+        attributes.dated = attributes.by_log.then_some(false);
+        self.make_ready_at(slot, id, due_ms);
+    }
+}
+
+/// Whether a dead message meets the filter's criteria other than its ids.
+fn matches(filter: &RedriveFilter, attributes: &Attributes) -> bool {
+    let RedriveFilter { reason, key, tenant, ids: _ } = filter;
+    let dead = attributes.dead.as_ref().expect("a dead message has its reason");
+    reason.is_none_or(|reason| reason == dead.reason)
+        && (key.is_empty() || *key == attributes.key)
+        && (tenant.is_empty() || *tenant == attributes.tenant)
+}

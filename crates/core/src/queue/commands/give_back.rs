@@ -1,0 +1,49 @@
+//! Give back: deliveries return that no consumer has seen, because the consumer was gone or needed them no longer.
+//!
+//! The message is at its old place again, and the delivery does not count towards the maximum. Unlike after a nack
+//! there is no back-off and no entry in the history: no consumer has tried to process the message.
+//!
+//! # Caveats
+//! - In a queue with fair shares, the delivery has used the turn of its tenant.
+
+use trine_protocol::queue::{GiveBack, GivenBack, RefusedReceipt};
+use trine_protocol::{Error, ErrorCode};
+
+use crate::ids::{At, Index};
+use crate::queue::state::State;
+use crate::queue::store::delivery::{BodyKey, DeliveryDetails};
+use crate::queue::store::table::Slot;
+use crate::queue::{Handle, Progress};
+
+impl Handle<GiveBack> for State {
+    fn handle(&mut self, at: At, back: &GiveBack, _: Progress) -> Result<GivenBack, Error> {
+        back.check()?;
+        let mut refused = Vec::new();
+        for (place, receipt) in back.receipts.iter().enumerate() {
+            // Looked up each time, because the queue may vanish with its last message.
+            match self.find_in_flight(&back.queue, *receipt) {
+                Ok(slot) => {
+                    self.undo_delivery(slot, receipt.id);
+                    self.requeue(receipt.id, at.into());
+                }
+                Err(error) if error.code == ErrorCode::QueuePartitioned => return Err(error),
+                Err(error) => refused.push(RefusedReceipt { place: place as u32, code: error.code }),
+            }
+        }
+        Ok(GivenBack { refused })
+    }
+}
+
+impl State {
+    /// Ends a delivery without counting it. The caller puts the message into its next state.
+    pub(crate) fn undo_delivery(&mut self, slot: Slot, id: Index) -> &mut DeliveryDetails {
+        self.mark_dirty(id);
+        self.by_body.remove(&BodyKey::new(id, &self.messages[id], &self.queues[slot].deliveries[&id]));
+        self.leave_in_flight(slot, id);
+        let delivery = self.queues[slot].deliveries.get_mut(&id).expect("it was delivered");
+        // The record stays, so that a late acknowledgement finds out that the delivery is over.
+        delivery.make_void();
+        delivery.count -= 1;
+        delivery.details.get_or_insert_default()
+    }
+}

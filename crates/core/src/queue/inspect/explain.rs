@@ -1,0 +1,217 @@
+//! Explains why a queue, a message or a consumer does not move.
+//!
+//! Everything that can hold a message up is in the state machine: the flow, the limits, the key and its holder, the
+//! timers. Only the leader knows which dequeues wait for messages; it passes that in as [`Demand`].
+
+use trine_protocol::limits::CAUSES_MAX;
+use trine_protocol::queue::{About, Cause, ExplainedQueue, Flow, FurtherCause, MessageState, Overflow};
+
+use super::queries::Instants;
+use crate::ids::Index;
+use crate::queue::state::State;
+use crate::queue::store::delivery::Delivery;
+use crate::queue::store::queues::{Queue, STATES};
+use crate::queue::store::table::Slot;
+
+/// The dequeues that wait for messages of the explained queue.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Demand {
+    /// Number of waiting dequeues.
+    pub waiting: u64,
+    /// For how many milliseconds the explained consumer has been waiting; None if it does not wait.
+    pub consumer_since_ms: Option<u64>,
+}
+
+impl State {
+    /// Explains a queue, a message or a consumer.
+    pub fn explain(&self, now: Instants, queue: &str, about: &About, demand: Demand) -> ExplainedQueue {
+        let mut causes = match (self.queues.find(queue), about) {
+            (Some(slot), About::Queue) => self.queue_causes(now, slot, demand),
+            (Some(slot), About::Message(id)) => self.message_causes(now, slot, *id),
+            (Some(slot), About::Consumer(consumer)) => self.consumer_causes(now, slot, consumer, demand),
+            (None, About::Consumer(_)) => {
+                let asks = demand.consumer_since_ms.map(|since_ms| Cause::Asks { since_ms });
+                asks.into_iter().chain([Cause::NoQueue]).collect()
+            }
+            (None, _) => vec![Cause::NoQueue],
+        };
+        causes.truncate(CAUSES_MAX);
+        let slot = self.queues.find(queue);
+        let mut further = slot.map_or_else(Vec::new, |slot| self.further_causes(now, slot, about, &mut causes));
+        // A pause outlasts any limit.
+        let first = further.first().filter(|_| !causes.contains(&Cause::Paused)).map(|cause| cause.sentence.clone());
+        let summary = first.or_else(|| causes.first().map(Cause::to_string));
+        further.extend(slot.filter(|_| *about == About::Queue).into_iter().flat_map(|slot| self.remarks(slot)));
+        ExplainedQueue { summary: summary.unwrap_or_else(|| "nothing holds it up".to_owned()), causes, further }
+    }
+
+    /// The causes that jobs add. Removes those of `causes` that they make wrong.
+    fn further_causes(&self, now: Instants, slot: Slot, about: &About, causes: &mut Vec<Cause>) -> Vec<FurtherCause> {
+        let queue = &self.queues[slot];
+        let further = match (about, causes.last()) {
+            (About::Message(id), Some(Cause::Delayed { due_in_ms } | Cause::BackingOff { due_in_ms, .. })) => {
+                Vec::from_iter(self.delay_cause(slot, *id, *due_in_ms))
+            }
+            (About::Message(id), _) if queue.ready.contains(*id) => self.limit_causes_of(now, slot, *id),
+            (About::Message(_), _) | (_, Some(Cause::NoConsumer)) => Vec::new(),
+            (About::Queue | About::Consumer(_), _) if queue.ready.len() == 0 => Vec::new(),
+            (About::Queue | About::Consumer(_), _) => self.limit_causes(now, slot),
+        };
+        causes.retain(|cause| match cause {
+            _ if further.is_empty() => true,
+            Cause::Next | Cause::Delayed { .. } | Cause::BackingOff { .. } => false,
+            Cause::HeldByKey { key, .. } => queue.features.as_ref().is_some_and(|it| it.is_key_at_max(key)),
+            Cause::NobodyAsks { .. } => self.deliverable(&queue.name) > 0,
+            Cause::HeldByKeys { .. } => queue.features.as_ref().is_some_and(|it| {
+                it.keys.iter().any(|(key, of_key)| !of_key.waiting.is_empty() && it.is_key_at_max(key))
+            }),
+            _ => true,
+        });
+        further
+    }
+
+    fn queue_causes(&self, now: Instants, slot: Slot, demand: Demand) -> Vec<Cause> {
+        let queue = &self.queues[slot];
+        let mut causes: Vec<Cause> = flow_cause(queue).into_iter().collect();
+        causes.extend(self.limits_reached(queue));
+        let ready = queue.ready.len();
+        let deliverable = queue.deliverable();
+        if deliverable < ready {
+            let keys = queue.features.iter().flat_map(|features| features.keys.values());
+            let keys = keys.filter(|key| key.candidate.is_none() && !key.waiting.is_empty()).count() as u64;
+            causes.push(Cause::HeldByKeys { messages: ready - deliverable, keys });
+        }
+        if deliverable > 0 && demand.waiting == 0 && queue.flow() != Flow::Paused {
+            causes.push(Cause::NobodyAsks { ready: deliverable });
+        }
+        if ready == 0 {
+            causes.push(Cause::NothingReady { in_ms: self.next_ready_in_ms(now, queue) });
+        }
+        causes
+    }
+
+    /// When the next message becomes ready by itself; 0 if none does.
+    fn next_ready_in_ms(&self, now: Instants, queue: &Queue) -> u64 {
+        let deadlines = queue.deliveries.values().filter_map(|delivery| delivery.deadline_ms);
+        let deadlines = deadlines.map(|deadline_ms| deadline_ms.saturating_sub(now.stamp_ms));
+        let schedules = queue.delayed.iter().filter_map(|id| self.scheduled_in_ms(now, self.attributes.get(id)?));
+        deadlines.chain(schedules).min().map_or(0, |in_ms| in_ms.max(1))
+    }
+
+    fn limits_reached(&self, queue: &Queue) -> Vec<Cause> {
+        let policy = queue.policy();
+        let mut causes = Vec::new();
+        let mut check = |limit: &str, is: u64, max: u64| {
+            if max > 0 && is >= max {
+                causes.push(Cause::LimitReached { limit: limit.to_owned(), is, max });
+            }
+        };
+        if policy.overflow == Overflow::Reject {
+            check("messages_max", queue.len(), policy.messages_max);
+            check("bytes_max", queue.bytes, policy.bytes_max);
+        }
+        check("group", self.messages.len() as u64, self.limits.messages_max as u64);
+        causes
+    }
+
+    fn message_causes(&self, now: Instants, slot: Slot, id: Index) -> Vec<Cause> {
+        let queue = &self.queues[slot];
+        if self.messages.get(id).is_none_or(|message| message.slot != slot) {
+            return vec![Cause::NoMessage];
+        }
+        let state = STATES.into_iter().find(|state| queue.has(*state, id)).expect("a message is in a state");
+        let message = self.peeked_message(now, slot, id, state);
+        let due_in_ms = message.due_in_ms;
+        match state {
+            MessageState::InFlight => vec![in_flight(now, &queue.deliveries[&id])],
+            MessageState::Dead => {
+                let dead = message.dead.expect("a dead message has its reason");
+                vec![Cause::Dead { reason: dead.reason, note: dead.note }]
+            }
+            MessageState::Delayed => {
+                let backs_off = queue.deliveries.get(&id).is_some_and(|delivery| delivery.deadline_ms.is_some());
+                match backs_off {
+                    true => vec![Cause::BackingOff { due_in_ms, deliveries: message.deliveries }],
+                    false => vec![Cause::Delayed { due_in_ms }],
+                }
+            }
+            MessageState::Ready => {
+                // A draining queue still delivers.
+                let paused = flow_cause(queue).filter(|cause| *cause != Cause::Draining);
+                paused.into_iter().chain([self.ready_cause(now, queue, id)]).collect()
+            }
+        }
+    }
+
+    /// The reason why a ready message waits.
+    fn ready_cause(&self, now: Instants, queue: &Queue, id: Index) -> Cause {
+        let Some(features) = queue.features.as_deref() else { return behind(queue.ready.below(id)) };
+        let attributes = self.attributes.get(&id).cloned().unwrap_or_default();
+        if features.lanes.contains(attributes.priority, id) {
+            return behind(features.lanes.before(attributes.priority, id));
+        }
+        let key = &features.keys[&attributes.key];
+        let Some(holder) = key.holders.first().or_else(|| key.waiting.first()).copied() else { return behind(0) };
+        let delivery = queue.deliveries.get(&holder);
+        Cause::HeldByKey {
+            key: attributes.key,
+            id: holder,
+            token: delivery.map_or(0, |delivery| delivery.token),
+            consumer: delivery.map_or(String::new(), |delivery| delivery.consumer().to_owned()),
+            since_ms: delivery.map_or(0, |delivery| since_ms(now, delivery)),
+            free_in_ms: delivery.map_or(0, |delivery| free_in_ms(now, delivery)),
+        }
+    }
+
+    fn consumer_causes(&self, now: Instants, slot: Slot, consumer: &str, demand: Demand) -> Vec<Cause> {
+        let queue = &self.queues[slot];
+        let held: Vec<&Delivery> = queue
+            .deliveries
+            .values()
+            .filter(|delivery| delivery.is_in_flight() && delivery.consumer() == consumer)
+            .collect();
+        let mut causes = match demand.consumer_since_ms {
+            Some(since_ms) => {
+                let mut causes = vec![Cause::Asks { since_ms }];
+                causes.extend(self.queue_causes(now, slot, demand));
+                causes
+            }
+            None if held.is_empty() => vec![Cause::NoConsumer],
+            None => vec![Cause::NoCredit { holds: held.len() as u64 }],
+        };
+        causes.extend(held.into_iter().map(|delivery| in_flight(now, delivery)));
+        causes
+    }
+}
+
+fn flow_cause(queue: &Queue) -> Option<Cause> {
+    match queue.flow() {
+        Flow::Open => None,
+        Flow::Paused => Some(Cause::Paused),
+        Flow::Draining => Some(Cause::Draining),
+    }
+}
+
+fn behind(messages: u64) -> Cause {
+    if messages == 0 { Cause::Next } else { Cause::Behind { messages } }
+}
+
+fn in_flight(now: Instants, delivery: &Delivery) -> Cause {
+    Cause::InFlight {
+        token: delivery.token,
+        consumer: delivery.consumer().to_owned(),
+        since_ms: since_ms(now, delivery),
+        free_in_ms: free_in_ms(now, delivery),
+        deliveries: delivery.count,
+    }
+}
+
+/// How long ago a delivery was made; 0 if that is unknown, because the consumer gave no name.
+fn since_ms(now: Instants, delivery: &Delivery) -> u64 {
+    let details = delivery.details.as_ref().filter(|details| details.since_ms > 0);
+    details.map_or(0, |details| now.stamp_ms.saturating_sub(details.since_ms))
+}
+
+fn free_in_ms(now: Instants, delivery: &Delivery) -> u64 {
+    delivery.deadline_ms.map_or(0, |deadline_ms| deadline_ms.saturating_sub(now.stamp_ms))
+}

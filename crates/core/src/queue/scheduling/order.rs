@@ -1,0 +1,428 @@
+//! The order in which a queue delivers its ready messages, and which of them wait for an earlier message with the same
+//! key.
+//!
+//! ```text
+//!   ready messages --- without a key -------------------------------> lanes --> delivered
+//!                  \-- with key K --> waiting for K --- the first, if K is free --^
+//! ```
+//!
+//! A key is **held** by its messages in flight and by those that back off after a nack, so later messages of the key do
+//! not overtake them. By default one message of a key is in flight at a time, which keeps the order of the key over
+//! timeouts and back-offs. Two kinds of messages do not hold their key: a scheduled message that was never delivered,
+//! which takes its place when its time comes, and a dead message, so that the following ones can go on.
+//!
+//! If the first messages of a run time out while later ones are in flight, they are delivered again at once, as in SQS.
+//!
+//! A plain queue needs none of this (it has no [`Features`]): it delivers the lowest ready id.
+//!
+//! # Invariants
+//! - Every ready message without a key is in the lanes.
+//! - Of the ready messages with the same key, only the first may be in the lanes, and it is there if and only if the
+//!   key is free.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use trine_protocol::queue::{Flow, LimitBy, MessageState};
+
+use super::lanes::{Lanes, STRIDE};
+use crate::bugs::{self, Bug};
+use crate::ids::Index;
+use crate::queue::state::State;
+use crate::queue::store::attributes::Attributes;
+use crate::queue::store::queues::Features;
+use crate::queue::store::table::Slot;
+
+/// The messages with one key.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct KeyMessages {
+    /// Ready messages.
+    pub(crate) waiting: BTreeSet<Index>,
+    /// Messages in flight or backing off.
+    pub(crate) holders: BTreeSet<Index>,
+    /// The waiting message that is in the lanes.
+    pub(crate) candidate: Option<Index>,
+}
+
+/// Where a message stands in the lanes.
+struct Position<'a> {
+    priority: u8,
+    /// None unless the message has a fair share.
+    tenant: Option<&'a str>,
+}
+
+impl<'a> Position<'a> {
+    fn of(attributes: Option<&'a Attributes>, fair: bool) -> Self {
+        let (priority, tenant) = attributes.map_or((0, ""), |it| (it.priority, it.tenant.as_str()));
+        Self { priority, tenant: fair.then_some(tenant) }
+    }
+}
+
+/// Messages that name no tenant share the one without a name.
+pub(crate) fn tenant_of(attributes: Option<&Attributes>) -> &str {
+    attributes.map_or("", |attributes| &attributes.tenant)
+}
+
+/// The fate of the pass of a tenant whose first message enters the lanes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Pass {
+    /// It catches up with the other tenants, so that a pause saves nothing up.
+    CatchesUp,
+    /// It stays as it was read from the records.
+    Restored,
+}
+
+/// A queue whose lanes, keys and tenants are being built again.
+#[derive(Debug)]
+pub(crate) struct Rebuild {
+    pub(crate) slot: Slot,
+    pass: Pass,
+    left: std::vec::IntoIter<Step>,
+}
+
+impl Rebuild {
+    pub(crate) fn is_done(&self) -> bool {
+        self.left.as_slice().is_empty()
+    }
+}
+
+/// A message's addition to the order of its queue.
+#[derive(Clone, Copy, Debug)]
+enum Step {
+    /// It counts for its tenant.
+    Count(Index),
+    /// It holds its key.
+    Hold(Index),
+    /// It is ready.
+    Offer(Index),
+}
+
+impl State {
+    /// Makes a message that is in no state ready.
+    pub(crate) fn make_ready(&mut self, slot: Slot, id: Index) {
+        if self.attributes.len() > 0 && self.attributes.get(&id).is_some_and(Attributes::affects_order) {
+            // Before the message is in `ready`, because the lanes start with all that is in there.
+            self.enable_features(slot);
+        }
+        let queue = &mut self.queues[slot];
+        queue.ready.insert(id);
+        self.gauges.ready.insert(id);
+        if queue.features.is_some() {
+            self.offer(slot, id, Pass::CatchesUp);
+        }
+        self.update_age_timer(slot);
+        self.note_refilled(slot);
+    }
+
+    /// Makes a message ready at its time, or now if there is none. Its attributes say by which clock.
+    pub(crate) fn make_ready_at(&mut self, slot: Slot, id: Index, due_ms: Option<u64>) {
+        match due_ms {
+            Some(due_ms) => {
+                let clock = self.attributes.get(&id).expect("a scheduled message has attributes").due_clock();
+                self.timers.schedules(clock).insert((due_ms, id));
+                self.queues[slot].delayed.insert(id);
+                self.gauges.delayed += 1;
+            }
+            None => self.make_ready(slot, id),
+        }
+    }
+
+    /// Takes a message out of the ready ones. The caller puts it into its next state.
+    pub(crate) fn leave_ready(&mut self, slot: Slot, id: Index) {
+        self.withdraw(slot, id);
+        let was_ready = self.queues[slot].ready.remove(id) && self.gauges.ready.remove(id);
+        assert!(was_ready, "message {id} is not ready");
+        self.update_age_timer(slot);
+    }
+
+    /// The message that a dequeue takes next.
+    pub(crate) fn next_ready(&self, slot: Slot, stamp_ms: u64) -> Option<Index> {
+        let queue = &self.queues[slot];
+        let Some(features) = queue.features.as_deref() else { return queue.ready.first() };
+        if bugs::has(Bug::PriorityIgnored) && features.keys.is_empty() && !features.policy.fair {
+            return queue.ready.first();
+        }
+        let waited_ms = |id| stamp_ms.saturating_sub(self.messages[id].enqueued_ms);
+        features
+            .lanes
+            .next(features.by_turns_only(), features.policy.ageing_ms, waited_ms)
+            .filter(|id| !self.exceeds_new_key_max(features, *id))
+    }
+
+    /// Turns a plain queue into one with features.
+    pub(crate) fn enable_features(&mut self, slot: Slot) -> &mut Features {
+        let queue = &mut self.queues[slot];
+        let ready = &queue.ready;
+        queue.features.get_or_insert_with(|| Box::new(Features { lanes: Lanes::plain(ready), ..Features::default() }))
+    }
+
+    /// Builds the lanes, keys and tenants of a queue again after a change of its policy, all at once, as feature level
+    /// 1 does.
+    pub(crate) fn reorder(&mut self, slot: Slot) {
+        let mut rebuild = self.begin_rebuild(slot, Pass::CatchesUp);
+        self.continue_rebuild(&mut rebuild, usize::MAX);
+    }
+
+    /// Begins to build the lanes, keys and tenants of a queue after its messages and passes were read from records.
+    pub(crate) fn restore_order(&mut self, slot: Slot) -> Rebuild {
+        self.begin_rebuild(slot, Pass::Restored)
+    }
+
+    fn begin_rebuild(&mut self, slot: Slot, pass: Pass) -> Rebuild {
+        let queue = &mut self.queues[slot];
+        let features = queue.features.as_deref_mut().expect("only a queue with features has an order to rebuild");
+        features.lanes = Lanes::default();
+        features.keys.clear();
+        features.tenants.clear();
+        features.flights.clear();
+        let fair = features.policy.fair || features.transition.is_some();
+        let ready: Vec<Index> = queue.ready.iter().collect();
+        let mut steps: Vec<Step> = Vec::new();
+        if fair {
+            let delivered = queue.deliveries.keys();
+            let all: BTreeSet<Index> =
+                ready.iter().chain(delivered).chain(&queue.delayed).chain(&queue.dead).copied().collect();
+            steps.extend(all.into_iter().map(Step::Count));
+        }
+        let holders = queue.deliveries.iter().filter(|(_, delivery)| delivery.deadline_ms.is_some());
+        steps.extend(holders.map(|(id, _)| Step::Hold(*id)));
+        steps.extend(ready.into_iter().map(Step::Offer));
+        if !fair && pass == Pass::CatchesUp {
+            self.forget_passes(slot);
+        }
+        Rebuild { slot, pass, left: steps.into_iter() }
+    }
+
+    /// Goes on with at most so many steps. Returns how many they were.
+    pub(crate) fn continue_rebuild(&mut self, rebuild: &mut Rebuild, steps_max: usize) -> usize {
+        let before = rebuild.left.len();
+        for step in rebuild.left.by_ref().take(steps_max) {
+            match step {
+                Step::Count(id) => self.count_tenant(rebuild.slot, id),
+                Step::Hold(id) => {
+                    self.hold_key(rebuild.slot, id);
+                    if self.queues[rebuild.slot].has(MessageState::InFlight, id) {
+                        self.count_flight(rebuild.slot, id);
+                    }
+                }
+                Step::Offer(id) => self.offer(rebuild.slot, id, rebuild.pass),
+            }
+        }
+        before - rebuild.left.len()
+    }
+
+    /// Puts a ready message into its lane, or lets it wait for its key.
+    fn offer(&mut self, slot: Slot, id: Index, pass: Pass) {
+        match self.key_of(id) {
+            Some(key) if !bugs::has(Bug::KeyOrderIgnored) => {
+                self.features(slot).keys.entry(key.clone()).or_default().waiting.insert(id);
+                self.update_candidate(slot, &key, pass);
+            }
+            _ => self.add_to_lane(slot, id, pass),
+        }
+    }
+
+    /// Undoes [`State::offer`].
+    fn withdraw(&mut self, slot: Slot, id: Index) {
+        if self.queues[slot].features.is_none() {
+            return;
+        }
+        match self.key_of(id) {
+            Some(key) if !bugs::has(Bug::KeyOrderIgnored) => {
+                let of_key = self.features(slot).keys.get_mut(&key).expect("a waiting message is known to its key");
+                of_key.waiting.remove(&id);
+                self.update_candidate(slot, &key, Pass::CatchesUp);
+            }
+            _ => self.remove_from_lane(slot, id),
+        }
+    }
+
+    /// Notes that a message in flight or backing off holds its key.
+    pub(crate) fn hold_key(&mut self, slot: Slot, id: Index) {
+        if self.queues[slot].features.is_none() {
+            return;
+        }
+        let Some(key) = self.key_of(id) else { return };
+        self.features(slot).keys.entry(key.clone()).or_default().holders.insert(id);
+        self.update_candidate(slot, &key, Pass::CatchesUp);
+    }
+
+    pub(crate) fn release_key(&mut self, slot: Slot, id: Index) {
+        if self.queues[slot].features.is_none() {
+            return;
+        }
+        let Some(key) = self.key_of(id) else { return };
+        if let Some(of_key) = self.features(slot).keys.get_mut(&key) {
+            of_key.holders.remove(&id);
+        }
+        self.update_candidate(slot, &key, Pass::CatchesUp);
+    }
+
+    /// Puts the first waiting message of a key into the lanes if the key is free, and takes any other one out.
+    pub(crate) fn update_candidate(&mut self, slot: Slot, key: &str, pass: Pass) {
+        if bugs::has(Bug::KeyOrderIgnored) {
+            return;
+        }
+        let is_closed = self.is_closed(slot, LimitBy::Key, key);
+        let next = self.queues[slot].first_of_key(key).filter(|_| !is_closed);
+        let features = self.features(slot);
+        let Some(of_key) = features.keys.get_mut(key) else { return };
+        let previous = std::mem::replace(&mut of_key.candidate, next);
+        if of_key.waiting.is_empty() && of_key.holders.is_empty() {
+            features.keys.remove(key);
+        }
+        if previous == next {
+            return;
+        }
+        if let Some(previous) = previous {
+            self.remove_from_lane(slot, previous);
+        }
+        if let Some(next) = next {
+            self.add_to_lane(slot, next, pass);
+            self.note_refilled(slot);
+        }
+    }
+
+    pub(crate) fn add_to_lane(&mut self, slot: Slot, id: Index, pass: Pass) {
+        let has_turn = self.has_turn(slot, tenant_of(self.attributes.get(&id)));
+        let queue = &mut self.queues[slot];
+        let name = Arc::clone(&queue.name);
+        let features = queue.features.as_deref_mut().expect("only a queue with features has lanes");
+        let position = Position::of(self.attributes.get(&id), features.is_fair_to(id));
+        let mut tenant_pass = 0;
+        if let Some(tenant) = position.tenant {
+            let entry = (name, tenant.to_owned());
+            tenant_pass = self.passes.get(&entry);
+            // If no tenant has a ready message, compare with all that have messages in other states: otherwise a new
+            // tenant would start ahead of them when they come back.
+            let floor = features.lanes.least_pass().unwrap_or_else(|| self.passes.highest(&entry.0));
+            let returns = pass == Pass::CatchesUp && !features.lanes.has_tenant(tenant);
+            if returns && floor > tenant_pass {
+                tenant_pass = floor;
+                self.passes.insert(entry, tenant_pass);
+            }
+        }
+        features.lanes.insert(position.priority, position.tenant.map(|tenant| (tenant, tenant_pass)), id);
+        if let Some(tenant) = position.tenant.filter(|_| !has_turn) {
+            features.lanes.set_turn(tenant, tenant_pass, false);
+        }
+    }
+
+    pub(crate) fn remove_from_lane(&mut self, slot: Slot, id: Index) {
+        let queue = &mut self.queues[slot];
+        let name = Arc::clone(&queue.name);
+        let features = queue.features.as_deref_mut().expect("only a queue with features has lanes");
+        let position = Position::of(self.attributes.get(&id), features.is_fair_to(id));
+        let share = position.tenant.map(|tenant| (tenant, self.passes.get(&(name, tenant.to_owned()))));
+        features.lanes.remove(position.priority, share, id);
+    }
+
+    /// Charges a message that is about to be delivered to its tenant's fair share.
+    pub(crate) fn charge_tenant(&mut self, slot: Slot, id: Index) {
+        let queue = &mut self.queues[slot];
+        let Some(features) = queue.features.as_deref_mut().filter(|features| features.is_fair_to(id)) else { return };
+        if bugs::has(Bug::TurnsNotTaken) {
+            return;
+        }
+        let tenant = tenant_of(self.attributes.get(&id)).to_owned();
+        let weight = features.policy.weights.iter().find(|weight| weight.tenant == tenant);
+        let step = STRIDE / u64::from(weight.map_or(1, |weight| weight.weight.max(1)));
+        let entry = (Arc::clone(&queue.name), tenant);
+        let from = self.passes.get(&entry);
+        let to = from.saturating_add(step);
+        features.lanes.move_tenant(&entry.1, from, to);
+        self.passes.insert(entry, to);
+    }
+
+    /// Counts a new message of a tenant.
+    pub(crate) fn count_tenant(&mut self, slot: Slot, id: Index) {
+        let features = self.queues[slot].features.as_deref_mut();
+        let Some(features) = features.filter(|features| features.is_fair_to(id)) else { return };
+        let tenant = tenant_of(self.attributes.get(&id));
+        *features.tenants.entry(tenant.to_owned()).or_default() += 1;
+    }
+
+    /// Counts a message of a tenant as removed. The tenant's pass goes with its last message.
+    pub(crate) fn uncount_tenant(&mut self, slot: Slot, id: Index) {
+        let queue = &mut self.queues[slot];
+        let Some(features) = queue.features.as_deref_mut().filter(|features| features.is_fair_to(id)) else { return };
+        let tenant = tenant_of(self.attributes.get(&id));
+        let left = features.tenants.get_mut(tenant).expect("a message's tenant is counted");
+        *left -= 1;
+        if *left == 0 {
+            features.tenants.remove(tenant);
+            self.passes.remove(&(Arc::clone(&queue.name), tenant.to_owned()));
+        }
+    }
+
+    /// Removes the passes of all tenants of a queue that no longer has a fair share.
+    fn forget_passes(&mut self, slot: Slot) {
+        self.passes.remove_queue(&self.queues[slot].name);
+    }
+
+    /// Sets the timer for the oldest ready message of a queue whose policy limits their age.
+    pub(crate) fn update_age_timer(&mut self, slot: Slot) {
+        let queue = &mut self.queues[slot];
+        let Some(features) = queue.features.as_deref_mut() else { return };
+        let oldest = queue.ready.first().filter(|_| features.policy.age_ms_max > 0);
+        let age_due = oldest.map(|id| {
+            let enqueued_ms = self.messages[id].enqueued_ms;
+            (enqueued_ms.saturating_add(features.policy.age_ms_max), id)
+        });
+        let previous = std::mem::replace(&mut features.age_due, age_due);
+        if previous == age_due {
+            return;
+        }
+        if let Some(previous) = previous {
+            self.timers.ages.remove(&previous);
+        }
+        self.timers.ages.extend(age_due);
+    }
+
+    /// Notes that a queue may have got a deliverable message.
+    pub(crate) fn note_refilled(&mut self, slot: Slot) {
+        if self.refilled.last() != Some(&slot) {
+            self.refilled.push(slot);
+        }
+    }
+
+    /// The queues that got deliverable messages or were retired since the last call, for the dequeues that wait at
+    /// them. Empty if `waits` is false: no dequeue waits.
+    pub fn take_refilled(&mut self, waits: bool) -> Vec<Arc<str>> {
+        let retired = std::mem::take(&mut self.retired);
+        if !waits {
+            self.refilled.clear();
+            return Vec::new();
+        }
+        let slots: BTreeSet<Slot> = std::mem::take(&mut self.refilled).into_iter().collect();
+        slots.into_iter().filter_map(|slot| self.queues.name(slot).cloned()).chain(retired).collect()
+    }
+
+    /// How many messages dequeues could take now, or under limits at least. 1 for a partitioned queue or a retired partition, so that a waiting
+    /// dequeue runs and gets its error.
+    pub fn deliverable(&self, queue: &str) -> u64 {
+        if self.check_not_retired(queue).is_err() {
+            return 1;
+        }
+        let Some(slot) = self.queues.find(queue) else { return 0 };
+        let queue = &self.queues[slot];
+        match queue.flow() {
+            _ if queue.policy().partitions > 1 => 1,
+            Flow::Paused => 0,
+            _ => {
+                let features = queue.features.as_deref();
+                let in_turn = features.map(|features| features.lanes.in_turn(features.by_turns_only()));
+                in_turn.unwrap_or(queue.ready.len()).min(self.allowance(slot))
+            }
+        }
+    }
+
+    pub(crate) fn key_of(&self, id: Index) -> Option<String> {
+        self.attributes.get(&id).map(|attributes| attributes.key.clone()).filter(|key| !key.is_empty())
+    }
+
+    /// The features of a queue that has them.
+    pub(crate) fn features(&mut self, slot: Slot) -> &mut Features {
+        self.queues[slot].features.as_deref_mut().expect("the queue has features")
+    }
+}

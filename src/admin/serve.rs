@@ -1,0 +1,103 @@
+//! `trine serve`: runs one node until a signal stops it.
+//!
+//! SIGTERM and SIGINT drain the node. At a second signal the node exits at once and loses only the drain: everything
+//! that was acknowledged is on disk. SIGHUP has no effect, so a node outlives its terminal. With
+//! `--until-stdin-closes`, the node also exits at once when standard input closes: the parent is gone, so no process
+//! waits for a drain.
+
+use std::io::{ErrorKind, Read};
+use std::net::TcpListener;
+use std::path::PathBuf;
+
+use rustix::process::{Resource, Rlimit, setrlimit};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio_util::sync::CancellationToken;
+
+use crate::config::{FileArgs, Secret, ServeArgs, ServeConfig, SqsFiles};
+use crate::{log_lines, server};
+
+use super::directory_lock::{self, DirectoryLock};
+use super::{damage, keep_from_others, log};
+use crate::terminal::signals::StopSignals;
+use crate::terminal::{Exit, Failure, print_error};
+
+pub(crate) async fn run(mut args: ServeArgs) -> Result<Exit, Failure> {
+    let failed = |line: String| Failure::new(Exit::Failed, line);
+    Secret::check_once("--credentials", args.credentials.as_ref(), args.credentials_file.as_deref())
+        .map_err(|line| Failure::new(Exit::Usage, line))?;
+    keep_from_others();
+    let filter = log::start(&args)?;
+    let FileArgs { config: file, log_from, overridden } = args.file.clone();
+    overridden.iter().for_each(|line| tracing::warn!("{line}"));
+    let filter = log_from.is_some().then_some(filter);
+    let until_stdin_closes = args.until_stdin_closes;
+    args.memory_mb = args.memory_mb.or_else(|| Some(server::default_memory_mb(1)));
+    let mut config = ServeConfig::new(args).map_err(|error| Failure::new(Exit::Failed, error.to_string()))?;
+    let if_damaged = damage::advice(&config);
+    config.if_damaged.clone_from(&if_damaged);
+    if let Some(path) = log_from.or(file.map(PathBuf::from).filter(|path| path.is_file())) {
+        tokio::spawn(super::settings::follow(path, filter, config.refuses_file.clone()));
+    }
+    let has_keys = config.tls_dir.is_some() || config.sqs.files != SqsFiles::default();
+    if has_keys || config.main_memory.is_some() || config.credentials != Secret::default() {
+        // A core dump would have the key and the secrets in it. Lowering a limit cannot fail.
+        let _ = setrlimit(Resource::Core, Rlimit { current: Some(0), maximum: Some(0) });
+    }
+    let stop = CancellationToken::new();
+    let no_signals = |error| Failure::new(Exit::Failed, format!("cannot wait for signals: {error}"));
+    let signals = StopSignals::without_hangup().map_err(no_signals)?;
+    tokio::spawn(stop_at_signal(signals, stop.clone(), config.data_dir.clone()));
+    // A handled signal does not terminate the process.
+    let mut hangup = signal(SignalKind::hangup()).map_err(no_signals)?;
+    tokio::spawn(async move { while hangup.recv().await.is_some() {} });
+    if until_stdin_closes {
+        std::thread::Builder::new()
+            .name("stdin".into())
+            .spawn(end_with_input)
+            .map_err(|error| failed(format!("cannot start a thread: {error}")))?;
+    }
+    tokio::select! {
+        () = wait_for_previous_process(&config) => {}
+        () = stop.cancelled() => return Ok(Exit::Done),
+    }
+    server::run(config, stop).await.map_err(|error| failed(error.with_way_out(&if_damaged)))?;
+    Ok(Exit::Done)
+}
+
+/// Waits for the previous process of the data directory, if that process is about to exit.
+async fn wait_for_previous_process(config: &ServeConfig) {
+    let directory = DirectoryLock::node(&config.data_dir);
+    if !directory.is_held() {
+        return;
+    }
+    directory.wait(|line| tracing::info!("{line}")).await;
+    let addresses: Vec<&str> = config.listening().map(|address| address.as_str()).collect();
+    let is_taken =
+        |address: &&str| TcpListener::bind(*address).is_err_and(|error| error.kind() == ErrorKind::AddrInUse);
+    directory_lock::wait_for_ports(|| !addresses.iter().any(is_taken)).await;
+}
+
+async fn stop_at_signal(mut signals: StopSignals, stop: CancellationToken, data_dir: PathBuf) {
+    signals.recv().await;
+    let _stopping = directory_lock::stopping(&data_dir);
+    tracing::info!("stopping: draining");
+    stop.cancel();
+    signals.recv().await;
+    tracing::warn!("stopping at once: a second signal came");
+    log_lines::exit(Exit::Failed as i32);
+}
+
+fn end_with_input() {
+    let mut bytes = [0; 64];
+    let mut input = std::io::stdin().lock();
+    // The bytes do not matter, only that the parent still holds the pipe open.
+    loop {
+        match input.read(&mut bytes) {
+            Ok(read) if read > 0 => {}
+            Err(error) if error.kind() == ErrorKind::Interrupted => {}
+            _ => break,
+        }
+    }
+    print_error("the parent is gone");
+    log_lines::exit(Exit::Failed as i32);
+}

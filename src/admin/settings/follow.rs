@@ -1,0 +1,51 @@
+//! Follows the settings file of a running node: `log` takes effect at once, the other keys at the next start.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use crate::admin::log::LogFilter;
+
+use super::file::SettingsFile;
+
+/// A look by path also follows a file that an editor or the kubelet has replaced.
+const LOOK_EVERY: Duration = Duration::from_secs(2);
+
+type Values = BTreeMap<String, Vec<String>>;
+
+/// Runs for ever. There is no filter to change if a flag or a variable sets it.
+pub(crate) async fn follow(path: PathBuf, mut filter: Option<LogFilter>, is_refused: Arc<AtomicBool>) {
+    let (mut last, mut last_good) = (None, None::<Values>);
+    loop {
+        let path = path.clone();
+        // This fails only if the runtime shuts down.
+        let Ok(now) = tokio::task::spawn_blocking(move || read(&path)).await else { return };
+        is_refused.store(now.is_err(), Ordering::Relaxed);
+        match &now {
+            _ if last.as_ref() == Some(&now) => {}
+            Err(why) => tracing::warn!("{why}. The node keeps its settings; mend the file before the next start"),
+            Ok(values) => {
+                if let Some(filter) = &mut filter {
+                    filter.change(values.get("log").and_then(|values| values.first()).map_or("info", String::as_str));
+                }
+                if let Some(before) = last_good.replace(values.clone()) {
+                    let keys = BTreeSet::from_iter(before.keys().chain(values.keys()));
+                    for key in keys.into_iter().filter(|key| *key != "log" && before.get(*key) != values.get(*key)) {
+                        tracing::info!("`{key}` has changed in the settings file, and counts from the next start");
+                    }
+                }
+            }
+        }
+        last = Some(now);
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+}
+
+fn read(path: &Path) -> Result<Values, String> {
+    let file = SettingsFile::read(path)?;
+    // A node of `trine up` follows the file of its parent.
+    super::added(&super::check::command_of(&file, &[]), &[], &file)?;
+    Ok(file.entries.into_iter().map(|entry| (entry.name(), entry.values)).collect())
+}

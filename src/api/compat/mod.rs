@@ -1,0 +1,32 @@
+//! The routes for compatibility. **This module is frozen**: it gets corrections, and no route, field or answer. New
+//! routes belong to [`v1`](super::v1).
+//!
+//! Trine replaces a system of three FastAPI services, whose callers rely on its paths, field names, status codes and
+//! error format. `contract` has the rows of those routes, and `extras` the few that were released in the same style.
+//! The style cannot grow safely: a route ignores unknown names, so an older node would execute a request without a
+//! condition that a newer one understands.
+//!
+//! ```text
+//!   table ──> field ──> queue │ lock │ cache │ extras ──> Gateway
+//!   (the      (422, as
+//!    routes)   FastAPI)
+//! ```
+//!
+//! `field`, `route` and `openapi` are the schema system of these routes alone; `v1` has its own and uses nothing from
+//! here. `table` also lists the routes for health and documentation, and `openapi` adds the description of `v1` to its
+//! own.
+//!
+//! # Caveats
+//! * The routes that send, receive and acknowledge take the name of one partition, because their receipts cannot name
+//!   one.
+
+pub(crate) mod cache;
+mod contract;
+pub(crate) mod extras;
+pub(crate) mod field;
+pub(crate) mod lock;
+pub(crate) mod openapi;
+pub(crate) mod queue;
+pub(crate) mod route;
+mod shown;
+pub(crate) mod table;

@@ -1,0 +1,287 @@
+//! Accepts and limits HTTP connections, and closes them at shutdown.
+
+use std::convert::Infallible;
+use std::net::IpAddr;
+use std::pin::pin;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use hyper::body::Incoming;
+use hyper::header::{CONNECTION, HeaderName, HeaderValue};
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper::{Request, Version};
+use hyper_util::rt::TokioIo;
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Semaphore;
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+use trine_protocol::{Error, ErrorCode};
+
+use crate::gateway::connection_slots::{Full, Slot, Slots};
+use crate::gateway::{Gateway, keepalive, log_limit};
+use crate::metrics::{self, Refused};
+use crate::tls::{First, PLAIN_REFUSED, Proof, Stream};
+
+use super::dispatch::Arrival;
+use super::io::WriteTimeout;
+use super::reply::outcome_of;
+use super::service::RestService;
+use super::socket::{self, ClientSocket, Watch};
+use super::{HEAD_BYTES_MAX, dispatch};
+use crate::api::sqs;
+
+/// How long an evicted or revoked connection has to finish the answer that it is sending.
+const LAST_ANSWER_MAX: Duration = Duration::from_secs(1);
+/// Pause after a failed accept: the process is out of file descriptors, and one will be free soon.
+const ACCEPT_RETRY_MS: u64 = 100;
+const KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
+/// Connections at a time that get the answer that there are too many; further ones are just closed, because answering
+/// costs memory too.
+const REFUSALS_MAX: usize = 64;
+/// How long a client of SQS that is not let in has for its request and the answer.
+const SQS_REFUSAL_MAX: Duration = Duration::from_secs(3);
+/// Time beyond the advertised keep-alive for which an idle connection stays open, so that a request that a client sends
+/// in the last moment still finds it open.
+const KEEP_ALIVE_GRACE_MS: u64 = 2_000;
+
+/// Accepts connections on every listener until `shutdown`, then waits for the requests under way.
+pub(crate) async fn serve<G: Gateway>(
+    listeners: Vec<TcpListener>,
+    service: Arc<RestService<G>>,
+    shutdown: CancellationToken,
+) {
+    let slots = Slots::new(service.options().connections_max, service.options().connections_of_address_max);
+    let connections = TaskTracker::new();
+    // Dropping this future must close the connections too, so they use a token of its own.
+    let stop = shutdown.child_token();
+    let _stop_on_drop = stop.clone().drop_guard();
+    let mut loops = JoinSet::new();
+    for listener in listeners {
+        loops.spawn(accept(listener, service.clone(), slots.clone(), connections.clone(), stop.clone()));
+    }
+    while loops.join_next().await.is_some() {}
+    shutdown.cancelled().await;
+    connections.close();
+    connections.wait().await;
+}
+
+async fn accept<G: Gateway>(
+    listener: TcpListener,
+    service: Arc<RestService<G>>,
+    slots: Slots,
+    connections: TaskTracker,
+    stop: CancellationToken,
+) {
+    let refusals = Arc::new(Semaphore::new(REFUSALS_MAX));
+    loop {
+        let accepted = tokio::select! {
+            accepted = listener.accept() => accepted,
+            () = stop.cancelled() => return,
+        };
+        match accepted {
+            Ok((stream, address)) => match slots.take(address.ip()) {
+                Ok(slot) => drop(connections.spawn(connection(stream, service.clone(), stop.clone(), slot))),
+                Err(full) => refuse(stream, address.ip(), full, &service, &refusals),
+            },
+            Err(error) => {
+                if let Some(suppressed) = log_limit::allow("HTTP accept failed") {
+                    tracing::warn!(%error, suppressed, "cannot accept an HTTP connection");
+                }
+                tokio::time::sleep(Duration::from_millis(ACCEPT_RETRY_MS)).await;
+            }
+        }
+    }
+}
+
+/// Answers a connection above the limit. Does not wait if the socket's buffer cannot take the answer.
+fn refuse<G: Gateway>(
+    mut stream: TcpStream,
+    address: IpAddr,
+    full: Full,
+    service: &Arc<RestService<G>>,
+    refusals: &Arc<Semaphore>,
+) {
+    metrics::node().refuse(match full {
+        Full::Node => Refused::TooManyConnections,
+        Full::Address => Refused::TooManyFromAddress,
+    });
+    let why = reason(full);
+    if let Some(suppressed) = log_limit::allow("too many HTTP connections") {
+        tracing::warn!(%address, suppressed, "an HTTP connection was refused: {why}");
+    }
+    let Ok(permit) = Arc::clone(refusals).try_acquire_owned() else { return };
+    let service = Arc::clone(service);
+    tokio::spawn(async move {
+        if service.options().sqs.is_none() {
+            let told = async {
+                stream.write_all(refusal("503 Service Unavailable", why).as_bytes()).await?;
+                stream.shutdown().await
+            };
+            drop(tokio::time::timeout(Duration::from_secs(1), told).await);
+        } else if let Ok(Some((stream, _, _watch))) =
+            tokio::time::timeout(SQS_REFUSAL_MAX, enter(stream, &service)).await
+        {
+            refuse_sqs(stream, &service, Error::new(ErrorCode::TooManyConnections, why)).await;
+        }
+        drop(permit);
+    });
+}
+
+/// Reads one request, because its protocol and its action decide the form of a refusal.
+async fn refuse_sqs<G: Gateway>(stream: Stream<ClientSocket>, service: &RestService<G>, error: Error) {
+    let answer = service_fn(|request| {
+        let reply = sqs::refuse(service, request, error.clone());
+        async { Ok::<_, Infallible>(reply.await.into_response()) }
+    });
+    let connection = http().keep_alive(false).serve_connection(TokioIo::new(stream), answer);
+    drop(tokio::time::timeout(SQS_REFUSAL_MAX, connection).await);
+}
+
+fn http() -> http1::Builder {
+    let mut builder = http1::Builder::new();
+    // The socket limits the time for a head, because hyper has one limit for a head and for a rest between two requests.
+    builder.header_read_timeout(None).half_close(true).max_buf_size(HEAD_BYTES_MAX);
+    builder
+}
+
+fn reason(full: Full) -> &'static str {
+    match full {
+        Full::Node => "the node has reached its limit of HTTP connections",
+        Full::Address => "this address has reached its limit of HTTP connections",
+    }
+}
+
+/// The answer to a connection that is not let in, sent without reading its request.
+fn refusal(status: &str, why: &str) -> String {
+    let (code, retry) = match status.starts_with("503") {
+        true => (ErrorCode::TooManyConnections, "retry-after: 1\r\n"),
+        false => (ErrorCode::Unauthenticated, ""),
+    };
+    // The route is not known, and those of `v1` promise all three members.
+    let body = serde_json::json!({ "detail": why, "code": code.name(), "outcome": outcome_of(code) }).to_string();
+    let length = body.len();
+    format!(
+        "HTTP/1.1 {status}\r\ncontent-type: application/json; charset=utf-8\r\n{retry}connection: close\r\n\
+         content-length: {length}\r\n\r\n{body}"
+    )
+}
+
+/// Lets a connection in, with TLS if it begins with it. One that is refused hears why.
+async fn enter<G: Gateway>(
+    stream: TcpStream,
+    service: &RestService<G>,
+) -> Option<(Stream<ClientSocket>, Proof, Watch)> {
+    let options = service.options();
+    let head_max = Duration::from_millis(options.head_ms_max);
+    let rest_max = Duration::from_millis(options.keep_alive_ms + KEEP_ALIVE_GRACE_MS);
+    let first = options.door.look(&stream, head_max).await;
+    let plain_proof = Proof::without_tls(&stream);
+    let (socket, watch) = socket::divide(stream, first == First::Tls, head_max, rest_max);
+    let (stream, status, why) = match first {
+        First::Plain => return Some((Stream::Plain(socket), plain_proof, watch)),
+        First::Gone => return None,
+        First::Silent => {
+            metrics::node().refuse(Refused::TooSlow);
+            return None;
+        }
+        First::Refused => (Stream::Plain(socket), "400 Bad Request", PLAIN_REFUSED.to_owned()),
+        First::Tls => match tokio::time::timeout(head_max, options.door.secure(socket)).await {
+            Ok(Ok((stream, Ok(proof)))) => return Some((stream, proof, watch)),
+            Ok(Ok((stream, Err(why)))) => (stream, "403 Forbidden", why),
+            Ok(Err(_)) | Err(_) => {
+                metrics::node().refuse(Refused::Handshake);
+                return None;
+            }
+        },
+    };
+    metrics::node().refuse(Refused::Unauthenticated);
+    match options.sqs {
+        // Boxed, so that the future of a connection stays small.
+        Some(_) => Box::pin(refuse_sqs(stream, service, Error::new(ErrorCode::Forbidden, why))).await,
+        None => turn_away(stream, &refusal(status, &why)).await,
+    }
+    None
+}
+
+/// Sends the answer, and waits a moment for the client to close: closing with unread bytes could take the answer away.
+async fn turn_away(mut stream: impl AsyncRead + AsyncWrite + Unpin, answer: &str) {
+    let told = async {
+        stream.write_all(answer.as_bytes()).await?;
+        stream.shutdown().await?;
+        tokio::io::copy(&mut stream, &mut tokio::io::sink()).await
+    };
+    drop(tokio::time::timeout(Duration::from_secs(1), told).await);
+}
+
+async fn connection<G: Gateway>(stream: TcpStream, service: Arc<RestService<G>>, stop: CancellationToken, slot: Slot) {
+    // Answers are written at once, so waiting to fill a segment would only add latency. A failure here costs just that
+    // latency.
+    drop(stream.set_nodelay(true));
+    keepalive::enable(&stream);
+    let at_loopback = stream.local_addr().is_ok_and(|address| address.ip().to_canonical().is_loopback());
+    let options = service.options().clone();
+    let keep_alive = Duration::from_millis(options.keep_alive_ms);
+    let evicted = slot.evicted();
+    let entered = tokio::select! {
+        biased;
+        entered = enter(stream, &service) => entered,
+        () = stop.cancelled() => None,
+        () = evicted.cancelled() => None,
+    };
+    let Some((mut stream, proof, watch)) = entered else { return };
+    // A stream with its pass would fail before a request that waits could hear why.
+    let pass = stream.take_pass();
+    let over_tls = matches!(stream, Stream::Tls(_));
+    let io = TokioIo::new(WriteTimeout::new(stream, Duration::from_millis(options.write_ms_max)));
+    let came = Arrival { proof, at_loopback, over_tls, client: Mutex::default(), pass };
+    let revoked = came.revoked(service.gateway().changes());
+    let must_close = evicted.run_until_cancelled(revoked);
+    let answer = service_fn(|request: Request<Incoming>| {
+        let service = service.clone();
+        let came = &came;
+        let watch = &watch;
+        let under_way = (watch.under_way(), slot.busy());
+        let stays = stays_open(&request) && !stop.is_cancelled();
+        async move {
+            let mut response = dispatch::answer(&service, came, watch, request).await;
+            drop(under_way);
+            if stays && !response.headers().contains_key(CONNECTION) {
+                let timeout = HeaderValue::from_str(&format!("timeout={}", keep_alive.as_secs()));
+                response.headers_mut().insert(KEEP_ALIVE, timeout.expect("a number is ASCII"));
+                response.headers_mut().insert(CONNECTION, HeaderValue::from_static("keep-alive"));
+            }
+            Ok::<_, Infallible>(response)
+        }
+    });
+    let mut connection = pin!(http().serve_connection(io, answer));
+    let served = async {
+        tokio::select! {
+            ended = connection.as_mut() => return ended,
+            () = stop.cancelled() => connection.as_mut().graceful_shutdown(),
+            _ = must_close => {
+                connection.as_mut().graceful_shutdown();
+                return tokio::time::timeout(LAST_ANSWER_MAX, connection).await.unwrap_or(Ok(()));
+            }
+        }
+        tokio::time::timeout(Duration::from_millis(options.drain_ms_max), connection).await.unwrap_or(Ok(()))
+    };
+    tokio::select! {
+        ended = served => if let Err(error) = ended {
+            tracing::debug!(%error, "HTTP connection ended");
+        },
+        // Drops the request under way, and with it what waits at the node.
+        () = watch.gone() => tracing::debug!("an HTTP client is gone before its answer"),
+    }
+}
+
+/// Whether the client wants to keep the connection after this request.
+fn stays_open(request: &Request<Incoming>) -> bool {
+    let said = |option: &str| {
+        let lists = request.headers().get_all(CONNECTION).iter().filter_map(|value| value.to_str().ok());
+        lists.flat_map(|list| list.split(',')).any(|word| word.trim().eq_ignore_ascii_case(option))
+    };
+    if request.version() == Version::HTTP_10 { said("keep-alive") } else { !said("close") }
+}

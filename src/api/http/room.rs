@@ -1,0 +1,60 @@
+//! The memory of one request: first for its body, then for its answer.
+//!
+//! Both use the same share, so an answer that is no longer than what the request has held always finds room.
+
+use bytes::Bytes;
+use trine_protocol::Error;
+
+use crate::gateway::request_memory::{FREE_BYTES, Share};
+use crate::metrics::{self, Refused};
+
+#[derive(Debug)]
+pub(crate) struct Room(pub(crate) Share);
+
+impl Room {
+    /// Makes room for so many bytes, instead of those before. The first [`FREE_BYTES`] always find some.
+    ///
+    /// # Errors
+    /// `Overloaded`, or `TooLarge` if they are more than all the memory of the client's identity.
+    pub(crate) fn hold(&mut self, bytes: usize) -> Result<(), Error> {
+        self.resize(bytes).map_err(|error| self.0.check_fits(bytes.saturating_sub(FREE_BYTES)).err().unwrap_or(error))
+    }
+
+    fn resize(&mut self, bytes: usize) -> Result<(), Error> {
+        self.0.resize(bytes.saturating_sub(FREE_BYTES)).inspect_err(|_| metrics::node().refuse(Refused::TooManyBytes))
+    }
+
+    /// These bytes, which take the room until the client has read them.
+    ///
+    /// # Errors
+    /// Those of [`Self::hold`]. For winnings only `Overloaded`, because the next ones may be smaller.
+    pub(crate) fn keep(mut self, bytes: Bytes, are_won: bool) -> Result<Bytes, Error> {
+        if are_won { self.resize(bytes.len()) } else { self.hold(bytes.len()) }?;
+        Ok(if bytes.len() <= FREE_BYTES { bytes } else { self.0.keep(bytes) })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use trine_protocol::ErrorCode;
+
+    use super::*;
+    use crate::gateway::request_memory::RequestMemory;
+
+    #[test]
+    fn only_what_can_find_room_later_is_overloaded() {
+        let own = RequestMemory::owned(1_000, "'billing'".into(), "raise it".into());
+        let room = || {
+            let mut share = RequestMemory::default().share();
+            share.belongs_to(own.clone());
+            Room(share)
+        };
+        let mut first = room();
+        first.hold(FREE_BYTES + 1_000).unwrap();
+        assert_eq!(room().hold(FREE_BYTES + 1_000).unwrap_err().code, ErrorCode::Overloaded);
+        assert_eq!(room().hold(FREE_BYTES + 1_001).unwrap_err().code, ErrorCode::TooLarge);
+        drop(first);
+        let keep = |are_won| room().keep(vec![0; FREE_BYTES + 1_001].into(), are_won).unwrap_err().code;
+        assert_eq!([keep(false), keep(true)], [ErrorCode::TooLarge, ErrorCode::Overloaded]);
+    }
+}

@@ -1,0 +1,72 @@
+//! One node asks another a [`Question`], on behalf of a client that reaches only the first.
+//!
+//! ```text
+//!   asking node                                  peer port of the other
+//!       |-- Hello(Client, own name and incarnation) -->|   checked as for a peer: cluster, secret, certificate
+//!       |<----------------------------------- Welcome --|
+//!       |-- Peer(Question) ---------------------------->|
+//!       |<---------------------- Peer(Report), closed --|
+//! ```
+//!
+//! An inquiry has a connection of its own, and needs no admission. So it also reaches a node that waits to be admitted,
+//! and the asked node keeps no record of the asker.
+//!
+//! # Caveats
+//! - Nodes before 0.2.0 refuse an inquiry as the hello of a client on the wrong port.
+
+use std::fmt;
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use tokio::io::{AsyncRead, AsyncWrite};
+use trine_core::ids::NodeId;
+use trine_protocol::codec;
+use trine_protocol::frame::{Frame, Kind};
+use trine_protocol::handshake::{Hello, Role, Welcome};
+
+use crate::api::native::{Connection, NodeIdentity};
+use crate::gateway::inquiry::{Question, Report};
+use crate::tls::Dialer;
+
+/// Makes the reports of this node.
+#[derive(Clone)]
+pub(super) struct Reporter(pub(super) Arc<dyn Fn(Question) -> BoxFuture<'static, Report> + Send + Sync>);
+
+impl Reporter {
+    /// Answers an inquiry after its handshake; None if it breaks off.
+    pub(super) async fn answer<S: AsyncRead + AsyncWrite + Unpin>(&self, mut connection: Connection<S>) -> Option<()> {
+        let frame = connection.read_frame().await.ok()?.filter(|frame| frame.kind == Kind::Peer)?;
+        let report = (self.0)(codec::decode("Question", &frame.body).ok()?).await;
+        connection.put_frame(&Frame::peer(codec::encode(&report))).ok()?;
+        connection.flush().await.ok()
+    }
+}
+
+impl fmt::Debug for Reporter {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Reporter")
+    }
+}
+
+/// Whether a hello on the peer port is an inquiry. A client that has the wrong port names no cluster in its first
+/// hello.
+pub(in crate::api::native) fn is_inquiry(hello: &Hello) -> bool {
+    hello.role == Role::Client && hello.cluster_id != 0 && hello.incarnation != 0
+}
+
+/// The report of a node; None if that node does not answer at this address. `had_tls` is as in [`Dialer::connect`].
+pub(super) async fn ask(
+    (dialer, mut had_tls): (Dialer, bool),
+    node: NodeId,
+    address: String,
+    own: &NodeIdentity,
+    question: &Question,
+) -> Option<Report> {
+    let mut connection = Connection::new(dialer.connect(&address, node.as_str(), &mut had_tls).await.ok()?.ok()?);
+    let hello = Hello::peer(own.node.as_str(), own.incarnation.0, own.cluster_id, own.credentials.clone());
+    connection.put_frame(&Hello { role: Role::Client, ..hello }.to_frame()).ok()?;
+    Welcome::from_frame(&connection.read_frame().await.ok()??).ok()?;
+    connection.put_frame(&Frame::peer(codec::encode(question))).ok()?;
+    let frame = connection.read_frame().await.ok()?.filter(|frame| frame.kind == Kind::Peer)?;
+    codec::decode::<Report>("Report", &frame.body).ok().filter(|report| report.status.node == node.as_str())
+}

@@ -1,0 +1,237 @@
+//! One request and its answer: who sends it, its body, its protocol and its action.
+//!
+//! A signature covers the body, so the client is admitted only after it. Until then the key that the head names decides
+//! whose memory the body takes.
+
+use std::sync::{Mutex, PoisonError};
+
+use hyper::body::{Body, Incoming};
+use hyper::header::HOST;
+use hyper::http::request::Parts;
+use hyper::{Method, Request};
+use serde_json::{Value, json};
+use trine_protocol::Error;
+
+use crate::api::http::dispatch::{self, Arrival};
+use crate::api::http::reply::{Failure, Reply};
+use crate::api::http::service::RestService;
+use crate::api::http::socket::Watch;
+use crate::api::http::{body, node, origin};
+use crate::clock;
+use crate::gateway::request_memory::FREE_BYTES;
+use crate::gateway::{Credentials, Gateway, Signed};
+use crate::metrics::{self, Refused};
+
+use super::context::Context;
+use super::fault::{Fault, Kind};
+use super::input::{self, Input};
+use super::output::Output;
+use super::queue::is_word;
+use super::seeds::Seeds;
+use super::send::Outgoing;
+use super::signature::Signature;
+use super::{BODY_BYTES_MAX, Endpoint, attributes, message, perform, receive};
+
+pub(super) const TARGET: &str = "x-amz-target";
+/// The region in ARNs for a request without a signature.
+const REGION_DEFAULT: &str = "us-east-1";
+
+pub(super) fn header<'a>(head: &'a Parts, name: &str) -> Option<&'a str> {
+    head.headers.get(name)?.to_str().ok()
+}
+
+/// Answers a request. Also returns whether its whole body was read.
+pub(crate) async fn answer<G: Gateway>(
+    service: &RestService<G>,
+    endpoint: &Endpoint,
+    (came, watch): (&Arrival<G>, &Watch),
+    head: &Parts,
+    incoming: Incoming,
+) -> (Reply, bool) {
+    let mut exchange = Exchange::new(service.node(), head, &incoming);
+    let result = exchange.run(service, endpoint, (came, watch), incoming).await;
+    (exchange.reply(result).await, exchange.is_whole)
+}
+
+/// Answers the request of a connection that is not let in.
+pub(crate) async fn refuse<G: Gateway>(service: &RestService<G>, request: Request<Incoming>, error: Error) -> Reply {
+    let (head, incoming) = request.into_parts();
+    let mut exchange = Exchange::new(service.node(), &head, &incoming);
+    if let Ok(body) = body::receive(&head, incoming, FREE_BYTES, service.options(), &mut service.share()).await {
+        drop(exchange.parse(&body));
+    }
+    exchange.reply(Err(error.into())).await
+}
+
+struct Exchange<'a> {
+    head: &'a Parts,
+    signature: Option<Result<Signature, Fault>>,
+    output: Output,
+    /// Empty until it is known.
+    action: String,
+    is_whole: bool,
+}
+
+impl<'a> Exchange<'a> {
+    fn new(node: &str, head: &'a Parts, incoming: &Incoming) -> Self {
+        let target = header(head, TARGET);
+        Self {
+            head,
+            signature: Signature::read(head),
+            output: Output { is_json: target.is_some(), request_id: message::uuid(clock::mono_us(), node) },
+            action: target.map(|it| it.strip_prefix("AmazonSQS.").unwrap_or(it)).unwrap_or_default().to_owned(),
+            is_whole: incoming.is_end_stream(),
+        }
+    }
+
+    async fn reply(&self, result: Result<Reply, Fault>) -> Reply {
+        match result {
+            Ok(reply) => reply,
+            Err(fault) if fault.kind.passes() && self.action == "ReceiveMessage" => {
+                self.output.result(&self.action, receive::nothing().await)
+            }
+            Err(fault) => self.output.fault(&fault),
+        }
+    }
+
+    async fn run<G: Gateway>(
+        &mut self,
+        service: &RestService<G>,
+        endpoint: &Endpoint,
+        (came, watch): (&Arrival<G>, &Watch),
+        incoming: Incoming,
+    ) -> Result<Reply, Fault> {
+        let head = self.head;
+        dispatch::check_arrival(service.options(), came, head)?;
+        origin::check(&head.headers, &service.options().origins).map_err(Failure::from)?;
+        Kind::InvalidAction.unless(matches!(head.method, Method::GET | Method::POST), "SQS takes POST and GET")?;
+        let mut room = service.share();
+        let memory = service.gateway().memory_for(&self.shown(came, &|_| Ok(())));
+        match &memory {
+            Ok(own) => own.iter().for_each(|own| room.0.belongs_to((**own).as_ref().clone())),
+            Err(error) => {
+                metrics::node().refuse(Refused::Unauthenticated);
+                // This discards the body. A client that is still sending would miss the answer.
+                drop(body::receive(head, incoming, 0, service.options(), &mut room).await);
+                return Err(self.signature.take().and_then(Result::err).unwrap_or_else(|| error.clone().into()));
+            }
+        }
+        let body = body::receive(head, incoming, BODY_BYTES_MAX, service.options(), &mut room).await?;
+        self.is_whole = true;
+        // The action decides how a limit is answered, and the Query protocol has it in the body.
+        let parameters = self.parse(&body);
+        let admitted = self.admit(service, came, &body)?;
+        let service = admitted.as_ref().unwrap_or(service);
+        drop(body);
+        let reply = self.perform(service, endpoint, Input(&parameters?)).await?;
+        Ok(dispatch::hand_over(service, watch, reply, room).await?)
+    }
+
+    /// A signature that cannot be read counts as one of an unknown key.
+    fn shown<'s, G>(&'s self, came: &'s Arrival<G>, check: &'s dyn Fn(&str) -> Result<(), String>) -> Credentials<'s> {
+        let signed =
+            self.signature.as_ref().map(|read| Signed { key: read.as_ref().map_or("", Signature::key), check });
+        Credentials { proof: &came.proof, name: None, secret: None, is_asked: false, signed }
+    }
+
+    fn admit<G: Gateway>(
+        &self,
+        service: &RestService<G>,
+        came: &Arrival<G>,
+        body: &[u8],
+    ) -> Result<Option<RestService<G>>, Fault> {
+        let check = |secret: &str| {
+            let signature = self.signature.iter().flatten().next().ok_or("the signature cannot be read")?;
+            signature.check(self.head, body, secret, clock::wall_seconds())
+        };
+        dispatch::admit_as(service, came, &self.shown(came, &check)).map_err(|failure| match failure.into() {
+            // The key was known before the body came.
+            Fault { kind: Kind::UnknownKey, message } => Kind::Signature.of(message),
+            fault => fault,
+        })
+    }
+
+    fn parse(&mut self, body: &[u8]) -> Result<Value, Fault> {
+        if self.output.is_json {
+            return input::json(body);
+        }
+        let parameters = input::query([self.head.uri.query().unwrap_or_default().as_bytes(), body])?;
+        Input(&parameters).text("Action")?.unwrap_or_default().clone_into(&mut self.action);
+        Ok(parameters)
+    }
+
+    async fn perform<G: Gateway>(
+        &self,
+        service: &RestService<G>,
+        endpoint: &Endpoint,
+        input: Input<'_>,
+    ) -> Result<Reply, Fault> {
+        let (cluster_id, groups) = service.cluster();
+        let seeds = match endpoint.seeds.get() {
+            Some(seeds) => seeds,
+            None => match service.founded().await {
+                Ok(roster) => {
+                    let seeds = Seeds::new(cluster_id, groups, roster)?;
+                    endpoint.seeds.get_or_init(|| seeds)
+                }
+                Err(_) if self.action == "ReceiveMessage" => return Ok(self.output.result(&self.action, json!({}))),
+                Err(error) => return Err(error.into()),
+            },
+        };
+        let cx = Context {
+            endpoint,
+            node: service,
+            unchecked: &service.unchecked(),
+            permit: &|needs| service.gateway().permit(needs),
+            rights: service.gateway().rights(),
+            seeds,
+            groups,
+            base: self.base(endpoint),
+            region: self
+                .signature
+                .iter()
+                .flatten()
+                .map(Signature::region)
+                .find(|it| is_word(it))
+                .unwrap_or(REGION_DEFAULT),
+            path: self.head.uri.path(),
+            trace: header(self.head, "x-amzn-trace-id"),
+            until_us: clock::mono_us() + service.options().deadline_ms * 1_000,
+            won: Mutex::default(),
+        };
+        let result = perform(&cx, &self.action, input).await?;
+        Ok(self
+            .output
+            .result(&self.action, result)
+            .winning(cx.won.into_inner().unwrap_or_else(PoisonError::into_inner)))
+    }
+
+    /// The address that the client has named, to which it sends its next requests too.
+    fn base(&self, endpoint: &Endpoint) -> String {
+        endpoint.url.clone().unwrap_or_else(|| {
+            let proxied = header(self.head, "x-forwarded-proto").filter(|scheme| *scheme == "https");
+            let host = header(self.head, HOST.as_str()).unwrap_or("localhost");
+            format!("{}://{host:.260}", proxied.unwrap_or(node::scheme(self.head)))
+        })
+    }
+}
+
+/// Reads a request in both protocols without a node, for the fuzzer.
+pub(crate) fn read(request: &[u8]) {
+    /// The time of the signed samples, so that their check goes to its end.
+    const NOW_SECONDS: u64 = 1_767_323_045;
+    let Some((head, body)) = dispatch::split(request) else { return };
+    if let Some(Ok(signature)) = Signature::read(&head) {
+        assert!(signature.check(&head, body, "the secret of no sample", NOW_SECONDS).is_err());
+    }
+    let query = head.uri.query().unwrap_or_default().as_bytes();
+    let output = Output { is_json: false, request_id: String::new() };
+    for parameters in [input::json(body), input::query([query, body])].into_iter().flatten() {
+        let input = Input(&parameters);
+        drop(attributes::texts(input));
+        let entries = super::batch::entries(input, "SendMessageBatchRequestEntry").unwrap_or_else(|_| vec![input]);
+        for entry in entries {
+            drop(Outgoing::read(entry).map_err(|fault| output.fault(&fault)));
+        }
+    }
+}

@@ -1,0 +1,104 @@
+//! The complete API: `/v1/queue/...`, `/v1/schedule/...`, `/v1/lock/...`, `/v1/cache/...`, `/v1/transact`,
+//! `/v1/cluster/show` and `/v1/access/show`.
+//!
+//! Every route is a `POST` of one JSON object, and is answered with one. A [`Route`] has the [`Shape`] of both: `check`
+//! validates a request against it, and `describe` writes it as JSON Schema. To add a route, add its row and its handler
+//! to the module of its service.
+//!
+//! The handlers for queues are adapters of [`trine_protocol::operations`]: they read the request and write the result.
+//!
+//! # Invariants
+//! * A request gets 422 if and only if it breaks its schema. What the cluster refuses is 409: see `error`.
+//! * Nothing in a request is ignored. Unknown, repeated and null members are refused, and so is a query. A handler
+//!   takes every value out of its [`Input`], which builds with debug assertions check.
+//! * An answer that brings messages, locks or the right to fill says so ([`Reply::winning`]), so that they go back if
+//!   it cannot be sent.
+//! * Nothing here is generic over the gateway, so it is compiled once.
+//!
+//! # Caveats
+//! * JSON Schema counts characters, and the cluster counts bytes. A name that is too long in bytes only gets 409 with
+//!   `TooLarge`.
+//! * A route that takes several requests to the node is not atomic. Its summary says what to do if it fails half-way.
+
+mod cache;
+mod check;
+mod cluster;
+mod common;
+mod deliveries;
+pub(crate) mod describe;
+pub(crate) mod error;
+mod figures;
+mod input;
+mod jobs;
+mod json;
+mod lists;
+mod locks;
+mod manage;
+mod node;
+mod policy;
+mod profile;
+mod queries;
+mod schedules;
+mod send;
+mod shape;
+mod trace;
+mod transact;
+
+use futures_util::future::BoxFuture;
+use hyper::HeaderMap;
+
+use super::http::reply::{Failure, Reply};
+
+pub(super) use check::check;
+use input::Input;
+use node::{Caller, Node};
+use shape::Shape;
+
+type Answer = Result<Reply, Failure>;
+
+/// One route.
+pub(crate) struct Route {
+    pub(crate) path: &'static str,
+    summary: &'static str,
+    /// Whether it changes anything.
+    pub(crate) changes: bool,
+    request: &'static Shape,
+    /// A valid body. The documentation offers it and tests send it.
+    pub(crate) example: &'static str,
+    response: &'static Shape,
+    handler: for<'a> fn(Caller<'a>, &'a mut Input) -> BoxFuture<'a, Answer>,
+}
+
+/// Every route, in the order of the documentation.
+const TABLE: &[&[Route]] = &[
+    send::ROUTES,
+    deliveries::ROUTES,
+    queries::ROUTES,
+    figures::ROUTES,
+    jobs::ROUTES,
+    manage::ROUTES,
+    profile::ROUTES,
+    schedules::ROUTES,
+    locks::ROUTES,
+    cache::ROUTES,
+    lists::ROUTES,
+    transact::ROUTES,
+    cluster::ROUTES,
+];
+
+pub(crate) fn all() -> impl Iterator<Item = &'static Route> {
+    TABLE.iter().copied().flatten()
+}
+
+pub(crate) fn find(path: &str) -> Option<&'static Route> {
+    all().find(|route| route.path == path)
+}
+
+impl Route {
+    /// Executes a request that [`check()`] has accepted.
+    pub(super) async fn perform(&self, node: &dyn Node, headers: &HeaderMap, mut input: Input) -> Answer {
+        let reply = (self.handler)(Caller { node, headers }, &mut input).await?;
+        debug_assert!(input.is_taken(), "{} ignores a part of its request: {input:?}", self.path);
+        Ok(reply)
+    }
+}

@@ -1,0 +1,57 @@
+//! Tells a user that a queue or a schedule does not exist, and which name is nearest. The command line does the same.
+//!
+//! These are remarks beside an answer. So they fail silently, as for a client that may not list.
+
+use trine_protocol::operations::{self, Call, ask};
+use trine_protocol::queue::{ListQueues, ListSchedules, ShowQueue};
+use trine_protocol::{Error, ErrorCode};
+
+use crate::api::http::unknown::nearest_of;
+
+/// Pages of each group that the search for a near name reads.
+const PAGES_MAX: usize = 3;
+/// Longer names are not compared, because the work grows with the product of both lengths.
+const COMPARED_BYTES_MAX: usize = 64;
+
+fn nearest(name: &str, known: &[String]) -> Option<String> {
+    let is_comparable = |other: &&str| *other != name && other.len().max(name.len()) <= COMPARED_BYTES_MAX;
+    nearest_of(name, &mut known.iter().map(String::as_str).filter(is_comparable)).map(str::to_owned)
+}
+
+fn suggestion(near: Option<String>) -> String {
+    near.map(|near| format!("; did you mean '{near}'?")).unwrap_or_default()
+}
+
+/// The sentence for a queue that has neither messages nor a declaration.
+pub(crate) async fn no_queue(node: &dyn Call, groups: u32, queue: &str) -> String {
+    let mut near = None;
+    for group in 0..groups {
+        let mut after = String::new();
+        for _ in 0..PAGES_MAX {
+            let Ok(page) = ask(node, ListQueues { group, after }).await else { break };
+            after = page.queues.last().map(|line| line.queue.clone()).unwrap_or_default();
+            near = nearest(queue, &Vec::from_iter(page.queues.into_iter().map(|line| line.queue).chain(near)));
+            if !page.more {
+                break;
+            }
+        }
+    }
+    format!("there is no queue '{queue}'{}", suggestion(near))
+}
+
+/// That sentence, if the queue is known not to exist.
+pub(crate) async fn if_no_queue(node: &dyn Call, groups: u32, queue: &str) -> Option<String> {
+    let shown = ask(node, ShowQueue { queue: queue.to_owned() }).await.ok()?;
+    if shown.line.queue.is_empty() { Some(no_queue(node, groups, queue).await) } else { None }
+}
+
+/// Adds the nearest name to the error `NoSuchSchedule`.
+pub(crate) async fn with_near_schedule(node: &dyn Call, groups: u32, name: &str, mut error: Error) -> Error {
+    if error.code == ErrorCode::NoSuchSchedule
+        && let Ok(page) = operations::schedule_page(node, groups, &ListSchedules::default()).await
+    {
+        let known = Vec::from_iter(page.schedules.into_iter().map(|line| line.schedule));
+        error.message += &suggestion(nearest(name, &known));
+    }
+    error
+}

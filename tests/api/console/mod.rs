@@ -1,0 +1,53 @@
+//! The console in a real browser, on real nodes. The scenarios are the Python files of this folder.
+
+use std::path::Path;
+
+use sha2::{Digest, Sha256};
+use trine_testkit::ports::{QUEUE_HTTP, SQS};
+use trine_testkit::sandbox::Sandbox;
+use trine_testkit::{process, python};
+
+use super::sqs::clients as sqs;
+use crate::TRINE;
+
+/// Runs the scenarios of one file against node 1. They may kill node 3.
+async fn browse(sandbox: &Sandbox, more: &[&str], scenarios: &str) {
+    let nodes = sqs::start(sandbox, more).await;
+    let addresses = [1, 2, 3].map(|node| format!("http://{}", sandbox.address(QUEUE_HTTP, node)));
+    let ended = process::command_with_default_signals(python::with(&["playwright", "axe_playwright_python"]))
+        .args(["-B", "-m", "unittest", scenarios])
+        .current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/api/console"))
+        .env("TRINE_URLS", addresses.join(","))
+        .env("TRINE_SQS_ADDRESS", sandbox.address(SQS, 2).to_string())
+        .env("TRINE_NODE3_PID", nodes[2].pid().as_raw_nonzero().to_string())
+        .output()
+        .expect("python3 starts");
+    let printed = String::from_utf8_lossy(&ended.stderr);
+    assert!(ended.status.success() && !printed.contains("Ran 0 tests"), "{printed}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Chromium, and the Playwright that .ci/python installs"]
+async fn an_operator_uses_the_console() {
+    browse(&Sandbox::busy(TRINE), &[], "test_operator").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Chromium, and the Playwright that .ci/python installs"]
+async fn the_console_follows_the_grants_of_a_token() {
+    let sandbox = Sandbox::busy(TRINE);
+    let identity = |(name, may): (&str, &str)| {
+        format!(
+            "[identity.{name}]\ntokens = [\"sha256:{:x}\"]\nmay = [{may}]\n",
+            Sha256::digest(format!("token-of-{name}"))
+        )
+    };
+    let identities = [
+        ("admin", r#""queue:* *", "lock:* *", "cache:* *", "node:metrics""#),
+        ("viewer", r#""queue:look *", "lock:look *", "cache:look *""#),
+        ("billing", r#""queue:* invoices*""#),
+    ];
+    let file = sandbox.folder().join("access.toml");
+    std::fs::write(&file, identities.map(identity).concat()).unwrap();
+    browse(&sandbox, &["--access", file.to_str().unwrap()], "test_tokens").await;
+}

@@ -1,0 +1,15 @@
+//! The REST contract, row by row, against a node that is not there, and the complete API against real ones.
+
+mod clients;
+mod console;
+mod contract;
+pub(super) mod documented;
+mod gone;
+mod input;
+mod limits;
+mod memory;
+mod names;
+pub(super) mod plain;
+mod queues;
+mod tls;
+mod unknown;

@@ -1,0 +1,18 @@
+//! Clients in several languages, and clients that go away.
+//!
+//! | file | promise |
+//! | --- | --- |
+//! | `dropped` | acquires, releases, enqueues, subscriptions and near reads may be dropped at any await |
+//! | `gone` | what clients that died or hung up had waited for is for the next living one |
+//! | `one_port` | clients and commands work through one forwarded port, beside another cluster with the same id and names |
+//! | `python` | a client in another language, written from the protocol's description alone, works |
+//! | `walkthrough` | the REST walk-through from a fresh start; a killed cluster comes back with everything it acknowledged |
+//! | `workers` | the documented workers in Node.js and Go lose no job with their leader, and stop cleanly |
+
+mod dropped;
+mod gone;
+mod one_port;
+mod python;
+mod silence;
+mod walkthrough;
+mod workers;

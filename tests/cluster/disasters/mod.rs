@@ -1,0 +1,22 @@
+//! Backups, damage, and disks that are lost, full or hang.
+//!
+//! | file | promise |
+//! | --- | --- |
+//! | `backup` | a backup under load has everything acknowledged before it, and can be restored; damage is found |
+//! | `damage` | a start, a backup or a recovery that refuses damaged data changes no file; one command brings the node back |
+//! | `full` | a node without room refuses what grows, and takes what makes room |
+//! | `hangs` | a node says that its disk does not answer; a log that nobody reads stops nothing |
+//! | `moving` | a backup holds the messages that move between groups while it runs |
+//! | `refusals` | a node that cannot start says why in one line and writes nothing; malformed bytes cost nothing |
+//! | `restores` | a restore and a recovery keep the shape, the ids of SQS and the owner of files; tokens never fall; backups stay private |
+//! | `ways_out` | lost disks and flipped bits have a way out; a backup needs no leader, no running node, and one port |
+
+mod backup;
+mod damage;
+mod full;
+mod hangs;
+mod moving;
+mod refusals;
+mod restores;
+mod unattended;
+mod ways_out;

@@ -1,0 +1,19 @@
+//! Nodes that come, go and fail.
+//!
+//! | file | promise |
+//! | --- | --- |
+//! | `behind` | a node that was away while a group grew comes back under load, and nobody's memory grows with the group |
+//! | `changes` | nodes are added, removed and replaced under load; one command lets a node without its disk in again; unsafe changes are refused |
+//! | `failover` | a leader that dies or freezes under load costs nothing acknowledged |
+//! | `founding` | no flag changes who votes; empty nodes repeat no token and serve nothing beside a cluster; nodes move to other addresses |
+//! | `rejoin` | any one node may die; it comes back and has everything |
+//! | `shutdown` | SIGTERM drains; a restart goes on; `--fresh` starts over |
+//! | `spread` | every node of a calm cluster leads a group |
+
+mod behind;
+mod changes;
+mod failover;
+mod founding;
+mod rejoin;
+mod shutdown;
+mod spread;

@@ -1,0 +1,4 @@
+//! The ways to deploy a cluster: Compose and Kubernetes.
+
+mod compose;
+mod pods;

@@ -1,0 +1,5 @@
+//! What an operator watches: metrics, dashboards and the doctor.
+
+mod dashboards;
+mod doctor;
+mod metrics;

@@ -1,0 +1,164 @@
+//! Tables of the pages that say what the code says.
+
+use std::collections::BTreeSet;
+use std::fmt::Write;
+use std::fs;
+use std::process::Command;
+
+use trine::metrics::TABLE;
+use trine_protocol::limits;
+use yaml_rust2::{Yaml, YamlLoader};
+
+use super::page::{Page, quoted, root};
+
+#[test]
+fn limits_are_those_of_the_code() {
+    let page = Page::read("docs/reference/limits.md");
+    let rows = page.table("Limits");
+    assert!(rows.len() >= 10, "{rows:?}");
+    let of_the_nodes = [
+        ("MEMBERS_MAX", trine::config::MEMBERS_MAX),
+        ("LOCKS_MAX", trine_core::lock::LOCKS_MAX),
+        ("WAITERS_MAX", trine_core::lock::WAITERS_MAX),
+        ("WAITERS_PER_LOCK_MAX", trine_core::lock::WAITERS_PER_LOCK_MAX),
+        ("FENCES_MAX", trine_core::lock::FENCES_MAX),
+        ("MESSAGES_MAX", trine_core::queue::MESSAGES_MAX),
+        ("QUEUES_MAX", trine_core::queue::QUEUES_MAX),
+        ("POLLS_MAX", trine_core::node::POLLS_MAX),
+        ("DEDUP_IDS_MAX", trine_core::queue::DEDUP_IDS_MAX),
+        ("ENDINGS_MAX", trine_core::queue::ENDINGS_MAX),
+        ("JOIN_MEMBERS_PER_GROUP_MAX", trine_core::queue::JOIN_MEMBERS_PER_GROUP_MAX),
+        ("GATES_MAX", trine_core::queue::GATES_MAX),
+        ("SCHEDULES_MAX", trine_core::queue::SCHEDULES_MAX),
+    ];
+    for row in rows {
+        let name = quoted(row[0])[0];
+        let of_the_wire =
+            limits::ALL.iter().find(|(known, _, _)| *known == name).map(|(_, value, _)| value.to_string());
+        let of_a_node = of_the_nodes.iter().find(|(known, _)| *known == name).map(|(_, value)| value.to_string());
+        let value = of_the_wire.or(of_a_node).unwrap_or_else(|| panic!("no limit {name}"));
+        assert_eq!(row[1].replace(',', ""), value, "{name}");
+    }
+}
+
+#[test]
+fn every_test_named_as_proof_exists() {
+    let mut tests = String::new();
+    for folder in ["tests/cluster", "tests/torture"] {
+        let entries = fs::read_dir(root().join(folder)).expect("the tests of real processes");
+        for path in entries.map(|entry| entry.expect("an entry").path()).filter(|path| path.is_file()) {
+            tests += &fs::read_to_string(path).expect("a test file");
+        }
+    }
+    let page = Page::read("docs/internals/promise-tests.md");
+    let rows = page.table("What is promised, and what shows it");
+    assert!(rows.len() >= 10, "{rows:?}");
+    for row in rows {
+        let names = quoted(row[1]);
+        assert!(!names.is_empty(), "nothing shows that {}", row[0]);
+        for name in names {
+            assert!(tests.contains(&format!("fn {name}()")), "no test {name}");
+        }
+    }
+    // And the other way round: a test of real processes that the page does not name is a promise that nobody reads.
+    for test in tests.split("#[tokio::test").skip(1) {
+        let name = test.split("fn ").nth(1).and_then(|rest| rest.split('(').next()).expect("a function");
+        assert!(page.text.contains(&format!("`{name}`")), "docs/internals/promise-tests.md does not name {name}");
+    }
+}
+
+#[test]
+fn alerts_are_those_of_the_rules() {
+    let rules = fs::read_to_string(root().join("grafana/alerts.yml")).expect("the rules");
+    let rules = YamlLoader::load_from_str(&rules).expect("YAML").remove(0);
+    let rules = list(&rules["groups"]).iter().flat_map(|group| list(&group["rules"]));
+    // Critical ones are bold.
+    let expected: Vec<String> = rules
+        .map(|rule| {
+            let name = rule["alert"].as_str().expect("a name");
+            let is_critical = rule["labels"]["severity"].as_str() == Some("critical");
+            if is_critical { format!("**`{name}`**") } else { format!("`{name}`") }
+        })
+        .collect();
+    let page = Page::read("grafana/README.md");
+    let rows = page.table("Alerts");
+    let listed: Vec<&str> = rows.iter().map(|row| row[0]).collect();
+    assert_eq!(listed, expected);
+}
+
+fn list(yaml: &Yaml) -> &[Yaml] {
+    yaml.as_vec().expect("a list")
+}
+
+/// Text in italics on the page of the dashboards is a dashboard, or the beginning of a panel's title.
+#[test]
+fn the_panels_that_the_page_names_exist() {
+    let mut titles = BTreeSet::new();
+    for name in ["overview", "raft", "queues", "locks", "cache"] {
+        let path = root().join(format!("grafana/dashboards/{name}.json"));
+        let dashboard: serde_json::Value =
+            serde_json::from_str(&fs::read_to_string(path).expect("a dashboard")).expect("JSON");
+        let panels = dashboard["panels"].as_array().expect("panels");
+        titles.extend(panels.iter().map(|panel| panel["title"].as_str().expect("a title").to_owned()));
+        titles.insert(name.to_owned());
+    }
+    let text = Page::read("grafana/README.md").text.replace("**", "");
+    let named: Vec<&str> = text.split('*').skip(1).step_by(2).collect();
+    assert!(named.len() >= 10, "{named:?}");
+    for name in named {
+        assert!(titles.iter().any(|title| title.starts_with(name)), "no panel '{name}'");
+    }
+}
+
+/// `UPDATE_GOLDEN=1` rewrites the table.
+#[test]
+fn metrics_are_those_of_the_code() {
+    let page = Page::read("grafana/README.md");
+    let (begin, end) = ("<!-- begin metrics -->\n", "<!-- end metrics -->");
+    let (before, rest) = page.text.split_once(begin).expect("the beginning of the table");
+    let (table, after) = rest.split_once(end).expect("the end of the table");
+    let mut expected = "| metric | type | labels | |\n| --- | --- | --- | --- |\n".to_owned();
+    for metric in TABLE {
+        let kind = format!("{:?}", metric.kind).to_lowercase();
+        let labels = metric.labels.join(", ");
+        writeln!(expected, "| `{}` | {kind} | {labels} | {} |", metric.name, metric.help).expect("a string grows");
+    }
+    if std::env::var_os("UPDATE_GOLDEN").is_some() {
+        let text = [before, begin, &expected, end, after].concat();
+        fs::write(root().join(&page.name), text).expect("the page can be written");
+    } else {
+        assert!(table == expected, "the metrics are others now; UPDATE_GOLDEN=1 writes them to {}", page.name);
+    }
+}
+
+/// The output of `trine COMMAND --help`.
+fn help(command: &[&str]) -> String {
+    let output =
+        Command::new(env!("CARGO_BIN_EXE_trine")).args(command).arg("--help").output().expect("the binary runs");
+    String::from_utf8(output.stdout).expect("UTF-8")
+}
+
+#[test]
+fn flags_variables_and_exit_codes_are_those_of_the_binary() {
+    let page = Page::read("docs/reference/settings.md");
+    let named: BTreeSet<&str> = quoted(&page.text).into_iter().flat_map(str::split_whitespace).collect();
+    let mut known = BTreeSet::new();
+    for command in ["serve", "up", "status"] {
+        let help = help(&[command]);
+        let words = help.split(|c: char| !c.is_ascii_alphanumeric() && !"-_".contains(c));
+        let words = words.filter(|word| word.starts_with("--") && word.len() > 2 || word.starts_with("TRINE_"));
+        known.extend(words.map(str::to_owned));
+    }
+    assert!(known.len() > 30, "{known:?}");
+    for word in known.iter().filter(|word| *word != "--help") {
+        assert!(named.contains(word.as_str()), "docs/reference/settings.md does not name {word}");
+    }
+
+    let help = help(&[]);
+    let (_, codes) = help.split_once("Exit codes:\n").expect("the exit codes");
+    let codes: Vec<&str> = codes.split_whitespace().filter(|word| word.parse::<u8>().is_ok()).collect();
+    let page = Page::read("docs/reference/command-line.md");
+    let rows = page.table("Exit codes");
+    let listed: Vec<&str> = rows.iter().map(|row| row[0]).collect();
+    assert_eq!(listed, codes);
+}

@@ -1,0 +1,5 @@
+//! Stand-ins and generators that the tests of several subjects share.
+
+pub(crate) mod fake;
+pub(crate) mod largest;
+pub(crate) mod load;
