@@ -6,12 +6,25 @@ use trine_protocol::operations::{self, Call, ask};
 use trine_protocol::queue::{ListQueues, ListSchedules, ShowQueue};
 use trine_protocol::{Error, ErrorCode};
 
-use crate::api::http::unknown::nearest_of;
-
+/// Edits up to which a known name counts as near.
+const EDITS_MAX: usize = 2;
 /// Pages of each group that the search for a near name reads.
 const PAGES_MAX: usize = 3;
 /// Longer names are not compared, because the work grows with the product of both lengths.
 const COMPARED_BYTES_MAX: usize = 64;
+
+/// Finds the name that a misspelt or shortened one probably means.
+pub(crate) fn nearest_of<'a>(name: &str, names: &mut dyn Iterator<Item = &'a str>) -> Option<&'a str> {
+    if name.is_empty() {
+        return None;
+    }
+    let near = |known: &str| {
+        let edits = strsim::levenshtein(name, known);
+        (edits <= EDITS_MAX || known.starts_with(name) || name.starts_with(known)).then_some(edits)
+    };
+    let found = names.filter_map(|known| Some((near(known)?, known)));
+    found.min_by_key(|(edits, _)| *edits).map(|(_, known)| known)
+}
 
 fn nearest(name: &str, known: &[String]) -> Option<String> {
     let is_comparable = |other: &&str| *other != name && other.len().max(name.len()) <= COMPARED_BYTES_MAX;

@@ -7,13 +7,12 @@ use serde::Serialize;
 
 use crate::api::compat::field::Field;
 use crate::api::compat::route::Route;
+pub(crate) use crate::text::missing::nearest_of;
 
 /// The most names that an answer lists.
 pub(crate) const NAMES_MAX: usize = 16;
 /// Characters after which a listed name is cut.
 pub(crate) const NAME_CHARS_MAX: usize = 64;
-/// Edits up to which a known name counts as near.
-const EDITS_MAX: usize = 2;
 
 /// The unknown names of a request.
 #[derive(Debug, Default)]
@@ -68,17 +67,4 @@ impl Unknown {
 
 fn nearest(name: &str, fields: &[Field]) -> Option<&'static str> {
     nearest_of(name, &mut fields.iter().map(|field| field.name))
-}
-
-/// Finds the name that a misspelt or shortened one probably means.
-pub(crate) fn nearest_of<'a>(name: &str, names: &mut dyn Iterator<Item = &'a str>) -> Option<&'a str> {
-    if name.is_empty() {
-        return None;
-    }
-    let near = |known: &str| {
-        let edits = strsim::levenshtein(name, known);
-        (edits <= EDITS_MAX || known.starts_with(name) || name.starts_with(known)).then_some(edits)
-    };
-    let found = names.filter_map(|known| Some((near(known)?, known)));
-    found.min_by_key(|(edits, _)| *edits).map(|(_, known)| known)
 }

@@ -44,9 +44,11 @@ fn limits_are_those_of_the_code() {
 #[test]
 fn every_test_named_as_proof_exists() {
     let mut tests = String::new();
-    for folder in ["tests/cluster", "tests/torture"] {
-        let entries = fs::read_dir(root().join(folder)).expect("the tests of real processes");
-        for path in entries.map(|entry| entry.expect("an entry").path()).filter(|path| path.is_file()) {
+    let mut paths = vec![root().join("tests/cluster"), root().join("tests/torture")];
+    while let Some(path) = paths.pop() {
+        if let Ok(entries) = fs::read_dir(&path) {
+            paths.extend(entries.map(|entry| entry.expect("an entry").path()));
+        } else {
             tests += &fs::read_to_string(path).expect("a test file");
         }
     }

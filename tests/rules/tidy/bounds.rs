@@ -61,7 +61,7 @@ const BOUNDS: &[(&str, &[&str])] = &[
 const NOT_BY_REQUESTS: &[(&str, &str)] = &[
     ("src/access/file.rs", "the access file"),
     ("src/access/keys.rs", "the file of the access keys"),
-    ("src/cli/", "the work of one subcommand"),
+    ("src/admin/", "the work of one subcommand"),
     ("src/findings/", "nodes"),
     ("src/gateway/inquiry.rs", "nodes"),
     ("src/gateway/vitals.rs", "nodes"),

@@ -74,7 +74,7 @@ pub(super) const LAYERS: &[Layers] = &[
             ("api", &["findings", "gateway", "tls", "metrics", "clock", "text"]),
             ("server", &["access", "api", "findings", "gateway", "tls", "metrics", "clock", "config", "log_lines"]),
             ("fuzz", &["access", "api"]),
-            ("terminal", &["clock", "config", "log_lines", "text"]),
+            ("terminal", &["access", "clock", "config", "log_lines", "text"]),
             (
                 "admin",
                 &["access", "api", "clock", "config", "findings", "log_lines", "server", "terminal", "text", "tls"],
