@@ -24,7 +24,7 @@ use trine_protocol::queue::{
 };
 use trine_protocol::{Error, ErrorCode, Request};
 
-use super::enqueue::RETRY_AFTER_MS;
+use super::enqueue::{New, RETRY_AFTER_MS};
 use super::receive::too_late;
 use crate::bugs::{self, Bug};
 use crate::ids::{At, Index};
@@ -65,15 +65,12 @@ impl Handle<EnqueueBatch> for State {
             } else if message.job.is_some() {
                 // The condition holds for the whole batch, even if an earlier message has dropped that delivery.
                 let job = Submit { if_delivery: None, headers: Vec::new(), ..batch.single(message.clone()) };
-                let result = self.submit(at, id, &job);
+                let result = self.enqueue(at, id, New::Job(&job));
                 // A job that replaces another one waives the shares, for itself only.
                 self.ledger.set_payer(Some(payer.clone()));
                 result
             } else {
-                self.enqueue(at, id, with_message(&mut enqueue, message)).map(|answer| match answer {
-                    Answer::Enqueued { id, duplicate } => Submitted { id, duplicate, ..Submitted::default() },
-                    other => unreachable!("an enqueue answered by {other:?}"),
-                })
+                self.enqueue(at, id, New::Message(with_message(&mut enqueue, message)))
             };
             if header_bytes > 0 && self.is_live(id) {
                 self.charge_headers(id, header_bytes);
@@ -211,6 +208,6 @@ impl State {
         self.check_not_retired(&step.dequeue.queue)?;
         self.find_unpartitioned(&step.dequeue.queue)?;
         let acked = self.ack_batch(&step.ack)?;
-        Ok(Answer::AckedAndDelivered(acked, self.dequeue(at, &step.dequeue)?))
+        Ok(Answer::AckedAndDelivered(acked, self.receive(at, &step.dequeue, None)?.messages))
     }
 }

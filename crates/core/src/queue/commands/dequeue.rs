@@ -6,23 +6,14 @@ use trine_protocol::{Error, ErrorCode};
 
 use crate::bugs::{self, Bug};
 use crate::ids::{At, Index};
-use crate::queue::DeliveredMessage;
 use crate::queue::state::{State, check_name, check_unpartitioned, too_large};
 use crate::queue::store::delivery::{BodyKey, Delivery, DeliveryDetails};
 use crate::queue::store::table::Slot;
+use crate::queue::{DeliveredMessage, Received};
 
 impl State {
-    pub(crate) fn dequeue(&mut self, at: At, dequeue: &Dequeue) -> Result<Vec<DeliveredMessage>, Error> {
-        self.take_ready(at, dequeue, false).map(|(delivered, _)| delivered)
-    }
-
-    /// Delivers messages, with `runs` all that are ready of each key. Also returns how many had no delivery left.
-    pub(crate) fn take_ready(
-        &mut self,
-        at: At,
-        dequeue: &Dequeue,
-        runs: bool,
-    ) -> Result<(Vec<DeliveredMessage>, u32), Error> {
+    /// Delivers messages, with `runs` all that are ready of each key.
+    pub(super) fn take_ready(&mut self, at: At, dequeue: &Dequeue, runs: bool) -> Result<Received, Error> {
         check_name(&dequeue.queue)?;
         if dequeue.visibility_ms > VISIBILITY_MS_MAX {
             return Err(out_of_range("visibility_ms", dequeue.visibility_ms, VISIBILITY_MS_MAX));
@@ -35,11 +26,11 @@ impl State {
         }
         self.check_not_retired(&dequeue.queue)?;
         let Some(slot) = self.queues.find(&dequeue.queue) else {
-            return Ok((Vec::new(), 0));
+            return Ok(Received::default());
         };
         check_unpartitioned(&self.queues[slot])?;
         if self.queues[slot].flow() == Flow::Paused && !bugs::has(Bug::PausedDelivers) {
-            return Ok((Vec::new(), 0));
+            return Ok(Received::default());
         }
         let visibility_ms = self.visibility_ms(slot, dequeue.visibility_ms);
         let deadline_ms = at.stamp_ms.saturating_add(u64::from(visibility_ms));
@@ -62,7 +53,7 @@ impl State {
             }
             delivered.push(self.deliver(slot, id, at, deadline_ms, &dequeue.consumer));
         }
-        Ok((delivered, died as u32))
+        Ok(Received { messages: delivered, dates: Vec::new(), died: died as u32 })
     }
 
     /// The first ready message with the key of this one, unless a holder of the key is between the two.

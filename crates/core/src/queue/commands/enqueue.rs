@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use trine_protocol::limits::{BATCH_MAX, DEDUP_WINDOW_MS_DEFAULT, VALUE_BYTES_MAX};
-use trine_protocol::queue::{Enqueue, EnqueueOptions, Flow, JobState, Overflow};
+use trine_protocol::queue::{Enqueue, EnqueueOptions, Flow, JobState, Overflow, Submit, Submitted};
 use trine_protocol::{Error, ErrorCode};
 
 use crate::bugs::{self, Bug};
 use crate::ids::{At, Index};
-use crate::queue::Answer;
+use crate::queue::jobs::Admission;
 use crate::queue::scheduling::timers::DUE_MAX;
 use crate::queue::state::{State, check_name, check_unpartitioned, too_large};
 use crate::queue::store::attributes::Attributes;
@@ -18,16 +18,38 @@ use crate::queue::store::table::{Digest, Message, Slot};
 /// When a client should retry at a queue that is full or draining.
 pub(crate) const RETRY_AFTER_MS: u32 = 500;
 
+/// What a command adds to a queue.
+#[derive(Clone, Copy)]
+pub(crate) enum New<'a> {
+    Message(&'a Enqueue),
+    /// A message with a unique key, a remembered end, or a part in a join.
+    Job(&'a Submit),
+}
+
 impl State {
-    /// Adds a message under this id, unless it is a duplicate.
-    pub(crate) fn enqueue(&mut self, at: At, id: Index, enqueue: &Enqueue) -> Result<Answer, Error> {
+    /// Adds a message under this id, unless it is a duplicate. Every command that sends a message ends here: single
+    /// ones, batches, transactions and schedules.
+    pub(crate) fn enqueue(&mut self, at: At, id: Index, new: New<'_>) -> Result<Submitted, Error> {
+        let submit = match new {
+            New::Message(enqueue) => return self.store_message(at, id, enqueue),
+            New::Job(submit) => submit,
+        };
+        let job = match self.admit_job(at, id, submit)? {
+            Admission::Duplicate(first) => return Ok(self.duplicate_of(first)),
+            Admission::New(job) => job,
+        };
+        let stored = self.store_message(at, id, &job.enqueue)?;
+        Ok(if stored.duplicate { stored } else { self.register_job(id, submit, &job) })
+    }
+
+    fn store_message(&mut self, at: At, id: Index, enqueue: &Enqueue) -> Result<Submitted, Error> {
         let checked = self.check_enqueue(enqueue);
         if checked.as_ref().is_err_and(|error| error.code == ErrorCode::QueueFull) {
             self.counts.refused += 1;
         }
         if let Some(first) = checked? {
             self.counts.duplicates += 1;
-            return Ok(Answer::Enqueued { id: first, duplicate: true });
+            return Ok(Submitted { id: first, duplicate: true, ..Submitted::default() });
         }
         let slot = self.open_queue(&enqueue.queue);
         let bytes = enqueue.body.len() as u32;
@@ -48,7 +70,7 @@ impl State {
             }
             Some(options) => self.start_with_options(at, slot, id, options),
         }
-        Ok(Answer::Enqueued { id, duplicate: false })
+        Ok(Submitted { id, ..Submitted::default() })
     }
 
     /// Checks whether an enqueue would succeed. If it would be a duplicate, returns the id of the first message.

@@ -5,7 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 use trine_protocol::limits::DEDUP_WINDOW_MS_DEFAULT;
-use trine_protocol::queue::{MessageDates, NewTimeout, Receive, RefusedMessages, Retime, Retimed};
+use trine_protocol::queue::{Dequeue, MessageDates, NewTimeout, Receive, RefusedMessages, Retime, Retimed};
 use trine_protocol::{Error, ErrorCode};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -46,12 +46,14 @@ impl Handle<Retime> for State {
 }
 
 impl State {
-    pub(crate) fn receive(&mut self, at: At, receive: &Receive) -> Result<Received, Error> {
+    /// Delivers messages. Every command that takes messages ends here; only a `Receive` has `options`, and gets dates.
+    pub(crate) fn receive(&mut self, at: At, dequeue: &Dequeue, options: Option<&Receive>) -> Result<Received, Error> {
+        let Some(receive) = options else { return self.take_ready(at, dequeue, false) };
         receive.check()?;
-        self.check_queue_is(&receive.dequeue.queue, receive.if_queue)?;
-        let (messages, died) = match self.repeat_attempt(at, receive) {
-            Some(messages) => (messages, 0),
-            None => self.take_ready(at, &receive.dequeue, receive.runs)?,
+        self.check_queue_is(&dequeue.queue, receive.if_queue)?;
+        let Received { messages, died, .. } = match self.repeat_attempt(at, receive) {
+            Some(messages) => Received { messages, ..Received::default() },
+            None => self.take_ready(at, dequeue, receive.runs)?,
         };
         let (attempt, count) = (attempt_of(receive), messages.len() as u32);
         let mut dates = Vec::with_capacity(messages.len());

@@ -29,6 +29,8 @@ mod one;
 mod schedules;
 mod submit;
 
+pub(super) use submit::Admission;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 

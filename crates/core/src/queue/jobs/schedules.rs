@@ -30,6 +30,7 @@ use super::Calendar;
 use crate::bugs::{self, Bug};
 use crate::ids::{At, Index};
 use crate::ledger::{Fill, Identity, Payer, Table};
+use crate::queue::commands::enqueue::New;
 use crate::queue::state::State;
 use crate::queue::store::timed::Row;
 use crate::queue::{Handle, Progress};
@@ -271,7 +272,7 @@ impl State {
             "" => firing
                 .job
                 .as_ref()
-                .map(|job| self.submit(at, self.first_id(at), job))
+                .map(|job| self.enqueue(at, self.first_id(at), New::Job(job)))
                 .transpose()
                 .map_err(|error| error.message),
             trouble => Err(trouble.to_owned()),

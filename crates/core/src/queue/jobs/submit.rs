@@ -17,8 +17,9 @@ use super::Job;
 use super::joins::FOR_MEMBERS_MS;
 use crate::bugs::{self, Bug};
 use crate::ids::{At, Index};
+use crate::queue::commands::enqueue::New;
 use crate::queue::state::State;
-use crate::queue::{Answer, Handle, Progress};
+use crate::queue::{Handle, Progress};
 
 /// The default of [`Unique::latest_ms`]: so many delays, and at least so many milliseconds.
 const LATEST_DELAYS: u64 = 10;
@@ -26,19 +27,36 @@ const LATEST_MS_MIN: u64 = 60_000;
 
 impl Handle<Submit> for State {
     fn handle(&mut self, at: At, submit: &Submit, _: Progress) -> Result<Submitted, Error> {
-        self.submit(at, self.first_id(at), submit)
+        self.enqueue(at, self.first_id(at), New::Job(submit))
     }
 }
 
+/// Whether a job gets into its queue.
+pub(crate) enum Admission {
+    /// This job stands for it.
+    Duplicate(Index),
+    New(Admitted),
+}
+
+/// A job whose message is about to be stored.
+pub(crate) struct Admitted {
+    /// Its message, with the delay that a join or a replacement gives it.
+    pub(crate) enqueue: Enqueue,
+    /// The holder of its unique key.
+    replaces: Option<Index>,
+    /// When the first job with its unique key came.
+    first_ms: u64,
+}
+
 impl State {
-    /// Adds a job under this id, unless it is a duplicate.
-    pub(in crate::queue) fn submit(&mut self, at: At, id: Index, submit: &Submit) -> Result<Submitted, Error> {
+    /// The part of [`State::enqueue`] before a job's message is stored.
+    pub(crate) fn admit_job(&mut self, at: At, id: Index, submit: &Submit) -> Result<Admission, Error> {
         submit.check()?;
-        let Submit { enqueue, headers: _, if_delivery, unique, keep_ms, join, member } = submit;
+        let Submit { enqueue, headers: _, if_delivery, unique, keep_ms: _, join, member } = submit;
         if_delivery.as_ref().map_or(Ok(()), |delivery| self.check_delivery(delivery))?;
         self.check_not_deleting(&enqueue.queue)?;
         if let Some(first) = member.as_ref().map(|member| self.check_member(member)).transpose()?.flatten() {
-            return Ok(self.duplicate_of(first));
+            return Ok(Admission::Duplicate(first));
         }
         let holder = unique.as_ref().and_then(|unique| self.unique_holder(&enqueue.queue, &unique.key));
         let is_freed = |id| bugs::has(Bug::UniqueKeyFreedAtDelivery) && self.live_state(id) == Some(JobState::Running);
@@ -49,7 +67,7 @@ impl State {
             .filter(|unique| unique.replace)
             .map(|unique| first_ms.saturating_add(latest_ms(unique, enqueue)).saturating_sub(at.stamp_ms));
         if let Some(holder) = holder.filter(|id| !left_ms.is_some_and(|left_ms| self.may_replace(*id, left_ms))) {
-            return Ok(self.duplicate_of(holder));
+            return Ok(Admission::Duplicate(holder));
         }
         self.check_partition_of(&enqueue.queue, submit.partition_key().unwrap_or_default())?;
         let mut enqueue = enqueue.clone();
@@ -66,13 +84,13 @@ impl State {
             self.ledger.waive_shares();
             self.replace(old, id);
         }
-        let Answer::Enqueued { id, duplicate } = self.enqueue(at, id, &enqueue)? else {
-            unreachable!("an enqueue has its own answer")
-        };
-        if duplicate {
-            return Ok(Submitted { id, duplicate, ..Submitted::default() });
-        }
-        if let Some(old) = holder.filter(|old| self.is_live(*old)) {
+        Ok(Admission::New(Admitted { enqueue, replaces: holder, first_ms }))
+    }
+
+    /// The part of [`State::enqueue`] after a job's message is stored.
+    pub(crate) fn register_job(&mut self, id: Index, submit: &Submit, job: &Admitted) -> Submitted {
+        let Submit { enqueue, unique, keep_ms, join, member, .. } = submit;
+        if let Some(old) = job.replaces.filter(|old| self.is_live(*old)) {
             self.replace(old, id);
         }
         let unique = unique.as_ref().map(|unique| unique.key.clone()).unwrap_or_default();
@@ -87,9 +105,9 @@ impl State {
         }
         if !unique.is_empty() || *keep_ms > 0 || join.is_some() || member.is_some() {
             let member = member.as_ref().map(|member| (member.id, member.place));
-            self.jobs.jobs.insert(id, Job { unique, first_ms, keep_ms: *keep_ms, member });
+            self.jobs.jobs.insert(id, Job { unique, first_ms: job.first_ms, keep_ms: *keep_ms, member });
         }
-        Ok(Submitted { id, replaced: holder.unwrap_or(0), ..Submitted::default() })
+        Submitted { id, replaced: job.replaces.unwrap_or(0), ..Submitted::default() }
     }
 
     pub(super) fn unique_holder(&self, queue: &str, key: &str) -> Option<Index> {
@@ -118,7 +136,7 @@ impl State {
         self.counts.replaced += 1;
     }
 
-    fn duplicate_of(&mut self, id: Index) -> Submitted {
+    pub(crate) fn duplicate_of(&mut self, id: Index) -> Submitted {
         self.counts.duplicates += 1;
         Submitted { id, duplicate: true, running: self.live_state(id) == Some(JobState::Running), replaced: 0 }
     }

@@ -88,7 +88,7 @@ impl Group {
         let receive = Receive { dequeue, visible: true, ..Receive::default() };
         while self.state.deliverable(queue) > 0 {
             let at = self.next_entry();
-            self.state.receive(at, &receive).unwrap();
+            self.state.receive(at, &receive.dequeue, Some(&receive)).unwrap();
         }
     }
 
