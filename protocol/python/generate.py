@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Writes the modules `trine.wire`, `trine.errors` and `trine.testing.shapes` from protocol/schema.json, and `trine.sync` from the async classes.
+"""Writes the modules `trine.wire`, `trine.errors`, `trine.jobs.table` and `trine.testing.shapes` from protocol/schema.json, and `trine.sync` from the async classes.
 
     python3 generate.py            writes them
     python3 generate.py --check    ends with 1 if they are not up to date
@@ -145,6 +145,7 @@ def wire(schema: Json) -> str:
     ]
     for limit in schema["limits"]:
         lines += [wrapped(plain(limit["doc"]), "# "), f"{limit['name']} = {limit['value']:_}"]
+    lines += newer_settings(schema)
     lines += ["", "# The kinds of frames."]
     lines += [f"{kind['name'].upper()} = {kind['code']}" for kind in schema["kinds"]]
     lines += ["", "# The codes of pushes."]
@@ -198,6 +199,61 @@ def shapes(schema: Json) -> str:
     lines += ["from typing import Any", "", "SHAPES: dict[str, Any] = {"]
     lines += [f'    "{name}": {json.dumps(found[name]).replace("null", "None")},' for name in sorted(found)]
     return "\n".join([*lines, "}", ""])
+
+
+# The settings that Python takes in a form of its own, with their annotation and its description.
+OWN_FORMS = {
+    "back_off": ("Duration | tuple[Duration, Duration] | wire.BackOff", "As for `send`, or in the form of the wire."),
+    "weights": ("Mapping[str, int]", "Replaces the weights of all tenants."),
+    "rate": ("str | tuple[int, Duration] | None", '`"10/s"`, `"100/5m"`, `"1000/h"`, or a count and a time; None for no limit.'),
+    "limit_by": ("LimitBy", '`"queue"`, `"key"` or `"tenant"`.'),
+}
+SETTINGS = '''"""The table of a queue's settings. Written by generate.py from protocol/schema.json: do not edit."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Literal, TypeAlias, TypedDict
+
+from .. import wire
+from ..hold import Duration
+
+LimitBy: TypeAlias = Literal["queue", "key", "tenant"]
+
+# The settings that are no part of a policy, each with its field in `wire.QueueLimits`.
+LIMITS = {limits}
+
+
+class Settings(TypedDict, total=False):
+    """The settings of a queue. Those up to `weights` are fields of its policy.
+
+{docs}
+    weight: The weights of some tenants; the others stay.
+    dead_to: The declared queue to which dead messages move; None if they stay. Only `amend` takes it.
+    """
+
+{fields}
+    weight: Mapping[str, int]
+    dead_to: str | None
+'''
+
+
+def settings(schema: Json) -> str:
+    """The module with the settings of a queue."""
+    docs, fields = [], []
+    for row in schema["settings"]:
+        plain_form = "bool" if row["kind"] == "Flag" else "int" if "Number" in row["kind"] else f"wire.{row['case']}"
+        annotation, form = OWN_FORMS.get(row["name"], (plain_form, ""))
+        docs.append(wrapped(f"{row['doc']} {form}", "    ", f"{row['name']}: "))
+        fields.append(f"    {row['name']}: {annotation}")
+    limits = {row["name"]: row["field"] for row in schema["settings"] if row["home"] == "Limits"}
+    return SETTINGS.format(limits=json.dumps(limits), docs="\n".join(docs), fields="\n".join(fields))
+
+
+def newer_settings(schema: Json) -> list[str]:
+    amend = next(command for command in schema["commands"] if command["name"] == "Amend")
+    levels = {row["case"]: row["level"] for row in schema["settings"] if row["level"] > amend["level"]}
+    return ["", "# The cases of `Setting` that need a higher feature level than `Amend`.", f"NEWER_SETTINGS: dict[str, int] = {json.dumps(levels)}"]
 
 
 def safe(field: str) -> str:
@@ -411,6 +467,7 @@ def main() -> int:
     schema = json.loads(SCHEMA.read_text(encoding="utf-8"))
     differing = []
     modules = {"wire.py": wire(schema), "errors.py": errors(schema), "testing/shapes.py": shapes(schema), "sync.py": sync()}
+    modules["jobs/table.py"] = settings(schema)
     for name, module in modules.items():
         path = PACKAGE / name
         if not path.exists() or path.read_text(encoding="utf-8") != module:

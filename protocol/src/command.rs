@@ -15,6 +15,10 @@ use crate::needs::Need;
 use crate::spec::{Effect, Place, Spec};
 use crate::{cache, cluster, codec, lock, queue};
 
+/// The highest feature level whose commands and fields this version knows.
+#[doc(hidden)]
+pub const LEVEL_MAX: u32 = 4;
+
 /// The first part of every request's body, before the message. Every field has a default, so a header may end after any
 /// of them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,6 +50,11 @@ impl Request {
         let mut needs = Vec::new();
         self.each_need(&mut |need| needs.push(need));
         needs
+    }
+
+    /// The feature level that a cluster needs for it: that of its command, or of its newest field.
+    pub fn level(&self) -> u32 {
+        self.command().level().max(self.effect().level)
     }
 
     /// How many milliseconds the request waits for a message or for the end of a job. Its deadline needs that much more.
@@ -228,7 +237,8 @@ macro_rules! commands {
                 match self { $(Self::$name(it) => it.each_need(visit)),* }
             }
 
-            /// The body of the frame: `[header, message]`.
+            /// The body of the frame: `[header, message]`, or `[level, header, message]` if a field needs a higher feature
+            /// level than the command.
             pub fn encode_body(&self, header: &RequestHeader) -> Bytes {
                 let mut body = Vec::new();
                 self.encode_into(header, &mut body);
@@ -236,20 +246,22 @@ macro_rules! commands {
             }
 
             pub(crate) fn encode_into(&self, header: &RequestHeader, bytes: &mut Vec<u8>) {
-                match self { $(Self::$name(message) => codec::encode_into(&(header, message), bytes)),* }
+                codec::begin_request(self.command(), self.level(), header, bytes);
+                match self { $(Self::$name(message) => codec::encode_into(message, bytes)),* }
             }
 
             /// Reads back what [`Request::encode_body`] made.
             ///
             /// # Errors
-            /// `MalformedBody`; `InvalidArgument` if a list has more than [`crate::limits::LIST_MAX`] items.
+            /// `MalformedBody`; `InvalidArgument` if a list has more than [`crate::limits::LIST_MAX`] items, or if the request
+            /// states a feature level that this version does not know.
             pub fn decode(command: Command, body: &[u8]) -> Result<(RequestHeader, Self), Error> {
                 Self::decode_with_items(command, body).map(|(header, request, _)| (header, request))
             }
 
             pub(crate) fn decode_with_items(command: Command, body: &[u8]) -> Result<(RequestHeader, Self, usize), Error> {
                 match command { $(Command::$name => {
-                    let ((header, message), items) = codec::decode_limited(stringify!($name), body)?;
+                    let (header, message, items) = codec::decode_request_as(command, body)?;
                     Ok((header, Self::$name(message), items))
                 })* }
             }

@@ -25,6 +25,8 @@ pub mod queue;
 pub mod saved;
 #[doc(hidden)]
 pub mod spec;
+#[doc(hidden)]
+pub mod table;
 #[cfg(feature = "tls")]
 pub mod tls;
 mod validate;

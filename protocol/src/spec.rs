@@ -54,6 +54,8 @@ pub struct Effect<'a> {
     pub settles: Settles<'a>,
     /// It starts something that lasts for a span of time: a delay, a time to live, a deduplication window.
     pub has_spans: bool,
+    /// The feature level that its fields need. It counts where it is above the level of its command.
+    pub level: u32,
 }
 
 impl Effect<'_> {
@@ -65,6 +67,7 @@ impl Effect<'_> {
         grows: None,
         settles: Settles::Nothing,
         has_spans: false,
+        level: 1,
     };
 }
 

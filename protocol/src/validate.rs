@@ -130,9 +130,7 @@ fn back_off(back_off: &BackOff) -> Result<(), Error> {
 
 pub(crate) fn policy(policy: &Policy) -> Result<(), Error> {
     back_off(&policy.back_off)?;
-    in_range("visibility_ms", policy.visibility_ms, 0, VISIBILITY_MS_MAX)?;
-    in_range("dedup_window_ms", policy.dedup_window_ms, 0, DEDUP_WINDOW_MS_MAX)?;
-    in_range("key_in_flight_max", policy.key_in_flight_max, 0, KEY_IN_FLIGHT_MAX)?;
+    crate::table::Home::Policy.check_numbers(policy, &Default::default())?;
     in_range("partitions", policy.partitions, 0, PARTITIONS_MAX)?;
     count("weights", &policy.weights, 0, WEIGHTS_MAX)?;
     for (place, weight) in policy.weights.iter().enumerate() {

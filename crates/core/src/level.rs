@@ -13,9 +13,9 @@
 //!
 //! # To add a command, a field or a record
 //! 1. If [`HIGHEST`] is released, raise it, and name the version in `VERSIONS`.
-//! 2. Give a client's command that level in its row of the protocol's table, and any other entry in
-//!    [`Command::level`](crate::node::Command::level). A new field comes last in its struct, has a default, and is left
-//!    out while it has that default.
+//! 2. Give a client's command that level in its row of the protocol's table, a field of a request in its `Effect`, and
+//!    any other entry in [`Command::level`](crate::node::Command::level). A new field comes last in its struct, has a
+//!    default, and is left out while it has that default.
 //!
 //! # Invariants
 //! - Nothing of a level is written before the cluster has reached it.
@@ -27,7 +27,7 @@ use trine_protocol::build::Build;
 /// The level of the first release, which knows of no levels.
 pub const FIRST: u32 = 1;
 /// The highest level that this build reads.
-pub const HIGHEST: u32 = 4;
+pub const HIGHEST: u32 = trine_protocol::command::LEVEL_MAX;
 /// From here on, an entry leaves work beyond its budget to the next entries: drops, purges, redrives, changes of
 /// policy, expiries.
 pub const GRADUAL: u32 = 2;

@@ -90,6 +90,15 @@ impl<'de> Decoder<'de> {
         self.items
     }
 
+    /// Reads the head of the array around all that follows, and returns its length.
+    pub(super) fn enter_array(&mut self) -> Result<u32, Malformed> {
+        self.levels_left -= 1;
+        match self.next()? {
+            Item::Array(length) => Ok(length),
+            other => Err(other.misfit(&"an array")),
+        }
+    }
+
     pub(super) fn is_at_end(&self) -> bool {
         self.rest.is_empty()
     }

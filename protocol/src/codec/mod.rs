@@ -6,6 +6,7 @@
 //! # How messages grow
 //! New fields are added at the end only, and have a default.
 //! - An **old reader** skips elements after the fields that it knows, so an array may be longer than expected.
+//!   A request whose new field must not be skipped states the feature level of that field.
 //! - A **new reader** gives missing fields at the end their default. Fields of the first version have none unless the
 //!   contract says so: if one of them is missing, the body is `MalformedBody`.
 //!
@@ -33,7 +34,7 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::command::{Command, Request, RequestHeader, Response};
+use crate::command::{Command, LEVEL_MAX, Request, RequestHeader, Response};
 use crate::error::{Error, ErrorCode};
 
 use decoder::{Decoder, UnknownFields};
@@ -43,6 +44,10 @@ pub(crate) use sliced::sliced;
 
 /// The largest message after which a thread keeps its buffer.
 const SCRATCH_BYTES_MAX: usize = 128 * 1024;
+
+/// The first byte of a MessagePack array with so many elements.
+const ARRAY_OF_TWO: u8 = 0x92;
+const ARRAY_OF_THREE: u8 = 0x93;
 
 thread_local! {
     /// The empty buffer in which this thread encodes.
@@ -87,10 +92,48 @@ pub fn decode<T: DeserializeOwned>(what: &str, body: &[u8]) -> Result<T, Error> 
     decode_whole(what, &mut Decoder::new(body, UnknownFields::Skip))
 }
 
-/// The same for a request, whose lists have a limit. Also returns the number of their items.
-pub(crate) fn decode_limited<T: DeserializeOwned>(what: &str, body: &[u8]) -> Result<(T, usize), Error> {
+/// Begins the body of a request; its message follows. A level above that of the command comes first. So a node reads
+/// the level before any field that it may not know, and a node before 0.3.0 refuses the whole body.
+pub(crate) fn begin_request(command: Command, level: u32, header: &RequestHeader, bytes: &mut Vec<u8>) {
+    if level > command.level() {
+        bytes.push(ARRAY_OF_THREE);
+        encode_into(&level, bytes);
+    } else {
+        bytes.push(ARRAY_OF_TWO);
+    }
+    encode_into(header, bytes);
+}
+
+/// Decodes a request, whose lists have a limit. Also returns the number of their items.
+pub(crate) fn decode_request_as<T: DeserializeOwned>(
+    command: Command,
+    body: &[u8],
+) -> Result<(RequestHeader, T, usize), Error> {
+    let (mut decoder, header) = decode_header(command, body)?;
+    let message = decode_whole(command.name(), &mut decoder)?;
+    Ok((header, message, decoder.items()))
+}
+
+/// Reads the body of a request up to its message.
+fn decode_header(command: Command, body: &[u8]) -> Result<(Decoder<'_>, RequestHeader), Error> {
+    let name = command.name();
     let mut decoder = Decoder::of_request(body);
-    Ok((decode_whole(what, &mut decoder)?, decoder.items()))
+    let malformed = |malformed: Malformed| malformed.to_error(name);
+    match decoder.enter_array().map_err(malformed)? {
+        2 => {}
+        3 => {
+            let level = u32::deserialize(&mut decoder).map_err(malformed)?;
+            if level > LEVEL_MAX {
+                let why = format!(
+                    "this {name} needs feature level {level}, and the node reads up to {LEVEL_MAX}: upgrade the nodes"
+                );
+                return Err(Error::new(ErrorCode::InvalidArgument, why));
+            }
+        }
+        _ => return Err(malformed(Malformed::new("a request is [header, message] or [level, header, message]"))),
+    }
+    let header = RequestHeader::deserialize(&mut decoder).map_err(malformed)?;
+    Ok((decoder, header))
 }
 
 fn decode_whole<T: DeserializeOwned>(what: &str, decoder: &mut Decoder<'_>) -> Result<T, Error> {

@@ -67,7 +67,7 @@ macro_rules! kinds {
 kinds! {
     1 Hello "The first frame from the side that connects. Body: `Hello`.";
     2 Welcome "Accepts a hello. Body: `Welcome`.";
-    3 Request "A command. Body: `[header, message]`.";
+    3 Request "A command. Body: `[header, message]`, or `[level, header, message]`.";
     4 Response "The answer to the request with the same id. Body: the command's answer.";
     5 Error "The error for the request with the same id. Body: `Error`.";
     6 Push "A message that the client did not ask for; the command says which. Clients skip unknown ones.";

@@ -88,7 +88,7 @@ pub async fn declare_with_limits(
     };
     // The new limits come first, unless they suit only a queue that has lost its partitions.
     let is_first = new_limits.check(&Policy { partitions: count, ..Policy::default() }).is_ok();
-    let settings = new_limits.settings();
+    let settings = new_limits.settings_after(&old_limits.unwrap_or_default());
     let mut made = changes_limits && is_first && amend_all(node, queue, &settings).await?.made;
     let old = partition_names(queue, count);
     // The partitions come first, so that no client finds the queue without their policy, limits and flow.

@@ -19,6 +19,7 @@ mod queries;
 mod receive;
 mod repartition;
 mod schedule;
+mod settings;
 mod throttle;
 mod transact;
 
@@ -41,6 +42,7 @@ pub use queries::*;
 pub use receive::*;
 pub use repartition::{Repartition, RepartitionStep, Repartitioned};
 pub use schedule::*;
+pub use settings::*;
 pub use throttle::*;
 pub use transact::*;
 

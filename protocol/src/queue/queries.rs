@@ -11,7 +11,7 @@ use super::delivery::MessageState;
 use super::figures::QueueTraffic;
 use super::policy::Policy;
 use super::profile::Profile;
-use super::throttle::QueueLimits;
+use super::settings::QueueLimits;
 use crate::spec::specs;
 
 /// Reads messages in one state without taking them, ordered by id.

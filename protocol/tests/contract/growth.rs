@@ -2,6 +2,7 @@
 //! defaults; without a default that is an error.
 
 use bytes::Bytes;
+use trine_protocol::command::LEVEL_MAX;
 use trine_protocol::frame::{Frame, Kind};
 use trine_protocol::{ErrorCode, Push};
 
@@ -111,6 +112,22 @@ fn a_missing_field_is_zero_or_empty() {
         ("hello of a client", 1, "credentials: b\"\""),
     ] {
         assert!(shortened(name, missing).contains(says), "{}", shortened(name, missing));
+    }
+}
+
+#[test]
+fn a_request_of_an_unknown_level_is_refused_before_its_fields_are_read() {
+    let requests = samples::all().into_iter().filter(|sample| sample.frame.kind == Kind::Request);
+    for sample in requests {
+        let parts = elements(&sample.frame.body, 0);
+        let header_and_message = &sample.frame.body[parts[parts.len() - 2].start..];
+        let stating = |level: u32| [&[0x93, level as u8], header_and_message].concat();
+        assert_eq!(read(&sample, stating(LEVEL_MAX)).unwrap(), sample.says, "{}", sample.name);
+        for body in [stating(LEVEL_MAX + 1), vec![0x93, LEVEL_MAX as u8 + 1, 0x90, 0xc1]] {
+            let error = read(&sample, body).unwrap_err();
+            assert_eq!(error.code, ErrorCode::InvalidArgument, "{}", sample.name);
+            assert!(error.message.contains(&format!("needs feature level {}", LEVEL_MAX + 1)), "{error}");
+        }
     }
 }
 

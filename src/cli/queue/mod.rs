@@ -8,12 +8,14 @@
 //! other way round.
 
 mod admin;
+mod flags;
 mod jobs;
 mod messages;
 mod policy;
 mod profile;
 mod queries;
 mod screen;
+mod settings;
 
 use clap::Subcommand;
 use serde_json::json;

@@ -13,7 +13,7 @@ use crate::terminal::{Exit, Failure, human, print, print_data};
 use crate::text::printable::escaped;
 
 use super::admin::no_queue;
-use super::policy::{limits_json, limits_text, settings_json, settings_line};
+use super::settings::{limits_json, limits_text, settings_json, settings_line};
 use super::{profile, screen};
 
 pub(super) fn state_name(state: MessageState) -> &'static str {

@@ -1,15 +1,13 @@
 //! What `ls`, `show` and `peek` print on a terminal. A pipe gets the lines of `queries`.
 
-use trine_protocol::limits::{DEDUP_WINDOW_MS_DEFAULT, VISIBILITY_MS_DEFAULT};
-use trine_protocol::queue::{BackOff, Expired, Flow, Overflow, PeekedMessage, Policy, QueueLine, QueueShown};
+use trine_protocol::queue::{Flow, PeekedMessage, QueueLine, QueueShown};
 
-use crate::terminal::duration::text_of;
 use crate::terminal::human::{size, span};
 use crate::terminal::layout;
 use crate::text::printable::escaped;
 
-use super::policy::{limits_text, weights_text};
 use super::queries::{flow_name, reason_name};
+use super::settings::{self, limits_text};
 
 fn name(line: &QueueLine) -> String {
     if line.flow == Flow::Open { line.queue.clone() } else { format!("{} ({})", line.queue, flow_name(line.flow)) }
@@ -39,43 +37,13 @@ pub(super) fn show(QueueShown { line, group, policy, limits, profile }: &QueueSh
     facts.extend((*ready > 0).then(|| ("oldest ready", span(line.oldest_ready_ms))));
     facts.push(("idle consumers", line.waiting.to_string()));
     facts.push(("policy", if policy.is_some() { "declared" } else { "not declared" }.to_owned()));
-    facts.extend(settings(&policy.as_deref().cloned().unwrap_or_default()));
-    facts.extend(limits.map(|limits| ("limits", limits_text(limits))));
-    facts.extend(profile.iter().flat_map(|profile| super::profile::facts(profile)));
-    Vec::from_iter(facts.iter().map(|(name, value)| format!("{name:21}{value}"))).join("\n")
-}
-
-/// The settings that apply, under the names of their options. Those that are off are left out, except for retries.
-fn settings(policy: &Policy) -> impl Iterator<Item = (&'static str, String)> {
-    let time = |ms: u32| text_of(ms.into());
-    let or_default = |ms, default| Some(if ms == 0 { format!("{} (default)", time(default)) } else { time(ms) });
-    let count = |count: u64| (count > 0).then(|| count.to_string());
-    let flag = |is_set: bool| is_set.then(|| "yes".to_owned());
-    let back_off = match policy.back_off {
-        BackOff::None => "none".to_owned(),
-        BackOff::Fixed { ms } => time(ms),
-        BackOff::Linear { step_ms, max_ms } => format!("{} more each time, up to {}", time(step_ms), time(max_ms)),
-        BackOff::Exponential { first_ms, max_ms, jitter_percent } => {
-            format!("{}, doubling up to {}, with {jitter_percent} % jitter", time(first_ms), time(max_ms))
-        }
-    };
-    let all = [
-        ("  max-deliveries", count(policy.max_deliveries.into()).or_else(|| Some("no limit".to_owned()))),
-        ("  back-off", Some(back_off)),
-        ("  visibility", or_default(policy.visibility_ms, VISIBILITY_MS_DEFAULT)),
-        ("  dedup-window", or_default(policy.dedup_window_ms, DEDUP_WINDOW_MS_DEFAULT)),
-        ("  messages-max", count(policy.messages_max)),
-        ("  bytes-max", (policy.bytes_max > 0).then(|| size(policy.bytes_max))),
-        ("  age-max", (policy.age_ms_max > 0).then(|| text_of(policy.age_ms_max))),
-        ("  drop-oldest", flag(policy.overflow == Overflow::DropOldest)),
-        ("  bury-expired", flag(policy.expired == Expired::Bury)),
-        ("  ageing", (policy.ageing_ms > 0).then(|| time(policy.ageing_ms))),
-        ("  key-in-flight-max", count(policy.key_in_flight_max.into())),
-        ("  fair", flag(policy.fair)),
-        ("  weight", (!policy.weights.is_empty()).then(|| weights_text(policy))),
-        ("  partitions", count(policy.partitions.into())),
-    ];
-    all.into_iter().filter_map(|(name, value)| Some((name, value?)))
+    let line = |(name, value): (&str, String)| format!("{name:21}{value}");
+    let mut lines: Vec<String> = facts.into_iter().map(line).collect();
+    let policy = policy.as_deref().cloned().unwrap_or_default();
+    lines.extend(settings::facts(&policy).map(|(flag, value)| line((&format!("  {flag}"), value))));
+    lines.extend(limits.map(|limits| line(("limits", limits_text(limits)))));
+    lines.extend(profile.iter().flat_map(|profile| super::profile::facts(profile)).map(line));
+    lines.join("\n")
 }
 
 pub(super) fn peek(messages: &[(Option<u32>, PeekedMessage)]) -> String {

@@ -166,7 +166,8 @@ class Connection(asyncio.BufferedProtocol):
             if self.lost:
                 raise Failure("not sent", Unreachable(self.lost.message))
             identity, self._next = self._next, self._next + 1
-            body = self._pack((header, request))
+            level = _level_of(request) if type(request) is wire.Amend else 0
+            body = self._pack((level, header, request) if level else (header, request))
             frame = HEAD.pack(HEAD_BYTES + len(body), wire.REQUEST, identity, command.code) + body
             if len(frame) > self._frame_bytes_max:
                 self._pack = packer()  # it would keep its grown buffer
@@ -403,3 +404,8 @@ class Connection(asyncio.BufferedProtocol):
         self._end("the client closed it")
         if self.welcome.done() and not self.welcome.cancelled():
             self.welcome.exception()  # nobody else asks for it
+
+
+def _level_of(amend: wire.Amend) -> int:
+    """The feature level that the request has to state, or 0."""
+    return max((wire.NEWER_SETTINGS.get(case, 0) for setting in amend.settings for case in setting), default=0)

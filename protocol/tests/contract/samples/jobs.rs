@@ -6,12 +6,12 @@ use trine_protocol::{Request, Response};
 use super::answers;
 
 const RECEIPT: Receipt = Receipt { id: 41, token: 45 };
-const LIMITS: QueueLimits = QueueLimits {
-    rate: Some(Rate { count: 10, per_ms: 1_000 }),
-    in_flight_max: 4,
-    by: LimitBy::Key,
-    dead_ms_max: 86_400_000,
-};
+
+#[allow(clippy::needless_update, reason = "a new setting leaves these bytes as they are")]
+fn limits() -> QueueLimits {
+    let rate = Some(Rate { count: 10, per_ms: 1_000 });
+    QueueLimits { rate, in_flight_max: 4, by: LimitBy::Key, dead_ms_max: 86_400_000, ..QueueLimits::default() }
+}
 
 fn mail() -> String {
     "mail".to_owned()
@@ -96,7 +96,7 @@ pub(super) fn requests() -> Vec<(&'static str, Request)> {
         ("run job", RunJob { queue: mail(), job: WhichJob::Id(41) }.into()),
         ("list members", ListMembers { queue: mail(), id: 41, from: 1_000 }.into()),
         ("amend", Amend { queue: mail(), settings: settings(), if_queue: None }.into()),
-        ("amend, the limits", Amend { queue: mail(), settings: LIMITS.settings(), if_queue: None }.into()),
+        ("amend, the limits", Amend { queue: mail(), settings: limits().settings(), if_queue: None }.into()),
         ("snooze", Snooze { queue: mail(), receipt: RECEIPT, delay_ms: 30_000, hold: true }.into()),
         ("hold", Hold { queue: mail(), by: LimitBy::Tenant, subject: "eu".into(), for_ms: 30_000 }.into()),
         ("delete queue", DeleteQueue::new(mail()).into()),
@@ -127,7 +127,7 @@ answers! {
         ("answer to cancel job", Response::CancelJob(JobCancelled { id: 41, was: JobState::Running })),
         ("answer to run job", Response::RunJob(JobReadied { id: 41, was: JobState::Dead })),
         ("answer to list members", Response::ListMembers(Members { members, more: true })),
-        ("answer to amend", Response::Amend(Amended { made: true, policy: Box::default(), limits: LIMITS })),
+        ("answer to amend", Response::Amend(Amended { made: true, policy: Box::default(), limits: limits() })),
         ("answer to snooze", Response::Snooze(Snoozed { held: Some(LimitBy::Key) })),
         ("answer to hold", Response::Hold(Held { left_ms: 30_000 })),
         ("answer to delete queue", Response::DeleteQueue(QueueDeleted { existed: true, messages: 7 })),
@@ -135,7 +135,7 @@ answers! {
         ("answer to change schedule", Response::ChangeSchedule(ScheduleChanged { was_paused: true })),
         ("answer to show schedule", Response::ShowSchedule(schedule)),
         ("answer to list schedules", Response::ListSchedules(Schedules { schedules: vec![line()], more: false })),
-        ("answer to show queue, with limits", Response::ShowQueue(QueueShown { limits: Some(LIMITS), ..QueueShown::default() })),
+        ("answer to show queue, with limits", Response::ShowQueue(QueueShown { limits: Some(limits()), ..QueueShown::default() })),
         ("answer to explain queue, further causes", Response::ExplainQueue(explained)),
     ]
 }

@@ -183,7 +183,7 @@ fn the_schema_file_is_up_to_date() {
     let command = |command: &Command| {
         json!({
             "code": command.code(), "name": command.name(), "module": command.module(),
-            "answer": command.answer_name(), "repeat": format!("{:?}", command.repeat()),
+            "answer": command.answer_name(), "repeat": format!("{:?}", command.repeat()), "level": command.level(),
         })
     };
     let push = |(code, name, module): &(u16, &str, &str)| json!({"code": code, "name": name, "module": module});
@@ -198,6 +198,7 @@ fn the_schema_file_is_up_to_date() {
         "pushes": Value::from_iter(Push::ALL.iter().map(push)),
         "errors": Value::from_iter(ErrorCode::ALL.iter().map(error)),
         "limits": Value::from_iter(limits::ALL.iter().map(limit)),
+        "settings": trine_protocol::queue::SETTING_ROWS,
         "types": *TYPES,
     });
     assert_file("schema.json", &(lines(&schema, "") + "\n"));

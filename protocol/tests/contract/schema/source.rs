@@ -89,11 +89,7 @@ impl Source {
             for argument in arguments(&field.attrs, "serde") {
                 match argument.as_str() {
                     "default" => default = Some(self.default_of(&kind)),
-                    skip if skip.starts_with("skip_serializing_if")
-                        && ["::is_empty\"", "::is_none\"", "::not\""].iter().any(|end| skip.ends_with(end)) =>
-                    {
-                        left_out_if_empty = true;
-                    }
+                    skip if skip.starts_with("skip_serializing_if") => left_out_if_empty = true,
                     // It reads the same forms as `Bytes`.
                     sliced if sliced.ends_with("::codec::sliced\"") => {}
                     other => panic!("the schema does not know the serde attribute `{other}` of {name}"),

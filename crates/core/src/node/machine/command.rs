@@ -204,7 +204,7 @@ impl Command {
             Self::Move(..) => level::MOVES,
             Self::Fire(_) => level::JOBS,
             Self::Buses(_) => level::CACHE_BATCHES,
-            Self::PollReceive(_) => Row::Receive.level(),
+            Self::PollReceive(receive) => Row::Receive.level().max(receive.effect().level),
             Self::Date(_) => level::DATES,
             Self::Rehearse => level::REHEARSAL,
             Self::Once(once) => once.level(),
@@ -244,7 +244,7 @@ impl Once {
 
     fn level(&self) -> u32 {
         let of_sent = if self.sent.is_some() { level::SHARES } else { level::FIRST };
-        self.level_of_operation().max(of_sent)
+        self.level_of_operation().max(self.operation.effect().level).max(of_sent)
     }
 
     fn level_of_operation(&self) -> u32 {
@@ -389,7 +389,7 @@ impl Operation {
         )
     }
 
-    /// The effects of its request that the log needs: the grant that it demands, and whether it has spans.
+    /// The effects of its request that the log needs: the grant that it demands, its level, and whether it has spans.
     pub(crate) fn effect(&self) -> Effect<'_> {
         match self {
             Self::Queue(command) => command.effect(),

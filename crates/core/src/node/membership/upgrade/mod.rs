@@ -70,7 +70,7 @@ impl Replica {
         if let Request::Reshape(Reshape { change: Reshaping::Upgrade(level), .. }) = request {
             return self.check_upgrade(level);
         }
-        let needed = request.command().level();
+        let needed = request.level();
         let level = self.roster.level();
         if needed <= level {
             return Ok(());
@@ -88,7 +88,7 @@ impl Replica {
     /// # Errors
     /// Those of [`Self::check_level_of`], and `NotReady` if this node may be behind.
     pub(crate) fn check_level_in(&self, session: SessionRef, request: &mut Request) -> Result<(), Error> {
-        if request.command().level() > self.roster.level() {
+        if request.level() > self.roster.level() {
             let LogState { raft, machine, .. } = &self.member;
             let has_applied = machine.applied().term == raft.term() && machine.applied().index >= raft.commit();
             let is_current = self.roster.version > 0 && self.leader().is_some() && (has_applied || !self.takes_part());
@@ -104,7 +104,7 @@ impl Replica {
     /// # Errors
     /// Those of [`Self::check_level_of`], and `NotReady` if this node is behind that one.
     pub(crate) fn check_level_of_forwarded(&self, request: &mut Request) -> Result<(), Error> {
-        if request.command().level() > self.roster.level() {
+        if request.level() > self.roster.level() {
             return Err(self.level_unknown());
         }
         self.check_level_of(request)
