@@ -4,6 +4,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde::Serialize;
+use serde_json::json;
 use serde_json::value::{RawValue, to_raw_value};
 use trine_protocol::cache::{Get, LineState, Put, Source, WriteBack};
 use trine_protocol::limits::VALUE_BYTES_MAX;
@@ -22,23 +23,6 @@ struct ReadBody<'a> {
     data: &'a RawValue,
     encoding: &'static str,
     version: String,
-}
-
-#[derive(Serialize)]
-struct WrittenBody<'a> {
-    status: &'static str,
-    state: &'static str,
-    key: &'a str,
-    version: String,
-}
-
-#[derive(Serialize)]
-struct WrittenBackBody {
-    status: &'static str,
-    /// Always E, which callers of the contract check for.
-    state: &'static str,
-    /// The current state of the line: S if another node has read it since.
-    line_state: &'static str,
 }
 
 pub(crate) async fn read<G: Gateway>(service: &RestService<G>, mut arguments: Arguments) -> Result<Reply, Failure> {
@@ -68,7 +52,7 @@ pub(crate) async fn write<G: Gateway>(service: &RestService<G>, mut arguments: A
     let value = Bytes::copy_from_slice(data.get().as_bytes());
     let written = ask(service, Put { key: key.clone(), value, ..Put::default() }).await?;
     let version = written.version.to_string();
-    Ok(Reply::ok(&WrittenBody { status: "written_local", state: "M", key: &key, version }))
+    Ok(Reply::ok(&json!({ "status": "written_local", "state": "M", "key": key, "version": version })))
 }
 
 pub(crate) async fn write_back<G: Gateway>(
@@ -76,8 +60,8 @@ pub(crate) async fn write_back<G: Gateway>(
     mut arguments: Arguments,
 ) -> Result<Reply, Failure> {
     let written = ask(service, WriteBack { key: arguments.text("key") }).await?;
-    let line_state = letter(written.state);
-    Ok(Reply::ok(&WrittenBackBody { status: "written_to_main_memory", state: "E", line_state }))
+    // Callers of the contract check that `state` is E. The line's true state is S if another node has read it since.
+    Ok(Reply::ok(&json!({ "status": "written_to_main_memory", "state": "E", "line_state": letter(written.state) })))
 }
 
 /// Converts a value to JSON, and names the encoding.

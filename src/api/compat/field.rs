@@ -1,5 +1,4 @@
-//! Describes the fields of requests and answers as data. The validator and the OpenAPI description read the same rows,
-//! so they cannot disagree.
+//! Validates the fields of a request, with the errors of FastAPI.
 
 use std::collections::BTreeMap;
 
@@ -16,14 +15,8 @@ pub(crate) enum Kind {
     Text,
     /// An integer from `min` to `max`.
     Integer { min: u64, max: u64 },
-    /// One of these strings. In a request, the handler refuses any other.
-    Choice(&'static [&'static str]),
     /// Any JSON value, kept as it was written.
     Any,
-    /// True or false; only in answers.
-    Flag,
-    /// A list of objects; only in answers.
-    List,
 }
 
 /// Whether a field must be present.
@@ -35,18 +28,14 @@ pub(crate) enum Presence {
     Optional,
     /// The number used if the field is absent.
     Default(u64),
-    /// Always present, but may be null; only in answers.
-    Nullable,
 }
 
-/// One field of a query, a body or an answer.
+/// One field of a query or a body.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Field {
     pub(crate) name: &'static str,
     pub(crate) kind: Kind,
     pub(crate) presence: Presence,
-    /// One sentence for the documentation.
-    pub(crate) about: &'static str,
 }
 
 /// The validated values of a request.
@@ -93,6 +82,16 @@ impl Arguments {
     /// If the route does neither, which is a bug.
     pub(crate) fn integer(&mut self, name: &'static str) -> u64 {
         self.integer_if(name).unwrap_or_else(|| panic!("the route's table has no default for '{name}'"))
+    }
+
+    /// A time that may be absent, and that the route bounds.
+    pub(crate) fn milliseconds(&mut self, name: &'static str) -> Option<u32> {
+        self.integer_if(name).map(|number| u32::try_from(number).expect("the route's table bounds it"))
+    }
+
+    /// The lease that `timeout_sec` asks for.
+    pub(crate) fn lease_ms(&mut self) -> u32 {
+        u32::try_from(self.integer("timeout_sec") * 1000).expect("the route's table bounds it")
     }
 
     /// A JSON value, exactly as it was sent.
@@ -151,7 +150,7 @@ impl Checked {
 
     fn absent(&mut self, field: &Field, place: &[Part]) {
         match field.presence {
-            Presence::Required | Presence::Nullable => self.problems.push(Problem::missing(place)),
+            Presence::Required => self.problems.push(Problem::missing(place)),
             Presence::Optional => {}
             Presence::Default(number) => self.put(field, Argument::Integer(number)),
         }
@@ -242,14 +241,9 @@ fn whole_number(text: &str, min: u64, max: u64, place: &[Part]) -> Result<u64, P
 mod tests {
     use super::*;
 
-    const TIMEOUT: Field = Field {
-        name: "timeout_sec",
-        kind: Kind::Integer { min: 1, max: 86_400 },
-        presence: Presence::Default(10),
-        about: "",
-    };
-    const NAME: Field =
-        Field { name: "name", kind: Kind::Name { bytes_max: 4 }, presence: Presence::Required, about: "" };
+    const TIMEOUT: Field =
+        Field { name: "timeout_sec", kind: Kind::Integer { min: 1, max: 86_400 }, presence: Presence::Default(10) };
+    const NAME: Field = Field { name: "name", kind: Kind::Name { bytes_max: 4 }, presence: Presence::Required };
 
     fn body(field: Field, json: &str) -> Result<Arguments, &'static str> {
         let mut checked = Checked::default();

@@ -2,10 +2,11 @@
 
 use hyper::header::HeaderValue;
 use hyper::http::request::Parts;
-use serde::Serialize;
+use serde_json::json;
 use trine_core::node::claim::Claim;
 use trine_protocol::cluster::Role;
 use trine_protocol::lock::{Acquire, Granted, Mode, Release};
+use trine_protocol::operations::{ask, mismatch};
 use trine_protocol::placement::Ring;
 use trine_protocol::{Error, ErrorCode, Response};
 
@@ -14,37 +15,19 @@ use crate::gateway::Gateway;
 use super::field::Arguments;
 use crate::api::http::node::{http_address, scheme};
 use crate::api::http::reply::{Failure, Reply};
-use crate::api::http::service::{RestService, unexpected};
+use crate::api::http::service::RestService;
 use crate::api::http::unknown::NAME_CHARS_MAX;
 
-/// A grant in the answer of every route that makes or renews one.
-#[derive(Serialize)]
-pub(super) struct GrantBody<'a> {
-    status: &'static str,
-    lock: &'a str,
-    client_id: &'a str,
-    fencing_token: u64,
-    fencing_token_str: String,
-    expires_in_ms: u32,
-}
-
-impl<'a> GrantBody<'a> {
-    pub(super) fn new(lock: &'a str, client_id: &'a str, granted: &Granted) -> Self {
-        Self {
-            status: "acquired",
-            lock,
-            client_id,
-            fencing_token: granted.token,
-            fencing_token_str: granted.token.to_string(),
-            expires_in_ms: granted.lease_ms,
-        }
-    }
-}
-
-#[derive(Serialize)]
-struct ReleasedBody<'a> {
-    status: &'static str,
-    lock: &'a str,
+/// The answer of every route that makes or renews a grant.
+pub(super) fn grant(lock: &str, client: &str, granted: &Granted) -> Reply {
+    Reply::ok(&json!({
+        "status": "acquired",
+        "lock": lock,
+        "client_id": client,
+        "fencing_token": granted.token,
+        "fencing_token_str": granted.token.to_string(),
+        "expires_in_ms": granted.lease_ms,
+    }))
 }
 
 pub(crate) async fn acquire<G: Gateway>(
@@ -54,8 +37,8 @@ pub(crate) async fn acquire<G: Gateway>(
 ) -> Result<Reply, Failure> {
     let lock = arguments.text("lock_name");
     let client = arguments.text("client_id");
-    let lease_ms = u32::try_from(arguments.integer("timeout_sec") * 1000).expect("the route's table bounds it");
-    let wait_ms = u32::try_from(arguments.integer_if("wait_ms").unwrap_or(0)).expect("the route's table bounds it");
+    let lease_ms = arguments.lease_ms();
+    let wait_ms = arguments.milliseconds("wait_ms").unwrap_or(0);
     let mode = match arguments.text_if("mode").as_deref() {
         None | Some("exclusive") => Mode::Exclusive,
         Some("shared") => Mode::Shared,
@@ -68,9 +51,9 @@ pub(crate) async fn acquire<G: Gateway>(
     redirect(service, &lock, head)?;
     let acquire = Acquire { mode, wait_ms, ..Acquire::new(lock.as_str(), client.as_str(), lease_ms) };
     let response = service.call_waiting(acquire, wait_ms).await?;
-    let Response::Acquire(granted) = &response else { return Err(unexpected(&response)) };
-    let reply = Reply::ok(&GrantBody::new(&lock, &client, granted));
-    Ok(reply.winning(Claim::Locks { lock, also: Vec::new(), client }.won(&response)))
+    let Response::Acquire(granted) = &response else { return Err(mismatch(&response).into()) };
+    let reply = grant(&lock, &client, granted);
+    Ok(reply.undo_if_unsent(Claim::Locks { lock, also: Vec::new(), client }.won(&response)))
 }
 
 pub(crate) async fn release<G: Gateway>(
@@ -82,14 +65,13 @@ pub(crate) async fn release<G: Gateway>(
     let client = arguments.text("client_id");
     let token = arguments.integer_if("fencing_token").unwrap_or(0);
     redirect(service, &lock, head)?;
-    let status = match service.call(Release { lock: lock.clone(), client, token, ..Release::default() }).await {
-        Ok(Response::Release(released)) if released.was_held => "released",
-        Ok(Response::Release(_)) => "not_held",
-        Ok(other) => return Err(unexpected(&other)),
+    let status = match ask(service, Release { lock: lock.clone(), client, token, ..Release::default() }).await {
+        Ok(released) if released.was_held => "released",
+        Ok(_) => "not_held",
         Err(error) if error.code == ErrorCode::LockNotHeld => "not_held",
         Err(error) => return Err(error.into()),
     };
-    Ok(Reply::ok(&ReleasedBody { status, lock: &lock }))
+    Ok(Reply::ok(&json!({ "status": status, "lock": lock })))
 }
 
 /// If `redirect_locks` is set, redirects the caller to the leader of the lock's group unless that is this node.

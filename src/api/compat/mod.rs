@@ -2,7 +2,7 @@
 //! routes belong to [`v1`](super::v1).
 //!
 //! Trine replaces a system of three FastAPI services, whose callers rely on its paths, field names, status codes and
-//! error format. `contract` has the rows of those routes, and `extras` the few that were released in the same style.
+//! error format. `extras` has the few further routes that were released in the same style.
 //! The style cannot grow safely: a route ignores unknown names, so an older node would execute a request without a
 //! condition that a newer one understands.
 //!
@@ -12,21 +12,18 @@
 //!    routes)   FastAPI)
 //! ```
 //!
-//! `field`, `route` and `openapi` are the schema system of these routes alone; `v1` has its own and uses nothing from
-//! here. `table` also lists the routes for health and documentation, and `openapi` adds the description of `v1` to its
-//! own.
+//! `field` validates these routes alone; `v1` uses nothing from here. `table` also lists the routes for health and
+//! documentation. Their description is the stored `openapi.json`, which tests hold against the table and the answers.
 //!
 //! # Caveats
 //! * The routes that send, receive and acknowledge take the name of one partition, because their receipts cannot name
 //!   one.
 
 pub(crate) mod cache;
-mod contract;
 pub(crate) mod extras;
 pub(crate) mod field;
 pub(crate) mod lock;
 pub(crate) mod openapi;
 pub(crate) mod queue;
-pub(crate) mod route;
 mod shown;
 pub(crate) mod table;

@@ -5,11 +5,11 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde::Serialize;
+use serde_json::json;
 use trine_core::node::claim::Claim;
 use trine_protocol::limits::VALUE_BYTES_MAX;
-use trine_protocol::operations::answer;
-use trine_protocol::operations::ask;
-use trine_protocol::queue::{Ack, AckWhich, Delivery, Dequeue, Enqueue};
+use trine_protocol::operations::{answer, ask, mismatch};
+use trine_protocol::queue::{Ack, AckWhich, Delivery, Dequeue, Enqueue, Receipt};
 use trine_protocol::{Error, ErrorCode, Response};
 
 use crate::gateway::Gateway;
@@ -18,7 +18,7 @@ use super::field::Arguments;
 use super::shown;
 use crate::api::http::problem::{Part, Problem};
 use crate::api::http::reply::{Failure, Reply};
-use crate::api::http::service::{RestService, unexpected};
+use crate::api::http::service::RestService;
 use crate::api::receipt;
 
 #[derive(Serialize)]
@@ -44,13 +44,6 @@ struct DequeuedBody<'a> {
 }
 
 #[derive(Serialize)]
-struct EmptyBody<'a> {
-    status: &'static str,
-    node: &'a str,
-    queue: &'a str,
-}
-
-#[derive(Serialize)]
 struct AckedBody<'a> {
     status: &'static str,
     node: &'a str,
@@ -71,18 +64,15 @@ pub(crate) async fn enqueue<G: Gateway>(service: &RestService<G>, mut arguments:
 
 pub(crate) async fn dequeue<G: Gateway>(service: &RestService<G>, mut arguments: Arguments) -> Result<Reply, Failure> {
     let (node, queue) = node_and_queue(service, &mut arguments);
-    let visibility_ms = arguments.integer_if("visibility_ms").unwrap_or(0);
-    let visibility_ms = u32::try_from(visibility_ms).expect("the route's table bounds it");
+    let visibility_ms = arguments.milliseconds("visibility_ms").unwrap_or(0);
     let dequeue = Dequeue { queue: queue.clone(), visibility_ms, count_max: 1, ..Dequeue::default() };
     let response = service.call(dequeue).await?;
-    let reply = match &response {
-        Response::Dequeue(dequeued) => match dequeued.deliveries.first() {
-            Some(delivery) => delivered(&node, &queue, delivery),
-            None => Reply::ok(&EmptyBody { status: "empty", node: &node, queue: &queue }),
-        },
-        other => return Err(unexpected(other)),
+    let Response::Dequeue(dequeued) = &response else { return Err(mismatch(&response).into()) };
+    let reply = match dequeued.deliveries.first() {
+        Some(delivery) => delivered(&node, &queue, delivery),
+        None => Reply::ok(&json!({ "status": "empty", "node": node, "queue": queue })),
     };
-    Ok(reply.no_store().winning((Claim::Messages { queue }).won(&response)))
+    Ok(reply.no_store().undo_if_unsent((Claim::Messages { queue }).won(&response)))
 }
 
 fn delivered(node: &str, queue: &str, delivery: &Delivery) -> Reply {
@@ -105,10 +95,7 @@ pub(crate) async fn ack<G: Gateway>(service: &RestService<G>, mut arguments: Arg
     let (node, queue) = node_and_queue(service, &mut arguments);
     let message = arguments.text_if("message");
     let which = match (arguments.text_if("receipt"), &message) {
-        (Some(receipt), _) => match receipt::read(&receipt) {
-            Some((id, token)) => AckWhich::Receipt { id, token },
-            None => return Err(Error::new(ErrorCode::NotInFlight, ErrorCode::NotInFlight.meaning()).into()),
-        },
+        (Some(receipt), _) => read_receipt(&receipt).map(|Receipt { id, token }| AckWhich::Receipt { id, token })?,
         (None, Some(message)) if message.len() > VALUE_BYTES_MAX && !shown::may_stand_for_bytes(message) => {
             return Err(Failure::TooLarge { bytes_max: VALUE_BYTES_MAX });
         }
@@ -132,6 +119,12 @@ pub(crate) async fn ack<G: Gateway>(service: &RestService<G>, mut arguments: Arg
     }
     let id = answer::<Ack>(acked?)?.id;
     Ok(Reply::ok(&AckedBody { status: "acknowledged", node: &node, message: message.as_deref(), id }))
+}
+
+/// An invalid receipt gets the same error as that of a delivery that is no longer in flight.
+pub(super) fn read_receipt(text: &str) -> Result<Receipt, Error> {
+    let not_in_flight = || Error::new(ErrorCode::NotInFlight, ErrorCode::NotInFlight.meaning());
+    receipt::read(text).map(|(id, token)| Receipt { id, token }).ok_or_else(not_in_flight)
 }
 
 /// Returns the name of this node, and of the queue that the request means.

@@ -15,9 +15,9 @@ use serde_json::value::RawValue;
 use crate::metrics::{self, Refused};
 
 use super::RestOptions;
+use super::memory::Memory;
 use super::problem::{Part, Problem};
 use super::reply::Failure;
-use super::room::Room;
 use super::unknown::NAMES_MAX;
 use crate::api::compat::field::Field;
 
@@ -34,7 +34,7 @@ pub(crate) async fn receive(
     mut body: Incoming,
     bytes_max: usize,
     options: &RestOptions,
-    room: &mut Room,
+    memory: &mut Memory,
 ) -> Result<Bytes, Failure> {
     if body.is_end_stream() {
         return Ok(Bytes::new());
@@ -44,7 +44,8 @@ pub(crate) async fn receive(
         // The client asked before sending the body, so it can be refused without reading it.
         return Err(Failure::TooLarge { bytes_max });
     }
-    match tokio::time::timeout(Duration::from_millis(options.body_ms_max), collect(&mut body, bytes_max, room)).await {
+    match tokio::time::timeout(Duration::from_millis(options.body_ms_max), collect(&mut body, bytes_max, memory)).await
+    {
         Ok(received) => received,
         Err(_) => {
             metrics::node().refuse(Refused::TooSlow);
@@ -53,7 +54,7 @@ pub(crate) async fn receive(
     }
 }
 
-async fn collect(body: &mut Incoming, bytes_max: usize, room: &mut Room) -> Result<Bytes, Failure> {
+async fn collect(body: &mut Incoming, bytes_max: usize, memory: &mut Memory) -> Result<Bytes, Failure> {
     let mut bytes = BytesMut::new();
     let mut total = 0;
     let mut failure = None;
@@ -66,11 +67,11 @@ async fn collect(body: &mut Incoming, bytes_max: usize, room: &mut Room) -> Resu
         if total > DISCARDED_BYTES_MAX {
             break;
         }
-        failure = failure.or_else(|| room.hold(total).err().map(Failure::Node));
+        failure = failure.or_else(|| memory.hold(total).err().map(Failure::Node));
         if failure.is_some() {
             // The rest still comes, and others need the memory meanwhile.
             bytes = BytesMut::new();
-            room.hold(0)?;
+            memory.hold(0)?;
             continue;
         }
         bytes.extend_from_slice(&data);
@@ -102,7 +103,7 @@ pub(crate) fn members(text: &str, fields: &[Field]) -> Result<Members, Problem> 
 
 type Members = BTreeMap<String, Box<RawValue>>;
 
-/// Reads an object with these fields. A body has room for 400,000 other members, which would take ten times its size.
+/// Reads an object with these fields. A body can hold 400,000 other members, which would take ten times its size.
 struct Object<'a>(&'a [Field]);
 
 impl<'de> Visitor<'de> for Object<'_> {
@@ -171,7 +172,7 @@ mod tests {
         let others: String = (0..100_000).rev().map(|number| format!(r#""a{number:05}":0,"#)).collect();
         let body = format!(r#"{{"queue":1,{others}"z":2}}"#);
         let mut names = Vec::new();
-        let fields = [Field { name: "queue", kind: Kind::Any, presence: Presence::Required, about: "" }];
+        let fields = [Field { name: "queue", kind: Kind::Any, presence: Presence::Required }];
         let taken = allocation_counter::measure(|| names.extend(members(&body, &fields).unwrap().into_keys()));
         assert!(taken.bytes_max < 16 * 1024, "{taken:?}");
         assert_eq!(names.pop().as_deref(), Some("queue"));

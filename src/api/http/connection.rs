@@ -236,17 +236,17 @@ async fn connection<G: Gateway>(stream: TcpStream, service: Arc<RestService<G>>,
     let pass = stream.take_pass();
     let over_tls = matches!(stream, Stream::Tls(_));
     let io = TokioIo::new(WriteTimeout::new(stream, Duration::from_millis(options.write_ms_max)));
-    let came = Arrival { proof, at_loopback, over_tls, client: Mutex::default(), pass };
-    let revoked = came.revoked(service.gateway().changes());
+    let arrival = Arrival { proof, at_loopback, over_tls, client: Mutex::default(), pass };
+    let revoked = arrival.revoked(service.gateway().changes());
     let must_close = evicted.run_until_cancelled(revoked);
     let answer = service_fn(|request: Request<Incoming>| {
         let service = service.clone();
-        let came = &came;
+        let arrival = &arrival;
         let watch = &watch;
         let under_way = (watch.under_way(), slot.busy());
         let stays = stays_open(&request) && !stop.is_cancelled();
         async move {
-            let mut response = dispatch::answer(&service, came, watch, request).await;
+            let mut response = dispatch::answer(&service, arrival, watch, request).await;
             drop(under_way);
             if stays && !response.headers().contains_key(CONNECTION) {
                 let timeout = HeaderValue::from_str(&format!("timeout={}", keep_alive.as_secs()));

@@ -14,23 +14,23 @@ use hyper::http::uri::Scheme;
 use hyper::{Method, Request, Response, StatusCode};
 use percent_encoding::percent_decode_str;
 use trine_core::node::claim::Won;
-use trine_protocol::ErrorCode;
-use trine_protocol::needs::Need;
+use trine_protocol::needs::{Action, Need};
+use trine_protocol::{Error, ErrorCode};
 
 use crate::gateway::{Credentials, Gateway, log_limit};
 use crate::metrics::{self, Refused};
 use crate::tls::{Pass, Proof};
 
+use super::memory::Memory;
 use super::problem::{Part, Problem};
 use super::reply::{Failure, Reply};
-use super::room::Room;
 use super::service::RestService;
 use super::socket::Watch;
 use super::unknown::Unknown;
 use super::{BODY_BYTES_MAX, RestOptions, authorization, body, docs, encoding, host, node, origin};
 use crate::api::compat::field::{Arguments, Checked, check_body, check_query};
-use crate::api::compat::route::{Operation, Rights, Route};
-use crate::api::compat::{cache, extras, lock, openapi, queue, table};
+use crate::api::compat::table::{Operation, ROUTES, Route};
+use crate::api::compat::{cache, extras, lock, openapi, queue};
 use crate::api::{console, sqs, v1};
 
 /// More than the names and numbers in the answers of `/enqueue` and `/ack` take.
@@ -53,7 +53,7 @@ pub(crate) struct Arrival<G> {
 
 impl<G: Gateway> Arrival<G> {
     /// Waits until the peer's certificate is revoked, and returns why.
-    async fn withdrawn(&self) -> trine_protocol::Error {
+    async fn withdrawn(&self) -> Error {
         match &self.pass {
             Some(pass) => pass.withdrawn().await,
             None => std::future::pending().await,
@@ -76,30 +76,30 @@ impl<G: Gateway> Arrival<G> {
 /// Answers a request, whatever it is.
 pub(crate) async fn answer<G: Gateway>(
     service: &RestService<G>,
-    came: &Arrival<G>,
-    watch: &Watch,
+    arrival: &Arrival<G>,
+    disconnect: &Watch,
     request: Request<Incoming>,
 ) -> Response<Full<Bytes>> {
     let (mut head, incoming) = request.into_parts();
-    if came.over_tls {
+    if arrival.over_tls {
         head.extensions.insert(Scheme::HTTPS);
     }
     let answered = async {
         let is_probe = head.method != Method::POST && ["/healthz", "/readyz"].contains(&head.uri.path());
         if let Some(endpoint) = service.options().sqs.as_ref().filter(|_| !is_probe) {
             // Boxed, so that the future of a REST connection stays small.
-            return Box::pin(sqs::answer(service, endpoint, (came, watch), &head, incoming)).await;
+            return Box::pin(sqs::answer(service, endpoint, arrival, disconnect, &head, incoming)).await;
         }
-        match admit(service, came, &head) {
-            Ok(admitted) => receive(admitted.as_ref().unwrap_or(service), watch, &head, incoming).await,
+        match admit(service, arrival, &head) {
+            Ok(admitted) => receive(admitted.as_ref().unwrap_or(service), disconnect, &head, incoming).await,
             // Strangers get no memory for a body. Whoever is still sending one may miss this answer.
             Err(failure) => (refusal(&head, failure), incoming.is_end_stream()),
         }
     };
-    let (reply, whole) = tokio::select! {
+    let (reply, body_was_read) = tokio::select! {
         biased;
         // Dropping the request cancels its wait.
-        error = came.withdrawn() => (refusal(&head, error.into()), false),
+        error = arrival.withdrawn() => (refusal(&head, error.into()), false),
         answered = answered => answered,
     };
     tracing::debug!(method = %head.method, path = head.uri.path(), status = reply.status().as_u16(), "REST");
@@ -107,7 +107,7 @@ pub(crate) async fn answer<G: Gateway>(
     let headers = response.headers_mut();
     headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     origin::welcome(&head.headers, &service.options().origins, headers);
-    if !whole {
+    if !body_was_read {
         // The rest of the body may still come, where the next request would have to begin.
         headers.insert(CONNECTION, HeaderValue::from_static("close"));
     }
@@ -117,19 +117,19 @@ pub(crate) async fn answer<G: Gateway>(
 /// Decides who sends the request. Returns the service for that client, or None if it is the same for all.
 fn admit<G: Gateway>(
     service: &RestService<G>,
-    came: &Arrival<G>,
+    arrival: &Arrival<G>,
     head: &Parts,
 ) -> Result<Option<RestService<G>>, Failure> {
-    check_arrival(service.options(), came, head)?;
+    check_arrival(service.options(), arrival, head)?;
     let given = authorization::read(&head.headers);
     let name = given.as_ref().and_then(|given| given.name.as_deref());
     let secret = given.as_ref().map(|given| given.secret.as_slice());
-    admit_as(service, came, &Credentials { proof: &came.proof, name, secret, is_asked: false, signed: None })
+    admit_as(service, arrival, &Credentials { proof: &arrival.proof, name, secret, is_asked: false, signed: None })
 }
 
 /// Checks the name under which the request has reached this node.
-pub(crate) fn check_arrival<G>(options: &RestOptions, came: &Arrival<G>, head: &Parts) -> Result<(), Failure> {
-    let Arrival { proof, at_loopback, over_tls, .. } = came;
+pub(crate) fn check_arrival<G>(options: &RestOptions, arrival: &Arrival<G>, head: &Parts) -> Result<(), Failure> {
+    let Arrival { proof, at_loopback, over_tls, .. } = arrival;
     if head.headers.get_all(hyper::header::HOST).iter().nth(1).is_some() {
         return Err(Failure::SeveralHosts);
     }
@@ -143,13 +143,13 @@ pub(crate) fn check_arrival<G>(options: &RestOptions, came: &Arrival<G>, head: &
 /// Authenticates the client, whose connection this is from now on.
 pub(crate) fn admit_as<G: Gateway>(
     service: &RestService<G>,
-    came: &Arrival<G>,
-    shown: &Credentials<'_>,
+    arrival: &Arrival<G>,
+    credentials: &Credentials<'_>,
 ) -> Result<Option<RestService<G>>, Failure> {
     // No change can panic halfway.
-    let mut client = came.client.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut client = arrival.client.lock().unwrap_or_else(PoisonError::into_inner);
     *client = None;
-    let admitted = service.admit(shown);
+    let admitted = service.admit(credentials);
     let admitted = admitted.inspect_err(|error| {
         if error.code == ErrorCode::Unauthenticated {
             metrics::node().refuse(Refused::Unauthenticated);
@@ -174,20 +174,20 @@ fn check_host(options: &RestOptions, head: &Parts) -> Result<(), Failure> {
 /// Receives the body and answers. Also returns whether the whole body was read.
 async fn receive<G: Gateway>(
     service: &RestService<G>,
-    watch: &Watch,
+    disconnect: &Watch,
     head: &Parts,
     incoming: Incoming,
 ) -> (Reply, bool) {
     // Receive the body before judging what it is for: a client that is still sending would not read the answer.
-    let mut room = service.share();
-    let received = body::receive(head, incoming, BODY_BYTES_MAX, service.options(), &mut room).await;
-    let whole = received.is_ok();
-    let reply = reply(service, head, received, &mut room).await.unwrap_or_else(|failure| refusal(head, failure));
-    match hand_over(service, watch, reply, room).await {
-        Ok(reply) => (reply, whole),
+    let mut memory = service.memory();
+    let received = body::receive(head, incoming, BODY_BYTES_MAX, service.options(), &mut memory).await;
+    let body_was_read = received.is_ok();
+    let reply = reply(service, head, received, &mut memory).await.unwrap_or_else(|failure| refusal(head, failure));
+    match hand_over(service, disconnect, reply, memory).await {
+        Ok(reply) => (reply, body_was_read),
         Err(error) => {
             let is_there = error.code != ErrorCode::WaitCancelled;
-            (refusal(head, error.into()), whole && is_there)
+            (refusal(head, error.into()), body_was_read && is_there)
         }
     }
 }
@@ -195,14 +195,14 @@ async fn receive<G: Gateway>(
 /// Finds memory for an answer. Gives its winnings back if there is none, or if the client is gone.
 pub(crate) async fn hand_over<G: Gateway>(
     service: &RestService<G>,
-    watch: &Watch,
+    disconnect: &Watch,
     mut reply: Reply,
-    room: Room,
-) -> Result<Reply, trine_protocol::Error> {
+    memory: Memory,
+) -> Result<Reply, Error> {
     let mut unsent = Unsent { gateway: service.gateway(), won: reply.take_won() };
-    let reply = reply.within(room)?;
-    if unsent.won.is_some() && !watch.is_there().await {
-        return Err(trine_protocol::Error::new(ErrorCode::WaitCancelled, "the client has closed the connection"));
+    let reply = reply.within(memory)?;
+    if unsent.won.is_some() && !disconnect.is_there().await {
+        return Err(Error::new(ErrorCode::WaitCancelled, "the client has closed the connection"));
     }
     unsent.won = None;
     Ok(reply)
@@ -232,7 +232,7 @@ async fn reply<G: Gateway>(
     service: &RestService<G>,
     head: &Parts,
     received: Result<Bytes, Failure>,
-    room: &mut Room,
+    memory: &mut Memory,
 ) -> Result<Reply, Failure> {
     let query = head.uri.query().unwrap_or_default();
     let route = match find_route(head, service.options().only_health)? {
@@ -242,24 +242,24 @@ async fn reply<G: Gateway>(
                 origin::check(&head.headers, &service.options().origins)?;
             }
             let input = v1::check(route, query, &encoding::text(&received?, &head.headers)?)?;
-            return Ok(route.perform(service, &head.headers, input).await?.changing(route.changes));
+            return route.perform(service, &head.headers, input).await;
         }
         Routed::Answered(reply) => return Ok(reply),
     };
-    if route.operation.changes() {
+    if route.changes() {
         origin::check(&head.headers, &service.options().origins)?;
     }
     let received = received?;
     let text = match encoding::text(&received, &head.headers) {
         // A route without a body ignores any that it gets.
-        Err(_) if route.body.is_none() => Cow::Borrowed(""),
+        Err(_) if route.body.is_empty() => Cow::Borrowed(""),
         text => text?,
     };
     let (arguments, unknown) = check(route, query, &text);
     if matches!(route.operation, Operation::Enqueue | Operation::Ack) {
         // The answer repeats the message, and afterwards it is too late to refuse. `%01` in the query becomes `\u0001`.
         let listed = unknown.members().map_or(0, |members| members.len());
-        room.hold(text.len() + 2 * query.len() + listed + ECHO_FRAME_BYTES)?;
+        memory.hold(text.len() + 2 * query.len() + listed + ECHO_FRAME_BYTES)?;
     }
     // The request may wait for long.
     drop(text);
@@ -268,7 +268,7 @@ async fn reply<G: Gateway>(
         Ok(arguments) => perform(service, route.operation, arguments, head).await,
         Err(problems) => Err(Failure::Invalid(problems)),
     };
-    Ok(reply.map_or_else(Failure::into_reply, |reply| reply.changing(route.operation.changes())).listing(&unknown))
+    Ok(reply.map_or_else(Failure::into_reply, |reply| reply.changing(route.changes())).listing(&unknown))
 }
 
 fn find_route(head: &Parts, only_health: bool) -> Result<Routed, Failure> {
@@ -286,7 +286,7 @@ fn find_route(head: &Parts, only_health: bool) -> Result<Routed, Failure> {
             _ => Err(Failure::MethodNotAllowed { allow: allow.to_owned() }),
         };
     }
-    let route = table::find(head.uri.path()).filter(|route| !only_health || route.operation.is_health());
+    let route = ROUTES.iter().find(|route| route.path == head.uri.path() && (!only_health || route.is_health()));
     let Some(route) = route else {
         let is_read = !only_health && matches!(head.method, Method::GET | Method::HEAD);
         let file = is_read.then(|| docs::file(head.uri.path(), &head.headers)).flatten();
@@ -299,15 +299,13 @@ fn find_route(head: &Parts, only_health: bool) -> Result<Routed, Failure> {
     }
 }
 
+/// The node checks the grants of native requests. An operation that reveals stored data without one checks them here.
 async fn perform<G: Gateway>(
     service: &RestService<G>,
     operation: Operation,
     arguments: Arguments,
     head: &Parts,
 ) -> Result<Reply, Failure> {
-    if let Rights::Of(action) = operation.rights() {
-        service.gateway().permit(&[Need::Somewhere(action)])?;
-    }
     match operation {
         Operation::Describe => node::describe(&service.gateway().status(), node::scheme(head)),
         Operation::Enqueue => queue::enqueue(service, arguments).await,
@@ -332,15 +330,14 @@ async fn perform<G: Gateway>(
         Operation::Healthz => Ok(node::healthz(service.node())),
         Operation::Readyz => Ok(node::readyz(&service.gateway().status(), service.gateway().readiness())),
         Operation::Metrics => {
+            service.gateway().permit(&[Need::Somewhere(Action::NodeMetrics)])?;
             // It sums up the samples since the last time, which would hold up the replicas on this thread.
             let gateway = service.gateway().clone();
             let names_queues = !service.options().only_health || service.options().public_queue_metrics;
             let text =
                 tokio::task::spawn_blocking(move || gateway.metrics() + &gateway.queue_metrics(&|_| names_queues))
                     .await;
-            Ok(node::metrics(text.map_err(|error| {
-                trine_protocol::Error::new(trine_protocol::ErrorCode::Internal, format!("no metrics: {error}"))
-            })?))
+            Ok(node::metrics(text.map_err(|error| Error::new(ErrorCode::Internal, format!("no metrics: {error}")))?))
         }
     }
 }
@@ -367,12 +364,12 @@ fn check(route: &Route, query: &str, body: &str) -> (Result<Arguments, Vec<Probl
         }
         Err(problem) => checked.problems.push(problem),
     }
-    match body::members(body, route.body.unwrap_or_default()) {
+    match body::members(body, route.body) {
         Ok(mut members) => {
-            check_body(route.body.unwrap_or_default(), &mut members, &mut checked);
+            check_body(route.body, &mut members, &mut checked);
             unknown.add_body(route, members.into_keys());
         }
-        Err(problem) if route.body.is_some() => checked.problems.push(problem),
+        Err(problem) if !route.body.is_empty() => checked.problems.push(problem),
         // A route without a body ignores any that it gets.
         Err(_) => {}
     }

@@ -15,8 +15,8 @@
 //! and errors.
 //!
 //! # Invariants
-//! * The tables of `compat` and `v1` list all routes with their fields and answers. The dispatcher, the validator,
-//!   `/openapi.json`, both documentation pages and the tests read them; no other place describes a route.
+//! * The tables of `compat` and `v1` list all routes with their fields. `/openapi.json` follows from that of `v1`, and a
+//!   test holds its stored part against that of `compat`.
 //! * Every request is answered: its head, its body and the node each have a time limit ([`RestOptions`]). A client that
 //!   stops reading is disconnected.
 //! * Every answer except the console, the documentation and the metrics is JSON, and every error has `detail`. Errors of the node
@@ -56,11 +56,11 @@ pub(super) mod docs;
 pub(super) mod encoding;
 pub(super) mod host;
 pub(super) mod io;
+pub(super) mod memory;
 pub(super) mod node;
 pub(super) mod origin;
 pub(super) mod problem;
 pub(super) mod reply;
-pub(super) mod room;
 pub(super) mod service;
 pub(super) mod socket;
 pub(crate) mod unknown;

@@ -3,7 +3,7 @@
 use hyper::StatusCode;
 use hyper::http::request::Parts;
 use hyper::http::uri::Scheme;
-use serde::Serialize;
+use serde_json::{Value, json};
 use trine_protocol::cluster::{GroupStatus, NodeAddresses, NodeStatus, Role};
 use trine_protocol::placement::{NAMESPACE_DEFAULT, Ring};
 use trine_protocol::{Error, ErrorCode};
@@ -13,66 +13,6 @@ use super::reply::{Failure, Reply};
 /// The content type of the Prometheus text format.
 const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-#[derive(Serialize)]
-struct DescriptionBody<'a> {
-    node_id: &'a str,
-    status: &'static str,
-    state: &'static str,
-    current_term: u64,
-    voted_for: Option<&'a str>,
-    current_leader: Option<String>,
-    log_length: u64,
-    group: u32,
-    version: &'a str,
-    cluster_id: String,
-    uptime_ms: u64,
-    nodes: Vec<NodeBody<'a>>,
-    groups: Vec<GroupBody<'a>>,
-}
-
-#[derive(Serialize)]
-struct NodeBody<'a> {
-    node: &'a str,
-    client: &'a str,
-    http: String,
-}
-
-#[derive(Serialize)]
-struct GroupBody<'a> {
-    group: u32,
-    state: &'static str,
-    current_term: u64,
-    voted_for: Option<&'a str>,
-    leader: Option<&'a str>,
-    last_index: u64,
-    commit_index: u64,
-    applied_index: u64,
-    bus_lease: bool,
-    ready: bool,
-    why_not_ready: &'a str,
-}
-
-#[derive(Serialize)]
-struct HealthBody<'a> {
-    status: &'static str,
-    node: &'a str,
-}
-
-#[derive(Serialize)]
-struct ReadyBody<'a> {
-    status: &'static str,
-    node: &'a str,
-    #[serde(skip_serializing_if = "str::is_empty")]
-    detail: &'a str,
-}
-
-#[derive(Serialize)]
-struct NotReadyBody<'a> {
-    status: &'static str,
-    node: &'a str,
-    detail: &'a str,
-}
-
 /// `GET /`.
 pub(crate) fn describe(status: &NodeStatus, scheme: &str) -> Result<Reply, Failure> {
     let group = Ring::new(status.groups.len() as u32)
@@ -81,45 +21,40 @@ pub(crate) fn describe(status: &NodeStatus, scheme: &str) -> Result<Reply, Failu
     let Some(replica) = status.groups.iter().find(|candidate| candidate.group == group) else {
         return Err(Error::new(ErrorCode::NotReady, format!("group {group} has not started yet")).into());
     };
-    let body = DescriptionBody {
-        node_id: &status.node,
-        status: "running",
-        state: state(replica.role),
-        current_term: replica.term,
-        voted_for: replica.voted_for.as_deref(),
-        current_leader: replica.leader.as_deref().and_then(|leader| http_address(status, leader, scheme)),
-        log_length: replica.last_index,
-        group,
-        version: &status.version,
-        cluster_id: format!("{:016x}", status.cluster_id),
-        uptime_ms: status.uptime_ms,
-        nodes: status.nodes.iter().map(|node| node_body(node, scheme)).collect(),
-        groups: status.groups.iter().map(group_body).collect(),
-    };
+    let addresses =
+        |node: &NodeAddresses| json!({ "node": node.node, "client": node.client, "http": url(scheme, &node.http) });
+    let body = json!({
+        "node_id": status.node,
+        "status": "running",
+        "state": state(replica.role),
+        "current_term": replica.term,
+        "voted_for": replica.voted_for,
+        "current_leader": replica.leader.as_deref().and_then(|leader| http_address(status, leader, scheme)),
+        "log_length": replica.last_index,
+        "group": group,
+        "version": status.version,
+        "cluster_id": format!("{:016x}", status.cluster_id),
+        "uptime_ms": status.uptime_ms,
+        "nodes": status.nodes.iter().map(addresses).collect::<Value>(),
+        "groups": status.groups.iter().map(group_body).collect::<Value>(),
+    });
     Ok(Reply::ok(&body).no_store())
 }
 
-fn node_body<'a>(node: &'a NodeAddresses, scheme: &str) -> NodeBody<'a> {
-    NodeBody { node: &node.node, client: &node.client, http: url(scheme, &node.http) }
-}
-
-fn group_body(group: &GroupStatus) -> GroupBody<'_> {
-    GroupBody {
-        group: group.group,
-        state: match group.role {
-            Role::Outside => "OUTSIDE",
-            role => state(role),
-        },
-        current_term: group.term,
-        voted_for: group.voted_for.as_deref(),
-        leader: group.leader.as_deref(),
-        last_index: group.last_index,
-        commit_index: group.commit_index,
-        applied_index: group.applied_index,
-        bus_lease: group.bus_lease,
-        ready: group.ready,
-        why_not_ready: &group.why_not_ready,
-    }
+fn group_body(group: &GroupStatus) -> Value {
+    json!({
+        "group": group.group,
+        "state": if group.role == Role::Outside { "OUTSIDE" } else { state(group.role) },
+        "current_term": group.term,
+        "voted_for": group.voted_for,
+        "leader": group.leader,
+        "last_index": group.last_index,
+        "commit_index": group.commit_index,
+        "applied_index": group.applied_index,
+        "bus_lease": group.bus_lease,
+        "ready": group.ready,
+        "why_not_ready": group.why_not_ready,
+    })
 }
 
 /// The three states of the contract. A node without a replica of the group counts as a follower.
@@ -147,19 +82,19 @@ fn url(scheme: &str, advertised: &str) -> String {
 
 /// `GET /healthz`.
 pub(crate) fn healthz(node: &str) -> Reply {
-    Reply::ok(&HealthBody { status: "ok", node }).no_store()
+    Reply::ok(&json!({ "status": "ok", "node": node })).no_store()
 }
 
-/// `GET /readyz`. A node stays ready while room is short: those who make room must reach it.
+/// `GET /readyz`. A node stays ready while free space is short: those who free some must reach it.
 pub(crate) fn readyz(status: &NodeStatus, readiness: Result<(), String>) -> Reply {
     let node = status.node.as_str();
     match readiness {
-        Ok(()) => {
-            let full = status.groups.iter().map(|group| group.full.as_str()).find(|full| !full.is_empty());
-            Reply::ok(&ReadyBody { status: "ready", node, detail: full.unwrap_or_default() })
-        }
+        Ok(()) => match status.groups.iter().find(|group| !group.full.is_empty()) {
+            Some(group) => Reply::ok(&json!({ "status": "ready", "node": node, "detail": group.full })),
+            None => Reply::ok(&json!({ "status": "ready", "node": node })),
+        },
         Err(why) => {
-            let body = NotReadyBody { status: "not_ready", node, detail: &why };
+            let body = json!({ "status": "not_ready", "node": node, "detail": why });
             Reply::json(StatusCode::SERVICE_UNAVAILABLE, &body).retry_after_seconds(1)
         }
     }

@@ -12,9 +12,9 @@ use trine_protocol::error::Outcome;
 use trine_protocol::{Error, ErrorCode};
 
 use super::host::ForeignHost;
+use super::memory::Memory;
 use super::origin::ForeignPage;
 use super::problem::Problem;
-use super::room::Room;
 use super::unknown::Unknown;
 use crate::api::v1;
 
@@ -35,14 +35,15 @@ pub(crate) struct Reply {
 }
 
 /// The effect of the request, which matters if its answer cannot be sent.
-#[derive(Debug)]
-enum Effect {
+#[derive(Debug, Default)]
+pub(crate) enum Effect {
+    #[default]
     None,
     /// None, and the body lives as long as the process.
     Shared,
-    /// Only this, which can be given back.
-    Won(Option<Box<Won>>),
-    /// One that stays, and perhaps winnings too.
+    /// At most these deliveries or grants, which can be given back.
+    Undoable(Option<Box<Won>>),
+    /// One that stays, and perhaps such deliveries too.
     Lasting(Option<Box<Won>>),
 }
 
@@ -130,25 +131,24 @@ impl Reply {
         }
     }
 
-    /// Notes that the request has done nothing but win this for its client.
+    /// Notes that the request has done nothing but get this for its client, so it goes back if the answer is not sent.
     #[must_use]
-    pub(crate) fn winning(self, won: Option<Won>) -> Self {
-        Self { effect: Effect::Won(won.map(Box::new)), ..self }
+    pub(crate) fn undo_if_unsent(self, won: Option<Won>) -> Self {
+        self.with_effect(Effect::Undoable(won.map(Box::new)))
     }
 
-    /// Notes that the request has changed something for good, beside what it has won.
     #[must_use]
-    pub(crate) fn lasting(mut self) -> Self {
-        Self { effect: Effect::Lasting(self.take_won().map(Box::new)), ..self }
+    pub(crate) fn with_effect(self, effect: Effect) -> Self {
+        Self { effect, ..self }
     }
 
     /// Takes out what the answer brings to its client.
     pub(crate) fn take_won(&mut self) -> Option<Won> {
-        let (Effect::Won(won) | Effect::Lasting(won)) = &mut self.effect else { return None };
+        let (Effect::Undoable(won) | Effect::Lasting(won)) = &mut self.effect else { return None };
         won.take().map(|won| *won)
     }
 
-    /// Notes whether the request has changed something, unless [`Reply::winning`] has said what.
+    /// Notes whether the request has changed something, unless the answer has its effect already.
     #[must_use]
     pub(crate) fn changing(self, changes: bool) -> Self {
         if changes && matches!(self.effect, Effect::None) {
@@ -161,14 +161,14 @@ impl Reply {
     /// The same, which takes memory until the client has read it.
     ///
     /// # Errors
-    /// Those of [`Room::keep`], or `OutcomeUnknown` if the request has changed something for good.
-    pub(crate) fn within(self, room: Room) -> Result<Self, Error> {
+    /// Those of [`Memory::keep`], or `OutcomeUnknown` if the request has changed something for good.
+    pub(crate) fn within(self, memory: Memory) -> Result<Self, Error> {
         if matches!(self.effect, Effect::Shared) {
             return Ok(self);
         }
-        match (room.keep(self.body, matches!(self.effect, Effect::Won(_))), self.effect) {
+        match (memory.keep(self.body, matches!(self.effect, Effect::Undoable(_))), self.effect) {
             (Ok(body), effect) => Ok(Self { body, effect, ..self }),
-            (Err(error), Effect::None | Effect::Shared | Effect::Won(_)) => Err(error),
+            (Err(error), Effect::None | Effect::Shared | Effect::Undoable(_)) => Err(error),
             (Err(_), Effect::Lasting(_)) => {
                 let what = "the request was executed, but there is no memory for its answer";
                 Err(Error::new(ErrorCode::OutcomeUnknown, what))
@@ -260,22 +260,12 @@ impl From<Error> for Failure {
 }
 
 impl Failure {
-    /// Says which item of a list in the request has failed.
-    pub(crate) fn in_item(self, list: &str, place: &str) -> Self {
-        let at = format!("/{list}/{place}");
-        match self {
-            Self::TooLarge { bytes_max } => Self::ItemTooLarge { at, bytes_max },
-            Self::Node(error) => Self::Node(Error { message: format!("{at}: {}", error.message), ..error }),
-            other => other,
-        }
-    }
-
     pub(crate) fn into_reply(self) -> Reply {
         match self {
             Self::Invalid(problems) => {
                 Reply::json(StatusCode::UNPROCESSABLE_ENTITY, &InvalidBody { detail: &problems })
             }
-            Self::Faults(faults) => v1::error::invalid(&faults),
+            Self::Faults(faults) => v1::error::invalid(faults),
             Self::Node(error) => node_error(&error),
             Self::NotFound => plain(StatusCode::NOT_FOUND, "Not Found"),
             Self::NoSuchKey { key } => plain(StatusCode::NOT_FOUND, &format!("no key '{key}'")),
@@ -313,13 +303,17 @@ fn node_error(error: &Error) -> Reply {
     let reply = Reply::json(
         status,
         &ErrorBody {
-            detail: if error.message.is_empty() { error.code.meaning() } else { &error.message },
+            detail: detail_of(error),
             code: Some(error.code.name()),
             outcome: Some(outcome_of(error.code)),
             hint: Some(error.hint.as_str()).filter(|hint| !hint.is_empty()),
         },
     );
     reply.advising(error)
+}
+
+pub(crate) fn detail_of(error: &Error) -> &str {
+    if error.message.is_empty() { error.code.meaning() } else { &error.message }
 }
 
 pub(crate) const fn outcome_of(code: ErrorCode) -> &'static str {

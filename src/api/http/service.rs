@@ -8,15 +8,14 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use trine_core::node::Roster;
-use trine_protocol::operations::{Call, mismatch};
+use trine_protocol::operations::Call;
 use trine_protocol::{Error, ErrorCode, Request, Response};
 
 use crate::clock;
 use crate::gateway::{CallOptions, Credentials, Gateway};
 
 use super::RestOptions;
-use super::reply::Failure;
-use super::room::Room;
+use super::memory::Memory;
 
 /// How long past the deadline the service waits for the node to report `DeadlineExceeded` itself.
 const DEADLINE_GRACE_MS: u64 = 500;
@@ -53,8 +52,8 @@ impl<G: Gateway> RestService<G> {
     ///
     /// # Errors
     /// `Unauthenticated`.
-    pub(crate) fn admit(&self, shown: &Credentials<'_>) -> Result<Option<Self>, Error> {
-        let admitted = self.gateway.admit(shown)?;
+    pub(crate) fn admit(&self, credentials: &Credentials<'_>) -> Result<Option<Self>, Error> {
+        let admitted = self.gateway.admit(credentials)?;
         Ok(admitted.map(|gateway| Self { gateway, common: Arc::clone(&self.common) }))
     }
 
@@ -89,12 +88,12 @@ impl<G: Gateway> RestService<G> {
     }
 
     /// A share of the memory for requests and answers, without any bytes yet.
-    pub(crate) fn share(&self) -> Room {
+    pub(crate) fn memory(&self) -> Memory {
         let mut share = self.options().memory.share();
         if let Some(own) = self.gateway.memory() {
             share.belongs_to(own);
         }
-        Room(share)
+        Memory(share)
     }
 
     /// Sends a request to the node, and waits a little longer than the deadline that the node has.
@@ -183,8 +182,4 @@ impl<G: Gateway> Call for RestService<G> {
     fn call_all(&self, requests: Vec<Request>) -> BoxFuture<'_, Vec<Result<Response, Error>>> {
         Box::pin(self.call_in_rounds(requests))
     }
-}
-
-pub(crate) fn unexpected(response: &Response) -> Failure {
-    mismatch(response).into()
 }

@@ -21,8 +21,8 @@ use crate::tls::{Door, Port, Tls};
 
 use super::{RestOptions, serve};
 use crate::api::compat::field::Presence;
-use crate::api::compat::route::{Operation, Route};
-use crate::api::compat::table;
+use crate::api::compat::openapi;
+use crate::api::compat::table::{Operation, ROUTES, Route};
 use crate::api::v1;
 
 /// A node that has nothing.
@@ -96,7 +96,10 @@ async fn ask_route(address: SocketAddr, route: &Route, headers: &str) -> Answer 
     let needed = route.query.iter().filter(|field| field.presence == Presence::Required);
     let query: Vec<String> = needed.map(|field| format!("{}=x", field.name)).collect();
     let target = format!("{}?{}", route.path, query.join("&"));
-    ask(address, route.verb.upper(), &target, headers, route.body_example).await
+    let example =
+        openapi::stored()["paths"][route.path]["post"]["requestBody"]["content"]["application/json"]["example"].take();
+    let body = if example.is_null() { String::new() } else { example.to_string() };
+    ask(address, route.verb, &target, headers, &body).await
 }
 
 #[tokio::test]
@@ -106,7 +109,7 @@ async fn each_route_needs_a_grant_unless_it_says_nothing_that_is_stored() {
         "[identity.all]\ntokens = [\"{token}\"]\nmay = [\"queue:* *\", \"lock:* *\", \"cache:* *\", \"node:metrics\"]\n"
     );
     let (address, shutdown) = start(&file).await;
-    for route in table::all() {
+    for route in ROUTES {
         let free = matches!(
             route.operation,
             Operation::Describe
@@ -162,7 +165,7 @@ async fn a_request_under_a_foreign_name_is_told_the_option() {
 async fn an_address_for_health_has_no_other_route() {
     let options = RestOptions::default().for_health();
     let (address, shutdown) = start_with("[identity.anyone]\nmay = [\"node:metrics\"]\n", options).await;
-    for route in table::all() {
+    for route in ROUTES {
         let is_there = ask_route(address, route, "").await.status != 404;
         assert_eq!(is_there, ["/healthz", "/readyz", "/metrics"].contains(&route.path), "{}", route.path);
     }

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Serialize;
 
 use crate::api::compat::field::Field;
-use crate::api::compat::route::Route;
+use crate::api::compat::table::Route;
 pub(crate) use crate::text::missing::nearest_of;
 
 /// The most names that an answer lists.
@@ -42,7 +42,7 @@ impl Unknown {
     /// Adds the members of a body that the route does not know. One that belongs in the query is shown with a `?`.
     pub(crate) fn add_body(&mut self, route: &Route, names: impl Iterator<Item = String>) {
         self.add(names, |name| {
-            let in_body = nearest(name, route.body.unwrap_or_default()).map(str::to_owned);
+            let in_body = nearest(name, route.body).map(str::to_owned);
             in_body.or_else(|| nearest(name, route.query).map(|known| format!("?{known}")))
         });
     }

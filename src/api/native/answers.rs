@@ -1,4 +1,4 @@
-//! Answers on their way to a client: those that wait for room in the write buffer, and the winnings of buffered ones.
+//! Answers on their way to a client: those that wait for free space in the write buffer, and the winnings of buffered ones.
 
 use std::collections::VecDeque;
 
@@ -8,7 +8,7 @@ use trine_protocol::frame::Frame;
 /// The answers of one connection.
 #[derive(Debug, Default)]
 pub(super) struct Answers {
-    /// The answers that wait for room, oldest first, with their winnings.
+    /// The answers that wait for free space, oldest first, with their winnings.
     waiting: VecDeque<(Frame, Option<Won>)>,
     waiting_bytes: usize,
     /// The winnings of the answers in the write buffer, each with the stream offset at which its answer ends.
@@ -18,12 +18,12 @@ pub(super) struct Answers {
 }
 
 impl Answers {
-    /// Bytes of the answers that wait for room.
+    /// Bytes of the answers that wait for free space.
     pub(super) fn waiting_bytes(&self) -> usize {
         self.waiting_bytes
     }
 
-    /// Keeps an answer until there is room.
+    /// Keeps an answer until there is free space.
     pub(super) fn wait(&mut self, frame: Frame, won: Option<Won>) {
         self.waiting_bytes += frame.wire_bytes();
         self.waiting.push_back((frame, won));

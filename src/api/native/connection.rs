@@ -134,9 +134,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         self.share.resize(charged(bytes))
     }
 
-    /// The error for one request or answer of this size that has found no room: a final one if it never will.
-    pub(super) fn refusal(&self, bytes: usize, no_room: Error) -> Error {
-        self.share.check_fits(charged(bytes)).err().unwrap_or(no_room)
+    /// The error for one request or answer of this size that has found no memory: a final one if it never will.
+    pub(super) fn refusal(&self, bytes: usize, no_memory: Error) -> Error {
+        self.share.check_fits(charged(bytes)).err().unwrap_or(no_memory)
     }
 
     /// Discards the frame that is arriving, and frees its memory. Returns its id, its command and its length, or None if

@@ -276,7 +276,7 @@ impl<G: Gateway> Subscriptions<G> {
         self.stalled.iter().map(Polled::bytes).sum()
     }
 
-    /// Returns deliveries for which there is no room, and tries again later.
+    /// Returns deliveries for which there is no memory, and tries again later.
     pub(super) fn postpone(&mut self, polled: Polled, error: Error) {
         let Polled { subscription, queue, .. } = &polled;
         let again = Polled { subscription: *subscription, queue: queue.clone(), result: Err(error) };

@@ -76,7 +76,7 @@ fn rows(queue: &str) -> impl Iterator<Item = Row> + use<> {
 
 fn row(queue: &str, name: &str) -> Result<Row, Fault> {
     rows(queue).find(|row| row.0 == name).ok_or_else(|| {
-        let names = Vec::from_iter(rows(queue).map(|row| row.0)).join(", ");
+        let names = rows(queue).map(|row| row.0).collect::<Vec<_>>().join(", ");
         Kind::AttributeName.of(format!("{name:.80} is no setting of queue '{queue}': it has {names}"))
     })
 }
@@ -140,7 +140,8 @@ pub(super) fn show(cx: &Context<'_>, queue: &Queue, names: &[&str]) -> Result<Va
     }
     let Queue { line, profile, .. } = queue;
     let numbers = [line.ready, line.in_flight, line.delayed, profile.created_ms / 1_000, profile.changed_ms / 1_000];
-    let figures = FIGURES.into_iter().zip([cx.arn(queue.name())].into_iter().chain(numbers.map(|it| it.to_string())));
+    let figures =
+        FIGURES.into_iter().zip([cx.arn(queue.name())].into_iter().chain(numbers.map(|number| number.to_string())));
     let settings = rows(queue.name()).filter_map(|(name, ..)| Some((name, setting(cx, queue, name)?)));
     Ok(figures.chain(settings).filter(|(name, _)| names.contains(&"All") || names.contains(name)).collect())
 }
@@ -178,7 +179,7 @@ pub(super) fn read(queue: &str, texts: &BTreeMap<&str, String>) -> Result<Given,
 pub(super) async fn settings(cx: &Context<'_>, queue: &Queue, given: &Given) -> Result<Vec<Setting>, Fault> {
     let gives = |name, word: &str| given.get(name).is_some_and(|value| value == word);
     let will_be =
-        |name, word: &str| given.get(name).cloned().or_else(|| value(queue, name)).is_some_and(|it| it == word);
+        |name, word: &str| given.get(name).cloned().or_else(|| value(queue, name)).is_some_and(|given| given == word);
     Kind::AttributeValue.unless(!gives("FifoQueue", "false"), "FifoQueue cannot change: create another queue")?;
     let fits = will_be("DeduplicationScope", "messageGroup") || !will_be("FifoThroughputLimit", "perMessageGroupId");
     Kind::AttributeValue.unless(fits, "FifoThroughputLimit perMessageGroupId needs DeduplicationScope messageGroup")?;
@@ -221,7 +222,10 @@ fn redrive_of(text: &str) -> Result<Option<(String, u32)>, Fault> {
         let count = Input(&policy).number("maxReceiveCount", 1..=1_000)?;
         Ok((arn.to_owned(), count.ok_or_else(|| input::missing("maxReceiveCount"))?))
     };
-    (!text.is_empty()).then(read).transpose().map_err(|it| Kind::InvalidValue.of(format!("{REDRIVE}: {}", it.message)))
+    (!text.is_empty())
+        .then(read)
+        .transpose()
+        .map_err(|fault| Kind::InvalidValue.of(format!("{REDRIVE}: {}", fault.message)))
 }
 
 /// Whether a redrive allow policy takes the dead messages of this queue.

@@ -59,8 +59,8 @@ impl<'a> Context<'a> {
     /// Whether a grant allows this. Unlike [`Self::permitted`], it records no refusal.
     pub(super) fn may(&self, action: Action, queue: &str) -> bool {
         self.rights.granted.as_ref().is_none_or(|granted| {
-            let mut granted = granted.iter().filter(|it| it.action == action);
-            granted.any(|it| it.name == queue || (it.is_prefix && queue.starts_with(&it.name)))
+            let mut granted = granted.iter().filter(|grant| grant.action == action);
+            granted.any(|grant| grant.name == queue || (grant.is_prefix && queue.starts_with(&grant.name)))
         })
     }
 

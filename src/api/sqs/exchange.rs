@@ -44,20 +44,21 @@ pub(super) fn header<'a>(head: &'a Parts, name: &str) -> Option<&'a str> {
 pub(crate) async fn answer<G: Gateway>(
     service: &RestService<G>,
     endpoint: &Endpoint,
-    (came, watch): (&Arrival<G>, &Watch),
+    arrival: &Arrival<G>,
+    disconnect: &Watch,
     head: &Parts,
     incoming: Incoming,
 ) -> (Reply, bool) {
     let mut exchange = Exchange::new(service.node(), head, &incoming);
-    let result = exchange.run(service, endpoint, (came, watch), incoming).await;
-    (exchange.reply(result).await, exchange.is_whole)
+    let result = exchange.serve(service, endpoint, arrival, disconnect, incoming).await;
+    (exchange.reply(result).await, exchange.body_was_read)
 }
 
 /// Answers the request of a connection that is not let in.
 pub(crate) async fn refuse<G: Gateway>(service: &RestService<G>, request: Request<Incoming>, error: Error) -> Reply {
     let (head, incoming) = request.into_parts();
     let mut exchange = Exchange::new(service.node(), &head, &incoming);
-    if let Ok(body) = body::receive(&head, incoming, FREE_BYTES, service.options(), &mut service.share()).await {
+    if let Ok(body) = body::receive(&head, incoming, FREE_BYTES, service.options(), &mut service.memory()).await {
         drop(exchange.parse(&body));
     }
     exchange.reply(Err(error.into())).await
@@ -69,7 +70,7 @@ struct Exchange<'a> {
     output: Output,
     /// Empty until it is known.
     action: String,
-    is_whole: bool,
+    body_was_read: bool,
 }
 
 impl<'a> Exchange<'a> {
@@ -79,8 +80,11 @@ impl<'a> Exchange<'a> {
             head,
             signature: Signature::read(head),
             output: Output { is_json: target.is_some(), request_id: message::uuid(clock::mono_us(), node) },
-            action: target.map(|it| it.strip_prefix("AmazonSQS.").unwrap_or(it)).unwrap_or_default().to_owned(),
-            is_whole: incoming.is_end_stream(),
+            action: target
+                .map(|target| target.strip_prefix("AmazonSQS.").unwrap_or(target))
+                .unwrap_or_default()
+                .to_owned(),
+            body_was_read: incoming.is_end_stream(),
         }
     }
 
@@ -94,60 +98,72 @@ impl<'a> Exchange<'a> {
         }
     }
 
-    async fn run<G: Gateway>(
+    async fn serve<G: Gateway>(
         &mut self,
         service: &RestService<G>,
         endpoint: &Endpoint,
-        (came, watch): (&Arrival<G>, &Watch),
+        arrival: &Arrival<G>,
+        disconnect: &Watch,
         incoming: Incoming,
     ) -> Result<Reply, Fault> {
         let head = self.head;
-        dispatch::check_arrival(service.options(), came, head)?;
+        dispatch::check_arrival(service.options(), arrival, head)?;
         origin::check(&head.headers, &service.options().origins).map_err(Failure::from)?;
         Kind::InvalidAction.unless(matches!(head.method, Method::GET | Method::POST), "SQS takes POST and GET")?;
-        let mut room = service.share();
-        let memory = service.gateway().memory_for(&self.shown(came, &|_| Ok(())));
-        match &memory {
-            Ok(own) => own.iter().for_each(|own| room.0.belongs_to((**own).as_ref().clone())),
+        let mut memory = service.memory();
+        let quota = service.gateway().memory_for(&self.credentials(arrival, &|_| Ok(())));
+        match &quota {
+            Ok(own) => own.iter().for_each(|own| memory.0.belongs_to((**own).as_ref().clone())),
             Err(error) => {
                 metrics::node().refuse(Refused::Unauthenticated);
                 // This discards the body. A client that is still sending would miss the answer.
-                drop(body::receive(head, incoming, 0, service.options(), &mut room).await);
+                drop(body::receive(head, incoming, 0, service.options(), &mut memory).await);
                 return Err(self.signature.take().and_then(Result::err).unwrap_or_else(|| error.clone().into()));
             }
         }
-        let body = body::receive(head, incoming, BODY_BYTES_MAX, service.options(), &mut room).await?;
-        self.is_whole = true;
+        let body = body::receive(head, incoming, BODY_BYTES_MAX, service.options(), &mut memory).await?;
+        self.body_was_read = true;
         // The action decides how a limit is answered, and the Query protocol has it in the body.
         let parameters = self.parse(&body);
-        let admitted = self.admit(service, came, &body)?;
+        let admitted = self.admit(service, arrival, &body)?;
         let service = admitted.as_ref().unwrap_or(service);
         drop(body);
         let reply = self.perform(service, endpoint, Input(&parameters?)).await?;
-        Ok(dispatch::hand_over(service, watch, reply, room).await?)
+        Ok(dispatch::hand_over(service, disconnect, reply, memory).await?)
+    }
+
+    /// The signature, if the request has one that can be read.
+    fn signature(&self) -> Option<&Signature> {
+        self.signature.as_ref()?.as_ref().ok()
     }
 
     /// A signature that cannot be read counts as one of an unknown key.
-    fn shown<'s, G>(&'s self, came: &'s Arrival<G>, check: &'s dyn Fn(&str) -> Result<(), String>) -> Credentials<'s> {
+    fn credentials<'s, G>(
+        &'s self,
+        arrival: &'s Arrival<G>,
+        check: &'s dyn Fn(&str) -> Result<(), String>,
+    ) -> Credentials<'s> {
         let signed =
             self.signature.as_ref().map(|read| Signed { key: read.as_ref().map_or("", Signature::key), check });
-        Credentials { proof: &came.proof, name: None, secret: None, is_asked: false, signed }
+        Credentials { proof: &arrival.proof, name: None, secret: None, is_asked: false, signed }
     }
 
     fn admit<G: Gateway>(
         &self,
         service: &RestService<G>,
-        came: &Arrival<G>,
+        arrival: &Arrival<G>,
         body: &[u8],
     ) -> Result<Option<RestService<G>>, Fault> {
         let check = |secret: &str| {
-            let signature = self.signature.iter().flatten().next().ok_or("the signature cannot be read")?;
+            let signature = self.signature().ok_or("the signature cannot be read")?;
             signature.check(self.head, body, secret, clock::wall_seconds())
         };
-        dispatch::admit_as(service, came, &self.shown(came, &check)).map_err(|failure| match failure.into() {
-            // The key was known before the body came.
-            Fault { kind: Kind::UnknownKey, message } => Kind::Signature.of(message),
-            fault => fault,
+        dispatch::admit_as(service, arrival, &self.credentials(arrival, &check)).map_err(|failure| {
+            match failure.into() {
+                // The key was known before the body came.
+                Fault { kind: Kind::UnknownKey, message } => Kind::Signature.of(message),
+                fault => fault,
+            }
         })
     }
 
@@ -187,23 +203,15 @@ impl<'a> Exchange<'a> {
             seeds,
             groups,
             base: self.base(endpoint),
-            region: self
-                .signature
-                .iter()
-                .flatten()
-                .map(Signature::region)
-                .find(|it| is_word(it))
-                .unwrap_or(REGION_DEFAULT),
+            region: self.signature().map(Signature::region).filter(|region| is_word(region)).unwrap_or(REGION_DEFAULT),
             path: self.head.uri.path(),
             trace: header(self.head, "x-amzn-trace-id"),
             until_us: clock::mono_us() + service.options().deadline_ms * 1_000,
             won: Mutex::default(),
         };
         let result = perform(&cx, &self.action, input).await?;
-        Ok(self
-            .output
-            .result(&self.action, result)
-            .winning(cx.won.into_inner().unwrap_or_else(PoisonError::into_inner)))
+        let deliveries = cx.won.into_inner().unwrap_or_else(PoisonError::into_inner);
+        Ok(self.output.result(&self.action, result).undo_if_unsent(deliveries))
     }
 
     /// The address that the client has named, to which it sends its next requests too.

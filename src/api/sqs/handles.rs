@@ -29,7 +29,8 @@ fn receipt_of(cx: &Context<'_>, queue: &str, input: Input<'_>) -> Result<Receipt
         let (id, rest) = bytes.split_first_chunk()?;
         Some(Receipt { id: u64::from_be_bytes(*id), token: u64::from_be_bytes(*rest.first_chunk()?) })
     };
-    let receipt = URL_SAFE_NO_PAD.decode(handle).ok().and_then(read).filter(|it| handle_of(cx, queue, *it) == handle);
+    let receipt =
+        URL_SAFE_NO_PAD.decode(handle).ok().and_then(read).filter(|receipt| handle_of(cx, queue, *receipt) == handle);
     receipt.ok_or_else(|| Kind::Handle.of(format!("'{handle:.80}' is no ReceiptHandle from a receive at '{queue}'")))
 }
 
@@ -45,8 +46,9 @@ pub(super) async fn delete_many(cx: &Context<'_>, input: Input<'_>) -> Result<Va
 
 /// A handle of a message that is gone succeeds. So does an old one, which deletes nothing; only FIFO queues refuse that.
 async fn delete_all(cx: &Context<'_>, queue: &str, entries: &[Input<'_>]) -> Result<Results, Fault> {
-    let checked = Vec::from_iter(entries.iter().map(|entry| receipt_of(cx, queue, *entry)));
-    let (receipts, in_time) = (Vec::from_iter(checked.iter().flatten().copied()), is_fifo(queue));
+    let checked: Vec<_> = entries.iter().map(|entry| receipt_of(cx, queue, *entry)).collect();
+    let receipts: Vec<_> = checked.iter().flatten().copied().collect();
+    let in_time = is_fifo(queue);
     let results = match receipts.len() {
         0 => Vec::new(),
         count => {
@@ -74,18 +76,19 @@ pub(super) async fn change_many(cx: &Context<'_>, input: Input<'_>) -> Result<Va
 }
 
 async fn change_all(cx: &Context<'_>, queue: &str, entries: &[Input<'_>]) -> Result<Results, Fault> {
-    let checked = Vec::from_iter(entries.iter().map(|entry| {
+    let read = |entry: &Input<'_>| {
         let receipt = receipt_of(cx, queue, *entry)?;
         let seconds = entry.number("VisibilityTimeout", 0..=VISIBILITY_SECONDS_MAX)?;
         Ok(NewTimeout { receipt, visibility_ms: seconds.ok_or_else(|| missing("VisibilityTimeout"))? * 1_000 })
-    }));
-    let timeouts = Vec::from_iter(checked.iter().flatten().copied());
+    };
+    let checked: Vec<_> = entries.iter().map(read).collect();
+    let timeouts: Vec<_> = checked.iter().flatten().copied().collect();
     let mut results = match timeouts.len() {
         0 => Vec::new(),
-        count => cx.ask(Retime { queue: queue.into(), timeouts }).await?.results(count),
+        count => cx.ask(Retime { queue: queue.into(), timeouts: timeouts.clone() }).await?.results(count),
     };
     // In a standard queue, an old handle changes the newest delivery of its message.
-    for (result, mut timeout) in results.iter_mut().zip(Vec::from_iter(checked.iter().flatten().copied())) {
+    for (result, mut timeout) in results.iter_mut().zip(timeouts) {
         if !is_fifo(queue) && result.as_ref().is_err_and(|error| error.code == ErrorCode::StaleReceipt) {
             let show =
                 ShowJob { queue: queue.into(), job: WhichJob::Id(timeout.receipt.id), wait_ms: 0, as_consumer: true };

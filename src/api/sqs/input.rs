@@ -72,7 +72,7 @@ pub(super) fn query(parts: [&[u8]; 2]) -> Result<Value, Fault> {
 }
 
 fn decode(text: &[u8]) -> Result<String, Fault> {
-    let spaced = Vec::from_iter(text.iter().map(|byte| if *byte == b'+' { b' ' } else { *byte }));
+    let spaced: Vec<_> = text.iter().map(|byte| if *byte == b'+' { b' ' } else { *byte }).collect();
     String::from_utf8(percent_decode(&spaced).collect()).map_err(|_| Kind::Contents.of("a parameter is not in UTF-8"))
 }
 
@@ -120,7 +120,7 @@ impl<'a> Input<'a> {
             Some(value) => {
                 let members = value.get("member").unwrap_or(value).as_object().into_iter().flatten();
                 let numbered = members.filter_map(|(number, item)| Some((number.parse::<u32>().ok()?, Input(item))));
-                let items = Vec::from_iter(BTreeMap::from_iter(numbered).into_values());
+                let items: Vec<_> = numbered.collect::<BTreeMap<_, _>>().into_values().collect();
                 // A single item needs no number.
                 if items.is_empty() { vec![Input(value)] } else { items }
             }

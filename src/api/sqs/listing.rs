@@ -26,7 +26,8 @@ struct Page {
 impl Page {
     fn read(input: Input<'_>) -> Result<Self, Fault> {
         let token = URL_SAFE_NO_PAD.decode(input.text("NextToken")?.unwrap_or_default()).ok();
-        let after = token.and_then(|bytes| String::from_utf8(bytes).ok()).filter(|it| it.is_empty() || is_name(it));
+        let after =
+            token.and_then(|bytes| String::from_utf8(bytes).ok()).filter(|name| name.is_empty() || is_name(name));
         let after = after.ok_or_else(|| Kind::InvalidValue.of("NextToken has to be that of an earlier answer"))?;
         Ok(Self { after, count: input.number("MaxResults", 1..=PAGE_MAX)? })
     }
@@ -45,7 +46,7 @@ impl Page {
 pub(super) async fn queues(cx: &Context<'_>, input: Input<'_>) -> Result<Value, Fault> {
     let (page, prefix) = (Page::read(input)?, input.text("QueueNamePrefix")?.unwrap_or_default());
     // A cursor leaves its own name out.
-    let mut before_prefix = String::from_iter(prefix.chars().take(80));
+    let mut before_prefix: String = prefix.chars().take(80).collect();
     before_prefix.pop();
     let mut names = BTreeSet::new();
     for group in 0..cx.groups {

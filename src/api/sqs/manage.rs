@@ -68,7 +68,8 @@ pub(super) async fn delete(cx: &Context<'_>, input: Input<'_>, keeps_declaration
 /// Every client asks this first, so any grant on the queue will do.
 pub(super) async fn url(cx: &Context<'_>, input: Input<'_>) -> Result<Value, Fault> {
     let name = input.required("QueueName")?;
-    let action = [Action::QueueSend, Action::QueueTake, Action::QueueManage].into_iter().find(|it| cx.may(*it, name));
+    let action =
+        [Action::QueueSend, Action::QueueTake, Action::QueueManage].into_iter().find(|action| cx.may(*action, name));
     cx.settings(cx.permitted(action.unwrap_or(Action::QueueLook), name)?).await?;
     Ok(object([("QueueUrl", cx.url(name).into())]))
 }
@@ -106,7 +107,11 @@ async fn set_once(cx: &Context<'_>, name: &str, given: &Given) -> Result<Value, 
 }
 
 fn tags_of(queue: &Queue) -> impl Iterator<Item = (&str, &str)> {
-    queue.profile.attributes.iter().filter_map(|it| Some((it.name.strip_prefix(TAG)?, it.value.as_str())))
+    queue
+        .profile
+        .attributes
+        .iter()
+        .filter_map(|attribute| Some((attribute.name.strip_prefix(TAG)?, attribute.value.as_str())))
 }
 
 fn read_tags<'a>(input: Input<'a>, parameter: &str) -> Result<Tags<'a>, Fault> {
@@ -121,7 +126,7 @@ fn read_tags<'a>(input: Input<'a>, parameter: &str) -> Result<Tags<'a>, Fault> {
 }
 
 fn tag_settings(queue: &Queue, tags: &Tags<'_>) -> Result<Vec<Setting>, Fault> {
-    let keys = BTreeSet::from_iter(tags_of(queue).map(|(key, _)| key).chain(tags.keys().copied()));
+    let keys: BTreeSet<_> = tags_of(queue).map(|(key, _)| key).chain(tags.keys().copied()).collect();
     Kind::InvalidValue.unless(keys.len() <= TAGS_MAX, &format!("a queue has at most {TAGS_MAX} tags"))?;
     Ok(tags.iter().map(|(key, value)| Setting::Attribute(Header::new(format!("{TAG}{key}"), *value))).collect())
 }

@@ -50,14 +50,16 @@ fn member_of(data_type: &str) -> &'static str {
 }
 
 fn is_attribute_name(name: &str) -> bool {
-    let is_reserved = |(first, _): (&str, &str)| ["aws", "amazon"].iter().any(|it| first.eq_ignore_ascii_case(it));
-    let is_word = |part: &str| !part.is_empty() && part.chars().all(|it| it.is_alphanumeric() || "-_".contains(it));
+    let is_reserved = |(first, _): (&str, &str)| ["aws", "amazon"].iter().any(|word| first.eq_ignore_ascii_case(word));
+    let is_word =
+        |part: &str| !part.is_empty() && part.chars().all(|letter| letter.is_alphanumeric() || "-_".contains(letter));
     name.chars().count() <= 256 && name.split('.').all(is_word) && !name.split_once('.').is_some_and(is_reserved)
 }
 
 /// Whether a text is a decimal number of up to 38 digits, from 10^-128 to 10^126.
 fn is_number(text: &str) -> bool {
-    let digits = String::from_iter(text.chars().take_while(|it| !"eE".contains(*it)).filter(char::is_ascii_digit));
+    let digits: String =
+        text.chars().take_while(|letter| !"eE".contains(*letter)).filter(char::is_ascii_digit).collect();
     let is_in_range = |number: f64| number == 0.0 || (1e-128..=1e126).contains(&number.abs());
     digits.trim_matches('0').len() <= 38 && text.parse().is_ok_and(is_in_range)
 }
@@ -78,7 +80,9 @@ impl<'a> Attribute<'a> {
             "String" if !text.chars().all(is_allowed) => return Err("a value with only the characters of XML 1.0"),
             "Number" if !is_number(text) => return Err("a decimal number of up to 38 digits"),
             "String" | "Number" => text.as_bytes().into(),
-            "Binary" => STANDARD.decode(text).ok().filter(|it| !it.is_empty()).ok_or("a BinaryValue in base64")?.into(),
+            "Binary" => {
+                STANDARD.decode(text).ok().filter(|bytes| !bytes.is_empty()).ok_or("a BinaryValue in base64")?.into()
+            }
             _ => return Err("the DataType String, Number or Binary, which a dot and a label may follow"),
         };
         Ok(Self { name, data_type, text, bytes })

@@ -54,7 +54,7 @@ pub(super) async fn cancel(cx: &Context<'_>, input: Input<'_>) -> Result<Value, 
     let handle = STANDARD.decode(input.required("TaskHandle")?).ok().and_then(|bytes| input::json(&bytes).ok());
     let handle = handle.ok_or_else(|| Kind::InvalidValue.of("TaskHandle has to be that of StartMessageMoveTask"))?;
     let queue = named(cx, Input(&handle), "sourceArn", Action::QueueManage).await?;
-    let task = queue.profile.running().filter(|it| handle["taskId"] == task_id(cx, queue.name(), it.task));
+    let task = queue.profile.running().filter(|task| handle["taskId"] == task_id(cx, queue.name(), task.task));
     let task = task.ok_or_else(|| Kind::NotFound.of("no task with this handle is running"))?.task;
     let cancelled = cx.ask(CancelMove { queue: queue.line.queue, task }).await?;
     Ok(object([("ApproximateNumberOfMessagesMoved", cancelled.moved.into())]))

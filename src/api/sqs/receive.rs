@@ -69,10 +69,13 @@ pub(super) async fn receive(cx: &Context<'_>, input: Input<'_>) -> Result<Value,
     }
     let dates_of = |id: u64| dates.iter().find(|dates| dates.id == id).copied().unwrap_or_default();
     // As on AWS, the groups that return follow those that are new.
-    let key = |delivery: &Delivery| delivery.attributes.as_ref().map(|it| it.key.clone()).filter(|key| !key.is_empty());
-    let returning = Vec::from_iter(deliveries.iter().filter(|delivery| delivery.deliveries > 1).filter_map(key));
+    let key = |delivery: &Delivery| Some(delivery.attributes.as_ref()?.key.clone()).filter(|key| !key.is_empty());
+    let returning: Vec<_> = deliveries.iter().filter(|delivery| delivery.deliveries > 1).filter_map(key).collect();
     deliveries.sort_by_cached_key(|delivery| key(delivery).is_some_and(|key| returning.contains(&key)));
-    Ok(object([("Messages", deliveries.iter().map(|it| asked.show(cx, it, dates_of(it.id))).collect())]))
+    Ok(object([(
+        "Messages",
+        deliveries.iter().map(|delivery| asked.show(cx, delivery, dates_of(delivery.id))).collect(),
+    )]))
 }
 
 /// The answer to a receive that has met a passing fault.
@@ -123,7 +126,8 @@ impl Asked<'_> {
     }
 
     fn show(&self, cx: &Context<'_>, delivery: &Delivery, dates: MessageDates) -> Value {
-        let mut attributes = Vec::from_iter(Attribute::of_headers(delivery.headers()).filter(|it| self.wants(it.name)));
+        let mut attributes: Vec<_> =
+            Attribute::of_headers(delivery.headers()).filter(|attribute| self.wants(attribute.name)).collect();
         let body = match std::str::from_utf8(&delivery.body) {
             Ok(text) if text.chars().all(is_allowed) => Cow::Borrowed(text),
             _ => {
@@ -158,8 +162,9 @@ impl Asked<'_> {
         let dedup_id = delivery.header(message::DEDUP_ID).filter(|_| source.is_none()).unwrap_or(id);
         let first_ms = number(Header::FIRST_DELIVERY_MS).unwrap_or(dates.first_delivery_ms).max(sent_ms);
         let count = number(Header::DELIVERIES).unwrap_or(0).saturating_add(delivery.deliveries.into());
-        let group = delivery.attributes.as_ref().map(|it| if is_fifo { it.key.as_str() } else { it.tenant.as_str() });
-        let group = delivery.header(message::GROUP).or(group).filter(|it| !it.is_empty()).or(is_fifo.then_some(id));
+        let group = delivery.attributes.as_ref().map(|own| if is_fifo { own.key.as_str() } else { &own.tenant });
+        let group =
+            delivery.header(message::GROUP).or(group).filter(|group| !group.is_empty()).or(is_fifo.then_some(id));
         let all: [(&str, Value); 9] = [
             ("SenderId", delivery.header(message::SENDER).unwrap_or(&cx.endpoint.account).into()),
             ("SentTimestamp", sent_ms.to_string().into()),
@@ -171,6 +176,9 @@ impl Asked<'_> {
             ("AWSTraceHeader", delivery.header(message::TRACE).into()),
             ("DeadLetterQueueSourceArn", source.map(|queue| cx.arn(queue)).into()),
         ];
-        object(all.into_iter().filter(|(name, _)| self.system_names.iter().any(|it| it == name || *it == "All")))
+        object(
+            all.into_iter()
+                .filter(|(name, _)| self.system_names.iter().any(|wanted| wanted == name || *wanted == "All")),
+        )
     }
 }

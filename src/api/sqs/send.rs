@@ -48,7 +48,7 @@ impl<'a> Outgoing<'a> {
             return Err(Kind::InvalidValue.of(format!("a message has at most {MESSAGE_ATTRIBUTES_MAX} attributes")));
         }
         let system = Attribute::read(input, "MessageSystemAttributes", "MessageSystemAttribute")?;
-        if system.iter().any(|it| it.name != "AWSTraceHeader" || it.text.len() > TRACE_BYTES_MAX) {
+        if system.iter().any(|attribute| attribute.name != "AWSTraceHeader" || attribute.text.len() > TRACE_BYTES_MAX) {
             let why = format!("the only system attribute is AWSTraceHeader, of up to {TRACE_BYTES_MAX} bytes");
             return Err(Kind::InvalidValue.of(why));
         }
@@ -82,9 +82,13 @@ impl<'a> Outgoing<'a> {
 
     fn to_native(&self, cx: &Context<'_>, is_fifo: bool, settings: &Settings) -> BatchMessage {
         let sha256 = |text: &str| format!("{:x}", Sha256::digest(text));
-        let mut headers = Vec::from_iter(self.attributes.iter().flat_map(Attribute::headers));
+        let mut headers: Vec<_> = self.attributes.iter().flat_map(Attribute::headers).collect();
         headers.push(Header::new(Header::SENT_MS, clock::wall_ms().to_string()));
-        let trace = self.system.first().map(|it| it.text).or(cx.trace.filter(|it| it.len() <= TRACE_BYTES_MAX));
+        let trace = self
+            .system
+            .first()
+            .map(|attribute| attribute.text)
+            .or(cx.trace.filter(|trace| trace.len() <= TRACE_BYTES_MAX));
         headers.extend(trace.map(|trace| Header::new(message::TRACE, trace)));
         headers.extend((!cx.rights.identity.is_empty()).then(|| Header::new(message::SENDER, &cx.rights.identity)));
         let delay_seconds = self.delay_seconds.filter(|_| !is_fifo).unwrap_or(settings.delay_seconds);
@@ -123,7 +127,7 @@ pub(super) async fn one(cx: &Context<'_>, input: Input<'_>) -> Result<Value, Fau
 pub(super) async fn many(cx: &Context<'_>, input: Input<'_>) -> Result<Value, Fault> {
     let queue = cx.name(input, Action::QueueSend)?;
     let entries = batch::entries(input, "SendMessageBatchRequestEntry")?;
-    let messages = Vec::from_iter(entries.iter().copied().map(Outgoing::read));
+    let messages: Vec<_> = entries.iter().copied().map(Outgoing::read).collect();
     let size: usize = messages.iter().flatten().map(Outgoing::size).sum();
     if size > MESSAGE_BYTES_MAX {
         return Err(Kind::BatchTooLong.of(format!("the batch has {size} bytes, {MESSAGE_BYTES_MAX} are allowed")));
@@ -153,7 +157,8 @@ async fn send_under(
 ) -> Result<Results, Fault> {
     let is_fifo = is_fifo(queue);
     messages.iter().flatten().filter(|_| is_fifo).try_for_each(|message| message.check_fifo(settings))?;
-    let checked = Vec::from_iter(messages.iter().map(|it| it.as_ref().map_err(Fault::clone)?.check(is_fifo, settings)));
+    let checked: Vec<_> =
+        messages.iter().map(|message| message.as_ref().map_err(Fault::clone)?.check(is_fifo, settings)).collect();
     let valid: Vec<&Outgoing<'_>> = checked.iter().flatten().copied().collect();
     if valid.is_empty() {
         return Ok(batch::merge(checked, []));

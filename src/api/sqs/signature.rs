@@ -52,7 +52,7 @@ impl Signature {
 
     fn in_header(head: &Parts, value: &str) -> Option<Self> {
         let fields = value.strip_prefix(ALGORITHM)?;
-        let field = |name: &str| fields.split([',', ' ']).find_map(|it| it.strip_prefix(name)).map(str::to_owned);
+        let field = |name: &str| fields.split([',', ' ']).find_map(|field| field.strip_prefix(name)).map(str::to_owned);
         Some(Self {
             credential: field("Credential=")?,
             headers: field("SignedHeaders=")?,
@@ -90,7 +90,7 @@ impl Signature {
         if self.credential.split_once('/').is_none_or(|(_, given)| given != scope) {
             return Err("expected the credential KEY/DAY/REGION/sqs/aws4_request, with the day of X-Amz-Date".into());
         }
-        let mut names = Vec::from_iter(self.headers.split(';').map(str::to_ascii_lowercase));
+        let mut names: Vec<_> = self.headers.split(';').map(str::to_ascii_lowercase).collect();
         // Or else a short list could make the node copy one long header thousands of times.
         names.sort_unstable();
         names.dedup();
@@ -148,19 +148,24 @@ fn encode(bytes: impl AsRef<[u8]>) -> String {
 
 /// The form of a request that its sender signs. The path is encoded a second time, and loses its empty segments.
 fn canonical(head: &Parts, names: &[String], body: &[u8]) -> Vec<u8> {
-    let mut path = Vec::from_iter(head.uri.path().bytes());
+    let mut path: Vec<_> = head.uri.path().bytes().collect();
     path.dedup_by(|one, other| [*one, *other] == *b"//");
-    let path = Vec::from_iter(path.split(|byte| *byte == b'/').map(encode)).join("/");
+    let path = path.split(|byte| *byte == b'/').map(encode).collect::<Vec<_>>().join("/");
     let signed = pairs(head).filter(|(name, _)| *name != IN_QUERY);
-    let mut query = Vec::from_iter(signed.map(|(name, value)| [name, value].map(|text| encode(decode(text)))));
+    let mut query: Vec<_> = signed.map(|(name, value)| [name, value].map(|text| encode(decode(text)))).collect();
     query.sort_unstable();
-    let query = Vec::from_iter(query.iter().map(|pair| pair.join("="))).join("&");
+    let query = query.iter().map(|pair| pair.join("=")).collect::<Vec<_>>().join("&");
     let mut request = format!("{}\n{path}\n{query}\n", head.method).into_bytes();
     for name in names {
         let values = head.headers.get_all(name).iter().map(|value| {
-            Vec::from_iter(value.as_bytes().split(u8::is_ascii_whitespace).filter(|word| !word.is_empty())).join(&b' ')
+            value
+                .as_bytes()
+                .split(u8::is_ascii_whitespace)
+                .filter(|word| !word.is_empty())
+                .collect::<Vec<_>>()
+                .join(&b' ')
         });
-        request.extend([name.as_bytes(), b":", &Vec::from_iter(values).join(&b','), b"\n"].concat());
+        request.extend([name.as_bytes(), b":", &values.collect::<Vec<_>>().join(&b','), b"\n"].concat());
     }
     request.extend(format!("\n{}\n{:x}", names.join(";"), Sha256::digest(body)).bytes());
     request

@@ -2,318 +2,248 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use trine_core::node::claim::Won;
 use trine_protocol::cache::{
-    Add, AddExpiring, Delete, DeletePrefix, Get, GetOrFill, Got, KeyWrite, MultiGet, OnlyIf, Put, Version, WriteKeys,
-    Written,
+    Add, AddExpiring, Added, Delete, DeletePrefix, DeletedPrefix, Get, GetOrFill, Got, KeyWrite, KeysWritten, MultiGet,
+    MultiGot, OnlyIf, Put, Version, WriteKeys, Written,
 };
 use trine_protocol::limits::{CONTENT_TYPE_BYTES_MAX, FILL_MS_MAX, KEY_BYTES_MAX, MULTI_MAX};
-use trine_protocol::operations::{answer, ask};
-use trine_protocol::queue::{CacheWrite, Transact};
+use trine_protocol::lock::IfToken;
+use trine_protocol::operations::answer;
+use trine_protocol::queue::{CacheWrite, QueueReceipt, Transact};
 use trine_protocol::{Error, ErrorCode};
 
 use crate::api::http::WAIT_MS_MAX;
-use crate::api::http::reply::Failure;
+use crate::api::http::reply::Effect;
 
-use super::common::{
-    DATA, ENCODING, Encoding, FAILED, IF_DELIVERY, IF_TOKEN, PAIR, TTL_MS, data, if_delivery, if_token, pair,
-};
-use super::error::{self, ERROR};
-use super::input::Input;
-use super::json::Json;
+use super::common::{ENCODING, IF_DELIVERY, IF_TOKEN, PAIR, TTL_MS};
+use super::error::{ERROR, FAILED, failed, refusal};
+use super::form::{DATA, FLAG, Form, NUMBER, SIGNED, Shown, choice, nonempty, plain, range, text};
 use super::node::Caller;
-use super::shape::{Kind, Member, NUMBER, Pattern, Rule, SIGNED, Shape, list, name, optional, range, required, text};
+use super::shape::{Kind, Pattern, Rule};
 use super::transact::guarded;
-use super::{Answer, Route};
 
 /// A shorter wait would often expire before the key's home has answered.
 const FILL_WAIT_MS_MIN: u32 = 100;
-const FILL_WAIT_MS_DEFAULT: u32 = 10_000;
 
-pub(super) const KEY: Member = required("key", name(KEY_BYTES_MAX), "The key.");
-const KEYS: Kind = Kind::List { of: &KEY.kind, min: 1, max: MULTI_MAX };
+pub(super) const KEY: Form = nonempty(KEY_BYTES_MAX).about("The key.");
 /// A string, because it has more bits than a double.
-const FILL: Kind = Kind::Pattern(&Pattern {
+const FILL: Form = plain(Kind::Pattern(&Pattern {
     regex: "^[1-9a-f][0-9a-f]{0,15}$",
     fits: |text| fill_token(text).is_some(),
     expected: "the string `fill` from the answer of /v1/cache/fill",
-});
-const VERSION: Member = required("version", PAIR, "The version of the value.");
-const CONTENT_TYPE: Member = optional("content_type", text(CONTENT_TYPE_BYTES_MAX), "The type, for readers.");
-const ENTRY: Member = optional(
-    "entry",
-    Kind::Object(&Shape::new("Entry", &[&[required("value", DATA, "The value."), VERSION, CONTENT_TYPE]])),
-    "Present if the key exists.",
-);
-const CONDITIONS: &[Member] = &[
-    optional("if_exists", Kind::Flag, "Only if the key exists, or only if it does not; otherwise `ConditionFailed`."),
-    optional("if_version", PAIR, "Only if the key has this version; otherwise `ConditionFailed`."),
-    IF_TOKEN,
-];
+}));
+const FILL_STATUS: Form = choice("FillStatus", &["found", "yours", "timed_out"]);
+const VERSION: Form = PAIR.about("The version of the value.");
+const CONTENT_TYPE: Form = text(CONTENT_TYPE_BYTES_MAX).about("The type, for readers.");
+const THROUGH: Form = FLAG.about("Waits for a majority, and not only for this node's disk.");
+const EVICTABLE: Form = FLAG.about("Lets a full cache evict what this request writes. Waits for a majority.");
+const ATOMIC: Form = FLAG.about("All or nothing: one refusal fails the request. The keys need a common `{tag}`.");
+const ENTRY_IF_ANY: Shown<(Bytes, Version, String)> = ENTRY.about("Present if the key exists.");
 const ONE_CONDITION: Rule = Rule::NotBoth("if_exists", "if_version");
-/// The members of a write that is not part of a transaction.
-const ALONE: &[Member] =
-    &[IF_DELIVERY, optional("through", Kind::Flag, "Waits for a majority, and not only for this node's disk.")];
-const PUT: &[Member] = &[
-    KEY,
-    required("value", DATA, "At most 1 MiB."),
-    optional("ttl_ms", TTL_MS, "The time to live; by default for ever."),
-    CONTENT_TYPE,
-    optional("fill", FILL, "Only while this right to fill the key lasts; otherwise `StaleFill`."),
-];
-const ADD: &[Member] = &[KEY, required("by", SIGNED, "The amount; may be negative."), IF_TOKEN];
-pub(super) const PUT_STEP: Shape = Shape::new("PutStep", &[PUT, CONDITIONS]).with(ONE_CONDITION);
-pub(super) const DELETE_STEP: Shape = Shape::new("DeleteStep", &[&[KEY], CONDITIONS]).with(ONE_CONDITION);
-pub(super) const ADD_STEP: Shape = Shape::new("AddStep", &[ADD]);
-const WRITTEN: Shape = Shape::new("Written", &[&[VERSION]]);
-const RESULT: Shape = Shape::new("GetResult", &[&[ENTRY, ERROR]]);
-const EVICTABLE: Member =
-    optional("evictable", Kind::Flag, "Lets a full cache evict what this request writes. Waits for a majority.");
-const ATOMIC: Member =
-    optional("atomic", Kind::Flag, "All or nothing: one refusal fails the request. The keys need a common `{tag}`.");
-const ENTRIES: Kind = Kind::List { of: &Kind::Object(&PUT_STEP), min: 1, max: MULTI_MAX };
-const WRITE_RESULT: Shape =
-    Shape::new("WriteResult", &[&[optional("version", PAIR, "Present if this one was written."), ERROR]]);
-const WRITTEN_BATCH: Shape = Shape::new(
-    "WrittenBatch",
-    &[&[FAILED, required("results", list(&Kind::Object(&WRITE_RESULT)), "One for each key.")]],
-);
-const FILL_STATUS: Kind = Kind::Choice { name: "FillStatus", words: &["found", "yours", "timed_out"] };
 
-pub(super) const ROUTES: &[Route] = &[
-    Route {
-        path: "/v1/cache/get",
-        summary: "Reads a key.",
-        changes: false,
-        request: &Shape::new("GetRequest", &[&[KEY, ENCODING]]),
+requests! {
+    CONDITION = Condition(only_if: OnlyIf) {
+        if_exists?: FLAG, "Only if the key exists, or only if it does not; otherwise `ConditionFailed`."
+            => *only_if = if if_exists { OnlyIf::Present } else { OnlyIf::Absent };
+        if_version?: PAIR, "Only if the key has this version; otherwise `ConditionFailed`."
+            => *only_if = OnlyIf::Version(if_version);
+    };
+    pub(super) PUT_STEP = PutStep(put: Put) {
+        key: KEY;
+        value: DATA, "At most 1 MiB.";
+        ttl_ms?: TTL_MS, "The time to live; by default for ever.";
+        content_type?: CONTENT_TYPE;
+        fill?: FILL, "Only while this right to fill the key lasts; otherwise `StaleFill`."
+            => put.fill = fill_token(String::as_str(&fill)).unwrap_or(0);
+        ..CONDITION => put.only_if;
+        if_token?: IF_TOKEN;
+    } where ONE_CONDITION;
+    pub(super) DELETE_STEP = DeleteStep(delete: Delete) {
+        key: KEY;
+        ..CONDITION => delete.only_if;
+        if_token?: IF_TOKEN;
+    } where ONE_CONDITION;
+    pub(super) ADD_STEP = AddStep(add: Add) {
+        key: KEY;
+        by: SIGNED, "The amount; may be negative.";
+        if_token?: IF_TOKEN;
+    };
+}
+
+answers! {
+    ENTRY = Entry(value: Bytes, version: Version, content_type: String) {
+        *value: DATA, "The value.";
+        *version: VERSION;
+        *content_type?: CONTENT_TYPE;
+    };
+    GET_RESULT = GetResult(result: Result<Got, Error>) {
+        entry?: ENTRY_IF_ANY => result.as_ref().ok().and_then(entry);
+        error?: ERROR => refusal(result);
+    };
+    WRITTEN = Written(version: Version) { *version: VERSION };
+    WRITE_RESULT = WriteResult(result: Result<Written, Error>) {
+        version?: PAIR, "Present if this one was written." => result.as_ref().ok().map(|written| written.version);
+        error?: ERROR => refusal(result);
+    };
+    WRITTEN_BATCH = WrittenBatch(batch: KeysWritten) {
+        failed: FAILED => failed(&batch.results);
+        results: WRITE_RESULT.list(), "One for each key.";
+    };
+}
+
+routes! {
+    /// Reads a key.
+    reads "/v1/cache/get" {
         example: r#"{"key": "user:1", "encoding": "json"}"#,
-        response: &Shape::new("Got", &[&[ENTRY]]),
-        handler: |caller, input| Box::pin(get(caller, input)),
-    },
-    Route {
-        path: "/v1/cache/get-batch",
-        summary: "Reads keys, each by itself. Values beyond 2 MiB in all get `TooLarge`.",
-        changes: false,
-        request: &Shape::new("GetBatchRequest", &[&[required("keys", KEYS, "The keys."), ENCODING]]),
+        request: GetRequest(key: String) { *key: KEY; ..ENCODING },
+        answer: Got(got: Got) { entry?: ENTRY_IF_ANY => entry(got) },
+        execute: |caller| caller.ask(Get { key }).await?,
+    }
+
+    /// Reads keys, each by itself. Values beyond 2 MiB in all get `TooLarge`.
+    reads "/v1/cache/get-batch" {
         example: r#"{"keys": ["user:1", "user:2"]}"#,
-        response: &Shape::new(
-            "GotBatch",
-            &[&[FAILED, required("results", list(&Kind::Object(&RESULT)), "One for each key.")]],
-        ),
-        handler: |caller, input| Box::pin(get_batch(caller, input)),
-    },
-    Route {
-        path: "/v1/cache/put",
-        summary: "Writes a key. The answer comes when no node can serve the old value and the new one is on disk.",
-        changes: true,
-        request: &Shape::new("PutRequest", &[PUT, CONDITIONS, ALONE, &[EVICTABLE]]).with(ONE_CONDITION),
+        request: GetBatchRequest(get: MultiGet) { keys: KEY.list_of(1, MULTI_MAX), "The keys."; ..ENCODING },
+        answer: GotBatch(batch: MultiGot) {
+            failed: FAILED => failed(&batch.results);
+            results: GET_RESULT.list(), "One for each key.";
+        },
+    }
+
+    /// Writes a key. The answer comes when no node can serve the old value and the new one is on disk.
+    changes "/v1/cache/put" {
         example: r#"{"key": "user:1", "value": {"json": {"name": "Ada"}}, "ttl_ms": 60000}"#,
-        response: &WRITTEN,
-        handler: |caller, input| Box::pin(put(caller, input)),
-    },
-    Route {
-        path: "/v1/cache/put-batch",
-        summary: "Writes keys, with values of 2 MiB in all. The answer comes when a majority has them on disk.",
-        changes: true,
-        request: &Shape::new(
-            "PutBatchRequest",
-            &[&[
-                required("entries", ENTRIES, "Each is written or fails by itself, unless `atomic`."),
-                ATOMIC,
-                EVICTABLE,
-            ]],
-        ),
-        example: r#"{"entries": [{"key": "user:1", "value": {"text": "Ada"}}, {"key": "user:2", "value": {"text": "Bo"}}]}"#,
-        response: &WRITTEN_BATCH,
-        handler: |caller, input| Box::pin(put_batch(caller, input)),
-    },
-    Route {
-        path: "/v1/cache/add",
-        summary: "Adds to the decimal number in a key. A missing key counts as 0.",
-        changes: true,
-        request: &Shape::new(
-            "AddRequest",
-            &[
-                ADD,
-                ALONE,
-                &[optional(
-                    "ttl_ms",
-                    TTL_MS,
-                    "The time to live, if the key is missing or has none. Later additions leave it.",
-                )],
-            ],
-        )
-        .with(Rule::NotBoth("ttl_ms", "if_delivery")),
+        request: PutRequest(put: Put, if_delivery: Option<QueueReceipt>, evictable: bool) {
+            ..PUT_STEP;
+            *if_delivery?: IF_DELIVERY;
+            through?: THROUGH;
+            *evictable?: EVICTABLE;
+        } where ONE_CONDITION,
+        answer: WRITTEN,
+        execute: |caller| match evictable {
+            true => put_evictable(caller, put, if_delivery).await?,
+            false => write_key(caller, CacheWrite::Put(put), if_delivery).await?,
+        },
+    }
+
+    /// Writes keys, with values of 2 MiB in all. The answer comes when a majority has them on disk.
+    changes "/v1/cache/put-batch" {
+        example: r#"{"entries": [
+            {"key": "user:1", "value": {"text": "Ada"}},
+            {"key": "user:2", "value": {"text": "Bo"}}]}"#,
+        request: PutBatchRequest(batch: WriteKeys) {
+            entries: PUT_STEP.list_of(1, MULTI_MAX), "Each is written or fails by itself, unless `atomic`."
+                => batch.writes = Vec::into_iter(entries).map(KeyWrite::Put).collect();
+            atomic?: ATOMIC;
+            evictable?: EVICTABLE;
+        },
+        answer: WRITTEN_BATCH,
+    }
+
+    /// Adds to the decimal number in a key. A missing key counts as 0.
+    changes "/v1/cache/add" {
         example: r#"{"key": "visits", "by": 1}"#,
-        response: &Shape::new("Added", &[&[VERSION, required("sum", SIGNED, "The new number.")]]),
-        handler: |caller, input| Box::pin(add(caller, input)),
-    },
-    Route {
-        path: "/v1/cache/fill",
-        summary: "Reads a key. If it is missing, one caller gets the right to fill it, and the others wait.",
-        changes: true,
-        request: &Shape::new(
-            "FillRequest",
-            &[&[
-                KEY,
-                required("lease_ms", range(1, FILL_MS_MAX), "After this time the right passes to the next caller."),
-                optional("wait_ms", range(FILL_WAIT_MS_MIN, WAIT_MS_MAX), "How long to wait; by default 10,000."),
-                ENCODING,
-            ]],
-        ),
+        request: AddRequest(add: Add, if_delivery: Option<QueueReceipt>, ttl_ms: Option<u64>) {
+            ..ADD_STEP;
+            *if_delivery?: IF_DELIVERY;
+            through?: THROUGH;
+            *ttl_ms?: TTL_MS, "The time to live, if the key is missing or has none. Later additions leave it.";
+        } where Rule::NotBoth("ttl_ms", "if_delivery"),
+        answer: Added(added: Added) { version: VERSION; sum: SIGNED, "The new number." },
+        execute: |caller| match ttl_ms {
+            Some(ttl_ms) => caller.ask(AddExpiring { key: add.key, by: add.by, ttl_ms, if_token: add.if_token }).await?,
+            None => {
+                let done = guarded(caller, Transact::write(CacheWrite::Add(add)), if_delivery).await?;
+                Added { version: done.version.unwrap_or_default(), sum: done.sum.unwrap_or_default() }
+            }
+        },
+    }
+
+    /// Reads a key. If it is missing, one caller gets the right to fill it, and the others wait.
+    changes "/v1/cache/fill" {
         example: r#"{"key": "user:1", "lease_ms": 5000, "wait_ms": 500}"#,
-        response: &Shape::new(
-            "Filling",
-            &[&[
-                required("status", FILL_STATUS, "`yours`: compute the value, and put it with `fill`."),
-                ENTRY,
-                optional("fill", FILL, "The right to fill the key."),
-            ]],
-        ),
-        handler: |caller, input| Box::pin(fill(caller, input)),
-    },
-    Route {
-        path: "/v1/cache/delete",
-        summary: "Deletes a key.",
-        changes: true,
-        request: &Shape::new("DeleteRequest", &[&[KEY], CONDITIONS, ALONE]).with(ONE_CONDITION),
+        request: FillRequest(request: GetOrFill, wait_ms: u32) {
+            key: KEY;
+            lease_ms: range(1, FILL_MS_MAX), "After this time the right passes to the next caller.";
+            *wait_ms = 10_000: range(FILL_WAIT_MS_MIN, WAIT_MS_MAX), "How long to wait; by default 10,000.";
+            ..ENCODING;
+        },
+        answer: Filling(filling: Filling) {
+            status: FILL_STATUS, "`yours`: compute the value, and put it with `fill`.";
+            entry?: ENTRY_IF_ANY;
+            fill?: FILL, "The right to fill the key.";
+        },
+        execute: |caller| fill(caller, request, wait_ms).await?,
+    }
+
+    /// Deletes a key.
+    changes "/v1/cache/delete" {
         example: r#"{"key": "user:1"}"#,
-        response: &WRITTEN,
-        handler: |caller, input| Box::pin(guarded(caller, Transact::write(read_delete(input)), input)),
-    },
-    Route {
-        path: "/v1/cache/delete-batch",
-        summary: "Deletes keys. The answer comes when a majority has that on disk.",
-        changes: true,
-        request: &Shape::new(
-            "DeleteBatchRequest",
-            &[&[required("keys", KEYS, "Each is deleted or fails by itself, unless `atomic`."), ATOMIC, IF_TOKEN]],
-        ),
+        request: DeleteRequest(delete: Delete, if_delivery: Option<QueueReceipt>) {
+            ..DELETE_STEP;
+            *if_delivery?: IF_DELIVERY;
+            through?: THROUGH;
+        } where ONE_CONDITION,
+        answer: WRITTEN,
+        execute: |caller| write_key(caller, CacheWrite::Delete(delete), if_delivery).await?,
+    }
+
+    /// Deletes keys. The answer comes when a majority has that on disk.
+    changes "/v1/cache/delete-batch" {
         example: r#"{"keys": ["user:1", "user:2"]}"#,
-        response: &WRITTEN_BATCH,
-        handler: |caller, input| Box::pin(delete_batch(caller, input)),
-    },
-    Route {
-        path: "/v1/cache/delete-prefix",
-        summary: "Deletes all keys with a prefix, each by itself. Repeat it if it fails half-way.",
-        changes: true,
-        request: &Shape::new("DeletePrefixRequest", &[&[required("prefix", KEY.kind, "The start of the keys.")]]),
+        request: DeleteBatchRequest(keys: Vec<String>, atomic: bool, if_token: Option<IfToken>) {
+            *keys: KEY.list_of(1, MULTI_MAX), "Each is deleted or fails by itself, unless `atomic`.";
+            *atomic?: ATOMIC;
+            *if_token?: IF_TOKEN;
+        },
+        answer: WRITTEN_BATCH,
+        execute: |caller| {
+            let deletion = |key| KeyWrite::Delete(Delete { key, if_token: if_token.clone(), ..Delete::default() });
+            let writes = keys.into_iter().map(deletion).collect();
+            caller.ask(WriteKeys { writes, atomic, evictable: false }).await?
+        },
+    }
+
+    /// Deletes all keys with a prefix, each by itself. Repeat it if it fails half-way.
+    changes "/v1/cache/delete-prefix" {
         example: r#"{"prefix": "user:"}"#,
-        response: &Shape::new("DeletedPrefix", &[&[required("deleted", NUMBER, "The number of keys.")]]),
-        handler: |caller, input| Box::pin(delete_prefix(caller, input)),
-    },
-];
+        request: DeletePrefixRequest(delete: DeletePrefix) { prefix: KEY, "The start of the keys." },
+        answer: DeletedPrefix(done: DeletedPrefix) { deleted: NUMBER, "The number of keys." },
+    }
+}
 
 fn fill_token(text: &str) -> Option<u64> {
     u64::from_str_radix(text, 16).ok().filter(|token| *token != 0 && format!("{token:x}") == text)
 }
 
-fn only_if(input: &mut Input) -> OnlyIf {
-    match (pair(&input.text("if_version")), input.flag_if("if_exists")) {
-        (Some((epoch, count)), _) => OnlyIf::Version(Version { epoch, count }),
-        (None, Some(true)) => OnlyIf::Present,
-        (None, Some(false)) => OnlyIf::Absent,
-        (None, None) => OnlyIf::Anything,
-    }
+fn entry(got: &Got) -> Option<(Bytes, Version, String)> {
+    Some((got.value.clone()?, got.version, got.content_type.clone()))
 }
 
-pub(super) fn read_put(input: &mut Input) -> Result<CacheWrite, Failure> {
-    put_of(input).map(CacheWrite::Put)
+async fn write_key(caller: Caller<'_>, write: CacheWrite, if_delivery: Option<QueueReceipt>) -> Result<Version, Error> {
+    Ok(guarded(caller, Transact::write(write), if_delivery).await?.version.unwrap_or_default())
 }
 
-fn put_of(input: &mut Input) -> Result<Put, Failure> {
-    Ok(Put {
-        key: input.text("key"),
-        value: data(input, "value")?,
-        only_if: only_if(input),
-        ttl_ms: input.number("ttl_ms"),
-        through: input.flag("through"),
-        content_type: input.text("content_type"),
-        fill: fill_token(&input.text("fill")).unwrap_or(0),
-        if_token: if_token(input),
-    })
-}
-
-pub(super) fn read_delete(input: &mut Input) -> CacheWrite {
-    let (key, through) = (input.text("key"), input.flag("through"));
-    CacheWrite::Delete(Delete { key, only_if: only_if(input), through, if_token: if_token(input) })
-}
-
-pub(super) fn read_add(input: &mut Input) -> CacheWrite {
-    let (key, through) = (input.text("key"), input.flag("through"));
-    CacheWrite::Add(Add { key, by: input.number("by"), through, if_token: if_token(input) })
-}
-
-fn entry(got: &Got, encoding: Encoding) -> Option<Json> {
-    let entry = Json::new().object("value", encoding.show(got.value.as_ref()?));
-    Some(entry.text("version", &got.version.to_string()).text_if("content_type", &got.content_type))
-}
-
-async fn get(caller: Caller<'_>, input: &mut Input) -> Answer {
-    let got = ask(caller.node, Get { key: input.text("key") }).await?;
-    Ok(Json::new().object("entry", entry(&got, Encoding::read(input))).reply())
-}
-
-async fn put(caller: Caller<'_>, input: &mut Input) -> Answer {
-    if !input.flag("evictable") {
-        return guarded(caller, Transact::write(read_put(input)?), input).await;
-    }
-    let writes = vec![KeyWrite::Put(put_of(input)?)];
-    if if_delivery(input).is_some() {
+async fn put_evictable(caller: Caller<'_>, put: Put, if_delivery: Option<QueueReceipt>) -> Result<Version, Error> {
+    if if_delivery.is_some() {
         let what = "a write with if_delivery cannot be evictable: leave one of them out";
-        return Err(Error::new(ErrorCode::InvalidArgument, what).into());
+        return Err(Error::new(ErrorCode::InvalidArgument, what));
     }
-    let written = ask(caller.node, WriteKeys { writes, atomic: false, evictable: true }).await?.results.pop();
-    let written = written.ok_or_else(|| Error::new(ErrorCode::Internal, "the write has no result"))??;
-    Ok(show(written).reply())
+    let mut batch = caller.ask(WriteKeys { writes: vec![KeyWrite::Put(put)], atomic: false, evictable: true }).await?;
+    let result = batch.results.pop().ok_or_else(|| Error::new(ErrorCode::Internal, "the write has no result"))?;
+    Ok(result?.version)
 }
 
-fn show(written: Written) -> Json {
-    Json::new().text("version", &written.version.to_string())
+struct Filling {
+    status: &'static str,
+    entry: Option<(Bytes, Version, String)>,
+    fill: Option<String>,
 }
 
-async fn put_batch(caller: Caller<'_>, input: &mut Input) -> Answer {
-    let puts = input
-        .entries("entries")
-        .iter_mut()
-        .map(|(place, entry)| put_of(entry).map(KeyWrite::Put).map_err(|failure| failure.in_item("entries", place)));
-    let writes = puts.collect::<Result<Vec<_>, Failure>>()?;
-    write_keys(caller, WriteKeys { writes, atomic: input.flag("atomic"), evictable: input.flag("evictable") }).await
-}
-
-async fn delete_batch(caller: Caller<'_>, input: &mut Input) -> Answer {
-    let grant = if_token(input);
-    let deletion = |key| KeyWrite::Delete(Delete { key, if_token: grant.clone(), ..Delete::default() });
-    let writes = input.texts("keys").into_iter().map(deletion).collect();
-    write_keys(caller, WriteKeys { writes, atomic: input.flag("atomic"), evictable: false }).await
-}
-
-async fn write_keys(caller: Caller<'_>, request: WriteKeys) -> Answer {
-    let results = ask(caller.node, request).await?.results;
-    Ok(error::results(results.into_iter().map(|result| result.map(show)).collect()))
-}
-
-async fn add(caller: Caller<'_>, input: &mut Input) -> Answer {
-    match (read_add(input), input.number_if("ttl_ms")) {
-        (CacheWrite::Add(Add { key, by, if_token, through: _ }), Some(ttl_ms)) => {
-            let added = ask(caller.node, AddExpiring { key, by, ttl_ms, if_token }).await?;
-            Ok(Json::new().text("version", &added.version.to_string()).number("sum", added.sum).reply())
-        }
-        (add, _) => guarded(caller, Transact::write(add), input).await,
-    }
-}
-
-async fn get_batch(caller: Caller<'_>, input: &mut Input) -> Answer {
-    let encoding = Encoding::read(input);
-    let all = ask(caller.node, MultiGet { keys: input.texts("keys") }).await?;
-    let results = all.results.into_iter().map(|got| Ok(Json::new().object("entry", entry(&got?, encoding))));
-    Ok(error::results(results.collect()))
-}
-
-async fn fill(caller: Caller<'_>, input: &mut Input) -> Answer {
-    let (key, encoding) = (input.text("key"), Encoding::read(input));
-    let wait_ms = input.number_if("wait_ms").unwrap_or(FILL_WAIT_MS_DEFAULT);
-    let request = GetOrFill { key: key.clone(), lease_ms: input.number("lease_ms") };
+async fn fill(caller: Caller<'_>, request: GetOrFill, wait_ms: u32) -> Result<Filling, Error> {
+    let key = request.key.clone();
     let call = caller.node.call_waiting(request.into(), wait_ms);
     // At the timeout the call is dropped, which passes on a right that came in the same moment.
     let waited = tokio::time::timeout(Duration::from_millis(wait_ms.into()), call).await;
@@ -321,19 +251,15 @@ async fn fill(caller: Caller<'_>, input: &mut Input) -> Answer {
         Ok(result) => {
             let filling = answer::<GetOrFill>(result?)?;
             let Some(got) = filling.found else {
-                let yours = Json::new().text("status", "yours").text("fill", &format!("{:x}", filling.token));
-                return Ok(yours.reply().winning(Some(Won::Fill { key, token: filling.token })));
+                caller.note(Effect::Undoable(Some(Box::new(Won::Fill { key, token: filling.token }))));
+                return Ok(Filling { status: "yours", entry: None, fill: Some(format!("{:x}", filling.token)) });
             };
             got
         }
         // A read tells a slow filler from a cluster that does not answer.
-        Err(_) => ask(caller.node, Get { key }).await?,
+        Err(_) => caller.ask(Get { key }).await?,
     };
+    caller.note(Effect::Undoable(None));
     let status = if got.value.is_some() { "found" } else { "timed_out" };
-    Ok(Json::new().text("status", status).object("entry", entry(&got, encoding)).reply().winning(None))
-}
-
-async fn delete_prefix(caller: Caller<'_>, input: &mut Input) -> Answer {
-    let done = ask(caller.node, DeletePrefix { prefix: input.text("prefix") }).await?;
-    Ok(Json::new().number("deleted", done.deleted).reply())
+    Ok(Filling { status, entry: entry(&got), fill: None })
 }

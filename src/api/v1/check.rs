@@ -7,16 +7,18 @@ use std::fmt;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
 use serde::de::{Deserializer, MapAccess, SeqAccess, Visitor};
 use serde_json::value::RawValue;
+use trine_protocol::limits::VALUE_BYTES_MAX;
 
 use crate::api::http::body;
 use crate::api::http::reply::Failure;
 use crate::api::http::unknown::{NAME_CHARS_MAX, nearest_of};
 
 use super::Route;
-use super::input::Input;
-use super::shape::{Kind, Rule, Shape};
+use super::input::{FromInput, Input};
+use super::shape::{DATA, Kind, Rule, Shape};
 
 /// Entries of an object or a list that are kept. More than any shape allows, so that one with too many is noticed.
 const ENTRIES_MAX: usize = 1_024;
@@ -28,26 +30,31 @@ const EXACT_MAX: f64 = 9_007_199_254_740_992.0;
 /// Validates a request.
 ///
 /// # Errors
-/// `Faults`: the location of each, as a JSON pointer, and the input expected there.
+/// `Faults`: the location of each, as a JSON pointer, and the input expected there. Otherwise `TooLarge` or
+/// `ItemTooLarge` for the first data over its limit.
 pub(in crate::api) fn check(route: &Route, query: &str, body: &str) -> Result<Input, Failure> {
     let mut checker = Checker::default();
     if !query.is_empty() {
         checker.fault("this route takes no query: put every field into the body".into());
     }
     let input = match serde_json::from_str::<&RawValue>(body) {
-        Ok(json) => checker.value(Kind::Object(route.request), json.get()),
+        Ok(json) => checker.value(route.request, json.get()),
         Err(error) => {
             let (byte, why) = body::stopped_at(body, &error);
             checker.fault(format!("the body is not JSON ({why} at byte {byte}); an example is {}", route.example))
         }
     };
-    if checker.faults.is_empty() { Ok(input) } else { Err(Failure::Faults(checker.faults)) }
+    if !checker.faults.is_empty() {
+        return Err(Failure::Faults(checker.faults));
+    }
+    checker.too_large.map_or(Ok(input), Err)
 }
 
 #[derive(Default)]
 struct Checker {
     place: String,
     faults: Vec<(String, String)>,
+    too_large: Option<Failure>,
 }
 
 impl Checker {
@@ -55,7 +62,7 @@ impl Checker {
         if self.faults.len() < FAULTS_MAX {
             self.faults.push((self.place.clone(), what));
         }
-        Input::Taken
+        Input::Invalid
     }
 
     /// Checks a member or an item, or notes what is wrong with its name.
@@ -80,8 +87,11 @@ impl Checker {
     fn value(&mut self, kind: Kind, json: &str) -> Input {
         let input = match kind {
             Kind::Json => Some(Input::Text(json.to_owned())),
+            Kind::Data => Some(self.data(json)),
             Kind::Flag => json.parse().ok().map(Input::Flag),
-            Kind::Integer { min, max } => integer(json).filter(|it| (min..=max).contains(it)).map(Input::Integer),
+            Kind::Integer { min, max } => {
+                integer(json).filter(|number| (min..=max).contains(number)).map(Input::Integer)
+            }
             Kind::Object(shape) => entries(json, '{').map(|members| self.object(shape, members)),
             Kind::List { of, min, max } => {
                 let items = entries(json, '[').filter(|items| (min..=max).contains(&items.len()));
@@ -108,6 +118,21 @@ impl Checker {
         })
     }
 
+    fn data(&mut self, json: &str) -> Input {
+        let mut forms = self.value(Kind::Object(&DATA), json);
+        let [(_, form @ (Input::Text(_) | Input::Bytes(_)))] = forms.parts() else { return Input::Invalid };
+        let bytes = Bytes::take(form);
+        if bytes.len() > VALUE_BYTES_MAX {
+            let holder = self.place.rsplit_once('/').map_or("", |(holder, _)| holder);
+            let is_item = holder.ends_with(|last: char| last.is_ascii_digit());
+            self.too_large.get_or_insert(match is_item {
+                true => Failure::ItemTooLarge { at: holder.to_owned(), bytes_max: VALUE_BYTES_MAX },
+                false => Failure::TooLarge { bytes_max: VALUE_BYTES_MAX },
+            });
+        }
+        Input::Bytes(bytes)
+    }
+
     fn parts(&mut self, entries: Entries<'_>, kind_of: &dyn Fn(&str) -> Result<Kind, String>) -> Input {
         let mut parts: Vec<(String, Input)> = Vec::with_capacity(entries.len());
         for (name, json) in entries {
@@ -124,7 +149,7 @@ impl Checker {
 
     fn object(&mut self, shape: &Shape, members: Entries<'_>) -> Input {
         let has = |name: &str| members.iter().any(|(given, _)| given == name);
-        for missing in shape.members().filter(|member| member.required && !has(member.name)) {
+        for missing in shape.required().filter(|member| !has(member.name)) {
             self.part(missing.name, Err(format!("is missing; it must be {}", expected(missing.kind))), "");
         }
         match shape.rule {
@@ -135,7 +160,8 @@ impl Checker {
             }
             _ => {}
         }
-        self.parts(members, &|name| match shape.members().find(|member| member.name == name) {
+        let known = shape.members();
+        self.parts(members, &|name| match known.iter().find(|member| member.name == name) {
             Some(member) => Ok(member.kind),
             None => Err(unknown(shape, name)),
         })
@@ -144,9 +170,9 @@ impl Checker {
 
 fn unknown(shape: &Shape, name: &str) -> String {
     let name: String = name.chars().take(NAME_CHARS_MAX).collect();
-    match nearest_of(&name, &mut shape.members().map(|member| member.name)) {
+    match nearest_of(&name, &mut shape.members().iter().map(|member| member.name)) {
         Some(near) => format!("is unknown; did you mean '{near}'?"),
-        None if shape.groups.is_empty() => "is unknown; the route takes no fields".to_owned(),
+        None if shape.rows.is_empty() => "is unknown; the route takes no fields".to_owned(),
         None => format!("is unknown; the fields are {}", names(shape)),
     }
 }
@@ -179,6 +205,7 @@ fn expected(kind: Kind) -> String {
         Kind::Base64 => "a string in standard base64, with padding and without line breaks".into(),
         Kind::Choice { words, .. } => format!("one of {}", words.join(", ")),
         Kind::Json => "JSON".into(),
+        Kind::Data => object(&DATA),
         Kind::Object(shape) => object(shape),
         Kind::List { min, max, .. } => format!("a list of {min} to {max} items"),
         Kind::Map { max, .. } => format!("an object of at most {max} members"),
@@ -195,7 +222,7 @@ fn object(shape: &Shape) -> String {
 }
 
 fn names(shape: &Shape) -> String {
-    shape.members().map(|member| member.name).collect::<Vec<_>>().join(", ")
+    shape.members().iter().map(|member| member.name).collect::<Vec<_>>().join(", ")
 }
 
 /// The members of an object, or the items of a list with their positions as names.

@@ -10,7 +10,7 @@
 use serde_json::{Map, Value, json};
 
 use super::error::{FAILURE, STATUSES};
-use super::shape::{Kind, Rule, Shape};
+use super::shape::{DATA, Kind, Rule, Shape};
 
 /// The last character before the padding has bits that must be zero.
 const BASE64: &str = "^([A-Za-z0-9+/]{4})*([A-Za-z0-9+/][AQgw]==|[A-Za-z0-9+/]{2}[AEIMQUYcgkosw048]=)?$";
@@ -18,10 +18,10 @@ const BASE64: &str = "^([A-Za-z0-9+/]{4})*([A-Za-z0-9+/][AQgw]==|[A-Za-z0-9+/]{2
 pub(in crate::api) fn add_to(api: &mut Value) {
     let mut schemas = Schemas(api["components"]["schemas"].take());
     // Requests first, because an answer has to know which names they have taken.
-    let requests = Vec::from_iter(super::all().map(|route| schemas.content(route.request, Side::Request)));
+    let requests: Vec<_> = super::all().map(|route| schemas.content(route.request, Side::Request)).collect();
     let mut responses = json!({ "200": null });
     for (status, name, about) in STATUSES {
-        let mut response = json!({ "description": about, "content": schemas.content(&FAILURE, Side::Answer) });
+        let mut response = json!({ "description": about, "content": schemas.content(FAILURE.kind, Side::Answer) });
         if matches!(status, 429 | 503) {
             response["headers"]["Retry-After"] = json!({ "description": "Seconds.", "schema": { "type": "integer" } });
         }
@@ -32,13 +32,20 @@ pub(in crate::api) fn add_to(api: &mut Value) {
         let name = route.path.trim_start_matches("/v1/");
         content["application/json"]["example"] = route.example.parse().expect("a test sends every example");
         responses["200"] = json!({ "description": "Done.", "content": schemas.content(route.response, Side::Answer) });
-        api["paths"][route.path]["post"] = json!({
+        // A summary is one line of plain text. The other sentences become the description, which is Markdown.
+        let text = route.summary.trim_start();
+        let (summary, description) = text.split_at(text.find(". ").map_or(text.len(), |at| at + 1));
+        let operation = &mut api["paths"][route.path]["post"];
+        *operation = json!({
             "operationId": format!("v1_{}", name.replace(['/', '-'], "_")),
             "tags": [format!("v1 {}", name.split_once('/').map_or(name, |(service, _)| service))],
-            "summary": route.summary,
+            "summary": summary.replace('`', ""),
             "requestBody": { "required": true, "content": content },
             "responses": responses,
         });
+        if !description.is_empty() {
+            operation["description"] = description.trim_start().into();
+        }
     }
     api["components"]["schemas"] = schemas.0;
 }
@@ -52,14 +59,14 @@ enum Side {
 struct Schemas(Value);
 
 impl Schemas {
-    fn content(&mut self, shape: &Shape, side: Side) -> Value {
-        json!({ "application/json": { "schema": self.object(shape, side) } })
+    fn content(&mut self, kind: Kind, side: Side) -> Value {
+        json!({ "application/json": { "schema": self.schema(kind, side) } })
     }
 
     fn named(&mut self, name: &str, schema: Value) -> Value {
         debug_assert!(self.0.get(name).is_none_or(|known| *known == schema), "two schemas have the name {name}");
         self.0[name] = schema;
-        reference(name)
+        json!({ "$ref": format!("#/components/schemas/{name}") })
     }
 
     fn object(&mut self, shape: &Shape, side: Side) -> Value {
@@ -71,8 +78,8 @@ impl Schemas {
         }
         let mut schema =
             json!({ "type": "object", "properties": properties, "additionalProperties": side == Side::Answer });
-        if shape.members().any(|member| member.required) {
-            schema["required"] = shape.members().filter(|member| member.required).map(|member| member.name).collect();
+        if shape.required().next().is_some() {
+            schema["required"] = shape.required().map(|member| member.name).collect();
         }
         if side == Side::Answer {
             let is_taken = self.0[shape.name]["additionalProperties"] == false;
@@ -100,10 +107,11 @@ impl Schemas {
             Kind::Base64 => json!({ "type": "string", "pattern": BASE64 }),
             Kind::Choice { words, .. } if side == Side::Answer => json!({ "type": "string", "examples": words }),
             Kind::Choice { name, words } => {
-                let cases = Vec::from_iter(words.iter().map(|word| format!("{name}{}", capitalised(word))));
+                let cases: Vec<_> = words.iter().map(|word| format!("{name}{}", capitalised(word))).collect();
                 self.named(name, json!({ "type": "string", "enum": words, "x-enum-varnames": cases }))
             }
             Kind::Json => json!({}),
+            Kind::Data => self.object(&DATA, side),
             Kind::Object(shape) => self.object(shape, side),
             Kind::List { of, max: usize::MAX, .. } => json!({ "type": "array", "items": self.schema(*of, side) }),
             Kind::List { of, min, max } => {
@@ -120,14 +128,6 @@ impl Schemas {
 }
 
 /// `timed_out` as `TimedOut`, for the names in generated code.
-pub(in crate::api) fn capitalised(words: &str) -> String {
-    let word = |word: &str| {
-        let mut letters = word.chars();
-        String::from_iter(letters.next().map(|first| first.to_ascii_uppercase()).into_iter().chain(letters))
-    };
-    words.split(['_', '-']).map(word).collect()
-}
-
-pub(in crate::api) fn reference(schema: &str) -> Value {
-    json!({ "$ref": format!("#/components/schemas/{schema}") })
+fn capitalised(words: &str) -> String {
+    words.split('_').map(|word| word[..1].to_uppercase() + &word[1..]).collect()
 }

@@ -3,10 +3,10 @@
 use hyper::StatusCode;
 use trine_protocol::{Error, ErrorCode};
 
-use crate::api::http::reply::{Failure, Reply, outcome_of, status_of};
+use crate::api::http::reply::{Failure, Reply, detail_of, outcome_of, status_of};
 
-use super::json::Json;
-use super::shape::{Kind, Member, POSITIVE, Shape, list, optional, required};
+use super::form::{Form, NUMBER, POSITIVE, Shown, TEXT, choice};
+use super::json::Encoding;
 
 /// The errors that every route may answer: status, name among the components, meaning.
 pub(super) const STATUSES: &[(u16, &str, &str)] = &[
@@ -33,47 +33,37 @@ const CODES: [&str; ErrorCode::ALL.len()] = {
     }
     names
 };
-const OUTCOME: Kind = Kind::Choice { name: "Outcome", words: &["refused", "not_done", "unknown"] };
-const FAULT: Shape = Shape::new(
-    "Fault",
-    &[&[
-        required("at", Kind::Text, "The place in the body, as a JSON pointer."),
-        required("detail", Kind::Text, "What is expected there."),
-    ]],
-);
-pub(super) const FAILURE: Shape = Shape::new(
-    "Failure",
-    &[&[
-        required("detail", Kind::Text, "What went wrong, for a person."),
-        required("code", Kind::Choice { name: "ErrorCode", words: &CODES }, "The same for a program."),
-        required("outcome", OUTCOME, "`not_done`: send it again. `unknown`: it may have been executed."),
-        optional("hint", Kind::Text, "The holder of the lock, the newer token or the current version."),
-        optional("retry_after_ms", POSITIVE, "When a retry makes sense."),
-        optional("faults", list(&Kind::Object(&FAULT)), "With 422: the first places that break the schema."),
-    ]],
-);
+pub(super) const FAILED: Form = NUMBER.about("How many results have `error`.");
 /// In the result for one item of a batch.
-pub(super) const ERROR: Member = optional("error", Kind::Object(&FAILURE), "Present if this one failed.");
+pub(super) const ERROR: Shown<Refusal> = FAILURE.about("Present if this one failed.");
 
-fn body(error: &Error) -> Json {
-    Json::new()
-        .text("detail", if error.message.is_empty() { error.code.meaning() } else { &error.message })
-        .text("code", error.code.name())
-        .text("outcome", outcome_of(error.code))
-        .text_if("hint", &error.hint)
-        .number_if("retry_after_ms", error.retry_after_ms)
+/// An error, and for a request that breaks its schema each place with the input expected there.
+type Refusal = (Error, Option<Vec<(String, String)>>);
+
+answers! {
+    FAULT = Fault(at: String, detail: String) {
+        *at: TEXT, "The place in the body, as a JSON pointer.";
+        *detail: TEXT, "What is expected there.";
+    };
+    pub(super) FAILURE = Failure(error: Error, faults: Option<Vec<(String, String)>>) {
+        detail: TEXT, "What went wrong, for a person." => detail_of(error);
+        code: choice("ErrorCode", &CODES), "The same for a program." => error.code.name();
+        outcome: choice("Outcome", &["refused", "not_done", "unknown"]),
+            "`not_done`: send it again. `unknown`: it may have been executed." => outcome_of(error.code);
+        hint?: TEXT, "The holder of the lock, the newer token or the current version.";
+        retry_after_ms?: POSITIVE, "When a retry makes sense.";
+        *faults?: FAULT.list(), "With 422: the first places that break the schema.";
+    };
 }
 
-/// The answer to a batch.
-pub(super) fn results(results: Vec<Result<Json, Error>>) -> Reply {
-    with_results(results).reply()
+/// The value of [`FAILED`].
+pub(super) fn failed<T>(results: &[Result<T, Error>]) -> u64 {
+    results.iter().filter(|result| result.is_err()).count() as u64
 }
 
-/// The same as an object that can get more members.
-pub(super) fn with_results(results: Vec<Result<Json, Error>>) -> Json {
-    let failed = results.iter().filter(|result| result.is_err()).count() as u64;
-    let shown = |result: Result<Json, Error>| result.unwrap_or_else(|error| Json::new().object("error", body(&error)));
-    Json::new().number("failed", failed).list("results", &mut results.into_iter().map(shown))
+/// The value of [`ERROR`].
+pub(super) fn refusal<T>(result: &Result<T, Error>) -> Option<Refusal> {
+    Some((result.as_ref().err()?.clone(), None))
 }
 
 fn status(code: ErrorCode) -> StatusCode {
@@ -87,11 +77,13 @@ fn status(code: ErrorCode) -> StatusCode {
 }
 
 pub(in crate::api) fn reply(failure: Failure) -> Reply {
-    let code = match &failure {
-        Failure::Node(error) => return body(error).reply_with(status(error.code)).advising(error),
+    let code = match failure {
+        Failure::Node(error) => {
+            return FAILURE.render(&(error.clone(), None), Encoding::Text).reply(status(error.code)).advising(&error);
+        }
         Failure::Faults(faults) => return invalid(faults),
         Failure::Invalid(problems) => {
-            return invalid(&problems.iter().map(|problem| (String::new(), problem.msg.clone())).collect::<Vec<_>>());
+            return invalid(problems.into_iter().map(|problem| (String::new(), problem.msg)).collect());
         }
         Failure::TooLarge { .. } | Failure::ItemTooLarge { .. } => ErrorCode::TooLarge,
         Failure::BodyTimeout | Failure::BodyCut | Failure::SeveralHosts => ErrorCode::MalformedBody,
@@ -102,9 +94,8 @@ pub(in crate::api) fn reply(failure: Failure) -> Reply {
     failure.into_reply().coded(code)
 }
 
-pub(in crate::api) fn invalid(faults: &[(String, String)]) -> Reply {
+pub(in crate::api) fn invalid(faults: Vec<(String, String)>) -> Reply {
     let first = faults.first().map(|(at, what)| format!("{at} {what}")).unwrap_or_default();
-    body(&Error::new(ErrorCode::InvalidArgument, first.trim_start()))
-        .list("faults", &mut faults.iter().map(|(at, what)| Json::new().text("at", at).text("detail", what)))
-        .reply_with(StatusCode::UNPROCESSABLE_ENTITY)
+    let error = Error::new(ErrorCode::InvalidArgument, first.trim_start());
+    FAILURE.render(&(error, Some(faults)), Encoding::Text).reply(StatusCode::UNPROCESSABLE_ENTITY)
 }

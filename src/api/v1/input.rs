@@ -1,100 +1,116 @@
-//! The values of a valid request. A handler takes them out one by one.
-//!
-//! A member that is absent reads as empty, 0 or false, which the native protocol takes for "the default". A value that
-//! is read as the wrong type stays where it is, so [`Input::is_taken`] finds that mistake too.
+//! The values of a valid request, and the Rust types that they become.
+
+use std::mem::take;
 
 use bytes::Bytes;
-
-use super::shape::Words;
+use trine_protocol::cache::Version;
+use trine_protocol::queue::{Header, TenantWeight};
 
 #[derive(Debug)]
 pub(in crate::api) enum Input {
-    Taken,
+    /// In place of a value that breaks the schema.
+    Invalid,
     Flag(bool),
     Integer(i64),
     Text(String),
     Bytes(Bytes),
-    /// The members of an object, or the items of a list without names.
+    /// The members of an object, or the items of a list with their positions as names.
     Parts(Vec<(String, Input)>),
 }
 
 impl Input {
-    pub(super) fn is_taken(&self) -> bool {
-        match self {
-            Self::Parts(parts) => parts.iter().all(|(_, part)| part.is_taken()),
-            other => matches!(other, Self::Taken),
-        }
+    pub(super) fn parts(&mut self) -> &mut [(String, Self)] {
+        if let Self::Parts(parts) = self { parts } else { &mut [] }
     }
 
     pub(super) fn part(&mut self, name: &str) -> Option<&mut Self> {
-        let Self::Parts(parts) = self else { return None };
-        parts.iter_mut().find(|(known, _)| known == name).map(|(_, part)| part)
+        self.parts().iter_mut().find(|(known, _)| known == name).map(|(_, part)| part)
     }
+}
 
-    /// The entries of a list or a map.
-    pub(super) fn entries(&mut self, name: &str) -> &mut [(String, Self)] {
-        match self.part(name) {
-            Some(Self::Parts(parts)) => parts,
-            _ => &mut [],
+/// The type of a field that holds a plain value.
+pub(super) trait FromInput {
+    /// # Panics
+    /// If the member's form allows a value that the type cannot hold, which is a bug of its row.
+    fn take(input: &mut Input) -> Self;
+}
+
+const MISFIT: &str = "the form of a member fits its field";
+
+macro_rules! integers {
+    ($($type:ty),*) => {$(
+        impl FromInput for $type {
+            fn take(input: &mut Input) -> Self {
+                i64::take(input).try_into().expect(MISFIT)
+            }
         }
-    }
+    )*};
+}
+integers!(u8, u32, u64, usize);
 
-    pub(super) fn take_text(&mut self) -> String {
-        let Self::Text(text) = self else { return String::new() };
-        let text = std::mem::take(text);
-        *self = Self::Taken;
-        text
+impl FromInput for i64 {
+    fn take(input: &mut Input) -> Self {
+        if let Input::Integer(number) = input { *number } else { panic!("{MISFIT}") }
     }
+}
 
-    pub(super) fn take_number<T: TryFrom<i64>>(&mut self) -> Option<T> {
-        let Self::Integer(number) = *self else { return None };
-        let number = T::try_from(number).ok()?;
-        *self = Self::Taken;
-        Some(number)
+impl FromInput for bool {
+    fn take(input: &mut Input) -> Self {
+        if let Input::Flag(flag) = input { *flag } else { panic!("{MISFIT}") }
     }
+}
 
-    pub(super) fn text(&mut self, name: &str) -> String {
-        self.part(name).map(Self::take_text).unwrap_or_default()
+impl FromInput for String {
+    fn take(input: &mut Input) -> Self {
+        if let Input::Text(text) = input { take(text) } else { panic!("{MISFIT}") }
     }
+}
 
-    /// Tells an empty text from an absent one.
-    pub(super) fn text_if(&mut self, name: &str) -> Option<String> {
-        self.part(name).map(Self::take_text)
+impl FromInput for Bytes {
+    fn take(input: &mut Input) -> Self {
+        if let Input::Bytes(bytes) = input { take(bytes) } else { String::take(input).into() }
     }
+}
 
-    pub(super) fn texts(&mut self, name: &str) -> Vec<String> {
-        self.entries(name).iter_mut().map(|(_, item)| item.take_text()).collect()
+impl<T: FromInput> FromInput for Option<T> {
+    fn take(input: &mut Input) -> Self {
+        Some(T::take(input))
     }
+}
 
-    pub(super) fn bytes_if(&mut self, name: &str) -> Option<Bytes> {
-        let part = self.part(name)?;
-        let Self::Bytes(bytes) = part else { return Some(part.take_text().into()) };
-        let bytes = std::mem::take(bytes);
-        *part = Self::Taken;
-        Some(bytes)
+impl FromInput for Version {
+    fn take(input: &mut Input) -> Self {
+        let (epoch, count) = FromInput::take(input);
+        Self { epoch, count }
     }
+}
 
-    pub(super) fn number_if<T: TryFrom<i64>>(&mut self, name: &str) -> Option<T> {
-        self.part(name)?.take_number()
+impl FromInput for (u64, u64) {
+    fn take(input: &mut Input) -> Self {
+        pair(&String::take(input)).expect(MISFIT)
     }
+}
 
-    pub(super) fn number<T: TryFrom<i64> + Default>(&mut self, name: &str) -> T {
-        self.number_if(name).unwrap_or_default()
+impl FromInput for Vec<Header> {
+    fn take(input: &mut Input) -> Self {
+        input.parts().iter_mut().map(|(name, value)| Header { name: take(name), value: String::take(value) }).collect()
     }
+}
 
-    pub(super) fn flag_if(&mut self, name: &str) -> Option<bool> {
-        let part = self.part(name)?;
-        let Self::Flag(flag) = *part else { return None };
-        *part = Self::Taken;
-        Some(flag)
+impl FromInput for Vec<TenantWeight> {
+    fn take(input: &mut Input) -> Self {
+        let weights = input.parts().iter_mut();
+        weights.map(|(tenant, weight)| TenantWeight { tenant: take(tenant), weight: u32::take(weight) }).collect()
     }
+}
 
-    pub(super) fn flag(&mut self, name: &str) -> bool {
-        self.flag_if(name).unwrap_or_default()
-    }
+/// Reads two numbers with a dot between them.
+pub(super) fn pair(text: &str) -> Option<(u64, u64)> {
+    let (first, second) = text.split_once('.')?;
+    Some((digits(first)?, digits(second)?))
+}
 
-    pub(super) fn choice<T: Copy>(&mut self, name: &str, words: &Words<T>) -> Option<T> {
-        let word = self.text(name);
-        words.cases.iter().copied().find(|case| words.of(*case) == word)
-    }
+/// Reads what `[0-9]{1,19}` matches.
+pub(super) fn digits(text: &str) -> Option<u64> {
+    text.parse().ok().filter(|_| text.len() <= 19 && !text.starts_with('+'))
 }

@@ -1,102 +1,172 @@
-//! Writes the objects of answers. A derived serializer for each would take much longer to compile, and
-//! `serde_json::Value` cannot hold JSON as it was written.
+//! Writes answers. A derived serializer for each would take much longer to compile, and `serde_json::Value` cannot hold
+//! JSON as it was written.
 
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
 use hyper::StatusCode;
 use serde_json::value::RawValue;
+use trine_protocol::cache::Version;
+use trine_protocol::queue::Header;
 
 use crate::api::http::reply::{JSON, Reply};
 
-/// An object that lacks its closing brace.
-#[must_use]
-pub(super) struct Json(Vec<u8>);
+/// How a client wants to get data.
+#[derive(Clone, Copy, Default)]
+pub(super) enum Encoding {
+    #[default]
+    Text,
+    Json,
+    Base64,
+}
+
+/// A text of JSON, which may still be growing.
+pub(super) struct Json {
+    bytes: Vec<u8>,
+    encoding: Encoding,
+}
 
 impl Json {
-    pub(super) fn new() -> Self {
-        Self(vec![b'{'])
+    pub(super) fn new(encoding: Encoding) -> Self {
+        Self { bytes: Vec::new(), encoding }
     }
 
     pub(super) fn bytes(&self) -> usize {
-        self.0.len()
+        self.bytes.len()
     }
 
-    fn string(mut self, text: &str) -> Self {
-        serde_json::to_writer(&mut self.0, text).expect("a vector grows");
-        self
-    }
-
-    fn push(mut self, bytes: &[u8]) -> Self {
-        self.0.extend_from_slice(bytes);
-        self
-    }
-
-    fn comma(self) -> Self {
-        if matches!(self.0.last(), Some(b'{' | b'[')) { self } else { self.push(b",") }
-    }
-
-    fn name(self, name: &str) -> Self {
-        self.comma().string(name).push(b":")
-    }
-
-    pub(super) fn text(self, name: &str, text: &str) -> Self {
-        self.name(name).string(text)
-    }
-
-    /// Leaves an empty text out.
-    pub(super) fn text_if(self, name: &str, text: &str) -> Self {
-        if text.is_empty() { self } else { self.text(name, text) }
-    }
-
-    pub(super) fn number(self, name: &str, number: impl Into<i128>) -> Self {
-        self.name(name).push(number.into().to_string().as_bytes())
-    }
-
-    /// Leaves 0 out.
-    pub(super) fn number_if(self, name: &str, number: impl Into<i128>) -> Self {
-        self.maybe(name, Some(number.into()).filter(|number| *number != 0))
-    }
-
-    pub(super) fn maybe(self, name: &str, number: Option<i128>) -> Self {
-        match number {
-            Some(number) => self.number(name, number),
-            None => self,
+    /// Begins a value or a member, after a comma if one stands before it.
+    fn begin(&mut self, bytes: &[u8]) {
+        if !matches!(self.bytes.last(), None | Some(b'{' | b'[' | b':')) {
+            self.bytes.push(b',');
         }
+        self.bytes.extend_from_slice(bytes);
     }
 
-    pub(super) fn flag(self, name: &str, flag: bool) -> Self {
-        self.name(name).push(if flag { b"true" } else { b"false" })
+    pub(super) fn name(&mut self, name: &str) {
+        name.write(self);
+        self.bytes.push(b':');
     }
 
-    pub(super) fn raw(self, name: &str, json: &RawValue) -> Self {
-        self.name(name).push(json.get().as_bytes())
+    pub(super) fn member(&mut self, name: &str, value: &dyn ToJson) {
+        self.name(name);
+        value.write(self);
     }
 
-    /// Leaves None out.
-    pub(super) fn object(self, name: &str, object: impl Into<Option<Self>>) -> Self {
-        match object.into() {
-            Some(object) => self.name(name).push(&object.0).push(b"}"),
-            None => self,
-        }
+    pub(super) fn object(&mut self, members: &dyn Fn(&mut Self)) {
+        self.begin(b"{");
+        members(self);
+        self.bytes.push(b'}');
     }
 
-    pub(super) fn list(self, name: &str, objects: &mut dyn Iterator<Item = Self>) -> Self {
-        objects.fold(self.name(name).push(b"["), |list, object| list.comma().push(&object.0).push(b"}")).push(b"]")
+    pub(super) fn list(&mut self, items: &dyn Fn(&mut Self)) {
+        self.begin(b"[");
+        items(self);
+        self.bytes.push(b']');
     }
 
-    pub(super) fn texts(self, name: &str, texts: &[String]) -> Self {
-        texts.iter().fold(self.name(name).push(b"["), |list, text| list.comma().string(text)).push(b"]")
-    }
-
-    pub(super) fn numbers(self, name: &str, numbers: &[u64]) -> Self {
-        let push = |list: Self, number: &u64| list.comma().push(number.to_string().as_bytes());
-        numbers.iter().fold(self.name(name).push(b"["), push).push(b"]")
-    }
-
-    pub(super) fn reply(self) -> Reply {
-        self.reply_with(StatusCode::OK)
-    }
-
-    pub(super) fn reply_with(self, status: StatusCode) -> Reply {
+    pub(super) fn reply(self, status: StatusCode) -> Reply {
         // Boxed, because only its length counts as request memory.
-        Reply::text(status, JSON, self.push(b"}").0.into_boxed_slice())
+        Reply::text(status, JSON, self.bytes.into_boxed_slice())
     }
 }
+
+/// The type of a plain value in an answer.
+pub(super) trait ToJson {
+    fn write(&self, json: &mut Json);
+}
+
+macro_rules! as_displayed {
+    ($($type:ty),*) => {$(
+        impl ToJson for $type {
+            fn write(&self, json: &mut Json) {
+                json.begin(self.to_string().as_bytes());
+            }
+        }
+    )*};
+}
+as_displayed!(bool, u8, u32, u64, i64);
+
+impl ToJson for String {
+    fn write(&self, json: &mut Json) {
+        self.as_str().write(json);
+    }
+}
+
+impl ToJson for Version {
+    fn write(&self, json: &mut Json) {
+        self.to_string().write(json);
+    }
+}
+
+impl ToJson for Json {
+    fn write(&self, json: &mut Json) {
+        json.begin(&self.bytes);
+    }
+}
+
+impl ToJson for Vec<Header> {
+    fn write(&self, json: &mut Json) {
+        json.object(&|json| self.iter().for_each(|header| json.member(&header.name, &header.value)));
+    }
+}
+
+impl ToJson for str {
+    fn write(&self, json: &mut Json) {
+        json.begin(b"");
+        serde_json::to_writer(&mut json.bytes, self).expect("a vector grows");
+    }
+}
+
+impl<T: ToJson + ?Sized> ToJson for &T {
+    fn write(&self, json: &mut Json) {
+        T::write(self, json);
+    }
+}
+
+/// Data, in the client's encoding or in the nearest one that can hold it.
+impl ToJson for Bytes {
+    fn write(&self, json: &mut Json) {
+        json.object(&|json| match (json.encoding, std::str::from_utf8(self)) {
+            (Encoding::Base64, _) | (_, Err(_)) => json.member("base64", &STANDARD.encode(self)),
+            (Encoding::Text, Ok(text)) => json.member("text", &text),
+            (Encoding::Json, Ok(text)) => match serde_json::from_str::<&RawValue>(text) {
+                Ok(raw) => {
+                    json.name("json");
+                    json.begin(raw.get().as_bytes());
+                }
+                Err(_) => json.member("text", &text),
+            },
+        });
+    }
+}
+
+/// The type of an optional member in an answer.
+pub(super) trait Optional {
+    type Value;
+
+    /// None if the member is left out.
+    fn present(&self) -> Option<&Self::Value>;
+}
+
+impl<T> Optional for Option<T> {
+    type Value = T;
+
+    fn present(&self) -> Option<&T> {
+        self.as_ref()
+    }
+}
+
+/// The protocol has the default of these types for "none".
+macro_rules! optional_unless_default {
+    ($($type:ty),*) => {$(
+        impl Optional for $type {
+            type Value = Self;
+
+            fn present(&self) -> Option<&Self> {
+                (*self != Self::default()).then_some(self)
+            }
+        }
+    )*};
+}
+optional_unless_default!(bool, u32, u64, String);

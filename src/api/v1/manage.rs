@@ -1,172 +1,124 @@
 //! Administers a whole queue, with all its partitions.
 
 use trine_protocol::limits::{BATCH_MAX, REDRIVE_MAX};
-use trine_protocol::operations::{self, Progress};
-use trine_protocol::queue::{Redrive, RedriveFilter};
+use trine_protocol::operations::{self, Progress, Replaced};
+use trine_protocol::queue::{Amend, Amended, Declare, Flow, Purge, QueueLimits, Redrive, RedriveFilter, SetFlow};
 
 use crate::text::missing::{if_no_queue, no_queue};
 
 use super::common::{OF_QUEUE, QUEUE};
-use super::input::Input;
-use super::json::Json;
+use super::form::{FLAG, Form, NUMBER, TEXT, range};
 use super::node::Caller;
-use super::policy::{self, LIMITS, POLICY, SETTINGS};
+use super::policy::{LIMITS, POLICY, SHOWN_LIMITS, SHOWN_POLICY};
+use super::profile::SETTINGS;
 use super::queries::{FLOWS, NOTE, REASONS, STATES};
 use super::send::{ORDER_KEY, TENANT};
-use super::shape::{Kind, Member, NUMBER, Shape, optional, range, required};
-use super::{Answer, Route};
 
-const IDS: Kind = Kind::List { of: &NUMBER, min: 1, max: BATCH_MAX as usize };
-const WARNING: Member = optional("warning", Kind::Text, "Says that there was no such queue, and names the nearest.");
-const MADE: Member = required("made", Kind::Flag, "False if it was declared before.");
-const PROGRESS: Shape = Shape::new(
-    "Progress",
-    &[&[
-        required("messages", NUMBER, "How many messages the request has moved or removed."),
-        required("more", Kind::Flag, "Whether some may be left. Repeat the request for them."),
-        WARNING,
-    ]],
-);
+const WARNING: Form = TEXT.about("Says that there was no such queue, and names the nearest.");
+const MADE: Form = FLAG.about("False if it was declared before.");
 
-pub(super) const ROUTES: &[Route] = &[
-    Route {
-        path: "/v1/queue/declare",
-        summary: "Declares a queue, or replaces its whole policy. Repeat it if it fails half-way.",
-        changes: true,
-        request: &Shape::new(
-            "DeclareRequest",
-            &[&[
-                QUEUE,
-                optional("policy", POLICY, "How the queue behaves."),
-                optional("limits", LIMITS, "Replaces all limits; if absent, they stay."),
-            ]],
-        ),
-        example: r#"{"queue": "jobs", "policy": {"max_deliveries": 5, "back_off": {"fixed_ms": 1000}}}"#,
-        response: &Shape::new("Declared", &[&[MADE]]),
-        handler: |caller, input| Box::pin(declare(caller, input)),
-    },
-    Route {
-        path: "/v1/queue/amend",
-        summary: "Changes some settings of a queue in one step, and keeps the others. Repeat it if it fails half-way.",
-        changes: true,
-        request: &Shape::new("AmendRequest", &[&[QUEUE, required("settings", SETTINGS, "The settings to change.")]]),
-        example: r#"{"queue": "jobs", "settings": {"rate": {"count": 10}, "limit_by": "key"}}"#,
-        response: &Shape::new(
-            "Amended",
-            &[&[MADE, required("policy", POLICY, "The policy now."), required("limits", LIMITS, "The limits now.")]],
-        ),
-        handler: |caller, input| Box::pin(amend(caller, input)),
-    },
-    Route {
-        path: "/v1/queue/set-flow",
-        summary: "Opens, pauses or drains a queue. Repeat it if it fails half-way.",
-        changes: true,
-        request: &Shape::new(
-            "SetFlowRequest",
-            &[&[QUEUE, required("flow", FLOWS.kind, "`paused` delivers nothing, `draining` accepts nothing.")]],
-        ),
-        example: r#"{"queue": "jobs", "flow": "open"}"#,
-        response: &Shape::new("FlowSet", &[&[required("before", FLOWS.kind, "The flow before."), WARNING]]),
-        handler: |caller, input| Box::pin(set_flow(caller, input)),
-    },
-    Route {
-        path: "/v1/queue/redrive",
-        summary: "Makes the dead letters ready again that meet all criteria.",
-        changes: true,
-        request: &Shape::new(
-            "RedriveRequest",
-            &[&[
-                QUEUE,
-                optional("reason", REASONS.kind, "Only those that died of this."),
-                NOTE,
-                optional("key", ORDER_KEY, "Only those with this key."),
-                optional("tenant", TENANT, "Only those of this tenant."),
-                optional("ids", IDS, "Only these. With partitions, `queue` must name one, as in `jobs#2`."),
-                optional("count_max", range(1, REDRIVE_MAX), "The most messages; by default 10,000."),
-                optional("per_second", range(1, u32::MAX), "The rate in each partition; by default all at once."),
-            ]],
-        ),
-        example: r#"{"queue": "jobs", "reason": "rejected"}"#,
-        response: &PROGRESS,
-        handler: |caller, input| Box::pin(redrive(caller, input)),
-    },
-    Route {
-        path: "/v1/queue/purge",
-        summary: "Removes messages.",
-        changes: true,
-        request: &Shape::new("PurgeRequest", &[&[QUEUE, optional("state", STATES.kind, "By default all states.")]]),
-        example: r#"{"queue": "jobs", "state": "dead"}"#,
-        response: &PROGRESS,
-        handler: |caller, input| Box::pin(purge(caller, input)),
-    },
-    Route {
-        path: "/v1/queue/delete",
-        summary: "Deletes a queue with its messages and deduplication ids. Repeat it if it fails half-way.",
-        changes: true,
-        request: &OF_QUEUE,
-        example: r#"{"queue": "jobs"}"#,
-        response: &PROGRESS,
-        handler: |caller, input| Box::pin(delete(caller, input)),
-    },
-];
-
-async fn declare(caller: Caller<'_>, input: &mut Input) -> Answer {
-    let queue = input.text("queue");
-    let (policy, _) = input.part("policy").map(policy::read).unwrap_or_default();
-    let limits = input.part("limits").map(|limits| policy::read(limits).1);
-    let declared = operations::declare_with_limits(caller.node, &queue, &policy, limits).await?;
-    Ok(Json::new().flag("made", declared.made).reply())
-}
-
-async fn amend(caller: Caller<'_>, input: &mut Input) -> Answer {
-    let (queue, settings) = (input.text("queue"), input.part("settings").map(policy::settings).unwrap_or_default());
-    let amended = operations::amend(caller.node, &queue, &settings).await?;
-    let made = Json::new().flag("made", amended.made).object("policy", policy::show(&amended.policy));
-    Ok(made.object("limits", policy::show_limits(amended.limits)).reply())
-}
-
-async fn set_flow(caller: Caller<'_>, input: &mut Input) -> Answer {
-    let (queue, flow) = (input.text("queue"), input.choice("flow", &FLOWS).unwrap_or_default());
-    let warning = if_no_queue(caller.node, caller.groups(), &queue).await.unwrap_or_default();
-    let before = operations::set_flow(caller.node, &queue, flow).await?;
-    Ok(Json::new().text("before", FLOWS.of(before)).text_if("warning", &warning).reply())
-}
-
-fn reply(progress: Progress, warning: Option<String>) -> Answer {
-    let done = Json::new().number("messages", progress.messages).flag("more", progress.more);
-    Ok(done.text_if("warning", &warning.unwrap_or_default()).reply())
-}
-
-/// The same, and asks whether the queue exists if no message was touched.
-async fn reply_about(caller: Caller<'_>, queue: &str, progress: Progress) -> Answer {
-    reply(progress, if progress.messages == 0 { if_no_queue(caller.node, caller.groups(), queue).await } else { None })
-}
-
-async fn redrive(caller: Caller<'_>, input: &mut Input) -> Answer {
-    let ids: Vec<u64> = input.entries("ids").iter_mut().filter_map(|(_, id)| id.take_number()).collect();
-    let reason = input.choice("reason", &REASONS);
-    let filter = RedriveFilter { reason, key: input.text("key"), tenant: input.text("tenant"), ids };
-    let redrive = Redrive {
-        queue: input.text("queue"),
-        filter: Some(filter).filter(|filter| *filter != RedriveFilter::default()),
-        count_max: input.number_if("count_max").unwrap_or(REDRIVE_MAX),
-        per_second: input.number("per_second"),
+answers! {
+    PROGRESS = Progress(progress: Progress, warning: Option<String>) {
+        messages: NUMBER, "How many messages the request has moved or removed.";
+        more: FLAG, "Whether some may be left. Repeat the request for them.";
+        *warning?: WARNING;
     };
-    let progress = operations::redrive_noted(caller.node, &redrive, input.text_if("note").as_deref()).await?;
-    reply_about(caller, &redrive.queue, progress).await
 }
 
-async fn purge(caller: Caller<'_>, input: &mut Input) -> Answer {
-    let (queue, state) = (input.text("queue"), input.choice("state", &STATES));
-    let progress = operations::purge(caller.node, &queue, state, &caller.has_time()).await?;
-    reply_about(caller, &queue, progress).await
+routes! {
+    /// Declares a queue, or replaces its whole policy. Repeat it if it fails half-way.
+    changes "/v1/queue/declare" {
+        example: r#"{"queue": "jobs", "policy": {"max_deliveries": 5, "back_off": {"fixed_ms": 1000}}}"#,
+        request: DeclareRequest(declare: Declare, limits: Option<QueueLimits>) {
+            queue: QUEUE;
+            policy?: POLICY, "How the queue behaves.";
+            *limits?: LIMITS, "Replaces all limits; if absent, they stay.";
+        },
+        answer: Declared(declared: Replaced) { made: MADE },
+        execute: |caller| operations::declare_with_limits(caller.node, &declare.queue, &declare.policy, limits).await?,
+    }
+
+    /// Changes some settings of a queue in one step, and keeps the others. Repeat it if it fails half-way.
+    changes "/v1/queue/amend" {
+        example: r#"{"queue": "jobs", "settings": {"rate": {"count": 10}, "limit_by": "key"}}"#,
+        request: AmendRequest(amend: Amend) { queue: QUEUE; settings: SETTINGS, "The settings to change." },
+        answer: Amended(amended: Amended) {
+            made: MADE;
+            policy: SHOWN_POLICY, "The policy now.";
+            limits: SHOWN_LIMITS, "The limits now.";
+        },
+        execute: |caller| operations::amend(caller.node, &amend.queue, &amend.settings).await?,
+    }
+
+    /// Opens, pauses or drains a queue. Repeat it if it fails half-way.
+    changes "/v1/queue/set-flow" {
+        example: r#"{"queue": "jobs", "flow": "open"}"#,
+        request: SetFlowRequest(set: SetFlow) {
+            queue: QUEUE;
+            flow: FLOWS, "`paused` delivers nothing, `draining` accepts nothing.";
+        },
+        answer: FlowSet(before: Flow, warning: Option<String>) {
+            *before: FLOWS, "The flow before.";
+            *warning?: WARNING;
+        },
+        execute: |caller| {
+            let warning = if_no_queue(caller.node, caller.groups(), &set.queue).await;
+            (operations::set_flow(caller.node, &set.queue, set.flow).await?, warning)
+        },
+    }
+
+    /// Makes the dead letters ready again that meet all criteria.
+    changes "/v1/queue/redrive" {
+        example: r#"{"queue": "jobs", "reason": "rejected"}"#,
+        request: RedriveRequest(
+            filter: RedriveFilter, queue: String, note: Option<String>, count_max: u32, per_second: u32
+        ) {
+            *queue: QUEUE;
+            reason?: REASONS, "Only those that died of this.";
+            *note?: NOTE;
+            key?: ORDER_KEY, "Only those with this key.";
+            tenant?: TENANT, "Only those of this tenant.";
+            ids?: NUMBER.list_of(1, BATCH_MAX as usize),
+                "Only these. With partitions, `queue` must name one, as in `jobs#2`.";
+            *count_max = REDRIVE_MAX: range(1, REDRIVE_MAX), "The most messages; by default 10,000.";
+            *per_second?: range(1, u32::MAX), "The rate in each partition; by default all at once.";
+        },
+        answer: PROGRESS,
+        execute: |caller| {
+            let filter = Some(filter).filter(|filter| *filter != RedriveFilter::default());
+            let redrive = Redrive { queue, filter, count_max, per_second };
+            let progress = operations::redrive_noted(caller.node, &redrive, note.as_deref()).await?;
+            (progress, warning(caller, &redrive.queue, progress).await)
+        },
+    }
+
+    /// Removes messages.
+    changes "/v1/queue/purge" {
+        example: r#"{"queue": "jobs", "state": "dead"}"#,
+        request: PurgeRequest(purge: Purge) { queue: QUEUE; state?: STATES, "By default all states." },
+        answer: PROGRESS,
+        execute: |caller| {
+            let progress = operations::purge(caller.node, &purge.queue, purge.state, &caller.has_time()).await?;
+            (progress, warning(caller, &purge.queue, progress).await)
+        },
+    }
+
+    /// Deletes a queue with its messages and deduplication ids. Repeat it if it fails half-way.
+    changes "/v1/queue/delete" {
+        example: r#"{"queue": "jobs"}"#,
+        request: OF_QUEUE(queue),
+        answer: PROGRESS,
+        execute: |caller| {
+            let deleted = operations::delete(caller.node, &queue, &caller.has_time()).await?;
+            match deleted.existed {
+                true => (deleted.progress, None),
+                false => (deleted.progress, Some(no_queue(caller.node, caller.groups(), &queue).await)),
+            }
+        },
+    }
 }
 
-async fn delete(caller: Caller<'_>, input: &mut Input) -> Answer {
-    let queue = input.text("queue");
-    let deleted = operations::delete(caller.node, &queue, &caller.has_time()).await?;
-    reply(
-        deleted.progress,
-        if deleted.existed { None } else { Some(no_queue(caller.node, caller.groups(), &queue).await) },
-    )
+/// Asks whether the queue exists if no message was touched.
+async fn warning(caller: Caller<'_>, queue: &str, progress: Progress) -> Option<String> {
+    if progress.messages == 0 { if_no_queue(caller.node, caller.groups(), queue).await } else { None }
 }

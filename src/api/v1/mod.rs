@@ -1,24 +1,27 @@
 //! The complete API: `/v1/queue/...`, `/v1/schedule/...`, `/v1/lock/...`, `/v1/cache/...`, `/v1/transact`,
 //! `/v1/cluster/show` and `/v1/access/show`.
 //!
-//! Every route is a `POST` of one JSON object, and is answered with one. A [`Route`] has the [`Shape`] of both: `check`
-//! validates a request against it, and `describe` writes it as JSON Schema. To add a route, add its row and its handler
-//! to the module of its service.
+//! Every route is a `POST` of one JSON object, and is answered with one. Both are declared over the structs that hold
+//! their values, with one row for each member (`declare`). From the rows follow the reader, the writer, and the shape
+//! that `check` validates a request against and `describe` writes as JSON Schema. To add a route, add it to the
+//! `routes!` of its service.
 //!
-//! The handlers for queues are adapters of [`trine_protocol::operations`]: they read the request and write the result.
+//! The routes for queues are adapters of [`trine_protocol::operations`].
 //!
 //! # Invariants
 //! * A request gets 422 if and only if it breaks its schema. What the cluster refuses is 409: see `error`.
-//! * Nothing in a request is ignored. Unknown, repeated and null members are refused, and so is a query. A handler
-//!   takes every value out of its [`Input`], which builds with debug assertions check.
-//! * An answer that brings messages, locks or the right to fill says so ([`Reply::winning`]), so that they go back if
-//!   it cannot be sent.
+//! * Nothing in a request is ignored. Unknown, repeated and null members are refused, and so is a query.
+//! * An answer that brings messages, locks or the right to fill says so ([`Caller::note`]), so that they go back if it
+//!   cannot be sent.
 //! * Nothing here is generic over the gateway, so it is compiled once.
 //!
 //! # Caveats
 //! * JSON Schema counts characters, and the cluster counts bytes. A name that is too long in bytes only gets 409 with
 //!   `TooLarge`.
 //! * A route that takes several requests to the node is not atomic. Its summary says what to do if it fails half-way.
+
+#[macro_use]
+mod declare;
 
 mod cache;
 mod check;
@@ -28,6 +31,7 @@ mod deliveries;
 pub(crate) mod describe;
 pub(crate) mod error;
 mod figures;
+mod form;
 mod input;
 mod jobs;
 mod json;
@@ -44,17 +48,20 @@ mod shape;
 mod trace;
 mod transact;
 
+use std::sync::OnceLock;
+
 use futures_util::future::BoxFuture;
-use hyper::HeaderMap;
+use hyper::{HeaderMap, StatusCode};
 
 use super::http::reply::{Failure, Reply};
 
 pub(super) use check::check;
 use input::Input;
+use json::Json;
 use node::{Caller, Node};
-use shape::Shape;
+use shape::Kind;
 
-type Answer = Result<Reply, Failure>;
+type Answering<'a> = BoxFuture<'a, Result<Json, Failure>>;
 
 /// One route.
 pub(crate) struct Route {
@@ -62,11 +69,11 @@ pub(crate) struct Route {
     summary: &'static str,
     /// Whether it changes anything.
     pub(crate) changes: bool,
-    request: &'static Shape,
+    request: Kind,
     /// A valid body. The documentation offers it and tests send it.
     pub(crate) example: &'static str,
-    response: &'static Shape,
-    handler: for<'a> fn(Caller<'a>, &'a mut Input) -> BoxFuture<'a, Answer>,
+    response: Kind,
+    handler: for<'a> fn(Caller<'a>, &mut Input) -> Answering<'a>,
 }
 
 /// Every route, in the order of the documentation.
@@ -96,9 +103,14 @@ pub(crate) fn find(path: &str) -> Option<&'static Route> {
 
 impl Route {
     /// Executes a request that [`check()`] has accepted.
-    pub(super) async fn perform(&self, node: &dyn Node, headers: &HeaderMap, mut input: Input) -> Answer {
-        let reply = (self.handler)(Caller { node, headers }, &mut input).await?;
-        debug_assert!(input.is_taken(), "{} ignores a part of its request: {input:?}", self.path);
-        Ok(reply)
+    pub(super) async fn perform(
+        &self,
+        node: &dyn Node,
+        headers: &HeaderMap,
+        mut input: Input,
+    ) -> Result<Reply, Failure> {
+        let (encoding, effect) = (common::encoding(&mut input), OnceLock::new());
+        let json = (self.handler)(Caller { node, headers, encoding, effect: &effect }, &mut input).await?;
+        Ok(json.reply(StatusCode::OK).with_effect(effect.into_inner().unwrap_or_default()).changing(self.changes))
     }
 }

@@ -1,24 +1,29 @@
 //! The node as handlers see it.
 
+use std::sync::OnceLock;
+
 use futures_util::future::BoxFuture;
 use hyper::HeaderMap;
 use trine_protocol::cluster::NodeStatus;
-use trine_protocol::operations::Call;
+use trine_protocol::operations::{Call, ask};
 use trine_protocol::placement::Ring;
-use trine_protocol::{Error, Request, Response};
+use trine_protocol::{Error, Request, Response, Rpc};
 
-use crate::api::http::room::Room;
+use crate::api::http::memory::Memory;
+use crate::api::http::reply::Effect;
 use crate::api::http::service::RestService;
 use crate::clock;
 use crate::gateway::Gateway;
 use crate::gateway::inquiry::{Inquired, Question, Rights};
+
+use super::json::Encoding;
 
 type Pending<'a> = BoxFuture<'a, Result<Response, Error>>;
 
 /// [`RestService`] without the type of its gateway.
 pub(in crate::api) trait Node: Call {
     fn call_waiting(&self, request: Request, wait_ms: u32) -> Pending<'_>;
-    fn share(&self) -> Room;
+    fn memory(&self) -> Memory;
     fn status(&self) -> NodeStatus;
     fn inquire(&self, question: Question) -> BoxFuture<'_, Result<Inquired, Error>>;
     fn rights(&self) -> Rights;
@@ -30,8 +35,8 @@ impl<G: Gateway> Node for RestService<G> {
         Box::pin(RestService::call_waiting(self, request, wait_ms))
     }
 
-    fn share(&self) -> Room {
-        RestService::share(self)
+    fn memory(&self) -> Memory {
+        RestService::memory(self)
     }
 
     fn status(&self) -> NodeStatus {
@@ -56,11 +61,18 @@ impl<G: Gateway> Node for RestService<G> {
 pub(super) struct Caller<'a> {
     pub(super) node: &'a dyn Node,
     pub(super) headers: &'a HeaderMap,
+    pub(super) encoding: Encoding,
+    pub(super) effect: &'a OnceLock<Effect>,
 }
 
-impl<'a> Caller<'a> {
-    pub(super) fn call(self, request: Request) -> Pending<'a> {
-        self.node.call_waiting(request, 0)
+impl Caller<'_> {
+    pub(super) fn ask<R: Rpc>(self, request: R) -> impl Future<Output = Result<R::Answer, Error>> {
+        ask(self.node, request)
+    }
+
+    /// Notes what happens if the answer cannot be sent. The handler must not wait or fail afterwards.
+    pub(super) fn note(self, effect: Effect) {
+        self.effect.set(effect).expect("a handler notes one effect");
     }
 
     pub(super) fn groups(self) -> u32 {

@@ -1,11 +1,10 @@
-//! Describes the objects in requests and answers as data.
+//! The schema of requests and answers, as data. `check` validates against it, and `describe` writes it as JSON Schema.
 
 /// An object.
 pub(super) struct Shape {
     /// The name of its type in generated clients.
     pub(super) name: &'static str,
-    /// Its members, in groups that several shapes can share.
-    pub(super) groups: &'static [&'static [Member]],
+    pub(super) rows: &'static [Member],
     pub(super) rule: Rule,
 }
 
@@ -18,11 +17,20 @@ pub(super) enum Rule {
     NotBoth(&'static str, &'static str),
 }
 
+#[derive(Clone, Copy)]
 pub(super) struct Member {
     pub(super) name: &'static str,
     pub(super) kind: Kind,
-    pub(super) required: bool,
+    pub(super) presence: Presence,
     pub(super) about: &'static str,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Presence {
+    Required,
+    Optional,
+    /// The members of this object stand in its place.
+    Flattened,
 }
 
 /// The type of a value.
@@ -49,7 +57,10 @@ pub(super) enum Kind {
     },
     /// Any JSON, kept as it was written.
     Json,
+    /// The body of a message, or a cached value: bytes in one of the forms of [`DATA`].
+    Data,
     Object(&'static Shape),
+    /// In an answer, `max` is `usize::MAX`.
     List {
         of: &'static Kind,
         min: usize,
@@ -72,71 +83,33 @@ pub(super) struct Pattern {
     pub(super) expected: &'static str,
 }
 
-impl Shape {
-    pub(super) const fn new(name: &'static str, groups: &'static [&'static [Member]]) -> Self {
-        Self { name, groups, rule: Rule::Any }
-    }
-
-    pub(super) const fn with(self, rule: Rule) -> Self {
-        Self { rule, ..self }
-    }
-
-    pub(super) fn members(&self) -> impl Iterator<Item = &'static Member> {
-        self.groups.iter().copied().flatten()
-    }
-}
-
-pub(super) const fn required(name: &'static str, kind: Kind, about: &'static str) -> Member {
-    Member { name, kind, required: true, about }
-}
+pub(super) const DATA: Shape = Shape {
+    name: "Data",
+    rows: &[
+        optional("text", Kind::Text, "A text, stored as UTF-8."),
+        optional("json", Kind::Json, "Any JSON, stored as it was written."),
+        optional("base64", Kind::Base64, "Any bytes."),
+    ],
+    rule: Rule::ExactlyOne,
+};
 
 pub(super) const fn optional(name: &'static str, kind: Kind, about: &'static str) -> Member {
-    Member { name, kind, required: false, about }
+    Member { name, kind, presence: Presence::Optional, about }
 }
 
-/// A string that is not empty: to the node, an empty one mostly means "none" or "any".
-pub(super) const fn name(max: usize) -> Kind {
-    Kind::Sized { min: 1, max }
-}
+impl Shape {
+    pub(super) fn members(&self) -> Vec<&'static Member> {
+        let mut members = Vec::with_capacity(self.rows.len());
+        for row in self.rows {
+            match (row.presence, row.kind) {
+                (Presence::Flattened, Kind::Object(shape)) => members.extend(shape.members()),
+                _ => members.push(row),
+            }
+        }
+        members
+    }
 
-pub(super) const fn text(max: usize) -> Kind {
-    Kind::Sized { min: 0, max }
-}
-
-pub(super) const fn range(min: u32, max: u32) -> Kind {
-    Kind::Integer { min: min as i64, max: max as i64 }
-}
-
-/// A list in an answer.
-pub(super) const fn list(of: &'static Kind) -> Kind {
-    Kind::List { of, min: 0, max: usize::MAX }
-}
-
-pub(super) const NUMBER: Kind = Kind::Integer { min: 0, max: i64::MAX };
-pub(super) const POSITIVE: Kind = Kind::Integer { min: 1, max: i64::MAX };
-pub(super) const SIGNED: Kind = Kind::Integer { min: i64::MIN, max: i64::MAX };
-
-/// An enumeration of the protocol, with the word for each of its cases.
-pub(super) struct Words<T: 'static> {
-    pub(super) kind: Kind,
-    pub(super) cases: &'static [T],
-    pub(super) word: fn(T) -> &'static str,
-}
-
-impl<T> Words<T> {
-    pub(super) fn of(&self, case: T) -> &'static str {
-        (self.word)(case)
+    pub(super) fn required(&self) -> impl Iterator<Item = &'static Member> {
+        self.members().into_iter().filter(|member| member.presence == Presence::Required)
     }
 }
-
-/// Makes [`Words`]. A new case does not compile until it has its word.
-macro_rules! words {
-    ($name:literal: $($case:path => $word:literal),+ $(,)?) => {
-        $crate::api::v1::shape::Words {
-            kind: $crate::api::v1::shape::Kind::Choice { name: $name, words: &[$($word),+] },
-            cases: &[$($case),+],
-            word: |case| match case { $($case => $word),+ },
-        }
-    };
-}
-pub(super) use words;

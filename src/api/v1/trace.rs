@@ -1,19 +1,27 @@
 //! Passes the context of a trace on, from the headers of a request to those of its messages, as W3C Trace Context asks.
 
-use hyper::HeaderMap;
 use trine_protocol::limits::{HEADERS_BYTES_MAX, HEADERS_MAX};
 use trine_protocol::queue::Header;
 
+use super::node::Caller;
+
+/// The feature level from which messages have headers.
+const HEADERS_LEVEL: u32 = 2;
 const TRACEPARENT: &str = "traceparent";
 const TRACESTATE: &str = "tracestate";
 
 /// `traceparent` and, if the request has one, `tracestate`. Empty unless the request has one valid `traceparent`.
-pub(super) fn of(headers: &HeaderMap) -> Vec<Header> {
+pub(super) fn of(caller: Caller<'_>) -> Vec<Header> {
+    let headers = caller.headers;
     let values = |name: &str| headers.get_all(name).iter().filter_map(|value| value.to_str().ok()).collect::<Vec<_>>();
     let parent = match values(TRACEPARENT)[..] {
         [parent] if is_valid(parent) => Header::new(TRACEPARENT, parent),
         _ => return Vec::new(),
     };
+    // Proxies add a trace unasked, so it must not make a request fail on an older cluster.
+    if caller.node.status().level < HEADERS_LEVEL {
+        return Vec::new();
+    }
     // Several lines are one list.
     let state = values(TRACESTATE).into_iter().filter(|line| !line.is_empty()).collect::<Vec<_>>().join(",");
     [parent].into_iter().chain((!state.is_empty()).then(|| Header::new(TRACESTATE, state))).collect()
@@ -36,8 +44,8 @@ fn is_valid(traceparent: &str) -> bool {
 pub(super) fn add(trace: &[Header], headers: &mut Vec<Header>) {
     for header in trace {
         let bytes = Header::bytes(headers) + Header::bytes(std::slice::from_ref(header));
-        let has_room = headers.len() < HEADERS_MAX && bytes <= HEADERS_BYTES_MAX;
-        if !has_room || headers.iter().any(|own| own.name == header.name) {
+        let fits = headers.len() < HEADERS_MAX && bytes <= HEADERS_BYTES_MAX;
+        if !fits || headers.iter().any(|own| own.name == header.name) {
             return;
         }
         headers.push(header.clone());

@@ -93,7 +93,7 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> ClientTask<G, S> {
         }
     }
 
-    /// Moves waiting answers and pushes into the write buffer, as long as it has room.
+    /// Moves waiting answers and pushes into the write buffer, as long as it has free space.
     pub(super) fn fill_buffer(&mut self) {
         while self.may_put() {
             if let Some((frame, won)) = self.answers.next() {

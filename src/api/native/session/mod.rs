@@ -21,7 +21,7 @@
 //!   more than [`IN_FLIGHT_BYTES_MAX`] of its requests are in flight.
 //! - Everything that the node keeps for a connection counts against the request memory: both buffers, requests in
 //!   flight, and waiting answers. A request that finds no memory gets `Overloaded`, and the rest of its frame is
-//!   skipped. So does a request whose answer finds no room, and its winnings go back. A request or a read's answer that
+//!   skipped. So does a request whose answer finds no memory, and its winnings go back. A request or a read's answer that
 //!   is larger than all the memory of its identity gets `TooLarge`.
 //! - A client at its limit of requests in flight is read again after a pause, which grows while the client stays at the
 //!   limit. So its refusals cost others little time.
@@ -372,7 +372,7 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> ClientTask<G, S> {
             && self.pause.is_none()
     }
 
-    /// Whether the write buffer has room.
+    /// Whether the write buffer has free space.
     fn may_put(&self) -> bool {
         self.connection.waiting_bytes() < WRITE_BUFFER_BYTES_MAX
     }
@@ -439,7 +439,7 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> ClientTask<G, S> {
         Ok(())
     }
 
-    /// Decodes and checks a request. Also returns the bytes that it takes, for which there is room.
+    /// Decodes and checks a request. Also returns the bytes that it takes, for which there is memory.
     fn decode(&mut self, frame: &Frame) -> Result<(RequestHeader, Request, usize), Error> {
         let mut make_room = |bytes| {
             let made = self.make_room(bytes).inspect_err(|_| metrics::node().refuse(Refused::TooManyBytes));

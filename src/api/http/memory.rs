@@ -1,6 +1,6 @@
 //! The memory of one request: first for its body, then for its answer.
 //!
-//! Both use the same share, so an answer that is no longer than what the request has held always finds room.
+//! Both use the same share, so an answer that is no longer than what the request has held always fits.
 
 use bytes::Bytes;
 use trine_protocol::Error;
@@ -9,10 +9,10 @@ use crate::gateway::request_memory::{FREE_BYTES, Share};
 use crate::metrics::{self, Refused};
 
 #[derive(Debug)]
-pub(crate) struct Room(pub(crate) Share);
+pub(crate) struct Memory(pub(crate) Share);
 
-impl Room {
-    /// Makes room for so many bytes, instead of those before. The first [`FREE_BYTES`] always find some.
+impl Memory {
+    /// Holds so many bytes, instead of those before. The first [`FREE_BYTES`] always fit.
     ///
     /// # Errors
     /// `Overloaded`, or `TooLarge` if they are more than all the memory of the client's identity.
@@ -24,7 +24,7 @@ impl Room {
         self.0.resize(bytes.saturating_sub(FREE_BYTES)).inspect_err(|_| metrics::node().refuse(Refused::TooManyBytes))
     }
 
-    /// These bytes, which take the room until the client has read them.
+    /// These bytes, which stay held until the client has read them.
     ///
     /// # Errors
     /// Those of [`Self::hold`]. For winnings only `Overloaded`, because the next ones may be smaller.
@@ -42,19 +42,19 @@ mod tests {
     use crate::gateway::request_memory::RequestMemory;
 
     #[test]
-    fn only_what_can_find_room_later_is_overloaded() {
+    fn only_what_can_fit_later_is_overloaded() {
         let own = RequestMemory::owned(1_000, "'billing'".into(), "raise it".into());
-        let room = || {
+        let memory = || {
             let mut share = RequestMemory::default().share();
             share.belongs_to(own.clone());
-            Room(share)
+            Memory(share)
         };
-        let mut first = room();
+        let mut first = memory();
         first.hold(FREE_BYTES + 1_000).unwrap();
-        assert_eq!(room().hold(FREE_BYTES + 1_000).unwrap_err().code, ErrorCode::Overloaded);
-        assert_eq!(room().hold(FREE_BYTES + 1_001).unwrap_err().code, ErrorCode::TooLarge);
+        assert_eq!(memory().hold(FREE_BYTES + 1_000).unwrap_err().code, ErrorCode::Overloaded);
+        assert_eq!(memory().hold(FREE_BYTES + 1_001).unwrap_err().code, ErrorCode::TooLarge);
         drop(first);
-        let keep = |are_won| room().keep(vec![0; FREE_BYTES + 1_001].into(), are_won).unwrap_err().code;
+        let keep = |are_won| memory().keep(vec![0; FREE_BYTES + 1_001].into(), are_won).unwrap_err().code;
         assert_eq!([keep(false), keep(true)], [ErrorCode::TooLarge, ErrorCode::Overloaded]);
     }
 }
