@@ -32,7 +32,7 @@ const turnsAway = (/** @type {Response} */ { type, status, ok, headers }) =>
 /** How far the node's clock is ahead of the browser's. */
 let aheadMs = 0;
 
-/** The time on the node's clock, which has made the instants in its answers. */
+/** The time on the node's clock, which has made the times in its answers. */
 export const nodeNowMs = () => Date.now() + aheadMs;
 
 /**

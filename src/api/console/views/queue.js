@@ -148,37 +148,43 @@ function backOff({ fixed_ms, linear, exponential }) {
   return fixed_ms ? duration(fixed_ms) : "none";
 }
 
+/**
+ * Writes the settings that are objects.
+ * @type {Record<string, (value: any) => string>}
+ */
+const WRITERS = {
+  back_off: backOff,
+  rate: (rate) => `${count(rate.count)} in ${duration(rate.per_ms)}`,
+  weights: (weights) =>
+    Object.entries(weights)
+      .map(([tenant, weight]) => `${visible(tenant)} × ${weight}`)
+      .join(", "),
+};
+
+/** The defaults that matter to every queue. A node leaves them out. */
+const DEFAULTS = { max_deliveries: "no limit", back_off: {}, visibility_ms: 30_000 };
+
+/**
+ * The title and the text of a setting. The unit of a number is in its name, so a new setting needs no code here.
+ * @param {string} name
+ * @param {unknown} value
+ * @returns {[string, string]}
+ */
+function setting(name, value) {
+  const words = name.split("_");
+  const title = words.filter((word) => word !== "ms").join(" ");
+  const number = words.includes("ms") ? duration : words.includes("bytes") ? bytes : count;
+  /** @type {Record<string, (value: any) => string>} */
+  const byType = { number, boolean: (flag) => (flag ? "yes" : ""), string: (word) => word.replaceAll("_", " ") };
+  return [title.charAt(0).toUpperCase() + title.slice(1), (WRITERS[name] ?? byType[typeof value] ?? JSON.stringify)(value)];
+}
+
 /** @param {Queue} data */
-function policy({ declared, policy = {}, limits = {}, profile }) {
-  const set = { ...policy, ...limits };
-  const each = set.limit_by && set.limit_by !== "queue" ? ` for each ${set.limit_by}` : "";
-  /** @param {string} name @param {(value: any) => string} write */
-  const given = (name, write) => (set[name] ? write(set[name]) : null);
+function policy({ declared, policy, limits, profile }) {
   return [
     facts([
-      ["Attempts", given("max_deliveries", count) ?? "no limit"],
-      ["Back-off", backOff(set.back_off ?? {})],
-      ["Visibility timeout", duration(set.visibility_ms ?? 30_000)],
-      ["Rate", set.rate?.count ? `${count(set.rate.count)} in ${duration(set.rate.per_ms ?? 1_000)}${each}` : null],
-      ["In flight at most", given("in_flight_max", (most) => count(most) + each)],
-      ["Messages at most", given("messages_max", count)],
-      ["Size at most", given("bytes_max", bytes)],
-      ["When full", (set.messages_max || set.bytes_max) && (set.overflow === "drop_oldest" ? "drops the oldest" : "refuses")],
-      ["Messages expire after", given("age_ms_max", duration)],
-      ["Expired messages", set.expired === "bury" && "become dead"],
+      ...Object.entries({ ...DEFAULTS, ...policy, ...limits }).map(([name, value]) => setting(name, value)),
       ["Dead-letter queue", profile?.dead_to && h("a", { href: href(["queues", profile.dead_to]) }, visible(profile.dead_to))],
-      ["Dead messages stay for", given("dead_ms_max", duration)],
-      ["Deduplication window", given("dedup_window_ms", duration)],
-      ["Priority rises every", given("ageing_ms", duration)],
-      ["In flight for each key", given("key_in_flight_max", count)],
-      [
-        "Fair among tenants",
-        set.fair &&
-          (Object.entries(set.weights ?? {})
-            .map(([tenant, weight]) => `${tenant} × ${weight}`)
-            .join(", ") ||
-            "yes"),
-      ],
     ]),
     !declared && h("p.remark", "The queue is not declared, so these are the defaults. A message may bring its own."),
   ];
