@@ -52,8 +52,7 @@ impl Digest {
 impl fmt::Display for Digest {
     /// As in an access file.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(SCHEME)?;
-        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+        write!(f, "{SCHEME}{}", hex::encode(self.0))
     }
 }
 
@@ -71,15 +70,8 @@ impl FromStr for Digest {
         let Some(digits) = text.strip_prefix(SCHEME) else {
             return Err("a token stands here as it is: give its digest, which `trine access token NAME` prints".into());
         };
-        let error = || format!("a digest has 64 hexadecimal digits after '{SCHEME}'");
-        if digits.len() != 64 || !digits.bytes().all(|digit| digit.is_ascii_hexdigit()) {
-            return Err(error());
-        }
-        let mut bytes = [0; 32];
-        for (position, byte) in bytes.iter_mut().enumerate() {
-            *byte = u8::from_str_radix(&digits[2 * position..2 * position + 2], 16).map_err(|_| error())?;
-        }
-        Ok(Self(bytes))
+        let bytes = hex::FromHex::from_hex(digits);
+        bytes.map(Self).map_err(|_| format!("a digest has 64 hexadecimal digits after '{SCHEME}'"))
     }
 }
 

@@ -56,7 +56,7 @@ pub(crate) struct Owner {
 pub(crate) fn key_digest(certificate: &CertificateDer<'_>) -> Result<String, String> {
     let parsed = ParsedCertificate::try_from(certificate);
     let key = parsed.map_err(|error| format!("the certificate cannot be read: {error}"))?.subject_public_key_info();
-    Ok(Sha256::digest(key).iter().fold("sha256:".to_owned(), |text, byte| format!("{text}{byte:02x}")))
+    Ok(format!("sha256:{}", hex::encode(Sha256::digest(key))))
 }
 
 impl Lists {

@@ -225,7 +225,7 @@ pub(crate) fn text(path: &Path, it: &Verified) -> String {
     if let Some(named) = &header.level {
         out += &format!("  feature level {}, for Trine {} or later\n", named.level, escaped(&named.version));
     }
-    out + &format!("  sha256 {}", backup::hex(digest))
+    out + &format!("  sha256 {}", hex::encode(digest))
 }
 
 /// Describes a backup for programs.
@@ -244,7 +244,7 @@ pub(crate) fn object(status: &str, path: &Path, it: &Verified) -> Value {
         "begun_ms": header.begun_ms,
         "records": summary.records,
         "bytes": bytes,
-        "sha256": backup::hex(digest),
+        "sha256": hex::encode(digest),
         "groups": groups.iter().map(group).collect::<Vec<_>>(),
         "level": header.level.as_ref().map(|named| named.level),
         "stale": summary.stale,

@@ -89,7 +89,7 @@ async fn rehearse(checked: Checked, stop: &CancellationToken) -> Result<Counts, 
     let patience = START_MAX + Duration::from_micros(clock::mono_us() - begun_us);
     let mut secret = [0; 32];
     getrandom::fill(&mut secret).map_err(failed)?;
-    let secret = backup::hex(&secret);
+    let secret = hex::encode(secret);
     drop(ports);
     let mut node = start(folder.path(), &listed, groups, &secret).map_err(failed)?;
     // `wait` would close the pipe, which ends the node.

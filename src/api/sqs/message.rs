@@ -119,7 +119,7 @@ impl<'a> Attribute<'a> {
 }
 
 pub(super) fn md5(text: &str) -> String {
-    format!("{:x}", Md5::digest(text))
+    hex::encode(Md5::digest(text))
 }
 
 /// The digest that SDKs check, of attributes in the order of their names; None if there are none.
@@ -130,12 +130,12 @@ pub(super) fn md5_of_attributes(attributes: &[Attribute<'_>]) -> Option<String> 
         md5 = with_length(with_length(md5, name.as_bytes()), data_type.as_bytes());
         md5 = with_length(md5.chain_update([if base_type(data_type) == "Binary" { 2 } else { 1 }]), bytes);
     }
-    (!attributes.is_empty()).then(|| format!("{:x}", md5.finalize()))
+    (!attributes.is_empty()).then(|| hex::encode(md5.finalize()))
 }
 
 /// A UUID that looks random and follows from a seed and a name, such as [`Header::FIRST_ID`].
 pub(super) fn uuid(seed: u64, name: &str) -> String {
-    let hex = format!("{:x}", Md5::new().chain_update(seed.to_be_bytes()).chain_update(name).finalize());
+    let hex = hex::encode(Md5::new().chain_update(seed.to_be_bytes()).chain_update(name).finalize());
     [&hex[..8], "-", &hex[8..12], "-4", &hex[13..16], "-8", &hex[17..20], "-", &hex[20..]].concat()
 }
 

@@ -81,7 +81,7 @@ impl<'a> Outgoing<'a> {
     }
 
     fn to_native(&self, cx: &Context<'_>, is_fifo: bool, settings: &Settings) -> BatchMessage {
-        let sha256 = |text: &str| format!("{:x}", Sha256::digest(text));
+        let sha256 = |text: &str| hex::encode(Sha256::digest(text));
         let mut headers = Vec::from_iter(self.attributes.iter().flat_map(Attribute::headers));
         headers.push(Header::new(Header::SENT_MS, clock::wall_ms().to_string()));
         let trace = self.system.first().map(|it| it.text).or(cx.trace.filter(|it| it.len() <= TRACE_BYTES_MAX));

@@ -8,7 +8,7 @@
 //! # Caveats
 //! - Whoever sees a signed request can send it again until it expires, as on AWS.
 
-use hmac::{Hmac, Mac};
+use hmac::{Hmac, KeyInit, Mac};
 use hyper::http::request::Parts;
 use jiff::civil::{DateTime, date};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
@@ -98,11 +98,11 @@ impl Signature {
         if !is_signed("host") || (head.headers.contains_key(TARGET) && !is_signed(TARGET)) {
             return Err(format!("SignedHeaders has to name host, and {TARGET} if the request has it"));
         }
-        let text = format!("{ALGORITHM}\n{}\n{scope}\n{:x}", self.time, Sha256::digest(canonical(head, &names, body)));
+        let request = hex::encode(Sha256::digest(canonical(head, &names, body)));
+        let text = format!("{ALGORITHM}\n{}\n{scope}\n{request}", self.time);
         let derive = |key: Vec<u8>, part| mac(&key, part).finalize().into_bytes().to_vec();
         let key = scope.split('/').fold(format!("AWS4{secret}").into_bytes(), derive);
-        let byte = |at| u8::from_str_radix(self.digits.get(at..at + 2)?, 16).ok();
-        let given: Option<Vec<u8>> = (0..self.digits.len()).step_by(2).map(byte).collect();
+        let given = hex::decode(&self.digits);
         // This compares in constant time.
         mac(&key, &text).verify_slice(&given.unwrap_or_default()).map_err(|_| {
             let host = header(head, "host").unwrap_or_default();
@@ -162,7 +162,7 @@ fn canonical(head: &Parts, names: &[String], body: &[u8]) -> Vec<u8> {
         });
         request.extend([name.as_bytes(), b":", &Vec::from_iter(values).join(&b','), b"\n"].concat());
     }
-    request.extend(format!("\n{}\n{:x}", names.join(";"), Sha256::digest(body)).bytes());
+    request.extend(format!("\n{}\n{}", names.join(";"), hex::encode(Sha256::digest(body))).bytes());
     request
 }
 

@@ -38,8 +38,8 @@ async fn the_console_follows_the_grants_of_a_token() {
     let sandbox = Sandbox::busy(TRINE);
     let identity = |(name, may): (&str, &str)| {
         format!(
-            "[identity.{name}]\ntokens = [\"sha256:{:x}\"]\nmay = [{may}]\n",
-            Sha256::digest(format!("token-of-{name}"))
+            "[identity.{name}]\ntokens = [\"sha256:{}\"]\nmay = [{may}]\n",
+            hex::encode(Sha256::digest(format!("token-of-{name}")))
         )
     };
     let identities = [

@@ -43,7 +43,7 @@ impl AccessFile {
     fn add(&mut self, identity: &str, may: &[impl AsRef<str>], more: &str) {
         let may: Vec<&str> = may.iter().map(AsRef::as_ref).collect();
         let may = serde_json::to_string(&may).expect("strings");
-        let digest = Sha256::digest(identity).iter().fold(String::new(), |text, byte| format!("{text}{byte:02x}"));
+        let digest = hex::encode(Sha256::digest(identity));
         writeln!(self.0, "[identity.{identity}]\ntokens = [\"sha256:{digest}\"]\nmay = {may}\n{more}")
             .expect("a string");
     }

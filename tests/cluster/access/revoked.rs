@@ -38,7 +38,7 @@ struct Guarded {
 
 /// Writes the access file, in which `a` has this token and these grants.
 fn grant(sandbox: &Sandbox, token: &str, may: &str) {
-    let digest = |token| Sha256::digest(token).iter().fold(String::new(), |text, byte| format!("{text}{byte:02x}"));
+    let digest = |token| hex::encode(Sha256::digest(token));
     let (admin, a) = (digest("admin"), digest(token));
     let text = format!(
         "[identity.admin]\ntokens = [\"sha256:{admin}\"]\nmay = [\"queue:* *\", \"lock:* *\", \"cache:* *\"]\n\

@@ -36,7 +36,7 @@ fn start(sandbox: &Sandbox, shares: &str) -> Process {
     for (identity, grant, shares) in
         [("a", "", shares), ("b", "", ""), ("admin", ", \"cluster:*\"", ""), ("small", "", "")]
     {
-        let digest = Sha256::digest(identity).iter().fold(String::new(), |text, byte| format!("{text}{byte:02x}"));
+        let digest = hex::encode(Sha256::digest(identity));
         let may = format!("[\"queue:* *\", \"lock:* *\", \"cache:* *\"{grant}]");
         writeln!(file, "[identity.{identity}]\ntokens = [\"sha256:{digest}\"]\nmay = {may}\nshares = {{ {shares} }}")
             .expect("a string");

@@ -51,7 +51,7 @@ impl Node {
     async fn start(log_format: &str) -> Self {
         let sandbox = Sandbox::busy(TRINE);
         let identity = |name: &str, may: &str| {
-            format!("[identity.{name}]\ntokens = [\"sha256:{:x}\"]\nmay = [{may}]\n", Sha256::digest(name))
+            format!("[identity.{name}]\ntokens = [\"sha256:{}\"]\nmay = [{may}]\n", hex::encode(Sha256::digest(name)))
         };
         let all = r#""queue:* *", "lock:* *", "cache:* *", "cluster:*", "node:metrics""#;
         std::fs::write(sandbox.folder().join("access.toml"), identity(ADMIN, all) + &identity("b", r#""cache:* b/*""#))

@@ -54,9 +54,9 @@ struct Trial {
 impl Trial {
     async fn start(sandbox: Sandbox, command: Vec<PathBuf>) -> Self {
         let access = format!(
-            "mode = \"enforce\"\n[identity.worker]\ntokens = [\"sha256:{:x}\"]\nmay = [\"queue:take *\"]\n\
+            "mode = \"enforce\"\n[identity.worker]\ntokens = [\"sha256:{}\"]\nmay = [\"queue:take *\"]\n\
             [identity.anyone]\nmay = [\"queue:send,look *\", \"queue:take long\", \"cluster:*\"]\n",
-            Sha256::digest(TOKEN)
+            hex::encode(Sha256::digest(TOKEN))
         );
         std::fs::write(sandbox.folder().join("access.toml"), access).expect("a file");
         let cluster = Cluster::start_in(sandbox, &["--access", "access.toml"]).await;

@@ -13,8 +13,8 @@ fn grants_limit_the_findings_and_a_bundle_has_no_secret() {
     let ward = Ward::new();
     let identities = [("admin", r#""queue:* *", "node:metrics""#), ("team", r#""queue:look team-*""#), ("guest", "")];
     let identity = |(name, may)| {
-        let digest = Sha256::digest(format!("private-{name}"));
-        format!("[identity.{name}]\ntokens = [\"sha256:{digest:x}\"]\nmay = [{may}]\n")
+        let digest = hex::encode(Sha256::digest(format!("private-{name}")));
+        format!("[identity.{name}]\ntokens = [\"sha256:{digest}\"]\nmay = [{may}]\n")
     };
     ward.write("access.toml", &identities.map(identity).concat());
     let _nodes = [1, 2, 3].map(|node| ward.serve(node, "--access access.toml --credentials private-secret"));

@@ -197,11 +197,6 @@ pub struct Missing {
 /// The SHA-256 of all bytes of a file before the digest.
 pub type FileDigest = [u8; DIGEST_BYTES];
 
-/// The digest in hexadecimal.
-pub fn hex(digest: &FileDigest) -> String {
-    digest.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 /// The checksum of a block. It covers the block's number, so that no block can take another one's place.
 fn checksum(length: u32, kind: u8, number: u32, payload: &[u8]) -> u32 {
     let mut head = [0; 9];
