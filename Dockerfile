@@ -10,8 +10,7 @@ RUN find . -type f ! -name Cargo.toml ! -name Cargo.lock ! -name lib.rs ! -name 
 FROM rust:1-bookworm AS build
 # 0 gives a slow program soon, for tests of the containers themselves.
 ARG OPT_LEVEL=3
-# Nothing is built twice here, so records for the next build would only take time and room.
-ENV CARGO_PROFILE_RELEASE_OPT_LEVEL=$OPT_LEVEL CARGO_INCREMENTAL=0
+ENV CARGO_PROFILE_RELEASE_OPT_LEVEL=$OPT_LEVEL
 WORKDIR /src
 COPY --from=manifests /src .
 RUN cargo build --release --locked --package trine --package trine-loadgen
