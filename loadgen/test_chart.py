@@ -27,7 +27,7 @@ class Chart(unittest.TestCase):
 
     def test_latencies_are_drawn_where_compare_compares_them(self) -> None:
         rows = (ROOT / "loadgen/src/compare/rows.rs").read_text()
-        self.assertEqual(chart.LATENCY_ROWS, set(re.findall(r'is_latency: true,\s*\.\.row\(\s*"(.+?)"', rows)))
+        self.assertEqual(chart.LATENCY_ROWS, set(re.findall(r'latency_row\(\s*"(.+?)"', rows)))
         pair = {"work": "commit-1", "ours": 500, "ours_p50_ms": 2, "peer": "p", "peer_rate": 250, "peer_p50_ms": 4}
         self.assertEqual(chart.panels([pair])[0].bars, [("Trine x3", 2), ("p", 4)])
 

@@ -4,11 +4,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use trine_protocol::tls::Tls;
 
 use crate::failure::Failure;
 use crate::plan::{Arrivals, Pace, Plan};
-use crate::popularity::Popularity;
 use crate::schedule::RATE_MAX;
 
 /// Client addresses of a cluster that `trine up` starts on this machine.
@@ -97,25 +95,6 @@ pub(crate) struct Native {
     /// often.
     #[arg(long)]
     pub(crate) zipf: Option<f64>,
-}
-
-impl Native {
-    /// The certificates, if the connections use TLS.
-    ///
-    /// # Errors
-    /// If the files cannot be read or used.
-    pub(crate) fn tls(&self) -> Result<Option<Tls>, Failure> {
-        let read = self.tls_dir.as_deref().map(Tls::read).transpose();
-        read.map_err(|text| Failure { name: "arguments", unknown: false, text })
-    }
-
-    /// How often each name is used.
-    ///
-    /// # Errors
-    /// If the exponent is invalid or there are too many names.
-    pub(crate) fn popularity(&self) -> Result<Popularity, Failure> {
-        Popularity::new(self.names, self.zipf)
-    }
 }
 
 /// Parses `60s`, `500ms`, `1m 30s`, or a plain number of seconds.

@@ -36,15 +36,13 @@ use std::time::Duration;
 
 use arguments::{Load, Native};
 use checks::Findings;
-use clap::{Args, Parser, Subcommand};
+use clap::{Parser, Subcommand};
 use failure::Failure;
 use native::cache::CacheWorkload;
 use native::lock::LockWorkload;
 use native::mixed::{MixedWorkload, Shares};
 use native::queue::QueueWorkload;
-use plan::Plan;
 use rest::RestWorkload;
-use schedule::Outcome;
 use workload::Workload;
 
 /// The exit code of a program that Ctrl-C ended.
@@ -62,15 +60,61 @@ struct Arguments {
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Enqueue, dequeue and acknowledge messages.
-    Queue(QueueArguments),
+    Queue {
+        #[command(flatten)]
+        load: Load,
+        #[command(flatten)]
+        native: Native,
+        /// Bytes of a message's body.
+        #[arg(long, default_value_t = 256)]
+        value_bytes: usize,
+    },
     /// Acquire and release locks.
-    Lock(LockArguments),
+    Lock {
+        #[command(flatten)]
+        load: Load,
+        #[command(flatten)]
+        native: Native,
+        /// How long a worker holds a lock before it releases it.
+        #[arg(long, default_value = "0s", value_parser = arguments::duration)]
+        hold: Duration,
+    },
     /// Read and write keys of the cache.
-    Cache(CacheArguments),
+    Cache {
+        #[command(flatten)]
+        load: Load,
+        #[command(flatten)]
+        native: Native,
+        /// Bytes of a value.
+        #[arg(long, default_value_t = 256)]
+        value_bytes: usize,
+        /// Percentage of reads among the operations.
+        #[arg(long, default_value_t = 90, value_parser = clap::value_parser!(u64).range(0..=100))]
+        read_percent: u64,
+    },
     /// Queues, locks and cache at once.
-    Mixed(MixedArguments),
+    Mixed {
+        #[command(flatten)]
+        load: Load,
+        #[command(flatten)]
+        native: Native,
+        /// Proportions of the rounds.
+        #[arg(long, default_value = "queue=1,lock=1,cache=4")]
+        shares: Shares,
+        /// Bytes of a body or value.
+        #[arg(long, default_value_t = 256)]
+        value_bytes: usize,
+        /// Percentage of reads among the operations on the cache.
+        #[arg(long, default_value_t = 90, value_parser = clap::value_parser!(u64).range(0..=100))]
+        read_percent: u64,
+    },
     /// Queues and one contended lock over REST.
-    Rest(RestCommand),
+    Rest {
+        #[command(flatten)]
+        load: Load,
+        #[command(flatten)]
+        rest: rest::RestArguments,
+    },
     /// The same work on Trine and on other systems, in turn.
     Compare(compare::Arguments),
     /// The same batches over SQS, over the native protocol and on another server of SQS, in turn.
@@ -81,83 +125,22 @@ enum Command {
     Judge(history::Arguments),
 }
 
-#[derive(Debug, Args)]
-struct QueueArguments {
-    #[command(flatten)]
-    load: Load,
-    #[command(flatten)]
-    native: Native,
-    /// Bytes of a message's body.
-    #[arg(long, default_value_t = 256)]
-    value_bytes: usize,
-}
-
-#[derive(Debug, Args)]
-struct LockArguments {
-    #[command(flatten)]
-    load: Load,
-    #[command(flatten)]
-    native: Native,
-    /// How long a worker holds a lock before it releases it.
-    #[arg(long, default_value = "0s", value_parser = arguments::duration)]
-    hold: Duration,
-}
-
-#[derive(Debug, Args)]
-struct CacheArguments {
-    #[command(flatten)]
-    load: Load,
-    #[command(flatten)]
-    native: Native,
-    /// Bytes of a value.
-    #[arg(long, default_value_t = 256)]
-    value_bytes: usize,
-    /// Percentage of reads among the operations.
-    #[arg(long, default_value_t = 90, value_parser = clap::value_parser!(u64).range(0..=100))]
-    read_percent: u64,
-}
-
-#[derive(Debug, Args)]
-struct MixedArguments {
-    #[command(flatten)]
-    load: Load,
-    #[command(flatten)]
-    native: Native,
-    /// Proportions of the rounds.
-    #[arg(long, default_value = "queue=1,lock=1,cache=4")]
-    shares: Shares,
-    /// Bytes of a body or value.
-    #[arg(long, default_value_t = 256)]
-    value_bytes: usize,
-    /// Percentage of reads among the operations on the cache.
-    #[arg(long, default_value_t = 90, value_parser = clap::value_parser!(u64).range(0..=100))]
-    read_percent: u64,
-}
-
-#[derive(Debug, Args)]
-struct RestCommand {
-    #[command(flatten)]
-    load: Load,
-    #[command(flatten)]
-    rest: rest::RestArguments,
-}
-
 async fn run(command: &Command) -> Result<ExitCode, Failure> {
     let run = clock::run_number();
     let succeeded = match command {
-        Command::Queue(QueueArguments { load, native, value_bytes }) => {
+        Command::Queue { load, native, value_bytes } => {
             let workload = QueueWorkload::new(native, run, *value_bytes, load.verify)?;
             drive("queue", workload, load, native.clients, native.in_flight).await?
         }
-        Command::Lock(LockArguments { load, native, hold }) => {
+        Command::Lock { load, native, hold } => {
             let workload = LockWorkload::new(native, run, *hold, load.verify)?;
             drive("lock", workload, load, native.clients, native.in_flight).await?
         }
-        Command::Cache(CacheArguments { load, native, value_bytes, read_percent }) => {
+        Command::Cache { load, native, value_bytes, read_percent } => {
             let workload = CacheWorkload::new(native, run, *value_bytes, *read_percent, load.verify)?;
             drive("cache", workload, load, native.clients, native.in_flight).await?
         }
-        Command::Mixed(MixedArguments { load, native, shares, value_bytes, read_percent }) => {
+        Command::Mixed { load, native, shares, value_bytes, read_percent } => {
             let workload = MixedWorkload {
                 shares: *shares,
                 queue: QueueWorkload::new(native, run, *value_bytes, load.verify)?,
@@ -166,7 +149,7 @@ async fn run(command: &Command) -> Result<ExitCode, Failure> {
             };
             drive("mixed", workload, load, native.clients, native.in_flight).await?
         }
-        Command::Rest(RestCommand { load, rest }) => {
+        Command::Rest { load, rest } => {
             let workload = RestWorkload::new(rest, run, load.rate.is_some(), load.verify)?;
             drive("rest", workload, load, rest.all_users(), 1).await?
         }
@@ -194,16 +177,12 @@ async fn drive<W: Workload>(
 ) -> Result<bool, Failure> {
     let plan = load.plan(clients, in_flight)?;
     let outcome = schedule::run(Arc::new(workload), &plan).await?;
-    print(name, load.json, &plan, &outcome);
-    Ok(outcome.measurements.done() > 0 && outcome.findings.as_ref().is_none_or(Findings::is_clean))
-}
-
-fn print(name: &str, json: bool, plan: &Plan, outcome: &Outcome) {
-    if json {
-        println!("{}", report::json::json(name, plan, outcome));
+    if load.json {
+        println!("{}", report::json::json(name, &plan, &outcome));
     } else {
-        print!("{}", report::table::table(outcome));
+        print!("{}", report::table::table(&outcome));
     }
+    Ok(outcome.measurements.done() > 0 && outcome.findings.as_ref().is_none_or(Findings::is_clean))
 }
 
 #[global_allocator]

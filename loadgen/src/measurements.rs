@@ -117,6 +117,13 @@ pub(crate) fn per_second(count: u64, measured: Duration) -> f64 {
     count as f64 / measured.as_secs_f64().max(1e-9)
 }
 
+/// The middle figure, or the mean of the two in the middle. None if there is none.
+pub(crate) fn median(mut figures: Vec<f64>) -> Option<f64> {
+    figures.sort_unstable_by(f64::total_cmp);
+    let lower = figures.len().checked_sub(1)? / 2;
+    Some(f64::midpoint(figures[lower], figures[figures.len() / 2]))
+}
+
 /// The measurements that tests share: 100 enqueues of 1 to 100 ms, one that failed, two of unknown outcome.
 #[cfg(test)]
 pub(crate) fn sample() -> Measurements {

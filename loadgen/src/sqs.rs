@@ -22,8 +22,8 @@ use trine_protocol::queue::{AckBatch, BatchMessage, DeleteQueue, Delivery, Enque
 
 use crate::arguments::{ENDPOINTS_DEFAULT, duration};
 use crate::failure::Failure;
-use crate::measurements::per_second;
-use crate::rest::http::{Address, User};
+use crate::measurements::{self, per_second};
+use crate::rest::http::{Address, User, post};
 use crate::{clock, native};
 
 /// The largest batch of SQS.
@@ -83,14 +83,15 @@ fn failure(text: String) -> Failure {
     Failure { name: "sqs", unknown: false, text }
 }
 
-async fn act(user: &User, target: &'static str, request: Bytes) -> Result<Answer, Failure> {
+async fn act(user: &User, target: &'static str, body: Bytes) -> Result<Answer, Failure> {
     let headers = [
         (CONTENT_TYPE, "application/x-amz-json-1.0"),
         (AUTHORIZATION, SIGNATURE),
         (HeaderName::from_static("x-amz-target"), target),
     ];
-    let headers = headers.into_iter().map(|(name, value)| (name, HeaderValue::from_static(value))).collect();
-    let body = user.post_with(0, "/", headers, request).await?.require_success()?.body;
+    let mut request = post(body);
+    request.headers_mut().extend(headers.map(|(name, value)| (name, HeaderValue::from_static(value))));
+    let body = user.send(0, "/", request).await?.require_success()?.body;
     let answer: Answer = serde_json::from_slice(if body.is_empty() { b"{}" } else { &body })
         .map_err(|error| failure(format!("the answer to {target} is not that of SQS: {error}")))?;
     match answer.failed.first() {
@@ -147,7 +148,7 @@ impl Caller {
                     let mut request = json!({ "QueueUrl": url });
                     request["Entries"] = (0..BATCH)
                         .zip(&messages)
-                        .map(|(id, it)| json!({ "Id": id.to_string(), "ReceiptHandle": it.receipt_handle }))
+                        .map(|(id, message)| json!({ "Id": id.to_string(), "ReceiptHandle": message.receipt_handle }))
                         .collect();
                     act(user, "AmazonSQS.DeleteMessageBatch", encoded(&request)).await?;
                 }
@@ -206,12 +207,6 @@ impl Arguments {
     }
 }
 
-fn median(rates: &[f64]) -> f64 {
-    let mut sorted = rates.to_vec();
-    sorted.sort_unstable_by(f64::total_cmp);
-    f64::midpoint(sorted[(sorted.len() - 1) / 2], sorted[sorted.len() / 2])
-}
-
 /// Runs all turns and prints the figures.
 pub(crate) async fn main(arguments: &Arguments, run: u64) -> Result<(), Failure> {
     let mut systems = vec![("native", None, Vec::new()), ("sqs", Some(&arguments.sqs_addresses[..]), Vec::new())];
@@ -223,6 +218,7 @@ pub(crate) async fn main(arguments: &Arguments, run: u64) -> Result<(), Failure>
         let named = |failure: Failure| Failure { name, text: failure.to_string(), ..failure };
         rates.push(arguments.turn(*sqs, run).await.map_err(named)?);
     }
+    let median = |rates: &[f64]| measurements::median(rates.to_vec()).expect("each system has had a turn");
     let over_sqs = median(&systems[1].2);
     let rows = systems.iter().map(|(name, _, runs)| (*name, median(runs), over_sqs / median(runs), runs));
     if arguments.json {

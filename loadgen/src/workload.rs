@@ -32,7 +32,9 @@ pub(crate) trait Workload: Send + Sync + 'static {
     /// Performs one round. Returns false if an operation failed, so that the worker pauses.
     fn round(&self, worker: &mut Worker<Self::Connection>) -> impl Future<Output = bool> + Send;
     /// Checks what the run did. One worker calls it once, after all rounds, and it is not measured.
-    fn verify(&self, worker: &mut Worker<Self::Connection>) -> impl Future<Output = Findings> + Send;
+    fn verify(&self, _worker: &mut Worker<Self::Connection>) -> impl Future<Output = Findings> + Send {
+        async { Findings::default() }
+    }
 }
 
 /// A task with one request in flight at a time.

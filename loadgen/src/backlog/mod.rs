@@ -84,7 +84,7 @@ pub(crate) async fn main(arguments: &Arguments) -> Result<ExitCode, Failure> {
     report.record(Step::Shallow, &cluster, Duration::ZERO, 0.0);
 
     let started = clock::now();
-    work.fill().await?;
+    work.enqueue(arguments.messages).await?;
     let took = started.elapsed();
     report.record(Step::Fill, &cluster, took, per_second(arguments.messages, took));
 
@@ -97,7 +97,7 @@ pub(crate) async fn main(arguments: &Arguments) -> Result<ExitCode, Failure> {
     report.record(Step::Restart, &cluster, took, 0.0);
 
     let started = clock::now();
-    report.missing = work.drain().await?;
+    report.missing = work.dequeue(arguments.messages).await?;
     let took = started.elapsed();
     report.record(Step::Drain, &cluster, took, per_second(arguments.messages, took));
 

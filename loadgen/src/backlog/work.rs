@@ -40,7 +40,6 @@ pub(super) struct Work {
     clients: Vec<Client>,
     in_flight: usize,
     queue: String,
-    messages: u64,
     value_bytes: usize,
 }
 
@@ -76,8 +75,8 @@ impl Work {
         for number in 0..arguments.clients.max(1) {
             clients.push(native::connect(&endpoints, None, number).await?);
         }
-        let Arguments { messages, value_bytes, in_flight, .. } = *arguments;
-        Ok(Self { clients, in_flight: in_flight.max(1), queue: "backlog".into(), messages, value_bytes })
+        let Arguments { value_bytes, in_flight, .. } = *arguments;
+        Ok(Self { clients, in_flight: in_flight.max(1), queue: "backlog".into(), value_bytes })
     }
 
     /// Measures the rates while the queue is shallow.
@@ -98,21 +97,12 @@ impl Work {
         Ok(Rates { enqueue: per_second(count, filling), drain: per_second(count, draining) })
     }
 
-    /// Enqueues the whole backlog.
-    pub(super) async fn fill(&self) -> Result<(), Failure> {
-        self.enqueue(self.messages).await
-    }
-
-    /// Dequeues and acknowledges the whole backlog. Returns the number of missing messages.
-    pub(super) async fn drain(&self) -> Result<u64, Failure> {
-        self.dequeue(self.messages).await
-    }
-
     fn workers(&self) -> impl Iterator<Item = Client> + '_ {
         (0..self.in_flight).flat_map(|_| self.clients.iter().cloned())
     }
 
-    async fn enqueue(&self, messages: u64) -> Result<(), Failure> {
+    /// Enqueues so many messages.
+    pub(super) async fn enqueue(&self, messages: u64) -> Result<(), Failure> {
         let next = Arc::new(AtomicU64::new(0));
         let mut workers = JoinSet::new();
         for client in self.workers() {
@@ -136,7 +126,8 @@ impl Work {
         join(workers).await
     }
 
-    async fn dequeue(&self, messages: u64) -> Result<u64, Failure> {
+    /// Dequeues and acknowledges so many messages. Returns the number of missing ones.
+    pub(super) async fn dequeue(&self, messages: u64) -> Result<u64, Failure> {
         let seen = Arc::new(Seen::new(messages));
         let mut workers = JoinSet::new();
         for client in self.workers().take(self.in_flight.max(self.clients.len())) {

@@ -13,14 +13,13 @@ use super::clusters::Clusters;
 use super::cost;
 use super::figures::Sample;
 use super::limit;
-use super::meter::Meter;
 #[cfg(feature = "peers")]
 use super::others::of as other_systems;
 use super::peers::copies::TrineCopies;
 use super::peers::trine::Trine;
 use super::rows::{Kind, Load, Row};
 use super::systems::{Locks, Queues, Store};
-use super::work::{self, BatchWork, CommitQueueWork, HitWork, LockWork, PipelineWork, SharedWriteWork, WriteWork};
+use super::work::{self, Batches, Commits, Cycles, Hits, OwnWrites, Pipeline, SharedWrites};
 
 /// One run of one row on one system.
 pub(super) type Trial = Pin<Box<dyn Future<Output = Result<Sample, Failure>> + Send>>;
@@ -93,35 +92,30 @@ impl Contender {
 
     pub(super) fn locks<S: Locks + Clone>(title: Title, system: S, row: &'static Row) -> Self {
         let is_shared = row.kind == Kind::HotLock;
-        Self::new(title, move |seconds, run| {
-            let meter = Meter::new(seconds).of_servers(system.addresses());
-            Box::pin(work::run(LockWork::new(system.clone(), meter, run, is_shared), row))
-        })
+        Self::new(title, move |seconds, run| work::run(system.clone(), Cycles { run, is_shared }, seconds, row))
     }
 
     pub(super) fn queues<S: Queues + Clone>(title: Title, system: S, row: &'static Row) -> Self {
         Self::new(title, move |seconds, run| {
-            let meter = Meter::new(seconds).of_servers(system.addresses());
             let system = system.clone();
+            let queue = format!("compare-{run:x}");
             match row.kind {
-                Kind::Queue { batch } => Box::pin(work::run(BatchWork::new(system, meter, run, batch), row)),
-                Kind::Pipeline => Box::pin(work::run(PipelineWork::new(system, meter, run, row.clients), row)),
-                _ => Box::pin(work::run(CommitQueueWork::new(system, meter, run), row)),
+                Kind::Queue { batch } => work::run(system, Batches { queue, batch }, seconds, row),
+                Kind::Pipeline => work::run(system, Pipeline::new(queue, row.clients), seconds, row),
+                _ => work::run(system, Commits { queue }, seconds, row),
             }
         })
     }
 
     pub(super) fn store<S: Store + Clone>(title: Title, system: S, row: &'static Row) -> Self {
         Self::new(title, move |seconds, run| {
-            let meter = Meter::new(seconds).of_servers(system.addresses());
             let system = system.clone();
+            let read_by = |readers| SharedWrites { key: format!("compare:{run:x}"), readers };
             match row.kind {
-                Kind::Hit | Kind::CopyHit => Box::pin(work::run(HitWork::new(system, meter, run), row)),
-                Kind::SharedWrite | Kind::TwoCopiesWrite => {
-                    Box::pin(work::run(SharedWriteWork::new(system, meter, run, &[1, 2]), row))
-                }
-                Kind::OneCopyWrite => Box::pin(work::run(SharedWriteWork::new(system, meter, run, &[0]), row)),
-                _ => Box::pin(work::run(WriteWork::new(system, meter, run, row.clients), row)),
+                Kind::Hit | Kind::CopyHit => work::run(system, Hits::new(run), seconds, row),
+                Kind::SharedWrite | Kind::TwoCopiesWrite => work::run(system, read_by(&[1, 2]), seconds, row),
+                Kind::OneCopyWrite => work::run(system, read_by(&[0]), seconds, row),
+                _ => work::run(system, OwnWrites { run, clients: row.clients }, seconds, row),
             }
         })
     }

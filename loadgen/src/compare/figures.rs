@@ -1,6 +1,7 @@
 //! Medians and ratios of the runs, and the exit code that follows from them.
 
 use super::rows::{Kind, Row};
+use crate::measurements::median;
 
 /// Largest share of failed operations at which a figure is still compared.
 pub(super) const FAILED_SHARE_MAX: f64 = 0.01;
@@ -103,17 +104,6 @@ impl Trials {
         errors.sort_unstable();
         errors.dedup();
         errors
-    }
-}
-
-/// The middle figure, or the mean of the two in the middle.
-fn median(mut figures: Vec<f64>) -> Option<f64> {
-    figures.sort_unstable_by(f64::total_cmp);
-    let middle = figures.len() / 2;
-    match figures.len() {
-        0 => None,
-        length if length % 2 == 1 => Some(figures[middle]),
-        _ => Some(f64::midpoint(figures[middle - 1], figures[middle])),
     }
 }
 

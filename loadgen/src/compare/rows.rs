@@ -77,6 +77,11 @@ const fn row(name: &'static str, kind: Kind, clients: usize, note: &'static str)
     Row { name, kind, clients, in_flight: 1, is_latency: false, note }
 }
 
+/// A row of one client, whose ratio compares latencies.
+const fn latency_row(name: &'static str, kind: Kind, note: &'static str) -> Row {
+    Row { is_latency: true, ..row(name, kind, 1, note) }
+}
+
 /// Every row, in the order in which they are run and shown.
 pub(crate) const ROWS: &[Row] = &[
     row("lock-own-1", Kind::OwnLock, 1, "cycles of acquire + release, on a lock that only this client wants"),
@@ -117,57 +122,37 @@ pub(crate) const ROWS: &[Row] = &[
         128,
         "writes of keys that only this client writes; Trine answers when the owner has them on disk, a majority has them within about a second",
     ),
-    Row {
-        is_latency: true,
-        ..row(
-            "write-two-sharers",
-            Kind::SharedWrite,
-            1,
-            "one write; Trine first invalidates the copies of two other nodes; the rate includes the two reads before each write",
-        )
-    },
-    Row {
-        is_latency: true,
-        ..row(
-            "commit-1",
-            Kind::Commit,
-            1,
-            "one durable command after the other: enqueue (Trine), put (etcd), SET (Redis), publish (NATS)",
-        )
-    },
+    latency_row(
+        "write-two-sharers",
+        Kind::SharedWrite,
+        "one write; Trine first invalidates the copies of two other nodes; the rate includes the two reads before each write",
+    ),
+    latency_row(
+        "commit-1",
+        Kind::Commit,
+        "one durable command after the other: enqueue (Trine), put (etcd), SET (Redis), publish (NATS)",
+    ),
     row(
         "hit-copy-1x50",
         Kind::CopyHit,
         50,
         "the reads of hit-1x50, on Trine alone: from copies in the clients' own memory, beside hits of a node",
     ),
-    Row {
-        is_latency: true,
-        ..row(
-            "write-one-copy",
-            Kind::OneCopyWrite,
-            1,
-            "one write through the node that owns the key, after a read through the same node; with copies, the reader must drop its copy first",
-        )
-    },
-    Row {
-        is_latency: true,
-        ..row(
-            "write-two-copies",
-            Kind::TwoCopiesWrite,
-            1,
-            "the write of write-two-sharers, on Trine alone; with copies, both readers must drop their copies first",
-        )
-    },
-    Row {
-        is_latency: true,
-        ..row(
-            "limit",
-            Kind::Limit,
-            1,
-            "the command of commit-1, beside what it cannot do without: it needs one fdatasync and two round trips",
-        )
-    },
+    latency_row(
+        "write-one-copy",
+        Kind::OneCopyWrite,
+        "one write through the node that owns the key, after a read through the same node; with copies, the reader must drop its copy first",
+    ),
+    latency_row(
+        "write-two-copies",
+        Kind::TwoCopiesWrite,
+        "the write of write-two-sharers, on Trine alone; with copies, both readers must drop their copies first",
+    ),
+    latency_row(
+        "limit",
+        Kind::Limit,
+        "the command of commit-1, beside what it cannot do without: it needs one fdatasync and two round trips",
+    ),
     row(
         "load-keys",
         Kind::Load(Load { keys: 1_000_000, value_bytes: 100, batch: 250 }),

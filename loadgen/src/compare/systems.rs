@@ -10,6 +10,11 @@ use futures_util::future::try_join_all;
 
 use crate::failure::Failure;
 
+/// A call to a system, which may fail.
+pub(super) trait Call<T>: Future<Output = Result<T, Failure>> + Send {}
+
+impl<T, F: Future<Output = Result<T, Failure>> + Send> Call<T> for F {}
+
 /// A system that clients connect to.
 pub(super) trait System: Send + Sync + 'static {
     /// One TCP connection, shared by the workers on it.
@@ -18,7 +23,7 @@ pub(super) trait System: Send + Sync + 'static {
     /// The addresses of its nodes.
     fn addresses(&self) -> &[String];
     /// Opens the `number`th connection, to the nodes in turn.
-    fn connect(&self, number: usize) -> impl Future<Output = Result<Self::Connection, Failure>> + Send;
+    fn connect(&self, number: usize) -> impl Call<Self::Connection>;
 }
 
 /// A lock service.
@@ -27,20 +32,9 @@ pub(super) trait Locks: System {
     type Grant: Send;
 
     /// Acquires a lock for `client`. None if another client holds it and the system does not wait for it.
-    fn acquire(
-        &self,
-        connection: &Self::Connection,
-        lock: &str,
-        client: &str,
-    ) -> impl Future<Output = Result<Option<Self::Grant>, Failure>> + Send;
+    fn acquire(&self, connection: &Self::Connection, lock: &str, client: &str) -> impl Call<Option<Self::Grant>>;
     /// Releases the lock.
-    fn release(
-        &self,
-        connection: &Self::Connection,
-        lock: &str,
-        client: &str,
-        grant: Self::Grant,
-    ) -> impl Future<Output = Result<(), Failure>> + Send;
+    fn release(&self, connection: &Self::Connection, lock: &str, client: &str, grant: Self::Grant) -> impl Call<()>;
 }
 
 /// A queue.
@@ -49,24 +43,14 @@ pub(super) trait Queues: System {
     type Delivery: Send;
 
     /// Creates the queue, if the system needs that.
-    fn create(&self, connection: &Self::Connection, queue: &str) -> impl Future<Output = Result<(), Failure>> + Send;
+    fn create(&self, connection: &Self::Connection, queue: &str) -> impl Call<()>;
     /// Removes the queue with its messages, if the system can do that.
-    fn remove(&self, connection: &Self::Connection, queue: &str) -> impl Future<Output = Result<(), Failure>> + Send;
+    fn remove(&self, connection: &Self::Connection, queue: &str) -> impl Call<()>;
     /// Publishes a message and awaits its confirmation.
-    fn publish(
-        &self,
-        connection: &Self::Connection,
-        queue: &str,
-        body: Bytes,
-    ) -> impl Future<Output = Result<(), Failure>> + Send;
+    fn publish(&self, connection: &Self::Connection, queue: &str, body: Bytes) -> impl Call<()>;
     /// Publishes messages and awaits their confirmations. All are in flight at once, unless the system has a command
     /// for a batch.
-    fn publish_all(
-        &self,
-        connection: &Self::Connection,
-        queue: &str,
-        bodies: Vec<Bytes>,
-    ) -> impl Future<Output = Result<(), Failure>> + Send {
+    fn publish_all(&self, connection: &Self::Connection, queue: &str, bodies: Vec<Bytes>) -> impl Call<()> {
         let mut publishing = Vec::with_capacity(bodies.len());
         for body in bodies {
             publishing.push(self.publish(connection, queue, body));
@@ -75,44 +59,26 @@ pub(super) trait Queues: System {
     }
     /// Takes up to `count` messages. The first call on a connection must have the largest `count`. Returns no messages
     /// if none is ready, unless the system can wait for one.
-    fn take(
-        &self,
-        connection: &Self::Connection,
-        queue: &str,
-        count: usize,
-    ) -> impl Future<Output = Result<Vec<Self::Delivery>, Failure>> + Send;
+    fn take(&self, connection: &Self::Connection, queue: &str, count: usize) -> impl Call<Vec<Self::Delivery>>;
     /// Acknowledges the messages of one call of `take`, so that they are not delivered again.
-    fn acknowledge(
-        &self,
-        connection: &Self::Connection,
-        queue: &str,
-        deliveries: Vec<Self::Delivery>,
-    ) -> impl Future<Output = Result<(), Failure>> + Send;
+    fn acknowledge(&self, connection: &Self::Connection, queue: &str, deliveries: Vec<Self::Delivery>)
+    -> impl Call<()>;
 }
 
 /// A store of values by key.
 pub(super) trait Store: System {
     /// Writes a value.
-    fn write(
-        &self,
-        connection: &Self::Connection,
-        key: &str,
-        value: Bytes,
-    ) -> impl Future<Output = Result<(), Failure>> + Send;
+    fn write(&self, connection: &Self::Connection, key: &str, value: Bytes) -> impl Call<()>;
     /// Reads a key that has a value. True if the value came from the fastest place that the system has.
-    fn read(&self, connection: &Self::Connection, key: &str) -> impl Future<Output = Result<bool, Failure>> + Send;
+    fn read(&self, connection: &Self::Connection, key: &str) -> impl Call<bool>;
     /// Brings the value of a key to that place, on every node.
-    fn warm(&self, connection: &Self::Connection, key: &str) -> impl Future<Output = Result<(), Failure>> + Send;
+    fn warm(&self, connection: &Self::Connection, key: &str) -> impl Call<()>;
     /// Removes a key after a run.
-    fn remove(&self, connection: &Self::Connection, key: &str) -> impl Future<Output = Result<(), Failure>> + Send;
+    fn remove(&self, connection: &Self::Connection, key: &str) -> impl Call<()>;
 }
 
 /// A store that takes many keys in one request.
 pub(super) trait Loads: System {
     /// Writes all values.
-    fn write_all(
-        &self,
-        connection: &Self::Connection,
-        values: Vec<(String, Bytes)>,
-    ) -> impl Future<Output = Result<(), Failure>> + Send;
+    fn write_all(&self, connection: &Self::Connection, values: Vec<(String, Bytes)>) -> impl Call<()>;
 }

@@ -8,14 +8,13 @@ use trine_protocol::Response;
 use trine_protocol::cache::{Get, Got, Put, Source};
 use trine_protocol::client::Client;
 use trine_protocol::operations::answer;
-use trine_protocol::tls::Tls;
 
+use super::Target;
 use crate::arguments::Native;
 use crate::checks::Findings;
 use crate::checks::cache::CacheLedger;
 use crate::clock;
 use crate::failure::Failure;
-use crate::popularity::Popularity;
 use crate::tag::Tag;
 use crate::workload::{Worker, Workload};
 
@@ -25,11 +24,8 @@ const LAST_READ_RETRIED: Duration = Duration::from_secs(30);
 /// The keys of a run, and with `--verify` the ledger of their values.
 #[derive(Debug)]
 pub(crate) struct CacheWorkload {
-    endpoints: Vec<String>,
-    tls: Option<Tls>,
+    target: Target,
     run: u64,
-    names: Vec<String>,
-    popularity: Popularity,
     value_bytes: usize,
     /// The value of every write without `--verify`.
     value: Bytes,
@@ -50,17 +46,13 @@ impl CacheWorkload {
         read_percent: u64,
         verify: bool,
     ) -> Result<Self, Failure> {
-        let names = native.names.max(1);
         Ok(Self {
-            endpoints: native.endpoints.clone(),
-            tls: native.tls()?,
+            target: Target::new(native, |index| format!("loadgen:{run:x}:{index}"))?,
             run,
-            names: (0..names).map(|index| format!("loadgen:{run:x}:{index}")).collect(),
-            popularity: native.popularity()?,
             value_bytes,
             value: vec![b'.'; value_bytes].into(),
             read_percent,
-            ledger: verify.then(|| CacheLedger::new(names)),
+            ledger: verify.then(|| CacheLedger::new(native.names.max(1))),
         })
     }
 
@@ -69,7 +61,7 @@ impl CacheWorkload {
     }
 
     async fn write(&self, worker: &mut Worker<Client>, index: usize) -> Result<(), Failure> {
-        let key = self.names[index].clone();
+        let key = self.target.names[index].clone();
         let Some(ledger) = &self.ledger else {
             return worker.request("put", Put { key, value: self.value.clone(), ..Put::default() }).await.map(|_| ());
         };
@@ -85,7 +77,7 @@ impl CacheWorkload {
     async fn read(&self, worker: &mut Worker<Client>, index: usize) -> Result<(), Failure> {
         let known = self.ledger.as_ref().map(|ledger| ledger.newest(index));
         let client = worker.connection.clone();
-        let get = Get { key: self.names[index].clone() };
+        let get = Get { key: self.target.names[index].clone() };
         let got = answer::<Get>(worker.measured_as(name_of_read, client.call(get)).await?)?;
         if let (Some(ledger), Some(known)) = (&self.ledger, known) {
             ledger.read(index, known, &got, self.tag_of(&got), clock::now());
@@ -106,16 +98,14 @@ impl CacheWorkload {
     ) -> Result<(), Failure> {
         loop {
             let known = ledger.newest(index);
-            let failure = match client.get(&self.names[index]).await {
+            match client.get(&self.target.names[index]).await {
                 Ok(got) => {
                     ledger.last_read(index, known, &got, self.tag_of(&got), clock::now());
                     return Ok(());
                 }
-                Err(error) => error.into(),
-            };
-            // Not a busy loop: the client itself pauses between its attempts.
-            if clock::now() >= until {
-                return Err(failure);
+                Err(error) if clock::now() >= until => return Err(error.into()),
+                // Not a busy loop: the client itself pauses between its attempts.
+                Err(_) => {}
             }
         }
     }
@@ -135,11 +125,11 @@ impl Workload for CacheWorkload {
     type Connection = Client;
 
     async fn connect(&self, number: usize) -> Result<Client, Failure> {
-        super::connect(&self.endpoints, self.tls.as_ref(), number).await
+        self.target.connect(number).await
     }
 
     async fn prepare(&self, worker: &mut Worker<Client>) -> Result<(), Failure> {
-        for (index, key) in self.names.iter().enumerate() {
+        for (index, key) in self.target.names.iter().enumerate() {
             let tag = Tag { writer: worker.number, number: index as u64 };
             let value = if self.ledger.is_some() { tag.bytes(self.run, self.value_bytes) } else { self.value.clone() };
             if let Some(ledger) = &self.ledger {
@@ -154,7 +144,7 @@ impl Workload for CacheWorkload {
     }
 
     async fn round(&self, worker: &mut Worker<Client>) -> bool {
-        let index = self.popularity.pick(worker.random());
+        let index = self.target.popularity.pick(worker.random());
         let is_read = worker.chance(100) < self.read_percent;
         let result = if is_read { self.read(worker, index).await } else { self.write(worker, index).await };
         result.is_ok()
@@ -165,10 +155,10 @@ impl Workload for CacheWorkload {
         let (mut unanswered, mut first) = (0, None);
         // A cluster that is down costs this time once, and not for every key.
         let mut until = clock::now() + LAST_READ_RETRIED;
-        for endpoint in &self.endpoints {
+        for endpoint in &self.target.endpoints {
             // If this node is dead, the client asks another one, which must have the newest value too.
             let Ok(client) = worker.connection.at(endpoint) else { continue };
-            for (index, key) in self.names.iter().enumerate() {
+            for (index, key) in self.target.names.iter().enumerate() {
                 match self.last_read(&client, ledger, index, until).await {
                     Ok(()) => until = clock::now() + LAST_READ_RETRIED,
                     Err(failure) => {

@@ -5,15 +5,14 @@ use std::time::Duration;
 use trine_protocol::client::Client;
 use trine_protocol::lock::{Acquire, Granted, Release};
 use trine_protocol::operations::answer;
-use trine_protocol::tls::Tls;
 use trine_protocol::{ErrorCode, Response};
 
+use super::Target;
 use crate::arguments::Native;
 use crate::checks::Findings;
 use crate::checks::lock::{Gone, Grant, LockLedger};
 use crate::clock;
 use crate::failure::Failure;
-use crate::popularity::Popularity;
 use crate::workload::{Worker, Workload};
 
 /// Lease of each grant: far longer than a round, so that a lease only expires if something went wrong.
@@ -26,10 +25,7 @@ const VERIFY_HOLD: Duration = Duration::from_millis(5);
 /// The locks of a run, and with `--verify` the ledger of their grants.
 #[derive(Debug)]
 pub(crate) struct LockWorkload {
-    endpoints: Vec<String>,
-    tls: Option<Tls>,
-    names: Vec<String>,
-    popularity: Popularity,
+    target: Target,
     hold: Duration,
     ledger: Option<LockLedger>,
 }
@@ -40,22 +36,14 @@ impl LockWorkload {
     /// # Errors
     /// If the popularity of the names is invalid.
     pub(crate) fn new(native: &Native, run: u64, hold: Duration, verify: bool) -> Result<Self, Failure> {
-        let names = native.names.max(1);
-        Ok(Self {
-            endpoints: native.endpoints.clone(),
-            tls: native.tls()?,
-            names: (0..names).map(|index| format!("loadgen-{index}/{run:x}")).collect(),
-            popularity: native.popularity()?,
-            hold,
-            ledger: verify.then(|| LockLedger::new(names)),
-        })
+        let target = Target::new(native, |index| format!("loadgen-{index}/{run:x}"))?;
+        Ok(Self { ledger: verify.then(|| LockLedger::new(target.names.len())), target, hold })
     }
 
     /// Acquires a lock. None if another client holds it: that is an answer, not a failure, and has a row of its own.
     async fn acquire(&self, worker: &mut Worker<Client>, lock: &str, client: &str) -> Result<Option<Granted>, Failure> {
         let connection = worker.connection.clone();
-        let request =
-            Acquire { lock: lock.to_owned(), client: client.to_owned(), lease_ms: LEASE_MS, ..Acquire::default() };
+        let request = Acquire::new(lock, client, LEASE_MS);
         let acquiring = async move {
             match connection.call(request).await.and_then(answer::<Acquire>) {
                 Ok(granted) => Ok(Some(granted)),
@@ -96,12 +84,12 @@ impl Workload for LockWorkload {
     type Connection = Client;
 
     async fn connect(&self, number: usize) -> Result<Client, Failure> {
-        super::connect(&self.endpoints, self.tls.as_ref(), number).await
+        self.target.connect(number).await
     }
 
     async fn round(&self, worker: &mut Worker<Client>) -> bool {
-        let index = self.popularity.pick(worker.random());
-        let lock = &self.names[index];
+        let index = self.target.popularity.pick(worker.random());
+        let lock = &self.target.names[index];
         let client = format!("worker-{}", worker.number);
         let known_token = self.ledger.as_ref().map_or(0, |ledger| ledger.highest_token(index));
         let asked = clock::now();

@@ -14,7 +14,9 @@ use trine_protocol::client::{Client, ClientConfig};
 use trine_protocol::tls::Tls;
 use trine_protocol::{Request, Response};
 
+use crate::arguments::Native;
 use crate::failure::Failure;
+use crate::popularity::Popularity;
 use crate::workload::Worker;
 
 /// Connects one client. The `number`th client prefers the `number`th endpoint and turns to the others if that node is
@@ -33,6 +35,32 @@ pub(crate) async fn connect(endpoints: &[String], tls: Option<&Tls>, number: usi
         Some(tls) => Client::connect_with_tls(config, tls.clone()).await?,
         None => Client::connect(config).await?,
     })
+}
+
+/// The cluster of a workload, and the queues, locks or keys that it uses there.
+#[derive(Debug)]
+struct Target {
+    endpoints: Vec<String>,
+    tls: Option<Tls>,
+    names: Vec<String>,
+    popularity: Popularity,
+}
+
+impl Target {
+    /// Fails if the certificates cannot be used, or if the popularity of the names is invalid.
+    fn new(native: &Native, name: impl Fn(usize) -> String) -> Result<Self, Failure> {
+        let tls = native.tls_dir.as_deref().map(Tls::read).transpose();
+        Ok(Self {
+            endpoints: native.endpoints.clone(),
+            tls: tls.map_err(|text| Failure { name: "arguments", unknown: false, text })?,
+            popularity: Popularity::new(native.names, native.zipf)?,
+            names: (0..native.names.max(1)).map(name).collect(),
+        })
+    }
+
+    async fn connect(&self, number: usize) -> Result<Client, Failure> {
+        connect(&self.endpoints, self.tls.as_ref(), number).await
+    }
 }
 
 impl Worker<Client> {

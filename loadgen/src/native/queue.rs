@@ -8,15 +8,14 @@ use bytes::Bytes;
 use tokio::task::JoinSet;
 use trine_protocol::client::Client;
 use trine_protocol::queue::{Ack, AckWhich, Delivery, Dequeue, Dequeued, Enqueue};
-use trine_protocol::tls::Tls;
 use trine_protocol::{Request, Response};
 
+use super::Target;
 use crate::arguments::Native;
 use crate::checks::Findings;
 use crate::checks::queue::{QueueLedger, Receipt};
 use crate::clock;
 use crate::failure::Failure;
-use crate::popularity::Popularity;
 use crate::tag::Tag;
 use crate::workload::{Worker, Workload};
 
@@ -35,11 +34,8 @@ const DRAIN_BATCH: u32 = 64;
 /// The queues of a run, and with `--verify` the ledger of their messages.
 #[derive(Debug)]
 pub(crate) struct QueueWorkload {
-    endpoints: Vec<String>,
-    tls: Option<Tls>,
+    target: Target,
     run: u64,
-    names: Vec<String>,
-    popularity: Popularity,
     value_bytes: usize,
     /// The body of every message without `--verify`.
     body: Bytes,
@@ -55,11 +51,8 @@ impl QueueWorkload {
     pub(crate) fn new(native: &Native, run: u64, value_bytes: usize, verify: bool) -> Result<Self, Failure> {
         let visibility = Duration::from_millis(VISIBILITY_MS.into());
         Ok(Self {
-            endpoints: native.endpoints.clone(),
-            tls: native.tls()?,
+            target: Target::new(native, |index| format!("loadgen:{run:x}:{index}"))?,
             run,
-            names: (0..native.names.max(1)).map(|index| format!("loadgen:{run:x}:{index}")).collect(),
-            popularity: native.popularity()?,
             value_bytes,
             body: vec![b'.'; value_bytes].into(),
             ledger: verify.then(|| Arc::new(QueueLedger::new(visibility))),
@@ -68,12 +61,10 @@ impl QueueWorkload {
 
     /// Enqueues the worker's message of this round.
     async fn enqueue(&self, worker: &mut Worker<Client>, index: usize) -> Result<(), Failure> {
-        let queue = self.names[index].clone();
+        let queue = self.target.names[index].clone();
         let Some(ledger) = &self.ledger else {
-            return worker
-                .request("enqueue", Enqueue { queue, body: self.body.clone(), ..Enqueue::default() })
-                .await
-                .map(|_| ());
+            let enqueue = Enqueue { queue, body: self.body.clone(), ..Enqueue::default() };
+            return worker.request("enqueue", enqueue).await.map(drop);
         };
         let tag = Tag { writer: worker.number, number: worker.rounds };
         ledger.sending(tag, queue_number(index));
@@ -101,7 +92,7 @@ impl QueueWorkload {
     /// failed.
     async fn drain(&self, worker: &Worker<Client>, index: usize) -> Option<usize> {
         let asked = clock::now();
-        let dequeued = worker.call(dequeue(&self.names[index], DRAIN_BATCH)).await;
+        let dequeued = worker.call(dequeue(&self.target.names[index], DRAIN_BATCH)).await;
         let Ok(Response::Dequeue(Dequeued { deliveries })) = dequeued else { return None };
         let received = clock::now();
         let mut acknowledgements = JoinSet::new();
@@ -110,7 +101,7 @@ impl QueueWorkload {
             let ledger = self.ledger.clone();
             let client = worker.connection.clone();
             let token = delivery.token;
-            let request = acknowledge(&self.names[index], delivery);
+            let request = acknowledge(&self.target.names[index], delivery);
             acknowledgements.spawn(async move {
                 let result = client.call(request).await.map_err(Failure::from);
                 if let (Some(ledger), Some(tag)) = (ledger, tag) {
@@ -133,7 +124,7 @@ impl QueueWorkload {
             }
             let mut all_empty = true;
             let mut all_answered = true;
-            for index in 0..self.names.len() {
+            for index in 0..self.target.names.len() {
                 match self.drain(worker, index).await {
                     Some(count) => all_empty &= count == 0,
                     None => all_answered = false,
@@ -167,22 +158,22 @@ impl Workload for QueueWorkload {
     type Connection = Client;
 
     async fn connect(&self, number: usize) -> Result<Client, Failure> {
-        super::connect(&self.endpoints, self.tls.as_ref(), number).await
+        self.target.connect(number).await
     }
 
     async fn round(&self, worker: &mut Worker<Client>) -> bool {
-        let index = self.popularity.pick(worker.random());
+        let index = self.target.popularity.pick(worker.random());
         if self.enqueue(worker, index).await.is_err() {
             return false;
         }
         let asked = clock::now();
-        let dequeued = worker.request("dequeue", dequeue(&self.names[index], 1)).await;
+        let dequeued = worker.request("dequeue", dequeue(&self.target.names[index], 1)).await;
         let Ok(Response::Dequeue(Dequeued { deliveries })) = dequeued else { return false };
         let received = clock::now();
         let mut succeeded = true;
         for delivery in &deliveries {
             let tag = self.note_delivery(index, delivery, asked, received);
-            let result = worker.request("ack", acknowledge(&self.names[index], delivery)).await;
+            let result = worker.request("ack", acknowledge(&self.target.names[index], delivery)).await;
             self.note_acknowledgement(tag, delivery, &result);
             succeeded &= result.is_ok();
         }

@@ -9,8 +9,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
 use hyper::client::conn::http1::{SendRequest, handshake};
-use hyper::header::{CONTENT_TYPE, HOST, HeaderMap, HeaderValue};
-use hyper::{Method, Request, StatusCode, Uri};
+use hyper::header::{CONTENT_TYPE, HOST, HeaderValue};
+use hyper::{Method, StatusCode, Uri};
 use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
 use tokio::sync::Mutex;
@@ -21,6 +21,8 @@ use crate::failure::Failure;
 const REQUEST_MAX: Duration = Duration::from_secs(10);
 /// Most bytes of a response's body. A message of this load has far fewer.
 const RESPONSE_BYTES_MAX: usize = 4 * 1024 * 1024;
+
+type Request = hyper::Request<Full<Bytes>>;
 
 /// `host:port` of a service.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -103,50 +105,38 @@ impl User {
 
     /// Sends a GET request on the `index`th connection.
     pub(super) async fn get(&self, index: usize, path: &'static str) -> Result<Response, Failure> {
-        self.request(index, Method::GET, path, HeaderMap::new(), Bytes::new()).await
+        self.send(index, path, Request::default()).await
     }
 
-    /// Sends a POST request on the `index`th connection.
+    /// Sends a POST request with JSON on the `index`th connection.
     pub(super) async fn post(&self, index: usize, path: &'static str, body: String) -> Result<Response, Failure> {
-        self.post_with(index, path, HeaderMap::new(), body.into()).await
+        let mut request = post(body.into());
+        request.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+        self.send(index, path, request).await
     }
 
-    /// The same with more headers.
-    pub(crate) async fn post_with(
+    /// Sends a request for this path on the `index`th connection.
+    pub(crate) async fn send(
         &self,
         index: usize,
         path: &'static str,
-        headers: HeaderMap,
-        body: Bytes,
+        mut request: Request,
     ) -> Result<Response, Failure> {
-        self.request(index, Method::POST, path, headers, body).await
-    }
-
-    async fn request(
-        &self,
-        index: usize,
-        method: Method,
-        path: &'static str,
-        headers: HeaderMap,
-        body: Bytes,
-    ) -> Result<Response, Failure> {
-        match tokio::time::timeout(REQUEST_MAX, self.connections[index].request(method, path, headers, body)).await {
-            Ok(result) => result,
-            Err(_) => {
-                Err(Failure { name: "timeout", unknown: true, text: format!("no response within {REQUEST_MAX:?}") })
-            }
-        }
+        *request.uri_mut() = Uri::from_static(path);
+        let late = |_| Failure { name: "timeout", unknown: true, text: format!("no response within {REQUEST_MAX:?}") };
+        tokio::time::timeout(REQUEST_MAX, self.connections[index].send(request)).await.map_err(late)?
     }
 }
 
+/// A POST request without path and headers.
+pub(crate) fn post(body: Bytes) -> Request {
+    let mut request = Request::new(Full::new(body));
+    *request.method_mut() = Method::POST;
+    request
+}
+
 impl Connection {
-    async fn request(
-        &self,
-        method: Method,
-        path: &'static str,
-        headers: HeaderMap,
-        body: Bytes,
-    ) -> Result<Response, Failure> {
+    async fn send(&self, mut request: Request) -> Result<Response, Failure> {
         // The sender is taken out for the whole request, so a request that is cancelled drops its connection with it.
         let mut kept = self.sender.lock().await;
         let mut sender = match kept.take() {
@@ -158,15 +148,7 @@ impl Connection {
             Failure { name: if unknown { "cut off" } else { "not sent" }, unknown, text: error.to_string() }
         };
         sender.ready().await.map_err(|error| Failure { unknown: false, ..cut_off(error) })?;
-        let has_body = !body.is_empty();
-        let mut request = Request::new(Full::new(body));
-        *request.method_mut() = method;
-        *request.uri_mut() = Uri::from_static(path);
-        *request.headers_mut() = headers;
         request.headers_mut().insert(HOST, self.address.host.clone());
-        if has_body {
-            request.headers_mut().entry(CONTENT_TYPE).or_insert(HeaderValue::from_static("application/json"));
-        }
         let response = sender.send_request(request).await.map_err(cut_off)?;
         let status = response.status();
         let body = http_body_util::Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await;

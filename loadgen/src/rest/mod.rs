@@ -112,8 +112,8 @@ pub(crate) struct RestWorkload {
     users: u64,
     think: Pause,
     hold: Pause,
+    /// How many of the addresses are those of the queues.
     queue_addresses: usize,
-    lock_addresses: usize,
     /// The queue addresses, then the lock addresses, in the order of a user's connections.
     addresses: Vec<Address>,
     ring: Ring,
@@ -144,7 +144,6 @@ impl RestWorkload {
             think: if pauses { arguments.think } else { Pause::NONE },
             hold: if pauses { hold } else { Pause::NONE },
             queue_addresses: arguments.queue_addresses.len(),
-            lock_addresses: arguments.lock_addresses.len(),
             ring: Ring::new(arguments.queue_addresses.iter().map(Address::as_str)),
             addresses,
             lock: format!("loadgen-hot-{run:x}"),
@@ -154,7 +153,8 @@ impl RestWorkload {
 
     /// The index of a random lock address among a user's connections.
     fn random_lock_address(&self, worker: &mut Worker<Arc<http::User>>) -> usize {
-        self.queue_addresses + usize::try_from(worker.chance(self.lock_addresses as u64)).unwrap_or(0)
+        let lock_addresses = self.addresses.len() - self.queue_addresses;
+        self.queue_addresses + usize::try_from(worker.chance(lock_addresses as u64)).unwrap_or(0)
     }
 
     /// The index of a random queue address among a user's connections.

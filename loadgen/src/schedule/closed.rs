@@ -18,7 +18,6 @@ pub(super) async fn run<W: Workload>(
     for mut worker in workers {
         let workload = Arc::clone(workload);
         let window = Arc::clone(window);
-        worker.measure_from = window.measure_from;
         tasks.spawn(async move {
             while !window.is_over() {
                 if !workload.round(&mut worker).await {

@@ -94,10 +94,11 @@ impl Window {
 pub(crate) async fn run<W: Workload>(workload: Arc<W>, plan: &Plan) -> Result<Outcome, Failure> {
     let mut first = Worker::new(u64::MAX, workload.connect(0).await?, plan.seed);
     workload.prepare(&mut first).await?;
-    let workers = connect(&*workload, plan).await?;
+    let mut workers = connect(&*workload, plan).await?;
     let progress = Progress::start(plan, workers.iter().map(|worker| worker.gauge.clone()).collect());
     let processor_before = clock::processor_time();
     let window = Arc::new(Window::new(plan));
+    workers.iter_mut().for_each(|worker| worker.measure_from = window.measure_from);
     let interrupt = tokio::spawn(stop_on_interrupt(window.clone()));
     let (parts, lateness) = match plan.pace {
         Pace::Closed => (closed::run(&workload, workers, &window).await, None),

@@ -117,7 +117,6 @@ pub(super) async fn run<W: Workload>(
         let workload = Arc::clone(workload);
         let window = Arc::clone(window);
         let timetable = Arc::clone(&timetable);
-        worker.measure_from = window.measure_from;
         tasks.spawn(async move {
             while let Ok(permit) = timetable.permits.acquire().await {
                 permit.forget();

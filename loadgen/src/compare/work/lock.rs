@@ -2,38 +2,28 @@
 
 use std::time::Duration;
 
-use crate::checks::Findings;
 use crate::failure::Failure;
 use crate::workload::{Worker, Workload};
 
-use super::super::meter::Meter;
 use super::super::systems::Locks;
-use super::Metered;
+use super::Work;
 
 /// Pause before a retry if another client holds the lock and the system does not wait for it. With 32 clients one of
 /// them asks every 0.06 ms, so the lock is idle for less time than any of the systems needs to grant it.
 const RETRY_PAUSE: Duration = Duration::from_millis(2);
 
 /// Cycles of acquire and release.
-pub(in super::super) struct LockWork<S> {
-    system: S,
-    meter: Meter,
-    run: u64,
-    is_shared: bool,
+pub(crate) struct Cycles {
+    pub(crate) run: u64,
+    pub(crate) is_shared: bool,
 }
 
-impl<S> LockWork<S> {
-    pub(in super::super) fn new(system: S, meter: Meter, run: u64, is_shared: bool) -> Self {
-        Self { system, meter, run, is_shared }
-    }
-}
-
-impl<S: Locks> LockWork<S> {
+impl<S: Locks> Work<S, Cycles> {
     /// Each worker's own lock is in a namespace of its own, because Trine spreads namespaces over its groups. To the
     /// other systems the namespace is only a part of the name.
     fn name(&self, worker: u64) -> String {
-        let run = self.run;
-        if self.is_shared { format!("compare-{run:x}/hot") } else { format!("compare-{run:x}-{worker}/own") }
+        let Cycles { run, is_shared } = self.kind;
+        if is_shared { format!("compare-{run:x}/hot") } else { format!("compare-{run:x}-{worker}/own") }
     }
 
     async fn cycle(&self, connection: &S::Connection, lock: &str, client: &str) -> Result<(), Failure> {
@@ -51,13 +41,7 @@ impl<S: Locks> LockWork<S> {
     }
 }
 
-impl<S> Metered for LockWork<S> {
-    fn meter(&self) -> &Meter {
-        &self.meter
-    }
-}
-
-impl<S: Locks> Workload for LockWork<S> {
+impl<S: Locks> Workload for Work<S, Cycles> {
     type Connection = S::Connection;
 
     async fn connect(&self, number: usize) -> Result<S::Connection, Failure> {
@@ -69,9 +53,5 @@ impl<S: Locks> Workload for LockWork<S> {
         let client = format!("worker-{}", worker.number);
         let connection = worker.connection.clone();
         self.meter.measure(worker.number, 1, self.cycle(&connection, &lock, &client)).await
-    }
-
-    async fn verify(&self, _worker: &mut Worker<S::Connection>) -> Findings {
-        Findings::default()
     }
 }

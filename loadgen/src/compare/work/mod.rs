@@ -12,9 +12,9 @@ mod lock;
 mod queue;
 mod store;
 
-pub(super) use lock::LockWork;
-pub(super) use queue::{BatchWork, CommitQueueWork, PipelineWork};
-pub(super) use store::{HitWork, SharedWriteWork, WriteWork};
+pub(super) use lock::Cycles;
+pub(super) use queue::{Batches, Commits, Pipeline};
+pub(super) use store::{Hits, OwnWrites, SharedWrites};
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,9 +26,11 @@ use crate::failure::Failure;
 use crate::schedule;
 use crate::workload::Workload;
 
+use super::contenders::Trial;
 use super::figures::Sample;
 use super::meter::Meter;
 use super::rows::Row;
+use super::systems::System;
 
 /// Bytes of every body and value.
 const VALUE_BYTES: usize = 256;
@@ -44,18 +46,40 @@ fn value(worker: u64, round: u64) -> Bytes {
     value.into()
 }
 
+/// One run of a kind of work on a system. It is a [`Workload`] for each kind that the system can do.
+pub(super) struct Work<S, K> {
+    system: S,
+    meter: Meter,
+    kind: K,
+}
+
 /// Runs the work of a row once.
-pub(super) async fn run<W: Workload + Metered>(work: W, row: &Row) -> Result<Sample, Failure> {
-    let work = Arc::new(work);
-    let plan = work.meter().plan(row);
+pub(super) fn run<S: System, K: Send + Sync + 'static>(
+    system: S,
+    kind: K,
+    seconds: Duration,
+    row: &'static Row,
+) -> Trial
+where
+    Work<S, K>: Workload,
+{
+    let meter = Meter::new(seconds).of_servers(system.addresses());
+    Box::pin(measure(Arc::new(Work { system, meter, kind }), row))
+}
+
+async fn measure<S: System, K: Send + Sync + 'static>(work: Arc<Work<S, K>>, row: &Row) -> Result<Sample, Failure>
+where
+    Work<S, K>: Workload,
+{
+    let plan = work.meter.plan(row);
     let watched = Arc::clone(&work);
-    let mut watch = tokio::spawn(async move { watched.meter().watch_processors().await });
+    let mut watch = tokio::spawn(async move { watched.meter.watch_processors().await });
     let outcome = schedule::run(Arc::clone(&work), &plan).await;
     // It has nothing to wait for if the run failed or was interrupted.
     drop(tokio::time::timeout(WATCH_LATE_MAX, &mut watch).await);
     watch.abort();
     let outcome = outcome?;
-    let mut sample = work.meter().sample();
+    let mut sample = work.meter.sample();
     sample.errors.extend(outcome.findings.into_iter().flat_map(|findings| findings.evidence));
     Ok(sample)
 }
@@ -67,9 +91,4 @@ fn removed(result: Result<(), Failure>) -> Findings {
         findings.violation("left_behind", || failure.to_string());
     }
     findings
-}
-
-/// Work that counts with a meter.
-pub(super) trait Metered {
-    fn meter(&self) -> &Meter;
 }

@@ -9,9 +9,8 @@ use crate::checks::Findings;
 use crate::failure::Failure;
 use crate::workload::{Worker, Workload};
 
-use super::super::meter::Meter;
 use super::super::systems::Queues;
-use super::{Metered, removed, value};
+use super::{Work, removed, value};
 
 /// Pause of a consumer that found no message, if the system does not wait for one.
 const EMPTY_PAUSE: Duration = Duration::from_millis(1);
@@ -22,50 +21,32 @@ const TAKE_MAX: usize = 64;
 /// that only grew would show the rate of the publishers and not that of acknowledged messages.
 const BACKLOG_MAX: usize = 1024;
 
-fn name(run: u64) -> String {
-    format!("compare-{run:x}")
-}
-
 /// Each client publishes a batch, takes as many, and acknowledges them.
-pub(in super::super) struct BatchWork<S> {
-    system: S,
-    meter: Meter,
-    queue: String,
-    batch: usize,
+pub(crate) struct Batches {
+    pub(crate) queue: String,
+    pub(crate) batch: usize,
 }
 
-impl<S> BatchWork<S> {
-    pub(in super::super) fn new(system: S, meter: Meter, run: u64, batch: usize) -> Self {
-        Self { system, meter, queue: name(run), batch }
-    }
-}
-
-impl<S: Queues> BatchWork<S> {
+impl<S: Queues> Work<S, Batches> {
     async fn cycle(&self, connection: &S::Connection, worker: u64, round: u64) -> Result<(), Failure> {
-        let batch = self.batch as u64;
+        let batch = self.kind.batch as u64;
         let bodies = (0..batch).map(|number| value(worker, round * batch + number)).collect();
-        self.system.publish_all(connection, &self.queue, bodies).await?;
-        let mut missing = self.batch;
+        self.system.publish_all(connection, &self.kind.queue, bodies).await?;
+        let mut missing = self.kind.batch;
         while missing > 0 {
             // Never more than are missing: another consumer would wait for the surplus.
-            let deliveries = self.system.take(connection, &self.queue, missing).await?;
+            let deliveries = self.system.take(connection, &self.kind.queue, missing).await?;
             if deliveries.is_empty() {
                 tokio::time::sleep(EMPTY_PAUSE).await;
             }
             missing = missing.saturating_sub(deliveries.len());
-            self.system.acknowledge(connection, &self.queue, deliveries).await?;
+            self.system.acknowledge(connection, &self.kind.queue, deliveries).await?;
         }
         Ok(())
     }
 }
 
-impl<S> Metered for BatchWork<S> {
-    fn meter(&self) -> &Meter {
-        &self.meter
-    }
-}
-
-impl<S: Queues> Workload for BatchWork<S> {
+impl<S: Queues> Workload for Work<S, Batches> {
     type Connection = S::Connection;
 
     async fn connect(&self, number: usize) -> Result<S::Connection, Failure> {
@@ -73,58 +54,49 @@ impl<S: Queues> Workload for BatchWork<S> {
     }
 
     async fn prepare(&self, worker: &mut Worker<S::Connection>) -> Result<(), Failure> {
-        self.system.create(&worker.connection, &self.queue).await
+        self.system.create(&worker.connection, &self.kind.queue).await
     }
 
     async fn round(&self, worker: &mut Worker<S::Connection>) -> bool {
         let connection = worker.connection.clone();
         let cycle = self.cycle(&connection, worker.number, worker.rounds);
-        self.meter.measure(worker.number, self.batch as u64, cycle).await
+        self.meter.measure(worker.number, self.kind.batch as u64, cycle).await
     }
 
     async fn verify(&self, worker: &mut Worker<S::Connection>) -> Findings {
-        removed(self.system.remove(&worker.connection, &self.queue).await)
+        removed(self.system.remove(&worker.connection, &self.kind.queue).await)
     }
 }
 
 /// A connection of the pipeline.
-pub(in super::super) enum End<C> {
+#[derive(Clone)]
+pub(crate) enum End<C> {
     /// Its workers publish.
     Publish(C),
     /// Its workers take and acknowledge, one at a time: a consumer has one call in flight.
     Take(C, Arc<Mutex<()>>),
 }
 
-impl<C: Clone> Clone for End<C> {
-    fn clone(&self) -> Self {
-        match self {
-            Self::Publish(connection) => Self::Publish(connection.clone()),
-            Self::Take(connection, turn) => Self::Take(connection.clone(), turn.clone()),
-        }
-    }
-}
-
 /// Half of the connections publish, the others take and acknowledge. The rate is that of acknowledged messages, the
 /// latency that of a publish.
-pub(in super::super) struct PipelineWork<S> {
-    system: S,
-    meter: Meter,
+pub(crate) struct Pipeline {
     queue: String,
     publishers: usize,
     room: Semaphore,
 }
 
-impl<S> PipelineWork<S> {
-    pub(in super::super) fn new(system: S, meter: Meter, run: u64, clients: usize) -> Self {
-        Self { system, meter, queue: name(run), publishers: clients / 2, room: Semaphore::new(BACKLOG_MAX) }
+impl Pipeline {
+    pub(crate) fn new(queue: String, clients: usize) -> Self {
+        Self { queue, publishers: clients / 2, room: Semaphore::new(BACKLOG_MAX) }
     }
 }
 
-impl<S: Queues> PipelineWork<S> {
+impl<S: Queues> Work<S, Pipeline> {
     async fn publish(&self, worker: &Worker<End<S::Connection>>, connection: &S::Connection) -> bool {
-        let Ok(Ok(room)) = tokio::time::timeout(self.meter.left(), self.room.acquire()).await else { return true };
+        let Ok(Ok(room)) = tokio::time::timeout(self.meter.left(), self.kind.room.acquire()).await else { return true };
         let body = value(worker.number, worker.rounds);
-        let published = self.meter.measure(worker.number, 0, self.system.publish(connection, &self.queue, body)).await;
+        let published =
+            self.meter.measure(worker.number, 0, self.system.publish(connection, &self.kind.queue, body)).await;
         if published {
             // The consumer that takes the message returns the permit.
             room.forget();
@@ -155,31 +127,25 @@ impl<S: Queues> PipelineWork<S> {
     }
 
     async fn take_some(&self, connection: &S::Connection) -> Result<usize, Failure> {
-        let deliveries = self.system.take(connection, &self.queue, TAKE_MAX).await?;
+        let deliveries = self.system.take(connection, &self.kind.queue, TAKE_MAX).await?;
         let taken = deliveries.len();
-        self.room.add_permits(taken);
-        self.system.acknowledge(connection, &self.queue, deliveries).await?;
+        self.kind.room.add_permits(taken);
+        self.system.acknowledge(connection, &self.kind.queue, deliveries).await?;
         Ok(taken)
     }
 }
 
-impl<S> Metered for PipelineWork<S> {
-    fn meter(&self) -> &Meter {
-        &self.meter
-    }
-}
-
-impl<S: Queues> Workload for PipelineWork<S> {
+impl<S: Queues> Workload for Work<S, Pipeline> {
     type Connection = End<S::Connection>;
 
     async fn connect(&self, number: usize) -> Result<End<S::Connection>, Failure> {
         let connection = self.system.connect(number).await?;
-        Ok(if number < self.publishers { End::Publish(connection) } else { End::Take(connection, Arc::default()) })
+        Ok(if number < self.kind.publishers { End::Publish(connection) } else { End::Take(connection, Arc::default()) })
     }
 
     async fn prepare(&self, worker: &mut Worker<End<S::Connection>>) -> Result<(), Failure> {
         let (End::Publish(connection) | End::Take(connection, _)) = &worker.connection;
-        self.system.create(connection, &self.queue).await
+        self.system.create(connection, &self.kind.queue).await
     }
 
     async fn round(&self, worker: &mut Worker<End<S::Connection>>) -> bool {
@@ -191,30 +157,16 @@ impl<S: Queues> Workload for PipelineWork<S> {
 
     async fn verify(&self, worker: &mut Worker<End<S::Connection>>) -> Findings {
         let (End::Publish(connection) | End::Take(connection, _)) = &worker.connection;
-        removed(self.system.remove(connection, &self.queue).await)
+        removed(self.system.remove(connection, &self.kind.queue).await)
     }
 }
 
 /// Publishes only. Each publish is one durable command.
-pub(in super::super) struct CommitQueueWork<S> {
-    system: S,
-    meter: Meter,
-    queue: String,
+pub(crate) struct Commits {
+    pub(crate) queue: String,
 }
 
-impl<S> CommitQueueWork<S> {
-    pub(in super::super) fn new(system: S, meter: Meter, run: u64) -> Self {
-        Self { system, meter, queue: name(run) }
-    }
-}
-
-impl<S> Metered for CommitQueueWork<S> {
-    fn meter(&self) -> &Meter {
-        &self.meter
-    }
-}
-
-impl<S: Queues> Workload for CommitQueueWork<S> {
+impl<S: Queues> Workload for Work<S, Commits> {
     type Connection = S::Connection;
 
     async fn connect(&self, number: usize) -> Result<S::Connection, Failure> {
@@ -222,16 +174,16 @@ impl<S: Queues> Workload for CommitQueueWork<S> {
     }
 
     async fn prepare(&self, worker: &mut Worker<S::Connection>) -> Result<(), Failure> {
-        self.system.create(&worker.connection, &self.queue).await
+        self.system.create(&worker.connection, &self.kind.queue).await
     }
 
     async fn round(&self, worker: &mut Worker<S::Connection>) -> bool {
         let connection = worker.connection.clone();
         let body = value(worker.number, worker.rounds);
-        self.meter.measure(worker.number, 1, self.system.publish(&connection, &self.queue, body)).await
+        self.meter.measure(worker.number, 1, self.system.publish(&connection, &self.kind.queue, body)).await
     }
 
     async fn verify(&self, worker: &mut Worker<S::Connection>) -> Findings {
-        removed(self.system.remove(&worker.connection, &self.queue).await)
+        removed(self.system.remove(&worker.connection, &self.kind.queue).await)
     }
 }

@@ -6,29 +6,37 @@ use crate::checks::Findings;
 use crate::failure::Failure;
 use crate::workload::{Worker, Workload};
 
-use super::super::meter::{Meter, in_time};
+use super::super::meter::in_time;
 use super::super::systems::Store;
-use super::{Metered, removed, value};
+use super::{Work, removed, value};
 
 /// Keys that are read: enough that no single one decides the figures, and few enough that every node has all of them in
 /// its cache.
 const HIT_KEYS: u64 = 64;
 
 /// Reads that must be hits.
-pub(in super::super) struct HitWork<S> {
-    system: S,
-    meter: Meter,
+pub(crate) struct Hits {
     keys: Vec<String>,
 }
 
-impl<S> HitWork<S> {
-    pub(in super::super) fn new(system: S, meter: Meter, run: u64) -> Self {
-        let keys = (0..HIT_KEYS).map(|index| format!("compare:{run:x}:{index}")).collect();
-        Self { system, meter, keys }
+impl Hits {
+    pub(crate) fn new(run: u64) -> Self {
+        Self { keys: (0..HIT_KEYS).map(|index| key(run, index)).collect() }
     }
 }
 
-impl<S: Store> HitWork<S> {
+fn key(run: u64, index: u64) -> String {
+    format!("compare:{run:x}:{index}")
+}
+
+impl<S: Store, K> Work<S, K> {
+    async fn remove_all(&self, connection: &S::Connection, keys: &[String]) -> Findings {
+        let mut findings = Findings::default();
+        for key in keys {
+            findings.merge(removed(self.system.remove(connection, key).await));
+        }
+        findings
+    }
     async fn hit(&self, connection: &S::Connection, key: &str) -> Result<(), Failure> {
         if self.system.read(connection, key).await? {
             return Ok(());
@@ -37,13 +45,7 @@ impl<S: Store> HitWork<S> {
     }
 }
 
-impl<S> Metered for HitWork<S> {
-    fn meter(&self) -> &Meter {
-        &self.meter
-    }
-}
-
-impl<S: Store> Workload for HitWork<S> {
+impl<S: Store> Workload for Work<S, Hits> {
     type Connection = S::Connection;
 
     async fn connect(&self, number: usize) -> Result<S::Connection, Failure> {
@@ -51,7 +53,7 @@ impl<S: Store> Workload for HitWork<S> {
     }
 
     async fn prepare(&self, worker: &mut Worker<S::Connection>) -> Result<(), Failure> {
-        for (key, index) in self.keys.iter().zip(0..) {
+        for (key, index) in self.kind.keys.iter().zip(0..) {
             self.system.write(&worker.connection, key, value(0, index)).await?;
             self.system.warm(&worker.connection, key).await?;
         }
@@ -61,11 +63,11 @@ impl<S: Store> Workload for HitWork<S> {
     async fn round(&self, worker: &mut Worker<S::Connection>) -> bool {
         if worker.rounds == 0 {
             // A client gets its own copies only by reading. An error shows again in the reads that are measured.
-            for key in &self.keys {
+            for key in &self.kind.keys {
                 drop(self.system.read(&worker.connection, key).await);
             }
         }
-        let key = &self.keys[usize::try_from(worker.chance(HIT_KEYS)).unwrap_or(0)];
+        let key = &self.kind.keys[usize::try_from(worker.chance(HIT_KEYS)).unwrap_or(0)];
         // Pinned here, or each layer of the meter would copy the future.
         let hit = std::pin::pin!(self.hit(&worker.connection, key));
         let is_hit = self.meter.measure(worker.number, 1, hit).await;
@@ -75,39 +77,17 @@ impl<S: Store> Workload for HitWork<S> {
     }
 
     async fn verify(&self, worker: &mut Worker<S::Connection>) -> Findings {
-        let mut findings = Findings::default();
-        for key in &self.keys {
-            findings.merge(removed(self.system.remove(&worker.connection, key).await));
-        }
-        findings
+        self.remove_all(&worker.connection, &self.kind.keys).await
     }
 }
 
 /// Writes by clients that have a key each.
-pub(in super::super) struct WriteWork<S> {
-    system: S,
-    meter: Meter,
-    run: u64,
-    clients: usize,
+pub(crate) struct OwnWrites {
+    pub(crate) run: u64,
+    pub(crate) clients: usize,
 }
 
-impl<S> WriteWork<S> {
-    pub(in super::super) fn new(system: S, meter: Meter, run: u64, clients: usize) -> Self {
-        Self { system, meter, run, clients }
-    }
-
-    fn key(&self, worker: u64) -> String {
-        format!("compare:{:x}:{worker}", self.run)
-    }
-}
-
-impl<S> Metered for WriteWork<S> {
-    fn meter(&self) -> &Meter {
-        &self.meter
-    }
-}
-
-impl<S: Store> Workload for WriteWork<S> {
+impl<S: Store> Workload for Work<S, OwnWrites> {
     type Connection = S::Connection;
 
     async fn connect(&self, number: usize) -> Result<S::Connection, Failure> {
@@ -115,64 +95,47 @@ impl<S: Store> Workload for WriteWork<S> {
     }
 
     async fn round(&self, worker: &mut Worker<S::Connection>) -> bool {
-        let key = self.key(worker.number);
+        let key = key(self.kind.run, worker.number);
         let value = value(worker.number, worker.rounds);
         let connection = worker.connection.clone();
         self.meter.measure(worker.number, 1, self.system.write(&connection, &key, value)).await
     }
 
     async fn verify(&self, worker: &mut Worker<S::Connection>) -> Findings {
-        let mut findings = Findings::default();
-        for client in 0..self.clients as u64 {
-            findings.merge(removed(self.system.remove(&worker.connection, &self.key(client)).await));
-        }
-        findings
+        let keys: Vec<String> = (0..self.kind.clients as u64).map(|client| key(self.kind.run, client)).collect();
+        self.remove_all(&worker.connection, &keys).await
     }
 }
 
 /// Writes of one key that other clients read before each write.
-pub(in super::super) struct SharedWriteWork<S> {
-    system: S,
-    meter: Meter,
-    key: String,
+pub(crate) struct SharedWrites {
+    pub(crate) key: String,
     /// The readers' nodes, counted from the writer's: 0 is the same node.
-    readers: &'static [usize],
+    pub(crate) readers: &'static [usize],
 }
 
-impl<S> SharedWriteWork<S> {
-    pub(in super::super) fn new(system: S, meter: Meter, run: u64, readers: &'static [usize]) -> Self {
-        Self { system, meter, key: format!("compare:{run:x}"), readers }
-    }
-}
-
-impl<S: Store> SharedWriteWork<S> {
+impl<S: Store> Work<S, SharedWrites> {
     async fn share(&self, others: &[S::Connection]) -> Result<(), Failure> {
         for other in others {
-            self.system.read(other, &self.key).await?;
+            self.system.read(other, &self.kind.key).await?;
         }
         Ok(())
     }
 }
 
-impl<S> Metered for SharedWriteWork<S> {
-    fn meter(&self) -> &Meter {
-        &self.meter
-    }
-}
-
-impl<S: Store> Workload for SharedWriteWork<S> {
+impl<S: Store> Workload for Work<S, SharedWrites> {
     type Connection = Arc<Vec<S::Connection>>;
 
     async fn connect(&self, number: usize) -> Result<Self::Connection, Failure> {
         let mut connections = vec![self.system.connect(number).await?];
-        for reader in self.readers {
+        for reader in self.kind.readers {
             connections.push(self.system.connect(number + reader).await?);
         }
         Ok(Arc::new(connections))
     }
 
     async fn prepare(&self, worker: &mut Worker<Self::Connection>) -> Result<(), Failure> {
-        self.system.write(&worker.connection[0], &self.key, value(0, 0)).await
+        self.system.write(&worker.connection[0], &self.kind.key, value(0, 0)).await
     }
 
     async fn round(&self, worker: &mut Worker<Self::Connection>) -> bool {
@@ -183,10 +146,10 @@ impl<S: Store> Workload for SharedWriteWork<S> {
             return false;
         }
         let value = value(worker.number, worker.rounds);
-        self.meter.measure(worker.number, 1, self.system.write(&connections[0], &self.key, value)).await
+        self.meter.measure(worker.number, 1, self.system.write(&connections[0], &self.kind.key, value)).await
     }
 
     async fn verify(&self, worker: &mut Worker<Self::Connection>) -> Findings {
-        removed(self.system.remove(&worker.connection[0], &self.key).await)
+        removed(self.system.remove(&worker.connection[0], &self.kind.key).await)
     }
 }
