@@ -9,13 +9,12 @@ use std::collections::BTreeMap;
 use trine_protocol::Response;
 use trine_protocol::cache::{Get, LineState};
 use trine_protocol::lock::{Acquire, Release};
-use trine_protocol::queue::{AckMany, Delivery, Dequeue, Flow, Receipt, SetFlow};
+use trine_protocol::queue::{AckMany, Delivery, Dequeue, Flow, Receipt, Redrive, SetFlow};
 
 use super::checker::{Operation, Services, Verdict};
 use super::network::NodeIndex;
 use super::outsider;
 use super::swarm::Swarm;
-use super::workload::queue::revive;
 use super::workload::{PlannedRequest, keys, moves, name, verbs};
 use trine_core::ids::{GroupId, Index};
 
@@ -25,40 +24,24 @@ const DRAIN_VISIBILITY_MS: u32 = 3_000;
 /// One step of a task.
 #[derive(Clone, Debug)]
 enum Question {
-    Read {
-        key: String,
-    },
+    /// Reads a key.
+    Read { key: String },
     /// Reads a new key until the node may keep it.
-    Cache {
-        key: String,
-    },
-    Drain {
-        queue: String,
-    },
+    Cache { key: String },
+    /// Takes messages until all have appeared that must be there.
+    Drain { queue: String },
     /// Takes once from a queue that schedules may keep filling. Its checker judges the answer.
-    Sample {
-        queue: String,
-    },
+    Sample { queue: String },
     /// Opens a queue that may be paused, then revives its dead messages.
-    Open {
-        queue: String,
-    },
+    Open { queue: String },
     /// Revives dead messages, then drains the queue.
-    Revive {
-        queue: String,
-    },
+    Revive { queue: String },
     /// Acknowledges messages that were delivered, so that later ones with the same key can follow.
-    Finish {
-        queue: String,
-        receipts: Vec<Receipt>,
-    },
-    Take {
-        lock: String,
-    },
-    Free {
-        lock: String,
-        token: u64,
-    },
+    Finish { queue: String, receipts: Vec<Receipt> },
+    /// Acquires a lock, then frees it.
+    Take { lock: String },
+    /// Releases a lock that the task has taken.
+    Free { lock: String, token: u64 },
 }
 
 /// One task of the audit, which asks one node about one group.
@@ -154,7 +137,7 @@ impl Audit {
                 Dequeue { queue, visibility_ms: DRAIN_VISIBILITY_MS, count_max: 64, ..Dequeue::default() }.into()
             }
             Question::Open { queue } => SetFlow { queue, flow: Flow::Open }.into(),
-            Question::Revive { queue } => revive(&queue).into(),
+            Question::Revive { queue } => Redrive { queue, ..Redrive::default() }.into(),
             Question::Finish { queue, receipts } => AckMany { queue, receipts, if_token: None }.into(),
             Question::Take { lock } => Acquire { lock, client, lease_ms: 1_000, ..Acquire::default() }.into(),
             Question::Free { lock, token } => Release { lock, client, token, ..Release::default() }.into(),
@@ -177,52 +160,37 @@ impl Audit {
             questions.pop();
         }
         let Verdict::Answered(response) = verdict else { return };
-        match (questions.last().cloned(), response) {
-            (Some(Question::Read { .. }), Response::Get(_)) | (Some(Question::Free { .. }), Response::Release(_)) => {
-                questions.pop();
+        match (questions.pop(), response) {
+            (Some(Question::Cache { key }), Response::Get(got)) if got.state == LineState::I => {
+                questions.push(Question::Cache { key })
             }
-            (Some(Question::Cache { .. }), Response::Get(got)) => {
-                if got.state != LineState::I {
-                    questions.pop();
+            (Some(Question::Read { .. } | Question::Cache { .. }), Response::Get(_))
+            | (Some(Question::Free { .. }), Response::Release(_))
+            | (Some(Question::Finish { .. }), Response::AckMany(_))
+            | (Some(Question::Sample { .. }), Response::Dequeue(_)) => {}
+            (Some(Question::Drain { queue }), Response::Dequeue(dequeued)) if !dequeued.deliveries.is_empty() => {
+                questions.push(Question::Drain { queue: queue.clone() });
+                if !queue.starts_with('q') {
+                    let receipts = dequeued.deliveries.iter().map(Delivery::receipt).collect();
+                    questions.push(Question::Finish { queue, receipts });
                 }
             }
-            (Some(Question::Drain { queue }), Response::Dequeue(dequeued)) => {
-                let kind = queue.chars().next();
-                let missing = match kind {
-                    Some('j') => services.jobs.missing(*group, &queue, self.begun_us),
-                    Some('m') => services.managed.missing(*group, &queue, self.begun_us, now_us),
-                    _ => services.queue.missing(*group, &queue, self.begun_us),
-                };
-                if !dequeued.deliveries.is_empty() {
-                    if kind != Some('q') {
-                        let receipts = dequeued.deliveries.iter().map(Delivery::receipt).collect();
-                        questions.push(Question::Finish { queue, receipts });
-                    }
-                } else if missing.is_empty() {
-                    questions.pop();
-                } else if kind == Some('j') {
+            (Some(Question::Drain { queue }), Response::Dequeue(_)) => {
+                let (missing, again) = match queue.chars().next() {
                     // A message in its last delivery may have died since.
-                    questions.pop();
-                    questions.push(Question::Revive { queue });
-                } else if kind == Some('m') {
+                    Some('j') => (services.jobs.missing(*group, &queue, self.begun_us), Question::Revive { queue }),
                     // A late command may have paused it again.
-                    questions.pop();
-                    questions.push(Question::Open { queue });
-                }
+                    Some('m') => {
+                        (services.managed.missing(*group, &queue, self.begun_us, now_us), Question::Open { queue })
+                    }
+                    _ => (services.queue.missing(*group, &queue, self.begun_us), Question::Drain { queue }),
+                };
+                questions.extend((!missing.is_empty()).then_some(again));
             }
-            (Some(Question::Open { queue }), Response::SetFlow(_)) => {
-                questions.pop();
-                questions.push(Question::Revive { queue });
-            }
-            (Some(Question::Revive { queue }), Response::Redrive(_)) => {
-                questions.pop();
-                questions.push(Question::Drain { queue });
-            }
-            (Some(Question::Finish { .. }), Response::AckMany(_))
-            | (Some(Question::Sample { .. }), Response::Dequeue(_)) => drop(questions.pop()),
+            (Some(Question::Open { queue }), Response::SetFlow(_)) => questions.push(Question::Revive { queue }),
+            (Some(Question::Revive { queue }), Response::Redrive(_)) => questions.push(Question::Drain { queue }),
             (Some(Question::Take { lock }), Response::Acquire(granted)) => {
-                questions.pop();
-                questions.push(Question::Free { lock, token: granted.token });
+                questions.push(Question::Free { lock, token: granted.token })
             }
             (question, response) => {
                 panic!("operation {} of {question:?} was answered by {response:?}", operation.number)

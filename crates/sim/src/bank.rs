@@ -261,7 +261,7 @@ fn late_reports(swarm: &mut Swarm) {
     steady(swarm);
     swarm.weights = [0, 0, 1];
     swarm.names_per_group = 3;
-    swarm.bounds.lines_bytes_max = 50;
+    swarm.bounds.cache.lines_bytes_max = 50;
     swarm.network.in_order = false;
     swarm.network.tail_per_mille = 200;
     swarm.network.tail_us_max = 300_000;
@@ -286,9 +286,7 @@ fn steady_verbs(swarm: &mut Swarm) {
     steady(swarm);
     verbs(swarm);
     swarm.requests_per_client = 1;
-    swarm.bounds.append_bytes_max = 1_000_000;
-    swarm.bounds.uncommitted_bytes_max = 1_000_000;
-    swarm.bounds.in_flight_max = 64;
+    swarm.widen_replication();
 }
 
 /// Wall clocks that are an hour ahead again and again, and no other fault.
@@ -570,7 +568,7 @@ fn late_tasks(swarm: &mut Swarm) {
 fn small_directory(swarm: &mut Swarm) {
     steady(swarm);
     swarm.names_per_group = 3;
-    swarm.bounds.directory_max = 1;
+    swarm.bounds.cache.directory_max = 1;
     swarm.hazards.probes_directory = true;
 }
 

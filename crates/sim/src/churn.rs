@@ -17,13 +17,11 @@ use super::checker::Check;
 use super::cluster::{Cluster, Event, Phase};
 use super::disk::NodeDisk;
 use super::network::NodeIndex;
-use super::node::addresses;
-use super::starts::Starts;
-use trine_core::ids::{GroupId, Incarnation, NodeId, ReplicaId};
+use super::node::{addresses, leader};
+use trine_core::ids::{GroupId, NodeId, ReplicaId};
+use trine_core::node::Roster;
 use trine_core::node::effect::{Input, RequestId};
 use trine_core::node::roster::Addresses;
-use trine_core::node::{Replica, Roster};
-use trine_core::raft::Role;
 
 /// The shortest and longest time between two steps of a job.
 const LOOK_US: (u64, u64) = (100_000, 400_000);
@@ -43,8 +41,6 @@ enum Job {
 pub(crate) struct Operator {
     job: Option<Job>,
     requests: u64,
-    /// Completed jobs.
-    pub(crate) done: u64,
 }
 
 impl Operator {
@@ -126,8 +122,13 @@ impl Cluster {
 
     fn begin_job(&mut self, job: Job) {
         self.operator.job = Some(job);
-        *self.counts.faults.entry(name(job)).or_default() += 1;
-        self.record(&[12, job_number(job)], || format!("operator: {job:?}"));
+        let (name, place) = match job {
+            Job::Add(place) => (JOBS[0], place),
+            Job::Remove(place) => (JOBS[1], place),
+            Job::Replace(place) => (JOBS[2], place),
+        };
+        *self.counts.faults.entry(name).or_default() += 1;
+        self.record(&[12, place as u64], || format!("operator: {job:?}"));
     }
 
     /// Whether the operator could replace this node now, and no group would lose its majority.
@@ -155,14 +156,8 @@ impl Cluster {
     /// Starts a node with an empty disk. All that it knows of the cluster is in its flags.
     pub(super) fn start_with_empty_disk(&mut self, place: NodeIndex) -> Check {
         let flags = self.flags_for_empty_disk(place);
-        let incarnation = Incarnation(self.random.any().max(1));
         let node = &mut self.nodes[place];
-        node.incarnation = incarnation;
-        node.joins = flags.join;
-        node.absent = false;
-        node.lost = false;
-        node.roster = flags.roster.clone();
-        node.starts = Starts::new(flags, node.starts.moves);
+        node.reincarnate(flags, &mut self.random);
         node.disk = NodeDisk::new(self.swarm.disk.clone());
         self.consensus.forget(place);
         self.old_copies.forget(place);
@@ -203,7 +198,6 @@ impl Cluster {
     fn finish(&mut self) -> Check {
         self.note(|| "operator: done".to_owned());
         self.operator.job = None;
-        self.operator.done += 1;
         Ok(())
     }
 
@@ -223,15 +217,7 @@ impl Cluster {
         self.note(|| format!("operator → n{place}: {:?}", reshape.change));
         self.operator.requests += 1;
         let id = RequestId(FIRST_REQUEST + self.operator.requests);
-        let node = &mut self.nodes[place];
-        node.unanswered.insert(id);
-        let deadline_us = node.clock.at(self.schedule.now_us()).mono_us + 1_000_000;
-        let request = reshape.into();
-        self.handle(
-            place,
-            GroupId(0),
-            Input::Request { id, session: None, deadline_us, payer: Default::default(), request },
-        )
+        self.ask(place, GroupId(0), id, reshape.into(), 1_000_000)
     }
 
     /// Whether the members of every group match the roster, as the group's leader sees it.
@@ -239,9 +225,8 @@ impl Cluster {
         (0..self.swarm.groups).map(GroupId).all(|group| {
             let voters: BTreeSet<ReplicaId> = roster.placement(group, false).into_iter().collect();
             let members: BTreeSet<ReplicaId> = roster.placement(group, true).into_iter().collect();
-            let leads = |replica: &&Replica| replica.raft().is_some_and(|raft| raft.role() == Role::Leader);
-            let leaders = self.nodes.iter().filter_map(|node| node.replicas.get(&group)).filter(leads);
-            let newest = leaders.filter_map(Replica::raft).max_by_key(|raft| raft.term());
+            let replicas = self.nodes.iter().filter_map(|node| node.replicas.get(&group));
+            let newest = replicas.filter_map(leader).max_by_key(|raft| raft.term());
             newest.is_some_and(|raft| {
                 let learners: BTreeSet<ReplicaId> = members.difference(&voters).copied().collect();
                 let membership = raft.membership();
@@ -300,19 +285,6 @@ impl Cluster {
         self.nodes[place].draining = true;
         (0..self.swarm.groups).map(GroupId).try_for_each(|group| self.handle(place, group, Input::Drain))
     }
-}
-
-fn name(job: Job) -> &'static str {
-    match job {
-        Job::Add(_) => "node added",
-        Job::Remove(_) => "node removed",
-        Job::Replace(_) => "node replaced",
-    }
-}
-
-fn job_number(job: Job) -> u64 {
-    let (Job::Add(place) | Job::Remove(place) | Job::Replace(place)) = job;
-    place as u64
 }
 
 /// The names of the operator's jobs, as in [`Report::faults`](super::Report).

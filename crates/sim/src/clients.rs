@@ -7,7 +7,9 @@ use super::checker::{Check, Verdict, jobs};
 use super::cluster::{CLIENT_US, Cluster, Event, Phase, debug_short};
 use super::flights::{Sending, Step};
 use super::hazards::LATE_TASK;
+use super::network::NodeIndex;
 use trine_core::cache::Found;
+use trine_core::ids::GroupId;
 use trine_core::ledger::{Identity, Payer, Terms};
 use trine_core::node::effect::{Input, RequestId};
 
@@ -18,17 +20,13 @@ const LATE_TASK_US_MAX: u64 = 200_000;
 
 impl Cluster {
     pub(crate) fn request(&mut self, boot: u64, sending: Sending) -> Check {
-        let place = sending.place;
-        let group = sending.group;
-        let id = sending.id;
-        if !self.is_up(place, boot) {
-            return Ok(());
-        }
+        let Sending { id, place, group, .. } = sending;
         self.record(&[5, place as u64, id.0], || {
             format!("client → n{place} {group} r{} {}", id.0, debug_short(&sending.request))
         });
         let node = &mut self.nodes[place];
         node.unanswered.insert(id);
+        let pauses = node.machine_pauses;
         if let Request::Get(get) = &sending.request
             && let Some(found) = node.lines.get(&group).and_then(|lines| lines.find(&get.key))
         {
@@ -37,21 +35,16 @@ impl Cluster {
                 let delay_us = self.random.between(10, 1_500_000) >> self.random.below(12);
                 let halted_until_us = self.schedule.now_us() + delay_us;
                 node.disturbed_us = node.disturbed_us.max(halted_until_us);
-                let pauses = node.machine_pauses;
                 self.schedule.at(halted_until_us, Event::Reader { boot, pauses, sending, found });
                 return Ok(());
             }
-            let pauses = node.machine_pauses;
-            return self.reader(boot, pauses, sending, &found);
+            return self.reader(pauses, sending, &found);
         }
         self.miss(sending)
     }
 
     /// A reader that has found a line now reads the clock, and serves the line if it is still valid.
-    pub(crate) fn reader(&mut self, boot: u64, pauses: u64, sending: Sending, found: &Found) -> Check {
-        if !self.is_up(sending.place, boot) {
-            return Ok(());
-        }
+    pub(crate) fn reader(&mut self, pauses: u64, sending: Sending, found: &Found) -> Check {
         let node = &mut self.nodes[sending.place];
         let valid = found.is_valid_at(node.clock.at(self.schedule.now_us()).mono_us);
         if !valid || node.machine_pauses != pauses {
@@ -84,6 +77,21 @@ impl Cluster {
         self.schedule.after(delay_us, Event::Reply { id, result });
     }
 
+    /// Gives a replica a request of no client's operation: it has no session and no payer.
+    pub(crate) fn ask(
+        &mut self,
+        place: NodeIndex,
+        group: GroupId,
+        id: RequestId,
+        request: Request,
+        within_us: u64,
+    ) -> Check {
+        let node = &mut self.nodes[place];
+        node.unanswered.insert(id);
+        let deadline_us = node.clock.at(self.schedule.now_us()).mono_us + within_us;
+        self.handle(place, group, Input::Request { id, session: None, deadline_us, payer: Payer::default(), request })
+    }
+
     fn miss(&mut self, sending: Sending) -> Check {
         self.schedule_hang_up(&sending);
         let Sending { id, number, place, group, session, request } = sending;
@@ -101,7 +109,7 @@ impl Cluster {
         self.handle(place, group, Input::Request { id, session, deadline_us, payer: self.payer(), request })
     }
 
-    /// In every third seed the clients have an identity, so that the ledgers count. It has no shares.
+    /// In every third seed the clients have an identity, so that the ledgers count. It has no quotas.
     fn payer(&self) -> Payer {
         let terms = || Terms { identity: Identity::named("team"), administers: true, ..Terms::default() };
         if self.seed.is_multiple_of(3) { terms().into() } else { Payer::default() }
@@ -151,7 +159,7 @@ impl Cluster {
         self.services.sent(&operation);
         self.hang_ups.planned.extend(hangs_up.then_some(operation.number));
         if let Request::GetCopy(get) = &operation.request
-            && let Some(copy) = self.near_read(client, get)
+            && let Some(copy) = self.near.read(now_us, client, &get.key)
         {
             let id = self.flights.send(now_us, operation.number, self.workload.place(client)).id;
             return self.schedule.after(0, Event::Reply { id, result: Ok(Response::GetCopy(copy)) });

@@ -7,13 +7,14 @@
 use std::sync::Arc;
 
 use trine_protocol::{Error, Response};
+use xxhash_rust::xxh64::xxh64;
 
+use super::Report;
 use super::audit::Audit;
 use super::checker::load::LoadChecker;
 use super::checker::raft::{COMPARED_EVERY, RaftChecker, hash_of};
 use super::checker::{Check, Services};
-use super::counts::Counts;
-use super::disk::{Finished, NodeDisk, Thread};
+use super::disk::{Finished, NodeDisk, StateWork, Thread};
 use super::faults::Fault;
 use super::flights::{Flights, Sending};
 use super::hang_ups::HangUps;
@@ -112,33 +113,20 @@ pub(crate) enum Event {
 /// The end of one fault.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Repair {
+    /// The partition of this number heals.
     Partition(u64),
-    Start {
-        place: NodeIndex,
-    },
-    /// A full disk has room again.
-    Room {
-        place: NodeIndex,
-    },
-    Resume {
-        place: NodeIndex,
-        boot: u64,
-    },
+    /// A dead process starts.
+    Start { place: NodeIndex },
+    /// A full disk has free space again.
+    FreeSpace { place: NodeIndex },
+    /// A paused process goes on.
+    Resume { place: NodeIndex, boot: u64 },
     /// A wall clock that was an hour ahead is right again.
-    WallBack {
-        place: NodeIndex,
-    },
-    EndStarvation {
-        place: NodeIndex,
-        boot: u64,
-        group: GroupId,
-    },
+    WallBack { place: NodeIndex },
+    /// A replica's task gets processor time again.
+    EndStarvation { place: NodeIndex, boot: u64, group: GroupId },
     /// Checks whether a draining node is ready to stop.
-    Drained {
-        place: NodeIndex,
-        boot: u64,
-        tries: u32,
-    },
+    Drained { place: NodeIndex, boot: u64, tries: u32 },
 }
 
 /// The phases of a run.
@@ -163,14 +151,15 @@ pub(crate) struct Cluster {
     pub(crate) schedule: super::schedule::Schedule<Event>,
     pub(crate) trace: Trace,
     pub(crate) network: Network,
-    pub(crate) nodes: Vec<Node<Event>>,
+    pub(crate) nodes: Vec<Node>,
     pub(crate) flights: Flights,
     pub(crate) workload: Workload,
     pub(crate) audit: Option<Audit>,
     pub(crate) services: Services,
     pub(crate) consensus: RaftChecker,
     pub(crate) phase: Phase,
-    pub(crate) counts: Counts,
+    /// The part of the report that is counted during the run.
+    pub(crate) counts: Report,
     pub(crate) operator: super::churn::Operator,
     pub(crate) blunders: Blunders,
     pub(crate) redis: Redis,
@@ -194,11 +183,7 @@ impl Cluster {
         match options.adjust {
             Some(adjust) => adjust(&mut swarm),
             None => {
-                swarm.choose_old_copies(seed);
-                swarm.choose_transactions(seed);
-                swarm.choose_verbs(seed);
-                swarm.choose_batches(seed);
-                swarm.choose_key_batches(seed);
+                swarm.choose_features(seed);
                 swarm.choose_hazards(seed);
                 swarm.choose_mistakes(seed);
             }
@@ -230,7 +215,7 @@ impl Cluster {
             audit: None,
             consensus: RaftChecker::default(),
             phase: Phase::Faulty,
-            counts: Counts::default(),
+            counts: Report::default(),
             operator: super::churn::Operator::default(),
             blunders: Blunders::new(seed),
             redis: Redis::default(),
@@ -306,56 +291,44 @@ impl Cluster {
             return Ok(());
         }
         match event {
-            Event::Deliver { from, to, group, message, passage } => self.deliver(from, to, group, &message, passage),
-            Event::Tick { place, boot } => self.tick(place, boot),
-            Event::Disk { place, boot, thread } => self.disk(place, boot, thread),
-            Event::Turn { place, boot, group } if self.is_up(place, boot) => self.turn(place, group),
-            Event::Turn { .. } => Ok(()),
-            Event::Input { place, boot, group, input } if self.is_up(place, boot) => self.handle(place, group, input),
-            Event::Input { .. } => Ok(()),
-            Event::Request { boot, sending } => self.request(boot, sending),
-            Event::Reader { boot, pauses, sending, found } => self.reader(boot, pauses, sending, &found),
-            Event::Reply { id, result } => self.replied(id, result),
-            Event::GiveUp { id, sent_us } => self.give_up(id, sent_us),
-            Event::HangUp { id } => self.hang_up(id),
-            Event::Restart { place, boot } => {
-                self.restart_at_once(place, boot);
-                Ok(())
-            }
-            Event::Resend { number } => {
-                self.send(number);
-                Ok(())
-            }
-            Event::Wake { client } => {
-                self.wake(client);
-                Ok(())
-            }
-            Event::Near(event) => self.near(event),
+            Event::Deliver { from, to, group, message, passage } => self.deliver(from, to, group, &message, passage)?,
+            // The process that these are for has died.
+            Event::Tick { place, boot }
+            | Event::Disk { place, boot, .. }
+            | Event::Turn { place, boot, .. }
+            | Event::Input { place, boot, .. }
+            | Event::Request { boot, sending: Sending { place, .. } }
+            | Event::Reader { boot, sending: Sending { place, .. }, .. }
+            | Event::Restart { place, boot }
+            | Event::KillNewLeader { place, boot }
+                if !self.is_up(place, boot) => {}
+            Event::Tick { place, boot } => self.tick(place, boot)?,
+            Event::Disk { place, thread, .. } => self.disk(place, thread)?,
+            Event::Turn { place, group, .. } => self.turn(place, group)?,
+            Event::Input { place, group, input, .. } => self.handle(place, group, input)?,
+            Event::Request { boot, sending } => self.request(boot, sending)?,
+            Event::Reader { pauses, sending, found, .. } => self.reader(pauses, sending, &found)?,
+            Event::Reply { id, result } => self.replied(id, result)?,
+            Event::GiveUp { id, sent_us } => self.give_up(id, sent_us)?,
+            Event::HangUp { id } => self.hang_up(id)?,
+            Event::Restart { place, .. } => self.restart_at_once(place),
+            Event::Resend { number } => self.send(number),
+            Event::Wake { client } => self.wake(client),
+            Event::Near(event) => self.near(event)?,
             Event::Redis(event) => self.redis(event),
-            Event::Fault(fault) => self.inject_fault(fault),
-            Event::LongFault(fault) => {
-                self.inject_long_fault(fault);
-                Ok(())
-            }
-            Event::OtherVersion => {
-                self.restart_for_a_version();
-                Ok(())
-            }
-            Event::Operator => self.operate(),
-            Event::Mistake => {
-                self.make_mistake();
-                Ok(())
-            }
-            Event::Call { place, boot } => self.call_all(place, boot),
-            Event::KillNewLeader { place, boot } => {
-                self.kill_new_leader(place, boot);
-                Ok(())
-            }
-            Event::Repair(repair) => self.repair(repair),
-            Event::Heal => self.heal(),
-            Event::CheckLeaders => self.check_leaders(),
-            Event::CheckProgress => self.check_progress(),
+            Event::Fault(fault) => self.inject_fault(fault)?,
+            Event::LongFault(fault) => self.inject_long_fault(fault),
+            Event::OtherVersion => self.restart_for_a_version(),
+            Event::Operator => self.operate()?,
+            Event::Mistake => self.make_mistake(),
+            Event::Call { place, boot } => self.call_all(place, boot)?,
+            Event::KillNewLeader { place, .. } => self.kill_new_leader(place),
+            Event::Repair(repair) => self.repair(repair)?,
+            Event::Heal => self.heal()?,
+            Event::CheckLeaders => self.check_leaders()?,
+            Event::CheckProgress => self.check_progress()?,
         }
+        Ok(())
     }
 
     /// The node whose process has to run for the event to take effect.
@@ -427,7 +400,11 @@ impl Cluster {
         let auto_upgrade_us = self.versions.rises_after_us(self.swarm.mistakes.is_some());
         // The seeds of the bank find their bugs in worlds in which no waiter is passed over.
         let silent_us = if self.options.adjust.is_some() { u64::MAX } else { Timing::default().silent_us };
-        let mut timing = Timing { commit_notice_delay_us, auto_upgrade_us, silent_us, ..self.swarm.bounds.timing() };
+        let mut timing = Timing { commit_notice_delay_us, auto_upgrade_us, silent_us, ..self.swarm.bounds.clone() };
+        timing.first_leads = false;
+        timing.runs_slack_bytes = timing.retain_bytes;
+        // Where chunks are small, a restore takes several ticks as well.
+        timing.restore_bytes_max = 32 * timing.snapshot_chunk_bytes;
         if self.swarm.full_memory {
             timing.cache.memory_bytes_max = super::workload::keys::MEMORY_BYTES;
             timing.cache.evictable = vec![super::workload::keys::MARKED.to_string()];
@@ -444,28 +421,21 @@ impl Cluster {
         passage: Passage,
     ) -> Check {
         let arrives = self.network.arrives(from, to, passage);
-        if !self.nodes[to].is_up() || !arrives || !self.is_connected(from, to) {
-            return Ok(());
-        }
-        if !self.meet(from, to)? {
+        if !self.nodes[to].is_up() || !arrives || !self.is_connected(from, to) || !self.meet(from, to)? {
             return Ok(());
         }
         if self.refuses_version(to, from) {
             return self.refuses_to_go_on(from, "a peer refused it: install the next version");
         }
-        let kind = kinds::number(message);
-        self.counts.delivered(kind);
-        self.record(&[2, from as u64, to as u64, u64::from(group.0), kind as u64, kinds::detail(message)], || {
-            format!("n{from} → n{to} {group} {} {}", kinds::name(message), short(message))
-        });
+        let kind = kinds::name(message);
+        *self.counts.delivered.entry(kind).or_default() += 1;
+        let numbers = [2, from as u64, to as u64, group.0.into(), xxh64(kind.as_bytes(), kinds::detail(message))];
+        self.record(&numbers, || format!("n{from} → n{to} {group} {kind} {}", debug_short(message)));
         let from = self.nodes[from].id;
         self.handle(to, group, Input::Peer { from, message: message.clone() })
     }
 
     fn tick(&mut self, place: NodeIndex, boot: u64) -> Check {
-        if !self.is_up(place, boot) {
-            return Ok(());
-        }
         self.record(&[3, place as u64], || format!("n{place} tick"));
         self.schedule.after(self.random.between(TICK_US.0, TICK_US.1), Event::Tick { place, boot });
         for group in (0..self.swarm.groups).map(GroupId) {
@@ -479,10 +449,7 @@ impl Cluster {
         Ok(())
     }
 
-    fn disk(&mut self, place: NodeIndex, boot: u64, thread: Thread) -> Check {
-        if !self.is_up(place, boot) {
-            return Ok(());
-        }
+    fn disk(&mut self, place: NodeIndex, thread: Thread) -> Check {
         self.record(&[4, place as u64, thread as u64], || format!("n{place} {thread:?} thread finished"));
         let Finished { inputs, hard_states } = match self.nodes[place].disk.finish(thread) {
             Ok(finished) => finished,
@@ -559,15 +526,9 @@ impl Cluster {
             self.check_token(&result)?;
             self.answer_client(id, result);
         }
-        for checkpoint in checkpoint {
-            self.nodes[place].disk.checkpoint(checkpoint);
-        }
-        for (group, work) in piecework {
-            self.nodes[place].disk.piecework(group, work);
-        }
-        for fetch in fetch {
-            self.nodes[place].disk.fetch(fetch);
-        }
+        let checkpoints = checkpoint.into_iter().map(StateWork::Checkpoint);
+        let pieces = piecework.into_iter().map(|(group, work)| StateWork::Piecework(group, work));
+        self.nodes[place].disk.submit(checkpoints.chain(pieces).chain(fetch.into_iter().map(StateWork::Fetch)));
         if let Some(roster) = roster {
             self.keep_roster(place, roster)?;
         }
@@ -581,7 +542,7 @@ impl Cluster {
             return Err(format!("node {from} sends to {to}, which does not exist"));
         };
         if from == to {
-            return Err(format!("node {from} sends to itself: {}", short(message)));
+            return Err(format!("node {from} sends to itself: {}", debug_short(message)));
         }
         if let GroupMessage::Raft(raft) = &**message
             && raft.body == (Body::VoteReply { granted: true })
@@ -624,8 +585,4 @@ pub(crate) fn debug_short(value: &impl std::fmt::Debug) -> String {
         text.truncate(end);
     }
     text
-}
-
-fn short(message: &GroupMessage) -> String {
-    debug_short(message)
 }

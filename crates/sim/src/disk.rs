@@ -32,7 +32,7 @@ pub(crate) enum Thread {
 pub(crate) type Begun = Option<(Thread, u64)>;
 
 #[derive(Debug)]
-enum StateWork {
+pub(crate) enum StateWork {
     Install { group: GroupId, snapshot: Snapshot, sequence: u64 },
     Checkpoint(Checkpoint),
     Fetch(Fetch),
@@ -44,6 +44,20 @@ enum StateWork {
 pub(crate) struct NodeDisk {
     disk: Box<dyn SimulatedDisk>,
     faults: DiskFaults,
+    threads: Threads,
+    /// The disk finishes nothing before this time.
+    stalled_until_us: u64,
+    /// An operation of the disk is set to fail.
+    fails: bool,
+    /// The disk is full.
+    is_full: bool,
+    /// Bits in its durable data have flipped.
+    pub(crate) is_rotten: bool,
+}
+
+/// What the threads have in memory, and lose with their process.
+#[derive(Debug, Default)]
+struct Threads {
     /// Writes that wait for the next round, and whether each is ready. A write whose snapshot is not installed yet is
     /// not ready, and blocks those behind it.
     waiting: VecDeque<(Write, bool)>,
@@ -54,14 +68,6 @@ pub(crate) struct NodeDisk {
     pieces: Pieces,
     /// The log has idle work to do that nobody waits for.
     idle_due: bool,
-    /// The disk finishes nothing before this time.
-    stalled_until_us: u64,
-    /// An operation of the disk is set to fail.
-    fails: bool,
-    /// The disk is full.
-    is_full: bool,
-    /// Bits in its durable data have flipped.
-    pub(crate) is_rotten: bool,
 }
 
 /// The results of a finished step.
@@ -81,12 +87,7 @@ impl NodeDisk {
         Self {
             disk,
             faults,
-            waiting: VecDeque::new(),
-            round: None,
-            state_work: VecDeque::new(),
-            state_busy: false,
-            pieces: Pieces::default(),
-            idle_due: false,
+            threads: Threads::default(),
             stalled_until_us: 0,
             fails: false,
             is_full: false,
@@ -102,14 +103,14 @@ impl NodeDisk {
     ) -> Result<Self, StorageError> {
         let mut new = Self::new(faults);
         new.disk.start(groups)?;
-        states.try_for_each(|(group, snapshot)| new.disk.install(group, snapshot))?;
+        states.try_for_each(|(group, snapshot)| new.disk.state().install(group, snapshot))?;
         new.die(&mut Random::new(0), false);
         Ok(new)
     }
 
     /// A record of the state store.
-    pub(crate) fn read(&self, group: GroupId, key: &[u8]) -> Option<Vec<u8>> {
-        self.disk.read(group, key).ok().flatten().map(Vec::from)
+    pub(crate) fn read(&mut self, group: GroupId, key: &[u8]) -> Option<Vec<u8>> {
+        self.disk.state().read(group, key).ok().flatten().map(Vec::from)
     }
 
     /// Lets the next operation of that kind fail.
@@ -118,13 +119,13 @@ impl NodeDisk {
         self.disk.fail(failing);
     }
 
-    /// Makes the disk full until [`NodeDisk::make_room`].
+    /// Makes the disk full until [`NodeDisk::free_space`].
     pub(crate) fn fill(&mut self) {
         self.is_full = true;
         self.disk.fill();
     }
 
-    pub(crate) fn make_room(&mut self) {
+    pub(crate) fn free_space(&mut self) {
         self.is_full = false;
         self.mend();
     }
@@ -161,64 +162,57 @@ impl NodeDisk {
         let ready = snapshot.is_none();
         if let Some(snapshot) = snapshot {
             let work = StateWork::Install { group: write.group, snapshot, sequence: write.sequence };
-            self.state_work.push_back(work);
+            self.threads.state_work.push_back(work);
         }
-        self.waiting.push_back((write, ready));
+        self.threads.waiting.push_back((write, ready));
     }
 
-    pub(crate) fn checkpoint(&mut self, checkpoint: Checkpoint) {
-        self.state_work.push_back(StateWork::Checkpoint(checkpoint));
-    }
-
-    pub(crate) fn piecework(&mut self, group: GroupId, work: Piecework) {
-        self.state_work.push_back(StateWork::Piecework(group, work));
-    }
-
-    pub(crate) fn fetch(&mut self, fetch: Fetch) {
-        self.state_work.push_back(StateWork::Fetch(fetch));
+    /// Queues work for the state thread.
+    pub(crate) fn submit(&mut self, work: impl Iterator<Item = StateWork>) {
+        self.threads.state_work.extend(work);
     }
 
     /// If the log thread is idle, begins the next round and returns when it will finish.
     pub(crate) fn begin_log(&mut self, random: &mut Random, now_us: u64) -> Result<Begun, StorageError> {
-        if self.round.is_some() {
+        if self.threads.round.is_some() {
             return Ok(None);
         }
-        if std::mem::take(&mut self.idle_due) {
+        if std::mem::take(&mut self.threads.idle_due) {
             self.disk.idle(now_us)?;
         }
-        if self.waiting.front().is_none_or(|(_, ready)| !ready) {
+        if self.threads.waiting.front().is_none_or(|(_, ready)| !ready) {
             return Ok(None);
         }
         let mut round = Vec::new();
-        while self.waiting.front().is_some_and(|(_, ready)| *ready) {
-            let (write, _) = self.waiting.pop_front().expect("the front was just seen");
+        while self.threads.waiting.front().is_some_and(|(_, ready)| *ready) {
+            let (write, _) = self.threads.waiting.pop_front().expect("the front was just seen");
             self.disk.append(&write)?;
             round.push((write.group, write.sequence, write.raft.and_then(|raft| raft.hard_state)));
         }
         self.disk.hand_over()?;
-        self.round = Some(round);
+        self.threads.round = Some(round);
         let (low, high) = self.faults.sync_us;
         Ok(Some((Thread::Log, now_us.max(self.stalled_until_us) + random.between(low, high))))
     }
 
     /// If the state thread is idle, begins its next work and returns when it will finish.
     pub(crate) fn begin_state(&mut self, random: &mut Random, now_us: u64) -> Result<Begun, StorageError> {
-        if self.state_busy {
+        if self.threads.state_busy {
             return Ok(None);
         }
-        match self.state_work.front() {
+        match self.threads.state_work.front() {
             None => return Ok(None),
             Some(StateWork::Checkpoint(checkpoint)) => {
-                unless_swallowed(self.disk.checkpoint(checkpoint))?;
-                self.pieces.checkpointed(checkpoint);
+                unless_swallowed(self.disk.state().checkpoint(checkpoint))?;
+                self.threads.pieces.checkpointed(checkpoint);
             }
             Some(StateWork::Install { group, snapshot, .. }) => {
-                self.disk.install(*group, snapshot)?;
-                self.pieces.installed(*group);
+                self.disk.state().install(*group, snapshot)?;
+                self.threads.pieces.installed(*group);
             }
             Some(StateWork::Fetch(_) | StateWork::Piecework(..)) => {}
         }
-        self.state_busy = true;
+        self.threads.state_busy = true;
         let (low, high) = self.faults.sync_us;
         Ok(Some((Thread::State, now_us.max(self.stalled_until_us) + random.between(low, high))))
     }
@@ -232,11 +226,11 @@ impl NodeDisk {
     }
 
     fn finish_round(&mut self) -> Result<Finished, StorageError> {
-        self.disk.sync_log()?;
-        self.idle_due = true;
+        self.disk.sync()?;
+        self.threads.idle_due = true;
         let mut finished = Finished::default();
         let mut highest = BTreeMap::new();
-        for (group, sequence, hard_state) in self.round.take().expect("a round is running") {
+        for (group, sequence, hard_state) in self.threads.round.take().expect("a round is running") {
             highest.insert(group, sequence);
             finished.hard_states.extend(hard_state.map(|hard_state| (group, hard_state)));
         }
@@ -246,29 +240,29 @@ impl NodeDisk {
     }
 
     fn finish_state_work(&mut self) -> Result<Finished, StorageError> {
-        self.state_busy = false;
+        self.threads.state_busy = false;
         let mut finished = Finished::default();
-        match self.state_work.pop_front().expect("the state thread is busy") {
+        match self.threads.state_work.pop_front().expect("the state thread is busy") {
             StateWork::Checkpoint(checkpoint) => {
-                unless_swallowed(self.disk.sync_state())?;
+                unless_swallowed(self.disk.state().sync())?;
                 // One piece at a time, so that a crash can strike in between.
-                unless_swallowed(self.disk.reclaim().map(drop))?;
+                unless_swallowed(self.disk.state().reclaim().map(drop))?;
                 if let Some(bytes_max) = checkpoint.snapshot_bytes_max {
-                    let snapshot = self.disk.snapshot(checkpoint.group, bytes_max)?;
+                    let snapshot = self.disk.state().snapshot(checkpoint.group, bytes_max)?;
                     finished.inputs.push((checkpoint.group, Input::StateRead { snapshot }));
                 }
                 finished.inputs.push((checkpoint.group, Input::Checkpointed { index: checkpoint.meta.index }));
             }
             StateWork::Install { group, sequence, .. } => {
                 let of_it = |(write, _): &&mut (Write, bool)| write.group == group && write.sequence == sequence;
-                self.waiting.iter_mut().find(of_it).expect("it waits for its snapshot").1 = true;
+                self.threads.waiting.iter_mut().find(of_it).expect("it waits for its snapshot").1 = true;
             }
             StateWork::Piecework(group, work) => {
-                let done = self.pieces.work(&mut *self.disk, group, &work)?;
+                let done = self.threads.pieces.work(self.disk.state(), group, &work)?;
                 finished.inputs.extend(done.map(|done| (group, Input::PieceworkDone(done))));
             }
             StateWork::Fetch(Fetch { group, ticket, keys }) => {
-                let read = |key: Vec<u8>| self.disk.read(group, &key).map(|value: Option<Bytes>| (key, value));
+                let read = |key: Vec<u8>| self.disk.state().read(group, &key).map(|value: Option<Bytes>| (key, value));
                 let records = keys.into_iter().map(read).collect::<Result<_, _>>()?;
                 finished.inputs.push((group, Input::Fetched { ticket, records }));
             }
@@ -280,12 +274,7 @@ impl NodeDisk {
     /// lose any part of what was in progress.
     pub(crate) fn die(&mut self, random: &mut Random, power: bool) {
         self.disk.die(power, &mut |bound| random.below(bound));
-        self.waiting.clear();
-        self.round = None;
-        self.state_work.clear();
-        self.state_busy = false;
-        self.pieces = Pieces::default();
-        self.idle_due = false;
+        self.threads = Threads::default();
     }
 
     /// Recovers the state of each group when the node starts.
@@ -304,13 +293,13 @@ impl NodeDisk {
     pub(crate) fn heal(&mut self) {
         self.faults.sync_us = (100, 1_000);
         self.stalled_until_us = 0;
-        self.make_room();
+        self.free_space();
     }
 
     /// Whether nothing is in progress or waiting.
     #[cfg(test)]
     pub(crate) fn is_idle(&self) -> bool {
-        self.waiting.is_empty() && self.round.is_none() && self.state_work.is_empty()
+        self.threads.waiting.is_empty() && self.threads.round.is_none() && self.threads.state_work.is_empty()
     }
 }
 

@@ -1,11 +1,13 @@
 //! The faults of the faulty phase, and how each of them ends.
 
+use std::collections::VecDeque;
+
 use super::checker::Check;
 use super::cluster::{Cluster, Event, Phase, Repair};
-use super::hazards;
 use super::network::NodeIndex;
-use super::node::Halted;
+use super::node::{Halted, leader};
 use super::partitions::{SHAPES, Shape};
+use super::{churn, hazards, long_faults, mistakes};
 use trine_core::cache::LineChange;
 use trine_core::ids::{GroupId, NodeId};
 use trine_core::node::Replica;
@@ -42,60 +44,31 @@ pub(crate) enum Fault {
     OldCopy,
 }
 
-const FAULTS: [Fault; 15] = [
-    Fault::Partition,
-    Fault::Reset,
-    Fault::Stall,
-    Fault::DiskError,
-    Fault::DiskFull,
-    Fault::Rot,
-    Fault::Crash,
-    Fault::Blackout,
-    Fault::Pause,
-    Fault::MachinePause,
-    Fault::Starve,
-    Fault::Drain,
-    Fault::WallJump,
-    Fault::WallLeap,
-    Fault::OldCopy,
+/// Every fault with its name, in the order in which a seed schedules them.
+const FAULTS: [(Fault, &str); 15] = [
+    (Fault::Partition, "partition"),
+    (Fault::Reset, "reset"),
+    (Fault::Stall, "stall"),
+    (Fault::DiskError, "disk error"),
+    (Fault::DiskFull, "disk full"),
+    (Fault::Rot, "flipped bit"),
+    (Fault::Crash, "crash"),
+    (Fault::Blackout, "blackout"),
+    (Fault::Pause, "pause"),
+    (Fault::MachinePause, "pause of the machine"),
+    (Fault::Starve, "starve"),
+    (Fault::Drain, "drain"),
+    (Fault::WallJump, "wall jump"),
+    (Fault::WallLeap, "wall leap"),
+    (Fault::OldCopy, "old copy of a disk"),
 ];
-
-impl Fault {
-    fn name(self) -> &'static str {
-        match self {
-            Self::Partition => "partition",
-            Self::Reset => "reset",
-            Self::Stall => "stall",
-            Self::DiskError => "disk error",
-            Self::DiskFull => "disk full",
-            Self::Rot => "flipped bit",
-            Self::Crash => "crash",
-            Self::Blackout => "blackout",
-            Self::Pause => "pause",
-            Self::MachinePause => "pause of the machine",
-            Self::Starve => "starve",
-            Self::Drain => "drain",
-            Self::WallJump => "wall jump",
-            Self::WallLeap => "wall leap",
-            Self::OldCopy => "old copy of a disk",
-        }
-    }
-}
 
 /// The names of all faults, as in [`Report::faults`](super::Report).
 pub fn fault_names() -> Vec<&'static str> {
-    let shapes = SHAPES.into_iter().map(Shape::name);
-    let jobs = super::churn::JOBS;
-    FAULTS
-        .into_iter()
-        .map(Fault::name)
-        .chain(shapes)
-        .chain([NEW_LEADER_DIES])
-        .chain(jobs)
-        .chain(super::mistakes::NAMES)
-        .chain(hazards::NAMES)
-        .chain(super::long_faults::NAMES)
-        .collect()
+    let faults = FAULTS.map(|(_, name)| name);
+    let shapes = SHAPES.map(|(_, name, _)| name);
+    [&faults[..], &shapes, &[NEW_LEADER_DIES], &churn::JOBS, &mistakes::NAMES, &hazards::NAMES, &long_faults::NAMES]
+        .concat()
 }
 
 impl Cluster {
@@ -131,7 +104,7 @@ impl Cluster {
 
     /// Schedules the first fault of each kind that this seed has.
     pub(crate) fn schedule_faults(&mut self) {
-        FAULTS.into_iter().for_each(|fault| self.schedule_fault(fault));
+        FAULTS.into_iter().for_each(|(fault, _)| self.schedule_fault(fault));
         self.schedule_long_fault();
     }
 
@@ -151,8 +124,9 @@ impl Cluster {
         if !self.nodes[place].is_up() || self.nodes[place].paused.is_some() {
             return Ok(());
         }
-        *self.counts.faults.entry(fault.name()).or_default() += 1;
-        self.record(&[8, fault as u64, place as u64], || format!("fault: {} at n{place}", fault.name()));
+        let (_, name) = FAULTS.into_iter().find(|(listed, _)| *listed == fault).expect("it was scheduled from there");
+        *self.counts.faults.entry(name).or_default() += 1;
+        self.record(&[8, fault as u64, place as u64], || format!("fault: {name} at n{place}"));
         match fault {
             Fault::Partition => self.partition(place),
             Fault::Reset => self.reset(place),
@@ -195,8 +169,7 @@ impl Cluster {
 
     /// A leader as often as the seed decides, else any node.
     pub(crate) fn victim(&mut self) -> NodeIndex {
-        let leads = |replica: &Replica| replica.raft().is_some_and(|raft| raft.role() == Role::Leader);
-        let leading = |place: &NodeIndex| self.nodes[*place].replicas.values().any(leads);
+        let leading = |place: &NodeIndex| self.nodes[*place].replicas.values().find_map(leader).is_some();
         let leaders: Vec<NodeIndex> = (0..self.nodes.len()).filter(leading).collect();
         if !leaders.is_empty() && self.random.below(10) < self.swarm.leaders_first {
             return *self.random.pick(&leaders);
@@ -205,15 +178,15 @@ impl Cluster {
     }
 
     fn partition(&mut self, victim: NodeIndex) {
-        let (shape, partition) = self.cut_off(victim);
-        let longest_us = if shape.nodes_min() > 2 { 5_000_000 } else { 3_000_000 };
+        let (nodes_min, partition) = self.cut_off(victim);
+        let longest_us = if nodes_min > 2 { 5_000_000 } else { 3_000_000 };
         let delay_us = self.random.between(100_000, longest_us);
         self.schedule.after(delay_us, Event::Repair(Repair::Partition(partition)));
     }
 
-    /// Cuts links around a node. Returns the shape, and the number by which the network heals them.
-    pub(crate) fn cut_off(&mut self, victim: NodeIndex) -> (Shape, u64) {
-        let shape = Shape::draw(&mut self.random, self.nodes.len());
+    /// Cuts links around a node. Returns how many nodes the shape needs, and the number by which the network heals them.
+    pub(crate) fn cut_off(&mut self, victim: NodeIndex) -> (usize, u64) {
+        let (shape, name, nodes_min) = Shape::draw(&mut self.random, self.nodes.len());
         let mut order: Vec<NodeIndex> = (0..self.nodes.len()).filter(|place| *place != victim).collect();
         self.random.shuffle(&mut order);
         if shape == Shape::Constrained {
@@ -222,9 +195,9 @@ impl Cluster {
         }
         order.insert(0, victim);
         let directions = shape.cut(&mut self.random, &order);
-        *self.counts.faults.entry(shape.name()).or_default() += 1;
-        self.note(|| format!("{} cuts {directions:?}", shape.name()));
-        (shape, self.network.cut(directions))
+        *self.counts.faults.entry(name).or_default() += 1;
+        self.note(|| format!("{name} cuts {directions:?}"));
+        (nodes_min, self.network.cut(directions))
     }
 
     /// A leader begins to change the voters of its group. If the seed says so, a partition separates it and the new
@@ -286,8 +259,8 @@ impl Cluster {
     }
 
     /// A node that has just become leader dies.
-    pub(crate) fn kill_new_leader(&mut self, place: NodeIndex, boot: u64) {
-        if self.phase == Phase::Faulty && self.is_up(place, boot) && self.nodes[place].paused.is_none() {
+    pub(crate) fn kill_new_leader(&mut self, place: NodeIndex) {
+        if self.phase == Phase::Faulty && self.nodes[place].paused.is_none() {
             *self.counts.faults.entry(NEW_LEADER_DIES).or_default() += 1;
             self.record(&[10, place as u64], || format!("fault: the new leader n{place} dies"));
             let power = self.random.chance(500);
@@ -296,8 +269,8 @@ impl Cluster {
     }
 
     /// The process dies, and is back before any lease has expired.
-    pub(crate) fn restart_at_once(&mut self, place: NodeIndex, boot: u64) {
-        if self.phase == Phase::Faulty && self.is_up(place, boot) {
+    pub(crate) fn restart_at_once(&mut self, place: NodeIndex) {
+        if self.phase == Phase::Faulty {
             self.stop(place, false);
             self.schedule.after(1_000, Event::Repair(Repair::Start { place }));
         }
@@ -335,7 +308,7 @@ impl Cluster {
         self.note(|| format!("n{place} pauses, holding {} effects", held.len()));
         let node = &mut self.nodes[place];
         node.pause_armed = false;
-        node.paused = Some(Halted { held, ..Halted::default() });
+        node.paused = Some(Halted { held, arrived: VecDeque::new() });
         let boot = node.boots;
         self.schedule.after(length_us, Event::Repair(Repair::Resume { place, boot }));
     }
@@ -347,7 +320,7 @@ impl Cluster {
         if node.starved.contains_key(&group) {
             return;
         }
-        node.starved.insert(group, Halted::default());
+        node.starved.insert(group, VecDeque::new());
         let boot = node.boots;
         let delay_us = self.random.between(5_000, 300_000);
         self.schedule.after(delay_us, Event::Repair(Repair::EndStarvation { place, boot, group }));
@@ -367,25 +340,19 @@ impl Cluster {
             Repair::Partition(partition) => {
                 self.note(|| format!("partition {partition} heals"));
                 self.network.heal(partition);
-                Ok(())
             }
-            Repair::Start { place } if self.nodes[place].is_up() || self.nodes[place].is_gone() => Ok(()),
-            Repair::Start { place } => self.start(place),
-            Repair::Room { place } => {
-                self.nodes[place].disk.make_room();
-                Ok(())
-            }
-            Repair::WallBack { place } => {
-                self.nodes[place].clock.end_leap();
-                Ok(())
-            }
-            Repair::Resume { place, boot } if self.is_up(place, boot) => self.resume(place),
+            Repair::Start { place } if self.nodes[place].is_up() || self.nodes[place].is_gone() => {}
+            Repair::Start { place } => self.start(place)?,
+            Repair::FreeSpace { place } => self.nodes[place].disk.free_space(),
+            Repair::WallBack { place } => self.nodes[place].clock.end_leap(),
+            Repair::Resume { place, boot } if self.is_up(place, boot) => self.resume(place)?,
             Repair::EndStarvation { place, boot, group } if self.is_up(place, boot) => {
-                self.end_starvation(place, group)
+                self.end_starvation(place, group)?
             }
             Repair::Drained { place, boot, tries } if self.is_up(place, boot) => self.check_drained(place, tries),
-            _ => Ok(()),
+            _ => {}
         }
+        Ok(())
     }
 
     /// The process resumes. It first performs the effects that it held, then handles everything that has arrived.
@@ -420,7 +387,7 @@ impl Cluster {
         // Span time stood still with the leader's clock.
         self.services.managed.leader_changed(group, self.schedule.now_us());
         if let Some(starved) = node.starved.get_mut(&group) {
-            starved.arrived.push_front(Input::Paused);
+            starved.push_front(Input::Paused);
             return self.end_starvation(place, group);
         }
         self.handle(place, group, Input::Paused)
@@ -434,24 +401,22 @@ impl Cluster {
             return Ok(());
         }
         let now_us = self.schedule.now_us();
-        let Some(halt) = self.nodes[place].starved.remove(&group) else { return Ok(()) };
+        let Some(arrived) = self.nodes[place].starved.remove(&group) else { return Ok(()) };
         let disturbed_us = &mut self.nodes[place].disturbed_us;
         *disturbed_us = now_us.max(*disturbed_us);
-        halt.arrived.into_iter().try_for_each(|input| self.handle(place, group, input))
+        arrived.into_iter().try_for_each(|input| self.handle(place, group, input))
     }
 
-    fn check_drained(&mut self, place: NodeIndex, tries: u32) -> Check {
+    fn check_drained(&mut self, place: NodeIndex, tries: u32) {
         let now = self.nodes[place].clock.at(self.schedule.now_us());
         let drained = self.nodes[place].replicas.values().all(|replica| replica.is_drained(now));
         if drained || tries >= DRAIN_LOOKS_MAX {
             self.note(|| format!("n{place} is drained: {drained}"));
-            self.crash(place, false);
-            return Ok(());
+            return self.crash(place, false);
         }
         let boot = self.nodes[place].boots;
         let look = Repair::Drained { place, boot, tries: tries + 1 };
         self.schedule.after(DRAIN_LOOK_US, Event::Repair(look));
-        Ok(())
     }
 
     /// Ends every fault: links, disks and processes all work again.

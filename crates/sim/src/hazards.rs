@@ -8,6 +8,7 @@ use trine_core::random::Random;
 use super::long_faults::LongFault;
 use super::redis::RedisFaults;
 use super::swarm::{DiskFaults, NetworkFaults, ProcessFaults, Swarm};
+use super::workload::sometimes;
 
 const CHOICE_STREAM: u64 = 9_120_443 << 20;
 /// Mixed into the seed of the stream that decides when hazards strike.
@@ -64,16 +65,15 @@ impl Swarm {
     /// Draws the hazards of a seed, most of which it leaves out.
     pub fn choose_hazards(&mut self, seed: u64) {
         let random = &mut Random::new(seed ^ CHOICE_STREAM);
-        let mut some = |per_mille, low, high| if random.chance(per_mille) { random.between(low, high) } else { 0 };
         let with_redis = if self.redis.is_some() { 500 } else { 0 };
-        let work_us = some(200, 20, 200);
+        let work_us = sometimes(random, 200, 20, 200);
         self.hazards = Hazards {
-            hang_up_per_mille: some(400, 10, 200),
-            late_task_per_mille: some(300, 10, 200),
+            hang_up_per_mille: sometimes(random, 400, 10, 200),
+            late_task_per_mille: sometimes(random, 300, 10, 200),
             entry_us: 2 * work_us,
             record_us: work_us,
-            outside_keys: some(with_redis, 5, 25),
-            redis_error_per_mille: some(with_redis, 5, 100),
+            outside_keys: sometimes(random, with_redis, 5, 25),
+            redis_error_per_mille: sometimes(random, with_redis, 5, 100),
             redis_full_us: random.chance(with_redis / 2).then(|| random.below(10_000_000)),
             reboots: random.chance(500),
             sole_voters: self.process.churn.is_some() && random.chance(400),
@@ -110,8 +110,13 @@ impl Swarm {
         self.network.delay_us = (80_000, 90_000);
         self.deadline_us = 3_000_000;
         // With a few bytes for each round trip, no follower would catch up.
-        self.bounds.append_bytes_max = 1_000_000;
         self.bounds.snapshot_chunk_bytes = 1_000_000;
+        self.widen_replication();
+    }
+
+    /// Lets a leader send and accept as many entries as a run ever has.
+    pub(crate) fn widen_replication(&mut self) {
+        self.bounds.append_bytes_max = 1_000_000;
         self.bounds.uncommitted_bytes_max = 1_000_000;
         self.bounds.in_flight_max = 64;
     }

@@ -114,7 +114,6 @@ pub(crate) mod checker;
 mod churn;
 mod clients;
 mod cluster;
-mod counts;
 mod disk;
 mod faults;
 mod flights;
@@ -154,12 +153,12 @@ pub use kinds::KINDS;
 pub use long_faults::{LongFault, Silence};
 pub use mistakes::Mistakes;
 pub use redis::RedisFaults;
-pub use swarm::{Bounds, DiskFaults, Every, NetworkFaults, Options, ProcessFaults, RATE_PPM_MAX, Swarm};
+pub use swarm::{DiskFaults, Every, NetworkFaults, Options, ProcessFaults, RATE_PPM_MAX, Swarm};
 
 use trine_core::marks::counting;
 
 /// The result of one run.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Report {
     /// The seed.
     pub seed: u64,
@@ -217,18 +216,13 @@ pub fn run(seed: u64, options: &Options) -> Report {
     Report {
         seed,
         events: step,
-        answered: cluster.counts.answered,
-        failed: cluster.counts.failed.clone(),
-        leader_changes_under_load: cluster.counts.leader_changes_under_load,
         elections: cluster.consensus.elections(),
-        read_hits: cluster.counts.read_hits,
-        faults: cluster.counts.faults.clone(),
-        delivered: KINDS.into_iter().zip(cluster.counts.delivered.iter().copied()).collect(),
         marks,
         moves: cluster.services.verbs.moves.take().unwrap_or_default().reached,
         virtual_us: cluster.now_us(),
         violation: checked.err().map(|what| Violation { step, what }),
         trace_hash: cluster.trace.hash(),
         trace: cluster.trace.into_lines(),
+        ..cluster.counts
     }
 }

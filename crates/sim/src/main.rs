@@ -240,7 +240,7 @@ fn check(arguments: &Arguments, options: &Options) -> ExitCode {
         println!("{}, then this one failed", sum.line(took));
         return ExitCode::FAILURE;
     }
-    sum.print("messages", KINDS);
+    sum.print("messages", KINDS.iter().copied());
     sum.print("faults", fault_names());
     sum.print("rare branches", Rare::ALL.iter().map(|branch| branch.text()));
     if !sum.failing.is_empty() {

@@ -21,7 +21,7 @@ use super::node::{Clock, WALL_ERROR_MS_MAX};
 use super::swarm::RATE_PPM_MAX;
 use trine_core::bugs::{self, Bug};
 use trine_core::ids::GroupId;
-use trine_core::node::effect::{Input, RequestId};
+use trine_core::node::effect::RequestId;
 use trine_core::random::{Random, split_mix};
 
 /// The size of a near cache in bytes: room for a few of the larger values.
@@ -77,7 +77,6 @@ pub(crate) struct Near {
     asked: BTreeMap<RequestId, CopyRequest>,
     numbers: u64,
     requests: u64,
-    pub(crate) hits: u64,
 }
 
 impl Near {
@@ -124,13 +123,11 @@ impl Near {
         }
     }
 
-    /// Reads from the client's near cache.
-    pub(crate) fn read(&mut self, now_us: u64, client: usize, key: &str) -> Option<Got> {
+    /// Answers a read from the client's near cache, if it has a valid copy.
+    pub(crate) fn read(&mut self, now_us: u64, client: usize, key: &str) -> Option<CopyGot> {
         let client = self.clients.get_mut(&client)?;
         let mono_us = client.clock.at(now_us).mono_us;
-        let got = client.kept.read(key, || mono_us)?;
-        self.hits += 1;
-        Some(got)
+        Some(CopyGot { got: client.kept.read(key, || mono_us)?, lease: None })
     }
 
     /// A client sends a read to a node.
@@ -159,6 +156,11 @@ impl Near {
             let (version, until_us) = client.kept.peek(key)?;
             (client.clock.at(now_us).mono_us < until_us).then_some((*number, version))
         })
+    }
+
+    /// A client, if it still has the connection of this number.
+    fn connected(&mut self, client: usize, number: u64) -> Option<&mut Client> {
+        self.clients.get_mut(&client).filter(|holder| holder.number == number)
     }
 
     fn client_with(&self, number: u64) -> Option<usize> {
@@ -195,61 +197,38 @@ impl Cluster {
         let now_us = self.schedule.now_us();
         match event {
             NearEvent::Notice { client, number, gone } => {
-                let Some(holder) = self.near.clients.get_mut(&client).filter(|holder| holder.number == number) else {
-                    return Ok(());
-                };
+                let Some(holder) = self.near.connected(client, number) else { return Ok(()) };
                 if holder.halted_until_us > now_us {
-                    let at_us = holder.halted_until_us;
-                    self.schedule.at(at_us, Event::Near(NearEvent::Notice { client, number, gone }));
+                    self.schedule.at(holder.halted_until_us, Event::Near(NearEvent::Notice { client, number, gone }));
                     return Ok(());
                 }
                 holder.kept.gone(&gone);
                 let group = gone.group;
                 let request = DropCopies { group, copies: number, notice: gone.notice }.into();
                 self.send_copy_request(client, group, 0, request);
-                Ok(())
             }
-            NearEvent::Request { place, boot, id, group, request } => {
-                if !self.is_up(place, boot) {
-                    self.near.asked.remove(&id);
-                    return Ok(());
-                }
-                let deadline_us = self.nodes[place].clock.at(now_us).mono_us + self.swarm.deadline_us;
-                self.nodes[place].unanswered.insert(id);
-                self.handle(
-                    place,
-                    group,
-                    Input::Request { id, session: None, deadline_us, payer: Default::default(), request },
-                )
+            NearEvent::Request { place, boot, id, group, request } if self.is_up(place, boot) => {
+                self.ask(place, group, id, request, self.swarm.deadline_us)?;
             }
-            NearEvent::RenewLeases { client } => {
-                self.renew_copy_leases(client);
-                Ok(())
-            }
+            NearEvent::Request { id, .. } => drop(self.near.asked.remove(&id)),
+            NearEvent::RenewLeases { client } => self.renew_copy_leases(client),
             NearEvent::Renewed { renewal, lease } => {
-                let CopyRequest { client, number, .. } = renewal;
-                let Some(holder) = self.near.clients.get_mut(&client).filter(|holder| holder.number == number) else {
-                    return Ok(());
-                };
+                let Some(holder) = self.near.connected(renewal.client, renewal.number) else { return Ok(()) };
                 if holder.halted_until_us > now_us {
-                    let at_us = holder.halted_until_us;
-                    self.schedule.at(at_us, Event::Near(NearEvent::Renewed { renewal, lease }));
+                    self.schedule.at(holder.halted_until_us, Event::Near(NearEvent::Renewed { renewal, lease }));
                 } else if bugs::has(Bug::LateRenewalRevivesCopies) && lease.is_some() {
                     take_as_new(&mut holder.kept, renewal.sent_us, lease);
                 } else {
                     holder.kept.kept(renewal.group, renewal.lease, renewal.sent_us, lease);
                 }
-                Ok(())
             }
             NearEvent::Lost { client, number } => {
-                if let Some(place) =
-                    self.near.clients.get(&client).filter(|holder| holder.number == number).map(|holder| holder.place)
-                {
+                if let Some(&mut Client { place, .. }) = self.near.connected(client, number) {
                     self.near.reconnect(client, place);
                 }
-                Ok(())
             }
         }
+        Ok(())
     }
 
     fn renew_copy_leases(&mut self, client: usize) {
@@ -308,14 +287,7 @@ impl Cluster {
 
     /// A node's process is gone. Its clients notice some time later.
     pub(crate) fn near_node_stopped(&mut self, place: NodeIndex) {
-        let lost: Vec<(usize, u64)> = self
-            .near
-            .clients
-            .iter()
-            .filter(|(_, holder)| holder.place == place)
-            .map(|(client, holder)| (*client, holder.number))
-            .collect();
-        for (client, number) in lost {
+        for (&client, &Client { number, .. }) in self.near.clients.iter().filter(|(_, holder)| holder.place == place) {
             let delay_us = self.random.below(2_000_000);
             self.schedule.after(delay_us, Event::Near(NearEvent::Lost { client, number }));
         }
@@ -332,12 +304,6 @@ impl Cluster {
             Some(copies) => GetCopy { key: get.key, copies }.into(),
             None => get.into(),
         }
-    }
-
-    /// Answers a read from the client's near cache, if it has a valid copy.
-    pub(crate) fn near_read(&mut self, client: usize, get: &GetCopy) -> Option<CopyGot> {
-        let got = self.near.read(self.schedule.now_us(), client, &get.key)?;
-        Some(CopyGot { got, lease: None })
     }
 }
 

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::checker::raft::{Fingerprint, LogView};
+use super::cluster::Event;
 use super::disk::NodeDisk;
 use super::network::NodeIndex;
 use super::starts::Starts;
@@ -18,7 +19,7 @@ use trine_core::random::Random;
 
 /// A node's clock, with its own speed and offset. It keeps running while the node is down, and stands still while the
 /// machine is paused; the wall clock is set right afterwards.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Clock {
     rate_ppm: i64,
     offset_us: u64,
@@ -48,16 +49,7 @@ impl Clock {
     pub(crate) fn new(random: &mut Random, rate_ppm: i64, wall_error_ms: u64) -> Self {
         assert!(rate_ppm.unsigned_abs() <= RATE_PPM_MAX, "{rate_ppm} ppm is outside the drift bound");
         let offset_us = random.between(1, 1_000_000_000_000);
-        let mut clock = Self {
-            rate_ppm,
-            offset_us,
-            paused_us: 0,
-            wall_offset_ms: 0,
-            wall_error_ms,
-            leaps: false,
-            leapt_us: 0,
-            before_us: 0,
-        };
+        let mut clock = Self { rate_ppm, offset_us, wall_error_ms, ..Self::default() };
         clock.jump_wall(random);
         clock
     }
@@ -109,23 +101,17 @@ impl Clock {
     }
 }
 
-/// A process or task that does not run, with everything that waits for it.
+/// A process that does not run, with everything that waits for it.
 #[derive(Debug)]
-pub(crate) struct Halted<T> {
+pub(crate) struct Halted {
     /// Effects that it had decided on but not yet performed.
     pub(crate) held: Vec<(GroupId, Effects)>,
-    pub(crate) arrived: VecDeque<T>,
+    pub(crate) arrived: VecDeque<Event>,
 }
 
-impl<T> Default for Halted<T> {
-    fn default() -> Self {
-        Self { held: Vec::new(), arrived: VecDeque::new() }
-    }
-}
-
-/// One node. `E` is the type of events that may wait for it.
+/// One node.
 #[derive(Debug)]
-pub(crate) struct Node<E> {
+pub(crate) struct Node {
     pub(crate) id: NodeId,
     pub(crate) incarnation: Incarnation,
     /// It joined after the cluster was founded, or has lost its first disk.
@@ -149,15 +135,15 @@ pub(crate) struct Node<E> {
     /// Its monotonic clock is reset before the next start.
     pub(crate) reboots: bool,
     /// Set while the process is paused.
-    pub(crate) paused: Option<Halted<E>>,
+    pub(crate) paused: Option<Halted>,
     /// Since when the whole machine is paused, and its clocks with it.
     pub(crate) machine_paused_us: Option<u64>,
     /// How often it was.
     pub(crate) machine_pauses: u64,
     /// The process pauses at the next step of a replica, between its decision and the effects.
     pub(crate) pause_armed: bool,
-    /// Replicas whose tasks get no processor time.
-    pub(crate) starved: BTreeMap<GroupId, Halted<Input>>,
+    /// Replicas whose tasks get no processor time, with the inputs that wait for them.
+    pub(crate) starved: BTreeMap<GroupId, VecDeque<Input>>,
     /// Requests that have no answer yet.
     pub(crate) unanswered: BTreeSet<RequestId>,
     /// The last time, past or future, at which a part of the process could not run.
@@ -186,7 +172,12 @@ pub(crate) fn listed(place: NodeIndex, moves: u32) -> Listed {
     Listed::at(addresses(place, moves), None, trine_protocol::cluster::NodeStanding::Voter)
 }
 
-impl<E> Node<E> {
+/// The Raft of a replica that leads its group.
+pub(crate) fn leader(replica: &Replica) -> Option<&Raft> {
+    replica.raft().filter(|raft| raft.role() == Role::Leader)
+}
+
+impl Node {
     pub(crate) fn new(flags: Flags, random: &mut Random, clock: Clock, disk: NodeDisk) -> Self {
         Self {
             id: flags.node,
@@ -214,6 +205,16 @@ impl<E> Node<E> {
             next_version: false,
             too_old: false,
         }
+    }
+
+    /// Makes it a node that knows only these flags, for a new disk.
+    pub(crate) fn reincarnate(&mut self, flags: Flags, random: &mut Random) {
+        self.incarnation = Incarnation(random.any().max(1));
+        self.joins = flags.join;
+        self.absent = false;
+        self.lost = false;
+        self.roster = flags.roster.clone();
+        self.starts = Starts::new(flags, self.starts.moves);
     }
 
     /// Whether it never restarts on its own.

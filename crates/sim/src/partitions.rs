@@ -52,50 +52,27 @@ pub(crate) enum Shape {
     Chain,
 }
 
+/// A shape, its name in a report, and the number of nodes that it needs to differ from the others.
+type Listed = (Shape, &'static str, usize);
+
 /// Every shape, the simple ones first.
-pub(crate) const SHAPES: [Shape; 10] = [
-    Shape::Halves,
-    Shape::Alone,
-    Shape::Mixed,
-    Shape::Mute,
-    Shape::OneWay,
-    Shape::OneLink,
-    Shape::FiveNodes,
-    Shape::QuorumLoss,
-    Shape::Constrained,
-    Shape::Chain,
+pub(crate) const SHAPES: [Listed; 10] = [
+    (Shape::Halves, "partition: halves", 2),
+    (Shape::Alone, "partition: one node alone", 2),
+    (Shape::Mixed, "partition: each link one way", 2),
+    (Shape::Mute, "partition: one node mute or deaf", 2),
+    (Shape::OneWay, "partition: one link one way", 2),
+    (Shape::OneLink, "partition: one link", 3),
+    (Shape::FiveNodes, "partition: five nodes", 5),
+    (Shape::QuorumLoss, "partition: quorum loss", 4),
+    (Shape::Constrained, "partition: constrained election", 4),
+    (Shape::Chain, "partition: chain", 3),
 ];
 
 impl Shape {
-    /// Its name in a report.
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Self::Halves => "partition: halves",
-            Self::Alone => "partition: one node alone",
-            Self::Mixed => "partition: each link one way",
-            Self::Mute => "partition: one node mute or deaf",
-            Self::OneWay => "partition: one link one way",
-            Self::OneLink => "partition: one link",
-            Self::FiveNodes => "partition: five nodes",
-            Self::QuorumLoss => "partition: quorum loss",
-            Self::Constrained => "partition: constrained election",
-            Self::Chain => "partition: chain",
-        }
-    }
-
-    /// The number of nodes that the shape needs to differ from the others.
-    pub(crate) fn nodes_min(self) -> usize {
-        match self {
-            Self::Halves | Self::Alone | Self::Mixed | Self::Mute | Self::OneWay => 2,
-            Self::OneLink | Self::Chain => 3,
-            Self::QuorumLoss | Self::Constrained => 4,
-            Self::FiveNodes => 5,
-        }
-    }
-
     /// Draws a shape that is possible with so many nodes.
-    pub(crate) fn draw(random: &mut Random, nodes: usize) -> Self {
-        let possible: Vec<Self> = SHAPES.into_iter().filter(|shape| shape.nodes_min() <= nodes).collect();
+    pub(crate) fn draw(random: &mut Random, nodes: usize) -> Listed {
+        let possible: Vec<Listed> = SHAPES.into_iter().filter(|(.., nodes_min)| *nodes_min <= nodes).collect();
         *random.pick(&possible)
     }
 
@@ -167,7 +144,7 @@ mod tests {
     #[test]
     fn every_shape_touches_its_victim_and_cuts_no_direction_twice() {
         let mut random = Random::new(5);
-        for shape in SHAPES {
+        for (shape, ..) in SHAPES {
             for _ in 0..50 {
                 let cut = shape.cut(&mut random, &[2, 0, 3, 1, 4]);
                 assert!(cut.iter().any(|(from, to)| *from == 2 || *to == 2), "{shape:?}: {cut:?}");
@@ -193,9 +170,9 @@ mod tests {
     fn few_nodes_draw_only_shapes_that_they_can_have() {
         let mut random = Random::new(7);
         for nodes in 2..=7 {
-            let drawn: Vec<Shape> = (0..500).map(|_| Shape::draw(&mut random, nodes)).collect();
-            for shape in SHAPES {
-                assert_eq!(drawn.contains(&shape), shape.nodes_min() <= nodes, "{shape:?} of {nodes} nodes");
+            let drawn: Vec<Shape> = (0..500).map(|_| Shape::draw(&mut random, nodes).0).collect();
+            for (shape, _, nodes_min) in SHAPES {
+                assert_eq!(drawn.contains(&shape), nodes_min <= nodes, "{shape:?} of {nodes} nodes");
             }
         }
     }

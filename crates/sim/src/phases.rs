@@ -5,10 +5,10 @@ use super::audit::Audit;
 use super::checker::{Check, Operation, Verdict};
 use super::cluster::{Cluster, Event, Phase, debug_short};
 use super::network::NodeIndex;
+use super::node::leader;
 use super::workload::verbs;
 use trine_core::ids::GroupId;
-use trine_core::node::{Replica, Timing};
-use trine_core::raft::Role;
+use trine_core::node::Timing;
 use trine_protocol::ErrorCode;
 
 /// The longest time until every group has a leader after healing: a restarted voter's refusal, then five elections.
@@ -29,9 +29,8 @@ impl Cluster {
             // The restored cluster may be in its first election. The audit needs its leaders soon enough.
             return Ok(());
         }
-        let leads = |replica: &Replica| replica.raft().is_some_and(|raft| raft.role() == Role::Leader);
         for group in (0..self.swarm.groups).map(GroupId) {
-            if !self.nodes.iter().any(|node| node.replicas.get(&group).is_some_and(leads)) {
+            if !self.nodes.iter().any(|node| node.replicas.get(&group).and_then(leader).is_some()) {
                 return Err(format!("{group} has no leader {} us after everything healed", self.leader_us_max()));
             }
         }
@@ -96,11 +95,9 @@ impl Cluster {
             let end = self.audit.as_ref().and_then(|audit| audit.ends.get(&group).copied());
             let committed = self.consensus.committed(group);
             let heard = (0..self.nodes.len()).filter(|place| !self.is_stranded(*place));
-            let machines = heard.filter_map(|place| self.nodes[place].replicas.get(&group)?.machine());
-            if machines
-                .into_iter()
-                .any(|machine| !(end.unwrap_or(committed)..=committed).contains(&machine.applied().index))
-            {
+            let mut machines = heard.filter_map(|place| self.nodes[place].replicas.get(&group)?.machine());
+            let caught_up = end.unwrap_or(committed)..=committed;
+            if machines.any(|machine| !caught_up.contains(&machine.applied().index)) {
                 return Ok(false);
             }
         }

@@ -12,11 +12,10 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use trine_protocol::cache::Version;
 
-use super::checker::Check;
 use super::cluster::{Cluster, Event, Phase};
 use super::hazards::{NOTICE_DROPPED, REDIS_ERROR, REDIS_FULL};
 use super::network::NodeIndex;
-use super::swarm::Every;
+use super::swarm::{Every, every};
 use trine_core::bugs::{self, Bug};
 use trine_core::cache::{Fetched, Lacking, RedisAnswer, RedisCall, StoreRefusal, Versioned};
 use trine_core::ids::{GroupId, Term};
@@ -45,12 +44,11 @@ pub struct RedisFaults {
 impl RedisFaults {
     /// Draws the faults of a seed.
     pub fn draw(random: &mut Random) -> Self {
-        let every = |random: &mut Random, low_us, high_us| random.chance(500).then(|| random.between(low_us, high_us));
         Self {
             late_per_mille: *random.pick(&[0, 20, 100]),
             late_us_max: random.between(100_000, 6_000_000),
-            outage: every(random, 1_500_000, 6_000_000),
-            reset: every(random, 200_000, 3_000_000),
+            outage: every(random, 500, 1_500_000, 6_000_000),
+            reset: every(random, 500, 200_000, 3_000_000),
         }
     }
 }
@@ -130,11 +128,11 @@ impl Cluster {
         if let Some(at_us) = self.swarm.hazards.redis_full_us {
             self.schedule.at(at_us, Event::Redis(RedisEvent::Full));
         }
-        for (every, make) in [(faults.outage, true), (faults.reset, false)] {
-            let Some(every_us) = every else { continue };
+        for (every_us, is_outage) in [(faults.outage, true), (faults.reset, false)] {
+            let Some(every_us) = every_us else { continue };
             let mut at_us = self.random.below(every_us);
             while at_us < self.options.faulty_us {
-                let event = if make { RedisEvent::Outage } else { RedisEvent::Reset };
+                let event = if is_outage { RedisEvent::Outage } else { RedisEvent::Reset };
                 self.schedule.at(at_us, Event::Redis(event));
                 at_us += self.random.between(every_us / 2, every_us * 3 / 2).max(1);
             }
@@ -187,7 +185,7 @@ impl Cluster {
     }
 
     /// Handles an event of Redis.
-    pub(crate) fn redis(&mut self, event: RedisEvent) -> Check {
+    pub(crate) fn redis(&mut self, event: RedisEvent) {
         match event {
             RedisEvent::RaiseFence { place, group, boot, fence } => self.raise_fence(place, group, boot, fence),
             RedisEvent::Call { place, group, boot, fence, call } => self.call_redis(place, group, boot, fence, call),
@@ -209,7 +207,6 @@ impl Cluster {
             RedisEvent::Full => self.redis.full = self.strikes(REDIS_FULL, 1_000),
             RedisEvent::Back => self.redis.away = false,
         }
-        Ok(())
     }
 
     fn is_current(&self, place: NodeIndex, group: GroupId, boot: u64, fence: Fence) -> bool {

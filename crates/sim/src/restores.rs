@@ -12,7 +12,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use trine_core::ids::{GroupId, Incarnation, ReplicaId};
+use trine_core::ids::{GroupId, ReplicaId};
 use trine_core::node::machine::GENERATION_KEY;
 use trine_core::node::start::Founding;
 use trine_core::node::{Recovered, Salvaged, body_key};
@@ -24,7 +24,6 @@ use super::checker::Check;
 use super::cluster::{Cluster, GENERATION};
 use super::disk::NodeDisk;
 use super::network::NodeIndex;
-use super::starts::Starts;
 
 /// The disk contents of each stopped node.
 type Disks = BTreeMap<NodeIndex, BTreeMap<GroupId, Recovered>>;
@@ -101,10 +100,7 @@ impl Cluster {
     fn restore_node(&mut self, place: NodeIndex, backup: &[Snapshot]) -> Check {
         let flags = self.right_flags(place, false);
         let node = &mut self.nodes[place];
-        node.incarnation = Incarnation(self.random.any().max(1));
-        node.joins = false;
-        node.roster = flags.roster.clone();
-        node.starts = Starts::new(flags, node.starts.moves);
+        node.reincarnate(flags, &mut self.random);
         let now_ms = node.clock.at(self.schedule.now_us()).wall_ms;
         node.starts.founding = Some(Founding::restored(node.roster.clone(), now_ms));
         let votes = |group: &GroupId| node.roster.placement(*group, false).iter().any(|it| it.node == node.id);

@@ -1,54 +1,20 @@
 //! The event queue: events in the order of their virtual time, and events of the same time in the order in which they
 //! were scheduled.
 
-use std::cmp::{Ordering, Reverse};
-use std::collections::BinaryHeap;
+use std::collections::BTreeMap;
 
 /// The events to come, and the virtual time.
 #[derive(Debug)]
 pub(crate) struct Schedule<E> {
-    heap: BinaryHeap<Reverse<Due<E>>>,
+    /// By their time and their number. Events are large, and the map moves its elements often.
+    events: BTreeMap<(u64, u64), Box<E>>,
     made: u64,
     now_us: u64,
 }
 
-#[derive(Debug)]
-struct Due<E> {
-    at_us: u64,
-    number: u64,
-    /// Events are large, and the heap moves its elements often.
-    event: Box<E>,
-}
-
-impl<E> Due<E> {
-    fn rank(&self) -> (u64, u64) {
-        (self.at_us, self.number)
-    }
-}
-
-impl<E> PartialEq for Due<E> {
-    fn eq(&self, other: &Self) -> bool {
-        self.rank() == other.rank()
-    }
-}
-
-impl<E> Eq for Due<E> {}
-
-impl<E> PartialOrd for Due<E> {
-    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl<E> Ord for Due<E> {
-    fn cmp(&self, other: &Self) -> Ordering {
-        self.rank().cmp(&other.rank())
-    }
-}
-
 impl<E> Schedule<E> {
     pub(crate) fn new() -> Self {
-        Self { heap: BinaryHeap::new(), made: 0, now_us: 0 }
+        Self { events: BTreeMap::new(), made: 0, now_us: 0 }
     }
 
     /// The virtual time, which is that of the last event taken.
@@ -56,10 +22,10 @@ impl<E> Schedule<E> {
         self.now_us
     }
 
-    /// Schedules an event for that instant, or for now if the instant has passed.
+    /// Schedules an event for that time, or for now if that time has passed.
     pub(crate) fn at(&mut self, at_us: u64, event: E) {
         self.made += 1;
-        self.heap.push(Reverse(Due { at_us: at_us.max(self.now_us), number: self.made, event: Box::new(event) }));
+        self.events.insert((at_us.max(self.now_us), self.made), Box::new(event));
     }
 
     /// Schedules an event after a delay.
@@ -69,9 +35,9 @@ impl<E> Schedule<E> {
 
     /// Takes the next event and moves the clock to it.
     pub(crate) fn next(&mut self) -> Option<E> {
-        let Reverse(due) = self.heap.pop()?;
-        self.now_us = due.at_us;
-        Some(*due.event)
+        let ((at_us, _), event) = self.events.pop_first()?;
+        self.now_us = at_us;
+        Some(*event)
     }
 }
 

@@ -26,11 +26,11 @@ impl Cluster {
             halt.arrived.push_back(Event::Input { place, boot: node.boots, group, input });
             return Ok(());
         }
-        if let Some(halt) = node.starved.get_mut(&group) {
+        if let Some(arrived) = node.starved.get_mut(&group) {
             // Only messages of peers are dropped when the inbox is full. Other inputs have room of their own.
-            let room = halt.arrived.len() < self.swarm.network.inbox_messages_max;
+            let room = arrived.len() < self.swarm.network.inbox_messages_max;
             if room || !matches!(input, Input::Peer { .. }) {
-                halt.arrived.push_back(input);
+                arrived.push_back(input);
             }
             return Ok(());
         }
@@ -71,7 +71,7 @@ impl Cluster {
         replica.agent().check_stats();
         if let Some(machine) = replica.machine().filter(|machine| machine.applied().index != applied) {
             machine.check_invariants();
-            if replica.raft().is_some_and(|raft| raft.role() == Role::Leader) {
+            if super::node::leader(replica).is_some() {
                 self.services.lock.check_kept(self.schedule.now_us(), group, machine)?;
             }
         }

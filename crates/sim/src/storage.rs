@@ -62,7 +62,7 @@ impl Cluster {
     pub(crate) fn fill_disk(&mut self, place: NodeIndex) {
         self.nodes[place].disk.fill();
         let delay_us = self.random.between(200_000, 3_000_000);
-        self.schedule.after(delay_us, Event::Repair(Repair::Room { place }));
+        self.schedule.after(delay_us, Event::Repair(Repair::FreeSpace { place }));
     }
 
     /// Cuts the power and flips a bit in the durable data, if the groups can manage without the node.
@@ -93,7 +93,7 @@ impl Cluster {
         let machines =
             self.nodes.iter().filter_map(|node| node.replicas.get(&operation.group).and_then(Replica::machine));
         let mut owners = machines.filter_map(|machine| machine.memory().owner(&get.key));
-        let is_lost = |life| move |node: &crate::node::Node<Event>| node.lost || node.incarnation != life;
+        let is_lost = |life| move |node: &crate::node::Node| node.lost || node.incarnation != life;
         owners.any(|owner| self.nodes.iter().filter(|node| node.id == owner.node).any(is_lost(owner.incarnation)))
     }
 }

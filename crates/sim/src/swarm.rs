@@ -7,6 +7,7 @@ use super::hazards::Hazards;
 use super::mistakes::Mistakes;
 use super::node::WALL_ERROR_MS_MAX;
 use super::redis::RedisFaults;
+use trine_core::cache;
 use trine_core::node::Timing;
 use trine_core::random::{Random, split_mix};
 
@@ -54,7 +55,7 @@ impl Default for Options {
 pub type Every = Option<u64>;
 
 /// The configuration that a seed drew.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default)]
 pub struct Swarm {
     /// Nodes, 1 to 7.
     pub nodes: usize,
@@ -86,8 +87,8 @@ pub struct Swarm {
     pub disk: DiskFaults,
     /// The faults of nodes.
     pub process: ProcessFaults,
-    /// The limits that the replicas run with.
-    pub bounds: Bounds,
+    /// The limits of the replicas, small enough to be reached within seconds.
+    pub bounds: Timing,
     /// How Redis behaves, if it is the cache's main memory.
     pub redis: Option<RedisFaults>,
     /// Out of ten faults that hit a node, how many hit a leader.
@@ -116,35 +117,8 @@ pub struct Swarm {
     pub mistakes: Option<Mistakes>,
 }
 
-/// Limits of the replicas, small enough to be reached within seconds.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Bounds {
-    /// Entries between two checkpoints.
-    pub checkpoint_entries: u64,
-    /// Bytes of applied entries that stay in the log.
-    pub retain_bytes: usize,
-    /// Bytes per snapshot chunk.
-    pub snapshot_chunk_bytes: usize,
-    /// Bytes of entries in one append message.
-    pub append_bytes_max: usize,
-    /// The most unanswered append messages to one follower.
-    pub in_flight_max: usize,
-    /// The most uncommitted bytes that a leader accepts.
-    pub uncommitted_bytes_max: usize,
-    /// The most requests of a node's clients that wait for one group.
-    pub pending_max: usize,
-    /// The most requests that wait for one key, on a node and at the key's home.
-    pub waiting_max: usize,
-    /// The most keys in a home's directory of copies.
-    pub directory_max: usize,
-    /// The most bytes of one group's cache lines on a node.
-    pub lines_bytes_max: usize,
-    /// The longest time that a value stays dirty.
-    pub dirty_us_max: u64,
-}
-
 /// How the network behaves.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default)]
 pub struct NetworkFaults {
     /// Shortest and longest usual delay.
     pub delay_us: (u64, u64),
@@ -168,7 +142,7 @@ pub struct NetworkFaults {
 }
 
 /// How disks behave.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default)]
 pub struct DiskFaults {
     /// Shortest and longest usual time of a sync.
     pub sync_us: (u64, u64),
@@ -185,7 +159,7 @@ pub struct DiskFaults {
 }
 
 /// The faults of nodes.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default)]
 pub struct ProcessFaults {
     /// The process dies and restarts later; with a power cut it loses what was not synced.
     pub crash: Every,
@@ -224,7 +198,6 @@ impl Swarm {
         let drifting = random.chance(700);
         let mut swarm = Self {
             nodes,
-            spares: 0,
             replicas: *random.pick(&[3, 3, 5]),
             groups: if random.chance(10) { *random.pick(&[16, 64]) } else { random.between(1, 3) as u32 },
             clients: random.between(2, 8) as usize,
@@ -238,20 +211,10 @@ impl Swarm {
             network: NetworkFaults::draw(random),
             disk: DiskFaults::draw(random),
             process: ProcessFaults::draw(random),
-            bounds: Bounds::draw(random),
-            redis: None,
+            bounds: if random.chance(150) { tiny_bounds(random) } else { bounds(random) },
             leaders_first: random.between(2, 9),
-            managed: false,
             wall_error_ms: WALL_ERROR_MS_MAX,
-            two_versions: false,
-            transactions: false,
-            verbs: false,
-            batches: false,
-            moves: false,
-            key_batches: false,
-            full_memory: false,
-            hazards: Hazards::default(),
-            mistakes: None,
+            ..Self::default()
         };
         swarm.draw_churn(random);
         swarm.redis = random.chance(250).then(|| RedisFaults::draw(random));
@@ -268,40 +231,22 @@ impl Swarm {
         }
     }
 
-    /// Gives two seeds in three transactions. A random stream of its own decides, as for managed queues.
-    pub fn choose_transactions(&mut self, seed: u64) {
-        self.transactions = split_mix(&mut (seed ^ TRANSACTIONS_STREAM)) % 3 != 0;
-    }
-
-    /// Gives one seed in three batches. A random stream of its own decides, as for managed queues.
-    pub fn choose_batches(&mut self, seed: u64) {
-        self.batches = split_mix(&mut (seed ^ BATCHES_STREAM)) % 3 == 0;
-    }
-
-    /// Gives one seed in two batches of cache writes, and half of those a main memory that runs full. A random stream
-    /// of its own decides, as for managed queues.
-    pub fn choose_key_batches(&mut self, seed: u64) {
-        let drawn = split_mix(&mut (seed ^ KEY_BATCHES_STREAM));
-        self.key_batches = drawn % 2 == 0;
-        self.full_memory = drawn % 4 == 0 && self.redis.is_none();
-    }
-
-    /// Gives one seed in three the verbs of jobs. A random stream of its own decides, as for managed queues.
-    pub fn choose_verbs(&mut self, seed: u64) {
-        self.verbs = split_mix(&mut (seed ^ VERBS_STREAM)) % 3 == 0;
+    /// Chooses what else the clients use, and whether nodes come back on old copies of their disks. Each choice has a
+    /// random stream of its own, as that of managed queues.
+    pub fn choose_features(&mut self, seed: u64) {
+        let drawn = |stream: u64| split_mix(&mut (seed ^ stream));
+        self.transactions = drawn(TRANSACTIONS_STREAM) % 3 != 0;
+        self.batches = drawn(BATCHES_STREAM) % 3 == 0;
+        self.key_batches = drawn(KEY_BATCHES_STREAM) % 2 == 0;
+        self.full_memory = drawn(KEY_BATCHES_STREAM) % 4 == 0 && self.redis.is_none();
+        self.verbs = drawn(VERBS_STREAM) % 3 == 0;
         if self.verbs {
             // Only a busy queue reaches its rate.
             self.clients = self.clients.max(4);
             self.think_us_max = self.think_us_max.min(100_000);
         }
-    }
-
-    /// Lets nodes come back on old copies of their disks, in half of the seeds with an operator. A random stream of its
-    /// own decides, as for managed queues.
-    pub fn choose_old_copies(&mut self, seed: u64) {
-        let drawn = split_mix(&mut (seed ^ OLD_COPIES_STREAM));
-        if self.process.churn.is_some() && drawn % 2 == 0 {
-            self.process.old_copy = Some(500_000 + drawn / 2 % 1_000_000);
+        if self.process.churn.is_some() && drawn(OLD_COPIES_STREAM) % 2 == 0 {
+            self.process.old_copy = Some(500_000 + drawn(OLD_COPIES_STREAM) / 2 % 1_000_000);
         }
     }
 
@@ -316,87 +261,55 @@ impl Swarm {
     }
 }
 
-fn every(random: &mut Random, per_mille: u64, low_us: u64, high_us: u64) -> Every {
+/// So many times out of 1,000, a fault with a mean time between these two.
+pub(crate) fn every(random: &mut Random, per_mille: u64, low_us: u64, high_us: u64) -> Every {
     random.chance(per_mille).then(|| random.between(low_us, high_us))
 }
 
-impl Bounds {
-    fn draw(random: &mut Random) -> Self {
-        if random.chance(150) {
-            return Self::tiny(random);
-        }
-        let roomy = Timing::default();
-        Self {
-            checkpoint_entries: *random.pick(&[20, 50, 200, 8_192]),
-            retain_bytes: *random.pick(&[200, 2_000, 4_000_000]),
-            snapshot_chunk_bytes: *random.pick(&[500, 4_000, 1_000_000]),
-            append_bytes_max: *random.pick(&[1, 1_000, 1_000_000, 1_000_000]),
-            in_flight_max: *random.pick(&[roomy.in_flight_max, roomy.in_flight_max, 4]),
-            uncommitted_bytes_max: roomy.uncommitted_bytes_max,
-            pending_max: roomy.pending_max,
-            waiting_max: roomy.cache.waiting_max,
-            directory_max: roomy.cache.directory_max,
+fn bounds(random: &mut Random) -> Timing {
+    let usual = Timing::default();
+    Timing {
+        checkpoint_entries: *random.pick(&[20, 50, 200, 8_192]),
+        retain_bytes: *random.pick(&[200, 2_000, 4_000_000]),
+        snapshot_chunk_bytes: *random.pick(&[500, 4_000, 1_000_000]),
+        append_bytes_max: *random.pick(&[1, 1_000, 1_000_000, 1_000_000]),
+        in_flight_max: *random.pick(&[usual.in_flight_max, usual.in_flight_max, 4]),
+        cache: cache::Config {
             lines_bytes_max: *random.pick(&[300, 64_000_000, 64_000_000]),
             dirty_us_max: *random.pick(&[200_000, 1_000_000]),
-        }
+            ..usual.cache
+        },
+        ..usual
     }
+}
 
-    /// The timing to create replicas with.
-    pub(crate) fn timing(&self) -> Timing {
-        let mut timing = Timing {
-            first_leads: false,
-            checkpoint_entries: self.checkpoint_entries,
-            retain_bytes: self.retain_bytes,
-            runs_slack_bytes: self.retain_bytes,
-            snapshot_chunk_bytes: self.snapshot_chunk_bytes,
-            // Where chunks are small, a restore takes several ticks as well.
-            restore_bytes_max: 32 * self.snapshot_chunk_bytes,
-            append_bytes_max: self.append_bytes_max,
-            in_flight_max: self.in_flight_max,
-            uncommitted_bytes_max: self.uncommitted_bytes_max,
-            pending_max: self.pending_max,
-            ..Timing::default()
-        };
-        timing.cache.waiting_max = self.waiting_max;
-        timing.cache.directory_max = self.directory_max;
-        timing.cache.lines_bytes_max = self.lines_bytes_max;
-        timing.cache.dirty_us_max = self.dirty_us_max;
-        timing
-    }
-
-    /// Limits that leave hardly any room. A replica that is slightly behind needs a snapshot, in many chunks, while the
-    /// next one is being made.
-    fn tiny(random: &mut Random) -> Self {
-        Self {
-            checkpoint_entries: random.between(2, 6),
-            retain_bytes: random.below(100) as usize,
-            snapshot_chunk_bytes: random.between(60, 400) as usize,
-            append_bytes_max: random.between(1, 300) as usize,
-            in_flight_max: random.between(1, 2) as usize,
-            uncommitted_bytes_max: random.between(500, 4_000) as usize,
-            pending_max: random.between(4, 12) as usize,
+/// Limits that are reached at once. A replica that is slightly behind needs a snapshot, in many chunks, while the next
+/// one is being made.
+fn tiny_bounds(random: &mut Random) -> Timing {
+    let usual = Timing::default();
+    Timing {
+        checkpoint_entries: random.between(2, 6),
+        retain_bytes: random.below(100) as usize,
+        snapshot_chunk_bytes: random.between(60, 400) as usize,
+        append_bytes_max: random.between(1, 300) as usize,
+        in_flight_max: random.between(1, 2) as usize,
+        uncommitted_bytes_max: random.between(500, 4_000) as usize,
+        pending_max: random.between(4, 12) as usize,
+        cache: cache::Config {
             waiting_max: random.between(1, 3) as usize,
             directory_max: random.between(1, 3) as usize,
             lines_bytes_max: random.between(20, 300) as usize,
             dirty_us_max: *random.pick(&[200_000, 1_000_000]),
-        }
+            ..usual.cache
+        },
+        ..usual
     }
 }
 
 impl NetworkFaults {
     /// A network with this delay that loses nothing and keeps the order.
     pub(crate) fn none(delay_us: (u64, u64)) -> Self {
-        Self {
-            delay_us,
-            tail_per_mille: 0,
-            tail_us_max: 0,
-            loss_per_mille: 0,
-            duplicate_per_mille: 0,
-            in_order: true,
-            partition: None,
-            reset: None,
-            inbox_messages_max: usize::MAX,
-        }
+        Self { delay_us, in_order: true, inbox_messages_max: usize::MAX, ..Self::default() }
     }
 
     fn draw(random: &mut Random) -> Self {
@@ -432,7 +345,7 @@ impl DiskFaults {
 
     /// A fast disk without faults, whose log is a list of writes.
     pub fn none() -> Self {
-        Self { sync_us: (100, 600), stall: None, segment_bytes: None, error: None, full: None, rot: None }
+        Self { sync_us: (100, 600), ..Self::default() }
     }
 }
 
@@ -442,7 +355,6 @@ impl ProcessFaults {
             crash: every(random, 600, 1_000_000, 5_000_000),
             down_us: *random.pick(&[(50_000, 3_000_000), (50_000, 3_000_000), (50_000, 400_000)]),
             new_leader_dies_per_mille: if random.chance(250) { random.between(50, 400) } else { 0 },
-            change_is_cut_per_mille: 0,
             blackout: every(random, 100, 4_000_000, 8_000_000),
             pause: every(random, 450, 1_000_000, 5_000_000),
             machine_pause: every(random, 200, 1_500_000, 6_000_000),
@@ -450,28 +362,13 @@ impl ProcessFaults {
             drain: every(random, 200, 2_000_000, 6_000_000),
             wall_jump: every(random, 300, 1_000_000, 4_000_000),
             wall_leap: every(random, 250, 1_000_000, 5_000_000),
-            churn: None,
-            old_copy: None,
+            ..Self::none()
         }
     }
 
     /// No fault at all.
     pub fn none() -> Self {
-        Self {
-            crash: None,
-            down_us: (50_000, 3_000_000),
-            new_leader_dies_per_mille: 0,
-            change_is_cut_per_mille: 0,
-            blackout: None,
-            pause: None,
-            machine_pause: None,
-            starve: None,
-            drain: None,
-            wall_jump: None,
-            wall_leap: None,
-            churn: None,
-            old_copy: None,
-        }
+        Self { down_us: (50_000, 3_000_000), ..Self::default() }
     }
 }
 
@@ -483,9 +380,9 @@ mod tests {
     fn a_third_of_the_seeds_has_managed_queues_and_half_of_those_right_clocks() {
         let chosen = |seed| {
             let mut swarm = Swarm::draw(&mut Random::new(seed));
-            let before = swarm.clone();
+            let before = format!("{swarm:?}");
             swarm.choose_managed(seed);
-            assert!(swarm.managed || swarm == before, "seed {seed} is another than before");
+            assert!(swarm.managed || format!("{swarm:?}") == before, "seed {seed} is another than before");
             swarm
         };
         let managed: Vec<Swarm> = (0..1_000).map(chosen).filter(|swarm| swarm.managed).collect();
@@ -497,7 +394,7 @@ mod tests {
     #[test]
     fn a_seed_draws_the_same_each_time_and_seeds_differ() {
         let draw = |seed| Swarm::draw(&mut Random::new(seed));
-        assert_eq!(draw(5), draw(5));
+        assert_eq!(format!("{:?}", draw(5)), format!("{:?}", draw(5)));
         let swarms: Vec<Swarm> = (0..500).map(draw).collect();
         let calm = swarms.iter().filter(|s| s.process.crash.is_none() && s.network.loss_per_mille == 0).count();
         assert!((50..250).contains(&calm), "{calm} of 500 have neither crash nor loss");

@@ -107,7 +107,8 @@ impl Stores {
             true => StateDisk::examine_at(&path.join("state"), identity.groups, &options.state)?,
             false => StateDisk::open_at(&path.join("state"), true, identity.groups, &options.state)?,
         };
-        let (recovered, repairs) = compare(identity.groups, logs, &state).map_err(|error| state.blamed(error))?;
+        let (recovered, repairs) =
+            compare(identity.groups, logs, state.records()).map_err(|error| state.blamed(error))?;
         Ok(Self { state, recovered, log, repairs })
     }
 }

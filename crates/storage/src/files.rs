@@ -4,7 +4,7 @@ use std::ffi::CString;
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write as _};
 use std::os::unix::fs::MetadataExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
 
@@ -120,16 +120,11 @@ pub(super) fn sync_directory(path: &Path) -> Result<(), StorageError> {
 /// Replaces a small file atomically: a reader finds the old bytes or the new ones, even after a power cut.
 pub(super) fn replace(path: &Path, bytes: &[u8]) -> Result<(), StorageError> {
     let directory = path.parent().expect("a file has a parent directory");
-    let temporary = temporary_name(path);
+    let temporary = path.with_extension("new");
     let mut file = File::create(&temporary).map_err(failed("create", &temporary))?;
     file.write_all(bytes).and_then(|()| file.sync_all()).map_err(failed("write", &temporary))?;
     std::fs::rename(&temporary, path).map_err(failed("rename to", path))?;
     sync_directory(directory)
-}
-
-/// The temporary file that [`replace`] writes before it renames it.
-pub(super) fn temporary_name(path: &Path) -> PathBuf {
-    path.with_extension("new")
 }
 
 /// Reads a small file; None if it does not exist.

@@ -126,8 +126,12 @@ impl Fold {
         if index == self.base.index {
             return Some(self.base.term);
         }
-        let position = usize::try_from(index.checked_sub(self.base.index + 1)?).ok()?;
-        self.slots.get(position)?.term
+        self.slot(index)?.term
+    }
+
+    /// The entry at `index`, if it is in the log.
+    pub(super) fn slot(&self, index: Index) -> Option<&Slot> {
+        self.slots.get(usize::try_from(index.checked_sub(self.base.index + 1)?).ok()?)
     }
 
     /// Returns whether the entries after this write's snapshot stay; false if it has no snapshot. Call it before
@@ -278,12 +282,6 @@ impl Fold {
             self.apply_journal_record(record, location);
         }
         Ok(())
-    }
-
-    /// The location of the entry at `index`.
-    pub(super) fn entry_location(&self, index: Index) -> Option<RecordLocation> {
-        let position = usize::try_from(index.checked_sub(self.base.index + 1)?).ok()?;
-        self.slots.get(position).map(|slot| slot.location)
     }
 
     /// The location and size in bytes of everything live.

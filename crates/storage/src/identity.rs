@@ -435,11 +435,12 @@ fn read_identity(path: &Path, claim: &Claim) -> Result<Option<Identity>, Storage
     Ok(Some(identity))
 }
 
+pub(super) fn no_randomness(what: &str) -> impl FnOnce(getrandom::Error) -> StorageError {
+    move |error| StorageError::Io { what: what.to_owned(), source: std::io::Error::other(error.to_string()) }
+}
+
 fn claim_new(path: &Path, claim: &Claim) -> Result<Identity, StorageError> {
-    let incarnation = getrandom::u64().map_err(|error| StorageError::Io {
-        what: "draw an incarnation".to_owned(),
-        source: std::io::Error::other(error.to_string()),
-    })?;
+    let incarnation = getrandom::u64().map_err(no_randomness("draw an incarnation"))?;
     let identity = Identity {
         format: FORMAT_VERSION,
         node: claim.node,

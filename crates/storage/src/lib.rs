@@ -67,7 +67,7 @@ use std::task::Poll;
 use bytes::Bytes;
 
 pub use assemble::{Examined, Opened, StorageOptions, Stores, assemble, examine, open, read_records};
-pub use bodies::{Bodies, BodyBytes, BodyReader};
+pub use bodies::{Bodies, BodyBytes};
 pub use files::{is_empty, names_in, sync_ancestors};
 pub use fold::{Inconsistency, LogRecovered};
 pub use identity::{Claim, DataDirectory, Identity};
@@ -153,6 +153,11 @@ impl StorageError {
     }
 }
 
+/// The error for damaged state of a group.
+fn corrupt(group: GroupId, why: &str) -> StorageError {
+    StorageError::Corrupt { what: format!("{group}: {why}") }
+}
+
 /// The log of one node.
 pub trait LogStore {
     /// Appends a write. It becomes durable with the next [`LogStore::sync`], together with all writes before it.
@@ -169,12 +174,11 @@ pub trait LogStore {
     fn sync(&mut self) -> Result<(), StorageError>;
 
     /// Does the work that can wait until the acknowledgements of the last sync are out: preallocates the next segment
-    /// and frees old ones. `now_us` is read from a monotonic clock.
+    /// and frees old ones. The time is read from a monotonic clock.
     ///
     /// # Errors
     /// If the disk fails.
-    fn idle(&mut self, now_us: u64) -> Result<(), StorageError> {
-        let _ = now_us;
+    fn idle(&mut self, _now_us: u64) -> Result<(), StorageError> {
         Ok(())
     }
 
@@ -285,39 +289,29 @@ pub trait RecordReader: Send {
     fn read_all(&self, group: GroupId, keys: Vec<Vec<u8>>) -> Result<FetchedRecords, StorageError>;
 }
 
-/// The part of a state store that startup needs.
-pub trait StateLoad {
-    /// Returns how far the state of a group is applied, and all its records except message bodies, in key order.
+/// A store of records, below the layer that keeps message bodies in files.
+pub trait StateLoad: StateStore {
+    /// Returns the records of a group that come after a key, except message bodies, in key order. If there are more
+    /// than `count_max`, the rest may be missing.
     ///
     /// # Errors
     /// If the disk fails, or a record cannot be decoded.
-    fn load(&self, group: GroupId) -> Result<(SnapshotMeta, Records), StorageError>;
-
-    /// Returns the records of [`StateLoad::load`] that come after a key. If there are more than `count_max`, the rest
-    /// may be missing.
-    ///
-    /// # Errors
-    /// As [`StateLoad::load`].
-    fn load_after(&self, group: GroupId, after: Option<&[u8]>, count_max: usize) -> Result<Records, StorageError> {
-        let _ = count_max;
-        let (_, mut records) = self.load(group)?;
-        records.retain(|(key, _)| after.is_none_or(|after| key.as_slice() > after));
-        Ok(records)
-    }
+    fn load_after(&self, group: GroupId, after: Option<&[u8]>, count_max: usize) -> Result<Records, StorageError>;
 
     /// Returns how far the state of a group is applied.
     fn applied_meta(&self, group: GroupId) -> SnapshotMeta;
 
-    /// Passes each record that [`StateLoad::load`] leaves out to `visit`, in key order, until `visit` fails.
+    /// Passes each record that [`StateLoad::load_after`] leaves out to `visit`, in key order, until `visit` fails.
     ///
     /// # Errors
-    /// As [`StateLoad::load`], and any error of `visit`.
+    /// As [`StateLoad::load_after`], and any error of `visit`.
     fn for_each_body(&self, group: GroupId, visit: Visitor<'_>) -> Result<(), StorageError>;
 }
 
 /// [`StateStore::snapshot`] of a store that keeps message bodies as records like all others.
 fn snapshot_of(store: &impl StateLoad, group: GroupId, bytes_max: u64) -> Result<Option<Snapshot>, StorageError> {
-    let (meta, mut records) = store.load(group)?;
+    let meta = store.applied_meta(group);
+    let mut records = store.load_after(group, None, usize::MAX)?;
     store.for_each_body(group, &mut |key, value| {
         records.push((key.to_vec(), Bytes::copy_from_slice(value)));
         Ok(())

@@ -29,7 +29,8 @@ use trine_core::ids::{Incarnation, NodeId};
 use trine_protocol::build::Life;
 
 use super::StorageError;
-use super::files::{read_if_exists, replace};
+use super::files::replace;
+use super::identity::{no_randomness, read_json};
 
 /// Lives of its own that a node keeps and tells.
 pub const LIVES_MAX: usize = 64;
@@ -89,9 +90,7 @@ impl Lives {
     /// Reads the file in a data directory.
     pub(super) fn read(directory: &Path) -> Result<Self, StorageError> {
         let path = directory.join("lives");
-        let Some(bytes) = read_if_exists(&path)? else { return Ok(Self { path, kept: Kept::default() }) };
-        let kept = serde_json::from_slice(&bytes)
-            .map_err(|error| StorageError::Corrupt { what: format!("{}: invalid lives: {error}", path.display()) })?;
+        let kept = read_json(&path, "lives")?.unwrap_or_default();
         Ok(Self { path, kept })
     }
 
@@ -110,10 +109,7 @@ impl Lives {
     /// If the disk fails, or the operating system gives no randomness. The last life then goes on.
     pub fn begin(&mut self) -> Result<(), StorageError> {
         let before = self.kept.own.clone();
-        let id = getrandom::u32().map_err(|error| StorageError::Io {
-            what: "draw the id of a life".to_owned(),
-            source: std::io::Error::other(error.to_string()),
-        })?;
+        let id = getrandom::u32().map_err(no_randomness("draw the id of a life"))?;
         let number = self.kept.own.last().map_or(1, |last| last.number + 1);
         let forgotten = (self.kept.own.len() + 1).saturating_sub(LIVES_MAX);
         self.kept.own.drain(..forgotten);

@@ -21,6 +21,7 @@ use serde::{Deserialize, Serialize};
 
 use super::StorageError;
 use super::files::{LOST_AND_FOUND, create_directory, failed, read_if_exists, replace, sync_directory};
+use super::identity::refused;
 
 /// The file that exists while files are moved. On a mount point, the folder of what comes back.
 pub(super) const MOVING: &str = "moving";
@@ -80,9 +81,7 @@ pub(super) fn set_aside(path: &Path, cluster: Option<u64>, discard: bool) -> Res
     let is_taken =
         |name: &String| path.join(name).exists() || FOLDERS.iter().any(|folder| path.join(folder).join(name).exists());
     let free = (1..=COPIES_MAX).map(|number| format!("{FOLDER}{number}")).find(|name| !is_taken(name));
-    let folder = free.ok_or_else(|| StorageError::Refused {
-        what: format!("data directory {}: it holds {COPIES_MAX} old copies; remove some", path.display()),
-    })?;
+    let folder = free.ok_or_else(|| refused(path, &format!("it holds {COPIES_MAX} old copies; remove some")))?;
     write(path, &Moving { folder: folder.clone(), back: false, cluster, discard })?;
     Ok(path.join(folder))
 }

@@ -21,7 +21,7 @@ use trine_core::record::Change;
 
 use super::assemble::{assemble_groups, read_records};
 use super::files::{create_directory, failed, is_empty, replace, sync_directory};
-use super::identity::{Claim, DataDirectory, RESTORING};
+use super::identity::{Claim, DataDirectory, RESTORING, refused};
 use super::log::LogsRecovered;
 use super::{LogOptions, SegmentLog, StateDisk, StateOptions, StateStore as _, StorageError};
 
@@ -47,8 +47,7 @@ impl Restoring {
     /// error.
     pub fn begin(path: &Path, claim: &Claim, founding: &Founding) -> Result<Self, StorageError> {
         if !is_empty(path)? {
-            let what = format!("data directory {}: it is not empty; a restore makes a new one", path.display());
-            return Err(StorageError::Refused { what });
+            return Err(refused(path, "it is not empty; a restore makes a new one"));
         }
         Self::begin_beside(path, claim, founding)
     }
@@ -100,20 +99,17 @@ impl Restoring {
         let Self { path, mut directory, mut log, logs, mut state } = self;
         state.sync()?;
         let groups = directory.identity().groups;
-        for (group, found) in assemble_groups(groups, &mut log, logs, &state)? {
-            let machine = read_records(&state, group, |records| Machine::restore(0, found.applied.clone(), records))?
-                .map_err(|bad| StorageError::Corrupt { what: format!("the backup of {group}: {bad}") })?;
+        for (group, found) in assemble_groups(groups, &mut log, logs, state.records())? {
+            let damaged = |why: String| StorageError::Corrupt { what: format!("the backup of {group}: {why}") };
+            let machine = read_records(&state, group, |records| Machine::restore(0, found.applied.clone(), records))?;
+            let machine = machine.map_err(|bad| damaged(bad.to_string()))?;
             for (id, _) in machine.memory().filed_values() {
-                if state.read(group, &body_key(id))?.is_none() {
-                    let what = format!("the backup of {group}: a large value of the cache is missing");
-                    return Err(StorageError::Corrupt { what });
-                }
+                state
+                    .read(group, &body_key(id))?
+                    .ok_or_else(|| damaged("a large value of the cache is missing".into()))?;
             }
             for id in machine.queue().live_bodies(0, machine.last_id()) {
-                if state.read(group, &body_key(id))?.is_none() {
-                    let what = format!("the backup of {group}: message {id} has no body");
-                    return Err(StorageError::Corrupt { what });
-                }
+                state.read(group, &body_key(id))?.ok_or_else(|| damaged(format!("message {id} has no body")))?;
             }
         }
         directory.mark_ready()?;

@@ -8,7 +8,7 @@
 
 use std::path::Path;
 
-use super::bodies::{self, BODY_FILE_BYTES, Bodies};
+use super::bodies::{self, BODY_FILE_BYTES, Bodies, BodyReader};
 use super::log::Folder;
 use super::state_reader::StateReader;
 use super::{SledStore, StorageError};
@@ -84,6 +84,6 @@ impl StateDisk {
 
     /// Returns a reader that another thread can use while this store is written.
     pub fn reader(&self) -> StateReader {
-        self.records().reader(self.body_reader())
+        self.records().reader(BodyReader(self.medium()))
     }
 }

@@ -10,9 +10,10 @@ use trine_core::ids::{GroupId, Index, Term};
 use trine_core::node::effect::Effects;
 use trine_core::node::session_id::Owner;
 use trine_core::node::{Command, Machine, Once, Operation, Replica};
-use trine_core::raft::{Entry, Role};
+use trine_core::raft::Entry;
 
 use super::Check;
+use crate::node::leader;
 
 /// Stands for the size of a session's window.
 const BEHIND_A_WAIT_MAX: u64 = 32;
@@ -35,8 +36,7 @@ impl LoadChecker {
         if effects.persist.is_empty() {
             return Ok(());
         }
-        let leader = replica.raft().filter(|raft| raft.role() == Role::Leader);
-        let Some((raft, machine)) = leader.zip(replica.machine()) else { return Ok(()) };
+        let Some((raft, machine)) = leader(replica).zip(replica.machine()) else { return Ok(()) };
         let entries = effects.persist.iter().flat_map(|write| &write.raft).flat_map(|write| &write.entries);
         entries.filter(|entry| entry.term == raft.term()).try_for_each(|entry| self.proposed(group, machine, entry))
     }

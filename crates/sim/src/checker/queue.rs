@@ -3,13 +3,13 @@
 //! No acknowledged message is lost, appears from nowhere, or returns after its acknowledgement. First deliveries keep
 //! the order. A delivery belongs to one consumer until its visibility timeout ends.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use trine_protocol::queue::{AckWhich, Delivery, Dequeue};
 use trine_protocol::{Request, Response};
 
-use super::deliveries::{Seen, check_delivery, check_hidden, check_receipt, identify};
+use super::deliveries::{Message, Messages, Seen, check_count, check_hidden};
 use super::{Check, Operation, Verdict};
 use trine_core::ids::GroupId;
 
@@ -25,32 +25,13 @@ pub(crate) struct QueueChecker {
 
 #[derive(Debug, Default)]
 struct Queue {
-    messages: BTreeMap<Bytes, Message>,
-    by_id: BTreeMap<u64, Bytes>,
+    messages: Messages,
     /// The highest id of an answered enqueue.
     highest_id: u64,
     /// For each enqueue without a verdict: the highest id that was answered before it was sent.
     floors: BTreeMap<u64, u64>,
     /// The lowest and highest id that was first delivered with each token.
     first_deliveries: BTreeMap<u64, (u64, u64)>,
-    /// Messages that a node gave back for a client that was gone. They may come after later ones.
-    given_back: BTreeSet<u64>,
-}
-
-/// A message that some client enqueued.
-#[derive(Debug, Default)]
-struct Message {
-    id: Option<u64>,
-    /// The enqueue was answered.
-    acknowledged: bool,
-    /// The verdict of the enqueue was that it was not executed.
-    refused: bool,
-    /// Acks that are in progress or have an unknown outcome. Each may have removed the message.
-    acks_open: u32,
-    acked_us: Option<u64>,
-    deliveries: BTreeMap<u64, Seen>,
-    /// When a client last saw it.
-    seen_us: u64,
 }
 
 impl QueueChecker {
@@ -60,7 +41,7 @@ impl QueueChecker {
             Request::Enqueue(enqueue) => {
                 let queue = self.queues.entry((operation.group, enqueue.queue.clone())).or_default();
                 queue.floors.insert(operation.number, queue.highest_id);
-                queue.messages.entry(enqueue.body.clone()).or_default();
+                queue.messages.sent(enqueue, operation.sent_us);
             }
             Request::Ack(ack) => {
                 let queue = self.queues.entry((operation.group, ack.queue.clone())).or_default();
@@ -81,14 +62,14 @@ impl QueueChecker {
             _ => return Ok(()),
         };
         if let Verdict::Answered(Response::Dequeue(dequeued)) = verdict
-            && let Some(Delivery { id, token, .. }) = dequeued.deliveries.iter().find(|it| it.token <= it.id)
+            && let Some(Delivery { id, token, .. }) = dequeued.deliveries.iter().find(|one| one.token <= one.id)
             && !self.has_skew
         {
             return Err(format!("{id} was delivered by token {token}, an entry before it"));
         }
         let queue = self.queues.entry((operation.group, name.clone())).or_default();
         let checked = match &operation.request {
-            Request::Enqueue(enqueue) => queue.enqueued(operation, &enqueue.body, verdict),
+            Request::Enqueue(enqueue) => queue.enqueued(now_us, operation, &enqueue.body, verdict),
             Request::Dequeue(dequeue) => queue.dequeued(now_us, operation, dequeue, verdict),
             Request::Ack(ack) => queue.acked(now_us, operation, &ack.which, verdict),
             _ => Ok(()),
@@ -98,83 +79,65 @@ impl QueueChecker {
 
     /// A node gives back messages that nobody has seen.
     pub(crate) fn gave_back(&mut self, group: GroupId, name: &str, ids: impl Iterator<Item = u64>) {
-        self.queues.entry((group, name.to_owned())).or_default().given_back.extend(ids);
+        self.queues.entry((group, name.to_owned())).or_default().messages.given_back.extend(ids);
     }
 
     /// The messages that must still be in the queue and that no client has seen since that time.
     pub(crate) fn missing(&self, group: GroupId, name: &str, since_us: u64) -> Vec<u64> {
         let Some(queue) = self.queues.get(&(group, name.to_string())) else { return Vec::new() };
-        let must = |m: &&Message| m.acknowledged && m.acked_us.is_none() && m.acks_open == 0 && m.seen_us < since_us;
-        queue.messages.values().filter(must).filter_map(|message| message.id).collect()
+        queue.messages.missing(since_us, Message::is_unsettled)
     }
 }
 
 impl Queue {
     fn named(&mut self, which: &AckWhich) -> Option<&mut Message> {
-        let body = match which {
-            AckWhich::Receipt { id, .. } => self.by_id.get(id)?.clone(),
-            AckWhich::Body(body) => body.clone(),
-        };
-        self.messages.get_mut(&body)
+        match which {
+            AckWhich::Receipt { id, .. } => self.messages.with_id(*id),
+            AckWhich::Body(body) => self.messages.by_body.get_mut(body),
+        }
     }
 
-    fn enqueued(&mut self, operation: &Operation, body: &Bytes, verdict: &Verdict) -> Check {
+    fn enqueued(&mut self, now_us: u64, operation: &Operation, body: &Bytes, verdict: &Verdict) -> Check {
         let floor = self.floors.remove(&operation.number).unwrap_or(0);
-        let message = self.messages.get_mut(body).expect("noted when it was sent");
         match verdict {
             Verdict::Answered(Response::Enqueue(enqueued)) => {
-                message.acknowledged = true;
                 if enqueued.id <= floor {
                     return Err(format!("{body:?} got id {}, but {floor} was given before it was sent", enqueued.id));
                 }
                 self.highest_id = self.highest_id.max(enqueued.id);
-                self.identify(body, enqueued.id)
+                self.messages.accepted(now_us, body, enqueued.id)
             }
             Verdict::Answered(other) => Err(format!("Enqueue answered by {other:?}")),
-            Verdict::NotExecuted(code) => {
-                message.refused = true;
-                match message.id {
-                    Some(id) => Err(format!("{body:?} was refused with {code:?}, but is in the queue as {id}")),
-                    None => Ok(()),
-                }
-            }
+            Verdict::NotExecuted(_) => self.messages.refused(body, verdict),
             Verdict::Unknown => Ok(()),
         }
     }
 
-    fn identify(&mut self, body: &Bytes, id: u64) -> Check {
-        let message = self.messages.get_mut(body).expect("a known body");
-        identify(&mut message.id, &mut self.by_id, body, id)
-    }
-
     fn dequeued(&mut self, now_us: u64, operation: &Operation, dequeue: &Dequeue, verdict: &Verdict) -> Check {
         let Verdict::Answered(Response::Dequeue(dequeued)) = verdict else { return Ok(()) };
-        if dequeued.deliveries.len() > dequeue.count_max.max(1) as usize {
-            return Err(format!("{} deliveries for a count of {}", dequeued.deliveries.len(), dequeue.count_max));
-        }
+        check_count(dequeue, &dequeued.deliveries)?;
         if dequeued.deliveries.windows(2).any(|pair| pair[0].token != pair[1].token) {
             return Err(format!("one dequeue with several tokens: {:?}", dequeued.deliveries));
         }
         for delivery in &dequeued.deliveries {
-            self.delivered(delivery, Seen::new(now_us, operation, dequeue, delivery))?;
+            self.delivered(delivery, &Seen::new(now_us, operation, dequeue, delivery))?;
         }
         Ok(())
     }
 
-    fn delivered(&mut self, delivery: &Delivery, seen: Seen) -> Check {
-        let Delivery { id, token, body, deliveries, .. } = delivery;
-        let Some(message) = self.messages.get_mut(body) else { return Err(format!("{body:?} was never enqueued")) };
-        if message.refused {
-            return Err(format!("{body:?} was delivered, but its enqueue was refused"));
+    fn delivered(&mut self, delivery: &Delivery, seen: &Seen) -> Check {
+        let Delivery { id, token, deliveries, .. } = delivery;
+        let message = self.messages.delivered(delivery, seen)?;
+        // No client of a plain queue ends a delivery early, so each visibility timeout holds even if nobody saw a
+        // delivery in between.
+        if let Some((_, before)) = message.deliveries.range(..token).next_back() {
+            check_hidden(*id, *token, before, seen)?;
         }
-        if let Some(acked_us) = message.acked_us.filter(|acked_us| *acked_us < seen.sent_us) {
-            return Err(format!("{id} was delivered by token {token} after its acknowledgement at {acked_us} us"));
+        if let Some((later, after)) = message.deliveries.range(token + 1..).next() {
+            check_hidden(*id, *later, seen, after)?;
         }
-        message.seen_us = seen.answered_us;
-        message.check_delivery(*id, *token, &seen)?;
-        message.deliveries.insert(*token, seen);
-        self.identify(body, *id)?;
-        let is_first = *deliveries == 1 && !self.given_back.contains(id);
+        // A message that was given back may come after later ones.
+        let is_first = *deliveries == 1 && !self.messages.given_back.contains(id);
         if is_first { self.first_delivery(*token, *id) } else { Ok(()) }
     }
 
@@ -211,31 +174,13 @@ impl Queue {
         if message.id.is_some_and(|id| id != acked.id) {
             return Err(format!("{which:?} removed {} instead of {:?}", acked.id, message.id));
         }
-        if let Some(earlier) = message.acked_us.replace(now_us) {
-            return Err(format!("{} was acknowledged twice, at {earlier} and {now_us} us", acked.id));
-        }
-        if let AckWhich::Receipt { token, .. } = which {
-            check_receipt(&message.deliveries, *token, operation.sent_us)?;
-        }
         match which {
-            AckWhich::Body(body) => self.identify(body, acked.id),
-            AckWhich::Receipt { .. } => Ok(()),
+            AckWhich::Receipt { token, .. } => message.acked(now_us, operation, acked.id, Some(*token)),
+            AckWhich::Body(body) => {
+                message.acked(now_us, operation, acked.id, None)?;
+                self.messages.identify(body, acked.id)
+            }
         }
-    }
-}
-
-impl Message {
-    /// Checks a delivery against those seen so far. No client of a plain queue ends a delivery early, so each
-    /// visibility timeout holds even if nobody saw a delivery in between.
-    fn check_delivery(&self, id: u64, token: u64, seen: &Seen) -> Check {
-        check_delivery(&self.deliveries, id, token, seen)?;
-        if let Some((_, before)) = self.deliveries.range(..token).next_back() {
-            check_hidden(id, token, before, seen)?;
-        }
-        if let Some((later, after)) = self.deliveries.range(token + 1..).next() {
-            check_hidden(id, *later, seen, after)?;
-        }
-        Ok(())
     }
 }
 

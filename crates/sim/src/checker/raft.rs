@@ -124,8 +124,7 @@ impl RaftChecker {
             }
             let first = *state.entries.entry((entry.index, entry.term)).or_insert(fingerprint.hash);
             if first != fingerprint.hash {
-                let index = entry.index;
-                let term = entry.term;
+                let Entry { index, term, .. } = entry;
                 return Err(format!(
                     "{group}: node {place} has another entry {index} of term {term} than those before"
                 ));

@@ -27,7 +27,8 @@ impl Workload {
                 let more_max = if enqueue.queue.starts_with('q') && random.chance(30) { 80 } else { 5 };
                 for _ in 0..random.below(more_max) {
                     let body = self.value(random);
-                    let headers = Vec::from_iter(random.chance(300).then(|| Header::new("n", self.values.to_string())));
+                    let headers =
+                        if random.chance(300) { vec![Header::new("n", self.values.to_string())] } else { Vec::new() };
                     batch.messages.push(BatchMessage { body, headers, ..BatchMessage::from(&enqueue) });
                 }
                 EnqueueBatch { atomic: random.chance(300), if_token: enqueue.if_token, ..batch }.into()

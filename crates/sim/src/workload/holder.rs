@@ -9,7 +9,7 @@ use trine_core::random::Random;
 use trine_protocol::cluster::OpenSession;
 use trine_protocol::lock::Acquire;
 
-use super::{PlannedRequest, Workload, name};
+use super::{PlannedRequest, Workload, name, sometimes};
 
 /// The longest lease and the timeout of the sessions: more than the longest fault.
 const LONG_MS: u32 = 120_000;
@@ -28,9 +28,7 @@ impl Workload {
         self.holds += 1;
         let lease_ms = if random.chance(500) { random.between(100, 3_000) as u32 } else { LONG_MS };
         let mut acquire = Acquire::new(name('h', group, self.holds / RIVALS), format!("h{}", self.holds), lease_ms);
-        if random.chance(500) {
-            acquire.wait_ms = random.between(100, 3_000) as u32;
-        }
+        acquire.wait_ms = sometimes(random, 500, 100, 3_000) as u32;
         let session = SessionRef { session: session.id, sequence: 1, acked_below: 1 };
         PlannedRequest { group, request: acquire.into(), session: Some(session) }
     }

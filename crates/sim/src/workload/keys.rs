@@ -9,7 +9,7 @@ use bytes::Bytes;
 use trine_protocol::Request;
 use trine_protocol::cache::{Delete, Get, KeyWrite, OnlyIf, Put, WriteKeys};
 
-use super::{Workload, name};
+use super::{Drawn, Workload, name};
 use trine_core::ids::GroupId;
 use trine_core::random::Random;
 
@@ -26,7 +26,7 @@ const WRITES_MAX: u64 = 4;
 
 impl Workload {
     /// Reads or writes a key that is there only in a seed with a full memory.
-    pub(super) fn next_filling_request(&mut self, random: &mut Random, group: GroupId) -> (GroupId, Request) {
+    pub(super) fn next_filling_request(&mut self, random: &mut Random, group: GroupId) -> Drawn {
         let key = if random.chance(800) { marked_key(random, group) } else { self.name(random, KEPT, group) };
         if random.chance(400) {
             return (group, Get { key }.into());
@@ -41,7 +41,7 @@ impl Workload {
         group: GroupId,
         request: Request,
     ) -> Request {
-        let per_mille = if self.full_memory { 700 } else { 400 };
+        let per_mille = if self.swarm.full_memory { 700 } else { 400 };
         let first = match request {
             Request::Put(put) if random.chance(per_mille) => KeyWrite::Put(put),
             Request::Delete(delete) if random.chance(per_mille) => KeyWrite::Delete(delete),
@@ -50,7 +50,7 @@ impl Workload {
         let evictable = !first.key().starts_with(KEPT) && random.chance(300);
         let mut writes = vec![first];
         for _ in 0..random.below(WRITES_MAX) {
-            let key = match self.full_memory && random.chance(800) {
+            let key = match self.swarm.full_memory && random.chance(800) {
                 true => marked_key(random, group),
                 false => self.name(random, 'k', group),
             };
@@ -60,7 +60,7 @@ impl Workload {
         }
         for write in &mut writes {
             if let KeyWrite::Put(put) = write
-                && self.full_memory
+                && self.swarm.full_memory
                 && (evictable || put.key.starts_with(MARKED))
             {
                 let mut value = put.value.to_vec();

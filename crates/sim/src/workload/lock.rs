@@ -8,7 +8,7 @@ use trine_protocol::lock::{Acquire, Cancel, Fence, ForceRelease, IfToken, Inspec
 use trine_protocol::queue::LockStep;
 use trine_protocol::{Request, Response};
 
-use super::{Client, Workload};
+use super::{Client, Drawn, Workload, sometimes};
 use crate::checker::{Operation, Verdict};
 use trine_core::ids::GroupId;
 use trine_core::node::effect::SessionRef;
@@ -42,12 +42,7 @@ pub(super) struct UnknownAcquire {
 }
 
 impl Workload {
-    pub(super) fn next_lock_request(
-        &mut self,
-        random: &mut Random,
-        client: usize,
-        group: GroupId,
-    ) -> (GroupId, Request) {
+    pub(super) fn next_lock_request(&mut self, random: &mut Random, client: usize, group: GroupId) -> Drawn {
         if let Some(cancel) = self.next_cancel(client) {
             return cancel;
         }
@@ -79,18 +74,14 @@ impl Workload {
         };
         let mut acquire = Acquire::new(self.name(random, kind, group), holder, random.between(100, 3_000) as u32);
         acquire.mode = mode;
-        if random.chance(600) {
-            acquire.wait_ms = random.between(100, 8_000) as u32;
-        }
+        acquire.wait_ms = sometimes(random, 600, 100, 8_000) as u32;
         if random.chance(150) {
             let other = self.name(random, kind, group);
             if other != acquire.lock {
                 acquire.also.push(other);
             }
         }
-        if random.chance(100) {
-            acquire.delay_ms = random.between(50, 500) as u32;
-        }
+        acquire.delay_ms = sometimes(random, 100, 50, 500) as u32;
         // A lock held through a long session would block everybody else after its client is gone.
         if let Some(session_ms) = session_ms.filter(|_| random.chance(100)) {
             acquire.through_session = true;
@@ -99,7 +90,7 @@ impl Workload {
         acquire
     }
 
-    fn next_held_lock_request(&mut self, random: &mut Random, client: usize, in_hand: u64) -> (GroupId, Request) {
+    fn next_held_lock_request(&mut self, random: &mut Random, client: usize, in_hand: u64) -> Drawn {
         let position = random.below(in_hand) as usize;
         let locks = &mut self.clients[client].locks;
         let held = locks[position].clone();

@@ -5,18 +5,15 @@
 
 use std::collections::BTreeSet;
 
-use trine_protocol::Request;
 use trine_protocol::queue::{
     AckMany, Declare, Dequeue, Enqueue, EnqueueOptions, Expired, Flow, MessageState, Nack, Overflow, Peek, Policy,
     Purge, SetFlow, ShowQueue,
 };
 
-use super::{Workload, name};
+use super::{Drawn, FAR_MS, Workload, sometimes};
 use trine_core::ids::GroupId;
 use trine_core::random::Random;
 
-/// A time to live longer than any run, even if the wall clocks jump.
-const FAR_MS: u64 = 3_600_000;
 /// The number of priorities. It is small, so that some messages have equal ones.
 const PRIORITIES: u64 = 4;
 
@@ -42,17 +39,12 @@ pub(crate) fn policy(queue: &str) -> Policy {
 }
 
 impl Workload {
-    pub(super) fn next_managed_queue_request(
-        &mut self,
-        random: &mut Random,
-        client: usize,
-        group: GroupId,
-    ) -> (GroupId, Request) {
+    pub(super) fn next_managed_queue_request(&mut self, random: &mut Random, client: usize, group: GroupId) -> Drawn {
         let in_hand = self.clients[client].managed.len() as u64;
         if in_hand > 0 && random.chance(500) {
             return self.next_held_managed_request(random, client, in_hand);
         }
-        let queue = name('m', group, random.below(self.names_per_group));
+        let queue = self.name(random, 'm', group);
         let known = self.managed.as_mut().expect("asked only where there are managed queues");
         if known.declared.insert(queue.clone()) {
             return (group, Declare { policy: policy(&queue), queue }.into());
@@ -70,7 +62,7 @@ impl Workload {
                 queue,
                 visibility_ms: random.between(100, 2_500) as u32,
                 count_max: random.between(1, 4) as u32,
-                wait_ms: if random.chance(100) { random.between(100, 1_000) as u32 } else { 0 },
+                wait_ms: sometimes(random, 100, 100, 1_000) as u32,
                 ..Dequeue::default()
             }
             .into(),
@@ -92,7 +84,7 @@ impl Workload {
     }
 
     /// Draws what a client does with a message that it holds.
-    fn next_held_managed_request(&mut self, random: &mut Random, client: usize, in_hand: u64) -> (GroupId, Request) {
+    fn next_held_managed_request(&mut self, random: &mut Random, client: usize, in_hand: u64) -> Drawn {
         let position = random.below(in_hand) as usize;
         let keep = random.chance(80);
         let held = &mut self.clients[client].managed;

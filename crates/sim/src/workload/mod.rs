@@ -36,6 +36,14 @@ pub(crate) mod verbs;
 
 /// The most deliveries, locks and so on that a client remembers. It forgets the oldest, like a consumer that has died.
 const IN_HAND_MAX: usize = 8;
+/// A delay or a time to live that is longer than any run, even if the wall clocks jump.
+const FAR_MS: u64 = 3_600_000;
+
+/// A delivery that a client holds, with its group and its queue.
+type InHand = (GroupId, String, Delivery);
+
+/// A client's next request, with its group.
+type Drawn = (GroupId, Request);
 
 /// The next request of a client.
 #[derive(Debug)]
@@ -49,10 +57,7 @@ pub(crate) struct PlannedRequest {
 #[derive(Debug)]
 pub(crate) struct Workload {
     clients: Vec<Client>,
-    nodes: usize,
-    groups: u32,
-    names_per_group: u64,
-    weights: [u64; 3],
+    swarm: Swarm,
     values: u64,
     /// The clients' view of managed queues, if the seed has any.
     managed: Option<managed::Known>,
@@ -60,38 +65,34 @@ pub(crate) struct Workload {
     verbs: Option<verbs::Known>,
     /// The same for moves.
     moves: Option<moves::Known>,
-    transactions: bool,
-    batches: bool,
-    key_batches: bool,
-    full_memory: bool,
     /// The clients from this number on are holders.
     first_holder: usize,
     /// How many acquires they have sent.
     holds: u64,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Client {
     place: NodeIndex,
     /// None if the client uses no sessions.
     sessions: Option<BTreeMap<GroupId, OwnSession>>,
-    deliveries: Vec<(GroupId, String, Delivery)>,
+    deliveries: Vec<InHand>,
     locks: Vec<lock::Held>,
     /// Acquires that it no longer waits for, with an unknown outcome.
     unknown_acquires: Vec<lock::UnknownAcquire>,
     /// Deliveries from job queues.
-    jobs: Vec<(GroupId, String, Delivery)>,
+    jobs: Vec<InHand>,
     /// Deliveries from managed queues.
-    managed: Vec<(GroupId, String, Delivery)>,
+    managed: Vec<InHand>,
     /// Deliveries from the queues for the verbs.
-    running: Vec<(GroupId, String, Delivery)>,
+    running: Vec<InHand>,
     /// The last version of each key that it saw.
     versions: BTreeMap<(GroupId, String), Version>,
     /// Keys that it may fill, with the tokens of the fill leases.
     fills: Vec<(GroupId, String, u64)>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct OwnSession {
     id: u64,
     next_sequence: u64,
@@ -104,34 +105,29 @@ pub(crate) fn name(kind: char, group: GroupId, number: u64) -> String {
     format!("{kind}{}-{number}", group.0)
 }
 
+fn one_of(random: &mut Random, names: &[&str]) -> String {
+    (*random.pick(names)).to_owned()
+}
+
+/// A number from `low` to `high` so many times out of 1,000, and otherwise 0.
+pub(crate) fn sometimes(random: &mut Random, per_mille: u64, low: u64, high: u64) -> u64 {
+    if random.chance(per_mille) { random.between(low, high) } else { 0 }
+}
+
 impl Workload {
     pub(crate) fn new(swarm: &Swarm) -> Self {
         let client = |number: usize| Client {
             place: number % swarm.nodes,
             sessions: swarm.sessions.then(BTreeMap::new),
-            deliveries: Vec::new(),
-            locks: Vec::new(),
-            unknown_acquires: Vec::new(),
-            jobs: Vec::new(),
-            managed: Vec::new(),
-            running: Vec::new(),
-            versions: BTreeMap::new(),
-            fills: Vec::new(),
+            ..Client::default()
         };
         Self {
             clients: (0..swarm.clients).map(client).collect(),
-            nodes: swarm.nodes + swarm.spares,
-            groups: swarm.groups,
-            names_per_group: swarm.names_per_group,
-            weights: swarm.weights,
+            swarm: swarm.clone(),
             values: 0,
             managed: swarm.managed.then(managed::Known::default),
             verbs: swarm.verbs.then(verbs::Known::default),
             moves: swarm.moves.then(moves::Known::default),
-            transactions: swarm.transactions,
-            batches: swarm.batches,
-            key_batches: swarm.key_batches,
-            full_memory: swarm.full_memory,
             first_holder: swarm.clients - swarm.hazards.long_fault.map_or(0, |_| HOLDERS),
             holds: 0,
         }
@@ -148,12 +144,12 @@ impl Workload {
 
     /// Connects the client to another node, because this one is silent.
     pub(crate) fn switch_node(&mut self, random: &mut Random, client: usize) {
-        self.clients[client].place = random.below(self.nodes as u64) as usize;
+        self.clients[client].place = random.below((self.swarm.nodes + self.swarm.spares) as u64) as usize;
     }
 
     /// Draws the client's next request.
     pub(crate) fn next(&mut self, random: &mut Random, now_us: u64, client: usize) -> PlannedRequest {
-        let group = GroupId(random.below(u64::from(self.groups)) as u32);
+        let group = GroupId(random.below(u64::from(self.swarm.groups)) as u32);
         if client >= self.first_holder {
             return self.next_holder_request(random, client, group);
         }
@@ -164,7 +160,7 @@ impl Workload {
             let request = OpenSession { group: group.0, timeout_ms }.into();
             return PlannedRequest { group, request, session: None };
         }
-        let [queue, lock, cache] = self.weights;
+        let [queue, lock, cache] = self.swarm.weights;
         let drawn = random.below(queue + lock + cache);
         let (group, request) = match drawn {
             _ if self.clients[client].sessions.is_some() && random.chance(20) => {
@@ -178,11 +174,12 @@ impl Workload {
             _ if drawn < queue && random.chance(500) => self.next_job_queue_request(random, client, group),
             _ if drawn < queue => self.next_queue_request(random, client, group),
             _ if drawn < queue + lock => self.next_lock_request(random, client, group),
-            _ if self.full_memory && random.chance(700) => self.next_filling_request(random, group),
+            _ if self.swarm.full_memory && random.chance(700) => self.next_filling_request(random, group),
             _ => self.next_cache_request(random, client, group),
         };
-        let request = if self.batches { self.maybe_batch(random, client, group, request) } else { request };
-        let request = if self.key_batches { self.maybe_write_keys(random, client, group, request) } else { request };
+        let request = if self.swarm.batches { self.maybe_batch(random, client, group, request) } else { request };
+        let request =
+            if self.swarm.key_batches { self.maybe_write_keys(random, client, group, request) } else { request };
         let session = self.session(client, group, &request);
         PlannedRequest { group, request, session }
     }
@@ -207,15 +204,15 @@ impl Workload {
     fn value(&mut self, random: &mut Random) -> Bytes {
         self.values += 1;
         let padding =
-            if !self.full_memory && random.chance(30) { random.between(1_000, 20_000) } else { random.below(40) };
+            if !self.swarm.full_memory && random.chance(30) { random.between(1_000, 20_000) } else { random.below(40) };
         Bytes::from(format!("v{}:{}", self.values, ".".repeat(padding as usize)))
     }
 
     fn name(&self, random: &mut Random, kind: char, group: GroupId) -> String {
-        name(kind, group, random.below(self.names_per_group))
+        name(kind, group, random.below(self.swarm.names_per_group))
     }
 
-    fn next_queue_request(&mut self, random: &mut Random, client: usize, group: GroupId) -> (GroupId, Request) {
+    fn next_queue_request(&mut self, random: &mut Random, client: usize, group: GroupId) -> Drawn {
         let in_hand = self.clients[client].deliveries.len() as u64;
         if in_hand > 0 && random.chance(550) {
             let position = random.below(in_hand) as usize;
@@ -240,7 +237,7 @@ impl Workload {
         (group, Dequeue { queue, visibility_ms, count_max: random.between(1, 3) as u32, ..Dequeue::default() }.into())
     }
 
-    fn next_cache_request(&mut self, random: &mut Random, client: usize, group: GroupId) -> (GroupId, Request) {
+    fn next_cache_request(&mut self, random: &mut Random, client: usize, group: GroupId) -> Drawn {
         let key = self.name(random, 'k', group);
         let known = self.clients[client].versions.get(&(group, key.clone())).copied();
         let filling = random.chance(800).then(|| self.clients[client].fills.pop()).flatten();
@@ -302,12 +299,7 @@ impl Workload {
         self.verbs.iter_mut().for_each(|known| known.answered(operation, response));
         match (&operation.request, response) {
             (_, Response::OpenSession(opened)) => {
-                let session = OwnSession {
-                    id: opened.session,
-                    next_sequence: 0,
-                    open: BTreeSet::new(),
-                    timeout_ms: opened.timeout_ms,
-                };
+                let session = OwnSession { id: opened.session, timeout_ms: opened.timeout_ms, ..OwnSession::default() };
                 client.sessions.get_or_insert_default().insert(operation.group, session);
             }
             (Request::Dequeue(dequeue), Response::Dequeue(dequeued)) => {

@@ -15,7 +15,7 @@ use trine_protocol::queue::{
 };
 use trine_protocol::{Error, ErrorCode, Request, Response};
 
-use super::{Workload, forget_oldest};
+use super::{Drawn, Workload, forget_oldest, one_of, sometimes};
 use crate::checker::{Operation, Verdict};
 
 /// The queues, with their groups. Dead messages mostly move to [`DEAD`].
@@ -125,7 +125,7 @@ impl Known {
 }
 
 impl Workload {
-    pub(super) fn next_move(&mut self, random: &mut Random, now_us: u64, client: usize) -> (GroupId, Request) {
+    pub(super) fn next_move(&mut self, random: &mut Random, now_us: u64, client: usize) -> Drawn {
         let known = self.moves.as_mut().expect("asked only where there are moves");
         if let Some(request) = known.go_on(random, now_us, client) {
             return (queue_of(&request).expect("a mover asks about these queues").1, request);
@@ -150,7 +150,7 @@ impl Workload {
                 StartMove { queue, to: to.to_owned(), per_second: *random.pick(&[0, 0, 30]) }.into()
             }
             100..400 => {
-                let messages = Vec::from_iter((0..random.between(1, 5)).map(|_| self.keyed_message(random)));
+                let messages: Vec<_> = (0..random.between(1, 5)).map(|_| self.keyed_message(random)).collect();
                 EnqueueBatch { if_queue, atomic: random.chance(300), ..EnqueueBatch::new(queue, messages) }.into()
             }
             400..500 if !receipts.is_empty() => {
@@ -166,7 +166,7 @@ impl Workload {
     }
 
     fn keyed_message(&mut self, random: &mut Random) -> BatchMessage {
-        let key = (*random.pick(&["", "k0", "k1", "k2"])).to_owned();
+        let key = one_of(random, &["", "k0", "k1", "k2"]);
         let dedup_id = if random.chance(300) { format!("d{}", random.below(8)) } else { String::new() };
         let padding = ".".repeat(if random.chance(20) { HEADERS_BYTES_MAX } else { 0 });
         BatchMessage {
@@ -178,18 +178,19 @@ impl Workload {
 }
 
 fn other_than(random: &mut Random, queue: &str) -> &'static str {
-    random.pick(&Vec::from_iter(QUEUES.into_iter().filter(|(name, _)| *name != queue))).0
+    let others: Vec<_> = QUEUES.into_iter().filter(|(name, _)| *name != queue).collect();
+    random.pick(&others).0
 }
 
 fn receive(random: &mut Random, queue: String) -> Receive {
     let (visibility_ms, count_max) = (random.between(20, 600) as u32, random.between(1, 6) as u32);
-    let wait_ms = if random.chance(300) { random.between(50, 1_500) as u32 } else { 0 };
+    let wait_ms = sometimes(random, 300, 50, 1_500) as u32;
     Receive {
         dequeue: Dequeue { queue, visibility_ms, count_max, wait_ms, ..Dequeue::default() },
         if_queue: None,
         visible: random.chance(150),
         runs: random.chance(600),
-        attempt: (*random.pick(&["", "", "a0", "a1"])).to_owned(),
+        attempt: one_of(random, &["", "", "a0", "a1"]),
     }
 }
 

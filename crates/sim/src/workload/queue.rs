@@ -4,21 +4,18 @@
 //! keys; in those with an even number, tenants take turns. Every job dies after [`DELIVERIES_MAX`] deliveries, and some
 //! jobs are scheduled for long after the run.
 
-use trine_protocol::Request;
 use trine_protocol::cache::{OnlyIf, Put};
 use trine_protocol::queue::{
-    About, AckMany, BackOff, CacheWrite, Declare, Delivery, Dequeue, Enqueue, EnqueueOptions, ExplainQueue, Extend,
-    HandOff, Header, ListQueues, MessageState, Nack, Peek, Policy, QueueReceipt, Receipt, Redrive, ShowQueue, Transact,
+    About, AckMany, BackOff, CacheWrite, Declare, Dequeue, Enqueue, EnqueueOptions, ExplainQueue, Extend, HandOff,
+    Header, ListQueues, MessageState, Nack, Peek, Policy, QueueReceipt, Receipt, ShowQueue, Transact,
 };
 
-use super::{Workload, name};
+use super::{Drawn, FAR_MS, InHand, Workload, one_of, sometimes};
 use trine_core::ids::GroupId;
 use trine_core::random::Random;
 
 /// A job is dead after this many deliveries.
 pub(crate) const DELIVERIES_MAX: u32 = 3;
-/// A delay longer than any run, even if the wall clocks jump.
-pub(crate) const FAR_MS: u64 = 3_600_000;
 /// The number of deduplication ids. It is small, so that some jobs are duplicates.
 const IDS: u64 = 24;
 
@@ -33,18 +30,13 @@ pub(crate) fn takes_turns(queue: &str) -> bool {
 }
 
 impl Workload {
-    pub(super) fn next_job_queue_request(
-        &mut self,
-        random: &mut Random,
-        client: usize,
-        group: GroupId,
-    ) -> (GroupId, Request) {
+    pub(super) fn next_job_queue_request(&mut self, random: &mut Random, client: usize, group: GroupId) -> Drawn {
         let in_hand = self.clients[client].jobs.len() as u64;
         if in_hand > 0 && random.chance(600) {
             let position = random.below(in_hand) as usize;
             return self.next_held_job_request(random, client, position);
         }
-        let queue = name('j', group, random.below(self.names_per_group));
+        let queue = self.name(random, 'j', group);
         let request = match random.below(100) {
             0..46 => {
                 let options = Some(Box::new(self.options(random, &queue)));
@@ -54,7 +46,7 @@ impl Workload {
                 queue,
                 visibility_ms: random.between(100, 2_500) as u32,
                 count_max: random.between(1, 6) as u32,
-                wait_ms: if random.chance(500) { random.between(100, 2_000) as u32 } else { 0 },
+                wait_ms: sometimes(random, 500, 100, 2_000) as u32,
                 consumer: format!("c{client}"),
             }
             .into(),
@@ -69,10 +61,9 @@ impl Workload {
 
     fn options(&mut self, random: &mut Random, queue: &str) -> EnqueueOptions {
         let turns = takes_turns(queue);
-        let one_of = |random: &mut Random, names: [&str; 3]| random.pick(&names).to_string();
         EnqueueOptions {
-            key: if turns { String::new() } else { one_of(random, ["", "k0", "k1"]) },
-            tenant: if turns { one_of(random, ["", "t0", "t1"]) } else { String::new() },
+            key: if turns { String::new() } else { one_of(random, &["", "k0", "k1"]) },
+            tenant: if turns { one_of(random, &["", "t0", "t1"]) } else { String::new() },
             delay_ms: match random.below(100) {
                 0..6 => FAR_MS,
                 6..16 => random.between(50, 400),
@@ -85,37 +76,35 @@ impl Workload {
     }
 
     /// Draws what a client does with a job that it holds.
-    fn next_held_job_request(&mut self, random: &mut Random, client: usize, position: usize) -> (GroupId, Request) {
+    fn next_held_job_request(&mut self, random: &mut Random, client: usize, position: usize) -> Drawn {
         let jobs = &mut self.clients[client].jobs;
         let keep = random.chance(80);
         let (group, queue, delivery) = if keep { jobs[position].clone() } else { jobs.remove(position) };
-        let receipt = Receipt { id: delivery.id, token: delivery.token };
-        let delay_ms = |random: &mut Random| match random.below(3) {
-            0 => None,
-            1 => Some(0),
-            _ => Some(random.between(50, 900) as u32),
-        };
+        let receipt = delivery.receipt();
         let request = match random.below(100) {
-            _ if self.transactions && random.chance(400) => {
-                self.transact(random, client, group, queue, delivery).into()
+            _ if self.swarm.transactions && random.chance(400) => {
+                self.transact(random, client, (group, queue, delivery)).into()
             }
             0..35 => AckMany { receipts: vec![receipt], queue, if_token: None }.into(),
             35..50 => {
                 AckMany { receipts: self.other_receipts(client, group, &queue, receipt), queue, if_token: None }.into()
             }
             50..70 => {
-                let delay_ms = delay_ms(random);
+                let delay_ms = match random.below(3) {
+                    0 => None,
+                    1 => Some(0),
+                    _ => Some(random.between(50, 900) as u32),
+                };
                 let reason = "not now".to_owned();
                 Nack { queue, receipt, delay_ms, reason, ..Nack::default() }.into()
             }
             70..73 => Nack { queue, receipt, reject: true, ..Nack::default() }.into(),
             73..85 => {
                 let visibility_ms = random.between(200, 2_500) as u32;
-                let kept = (group, queue.clone(), delivery);
-                self.clients[client].jobs.push(kept);
+                self.clients[client].jobs.push((group, queue.clone(), delivery));
                 Extend { queue, receipt, visibility_ms }.into()
             }
-            _ => self.hand_off(random, client, group, queue, delivery).into(),
+            _ => self.hand_off(random, client, (group, queue, delivery)).into(),
         };
         (group, request)
     }
@@ -125,7 +114,7 @@ impl Workload {
         let jobs = &mut self.clients[client].jobs;
         let mut receipts = vec![first];
         jobs.retain(|(of_group, of_queue, delivery)| {
-            let receipt = Receipt { id: delivery.id, token: delivery.token };
+            let receipt = delivery.receipt();
             let taken = *of_group == group && of_queue == queue && receipts.iter().all(|other| other.id != receipt.id);
             if taken {
                 receipts.push(receipt);
@@ -137,14 +126,7 @@ impl Workload {
 
     /// A bookmark under the job's delivery, or a hand-off with headers that mostly leaves a result. The keys are those
     /// that all clients read and write.
-    fn transact(
-        &mut self,
-        random: &mut Random,
-        client: usize,
-        group: GroupId,
-        queue: String,
-        delivery: Delivery,
-    ) -> Transact {
+    fn transact(&mut self, random: &mut Random, client: usize, (group, queue, delivery): InHand) -> Transact {
         let if_delivery = Some(QueueReceipt { queue: queue.clone(), receipt: delivery.receipt() });
         let only_if = if random.chance(150) { OnlyIf::Absent } else { OnlyIf::Anything };
         let put = Put { key: self.name(random, 'k', group), value: self.value(random), only_if, ..Put::default() };
@@ -157,30 +139,18 @@ impl Workload {
             if_delivery: if_delivery.filter(|_| random.chance(500)),
             headers: vec![Header::new("number", self.values.to_string())],
             write: write.filter(|_| random.chance(750)),
-            ..self.hand_off(random, client, group, queue, delivery).into()
+            ..self.hand_off(random, client, (group, queue, delivery)).into()
         }
     }
 
     /// A hand-off acknowledges a job, enqueues the next one, and may release or renew a lock, sometimes with a wrong
     /// token.
-    fn hand_off(
-        &mut self,
-        random: &mut Random,
-        client: usize,
-        group: GroupId,
-        queue: String,
-        delivery: Delivery,
-    ) -> HandOff {
+    fn hand_off(&mut self, random: &mut Random, client: usize, (group, queue, delivery): InHand) -> HandOff {
         let options = EnqueueOptions { max_deliveries: DELIVERIES_MAX, ..EnqueueOptions::default() };
-        let next = name('j', group, random.below(self.names_per_group));
+        let next = self.name(random, 'j', group);
         let body = self.value(random);
         let enqueue = Enqueue { queue: next, body, options: Some(Box::new(options)), ..Enqueue::default() };
         let lock = self.lock_step(random, client, group);
         HandOff { ack: Some(QueueReceipt { queue, receipt: delivery.receipt() }), enqueue: Some(enqueue), lock }
     }
-}
-
-/// The request that revives the dead messages of a queue at the end of a run.
-pub(crate) fn revive(queue: &str) -> Redrive {
-    Redrive { queue: queue.to_owned(), ..Redrive::default() }
 }

@@ -17,8 +17,7 @@ use trine_protocol::queue::{
 };
 use trine_protocol::{Request, Response};
 
-use super::queue::FAR_MS;
-use super::{Workload, forget_oldest, name};
+use super::{Drawn, FAR_MS, Workload, forget_oldest, name, one_of, sometimes};
 use crate::checker::Operation;
 use crate::swarm::Swarm;
 
@@ -79,15 +78,6 @@ pub(crate) fn step_ms(timing: &Timing) -> u64 {
     CRONS.iter().find(|(cron, ..)| *cron == timing.cron).map_or(timing.every_ms, |(.., step_ms)| *step_ms)
 }
 
-fn one_of(random: &mut Random, names: &[&str]) -> String {
-    (*random.pick(names)).to_owned()
-}
-
-/// Mostly 0.
-fn sometimes(random: &mut Random, per_mille: u64, low: u64, high: u64) -> u64 {
-    if random.chance(per_mille) { random.between(low, high) } else { 0 }
-}
-
 impl Known {
     /// Learns from an answer.
     pub(super) fn answered(&mut self, operation: &Operation, response: &Response) {
@@ -141,13 +131,7 @@ impl Workload {
         self.verbs.as_mut().expect("asked only where there are verbs")
     }
 
-    pub(super) fn next_verb(
-        &mut self,
-        random: &mut Random,
-        now_us: u64,
-        client: usize,
-        group: GroupId,
-    ) -> (GroupId, Request) {
+    pub(super) fn next_verb(&mut self, random: &mut Random, now_us: u64, client: usize, group: GroupId) -> Drawn {
         let in_hand = self.clients[client].running.len() as u64;
         if in_hand > 0 && random.chance(500) {
             let position = random.below(in_hand) as usize;
@@ -157,7 +141,7 @@ impl Workload {
             return self.next_member(random, now_us, position);
         }
         let group = GroupId(group.0 % GROUPS_MAX);
-        let queue = random.pick(&Vec::from_iter(queues(group))).clone();
+        let queue = random.pick(&queues(group).collect::<Vec<_>>()).clone();
         if let Some(change) = self.known().change(random, now_us, &queue) {
             return (group, change);
         }
@@ -208,13 +192,14 @@ impl Workload {
             Unique { key: one_of(random, &UNIQUE_KEYS), replace: latest_ms > 0, latest_ms }
         });
         let keep_ms = if is_judged(&queue) { FAR_MS * random.below(2) } else { sometimes(random, 500, 1, 2_000) };
-        let headers = Vec::from_iter(random.chance(200).then(|| Header::new("number", self.values.to_string())));
+        let headers =
+            if random.chance(200) { vec![Header::new("number", self.values.to_string())] } else { Vec::new() };
         let enqueue = Enqueue { queue, body: self.value(random), options: Some(Box::new(options)), if_token: None };
         Submit { headers, unique, keep_ms, ..Submit::new(enqueue) }
     }
 
     /// The next member of a join, which may be a join itself. Its sender may then die, or start over.
-    fn next_member(&mut self, random: &mut Random, now_us: u64, position: usize) -> (GroupId, Request) {
+    fn next_member(&mut self, random: &mut Random, now_us: u64, position: usize) -> Drawn {
         let senders = &mut self.known().senders;
         let Sender { group, next: member, members, .. } = senders.remove(position);
         let place = if random.chance(100) { 0 } else { member.place + 1 };
@@ -238,7 +223,7 @@ impl Workload {
 
     /// Draws what a worker does with a job that it holds. Often it goes on as if nothing had happened, also after a
     /// cancel.
-    fn next_verb_of_a_worker(&mut self, random: &mut Random, client: usize, position: usize) -> (GroupId, Request) {
+    fn next_verb_of_a_worker(&mut self, random: &mut Random, client: usize, position: usize) -> Drawn {
         let drawn = random.below(100);
         let held = &mut self.clients[client].running;
         let goes_on = drawn >= 68 || random.chance(80);

@@ -190,9 +190,7 @@ impl<R: Read> Reader<R> {
             let why = format!("the file ends here, within {what}");
             return Err(damage(from, from + length as u64, &why));
         }
-        if what != "the digest" {
-            self.digest.update(&bytes);
-        }
+        self.digest.update(&bytes);
         Ok(bytes)
     }
 

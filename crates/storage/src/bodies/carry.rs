@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
 use crate::log::Medium;
-use crate::{StateLoad, StateStore, StorageError};
+use crate::{StateLoad, StorageError};
 use trine_core::ids::{GroupId, Index};
 use trine_core::marks::{Rare, mark};
 use trine_core::node::effect::Checkpoint;
@@ -33,7 +33,7 @@ struct StoredBody {
     location: BodyLocation,
 }
 
-impl<S: StateStore + StateLoad, M: Medium> Bodies<S, M> {
+impl<S: StateLoad, M: Medium> Bodies<S, M> {
     /// Carries one piece if there is anything to carry. Returns true if there is more.
     pub(super) fn carry(&mut self) -> Result<bool, StorageError> {
         let begun = self.carrying.take().or_else(|| Some(Carrying { file: self.files.emptiest()?, offset: 0 }));

@@ -99,15 +99,13 @@ pub(super) fn read_body<M: Medium>(
     let length = data.len();
     match Record::parse(location.file, location.offset, &data) {
         Some(record) if (record.group, record.id) == (group, id) => Ok(Bytes::from(data).slice(HEADER_BYTES..length)),
-        _ => Err(damaged(
-            medium,
-            location.file,
-            location.offset,
-            &match id {
+        _ => {
+            let why = match id {
                 FILED_FIRST.. => format!("values of the cache of {group} are damaged"),
                 _ => format!("the body of message {id} of {group} is damaged"),
-            },
-        )),
+            };
+            Err(damaged(medium, location.file, location.offset, &why))
+        }
     }
 }
 
@@ -206,8 +204,7 @@ impl<M: Medium> BodyFiles<M> {
     /// Appends a body. It is durable and readable after the next [`BodyFiles::sync`].
     pub(super) fn append(&mut self, group: GroupId, id: Index, body: &[u8]) -> Result<BodyLocation, StorageError> {
         let record = HEADER_BYTES as u64 + body.len() as u64;
-        let fits = |active: &Active<M>| active.written + active.buffer.len() as u64 + record <= active.bytes;
-        if !self.active.as_ref().is_some_and(fits) {
+        if record > self.left_in_active() {
             self.begin(record)?;
         }
         if self.active.as_ref().is_some_and(|active| active.buffer.len() + record as usize > BUFFER_BYTES_MAX) {

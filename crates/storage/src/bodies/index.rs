@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use trine_core::ids::{GroupId, Index};
 use trine_core::record::{self, Change, prefix};
 
-use super::StorageError;
+use crate::{StorageError, corrupt};
 
 /// Ids per index record, the same as in the queue's own records: messages enqueued together are mostly acknowledged
 /// together.
@@ -29,11 +29,6 @@ pub(in super::super) struct BodyLocation {
     pub(in super::super) bytes: u32,
 }
 
-/// The error for damaged state of a group.
-pub(super) fn corrupt(group: GroupId, why: &str) -> StorageError {
-    StorageError::Corrupt { what: format!("{group}: {why}") }
-}
-
 /// The bucket that an id belongs to.
 pub(super) fn bucket_of(id: Index) -> u64 {
     id / BUCKET_IDS
@@ -44,14 +39,11 @@ pub(super) fn bucket_key(number: u64) -> Vec<u8> {
     [&[prefix::BODY], number.to_be_bytes().as_slice()].concat()
 }
 
-/// The number in the key of a body or of an index record.
-fn number_of_key(key: &[u8]) -> Option<u64> {
-    key.strip_prefix(&[prefix::BODY])?.try_into().ok().map(u64::from_be_bytes)
-}
-
-/// The message id in a body's key.
+/// The number in the key of a body, which is the message's id, or in that of an index record.
 pub(in super::super) fn id_of_key(group: GroupId, key: &[u8]) -> Result<Index, StorageError> {
-    number_of_key(key)
+    let number = key.strip_prefix(&[prefix::BODY]).and_then(|number| number.try_into().ok());
+    number
+        .map(u64::from_be_bytes)
         .ok_or_else(|| corrupt(group, &format!("{key:?} is not the key of a body, which is the prefix and 8 bytes")))
 }
 
@@ -97,11 +89,6 @@ impl Bucket {
             None => self.0.remove(&offset_of(id)),
         }
     }
-
-    /// All locations, each with the body's offset in the bucket.
-    pub(super) fn locations(&self) -> impl Iterator<Item = (u8, BodyLocation)> + '_ {
-        self.0.iter().map(|(offset, location)| (*offset, *location))
-    }
 }
 
 /// The message ids and body locations in an index record.
@@ -112,7 +99,7 @@ pub(in super::super) fn locations(
 ) -> Result<Vec<(Index, BodyLocation)>, StorageError> {
     let number = id_of_key(group, key)?;
     let bucket = Bucket::decode(group, key, value)?;
-    Ok(bucket.locations().map(|(offset, location)| (number * BUCKET_IDS + u64::from(offset), location)).collect())
+    Ok(bucket.0.into_iter().map(|(offset, location)| (number * BUCKET_IDS + u64::from(offset), location)).collect())
 }
 
 /// A count of bodies in a file.
@@ -159,10 +146,6 @@ impl Turnover {
     pub(super) fn remove_all(&mut self, group: GroupId, key: &[u8], value: &[u8]) -> Result<(), StorageError> {
         locations(group, key, value)?.into_iter().for_each(|(id, location)| self.replaced(id, Some(location), None));
         Ok(())
-    }
-
-    pub(super) fn has_added(&self) -> bool {
-        !self.added.is_empty()
     }
 }
 

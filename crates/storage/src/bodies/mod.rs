@@ -55,6 +55,7 @@ mod staged;
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::task::Poll;
 
 use bytes::Bytes;
@@ -68,13 +69,12 @@ use trine_core::record::{self, Change, prefix};
 
 use super::log::{Folder, Medium};
 use super::reading::{BODY_BYTES_MIN, PART_BYTES, PART_RECORDS, Progress, StateReading};
-use super::{Part, Records, StateLoad, StateStore, StorageError, Visitor};
+use super::{Part, Records, StateLoad, StateStore, StorageError, corrupt};
 use carry::Carrying;
 use files::BodyFiles;
 pub(super) use index::{BodyLocation, id_of_key, locations};
-use index::{Bucket, bucket_key, bucket_of, corrupt};
-pub use reader::BodyReader;
-use reserve::Reserve;
+use index::{Bucket, bucket_key, bucket_of};
+pub(super) use reader::BodyReader;
 pub(super) use reserve::make_room_to_start;
 
 /// The default size of a body file in bytes. It holds a few seconds of a busy queue, so space is freed soon.
@@ -103,14 +103,12 @@ pub struct Bodies<S, M: Medium = Folder> {
     carrying: Option<Carrying>,
     /// Groups of which a snapshot may be staged. No bodies are carried meanwhile.
     staging: BTreeSet<GroupId>,
-    reserve: Reserve,
+    /// Whether a file holds free space; see `reserve`.
+    has_reserve: bool,
     failed: bool,
 }
 
-/// The bodies of one group that a checkpoint changes, by message id; None if the body is removed.
-type BodyChanges<'a> = BTreeMap<Index, Option<&'a [u8]>>;
-
-impl<S: StateStore + StateLoad, M: Medium> Bodies<S, M> {
+impl<S: StateLoad, M: Medium> Bodies<S, M> {
     /// Adds the layer to a record store. Files without live bodies are removed.
     ///
     /// # Errors
@@ -125,8 +123,7 @@ impl<S: StateStore + StateLoad, M: Medium> Bodies<S, M> {
     pub(super) fn examine(records: S, medium: M, groups: u32, file_bytes: u64) -> Result<Self, StorageError> {
         let files = BodyFiles::open(medium, file_bytes)?;
         let (applied, staging) = (BTreeMap::new(), BTreeSet::new());
-        let mut bodies =
-            Self { records, files, applied, carrying: None, staging, reserve: Reserve::default(), failed: false };
+        let mut bodies = Self { records, files, applied, carrying: None, staging, has_reserve: false, failed: false };
         bodies.recount(groups)?;
         Ok(bodies)
     }
@@ -136,7 +133,7 @@ impl<S: StateStore + StateLoad, M: Medium> Bodies<S, M> {
         for number in self.files.take_dead() {
             self.files.remove(number)?;
         }
-        self.reserve = Reserve::find(&**self.files.medium())?;
+        self.has_reserve = self.files.medium().names()?.iter().any(|name| name == reserve::NAME);
         self.hold_room()
     }
 
@@ -168,9 +165,9 @@ impl<S: StateStore + StateLoad, M: Medium> Bodies<S, M> {
         &mut self.records
     }
 
-    /// Returns a reader that another thread can use while this store is written.
-    pub fn body_reader(&self) -> BodyReader<M> {
-        BodyReader::new(std::sync::Arc::clone(self.files.medium()))
+    /// The directory of the body files, for a [`BodyReader`].
+    pub(super) fn medium(&self) -> Arc<M> {
+        Arc::clone(self.files.medium())
     }
 
     /// Runs a step unless an earlier one failed, and remembers a failure.
@@ -192,46 +189,51 @@ impl<S: StateStore + StateLoad, M: Medium> Bodies<S, M> {
         }
     }
 
-    /// Writes new bodies durably. Returns the changes to the index records, and the effect on the files' live bytes.
-    fn write_bodies(
+    /// Checks that the disk has free space for these changes.
+    fn check_room_for_changes(&mut self, changes: &[Change]) -> Result<(), StorageError> {
+        self.check_room_for(changes.iter().map(|change| (change.key.as_slice(), change.value.as_ref().map(Vec::len))))
+    }
+
+    /// Appends the bodies among these changes to the files, for the group's own state or for the `staged` one. Returns
+    /// the changes for the record store, with index records in place of bodies, and the effect on the files' live bytes.
+    fn append_bodies(
         &mut self,
         group: GroupId,
-        bodies: &BodyChanges<'_>,
+        changes: &[Change],
+        staged: bool,
     ) -> Result<(Vec<Change>, index::Turnover), StorageError> {
-        let mut changes = Vec::new();
+        let mut bodies = BTreeMap::new();
+        for change in changes.iter().filter(|change| is_body(&change.key)) {
+            bodies.insert(id_of_key(group, &change.key)?, change.value.as_deref());
+        }
+        let mut below: Vec<Change> = changes.iter().filter(|change| !is_body(&change.key)).cloned().collect();
         let mut turnover = index::Turnover::default();
-        let mut bodies = bodies.iter().peekable();
+        let mut bodies = bodies.into_iter().peekable();
         while let Some((first, _)) = bodies.peek() {
-            let number = bucket_of(**first);
-            let mut bucket = self.bucket(group, number)?;
+            let number = bucket_of(*first);
+            let mut bucket = if staged { self.staged_bucket(group, number)? } else { self.bucket(group, number)? };
             let before = bucket.clone();
-            while let Some((id, body)) = bodies.next_if(|(id, _)| bucket_of(**id) == number) {
-                let location = body.map(|body| self.files.append(group, *id, body)).transpose()?;
-                turnover.replaced(*id, bucket.set(*id, location), location);
+            while let Some((id, body)) = bodies.next_if(|(id, _)| bucket_of(*id) == number) {
+                let location = body.map(|body| self.files.append(group, id, body)).transpose()?;
+                turnover.replaced(id, bucket.set(id, location), location);
             }
-            if bucket != before {
-                changes.push(bucket.change(number));
+            if staged || bucket != before {
+                below.push(bucket.change(number));
             }
         }
-        if turnover.has_added() {
-            self.files.sync()?;
-        }
-        Ok((changes, turnover))
+        Ok((below, turnover))
     }
 
     fn write_checkpoint(&mut self, checkpoint: &Checkpoint) -> Result<(), StorageError> {
         let Checkpoint { group, meta, changes, whole, snapshot_bytes_max: _ } = checkpoint;
-        self.check_room_for(changes.iter().map(|change| (change.key.as_slice(), change.value.as_ref().map(Vec::len))))?;
-        let mut bodies = BodyChanges::new();
-        for change in changes.iter().filter(|change| is_body(&change.key)) {
-            bodies.insert(id_of_key(*group, &change.key)?, change.value.as_deref());
-        }
-        if bodies.is_empty() {
+        self.check_room_for_changes(changes)?;
+        if !changes.iter().any(|change| is_body(&change.key)) {
             self.records.checkpoint(checkpoint)?;
         } else {
-            let (locations, turnover) = self.write_bodies(*group, &bodies)?;
-            let others = changes.iter().filter(|change| !is_body(&change.key)).cloned();
-            let changes = others.chain(locations).collect();
+            let (changes, turnover) = self.append_bodies(*group, changes, false)?;
+            if !turnover.added.is_empty() {
+                self.files.sync()?;
+            }
             let (group, meta) = (*group, meta.clone());
             let below = Checkpoint { group, meta, changes, whole: *whole, snapshot_bytes_max: None };
             self.records.checkpoint(&below)?;
@@ -360,7 +362,7 @@ pub(super) fn is_body(key: &[u8]) -> bool {
     key.first() == Some(&prefix::BODY)
 }
 
-impl<S: StateStore + StateLoad, M: Medium> StateStore for Bodies<S, M> {
+impl<S: StateLoad, M: Medium> StateStore for Bodies<S, M> {
     fn checkpoint(&mut self, checkpoint: &Checkpoint) -> Result<(), StorageError> {
         self.attempt(|bodies| bodies.write_checkpoint(checkpoint))
     }
@@ -432,23 +434,5 @@ impl<S: StateStore + StateLoad, M: Medium> StateStore for Bodies<S, M> {
     fn body_bytes(&self) -> BodyBytes {
         let (BodyBytes { disk, live }, cache) = (self.files.body_bytes(), self.files.cache_bytes());
         BodyBytes { disk: disk.saturating_sub(cache), live: live - cache }
-    }
-}
-
-impl<S: StateLoad, M: Medium> StateLoad for Bodies<S, M> {
-    fn load(&self, group: GroupId) -> Result<(SnapshotMeta, Records), StorageError> {
-        self.records.load(group)
-    }
-
-    fn load_after(&self, group: GroupId, after: Option<&[u8]>, count_max: usize) -> Result<Records, StorageError> {
-        self.records.load_after(group, after, count_max)
-    }
-
-    fn applied_meta(&self, group: GroupId) -> SnapshotMeta {
-        self.records.applied_meta(group)
-    }
-
-    fn for_each_body(&self, group: GroupId, visit: Visitor<'_>) -> Result<(), StorageError> {
-        self.records.for_each_body(group, visit)
     }
 }

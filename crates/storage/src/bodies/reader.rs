@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::StorageError;
-use crate::log::{Folder, Medium};
+use crate::log::Folder;
+use crate::{StorageError, corrupt};
 use trine_core::ids::{GroupId, Index};
 
 use super::files::read_body;
@@ -19,22 +19,10 @@ use super::index::{BodyLocation, Bucket, bucket_key, bucket_of};
 const ATTEMPTS_MAX: usize = 8;
 
 /// Reads bodies from files that another thread writes.
-#[derive(Debug)]
-pub struct BodyReader<M: Medium = Folder> {
-    medium: Arc<M>,
-}
+#[derive(Clone, Debug)]
+pub(crate) struct BodyReader(pub(crate) Arc<Folder>);
 
-impl<M: Medium> Clone for BodyReader<M> {
-    fn clone(&self) -> Self {
-        Self { medium: Arc::clone(&self.medium) }
-    }
-}
-
-impl<M: Medium> BodyReader<M> {
-    pub(super) fn new(medium: Arc<M>) -> Self {
-        Self { medium }
-    }
-
+impl BodyReader {
     /// Reads the body at a location; None if its file was removed.
     pub(crate) fn read_at(
         &self,
@@ -42,7 +30,7 @@ impl<M: Medium> BodyReader<M> {
         id: Index,
         location: BodyLocation,
     ) -> Result<Option<Bytes>, StorageError> {
-        match read_body(&*self.medium, group, id, location) {
+        match read_body(&*self.0, group, id, location) {
             Err(StorageError::Io { source, .. }) if source.kind() == std::io::ErrorKind::NotFound => Ok(None),
             read => read.map(Some),
         }
@@ -63,9 +51,6 @@ impl<M: Medium> BodyReader<M> {
                 return Ok(Some(body));
             }
         }
-        Err(super::corrupt(
-            group,
-            &format!("the body of message {id} was in a missing file {ATTEMPTS_MAX} times in a row"),
-        ))
+        Err(corrupt(group, &format!("the body of message {id} was in a missing file {ATTEMPTS_MAX} times in a row")))
     }
 }

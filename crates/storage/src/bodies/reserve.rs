@@ -16,30 +16,17 @@ use std::path::Path;
 
 use crate::files::failed;
 use crate::log::{Folder, Medium};
-use crate::{StateLoad, StateStore, StorageError};
+use crate::{StateLoad, StorageError};
 
 use super::files::{BodyFiles, HEADER_BYTES};
 use super::{Bodies, is_body};
 
 /// The file that holds room.
-const NAME: &str = "reserve";
+pub(super) const NAME: &str = "reserve";
 /// Body files whose room is held: one for bodies, one for two of sled's segments.
 const RESERVED_FILES: u64 = 2;
 /// Body files that would fit on the disk from which on room is held.
 const HOLD_FROM_FILES: u64 = 8;
-
-/// Whether room is held.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Reserve {
-    held: bool,
-}
-
-impl Reserve {
-    /// Finds out whether an earlier process held room.
-    pub(super) fn find(medium: &impl Medium) -> Result<Self, StorageError> {
-        Ok(Self { held: medium.names()?.iter().any(|name| name == NAME) })
-    }
-}
 
 impl<M: Medium> BodyFiles<M> {
     /// Bytes that bodies of this size take from the disk: whole files, unless the current one has room for them.
@@ -48,7 +35,7 @@ impl<M: Medium> BodyFiles<M> {
     }
 }
 
-impl<S: StateStore + StateLoad, M: Medium> Bodies<S, M> {
+impl<S: StateLoad, M: Medium> Bodies<S, M> {
     /// Checks that the disk has room for these records: each with its key, and the length of its value; None if it is
     /// removed.
     ///
@@ -79,7 +66,7 @@ impl<S: StateStore + StateLoad, M: Medium> Bodies<S, M> {
         let file_bytes = self.files.file_bytes();
         // The records are staged first if there are many, so they are written twice. sled begins new segments for them.
         let needed = self.files.new_file_bytes(bodies) + 2 * others + file_bytes / 2;
-        let medium = std::sync::Arc::clone(self.files.medium());
+        let medium = self.medium();
         let Some(free) = medium.free_bytes() else { return Ok(()) };
         // A segment of the log is as large as a file here. Without room for the next one, nothing is checkpointed any
         // more.
@@ -88,7 +75,7 @@ impl<S: StateStore + StateLoad, M: Medium> Bodies<S, M> {
         }
         // A reserve that is not enough stays: it would be made again at once, and removed again with the next attempt.
         let is_enough = free.saturating_add(RESERVED_FILES * file_bytes) >= needed;
-        if is_enough && std::mem::take(&mut self.reserve.held) {
+        if is_enough && std::mem::take(&mut self.has_reserve) {
             match medium.remove(NAME) {
                 // Another caller has made the room.
                 Err(StorageError::Io { source, .. }) if source.kind() == std::io::ErrorKind::NotFound => {}
@@ -107,10 +94,10 @@ impl<S: StateStore + StateLoad, M: Medium> Bodies<S, M> {
         let file_bytes = self.files.file_bytes();
         let medium = self.files.medium();
         let enough = medium.free_bytes().is_some_and(|free| free >= HOLD_FROM_FILES * file_bytes);
-        if enough && !self.reserve.held {
+        if enough && !self.has_reserve {
             match medium.allocate(NAME, RESERVED_FILES * file_bytes) {
                 Err(error) if error.is_full() => {}
-                allocated => self.reserve.held = allocated.map(|_| true)?,
+                allocated => self.has_reserve = allocated.map(|_| true)?,
             }
         }
         Ok(())
@@ -132,8 +119,8 @@ mod tests {
     use trine_core::node::body_key;
 
     use super::*;
-    use crate::SledStore;
     use crate::testing::*;
+    use crate::{SledStore, StateStore as _};
 
     const FILE: u64 = 64 * 1024;
 
@@ -151,7 +138,7 @@ mod tests {
         assert_eq!(held.metadata().unwrap().len(), RESERVED_FILES * FILE);
         drop(store);
         let mut store = open(folder.path());
-        assert!(store.reserve.held, "a new process finds it");
+        assert!(store.has_reserve, "a new process finds it");
         store.check_room(FILE, 0).unwrap();
         assert!(held.exists());
         let body = body_key(7);

@@ -4,21 +4,21 @@
 //! of the snapshot. Until that is installed, the body counts as live, so that its file stays.
 
 use crate::log::Medium;
-use crate::{Part, Records, StateLoad, StateStore, StorageError};
-use trine_core::ids::{GroupId, Index};
+use crate::{Part, Records, StateLoad, StorageError};
+use trine_core::ids::GroupId;
 use trine_core::node::body_key;
 use trine_core::raft::Snapshot;
 use trine_core::record::Change;
 
+use super::Bodies;
 use super::index::{Bucket, Turnover, bucket_key, bucket_of, id_of_key, locations};
-use super::{Bodies, BodyChanges, is_body};
 
 /// Bytes of index records that are read at a time.
 const INDEX_BYTES: usize = 64 * 1024;
 /// The index records of a snapshot that is staged.
 const STAGED: Part = Part { staged: true, bodies: true };
 
-impl<S: StateStore + StateLoad, M: Medium> Bodies<S, M> {
+impl<S: StateLoad, M: Medium> Bodies<S, M> {
     /// Reads the bodies after this one, until they have `bytes_max` bytes; at least one if there is any.
     pub(super) fn bodies_after(
         &self,
@@ -30,7 +30,7 @@ impl<S: StateStore + StateLoad, M: Medium> Bodies<S, M> {
         let after = after.map(|key| id_of_key(group, key)).transpose()?;
         let mut found = Records::new();
         let mut bytes = 0;
-        let mut last = after.and_then(before_bucket_of);
+        let mut last = after.map(bucket_of).and_then(key_before);
         loop {
             let buckets = self.records.part(group, part, last.as_deref(), INDEX_BYTES)?;
             let Some((key, _)) = buckets.last() else { return Ok(found) };
@@ -57,23 +57,8 @@ impl<S: StateStore + StateLoad, M: Medium> Bodies<S, M> {
             // It makes room, and can be done again.
             self.discard_staged(group)?;
         }
-        self.check_room_for(changes.iter().map(|change| (change.key.as_slice(), change.value.as_ref().map(Vec::len))))?;
-        let mut bodies = BodyChanges::new();
-        for change in changes.iter().filter(|change| is_body(&change.key)) {
-            bodies.insert(id_of_key(group, &change.key)?, change.value.as_deref());
-        }
-        let mut below: Vec<Change> = changes.iter().filter(|change| !is_body(&change.key)).cloned().collect();
-        let mut turnover = Turnover::default();
-        let mut bodies = bodies.into_iter().peekable();
-        while let Some((first, _)) = bodies.peek() {
-            let number = bucket_of(*first);
-            let mut bucket = self.staged_bucket(group, number)?;
-            while let Some((id, body)) = bodies.next_if(|(id, _)| bucket_of(*id) == number) {
-                let location = body.map(|body| self.files.append(group, id, body)).transpose()?;
-                turnover.replaced(id, bucket.set(id, location), location);
-            }
-            below.push(bucket.change(number));
-        }
+        self.check_room_for_changes(changes)?;
+        let (below, turnover) = self.append_bodies(group, changes, true)?;
         if below.is_empty() {
             return Ok(());
         }
@@ -85,10 +70,9 @@ impl<S: StateStore + StateLoad, M: Medium> Bodies<S, M> {
         Ok(())
     }
 
-    fn staged_bucket(&self, group: GroupId, number: u64) -> Result<Bucket, StorageError> {
+    pub(super) fn staged_bucket(&self, group: GroupId, number: u64) -> Result<Bucket, StorageError> {
         let key = bucket_key(number);
-        let before = number.checked_sub(1).map(bucket_key);
-        let next = self.records.part(group, STAGED, before.as_deref(), 1)?;
+        let next = self.records.part(group, STAGED, key_before(number).as_deref(), 1)?;
         match next.first().filter(|(found, _)| *found == key) {
             Some((_, value)) => Bucket::decode(group, &key, value),
             None => Ok(Bucket::default()),
@@ -126,7 +110,7 @@ impl<S: StateStore + StateLoad, M: Medium> Bodies<S, M> {
     }
 }
 
-/// The key of the index record before the one that has this message.
-fn before_bucket_of(id: Index) -> Option<Vec<u8>> {
-    bucket_of(id).checked_sub(1).map(bucket_key)
+/// The key of the index record before that of this bucket.
+fn key_before(number: u64) -> Option<Vec<u8>> {
+    number.checked_sub(1).map(bucket_key)
 }

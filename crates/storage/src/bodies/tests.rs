@@ -126,7 +126,7 @@ fn snapshot_replaces_every_body() {
         let expected = (id >= 30).then(|| Bytes::from(body(G, id, 1)));
         assert_eq!(layer.read(G, &body_key(id)).unwrap(), expected, "message {id}");
     }
-    assert_eq!(layer.load(G).unwrap().1.len(), 1, "bodies are not loaded");
+    assert_eq!(layer.records().load_after(G, None, usize::MAX).unwrap().len(), 1, "bodies are not loaded");
     durable(&mut layer, 71, (30..=60).map(gone).collect());
     assert_eq!(layer.body_bytes().disk, 0);
 }
@@ -214,7 +214,7 @@ fn state_has_all_its_bodies_after_any_power_cut() {
                 records.crash(random.below(records.pending() as u64 + 1) as usize);
                 files.cut_power(&mut |bound| random.below(bound));
                 layer = open(records, &files);
-                index = layer.applied_meta(G).index;
+                index = layer.records().applied_meta(G).index;
                 assert!(index >= synced, "seed {seed}: {synced} was durable, {index} is left");
                 states.split_off(&(index + 1));
                 for id in 1..=150 {

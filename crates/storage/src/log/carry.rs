@@ -84,7 +84,7 @@ impl<M: Medium> SegmentLog<M> {
     fn carry_record(&mut self, from: RecordLocation) -> Result<u64, StorageError> {
         let mut carried = self.read_record(from)?;
         let fold = self.groups.entry(carried.group).or_default();
-        carried.entries.retain(|entry| fold.entry_location(entry.index) == Some(from));
+        carried.entries.retain(|entry| fold.slot(entry.index).is_some_and(|slot| slot.location == from));
         carried.journal.retain(|record| match record {
             JournalRecord::Written { key, dirty } => {
                 fold.journal.get(key).is_some_and(|live| live.location == from && live.dirty.version == dirty.version)

@@ -184,10 +184,7 @@ impl<'a> Record<'a> {
     pub(super) fn parse(owner: &Owner, segment: u64, offset: u64, data: &'a [u8]) -> Option<Self> {
         let header = data.get(..RECORD_HEADER_BYTES)?;
         let kind = Kind::from_byte(header[4])?;
-        let length = u32_at(header, 0) as usize;
-        if header[5..8] != [0; 3] || length > RECORD_BYTES_MAX {
-            return None;
-        }
+        let length = Self::peek_length(header).filter(|_| header[5..8] == [0; 3])?;
         let payload = data[RECORD_HEADER_BYTES..].get(..length)?;
         let crc = u32_at(header, 28);
         if checksum(owner, segment, offset, &header[..28], payload) != crc {

@@ -179,7 +179,7 @@ impl FoundLog {
 impl<M: Medium> FoundLog<M> {
     fn read_on(medium: M, identity: &Identity, options: &LogOptions) -> Result<(Self, LogsRecovered), StorageError> {
         let path = medium.path().to_owned();
-        let directory = Directory::new(medium, Owner { node: identity.node, incarnation: identity.incarnation });
+        let directory = Directory { medium, owner: Owner { node: identity.node, incarnation: identity.incarnation } };
         let mut recovery = recover::recover(&directory, options.segment_bytes)?;
         if recovery.is_none() && identity.ready {
             return Err(StorageError::Corrupt { what: format!("{}: the log has no segments", path.display()) });
@@ -203,26 +203,7 @@ impl<M: Medium> FoundLog<M> {
         // The data just read may be only in the page cache, left by a process that was killed or whose sync failed. So
         // the last segment is written and synced again. The segments before it were synced before it began.
         let segment = directory.reopen(recovery.last, recovery.offset, options.segment_bytes)?;
-        let durable_through = recovery.next_sequence - 1;
-        Ok(SegmentLog {
-            directory,
-            options,
-            segment,
-            spare: None,
-            payload: Vec::new(),
-            groups: recovery.groups,
-            next_sequence: recovery.next_sequence,
-            previous_crc: recovery.previous_crc,
-            durable_through,
-            marked_through: 0,
-            oldest: recovery.oldest,
-            needed: Needed { segment: recovery.needed, stated_by: durable_through },
-            recount: true,
-            carrying: VecDeque::new(),
-            bytes_since_idle: 0,
-            interval: Interval::default(),
-            failed: false,
-        })
+        Ok(SegmentLog::new(directory, options, segment, recovery))
     }
 }
 
@@ -243,25 +224,32 @@ impl<M: Medium> SegmentLog<M> {
         let header = SegmentHeader { number: 1, first_sequence: 1, chain: 0 };
         let (start, previous_crc) = encode_start(&directory.owner, header, 0, &base);
         let segment = directory.promote(spare, 1, &start)?;
-        Ok(Self {
+        let empty = recover::Recovery { oldest: 1, needed: 1, next_sequence: 2, previous_crc, ..Default::default() };
+        Ok(Self { marked_through: 1, recount: false, ..Self::new(directory, options, segment, empty) })
+    }
+
+    /// A log that goes on in this segment, after records that are all durable.
+    fn new(directory: Directory<M>, options: LogOptions, segment: Segment<M>, recovery: recover::Recovery) -> Self {
+        let durable_through = recovery.next_sequence - 1;
+        Self {
             directory,
             options,
             segment,
             spare: None,
             payload: Vec::new(),
-            groups: BTreeMap::new(),
-            next_sequence: 2,
-            previous_crc,
-            durable_through: 1,
-            marked_through: 1,
-            oldest: 1,
-            needed: Needed { segment: 1, stated_by: 1 },
-            recount: false,
+            groups: recovery.groups,
+            next_sequence: recovery.next_sequence,
+            previous_crc: recovery.previous_crc,
+            durable_through,
+            marked_through: 0,
+            oldest: recovery.oldest,
+            needed: Needed { segment: recovery.needed, stated_by: durable_through },
+            recount: true,
             carrying: VecDeque::new(),
             bytes_since_idle: 0,
             interval: Interval::default(),
             failed: false,
-        })
+        }
     }
 
     /// The number of segment files.
@@ -328,19 +316,23 @@ impl<M: Medium> SegmentLog<M> {
         } else if self.segment.buffer.len() > BUFFER_BYTES_MAX {
             self.segment.write()?;
         }
-        let location = RecordLocation { segment: self.segment.number, offset: self.segment.offset() };
-        let position = Position {
-            segment: location.segment,
-            offset: location.offset,
-            sequence: self.next_sequence,
-            durable_through: self.durable_through,
-            previous_crc: self.previous_crc,
-        };
+        let position = self.position();
         self.previous_crc = put_header(&mut self.segment.buffer, &self.directory.owner, position, kind, payload);
         self.segment.append(payload)?;
         self.next_sequence += 1;
         self.bytes_since_idle += bytes;
-        Ok(location)
+        Ok(RecordLocation { segment: position.segment, offset: position.offset })
+    }
+
+    /// The position of the next record.
+    fn position(&self) -> Position {
+        Position {
+            segment: self.segment.number,
+            offset: self.segment.offset(),
+            sequence: self.next_sequence,
+            durable_through: self.durable_through,
+            previous_crc: self.previous_crc,
+        }
     }
 
     /// Starts the next segment, with room for `bytes` after its base.
@@ -359,14 +351,8 @@ impl<M: Medium> SegmentLog<M> {
             _ => self.directory.prepare(total)?,
         };
         let next = self.directory.promote(spare, number, &start)?;
+        let end = self.position();
         let mut old = std::mem::replace(&mut self.segment, next);
-        let end = Position {
-            segment: old.number,
-            offset: old.offset(),
-            sequence: self.next_sequence,
-            durable_through: self.durable_through,
-            previous_crc: self.previous_crc,
-        };
         put_record(&mut old.buffer, &self.directory.owner, end, Kind::End, &[]);
         // The end record proves that another segment followed, should that segment get lost. Nothing depends on it, so
         // it is not synced.

@@ -30,7 +30,7 @@ const UNBUFFERED_BYTES_MIN: usize = 128 * 1024;
 /// The directory with the segments of one node's log.
 #[derive(Debug)]
 pub(super) struct Directory<M> {
-    medium: M,
+    pub(super) medium: M,
     /// The node that the segments belong to.
     pub(super) owner: Owner,
 }
@@ -45,10 +45,6 @@ pub fn segment_number(name: &str) -> Option<u64> {
 }
 
 impl<M: Medium> Directory<M> {
-    pub(super) fn new(medium: M, owner: Owner) -> Self {
-        Self { medium, owner }
-    }
-
     /// Removes the unused spare file of an earlier process.
     pub(super) fn remove_spare(&self) -> Result<(), StorageError> {
         if self.medium.names()?.iter().any(|name| name == SPARE) { self.medium.remove(SPARE) } else { Ok(()) }

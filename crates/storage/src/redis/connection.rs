@@ -8,7 +8,7 @@ use redis::aio::MultiplexedConnection;
 use redis::aio::SendError;
 use redis::io::tcp::TcpSettings;
 use redis::{AsyncConnectionConfig, Client, ProtocolVersion, PushInfo, RedisError};
-use redis::{ConnectionAddr, Script, TlsCertificates, Value};
+use redis::{ConnectionAddr, TlsCertificates, Value};
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 use trine_protocol::cache::Version;
@@ -42,21 +42,9 @@ pub struct Server {
 pub struct Connection {
     inner: MultiplexedConnection,
     cluster: u64,
-    scripts: Scripts,
     pushes: Arc<Outlet>,
     /// The guarantee of Redis' configuration.
     pub durability: Durability,
-}
-
-struct Scripts {
-    raise: Script,
-    pulse: Script,
-    read: Script,
-    label: Script,
-    write: Script,
-    delete: Script,
-    delete_if: Script,
-    tidy: Script,
 }
 
 /// The metadata stored beside a value.
@@ -137,17 +125,7 @@ impl Server {
         tracking.arg("TRACKING").arg("ON").arg("BCAST").arg("PREFIX").arg(VALUE_PREFIX).arg("NOLOOP");
         let _: Value = tracking.query_async(&mut inner).await.map_err(|error| lost_or_refused(&error, ""))?;
         let durability = durability(&mut inner).await;
-        let scripts = Scripts {
-            raise: scripts::raise(),
-            pulse: scripts::pulse(),
-            read: scripts::read(),
-            label: scripts::label(),
-            write: scripts::write(),
-            delete: scripts::delete(),
-            delete_if: scripts::delete_if(),
-            tidy: scripts::tidy(),
-        };
-        Ok(Connection { inner, cluster: self.cluster, scripts, pushes, durability })
+        Ok(Connection { inner, cluster: self.cluster, pushes, durability })
     }
 }
 
@@ -165,7 +143,7 @@ impl Connection {
     /// # Errors
     /// `Fenced` if the fence is already higher, `OtherCluster`, `Lost`, `Refused`.
     pub async fn raise(&self, group: GroupId, fence: Fence) -> Result<(), MemoryError> {
-        let mut call = self.scripts.raise.key(CLUSTER_KEY);
+        let mut call = scripts::RAISE.key(CLUSTER_KEY);
         call.key(fence_key(group)).arg(format!("{:016x}", self.cluster)).arg(fence.term).arg(fence.connection);
         call.invoke_async(&mut self.open()?).await.map_err(|error| lost_or_refused(&error, ""))
     }
@@ -175,7 +153,7 @@ impl Connection {
     /// # Errors
     /// `Fenced`, `Lost`, `Refused`.
     pub async fn pulse(&self, group: GroupId, fence: Fence) -> Result<(), MemoryError> {
-        let mut call = self.scripts.pulse.key(fence_key(group));
+        let mut call = scripts::PULSE.key(fence_key(group));
         call.key(PULSE_KEY).arg(fence.to_string());
         call.invoke_async(&mut self.open()?).await.map_err(|error| match lost_or_refused(&error, "") {
             // Redis does not say which key a user may not use.
@@ -201,7 +179,7 @@ impl Connection {
         if let Some(Line { version, content_type, .. }) = line_of(&value, encoded.as_deref()) {
             return Ok(Stored { value: Some(value.into()), version, has_version: true, content_type, expires_in_ms });
         }
-        let mut call = self.scripts.label.key(fence_key(group));
+        let mut call = scripts::LABEL.key(fence_key(group));
         call.key(line_key(key)).key(value_key(key)).arg(fence.to_string()).arg(encoded.unwrap_or_default());
         call.arg(Line::new(version, &value, "").encode());
         let labelled: Result<bool, RedisError> = call.invoke_async(&mut self.open()?).await;
@@ -214,7 +192,7 @@ impl Connection {
     }
 
     async fn read_both(&self, group: GroupId, fence: Fence, key: &str) -> Result<ValueAndLine, MemoryError> {
-        let mut call = self.scripts.read.key(fence_key(group));
+        let mut call = scripts::READ.key(fence_key(group));
         call.key(value_key(key)).key(line_key(key)).arg(fence.to_string());
         call.invoke_async(&mut self.open()?).await.map_err(|error| lost_or_refused(&error, key))
     }
@@ -233,7 +211,7 @@ impl Connection {
         if line_of(&value, encoded.as_deref()).is_none_or(|line| line.version != version) {
             return Ok(());
         }
-        let mut call = self.scripts.delete_if.key(fence_key(group));
+        let mut call = scripts::DELETE_IF.key(fence_key(group));
         call.key(value_key(key)).key(line_key(key)).arg(fence.to_string()).arg(value);
         call.invoke_async(&mut self.open()?).await.map_err(|error| lost_or_refused(&error, key))
     }
@@ -244,7 +222,7 @@ impl Connection {
     /// # Errors
     /// `Lost`, `Refused`.
     pub async fn tidy(&self, cursor: u64) -> Result<u64, MemoryError> {
-        let mut call = self.scripts.tidy.arg(cursor);
+        let mut call = scripts::TIDY.arg(cursor);
         call.arg(LINE_PREFIX).arg(VALUE_PREFIX);
         call.invoke_async(&mut self.open()?).await.map_err(|error| lost_or_refused(&error, ""))
     }
@@ -262,7 +240,7 @@ impl Connection {
         value: Option<(&Bytes, &str)>,
         version: Version,
     ) -> Result<(), MemoryError> {
-        let script = if value.is_some() { &self.scripts.write } else { &self.scripts.delete };
+        let script = if value.is_some() { &scripts::WRITE } else { &scripts::DELETE };
         let mut call = script.key(fence_key(group));
         call.key(value_key(key)).key(line_key(key)).arg(fence.to_string());
         if let Some((value, content_type)) = value {

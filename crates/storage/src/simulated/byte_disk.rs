@@ -23,7 +23,7 @@ use crate::assemble::{assemble_groups, load_records};
 use crate::bodies::Bodies;
 use crate::identity::{FORMAT_VERSION, Identity};
 use crate::log::{LogsRecovered, Medium as _, segment_number};
-use crate::{LogOptions, LogStore, Recovered, SegmentLog, StorageError};
+use crate::{LogOptions, LogStore, Recovered, SegmentLog, StateStore, StorageError};
 
 /// The disk of a simulated node, with the bytes of its log.
 #[derive(Debug)]
@@ -33,7 +33,7 @@ pub struct ByteDisk {
     log: Option<SegmentLog<SimFiles>>,
     /// The body files.
     bodies: SimFiles,
-    pub(super) state: Bodies<SimState, SimFiles>,
+    state: Bodies<SimState, SimFiles>,
     identity: Identity,
     options: LogOptions,
     /// Where the log ended at the last sync.
@@ -123,13 +123,12 @@ impl LogStore for ByteDisk {
     fn idle(&mut self, now_us: u64) -> Result<(), StorageError> {
         self.log().idle(now_us)
     }
-
-    fn bytes_on_disk(&self) -> u64 {
-        self.log.as_ref().map_or(0, LogStore::bytes_on_disk)
-    }
 }
 
 impl SimulatedDisk for ByteDisk {
+    fn state(&mut self) -> &mut dyn StateStore {
+        &mut self.state
+    }
     fn start(&mut self, groups: u32) -> Result<BTreeMap<GroupId, Recovered>, StorageError> {
         let (mut log, logs) = self.open_log(self.files.clone())?;
         self.compare_with_sound(&logs)?;
@@ -138,7 +137,7 @@ impl SimulatedDisk for ByteDisk {
         let records = self.state.records().clone();
         // The memory of the old process is gone, so the layer is created again over the remaining records.
         self.state = Bodies::open(records, self.bodies.clone(), groups, self.options.segment_bytes)?;
-        let mut recovered = assemble_groups(groups, &mut log, logs, &self.state)?;
+        let mut recovered = assemble_groups(groups, &mut log, logs, self.state.records())?;
         load_records(&mut recovered, &self.state)?;
         self.log = Some(log);
         self.identity.ready = true;
@@ -220,7 +219,7 @@ mod tests {
         disk.start(3).unwrap();
         for index in 1..=rounds {
             disk.append(&entries(G, index, index, 3)).unwrap();
-            disk.sync_log().unwrap();
+            disk.sync().unwrap();
             disk.idle(0).unwrap();
         }
         disk
@@ -235,7 +234,7 @@ mod tests {
         let mut disk = with_rounds(20);
         disk.append(&entries(G, 21, 21, 3)).unwrap();
         disk.fail(Failing::Sync);
-        assert!(disk.sync_log().is_err());
+        assert!(disk.sync().is_err());
         disk.die(false, &mut |_| 0);
         disk.mend();
         // The restarted process reads the entry back and may acknowledge it to its leader, so from here on it must be
@@ -288,11 +287,11 @@ mod tests {
             }
         };
         assert!(refused.is_retryable(), "{refused} at {index}");
-        disk.sync_log().unwrap();
+        disk.sync().unwrap();
         disk.idle(0).unwrap();
         disk.mend();
         disk.append(&entries(G, index + 1, index + 1, 3)).expect("a refusal is not final");
-        disk.sync_log().unwrap();
+        disk.sync().unwrap();
         disk.die(true, &mut |_| 0);
         assert_eq!(found(&mut disk) as u64, index + 1);
     }

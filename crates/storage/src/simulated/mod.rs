@@ -8,7 +8,6 @@
 
 mod byte_disk;
 pub(crate) mod files;
-mod forward;
 pub(crate) mod state;
 mod write_list;
 
@@ -36,28 +35,14 @@ pub enum Failing {
 }
 
 /// A disk whose faults the simulator chooses.
-pub trait SimulatedDisk: LogStore + StateStore + std::fmt::Debug {
+pub trait SimulatedDisk: LogStore + std::fmt::Debug {
+    /// The state store on this disk.
+    fn state(&mut self) -> &mut dyn StateStore;
     /// Starts the node's process and returns what each group recovers.
     ///
     /// # Errors
     /// As [`open`](crate::open()).
     fn start(&mut self, groups: u32) -> Result<BTreeMap<GroupId, Recovered>, StorageError>;
-
-    /// [`LogStore::sync`], under a name that differs from the state store's.
-    ///
-    /// # Errors
-    /// If the disk fails.
-    fn sync_log(&mut self) -> Result<(), StorageError> {
-        LogStore::sync(self)
-    }
-
-    /// [`StateStore::sync`], under a name that differs from the log's.
-    ///
-    /// # Errors
-    /// If the disk fails.
-    fn sync_state(&mut self) -> Result<(), StorageError> {
-        StateStore::sync(self)
-    }
 
     /// Hands the appended data to the operating system, without making it durable.
     ///

@@ -27,7 +27,7 @@ use trine_core::node::effect::{Checkpoint, Write};
 use trine_core::raft::{Snapshot, SnapshotMeta};
 use trine_core::record::{self, Change, prefix};
 
-use crate::{Part, Records, StateLoad, StateStore, StorageError, Visitor, snapshot_of};
+use crate::{Part, Records, StateLoad, StateStore, StorageError, Visitor, corrupt, snapshot_of};
 
 /// The applied state of one group.
 #[derive(Clone, Debug, Default)]
@@ -39,12 +39,16 @@ struct GroupState {
 impl GroupState {
     fn apply(&mut self, checkpoint: &Checkpoint) {
         self.applied = checkpoint.meta.clone();
-        for change in &checkpoint.changes {
-            match &change.value {
-                Some(value) => self.records.insert(change.key.clone(), Bytes::copy_from_slice(value)),
-                None => self.records.remove(&change.key),
-            };
-        }
+        change_records(&mut self.records, &checkpoint.changes);
+    }
+}
+
+fn change_records(records: &mut BTreeMap<Vec<u8>, Bytes>, changes: &[Change]) {
+    for Change { key, value } in changes {
+        match value {
+            Some(value) => records.insert(key.clone(), Bytes::copy_from_slice(value)),
+            None => records.remove(key),
+        };
     }
 }
 
@@ -132,10 +136,6 @@ pub(crate) fn refused(what: &str) -> StorageError {
     StorageError::Io { what: what.to_owned(), source: std::io::Error::other("input/output error") }
 }
 
-pub(crate) fn corrupt(group: GroupId, why: &str) -> StorageError {
-    StorageError::Corrupt { what: format!("{group}: {why}") }
-}
-
 impl StateStore for SimState {
     fn checkpoint(&mut self, checkpoint: &Checkpoint) -> Result<(), StorageError> {
         let index = checkpoint.meta.index;
@@ -194,12 +194,7 @@ impl StateStore for SimState {
             self.staged.insert(group, BTreeMap::new());
         }
         let staged = self.staged.get_mut(&group).ok_or_else(|| corrupt(group, "a snapshot has no beginning"))?;
-        for Change { key, value } in changes {
-            match value {
-                Some(value) => staged.insert(key.clone(), Bytes::copy_from_slice(value)),
-                None => staged.remove(key),
-            };
-        }
+        change_records(staged, changes);
         Ok(())
     }
 
@@ -215,12 +210,8 @@ impl StateStore for SimState {
 }
 
 impl StateLoad for SimState {
-    fn load(&self, group: GroupId) -> Result<(SnapshotMeta, Records), StorageError> {
-        let Some(state) = self.state.get(&group) else {
-            return Ok((SnapshotMeta::default(), Vec::new()));
-        };
-        let records = state.records.iter().filter(|(key, _)| key.first() != Some(&prefix::BODY));
-        Ok((state.applied.clone(), records.map(|(key, value)| (key.clone(), value.clone())).collect()))
+    fn load_after(&self, group: GroupId, after: Option<&[u8]>, _count_max: usize) -> Result<Records, StorageError> {
+        self.part(group, Part { staged: false, bodies: false }, after, usize::MAX)
     }
 
     fn applied_meta(&self, group: GroupId) -> SnapshotMeta {

@@ -17,10 +17,10 @@ use std::collections::BTreeMap;
 use trine_core::ids::GroupId;
 use trine_core::node::effect::Write;
 
-use super::state::{SimState, corrupt, refused};
+use super::state::{SimState, refused};
 use super::{Draw, Failing, SimulatedDisk};
 use crate::fold::{Fold, RecordLocation};
-use crate::{LogRecovered, LogStore, Recovered, StateLoad, StateStore, StorageError, assemble, read_records};
+use crate::{LogStore, Recovered, StateLoad, StateStore, StorageError, assemble, corrupt, read_records};
 
 /// The disk of a simulated node.
 #[derive(Clone, Debug, Default)]
@@ -31,7 +31,7 @@ pub struct SimDisk {
     log: BTreeMap<GroupId, Fold>,
     /// Writes since the last sync of the log.
     pending_log: Vec<Write>,
-    pub(super) state: SimState,
+    state: SimState,
     failing: Option<Failing>,
 }
 
@@ -44,27 +44,6 @@ impl SimDisk {
     /// The number of writes to the log that no sync has covered yet.
     pub fn pending_writes(&self) -> usize {
         self.pending_log.len()
-    }
-
-    /// The number of checkpoints that no sync has covered yet.
-    pub fn pending_checkpoints(&self) -> usize {
-        self.state.pending()
-    }
-
-    /// [`LogStore::sync`], under a name that differs from the state store's.
-    ///
-    /// # Errors
-    /// If the disk was told to fail.
-    pub fn sync(&mut self) -> Result<(), StorageError> {
-        LogStore::sync(self)
-    }
-
-    /// [`StateStore::sync`], under a name that differs from the log's.
-    ///
-    /// # Errors
-    /// If the disk was told to fail.
-    pub fn sync_state(&mut self) -> Result<(), StorageError> {
-        StateStore::sync(self)
     }
 
     /// Cuts the power. The first `keep` unsynced writes to the log survive, and no unsynced checkpoint.
@@ -89,7 +68,8 @@ impl SimDisk {
     /// # Errors
     /// [`StorageError::Corrupt`] if log and state contradict each other, which means a bug in the code that wrote them.
     pub fn recover(&mut self, group: GroupId) -> Result<Recovered, StorageError> {
-        let log = self.recover_log(group)?;
+        let fold = self.log.get(&group).cloned().unwrap_or_default();
+        let log = fold.into_recovered().map_err(|inconsistency| corrupt(group, &inconsistency.0))?;
         let state = read_records(&self.state, group, |records| records.collect())?;
         let (recovered, repair) = assemble(group, log, self.state.applied_meta(group), state)?;
         if let Some(write) = repair {
@@ -97,15 +77,6 @@ impl SimDisk {
             self.sync()?;
         }
         Ok(recovered)
-    }
-
-    /// Returns what the log holds of one group.
-    ///
-    /// # Errors
-    /// [`StorageError::Corrupt`] if the entries have gaps or overlaps.
-    pub fn recover_log(&self, group: GroupId) -> Result<LogRecovered, StorageError> {
-        let fold = self.log.get(&group).cloned().unwrap_or_default();
-        fold.into_recovered().map_err(|inconsistency| corrupt(group, &inconsistency.0))
     }
 }
 
@@ -138,6 +109,9 @@ impl LogStore for SimDisk {
 }
 
 impl SimulatedDisk for SimDisk {
+    fn state(&mut self) -> &mut dyn StateStore {
+        &mut self.state
+    }
     fn start(&mut self, groups: u32) -> Result<BTreeMap<GroupId, Recovered>, StorageError> {
         (0..groups).map(GroupId).map(|group| Ok((group, self.recover(group)?))).collect()
     }
@@ -204,12 +178,12 @@ mod tests {
             let mut disk = SimDisk::new();
             disk.append(&entries(G, 1, 9, 1)).unwrap();
             disk.sync().unwrap();
-            disk.checkpoint(&checkpoint(G, 2, 1, &[("q", Some("2"))])).unwrap();
-            disk.sync_state().unwrap();
+            disk.state.checkpoint(&checkpoint(G, 2, 1, &[("q", Some("2"))])).unwrap();
+            disk.state.sync().unwrap();
             for (index, value) in [(3, "3"), (4, "4")] {
-                disk.checkpoint(&checkpoint(G, index, 1, &[("q", Some(value))])).unwrap();
+                disk.state.checkpoint(&checkpoint(G, index, 1, &[("q", Some(value))])).unwrap();
             }
-            assert_eq!((disk.pending_checkpoints(), disk.read(G, b"q").unwrap().unwrap()), (2, Bytes::from("4")));
+            assert_eq!((disk.state.pending(), disk.state.read(G, b"q").unwrap().unwrap()), (2, Bytes::from("4")));
             disk.crash_keeping(0, keep);
             let recovered = disk.recover(G).unwrap();
             assert_eq!((recovered.applied.index, &recovered.state[0].1[..]), (found, found.to_string().as_bytes()));
@@ -220,14 +194,14 @@ mod tests {
     fn log_is_not_truncated_beyond_the_durable_state() {
         let mut disk = SimDisk::new();
         disk.append(&entries(G, 1, 9, 1)).unwrap();
-        disk.checkpoint(&checkpoint(G, 5, 1, &[])).unwrap();
+        disk.state.checkpoint(&checkpoint(G, 5, 1, &[])).unwrap();
         assert!(disk.append(&compaction(G, 5, 1)).is_err(), "the checkpoint is not durable");
-        disk.sync_state().unwrap();
+        disk.state.sync().unwrap();
         assert!(disk.append(&compaction(G, 6, 1)).is_err());
         disk.append(&compaction(G, 5, 1)).unwrap();
         let snapshot = snapshot(20, 2, &[]);
         assert!(disk.append(&restored(G, &snapshot)).is_err(), "the snapshot is not installed");
-        disk.install(G, &snapshot).unwrap();
+        disk.state.install(G, &snapshot).unwrap();
         disk.append(&restored(G, &snapshot)).unwrap();
     }
 }

@@ -37,8 +37,8 @@ impl Copy {
     pub(super) fn of(store: &Path, original: &Path) -> Result<Self, StorageError> {
         database::check_blobs(original)?;
         database::wait_for_file(original)?;
-        let mut files = Vec::from_iter(names_in(original)?.into_iter().map(|name| original.join(name)));
-        files.retain(|file| file.is_file());
+        let paths = names_in(original)?.into_iter().map(|name| original.join(name));
+        let files: Vec<PathBuf> = paths.filter(|path| path.is_file()).collect();
         let bytes: u64 = files.iter().filter_map(|file| file.metadata().ok()).map(|metadata| metadata.len()).sum();
         let id = store.metadata().map_err(failed("read metadata of", store))?;
         let prefix = format!("{NAME}{}-{}-", id.dev(), id.ino());

@@ -341,7 +341,7 @@ impl SledStore {
             self.write_changes(group, generation, pairs, Some(Pointer { generation, applied, staged: 0 }))?;
         }
         self.dead.push((group, old.generation));
-        self.make_durable()
+        self.database.sync()
     }
 
     /// Reads records of one generation in these ranges that come after a key, as many as fit both limits, but at least
@@ -373,10 +373,6 @@ impl SledStore {
             }
         }
         Ok(records)
-    }
-
-    fn make_durable(&mut self) -> Result<(), StorageError> {
-        self.database.sync()
     }
 }
 
@@ -432,15 +428,13 @@ impl StateStore for SledStore {
     }
 
     fn sync(&mut self) -> Result<(), StorageError> {
-        self.attempt(Self::make_durable)
+        self.attempt(|store| store.database.sync())
     }
 
     fn read(&self, group: GroupId, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
         let generation = self.pointer(group).generation;
-        match self.get(&keys::record(group, generation, key))? {
-            Some(stored) => self.value(group, generation, key, &stored).map(Some),
-            None => Ok(None),
-        }
+        let stored = self.get(&keys::record(group, generation, key))?;
+        stored.map(|stored| self.value(group, generation, key, &stored)).transpose()
     }
 
     /// Removes some records of a dead generation. If there is none, rewrites the store if it is mostly dead.
@@ -461,10 +455,6 @@ impl StateStore for SledStore {
 }
 
 impl StateLoad for SledStore {
-    fn load(&self, group: GroupId) -> Result<(SnapshotMeta, Records), StorageError> {
-        Ok((self.applied_meta(group), self.load_after(group, None, usize::MAX)?))
-    }
-
     fn load_after(&self, group: GroupId, after: Option<&[u8]>, count_max: usize) -> Result<Records, StorageError> {
         let generation = self.pointer(group).generation;
         let ranges = keys::but_bodies(group, generation);

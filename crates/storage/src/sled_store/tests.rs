@@ -15,7 +15,7 @@ fn put(pairs: &[(String, String)], index: u64) -> Checkpoint {
 }
 
 fn values(store: &SledStore) -> Vec<String> {
-    let (_, records) = store.load(G).unwrap();
+    let records = store.load_after(G, None, usize::MAX).unwrap();
     records.into_iter().map(|(_, value)| String::from_utf8(value.to_vec()).unwrap()).collect()
 }
 
@@ -36,7 +36,7 @@ fn large_checkpoint_is_atomic_at_every_crash_point() {
         let done = store.checkpoint(&put(&new, 9)).is_ok();
         drop(store);
         let store = SledStore::open(directory.path(), false, CACHE).unwrap();
-        let (applied, _) = store.load(G).unwrap();
+        let applied = store.applied_meta(G);
         match applied.index {
             5 => assert_eq!((values(&store), done), (of(&old), false), "after {batches} batches"),
             9 => assert_eq!(values(&store), of(&new), "after {batches} batches"),
@@ -66,7 +66,7 @@ fn snapshot_replaces_the_state_atomically_at_every_crash_point() {
         drop(store);
         let mut store = SledStore::open(directory.path(), false, CACHE).unwrap();
         while store.reclaim().unwrap() {}
-        let (applied, _) = store.load(G).unwrap();
+        let applied = store.applied_meta(G);
         let expected = if applied.index == 9 { of(&new) } else { of(&old) };
         assert_eq!(values(&store), expected, "after {batches} batches");
         assert_eq!(store.database.tree.len(), expected.len() + 2, "nothing of another generation is left");
@@ -83,7 +83,7 @@ fn records_are_loaded_in_parts_without_the_bodies() {
     let mut store = SledStore::open(directory.path(), false, CACHE).unwrap();
     let records = ["a", "b", "b1", "c", "q", "q1", "q10", "s"].map(|key| (key, Some(key)));
     store.checkpoint(&checkpoint(G, 5, 1, &records)).unwrap();
-    let all = store.load(G).unwrap().1;
+    let all = store.load_after(G, None, usize::MAX).unwrap();
     assert_eq!(all.len(), 6);
     for count_max in 1..=7 {
         let mut loaded = Records::new();
@@ -266,14 +266,14 @@ fn mostly_dead_store_is_rewritten_with_the_same_contents() {
     std::fs::write(half.join("db"), b"half").unwrap();
     let store = SledStore::open(&path, false, CACHE).unwrap();
     assert_eq!((values(&store), store.database.number, half.exists()), (of(&small), number, false));
-    assert_eq!(store.load(G).unwrap().0.index, index + 1);
+    assert_eq!(store.applied_meta(G).index, index + 1);
 }
 
 /// The leftovers of a crash are removed only after the next checkpoint.
 fn keeps_the_next_checkpoint(path: &Path, case: &str) {
     let new = many(3, "new");
     let mut store = SledStore::open(path, false, CACHE).unwrap();
-    let (applied, records) = store.load(G).unwrap();
+    let (applied, records) = (store.applied_meta(G), store.load_after(G, None, usize::MAX).unwrap());
     assert_eq!(applied.index == 0, records.is_empty(), "{case}");
     store.checkpoint(&put(&new, 9)).unwrap();
     while store.reclaim().unwrap() {}

@@ -138,8 +138,8 @@ impl Both {
         self.real.state().checkpoint(&checkpoint).unwrap();
         self.real.state().sync().unwrap();
         self.real.state().reclaim().unwrap();
-        self.simulated.checkpoint(&checkpoint).unwrap();
-        self.simulated.sync_state().unwrap();
+        self.simulated.state().checkpoint(&checkpoint).unwrap();
+        self.simulated.state().sync().unwrap();
     }
 
     fn install(&mut self, group: GroupId, model: &mut Model) {
@@ -156,7 +156,7 @@ impl Both {
         let snapshot =
             snapshot(index, model.term_at(index), &[("b\0\0\0\0\0\0\0\u{7}", "body"), ("q1", &value), ("q3", "x")]);
         self.real.state().install(group, &snapshot).unwrap();
-        self.simulated.install(group, &snapshot).unwrap();
+        self.simulated.state().install(group, &snapshot).unwrap();
         let mut write = restored(group, &snapshot);
         write.raft.as_mut().unwrap().hard_state = Some(model.hard_state());
         self.append(&write);
@@ -174,7 +174,7 @@ impl Both {
         for (group, id) in (0..3).flat_map(|group| (1..=BODIES).map(move |id| (GroupId(group), id))) {
             let key = body_key(id);
             let found = self.real.state().read(group, &key).unwrap();
-            assert_eq!(found, self.simulated.read(group, &key).unwrap(), "message {id} of {group}");
+            assert_eq!(found, self.simulated.state().read(group, &key).unwrap(), "message {id} of {group}");
         }
     }
 

@@ -1,6 +1,6 @@
 //! One test suite for every kind of storage, so that simulated and real disks behave the same.
 
-use crate::simulated::{ByteDisk, Draw, SimDisk, SimulatedDisk as _};
+use crate::simulated::{ByteDisk, Draw, SimDisk, SimulatedDisk};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
@@ -38,7 +38,7 @@ impl Disk for SimDisk {
         self
     }
     fn state(&mut self) -> &mut dyn StateStore {
-        self
+        SimulatedDisk::state(self)
     }
     fn restart(&mut self) {
         self.crash(0);
@@ -71,7 +71,7 @@ impl Disk for BytesDisk {
         &mut self.disk
     }
     fn state(&mut self) -> &mut dyn StateStore {
-        &mut self.disk
+        self.disk.state()
     }
     fn restart(&mut self) {
         self.disk.die(true, &mut |_| 0);

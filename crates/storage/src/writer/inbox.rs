@@ -14,14 +14,19 @@ use tokio::sync::Semaphore;
 pub struct Stopped;
 
 /// A bounded queue with contents of type `T`.
-#[derive(Debug)]
 pub(super) struct Inbox<T> {
     state: Mutex<State<T>>,
     changed: Condvar,
     room: Semaphore,
 }
 
-#[derive(Debug)]
+/// Leaves out the work, which may have megabytes.
+impl<T> std::fmt::Debug for Inbox<T> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Inbox").finish_non_exhaustive()
+    }
+}
+
 struct State<T> {
     queue: T,
     /// Nothing more will be put in.

@@ -109,7 +109,7 @@ impl<L: LogStore + Send + 'static> LogWriter<L> {
         let inbox = Inbox::new(LOG_WAITING_MAX);
         let handle = LogHandle { inbox: Arc::clone(&inbox), state, stats: Arc::clone(&stats) };
         let thread = spawn_thread("trine-log", move || {
-            let mut fatal = Fatal::new("log", SharedFatal::new(fatal));
+            let mut fatal = Fatal { what: "log", fatal: SharedFatal::new(fatal) };
             let mut worker = Worker { log, inbox: EndOnDrop(inbox), stats, micros };
             match worker.run(completed) {
                 Ok(()) => Some(worker.log),
@@ -235,11 +235,8 @@ impl LogQueue {
 
 /// Decrements a group's count. Returns false if it is zero.
 fn decrement(counts: &mut BTreeMap<GroupId, usize>, group: GroupId) -> bool {
-    let Some(count) = counts.get_mut(&group) else { return false };
+    let Some(count) = counts.get_mut(&group).filter(|count| **count > 0) else { return false };
     *count -= 1;
-    if *count == 0 {
-        counts.remove(&group);
-    }
     true
 }
 

@@ -97,10 +97,6 @@ impl SharedFatal {
 }
 
 impl Fatal {
-    fn new(what: &'static str, fatal: SharedFatal) -> Self {
-        Self { what, fatal }
-    }
-
     fn call(&mut self, error: StorageError) {
         let fatal = self.fatal.0.lock().unwrap_or_else(PoisonError::into_inner).take();
         if let Some(fatal) = fatal {

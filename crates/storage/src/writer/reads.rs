@@ -14,30 +14,17 @@ use crate::stats::add;
 use crate::{RecordReader, StorageError, StorageStats};
 use trine_core::node::effect::{Fetch, Input};
 
-use super::inbox::{EndOnDrop, Inbox, Stopped};
+use super::inbox::{EndOnDrop, Inbox};
 use super::state::Done;
 use super::{Fatal, STATE_ROUND_MAX, STATE_WAITING_MAX, SharedFatal, spawn_thread};
 
-type ReadQueue = VecDeque<Fetch>;
+pub(super) type ReadQueue = VecDeque<Fetch>;
 
 /// Owns the thread.
 #[derive(Debug)]
 pub(super) struct Reads {
-    inbox: Arc<Inbox<ReadQueue>>,
+    pub(super) inbox: Arc<Inbox<ReadQueue>>,
     thread: JoinHandle<()>,
-}
-
-/// Submits fetches to the thread.
-#[derive(Clone, Debug)]
-pub(super) struct ReadsHandle {
-    inbox: Arc<Inbox<ReadQueue>>,
-}
-
-impl ReadsHandle {
-    /// Requests records; waits while the queue is full.
-    pub(super) async fn fetch(&self, fetch: Fetch) -> Result<(), Stopped> {
-        self.inbox.put(|queue| queue.push_back(fetch)).await
-    }
 }
 
 impl Reads {
@@ -50,17 +37,13 @@ impl Reads {
         let inbox = Inbox::new(STATE_WAITING_MAX);
         let taken = Arc::clone(&inbox);
         let thread = spawn_thread("trine-reads", move || {
-            let mut fatal = Fatal::new("reads", fatal);
+            let mut fatal = Fatal { what: "reads", fatal };
             let inbox = EndOnDrop(taken);
             if let Err(error) = run(&*reader, &inbox.0, &done, &stats) {
                 fatal.call(error);
             }
         })?;
         Ok(Self { inbox, thread })
-    }
-
-    pub(super) fn handle(&self) -> ReadsHandle {
-        ReadsHandle { inbox: Arc::clone(&self.inbox) }
     }
 
     /// Finishes the queued fetches and ends the thread. Blocks.

@@ -1,7 +1,6 @@
 //! The thread that writes the state store.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::Poll;
@@ -14,7 +13,7 @@ use trine_core::node::effect::{Checkpoint, Fetch, Input, Piecework, PieceworkDon
 use trine_core::raft::Snapshot;
 
 use super::inbox::{EndOnDrop, Inbox, Stopped};
-use super::reads::{Reads, ReadsHandle};
+use super::reads::{ReadQueue, Reads};
 use super::{Fatal, PIECE_PATIENCE_US, ROOM_RETRY, STATE_ROUND_MAX, STATE_WAITING_MAX, SharedFatal, spawn_thread};
 
 /// Reports finished work to a group's replica; called by both threads.
@@ -32,7 +31,7 @@ pub struct StateWriter<S> {
 #[derive(Clone, Debug)]
 pub struct StateHandle {
     inbox: Arc<Inbox<StateQueue>>,
-    reads: Option<ReadsHandle>,
+    reads: Option<Arc<Inbox<ReadQueue>>>,
     /// Snapshots that were submitted and are not installed yet.
     installing: Arc<AtomicUsize>,
 }
@@ -74,20 +73,6 @@ impl Job {
     }
 }
 
-impl fmt::Debug for Job {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Checkpoint(checkpoint) => {
-                write!(f, "checkpoint of {} at {}", checkpoint.group, checkpoint.meta.index)
-            }
-            Self::Fetch(fetch) => write!(f, "fetch {} of {}", fetch.ticket, fetch.group),
-            Self::Piecework(group, _) => write!(f, "a piece of a snapshot of {group}"),
-            Self::Install(group, snapshot, _) => write!(f, "install of {group} at {}", snapshot.meta.index),
-            Self::Read(reading, index) => write!(f, "read of {} at {index}", reading.group()),
-        }
-    }
-}
-
 impl StateHandle {
     /// Submits a checkpoint; waits while [`STATE_WAITING_MAX`] jobs are queued. `Input::Checkpointed` follows, and
     /// before it `Input::StateRead` if the checkpoint asks for a snapshot. If a snapshot from the leader comes before
@@ -115,7 +100,9 @@ impl StateHandle {
     /// [`Stopped`] if the thread has exited.
     pub async fn fetch(&self, fetch: Fetch) -> Result<(), Stopped> {
         match &self.reads {
-            Some(reads) if self.installing.load(Ordering::SeqCst) == 0 => reads.fetch(fetch).await,
+            Some(reads) if self.installing.load(Ordering::SeqCst) == 0 => {
+                reads.put(|queue| queue.push_back(fetch)).await
+            }
             _ => self.inbox.put(|queue| queue.push_back(Job::Fetch(fetch))).await,
         }
     }
@@ -152,10 +139,10 @@ impl<S: StateStore + Send + 'static> StateWriter<S> {
         let reads = reader.map(|reader| Reads::spawn(reader, Arc::clone(&done), fatal.clone(), Arc::clone(&stats)));
         let reads = reads.transpose()?;
         let installing = Arc::new(AtomicUsize::new(0));
-        let reading = reads.as_ref().map(Reads::handle);
+        let reading = reads.as_ref().map(|reads| Arc::clone(&reads.inbox));
         let handle = StateHandle { inbox: Arc::clone(&inbox), reads: reading, installing: Arc::clone(&installing) };
         let thread = spawn_thread("trine-state", move || {
-            let mut fatal = Fatal::new("state", fatal);
+            let mut fatal = Fatal { what: "state", fatal };
             let mut worker = Worker {
                 state,
                 inbox: EndOnDrop(inbox),

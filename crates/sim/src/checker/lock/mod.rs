@@ -233,8 +233,7 @@ impl Lock {
             (Request::Release(release), Response::Release(released))
                 if released.was_held && released.depth == 0 && release.token != 0 =>
             {
-                let of = |grant: &&mut Grant| grant.token == release.token && grant.client == release.client;
-                if let Some(grant) = self.grants.values_mut().find(of) {
+                if let Some(grant) = self.grant_of(release.token, &release.client) {
                     grant.released_us.get_or_insert(now_us);
                 }
                 Ok(())
@@ -273,9 +272,7 @@ impl Lock {
         }
         let holds = |grant: &&Grant| grant.was_answered_before(operation.sent_us) && grant.holds_for_certain(now_us);
         match self.grants.values().find(|grant| client.is_empty() && holds(grant)) {
-            Some(grant) => {
-                let client = &grant.client;
-                let token = grant.token;
+            Some(Grant { client, token, .. }) => {
                 Err(format!("a read says that nobody holds the lock, but {client} does, with token {token}"))
             }
             None => Ok(()),
@@ -296,8 +293,7 @@ impl Lock {
         if let Some(waiting_us) = operation.waiting_us {
             let overtook = |other: &&Grant| other.sent_us > waiting_us && other.token < token;
             if let Some(other) = self.grants.values().find(overtook) {
-                let client = &other.client;
-                let its = other.token;
+                let Grant { client, token: its, .. } = other;
                 return Err(format!("{client} came later and got token {its}, before {} got {token}", acquire.client));
             }
         }

@@ -4,6 +4,7 @@
 //! continue late, and after all replicas were down span time goes on by what the wall clocks say: early by their error
 //! at most.
 
+use crate::checker::deliveries::Message;
 use crate::checker::lasts_us;
 use crate::swarm::RATE_PPM_MAX;
 
@@ -11,7 +12,7 @@ use crate::swarm::RATE_PPM_MAX;
 const ROUNDING_US: u64 = 2_000;
 
 /// How inaccurate the wall clocks are.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(super) struct WallClocks {
     /// The largest error in either direction, without the drift since the run began.
     pub(super) error_us: u64,
@@ -31,33 +32,20 @@ impl WallClocks {
     }
 }
 
-/// The limits on a message's lifetime.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Lifetime {
-    /// When its enqueue was sent.
-    pub(super) sent_us: u64,
-    /// When the message was known to be accepted.
-    pub(super) known_us: Option<u64>,
-    /// The time to live; 0 for none.
-    pub(super) ttl_ms: u64,
-    /// The age limit of the queue's policy; 0 for none.
-    pub(super) age_ms_max: u64,
-}
-
-impl Lifetime {
+impl Message {
     /// Whether its time to live has certainly ended for an entry that is made at that time or later: only while the
     /// group keeps its leader. The age limit is never certain, because log time may stand still.
     pub(super) fn is_over(&self, walls: WallClocks, at_us: u64) -> bool {
-        let Some(known_us) = self.known_us.filter(|_| self.ttl_ms > 0) else { return false };
+        let Some(known_us) = self.known_us.filter(|_| self.options.ttl_ms > 0) else { return false };
         let one_leader = self.sent_us >= walls.led_since_us;
-        one_leader && at_us >= known_us + WallClocks::drift_us(known_us, at_us) + self.ttl_ms * 1_000
+        one_leader && at_us >= known_us + WallClocks::drift_us(known_us, at_us) + self.options.ttl_ms * 1_000
     }
 
-    /// Whether its lifetime may have ended by that time.
-    pub(super) fn may_be_over(&self, walls: WallClocks, at_us: u64) -> bool {
-        let by_ttl =
-            self.ttl_ms > 0 && at_us + walls.doubt_us(self.sent_us, at_us) >= self.sent_us + self.ttl_ms * 1_000;
-        let by_age = self.age_ms_max > 0 && at_us >= self.sent_us + lasts_us(self.age_ms_max as u32);
+    /// Whether its lifetime may have ended by that time, in a queue with this age limit (0 for none).
+    pub(super) fn may_be_over(&self, walls: WallClocks, age_ms_max: u64, at_us: u64) -> bool {
+        let by_ttl = self.options.ttl_ms > 0
+            && at_us + walls.doubt_us(self.sent_us, at_us) >= self.sent_us + self.options.ttl_ms * 1_000;
+        let by_age = age_ms_max > 0 && at_us >= self.sent_us + lasts_us(age_ms_max as u32);
         by_ttl || by_age
     }
 }

@@ -26,7 +26,7 @@ mod order;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use trine_protocol::queue::{
@@ -35,13 +35,13 @@ use trine_protocol::queue::{
 };
 use trine_protocol::{ErrorCode, Request, Response};
 
-use super::deliveries::{Seen, check_delivery, check_receipt, identify};
+use super::deliveries::{Message, Messages, Seen, check_count, receipts_of};
 use super::queue::QueueName;
 use super::{Check, Operation, Verdict, index_of, lasts_us};
 use crate::node::WALL_ERROR_MS_MAX;
 use crate::workload::managed::policy;
 use flow::Flows;
-use lifetime::{Lifetime, WallClocks};
+use lifetime::WallClocks;
 use order::{Order, Ready};
 use trine_core::ids::GroupId;
 
@@ -53,12 +53,11 @@ pub(crate) struct ManagedChecker {
     queues: BTreeMap<QueueName, Queue>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Queue {
     policy: Policy,
     walls: WallClocks,
-    messages: BTreeMap<Bytes, Message>,
-    by_id: BTreeMap<u64, Bytes>,
+    messages: Messages,
     /// When the queue was known to be declared.
     declared_us: Option<u64>,
     /// Enqueues that may have been accepted before that.
@@ -66,29 +65,10 @@ struct Queue {
     flows: Flows,
     purges: BTreeMap<u64, Purging>,
     order: Order,
-    /// Messages that a node gave back for a client that was gone.
-    given_back: BTreeSet<u64>,
     /// Dequeues that are in progress, have an unknown outcome, or waited. Each may have taken any message.
     dequeues_open: u32,
     /// Dead messages may have been revived, without a time to live.
     redriven: bool,
-}
-
-/// A message that some client enqueued.
-#[derive(Debug, Default)]
-struct Message {
-    id: Option<u64>,
-    bytes: u64,
-    priority: u8,
-    life: Lifetime,
-    /// The verdict of the enqueue was that it was not executed.
-    refused: bool,
-    /// Acknowledgements that are in progress or have an unknown outcome. Each may have removed the message.
-    acks_open: u32,
-    acked_us: Option<u64>,
-    deliveries: BTreeMap<u64, Seen>,
-    /// When a client last saw it.
-    seen_us: u64,
 }
 
 /// A purge that was executed, or may be.
@@ -99,6 +79,14 @@ struct Purging {
     done_us: Option<u64>,
     /// It removed every message, in any state.
     all: bool,
+}
+
+impl Purging {
+    /// Whether it has certainly removed the message before that time.
+    fn has_taken(&self, message: &Message, before_us: u64) -> bool {
+        let was_there = message.known_us.is_some_and(|known_us| known_us < self.sent_us);
+        was_there && self.all && self.done_us.is_some_and(|done_us| done_us < before_us)
+    }
 }
 
 /// The queue that a request is about, if it is a managed one.
@@ -141,14 +129,15 @@ impl ManagedChecker {
     /// A node gives back messages that nobody has seen.
     pub(crate) fn gave_back(&mut self, group: GroupId, name: &str, ids: impl Iterator<Item = u64>) {
         if let Some(queue) = self.queues.get_mut(&(group, name.to_owned())) {
-            queue.given_back.extend(ids);
+            queue.messages.given_back.extend(ids);
         }
     }
 
     fn queue(&mut self, operation: &Operation, name: &str) -> &mut Queue {
         let led_since_us = self.led_since_us.get(&operation.group).copied().unwrap_or(0);
         let walls = WallClocks { led_since_us, ..self.walls };
-        self.queues.entry((operation.group, name.to_owned())).or_insert_with(|| Queue::new(policy(name), walls))
+        let new = || Queue { policy: policy(name), walls, ..Queue::default() };
+        self.queues.entry((operation.group, name.to_owned())).or_insert_with(new)
     }
 
     /// A client sends an operation about a queue.
@@ -165,56 +154,23 @@ impl ManagedChecker {
     /// The messages that must be in the queue now and that no client has seen since that time.
     pub(crate) fn missing(&self, group: GroupId, name: &str, since_us: u64, now_us: u64) -> Vec<u64> {
         let Some(queue) = self.queues.get(&(group, name.to_owned())) else { return Vec::new() };
-        let must = |message: &&Message| {
-            message.seen_us < since_us && queue.is_there(message, now_us) && !queue.may_be_dropped(message)
-        };
-        queue.messages.values().filter(must).filter_map(|message| message.id).collect()
+        queue.messages.missing(since_us, |message| queue.is_there(message, now_us) && !queue.may_be_dropped(message))
     }
 }
 
 impl Queue {
-    fn new(policy: Policy, walls: WallClocks) -> Self {
-        Self {
-            policy,
-            walls,
-            messages: BTreeMap::new(),
-            by_id: BTreeMap::new(),
-            declared_us: None,
-            undeclared: 0,
-            flows: Flows::default(),
-            purges: BTreeMap::new(),
-            order: Order::default(),
-            given_back: BTreeSet::new(),
-            dequeues_open: 0,
-            redriven: false,
-        }
-    }
-
     fn sent(&mut self, operation: &Operation) {
         let number = operation.number;
         let sent_us = operation.sent_us;
         match &operation.request {
             Request::Enqueue(enqueue) => {
-                let options = enqueue.options.as_deref().cloned().unwrap_or_default();
-                let life =
-                    Lifetime { sent_us, known_us: None, ttl_ms: options.ttl_ms, age_ms_max: self.policy.age_ms_max };
-                let bytes = enqueue.body.len() as u64;
-                let priority = options.priority;
-                let message = Message { bytes, priority, life, ..Message::default() };
-                self.messages.insert(enqueue.body.clone(), message);
+                self.messages.sent(enqueue, sent_us);
                 self.undeclared += u64::from(self.declared_us.is_none());
             }
             Request::Dequeue(_) => self.dequeues_open += 1,
-            Request::AckMany(ack) => {
-                for receipt in &ack.receipts {
-                    if let Some(message) = self.message(receipt.id) {
-                        message.acks_open += 1;
-                    }
-                }
-            }
-            Request::Nack(Nack { receipt, .. }) => {
-                let seen = self.message(receipt.id).and_then(|message| message.deliveries.get_mut(&receipt.token));
-                if let Some(seen) = seen {
+            Request::AckMany(ack) => ack.receipts.iter().for_each(|receipt| self.messages.ack_sent(receipt.id)),
+            Request::Nack(nack) => {
+                if let Some(seen) = self.messages.delivery(nack.receipt) {
                     // The client has returned it, or may have, so the next delivery may come at any time.
                     seen.ended_us = Some(0);
                 }
@@ -241,14 +197,8 @@ impl Queue {
                 self.dequeued(now_us, operation, dequeue, deliveries)
             }
             (Request::AckMany(ack), _) => {
-                let refused = match verdict {
-                    Verdict::Answered(Response::AckMany(acked)) => Some(&acked.refused),
-                    _ => None,
-                };
-                ack.receipts.iter().enumerate().try_for_each(|(place, receipt)| {
-                    let good = refused.map(|refused| refused.iter().all(|one| one.place as usize != place));
-                    self.acked(now_us, operation, *receipt, good, verdict)
-                })
+                let mut receipts = receipts_of(ack, verdict).into_iter();
+                receipts.try_for_each(|(receipt, is_good)| self.acked(now_us, operation, receipt, is_good))
             }
             (Request::Nack(nack), Verdict::Answered(Response::Nack(Nacked { state }))) => self.given_back(nack, *state),
             (Request::Declare(_), Verdict::Answered(_)) => {
@@ -267,17 +217,11 @@ impl Queue {
         }
     }
 
-    fn message(&mut self, id: u64) -> Option<&mut Message> {
-        self.by_id.get(&id).and_then(|body| self.messages.get_mut(body))
-    }
-
     fn enqueued(&mut self, now_us: u64, operation: &Operation, body: &Bytes, verdict: &Verdict) -> Check {
         let from_us = operation.sent_us;
-        let message = self.messages.get_mut(body).expect("noted when it was sent");
         match verdict {
             Verdict::Answered(Response::Enqueue(enqueued)) => {
-                message.life.known_us.get_or_insert(now_us);
-                self.identify(body, enqueued.id)?;
+                self.messages.accepted(now_us, body, enqueued.id)?;
                 if self.flows.is(Flow::Draining, from_us, now_us) {
                     return Err(format!("{} was accepted while the queue was being drained", enqueued.id));
                 }
@@ -285,10 +229,7 @@ impl Queue {
             }
             Verdict::Answered(_) | Verdict::Unknown => Ok(()),
             Verdict::NotExecuted(code) => {
-                message.refused = true;
-                if let Some(id) = message.id {
-                    return Err(format!("{body:?} was refused with {code:?}, but is in the queue as {id}"));
-                }
+                self.messages.refused(body, verdict)?;
                 match code {
                     ErrorCode::QueueFull => self.check_was_full(from_us, body),
                     ErrorCode::QueueDraining if !self.flows.may_be(Flow::Draining, from_us, now_us) => {
@@ -307,49 +248,38 @@ impl Queue {
             return Ok(());
         }
         let earlier = |message: &&Message| message.id.is_some_and(|other| other < id);
-        let there = || self.messages.values().filter(earlier).filter(|message| self.is_there(message, now_us));
-        let count = there().count() as u64;
-        let bytes = there().map(|message| message.bytes).sum::<u64>();
+        let there = self.messages.all().filter(earlier).filter(|message| self.is_there(message, now_us));
+        self.check_fits(there, body).map_err(|what| format!("{id} was accepted, but {what}"))
+    }
+
+    /// Checks that the limits allow this body beside these messages.
+    fn check_fits<'a>(&self, there: impl Iterator<Item = &'a Message>, body: &Bytes) -> Check {
+        let (count, bytes) = there.fold((0, 0), |(count, bytes), message| (count + 1, bytes + message.bytes));
         let Policy { messages_max, bytes_max, .. } = self.policy;
         if messages_max > 0 && count >= messages_max {
-            return Err(format!(
-                "{id} was accepted, but there were already {count} messages, and {messages_max} are allowed"
-            ));
+            return Err(format!("there were already {count} messages, and {messages_max} are allowed"));
         }
         if bytes_max > 0 && bytes + body.len() as u64 > bytes_max {
-            return Err(format!(
-                "{id} was accepted, but there were already {bytes} bytes, and {bytes_max} are allowed"
-            ));
+            return Err(format!("there were already {bytes} bytes, and {bytes_max} are allowed"));
         }
         Ok(())
     }
 
     /// A message was rejected because the queue was full, so it must be possible that it was.
     fn check_was_full(&self, from_us: u64, body: &Bytes) -> Check {
-        let others = || self.messages.iter().filter(|(other, _)| *other != body).map(|(_, message)| message);
+        let others = || self.messages.by_body.iter().filter(|(other, _)| *other != body).map(|(_, message)| message);
         let there = || others().filter(|message| self.may_be_there(message, from_us, true));
-        let count = there().count() as u64;
-        let bytes = there().map(|message| message.bytes).sum::<u64>();
-        let Policy { messages_max, bytes_max, .. } = self.policy;
-        let full =
-            (messages_max > 0 && count >= messages_max) || (bytes_max > 0 && bytes + body.len() as u64 > bytes_max);
-        if full {
+        if self.check_fits(there(), body).is_err() {
             return Ok(());
         }
+        let (count, bytes) = (there().count(), there().map(|message| message.bytes).sum::<u64>());
         Err(format!("{body:?} was refused because the queue was full, but it had {count} messages of {bytes} bytes"))
-    }
-
-    fn identify(&mut self, body: &Bytes, id: u64) -> Check {
-        let message = self.messages.get_mut(body).expect("a known body");
-        identify(&mut message.id, &mut self.by_id, body, id)
     }
 
     fn dequeued(&mut self, now_us: u64, operation: &Operation, dequeue: &Dequeue, deliveries: &[Delivery]) -> Check {
         let sent_us = operation.sent_us;
         let asked = dequeue.count_max.max(1) as usize;
-        if deliveries.len() > asked {
-            return Err(format!("{} deliveries for a count of {asked}", deliveries.len()));
-        }
+        check_count(dequeue, deliveries)?;
         let Some(first) = deliveries.first() else {
             // A waiting dequeue may also be answered without a look at the queue.
             let looked = dequeue.wait_ms == 0 && !self.flows.may_be(Flow::Paused, sent_us, now_us);
@@ -362,40 +292,31 @@ impl Queue {
             return Err(format!("{} was delivered while the queue was paused", first.id));
         }
         for delivery in deliveries {
-            self.delivered(delivery, Seen::new(now_us, operation, dequeue, delivery))?;
+            self.delivered(delivery, &Seen::new(now_us, operation, dequeue, delivery))?;
         }
         let all_asked_for = deliveries.len() == asked || self.may_leave_out(now_us, operation, dequeue);
         self.handed_out_in_order(sent_us, deliveries, all_asked_for)?;
         let at = index_of(first.token);
-        let with_it = self.messages.values().filter(|message| {
+        let with_it = self.messages.all().filter(|message| {
             let delivered = message.deliveries.contains_key(&first.token);
             delivered || message.id.is_some_and(|id| id < at) && self.is_there(message, now_us)
         });
         self.is_within_limit(with_it.count() as u64)
     }
 
-    fn delivered(&mut self, delivery: &Delivery, seen: Seen) -> Check {
+    fn delivered(&mut self, delivery: &Delivery, seen: &Seen) -> Check {
         let Delivery { id, token, body, .. } = delivery;
-        let Some(message) = self.messages.get(body) else { return Err(format!("{body:?} was never enqueued")) };
-        if message.refused {
-            return Err(format!("{body:?} was delivered, but its enqueue was refused"));
+        if let Some(message) = self.messages.by_body.get(body) {
+            if self.is_purged(message, seen.sent_us) {
+                return Err(format!("{id} was delivered by token {token}, and was purged before"));
+            }
+            if !self.redriven && message.is_over(self.walls, seen.sent_us) {
+                let ttl_ms = message.options.ttl_ms;
+                return Err(format!("{id} was delivered at {} us, and had {ttl_ms} ms to live", seen.answered_us));
+            }
         }
-        if let Some(acked_us) = message.acked_us.filter(|acked_us| *acked_us < seen.sent_us) {
-            return Err(format!("{id} was delivered by token {token} after its acknowledgement at {acked_us} us"));
-        }
-        if self.is_purged(message, seen.sent_us) {
-            return Err(format!("{id} was delivered by token {token}, and was purged before"));
-        }
-        if !self.redriven && message.life.is_over(self.walls, seen.sent_us) {
-            let ttl_ms = message.life.ttl_ms;
-            return Err(format!("{id} was delivered at {} us, and had {ttl_ms} ms to live", seen.answered_us));
-        }
-        check_delivery(&message.deliveries, *id, *token, &seen)?;
-        let message = self.messages.get_mut(body).expect("looked up above");
-        message.seen_us = seen.answered_us;
-        message.life.known_us.get_or_insert(seen.answered_us);
-        message.deliveries.insert(*token, seen);
-        self.identify(body, *id)
+        self.messages.delivered(delivery, seen)?.known_us.get_or_insert(seen.answered_us);
+        Ok(())
     }
 
     /// Whether a dequeue's messages may be gone before its answer arrives. A repeated answer leaves out such messages.
@@ -408,44 +329,25 @@ impl Queue {
     /// were first delivered later.
     fn handed_out_in_order(&mut self, sent_us: u64, deliveries: &[Delivery], all_asked_for: bool) -> Check {
         let of = |delivery: &Delivery| {
-            let message = &self.messages[&delivery.body];
-            let life = &message.life;
+            let Message { options, known_us, .. } = &self.messages.by_body[&delivery.body];
             // A message that was revived or given back was not ready all the time.
-            let returned = self.redriven && life.ttl_ms > 0 || self.given_back.contains(&delivery.id);
+            let returned = self.redriven && options.ttl_ms > 0 || self.messages.given_back.contains(&delivery.id);
             let always_ready = delivery.deliveries == 1 && !returned;
-            let ready =
-                Ready { priority: message.priority, id: delivery.id, known_us: life.known_us.unwrap_or(sent_us) };
+            let ready = Ready { priority: options.priority, id: delivery.id, known_us: known_us.unwrap_or(sent_us) };
             (ready, always_ready)
         };
         let all: Vec<(Ready, bool)> = deliveries.iter().map(of).collect();
         let at = index_of(deliveries[0].token);
-        let last = all.iter().map(|(ready, _)| *ready).max().expect("a dequeue that brings something");
+        let last =
+            all.iter().map(|(ready, _)| *ready).max_by_key(Ready::place).expect("a dequeue that brings something");
         self.order.handed_out(at, last, all_asked_for)?;
         let firsts = all.into_iter().filter(|(_, always_ready)| *always_ready);
         firsts.map(|(ready, _)| ready).try_for_each(|ready| self.order.first_delivery(at, sent_us, ready))
     }
 
-    fn acked(
-        &mut self,
-        now_us: u64,
-        operation: &Operation,
-        receipt: Receipt,
-        good: Option<bool>,
-        verdict: &Verdict,
-    ) -> Check {
-        let Some(body) = self.by_id.get(&receipt.id).cloned().filter(|_| *verdict != Verdict::Unknown) else {
-            return Ok(());
-        };
-        let message = self.messages.get_mut(&body).expect("a known body");
-        message.acks_open -= 1;
-        if good != Some(true) {
-            return Ok(());
-        }
-        if let Some(earlier) = message.acked_us.replace(now_us) {
-            return Err(format!("{} was acknowledged twice, at {earlier} and {now_us} us", receipt.id));
-        }
-        check_receipt(&message.deliveries, receipt.token, operation.sent_us)?;
-        if self.is_purged(&self.messages[&body], operation.sent_us) {
+    fn acked(&mut self, now_us: u64, operation: &Operation, receipt: Receipt, is_good: bool) -> Check {
+        let Some(message) = self.messages.ack_ended(now_us, operation, receipt, is_good)? else { return Ok(()) };
+        if self.purges.values().any(|purge| purge.has_taken(message, operation.sent_us)) {
             return Err(format!("{} was acknowledged, and was purged before", receipt.id));
         }
         Ok(())
@@ -455,11 +357,11 @@ impl Queue {
     /// here limits the number of deliveries.
     fn given_back(&mut self, nack: &Nack, state: MessageState) -> Check {
         let asks_to_wait = nack.delay_ms.is_some_and(|delay_ms| delay_ms > 0);
-        let Some(message) = self.message(nack.receipt.id) else { return Ok(()) };
+        let Some(message) = self.messages.with_id(nack.receipt.id) else { return Ok(()) };
         match state {
             MessageState::Ready if !asks_to_wait => Ok(()),
             MessageState::Delayed if asks_to_wait => Ok(()),
-            MessageState::Dead if message.life.ttl_ms > 0 => Ok(()),
+            MessageState::Dead if message.options.ttl_ms > 0 => Ok(()),
             _ => Err(format!("{} was returned by {nack:?}, but is {state:?}", nack.receipt.id)),
         }
     }
@@ -468,15 +370,11 @@ impl Queue {
         let known = self.purges.remove(&operation.number);
         let (Some(known), false) = (known, matches!(verdict, Verdict::NotExecuted(_))) else { return Ok(()) };
         if let Verdict::Answered(Response::Purge(Purged { messages, more })) = verdict {
-            let before = |message: &&Message| message.life.known_us.is_some_and(|known_us| known_us < known.sent_us);
-            let there = self.messages.values().filter(before).filter(|message| self.is_there(message, now_us));
-            let least = there.count() as u64;
+            let (least, most) = self.count_between(known.sent_us, now_us, true);
             let gone = u64::from(*messages);
             if purge.state.is_none() && !more && gone < least {
                 return Err(format!("a purge took {gone} messages, and there were {least}"));
             }
-            let most = self.messages.values().filter(|message| self.may_be_there(message, known.sent_us, true));
-            let most = most.count() as u64;
             if gone > most {
                 return Err(format!("a purge took {gone} messages, and there were {most} at most"));
             }
@@ -500,13 +398,20 @@ impl Queue {
         if !self.flows.may_be(line.flow, from_us, now_us) {
             return Err(format!("it is shown as {:?}, but nobody has changed it to that", line.flow));
         }
-        let before = |message: &&Message| message.life.known_us.is_some_and(|known_us| known_us < from_us);
-        let there = self.messages.values().filter(before).filter(|message| self.is_there(message, now_us)).count();
-        let most = self.messages.values().filter(|message| self.may_be_there(message, from_us, false)).count();
-        if (there as u64..=most as u64).contains(&total) {
-            return Ok(());
+        let (least, most) = self.count_between(from_us, now_us, false);
+        if !(least..=most).contains(&total) {
+            return Err(format!("it is shown with {total} messages, and has {least} to {most}"));
         }
-        Err(format!("it is shown with {total} messages, and has {there} to {most}"))
+        Ok(())
+    }
+
+    /// The least and the most messages that the queue can have at some time between these two. `expires` is as for
+    /// [`Queue::may_be_there`].
+    fn count_between(&self, from_us: u64, now_us: u64, expires: bool) -> (u64, u64) {
+        let before = |message: &&Message| message.known_us.is_some_and(|known_us| known_us < from_us);
+        let least = self.messages.all().filter(before).filter(|message| self.is_there(message, now_us)).count();
+        let most = self.messages.all().filter(|message| self.may_be_there(message, from_us, expires)).count();
+        (least as u64, most as u64)
     }
 
     /// Checks the number of messages that are in the queue at once. A queue that was declared late may have had more
@@ -521,12 +426,11 @@ impl Queue {
 
     /// Whether a message has certainly been there since it was accepted.
     fn is_there(&self, message: &Message, now_us: u64) -> bool {
-        let taken = message.life.known_us.is_some() && message.acked_us.is_none() && message.acks_open == 0;
         // Until it is declared, the queue drops expired messages.
-        let declared = self.declared_us.is_some_and(|declared_us| declared_us < message.life.sent_us);
+        let declared = self.declared_us.is_some_and(|declared_us| declared_us < message.sent_us);
         let buries = declared && self.policy.expired == Expired::Bury;
-        let expires = !buries && message.life.may_be_over(self.walls, now_us);
-        taken
+        let expires = !buries && message.may_be_over(self.walls, self.policy.age_ms_max, now_us);
+        message.is_unsettled()
             && !expires
             && !self.may_be_purged(message)
             && (self.policy.overflow == Overflow::Reject || !self.may_be_dropped(message))
@@ -535,23 +439,20 @@ impl Queue {
     /// Whether a message may be there at that time or later. With `expires`, expired messages are gone by then.
     fn may_be_there(&self, message: &Message, from_us: u64, expires: bool) -> bool {
         // A message in flight outlives its time to live until the delivery ends.
-        let waits = message.deliveries.is_empty() && self.dequeues_open == 0;
-        let over =
-            expires && waits && self.policy.expired == Expired::Drop && message.life.is_over(self.walls, from_us);
+        let is_ready = message.deliveries.is_empty() && self.dequeues_open == 0;
+        let over = expires && is_ready && self.policy.expired == Expired::Drop && message.is_over(self.walls, from_us);
         let acked = message.acked_us.is_some_and(|acked_us| acked_us < from_us);
         !message.refused && !acked && !over && !self.is_purged(message, from_us)
     }
 
     /// Whether some purge may have removed it.
     fn may_be_purged(&self, message: &Message) -> bool {
-        self.purges.values().any(|purge| purge.done_us.is_none_or(|done_us| done_us > message.life.sent_us))
+        self.purges.values().any(|purge| purge.done_us.is_none_or(|done_us| done_us > message.sent_us))
     }
 
     /// Whether it was certainly purged before that time.
     fn is_purged(&self, message: &Message, before_us: u64) -> bool {
-        let taken_us = message.life.known_us.unwrap_or(u64::MAX);
-        let took = |purge: &Purging| purge.all && purge.done_us.is_some_and(|done_us| done_us < before_us);
-        self.purges.values().any(|purge| took(purge) && taken_us < purge.sent_us)
+        self.purges.values().any(|purge| purge.has_taken(message, before_us))
     }
 
     /// Whether a message may have been dropped to make room. That happens to the oldest message when there are as many
@@ -566,9 +467,9 @@ impl Queue {
             let later = other.id.is_none_or(|other| other > id);
             // An earlier message would be dropped first, unless it was in flight.
             let may_fly = !other.deliveries.is_empty() || self.dequeues_open > 0;
-            let earlier = may_fly && self.may_be_there(other, message.life.sent_us, true);
+            let earlier = may_fly && self.may_be_there(other, message.sent_us, true);
             !other.refused && other.id != Some(id) && (later || earlier)
         };
-        self.messages.values().filter(beside).count() as u64 >= messages_max
+        self.messages.all().filter(beside).count() as u64 >= messages_max
     }
 }

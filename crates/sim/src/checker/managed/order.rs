@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use crate::checker::Check;
 
-/// A ready message. The smallest one goes first.
+/// A ready message.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Ready {
     pub(super) priority: u8,
@@ -19,28 +19,9 @@ pub(super) struct Ready {
 }
 
 impl Ready {
-    fn place(&self) -> (Reverse<u8>, u64) {
+    /// The message with the smallest place goes first.
+    pub(super) fn place(&self) -> (Reverse<u8>, u64) {
         (Reverse(self.priority), self.id)
-    }
-}
-
-impl PartialEq for Ready {
-    fn eq(&self, other: &Self) -> bool {
-        self.place() == other.place()
-    }
-}
-
-impl Eq for Ready {}
-
-impl PartialOrd for Ready {
-    fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl Ord for Ready {
-    fn cmp(&self, other: &Self) -> std::cmp::Ordering {
-        self.place().cmp(&other.place())
     }
 }
 
@@ -90,7 +71,7 @@ fn check_left_behind(at: u64, last: Ready, all_asked_for: bool, left: &Ready) ->
     if !all_asked_for {
         return Err(format!("{} was ready, and token {at} took fewer than it was asked for", left.id));
     }
-    if last > *left {
+    if last.place() > left.place() {
         return Err(format!(
             "{} of priority {} was ready, and token {at} took {} of priority {}",
             left.id, left.priority, last.id, last.priority
