@@ -15,7 +15,7 @@ use super::checker::{Operation, Services, Verdict};
 use super::network::NodeIndex;
 use super::outsider;
 use super::swarm::Swarm;
-use super::workload::{PlannedRequest, keys, moves, name, verbs};
+use super::workload::{PlannedRequest, jobs, keys, moves, name};
 use trine_core::ids::{GroupId, Index};
 
 /// The visibility timeout while a queue is drained. If an answer is lost, its messages are delivered again after it.
@@ -80,10 +80,10 @@ impl Audit {
             let queues = named('q', group);
             let locks = named('l', group);
             let questions = queues.map(|queue| Question::Drain { queue });
-            let jobs = named('j', group).map(|queue| Question::Revive { queue });
+            let work = named('j', group).map(|queue| Question::Revive { queue });
             let managed = named('m', group).filter(|_| swarm.managed).map(|queue| Question::Open { queue });
             let questions =
-                questions.chain(jobs).chain(managed).chain(locks.map(|lock| Question::Take { lock })).collect();
+                questions.chain(work).chain(managed).chain(locks.map(|lock| Question::Take { lock })).collect();
             Task { place: up[group.0 as usize % up.len()], group, questions }
         });
         let shared = up.iter().filter(|_| swarm.hazards.outside_keys > 0).map(|place| {
@@ -94,8 +94,8 @@ impl Audit {
             let key = name('k', group, swarm.names_per_group);
             Task { place: up[0], group, questions: vec![Question::Cache { key }] }
         });
-        let samples = verbs::groups(swarm).map(|group| {
-            let questions = verbs::queues(group).map(|queue| Question::Sample { queue }).collect();
+        let samples = jobs::groups(swarm).map(|group| {
+            let questions = jobs::queues(group).map(|queue| Question::Sample { queue }).collect();
             Task { place: up[0], group, questions }
         });
         let moved = moves::QUEUES.into_iter().filter(|_| swarm.moves).map(|(queue, group)| Task {
@@ -178,7 +178,9 @@ impl Audit {
             (Some(Question::Drain { queue }), Response::Dequeue(_)) => {
                 let (missing, again) = match queue.chars().next() {
                     // A message in its last delivery may have died since.
-                    Some('j') => (services.jobs.missing(*group, &queue, self.begun_us), Question::Revive { queue }),
+                    Some('j') => {
+                        (services.work_queue.missing(*group, &queue, self.begun_us), Question::Revive { queue })
+                    }
                     // A late command may have paused it again.
                     Some('m') => {
                         (services.managed.missing(*group, &queue, self.begun_us, now_us), Question::Open { queue })

@@ -112,12 +112,12 @@ bank! {
     PriorityIgnored 2 10 managed_queues "bull 1775: priorities are ignored";
     LimitNotKept 2 10 managed_queues "nats-server 2314: a limit that refuses nothing";
     PurgeSparesFlights 2 10 managed_queues "RabbitMQ's queue.purge: unacknowledged messages stay";
-    InstantsRepeatedAfterSetBack 0 10 verbs_and_clocks "cron daemons before Vixie's: a job runs twice when the clock is set back";
-    UniqueKeyFreedAtDelivery 3 10 verbs "a lock that is released when its job starts, and not when it ends";
-    RateSavedUp 0 10 steady_verbs "a token bucket that is full after a pause lets twice the rate through";
-    RateOpensLate 0 10 steady_verbs "a limiter that is polled once a second";
-    JoinFiresBeforeAllAreSent 0 10 steady_verbs "a batch whose first jobs finish before its last ones are added";
-    CancelledJobWrites 0 10 verbs "Celery's revoke: a task that has started runs to its end";
+    InstantsRepeatedAfterSetBack 0 10 jobs_and_clocks "cron daemons before Vixie's: a job runs twice when the clock is set back";
+    UniqueKeyFreedAtDelivery 3 10 jobs "a lock that is released when its job starts, and not when it ends";
+    RateSavedUp 0 10 steady_jobs "a token bucket that is full after a pause lets twice the rate through";
+    RateOpensLate 0 10 steady_jobs "a limiter that is polled once a second";
+    JoinFiresBeforeAllAreSent 0 10 steady_jobs "a batch whose first jobs finish before its last ones are added";
+    CancelledJobWrites 0 10 jobs "Celery's revoke: a task that has started runs to its end";
     LapsedWaiterGranted 4 10 long_wait_queues "etcd 9921, 11456: a lock granted on a lease that expired during the wait";
     QueueJumped 2 10 long_wait_queues "Hazelcast: no fairness (its own documentation)";
     DeadlocksNotSearched 2 10 long_wait_queues "no lock service detects it: two clients that wait for each other";
@@ -197,14 +197,14 @@ fn other_flags(swarm: &mut Swarm) {
     swarm.mistakes = Some(Mistakes { restart: Some(500_000), ..Mistakes::default() });
 }
 
-/// A cluster that never had its third founder, and is founded again with it.
+/// A cluster that never had its third founder, and is bootstrapped again with it.
 fn lost_disks(swarm: &mut Swarm) {
     steady(swarm);
     swarm.nodes = 3;
-    swarm.mistakes = Some(Mistakes { absent_founder: true, founded_again: true, ..Mistakes::default() });
+    swarm.mistakes = Some(Mistakes { absent_founder: true, bootstrapped_again: true, ..Mistakes::default() });
 }
 
-/// Clients with short pauses mostly use queues, plain and job queues alike.
+/// Clients with short pauses mostly use queues, plain and work queues alike.
 fn busy_queues(swarm: &mut Swarm) {
     swarm.weights = [8, 3, 1];
     swarm.names_per_group = 2;
@@ -235,9 +235,9 @@ fn moves(swarm: &mut Swarm) {
 
 /// As [`moves`] without any fault, so that receives that wait must be served in time.
 fn steady_moves(swarm: &mut Swarm) {
-    steady_verbs(swarm);
+    steady_jobs(swarm);
     moves(swarm);
-    swarm.verbs = false;
+    swarm.jobs = false;
 }
 
 /// Busy clients write a few keys in batches.
@@ -249,7 +249,7 @@ fn key_batches(swarm: &mut Swarm) {
     swarm.key_batches = true;
 }
 
-/// As [`key_batches`], with more marked values than main memory holds.
+/// As [`key_batches`], with more evictable values than main memory holds.
 fn full_memory(swarm: &mut Swarm) {
     key_batches(swarm);
     swarm.redis = None;
@@ -267,24 +267,24 @@ fn late_reports(swarm: &mut Swarm) {
     swarm.network.tail_us_max = 300_000;
 }
 
-/// Busy clients use the verbs of jobs in one group.
-fn verbs(swarm: &mut Swarm) {
-    swarm.verbs = true;
+/// Busy clients use jobs in one group.
+fn jobs(swarm: &mut Swarm) {
+    swarm.jobs = true;
     swarm.groups = 1;
     swarm.clients = swarm.clients.max(5);
     swarm.think_us_max = 50_000;
 }
 
-/// As [`verbs`], with wall clocks that jump by up to two minutes, and no other fault of a process but restarts of all.
-fn verbs_and_clocks(swarm: &mut Swarm) {
-    verbs(swarm);
+/// As [`jobs`], with wall clocks that jump by up to two minutes, and no other fault of a process but restarts of all.
+fn jobs_and_clocks(swarm: &mut Swarm) {
+    jobs(swarm);
     swarm.process = ProcessFaults { wall_jump: Some(4_000_000), blackout: Some(5_000_000), ..ProcessFaults::none() };
 }
 
-/// As [`verbs`] without any fault, so that clients that wait must be served in time.
-fn steady_verbs(swarm: &mut Swarm) {
+/// As [`jobs`] without any fault, so that clients that wait must be served in time.
+fn steady_jobs(swarm: &mut Swarm) {
     steady(swarm);
-    verbs(swarm);
+    jobs(swarm);
     swarm.requests_per_client = 1;
     swarm.widen_replication();
 }

@@ -1,7 +1,7 @@
 //! An operator who adds, promotes, removes and replaces nodes while faults strike.
 //!
-//! The operator has one job at a time, as a person would, and repeats every lost or refused request until the job is
-//! done. The audit begins only after the last job is complete.
+//! The operator has one task at a time, as a person would, and repeats every lost or refused request until the task is
+//! done. The audit begins only after the last task is complete.
 //!
 //! ```text
 //!   add:     a node with an empty disk starts ──▶ Add ──▶ (every group settled) ──▶ Promote ──▶ (settled)
@@ -23,14 +23,14 @@ use trine_core::node::Roster;
 use trine_core::node::effect::{Input, RequestId};
 use trine_core::node::roster::Addresses;
 
-/// The shortest and longest time between two steps of a job.
+/// The shortest and longest time between two steps of a task.
 const LOOK_US: (u64, u64) = (100_000, 400_000);
 /// The operator's requests are numbered from here, far above those of clients.
 const FIRST_REQUEST: u64 = 1 << 60;
 
-/// A job of the operator.
+/// A task of the operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Job {
+enum Task {
     Add(NodeIndex),
     Remove(NodeIndex),
     Replace(NodeIndex),
@@ -39,19 +39,19 @@ enum Job {
 /// The operator.
 #[derive(Debug, Default)]
 pub(crate) struct Operator {
-    job: Option<Job>,
+    task: Option<Task>,
     requests: u64,
 }
 
 impl Operator {
-    /// Whether the operator has no job.
+    /// Whether the operator has no task.
     pub(crate) fn is_idle(&self) -> bool {
-        self.job.is_none()
+        self.task.is_none()
     }
 }
 
 impl Cluster {
-    /// Schedules the operator's next job, if this seed has an operator.
+    /// Schedules the operator's next task, if this seed has an operator.
     pub(crate) fn schedule_operator(&mut self) {
         if let Some(every_us) = self.swarm.process.churn {
             let delay_us = self.random.between(every_us / 4, every_us * 7 / 4);
@@ -59,7 +59,7 @@ impl Cluster {
         }
     }
 
-    /// Takes the next step of the operator's job, or begins a new job.
+    /// Takes the next step of the operator's task, or begins a new task.
     pub(crate) fn operate(&mut self) -> Check {
         if self.phase == Phase::Auditing || self.phase == Phase::Done {
             return Ok(());
@@ -68,12 +68,12 @@ impl Cluster {
             self.stop_if_removed(place)?;
         }
         let roster = self.newest_roster();
-        if self.operator.job.is_none() && self.phase == Phase::Faulty {
-            self.start_job(&roster)?;
+        if self.operator.task.is_none() && self.phase == Phase::Faulty {
+            self.start_task(&roster)?;
         }
-        match self.operator.job {
-            Some(job) => {
-                self.continue_job(job, &roster)?;
+        match self.operator.task {
+            Some(task) => {
+                self.continue_task(task, &roster)?;
                 let delay_us = self.random.between(LOOK_US.0, LOOK_US.1);
                 self.schedule.after(delay_us, Event::Operator);
             }
@@ -89,7 +89,7 @@ impl Cluster {
         rosters.max_by_key(|roster| roster.version).expect("there is a node").clone()
     }
 
-    fn start_job(&mut self, roster: &Roster) -> Check {
+    fn start_task(&mut self, roster: &Roster) -> Check {
         if roster.version == 0 {
             return Ok(());
         }
@@ -99,36 +99,36 @@ impl Cluster {
         let here: Vec<NodeIndex> = all.filter(listed).filter(|place| !self.nodes[*place].absent).collect();
         let sole_voters = self.swarm.hazards.sole_voters;
         let spare = here.len() > if sole_voters { 1 } else { roster.replicas as usize };
-        let job = match self.random.below(3) {
-            0 if !absent.is_empty() => Job::Add(*self.random.pick(&absent)),
-            2 if spare && sole_voters => Job::Remove(*self.random.pick(&here)),
-            1 if spare => Job::Remove(*self.random.pick(&here)),
-            2 if here.len() >= 3 && roster.replicas >= 3 => Job::Replace(*self.random.pick(&here)),
+        let task = match self.random.below(3) {
+            0 if !absent.is_empty() => Task::Add(*self.random.pick(&absent)),
+            2 if spare && sole_voters => Task::Remove(*self.random.pick(&here)),
+            1 if spare => Task::Remove(*self.random.pick(&here)),
+            2 if here.len() >= 3 && roster.replicas >= 3 => Task::Replace(*self.random.pick(&here)),
             _ => return Ok(()),
         };
-        if matches!(job, Job::Replace(place) if !self.is_settled(roster) || self.is_last_known(place)) {
+        if matches!(task, Task::Replace(place) if !self.is_settled(roster) || self.is_last_known(place)) {
             return Ok(());
         }
-        self.begin_job(job);
-        match job {
-            Job::Add(place) => self.start_with_empty_disk(place),
-            Job::Replace(place) => {
+        self.begin_task(task);
+        match task {
+            Task::Add(place) => self.start_with_empty_disk(place),
+            Task::Replace(place) => {
                 self.stop(place, true);
                 self.start_with_empty_disk(place)
             }
-            Job::Remove(_) => Ok(()),
+            Task::Remove(_) => Ok(()),
         }
     }
 
-    fn begin_job(&mut self, job: Job) {
-        self.operator.job = Some(job);
-        let (name, place) = match job {
-            Job::Add(place) => (JOBS[0], place),
-            Job::Remove(place) => (JOBS[1], place),
-            Job::Replace(place) => (JOBS[2], place),
+    fn begin_task(&mut self, task: Task) {
+        self.operator.task = Some(task);
+        let (name, place) = match task {
+            Task::Add(place) => (TASKS[0], place),
+            Task::Remove(place) => (TASKS[1], place),
+            Task::Replace(place) => (TASKS[2], place),
         };
         *self.counts.faults.entry(name).or_default() += 1;
-        self.record(&[12, place as u64], || format!("operator: {job:?}"));
+        self.record(&[12, place as u64], || format!("operator: {task:?}"));
     }
 
     /// Whether the operator could replace this node now, and no group would lose its majority.
@@ -141,8 +141,8 @@ impl Cluster {
         spare && self.operator.is_idle() && self.is_settled(&roster) && !self.is_last_known(place)
     }
 
-    /// Whether another node accepts only this one. Without it, that node [is stranded](Self::is_stranded), so the loss of
-    /// one disk would take two voters.
+    /// Whether another node accepts only this one. Without it, that node [is stranded](Self::is_stranded), so the loss
+    /// of one disk would take two voters.
     fn is_last_known(&self, place: NodeIndex) -> bool {
         let others = || (0..self.nodes.len()).filter(move |other| *other != place && !self.nodes[*other].absent);
         others().any(|to| others().all(|from| from == to || !self.accepts_peer(to, from)))
@@ -150,7 +150,7 @@ impl Cluster {
 
     /// Makes the operator replace a node as soon as it has an empty disk.
     pub(super) fn begin_replacement(&mut self, place: NodeIndex) {
-        self.begin_job(Job::Replace(place));
+        self.begin_task(Task::Replace(place));
     }
 
     /// Starts a node with an empty disk. All that it knows of the cluster is in its flags.
@@ -164,30 +164,30 @@ impl Cluster {
         self.start(place)
     }
 
-    fn continue_job(&mut self, job: Job, roster: &Roster) -> Check {
-        let (Job::Add(place) | Job::Remove(place) | Job::Replace(place)) = job;
+    fn continue_task(&mut self, task: Task, roster: &Roster) -> Check {
+        let (Task::Add(place) | Task::Remove(place) | Task::Replace(place)) = task;
         if self.old_copies.is_back(place) {
             return Ok(());
         }
         let node = self.nodes[place].id;
-        let listed = roster.nodes.get(&node).map(|it| (it.standing, it.incarnation));
+        let listed = roster.nodes.get(&node).map(|listed| (listed.standing, listed.incarnation));
         let same_life = listed.is_some_and(|(_, life)| life == Some(self.nodes[place].incarnation));
-        let change = match (job, listed.map(|(standing, _)| standing)) {
-            (Job::Add(_), None) => Some(Reshaping::Add(self.new_node(place))),
-            (Job::Add(_), Some(NodeStanding::Learner)) if self.is_settled(roster) => {
+        let change = match (task, listed.map(|(standing, _)| standing)) {
+            (Task::Add(_), None) => Some(Reshaping::Add(self.new_node(place))),
+            (Task::Add(_), Some(NodeStanding::Learner)) if self.is_settled(roster) => {
                 Some(Reshaping::Promote(node.to_string()))
             }
-            (Job::Remove(_), Some(NodeStanding::Leaving)) if self.nodes[place].absent => {
+            (Task::Remove(_), Some(NodeStanding::Leaving)) if self.nodes[place].absent => {
                 Some(Reshaping::Forget(node.to_string()))
             }
-            (Job::Remove(_), Some(NodeStanding::Voter | NodeStanding::Learner)) => {
+            (Task::Remove(_), Some(NodeStanding::Voter | NodeStanding::Learner)) => {
                 Some(Reshaping::Remove { node: node.to_string(), force: self.swarm.hazards.sole_voters })
             }
-            (Job::Replace(_), _) if !same_life => {
+            (Task::Replace(_), _) if !same_life => {
                 Some(Reshaping::Replace { node: node.to_string(), by: self.new_node(place) })
             }
-            (Job::Remove(_), None) => return self.finish(),
-            (Job::Add(_), Some(NodeStanding::Voter)) | (Job::Replace(_), _) if self.is_settled(roster) => {
+            (Task::Remove(_), None) => return self.finish(),
+            (Task::Add(_), Some(NodeStanding::Voter)) | (Task::Replace(_), _) if self.is_settled(roster) => {
                 return self.finish();
             }
             _ => None,
@@ -197,7 +197,7 @@ impl Cluster {
 
     fn finish(&mut self) -> Check {
         self.note(|| "operator: done".to_owned());
-        self.operator.job = None;
+        self.operator.task = None;
         Ok(())
     }
 
@@ -287,5 +287,5 @@ impl Cluster {
     }
 }
 
-/// The names of the operator's jobs, as in [`Report::faults`](super::Report).
-pub(crate) const JOBS: [&str; 3] = ["node added", "node removed", "node replaced"];
+/// The names of the operator's tasks, as in [`Report::faults`](super::Report).
+pub(crate) const TASKS: [&str; 3] = ["node added", "node removed", "node replaced"];

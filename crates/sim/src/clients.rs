@@ -3,7 +3,7 @@
 use trine_protocol::cache::{Got, Source};
 use trine_protocol::{Error, ErrorCode, Request, Response};
 
-use super::checker::{Check, Verdict, jobs};
+use super::checker::{Check, Verdict, work_queue};
 use super::cluster::{CLIENT_US, Cluster, Event, Phase, debug_short};
 use super::flights::{Sending, Step};
 use super::hazards::LATE_TASK;
@@ -96,7 +96,7 @@ impl Cluster {
         self.schedule_hang_up(&sending);
         let Sending { id, number, place, group, session, request } = sending;
         let queue = match &request {
-            Request::Enqueue(enqueue) if !jobs::is_about_jobs(&request) => Some(&enqueue.queue),
+            Request::Enqueue(enqueue) if !work_queue::is_named(&request) => Some(&enqueue.queue),
             Request::EnqueueBatch(batch) if batch.queue.starts_with('q') => Some(&batch.queue),
             _ => None,
         };

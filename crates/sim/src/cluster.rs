@@ -92,7 +92,7 @@ pub(crate) enum Event {
     LongFault(LongFault),
     /// A node is restarted to install another version.
     OtherVersion,
-    /// The operator continues its current job.
+    /// The operator continues its current task.
     Operator,
     /// The operator restarts a node with other flags.
     Mistake,
@@ -255,7 +255,7 @@ impl Cluster {
                 return Err(format!("more than {events_max} events: some exchange of messages never ends"));
             }
         }
-        if self.found_again() { self.run() } else { Ok(()) }
+        if self.bootstrap_again() { self.run() } else { Ok(()) }
     }
 
     /// Replaces nodes, clients and checkers by those of a run that has not begun.
@@ -407,7 +407,7 @@ impl Cluster {
         timing.restore_bytes_max = 32 * timing.snapshot_chunk_bytes;
         if self.swarm.full_memory {
             timing.cache.memory_bytes_max = super::workload::keys::MEMORY_BYTES;
-            timing.cache.evictable = vec![super::workload::keys::MARKED.to_string()];
+            timing.cache.evictable = vec![super::workload::keys::EVICTABLE.to_string()];
         }
         timing
     }

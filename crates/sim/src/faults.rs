@@ -67,7 +67,7 @@ const FAULTS: [(Fault, &str); 15] = [
 pub fn fault_names() -> Vec<&'static str> {
     let faults = FAULTS.map(|(_, name)| name);
     let shapes = SHAPES.map(|(_, name, _)| name);
-    [&faults[..], &shapes, &[NEW_LEADER_DIES], &churn::JOBS, &mistakes::NAMES, &hazards::NAMES, &long_faults::NAMES]
+    [&faults[..], &shapes, &[NEW_LEADER_DIES], &churn::TASKS, &mistakes::NAMES, &hazards::NAMES, &long_faults::NAMES]
         .concat()
 }
 
@@ -184,7 +184,8 @@ impl Cluster {
         self.schedule.after(delay_us, Event::Repair(Repair::Partition(partition)));
     }
 
-    /// Cuts links around a node. Returns how many nodes the shape needs, and the number by which the network heals them.
+    /// Cuts links around a node. Returns how many nodes the shape needs, and the number by which the network heals
+    /// them.
     pub(crate) fn cut_off(&mut self, victim: NodeIndex) -> (usize, u64) {
         let (shape, name, nodes_min) = Shape::draw(&mut self.random, self.nodes.len());
         let mut order: Vec<NodeIndex> = (0..self.nodes.len()).filter(|place| *place != victim).collect();
@@ -214,7 +215,8 @@ impl Cluster {
             return;
         }
         let comes = |id: &NodeId| {
-            membership.voters.iter().any(|it| it.node == *id) && !membership.outgoing.iter().any(|it| it.node == *id)
+            membership.voters.iter().any(|voter| voter.node == *id)
+                && !membership.outgoing.iter().any(|voter| voter.node == *id)
         };
         let is_left = |place: NodeIndex| place == leader || comes(&self.nodes[place].id);
         let (left, right): (Vec<NodeIndex>, Vec<NodeIndex>) = (0..self.nodes.len()).partition(|place| is_left(*place));

@@ -55,7 +55,8 @@ pub struct Hazards {
     pub outside_keys: u64,
     /// Out of 1,000 reads of Redis how many fail, and out of 1,000 of its notices how many find no room.
     pub redis_error_per_mille: u64,
-    /// From when Redis refuses values. It has room again once everything has healed and all deletions have reached it.
+    /// From when Redis refuses values. It has free space again once everything has healed and all deletions have
+    /// reached it.
     pub redis_full_us: Option<u64>,
     /// A pause or a cut that outlasts the time constants.
     pub long_fault: Option<LongFault>,

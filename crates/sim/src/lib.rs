@@ -30,14 +30,14 @@
 //! - In three of ten seeds a replica's task does not run at once, and then takes all inputs that have arrived
 //!   (`turns`). One seed in three has managed queues.
 //! - In three of ten seeds an operator adds, removes and replaces nodes (`churn`).
-//! - In three of ten seeds an operator gives wrong flags, moves nodes, empties disks and founds the cluster again
+//! - In three of ten seeds an operator gives wrong flags, moves nodes, empties disks and bootstraps the cluster again
 //!   (`mistakes`), or restores a backup (`restores`).
 //! - In one seed of four Redis is the cache's main memory. It answers late, loses connections and goes away (`redis`).
 //! - One seed in four runs two versions of Trine in one cluster, and installs them node by node (`versions`).
 //! - In two seeds of three, workers use transactions: bookmarks under a delivery, hand-offs with headers and a cache
 //!   write.
-//! - In one seed of two, clients write keys in batches. In half of these, marked values fill a small main memory.
-//! - In one seed of three, clients use the verbs of jobs: unique keys, joins whose senders die half-way, cancels with
+//! - In one seed of two, clients write keys in batches. In half of these, evictable values fill a small main memory.
+//! - In one seed of three, clients use jobs: unique keys, joins whose senders die half-way, cancels with
 //!   late writes, waits for a job, snoozes, holds, rates and maximums, deletions, and schedules with pauses.
 //!
 //! Only the worlds of the bank have receives, conditions on queues, and moves between groups (`workload::moves`).
@@ -66,11 +66,12 @@
 //! - For grants: a lock that a client has received is in the leader's state until its lease ends or the client lets go,
 //!   and no node gives back a delivery that a client has received.
 //! - For the cache: no read, hit or miss, is older than the newest version that was complete when the read began. An
-//!   atomic batch is seen as a whole. Only marked values are evicted, and no write is refused while they take its room.
+//!   atomic batch is seen as a whole. Only evictable values are evicted, and no write is refused while they take its
+//!   space.
 //! - For all: a refused command never takes effect.
 //! - For transactions: all steps happen in one entry or none does, a write depends on the newest delivery, and headers
 //!   stay with their message.
-//! - For the verbs of jobs, with every committed entry (`checker::verbs`): one message for each instant of a schedule,
+//! - For jobs, with every committed entry (`checker::jobs`): one message for each fire time of a schedule,
 //!   and one holder of a unique key. No rate is exceeded, and none is under-used by more than a tenth while a consumer
 //!   asks. A join fires once, when its members have finished. Nothing of a cancelled job is written.
 //! - For moves, likewise: a message leaves its queue only after another has stored its copy, and keys keep their order.
@@ -218,7 +219,7 @@ pub fn run(seed: u64, options: &Options) -> Report {
         events: step,
         elections: cluster.consensus.elections(),
         marks,
-        moves: cluster.services.verbs.moves.take().unwrap_or_default().reached,
+        moves: cluster.services.jobs.moves.take().unwrap_or_default().reached,
         virtual_us: cluster.now_us(),
         violation: checked.err().map(|what| Violation { step, what }),
         trace_hash: cluster.trace.hash(),

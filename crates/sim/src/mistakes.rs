@@ -4,16 +4,16 @@
 //! | when | the operator |
 //! | --- | --- |
 //! | at first | starts one machine hours before the others, others seconds late, and one perhaps never |
-//! | among the faults | restarts nodes with other members and replicas, at other addresses, or on a directory without a founding |
+//! | among the faults | restarts nodes with other members and replicas, at other addresses, or on a directory without a bootstrap |
 //! | when `churn` replaces a node | leaves out `--join`, and perhaps the other members too |
 //! | before the audit | restores a backup (`restores`) |
-//! | after the audit | loses all disks but one and founds the cluster again; later the survivor returns |
+//! | after the audit | loses all disks but one and bootstraps the cluster again; later the survivor returns |
 //!
 //! # What is checked
 //! - Every other promise, through all of this. No two nodes of the cluster ever take each other for strangers.
 //! - At the end, a cluster of one version has that version's level, and its list has each node's addresses.
-//! - The tokens of a cluster that was founded again are above the old ones. The survivor is not accepted, and no node
-//!   gives up data.
+//! - The tokens of a cluster that was bootstrapped again are above the old ones. The survivor is not accepted, and no
+//!   node gives up data.
 
 use trine_core::ids::NodeId;
 use trine_core::level;
@@ -40,10 +40,10 @@ const OTHER_MEMBERS: &str = "restart with other members";
 const OTHER_REPLICAS: &str = "restart with other replicas";
 const ONE_MOVES: &str = "one node moves";
 const ALL_MOVE: &str = "all nodes move";
-const NO_FOUNDING: &str = "directory without a founding";
+const NO_FOUNDING: &str = "directory without a bootstrap";
 const EMPTIED: &str = "empty disk without --join";
 const SLOW_SETUP: &str = "machines set up hours apart";
-const FOUNDED_AGAIN: &str = "cluster founded again";
+const FOUNDED_AGAIN: &str = "cluster bootstrapped again";
 pub(crate) const RESTORED: &str = "backup restored";
 /// The names of the mistakes, as in [`Report::faults`](super::Report).
 pub(crate) const NAMES: [&str; 9] =
@@ -56,12 +56,12 @@ pub struct Mistakes {
     pub restart: Every,
     /// The machines are set up one after the other.
     pub slow_setup: bool,
-    /// The last founder is absent until the cluster is founded again.
+    /// The last founder is absent until the cluster is bootstrapped again.
     pub absent_founder: bool,
     /// Before the audit, the cluster is restored from a backup.
     pub restore: bool,
     /// After the audit, all disks but one are lost.
-    pub founded_again: bool,
+    pub bootstrapped_again: bool,
 }
 
 impl Swarm {
@@ -75,13 +75,13 @@ impl Swarm {
         let spares_one = self.nodes.min(self.replicas) >= 3 && self.disk.rot.is_none();
         self.process.old_copy = None;
         // No floor is above the tokens of a restored cluster, so a seed has one of the two.
-        let founded_again = spares_one && random.chance(250);
+        let bootstrapped_again = spares_one && random.chance(250);
         self.mistakes = Some(Mistakes {
             restart: random.chance(800).then(|| random.between(400_000, 3_000_000)),
             slow_setup: random.chance(400),
             absent_founder: spares_one && self.process.churn.is_none() && random.chance(200),
-            restore: !founded_again && random.chance(400),
-            founded_again,
+            restore: !bootstrapped_again && random.chance(400),
+            bootstrapped_again,
         });
     }
 }
@@ -218,7 +218,7 @@ impl Cluster {
                     .roster
                     .nodes
                     .get(&id)
-                    .is_some_and(|it| it.incarnation.is_some() || node.starts.known.contains_key(&id))
+                    .is_some_and(|listed| listed.incarnation.is_some() || node.starts.known.contains_key(&id))
         };
         let is_known = self.swarm.mistakes.is_some() && !self.nodes[place].absent && others.iter().copied().all(knows);
         let is_called = others.iter().any(|other| self.finds(*other, place));
@@ -267,13 +267,14 @@ impl Cluster {
 
     /// If the seed says so: all disks but one are lost, and the operator starts the empty nodes with the flags of the
     /// first day. Returns whether the run goes on, with new clients and checkers.
-    pub(crate) fn found_again(&mut self) -> bool {
-        let is_due = self.swarm.mistakes.as_ref().is_some_and(|mistakes| mistakes.founded_again);
+    pub(crate) fn bootstrap_again(&mut self) -> bool {
+        let is_due = self.swarm.mistakes.as_ref().is_some_and(|mistakes| mistakes.bootstrapped_again);
         let survivor = (0..self.swarm.nodes).find(|place| self.nodes[*place].is_up() && !self.is_stranded(*place));
         let Some(survivor) = survivor.filter(|_| is_due && self.versions.may_rise()) else { return false };
         self.count_mistake(FOUNDED_AGAIN, survivor);
         let machines = self.nodes.iter().flat_map(|node| node.replicas.values()).filter_map(Replica::machine);
-        let tokens = machines.map(|it| (u64::from(it.generation()) << 48) + it.token_floor() + it.applied().index);
+        let tokens = machines
+            .map(|machine| (u64::from(machine.generation()) << 48) + machine.token_floor() + machine.applied().index);
         self.blunders.token_before = tokens.max().unwrap_or(0);
         self.blunders.survivor = Some(Side { progress: Progress::HasData, ..self.side(survivor) });
         self.begin_anew();
@@ -299,7 +300,7 @@ impl Cluster {
         }
     }
 
-    /// The survivor of the earlier cluster and a node of the new one call each other, once the new one is founded.
+    /// The survivor of the earlier cluster and a node of the new one call each other, once the new one is bootstrapped.
     pub(crate) fn meet_survivor(&mut self, place: NodeIndex) -> Check {
         let has_roster = |roster: &Roster| roster.version > 0;
         if self.blunders.survivor.is_none() || !has_roster(&self.nodes[place].roster) {

@@ -24,7 +24,7 @@ use trine_core::ids::GroupId;
 use trine_core::node::effect::RequestId;
 use trine_core::random::{Random, split_mix};
 
-/// The size of a near cache in bytes: room for a few of the larger values.
+/// The size of a near cache in bytes: enough for a few of the larger values.
 const KEPT_BYTES_MAX: usize = 30_000;
 /// Requests about copies are numbered from here, far above those of clients' operations.
 const REQUESTS_FROM: u64 = 1 << 62;

@@ -114,7 +114,7 @@ pub(crate) struct Halted {
 pub(crate) struct Node {
     pub(crate) id: NodeId,
     pub(crate) incarnation: Incarnation,
-    /// It joined after the cluster was founded, or has lost its first disk.
+    /// It joined after the cluster was bootstrapped, or has lost its first disk.
     pub(crate) joins: bool,
     /// The newest roster that it has on disk.
     pub(crate) roster: Roster,

@@ -6,7 +6,7 @@ use super::checker::{Check, Operation, Verdict};
 use super::cluster::{Cluster, Event, Phase, debug_short};
 use super::network::NodeIndex;
 use super::node::leader;
-use super::workload::verbs;
+use super::workload::jobs;
 use trine_core::ids::GroupId;
 use trine_core::node::Timing;
 use trine_protocol::ErrorCode;
@@ -40,9 +40,9 @@ impl Cluster {
     /// Moves on to the next phase if this one is complete. Fails if that takes too long.
     pub(crate) fn check_progress(&mut self) -> Check {
         let late = self.now_us() > self.options.faulty_us + self.healing_us_max();
-        self.make_room_in_redis();
+        self.free_space_in_redis();
         if let Some(audit) = self.audit.as_mut().filter(|audit| audit.is_done() && audit.ends.is_empty()) {
-            audit.ends = verbs::groups(&self.swarm).map(|group| (group, self.consensus.committed(group))).collect();
+            audit.ends = jobs::groups(&self.swarm).map(|group| (group, self.consensus.committed(group))).collect();
         }
         match self.phase {
             Phase::Healing if self.flights.is_empty() && self.operator.is_idle() && self.is_roster_right() => {

@@ -83,7 +83,7 @@ impl Redis {
         self.foreign.extend(value.map(|value| (place, value)));
     }
 
-    /// Reads a key. A value without a version gets this one, and keeps it if there is room.
+    /// Reads a key. A value without a version gets this one, and keeps it unless Redis is full.
     fn fetch(&mut self, group: GroupId, key: &str, version: Version) -> Fetched {
         let place = (group, key.to_owned());
         if !self.full
@@ -117,7 +117,7 @@ pub(crate) enum RedisEvent {
     Outage,
     /// The outage ends.
     Back,
-    /// Redis has no room for values any more.
+    /// Redis has no free space for values any more.
     Full,
 }
 
@@ -139,8 +139,8 @@ impl Cluster {
         }
     }
 
-    /// A full Redis has room again once the deletions of every group have reached it.
-    pub(crate) fn make_room_in_redis(&mut self) {
+    /// A full Redis has free space again once the deletions of every group have reached it.
+    pub(crate) fn free_space_in_redis(&mut self) {
         let lacks_deletions = |group| {
             let machines = self.nodes.iter().filter_map(|node| node.replicas.get(&group)?.machine());
             let newest = machines.max_by_key(|machine| machine.applied().index);

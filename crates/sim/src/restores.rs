@@ -49,7 +49,7 @@ impl Cluster {
         let backup = groups.map(|group| self.back_up(&disks, group)).collect::<Result<Vec<_>, _>>()?;
         for (group, snapshot) in (0..).map(GroupId).zip(&backup) {
             self.consensus.restored(group, snapshot.meta.index, snapshot.meta.term)?;
-            self.services.verbs.restored(group, snapshot)?;
+            self.services.jobs.restored(group, snapshot)?;
         }
         for (place, node) in self.nodes.iter_mut().enumerate() {
             (node.absent, node.lost) = (place >= self.swarm.nodes, false);
@@ -61,7 +61,8 @@ impl Cluster {
 
     /// Whether a key's owner is on none of these nodes' disks.
     fn is_an_owner_lost(&self, places: &[NodeIndex]) -> bool {
-        let machines = self.nodes.iter().flat_map(|node| node.replicas.values()).filter_map(|it| it.machine());
+        let machines =
+            self.nodes.iter().flat_map(|node| node.replicas.values()).filter_map(|replica| replica.machine());
         let mut owners = machines.flat_map(|machine| machine.memory().cells().filter_map(|(_, cell)| cell.owner));
         owners.any(|owner| places.iter().all(|place| self.nodes[*place].incarnation != owner.incarnation))
     }
@@ -74,7 +75,7 @@ impl Cluster {
         };
         let newest = disks.keys().copied().max_by_key(newness).ok_or("no node has a disk")?;
         let found = &disks[&newest][&group];
-        self.services.verbs.backed_up(self.schedule.now_us(), group, &found.entries)?;
+        self.services.jobs.backed_up(self.schedule.now_us(), group, &found.entries)?;
         let generation = (GENERATION_KEY.to_vec(), Bytes::from(record::encode(&GENERATION)));
         let mut records = [generation].into_iter().chain(found.state.iter().cloned());
         let mut salvaged = Salvaged::new(found, &mut records).map_err(|bad| bad.to_string())?;
@@ -103,7 +104,8 @@ impl Cluster {
         node.reincarnate(flags, &mut self.random);
         let now_ms = node.clock.at(self.schedule.now_us()).wall_ms;
         node.starts.founding = Some(Founding::restored(node.roster.clone(), now_ms));
-        let votes = |group: &GroupId| node.roster.placement(*group, false).iter().any(|it| it.node == node.id);
+        let votes =
+            |group: &GroupId| node.roster.placement(*group, false).iter().any(|replica| replica.node == node.id);
         let own = (0..).map(GroupId).zip(backup).filter(|(group, _)| votes(group));
         let disk = NodeDisk::restored(self.swarm.disk.clone(), self.swarm.groups, own);
         node.disk = disk.map_err(|error| format!("the restore of n{place}: {error}"))?;

@@ -99,7 +99,7 @@ impl Cluster {
                 self.on_new_leader(group, leader);
             }
         }
-        self.services.verbs.follow(self.schedule.now_us(), group, &mut self.consensus)?;
+        self.services.jobs.follow(self.schedule.now_us(), group, &mut self.consensus)?;
         if let Some(why) = &effects.fatal {
             return self.refuses_to_go_on(place, why);
         }

@@ -24,8 +24,8 @@ const MANAGED_STREAM: u64 = 2_226_479 << 20;
 const OLD_COPIES_STREAM: u64 = 0x01d_c0b1e5;
 /// The same for transactions.
 const TRANSACTIONS_STREAM: u64 = 7_310_017 << 20;
-/// The same for the verbs of jobs.
-const VERBS_STREAM: u64 = 4_417_903 << 20;
+/// The same for jobs.
+const JOBS_STREAM: u64 = 4_417_903 << 20;
 /// The same for batches.
 const BATCHES_STREAM: u64 = 6_052_817 << 20;
 /// The same for batches of cache writes.
@@ -73,7 +73,7 @@ pub struct Swarm {
     pub think_us_max: u64,
     /// Keys, queues and locks per group. They are few, so that clients compete for them.
     pub names_per_group: u64,
-    /// The shares of requests that go to queues, to locks and to the cache.
+    /// The proportions in which requests go to queues, to locks and to the cache.
     pub weights: [u64; 3],
     /// Whether clients open sessions and retry unanswered requests in them.
     pub sessions: bool,
@@ -102,14 +102,15 @@ pub struct Swarm {
     /// Whether workers write bookmarks under their deliveries, and hand off with headers and cache writes.
     pub transactions: bool,
     /// Whether clients use unique jobs, joins, cancels, limits and schedules.
-    pub verbs: bool,
+    pub jobs: bool,
     /// Whether clients send and acknowledge in batches. Ids are then ahead of log indexes.
     pub batches: bool,
-    /// Whether clients use receives and conditions, and move messages. Needs batches and two groups. No seed draws this.
+    /// Whether clients use receives and conditions, and move messages. Needs batches and two groups. No seed draws
+    /// this.
     pub moves: bool,
     /// Whether clients write keys in batches.
     pub key_batches: bool,
-    /// Whether clients write more marked values than main memory holds. Needs batches of keys, and no Redis.
+    /// Whether clients write more evictable values than main memory holds. Needs batches of keys, and no Redis.
     pub full_memory: bool,
     /// Faults around the replicas.
     pub hazards: Hazards,
@@ -239,8 +240,8 @@ impl Swarm {
         self.batches = drawn(BATCHES_STREAM) % 3 == 0;
         self.key_batches = drawn(KEY_BATCHES_STREAM) % 2 == 0;
         self.full_memory = drawn(KEY_BATCHES_STREAM) % 4 == 0 && self.redis.is_none();
-        self.verbs = drawn(VERBS_STREAM) % 3 == 0;
-        if self.verbs {
+        self.jobs = drawn(JOBS_STREAM) % 3 == 0;
+        if self.jobs {
             // Only a busy queue reaches its rate.
             self.clients = self.clients.max(4);
             self.think_us_max = self.think_us_max.min(100_000);

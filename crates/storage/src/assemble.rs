@@ -119,9 +119,9 @@ impl Stores {
 /// As [`open`].
 pub fn examine(path: &Path, claim: &Claim, options: StorageOptions) -> Result<Examined, StorageError> {
     let directory = match DataDirectory::open(path, claim) {
-        // Even its lock file needs a little room.
+        // Even its lock file needs a little free space.
         Err(error) if error.is_full() => {
-            state_disk::make_room_to_start(&path.join("state"), &options.state)?;
+            state_disk::free_space_to_start(&path.join("state"), &options.state)?;
             DataDirectory::open(path, claim)?
         }
         opened => opened?,
@@ -137,7 +137,7 @@ impl Examined {
     /// If the disk fails.
     pub fn take_over(self) -> Result<Opened, StorageError> {
         let Self { mut directory, stores: Stores { state, recovered, log, repairs }, options } = self;
-        state_disk::make_room_to_start(&directory.state_path(), &options.state)?;
+        state_disk::free_space_to_start(&directory.state_path(), &options.state)?;
         let mut log = log.resume(options.log)?;
         let state = state.take_over(&directory.state_path())?;
         repair(&mut log, &repairs)?;
@@ -146,7 +146,8 @@ impl Examined {
     }
 }
 
-/// Passes a group's records to `read`, in key order and without the bodies that stay on disk. They are loaded a part at a time.
+/// Passes a group's records to `read`, in key order and without the bodies that stay on disk. They are loaded a part at
+/// a time.
 ///
 /// # Errors
 /// If the store fails. `read` has seen only some of the records then, so its result is dropped.
@@ -168,7 +169,7 @@ pub fn read_records<T>(
 }
 
 /// Reads the next records that a machine is restored from, of the group's state or of the staged one: about `bytes_max`
-/// bytes, in key order. Of the bodies, these are only the runs of the cache's cells, which sort last.
+/// bytes, in key order. Of the bodies, these are only the slabs of the cache's cells, which sort last.
 pub(super) fn load_part(
     state: &(impl StateStore + ?Sized),
     group: GroupId,

@@ -139,7 +139,9 @@ impl Fold {
     pub(super) fn will_keep_suffix(&self, write: &Write) -> bool {
         let Some(raft) = &write.raft else { return false };
         let truncated = |index| raft.truncate_from.is_some_and(|from| from <= index);
-        raft.snapshot.as_ref().is_some_and(|it| !truncated(it.meta.index) && self.keeps_suffix(&it.meta))
+        raft.snapshot
+            .as_ref()
+            .is_some_and(|snapshot| !truncated(snapshot.meta.index) && self.keeps_suffix(&snapshot.meta))
     }
 
     /// Whether the entries after a snapshot at `meta` stay, which is so if the log holds the snapshot's last entry.

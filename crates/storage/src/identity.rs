@@ -189,12 +189,12 @@ impl DataDirectory {
         outdated::set_aside(&self.path, self.identity.cluster, false)
     }
 
-    /// Makes the next start of a stopped node set its data aside, however damaged it is, and wait to be admitted. Returns
-    /// where the data goes.
+    /// Makes the next start of a stopped node set its data aside, however damaged it is, and wait to be admitted.
+    /// Returns where the data goes.
     ///
     /// # Errors
-    /// [`StorageError::Refused`] if a process uses the directory, if it holds no data, or if it belongs to another node,
-    /// cluster, format or number of groups; otherwise any disk error.
+    /// [`StorageError::Refused`] if a process uses the directory, if it holds no data, or if it belongs to another
+    /// node, cluster, format or number of groups; otherwise any disk error.
     pub fn give_up(path: &Path, claim: &Claim) -> Result<PathBuf, StorageError> {
         Recovery::check_none(path)?;
         match read_identity(&outdated::identity_folder(path)?, claim) {

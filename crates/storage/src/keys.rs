@@ -34,8 +34,8 @@ pub(super) fn pointer(group: GroupId) -> Vec<u8> {
     generation_prefix(group, POINTER_GENERATION)
 }
 
-/// The key of the checksum of a group's records. Versions before 0.3.0 take it for a staged chunk and remove it at their
-/// start, so they leave no checksum that is out of date.
+/// The key of the checksum of a group's records. Versions before 0.3.0 take it for a staged chunk and remove it at
+/// their start, so they leave no checksum that is out of date.
 pub(super) fn checksum(group: GroupId) -> Vec<u8> {
     [pointer(group), vec![AREA_CHECKSUM]].concat()
 }

@@ -30,8 +30,8 @@
 //! - A node that refuses to start must come back with a new data directory, as a new incarnation. Nothing is repaired
 //!   in place.
 //! - A disk that reports a sync it has not done is believed.
-//! - On a full disk a step waits for room if it is known in time that it would not fit ([`StorageError::NoRoom`]). Any
-//!   other error of a full disk stops the node.
+//! - On a full disk a step waits for free space if it is known in time that it would not fit
+//!   ([`StorageError::NoRoom`]). Any other error of a full disk stops the node.
 
 mod assemble;
 pub mod backup;
@@ -115,16 +115,16 @@ pub enum StorageError {
         /// The found and the expected value.
         what: String,
     },
-    /// The disk has no room for a step. It has changed nothing, and can be taken again when there is.
+    /// The disk has no free space for a step. It has changed nothing, and can be taken again when there is.
     #[error("{what}, and the disk is full")]
     NoRoom {
-        /// The data that needs room, and where.
+        /// The data that needs free space, and where.
         what: String,
     },
 }
 
 impl StorageError {
-    /// Whether the disk has no room.
+    /// Whether the disk has no free space.
     pub fn is_full(&self) -> bool {
         match self {
             Self::Io { source, .. } => {

@@ -8,7 +8,7 @@
 //!
 //! # Invariants
 //! - While `restoring` exists, no node uses the directory: it would start with part of the data.
-//! - A directory becomes ready only after every record, and the body of every waiting message, was read back.
+//! - A directory becomes ready only after every record, and the body of every live message, was read back.
 
 use std::path::{Path, PathBuf};
 

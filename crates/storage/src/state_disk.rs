@@ -36,12 +36,12 @@ impl Default for StateOptions {
     }
 }
 
-/// Gives up the room that the store in `path` holds if the disk is otherwise full.
+/// Gives up the reserve that the store in `path` holds if the disk is otherwise full.
 ///
 /// # Errors
 /// If the disk fails.
-pub(super) fn make_room_to_start(path: &Path, options: &StateOptions) -> Result<(), StorageError> {
-    bodies::make_room_to_start(&path.join(BODIES), options.body_file_bytes)
+pub(super) fn free_space_to_start(path: &Path, options: &StateOptions) -> Result<(), StorageError> {
+    bodies::free_space_to_start(&path.join(BODIES), options.body_file_bytes)
 }
 
 impl StateDisk {
@@ -51,7 +51,7 @@ impl StateDisk {
     /// # Errors
     /// [`StorageError::Corrupt`] if the store is damaged; otherwise any disk error.
     pub fn open_at(path: &Path, fresh: bool, groups: u32, options: &StateOptions) -> Result<Self, StorageError> {
-        make_room_to_start(path, options)?;
+        free_space_to_start(path, options)?;
         let records = SledStore::open(path, fresh, options.cache_bytes)?;
         let medium = Folder::open(&path.join(BODIES))?;
         Self::open(records, medium, groups, options.body_file_bytes)

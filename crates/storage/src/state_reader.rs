@@ -2,7 +2,7 @@
 //!
 //! sled allows other threads to read its trees during writes. A reader sees each record as it was at some instant, so
 //! several records together show no single instant. A backup therefore notes which records were written meanwhile, and
-//! reads those again (`src/server/backup` in the binary). To a reader the body of a waiting message is one record,
+//! reads those again (`src/server/backup` in the binary). To a reader the body of a live message is one record,
 //! although it lies in a body file.
 //!
 //! # Caveats

@@ -93,7 +93,7 @@ impl Trials {
     }
 
     /// Whether too many operations failed for a comparison.
-    pub(super) fn is_marked(&self) -> bool {
+    pub(super) fn has_too_many_failures(&self) -> bool {
         self.failed_share() > FAILED_SHARE_MAX
     }
 
@@ -123,10 +123,10 @@ pub(super) struct Comparison {
 }
 
 impl Comparison {
-    /// How many times better Trine is, by the figure that the row is about: the rate, the median latency, the memory, or
-    /// the processor time. None if a side has no figure or is marked.
+    /// How many times better Trine is, by the figure that the row is about: the rate, the median latency, the memory,
+    /// or the processor time. None if a side has no figure or too many failures.
     pub(super) fn ratio(&self) -> Option<f64> {
-        if self.ours.is_marked() || self.theirs.is_marked() {
+        if self.ours.has_too_many_failures() || self.theirs.has_too_many_failures() {
             return None;
         }
         let (better, worse) = match self.row.kind {

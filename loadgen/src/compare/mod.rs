@@ -150,8 +150,8 @@ pub(crate) struct Arguments {
     /// Load only this percentage of the keys in the rows `load-*`. Fixed costs then weigh more.
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u16).range(1..=1_000))]
     load_percent: u16,
-    /// Rows to run, separated by commas. Without this flag, all rows run; `load-*` and `idle` only with --trine. `--list`
-    /// shows them.
+    /// Rows to run, separated by commas. Without this flag, all rows run; `load-*` and `idle` only with --trine.
+    /// `--list` shows them.
     #[arg(long, value_delimiter = ',', value_parser = rows::find)]
     rows: Vec<&'static rows::Row>,
     /// Runs of each row. The figures are medians of the runs.

@@ -77,7 +77,7 @@ fn problem(work: &str, system: &str, trials: &Trials) -> String {
     }
     let errors = trials.errors();
     if !errors.is_empty() {
-        let verdict = if trials.is_marked() { "too many to compare" } else { "few enough to compare" };
+        let verdict = if trials.has_too_many_failures() { "too many to compare" } else { "few enough to compare" };
         let _ = writeln!(out, "{work}, {system}: ! up to {:.2} % failed, {verdict}", trials.failed_share() * 100.0);
     }
     for error in errors {
@@ -88,7 +88,7 @@ fn problem(work: &str, system: &str, trials: &Trials) -> String {
 
 /// A figure, with `!` in front if too many operations failed for a comparison.
 fn marked(trials: &Trials, figure: Option<f64>, digits: usize) -> String {
-    let mark = if trials.is_marked() { "!" } else { "" };
+    let mark = if trials.has_too_many_failures() { "!" } else { "" };
     figure.map_or_else(|| "-".into(), |figure| format!("{mark}{figure:.digits$}"))
 }
 

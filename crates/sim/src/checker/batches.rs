@@ -49,8 +49,9 @@ fn with(
     results: Vec<Result<Response, Error>>,
     whole: &Verdict,
 ) -> Vec<(Operation, Verdict)> {
-    let verdicts =
-        results.into_iter().map(|it| it.map_or_else(|error| Verdict::NotExecuted(error.code), Verdict::Answered));
+    let verdicts = results
+        .into_iter()
+        .map(|result| result.map_or_else(|error| Verdict::NotExecuted(error.code), Verdict::Answered));
     let parts = requests.into_iter().map(|request| Operation { request, ..operation.clone() });
     parts.zip(verdicts.chain(std::iter::repeat(whole.clone()))).collect()
 }
@@ -78,7 +79,7 @@ pub(super) fn check_whole(operation: &Operation, parts: &[(Operation, Verdict)])
     }
 }
 
-/// A marked value may vanish once and at any time, like one that expires.
+/// An evictable value may vanish once and at any time, like one that expires.
 fn writes(keys: &WriteKeys) -> Vec<Request> {
     let single = |write: &KeyWrite| match write.clone() {
         KeyWrite::Put(put) if keys.evictable => Put { ttl_ms: put.ttl_ms.max(1), ..put }.into(),

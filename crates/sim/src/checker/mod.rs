@@ -2,8 +2,8 @@
 //!
 //! The checkers of queues, locks and the cache judge what *clients* saw: when an operation was first sent, when its
 //! verdict came, and what it was. They know nothing of the implementation. [`raft`] and [`bus`] look inside the
-//! replicas after each step, and [`verbs`] reads the committed log. Every checker reports a violation as soon as it happens, so that a trace ends where the
-//! bug shows.
+//! replicas after each step, and [`jobs`] reads the committed log. Every checker reports a violation as soon as it
+//! happens, so that a trace ends where the bug shows.
 //!
 //! Values are unique: each enqueue and each put writes a value that no other one writes. That replaces most of the
 //! search of a general linearizability checker. It is known who wrote what, and the cache's versions and the log
@@ -23,7 +23,7 @@ pub(crate) mod queue;
 pub(crate) mod raft;
 mod received;
 mod transactions;
-pub(crate) mod verbs;
+pub(crate) mod work_queue;
 
 use trine_protocol::{ErrorCode, Request, Response};
 
@@ -95,12 +95,12 @@ fn lasts_us(lease_ms: u32) -> u64 {
 #[derive(Debug, Default)]
 pub(crate) struct Services {
     pub(crate) queue: queue::QueueChecker,
-    pub(crate) jobs: jobs::JobsChecker,
+    pub(crate) work_queue: work_queue::WorkQueueChecker,
     pub(crate) managed: managed::ManagedChecker,
     pub(crate) order: order::OrderChecker,
     pub(crate) lock: lock::LockChecker,
     pub(crate) cache: cache::CacheChecker,
-    pub(crate) verbs: verbs::VerbsChecker,
+    pub(crate) jobs: jobs::JobsChecker,
     transactions: transactions::TransactionChecker,
     deliveries: received::Deliveries,
 }
@@ -108,14 +108,14 @@ pub(crate) struct Services {
 impl Services {
     pub(crate) fn new(swarm: &Swarm) -> Self {
         let managed = managed::ManagedChecker::new(swarm.wall_error_ms * 1_000);
-        let mut services = Self { managed, verbs: verbs::VerbsChecker::new(swarm), ..Self::default() };
+        let mut services = Self { managed, jobs: jobs::JobsChecker::new(swarm), ..Self::default() };
         (services.queue.has_skew, services.transactions.has_skew) = (swarm.batches, swarm.batches);
         services
     }
 
     /// A node writes entries. Clients do not see which deliveries nodes give back.
     pub(crate) fn wrote(&mut self, group: GroupId, entries: &[Entry]) -> Check {
-        self.verbs.wrote(group, entries);
+        self.jobs.wrote(group, entries);
         let has = |entry: &Entry, word: &[u8]| entry.data.windows(word.len()).any(|part| part == word);
         for entry in entries.iter().filter(|entry| has(entry, GIVE_BACK) || has(entry, GONE.as_bytes())) {
             let Ok(Some(Command::Once(Once { operation: Entered::Queue(command), .. }))) =
@@ -127,9 +127,11 @@ impl Services {
                 QueueCommand::GiveBack(back) => {
                     let ids = back.receipts.iter().map(|receipt| receipt.id);
                     self.queue.gave_back(group, &back.queue, ids.clone());
-                    self.jobs.gave_back(group, &back.queue, ids.clone());
+                    self.work_queue.gave_back(group, &back.queue, ids.clone());
                     self.managed.gave_back(group, &back.queue, ids);
-                    back.receipts.into_iter().try_for_each(|it| self.deliveries.note(group, it, Fate::GivenBack))?;
+                    back.receipts
+                        .into_iter()
+                        .try_for_each(|receipt| self.deliveries.note(group, receipt, Fate::GivenBack))?;
                 }
                 QueueCommand::Nack(nack) => self.deliveries.note(group, nack.receipt, Fate::GivenBack)?,
                 _ => {}
@@ -140,7 +142,7 @@ impl Services {
 
     /// A client sends an operation for the first time.
     pub(crate) fn sent(&mut self, operation: &Operation) {
-        if verbs::queue_of(&operation.request).is_some() || moves::queue_of(&operation.request).is_some() {
+        if jobs::queue_of(&operation.request).is_some() || moves::queue_of(&operation.request).is_some() {
             return;
         }
         if let Some(parts) = batches::parts(operation, &Verdict::Unknown) {
@@ -156,7 +158,7 @@ impl Services {
         }
         match managed::queue_of(&operation.request) {
             Some(queue) => self.managed.sent(operation, queue),
-            None if jobs::is_about_jobs(&operation.request) => self.jobs.sent(operation),
+            None if work_queue::is_named(&operation.request) => self.work_queue.sent(operation),
             None => self.queue.sent(operation),
         }
         match lock_step(operation, &Verdict::Unknown) {
@@ -173,7 +175,7 @@ impl Services {
         {
             return Err(format!("{:?} was answered by {response:?}", operation.request));
         }
-        if let Some((checker, (queue, group))) = self.verbs.moves.as_ref().zip(moves::queue_of(&operation.request)) {
+        if let Some((checker, (queue, group))) = self.jobs.moves.as_ref().zip(moves::queue_of(&operation.request)) {
             let Verdict::Answered(response) = verdict else { return Ok(()) };
             if let Response::Receive(got) = response {
                 got.deliveries.iter().try_for_each(|one| self.deliveries.note(group, one.receipt(), Fate::Received))?;
@@ -189,8 +191,8 @@ impl Services {
             _ => &[],
         };
         deliveries.iter().try_for_each(|one| self.deliveries.note(operation.group, one.receipt(), Fate::Received))?;
-        if let Some(queue) = verbs::queue_of(&operation.request) {
-            return self.verbs.ended(now_us, operation, queue, verdict);
+        if let Some(queue) = jobs::queue_of(&operation.request) {
+            return self.jobs.ended(now_us, operation, queue, verdict);
         }
         self.transactions.ended(operation, verdict)?;
         for (key, version) in deliveries.iter().filter_map(|one| self.transactions.take_write_of(one)) {
@@ -205,7 +207,7 @@ impl Services {
                 self.managed.ended(now_us, operation, queue, verdict)?;
                 self.order.ended(operation, verdict)?;
             }
-            None if jobs::is_about_jobs(&operation.request) => self.jobs.ended(now_us, operation, verdict)?,
+            None if work_queue::is_named(&operation.request) => self.work_queue.ended(now_us, operation, verdict)?,
             None => {
                 self.queue.ended(now_us, operation, verdict)?;
                 self.order.ended(operation, verdict)?;

@@ -1,6 +1,6 @@
 //! Checks that enqueues enter a queue in the order in which they reach a node, whoever leads and whatever is lost.
 //!
-//! Trine promises this per connection. The check is stricter: all enqueues that one run of a node's process gets for
+//! Trine promises this per connection. The check is stricter: all enqueues that one life of a node's process gets for
 //! one queue count as one connection's. Enqueues in clients' own sessions are checked apart from others. An enqueue
 //! that was handed in more than once has no place in any order.
 

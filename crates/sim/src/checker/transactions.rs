@@ -86,8 +86,10 @@ impl TransactionChecker {
             (Request::Put(put), Response::Put(written)) => self.written(group, &put.value, written.version),
             (Request::Transact(transact), Response::Transact(done)) => {
                 let differ = |epoch, id| if self.has_skew { epoch > id } else { epoch != id };
-                let is_split =
-                    done.version.zip(done.enqueued).is_some_and(|(version, it)| differ(version.epoch, it.id));
+                let is_split = done
+                    .version
+                    .zip(done.enqueued)
+                    .is_some_and(|(version, enqueued)| differ(version.epoch, enqueued.id));
                 if is_split || done.version.is_some() != transact.write.is_some() {
                     return Err(format!("{transact:?} was not executed in one entry: {done:?}"));
                 }
@@ -135,10 +137,10 @@ pub(super) fn parts(operation: &Operation, transact: &Transact, verdict: &Verdic
     let Transact { ack, enqueue, lock, write, .. } = transact.clone();
     let mut parts = Vec::new();
     if ack.is_some() {
-        let hand_off = HandOff { ack, enqueue: enqueue.map(|it| *it), lock: lock.map(|it| *it) };
+        let hand_off = HandOff { ack, enqueue: enqueue.map(|boxed| *boxed), lock: lock.map(|boxed| *boxed) };
         parts.push((part(hand_off.into()), handed_off));
     }
-    if let Some(CacheWrite::Put(put)) = write.map(|it| *it) {
+    if let Some(CacheWrite::Put(put)) = write.map(|boxed| *boxed) {
         parts.push((part(put.into()), written));
     }
     parts

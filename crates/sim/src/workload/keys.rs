@@ -2,8 +2,8 @@
 //!
 //! A write that was drawn for one key grows into a batch, so batches meet every option that single writes meet.
 //!
-//! In a seed with a full memory only marked values are large. All others, and those that an absent owner keeps from
-//! eviction, leave room for the largest batch. So no write may be refused for lack of room.
+//! In a seed with a full memory only evictable values are large. All others, and those that an absent owner keeps from
+//! eviction, leave free space for the largest batch. So no write may be refused for lack of free space.
 
 use bytes::Bytes;
 use trine_protocol::Request;
@@ -13,10 +13,10 @@ use super::{Drawn, Workload, name};
 use trine_core::ids::GroupId;
 use trine_core::random::Random;
 
-/// The kind of the keys that the operator has marked, and how many each group has.
-pub(crate) const MARKED: char = 'e';
-const MARKED_KEYS: u64 = 16;
-/// The kind of the keys that nobody marks or deletes, and that never expire.
+/// The kind of the keys that the operator has made evictable, and how many each group has.
+pub(crate) const EVICTABLE: char = 'e';
+const EVICTABLE_KEYS: u64 = 16;
+/// The kind of the keys that are not evictable, that nobody deletes, and that never expire.
 pub(crate) const KEPT: char = 'u';
 /// A small main memory, and a large value in it.
 pub(crate) const MEMORY_BYTES: usize = 3_000;
@@ -27,7 +27,7 @@ const WRITES_MAX: u64 = 4;
 impl Workload {
     /// Reads or writes a key that is there only in a seed with a full memory.
     pub(super) fn next_filling_request(&mut self, random: &mut Random, group: GroupId) -> Drawn {
-        let key = if random.chance(800) { marked_key(random, group) } else { self.name(random, KEPT, group) };
+        let key = if random.chance(800) { evictable_key(random, group) } else { self.name(random, KEPT, group) };
         if random.chance(400) {
             return (group, Get { key }.into());
         }
@@ -51,7 +51,7 @@ impl Workload {
         let mut writes = vec![first];
         for _ in 0..random.below(WRITES_MAX) {
             let key = match self.swarm.full_memory && random.chance(800) {
-                true => marked_key(random, group),
+                true => evictable_key(random, group),
                 false => self.name(random, 'k', group),
             };
             if writes.iter().all(|write| write.key() != key) {
@@ -61,7 +61,7 @@ impl Workload {
         for write in &mut writes {
             if let KeyWrite::Put(put) = write
                 && self.swarm.full_memory
-                && (evictable || put.key.starts_with(MARKED))
+                && (evictable || put.key.starts_with(EVICTABLE))
             {
                 let mut value = put.value.to_vec();
                 value.resize(LARGE_BYTES, b'.');
@@ -87,6 +87,6 @@ impl Workload {
     }
 }
 
-fn marked_key(random: &mut Random, group: GroupId) -> String {
-    name(MARKED, group, random.below(MARKED_KEYS))
+fn evictable_key(random: &mut Random, group: GroupId) -> String {
+    name(EVICTABLE, group, random.below(EVICTABLE_KEYS))
 }

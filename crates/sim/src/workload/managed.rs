@@ -1,6 +1,6 @@
 //! How clients and operators use managed queues: priorities, times to live, limits, pauses and purges.
 //!
-//! Managed queues have names of their own, so that the checks for plain and job queues stay simple. The name also
+//! Managed queues have names of their own, so that the checks for plain and work queues stay simple. The name also
 //! selects one of four [`policies`](policy), which never changes.
 
 use std::collections::BTreeSet;

@@ -4,8 +4,8 @@
 //! it acknowledges its deliveries (mostly; sometimes twice), renews and releases its locks, and reads and writes a few
 //! hot keys.
 //!
-//! This file has the plain queues and the cache. The submodules have locks, holders, job queues, managed queues,
-//! batches, moves and the verbs of jobs.
+//! This file has the plain queues and the cache. The submodules have locks, holders, work queues, managed queues,
+//! batches, moves and jobs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,8 +31,8 @@ use trine_core::ids::GroupId;
 use trine_core::node::effect::SessionRef;
 use trine_core::random::Random;
 
-pub(crate) mod queue;
-pub(crate) mod verbs;
+pub(crate) mod jobs;
+pub(crate) mod work_queue;
 
 /// The most deliveries, locks and so on that a client remembers. It forgets the oldest, like a consumer that has died.
 const IN_HAND_MAX: usize = 8;
@@ -61,8 +61,8 @@ pub(crate) struct Workload {
     values: u64,
     /// The clients' view of managed queues, if the seed has any.
     managed: Option<managed::Known>,
-    /// Their view of the queues for the verbs of jobs, if the seed has any.
-    verbs: Option<verbs::Known>,
+    /// Their view of job queues, if the seed has any.
+    jobs: Option<jobs::Known>,
     /// The same for moves.
     moves: Option<moves::Known>,
     /// The clients from this number on are holders.
@@ -80,11 +80,11 @@ struct Client {
     locks: Vec<lock::Held>,
     /// Acquires that it no longer waits for, with an unknown outcome.
     unknown_acquires: Vec<lock::UnknownAcquire>,
-    /// Deliveries from job queues.
-    jobs: Vec<InHand>,
+    /// Deliveries from work queues.
+    work: Vec<InHand>,
     /// Deliveries from managed queues.
     managed: Vec<InHand>,
-    /// Deliveries from the queues for the verbs.
+    /// Deliveries from job queues.
     running: Vec<InHand>,
     /// The last version of each key that it saw.
     versions: BTreeMap<(GroupId, String), Version>,
@@ -126,7 +126,7 @@ impl Workload {
             swarm: swarm.clone(),
             values: 0,
             managed: swarm.managed.then(managed::Known::default),
-            verbs: swarm.verbs.then(verbs::Known::default),
+            jobs: swarm.jobs.then(jobs::Known::default),
             moves: swarm.moves.then(moves::Known::default),
             first_holder: swarm.clients - swarm.hazards.long_fault.map_or(0, |_| HOLDERS),
             holds: 0,
@@ -167,11 +167,11 @@ impl Workload {
                 (group, KeepAlive { group: group.0 }.into())
             }
             _ if self.moves.is_some() && random.chance(950) => self.next_move(random, now_us, client),
-            _ if self.verbs.is_some() && random.chance(700) => self.next_verb(random, now_us, client, group),
+            _ if self.jobs.is_some() && random.chance(700) => self.next_job_request(random, now_us, client, group),
             _ if self.managed.is_some() && drawn < queue && random.chance(500) => {
                 self.next_managed_queue_request(random, client, group)
             }
-            _ if drawn < queue && random.chance(500) => self.next_job_queue_request(random, client, group),
+            _ if drawn < queue && random.chance(500) => self.next_work_queue_request(random, client, group),
             _ if drawn < queue => self.next_queue_request(random, client, group),
             _ if drawn < queue + lock => self.next_lock_request(random, client, group),
             _ if self.swarm.full_memory && random.chance(700) => self.next_filling_request(random, group),
@@ -296,7 +296,7 @@ impl Workload {
         }
         self.moves.iter_mut().for_each(|known| known.ended(operation, verdict));
         let Verdict::Answered(response) = verdict else { return };
-        self.verbs.iter_mut().for_each(|known| known.answered(operation, response));
+        self.jobs.iter_mut().for_each(|known| known.answered(operation, response));
         match (&operation.request, response) {
             (_, Response::OpenSession(opened)) => {
                 let session = OwnSession { id: opened.session, timeout_ms: opened.timeout_ms, ..OwnSession::default() };
@@ -305,9 +305,9 @@ impl Workload {
             (Request::Dequeue(dequeue), Response::Dequeue(dequeued)) => {
                 let held = dequeued.deliveries.iter();
                 let in_hand = match dequeue.queue.chars().next() {
-                    Some('j') => &mut client.jobs,
+                    Some('j') => &mut client.work,
                     Some('m') => &mut client.managed,
-                    _ if verbs::has_verbs(&dequeue.queue) => &mut client.running,
+                    _ if jobs::is_job_queue(&dequeue.queue) => &mut client.running,
                     _ => &mut client.deliveries,
                 };
                 in_hand.extend(held.map(|of| (operation.group, dequeue.queue.clone(), of.clone())));
@@ -331,7 +331,7 @@ impl Workload {
             _ => {}
         }
         forget_oldest(&mut client.fills);
-        forget_oldest(&mut client.jobs);
+        forget_oldest(&mut client.work);
         forget_oldest(&mut client.managed);
         forget_oldest(&mut client.running);
         forget_oldest(&mut client.deliveries);

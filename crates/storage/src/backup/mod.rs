@@ -104,7 +104,7 @@ pub struct Header {
 impl Header {
     /// The header of a backup that this program begins, of a cluster with this feature level.
     pub fn new(cluster_id: u64, groups: u32, begun_ms: u64, level: Raised) -> Self {
-        let level = Some(level).filter(|it| it.level >= NAMED_LEVEL);
+        let level = Some(level).filter(|raised| raised.level >= NAMED_LEVEL);
         Self { cluster_id, groups, begun_ms, program: env!("CARGO_PKG_VERSION").to_owned(), level }
     }
 
@@ -174,7 +174,7 @@ pub struct Summary {
 impl Summary {
     /// The summary of these groups.
     pub fn of(groups: &[GroupEnd], surveys: &[cleanse::Survey], missing: Vec<Missing>, stale: Vec<u32>) -> Self {
-        let restored = surveys.iter().find_map(|survey| survey.roster.as_ref().filter(|it| it.is_restored()));
+        let restored = surveys.iter().find_map(|survey| survey.roster.as_ref().filter(|roster| roster.is_restored()));
         // Versions before 0.3.0 counted their restores in the top bits of the tokens.
         let of_tokens = surveys.iter().map(|survey| survey.generation).max().unwrap_or(0);
         let generation = restored.map_or(of_tokens, |roster| roster.history.restores);

@@ -55,17 +55,18 @@ impl Stopped {
         if outdated::is_moving(path) {
             return Err(refused(path, "its node was moving an old copy; start the node once, and stop it"));
         }
-        let identity = stored_identity(path)?.filter(|it| it.ready && it.cluster.is_some());
+        let identity = stored_identity(path)?.filter(|identity| identity.ready && identity.cluster.is_some());
         let identity = identity.filter(|_| !path.join(RESTORING).exists());
         let identity = identity.ok_or_else(|| refused(path, "it holds no data of a node"))?;
         check_user(path)?;
         let lock = lock(path)?;
         let roster: Roster = match read_json(&path.join("nodes"), "list of nodes")? {
             Some(roster) => roster,
-            // A restored node has its list in the founding until it runs.
-            None => {
-                stored_founding(path, &identity)?.map(|it| it.roster).filter(Roster::is_restored).unwrap_or_default()
-            }
+            // A restored node has its list in the bootstrap until it runs.
+            None => stored_founding(path, &identity)?
+                .map(|kept| kept.roster)
+                .filter(Roster::is_restored)
+                .unwrap_or_default(),
         };
         let peers = read_json(&path.join("peers"), "list of peers")?.unwrap_or_default();
         roster.raised.as_ref().map_or(Ok(()), check_level).map_err(|why| refused(path, &why))?;
@@ -113,8 +114,9 @@ fn check_user(path: &Path) -> Result<(), StorageError> {
 /// Removes the founders that another directory knows with another incarnation, and returns their names. They have lost
 /// their disks and begun an empty cluster under the old id, whose logs may look newer.
 pub fn drop_refounded(nodes: &mut Vec<Stopped>) -> Vec<NodeId> {
-    let is_refounded = |it: &&Identity| {
-        !it.joins && nodes.iter().any(|other| other.peers.get(&it.node).is_some_and(|known| *known != it.incarnation))
+    let is_refounded = |own: &&Identity| {
+        !own.joins
+            && nodes.iter().any(|other| other.peers.get(&own.node).is_some_and(|known| *known != own.incarnation))
     };
     let refounded: Vec<Identity> = nodes.iter().map(Stopped::identity).filter(is_refounded).copied().collect();
     nodes.retain(|node| !refounded.contains(&node.identity));
@@ -184,7 +186,7 @@ fn write_newest<W: Cut>(
             written => {
                 let voters = newest.voters(group);
                 let is_read =
-                    |voter: &&ReplicaId| replicas.iter().chain([&newest]).any(|it| it.identity.node == voter.node);
+                    |voter: &&ReplicaId| replicas.iter().chain([&newest]).any(|read| read.identity.node == voter.node);
                 let is_majority = voters.iter().filter(is_read).count() * 2 > voters.len();
                 return written.map(|(end, survey)| Some((end, survey, is_majority)));
             }
@@ -231,8 +233,9 @@ fn write_group<W: Cut>(
         put(&key, &body.ok_or_else(|| damaged(format!("message {id} has no body")))?)?;
     }
     writer.bytes(&stream).map_err(unwritable)?;
-    let was_read =
-        |node, incarnation| nodes.iter().any(|it| (it.identity.node, it.identity.incarnation) == (node, incarnation));
+    let was_read = |node, incarnation| {
+        nodes.iter().any(|read| (read.identity.node, read.identity.incarnation) == (node, incarnation))
+    };
     survey.owned.retain(|_, owner| !was_read(owner.node, owner.incarnation));
     Ok((end, survey))
 }

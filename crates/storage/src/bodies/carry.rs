@@ -42,7 +42,7 @@ impl<S: StateLoad, M: Medium> Bodies<S, M> {
         if self.files.living_in(carrying.file) == 0 {
             return Ok(self.files.emptiest().is_some());
         }
-        self.check_room_for(std::iter::once((&[prefix::BODY][..], Some(CARRY_BYTES))))?;
+        self.check_space_for(std::iter::once((&[prefix::BODY][..], Some(CARRY_BYTES))))?;
         let found = self.read_piece(&mut carrying)?;
         if found.is_empty() {
             let why = format!(

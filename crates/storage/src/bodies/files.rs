@@ -284,7 +284,7 @@ impl<M: Medium> BodyFiles<M> {
     /// Returns the files without live bodies, and makes sure that nothing more is appended to them.
     pub(super) fn take_dead(&mut self) -> Vec<u64> {
         let dead: Vec<u64> =
-            self.usage.iter().filter(|(_, it)| it.living.bodies == 0).map(|(number, _)| *number).collect();
+            self.usage.iter().filter(|(_, usage)| usage.living.bodies == 0).map(|(number, _)| *number).collect();
         if self.active.as_ref().is_some_and(|active| dead.contains(&active.number)) {
             self.active = None;
         }
@@ -305,8 +305,8 @@ impl<M: Medium> BodyFiles<M> {
             return None;
         }
         let active = self.active.as_ref().map(|active| active.number);
-        let sealed = self.usage.iter().filter(|(number, it)| Some(**number) != active && it.living.bodies > 0);
-        sealed.min_by_key(|(_, it)| it.living.bytes).map(|(number, _)| *number)
+        let sealed = self.usage.iter().filter(|(number, usage)| Some(**number) != active && usage.living.bodies > 0);
+        sealed.min_by_key(|(_, usage)| usage.living.bytes).map(|(number, _)| *number)
     }
 
     /// The number of live bodies in a file.

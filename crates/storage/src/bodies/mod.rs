@@ -1,8 +1,8 @@
 //! Message bodies that the log no longer holds, in files of their own.
 //!
 //! A body is first stored in the log, in the entry whose index is the message's id. If compaction removes that entry
-//! while the message is still waiting, the body moves here and is written once more, sequentially. It is deleted with
-//! its message, and its space is freed with its file. Queues empty roughly in the order in which they fill, so the
+//! while the message is still in its queue, the body moves here and is written once more, sequentially. It is deleted
+//! with its message, and its space is freed with its file. Queues empty roughly in the order in which they fill, so the
 //! bodies of a file die together and hardly any need copying.
 //!
 //! ```text
@@ -18,7 +18,7 @@
 //! The record store holds an *index record* under that prefix for each 64 consecutive log indices, with the locations
 //! of the live bodies.
 //!
-//! From feature level 3 on, the cache's large values and the runs of its cells are bodies too, with ids from
+//! From feature level 3 on, the cache's large values and the slabs of its cells are bodies too, with ids from
 //! [`record::FILED_FIRST`] on. Their bytes count for the state store, and not for the queues.
 //!
 //! # Why bodies are not stored elsewhere
@@ -75,7 +75,7 @@ use files::BodyFiles;
 pub(super) use index::{BodyLocation, id_of_key, locations};
 use index::{Bucket, bucket_key, bucket_of};
 pub(super) use reader::BodyReader;
-pub(super) use reserve::make_room_to_start;
+pub(super) use reserve::free_space_to_start;
 
 /// The default size of a body file in bytes. It holds a few seconds of a busy queue, so space is freed soon.
 pub const BODY_FILE_BYTES: u64 = 16 * 1024 * 1024;
@@ -128,13 +128,13 @@ impl<S: StateLoad, M: Medium> Bodies<S, M> {
         Ok(bodies)
     }
 
-    /// Removes the files without live bodies, and holds room. The records must be durable.
+    /// Removes the files without live bodies, and holds the reserve. The records must be durable.
     pub(super) fn clean(&mut self) -> Result<(), StorageError> {
         for number in self.files.take_dead() {
             self.files.remove(number)?;
         }
         self.has_reserve = self.files.medium().names()?.iter().any(|name| name == reserve::NAME);
-        self.hold_room()
+        self.hold_reserve()
     }
 
     /// Counts the live bodies after a start.
@@ -190,12 +190,13 @@ impl<S: StateLoad, M: Medium> Bodies<S, M> {
     }
 
     /// Checks that the disk has free space for these changes.
-    fn check_room_for_changes(&mut self, changes: &[Change]) -> Result<(), StorageError> {
-        self.check_room_for(changes.iter().map(|change| (change.key.as_slice(), change.value.as_ref().map(Vec::len))))
+    fn check_space_for_changes(&mut self, changes: &[Change]) -> Result<(), StorageError> {
+        self.check_space_for(changes.iter().map(|change| (change.key.as_slice(), change.value.as_ref().map(Vec::len))))
     }
 
     /// Appends the bodies among these changes to the files, for the group's own state or for the `staged` one. Returns
-    /// the changes for the record store, with index records in place of bodies, and the effect on the files' live bytes.
+    /// the changes for the record store, with index records in place of bodies, and the effect on the files' live
+    /// bytes.
     fn append_bodies(
         &mut self,
         group: GroupId,
@@ -226,7 +227,7 @@ impl<S: StateLoad, M: Medium> Bodies<S, M> {
 
     fn write_checkpoint(&mut self, checkpoint: &Checkpoint) -> Result<(), StorageError> {
         let Checkpoint { group, meta, changes, whole, snapshot_bytes_max: _ } = checkpoint;
-        self.check_room_for_changes(changes)?;
+        self.check_space_for_changes(changes)?;
         if !changes.iter().any(|change| is_body(&change.key)) {
             self.records.checkpoint(checkpoint)?;
         } else {
@@ -249,7 +250,7 @@ impl<S: StateLoad, M: Medium> Bodies<S, M> {
         }
         let unreadable = |bad: record::BadRecord| corrupt(group, &bad.to_string());
         let records = record::decode_records(&snapshot.data).map_err(unreadable)?;
-        self.check_room_for(records.iter().map(|(key, value)| (key.as_slice(), Some(value.len()))))?;
+        self.check_space_for(records.iter().map(|(key, value)| (key.as_slice(), Some(value.len()))))?;
         let mut turnover = index::Turnover::default();
         self.records.for_each_body(group, &mut |key, value| turnover.remove_all(group, key, value))?;
         let mut buckets: BTreeMap<u64, Bucket> = BTreeMap::new();
@@ -415,10 +416,10 @@ impl<S: StateLoad, M: Medium> StateStore for Bodies<S, M> {
     }
 
     /// Carries bodies if too much space is dead; otherwise lets the record store free space. Both wait while the disk
-    /// is full: they need room before they make some.
+    /// is full: they need free space before they free some.
     fn reclaim(&mut self) -> Result<bool, StorageError> {
         let reclaimed = self.attempt(|bodies| {
-            bodies.hold_room()?;
+            bodies.hold_reserve()?;
             Ok(bodies.staging.is_empty() && bodies.carry()? || bodies.records.reclaim()?)
         });
         match reclaimed {

@@ -54,15 +54,15 @@ impl<S: StateLoad, M: Medium> Bodies<S, M> {
     /// Writes changes to the snapshot that is staged.
     pub(super) fn write_staged(&mut self, group: GroupId, first: bool, changes: &[Change]) -> Result<(), StorageError> {
         if first {
-            // It makes room, and can be done again.
+            // It frees space, and can be done again.
             self.discard_staged(group)?;
         }
-        self.check_room_for_changes(changes)?;
+        self.check_space_for_changes(changes)?;
         let (below, turnover) = self.append_bodies(group, changes, true)?;
         if below.is_empty() {
             return Ok(());
         }
-        // The runs of the cache are read back before the snapshot is installed.
+        // The slabs of the cache are read back before the snapshot is installed.
         self.files.write()?;
         self.staging.insert(group);
         self.records.stage(group, false, &below)?;

@@ -38,7 +38,8 @@
 //! - Startup reads the whole log, at about one second per GiB, and holds one segment in memory at a time.
 //! - Carrying and rotation run on the writer's thread, so a round that comes at the same time takes a few milliseconds
 //!   longer.
-//! - A write into a segment needs no room only if the file system overwrites in place. btrfs is asked to; ZFS cannot.
+//! - A write into a segment needs no free space only if the file system overwrites in place. btrfs is asked to; ZFS
+//!   cannot.
 //! - The checksums detect accidents. Anyone who can write the files can forge them.
 
 mod carry;

@@ -211,8 +211,9 @@ impl Recovery {
         self.needed = self.needed.max(base.oldest);
         if segment == self.oldest {
             let groups = base.groups.into_iter();
-            self.groups =
-                groups.map(|it| (it.group, Fold::at_segment_start(it.hard_state, it.base, it.last_index))).collect();
+            self.groups = groups
+                .map(|start| (start.group, Fold::at_segment_start(start.hard_state, start.base, start.last_index)))
+                .collect();
             return Ok(());
         }
         let folded = group_bases(&self.groups);

@@ -132,7 +132,7 @@ impl SimFiles {
         self.disk.borrow_mut().failing = Some(failing);
     }
 
-    /// Leaves no room for new files.
+    /// Leaves no free space for new files.
     pub(crate) fn fill(&self) {
         self.disk.borrow_mut().full = true;
     }

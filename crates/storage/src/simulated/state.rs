@@ -16,7 +16,7 @@
 //!
 //! # Caveats
 //! - The first row is false if sled's syncs are not real. Only `tests/torture` can see that.
-//! - The model has no rewrite, its bytes do not rot, and its start needs no room.
+//! - The model has no rewrite, its bytes do not rot, and its start needs no free space.
 
 use std::collections::BTreeMap;
 

@@ -1,8 +1,8 @@
 //! The size and the checksums of what sled holds.
 //!
-//! sled's recovery skips the rest of a segment after a damaged record, and goes on with the next segment. So a flipped bit
-//! can leave old pages beside the newest pointer, without an error. A checksum of each group's records, stored in every
-//! batch that changes them, shows that at the next start.
+//! sled's recovery skips the rest of a segment after a damaged record, and goes on with the next segment. So a flipped
+//! bit can leave old pages beside the newest pointer, without an error. A checksum of each group's records, stored in
+//! every batch that changes them, shows that at the next start.
 
 use std::collections::BTreeMap;
 

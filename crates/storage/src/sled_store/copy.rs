@@ -19,7 +19,7 @@ use super::{SLED_SEGMENT_BYTES, database};
 const MEMORY: &str = "/dev/shm";
 /// The start of the name of a copy.
 const NAME: &str = "trine-examined-";
-/// Room for what a start writes to the copy.
+/// Free space for what a start writes to the copy.
 const SPARE_BYTES: u64 = 2 * SLED_SEGMENT_BYTES as u64;
 
 /// A folder that only this user can read. It is removed when this is dropped.
@@ -33,7 +33,7 @@ pub(super) struct Copy {
 }
 
 impl Copy {
-    /// Copies the database `original` of the store in `store`: to a disk that has room, or else to memory.
+    /// Copies the database `original` of the store in `store`: to a disk that has free space, or else to memory.
     pub(super) fn of(store: &Path, original: &Path) -> Result<Self, StorageError> {
         database::check_blobs(original)?;
         database::wait_for_file(original)?;
@@ -47,12 +47,12 @@ impl Copy {
         sync_directory(store)?;
         // The number of a device may change with a reboot. Only the other places have copies of other stores.
         for (place, own) in [(store, NAME), (&temporary, &prefix), (memory, &prefix)] {
-            // The copy of a start that was killed only takes room, so a failure to remove it is harmless.
+            // The copy of a start that was killed only takes space, so a failure to remove it is harmless.
             for name in names_in(place).unwrap_or_default().into_iter().filter(|name| name.starts_with(own)) {
                 let _ = fs::remove_dir_all(place.join(name));
             }
         }
-        // Other processes use a disk too, so one on which the copy takes half of the room at most comes first.
+        // Other processes use a disk too, so one on which the copy takes half of the free space at most comes first.
         for (place, needed) in
             [2 * bytes, bytes].into_iter().flat_map(|needed| [(store, needed), (&*temporary, needed)])
         {

@@ -124,8 +124,9 @@ pub(super) fn remove(parent: &Path, number: u64) -> Result<(), StorageError> {
 
 /// Finishes or removes the snapshot that sled was writing at a crash, and syncs what a killed process wrote.
 ///
-/// sled would take a partial snapshot for its newest one, and would make a snapshot of unsynced data. It also erases the
-/// segments that a new snapshot frees before that snapshot's final name is durable. So a whole snapshot has to stay.
+/// sled would take a partial snapshot for its newest one, and would make a snapshot of unsynced data. It also erases
+/// the segments that a new snapshot frees before that snapshot's final name is durable. So a whole snapshot has to
+/// stay.
 pub(super) fn prepare(path: &Path) -> Result<(), StorageError> {
     for name in names_in(path)?.iter().filter(|name| name.starts_with("snap.")) {
         let Some(finished) = name.strip_suffix(".generating") else { continue };

@@ -7,8 +7,8 @@
 //! - **A checkpoint is on disk after [`StateStore::sync`].** That includes a check that `blobs/` is empty, because sled
 //!   never syncs the files in it.
 //! - **Synced data is there at the next open, or the open fails.** If sled silently truncates its tail, either the log
-//!   replays the missing part, or the applied state ends before the log begins and `assemble` reports the damage. If sled
-//!   silently skips a part, the records do not match their checksum (`contents`).
+//!   replays the missing part, or the applied state ends before the log begins and `assemble` reports the damage. If
+//!   sled silently skips a part, the records do not match their checksum (`contents`).
 //!
 //! sled recovers a prefix of its batches, in the order they were written, and each batch completely. That holds only
 //! because `real_sync` makes its syncs real.
@@ -213,7 +213,8 @@ impl SledStore {
         pointer: Option<Pointer>,
     ) -> Result<(), StorageError> {
         // Records in use never change without their checksum.
-        let in_use = self.pointers.get(&group).filter(|it| it.generation == generation).map(|it| (group, it.clone()));
+        let in_use =
+            self.pointers.get(&group).filter(|old| old.generation == generation).map(|old| (group, old.clone()));
         let mut batch = Batch::default();
         let mut count = 0;
         let mut bytes = 0;

@@ -6,7 +6,8 @@
 //! ```
 //! The new database has the same contents as the one before, because nothing is written to that one while it is copied.
 //!
-//! A rewrite can wait, so it never costs a node its life: if the disk lacks the room, the old database stays in use.
+//! A rewrite can wait, so it never costs a node its life: if the disk lacks the free space, the old database stays in
+//! use.
 
 use std::io;
 

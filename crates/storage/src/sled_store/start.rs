@@ -1,12 +1,12 @@
 //! Opens the store in two steps, so that a start that refuses has changed nothing.
 //!
 //! sled repairs a file while it opens it: it overwrites all that follows a damaged record, and may panic. So a start
-//! first *examines* a private copy, and reads every key. The caller compares that copy with the log, and loads the records
-//! from it. Only then does the store *take over*: the copy takes the place of the original. If the copy is on another
-//! file system, sled opens the original, which recovers to the same contents.
+//! first *examines* a private copy, and reads every key. The caller compares that copy with the log, and loads the
+//! records from it. Only then does the store *take over*: the copy takes the place of the original. If the copy is on
+//! another file system, sled opens the original, which recovers to the same contents.
 //!
 //! # Caveats
-//! - A start copies sled's file. If the disks lack the room, the copy goes to memory: a node on a
+//! - A start copies sled's file. If the disks lack the free space, the copy goes to memory: a node on a
 //!   full disk has to start, so that its queues can drain.
 
 use std::cell::Cell;
@@ -77,7 +77,8 @@ impl SledStore {
         without_panic(&original.join("db"), || {
             let copy = Copy::of(path, &original)?;
             let database = Database::open_as(copy.path(), &original, number, cache_bytes)?;
-            // sled keeps its file open. So a copy elsewhere is removed at once, and no killed process leaves one behind.
+            // sled keeps its file open. So a copy elsewhere is removed at once, and no killed process leaves one
+            // behind.
             let beside = Some(copy).filter(|copy| copy.is_beside_original);
             let mut store = Self::new(path, database, cache_bytes);
             store.contents = store.read_contents()?;
@@ -120,8 +121,8 @@ impl SledStore {
     /// Reads the pointers of all groups, finishes interrupted checkpoints and removes unused records.
     fn recover(&mut self) -> Result<(), StorageError> {
         let mut leftovers = self.read_pointers()?;
-        // A group without a pointer may have the staged chunks of its first checkpoint. They share their generation with
-        // the pointer to come, so they must not be removed later.
+        // A group without a pointer may have the staged chunks of its first checkpoint. They share their generation
+        // with the pointer to come, so they must not be removed later.
         for (group, _) in leftovers.extract_if(.., |(_, generation)| *generation == keys::POINTER_GENERATION) {
             self.remove(keys::all_staged(group))?;
         }

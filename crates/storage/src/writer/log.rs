@@ -12,7 +12,7 @@ use trine_core::node::effect::Write;
 
 use super::inbox::{EndOnDrop, Inbox, Stopped};
 use super::state::StateHandle;
-use super::{Fatal, LOG_WAITING_MAX, ROOM_RETRY, ROUND_BULK_BYTES_MAX, ROUND_BYTES_MAX, SharedFatal, spawn_thread};
+use super::{Fatal, LOG_WAITING_MAX, ROUND_BULK_BYTES_MAX, ROUND_BYTES_MAX, SPACE_RETRY, SharedFatal, spawn_thread};
 
 /// Owns the log's thread.
 #[derive(Debug)]
@@ -169,12 +169,12 @@ impl<L: LogStore> Worker<L> {
         self.inbox.0.take(take, |queue| queue.writes.is_empty())
     }
 
-    /// Appends a write, and waits for room on the disk if that is necessary.
+    /// Appends a write, and waits for free space on the disk if that is necessary.
     fn append(&mut self, write: &Write) -> Result<(), StorageError> {
         loop {
             match self.log.append(write) {
                 Err(error) if error.is_retryable() && !self.inbox.0.is_stopping() => {
-                    std::thread::sleep(ROOM_RETRY);
+                    std::thread::sleep(SPACE_RETRY);
                     // It removes the segments that are no longer needed.
                     self.log.idle((self.micros)())?;
                 }

@@ -28,9 +28,9 @@
 //!
 //! # Invariants
 //! - Nothing is reported before the sync that covers it has returned.
-//! - A step for which the disk has no room waits for it, and so does what follows it in its group. Checkpoints of other
-//!   groups go on, because they may make room, and so do reads, unless they need a snapshot that waits. A piece of a
-//!   snapshot waits only for a moment, and is then reported as `NoRoom`.
+//! - A step for which the disk has no free space waits for it, and so does what follows it in its group. Checkpoints of
+//!   other groups go on, because they may free space, and so do reads, unless they need a snapshot that waits. A piece
+//!   of a snapshot waits only for a moment, and is then reported as `NoRoom`.
 //! - The first other error ends the thread: it calls `fatal` once and reports nothing after that. A panic counts as an
 //!   error.
 //! - `stop` finishes the queued work before it ends the thread, except for reading states. Stop the log first, because
@@ -72,9 +72,9 @@ pub const ROUND_BULK_BYTES_MAX: usize = 1024 * 1024;
 /// Maximum number of checkpoints, installs and fetches in a round of the state store.
 pub const STATE_ROUND_MAX: usize = 64;
 
-/// Time between two attempts of a step for which the disk has no room.
-const ROOM_RETRY: Duration = Duration::from_millis(100);
-/// How long a piece of a snapshot waits for room. A checkpoint of another group may be about to make some, and a
+/// Time between two attempts of a step for which the disk has no free space.
+const SPACE_RETRY: Duration = Duration::from_millis(100);
+/// How long a piece of a snapshot waits for free space. A checkpoint of another group may be about to free some, and a
 /// snapshot that is given up begins again from its first byte.
 const PIECE_PATIENCE_US: u64 = 2_000_000;
 

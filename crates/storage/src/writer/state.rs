@@ -14,7 +14,7 @@ use trine_core::raft::Snapshot;
 
 use super::inbox::{EndOnDrop, Inbox, Stopped};
 use super::reads::{ReadQueue, Reads};
-use super::{Fatal, PIECE_PATIENCE_US, ROOM_RETRY, STATE_ROUND_MAX, STATE_WAITING_MAX, SharedFatal, spawn_thread};
+use super::{Fatal, PIECE_PATIENCE_US, SPACE_RETRY, STATE_ROUND_MAX, STATE_WAITING_MAX, SharedFatal, spawn_thread};
 
 /// Reports finished work to a group's replica; called by both threads.
 pub(super) type Done = Arc<dyn Fn(GroupId, Input) + Send + Sync>;
@@ -61,7 +61,7 @@ impl Job {
     }
 
     /// Whether this has to wait for an earlier job that an earlier round has left. A fetch waits for an install only,
-    /// so that consumers can drain a queue while a checkpoint waits. So does what makes room.
+    /// so that consumers can drain a queue while a checkpoint waits. So does what frees space.
     fn waits_for(&self, earlier: &Self) -> bool {
         let is_free = matches!(self, Self::Fetch(_) | Self::Piecework(_, Piecework::Discard));
         let is_free = is_free && !matches!(earlier, Self::Install(..));
@@ -151,7 +151,7 @@ impl<S: StateStore + Send + 'static> StateWriter<S> {
                 micros,
                 later: Vec::new(),
                 pieces: Pieces::default(),
-                without_room_since_us: BTreeMap::new(),
+                without_space_since_us: BTreeMap::new(),
             };
             match worker.run(&done) {
                 Ok(()) => Some(worker.state),
@@ -186,11 +186,11 @@ struct Worker<S> {
     installing: Arc<AtomicUsize>,
     stats: Arc<StorageStats>,
     micros: fn() -> u64,
-    /// States that are being read, jobs for which the disk had no room, and those behind them in their groups.
+    /// States that are being read, jobs for which the disk had no free space, and those behind them in their groups.
     later: Vec<Job>,
     pieces: Pieces,
-    /// Since when a piece of each group waits for room.
-    without_room_since_us: BTreeMap<GroupId, u64>,
+    /// Since when a piece of each group waits for free space.
+    without_space_since_us: BTreeMap<GroupId, u64>,
 }
 
 impl<S: StateStore> Worker<S> {
@@ -229,7 +229,7 @@ impl<S: StateStore> Worker<S> {
             if is_stopping && self.inbox.0.inspect(VecDeque::is_empty) {
                 return None;
             }
-            std::thread::sleep(ROOM_RETRY);
+            std::thread::sleep(SPACE_RETRY);
         }
         let take = |queue: &mut StateQueue| {
             let count = queue.len().min(STATE_ROUND_MAX);
@@ -256,7 +256,7 @@ impl<S: StateStore> Worker<S> {
             if let Job::Piecework(group, work) = &job
                 && work.gives_up_earlier()
             {
-                // Pieces that wait for room belong to an abandoned snapshot.
+                // Pieces that wait for free space belong to an abandoned snapshot.
                 let is_staged = |job: &Job| matches!(job, Job::Piecework(of, Piecework::Stage(_)) if of == group);
                 self.later.retain(|earlier| !is_staged(earlier));
             }
@@ -318,13 +318,13 @@ impl<S: StateStore> Worker<S> {
         Ok(())
     }
 
-    /// A piece for which the disk has no room waits a moment, and is then given up: the entries that would make room
-    /// travel behind it.
+    /// A piece for which the disk has no free space waits a moment, and is then given up: the entries that would free
+    /// space travel behind it.
     fn piecework(&mut self, group: GroupId, work: Piecework, done: &Done) -> Result<(), StorageError> {
         let worked = match self.pieces.work(&mut self.state, group, &work) {
             Err(error) if error.is_retryable() => {
                 let now_us = (self.micros)();
-                let since_us = *self.without_room_since_us.entry(group).or_insert(now_us);
+                let since_us = *self.without_space_since_us.entry(group).or_insert(now_us);
                 match work {
                     Piecework::Stage(stage) if now_us - since_us >= PIECE_PATIENCE_US => {
                         Some(PieceworkDone::NoRoom { ticket: stage.ticket })
@@ -337,7 +337,7 @@ impl<S: StateStore> Worker<S> {
             }
             worked => worked?,
         };
-        self.without_room_since_us.remove(&group);
+        self.without_space_since_us.remove(&group);
         if let Some(worked) = worked {
             done(group, Input::PieceworkDone(worked));
         }

@@ -4,8 +4,8 @@
 //! An operation must not return an older version than one that ended before it began, and a write must be newer than
 //! everything that ended before it began. As values are unique, that is linearizability without a search.
 //!
-//! A marked value may vanish once, and no other one may. No write is refused for lack of room: see `workload::keys`. Once
-//! one value of an atomic batch is read, all its writes are complete.
+//! An evictable value may vanish once, and no other one may. No write is refused for lack of free space: see
+//! `workload::keys`. Once one value of an atomic batch is read, all its writes are complete.
 //!
 //! [`Demands`] checks the conditions of writes. [`Counter`] checks keys that clients only add to.
 
@@ -17,7 +17,7 @@ use trine_protocol::{ErrorCode, Request, Response};
 
 use super::{Check, Operation, Verdict};
 use crate::outsider;
-use crate::workload::keys::MARKED;
+use crate::workload::keys::EVICTABLE;
 use trine_core::ids::GroupId;
 
 use counter::Counter;
@@ -44,7 +44,7 @@ struct Key {
     /// The conditions of its writes.
     demands: Demands,
     /// How many deletes may still take effect: those sent but neither refused nor acknowledged, and values that expire
-    /// or are marked. Each may take effect once, at any time.
+    /// or are evictable. Each may take effect once, at any time.
     deletes_possible: usize,
     /// The versions of acknowledged deletes.
     deletes_done: BTreeSet<Version>,
@@ -164,7 +164,7 @@ fn key_name(request: &Request) -> Option<&String> {
 }
 
 fn may_vanish(put: &Put) -> bool {
-    put.ttl_ms > 0 || put.key.starts_with(MARKED)
+    put.ttl_ms > 0 || put.key.starts_with(EVICTABLE)
 }
 
 /// Whether clients only read this key and add to it.
@@ -213,7 +213,7 @@ impl Key {
                 self.check_absences()
             }
             (Request::Put(_), Verdict::NotExecuted(ErrorCode::TooLarge)) => {
-                Err("a write has found no room, although marked values take it".to_owned())
+                Err("a write has found no free space, although evictable values take it".to_owned())
             }
             (Request::Put(put), Verdict::NotExecuted(code)) => {
                 self.demands.ended(operation.number, None)?;
@@ -439,7 +439,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_marked_value_is_evicted_and_every_write_finds_room() {
+    fn only_an_evictable_value_is_evicted_and_every_write_finds_free_space() {
         for evictable in [true, false] {
             let mut history = History::new();
             let batch = WriteKeys { writes: vec![KeyWrite::Put(put("a"))], atomic: false, evictable };
@@ -449,7 +449,7 @@ mod tests {
         }
         let mut history = History::new();
         let refused = history.send(0, put("a"));
-        rejected(history.end(1, &refused, Verdict::NotExecuted(ErrorCode::TooLarge)), "no room");
+        rejected(history.end(1, &refused, Verdict::NotExecuted(ErrorCode::TooLarge)), "no free space");
     }
 
     #[test]

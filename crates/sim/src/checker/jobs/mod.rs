@@ -1,10 +1,10 @@
-//! Checks the verbs of a job queue: unique keys, cancels, joins, limits and schedules.
+//! Checks job queues: unique keys, cancels, joins, limits and schedules.
 //!
 //! No client sees every delivery, and rates count in log time. So this checker reads the committed log. A state machine
 //! of its own (`witness`) tells the answer to each entry, also if no client received it. A model that shares no code
 //! with the queues (`ledger`, `limits`, `schedules`) says whether that answer is right, and clients must see the same.
 //!
-//! - Each instant of a schedule makes one message, unless a pause, an outage or an unfinished job excuses it.
+//! - Each fire time of a schedule makes one message, unless a pause, an outage or an unfinished job excuses it.
 //! - One job holds a unique key, and a second sender learns its id.
 //! - No rate, hold or maximum is exceeded. No dequeue is refused at nine tenths of the rate.
 //! - A join is delivered when its members have finished, and no sooner.
@@ -15,7 +15,7 @@
 //!
 //! # Caveats
 //! - The model has no budget. If an entry comes near its budget, the model gives that group up.
-//! - The model leaves out the [wild](crate::workload::verbs) queues. The checks of the witness cover them.
+//! - The model leaves out the [wild](crate::workload::jobs) queues. The checks of the witness cover them.
 
 mod ledger;
 mod limits;
@@ -33,15 +33,15 @@ use trine_protocol::{Request, Response};
 use super::raft::RaftChecker;
 use super::{Check, Operation, Verdict, lasts_us};
 use crate::swarm::Swarm;
+use crate::workload::jobs::{self, is_judged};
 use crate::workload::moves::QUEUES;
-use crate::workload::verbs::{self, is_judged};
 use ledger::Ledger;
 use moves::MovesChecker;
 use witness::Witness;
 
 /// The groups that have such queues.
 #[derive(Debug, Default)]
-pub(crate) struct VerbsChecker {
+pub(crate) struct JobsChecker {
     groups: BTreeMap<GroupId, Group>,
     pub(crate) moves: Option<MovesChecker>,
 }
@@ -55,7 +55,7 @@ struct Group {
     ledger: Option<Ledger>,
 }
 
-/// The queue of a request, if it is one for the verbs.
+/// The queue of a request, if it is a job queue.
 pub(crate) fn queue_of(request: &Request) -> Option<&str> {
     let queue = match request {
         Request::Submit(it) => &it.enqueue.queue,
@@ -67,7 +67,7 @@ pub(crate) fn queue_of(request: &Request) -> Option<&str> {
         Request::CancelJob(it) => &it.queue,
         _ => return None,
     };
-    verbs::has_verbs(queue).then_some(queue)
+    jobs::is_job_queue(queue).then_some(queue)
 }
 
 /// The time within which a client that waits is served. None if a fault or a small limit may delay that.
@@ -78,15 +78,15 @@ fn patience_us(swarm: &Swarm) -> Option<u64> {
     (is_calm && is_roomy).then_some(300_000 + 12 * (network.delay_us.1 + disk.sync_us.1))
 }
 
-impl VerbsChecker {
+impl JobsChecker {
     pub(crate) fn new(swarm: &Swarm) -> Self {
         let group = |group| {
-            let ledger = swarm.verbs.then(|| Ledger::new(patience_us(swarm)));
+            let ledger = swarm.jobs.then(|| Ledger::new(patience_us(swarm)));
             (group, Group { written: BTreeMap::new(), witness: Witness::new(group), ledger })
         };
         let of_moves = QUEUES.into_iter().filter(|_| swarm.moves).map(|(_, group)| group);
         let moves = swarm.moves.then(|| MovesChecker::new(patience_us(swarm)));
-        Self { groups: verbs::groups(swarm).chain(of_moves).map(group).collect(), moves }
+        Self { groups: jobs::groups(swarm).chain(of_moves).map(group).collect(), moves }
     }
 
     /// A node writes entries.

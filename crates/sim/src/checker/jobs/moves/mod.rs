@@ -137,18 +137,18 @@ impl MovesChecker {
             (Command::Receive(receive), Answer::Received(got)) => {
                 self.received(name, receive, &got.messages)?;
                 for message in &got.messages {
-                    self.queue(name).messages.entry(message.id).and_modify(|it| it.is_received = true);
+                    self.queue(name).messages.entry(message.id).and_modify(|stored| stored.is_received = true);
                 }
             }
             (Command::Dequeue(dequeue), Answer::Delivered(messages)) => {
                 self.received(name, &Receive { dequeue: dequeue.clone(), ..Receive::default() }, messages)?;
             }
             (Command::AckBatch(ack), Answer::AckedBatch(got)) => {
-                let right = Vec::from_iter(ack.receipts.iter().map(|receipt| queue.ack(*receipt, ack.in_time)));
+                let right: Vec<bool> = ack.receipts.iter().map(|receipt| queue.ack(*receipt, ack.in_time)).collect();
                 same("acknowledged", accepted(&got.results(right.len())), right)?;
             }
             (Command::Retime(retime), Answer::Retimed(got)) => {
-                let right = Vec::from_iter(retime.timeouts.iter().map(|timeout| queue.retime(*timeout)));
+                let right: Vec<bool> = retime.timeouts.iter().map(|timeout| queue.retime(*timeout)).collect();
                 same("retimed", accepted(&got.results(right.len())), right)?;
             }
             (Command::GiveBack(back), _) => back.receipts.iter().for_each(|receipt| queue.give_back(*receipt)),
@@ -161,11 +161,11 @@ impl MovesChecker {
     fn received(&mut self, name: Name, receive: &Receive, messages: &[DeliveredMessage]) -> Check {
         self.reach("repeated attempt", self.queues[name].attempts.contains_key(&receive.attempt));
         self.reach(
-            "run",
-            messages.windows(2).any(|it| it[0].attributes.is_some() && it[0].attributes == it[1].attributes),
+            "pack",
+            messages.windows(2).any(|pair| pair[0].attributes.is_some() && pair[0].attributes == pair[1].attributes),
         );
         let right = self.queue(name).receive(receive, messages.first().map_or(0, |first| first.token));
-        let got = messages.iter().map(|it| (Receipt { id: it.id, token: it.token }, it.deliveries));
+        let got = messages.iter().map(|one| (Receipt { id: one.id, token: one.token }, one.deliveries));
         same("delivered", got.collect(), right)
     }
 
@@ -190,17 +190,21 @@ impl MovesChecker {
     fn copied(&mut self, origin: &str, copy: &BatchMessage) -> Check {
         let of_queue = |(name, _): (Name, _)| Some((name, origin.strip_suffix(name)?.strip_suffix('@')?.parse().ok()?));
         let (name, id): (Name, u64) = QUEUES.into_iter().find_map(of_queue).ok_or("a copy of nothing")?;
-        let content = |it: &BatchMessage| (it.body.clone(), it.headers.first().cloned(), Message::new(it).key);
+        let content = |message: &BatchMessage| {
+            (message.body.clone(), message.headers.first().cloned(), Message::new(message).key)
+        };
         same("a copy", Some(content(copy)), self.stored.get(&(name, id)).map(content))?;
         let messages = &self.queues[name].messages;
         let Some(original) = messages.get(&id) else { return Ok(()) };
         let died_in = |id: u64| Header::find(&self.stored[&(name, id)].headers, Header::DIED_IN);
         // Whoever has seen the original has seen these too, on their way to the same target.
-        let goes_first = |other: u64, it: &Message| match Header::find(&copy.headers, Header::DIED_IN) {
-            Some(_) => it.died.is_some() && it.died <= original.died,
-            None => it.token == 0 && died_in(other) == died_in(id),
+        let goes_first = |other: u64, message: &Message| match Header::find(&copy.headers, Header::DIED_IN) {
+            Some(_) => message.died.is_some() && message.died <= original.died,
+            None => message.token == 0 && died_in(other) == died_in(id),
         };
-        if let Some((other, _)) = messages.range(..id).find(|(other, it)| !it.is_copied && goes_first(**other, it)) {
+        if let Some((other, _)) =
+            messages.range(..id).find(|(other, message)| !message.is_copied && goes_first(**other, message))
+        {
             return Err(format!("the copy of {origin} overtakes message {other}"));
         }
         self.queue(name).messages.entry(id).and_modify(|original| original.is_copied = true);
@@ -253,7 +257,8 @@ impl MovesChecker {
             same("the content of a delivery", Some((&one.body, one.headers())), sent)?;
         }
         let token = deliveries.first().map(|first| first.token);
-        let mut taken = self.queues[name].messages.iter().filter(|(_, it)| Some(it.token) == token).map(|(id, _)| *id);
+        let mut taken =
+            self.queues[name].messages.iter().filter(|(_, message)| Some(message.token) == token).map(|(id, _)| *id);
         same("an answer lacks a message", taken.find(|id| deliveries.iter().all(|one| one.id != *id)), None)
     }
 }

@@ -1,6 +1,6 @@
-//! The model of schedules: which instants get a message.
+//! The model of schedules: which fire times get a message.
 //!
-//! The simulator's schedules have evenly spaced instants, so the model needs no calendar.
+//! The simulator's schedules have evenly spaced fire times, so the model needs no calendar.
 
 use std::collections::BTreeMap;
 
@@ -10,19 +10,19 @@ use trine_protocol::queue::{ChangeSchedule, INSTANT_HEADER, PutSchedule, Schedul
 
 use super::ledger::Now;
 use crate::checker::Check;
-use crate::workload::verbs::step_ms;
+use crate::workload::jobs::step_ms;
 
 /// How far a schedule may be behind in a world without faults. A new leader first waits until it trusts its clock.
 const BEHIND_MS_MAX: u64 = 4_000;
 
-/// Instants are dates.
+/// Fire times are dates.
 #[derive(Debug, Default)]
 struct Schedule {
     timing: Timing,
     paused: bool,
-    /// No instant up to this one gets a message any more.
+    /// No fire time up to this one gets a message any more.
     through_ms: u64,
-    /// The latest instant that may be the next to get a message. None if any may.
+    /// The latest fire time that may be the next to get a message. None if any may.
     next_ms: Option<u64>,
     /// The highest date at which an entry was about it.
     heard_ms: u64,
@@ -92,21 +92,21 @@ impl Schedules {
         let (step_ms, date_ms) =
             (step_ms(&schedule.timing), now.span_ms.saturating_add_signed(self.ahead_ms_max.unwrap_or(0)));
         let header = firing.job.iter().flat_map(|job| &job.headers).find(|header| header.name == INSTANT_HEADER);
-        let instant_ms = header.and_then(|header| header.value.parse::<u64>().ok());
+        let fire_ms = header.and_then(|header| header.value.parse::<u64>().ok());
         if sent {
-            let instant_ms = instant_ms.ok_or(format!("schedule {name} sends without an instant"))?;
-            if instant_ms <= schedule.through_ms {
-                return Err(format!("schedule {name} sends for {instant_ms}, and was through {}", schedule.through_ms));
+            let fire_ms = fire_ms.ok_or(format!("schedule {name} sends without a fire time"))?;
+            if fire_ms <= schedule.through_ms {
+                return Err(format!("schedule {name} sends for {fire_ms}, and was through {}", schedule.through_ms));
             }
-            if instant_ms % step_ms != 0 || instant_ms > date_ms {
-                return Err(format!("schedule {name} of each {step_ms} ms sends for {instant_ms} at {date_ms}"));
+            if fire_ms % step_ms != 0 || fire_ms > date_ms {
+                return Err(format!("schedule {name} of each {step_ms} ms sends for {fire_ms} at {date_ms}"));
             }
-            if let Some(next_ms) = schedule.next_ms.filter(|next_ms| *next_ms < instant_ms) {
-                return Err(format!("schedule {name} sends for {instant_ms}, and has left out {next_ms}"));
+            if let Some(next_ms) = schedule.next_ms.filter(|next_ms| *next_ms < fire_ms) {
+                return Err(format!("schedule {name} sends for {fire_ms}, and has left out {next_ms}"));
             }
-            (schedule.through_ms, schedule.next_ms) = (instant_ms, Some(instant_ms + step_ms));
-        } else if is_held && instant_ms == schedule.next_ms {
-            schedule.next_ms = instant_ms.map(|instant_ms| instant_ms + step_ms);
+            (schedule.through_ms, schedule.next_ms) = (fire_ms, Some(fire_ms + step_ms));
+        } else if is_held && fire_ms == schedule.next_ms {
+            schedule.next_ms = fire_ms.map(|fire_ms| fire_ms + step_ms);
         }
         schedule.next_ms = schedule.next_ms.filter(|next_ms| next_ms - step_ms + SCHEDULE_LATE_MS >= date_ms);
         schedule.heard_ms = schedule.heard_ms.max(date_ms);
@@ -118,7 +118,9 @@ impl Schedules {
     pub(super) fn check_alive(&self, now: Now) -> Check {
         let date_ms = self.date_ms(now).filter(|_| now.stamp_ms > self.calm_since_ms + BEHIND_MS_MAX);
         let Some(date_ms) = date_ms else { return Ok(()) };
-        let is_silent = |it: &Schedule| !it.is_excused && it.heard_ms + step_ms(&it.timing) + BEHIND_MS_MAX < date_ms;
+        let is_silent = |schedule: &Schedule| {
+            !schedule.is_excused && schedule.heard_ms + step_ms(&schedule.timing) + BEHIND_MS_MAX < date_ms
+        };
         match self.all.iter().find(|(_, schedule)| !schedule.paused && is_silent(schedule)) {
             Some((key, schedule)) => Err(format!("schedule {key:?} is silent at {date_ms}: {schedule:?}")),
             None => Ok(()),

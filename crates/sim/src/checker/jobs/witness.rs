@@ -21,7 +21,7 @@ use crate::checker::Check;
 use crate::checker::raft::{COMPARED_EVERY, RaftChecker, hash_of};
 use crate::cluster::GENERATION;
 use crate::network::NodeIndex;
-use crate::workload::verbs;
+use crate::workload::jobs;
 
 /// Entries between two restores; a multiple of [`COMPARED_EVERY`].
 const RESTORED_EVERY: Index = 4 * COMPARED_EVERY;
@@ -82,7 +82,11 @@ pub(super) struct Witness {
 
 impl Witness {
     pub(super) fn new(group: GroupId) -> Self {
-        Self { group, machine: Machine::new(GENERATION), counted: verbs::queues(group).map(|it| (it, 0)).collect() }
+        Self {
+            group,
+            machine: Machine::new(GENERATION),
+            counted: jobs::queues(group).map(|queue| (queue, 0)).collect(),
+        }
     }
 
     /// The last entry that it has applied.

@@ -16,7 +16,7 @@ use super::limits::{Load, Throttle};
 use super::schedules::Schedules;
 use super::witness::{Applied, Event};
 use crate::checker::{Check, Operation};
-use crate::workload::verbs::{DELIVERIES_MAX, is_judged};
+use crate::workload::jobs::{DELIVERIES_MAX, is_judged};
 
 /// The times of an entry.
 #[derive(Clone, Copy, Debug, Default)]
@@ -213,7 +213,7 @@ impl Ledger {
     }
 
     fn owes(&self, queue: &str) -> Option<(u64, Index)> {
-        self.throttles.get(queue)?.owes(&Vec::from_iter(self.in_queue(queue)))
+        self.throttles.get(queue)?.owes(&self.in_queue(queue).collect::<Vec<_>>())
     }
 
     /// Moves a job to a state, and tells its join.
@@ -252,7 +252,7 @@ impl Ledger {
             };
             (until_ms <= now_ms).then_some((*id, next))
         });
-        for (id, state) in Vec::from_iter(due) {
+        for (id, state) in due.collect::<Vec<_>>() {
             self.set(id, state);
         }
         while let Some((id, state)) = self.live.iter().find_map(|id| Some((*id, self.end_of_join(&self.jobs[id])?))) {
@@ -471,8 +471,10 @@ impl Ledger {
         let Now { id, stamp_ms, span_ms, by_log, .. } = self.now;
         if_delivery.as_ref().map_or(Ok(()), |of| self.check_receipt(of.receipt))?;
         let first_ms = self.holder_for(submit).map_or(stamp_ms, |id| self.jobs[&id].first_ms);
-        let left_ms =
-            unique.as_ref().filter(|it| it.replace).map(|it| (first_ms + it.latest_ms).saturating_sub(stamp_ms));
+        let left_ms = unique
+            .as_ref()
+            .filter(|unique| unique.replace)
+            .map(|unique| (first_ms + unique.latest_ms).saturating_sub(stamp_ms));
         expect(answer, self.answer_to(submit, left_ms)?)?;
         if answer.duplicate {
             return Ok(());

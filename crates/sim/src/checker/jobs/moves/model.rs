@@ -59,13 +59,13 @@ impl Queue {
     /// The messages that are ready, in flight and dead.
     pub(super) fn counts(&self) -> [u64; 3] {
         let count = |is: fn(&Message) -> bool| self.messages.values().filter(|message| is(message)).count() as u64;
-        [count(Message::is_ready), count(|it| it.until_ms.is_some()), count(|it| it.died.is_some())]
+        [count(Message::is_ready), count(|message| message.until_ms.is_some()), count(|message| message.died.is_some())]
     }
 
     /// Begins an entry.
     pub(super) fn advance(&mut self, index: u64, now_ms: u64) {
         (self.index, self.now_ms) = (index, now_ms);
-        while let Some(id) = self.first(|it| it.until_ms.is_some_and(|until_ms| until_ms <= now_ms)) {
+        while let Some(id) = self.first(|message| message.until_ms.is_some_and(|until_ms| until_ms <= now_ms)) {
             self.hide(id, 0);
         }
     }
@@ -76,16 +76,22 @@ impl Queue {
 
     /// The oldest ready message whose key nobody holds, or that has timed out before all its holders.
     pub(super) fn next(&self) -> Option<u64> {
-        let is_held = |key: &str| !key.is_empty() && self.first(|it| it.until_ms.is_some() && it.key == key).is_some();
-        let returns =
-            |id: u64, it: &Message| it.is_received && !it.is_given_back && self.behind(0, &it.key) == Some(id);
-        let mut ready = self.messages.iter().filter(|(_, it)| it.is_ready());
-        ready.find(|(id, it)| !is_held(&it.key) || returns(**id, it)).map(|(id, _)| *id)
+        let is_held = |key: &str| {
+            !key.is_empty() && self.first(|message| message.until_ms.is_some() && message.key == key).is_some()
+        };
+        let returns = |id: u64, message: &Message| {
+            message.is_received && !message.is_given_back && self.behind(0, &message.key) == Some(id)
+        };
+        let mut ready = self.messages.iter().filter(|(_, message)| message.is_ready());
+        ready.find(|(id, message)| !is_held(&message.key) || returns(**id, message)).map(|(id, _)| *id)
     }
 
     /// The next message of a key that is not dead.
     fn behind(&self, id: u64, key: &str) -> Option<u64> {
-        self.messages.range(id + 1..).find(|(_, it)| it.key == key && it.died.is_none()).map(|(id, _)| *id)
+        self.messages
+            .range(id + 1..)
+            .find(|(_, message)| message.key == key && message.died.is_none())
+            .map(|(id, _)| *id)
     }
 
     /// Every change of a message ends its attempt.
@@ -125,8 +131,8 @@ impl Queue {
     fn take(&mut self, receive: &Receive, token: u64) -> Vec<u64> {
         let mut ids: Vec<u64> = Vec::new();
         while ids.len() < receive.dequeue.count_max as usize {
-            let run = ids.last().map(|id| &self.messages[id].key).filter(|key| receive.runs && !key.is_empty());
-            let in_run = run.and_then(|key| self.behind(*ids.last()?, key)).filter(|id| self.messages[id].is_ready());
+            let pack = ids.last().map(|id| &self.messages[id].key).filter(|key| receive.runs && !key.is_empty());
+            let in_run = pack.and_then(|key| self.behind(*ids.last()?, key)).filter(|id| self.messages[id].is_ready());
             let Some(id) = in_run.or_else(|| self.next()) else {
                 break;
             };
@@ -143,12 +149,12 @@ impl Queue {
     }
 
     fn delivered(&self, receipt: Receipt) -> Option<&Message> {
-        self.messages.get(&receipt.id).filter(|it| it.token == receipt.token && !it.is_given_back)
+        self.messages.get(&receipt.id).filter(|message| message.token == receipt.token && !message.is_given_back)
     }
 
     /// Returns whether the receipt is accepted.
     pub(super) fn ack(&mut self, receipt: Receipt, in_time: bool) -> bool {
-        let is_accepted = self.delivered(receipt).is_some_and(|it| !in_time || it.until_ms.is_some());
+        let is_accepted = self.delivered(receipt).is_some_and(|message| !in_time || message.until_ms.is_some());
         if is_accepted {
             self.remove(receipt.id);
         }
@@ -166,7 +172,7 @@ impl Queue {
     }
 
     pub(super) fn give_back(&mut self, receipt: Receipt) {
-        if self.delivered(receipt).is_some_and(|it| it.until_ms.is_some()) {
+        if self.delivered(receipt).is_some_and(|message| message.until_ms.is_some()) {
             let message = self.change(receipt.id);
             (message.until_ms, message.deliveries, message.is_given_back) = (None, message.deliveries - 1, true);
             message.is_received &= message.deliveries > 0;

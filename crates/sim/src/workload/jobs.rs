@@ -1,6 +1,6 @@
-//! How clients and operators use the verbs of a job queue: unique jobs, joins, cancels, limits and schedules.
+//! How clients and operators use job queues: unique jobs, joins, cancels, limits and schedules.
 //!
-//! The first groups have three such queues each. The [checker](crate::checker::verbs) has a model of two. The third is
+//! The first groups have three such queues each. The [checker](crate::checker::jobs) has a model of two. The third is
 //! *wild*: it also has times to live, deduplication ids, pauses, and policies that drop and bury.
 
 use std::collections::BTreeMap;
@@ -25,7 +25,7 @@ use crate::swarm::Swarm;
 pub(crate) const DELIVERIES_MAX: u32 = 2;
 /// The groups with such queues. They are few, so that each queue is busy.
 const GROUPS_MAX: u32 = 2;
-/// The expressions of schedules, each with its zone and the milliseconds between its instants.
+/// The expressions of schedules, each with its zone and the milliseconds between its fire times.
 const CRONS: [(&str, &str, u64); 3] =
     [("* * * * * *", "", 1_000), ("*/2 * * * * *", "Asia/Kathmandu", 2_000), ("*/3 * * * * *", "Europe/Berlin", 3_000)];
 const KEYS: [&str; 4] = ["", "k0", "k1", "k2"];
@@ -55,7 +55,7 @@ struct Sender {
 
 /// The groups that have such queues.
 pub(crate) fn groups(swarm: &Swarm) -> impl Iterator<Item = GroupId> + use<> {
-    (0..if swarm.verbs { swarm.groups.min(GROUPS_MAX) } else { 0 }).map(GroupId)
+    (0..if swarm.jobs { swarm.groups.min(GROUPS_MAX) } else { 0 }).map(GroupId)
 }
 
 /// The queues of such a group.
@@ -64,7 +64,7 @@ pub(crate) fn queues(group: GroupId) -> impl Iterator<Item = String> {
 }
 
 /// Whether a queue is one of these.
-pub(crate) fn has_verbs(queue: &str) -> bool {
+pub(crate) fn is_job_queue(queue: &str) -> bool {
     queue.starts_with(['v', 'w'])
 }
 
@@ -73,7 +73,7 @@ pub(crate) fn is_judged(queue: &str) -> bool {
     queue.starts_with('v')
 }
 
-/// The time between two instants of a schedule.
+/// The time between two fire times of a schedule.
 pub(crate) fn step_ms(timing: &Timing) -> u64 {
     CRONS.iter().find(|(cron, ..)| *cron == timing.cron).map_or(timing.every_ms, |(.., step_ms)| *step_ms)
 }
@@ -90,7 +90,7 @@ impl Known {
                 }
                 (queue, Some(got.id))
             }
-            (Request::Dequeue(dequeue), Response::Dequeue(got)) if has_verbs(&dequeue.queue) => {
+            (Request::Dequeue(dequeue), Response::Dequeue(got)) if is_job_queue(&dequeue.queue) => {
                 (&dequeue.queue, got.deliveries.first().map(|delivery| delivery.id))
             }
             _ => return,
@@ -128,14 +128,20 @@ impl Known {
 
 impl Workload {
     fn known(&mut self) -> &mut Known {
-        self.verbs.as_mut().expect("asked only where there are verbs")
+        self.jobs.as_mut().expect("asked only where there are jobs")
     }
 
-    pub(super) fn next_verb(&mut self, random: &mut Random, now_us: u64, client: usize, group: GroupId) -> Drawn {
+    pub(super) fn next_job_request(
+        &mut self,
+        random: &mut Random,
+        now_us: u64,
+        client: usize,
+        group: GroupId,
+    ) -> Drawn {
         let in_hand = self.clients[client].running.len() as u64;
         if in_hand > 0 && random.chance(500) {
             let position = random.below(in_hand) as usize;
-            return self.next_verb_of_a_worker(random, client, position);
+            return self.next_running_job_request(random, client, position);
         }
         if let Some(position) = self.known().senders.iter().position(|sender| sender.due_us <= now_us) {
             return self.next_member(random, now_us, position);
@@ -223,7 +229,7 @@ impl Workload {
 
     /// Draws what a worker does with a job that it holds. Often it goes on as if nothing had happened, also after a
     /// cancel.
-    fn next_verb_of_a_worker(&mut self, random: &mut Random, client: usize, position: usize) -> Drawn {
+    fn next_running_job_request(&mut self, random: &mut Random, client: usize, position: usize) -> Drawn {
         let drawn = random.below(100);
         let held = &mut self.clients[client].running;
         let goes_on = drawn >= 68 || random.chance(80);

@@ -1,8 +1,8 @@
-//! How clients use job queues: keys, tenants, delays, deduplication, hand-offs and transactions.
+//! How clients use work queues: keys, tenants, delays, deduplication, hand-offs and transactions.
 //!
-//! Job queues have names of their own, so that the checks for plain queues stay simple. Queues with an odd number use
-//! keys; in those with an even number, tenants take turns. Every job dies after [`DELIVERIES_MAX`] deliveries, and some
-//! jobs are scheduled for long after the run.
+//! Work queues have names of their own, so that the checks for plain queues stay simple. Queues with an odd number use
+//! keys; in those with an even number, tenants take turns. Every message dies after [`DELIVERIES_MAX`] deliveries, and
+//! some messages are scheduled for long after the run.
 
 use trine_protocol::cache::{OnlyIf, Put};
 use trine_protocol::queue::{
@@ -14,27 +14,27 @@ use super::{Drawn, FAR_MS, InHand, Workload, one_of, sometimes};
 use trine_core::ids::GroupId;
 use trine_core::random::Random;
 
-/// A job is dead after this many deliveries.
+/// A message is dead after this many deliveries.
 pub(crate) const DELIVERIES_MAX: u32 = 3;
-/// The number of deduplication ids. It is small, so that some jobs are duplicates.
+/// The number of deduplication ids. It is small, so that some messages are duplicates.
 const IDS: u64 = 24;
 
-/// The policy of every declared job queue.
+/// The policy of every declared work queue.
 pub(crate) fn policy(queue: &str) -> Policy {
     Policy { back_off: BackOff::Fixed { ms: 150 }, fair: takes_turns(queue), ..Policy::default() }
 }
 
-/// Whether tenants take turns in a job queue once it is declared. Such a queue has no keys.
+/// Whether tenants take turns in a work queue once it is declared. Such a queue has no keys.
 pub(crate) fn takes_turns(queue: &str) -> bool {
     queue.ends_with(['0', '2', '4', '6', '8'])
 }
 
 impl Workload {
-    pub(super) fn next_job_queue_request(&mut self, random: &mut Random, client: usize, group: GroupId) -> Drawn {
-        let in_hand = self.clients[client].jobs.len() as u64;
+    pub(super) fn next_work_queue_request(&mut self, random: &mut Random, client: usize, group: GroupId) -> Drawn {
+        let in_hand = self.clients[client].work.len() as u64;
         if in_hand > 0 && random.chance(600) {
             let position = random.below(in_hand) as usize;
-            return self.next_held_job_request(random, client, position);
+            return self.next_held_work_request(random, client, position);
         }
         let queue = self.name(random, 'j', group);
         let request = match random.below(100) {
@@ -75,11 +75,11 @@ impl Workload {
         }
     }
 
-    /// Draws what a client does with a job that it holds.
-    fn next_held_job_request(&mut self, random: &mut Random, client: usize, position: usize) -> Drawn {
-        let jobs = &mut self.clients[client].jobs;
+    /// Draws what a client does with a message that it holds.
+    fn next_held_work_request(&mut self, random: &mut Random, client: usize, position: usize) -> Drawn {
+        let messages = &mut self.clients[client].work;
         let keep = random.chance(80);
-        let (group, queue, delivery) = if keep { jobs[position].clone() } else { jobs.remove(position) };
+        let (group, queue, delivery) = if keep { messages[position].clone() } else { messages.remove(position) };
         let receipt = delivery.receipt();
         let request = match random.below(100) {
             _ if self.swarm.transactions && random.chance(400) => {
@@ -101,7 +101,7 @@ impl Workload {
             70..73 => Nack { queue, receipt, reject: true, ..Nack::default() }.into(),
             73..85 => {
                 let visibility_ms = random.between(200, 2_500) as u32;
-                self.clients[client].jobs.push((group, queue.clone(), delivery));
+                self.clients[client].work.push((group, queue.clone(), delivery));
                 Extend { queue, receipt, visibility_ms }.into()
             }
             _ => self.hand_off(random, client, (group, queue, delivery)).into(),
@@ -109,11 +109,11 @@ impl Workload {
         (group, request)
     }
 
-    /// This receipt, and those of the client's other jobs from the same queue.
+    /// This receipt, and those of the client's other messages from the same queue.
     fn other_receipts(&mut self, client: usize, group: GroupId, queue: &str, first: Receipt) -> Vec<Receipt> {
-        let jobs = &mut self.clients[client].jobs;
+        let messages = &mut self.clients[client].work;
         let mut receipts = vec![first];
-        jobs.retain(|(of_group, of_queue, delivery)| {
+        messages.retain(|(of_group, of_queue, delivery)| {
             let receipt = delivery.receipt();
             let taken = *of_group == group && of_queue == queue && receipts.iter().all(|other| other.id != receipt.id);
             if taken {
@@ -124,15 +124,15 @@ impl Workload {
         receipts
     }
 
-    /// A bookmark under the job's delivery, or a hand-off with headers that mostly leaves a result. The keys are those
-    /// that all clients read and write.
+    /// A bookmark under the message's delivery, or a hand-off with headers that mostly leaves a result. The keys are
+    /// those that all clients read and write.
     fn transact(&mut self, random: &mut Random, client: usize, (group, queue, delivery): InHand) -> Transact {
         let if_delivery = Some(QueueReceipt { queue: queue.clone(), receipt: delivery.receipt() });
         let only_if = if random.chance(150) { OnlyIf::Absent } else { OnlyIf::Anything };
         let put = Put { key: self.name(random, 'k', group), value: self.value(random), only_if, ..Put::default() };
         let write = Some(Box::new(CacheWrite::Put(put)));
         if random.chance(550) {
-            self.clients[client].jobs.push((group, queue, delivery));
+            self.clients[client].work.push((group, queue, delivery));
             return Transact { if_delivery, write, ..Transact::default() };
         }
         Transact {
@@ -143,8 +143,8 @@ impl Workload {
         }
     }
 
-    /// A hand-off acknowledges a job, enqueues the next one, and may release or renew a lock, sometimes with a wrong
-    /// token.
+    /// A hand-off acknowledges a message, enqueues the next one, and may release or renew a lock, sometimes with a
+    /// wrong token.
     fn hand_off(&mut self, random: &mut Random, client: usize, (group, queue, delivery): InHand) -> HandOff {
         let options = EnqueueOptions { max_deliveries: DELIVERIES_MAX, ..EnqueueOptions::default() };
         let next = self.name(random, 'j', group);

@@ -1,4 +1,4 @@
-//! Job queue guarantees: the order of keys, delays, deduplication ids, counted deliveries, fair turns of tenants, and
+//! Work queue guarantees: the order of keys, delays, deduplication ids, counted deliveries, fair turns of tenants, and
 //! atomic hand-offs.
 //!
 //! Like the other checkers of services, this one knows only what clients saw. It gives the queue the benefit of the
@@ -14,28 +14,28 @@ use trine_protocol::{Request, Response};
 use super::deliveries::{Message, Messages, Seen, check_count, receipts_of};
 use super::queue::QueueName;
 use super::{Check, Operation, Verdict, index_of, lasts_us};
-use crate::workload::queue::{DELIVERIES_MAX, takes_turns};
+use crate::workload::work_queue::{DELIVERIES_MAX, takes_turns};
 use trine_core::ids::GroupId;
 
 /// The largest difference of two wall clocks, now and earlier: each may be wrong by a minute in either direction.
 const WALL_ERROR_US: u64 = 240_000_000;
 
-/// Every job queue of the cluster, as its clients saw it.
+/// Every work queue of the cluster, as its clients saw it.
 #[derive(Debug, Default)]
-pub(crate) struct JobsChecker {
+pub(crate) struct WorkQueueChecker {
     queues: BTreeMap<QueueName, Queue>,
-    /// For each body that a hand-off enqueues: the queue and the id of the job that the hand-off acknowledges.
+    /// For each body that a hand-off enqueues: the queue and the id of the message that the hand-off acknowledges.
     follows: BTreeMap<Bytes, (QueueName, u64)>,
 }
 
 #[derive(Debug, Default)]
 struct Queue {
     messages: Messages,
-    /// For each key: the token of the first delivery of each job that was not delayed.
+    /// For each key: the token of the first delivery of each message that was not delayed.
     firsts: BTreeMap<String, BTreeMap<u64, u64>>,
-    /// For each deduplication id: the job that was accepted with it, and when that was known.
+    /// For each deduplication id: the message that was accepted with it, and when that was known.
     ids: BTreeMap<String, (u64, u64)>,
-    /// Dead jobs may have been revived.
+    /// Dead messages may have been revived.
     redriven: bool,
     /// When the queue was known to be declared.
     declared_us: Option<u64>,
@@ -44,8 +44,8 @@ struct Queue {
     unfair: Vec<(u64, u64, BTreeSet<String>)>,
 }
 
-/// Whether a request is about a job queue.
-pub(crate) fn is_about_jobs(request: &Request) -> bool {
+/// Whether a request names a work queue.
+pub(crate) fn is_named(request: &Request) -> bool {
     let queue = match request {
         Request::Enqueue(enqueue) => &enqueue.queue,
         Request::Dequeue(dequeue) => &dequeue.queue,
@@ -57,7 +57,7 @@ pub(crate) fn is_about_jobs(request: &Request) -> bool {
     queue.starts_with('j')
 }
 
-impl JobsChecker {
+impl WorkQueueChecker {
     fn queue(&mut self, operation: &Operation, name: &str) -> &mut Queue {
         self.queues.entry((operation.group, name.to_owned())).or_default()
     }
@@ -94,7 +94,7 @@ impl JobsChecker {
         self.follows.insert(enqueue.body.clone(), (from, ack.receipt.id));
     }
 
-    /// A node gives back jobs that nobody has seen.
+    /// A node gives back messages that nobody has seen.
     pub(crate) fn gave_back(&mut self, group: GroupId, name: &str, ids: impl Iterator<Item = u64>) {
         if let Some(queue) = self.queues.get_mut(&(group, name.to_owned())) {
             queue.messages.given_back.extend(ids);
@@ -142,7 +142,7 @@ impl JobsChecker {
             }
             _ => Ok(()),
         };
-        checked.map_err(|what| format!("jobs of {}: {what}", operation.group))
+        checked.map_err(|what| format!("work queues of {}: {what}", operation.group))
     }
 
     fn dequeued(&mut self, now_us: u64, operation: &Operation, dequeue: &Dequeue, verdict: &Verdict) -> Check {
@@ -153,13 +153,13 @@ impl JobsChecker {
             queue.delivered(delivery, &Seen::new(now_us, operation, dequeue, delivery))?;
         }
         queue.check_fair_turns(&dequeue.queue, operation, deliveries)?;
-        // A delivered job that a hand-off enqueued proves that the hand-off was executed, so the job before it is
-        // acknowledged.
+        // A delivered message that a hand-off enqueued proves that the hand-off was executed, so the message before it
+        // is acknowledged.
         for delivery in deliveries {
             let Some((name, before)) = self.follows.remove(&delivery.body) else { continue };
-            let Some(job) = self.queues.entry(name).or_default().messages.with_id(before) else { continue };
-            job.acked_at = Some(delivery.id);
-            if let Some(token) = job.deliveries.keys().find(|token| index_of(**token) > delivery.id) {
+            let Some(message) = self.queues.entry(name).or_default().messages.with_id(before) else { continue };
+            message.acked_at = Some(delivery.id);
+            if let Some(token) = message.deliveries.keys().find(|token| index_of(**token) > delivery.id) {
                 return Err(format!(
                     "{before} was acknowledged by the hand-off of entry {}, but delivered by token {token}",
                     delivery.id
@@ -190,11 +190,13 @@ impl JobsChecker {
         self.queue(operation, &enqueue.queue).enqueued(now_us, &enqueue.body, verdict, answer)
     }
 
-    /// The jobs that must still be in the queue and that no client has seen since that time. Delayed jobs do not count:
-    /// if a wall clock was ahead and is right now, they become due a minute late.
+    /// The messages that must still be in the queue and that no client has seen since that time. Delayed messages do
+    /// not count: if a wall clock was ahead and is right now, they become due a minute late.
     pub(crate) fn missing(&self, group: GroupId, name: &str, since_us: u64) -> Vec<u64> {
         let Some(queue) = self.queues.get(&(group, name.to_owned())) else { return Vec::new() };
-        queue.messages.missing(since_us, |job| job.options.delay_ms == 0 && !job.refused && job.is_unsettled())
+        queue
+            .messages
+            .missing(since_us, |message| message.options.delay_ms == 0 && !message.refused && message.is_unsettled())
     }
 }
 
@@ -204,7 +206,7 @@ impl Queue {
         self.may_end(operation, receipt, operation.sent_us);
     }
 
-    /// The least time for which a job that is returned stays hidden. After its last delivery it dies at once.
+    /// The least time for which a message that is returned stays hidden. After its last delivery it dies at once.
     fn delay_us(&mut self, nack: &Nack) -> u64 {
         let dies = self.messages.delivery(nack.receipt).is_some_and(|seen| seen.count >= DELIVERIES_MAX);
         if dies { 0 } else { nack.delay_ms.map_or(0, lasts_us) }
@@ -217,7 +219,7 @@ impl Queue {
         }
     }
 
-    /// An enqueue or a hand-off has its verdict, with this answer about the new job.
+    /// An enqueue or a hand-off has its verdict, with this answer about the new message.
     fn enqueued(&mut self, now_us: u64, body: &Bytes, verdict: &Verdict, answer: Option<Enqueued>) -> Check {
         if matches!(verdict, Verdict::NotExecuted(_)) {
             return self.messages.refused(body, verdict);
@@ -231,36 +233,36 @@ impl Queue {
         self.check_dedup_id(now_us, body, id)
     }
 
-    /// Records the job that was accepted with this body's deduplication id. No other job may have been accepted with
-    /// it, if the first one was known when this one was sent.
+    /// Records the message that was accepted with this body's deduplication id. No other message may have been accepted
+    /// with it, if the first one was known when this one was sent.
     fn check_dedup_id(&mut self, now_us: u64, body: &Bytes, first: u64) -> Check {
-        let job = &self.messages.by_body[body];
-        let id = &job.options.dedup_id;
+        let message = &self.messages.by_body[body];
+        let id = &message.options.dedup_id;
         if id.is_empty() {
             return Ok(());
         }
         let (known, known_us) = *self.ids.entry(id.clone()).or_insert((first, now_us));
-        if known != first && known_us < job.sent_us {
-            return Err(format!("two jobs with the id '{id}' were accepted: {known} and {first}"));
+        if known != first && known_us < message.sent_us {
+            return Err(format!("two messages with the id '{id}' were accepted: {known} and {first}"));
         }
         Ok(())
     }
 
     fn delivered(&mut self, delivery: &Delivery, seen: &Seen) -> Check {
         let Delivery { id, token, deliveries, .. } = delivery;
-        let job = self.messages.delivered(delivery, seen)?;
-        if job.acked_at.is_some_and(|at| at < index_of(*token)) {
+        let message = self.messages.delivered(delivery, seen)?;
+        if message.acked_at.is_some_and(|at| at < index_of(*token)) {
             return Err(format!("{id} was delivered by token {token} after the entry that acknowledged it"));
         }
         if *deliveries > DELIVERIES_MAX && !self.redriven {
             return Err(format!("{id} was delivered {deliveries} times, {DELIVERIES_MAX} are allowed"));
         }
-        let due_us = (job.sent_us + job.options.delay_ms * 1_000).saturating_sub(WALL_ERROR_US);
+        let due_us = (message.sent_us + message.options.delay_ms * 1_000).saturating_sub(WALL_ERROR_US);
         if seen.answered_us < due_us {
             return Err(format!("{id} was delivered at {} us, and was not due before {due_us} us", seen.answered_us));
         }
-        let key = job.options.key.clone();
-        let delayed = job.options.delay_ms > 0;
+        let key = message.options.key.clone();
+        let delayed = message.options.delay_ms > 0;
         if key.is_empty() {
             return Ok(());
         }
@@ -282,12 +284,12 @@ impl Queue {
         Ok(())
     }
 
-    /// While a job is in flight, no other job of its key may be.
+    /// While a message is in flight, no other message of its key may be.
     fn check_alone_in_key(&self, key: &str, id: u64, token: u64, seen: &Seen) -> Check {
-        let others = self.messages.all().filter(|job| job.options.key == key && job.id != Some(id));
+        let others = self.messages.all().filter(|message| message.options.key == key && message.id != Some(id));
         for other in others {
             let Some((earlier, held)) = other.deliveries.range(..=token).next_back() else { continue };
-            // The acknowledgement of the other job may have come before this delivery.
+            // The acknowledgement of the other message may have come before this delivery.
             if !other.may_be_acked() && seen.answered_us < held.free_us() {
                 return Err(format!(
                     "key {key}: {id} was delivered by token {token} while {:?} was held by token {earlier}",
@@ -300,21 +302,21 @@ impl Queue {
 
     /// `at` is the log index of the acknowledgement, if the answer tells it.
     fn acked(&mut self, now_us: u64, operation: &Operation, receipt: Receipt, is_good: bool, at: Option<u64>) -> Check {
-        if let Some(job) = self.messages.ack_ended(now_us, operation, receipt, is_good)? {
-            job.acked_at = at.or(job.acked_at);
+        if let Some(message) = self.messages.ack_ended(now_us, operation, receipt, is_good)? {
+            message.acked_at = at.or(message.acked_at);
         } else if let Some(seen) = self.messages.delivery(receipt) {
             seen.rule_out(operation.number);
         }
         Ok(())
     }
 
-    /// Tenants take turns: a tenant with a ready job is not passed over while another one is served three times.
+    /// Tenants take turns: a tenant with a ready message is not passed over while another one is served three times.
     fn check_fair_turns(&mut self, name: &str, operation: &Operation, deliveries: &[Delivery]) -> Check {
         if !takes_turns(name) || self.declared_us.is_none_or(|declared_us| declared_us >= operation.sent_us) {
             return Ok(());
         }
         let Messages { by_body, given_back, .. } = &self.messages;
-        // A job that was given back has had a turn that no client saw.
+        // A message that was given back has had a turn that no client saw.
         let first = |delivery: &&Delivery| delivery.deliveries == 1 && !given_back.contains(&delivery.id);
         for delivery in deliveries.iter().filter(first) {
             let Message { known_us, options, .. } = &by_body[&delivery.body];
