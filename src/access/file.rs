@@ -56,8 +56,8 @@ type WrittenShares = BTreeMap<String, Spanned<u64>>;
 /// Reads shares. An error has the offset of the mistake, and does not repeat the name, which may be a token.
 fn shares_of(written: &WrittenShares) -> Result<BTreeMap<u8, u64>, (usize, String)> {
     let share = |(name, share): (&String, &Spanned<u64>)| {
-        let table = Table::with_shares().find(|table| table.name() == name).ok_or_else(|| {
-            let names: Vec<&str> = Table::with_shares().map(Table::name).collect();
+        let table = Table::with_quotas().find(|table| table.name() == name).ok_or_else(|| {
+            let names: Vec<&str> = Table::with_quotas().map(Table::name).collect();
             (share.span().start, format!("expected the share of one of {}", names.join(", ")))
         })?;
         Ok((table as u8, *share.get_ref()))

@@ -91,7 +91,7 @@ impl Client {
     }
 
     /// Takes the shares of other identities out of a status, which needs no grant.
-    fn hide_shares(&self, status: &mut NodeStatus) {
+    fn hide_quotas(&self, status: &mut NodeStatus) {
         if !self.access.administers(&self.admission.caller) {
             let payer = self.access.payer(&self.admission.caller);
             status.near_limits.retain(|near| near.identity.is_empty() || near.identity == payer.identity().as_str());
@@ -152,8 +152,8 @@ impl Client {
         if matches!(request, Request::Status(_) | Request::Survey(_)) {
             let mut response = gateway.call(request, options).await?;
             match &mut response {
-                Response::Status(status) => self.hide_shares(status),
-                Response::Survey(surveyed) => surveyed.nodes.iter_mut().for_each(|status| self.hide_shares(status)),
+                Response::Status(status) => self.hide_quotas(status),
+                Response::Survey(surveyed) => surveyed.nodes.iter_mut().for_each(|status| self.hide_quotas(status)),
                 _ => {}
             }
             return Ok(response);
@@ -311,13 +311,13 @@ impl<G: Gateway> Gateway for Gate<G> {
         self.gateway.listen(client)
     }
 
-    fn founded(&self) -> BoxFuture<'_, Roster> {
-        self.gateway.founded()
+    fn bootstrapped(&self) -> BoxFuture<'_, Roster> {
+        self.gateway.bootstrapped()
     }
 
     fn status(&self) -> NodeStatus {
         let mut status = self.gateway.status();
-        self.client.iter().for_each(|client| client.hide_shares(&mut status));
+        self.client.iter().for_each(|client| client.hide_quotas(&mut status));
         status
     }
 
@@ -326,7 +326,7 @@ impl<G: Gateway> Gateway for Gate<G> {
         Box::pin(async move {
             client.permit(&question.needs())?;
             let mut inquired = self.gateway.inquire(question).await?;
-            inquired.reports.iter_mut().for_each(|report| client.hide_shares(&mut report.status));
+            inquired.reports.iter_mut().for_each(|report| client.hide_quotas(&mut report.status));
             Ok(inquired)
         })
     }

@@ -103,7 +103,7 @@ pub(crate) async fn run(args: RecoverArgs) -> Result<Exit, Failure> {
     let restore = restore_of(&checked, &plan, None)?;
     let RecoveryPlan { old_roster, roster, nodes, .. } = &plan;
     for (node, data) in nodes {
-        restore.node(*node, roster, |claim, founding| recovery.restore(data, claim, founding))?;
+        restore.node(*node, roster, |claim, bootstrap| recovery.restore(data, claim, bootstrap))?;
     }
     restore.warn(old_roster, nodes.len(), roster.replicas);
     let (cluster_id, groups, dir) = (restore.successor.cluster_id, checked.backup.header.groups, path.display());

@@ -174,7 +174,7 @@ pub trait Gateway: Clone + Send + Sync + 'static {
     /// id, or if this gateway has no pushes.
     fn listen(&self, client: u64) -> Option<Pushes>;
     /// Waits until the node has the list of nodes of a founded cluster, and returns it.
-    fn founded(&self) -> BoxFuture<'_, Roster> {
+    fn bootstrapped(&self) -> BoxFuture<'_, Roster> {
         Box::pin(std::future::ready(Roster::default()))
     }
     /// The node's status, without a message to any other node.

@@ -64,7 +64,7 @@ impl Writers {
                 Input::Checkpointed { index } => inbox.checkpointed(index),
                 Input::StateRead { snapshot } => inbox.state_read(snapshot),
                 Input::PieceworkDone(done) => {
-                    if matches!(done, PieceworkDone::NoRoom { .. }) {
+                    if matches!(done, PieceworkDone::NoSpace { .. }) {
                         tracing::warn!(
                             "the state of {group} does not fit on this node's disk, and its snapshot is discarded: make room, consume or purge messages, or replace this node"
                         );

@@ -113,7 +113,7 @@ impl RosterTask {
         }
         tracing::info!("this node is being removed from the cluster: its replicas move to other nodes");
         for group in &self.groups {
-            let is_unneeded = |health: &GroupHealth| health.status.role == Role::Outside || health.lacks_room;
+            let is_unneeded = |health: &GroupHealth| health.status.role == Role::Outside || health.lacks_space;
             if group.health.clone().wait_for(is_unneeded).await.is_err() {
                 return;
             }

@@ -73,10 +73,10 @@ impl Standing {
     }
 
     /// Waits for a roster of the founded cluster.
-    pub(super) async fn founded(&self) -> Roster {
+    pub(super) async fn bootstrapped(&self) -> Roster {
         let mut roster = self.roster.clone();
-        let founded = roster.wait_for(|roster| roster.version > 0).await.map(|roster| roster.clone()).ok();
-        match founded {
+        let bootstrapped = roster.wait_for(|roster| roster.version > 0).await.map(|roster| roster.clone()).ok();
+        match bootstrapped {
             Some(roster) => roster,
             // The node stops.
             None => std::future::pending().await,
@@ -87,8 +87,8 @@ impl Standing {
     pub(super) fn copies_meant(&self) -> u32 {
         self.ask(|peers, roster, _| {
             // Below feature level 4, only the founding shows that a cluster has lost nodes.
-            let Start { joins, founding, .. } = peers.start();
-            let wants_replicas = roster.wants_replicas() || (!joins && founding.roster.wants_replicas());
+            let Start { joins, bootstrap, .. } = peers.start();
+            let wants_replicas = roster.wants_replicas() || (!joins && bootstrap.roster.wants_replicas());
             if wants_replicas { roster.replicas } else { 1 }
         })
     }
@@ -134,7 +134,7 @@ impl Standing {
         use trine_core::node::start::{Disk, Flags, plan};
         let flags = Flags { node: NodeId::numbered(1), roster: roster.clone(), groups: 3, join: false };
         let (incarnation, known, logs) = Default::default();
-        let disk = Disk { incarnation, joins: false, founding: None, roster: None, known, logs: &logs };
+        let disk = Disk { incarnation, joins: false, bootstrap: None, roster: None, known, logs: &logs };
         Self::new(plan(flags, disk, None, 0).unwrap(), watch::channel(roster).1, Vec::new())
     }
 }

@@ -105,7 +105,7 @@ async fn cut_restores(stride: u64) {
     let mut refusals = 0;
     for step in (1 + random.below(stride)..).step_by(usize::try_from(stride).expect("a short stride")) {
         let mut life = Life::new(3);
-        life.setup.founds = false;
+        life.setup.bootstraps = false;
         life.ledger = source.ledger.copy();
         let restore = [command(&["restore"], &file), life.setup.naming(0, &life.disk.data())].concat();
         let is_done = cut_at(step, &restore, &mut life.disk, &mut random).await;
@@ -130,7 +130,7 @@ async fn cut_recoveries(stride: u64) {
     let mut unfinished = 0;
     for step in (1 + random.below(stride)..).step_by(usize::try_from(stride).expect("a short stride")) {
         let mut life = used(&mut random).await;
-        life.setup.founds = false;
+        life.setup.bootstraps = false;
         let recover = command(&["recover", "--accept-loss", "--data-dir"], &life.disk.data());
         let is_done = cut_at(step, &recover, &mut life.disk, &mut random).await;
         // Otherwise the node has the old data or the new, and starts.

@@ -41,12 +41,12 @@ pub(crate) struct Setup {
     nodes: usize,
     groups: u32,
     /// Whether the nodes found the cluster. A restore and a recovery choose its id themselves.
-    pub(crate) founds: bool,
+    pub(crate) bootstraps: bool,
 }
 
 impl Setup {
     pub(crate) fn new(nodes: usize, groups: u32) -> Self {
-        Self { offset: PortOffset::take(), nodes, groups, founds: true }
+        Self { offset: PortOffset::take(), nodes, groups, bootstraps: true }
     }
 
     pub(crate) fn address(&self, family: u16, node: usize) -> SocketAddr {
@@ -68,7 +68,7 @@ impl Setup {
     pub(crate) fn serve(&self, node: usize, data: &Path) -> Vec<String> {
         let groups = format!("--groups={}", self.groups);
         let mut arguments = vec!["serve", &groups, "--memory-mb=64", "--log=trine=info"];
-        arguments.extend(self.founds.then_some("--cluster-id=aa"));
+        arguments.extend(self.bootstraps.then_some("--cluster-id=aa"));
         arguments.extend(if self.nodes == 1 { &TIMING[..] } else { &[] });
         arguments.into_iter().map(str::to_owned).chain(self.naming(node, data)).collect()
     }

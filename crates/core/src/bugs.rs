@@ -149,7 +149,7 @@ bugs! {
     /// Bugs of the verbs of jobs.
     JOBS {
         /// A schedule sends its instants again whenever the date is set back.
-        InstantsRepeatedAfterSetBack,
+        FireTimesRepeatedAfterSetBack,
         /// A job that runs does not hold its unique key.
         UniqueKeyFreedAtDelivery,
         /// A limit saves a whole period of its rate up, and spends it at once.
@@ -213,7 +213,7 @@ bugs! {
         /// An atomic batch keeps the writes before the one that fails.
         AtomicBatchHalfWritten,
         /// A full main memory evicts values that nobody has marked.
-        UnmarkedValueEvicted,
+        UnevictableValueEvicted,
         /// A late report of an eviction makes the home forget the copy that the node has read since.
         LateReportCounts,
         /// The leases of one home have no numbers, so a grant under one also counts under the next.
@@ -302,7 +302,7 @@ bugs! {
         /// Each start takes the voters of the groups from its flags.
         FoundersFromFlags,
         /// Nodes that have never met accept each other, although they come from different foundings.
-        FoundingsNotCompared,
+        BootstrapsNotCompared,
         /// A cluster that is founded without one of its founders counts its tokens from 1.
         TokensBeginAgain,
     }

@@ -107,9 +107,9 @@ rare! {
     DirectoryFull "cache: a home's directory of copies is full";
     CopiesRecalled "cache: a home takes copies back to make room in its directory";
     ValueFetched "cache: a large value is read from the state store";
-    RunCleaned "cache: the current cells of an old run are written again";
+    SlabCleaned "cache: the current cells of an old run are written again";
     BatchMeetsLine "cache: a batch of writes waits for a key that has copies, an owner or requests";
-    CommandsJoined "cache: several commands of a home share an entry";
+    CommandsBatched "cache: several commands of a home share an entry";
     ValueEvicted "cache: a full main memory evicts a value";
     EvictionReported "cache: a home forgets a copy that its node has evicted";
     SharerCountedOut "cache: a write goes on because a silent sharer's lease has expired";

@@ -29,7 +29,7 @@ pub mod prefix {
 /// The first id of a body that is a large value of the cache. The ids of messages are below it.
 pub const FILED_FIRST: u64 = 0b10 << 62;
 /// The first id of a body that is a run of the cache's cells.
-pub const RUN_FIRST: u64 = 0b11 << 62;
+pub const SLAB_FIRST: u64 = 0b11 << 62;
 
 /// The id of the body that has a large value of the cache.
 pub fn filed_id(number: u64) -> u64 {
@@ -42,18 +42,18 @@ pub fn body_key(id: u64) -> Vec<u8> {
 }
 
 /// The key of a run of the cache's cells.
-pub fn run_key(number: u64) -> Vec<u8> {
-    body_key(RUN_FIRST | number)
+pub fn slab_key(number: u64) -> Vec<u8> {
+    body_key(SLAB_FIRST | number)
 }
 
 /// The number of the run that has this key, if one has.
-pub fn run_of(key: &[u8]) -> Option<u64> {
-    u64::from_be_bytes(key.strip_prefix(&[prefix::BODY])?.try_into().ok()?).checked_sub(RUN_FIRST)
+pub fn slab_of(key: &[u8]) -> Option<u64> {
+    u64::from_be_bytes(key.strip_prefix(&[prefix::BODY])?.try_into().ok()?).checked_sub(SLAB_FIRST)
 }
 
 /// Whether a machine is restored from this record. The other bodies stay on disk until they are needed.
 pub fn is_loaded(key: &[u8]) -> bool {
-    key.first() != Some(&prefix::BODY) || run_of(key).is_some()
+    key.first() != Some(&prefix::BODY) || slab_of(key).is_some()
 }
 
 /// One record that changed: its new value, or None if it was removed.

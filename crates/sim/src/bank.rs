@@ -112,7 +112,7 @@ bank! {
     PriorityIgnored 2 10 managed_queues "bull 1775: priorities are ignored";
     LimitNotKept 2 10 managed_queues "nats-server 2314: a limit that refuses nothing";
     PurgeSparesFlights 2 10 managed_queues "RabbitMQ's queue.purge: unacknowledged messages stay";
-    InstantsRepeatedAfterSetBack 0 10 verbs_and_clocks "cron daemons before Vixie's: a job runs twice when the clock is set back";
+    FireTimesRepeatedAfterSetBack 0 10 verbs_and_clocks "cron daemons before Vixie's: a job runs twice when the clock is set back";
     UniqueKeyFreedAtDelivery 3 10 verbs "a lock that is released when its job starts, and not when it ends";
     RateSavedUp 0 10 steady_verbs "a token bucket that is full after a pause lets twice the rate through";
     RateOpensLate 0 10 steady_verbs "a limiter that is polled once a second";
@@ -140,7 +140,7 @@ bank! {
     DirtyLineEvicted 7 10 as_drawn "gem5's MI state: a copy is kept until the write-back is acknowledged";
     BatchBeforeCopiesAreGone 0 10 key_batches "a write of many keys that does not wait for the invalidation of each";
     AtomicBatchHalfWritten 0 10 key_batches "Redis' transactions: a command that fails undoes none before it";
-    UnmarkedValueEvicted 0 10 full_memory "Redis' allkeys-lru: a cache that shares its server evicts locks and results";
+    UnevictableValueEvicted 0 10 full_memory "Redis' allkeys-lru: a cache that shares its server evicts locks and results";
     LateReportCounts 56 10 late_reports "directory protocols: a notice of an eviction that the next read overtakes";
     OwnershipWithoutValue 1 10 as_drawn "Trine's model of ownership: the right to write moves without the value";
     HandedOverAndForgotten 36 10 as_drawn "gem5's MI state: a copy is kept until the end is acknowledged";
@@ -174,7 +174,7 @@ bank! {
     DeletionsWaitBehindValues 0 10 full_redis "Trine 0.1.0: the head of a line blocks it";
     CheckpointErrorSwallowed 2 10 full_disks "PostgreSQL, 2018: a failed fsync, and a checkpoint that succeeds";
     FoundersFromFlags 1 10 other_flags "puppet-confluent 84: nodes without their list of servers each serve alone";
-    FoundingsNotCompared 1 10 lost_disks "bootkube 357: etcd comes back with empty volumes";
+    BootstrapsNotCompared 1 10 lost_disks "bootkube 357: etcd comes back with empty volumes";
     TokensBeginAgain 1 10 lost_disks "Trine 0.1.1: two empty nodes of three give token 7 after token 26";
 }
 

@@ -207,7 +207,7 @@ impl Cluster {
         let node = |place: usize, random: &mut Random| {
             let rate_ppm = swarm.rates_ppm.get(place).copied().unwrap_or(0);
             let clock = Clock::new(random, rate_ppm, swarm.wall_error_ms);
-            let roster = super::node::founding_roster(swarm.nodes, swarm.replicas);
+            let roster = super::node::bootstrap_roster(swarm.nodes, swarm.replicas);
             let flags = Flags { node: NodeId::numbered(place), roster, groups: swarm.groups, join: false };
             Node::new(flags, random, clock, NodeDisk::new(swarm.disk.clone()))
         };
@@ -418,7 +418,7 @@ impl Cluster {
             Some(_) => setup,
             // Without handshakes no node learns that the other founders are there, so the cluster begins as 0.1.1 began
             // it.
-            None => Setup { founds: false, lived_before: boot > 1 || node.joins, ..setup },
+            None => Setup { bootstraps: false, lived_before: boot > 1 || node.joins, ..setup },
         }
     }
 

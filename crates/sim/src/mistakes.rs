@@ -25,7 +25,7 @@ use trine_protocol::{Error, Response};
 use super::checker::Check;
 use super::cluster::{Cluster, Event, Phase, Repair};
 use super::network::NodeIndex;
-use super::node::{founding_roster, listed};
+use super::node::{bootstrap_roster, listed};
 use super::starts::Side;
 use super::swarm::{Every, Swarm};
 
@@ -40,14 +40,23 @@ const OTHER_MEMBERS: &str = "restart with other members";
 const OTHER_REPLICAS: &str = "restart with other replicas";
 const ONE_MOVES: &str = "one node moves";
 const ALL_MOVE: &str = "all nodes move";
-const NO_FOUNDING: &str = "directory without a founding";
+const NO_BOOTSTRAP: &str = "directory without a founding";
 const EMPTIED: &str = "empty disk without --join";
 const SLOW_SETUP: &str = "machines set up hours apart";
-const FOUNDED_AGAIN: &str = "cluster founded again";
+const BOOTSTRAPPED_AGAIN: &str = "cluster founded again";
 pub(crate) const RESTORED: &str = "backup restored";
 /// The names of the mistakes, as in [`Report::faults`](super::Report).
-pub(crate) const NAMES: [&str; 9] =
-    [OTHER_MEMBERS, OTHER_REPLICAS, ONE_MOVES, ALL_MOVE, NO_FOUNDING, EMPTIED, SLOW_SETUP, FOUNDED_AGAIN, RESTORED];
+pub(crate) const NAMES: [&str; 9] = [
+    OTHER_MEMBERS,
+    OTHER_REPLICAS,
+    ONE_MOVES,
+    ALL_MOVE,
+    NO_BOOTSTRAP,
+    EMPTIED,
+    SLOW_SETUP,
+    BOOTSTRAPPED_AGAIN,
+    RESTORED,
+];
 
 /// The mistakes of a seed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -146,7 +155,7 @@ impl Cluster {
 
     /// Flags that name the founders, this node and whoever has joined, each where it is now.
     pub(crate) fn right_flags(&self, place: NodeIndex, join: bool) -> Flags {
-        let mut roster = founding_roster(self.swarm.nodes, self.swarm.replicas);
+        let mut roster = bootstrap_roster(self.swarm.nodes, self.swarm.replicas);
         // Without handshakes, the flags need no addresses.
         let others = if self.swarm.mistakes.is_some() { &self.nodes[..] } else { &[] };
         for (other, node) in others.iter().enumerate() {
@@ -175,7 +184,7 @@ impl Cluster {
             OTHER_REPLICAS,
             ONE_MOVES,
             ALL_MOVE,
-            NO_FOUNDING,
+            NO_BOOTSTRAP,
         ]);
         self.count_mistake(name, place);
         let (random, node) = (&mut self.blunders.random, &mut self.nodes[place]);
@@ -187,7 +196,7 @@ impl Cluster {
                 flags.nodes.extend(random.chance(200).then(|| (NodeId::numbered(99), listed(99, 0))));
             }
             OTHER_REPLICAS => flags.replicas = *random.pick(&[1, 1, 2, 5]),
-            NO_FOUNDING => node.starts.founding = None,
+            NO_BOOTSTRAP => node.starts.bootstrap = None,
             ONE_MOVES => self.move_nodes(&[place]),
             _ => self.move_nodes(&places),
         }
@@ -271,7 +280,7 @@ impl Cluster {
         let is_due = self.swarm.mistakes.as_ref().is_some_and(|mistakes| mistakes.founded_again);
         let survivor = (0..self.swarm.nodes).find(|place| self.nodes[*place].is_up() && !self.is_stranded(*place));
         let Some(survivor) = survivor.filter(|_| is_due && self.versions.may_rise()) else { return false };
-        self.count_mistake(FOUNDED_AGAIN, survivor);
+        self.count_mistake(BOOTSTRAPPED_AGAIN, survivor);
         let machines = self.nodes.iter().flat_map(|node| node.replicas.values()).filter_map(Replica::machine);
         let tokens = machines.map(|it| (u64::from(it.generation()) << 48) + it.token_floor() + it.applied().index);
         self.blunders.token_before = tokens.max().unwrap_or(0);

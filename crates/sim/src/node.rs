@@ -170,7 +170,7 @@ pub(crate) struct Node<E> {
 }
 
 /// The roster of a new cluster of that size. A node's index is the number in its name.
-pub(crate) fn founding_roster(nodes: usize, replicas: usize) -> Roster {
+pub(crate) fn bootstrap_roster(nodes: usize, replicas: usize) -> Roster {
     let nodes = (0..nodes).map(|place| (NodeId::numbered(place), listed(place, 0))).collect();
     Roster { version: 0, replicas: u32::try_from(replicas).expect("a few"), nodes, ..Roster::default() }
 }

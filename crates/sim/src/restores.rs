@@ -3,7 +3,7 @@
 //!
 //! The steps are those of `trine backup --data-dir`, `trine recover` and `trine restore`, without the file: the newest
 //! replica of each group with all cache journals ([`Salvaged`]), the records that a restore keeps ([`Survey`]), and a
-//! restored [`Founding`].
+//! restored [`Bootstrap`].
 //!
 //! # Caveats
 //! - Seeds with Redis or two versions restore nothing, and neither do those in which a lost disk owns a key.
@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use trine_core::ids::{GroupId, Incarnation, ReplicaId};
 use trine_core::node::machine::GENERATION_KEY;
-use trine_core::node::start::Founding;
+use trine_core::node::start::Bootstrap;
 use trine_core::node::{Recovered, Salvaged, body_key};
 use trine_core::raft::{Snapshot, SnapshotMeta};
 use trine_core::record::{self, Change};
@@ -106,7 +106,7 @@ impl Cluster {
         node.roster = flags.roster.clone();
         node.starts = Starts::new(flags, node.starts.moves);
         let now_ms = node.clock.at(self.schedule.now_us()).wall_ms;
-        node.starts.founding = Some(Founding::restored(node.roster.clone(), now_ms));
+        node.starts.bootstrap = Some(Bootstrap::restored(node.roster.clone(), now_ms));
         let votes = |group: &GroupId| node.roster.placement(*group, false).iter().any(|it| it.node == node.id);
         let own = (0..).map(GroupId).zip(backup).filter(|(group, _)| votes(group));
         let disk = NodeDisk::restored(self.swarm.disk.clone(), self.swarm.groups, own);

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use trine_core::ids::{GroupId, NodeId};
 use trine_core::level;
 use trine_core::node::effect::Input;
-use trine_core::node::start::{Disk, Flags, Founding, Introduction, Known, Peers, Progress, Reaction, Start, plan};
+use trine_core::node::start::{Bootstrap, Disk, Flags, Introduction, Known, Peers, Progress, Reaction, Start, plan};
 use trine_core::node::{Recovered, Replica, Roster};
 
 use super::checker::Check;
@@ -31,7 +31,7 @@ pub(crate) struct Starts {
     /// How often the node has moved to other addresses.
     pub(crate) moves: u32,
     /// On disk.
-    pub(crate) founding: Option<Founding>,
+    pub(crate) bootstrap: Option<Bootstrap>,
     /// On disk.
     pub(crate) known: Known,
     /// The cause of the node's restart.
@@ -46,7 +46,7 @@ impl Starts {
     /// Of a node with an empty disk.
     pub(crate) fn new(flags: Flags, moves: u32) -> Self {
         let (known, connected) = Default::default();
-        Self { flags, moves, founding: None, known, heard: None, peers: None, connected }
+        Self { flags, moves, bootstrap: None, known, heard: None, peers: None, connected }
     }
 }
 
@@ -97,14 +97,14 @@ impl Cluster {
         let disk = Disk {
             incarnation: node.incarnation,
             joins: node.joins,
-            founding: starts.founding.clone(),
+            bootstrap: starts.bootstrap.clone(),
             roster: (node.roster.version > 0).then(|| node.roster.clone()),
             known: starts.known.clone(),
             logs,
         };
         let now_ms = node.clock.at(self.schedule.now_us()).wall_ms;
         let start = plan(starts.flags.clone(), disk, starts.heard.take().as_ref(), now_ms)?;
-        starts.founding = Some(start.founding.clone());
+        starts.bootstrap = Some(start.bootstrap.clone());
         starts.known.clone_from(&start.known);
         starts.peers = Some(Peers::new(start.clone()));
         starts.connected.clear();

@@ -347,7 +347,7 @@ impl Bounds {
             first_leads: false,
             checkpoint_entries: self.checkpoint_entries,
             retain_bytes: self.retain_bytes,
-            runs_slack_bytes: self.retain_bytes,
+            slabs_slack_bytes: self.retain_bytes,
             snapshot_chunk_bytes: self.snapshot_chunk_bytes,
             // Where chunks are small, a restore takes several ticks as well.
             restore_bytes_max: 32 * self.snapshot_chunk_bytes,

@@ -58,9 +58,9 @@ impl Versions {
     }
 
     /// When a cluster that can have a higher feature level has it: with two versions after a while, and otherwise at
-    /// once. A cluster that `is_founded` by this version does not need that.
-    pub(crate) fn rises_after_us(&self, is_founded: bool) -> Option<u64> {
-        let of_one_version = if is_founded { Timing::default().auto_upgrade_us } else { Some(0) };
+    /// once. A cluster that `is_bootstrapped` by this version does not need that.
+    pub(crate) fn rises_after_us(&self, is_bootstrapped: bool) -> Option<u64> {
+        let of_one_version = if is_bootstrapped { Timing::default().auto_upgrade_us } else { Some(0) };
         if self.two { Some(RISES_AFTER_US) } else { of_one_version.filter(|_| self.may_rise()) }
     }
 

@@ -24,7 +24,7 @@ use trine_core::ids::GroupId;
 use trine_core::marks::{Rare, mark};
 use trine_core::node::effect::Write;
 use trine_core::raft::{HardState, Persist, Snapshot, SnapshotMeta};
-use trine_core::record::{RUN_FIRST, body_key, run_key};
+use trine_core::record::{SLAB_FIRST, body_key, slab_key};
 
 use super::identity::{Claim, DataDirectory, Identity};
 use super::log::{FoundLog, LogsRecovered};
@@ -176,18 +176,18 @@ pub(super) fn load_part(
     bytes_max: usize,
 ) -> Result<Records, StorageError> {
     let others = || state.part(group, Part { staged, bodies: false }, after, bytes_max);
-    let before_runs = body_key(RUN_FIRST - 1);
+    let before_slabs = body_key(SLAB_FIRST - 1);
     let after_or_start = after.unwrap_or_default();
-    if after_or_start < before_runs.as_slice() {
+    if after_or_start < before_slabs.as_slice() {
         let mut first = others()?;
-        first.retain(|(key, _)| *key < before_runs);
+        first.retain(|(key, _)| *key < before_slabs);
         if !first.is_empty() {
             return Ok(first);
         }
     }
-    if after_or_start <= run_key(u64::MAX).as_slice() {
+    if after_or_start <= slab_key(u64::MAX).as_slice() {
         let runs =
-            state.part(group, Part { staged, bodies: true }, Some(after_or_start.max(&before_runs)), bytes_max)?;
+            state.part(group, Part { staged, bodies: true }, Some(after_or_start.max(&before_slabs)), bytes_max)?;
         if !runs.is_empty() {
             return Ok(runs);
         }
@@ -301,7 +301,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let mut store = StateDisk::open_at(&folder.path().join("state"), true, 3, &StateOptions::default()).unwrap();
         let mut written = checkpoint(G, 5, 1, &[]);
-        written.changes.extend((0..6).map(|run| Change { key: run_key(run), value: Some(vec![1; PART_BYTES / 2]) }));
+        written.changes.extend((0..6).map(|run| Change { key: slab_key(run), value: Some(vec![1; PART_BYTES / 2]) }));
         store.checkpoint(&written).unwrap();
         assert_eq!(read_records(&store, G, |records| records.count()).unwrap(), 6);
         let mut seen = 0;

@@ -38,7 +38,7 @@ use serde::{Deserialize, Serialize};
 
 use trine_core::ids::{GroupId, Incarnation, NodeId};
 use trine_core::level;
-use trine_core::node::start::{Disk, Founding, Known, Start};
+use trine_core::node::start::{Bootstrap, Disk, Known, Start};
 use trine_core::node::{Recovered, Roster};
 
 use super::StorageError;
@@ -277,8 +277,8 @@ impl DataDirectory {
     /// If the disk fails, or a file is damaged.
     pub fn found<'a>(&self, logs: &'a BTreeMap<GroupId, Recovered>) -> Result<Disk<'a>, StorageError> {
         let Identity { incarnation, joins, .. } = self.identity;
-        let (founding, roster) = (self.founding()?, self.roster()?);
-        Ok(Disk { incarnation, joins, founding, roster, known: self.peers.clone(), logs })
+        let (bootstrap, roster) = (self.bootstrap()?, self.roster()?);
+        Ok(Disk { incarnation, joins, bootstrap, roster, known: self.peers.clone(), logs })
     }
 
     /// Stores what a start has decided, as far as that is new.
@@ -289,8 +289,8 @@ impl DataDirectory {
         if start.joins && !self.identity.joins {
             self.write_identity(Identity { joins: true, ..self.identity })?;
         }
-        if self.founding()?.as_ref() != Some(&start.founding) {
-            self.keep_founding(&start.founding)?;
+        if self.bootstrap()?.as_ref() != Some(&start.bootstrap) {
+            self.keep_bootstrap(&start.bootstrap)?;
         }
         self.keep_known(&start.known)
     }
@@ -300,17 +300,17 @@ impl DataDirectory {
     ///
     /// # Errors
     /// If the disk fails, or the file is damaged.
-    pub fn founding(&self) -> Result<Option<Founding>, StorageError> {
-        stored_founding(&self.path, &self.identity)
+    pub fn bootstrap(&self) -> Result<Option<Bootstrap>, StorageError> {
+        stored_bootstrap(&self.path, &self.identity)
     }
 
     /// Stores how the cluster began, durably.
     ///
     /// # Errors
     /// If the disk fails.
-    pub fn keep_founding(&mut self, founding: &Founding) -> Result<(), StorageError> {
-        self.raise_format(&founding.roster)?;
-        let kept = KeptFounding { incarnation: self.identity.incarnation, founding: founding.clone() };
+    pub fn keep_bootstrap(&mut self, bootstrap: &Bootstrap) -> Result<(), StorageError> {
+        self.raise_format(&bootstrap.roster)?;
+        let kept = KeptBootstrap { incarnation: self.identity.incarnation, bootstrap: bootstrap.clone() };
         write_json(&self.path.join("founding"), &kept)
     }
 
@@ -360,17 +360,18 @@ impl DataDirectory {
 }
 
 /// See [`DataDirectory::founding`].
-pub(super) fn stored_founding(path: &Path, identity: &Identity) -> Result<Option<Founding>, StorageError> {
-    let kept: Option<KeptFounding> = read_json(&path.join("founding"), "founding")?;
-    Ok(kept.filter(|kept| kept.incarnation == identity.incarnation).map(|kept| kept.founding))
+pub(super) fn stored_bootstrap(path: &Path, identity: &Identity) -> Result<Option<Bootstrap>, StorageError> {
+    let kept: Option<KeptBootstrap> = read_json(&path.join("founding"), "founding")?;
+    Ok(kept.filter(|kept| kept.incarnation == identity.incarnation).map(|kept| kept.bootstrap))
 }
 
 /// The content of `<data>/founding`.
 #[derive(Serialize, Deserialize)]
-struct KeptFounding {
+struct KeptBootstrap {
     /// The data directory that it was written for.
     incarnation: Incarnation,
-    founding: Founding,
+    #[serde(rename = "founding")]
+    bootstrap: Bootstrap,
 }
 
 pub(super) fn read_json<T: DeserializeOwned>(path: &Path, what: &str) -> Result<Option<T>, StorageError> {
@@ -620,16 +621,16 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let logs = BTreeMap::new();
         let known = Known::from([(NodeId::numbered(2), Incarnation(5)), (NodeId::numbered(3), Incarnation(u64::MAX))]);
-        let founding = Founding::restored(Roster::default(), 7);
+        let bootstrap = Bootstrap::restored(Roster::default(), 7);
         let mut open = DataDirectory::open(directory.path(), &claim()).unwrap();
         open.keep_known(&known).unwrap();
-        open.keep_founding(&founding).unwrap();
+        open.keep_bootstrap(&bootstrap).unwrap();
         drop(open);
         let found = || DataDirectory::open(directory.path(), &claim()).unwrap().found(&logs).unwrap();
-        assert_eq!((found().known, found().founding), (known, Some(founding)));
+        assert_eq!((found().known, found().bootstrap), (known, Some(bootstrap)));
         // An older version that sets the data aside leaves the file where it is.
         std::fs::remove_file(directory.path().join("identity")).unwrap();
-        assert_eq!(found().founding, None);
+        assert_eq!(found().bootstrap, None);
     }
 
     #[test]

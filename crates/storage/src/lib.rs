@@ -30,7 +30,7 @@
 //! - A node that refuses to start must come back with a new data directory, as a new incarnation. Nothing is repaired
 //!   in place.
 //! - A disk that reports a sync it has not done is believed.
-//! - On a full disk a step waits for room if it is known in time that it would not fit ([`StorageError::NoRoom`]). Any
+//! - On a full disk a step waits for room if it is known in time that it would not fit ([`StorageError::NoSpace`]). Any
 //!   other error of a full disk stops the node.
 
 mod assemble;
@@ -92,7 +92,7 @@ use trine_core::node::effect::{Checkpoint, Write};
 use trine_core::raft::{Snapshot, SnapshotMeta};
 use trine_core::record::{self, Change};
 
-/// Any of these errors but [`StorageError::NoRoom`] stops the node: an acknowledgement could otherwise rest on nothing.
+/// Any of these errors but [`StorageError::NoSpace`] stops the node: an acknowledgement could otherwise rest on nothing.
 #[derive(Debug, thiserror::Error)]
 pub enum StorageError {
     /// The operating system reported an error.
@@ -117,7 +117,7 @@ pub enum StorageError {
     },
     /// The disk has no room for a step. It has changed nothing, and can be taken again when there is.
     #[error("{what}, and the disk is full")]
-    NoRoom {
+    NoSpace {
         /// The data that needs room, and where.
         what: String,
     },
@@ -130,7 +130,7 @@ impl StorageError {
             Self::Io { source, .. } => {
                 matches!(source.kind(), std::io::ErrorKind::StorageFull | std::io::ErrorKind::QuotaExceeded)
             }
-            Self::NoRoom { .. } => true,
+            Self::NoSpace { .. } => true,
             Self::Corrupt { .. } | Self::Refused { .. } => false,
         }
     }
@@ -143,13 +143,13 @@ impl StorageError {
                 matches!(source.kind(), std::io::ErrorKind::InvalidData | std::io::ErrorKind::UnexpectedEof)
                     || rustix::io::Errno::from_io_error(source) == Some(rustix::io::Errno::IO)
             }
-            Self::Refused { .. } | Self::NoRoom { .. } => false,
+            Self::Refused { .. } | Self::NoSpace { .. } => false,
         }
     }
 
     /// Whether nothing was changed, so that the same step can be taken again.
     pub fn is_retryable(&self) -> bool {
-        matches!(self, Self::NoRoom { .. })
+        matches!(self, Self::NoSpace { .. })
     }
 }
 
@@ -158,7 +158,7 @@ pub trait LogStore {
     /// Appends a write. It becomes durable with the next [`LogStore::sync`], together with all writes before it.
     ///
     /// # Errors
-    /// [`StorageError::NoRoom`]: try again later. If the disk fails, nothing may be appended any more.
+    /// [`StorageError::NoSpace`]: try again later. If the disk fails, nothing may be appended any more.
     fn append(&mut self, write: &Write) -> Result<(), StorageError>;
 
     /// Makes everything appended so far durable. An error is final: the kernel may drop the pages and still mark them
@@ -198,14 +198,14 @@ pub trait StateStore {
     /// Writes the changes together with the index they bring the state to, atomically.
     ///
     /// # Errors
-    /// [`StorageError::NoRoom`]: try again later. Any other error is final.
+    /// [`StorageError::NoSpace`]: try again later. Any other error is final.
     fn checkpoint(&mut self, checkpoint: &Checkpoint) -> Result<(), StorageError>;
 
     /// Replaces the whole state of a group with a snapshot from its leader, or with what is staged of it. It is durable
     /// when this returns.
     ///
     /// # Errors
-    /// [`StorageError::NoRoom`]: try again later. If the disk fails, or the snapshot cannot be read.
+    /// [`StorageError::NoSpace`]: try again later. If the disk fails, or the snapshot cannot be read.
     fn install(&mut self, group: GroupId, snapshot: &Snapshot) -> Result<(), StorageError>;
 
     /// Reads the whole state of a group, message bodies included, as a snapshot for another replica. Returns None if
@@ -236,7 +236,7 @@ pub trait StateStore {
     /// are the `first`, what was staged before is discarded; a start discards it too.
     ///
     /// # Errors
-    /// [`StorageError::NoRoom`]: try again later. Any other error is final.
+    /// [`StorageError::NoSpace`]: try again later. Any other error is final.
     fn stage(&mut self, group: GroupId, first: bool, changes: &[Change]) -> Result<(), StorageError>;
 
     /// Makes all checkpoints so far durable.

@@ -135,7 +135,7 @@ impl Pieces {
     /// Does what a replica asks for.
     ///
     /// # Errors
-    /// [`StorageError::NoRoom`]: try again later. Any other error is final.
+    /// [`StorageError::NoSpace`]: try again later. Any other error is final.
     pub fn work(
         &mut self,
         store: &mut (impl StateStore + ?Sized),

@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 
 use trine_core::ids::NodeId;
 use trine_core::node::Roster;
-use trine_core::node::start::Founding;
+use trine_core::node::start::Bootstrap;
 
 use super::backup::RestoreId;
 use super::files::{create_directory, failed, sync_directory};
@@ -138,7 +138,7 @@ impl Recovery {
     ///
     /// # Errors
     /// If the disk fails.
-    pub fn restore(&mut self, data: &Path, claim: &Claim, founding: &Founding) -> Result<Restoring, StorageError> {
+    pub fn restore(&mut self, data: &Path, claim: &Claim, bootstrap: &Bootstrap) -> Result<Restoring, StorageError> {
         if !self.progress.is_set_aside {
             let copy = self.old_copy();
             for data in self.plan().nodes.iter().map(|(_, data)| self.path.join(data)) {
@@ -150,7 +150,7 @@ impl Recovery {
         }
         let data = self.path.join(data);
         outdated::remove_content(&data)?;
-        Restoring::begin_beside(&data, claim, founding)
+        Restoring::begin_beside(&data, claim, bootstrap)
     }
 
     /// Ends the recovery after every node is restored.
@@ -192,7 +192,7 @@ mod tests {
             roster: Roster::default(),
             nodes: vec![(NodeId::numbered(1), PathBuf::new())],
         };
-        let founding = Founding::restored(Roster::default(), 0);
+        let bootstrap = Bootstrap::restored(Roster::default(), 0);
         for steps in 0..4 {
             let folder = tempfile::tempdir().unwrap();
             let path = folder.path();
@@ -203,8 +203,8 @@ mod tests {
             match steps {
                 0 => {}
                 1 => fs::create_dir(&old).and_then(|()| fs::rename(path.join("log"), old.join("log"))).unwrap(),
-                2 => drop(recovery.restore(Path::new(""), &claim(Some(2)), &founding).unwrap()),
-                _ => recovery.restore(Path::new(""), &claim(Some(2)), &founding).unwrap().finish().unwrap(),
+                2 => drop(recovery.restore(Path::new(""), &claim(Some(2)), &bootstrap).unwrap()),
+                _ => recovery.restore(Path::new(""), &claim(Some(2)), &bootstrap).unwrap().finish().unwrap(),
             }
             assert!(Recovery::resume(path).unwrap_err().to_string().contains("another `trine recover`"));
             drop(recovery);
@@ -213,7 +213,7 @@ mod tests {
 
             let mut recovery = Recovery::resume(path).unwrap().unwrap();
             assert_eq!(recovery.plan(), &plan);
-            recovery.restore(Path::new(""), &claim(Some(2)), &founding).unwrap().finish().unwrap();
+            recovery.restore(Path::new(""), &claim(Some(2)), &bootstrap).unwrap().finish().unwrap();
             recovery.end().unwrap();
             for (data, cluster) in [(path, 2), (old.as_path(), 1)] {
                 let opened = open(data, &claim(None), LogOptions::default()).unwrap();

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 
 use trine_core::ids::GroupId;
 use trine_core::node::effect::Checkpoint;
-use trine_core::node::start::Founding;
+use trine_core::node::start::Bootstrap;
 use trine_core::node::{Machine, body_key};
 use trine_core::raft::SnapshotMeta;
 use trine_core::record::Change;
@@ -45,20 +45,20 @@ impl Restoring {
     /// # Errors
     /// [`StorageError::Refused`] if the directory is not empty, in which case it stays unchanged; otherwise any disk
     /// error.
-    pub fn begin(path: &Path, claim: &Claim, founding: &Founding) -> Result<Self, StorageError> {
+    pub fn begin(path: &Path, claim: &Claim, bootstrap: &Bootstrap) -> Result<Self, StorageError> {
         if !is_empty(path)? {
             let what = format!("data directory {}: it is not empty; a restore makes a new one", path.display());
             return Err(StorageError::Refused { what });
         }
-        Self::begin_beside(path, claim, founding)
+        Self::begin_beside(path, claim, bootstrap)
     }
 
     /// Starts a restore into a directory that has no data of a node, but may have other files.
-    pub(super) fn begin_beside(path: &Path, claim: &Claim, founding: &Founding) -> Result<Self, StorageError> {
+    pub(super) fn begin_beside(path: &Path, claim: &Claim, bootstrap: &Bootstrap) -> Result<Self, StorageError> {
         create_directory(path)?;
         replace(&path.join(RESTORING), b"A restore into this directory has begun, and has not ended.\n")?;
         let mut directory = DataDirectory::open_restoring(path, claim)?;
-        directory.keep_founding(founding)?;
+        directory.keep_bootstrap(bootstrap)?;
         let (log, logs) = SegmentLog::open(&directory.log_path(), directory.identity(), LogOptions::default())?;
         let groups = directory.identity().groups;
         let state = StateDisk::open_at(&directory.state_path(), true, groups, &StateOptions::default())?;
@@ -138,8 +138,8 @@ mod tests {
         Claim { node: NodeId::numbered(1), cluster: Some(7), groups: 3, joins: false }
     }
 
-    fn founding() -> Founding {
-        Founding::restored(trine_core::node::Roster::default(), 0)
+    fn bootstrap() -> Bootstrap {
+        Bootstrap::restored(trine_core::node::Roster::default(), 0)
     }
 
     fn meta() -> SnapshotMeta {
@@ -154,7 +154,7 @@ mod tests {
     fn log_and_state_continue_at_the_end_of_the_backup() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("data");
-        let mut restoring = Restoring::begin(&path, &claim(), &founding()).unwrap();
+        let mut restoring = Restoring::begin(&path, &claim(), &bootstrap()).unwrap();
         restoring.put(G, &meta(), generation(3)).unwrap();
         restoring.put(G, &meta(), generation(4)).unwrap();
         restoring.finish().unwrap();
@@ -174,19 +174,19 @@ mod tests {
     #[test]
     fn unfinished_restore_is_refused() {
         let folder = tempfile::tempdir().unwrap();
-        let mut restoring = Restoring::begin(folder.path(), &claim(), &founding()).unwrap();
+        let mut restoring = Restoring::begin(folder.path(), &claim(), &bootstrap()).unwrap();
         restoring.put(G, &meta(), generation(1)).unwrap();
         drop(restoring);
         let refused = open(folder.path(), &claim(), LogOptions::default()).unwrap_err();
         assert!(refused.to_string().contains("a restore into it has not ended"), "{refused}");
-        let refused = Restoring::begin(folder.path(), &claim(), &founding()).unwrap_err();
+        let refused = Restoring::begin(folder.path(), &claim(), &bootstrap()).unwrap_err();
         assert!(refused.to_string().contains("it is not empty"), "{refused}");
     }
 
     #[test]
     fn records_that_form_no_valid_state_are_refused() {
         let folder = tempfile::tempdir().unwrap();
-        let mut restoring = Restoring::begin(folder.path(), &claim(), &founding()).unwrap();
+        let mut restoring = Restoring::begin(folder.path(), &claim(), &bootstrap()).unwrap();
         restoring.put(G, &meta(), vec![Change { key: b"l".to_vec(), value: Some(vec![1]) }]).unwrap();
         assert!(matches!(restoring.finish(), Err(StorageError::Corrupt { .. })));
         assert!(open(folder.path(), &claim(), LogOptions::default()).is_err());

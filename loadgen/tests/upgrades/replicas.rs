@@ -41,7 +41,7 @@ fn leaders(sandbox: &Sandbox, endpoints: &str) -> Option<Vec<String>> {
 /// Replicas have the same cells of the cache in different runs, so each cell gets a record of its own.
 fn with_loose_cells(records: Records) -> Records {
     let (cells, mut records): (Records, Records) =
-        records.into_iter().partition(|(key, _)| record::run_of(key).is_some() || key[0] == prefix::CACHE);
+        records.into_iter().partition(|(key, _)| record::slab_of(key).is_some() || key[0] == prefix::CACHE);
     let mut memory = Memory::default();
     for (key, value) in cells {
         memory.restore(&key, &value).expect("a record of the cache");

@@ -37,12 +37,12 @@
 //!   returns a guard that does so itself.
 
 mod backoff;
+mod batching;
 mod call;
 mod clock;
 mod connection;
 mod endpoint;
 pub mod fresh;
-mod joining;
 pub mod lock;
 pub mod near;
 mod order;

@@ -7,8 +7,8 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesOrdered;
 
 use super::Client;
+use super::batching::each_result;
 use super::call::Call;
-use super::joining::each_result;
 use crate::command::Request;
 use crate::error::{Error, ErrorCode, Outcome};
 use crate::operations::{self, Acks, Each, Queue, has_room};

@@ -15,10 +15,10 @@ use crate::limits::SESSION_MS_MAX;
 use crate::placement::Ring;
 
 use super::backoff::Backoff;
+use super::batching::Batching;
 use super::clock::{self, LeaseTime};
 use super::connection::{Connection, Failure};
 use super::endpoint::Endpoint;
-use super::joining::Joining;
 use super::order::Order;
 use super::route::Routes;
 use super::session::{Purpose, Session, Sessions};
@@ -51,7 +51,7 @@ pub(super) struct Shared {
     pub(super) routes: Routes,
     pub(super) sessions: Sessions,
     pub(super) order: Order,
-    pub(super) joining: Joining,
+    pub(super) batching: Batching,
     /// How many partitions have delivered too late, and are about to get their messages back.
     pub(super) returning: watch::Sender<u32>,
     cluster: OnceLock<Cluster>,
@@ -83,7 +83,7 @@ impl Shared {
             routes,
             sessions: Sessions::default(),
             order: Order::default(),
-            joining: Joining::default(),
+            batching: Batching::default(),
             returning: watch::Sender::new(0),
             cluster: OnceLock::new(),
         })

@@ -39,7 +39,7 @@ pub(crate) async fn open(paths: &[PathBuf]) -> Result<Vec<Stopped>, Failure> {
             Err(error) => return Err(with_way_out(error)),
         }
     }
-    for node in stopped::drop_refounded(&mut nodes) {
+    for node in stopped::drop_rebootstrapped(&mut nodes) {
         print_error(&format!("{node} lost its data and began anew, so its directory is left out"));
     }
     if nodes.is_empty() {

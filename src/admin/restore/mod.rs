@@ -31,7 +31,7 @@ use crate::config::{Member, REPLICAS_DEFAULT, roster_of};
 use trine_core::ids::{GroupId, NodeId};
 use trine_core::level;
 use trine_core::node::Roster;
-use trine_core::node::start::Founding;
+use trine_core::node::start::Bootstrap;
 use trine_storage::backup::{self, Missing, RestoreId, Successor, Wishes};
 use trine_storage::{Claim, Restoring, StorageError};
 
@@ -132,7 +132,7 @@ fn restore(args: &RestoreArgs, checked: &Checked) -> Result<Exit, Failure> {
                 return Err(Failure::new(Exit::Usage, format!("--node {node} is not one of the members")));
             }
             let roster = roster_of(&args.members, replicas);
-            restore.node(node, &roster, |claim, founding| Restoring::begin(&args.data_dir, claim, founding))?;
+            restore.node(node, &roster, |claim, bootstrap| Restoring::begin(&args.data_dir, claim, bootstrap))?;
             let others = id.filter(|_| args.members.len() > 1);
             let others = others.map_or(String::new(), |id| format!("restore the other nodes with --restore-id {id}\n"));
             format!(
@@ -145,7 +145,7 @@ fn restore(args: &RestoreArgs, checked: &Checked) -> Result<Exit, Failure> {
             let all: Vec<Member> = members.iter().map(|(member, _)| member.clone()).collect();
             let roster = roster_of(&all, replicas);
             for (member, directory) in &members {
-                restore.node(member.name, &roster, |claim, founding| Restoring::begin(directory, claim, founding))?;
+                restore.node(member.name, &roster, |claim, bootstrap| Restoring::begin(directory, claim, bootstrap))?;
             }
             up::restored(&args.data_dir, cluster_id, nodes, backup.header.groups)?;
             let dir = args.data_dir.display();
@@ -244,15 +244,15 @@ impl<'a> Restore<'a> {
         &self,
         node: NodeId,
         roster: &Roster,
-        begin: impl FnOnce(&Claim, &Founding) -> Result<Restoring, StorageError>,
+        begin: impl FnOnce(&Claim, &Bootstrap) -> Result<Restoring, StorageError>,
     ) -> Result<(), Failure> {
         let Checked { source, backup, surveys } = self.checked;
         let (successor, groups) = (&self.successor, backup.header.groups);
-        let founding =
-            Founding::restored(Roster { history: successor.history.clone(), ..roster.clone() }, clock::wall_ms());
+        let bootstrap =
+            Bootstrap::restored(Roster { history: successor.history.clone(), ..roster.clone() }, clock::wall_ms());
         let votes = |group: u32| roster.placement(GroupId(group), false).iter().any(|replica| replica.node == node);
         let claim = Claim { node, cluster: Some(successor.cluster_id), groups, joins: false };
-        let mut restoring = begin(&claim, &founding)?;
+        let mut restoring = begin(&claim, &bootstrap)?;
         let again = backup::verify(source.read()?, |group, changes| {
             if self.stop.is_cancelled() {
                 return Err("the restore was stopped".to_owned());
@@ -269,7 +269,7 @@ impl<'a> Restore<'a> {
             return Err(Failure::new(Exit::Failed, format!("{} changed while it was read", source.path.display())));
         }
         for end in backup.groups.iter().filter(|end| votes(end.group)) {
-            restoring.put(GroupId(end.group), &successor.meta(end), successor.records(end.group, &founding.roster))?;
+            restoring.put(GroupId(end.group), &successor.meta(end), successor.records(end.group, &bootstrap.roster))?;
         }
         Ok(restoring.finish()?)
     }

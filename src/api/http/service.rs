@@ -71,9 +71,12 @@ impl<G: Gateway> RestService<G> {
     ///
     /// # Errors
     /// `NotReady` at the deadline.
-    pub(crate) async fn founded(&self) -> Result<Roster, Error> {
-        let founded = tokio::time::timeout(Duration::from_millis(self.options().deadline_ms), self.gateway.founded());
-        founded.await.map_err(|_| Error::new(ErrorCode::NotReady, "this node is not yet part of a cluster that serves"))
+    pub(crate) async fn bootstrapped(&self) -> Result<Roster, Error> {
+        let bootstrapped =
+            tokio::time::timeout(Duration::from_millis(self.options().deadline_ms), self.gateway.bootstrapped());
+        bootstrapped
+            .await
+            .map_err(|_| Error::new(ErrorCode::NotReady, "this node is not yet part of a cluster that serves"))
     }
 
     pub(crate) fn options(&self) -> &RestOptions {

@@ -169,7 +169,7 @@ impl<'a> Exchange<'a> {
         let (cluster_id, groups) = service.cluster();
         let seeds = match endpoint.seeds.get() {
             Some(seeds) => seeds,
-            None => match service.founded().await {
+            None => match service.bootstrapped().await {
                 Ok(roster) => {
                     let seeds = Seeds::new(cluster_id, groups, roster)?;
                     endpoint.seeds.get_or_init(|| seeds)

@@ -192,7 +192,7 @@ async fn what_has_changed_too_much_to_be_read_at_once_is_read_again_first() {
 #[tokio::test]
 async fn large_records_are_read_again_a_part_at_a_time() {
     let bench = Bench::new(1, 0);
-    let keys: VecDeque<Vec<u8>> = (0..32).map(trine_core::record::run_key).collect();
+    let keys: VecDeque<Vec<u8>> = (0..32).map(trine_core::record::slab_key).collect();
     let run = |key: &Vec<u8>| Change { key: key.clone(), value: Some(vec![1; BACKUP_PART_BYTES_MAX / 4]) };
     bench.world.lock().unwrap().write(keys.iter().map(run).collect(), false);
     let id = bench.begin().await.unwrap();

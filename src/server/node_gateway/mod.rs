@@ -44,10 +44,10 @@ use super::inbox::Queued;
 use super::lines::SharedLines;
 use super::move_holds::MoveHolds;
 use super::others::Others;
+use super::quotas::{Level, QuotaMetrics, near_limits};
 use super::replicas::GroupHandle;
 use super::reply_table::{RETRY_AFTER_MS, ReplyHandle, ReplyTable};
 use super::security::Protection;
-use super::shares::{Level, ShareMetrics, near_limits};
 use super::standing::Standing;
 use super::{disk, hangs};
 
@@ -89,7 +89,7 @@ struct Router {
     storage: Arc<StorageStats>,
     backups: Option<Arc<Backups>>,
     move_holds: Arc<MoveHolds>,
-    shares: ShareMetrics,
+    shares: QuotaMetrics,
     shutting_down: AtomicBool,
 }
 
@@ -151,7 +151,7 @@ impl NodeGateway {
             replies,
             storage,
             backups,
-            shares: ShareMetrics::default(),
+            shares: QuotaMetrics::default(),
             shutting_down: AtomicBool::new(false),
         };
         Self { router: Arc::new(router) }
@@ -516,8 +516,8 @@ impl Gateway for NodeGateway {
         })
     }
 
-    fn founded(&self) -> BoxFuture<'_, Roster> {
-        Box::pin(self.router.node.standing.founded())
+    fn bootstrapped(&self) -> BoxFuture<'_, Roster> {
+        Box::pin(self.router.node.standing.bootstrapped())
     }
 
     fn readiness(&self) -> Result<(), String> {

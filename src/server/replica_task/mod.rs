@@ -77,7 +77,7 @@ pub(super) trait Replicated: Send + 'static {
         Vec::new()
     }
     /// Whether the group's state does not fit on this node's disk.
-    fn lacks_room(&self) -> bool {
+    fn lacks_space(&self) -> bool {
         false
     }
     fn due_moves(&self) -> Due {
@@ -121,8 +121,8 @@ impl Replicated for Replica {
         Replica::lost_entries(self)
     }
 
-    fn lacks_room(&self) -> bool {
-        Replica::lacks_room(self)
+    fn lacks_space(&self) -> bool {
+        Replica::lacks_space(self)
     }
 
     fn due_moves(&self) -> Due {
@@ -171,7 +171,7 @@ pub(super) struct GroupHealth {
     pub(super) lost_entries: Vec<ReplicaId>,
     /// Whether the group's state does not fit on this node's disk. The replica then helps no majority, and never learns
     /// of its removal.
-    pub(super) lacks_room: bool,
+    pub(super) lacks_space: bool,
     /// How full the tables were at the last measurement.
     pub(super) usage: Arc<[Usage]>,
     /// The queues with metrics of their own at the last measurement, if this node led then.
@@ -378,7 +378,7 @@ impl<D: Disk> Shell<D> {
             drained: replica.is_drained(now),
             released: replica.is_released(),
             lost_entries: replica.lost_entries(),
-            lacks_room: replica.lacks_room(),
+            lacks_space: replica.lacks_space(),
             usage: usage.unwrap_or_else(|| Arc::clone(&self.health.borrow().usage)),
             queues: queues.unwrap_or_else(|| Arc::clone(&self.health.borrow().queues)),
         };
@@ -420,7 +420,7 @@ pub(super) fn not_started(group: GroupId) -> GroupHealth {
         drained: false,
         released: false,
         lost_entries: Vec::new(),
-        lacks_room: false,
+        lacks_space: false,
         usage: Arc::default(),
         queues: Arc::default(),
         counts: GroupCounts::default(),

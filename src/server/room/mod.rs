@@ -30,7 +30,7 @@ use bytes::Bytes;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use trine_core::ids::NodeId;
-use trine_core::node::room::{Shortage, Shortages};
+use trine_core::node::free_space::{Shortage, Shortages};
 use trine_core::record;
 
 use crate::clock;

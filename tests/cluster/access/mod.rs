@@ -9,8 +9,8 @@
 //! | `tls` | a cluster that demands TLS works with certificates from `trine cert`, and refuses others with the reason |
 
 mod grants;
+mod quotas;
 mod revoked;
-mod shares;
 mod sizes;
 mod strangers;
 mod tls;

@@ -11,9 +11,9 @@
 //! | `spread` | every node of a calm cluster leads a group |
 
 mod behind;
+mod bootstrap;
 mod changes;
 mod failover;
-mod founding;
 mod rejoin;
 mod shutdown;
 mod spread;

@@ -210,8 +210,8 @@ async fn a_schedule_sends_each_instant_once_if_the_leader_dies_at_one() {
     // The leader has just sent an instant, which the others may not know to be committed.
     while runs().await.sent < 3 {}
     doomed.kill();
-    let at_takeover = runs().await.sent;
-    wait::until("more instants", wait::PATIENCE, async || (runs().await.sent > at_takeover + 30).then_some(())).await;
+    let at_failover = runs().await.sent;
+    wait::until("more instants", wait::PATIENCE, async || (runs().await.sent > at_failover + 30).then_some(())).await;
     client.change_schedule("tick", None, ScheduleChange::Pause).await.unwrap();
 
     let (runs, sent) = (runs().await, drain(&client, "{t}ticks").await);

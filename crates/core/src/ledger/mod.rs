@@ -18,7 +18,7 @@
 //! - No ledger is stored: the records of the things rebuild it.
 //! - A share only refuses more. Nothing is removed because an identity is above its share.
 //! - Things without an identity are not counted and take no more bytes: those from before feature level
-//!   [`SHARES`](crate::level::SHARES), those of the cluster itself, and all of a cluster without an access file.
+//!   [`QUOTAS`](crate::level::QUOTAS), those of the cluster itself, and all of a cluster without an access file.
 //!
 //! # Caveats
 //! - Replicas must agree on the fractions and the rows: other ones need a new feature level.
@@ -89,7 +89,7 @@ impl Ledger {
     }
 
     /// Lets the current entry exceed its shares from here on, because it has been checked and must not fail halfway.
-    pub(crate) fn waive_shares(&mut self) {
+    pub(crate) fn waive_quotas(&mut self) {
         if !self.payer().is_nobody() {
             self.payer = Some(Terms { identity: self.identity(), administers: true, ..Terms::default() }.into());
         }
@@ -121,15 +121,15 @@ impl Ledger {
         let Fill { table, used, max } = fill;
         let (identity, more) = (payer.identity(), more as u64);
         let own = self.of(table, identity);
-        let is_over_share = !identity.is_nobody() && more > 0 && own + more > payer.share(own, fill);
-        if !is_over_share && used.saturating_add(more) <= max {
+        let is_over_quota = !identity.is_nobody() && more > 0 && own + more > payer.quota(own, fill);
+        if !is_over_quota && used.saturating_add(more) <= max {
             return Ok(());
         }
         let (things, way_out) = (table.things(), table.way_out());
-        let message = if is_over_share && payer.is_limited_in(table) {
-            let share = payer.share(own, fill);
+        let message = if is_over_quota && payer.is_limited_in(table) {
+            let share = payer.quota(own, fill);
             let key = if identity.as_str().contains('.') { format!("\"{identity}\"") } else { identity.to_string() };
-            let remedy = match share < payer.share(own, Fill { used: own, ..fill }) {
+            let remedy = match share < payer.quota(own, Fill { used: own, ..fill }) {
                 true => format!("ask the administrator for room: others have {} of {max}", used.saturating_sub(own)),
                 false => format!("raise shares.{table} of [identity.{key}] in the access file"),
             };
@@ -137,7 +137,7 @@ impl Ledger {
         } else {
             format!("there are {used} {things}, and the limit of {table} is {max}: {way_out}")
         };
-        let never_fits = more > payer.share(0, Fill { used: 0, ..fill });
+        let never_fits = more > payer.quota(0, Fill { used: 0, ..fill });
         let error = Error::new(if never_fits { ErrorCode::TooLarge } else { table.error() }, message);
         Err(match error.code {
             ErrorCode::TooLarge => error.with_hint(table.name()),

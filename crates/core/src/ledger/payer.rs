@@ -10,7 +10,7 @@ use super::{Fill, Table};
 /// One part in so many of each table is for administrators and the cluster itself.
 const RESERVE_PARTS: u64 = 10;
 /// An identity's default share is one part in so many.
-const SHARE_PARTS: u64 = 4;
+const QUOTA_PARTS: u64 = 4;
 
 /// The name of an identity of the access file, or nobody. It takes one word, and is stored as its text.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -110,13 +110,13 @@ impl Payer {
         self.0.as_ref().map_or(0, |terms| terms.fence_ttl_ms)
     }
 
-    fn set_share(&self, table: Table) -> Option<u64> {
+    fn configured_quota(&self, table: Table) -> Option<u64> {
         self.0.as_ref()?.shares.iter().find(|(code, _)| *code == table as u8).map(|(_, share)| *share)
     }
 
     /// Whether it has a share of the table, and not all of it.
     pub fn is_limited_in(&self, table: Table) -> bool {
-        !self.administers() || self.set_share(table).is_some()
+        !self.administers() || self.configured_quota(table).is_some()
     }
 
     /// How much of a table of this size is not reserved for others.
@@ -127,12 +127,12 @@ impl Payer {
     /// How much of a table it may have now, if `own` of it is its own.
     ///
     /// By default an identity takes at most half of what the others leave, so any number of them leave room for one more.
-    pub fn share(&self, own: u64, Fill { table, used, max }: Fill) -> u64 {
+    pub fn quota(&self, own: u64, Fill { table, used, max }: Fill) -> u64 {
         let left = self.reach(max).saturating_sub(used.saturating_sub(own));
-        match self.set_share(table) {
+        match self.configured_quota(table) {
             Some(share) => share.min(left),
             None if self.administers() => left,
-            None => (max / SHARE_PARTS).min(left / 2),
+            None => (max / QUOTA_PARTS).min(left / 2),
         }
     }
 }

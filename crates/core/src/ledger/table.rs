@@ -68,7 +68,7 @@ impl Table {
     }
 
     /// The tables in which the access file can set a share.
-    pub fn with_shares() -> impl Iterator<Item = Self> {
+    pub fn with_quotas() -> impl Iterator<Item = Self> {
         Self::ALL.iter().copied().filter(|table| !table.way_out().is_empty())
     }
 }

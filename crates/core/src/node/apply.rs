@@ -31,7 +31,7 @@ pub(crate) enum Waiter {
     /// The cache's home.
     Home(Box<Proposal>),
     /// The same, for the commands of one entry.
-    Joined(Vec<Proposal>),
+    Batched(Vec<Proposal>),
     /// The home and the client of a batch of cache writes.
     Batch(WriteId),
     /// A dequeue that waited for messages.
@@ -59,7 +59,7 @@ pub(crate) enum FetchFor {
     /// A large value of the cache.
     Value(cache::Filed),
     /// The oldest runs of the cache's cells.
-    Runs,
+    Slabs,
 }
 
 /// The messages that a command has delivered, still without their bodies.
@@ -151,9 +151,9 @@ impl Replica {
                 let committed = home_result(outcome);
                 self.home_committed(step, &proposal, committed);
             }
-            Some(Waiter::Joined(proposals)) => {
+            Some(Waiter::Batched(proposals)) => {
                 if let Outcome::Buses(results) = outcome {
-                    self.joined_applied(step, &proposals, results);
+                    self.batched_applied(step, &proposals, results);
                 }
             }
             Some(Waiter::Batch(write)) => self.batch_applied(step, write, outcome),
@@ -269,7 +269,7 @@ impl Replica {
                 self.show_bodies(step, node, id, messages, more, &bodies);
             }
             Some(FetchFor::Value(filed)) => self.value_read(step, filed, records.first().and_then(|it| it.1.as_ref())),
-            Some(FetchFor::Runs) => self.runs_read(step, records),
+            Some(FetchFor::Slabs) => self.slabs_read(step, records),
             None => {}
         }
     }

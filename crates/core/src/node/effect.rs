@@ -15,7 +15,7 @@ use crate::record::Change;
 use crate::node::bus::redis::{MainMemory, MainMemoryEvent};
 use crate::node::message::{GroupMessage, Roster};
 use crate::node::requests::claim::Won;
-use crate::node::requests::room::Shortages;
+use crate::node::requests::free_space::Shortages;
 use crate::node::snapshot::recovered::Records;
 
 /// The caller's number for a client's request; the answer carries it.
@@ -169,7 +169,7 @@ pub enum PieceworkDone {
     /// The piece is written, unless its bytes cannot be read.
     Staged { ticket: u64, readable: bool },
     /// The disk has no room for the piece.
-    NoRoom { ticket: u64 },
+    NoSpace { ticket: u64 },
     /// The records, in key order. There are none after the last ones.
     Loaded { records: Records },
 }

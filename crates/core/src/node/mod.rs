@@ -75,17 +75,17 @@ pub use machine::body::body_key;
 pub use machine::command::{Answer, Command, Once, Operation, Outcome, Sent, Stored};
 pub use machine::session::{SESSION_TIMEOUT_MS, SESSIONS_MAX, WINDOW_MAX};
 pub use machine::{Machine, rehearsal, session_id};
-use membership::founding::Gathering;
-pub use membership::founding::{TOKEN_FLOOR_BITS, position_of};
+use membership::bootstrap::Gathering;
+pub use membership::bootstrap::{TOKEN_FLOOR_BITS, position_of};
 use membership::reconcile::Upkeep;
 pub use membership::roster::Roster;
 use membership::upgrade::Builds;
 pub use membership::{history, roster, start};
 use message::GroupMessage;
 use requests::ClientRequests;
+use requests::free_space::Shortages;
 use requests::leader_search::LeaderSearch;
-use requests::room::Shortages;
-pub use requests::{claim, room};
+pub use requests::{claim, free_space};
 use settle::Writes;
 pub use setup::{Setup, Timing};
 use snapshot::batches::Batches;
@@ -171,7 +171,7 @@ struct LogState {
     /// A follower needs a snapshot in pieces, and the checkpoint that it begins with has not left yet.
     first_piece: Option<PieceWanted>,
     /// The last applied entry when a snapshot did not fit on the disk.
-    no_room_at: Option<Index>,
+    no_space_at: Option<Index>,
     /// Set once the replica knows a leader and has applied all committed entries. Restoring a snapshot clears it.
     caught_up: bool,
 }
@@ -216,7 +216,7 @@ impl LogState {
             next_ticket: 0,
             wants_snapshot: false,
             first_piece: None,
-            no_room_at: None,
+            no_space_at: None,
             caught_up: false,
         })
     }

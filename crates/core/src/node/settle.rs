@@ -56,7 +56,7 @@ impl Replica {
     pub(crate) fn settle(&mut self, step: &mut Step) {
         loop {
             self.settle_bus(step);
-            self.propose_joined(step);
+            self.propose_batched(step);
             if !self.raft_ready(step) && step.is_quiet() {
                 break;
             }

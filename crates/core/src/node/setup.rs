@@ -22,7 +22,7 @@ pub struct Setup {
     /// An earlier process of this node may have given copies to clients.
     pub lived_before: bool,
     /// The node may have to found its cluster. False if it joins, was restored, or has its data from an older version.
-    pub founds: bool,
+    pub bootstraps: bool,
     /// The addresses at which others reach this node; None to take them from the list of nodes.
     pub addresses: Option<Addresses>,
     /// The newest list of nodes that this node knows.
@@ -78,7 +78,7 @@ pub struct Timing {
     /// Bytes of applied entries that stay in the log after a compaction, for followers that are a little behind.
     pub retain_bytes: usize,
     /// Bytes that the runs of the cache's cells may take on disk beyond twice the cells, before they are cleaned.
-    pub runs_slack_bytes: usize,
+    pub slabs_slack_bytes: usize,
     /// Size of a snapshot chunk.
     pub snapshot_chunk_bytes: usize,
     /// Largest snapshot. A group with more state sends none, and a larger one from another node is dropped.
@@ -123,7 +123,7 @@ impl Default for Timing {
             checkpoint_bytes: 8 * 1024 * 1024,
             remove_us: 5_000_000,
             retain_bytes: 4 * 1024 * 1024,
-            runs_slack_bytes: 4 * 1024 * 1024,
+            slabs_slack_bytes: 4 * 1024 * 1024,
             snapshot_chunk_bytes: 1024 * 1024,
             snapshot_bytes_max: 4 * 1024 * 1024 * 1024,
             restore_bytes_max: 512 * 1024,
@@ -155,7 +155,7 @@ impl Setup {
             incarnation: start.incarnation,
             joins: start.joins,
             lived_before: start.lived_before(group),
-            founds: start.founds(),
+            bootstraps: start.bootstraps(),
             addresses: start.addresses(),
             roster: start.roster.clone(),
             founders: start.founders(group),

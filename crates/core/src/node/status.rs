@@ -92,7 +92,7 @@ impl Replica {
 
     fn why_not_ready(&self, now: Now) -> Option<String> {
         let group = self.setup.group;
-        if self.lacks_room() {
+        if self.lacks_space() {
             let node = self.setup.node;
             return Some(format!(
                 "the state of {group} does not fit on the disk of {node}: make room there, consume or purge messages, or run `trine cluster replace {node} ADDRESS`"

@@ -22,7 +22,7 @@ use trine_core::node::{Roster, Salvaged, body_key};
 use trine_core::raft::SnapshotMeta;
 
 use crate::assemble::{Stores, read_records};
-use crate::identity::{RESTORING, lock, read_json, refused, stored_founding, stored_identity};
+use crate::identity::{RESTORING, lock, read_json, refused, stored_bootstrap, stored_identity};
 use crate::lock::Locked;
 use crate::{Identity, Recovered, Recovery, StateDisk, StateStore as _, StorageError, StorageOptions, outdated};
 
@@ -64,7 +64,7 @@ impl Stopped {
             Some(roster) => roster,
             // A restored node has its list in the founding until it runs.
             None => {
-                stored_founding(path, &identity)?.map(|it| it.roster).filter(Roster::is_restored).unwrap_or_default()
+                stored_bootstrap(path, &identity)?.map(|it| it.roster).filter(Roster::is_restored).unwrap_or_default()
             }
         };
         let peers = read_json(&path.join("peers"), "list of peers")?.unwrap_or_default();
@@ -112,13 +112,14 @@ fn check_user(path: &Path) -> Result<(), StorageError> {
 
 /// Removes the founders that another directory knows with another incarnation, and returns their names. They have lost
 /// their disks and begun an empty cluster under the old id, whose logs may look newer.
-pub fn drop_refounded(nodes: &mut Vec<Stopped>) -> Vec<NodeId> {
-    let is_refounded = |it: &&Identity| {
+pub fn drop_rebootstrapped(nodes: &mut Vec<Stopped>) -> Vec<NodeId> {
+    let is_rebootstrapped = |it: &&Identity| {
         !it.joins && nodes.iter().any(|other| other.peers.get(&it.node).is_some_and(|known| *known != it.incarnation))
     };
-    let refounded: Vec<Identity> = nodes.iter().map(Stopped::identity).filter(is_refounded).copied().collect();
-    nodes.retain(|node| !refounded.contains(&node.identity));
-    refounded.iter().map(|identity| identity.node).collect()
+    let rebootstrapped: Vec<Identity> =
+        nodes.iter().map(Stopped::identity).filter(is_rebootstrapped).copied().collect();
+    nodes.retain(|node| !rebootstrapped.contains(&node.identity));
+    rebootstrapped.iter().map(|identity| identity.node).collect()
 }
 
 /// The groups of which none of these nodes has a replica.

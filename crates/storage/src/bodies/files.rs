@@ -229,7 +229,7 @@ impl<M: Medium> BodyFiles<M> {
         // The checkpoint that needs the file is taken again; what it has appended so far is referred to by nothing.
         let file = self.medium.allocate(&name_of(number), bytes).map_err(|error| match error.is_full() {
             true => {
-                StorageError::NoRoom { what: format!("{}: {bytes} bytes are needed", self.medium.path().display()) }
+                StorageError::NoSpace { what: format!("{}: {bytes} bytes are needed", self.medium.path().display()) }
             }
             false => error,
         })?;

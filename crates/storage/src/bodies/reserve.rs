@@ -53,7 +53,7 @@ impl<S: StateStore + StateLoad, M: Medium> Bodies<S, M> {
     /// removed.
     ///
     /// # Errors
-    /// [`StorageError::NoRoom`].
+    /// [`StorageError::NoSpace`].
     pub(super) fn check_room_for<'a>(
         &mut self,
         records: impl Iterator<Item = (&'a [u8], Option<usize>)>,
@@ -74,7 +74,7 @@ impl<S: StateStore + StateLoad, M: Medium> Bodies<S, M> {
     /// needed.
     ///
     /// # Errors
-    /// [`StorageError::NoRoom`].
+    /// [`StorageError::NoSpace`].
     fn check_room(&mut self, bodies: u64, others: u64) -> Result<(), StorageError> {
         let file_bytes = self.files.file_bytes();
         // The records are staged first if there are many, so they are written twice. sled begins new segments for them.
@@ -99,7 +99,7 @@ impl<S: StateStore + StateLoad, M: Medium> Bodies<S, M> {
             return Ok(());
         }
         let what = format!("{}: {needed} bytes are needed for a checkpoint", medium.path().display());
-        Err(StorageError::NoRoom { what })
+        Err(StorageError::NoSpace { what })
     }
 
     /// Holds room again once there is enough.
@@ -160,7 +160,7 @@ mod tests {
         store.check_room_for(std::iter::once((body.as_slice(), None))).unwrap();
         // No disk is large enough for this, with or without the reserve.
         let refused = store.check_room(0, 1 << 60);
-        assert!(matches!(refused, Err(StorageError::NoRoom { .. })), "{refused:?}");
+        assert!(matches!(refused, Err(StorageError::NoSpace { .. })), "{refused:?}");
         assert!(held.exists());
         store.checkpoint(&checkpoint(GroupId(0), 5, 1, &[("q", Some("v"))])).expect("a refusal is not final");
         // This fits only with the reserve, unless the free space changes at this moment.

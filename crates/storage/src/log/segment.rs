@@ -75,13 +75,13 @@ impl<M: Medium> Directory<M> {
     /// Preallocates a file for a future segment.
     ///
     /// # Errors
-    /// [`StorageError::NoRoom`] if the disk is full, otherwise any disk error.
+    /// [`StorageError::NoSpace`] if the disk is full, otherwise any disk error.
     pub(super) fn prepare(&self, bytes: u64) -> Result<Spare<M>, StorageError> {
         match self.medium.allocate(SPARE, bytes) {
             Ok(file) => Ok(Spare { file, bytes }),
             Err(error) if error.is_full() => {
                 let what = format!("{}: the next segment needs {bytes} bytes", self.medium.path().display());
-                Err(StorageError::NoRoom { what })
+                Err(StorageError::NoSpace { what })
             }
             Err(error) => Err(error),
         }

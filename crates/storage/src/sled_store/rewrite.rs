@@ -36,7 +36,7 @@ impl SledStore {
         let number = self.database.number + 1;
         let free = Folder::at(&self.path).free_bytes();
         let rewritten = if free.is_some_and(|free| free < needed) {
-            Err(StorageError::NoRoom { what: format!("{}: {needed} bytes are needed", self.path.display()) })
+            Err(StorageError::NoSpace { what: format!("{}: {needed} bytes are needed", self.path.display()) })
         } else {
             self.copy_live(number)
         };

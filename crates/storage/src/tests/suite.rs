@@ -458,7 +458,7 @@ fn staged_pieces_count_for_nothing_until_they_are_installed(disk: &mut dyn Disk)
 
 fn runs_of_cells_are_loaded_in_their_place_and_filed_values_are_not(disk: &mut dyn Disk) {
     let filed = body_key(record::filed_id(3));
-    let runs = [0, 63, 64, 900].map(record::run_key);
+    let runs = [0, 63, 64, 900].map(record::slab_key);
     let keys = [&[b"a1".to_vec(), b"a2".to_vec()][..], &runs, &[b"c1".to_vec(), b"q1".to_vec()]].concat();
     let loaded: Records = (0..).zip(keys).map(|(number, key)| (key, vec![number; 300].into())).collect();
     let mut written = checkpoint(G, 5, 1, &[(BODY_1, Some("body"))]);

@@ -30,7 +30,7 @@
 //! - Nothing is reported before the sync that covers it has returned.
 //! - A step for which the disk has no room waits for it, and so does what follows it in its group. Checkpoints of other
 //!   groups go on, because they may make room, and so do reads, unless they need a snapshot that waits. A piece of a
-//!   snapshot waits only for a moment, and is then reported as `NoRoom`.
+//!   snapshot waits only for a moment, and is then reported as `NoSpace`.
 //! - The first other error ends the thread: it calls `fatal` once and reports nothing after that. A panic counts as an
 //!   error.
 //! - `stop` finishes the queued work before it ends the thread, except for reading states. Stop the log first, because

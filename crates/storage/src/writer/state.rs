@@ -340,7 +340,7 @@ impl<S: StateStore> Worker<S> {
                 let since_us = *self.without_room_since_us.entry(group).or_insert(now_us);
                 match work {
                     Piecework::Stage(stage) if now_us - since_us >= PIECE_PATIENCE_US => {
-                        Some(PieceworkDone::NoRoom { ticket: stage.ticket })
+                        Some(PieceworkDone::NoSpace { ticket: stage.ticket })
                     }
                     work => {
                         self.later.push(Job::Piecework(group, work));

@@ -105,7 +105,7 @@ impl LogStore for Double {
 impl StateStore for Double {
     fn checkpoint(&mut self, checkpoint: &Checkpoint) -> Result<(), StorageError> {
         if self.full.load(Ordering::SeqCst) {
-            return Err(StorageError::NoRoom { what: "a test".to_owned() });
+            return Err(StorageError::NoSpace { what: "a test".to_owned() });
         }
         self.journal.note(Event::Checkpoint(checkpoint.group, checkpoint.meta.index));
         Ok(())
@@ -130,7 +130,7 @@ impl StateStore for Double {
     }
     fn stage(&mut self, _: GroupId, _: bool, _: &[Change]) -> Result<(), StorageError> {
         match self.full.load(Ordering::SeqCst) {
-            true => Err(StorageError::NoRoom { what: "a test".to_owned() }),
+            true => Err(StorageError::NoSpace { what: "a test".to_owned() }),
             false => Ok(()),
         }
     }
@@ -187,7 +187,7 @@ fn told(journal: &Journal) -> impl Fn(GroupId, Input) + Send + 'static {
             Input::Checkpointed { index } => Event::Told(group, "checkpointed", index),
             Input::Fetched { ticket, .. } => Event::Told(group, "fetched", ticket),
             Input::StateRead { snapshot } => Event::Told(group, "state read", snapshot.map_or(0, |it| it.meta.index)),
-            Input::PieceworkDone(PieceworkDone::NoRoom { ticket }) => Event::Told(group, "no room", ticket),
+            Input::PieceworkDone(PieceworkDone::NoSpace { ticket }) => Event::Told(group, "no room", ticket),
             other => panic!("{other:?} is not for storage to say"),
         });
     }

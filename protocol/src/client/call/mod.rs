@@ -28,10 +28,10 @@ use crate::error::{Error, ErrorCode, Outcome};
 use crate::queue::{Enqueue, EnqueueBatch};
 
 use super::backoff::Backoff;
+use super::batching::{self, Batched};
 use super::clock;
 use super::connection::{Connection, Failure};
 use super::endpoint::Endpoint;
-use super::joining::{self, Joined};
 use super::order::Place;
 use super::route;
 use super::session::{Purpose, Sequenced};
@@ -175,12 +175,12 @@ impl<'a> Call<'a> {
             _ => None,
         };
         let may_join = !self.in_batch && !place.as_ref().is_some_and(Place::must_wait);
-        let flight = shared.joining.begin(request).filter(|_| may_join);
+        let flight = shared.batching.begin(request).filter(|_| may_join);
         let joined = flight.as_ref().and_then(|it| it.join(shared, self.chosen, (self.group?, self.until), request));
         let ended = match joined {
-            Some(joined) => self.in_joined(joined, &mut place).await,
+            Some(joined) => self.in_batched(joined, &mut place).await,
             None => {
-                self.group.into_iter().for_each(|group| joining::send_open(shared, group));
+                self.group.into_iter().for_each(|group| batching::send_open(shared, group));
                 None
             }
         };
@@ -195,13 +195,13 @@ impl<'a> Call<'a> {
     }
 
     /// Runs a batch of joined calls. Each of those has its place in the order, and handles a stored error.
-    pub(super) async fn run_joined(&mut self, until: Instant) -> Result<Response, Error> {
+    pub(super) async fn run_batched(&mut self, until: Instant) -> Result<Response, Error> {
         (self.until, self.in_batch) = (until, true);
         self.attempts(&mut None).await
     }
 
     /// The result of a call that has joined others. None if nothing was done, and the call goes on alone.
-    async fn in_joined(&mut self, joined: Joined, place: &mut Option<Place<'a>>) -> Option<Result<Response, Error>> {
+    async fn in_batched(&mut self, joined: Batched, place: &mut Option<Place<'a>>) -> Option<Result<Response, Error>> {
         let error = match joined.result().await {
             // The node has not yet heard of the cluster's feature level.
             Err(error) if matches!(error.code, ErrorCode::UnknownCommand | ErrorCode::InvalidArgument) => return None,

@@ -40,7 +40,7 @@ fn calendar(cron: &str, zone: &str) -> Result<Calendar, trine_protocol::Error> {
 }
 
 fn instants(cron: &str, zone: &str) -> Vec<u64> {
-    calendar(cron, zone).unwrap().instants(YEARS_MS.0).take_while(|ms| *ms < YEARS_MS.1).collect()
+    calendar(cron, zone).unwrap().fire_times(YEARS_MS.0).take_while(|ms| *ms < YEARS_MS.1).collect()
 }
 
 #[test]
@@ -75,7 +75,7 @@ fn instants_agree_with_another_library_for_three_years_in_five_zones() {
 
 #[test]
 fn the_spellings_that_people_paste_are_read() {
-    let first = |cron, zone| Vec::from_iter(calendar(cron, zone).unwrap().instants(YEARS_MS.0).take(12));
+    let first = |cron, zone| Vec::from_iter(calendar(cron, zone).unwrap().fire_times(YEARS_MS.0).take(12));
     for (pasted, plain) in [
         ("@daily", "0 0 * * *"),
         ("@MIDNIGHT", "0 0 * * *"),

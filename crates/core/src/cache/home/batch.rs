@@ -48,12 +48,12 @@ pub(super) struct Batches {
 pub(super) struct Reserved {
     pub(super) bytes: u64,
     /// The part of them that can be evicted afterwards.
-    pub(super) marked_bytes: u64,
+    pub(super) evictable_bytes: u64,
 }
 
 impl Reserved {
     fn plus(self, other: Self) -> Self {
-        Self { bytes: self.bytes + other.bytes, marked_bytes: self.marked_bytes + other.marked_bytes }
+        Self { bytes: self.bytes + other.bytes, evictable_bytes: self.evictable_bytes + other.evictable_bytes }
     }
 }
 
@@ -135,7 +135,7 @@ impl Home {
         let reserve = |write: &KeyWrite| {
             let bytes = size_of(write) as u64;
             let is_marked = batch.request.evictable || self.config.marks(write.key());
-            Reserved { bytes, marked_bytes: if is_marked { bytes } else { 0 } }
+            Reserved { bytes, evictable_bytes: if is_marked { bytes } else { 0 } }
         };
         let reserved = batch.request.writes.iter().map(reserve).fold(Reserved::default(), Reserved::plus);
         let identity = payer.identity().clone();
@@ -190,9 +190,9 @@ impl Home {
         let Some(placed) = self.batches.placed.remove(&id) else { return };
         let mut left = self.batches.reserved_by(&placed.identity);
         left.bytes -= placed.reserved.bytes;
-        left.marked_bytes -= placed.reserved.marked_bytes;
+        left.evictable_bytes -= placed.reserved.evictable_bytes;
         self.batches.set_reserved(placed.identity, left);
-        if placed.reserved.marked_bytes > 0 {
+        if placed.reserved.evictable_bytes > 0 {
             // Before any key is free: a write that waits behind the batch asks what can be evicted.
             placed.keys.iter().for_each(|key| self.note_written(turn.memory, key));
         }

@@ -105,7 +105,7 @@ struct Sweep {
     /// Bytes of the marked values that this round has met, or that were written behind its hand.
     met_bytes: u64,
     /// The most bytes that can be evicted. None until they are counted.
-    marked_bytes_max: Option<u64>,
+    evictable_bytes_max: Option<u64>,
 }
 
 /// How much a payer has, and may have.
@@ -135,7 +135,7 @@ impl Room {
 
 impl Scope {
     fn has(&self, memory: &Memory, config: &Config, key: &str, cell: &Summary) -> bool {
-        let is_marked = cell.evictable || config.marks(key) || bugs::has(Bug::UnmarkedValueEvicted);
+        let is_marked = cell.evictable || config.marks(key) || bugs::has(Bug::UnevictableValueEvicted);
         if !is_marked || !cell.has_value {
             return false;
         }
@@ -168,7 +168,7 @@ impl Sweep {
     fn end_round(&mut self, least_to_evict: u64) {
         let cutoff = self.least_used();
         let wanted = self.wanted.take().filter(|_| self.met_bytes >= least_to_evict);
-        *self = Self { wanted, cutoff, marked_bytes_max: Some(self.met_bytes), ..Self::default() };
+        *self = Self { wanted, cutoff, evictable_bytes_max: Some(self.met_bytes), ..Self::default() };
     }
 }
 
@@ -188,14 +188,14 @@ impl Home {
     pub(super) fn note_written(&mut self, memory: &Memory, key: &str) {
         for (scope, sweep) in &mut self.eviction.sweeps {
             if let Some(cell) = memory.summary(key).filter(|cell| scope.has(memory, &self.config, key, cell)) {
-                sweep.marked_bytes_max = sweep.marked_bytes_max.map(|bytes| bytes + cell.size as u64);
+                sweep.evictable_bytes_max = sweep.evictable_bytes_max.map(|bytes| bytes + cell.size as u64);
                 sweep.met_bytes += if key < sweep.hand.as_str() { cell.size as u64 } else { 0 };
             }
         }
     }
 
     /// An owner is back, or its ownerships have ended: marked values that were out of reach count again.
-    pub(super) fn count_marked_again(&mut self) {
+    pub(super) fn count_evictable_again(&mut self) {
         // Only a prefix can mark a value that has an owner.
         if !self.config.evictable.is_empty() {
             for sweep in self.eviction.sweeps.values_mut() {
@@ -216,12 +216,12 @@ impl Home {
         let identity = payer.identity().clone();
         let (own, reserved) = (memory.ledger.of(Table::CacheBytes, &identity), self.batches.reserved_by(&identity));
         let fill = Fill { used: fill.used + all.bytes - reserved.bytes, ..fill };
-        let limit_max = payer.share(0, Fill { used: 0, ..fill });
-        if payer.share(own, fill) == limit_max {
+        let limit_max = payer.quota(0, Fill { used: 0, ..fill });
+        if payer.quota(own, fill) == limit_max {
             return Room { scope: Scope::Own(identity), own, limit: limit_max, limit_max, reserved, crowding: 0 };
         }
         let spare = fill.max / FREE_PART * spare_parts;
-        let limit = payer.share(own, Fill { used: fill.used + spare, ..fill });
+        let limit = payer.quota(own, Fill { used: fill.used + spare, ..fill });
         let crowding = (memory.bytes() as u64 + spare).saturating_sub(own + payer.reach(fill.max));
         Room { scope: Scope::AllFor(identity), own, limit, limit_max, reserved, crowding }
     }
@@ -256,12 +256,12 @@ impl Home {
         if more <= room.limit_max && !memory.is_backed_by_redis() {
             let mut sweep = self.eviction.sweeps.remove(&room.scope).unwrap_or_default();
             // A small memory without marks refuses at once.
-            if sweep.marked_bytes_max.is_none() && memory.count() <= LOOKS_MAX {
+            if sweep.evictable_bytes_max.is_none() && memory.count() <= LOOKS_MAX {
                 let marked = memory.walk("").filter(|(key, cell)| self.may_evict(turn, &room.scope, key, cell));
-                sweep.marked_bytes_max = Some(marked.map(|(_, cell)| cell.size as u64).sum());
+                sweep.evictable_bytes_max = Some(marked.map(|(_, cell)| cell.size as u64).sum());
             }
             let least = room.least_to_evict(more);
-            is_coming = sweep.marked_bytes_max.is_none_or(|bytes| bytes + room.reserved.marked_bytes >= least);
+            is_coming = sweep.evictable_bytes_max.is_none_or(|bytes| bytes + room.reserved.evictable_bytes >= least);
             if is_coming {
                 let before = sweep.wanted.as_ref().map_or(0, |(_, bytes)| *bytes);
                 sweep.wanted = Some((payer.clone(), if has_room { before } else { before.max(more) }));

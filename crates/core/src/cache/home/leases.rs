@@ -130,7 +130,7 @@ impl Home {
         };
         self.leases.by_node.insert(from, lease);
         if turn.memory.owned_by(from, incarnation).next().is_some() {
-            self.count_marked_again();
+            self.count_evictable_again();
         }
         let tag = LeaseTag { term: self.term, number };
         turn.send(from, ToNode::Registered { tag, round });

@@ -337,7 +337,7 @@ impl Home {
             Command::Join { node, .. } => drop(self.joining.remove(node)),
             Command::Release { node, .. } => {
                 self.releasing.remove(node);
-                self.count_marked_again();
+                self.count_evictable_again();
             }
             Command::Leave { node, .. } => drop(self.leaving.remove(node)),
             Command::UseRedis => self.redis.declared(),

@@ -135,7 +135,7 @@ impl Home {
         let own = turn.memory.ledger.of(Table::CacheBytes, payer.identity());
         let is_nearly_full = match turn.memory.check_room(payer, growth, self.config.memory_bytes_max) {
             Ok(fill) => {
-                payer.is_limited_in(Table::CacheBytes) && own + growth.more as u64 > payer.share(own, fill) / 5 * 4
+                payer.is_limited_in(Table::CacheBytes) && own + growth.more as u64 > payer.quota(own, fill) / 5 * 4
             }
             Err(error) if error.code == ErrorCode::Overloaded => return self.refuse(turn, key, &request, error),
             Err(error) => return self.refuse_write(turn, key, request, error),

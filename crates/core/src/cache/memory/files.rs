@@ -180,6 +180,6 @@ impl Memory {
     /// The changes that were taken last are durable.
     pub fn checkpointed(&mut self) {
         self.files.writing.clear();
-        self.runs.are_durable();
+        self.slabs.are_durable();
     }
 }

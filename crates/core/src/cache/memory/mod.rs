@@ -18,7 +18,7 @@ mod cell;
 mod files;
 mod packed;
 mod redis;
-mod runs;
+mod slabs;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -42,7 +42,7 @@ use files::{Files, PACKED_KEY};
 use packed::Packed;
 use redis::RedisBacking;
 pub use redis::{Lacking, REDIS_KEY};
-use runs::Runs;
+use slabs::Slabs;
 use table::{Cells, Entry};
 
 use super::message::{Versioned, WriteId};
@@ -247,7 +247,7 @@ pub struct Memory {
     applied: Index,
     /// The values that expire, by time, without those that Redis has.
     expiring: BTreeSet<(u64, String)>,
-    runs: Runs,
+    slabs: Slabs,
     files: Files,
     changed_members: BTreeSet<NodeId>,
     redis: RedisBacking,
@@ -403,7 +403,7 @@ impl Memory {
         {
             self.files.release(filed);
         }
-        self.runs.note(new, self.files.next().is_some());
+        self.slabs.note(new, self.files.next().is_some());
     }
 
     /// Changes the table, and all that is derived from it. Returns the old cell.
@@ -543,8 +543,8 @@ impl Memory {
     /// # Errors
     /// If it is not a record of the cache.
     pub fn restore(&mut self, key: &[u8], value: &[u8]) -> Result<(), BadRecord> {
-        if let Some(number) = record::run_of(key) {
-            return self.restore_run(number, value);
+        if let Some(number) = record::slab_of(key) {
+            return self.restore_slab(number, value);
         }
         let bad = |why: &str| BadRecord { key: key.to_vec(), why: why.to_owned() };
         let name = key.get(1..).and_then(|name| std::str::from_utf8(name).ok()).ok_or_else(|| bad("not UTF-8"))?;

@@ -25,8 +25,8 @@ use crate::node::{Replica, Step};
 const BATCHES_MAX: usize = 4_096;
 const BATCH_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Commands of the home in one entry. The entry is closed, too, once it has so many bytes.
-const JOINED_MAX: usize = 1_024;
-const JOINED_BYTES_MAX: usize = 512 * 1024;
+const BATCHED_MAX: usize = 1_024;
+const BATCHED_BYTES_MAX: usize = 512 * 1024;
 
 /// What waits at a leader to share an entry.
 #[derive(Debug, Default)]
@@ -124,14 +124,14 @@ impl Replica {
         let batches = &mut leadership.batches;
         batches.joined.push(proposal);
         batches.joined_bytes += bytes;
-        if batches.joined.len() >= JOINED_MAX || batches.joined_bytes >= JOINED_BYTES_MAX {
-            self.propose_joined(step);
+        if batches.joined.len() >= BATCHED_MAX || batches.joined_bytes >= BATCHED_BYTES_MAX {
+            self.propose_batched(step);
         }
         None
     }
 
     /// Proposes the commands that have gathered, and the batches that the log did not take before.
-    pub(crate) fn propose_joined(&mut self, step: &mut Step) {
+    pub(crate) fn propose_batched(&mut self, step: &mut Step) {
         self.propose_ready_batches(step);
         let Some(batches) = self.member.leadership.as_mut().map(|it| &mut it.batches) else { return };
         if batches.joined.is_empty() {
@@ -141,15 +141,15 @@ impl Replica {
         let proposals = std::mem::take(&mut batches.joined);
         let command = Command::Buses(proposals.iter().map(|proposal| proposal.command.clone()).collect());
         match self.member.raft.propose(step.now, record::encode(&command).into()) {
-            Ok(index) => self.wait_for_entry(index, Waiter::Joined(proposals)),
+            Ok(index) => self.wait_for_entry(index, Waiter::Batched(proposals)),
             Err(_) => self.with_home(step, |home, turn| proposals.iter().for_each(|it| home.rejected(turn, it))),
         }
     }
 
     /// Tells the home that an entry with several of its commands was applied.
-    pub(crate) fn joined_applied(&mut self, step: &mut Step, proposals: &[Proposal], results: Vec<Applied>) {
+    pub(crate) fn batched_applied(&mut self, step: &mut Step, proposals: &[Proposal], results: Vec<Applied>) {
         if proposals.len() > 1 {
-            mark(Rare::CommandsJoined);
+            mark(Rare::CommandsBatched);
         }
         self.with_home(step, |home, turn| {
             home.all_committed(turn, proposals.iter().zip(results.into_iter().map(Committed::Applied)));

@@ -134,27 +134,27 @@ impl Replica {
     }
 
     /// Reads the oldest runs of cells back, if too many cells on disk are outdated and the next checkpoint has room.
-    pub(crate) fn clean_runs(&mut self, step: &mut Step) {
+    pub(crate) fn clean_slabs(&mut self, step: &mut Step) {
         let (memory, timing) = (self.member.machine.memory(), &self.setup.timing);
         if self.member.reading.cleans || memory.carried_bytes() >= timing.checkpoint_bytes {
             return;
         }
-        let keys = memory.runs_to_clean(timing.runs_slack_bytes);
+        let keys = memory.slabs_to_clean(timing.slabs_slack_bytes);
         if !keys.is_empty() {
             self.member.reading.cleans = true;
-            self.fetch(step, keys, FetchFor::Runs);
+            self.fetch(step, keys, FetchFor::Slabs);
         }
     }
 
-    /// The runs that [`Replica::clean_runs`] asked for were read.
-    pub(crate) fn runs_read(&mut self, step: &mut Step, runs: &[(Vec<u8>, Option<Bytes>)]) {
+    /// The runs that [`Replica::clean_slabs`] asked for were read.
+    pub(crate) fn slabs_read(&mut self, step: &mut Step, slabs: &[(Vec<u8>, Option<Bytes>)]) {
         self.member.reading.cleans = false;
-        for (_, run) in runs {
-            if let Err(error) = self.member.machine.memory.clean(run.as_deref().unwrap_or_default()) {
+        for (_, slab) in slabs {
+            if let Err(error) = self.member.machine.memory.clean(slab.as_deref().unwrap_or_default()) {
                 self.fatal.get_or_insert_with(|| format!("the state store is damaged: {error}"));
                 return;
             }
         }
-        self.clean_runs(step);
+        self.clean_slabs(step);
     }
 }

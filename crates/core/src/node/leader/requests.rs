@@ -171,7 +171,7 @@ impl Replica {
     /// The entry for a session's command, with its payer, and its times converted to the log's clock.
     pub(crate) fn entry_for(&self, now: Now, payer: Payer, mut once: Once) -> Command {
         // A node that sends a payer knows of the level before this one does.
-        if self.roster.level() >= level::SHARES || !payer.is_nobody() || once.rehearsed {
+        if self.roster.level() >= level::QUOTAS || !payer.is_nobody() || once.rehearsed {
             once.sent = Some(Sent { payer, digest: None });
         }
         let gap_ms = self.member.raft.awaits_gap().then(|| self.member.raft.uncounted_ms(now));

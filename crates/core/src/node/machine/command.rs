@@ -208,7 +208,7 @@ impl Command {
             Self::Date(_) => level::DATES,
             Self::Rehearse => level::REHEARSAL,
             Self::Once(once) => once.level(),
-            Self::OpenSessionBy(..) => level::SHARES,
+            Self::OpenSessionBy(..) => level::QUOTAS,
             Self::OpenSessionAs(..) => level::OWNED_SESSIONS,
             Self::OnceBeforeGap(once, _) => once.level().max(level::COUNTS_GAPS),
             Self::Tick | Self::OpenSession | Self::OpenSessionFor(_) | Self::Bus(_) | Self::Poll(_) => level::FIRST,
@@ -243,7 +243,7 @@ impl Once {
     }
 
     fn level(&self) -> u32 {
-        let of_sent = if self.sent.is_some() { level::SHARES } else { level::FIRST };
+        let of_sent = if self.sent.is_some() { level::QUOTAS } else { level::FIRST };
         self.level_of_operation().max(self.operation.effect().level).max(of_sent)
     }
 

@@ -38,7 +38,7 @@ use crate::node::leader::dates::{self, Dates};
 use crate::node::machine::command::{Answer, Command, Once, Operation, Outcome, Stored};
 use crate::node::machine::rehearsal::Rehearsals;
 use crate::node::machine::session::{Admission, Sessions};
-use crate::node::membership::founding::TOKEN_FLOOR_MAX;
+use crate::node::membership::bootstrap::TOKEN_FLOOR_MAX;
 use crate::node::membership::roster::Roster;
 
 /// The state of one group.

@@ -64,7 +64,7 @@ impl Machine {
             self.lock.apply(at, by, &lock::Command::Fence(fence.clone())).expect("its token was checked");
         }
         // If the acknowledgement removes the queue, the enqueue creates that queue again.
-        self.queue.ledger().waive_shares();
+        self.queue.ledger().waive_quotas();
         let acked = match ack {
             Some(ack) => {
                 let which = AckWhich::Receipt { id: ack.receipt.id, token: ack.receipt.token };

@@ -9,7 +9,7 @@
 //! | `moves` | follows a node to other addresses |
 //! | `upgrade` | raises the feature level |
 
-pub(super) mod founding;
+pub(super) mod bootstrap;
 pub mod history;
 pub(super) mod moves;
 pub(super) mod reconcile;

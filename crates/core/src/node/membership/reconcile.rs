@@ -40,7 +40,7 @@ pub(crate) struct Upkeep {
     /// For each node, the version of the list that it knows, and when to send it the newest one again. In group 0 only.
     told: BTreeMap<NodeId, (u64, u64)>,
     /// When the leader of group 0 may propose the first list again.
-    founding_us: u64,
+    bootstrap_us: u64,
     /// When a leader rehearses the next version again.
     pub(crate) rehearsal_us: u64,
     /// When a leader may propose the date again.
@@ -62,8 +62,8 @@ impl Replica {
             return;
         }
         let settled = self.leads() && self.leader_view(step.now).settled;
-        if settled && self.member.machine.roster().version == 0 && now_us >= self.upkeep.founding_us {
-            self.upkeep.founding_us = now_us + self.setup.timing.resend_us;
+        if settled && self.member.machine.roster().version == 0 && now_us >= self.upkeep.bootstrap_us {
+            self.upkeep.bootstrap_us = now_us + self.setup.timing.resend_us;
             let command = record::encode(&Command::Found(self.first_roster(step.now)));
             // If this fails, it is proposed again later. The machine only accepts the first list.
             let _ = self.member.raft.propose(step.now, command.into());

@@ -20,14 +20,14 @@
 //! | `own_sessions`, `wait_sessions` | this node's sessions, for clients without one |
 //! | `waits` | the rules for requests that wait at the leader |
 //! | `gone`, [`claim`] | give back the messages and locks that a disconnected client wins |
-//! | [`room`] | refuses growth while a node is short of disk or memory |
+//! | [`free_space`] | refuses growth while a node is short of disk or memory |
 
 mod answers;
 pub mod claim;
+pub mod free_space;
 mod gone;
 pub(super) mod leader_search;
 mod own_sessions;
-pub mod room;
 mod send;
 pub(super) mod stream;
 mod table;
@@ -163,7 +163,7 @@ impl Replica {
 
     /// The payer as other nodes are told: below feature level 3 some of them cannot read one.
     fn to_send(&self, payer: &Payer) -> Payer {
-        if self.roster.level() >= level::SHARES { payer.clone() } else { Payer::default() }
+        if self.roster.level() >= level::QUOTAS { payer.clone() } else { Payer::default() }
     }
 
     /// Lets this node's cache answer a request, at once or after it has asked the home.

@@ -116,7 +116,7 @@ impl Replica {
         let whole = member.checkpoints.whole_wanted || member.wants_snapshot || member.first_piece.is_some();
         let body_bytes = member.machine.queue().totals().bytes;
         let removed = member.checkpoints.body_bytes.saturating_sub(body_bytes);
-        let has_waste = member.machine.memory().has_waste(timing.runs_slack_bytes);
+        let has_waste = member.machine.memory().has_waste(timing.slabs_slack_bytes);
         if has_waste || !member.checkpoints.dead_bodies.is_empty() {
             member.checkpoints.dead_since_us.get_or_insert(step.now.mono_us);
         }
@@ -184,7 +184,7 @@ impl Replica {
             let write = Write { compact: Some(meta), ..self.empty_write() };
             self.write(step, write, None);
         }
-        self.clean_runs(step);
+        self.clean_slabs(step);
     }
 
     /// Passes the state that was read for a snapshot on to the followers that need it.

@@ -35,8 +35,8 @@ impl Replica {
     }
 
     /// Whether this replica is stalled because the last snapshot did not fit on its disk.
-    pub fn lacks_room(&self) -> bool {
-        self.member.restoring.is_none() && self.member.no_room_at == Some(self.member.machine.applied().index)
+    pub fn lacks_space(&self) -> bool {
+        self.member.restoring.is_none() && self.member.no_space_at == Some(self.member.machine.applied().index)
     }
 
     pub(crate) fn piecework_done(&mut self, step: &mut Step, done: PieceworkDone) {
@@ -44,9 +44,9 @@ impl Replica {
         match done {
             PieceworkDone::Read { number, piece } => raft.provide_piece(step.now, number, piece),
             PieceworkDone::Staged { ticket, readable } => raft.staged(step.now, ticket, readable),
-            PieceworkDone::NoRoom { ticket } => {
+            PieceworkDone::NoSpace { ticket } => {
                 raft.staged(step.now, ticket, false);
-                self.member.no_room_at = Some(self.member.machine.applied().index);
+                self.member.no_space_at = Some(self.member.machine.applied().index);
             }
             PieceworkDone::Loaded { records } => {
                 if let Some(restoring) = &mut self.member.restoring {

@@ -20,8 +20,8 @@ use crate::record::Change;
 mod budget;
 mod gone;
 mod key_batches;
+mod quotas;
 mod rest;
-mod shares;
 mod snapshots;
 mod stored;
 
@@ -34,7 +34,7 @@ pub(super) fn setup(node: NodeId, founders: Vec<NodeId>) -> Setup {
         incarnation: Incarnation(1),
         joins: false,
         lived_before: false,
-        founds: false,
+        bootstraps: false,
         addresses: None,
         roster: roster::testing::of(&founders),
         founders,

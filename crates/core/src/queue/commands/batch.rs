@@ -50,7 +50,7 @@ impl Handle<EnqueueBatch> for State {
                 self.counts.refused += if error.code == ErrorCode::QueueFull { batch.messages.len() as u64 } else { 0 };
                 return Err(error);
             }
-            self.ledger.waive_shares();
+            self.ledger.waive_quotas();
         }
         let payer = self.ledger.payer().clone();
         let mut answer = EnqueuedBatch { first_id: self.first_id(at), ..EnqueuedBatch::default() };

@@ -38,8 +38,8 @@ impl State {
         let mut delivered: Vec<DeliveredMessage> = Vec::new();
         let (mut bytes, mut died) = (0, 0);
         while delivered.len() < dequeue.count_max.max(1) as usize && died < self.limits.budget.changes_max {
-            let in_run = delivered.last().filter(|_| runs).and_then(|last| self.next_of_key(slot, last.id));
-            let next = in_run.or_else(|| self.next_ready(slot, at.stamp_ms));
+            let in_pack = delivered.last().filter(|_| runs).and_then(|last| self.next_of_key(slot, last.id));
+            let next = in_pack.or_else(|| self.next_ready(slot, at.stamp_ms));
             let Some(id) = next.filter(|_| self.allowance(slot) > 0) else { break };
             if moves_dead && self.deliveries_exhausted(id) {
                 self.leave_ready(slot, id);

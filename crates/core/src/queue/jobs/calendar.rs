@@ -133,7 +133,7 @@ impl Calendar {
     }
 
     /// The instants after this one.
-    pub fn instants(&self, after_ms: u64) -> impl Iterator<Item = u64> {
+    pub fn fire_times(&self, after_ms: u64) -> impl Iterator<Item = u64> {
         std::iter::successors(Some(after_ms), |ms| self.after(*ms).ok()).skip(1)
     }
 
@@ -142,7 +142,7 @@ impl Calendar {
         match self {
             Self::Every(every_ms) => (through_ms / every_ms).saturating_sub(after_ms / every_ms),
             Self::Cron(..) => {
-                self.instants(after_ms).take(COUNTED_MAX - 1).take_while(|ms| *ms <= through_ms).count() as u64
+                self.fire_times(after_ms).take(COUNTED_MAX - 1).take_while(|ms| *ms <= through_ms).count() as u64
             }
         }
     }

@@ -98,7 +98,7 @@ impl StoredSchedule {
     }
 
     fn is_set_back(&self, now_ms: u64) -> bool {
-        let set_back_ms = if bugs::has(Bug::InstantsRepeatedAfterSetBack) { 0 } else { SET_BACK_MS };
+        let set_back_ms = if bugs::has(Bug::FireTimesRepeatedAfterSetBack) { 0 } else { SET_BACK_MS };
         self.through_ms > now_ms.saturating_add(set_back_ms)
     }
 
@@ -315,7 +315,7 @@ impl State {
     pub fn show_schedule(&self, key: &ScheduleKey, now_ms: u64) -> Result<ScheduleShown, Error> {
         let schedule = self.find_schedule(key)?;
         let calendar = Calendar::of(&schedule.definition.timing).ok().filter(|_| !schedule.paused);
-        let upcoming = calendar.iter().flat_map(|calendar| calendar.instants(schedule.after_ms(now_ms)));
+        let upcoming = calendar.iter().flat_map(|calendar| calendar.fire_times(schedule.after_ms(now_ms)));
         let upcoming_ms: Vec<u64> = upcoming.take(UPCOMING).collect();
         let line = ScheduleLine { next_ms: upcoming_ms.first().copied().unwrap_or(0), ..schedule.line(key) };
         Ok(ScheduleShown { line: Box::new(line), definition: Box::new(schedule.definition.clone()), upcoming_ms })

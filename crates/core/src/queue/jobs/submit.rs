@@ -81,7 +81,7 @@ impl State {
         if let Some(old) = holder.filter(drops)
             && self.check_enqueue(&enqueue)?.is_none()
         {
-            self.ledger.waive_shares();
+            self.ledger.waive_quotas();
             self.replace(old, id);
         }
         Ok(Admission::New(Admitted { enqueue, replaces: holder, first_ms }))

@@ -2,7 +2,7 @@
 
 mod disk;
 mod figures;
-mod job_shares;
+mod job_quotas;
 mod job_steps;
 #[cfg(target_os = "linux")]
 mod memory;

@@ -1,6 +1,6 @@
 //! The records say what the state says, and an ownership ends as it should.
 
-mod runs;
+mod slabs;
 
 use super::*;
 

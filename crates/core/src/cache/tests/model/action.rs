@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use super::digest;
 use super::log::{Entry, Machine, Outcome};
-use super::step::UNMARKED_KEPT;
+use super::step::UNEVICTABLE_KEPT;
 use super::world::{Budget, Flight, KEYS, LEADER_US, LEASE_US, Limits, Place, RETRY_US, Want, World};
 use crate::cache::{Applied, BusMessage, Committed, Home, LeaseTag, ToHome, ToNode};
 
@@ -290,7 +290,7 @@ impl World {
                 // No value of the model expires.
                 let is_marked = || before.memory.summary(&proposal.key).is_some_and(|cell| cell.evictable);
                 if committed == Committed::Applied(Applied::Removed) && !is_marked() {
-                    world.broken(UNMARKED_KEPT, proposal.key.clone());
+                    world.broken(UNEVICTABLE_KEPT, proposal.key.clone());
                 }
                 if is_own {
                     world.with_home(step, |home, turn| home.committed(turn, &proposal, committed));

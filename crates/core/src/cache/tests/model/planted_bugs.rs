@@ -4,7 +4,7 @@ use stateright::{Checker, HasDiscoveries, Model};
 
 use super::Bus;
 use super::starts::Start;
-use super::step::{NO_STALE_LINE, NOT_DONE, NOTHING_LOST, READS, SINGLE_WRITER, UNMARKED_KEPT};
+use super::step::{NO_STALE_LINE, NOT_DONE, NOTHING_LOST, READS, SINGLE_WRITER, UNEVICTABLE_KEPT};
 use crate::bugs::Bug;
 
 /// The most steps of one search.
@@ -74,7 +74,7 @@ found! {
     a_fill_for_any_request_is_found: FillForAnyRequest from Refill violates NO_STALE_LINE;
     a_batch_before_its_copies_are_gone_is_found: BatchBeforeCopiesAreGone from Batched violates NO_STALE_LINE;
     half_of_an_atomic_batch_is_found: AtomicBatchHalfWritten from Batched violates NOT_DONE;
-    an_unmarked_value_that_is_evicted_is_found: UnmarkedValueEvicted from Full violates UNMARKED_KEPT;
+    an_unmarked_value_that_is_evicted_is_found: UnevictableValueEvicted from Full violates UNEVICTABLE_KEPT;
     a_late_report_that_counts_is_found: LateReportCounts from Reported violates NO_STALE_LINE;
 }
 

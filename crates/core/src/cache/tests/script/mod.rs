@@ -307,7 +307,7 @@ const BUGS: [Bug; 16] = [
     Bug::DirtyLineEvicted,
     Bug::BatchBeforeCopiesAreGone,
     Bug::AtomicBatchHalfWritten,
-    Bug::UnmarkedValueEvicted,
+    Bug::UnevictableValueEvicted,
     Bug::LateReportCounts,
 ];
 

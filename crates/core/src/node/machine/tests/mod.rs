@@ -1,7 +1,7 @@
 //! Sessions and locks together: waits that are cancelled, abandoned, or expire with their session; and writes that
 //! require a grant.
 
-mod shares;
+mod quotas;
 mod stored_bytes;
 
 use trine_protocol::limits::DEDUP_WINDOW_MS_DEFAULT;

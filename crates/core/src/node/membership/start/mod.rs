@@ -14,7 +14,7 @@
 //! (`membership::founding`).
 //!
 //! # Invariants
-//! - The [`Founding`] is stored at the first start. Flags replace it only while the node is blank and has met no peer.
+//! - The [`Bootstrap`] is stored at the first start. Flags replace it only while the node is blank and has met no peer.
 //! - Flags give the addresses of nodes, and never decide who votes.
 //!
 //! # Caveats
@@ -45,7 +45,7 @@ pub type Known = BTreeMap<NodeId, Incarnation>;
 
 /// How the cluster began, as one node has stored it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Founding {
+pub struct Bootstrap {
     /// The first list of nodes, which decides who votes in a group until the group's log says otherwise.
     pub roster: Roster,
     /// The origin of the data directory.
@@ -65,7 +65,7 @@ pub enum MadeBy {
     Restore,
 }
 
-impl Founding {
+impl Bootstrap {
     /// The founding of a restored cluster of these nodes. Its records may need any feature level, so it begins at the
     /// highest.
     pub fn restored(roster: Roster, now_ms: u64) -> Self {
@@ -95,7 +95,7 @@ pub struct Disk<'a> {
     /// Whether the directory is marked as joining.
     pub joins: bool,
     /// None at the first start, and in a directory of an older version.
-    pub founding: Option<Founding>,
+    pub bootstrap: Option<Bootstrap>,
     /// The newest list of nodes.
     pub roster: Option<Roster>,
     /// The founders that the node has met or heard of.
@@ -114,7 +114,7 @@ pub struct Start {
     /// Whether the node takes no part before the cluster lets it in.
     pub joins: bool,
     /// How the cluster began.
-    pub founding: Founding,
+    pub bootstrap: Bootstrap,
     /// The founders that the node has met or heard of.
     pub known: Known,
     /// The newest list of nodes.
@@ -134,32 +134,32 @@ pub struct Start {
 /// # Errors
 /// One line, if the flags contradict a directory of an older version that cannot do without them.
 pub fn plan(flags: Flags, disk: Disk<'_>, heard: Option<&Introduction>, now_ms: u64) -> Result<Start, String> {
-    let is_restored = disk.founding.as_ref().is_some_and(|founding| founding.made_by == MadeBy::Restore);
+    let is_restored = disk.bootstrap.as_ref().is_some_and(|bootstrap| bootstrap.made_by == MadeBy::Restore);
     let has_entries = disk.logs.values().any(|log| log.base.index > 0 || !log.entries.is_empty());
     let is_blank = !has_entries && disk.roster.is_none() && !is_restored;
     let heard = heard.filter(|_| is_blank && !disk.joins);
     let was_known = heard.is_some_and(|heard| heard.makes_join(disk.incarnation));
     let joins = disk.joins || was_known || (is_blank && flags.join);
     let waits = joins && disk.roster.is_none();
-    let of_flags = Founding { roster: flags.roster.clone(), made_by: MadeBy::Start, made_ms: now_ms };
-    let founding = match disk.founding.clone() {
-        Some(stored) if waits || bugs::has(Bug::FoundersFromFlags) => Founding { roster: of_flags.roster, ..stored },
-        Some(stored) if is_blank && disk.known.is_empty() => Founding { roster: of_flags.roster, ..stored },
+    let of_flags = Bootstrap { roster: flags.roster.clone(), made_by: MadeBy::Start, made_ms: now_ms };
+    let bootstrap = match disk.bootstrap.clone() {
+        Some(stored) if waits || bugs::has(Bug::FoundersFromFlags) => Bootstrap { roster: of_flags.roster, ..stored },
+        Some(stored) if is_blank && disk.known.is_empty() => Bootstrap { roster: of_flags.roster, ..stored },
         Some(stored) => stored,
         None if is_blank => of_flags,
-        None => Founding { roster: derive(&flags, &disk)?, made_by: MadeBy::OlderVersion, made_ms: 0 },
+        None => Bootstrap { roster: derive(&flags, &disk)?, made_by: MadeBy::OlderVersion, made_ms: 0 },
     };
     let mut known = match heard {
         _ if joins && !disk.joins => Known::new(),
         Some(heard) => heard.known.clone(),
         None => disk.known,
     };
-    known.retain(|node, _| *node != flags.node && (joins || founding.roster.nodes.contains_key(node)));
-    let roster = disk.roster.unwrap_or_else(|| founding.roster.at_addresses_of(&flags.roster));
-    let ignored = if joins { Vec::new() } else { ignored(&flags, &founding, &roster, is_blank) };
+    known.retain(|node, _| *node != flags.node && (joins || bootstrap.roster.nodes.contains_key(node)));
+    let roster = disk.roster.unwrap_or_else(|| bootstrap.roster.at_addresses_of(&flags.roster));
+    let ignored = if joins { Vec::new() } else { ignored(&flags, &bootstrap, &roster, is_blank) };
     let ran_before = joins || disk.logs.values().any(|log| log.hard_state.term > 0);
     let (incarnation, has_heard) = (disk.incarnation, heard.is_some());
-    Ok(Start { flags, incarnation, joins, founding, known, roster, is_blank, ignored, ran_before, has_heard })
+    Ok(Start { flags, incarnation, joins, bootstrap, known, roster, is_blank, ignored, ran_before, has_heard })
 }
 
 /// The first list of nodes, from a directory of an older version.
@@ -195,11 +195,11 @@ fn derive(flags: &Flags, disk: &Disk<'_>) -> Result<Roster, String> {
 }
 
 /// A line for each flag that contradicts the disk.
-fn ignored(flags: &Flags, founding: &Founding, roster: &Roster, is_blank: bool) -> Vec<String> {
+fn ignored(flags: &Flags, bootstrap: &Bootstrap, roster: &Roster, is_blank: bool) -> Vec<String> {
     let mut lines = Vec::new();
     let other_way = if is_blank { "; to found another cluster, empty the data directory" } else { "" };
     let given = flags.roster.names();
-    if given != roster.names() && given != founding.roster.names() {
+    if given != roster.names() && given != bootstrap.roster.names() {
         lines.push(format!(
             "--member names {}, but the cluster has {}. The flag only says where nodes are: `trine cluster add` and `trine cluster remove` change the nodes{other_way}",
             list(&given),
@@ -222,7 +222,7 @@ pub(crate) fn list<'a>(nodes: impl IntoIterator<Item = &'a NodeId>) -> String {
 impl Start {
     /// The nodes that a group was created with, its first leader first. Empty if this node joins.
     pub fn founders(&self, group: GroupId) -> Vec<NodeId> {
-        let placed = if self.joins { Vec::new() } else { self.founding.roster.placement(group, false) };
+        let placed = if self.joins { Vec::new() } else { self.bootstrap.roster.placement(group, false) };
         placed.into_iter().map(|replica| replica.node).collect()
     }
 
@@ -233,8 +233,8 @@ impl Start {
     }
 
     /// Whether this node may have to found its cluster.
-    pub fn founds(&self) -> bool {
-        !self.joins && self.founding.made_by == MadeBy::Start
+    pub fn bootstraps(&self) -> bool {
+        !self.joins && self.bootstrap.made_by == MadeBy::Start
     }
 
     /// The addresses in the flags at which others reach this node. None for a wildcard address, which no peer can dial.

@@ -88,7 +88,7 @@ impl Peers {
             known: if waits { Known::new() } else { self.founders(roster) },
             token_floor: self.token_floor(roster),
             progress,
-            made_ms: self.start.founding.made_ms,
+            made_ms: self.start.bootstrap.made_ms,
             addresses: self.start.addresses(),
         }
     }
@@ -182,7 +182,7 @@ impl Peers {
         }
         let knows_other =
             self.incarnation_of(node, roster).zip(heard.incarnation).is_some_and(|(known, present)| known != present);
-        let is_younger = self.start.founding.made_ms > heard.made_ms;
+        let is_younger = self.start.bootstrap.made_ms > heard.made_ms;
         if was_known && heard.progress == Progress::Serves && is_younger && !knows_other {
             return Some(Reaction::Yields(format!(
                 "{node} runs a cluster that knew {own} with another data directory, and {own} has founded a second one beside it"
@@ -238,7 +238,7 @@ impl Peers {
 
     /// Why a peer comes from another founding, if it does.
     fn difference(&self, node: NodeId, heard: &Introduction, roster: &Roster) -> Option<String> {
-        if bugs::has(Bug::FoundingsNotCompared) || bugs::has(Bug::FoundersFromFlags) {
+        if bugs::has(Bug::BootstrapsNotCompared) || bugs::has(Bug::FoundersFromFlags) {
             return None;
         }
         if let Some(shape) = self.other_shape(heard) {
@@ -276,18 +276,18 @@ impl Peers {
     fn token_floor(&self, roster: &Roster) -> Option<u64> {
         // The nodes of a restored cluster learn its floor one after the other.
         let floor = if roster.is_restored() { 0 } else { roster.token_floor };
-        (roster.version > 0 || self.start.founding.made_by == MadeBy::Restore).then_some(floor)
+        (roster.version > 0 || self.start.bootstrap.made_by == MadeBy::Restore).then_some(floor)
     }
 
     fn is_derived(&self) -> bool {
-        self.start.founding.made_by == MadeBy::OlderVersion
+        self.start.bootstrap.made_by == MadeBy::OlderVersion
     }
 
     fn shape(&self) -> Option<Shape> {
-        let Start { flags, joins, founding, .. } = &self.start;
+        let Start { flags, joins, bootstrap, .. } = &self.start;
         (!joins).then(|| Shape {
-            founders: founding.roster.nodes.keys().copied().collect(),
-            replicas: founding.roster.replicas,
+            founders: bootstrap.roster.nodes.keys().copied().collect(),
+            replicas: bootstrap.roster.replicas,
             groups: flags.groups,
         })
     }

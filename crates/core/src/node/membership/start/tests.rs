@@ -33,7 +33,7 @@ impl Machine {
         let disk = Disk {
             incarnation: Incarnation(incarnation),
             joins: false,
-            founding: None,
+            bootstrap: None,
             roster: None,
             known,
             logs: &logs,
@@ -44,7 +44,7 @@ impl Machine {
 
     /// The node has the first list of nodes, and knows a leader.
     fn serving(mut self) -> Self {
-        self.stored = Some(Roster { version: 2, ..self.start.founding.roster.clone() });
+        self.stored = Some(Roster { version: 2, ..self.start.bootstrap.roster.clone() });
         Self { progress: Progress::Serves, ..self }
     }
 
@@ -53,8 +53,8 @@ impl Machine {
     }
 
     fn disk(&self) -> Disk<'_> {
-        let Start { incarnation, joins, founding, known, .. } = self.peers.start().clone();
-        Disk { incarnation, joins, founding: Some(founding), roster: self.stored.clone(), known, logs: &self.logs }
+        let Start { incarnation, joins, bootstrap, known, .. } = self.peers.start().clone();
+        Disk { incarnation, joins, bootstrap: Some(bootstrap), roster: self.stored.clone(), known, logs: &self.logs }
     }
 
     fn restart(&self, roster: Roster, heard: Option<&Introduction>) -> Start {
@@ -75,7 +75,7 @@ impl Machine {
 }
 
 /// Nodes of these numbers and incarnations found a cluster of node1, node2 and node3.
-fn founded<const N: usize>(nodes: [(usize, u64); N]) -> [Machine; N] {
+fn bootstrapped<const N: usize>(nodes: [(usize, u64); N]) -> [Machine; N] {
     let mut all = nodes.map(|(number, incarnation)| Machine::blank(number, incarnation, members(&[1, 2, 3])));
     for (one, other) in (0..N).flat_map(|one| (0..N).map(move |other| (one, other))).filter(|(a, b)| a != b) {
         let other = all[other].clone();
@@ -86,7 +86,7 @@ fn founded<const N: usize>(nodes: [(usize, u64); N]) -> [Machine; N] {
 
 #[test]
 fn no_flag_of_a_later_start_changes_who_votes() {
-    let [first, ..] = founded([(1, 11), (2, 12), (3, 13)]);
+    let [first, ..] = bootstrapped([(1, 11), (2, 12), (3, 13)]);
     let cases = [
         (members(&[1]), "`trine cluster remove`"),
         (members(&[1, 2, 3, 4]), "`trine cluster add`"),
@@ -110,10 +110,10 @@ fn flags_replace_the_founding_until_the_node_has_met_another() {
 
 #[test]
 fn the_founding_of_an_older_directory_comes_from_its_log_or_from_its_list_and_peers() {
-    let [mut old, ..] = founded([(1, 11), (2, 12), (3, 13)]);
+    let [mut old, ..] = bootstrapped([(1, 11), (2, 12), (3, 13)]);
     let derived = |old: &Machine| {
         let flags = Flags { roster: members(&[1]), ..old.start.flags.clone() };
-        plan(flags, Disk { founding: None, ..old.disk() }, None, 99).map(|start| start.founders(GroupId(0)))
+        plan(flags, Disk { bootstrap: None, ..old.disk() }, None, 99).map(|start| start.founders(GroupId(0)))
     };
     // node2 has left, and node4 has joined.
     let list = old.stored.as_mut().unwrap();
@@ -134,19 +134,19 @@ fn the_founding_of_an_older_directory_comes_from_its_log_or_from_its_list_and_pe
 
 #[test]
 fn a_blank_node_that_was_known_starts_again_and_joins_whatever_its_members() {
-    let [mut first, ..] = founded([(1, 11), (2, 12), (3, 13)]);
+    let [mut first, ..] = bootstrapped([(1, 11), (2, 12), (3, 13)]);
     for roster in [members(&[1, 2, 3]), members(&[3])] {
         let mut emptied = Machine::blank(3, 23, roster.clone());
         assert_eq!(first.hear(&emptied), (Some(ErrorCode::LostData), None));
         assert_eq!(emptied.hear(&first).1, Some(Reaction::StartAgain));
         let start = emptied.restart(roster, Some(&first.says(&emptied)));
-        assert!(start.joins && !start.founds() && start.founders(GroupId(0)).is_empty());
+        assert!(start.joins && !start.bootstraps() && start.founders(GroupId(0)).is_empty());
     }
 }
 
 #[test]
 fn a_late_founder_learns_of_the_others_from_the_first_one_that_it_meets() {
-    let [first, _] = founded([(1, 11), (2, 12)]);
+    let [first, _] = bootstrapped([(1, 11), (2, 12)]);
     let emptied = Machine::blank(2, 22, members(&[1, 2, 3]));
     let mut late = Machine::blank(3, 13, members(&[1, 2, 3]));
     assert_eq!(late.clone().hear(&first), (None, Some(Reaction::Defers)));
@@ -172,9 +172,9 @@ fn blank_nodes_found_nothing_beside_a_cluster_but_do_without_a_blank_one_of_anot
 
 #[test]
 fn nodes_of_two_foundings_stay_apart_although_they_have_never_met() {
-    let [survivor, _] = founded([(1, 11), (2, 12)]);
+    let [survivor, _] = bootstrapped([(1, 11), (2, 12)]);
     let mut survivor = Machine { progress: Progress::HasData, ..survivor };
-    for mut new in founded([(2, 22), (3, 23)]) {
+    for mut new in bootstrapped([(2, 22), (3, 23)]) {
         assert!(matches!(new.hear(&survivor), (Some(_), Some(Reaction::Apart(_)))));
         let (refusal, Some(Reaction::Apart(line))) = survivor.hear(&new) else { panic!("it says nothing") };
         assert!(refusal.is_some() && line.contains("trine recover --accept-loss"), "{line}");
@@ -183,8 +183,8 @@ fn nodes_of_two_foundings_stay_apart_although_they_have_never_met() {
 
 #[test]
 fn a_dispute_about_a_founder_ends_when_it_is_replaced() {
-    let [mut first, _] = founded([(1, 11), (3, 13)]);
-    let [second, _] = founded([(2, 12), (3, 23)]);
+    let [mut first, _] = bootstrapped([(1, 11), (3, 13)]);
+    let [second, _] = bootstrapped([(2, 12), (3, 23)]);
     assert!(first.clone().hear(&second).0.is_some());
     first.stored.as_mut().unwrap().nodes.get_mut(&node(3)).unwrap().incarnation = Some(Incarnation(33));
     assert_eq!((first.hear(&second), second.clone().hear(&first)), ((None, None), (None, None)));
@@ -193,13 +193,13 @@ fn a_dispute_about_a_founder_ends_when_it_is_replaced() {
 #[test]
 fn a_restored_node_takes_blank_nodes_in_unless_they_have_founded_a_cluster_without_it() {
     let mut restored = Machine::blank(1, 11, members(&[1, 2, 3]));
-    let disk = Disk { founding: Some(Founding::restored(members(&[1, 2, 3]), 11)), ..restored.disk() };
+    let disk = Disk { bootstrap: Some(Bootstrap::restored(members(&[1, 2, 3]), 11)), ..restored.disk() };
     restored.start = plan(restored.start.flags.clone(), disk, None, 99).unwrap();
     (restored.peers, restored.progress) = (Peers::new(restored.start.clone()), Progress::HasData);
-    assert_eq!((restored.roster().level(), restored.start.founds()), (level::HIGHEST, false));
+    assert_eq!((restored.roster().level(), restored.start.bootstraps()), (level::HIGHEST, false));
     let mut blank = Machine::blank(2, 12, members(&[1, 2, 3]));
     assert_eq!(blank.hear(&restored), (None, Some(Reaction::Defers)));
-    let [mut founder, _] = founded([(2, 12), (3, 13)]);
+    let [mut founder, _] = bootstrapped([(2, 12), (3, 13)]);
     founder.stored.as_mut().unwrap().token_floor = 1 << 42;
     assert!(matches!(founder.hear(&restored), (Some(_), Some(Reaction::Apart(_)))));
     assert!(matches!(restored.hear(&founder), (Some(_), Some(Reaction::Apart(_)))));
@@ -207,20 +207,20 @@ fn a_restored_node_takes_blank_nodes_in_unless_they_have_founded_a_cluster_witho
 
 #[test]
 fn only_the_younger_of_two_running_clusters_yields() {
-    let [mut first, ..] = founded([(1, 11), (2, 12), (3, 13)]);
+    let [mut first, ..] = bootstrapped([(1, 11), (2, 12), (3, 13)]);
     let mut younger = Machine::blank(3, 23, members(&[3])).serving();
     assert!(matches!(younger.hear(&first).1, Some(Reaction::Yields(_))));
     assert!(matches!(first.hear(&younger).1, Some(Reaction::Apart(_))));
     let mut older = Machine::blank(3, 5, members(&[3])).serving();
     assert!(matches!(older.hear(&first).1, Some(Reaction::Apart(_))));
     // Two whole clusters with the same names, of which one calls a wrong address.
-    let [_, mut other, _] = founded([(1, 31), (2, 32), (3, 33)]);
+    let [_, mut other, _] = bootstrapped([(1, 31), (2, 32), (3, 33)]);
     assert!(matches!(other.hear(&first).1, Some(Reaction::Apart(_))));
 }
 
 #[test]
 fn a_peer_is_called_where_it_says_it_is_and_then_where_flags_and_list_have_it() {
-    let [mut first, mut second, third] = founded([(1, 11), (2, 12), (3, 13)]);
+    let [mut first, mut second, third] = bootstrapped([(1, 11), (2, 12), (3, 13)]);
     let with_node2_at = |address: &str| {
         let mut roster = members(&[1, 2, 3]);
         roster.nodes.get_mut(&node(2)).unwrap().peer = address.to_owned();

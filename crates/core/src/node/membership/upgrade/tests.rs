@@ -61,7 +61,7 @@ fn the_next_versions_entries_are_read_by_the_next_version_only() {
 #[test]
 fn a_majority_completes_a_founding_of_the_first_level_that_is_in_its_log() {
     let mut replica = follower(level::this_build(false));
-    (replica.setup.founds, replica.setup.timing.auto_upgrade_us) = (true, None);
+    (replica.setup.bootstraps, replica.setup.timing.auto_upgrade_us) = (true, None);
     let from = NodeId::numbered(1);
     replica.handle(NOW, Input::PeerBuild { node: from, build: level::this_build(false) });
     let later = Now { mono_us: 60 * NOW.mono_us, ..NOW };

@@ -126,8 +126,8 @@ impl Queue {
         let mut ids: Vec<u64> = Vec::new();
         while ids.len() < receive.dequeue.count_max as usize {
             let run = ids.last().map(|id| &self.messages[id].key).filter(|key| receive.runs && !key.is_empty());
-            let in_run = run.and_then(|key| self.behind(*ids.last()?, key)).filter(|id| self.messages[id].is_ready());
-            let Some(id) = in_run.or_else(|| self.next()) else {
+            let in_pack = run.and_then(|key| self.behind(*ids.last()?, key)).filter(|id| self.messages[id].is_ready());
+            let Some(id) = in_pack.or_else(|| self.next()) else {
                 break;
             };
             if self.moves_dead && self.is_exhausted(id) {

@@ -5,7 +5,7 @@ mod tests;
 use stateright::{Model, Property};
 
 use super::step::{
-    ASSERTIONS, FINDS_ROOM, NO_STALE_LINE, NOT_DONE, NOTHING_LOST, ONE_VALUE, READS, SINGLE_WRITER, UNMARKED_KEPT,
+    ASSERTIONS, FINDS_ROOM, NO_STALE_LINE, NOT_DONE, NOTHING_LOST, ONE_VALUE, READS, SINGLE_WRITER, UNEVICTABLE_KEPT,
     VERSIONS_GROW, WRITTEN_BACK,
 };
 use super::world::World;
@@ -35,7 +35,7 @@ pub(super) fn always() -> Vec<Property<Bus>> {
         NOTHING_LOST,
         NOT_DONE,
         WRITTEN_BACK,
-        UNMARKED_KEPT,
+        UNEVICTABLE_KEPT,
         FINDS_ROOM,
         ASSERTIONS
     )

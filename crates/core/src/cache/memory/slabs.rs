@@ -28,7 +28,7 @@ use super::packed::{self, Packed};
 use super::{Cell, Memory};
 
 /// A run ends with the cell that makes it this long.
-const RUN_BYTES: usize = 256 * 1024;
+const SLAB_BYTES: usize = 256 * 1024;
 /// Loose records that one checkpoint moves into runs, and their bytes.
 const MOVED_MAX: usize = 8 * 1024;
 const MOVED_BYTES_MAX: usize = 4 * 1024 * 1024;
@@ -38,7 +38,7 @@ const CLEANED_BYTES_MAX: usize = 2 * 1024 * 1024;
 
 /// The cells that the state store has, and those that it lacks.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Runs {
+pub(super) struct Slabs {
     /// The changes since the last checkpoint, oldest first. Each shares its allocation with the table.
     changed: Vec<Packed>,
     /// The length of each run that was not read back, by number.
@@ -61,23 +61,23 @@ pub(super) struct Runs {
 
 /// Cuts a sequence of cells into runs.
 #[derive(Debug, Default)]
-struct RunWriter(Vec<Vec<u8>>);
+struct SlabWriter(Vec<Vec<u8>>);
 
-impl RunWriter {
+impl SlabWriter {
     fn push(&mut self, cell: &Packed) {
         match self.0.last_mut() {
-            Some(run) if run.len() < RUN_BYTES => packed::put_bytes(run, cell.bytes()),
+            Some(slab) if slab.len() < SLAB_BYTES => packed::put_bytes(slab, cell.bytes()),
             // A checkpoint that fills one run is likely to fill the next.
             full => {
-                let mut run = Vec::with_capacity(full.map_or(0, |full| full.len().min(2 * RUN_BYTES) + 1024));
-                packed::put_bytes(&mut run, cell.bytes());
-                self.0.push(run);
+                let mut slab = Vec::with_capacity(full.map_or(0, |full| full.len().min(2 * SLAB_BYTES) + 1024));
+                packed::put_bytes(&mut slab, cell.bytes());
+                self.0.push(slab);
             }
         }
     }
 }
 
-impl Runs {
+impl Slabs {
     pub(super) fn note(&mut self, changed: Packed, is_packed: bool) {
         if !is_packed {
             self.unmoved.replace(changed.clone());
@@ -117,19 +117,19 @@ impl Memory {
     /// The records of the cells that changed since the last call.
     pub(super) fn take_cell_changes(&mut self) -> Vec<Change> {
         if !self.is_packed() {
-            let keys = BTreeSet::from_iter(std::mem::take(&mut self.runs.changed));
+            let keys = BTreeSet::from_iter(std::mem::take(&mut self.slabs.changed));
             for gone in keys.iter().filter(|it| self.cells.get(it.key()).is_none()) {
-                self.runs.unmoved.remove(gone);
+                self.slabs.unmoved.remove(gone);
             }
             return keys.iter().map(|it| loose_change(it.key(), self.cell(it.key()).as_ref())).collect();
         }
         self.move_some();
-        let mut writer = RunWriter::default();
+        let mut writer = SlabWriter::default();
         let mut maybe_loose = BTreeSet::new();
-        for cell in self.runs.take_changed() {
+        for cell in self.slabs.take_changed() {
             let (key, is_gone) = (cell.key(), cell.is_gone());
-            if self.runs.unmoved.remove(key.as_bytes()) {
-                self.runs.loose.insert(key.to_owned());
+            if self.slabs.unmoved.remove(key.as_bytes()) {
+                self.slabs.loose.insert(key.to_owned());
             }
             let is_loose = !is_gone && self.is_loose(&cell);
             if !is_loose {
@@ -137,17 +137,18 @@ impl Memory {
             } else if !cell.parts().has_value() {
                 writer.push(&Packed::gone(key));
             }
-            if is_loose || self.runs.loose.contains(key) {
+            if is_loose || self.slabs.loose.contains(key) {
                 maybe_loose.insert(key.to_owned());
             }
         }
         let mut changes: Vec<Change> = maybe_loose.into_iter().filter_map(|key| self.settle_loose(key)).collect();
-        changes.extend(self.runs.cleaned.drain(..).map(|number| Change { key: record::run_key(number), value: None }));
-        self.runs.carried_bytes = 0;
-        for run in writer.0 {
-            let number = self.runs.next;
-            self.runs.add(number, run.len());
-            changes.push(Change { key: record::run_key(number), value: Some(run) });
+        changes
+            .extend(self.slabs.cleaned.drain(..).map(|number| Change { key: record::slab_key(number), value: None }));
+        self.slabs.carried_bytes = 0;
+        for slab in writer.0 {
+            let number = self.slabs.next;
+            self.slabs.add(number, slab.len());
+            changes.push(Change { key: record::slab_key(number), value: Some(slab) });
         }
         changes
     }
@@ -162,9 +163,9 @@ impl Memory {
         let cell = self.cells.get(&key).filter(|cell| self.is_loose(cell)).map(|cell| self.cells.unpack(cell));
         let change = loose_change(&key, cell.as_ref());
         if cell.is_none() {
-            return self.runs.loose.remove(&key).then_some(change);
+            return self.slabs.loose.remove(&key).then_some(change);
         }
-        self.runs.loose.insert(key);
+        self.slabs.loose.insert(key);
         Some(change)
     }
 
@@ -172,9 +173,9 @@ impl Memory {
     fn move_some(&mut self) {
         let mut bytes = 0;
         for _ in 0..MOVED_MAX {
-            let Some(unmoved) = self.runs.unmoved.pop_first() else { return };
-            self.runs.loose.insert(unmoved.key().to_owned());
-            self.runs.changed.extend(self.cells.get(unmoved.key()).cloned());
+            let Some(unmoved) = self.slabs.unmoved.pop_first() else { return };
+            self.slabs.loose.insert(unmoved.key().to_owned());
+            self.slabs.changed.extend(self.cells.get(unmoved.key()).cloned());
             bytes += unmoved.bytes().len();
             if bytes >= MOVED_BYTES_MAX {
                 return;
@@ -184,7 +185,7 @@ impl Memory {
 
     /// The records of all cells, in key order.
     pub(super) fn cell_records(&self) -> Vec<(Vec<u8>, Vec<u8>)> {
-        let mut writer = RunWriter::default();
+        let mut writer = SlabWriter::default();
         let mut loose = Vec::new();
         for cell in self.cells.from("") {
             match self.is_loose(cell) {
@@ -192,88 +193,88 @@ impl Memory {
                 false => writer.push(cell),
             }
         }
-        (0..).map(record::run_key).zip(writer.0).chain(loose).collect()
+        (0..).map(record::slab_key).zip(writer.0).chain(loose).collect()
     }
 
     pub(super) fn restore_loose(&mut self, key: &str, cell: &Cell) {
         let packed = Packed::new(key, cell);
         self.set(key, (packed.clone(), cell.owner));
         if self.is_packed() && self.is_loose(&packed) {
-            self.runs.loose.insert(key.to_owned());
+            self.slabs.loose.insert(key.to_owned());
         } else {
-            self.runs.unmoved.insert(packed);
+            self.slabs.unmoved.insert(packed);
         }
     }
 
-    pub(super) fn restore_run(&mut self, number: u64, run: &[u8]) -> Result<(), BadRecord> {
-        for bytes in cells_of(run) {
-            let cell = bytes.and_then(Packed::checked).ok_or_else(|| bad_run(number))?;
+    pub(super) fn restore_slab(&mut self, number: u64, slab: &[u8]) -> Result<(), BadRecord> {
+        for bytes in cells_of(slab) {
+            let cell = bytes.and_then(Packed::checked).ok_or_else(|| bad_slab(number))?;
             self.set(cell.key(), (cell.clone(), None));
         }
-        self.runs.add(number, run.len());
+        self.slabs.add(number, slab.len());
         Ok(())
     }
 
     /// By how many bytes the runs exceed twice the cells and this slack.
     fn excess_bytes(&self, slack_bytes: usize) -> usize {
-        (self.runs.bytes + self.runs.carried_bytes).saturating_sub(2 * self.cells.packed_bytes() + slack_bytes)
+        (self.slabs.bytes + self.slabs.carried_bytes).saturating_sub(2 * self.cells.packed_bytes() + slack_bytes)
     }
 
     /// Whether a checkpoint is worth writing even if nothing changes, because space comes back with it.
     pub(crate) fn has_waste(&self, slack_bytes: usize) -> bool {
-        let moves = !self.runs.cleaned.is_empty() || (self.is_packed() && !self.runs.unmoved.is_empty());
+        let moves = !self.slabs.cleaned.is_empty() || (self.is_packed() && !self.slabs.unmoved.is_empty());
         moves || self.files.dead_bytes() > 0 || self.excess_bytes(slack_bytes) > 0
     }
 
     /// Bytes that the next checkpoint frees on disk or takes in memory, which the size of the entries does not tell.
     pub(crate) fn turnover_bytes(&self) -> usize {
-        self.files.dead_bytes().max(self.files.pending_bytes() + self.runs.carried_bytes)
+        self.files.dead_bytes().max(self.files.pending_bytes() + self.slabs.carried_bytes)
     }
 
     /// Bytes of the cells that the next checkpoint writes again.
     pub(crate) fn carried_bytes(&self) -> usize {
-        self.runs.carried_bytes
+        self.slabs.carried_bytes
     }
 
     /// The keys of the runs to read back now, for [`Memory::clean`].
-    pub(crate) fn runs_to_clean(&self, slack_bytes: usize) -> Vec<Vec<u8>> {
+    pub(crate) fn slabs_to_clean(&self, slack_bytes: usize) -> Vec<Vec<u8>> {
         let mut left = self.excess_bytes(slack_bytes).min(CLEANED_BYTES_MAX);
         let is_needed = |(_, length): &(&u64, &usize)| {
             let before = left;
             left = left.saturating_sub(**length);
             before > 0
         };
-        let oldest = self.runs.lengths.range(..self.runs.durable_below).take(CLEANED_MAX).take_while(is_needed);
-        oldest.map(|(number, _)| record::run_key(*number)).collect()
+        let oldest = self.slabs.lengths.range(..self.slabs.durable_below).take(CLEANED_MAX).take_while(is_needed);
+        oldest.map(|(number, _)| record::slab_key(*number)).collect()
     }
 
     /// Takes the oldest run, as the state store has it. The next checkpoint replaces it with its current cells.
-    pub(crate) fn clean(&mut self, run: &[u8]) -> Result<(), BadRecord> {
-        let Some((number, length)) = self.runs.lengths.pop_first() else { return Ok(()) };
-        if run.len() != length {
-            return Err(bad_run(number));
+    pub(crate) fn clean(&mut self, slab: &[u8]) -> Result<(), BadRecord> {
+        let Some((number, length)) = self.slabs.lengths.pop_first() else { return Ok(()) };
+        if slab.len() != length {
+            return Err(bad_slab(number));
         }
-        mark(Rare::RunCleaned);
-        for bytes in cells_of(run) {
-            let (bytes, key) = bytes.zip(bytes.and_then(packed::key_of)).ok_or_else(|| bad_run(number))?;
+        mark(Rare::SlabCleaned);
+        for bytes in cells_of(slab) {
+            let (bytes, key) = bytes.zip(bytes.and_then(packed::key_of)).ok_or_else(|| bad_slab(number))?;
             if let Some(current) = self.cells.get(key).filter(|current| current.bytes() == bytes) {
-                self.runs.changed.push(current.clone());
-                self.runs.carried_bytes += bytes.len();
+                self.slabs.changed.push(current.clone());
+                self.slabs.carried_bytes += bytes.len();
             }
         }
-        self.runs.bytes -= length;
-        self.runs.cleaned.push(number);
+        self.slabs.bytes -= length;
+        self.slabs.cleaned.push(number);
         Ok(())
     }
 }
 
 /// The bytes of each cell in a run; None where the run is damaged.
-fn cells_of(mut run: &[u8]) -> impl Iterator<Item = Option<&[u8]>> {
-    std::iter::from_fn(move || (!run.is_empty()).then(|| packed::take_bytes(&mut run)))
+fn cells_of(mut slab: &[u8]) -> impl Iterator<Item = Option<&[u8]>> {
+    std::iter::from_fn(move || (!slab.is_empty()).then(|| packed::take_bytes(&mut slab)))
 }
 
-fn bad_run(number: u64) -> BadRecord {
-    BadRecord { key: record::run_key(number), why: "it is not the run of cells that was written".to_owned() }
+fn bad_slab(number: u64) -> BadRecord {
+    BadRecord { key: record::slab_key(number), why: "it is not the run of cells that was written".to_owned() }
 }
 
 fn loose_key(key: &str) -> Vec<u8> {

@@ -41,7 +41,7 @@ impl Level {
         let Usage { identity, own, fill } = usage;
         let max = match identity.is_nobody() {
             true => fill.max,
-            false => Some(payer_of(identity.as_str())).filter(|it| it.is_limited_in(fill.table))?.share(*own, *fill),
+            false => Some(payer_of(identity.as_str())).filter(|it| it.is_limited_in(fill.table))?.quota(*own, *fill),
         };
         Some(Self { group, table: fill.table, identity: identity.clone(), used: *own, max })
     }
@@ -67,9 +67,9 @@ pub(super) fn near_limits(mut levels: Vec<Level>) -> Vec<NearLimit> {
 
 /// The series of the metric, by table and identity. The recorder cannot drop a series, so an unused one stays at 0.
 #[derive(Debug, Default)]
-pub(super) struct ShareMetrics(Mutex<BTreeMap<(Table, Identity), Gauge>>);
+pub(super) struct QuotaMetrics(Mutex<BTreeMap<(Table, Identity), Gauge>>);
 
-impl ShareMetrics {
+impl QuotaMetrics {
     /// Sets each series to its fullest group.
     pub(super) fn update(&self, levels: &[Level]) {
         // No change can panic halfway.
@@ -108,7 +108,7 @@ mod tests {
         let levels = || (23_000..25_000).filter_map(|own| Level::of(0, &usage(own), Payer::named)).collect::<Vec<_>>();
         let near = near_limits(levels());
         assert_eq!((near.len(), near[0].identity.as_str(), near[0].max), (LISTED_MAX, "team-24999", 25_000));
-        let metrics = ShareMetrics::default();
+        let metrics = QuotaMetrics::default();
         metrics.update(&levels());
         assert_eq!(metrics.0.lock().unwrap().len(), SERIES_MAX + 1);
     }

@@ -72,13 +72,14 @@ impl Replica {
 
     /// Whether this replica must not stand for election, as the cluster is not founded yet.
     pub(crate) fn gathers(&mut self, now: Now) -> bool {
-        let is_unfounded = self.is_unfounded() && !self.leads();
-        self.gathering.waits_for = if is_unfounded { self.waits_for(now).unwrap_or_default() } else { String::new() };
+        let needs_bootstrap = self.needs_bootstrap() && !self.leads();
+        self.gathering.waits_for =
+            if needs_bootstrap { self.waits_for(now).unwrap_or_default() } else { String::new() };
         !self.gathering.waits_for.is_empty()
     }
 
-    fn is_unfounded(&self) -> bool {
-        (self.setup.founds || self.roster.is_restored()) && self.roster.version == 0
+    fn needs_bootstrap(&self) -> bool {
+        (self.setup.bootstraps || self.roster.is_restored()) && self.roster.version == 0
     }
 
     fn waits_for(&mut self, now: Now) -> Option<String> {
@@ -105,7 +106,7 @@ impl Replica {
             return None;
         }
         // A founding in the log shows that the founders have met, so a majority may complete it.
-        if self.founding_level() < level::TOKEN_FLOOR && !self.has_found_entry() {
+        if self.bootstrap_level() < level::TOKEN_FLOOR && !self.has_found_entry() {
             return Some(format!("{}: below feature level 3, all founders are needed", list(&absent)));
         }
         (now.mono_us < since_us + timing.gather_us).then(|| list(&absent))
@@ -116,7 +117,7 @@ impl Replica {
     }
 
     /// The highest feature level that all founders who have met can read.
-    fn founding_level(&self) -> u32 {
+    fn bootstrap_level(&self) -> u32 {
         let read = self.roster.names().into_iter().filter_map(|node| self.level_read_by(node)).min();
         read.filter(|_| self.setup.timing.auto_upgrade_us.is_some()).unwrap_or(level::FIRST)
     }
@@ -131,10 +132,10 @@ impl Replica {
             return Roster { token_floor, ..restored.at_addresses_of(&self.setup.roster) };
         }
         let mut roster = self.setup.roster.clone();
-        if !self.setup.founds {
+        if !self.setup.bootstraps {
             return roster;
         }
-        let level = self.founding_level();
+        let level = self.bootstrap_level();
         let is_whole = self.absent_founders().is_empty();
         // An absent founder may run an older version. Only the floor justifies shutting that version out.
         if is_whole || level >= level::TOKEN_FLOOR {
@@ -161,7 +162,7 @@ impl Replica {
     pub(crate) fn begin_term(&mut self, now: Now) {
         let machine = &self.member.machine;
         let command = match self.setup.group.0 {
-            0 if self.is_unfounded() && !self.has_found_entry() => Command::Found(self.first_roster(now)),
+            0 if self.needs_bootstrap() && !self.has_found_entry() => Command::Found(self.first_roster(now)),
             0 => return,
             _ if self.roster.token_floor > machine.token_floor() => Command::TokenFloor(self.roster.token_floor),
             _ => return,

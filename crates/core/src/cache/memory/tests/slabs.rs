@@ -51,7 +51,7 @@ impl Stored {
     }
 
     fn clean(&mut self) {
-        for key in self.memory.runs_to_clean(SLACK_BYTES) {
+        for key in self.memory.slabs_to_clean(SLACK_BYTES) {
             self.memory.clean(&self.records[&key]).expect("our own run");
         }
     }
@@ -119,8 +119,8 @@ fn the_state_store_has_the_values_through_an_upgrade_restarts_and_cleaning() {
         }
         stored.checkpoint();
         stored.tidy_up();
-        let runs = stored.bytes_of(|key| record::run_of(key).is_some());
-        assert!(runs <= 2 * stored.memory.cells.packed_bytes() + SLACK_BYTES, "seed {seed}: {runs} bytes of runs");
+        let slabs = stored.bytes_of(|key| record::slab_of(key).is_some());
+        assert!(slabs <= 2 * stored.memory.cells.packed_bytes() + SLACK_BYTES, "seed {seed}: {slabs} bytes of runs");
         stored.restart();
     }
 }
@@ -175,8 +175,8 @@ fn writes_at_random_cost_the_disk_a_small_multiple_of_their_bytes() {
         }
         stored.clean();
         written += stored.checkpoint();
-        let runs = stored.bytes_of(|key| record::run_of(key).is_some());
-        assert!(runs < 10_000 * 125 * 5 / 2, "{runs} bytes of runs");
+        let slabs = stored.bytes_of(|key| record::slab_of(key).is_some());
+        assert!(slabs < 10_000 * 125 * 5 / 2, "{slabs} bytes of runs");
     }
     assert!(written < 100_000 * 125 * 3 / 2, "{written} bytes were written");
     stored.restart();
@@ -205,10 +205,10 @@ fn a_damaged_run_is_refused_or_read_without_a_panic() {
     stored.write("gone", None, true);
     stored.write("large", Some(vec![0; FILED_BYTES_MIN].into()), true);
     stored.checkpoint();
-    let (key, run) = (record::run_key(0), &stored.records[&record::run_key(0)]);
-    assert!(Memory::default().restore(&key, &run[..run.len() - 1]).is_err());
-    for (place, byte) in (0..run.len()).flat_map(|place| (0..=255).map(move |byte| (place, byte))) {
-        let (mut damaged, mut memory) = (run.clone(), Memory::default());
+    let (key, slab) = (record::slab_key(0), &stored.records[&record::slab_key(0)]);
+    assert!(Memory::default().restore(&key, &slab[..slab.len() - 1]).is_err());
+    for (place, byte) in (0..slab.len()).flat_map(|place| (0..=255).map(move |byte| (place, byte))) {
+        let (mut damaged, mut memory) = (slab.clone(), Memory::default());
         damaged[place] = byte;
         if memory.restore(&key, &damaged).is_ok() {
             assert_eq!(memory.cells().count(), memory.count());

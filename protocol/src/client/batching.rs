@@ -45,7 +45,7 @@ type Caller = oneshot::Sender<Result<Response, Error>>;
 
 /// The open batches of a client.
 #[derive(Default)]
-pub(super) struct Joining {
+pub(super) struct Batching {
     /// The calls in flight that could join, by the hash of their kind and queue.
     flying: [AtomicU32; COUNTERS],
     /// By group.
@@ -78,16 +78,16 @@ impl Drop for Flight<'_> {
 }
 
 /// The result of a call in a batch. An error that the session keeps has the hint [`STORED`].
-pub(super) struct Joined(oneshot::Receiver<Result<Response, Error>>);
+pub(super) struct Batched(oneshot::Receiver<Result<Response, Error>>);
 
-impl Joined {
+impl Batched {
     pub(super) async fn result(self) -> Result<Response, Error> {
         let ended = |_| Err(Error::new(ErrorCode::OutcomeUnknown, "the runtime of the call has ended"));
         self.0.await.unwrap_or_else(ended)
     }
 }
 
-impl Joining {
+impl Batching {
     /// Counts a call that starts now. None if a batch cannot say the same as its request.
     pub(super) fn begin(&self, request: &Request) -> Option<Flight<'_>> {
         let (kind, queue) = match request {
@@ -112,16 +112,16 @@ impl Flight<'_> {
         chosen: &Arc<Endpoint>,
         (group, until): (u32, Instant),
         request: &Request,
-    ) -> Option<Joined> {
+    ) -> Option<Batched> {
         let runtime = (self.has_company && shared.routes.has_batches()).then(Handle::try_current)?.ok()?;
         let (caller, result) = oneshot::channel();
-        let mut all = shared.joining.lock();
+        let mut all = shared.batching.lock();
         if let Some(open) = all.get_mut(&group)
             && open.runtime.id() == runtime.id()
             && open.add(request)
         {
             open.callers.push(caller);
-            return Some(Joined(result));
+            return Some(Batched(result));
         }
         if let Some(other) = all.remove(&group) {
             other.send(shared);
@@ -135,28 +135,28 @@ impl Flight<'_> {
             Open { batch, bytes: 0, callers: vec![caller], until, runtime: runtime.clone(), chosen: chosen.clone() };
         assert!(open.add(request), "a valid message fits an empty batch");
         all.insert(group, open);
-        shared.joining.open_count.store(all.len(), Release);
+        shared.batching.open_count.store(all.len(), Release);
         drop(all);
         let shared = shared.clone();
         runtime.spawn(async move {
             tokio::task::yield_now().await;
             send_open(&shared, group);
         });
-        Some(Joined(result))
+        Some(Batched(result))
     }
 }
 
 /// Sends the open batch of a group, if there is one.
 pub(super) fn send_open(shared: &Arc<Shared>, group: u32) {
-    let joining = &shared.joining;
-    if joining.open_count.load(Acquire) == 0 {
+    let batching = &shared.batching;
+    if batching.open_count.load(Acquire) == 0 {
         return;
     }
     // Held while the batch is sent, so that no later call overtakes it.
-    let mut all = joining.lock();
+    let mut all = batching.lock();
     if let Some(open) = all.remove(&group) {
         open.send(shared);
-        joining.open_count.store(all.len(), Release);
+        batching.open_count.store(all.len(), Release);
     }
 }
 
@@ -193,7 +193,7 @@ impl Open {
             };
             let result = tokio::select! {
                 biased;
-                result = call.run_joined(until) => result,
+                result = call.run_batched(until) => result,
                 () = all_gone => return,
             };
             // The next calls of these callers then acknowledge this answer.
