@@ -192,7 +192,7 @@ impl Cluster {
         let node = |place: usize, random: &mut Random| {
             let rate_ppm = swarm.rates_ppm.get(place).copied().unwrap_or(0);
             let clock = Clock::new(random, rate_ppm, swarm.wall_error_ms);
-            let roster = super::node::founding_roster(swarm.nodes, swarm.replicas);
+            let roster = super::node::bootstrap_roster(swarm.nodes, swarm.replicas);
             let flags = Flags { node: NodeId::numbered(place), roster, groups: swarm.groups, join: false };
             Node::new(flags, random, clock, NodeDisk::new(swarm.disk.clone()))
         };
@@ -391,7 +391,7 @@ impl Cluster {
             Some(_) => setup,
             // Without handshakes no node learns that the other founders are there, so the cluster begins as 0.1.1 began
             // it.
-            None => Setup { founds: false, lived_before: boot > 1 || node.joins, ..setup },
+            None => Setup { bootstraps: false, lived_before: boot > 1 || node.joins, ..setup },
         }
     }
 
@@ -402,7 +402,7 @@ impl Cluster {
         let silent_us = if self.options.adjust.is_some() { u64::MAX } else { Timing::default().silent_us };
         let mut timing = Timing { commit_notice_delay_us, auto_upgrade_us, silent_us, ..self.swarm.bounds.clone() };
         timing.first_leads = false;
-        timing.runs_slack_bytes = timing.retain_bytes;
+        timing.slabs_slack_bytes = timing.retain_bytes;
         // Where chunks are small, a restore takes several ticks as well.
         timing.restore_bytes_max = 32 * timing.snapshot_chunk_bytes;
         if self.swarm.full_memory {

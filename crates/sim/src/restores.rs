@@ -3,7 +3,7 @@
 //!
 //! The steps are those of `trine backup --data-dir`, `trine recover` and `trine restore`, without the file: the newest
 //! replica of each group with all cache journals ([`Salvaged`]), the records that a restore keeps ([`Survey`]), and a
-//! restored [`Founding`].
+//! restored [`Bootstrap`].
 //!
 //! # Caveats
 //! - Seeds with Redis or two versions restore nothing, and neither do those in which a lost disk owns a key.
@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use trine_core::ids::{GroupId, ReplicaId};
 use trine_core::node::machine::GENERATION_KEY;
-use trine_core::node::start::Founding;
+use trine_core::node::start::Bootstrap;
 use trine_core::node::{Recovered, Salvaged, body_key};
 use trine_core::raft::{Snapshot, SnapshotMeta};
 use trine_core::record::{self, Change};
@@ -103,7 +103,7 @@ impl Cluster {
         let node = &mut self.nodes[place];
         node.reincarnate(flags, &mut self.random);
         let now_ms = node.clock.at(self.schedule.now_us()).wall_ms;
-        node.starts.founding = Some(Founding::restored(node.roster.clone(), now_ms));
+        node.starts.bootstrap = Some(Bootstrap::restored(node.roster.clone(), now_ms));
         let votes =
             |group: &GroupId| node.roster.placement(*group, false).iter().any(|replica| replica.node == node.id);
         let own = (0..).map(GroupId).zip(backup).filter(|(group, _)| votes(group));

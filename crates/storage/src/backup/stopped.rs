@@ -22,7 +22,7 @@ use trine_core::node::{Roster, Salvaged, body_key};
 use trine_core::raft::SnapshotMeta;
 
 use crate::assemble::{Stores, read_records};
-use crate::identity::{RESTORING, lock, read_json, refused, stored_founding, stored_identity};
+use crate::identity::{RESTORING, lock, read_json, refused, stored_bootstrap, stored_identity};
 use crate::lock::Locked;
 use crate::{Identity, Recovered, Recovery, StateDisk, StateStore as _, StorageError, StorageOptions, outdated};
 
@@ -63,7 +63,7 @@ impl Stopped {
         let roster: Roster = match read_json(&path.join("nodes"), "list of nodes")? {
             Some(roster) => roster,
             // A restored node has its list in the bootstrap until it runs.
-            None => stored_founding(path, &identity)?
+            None => stored_bootstrap(path, &identity)?
                 .map(|kept| kept.roster)
                 .filter(Roster::is_restored)
                 .unwrap_or_default(),
@@ -113,14 +113,15 @@ fn check_user(path: &Path) -> Result<(), StorageError> {
 
 /// Removes the founders that another directory knows with another incarnation, and returns their names. They have lost
 /// their disks and begun an empty cluster under the old id, whose logs may look newer.
-pub fn drop_refounded(nodes: &mut Vec<Stopped>) -> Vec<NodeId> {
-    let is_refounded = |own: &&Identity| {
+pub fn drop_rebootstrapped(nodes: &mut Vec<Stopped>) -> Vec<NodeId> {
+    let is_rebootstrapped = |own: &&Identity| {
         !own.joins
             && nodes.iter().any(|other| other.peers.get(&own.node).is_some_and(|known| *known != own.incarnation))
     };
-    let refounded: Vec<Identity> = nodes.iter().map(Stopped::identity).filter(is_refounded).copied().collect();
-    nodes.retain(|node| !refounded.contains(&node.identity));
-    refounded.iter().map(|identity| identity.node).collect()
+    let rebootstrapped: Vec<Identity> =
+        nodes.iter().map(Stopped::identity).filter(is_rebootstrapped).copied().collect();
+    nodes.retain(|node| !rebootstrapped.contains(&node.identity));
+    rebootstrapped.iter().map(|identity| identity.node).collect()
 }
 
 /// The groups of which none of these nodes has a replica.

@@ -41,7 +41,7 @@ impl<S: StateLoad, M: Medium> Bodies<S, M> {
     /// it is removed.
     ///
     /// # Errors
-    /// [`StorageError::NoRoom`].
+    /// [`StorageError::NoSpace`].
     pub(super) fn check_space_for<'a>(
         &mut self,
         records: impl Iterator<Item = (&'a [u8], Option<usize>)>,
@@ -62,7 +62,7 @@ impl<S: StateLoad, M: Medium> Bodies<S, M> {
     /// that is needed.
     ///
     /// # Errors
-    /// [`StorageError::NoRoom`].
+    /// [`StorageError::NoSpace`].
     fn check_space(&mut self, bodies: u64, others: u64) -> Result<(), StorageError> {
         let file_bytes = self.files.file_bytes();
         // The records are staged first if there are many, so they are written twice. sled begins new segments for them.
@@ -87,7 +87,7 @@ impl<S: StateLoad, M: Medium> Bodies<S, M> {
             return Ok(());
         }
         let what = format!("{}: {needed} bytes are needed for a checkpoint", medium.path().display());
-        Err(StorageError::NoRoom { what })
+        Err(StorageError::NoSpace { what })
     }
 
     /// Holds the reserve again once there is enough.
@@ -148,7 +148,7 @@ mod tests {
         store.check_space_for(std::iter::once((body.as_slice(), None))).unwrap();
         // No disk is large enough for this, with or without the reserve.
         let refused = store.check_space(0, 1 << 60);
-        assert!(matches!(refused, Err(StorageError::NoRoom { .. })), "{refused:?}");
+        assert!(matches!(refused, Err(StorageError::NoSpace { .. })), "{refused:?}");
         assert!(held.exists());
         store.checkpoint(&checkpoint(GroupId(0), 5, 1, &[("q", Some("v"))])).expect("a refusal is not final");
         // This fits only with the reserve, unless the free space changes at this moment.
