@@ -126,8 +126,12 @@ impl Fold {
         if index == self.base.index {
             return Some(self.base.term);
         }
-        let position = usize::try_from(index.checked_sub(self.base.index + 1)?).ok()?;
-        self.slots.get(position)?.term
+        self.slot(index)?.term
+    }
+
+    /// The entry at `index`, if it is in the log.
+    pub(super) fn slot(&self, index: Index) -> Option<&Slot> {
+        self.slots.get(usize::try_from(index.checked_sub(self.base.index + 1)?).ok()?)
     }
 
     /// Returns whether the entries after this write's snapshot stay; false if it has no snapshot. Call it before
@@ -135,7 +139,9 @@ impl Fold {
     pub(super) fn will_keep_suffix(&self, write: &Write) -> bool {
         let Some(raft) = &write.raft else { return false };
         let truncated = |index| raft.truncate_from.is_some_and(|from| from <= index);
-        raft.snapshot.as_ref().is_some_and(|it| !truncated(it.meta.index) && self.keeps_suffix(&it.meta))
+        raft.snapshot
+            .as_ref()
+            .is_some_and(|snapshot| !truncated(snapshot.meta.index) && self.keeps_suffix(&snapshot.meta))
     }
 
     /// Whether the entries after a snapshot at `meta` stay, which is so if the log holds the snapshot's last entry.
@@ -278,12 +284,6 @@ impl Fold {
             self.apply_journal_record(record, location);
         }
         Ok(())
-    }
-
-    /// The location of the entry at `index`.
-    pub(super) fn entry_location(&self, index: Index) -> Option<RecordLocation> {
-        let position = usize::try_from(index.checked_sub(self.base.index + 1)?).ok()?;
-        self.slots.get(position).map(|slot| slot.location)
     }
 
     /// The location and size in bytes of everything live.

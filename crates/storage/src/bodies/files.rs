@@ -99,15 +99,13 @@ pub(super) fn read_body<M: Medium>(
     let length = data.len();
     match Record::parse(location.file, location.offset, &data) {
         Some(record) if (record.group, record.id) == (group, id) => Ok(Bytes::from(data).slice(HEADER_BYTES..length)),
-        _ => Err(damaged(
-            medium,
-            location.file,
-            location.offset,
-            &match id {
+        _ => {
+            let why = match id {
                 FILED_FIRST.. => format!("values of the cache of {group} are damaged"),
                 _ => format!("the body of message {id} of {group} is damaged"),
-            },
-        )),
+            };
+            Err(damaged(medium, location.file, location.offset, &why))
+        }
     }
 }
 
@@ -206,8 +204,7 @@ impl<M: Medium> BodyFiles<M> {
     /// Appends a body. It is durable and readable after the next [`BodyFiles::sync`].
     pub(super) fn append(&mut self, group: GroupId, id: Index, body: &[u8]) -> Result<BodyLocation, StorageError> {
         let record = HEADER_BYTES as u64 + body.len() as u64;
-        let fits = |active: &Active<M>| active.written + active.buffer.len() as u64 + record <= active.bytes;
-        if !self.active.as_ref().is_some_and(fits) {
+        if record > self.left_in_active() {
             self.begin(record)?;
         }
         if self.active.as_ref().is_some_and(|active| active.buffer.len() + record as usize > BUFFER_BYTES_MAX) {
@@ -229,7 +226,7 @@ impl<M: Medium> BodyFiles<M> {
         // The checkpoint that needs the file is taken again; what it has appended so far is referred to by nothing.
         let file = self.medium.allocate(&name_of(number), bytes).map_err(|error| match error.is_full() {
             true => {
-                StorageError::NoRoom { what: format!("{}: {bytes} bytes are needed", self.medium.path().display()) }
+                StorageError::NoSpace { what: format!("{}: {bytes} bytes are needed", self.medium.path().display()) }
             }
             false => error,
         })?;
@@ -287,7 +284,7 @@ impl<M: Medium> BodyFiles<M> {
     /// Returns the files without live bodies, and makes sure that nothing more is appended to them.
     pub(super) fn take_dead(&mut self) -> Vec<u64> {
         let dead: Vec<u64> =
-            self.usage.iter().filter(|(_, it)| it.living.bodies == 0).map(|(number, _)| *number).collect();
+            self.usage.iter().filter(|(_, usage)| usage.living.bodies == 0).map(|(number, _)| *number).collect();
         if self.active.as_ref().is_some_and(|active| dead.contains(&active.number)) {
             self.active = None;
         }
@@ -308,8 +305,8 @@ impl<M: Medium> BodyFiles<M> {
             return None;
         }
         let active = self.active.as_ref().map(|active| active.number);
-        let sealed = self.usage.iter().filter(|(number, it)| Some(**number) != active && it.living.bodies > 0);
-        sealed.min_by_key(|(_, it)| it.living.bytes).map(|(number, _)| *number)
+        let sealed = self.usage.iter().filter(|(number, usage)| Some(**number) != active && usage.living.bodies > 0);
+        sealed.min_by_key(|(_, usage)| usage.living.bytes).map(|(number, _)| *number)
     }
 
     /// The number of live bodies in a file.

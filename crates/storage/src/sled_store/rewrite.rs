@@ -6,7 +6,8 @@
 //! ```
 //! The new database has the same contents as the one before, because nothing is written to that one while it is copied.
 //!
-//! A rewrite can wait, so it never costs a node its life: if the disk lacks the room, the old database stays in use.
+//! A rewrite can wait, so it never costs a node its life: if the disk lacks the free space, the old database stays in
+//! use.
 
 use std::io;
 
@@ -36,7 +37,7 @@ impl SledStore {
         let number = self.database.number + 1;
         let free = Folder::at(&self.path).free_bytes();
         let rewritten = if free.is_some_and(|free| free < needed) {
-            Err(StorageError::NoRoom { what: format!("{}: {needed} bytes are needed", self.path.display()) })
+            Err(StorageError::NoSpace { what: format!("{}: {needed} bytes are needed", self.path.display()) })
         } else {
             self.copy_live(number)
         };

@@ -12,7 +12,7 @@ use trine_core::node::effect::Write;
 
 use super::inbox::{EndOnDrop, Inbox, Stopped};
 use super::state::StateHandle;
-use super::{Fatal, LOG_WAITING_MAX, ROOM_RETRY, ROUND_BULK_BYTES_MAX, ROUND_BYTES_MAX, SharedFatal, spawn_thread};
+use super::{Fatal, LOG_WAITING_MAX, ROUND_BULK_BYTES_MAX, ROUND_BYTES_MAX, SPACE_RETRY, SharedFatal, spawn_thread};
 
 /// Owns the log's thread.
 #[derive(Debug)]
@@ -109,7 +109,7 @@ impl<L: LogStore + Send + 'static> LogWriter<L> {
         let inbox = Inbox::new(LOG_WAITING_MAX);
         let handle = LogHandle { inbox: Arc::clone(&inbox), state, stats: Arc::clone(&stats) };
         let thread = spawn_thread("trine-log", move || {
-            let mut fatal = Fatal::new("log", SharedFatal::new(fatal));
+            let mut fatal = Fatal { what: "log", fatal: SharedFatal::new(fatal) };
             let mut worker = Worker { log, inbox: EndOnDrop(inbox), stats, micros };
             match worker.run(completed) {
                 Ok(()) => Some(worker.log),
@@ -169,12 +169,12 @@ impl<L: LogStore> Worker<L> {
         self.inbox.0.take(take, |queue| queue.writes.is_empty())
     }
 
-    /// Appends a write, and waits for room on the disk if that is necessary.
+    /// Appends a write, and waits for free space on the disk if that is necessary.
     fn append(&mut self, write: &Write) -> Result<(), StorageError> {
         loop {
             match self.log.append(write) {
                 Err(error) if error.is_retryable() && !self.inbox.0.is_stopping() => {
-                    std::thread::sleep(ROOM_RETRY);
+                    std::thread::sleep(SPACE_RETRY);
                     // It removes the segments that are no longer needed.
                     self.log.idle((self.micros)())?;
                 }
@@ -235,11 +235,8 @@ impl LogQueue {
 
 /// Decrements a group's count. Returns false if it is zero.
 fn decrement(counts: &mut BTreeMap<GroupId, usize>, group: GroupId) -> bool {
-    let Some(count) = counts.get_mut(&group) else { return false };
+    let Some(count) = counts.get_mut(&group).filter(|count| **count > 0) else { return false };
     *count -= 1;
-    if *count == 0 {
-        counts.remove(&group);
-    }
     true
 }
 
