@@ -15,8 +15,9 @@ use crate::terminal::{Exit, Failure, print_error};
 
 /// The commands that bring this node back if its data is damaged.
 pub(crate) fn advice(config: &ServeConfig) -> String {
-    let directory = std::path::absolute(&config.data_dir).unwrap_or_else(|_| config.data_dir.clone());
-    let others = Vec::from_iter(config.members.iter().filter(|it| it.name != config.node).map(|it| it.client.as_str()));
+    let directory = std::path::absolute(&config.flags.data_dir).unwrap_or_else(|_| config.flags.data_dir.clone());
+    let others =
+        Vec::from_iter(config.members.iter().filter(|it| it.name != config.flags.node).map(|it| it.client.as_str()));
     let with_majority = match (up::cluster_around(&directory), &config.set) {
         (Some(cluster), _) => {
             format!("stop `trine up` and run `trine recover --accept-loss --data-dir {}`", word(&cluster))
@@ -25,7 +26,7 @@ pub(crate) fn advice(config: &ServeConfig) -> String {
         (None, None) => {
             let endpoints =
                 if others.is_empty() { String::new() } else { format!(" --endpoints {}", others.join(",")) };
-            format!("run `trine cluster replace {} --data-dir {}{endpoints}`", config.node, word(&directory))
+            format!("run `trine cluster replace {} --data-dir {}{endpoints}`", config.flags.node, word(&directory))
         }
     };
     format!(

@@ -38,7 +38,7 @@ pub(crate) async fn run(mut args: ServeArgs) -> Result<Exit, Failure> {
     if let Some(path) = log_from.or(file.map(PathBuf::from).filter(|path| path.is_file())) {
         tokio::spawn(super::settings::follow(path, filter, config.refuses_file.clone()));
     }
-    let has_keys = config.tls_dir.is_some() || config.sqs.files != SqsFiles::default();
+    let has_keys = config.flags.tls_dir.is_some() || config.flags.sqs.files != SqsFiles::default();
     if has_keys || config.main_memory.is_some() || config.credentials != Secret::default() {
         // A core dump would have the key and the secrets in it. Lowering a limit cannot fail.
         let _ = setrlimit(Resource::Core, Rlimit { current: Some(0), maximum: Some(0) });
@@ -46,7 +46,7 @@ pub(crate) async fn run(mut args: ServeArgs) -> Result<Exit, Failure> {
     let stop = CancellationToken::new();
     let no_signals = |error| Failure::new(Exit::Failed, format!("cannot wait for signals: {error}"));
     let signals = StopSignals::without_hangup().map_err(no_signals)?;
-    tokio::spawn(stop_at_signal(signals, stop.clone(), config.data_dir.clone()));
+    tokio::spawn(stop_at_signal(signals, stop.clone(), config.flags.data_dir.clone()));
     // A handled signal does not terminate the process.
     let mut hangup = signal(SignalKind::hangup()).map_err(no_signals)?;
     tokio::spawn(async move { while hangup.recv().await.is_some() {} });
@@ -66,7 +66,7 @@ pub(crate) async fn run(mut args: ServeArgs) -> Result<Exit, Failure> {
 
 /// Waits for the previous process of the data directory, if that process is about to exit.
 async fn wait_for_previous_process(config: &ServeConfig) {
-    let directory = DirectoryLock::node(&config.data_dir);
+    let directory = DirectoryLock::node(&config.flags.data_dir);
     if !directory.is_held() {
         return;
     }

@@ -24,7 +24,8 @@ use trine_core::ids::NodeId;
 use trine_core::node::Roster;
 use trine_core::node::roster::{Listed, NODES_MAX};
 use trine_protocol::cluster::NodeStanding;
-use trine_protocol::{limits, saved};
+use trine_protocol::limits::{CREDENTIALS_BYTES_MAX, GROUPS_MAX};
+use trine_protocol::saved;
 
 mod file;
 mod queue_metrics;
@@ -379,62 +380,26 @@ pub struct ConfigError(String);
 /// A valid configuration of a node.
 #[derive(Clone, Debug)]
 pub struct ServeConfig {
-    /// Name of this node.
-    pub node: NodeId,
+    /// The settings as they were given. Where a field below has the same name, that one counts.
+    pub flags: ServeArgs,
     /// All nodes of the cluster, this one included, sorted by name.
     pub members: Vec<Member>,
-    /// Data directory.
-    pub data_dir: PathBuf,
     /// Address on which the node listens for clients.
     pub listen_client: Address,
     /// Address on which the node listens for other nodes.
     pub listen_peer: Address,
     /// Addresses on which the node listens for HTTP.
     pub listen_http: Vec<Address>,
-    /// Address on which the node serves only its metrics and its health.
-    pub listen_metrics: Option<Address>,
-    /// Which queues have metrics with their name.
-    pub queue_metrics: QueueMetricsArgs,
-    /// The port that speaks SQS.
-    pub sqs: SqsArgs,
-    /// Id of the cluster, if it was given.
-    pub cluster_id: Option<u64>,
     /// Whether a new data directory without that id gets a random one.
     pub random_cluster_id: bool,
-    /// Number of groups.
-    pub groups: u32,
-    /// Number of voters per group.
-    pub replicas: u32,
     /// Whether the node joins an existing cluster.
     pub join: bool,
     /// The StatefulSet that this node is a pod of.
     pub set: Option<StatefulSet>,
-    /// Whether the node accepts an old copy of its own disk, and nodes that have one.
-    pub accept_old_copy: bool,
-    /// Whether a follower redirects lock requests over HTTP.
-    pub redirect_locks: bool,
-    /// Sites whose web pages may send requests over HTTP.
-    pub http_origins: Vec<String>,
-    /// Names of this machine for HTTP, besides those of the members.
-    pub http_hosts: Vec<String>,
-    /// Whether the feature level rises only on request.
-    pub no_auto_upgrade: bool,
-    /// Whether the node reads and writes the feature level after the newest.
-    pub rehearse_next_level: bool,
     /// URL of the Redis that is the main memory of the cache; None if the nodes keep the values.
     pub main_memory: Option<Secret>,
-    /// File with the certificate authorities to trust for Redis.
-    pub main_memory_ca: Option<PathBuf>,
-    /// Prefixes of cache keys that are written through.
-    pub write_through: Vec<String>,
-    /// Prefixes of the cache keys that may be evicted.
-    pub evictable: Vec<String>,
-    /// MiB of cache keys and values in each group.
-    pub cache_mb: u32,
     /// Memory for caches and buffers, in MiB.
     pub memory_mb: u32,
-    /// Memory that must stay free, in MiB; None for a tenth of it.
-    pub memory_reserve_mb: Option<u32>,
     /// Secret that clients and other nodes must present; empty for none.
     pub credentials: Secret,
     /// Whether that secret was given, but empty: most likely a variable that was meant to have one.
@@ -443,20 +408,12 @@ pub struct ServeConfig {
     pub refuses_file: Arc<AtomicBool>,
     /// The advice with which the node ends if its data is damaged.
     pub if_damaged: String,
-    /// File or directory with the node's certificates; None if it has none.
-    pub tls_dir: Option<PathBuf>,
     /// Whether connections between nodes use TLS.
     pub tls_peer: TlsMode,
     /// The same for clients of the native protocol.
     pub tls_client: TlsMode,
     /// The same for HTTP.
     pub tls_http: TlsMode,
-    /// The access file; None if every client may do everything.
-    pub access: Option<PathBuf>,
-    /// Whether other machines are meant to reach the node without TLS.
-    pub insecure: bool,
-    /// Times that replace the defaults.
-    pub timing: TimingArgs,
 }
 
 impl ServeConfig {
@@ -465,6 +422,7 @@ impl ServeConfig {
     /// # Errors
     /// The first mistake, in one line.
     pub fn new(args: ServeArgs) -> Result<Self, ConfigError> {
+        let flags = args.clone();
         let mut members = args.members;
         let set = args.set.check(args.node, &members).map_err(ConfigError)?;
         let later_pod = set.as_ref().filter(|set| set.ordinal >= set.founders).map(|set| set.pods[set.ordinal].clone());
@@ -483,44 +441,22 @@ impl ServeConfig {
         let main_memory = main_memory.map_err(ConfigError)?.map(|url| saved::visible(url.reveal()).into());
         let tls_default = if args.tls_dir.is_some() { TlsMode::Accept } else { TlsMode::Off };
         let config = Self {
-            node: args.node,
-            data_dir: args.data_dir,
+            flags,
             listen_client: args.listen_client.unwrap_or(own.client),
             listen_peer: args.listen_peer.unwrap_or(own.peer),
             listen_http,
-            listen_metrics: args.listen_metrics,
-            queue_metrics: args.queue_metrics,
-            sqs: args.sqs,
-            cluster_id: args.cluster_id,
             random_cluster_id: args.random_cluster_id && members.len() == 1 && !join,
-            groups: args.groups,
-            replicas: args.replicas,
             join,
             set,
-            accept_old_copy: args.accept_old_copy,
-            redirect_locks: args.redirect_locks,
-            http_origins: args.http_origins,
-            http_hosts: args.http_hosts,
-            no_auto_upgrade: args.no_auto_upgrade,
-            rehearse_next_level: args.rehearse_next_level,
             main_memory,
-            main_memory_ca: args.main_memory_ca,
-            write_through: args.write_through,
-            evictable: args.evictable,
-            cache_mb: args.cache_mb,
             memory_mb: args.memory_mb.unwrap_or(MEMORY_MB_DEFAULT),
-            memory_reserve_mb: args.memory_reserve_mb,
             has_empty_secret: credentials == Some(Secret::default()),
             if_damaged: String::new(),
             refuses_file: Arc::default(),
             credentials: credentials.unwrap_or_default(),
-            tls_dir: args.tls_dir,
             tls_peer: args.tls_peer.unwrap_or(tls_default),
             tls_client: args.tls_client.unwrap_or(tls_default),
             tls_http: args.tls_http.unwrap_or(tls_default),
-            access: args.access,
-            insecure: args.insecure,
-            timing: args.timing,
             members,
         };
         config.check()?;
@@ -534,41 +470,36 @@ impl ServeConfig {
         }
         let mut names = BTreeSet::new();
         let mut addresses = BTreeSet::new();
-        for member in &self.members {
-            if !names.insert(member.name) {
-                return fail(format!("--member {} is given twice", member.name));
+        for Member { name, client, peer, http } in &self.members {
+            if !names.insert(name) {
+                return fail(format!("--member {name} is given twice"));
             }
-            for address in [&member.client, &member.peer, &member.http] {
+            for address in [client, peer, http] {
                 if address.port() == 0 {
-                    return fail(format!(
-                        "--member {}: {address} has port 0, to which nobody can connect",
-                        member.name
-                    ));
+                    return fail(format!("--member {name}: {address} has port 0, to which nobody can connect"));
                 }
                 if !addresses.insert(address) {
-                    return fail(format!("--member {}: {address} is given twice", member.name));
+                    return fail(format!("--member {name}: {address} is given twice"));
                 }
             }
         }
-        for (flag, count) in [("groups", self.groups), ("replicas", self.replicas)] {
+        for (flag, count) in [("groups", self.flags.groups), ("replicas", self.flags.replicas)] {
             check_count(flag, count).or_else(|why| fail(format!("--{flag} {why}")))?;
         }
         let bytes = self.credentials.reveal().len();
-        if bytes > limits::CREDENTIALS_BYTES_MAX {
-            return fail(format!(
-                "--credentials has {bytes} bytes: expected at most {}",
-                limits::CREDENTIALS_BYTES_MAX
-            ));
+        if bytes > CREDENTIALS_BYTES_MAX {
+            return fail(format!("--credentials has {bytes} bytes: expected at most {CREDENTIALS_BYTES_MAX}"));
         }
         let modes = [("peer", self.tls_peer), ("client", self.tls_client), ("http", self.tls_http)];
-        if let (None, Some((port, _))) = (&self.tls_dir, modes.iter().find(|(_, mode)| *mode != TlsMode::Off)) {
+        if let (None, Some((port, _))) = (&self.flags.tls_dir, modes.iter().find(|(_, mode)| *mode != TlsMode::Off)) {
             return fail(format!("--tls-{port} needs certificates: give them with --tls-dir"));
         }
         self.check_timing()
     }
 
     fn check_timing(&self) -> Result<(), ConfigError> {
-        let TimingArgs { heartbeat_ms, election_ms, leader_lease_ms, bus_lease_ms, dirty_ms_max, .. } = self.timing;
+        let TimingArgs { heartbeat_ms, election_ms, leader_lease_ms, bus_lease_ms, dirty_ms_max, .. } =
+            self.flags.timing;
         if [heartbeat_ms, election_ms, leader_lease_ms, bus_lease_ms, dirty_ms_max].contains(&Some(0)) {
             return Err(ConfigError("a time of 0 ms is out of range: expected 1 or more".into()));
         }
@@ -585,41 +516,44 @@ impl ServeConfig {
 
     /// All addresses on which the node listens.
     pub fn listening(&self) -> impl Iterator<Item = &Address> {
-        let others = self.listen_http.iter().chain(&self.listen_metrics).chain(&self.sqs.listen_sqs);
+        let others = self.listen_http.iter().chain(&self.flags.listen_metrics).chain(&self.flags.sqs.listen_sqs);
         [&self.listen_client, &self.listen_peer].into_iter().chain(others)
     }
 
     /// Whether clients of SQS use TLS.
     pub fn tls_sqs(&self) -> TlsMode {
-        if self.sqs.files.sqs_certificate.is_some() { TlsMode::Demand } else { self.tls_http }
+        if self.flags.sqs.files.sqs_certificate.is_some() { TlsMode::Demand } else { self.tls_http }
     }
 
     /// The entry of this node in the list of members.
     pub fn own(&self) -> &Member {
-        self.members.iter().find(|member| member.name == self.node).expect("`new` checked that the node is a member")
+        self.members
+            .iter()
+            .find(|member| member.name == self.flags.node)
+            .expect("`new` checked that the node is a member")
     }
 
     /// The names under which programs of this machine may ask for the node over HTTP, in lower case.
     pub fn own_hosts(&self) -> Vec<String> {
         let members = self.members.iter().flat_map(|member| [&member.client, &member.peer, &member.http]);
         let own = members.chain([&self.listen_client, &self.listen_peer]).chain(&self.listen_http);
-        let own = own.chain(&self.sqs.listen_sqs);
-        let of_sqs = self.sqs.sqs_url.as_ref().and_then(|url| url.parse::<hyper::Uri>().ok());
+        let own = own.chain(&self.flags.sqs.listen_sqs);
+        let of_sqs = self.flags.sqs.sqs_url.as_ref().and_then(|url| url.parse::<hyper::Uri>().ok());
         let own = own.map(Address::host).chain(of_sqs.as_ref().and_then(hyper::Uri::host));
-        own.map(str::to_ascii_lowercase).chain(self.http_hosts.iter().cloned()).collect()
+        own.map(str::to_ascii_lowercase).chain(self.flags.http_hosts.iter().cloned()).collect()
     }
 
     /// The list of nodes with which the cluster starts. A node that joins uses it to find the cluster.
     pub fn roster(&self) -> Roster {
-        roster_of(&self.members, self.replicas)
+        roster_of(&self.members, self.flags.replicas)
     }
 }
 
 /// Checks the ranges that clap does not, because these flags end with another exit code than clap's.
 pub(crate) fn check_count(flag: &str, count: u32) -> Result<(), String> {
     match flag {
-        "groups" if !(1..=limits::GROUPS_MAX).contains(&count) => {
-            Err(format!("{count} is out of range: expected 1 to {}", limits::GROUPS_MAX))
+        "groups" if !(1..=GROUPS_MAX).contains(&count) => {
+            Err(format!("{count} is out of range: expected 1 to {GROUPS_MAX}"))
         }
         "replicas" if count == 0 => Err("0 is out of range: expected 1 or more; 3 survive the loss of one node".into()),
         _ => Ok(()),

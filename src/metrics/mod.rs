@@ -24,6 +24,31 @@
 //!   itself. At every hit the margin is at least that of the next renewal.
 //! - Snoops between a home and the cache on the same node need no message and are not counted.
 
+/// Defines a struct with a handle for each line `FIELD: KIND NAME [LABELS]`, and with the further fields after `and`.
+macro_rules! handles {
+    (
+        $(#[$meta:meta])* $name:ident { $($field:ident: $kind:ident $metric:literal $([$($label:literal),*])?,)* }
+        $(and { $($(#[$doc:meta])* $visibility:vis $other:ident: $type:ty = $value:expr,)* })?
+    ) => {
+        $(#[$meta])*
+        #[derive(Debug)]
+        pub struct $name {
+            $(#[doc = concat!("`", $metric, "`, which the table describes.")] pub $field: handles!(@type $kind),)*
+            $($($(#[$doc])* $visibility $other: $type,)*)?
+        }
+
+        impl $name {
+            /// The labels of each handle begin with these values.
+            fn labelled(common: &[&str]) -> Self {
+                Self { $($field: $kind($metric, &[common, &[$($($label),*)?]].concat()),)* $($($other: $value,)*)? }
+            }
+        }
+    };
+    (@type counter) => { Counter };
+    (@type gauge) => { Gauge };
+    (@type histogram) => { Histogram };
+}
+
 mod group;
 mod node;
 mod queues;

@@ -26,6 +26,8 @@ use trine_storage::bodies::BODY_FILE_BYTES;
 use trine_storage::log::SEGMENT_BYTES;
 use trine_storage::{StateOptions, StorageOptions};
 
+use crate::config::ServeConfig;
+
 const MIB: u64 = 1024 * 1024;
 /// Smallest limit for a group's uncommitted proposals: a few messages of the largest size.
 const UNCOMMITTED_BYTES_MIN: u64 = 8 * MIB;
@@ -38,7 +40,11 @@ pub(super) struct Budget {
 }
 
 impl Budget {
-    pub(super) fn new(memory_mb: u32, groups: u32) -> Self {
+    pub(super) fn of(config: &ServeConfig) -> Self {
+        Self::new(config.memory_mb, config.flags.groups)
+    }
+
+    fn new(memory_mb: u32, groups: u32) -> Self {
         Self { bytes: u64::from(memory_mb) * MIB, groups: u64::from(groups.max(1)) }
     }
 

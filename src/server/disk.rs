@@ -20,7 +20,7 @@ use trine_storage::{
 use crate::clock;
 use crate::metrics;
 
-use super::backup::{Backups, ChangeTracker, TrackedStore};
+use super::backup::{Backups, ChangeTracker};
 use super::examiner::time_sync;
 use super::hangs::{self, Work, watch, watch_bulk};
 use super::inbox::Inbox;
@@ -30,7 +30,7 @@ use super::replica_task::Disk;
 #[derive(Debug)]
 pub(super) struct Writers {
     log: LogWriter<Measured<SegmentLog>>,
-    state: StateWriter<TrackedStore<Measured<StateDisk>>>,
+    state: StateWriter<WatchedState>,
     backups: Arc<Backups>,
 }
 
@@ -59,30 +59,21 @@ impl Writers {
         stats.body_live_bytes.store(live, Relaxed);
         let state_inboxes = inboxes.to_vec();
         let state_done = move |group: GroupId, input| {
-            let inbox = &state_inboxes[group.0 as usize];
-            match input {
-                Input::Checkpointed { index } => inbox.checkpointed(index),
-                Input::StateRead { snapshot } => inbox.state_read(snapshot),
-                Input::PieceworkDone(done) => {
-                    if matches!(done, PieceworkDone::NoSpace { .. }) {
-                        tracing::warn!(
-                            "the state of {group} does not fit on this node's disk, and its snapshot is discarded: make room, consume or purge messages, or replace this node"
-                        );
-                    }
-                    inbox.piecework_done(done);
-                }
-                Input::Fetched { ticket, records } => inbox.fetched(ticket, records),
-                other => panic!("the state thread does not report {other:?}"),
+            if matches!(input, Input::PieceworkDone(PieceworkDone::NoSpace { .. })) {
+                tracing::warn!(
+                    "the state of {group} does not fit on this node's disk, and its snapshot is discarded: free \
+                     some space, consume or purge messages, or replace this node"
+                );
             }
+            state_inboxes[group.0 as usize].put(input);
         };
         let log_inboxes = inboxes.to_vec();
-        let log_done = move |group: GroupId, sequence| log_inboxes[group.0 as usize].persisted(sequence);
+        let log_done = move |group: GroupId, sequence| log_inboxes[group.0 as usize].put(Input::Persisted { sequence });
         let tracker = Arc::new(ChangeTracker::default());
         let reader = state.reader();
         let backups = Arc::new(Backups::new(reader.clone(), Arc::clone(&tracker)));
-        let state = TrackedStore { store: Measured(state), tracker };
         let state = StateWriter::spawn(
-            state,
+            WatchedState { store: state, tracker },
             Some(Box::new(Measured(reader))),
             state_done,
             fatal.clone(),
@@ -161,23 +152,30 @@ impl<L: LogStore> LogStore for Measured<L> {
     }
 }
 
-impl<S: StateStore> StateStore for Measured<S> {
+/// The state store, measured in the same way. It also reports its changes to the backups.
+#[derive(Debug)]
+struct WatchedState {
+    store: StateDisk,
+    tracker: Arc<ChangeTracker>,
+}
+
+impl StateStore for WatchedState {
     fn checkpoint(&mut self, checkpoint: &Checkpoint) -> Result<(), StorageError> {
         metrics::storage().checkpoints.increment(1);
-        watch(Work::State, || self.0.checkpoint(checkpoint))
+        watch(Work::State, || self.tracker.checkpoint(&mut self.store, checkpoint))
     }
 
     fn install(&mut self, group: GroupId, snapshot: &Snapshot) -> Result<(), StorageError> {
         metrics::storage().snapshots_installed.increment(1);
-        watch_bulk(|| self.0.install(group, snapshot))
+        watch_bulk(|| self.tracker.install(&mut self.store, group, snapshot))
     }
 
     fn snapshot(&self, group: GroupId, bytes_max: u64) -> Result<Option<Snapshot>, StorageError> {
-        watch_bulk(|| self.0.snapshot(group, bytes_max))
+        watch_bulk(|| self.store.snapshot(group, bytes_max))
     }
 
     fn read_on(&self, reading: &mut StateReading) -> Result<Poll<Option<Snapshot>>, StorageError> {
-        let read = watch(Work::State, || self.0.read_on(reading))?;
+        let read = watch(Work::State, || self.store.read_on(reading))?;
         if read == Poll::Ready(None) {
             tracing::error!(
                 "{} has more than the {} MiB that a snapshot may have: a node that was away for long gets none until there are fewer messages",
@@ -195,31 +193,31 @@ impl<S: StateStore> StateStore for Measured<S> {
         after: Option<&[u8]>,
         bytes_max: usize,
     ) -> Result<Records, StorageError> {
-        watch(Work::State, || self.0.part(group, part, after, bytes_max))
+        watch(Work::State, || self.store.part(group, part, after, bytes_max))
     }
 
     fn stage(&mut self, group: GroupId, first: bool, changes: &[Change]) -> Result<(), StorageError> {
-        watch(Work::State, || self.0.stage(group, first, changes))
+        watch(Work::State, || self.store.stage(group, first, changes))
     }
 
     fn sync(&mut self) -> Result<(), StorageError> {
-        timed(Work::State, &metrics::storage().state_fsync_seconds, || self.0.sync())
+        timed(Work::State, &metrics::storage().state_fsync_seconds, || self.store.sync())
     }
 
     fn read(&self, group: GroupId, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
-        watch(Work::State, || self.0.read(group, key))
+        watch(Work::State, || self.store.read(group, key))
     }
 
     fn reclaim(&mut self) -> Result<bool, StorageError> {
-        watch_bulk(|| self.0.reclaim())
+        watch_bulk(|| self.store.reclaim())
     }
 
     fn bytes_on_disk(&self) -> u64 {
-        self.0.bytes_on_disk()
+        self.store.bytes_on_disk()
     }
 
     fn body_bytes(&self) -> BodyBytes {
-        self.0.body_bytes()
+        self.store.body_bytes()
     }
 }
 

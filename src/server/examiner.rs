@@ -68,13 +68,13 @@ pub(super) struct Examiner {
 impl Examiner {
     /// Blocks.
     pub(super) fn new(config: &ServeConfig, tls: &Tls, arrivals: &Arrivals, outbox: &Outbox) -> Arc<Self> {
-        let last_backup = LastBackup::read(&config.data_dir).unwrap_or_else(|error| {
+        let last_backup = LastBackup::read(&config.flags.data_dir).unwrap_or_else(|error| {
             tracing::warn!(%error, "the time of the last backup is lost: the next `trine backup` notes it again");
             None
         });
         Arc::new(Self {
-            data_dir: config.data_dir.clone(),
-            disk_reserve_bytes: Budget::new(config.memory_mb, config.groups).disk_reserve(),
+            data_dir: config.flags.data_dir.clone(),
+            disk_reserve_bytes: Budget::of(config).disk_reserve(),
             tls: tls.clone(),
             arrivals: arrivals.clone(),
             outbox: outbox.clone(),

@@ -23,19 +23,10 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use bytes::Bytes;
 use tokio::sync::Notify;
-use trine_core::ids::{Index, NodeId, Term};
-use trine_core::ledger::Payer;
-use trine_core::node::Roster;
-use trine_core::node::claim::Won;
-use trine_core::node::effect::{Input, PieceworkDone, RequestId, SessionRef};
-use trine_core::node::free_space::Shortages;
+use trine_core::ids::{Index, NodeId};
+use trine_core::node::effect::Input;
 use trine_core::node::message::GroupMessage;
-use trine_core::node::redis::MainMemoryEvent;
-use trine_core::raft::Snapshot;
-use trine_protocol::Request;
-use trine_protocol::build::Build;
 
 /// Messages from peers. A follower's window is 64 appends; the rest are bus messages, each of which awaits its answer.
 pub(super) const PEER_MESSAGES_MAX: usize = 16_384;
@@ -44,51 +35,28 @@ pub(super) const PEER_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Requests from clients: a quarter of a second's worth for a replica that executes 30,000 a second.
 pub(super) const REQUESTS_MAX: usize = 8_192;
 
-/// A request on its way to a replica.
-#[derive(Debug)]
-pub(super) struct Queued {
-    pub(super) id: RequestId,
-    pub(super) session: Option<SessionRef>,
-    pub(super) deadline_us: u64,
-    pub(super) payer: Payer,
-    pub(super) request: Request,
-}
-
-/// An input from this node's clients; these keep their order.
-#[derive(Debug)]
-#[expect(clippy::large_enum_variant, reason = "most inputs are requests, and a box would allocate for each")]
-enum FromClient {
-    Request(Queued),
-    /// The caller no longer waits for this answer.
-    Gone(RequestId),
-    /// The winnings of an answer that no caller took.
-    Undelivered(Won),
-}
-
 /// The inbox has no room for another request.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Full;
-
-/// The key of a record that the replica fetches, and its value, if it exists.
-pub(super) type Fetched = (Vec<u8>, Option<Bytes>);
 
 #[derive(Debug, Default)]
 struct Inputs {
     persisted: Option<u64>,
     checkpointed: Option<Index>,
-    states_read: VecDeque<Option<Snapshot>>,
-    piecework: VecDeque<PieceworkDone>,
-    drain: bool,
+    states_read: Vec<Input>,
+    piecework: Vec<Input>,
+    fetched: Vec<Input>,
+    roster: Option<Input>,
+    builds: BTreeMap<NodeId, Input>,
     objection: Option<bool>,
-    roster: Option<Roster>,
-    builds: BTreeMap<NodeId, Build>,
-    shortages: Option<Shortages>,
-    lines_bytes_max: Option<usize>,
-    main_memory: VecDeque<(Term, MainMemoryEvent)>,
-    fetched: VecDeque<(u64, Vec<Fetched>)>,
+    shortages: Option<Input>,
+    lines_bytes_max: Option<Input>,
+    main_memory: Vec<Input>,
+    drain: Option<Input>,
     peers: VecDeque<(NodeId, GroupMessage, usize)>,
     peer_bytes: usize,
-    clients: VecDeque<FromClient>,
+    /// Requests, and the news of their callers.
+    clients: VecDeque<Input>,
 }
 
 /// The inbox of one replica.
@@ -110,102 +78,55 @@ impl Inbox {
         self.has_worked.swap(false, Ordering::Relaxed)
     }
 
-    /// Reports that every write up to this one is durable.
-    pub(super) fn persisted(&self, sequence: u64) {
-        self.change(|state| state.persisted = state.persisted.max(Some(sequence)));
+    /// Adds an input by the rule of its kind.
+    ///
+    /// # Panics
+    /// For the kinds that may be refused, which have methods of their own, and those that the replica's task makes.
+    pub(super) fn put(&self, input: Input) {
+        self.change(|inputs| match input {
+            Input::Persisted { sequence } => inputs.persisted = inputs.persisted.max(Some(sequence)),
+            Input::Checkpointed { index } => inputs.checkpointed = inputs.checkpointed.max(Some(index)),
+            Input::StateRead { .. } => inputs.states_read.push(input),
+            Input::PieceworkDone(_) => inputs.piecework.push(input),
+            Input::Fetched { .. } => inputs.fetched.push(input),
+            Input::Roster(_) => inputs.roster = Some(input),
+            Input::PeerBuild { node, .. } => drop(inputs.builds.insert(node, input)),
+            Input::Objection { lasts } => inputs.objection = inputs.objection.max(Some(lasts)),
+            Input::Shortages(_) => inputs.shortages = Some(input),
+            Input::LinesBytesMax(_) => inputs.lines_bytes_max = Some(input),
+            Input::MainMemory { .. } => inputs.main_memory.push(input),
+            Input::Drain => inputs.drain = Some(input),
+            Input::Gone { .. } | Input::Undelivered(_) => inputs.clients.push_back(input),
+            Input::Peer { .. } | Input::Request { .. } | Input::Tick | Input::Paused => unreachable!("{input:?}"),
+        });
     }
 
-    /// Reports that the checkpoint up to this index is durable.
-    pub(super) fn checkpointed(&self, index: Index) {
-        self.change(|state| state.checkpointed = state.checkpointed.max(Some(index)));
-    }
-
-    /// Delivers the state that was read for a snapshot; None if it is too large for one.
-    pub(super) fn state_read(&self, snapshot: Option<Snapshot>) {
-        self.change(|state| state.states_read.push_back(snapshot));
-    }
-
-    /// Reports work on a snapshot in pieces.
-    pub(super) fn piecework_done(&self, done: PieceworkDone) {
-        self.change(|state| state.piecework.push_back(done));
-    }
-
-    /// Delivers the records of a fetch.
-    pub(super) fn fetched(&self, ticket: u64, records: Vec<Fetched>) {
-        self.change(|state| state.fetched.push_back((ticket, records)));
-    }
-
-    /// Tells the replica to prepare for the node's shutdown.
-    pub(super) fn drain(&self) {
-        self.change(|state| state.drain = true);
-    }
-
-    /// Delivers the newest roster.
-    pub(super) fn roster(&self, roster: Roster) {
-        self.change(|state| state.roster = Some(roster));
-    }
-
-    /// Reports the build of a node that has connected.
-    pub(super) fn peer_build(&self, node: NodeId, build: Build) {
-        self.change(|state| state.builds.insert(node, build));
-    }
-
-    /// Reports that a peer objects to the founding of a cluster.
-    pub(super) fn objection(&self, lasts: bool) {
-        self.change(|state| state.objection = state.objection.max(Some(lasts)));
-    }
-
-    /// Delivers the list of nodes that are short of room.
-    pub(super) fn shortages(&self, shortages: Shortages) {
-        self.change(|state| state.shortages = Some(shortages));
-    }
-
-    /// Limits the bytes of the cache's lines.
-    pub(super) fn limit_lines(&self, bytes_max: usize) {
-        self.change(|state| state.lines_bytes_max = Some(bytes_max));
-    }
-
-    /// Delivers an event from the connection to Redis.
-    pub(super) fn main_memory(&self, term: Term, event: MainMemoryEvent) {
-        self.change(|state| state.main_memory.push_back((term, event)));
-    }
-
-    /// The number of waiting events from Redis.
-    pub(super) fn main_memory_waiting(&self) -> usize {
+    /// The number of pending events from Redis.
+    pub(super) fn main_memory_pending(&self) -> usize {
         self.lock().main_memory.len()
     }
 
     /// Delivers a peer's message of about this many bytes. Returns false if it was dropped.
     pub(super) fn peer(&self, from: NodeId, message: GroupMessage, bytes: usize) -> bool {
-        self.change(|state| {
-            let room = state.peers.len() < PEER_MESSAGES_MAX && state.peer_bytes + bytes <= PEER_BYTES_MAX;
-            if room {
-                state.peer_bytes += bytes;
-                state.peers.push_back((from, message, bytes));
+        self.change(|inputs| {
+            let fits = inputs.peers.len() < PEER_MESSAGES_MAX && inputs.peer_bytes + bytes <= PEER_BYTES_MAX;
+            if fits {
+                inputs.peer_bytes += bytes;
+                inputs.peers.push_back((from, message, bytes));
             }
-            room
+            fits
         })
     }
 
     /// Delivers a client's request.
-    pub(super) fn request(&self, queued: Queued) -> Result<(), Full> {
-        self.change(|state| {
-            if state.clients.len() >= REQUESTS_MAX {
+    pub(super) fn request(&self, request: Input) -> Result<(), Full> {
+        self.change(|inputs| {
+            if inputs.clients.len() >= REQUESTS_MAX {
                 return Err(Full);
             }
-            state.clients.push_back(FromClient::Request(queued));
+            inputs.clients.push_back(request);
             Ok(())
         })
-    }
-
-    /// Reports that the caller no longer waits for an answer.
-    pub(super) fn gone(&self, id: RequestId) {
-        self.change(|state| state.clients.push_back(FromClient::Gone(id)));
-    }
-
-    /// Returns the winnings of an answer that no caller took.
-    pub(super) fn undelivered(&self, won: Won) {
-        self.change(|state| state.clients.push_back(FromClient::Undelivered(won)));
     }
 
     fn change<T>(&self, change: impl FnOnce(&mut Inputs) -> T) -> T {
@@ -223,33 +144,24 @@ impl Inbox {
     pub(super) fn take(&self, inputs_max: usize, taken: &mut Vec<Input>) -> bool {
         let mut inputs = self.lock();
         taken.extend(inputs.persisted.take().map(|sequence| Input::Persisted { sequence }));
-        taken.extend(inputs.states_read.drain(..).map(|snapshot| Input::StateRead { snapshot }));
+        taken.append(&mut inputs.states_read);
         // Before the later checkpoints, which would shorten the log that the receiver of the last piece needs.
-        taken.extend(inputs.piecework.drain(..).map(Input::PieceworkDone));
+        taken.append(&mut inputs.piecework);
         taken.extend(inputs.checkpointed.take().map(|index| Input::Checkpointed { index }));
-        taken.extend(inputs.fetched.drain(..).map(|(ticket, records)| Input::Fetched { ticket, records }));
-        taken.extend(inputs.roster.take().map(Input::Roster));
-        let builds = std::mem::take(&mut inputs.builds);
-        taken.extend(builds.into_iter().map(|(node, build)| Input::PeerBuild { node, build }));
+        taken.append(&mut inputs.fetched);
+        taken.extend(inputs.roster.take());
+        taken.extend(std::mem::take(&mut inputs.builds).into_values());
         taken.extend(inputs.objection.take().map(|lasts| Input::Objection { lasts }));
-        taken.extend(inputs.shortages.take().map(Input::Shortages));
-        taken.extend(inputs.lines_bytes_max.take().map(Input::LinesBytesMax));
-        taken.extend(inputs.main_memory.drain(..).map(|(term, event)| Input::MainMemory { term, event }));
-        if std::mem::take(&mut inputs.drain) {
-            taken.push(Input::Drain);
-        }
+        taken.extend(inputs.shortages.take());
+        taken.extend(inputs.lines_bytes_max.take());
+        taken.append(&mut inputs.main_memory);
+        taken.extend(inputs.drain.take());
         for _ in 0..inputs_max.div_ceil(2).min(inputs.peers.len().max(inputs.clients.len())) {
             if let Some((from, message, bytes)) = inputs.peers.pop_front() {
                 inputs.peer_bytes -= bytes;
                 taken.push(Input::Peer { from, message });
             }
-            taken.extend(inputs.clients.pop_front().map(|from_client| match from_client {
-                FromClient::Request(Queued { id, session, deadline_us, payer, request }) => {
-                    Input::Request { id, session, deadline_us, payer, request }
-                }
-                FromClient::Gone(id) => Input::Gone { id },
-                FromClient::Undelivered(won) => Input::Undelivered(won),
-            }));
+            taken.extend(inputs.clients.pop_front());
         }
         !inputs.peers.is_empty() || !inputs.clients.is_empty()
     }
@@ -262,6 +174,8 @@ impl Inbox {
 
 #[cfg(test)]
 mod tests {
+    use trine_core::ledger::Payer;
+    use trine_core::node::effect::RequestId;
     use trine_core::raft;
     use trine_protocol::cluster::KeepAlive;
 
@@ -271,8 +185,8 @@ mod tests {
         GroupMessage::Raft(raft::Message::new(term, raft::Body::TimeoutNow))
     }
 
-    fn request(id: u64) -> Queued {
-        Queued {
+    fn request(id: u64) -> Input {
+        Input::Request {
             id: RequestId(id),
             session: None,
             deadline_us: 1,
@@ -301,13 +215,13 @@ mod tests {
             assert_eq!(inbox.request(request(id)), Ok(()));
             assert!(inbox.peer(NodeId::numbered(2), message(id), 10));
         }
-        inbox.persisted(4);
-        inbox.persisted(9);
-        inbox.persisted(7);
-        inbox.checkpointed(5);
-        inbox.fetched(1, Vec::new());
-        inbox.fetched(2, Vec::new());
-        inbox.drain();
+        inbox.put(Input::Persisted { sequence: 4 });
+        inbox.put(Input::Persisted { sequence: 9 });
+        inbox.put(Input::Persisted { sequence: 7 });
+        inbox.put(Input::Checkpointed { index: 5 });
+        inbox.put(Input::Fetched { ticket: 1, records: Vec::new() });
+        inbox.put(Input::Fetched { ticket: 2, records: Vec::new() });
+        inbox.put(Input::Drain);
         let mut inputs = Vec::new();
         assert!(inbox.take(4, &mut inputs), "more wait");
         let expected = [
@@ -353,7 +267,7 @@ mod tests {
     #[tokio::test]
     async fn what_is_put_in_before_the_wait_is_not_slept_over() {
         let inbox = Inbox::default();
-        inbox.persisted(1);
+        inbox.put(Input::Persisted { sequence: 1 });
         inbox.filled().await;
         let mut inputs = Vec::new();
         inbox.take(1, &mut inputs);

@@ -26,7 +26,7 @@ use trine_protocol::queue::QueueLine;
 
 use crate::config::QueueMetricsArgs;
 use crate::gateway::inquiry::GroupCounts;
-use crate::metrics;
+use crate::metrics::{self, MirroredTotal};
 
 /// The most queues that a leader walks over in an average second. The walk holds up its group.
 const WALKED_MAX: u64 = 10_000;
@@ -57,16 +57,19 @@ pub(super) struct Sample {
     /// Begins at 0 with each term.
     evicted_values: u64,
     /// Copies that clients hold, and notices to clients to drop copies.
-    copies: (usize, u64),
+    client_copies: usize,
+    copy_notices: u64,
     pub(super) usage: Vec<Usage>,
 }
 
 impl Sample {
     pub(super) fn of(replica: &Replica, now: Now, chosen: &QueueMetricsArgs) -> Self {
+        let (client_copies, copy_notices) = replica.copies();
         let mut sample = Self {
             cache: replica.agent().stats(),
             evicted_values: replica.evicted_values(),
-            copies: replica.copies(),
+            client_copies,
+            copy_notices,
             usage: replica.usage(),
             ..Self::default()
         };
@@ -96,45 +99,129 @@ impl Sample {
         sample
     }
 
+    /// Seconds of log time since an event; 0 if there was none.
+    fn age_seconds(&self, since_ms: Option<u64>) -> f64 {
+        Duration::from_millis(since_ms.map_or(0, |since_ms| self.log_time_ms.saturating_sub(since_ms))).as_secs_f64()
+    }
+
     pub(super) fn counts(&self, now: Now) -> GroupCounts {
         let queue::Counts { enqueued, acknowledged, timed_out, given_back, .. } = self.queue.counts;
         GroupCounts { at_ms: now.mono_us / 1_000, sent: enqueued, acknowledged, failed: timed_out + given_back }
     }
 }
 
+/// A metric, the values of its labels after that of the group, and its number in a sample.
+type Series<T> = (&'static str, &'static [&'static str], fn(&Sample) -> T);
+
+const GAUGES: &[Series<f64>] = &[
+    ("trine_queues", &[], |sample| sample.queue.queues as f64),
+    ("trine_queue_ready", &[], |sample| sample.queue.ready as f64),
+    ("trine_queue_delayed", &[], |sample| sample.queue.delayed as f64),
+    ("trine_queue_dead", &[], |sample| sample.queue.dead as f64),
+    ("trine_queue_dedup_ids", &[], |sample| sample.queue.dedup_ids as f64),
+    ("trine_queue_polls", &[], |sample| sample.polls as f64),
+    ("trine_queue_in_flight", &[], |sample| sample.queue.in_flight as f64),
+    ("trine_queue_bytes", &[], |sample| sample.queue.bytes as f64),
+    ("trine_queue_oldest_ready_seconds", &[], |sample| sample.age_seconds(sample.queue.oldest_ready_ms)),
+    ("trine_queue_unique_keys", &[], |sample| sample.queue.jobs.unique_keys as f64),
+    ("trine_queue_endings", &[], |sample| sample.queue.jobs.endings as f64),
+    ("trine_queue_joins", &[], |sample| sample.queue.jobs.joins as f64),
+    ("trine_queue_limited", &[], |sample| sample.queue.jobs.gates as f64),
+    ("trine_schedules", &[], |sample| sample.queue.jobs.schedules as f64),
+    ("trine_locks_held", &[], |sample| sample.locks.held as f64),
+    ("trine_lock_oldest_held_seconds", &[], |sample| sample.age_seconds(sample.locks.oldest_granted_ms)),
+    ("trine_lock_waiters", &[], |sample| sample.locks.waiting as f64),
+    ("trine_lock_oldest_waiter_seconds", &[], |sample| sample.age_seconds(sample.locks.oldest_waiting_ms)),
+    ("trine_lock_fences", &[], |sample| sample.locks.fences as f64),
+    ("trine_cache_bytes", &[], |sample| sample.cache.bytes as f64),
+    ("trine_cache_memory_bytes", &[], |sample| sample.cache_memory_bytes as f64),
+    ("trine_cache_memory_resident_bytes", &[], |sample| sample.cache_memory_resident_bytes as f64),
+    ("trine_cache_dirty_lines", &[], |sample| sample.cache.dirty_lines as f64),
+    ("trine_cache_dirty_bytes", &[], |sample| sample.cache.dirty_bytes as f64),
+    ("trine_cache_client_copies", &[], |sample| sample.client_copies as f64),
+];
+
+const TOTALS: &[Series<u64>] = &[
+    ("trine_raft_elections_total", &[], |sample| sample.raft.elections),
+    ("trine_raft_leader_changes_total", &[], |sample| sample.raft.leader_changes),
+    ("trine_raft_proposals_refused_total", &["not_leader"], |sample| sample.raft.refused_not_leader),
+    ("trine_raft_proposals_refused_total", &["overloaded"], |sample| sample.raft.refused_overloaded),
+    ("trine_raft_proposals_refused_total", &["transferring"], |sample| sample.raft.refused_transferring),
+    ("trine_queue_enqueued_total", &[], |sample| sample.queue.counts.enqueued),
+    ("trine_queue_delivered_total", &[], |sample| sample.queue.counts.delivered),
+    ("trine_queue_redelivered_total", &[], |sample| sample.queue.counts.redelivered),
+    ("trine_queue_acknowledged_total", &[], |sample| sample.queue.counts.acknowledged),
+    ("trine_queue_timed_out_total", &[], |sample| sample.queue.counts.timed_out),
+    ("trine_queue_extended_total", &[], |sample| sample.queue.counts.extended),
+    ("trine_queue_given_back_total", &[], |sample| sample.queue.counts.given_back),
+    ("trine_queue_buried_total", &[], |sample| sample.queue.counts.buried),
+    ("trine_queue_redriven_total", &[], |sample| sample.queue.counts.redriven),
+    ("trine_queue_expired_total", &[], |sample| sample.queue.counts.expired),
+    ("trine_queue_dropped_total", &[], |sample| sample.queue.counts.dropped),
+    ("trine_queue_purged_total", &[], |sample| sample.queue.counts.purged),
+    ("trine_queue_refused_total", &[], |sample| sample.queue.counts.refused),
+    ("trine_queue_duplicates_total", &[], |sample| sample.queue.counts.duplicates),
+    ("trine_queue_cancelled_total", &[], |sample| sample.queue.counts.cancelled),
+    ("trine_queue_replaced_total", &[], |sample| sample.queue.counts.replaced),
+    ("trine_queue_snoozed_total", &[], |sample| sample.queue.counts.snoozed),
+    ("trine_queue_joined_total", &[], |sample| sample.queue.counts.joined),
+    ("trine_queue_dead_removed_total", &[], |sample| sample.queue.counts.dead_removed),
+    ("trine_schedule_sent_total", &[], |sample| sample.queue.counts.schedule_sent),
+    ("trine_schedule_skipped_total", &[], |sample| sample.queue.counts.schedule_skipped),
+    ("trine_schedule_missed_total", &[], |sample| sample.queue.counts.schedule_missed),
+    ("trine_schedule_refused_total", &[], |sample| sample.queue.counts.schedule_refused),
+    ("trine_lock_granted_total", &[], |sample| sample.lock_counts.granted),
+    ("trine_lock_renewed_total", &[], |sample| sample.lock_counts.renewed),
+    ("trine_lock_released_total", &[], |sample| sample.lock_counts.released),
+    ("trine_lock_expired_total", &[], |sample| sample.lock_counts.expired),
+    ("trine_lock_contended_total", &[], |sample| sample.lock_counts.contended),
+    ("trine_lock_forced_total", &[], |sample| sample.lock_counts.forced),
+    ("trine_lock_waits_total", &[], |sample| sample.lock_counts.waited),
+    ("trine_lock_waits_ended_total", &["timeout"], |sample| sample.lock_counts.timeouts),
+    ("trine_lock_waits_ended_total", &["cancelled"], |sample| sample.lock_counts.cancelled),
+    ("trine_lock_waits_ended_total", &["abandoned"], |sample| sample.lock_counts.abandoned),
+    ("trine_lock_deadlocks_total", &[], |sample| sample.lock_counts.deadlocks),
+    ("trine_cache_evicted_values_total", &[], |sample| sample.evicted_values),
+    ("trine_cache_evictions_total", &[], |sample| sample.cache.counts.evictions),
+    ("trine_cache_copy_notices_total", &[], |sample| sample.copy_notices),
+    ("trine_cache_write_backs_total", &[], |sample| sample.cache.counts.write_backs),
+    ("trine_cache_writes_lost_total", &[], |sample| sample.cache.counts.lost),
+    ("trine_cache_coherence_checks_total", &[], |sample| sample.cache.counts.audits),
+    ("trine_cache_coherence_violations_total", &[], |sample| sample.cache.counts.violations),
+    ("trine_bus_lease_lapses_total", &[], |sample| sample.cache.counts.lapses),
+];
+
 /// The metrics of one group.
 #[derive(Debug)]
 pub(super) struct Meter {
     group: GroupId,
     pub(super) handles: metrics::GroupMetrics,
+    /// In the order of [`GAUGES`] and [`TOTALS`].
+    gauges: Vec<Gauge>,
+    totals: Vec<MirroredTotal>,
     lags: BTreeMap<NodeId, Gauge>,
 }
 
 impl Meter {
     pub(super) fn new(group: GroupId) -> Self {
-        Self { group, handles: metrics::GroupMetrics::new(group.0), lags: BTreeMap::new() }
+        let number = group.0.to_string();
+        let labels = |own: &[&'static str]| [&[number.as_str()], own].concat();
+        let gauges = GAUGES.iter().map(|(name, own, _)| metrics::gauge(name, &labels(own))).collect();
+        let totals =
+            TOTALS.iter().map(|(name, own, _)| MirroredTotal::new(metrics::counter(name, &labels(own)))).collect();
+        Self { group, handles: metrics::GroupMetrics::new(group.0), gauges, totals, lags: BTreeMap::new() }
     }
 
     /// Updates every metric of the group that is sampled.
     pub(super) fn measure(&mut self, now: Now, status: &GroupStatus, lines: ByState, sample: &Sample) {
-        self.measure_raft(status, sample);
-        self.measure_queue(sample);
-        self.measure_lock(sample);
-        self.measure_cache(now, status.bus_lease, lines, sample);
-    }
-
-    fn measure_raft(&mut self, status: &GroupStatus, sample: &Sample) {
-        let raft = &mut self.handles.raft;
-        raft.leader.set(one_if(status.role == Role::Leader));
-        raft.leader_known.set(one_if(status.leader.is_some()));
-        raft.term.set(status.term as f64);
-        raft.commit_index.set(status.commit_index as f64);
-        raft.applied_index.set(status.applied_index as f64);
-        raft.elections.update(sample.raft.elections);
-        raft.leader_changes.update(sample.raft.leader_changes);
-        raft.refused_not_leader.update(sample.raft.refused_not_leader);
-        raft.refused_overloaded.update(sample.raft.refused_overloaded);
-        raft.refused_transferring.update(sample.raft.refused_transferring);
+        self.gauges.iter().zip(GAUGES).for_each(|(gauge, (.., read))| gauge.set(read(sample)));
+        self.totals.iter_mut().zip(TOTALS).for_each(|(total, (.., read))| total.update(read(sample)));
+        let handles = &self.handles;
+        handles.leader.set(one_if(status.role == Role::Leader));
+        handles.leader_known.set(one_if(status.leader.is_some()));
+        handles.term.set(status.term as f64);
+        handles.commit_index.set(status.commit_index as f64);
+        handles.applied_index.set(status.applied_index as f64);
         // A node that no longer leads does not know the lag of the others. Its last known values must not stay visible.
         for gauge in self.lags.values() {
             gauge.set(0.0);
@@ -144,115 +231,32 @@ impl Meter {
             let gauge = self.lags.entry(*peer).or_insert_with(|| metrics::raft_peer_lag(group, peer.as_str()));
             gauge.set(*lag as f64);
         }
-    }
-
-    fn measure_queue(&mut self, sample: &Sample) {
-        let queue = &mut self.handles.queue;
-        let totals = &sample.queue;
-        queue.queues.set(totals.queues as f64);
         if !sample.skips_queues {
-            queue.without_metrics.set(sample.queues_left_out as f64);
+            handles.queues_without_metrics.set(sample.queues_left_out as f64);
         }
-        queue.ready.set(totals.ready as f64);
-        queue.delayed.set(totals.delayed as f64);
-        queue.dead.set(totals.dead as f64);
-        queue.dedup_ids.set(totals.dedup_ids as f64);
-        queue.polls.set(sample.polls as f64);
-        queue.in_flight.set(totals.in_flight as f64);
-        queue.bytes.set(totals.bytes as f64);
-        queue.oldest_ready_seconds.set(age_seconds(sample.log_time_ms, totals.oldest_ready_ms));
-        queue.enqueued.update(totals.counts.enqueued);
-        queue.delivered.update(totals.counts.delivered);
-        queue.redelivered.update(totals.counts.redelivered);
-        queue.acknowledged.update(totals.counts.acknowledged);
-        queue.timed_out.update(totals.counts.timed_out);
-        queue.extended.update(totals.counts.extended);
-        queue.given_back.update(totals.counts.given_back);
-        queue.buried.update(totals.counts.buried);
-        queue.redriven.update(totals.counts.redriven);
-        queue.expired.update(totals.counts.expired);
-        queue.dropped.update(totals.counts.dropped);
-        queue.purged.update(totals.counts.purged);
-        queue.refused.update(totals.counts.refused);
-        queue.duplicates.update(totals.counts.duplicates);
-        queue.cancelled.update(totals.counts.cancelled);
-        queue.replaced.update(totals.counts.replaced);
-        queue.snoozed.update(totals.counts.snoozed);
-        queue.joined.update(totals.counts.joined);
-        queue.dead_removed.update(totals.counts.dead_removed);
-        queue.unique_keys.set(totals.jobs.unique_keys as f64);
-        queue.endings.set(totals.jobs.endings as f64);
-        queue.joins.set(totals.jobs.joins as f64);
-        queue.limited.set(totals.jobs.gates as f64);
-        queue.schedules.set(totals.jobs.schedules as f64);
-        queue.schedule_sent.update(totals.counts.schedule_sent);
-        queue.schedule_skipped.update(totals.counts.schedule_skipped);
-        queue.schedule_missed.update(totals.counts.schedule_missed);
-        queue.schedule_refused.update(totals.counts.schedule_refused);
-    }
-
-    fn measure_lock(&mut self, sample: &Sample) {
-        let lock = &mut self.handles.lock;
-        let counts = &sample.lock_counts;
-        lock.held.set(sample.locks.held as f64);
-        lock.oldest_held_seconds.set(age_seconds(sample.log_time_ms, sample.locks.oldest_granted_ms));
-        lock.granted.update(counts.granted);
-        lock.renewed.update(counts.renewed);
-        lock.released.update(counts.released);
-        lock.expired.update(counts.expired);
-        lock.contended.update(counts.contended);
-        lock.forced.update(counts.forced);
-        lock.waiters.set(sample.locks.waiting as f64);
-        lock.oldest_waiter_seconds.set(age_seconds(sample.log_time_ms, sample.locks.oldest_waiting_ms));
-        lock.waits.update(counts.waited);
-        lock.wait_timeouts.update(counts.timeouts);
-        lock.waits_cancelled.update(counts.cancelled);
-        lock.waits_abandoned.update(counts.abandoned);
-        lock.deadlocks.update(counts.deadlocks);
-        lock.fences.set(sample.locks.fences as f64);
-    }
-
-    fn measure_cache(&mut self, now: Now, lease: bool, lines: ByState, sample: &Sample) {
-        let cache = &mut self.handles.cache;
-        let stats = &sample.cache;
-        cache.lines_modified.set(lines.modified as f64);
-        cache.lines_exclusive.set(lines.exclusive as f64);
-        cache.lines_shared.set(lines.shared as f64);
-        cache.bytes.set(stats.bytes as f64);
-        cache.memory_bytes.set(sample.cache_memory_bytes as f64);
-        cache.memory_resident_bytes.set(sample.cache_memory_resident_bytes as f64);
+        handles.lines_modified.set(lines.modified as f64);
+        handles.lines_exclusive.set(lines.exclusive as f64);
+        handles.lines_shared.set(lines.shared as f64);
         if let Some(usage) = sample.usage.iter().find(|usage| usage.fill.table == Table::CacheBytes) {
-            cache.memory_max_bytes.set(usage.fill.max as f64);
+            handles.memory_max_bytes.set(usage.fill.max as f64);
         }
-        cache.evicted_values.update(sample.evicted_values);
-        cache.dirty_lines.set(stats.dirty_lines as f64);
-        cache.dirty_bytes.set(stats.dirty_bytes as f64);
-        let dirty_us = stats.dirty_since_us.map_or(0, |since_us| now.mono_us.saturating_sub(since_us));
-        cache.oldest_dirty_seconds.set(Duration::from_micros(dirty_us).as_secs_f64());
-        cache.evictions.update(stats.counts.evictions);
-        let (copies, notices) = sample.copies;
-        cache.client_copies.set(copies as f64);
-        cache.copy_notices.update(notices);
-        cache.write_backs.update(stats.counts.write_backs);
-        cache.writes_lost.update(stats.counts.lost);
-        cache.checks.update(stats.counts.audits);
-        cache.violations.update(stats.counts.violations);
-        cache.lease.set(one_if(lease));
-        cache.lease_lapses.update(stats.counts.lapses);
+        let dirty_us = sample.cache.dirty_since_us.map_or(0, |since_us| now.mono_us.saturating_sub(since_us));
+        handles.oldest_dirty_seconds.set(Duration::from_micros(dirty_us).as_secs_f64());
+        handles.lease.set(one_if(status.bus_lease));
     }
 
     /// Records how long clients waited for locks.
     pub(super) fn waited(&self, waited_ms: Vec<u64>) {
         for waited_ms in waited_ms {
-            self.handles.lock.wait_seconds.record(Duration::from_millis(waited_ms));
+            self.handles.lock_wait_seconds.record(Duration::from_millis(waited_ms));
         }
     }
 
     /// Records how long locks were held.
     pub(super) fn ended(&self, ended: Vec<lock::EndedGrant>) {
         for lock::EndedGrant { held_ms, expired } in ended {
-            let lock = &self.handles.lock;
-            let histogram = if expired { &lock.hold_seconds_expired } else { &lock.hold_seconds_released };
+            let histogram =
+                if expired { &self.handles.lock_expired_seconds } else { &self.handles.lock_released_seconds };
             histogram.record(Duration::from_millis(held_ms));
         }
     }
@@ -260,12 +264,6 @@ impl Meter {
 
 fn one_if(yes: bool) -> f64 {
     f64::from(u8::from(yes))
-}
-
-/// Seconds of log time since an event; 0 if there was none.
-fn age_seconds(log_time_ms: u64, since_ms: Option<u64>) -> f64 {
-    let age_ms = since_ms.map_or(0, |since_ms| log_time_ms.saturating_sub(since_ms));
-    Duration::from_millis(age_ms).as_secs_f64()
 }
 
 #[cfg(test)]
@@ -280,6 +278,7 @@ mod tests {
 
     #[test]
     fn an_age_counts_from_its_beginning_and_is_nothing_without_one() {
+        let age_seconds = |log_time_ms, since_ms| Sample { log_time_ms, ..Sample::default() }.age_seconds(since_ms);
         assert_eq!(age_seconds(5_500, Some(3_000)), 2.5);
         assert_eq!(age_seconds(5_500, None), 0.0);
         assert_eq!(age_seconds(1_000, Some(3_000)), 0.0, "a follower's log time may be behind the newest stamp");

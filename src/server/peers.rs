@@ -15,6 +15,7 @@ use tokio::sync::watch;
 use trine_core::ids::{GroupId, Incarnation, NodeId, ReplicaId};
 use trine_core::level;
 use trine_core::node::Roster;
+use trine_core::node::effect::Input;
 use trine_core::node::message::GroupMessage;
 use trine_core::node::start::{Introduction, Progress, Reaction};
 use trine_protocol::build::{Build, Life};
@@ -218,7 +219,7 @@ impl Admissions {
     }
 
     fn react(&self, node: NodeId, heard: &Introduction, reaction: Option<Reaction>) {
-        let object = |lasts| self.inboxes.iter().take(1).for_each(|inbox| inbox.objection(lasts));
+        let object = |lasts| self.inboxes.iter().take(1).for_each(|inbox| inbox.put(Input::Objection { lasts }));
         let line = match reaction {
             None => return,
             Some(Reaction::Defers) => return object(true),
@@ -288,7 +289,7 @@ impl PeerHandler for NodePeers {
             .map_err(|why| Error::new(ErrorCode::UnsupportedVersion, why).with_hint(needed))?;
         // Group 0 keeps the list of nodes, and with it the cluster's feature level.
         if let Some(inbox) = self.admissions.inboxes.first() {
-            inbox.peer_build(node, build);
+            inbox.put(Input::PeerBuild { node, build });
         }
         Ok(())
     }

@@ -42,11 +42,11 @@ impl Ports {
         for address in &config.listen_http {
             http.push(bind(address, "HTTP").await?);
         }
-        let metrics = match &config.listen_metrics {
+        let metrics = match &config.flags.listen_metrics {
             Some(address) => Some(bind(address, "metrics").await?),
             None => None,
         };
-        let sqs = match &config.sqs.listen_sqs {
+        let sqs = match &config.flags.sqs.listen_sqs {
             Some(address) => Some(bind(address, "SQS").await?),
             None => None,
         };
@@ -66,13 +66,14 @@ impl Ports {
 
     /// Names the ports that only this machine can reach, although the configuration seems meant for others.
     fn loopback_warning(&self, config: &ServeConfig) -> Option<String> {
-        let has_far_peers = config.members.iter().any(|it| it.name != config.node && !it.peer.is_loopback());
+        let has_far_peers = config.members.iter().any(|it| it.name != config.flags.node && !it.peer.is_loopback());
         let named = [
             ("--listen-client", &config.listen_client, &self.client, false),
             ("--listen-peer", &config.listen_peer, &self.peer, has_far_peers),
         ];
         let http = config.listen_http.iter().zip(&self.http).map(|(given, port)| ("--listen-http", given, port, false));
-        let sqs = config.sqs.listen_sqs.iter().zip(&self.sqs).map(|(given, port)| ("--listen-sqs", given, port, false));
+        let sqs =
+            config.flags.sqs.listen_sqs.iter().zip(&self.sqs).map(|(given, port)| ("--listen-sqs", given, port, false));
         let (mut addresses, mut flags) = (Vec::new(), Vec::new());
         for (flag, given, port, is_for_others) in named.into_iter().chain(http).chain(sqs) {
             let Ok(bound) = port.local_addr() else { continue };

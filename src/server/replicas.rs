@@ -100,7 +100,7 @@ impl SharedResources {
 /// The Redis that `--main-memory` names, if it is given.
 pub(crate) fn redis_server(config: &ServeConfig, cluster_id: u64) -> Result<Option<redis::Server>, ServeError> {
     let Some(url) = &config.main_memory else { return Ok(None) };
-    let authority = config.main_memory_ca.as_ref().map(std::fs::read).transpose();
+    let authority = config.flags.main_memory_ca.as_ref().map(std::fs::read).transpose();
     let authority = authority.map_err(|error| ServeError::MainMemory(format!("--main-memory-ca: {error}")))?;
     let authority = authority.map(|bytes| trine_protocol::saved::pem(bytes).into_bytes());
     redis::Server::new(url.reveal(), cluster_id, authority).map(Some).map_err(ServeError::MainMemory)
@@ -116,10 +116,10 @@ pub(super) fn create(
     let now = clock::now();
     let timing = timing(config);
     let mut replicas = Vec::new();
-    for group in (0..config.groups).map(GroupId) {
+    for group in (0..config.flags.groups).map(GroupId) {
         let mut seed = [0; 8];
         getrandom::fill(&mut seed).map_err(ServeError::Random)?;
-        let build = level::this_build(config.rehearse_next_level);
+        let build = level::this_build(config.flags.rehearse_next_level);
         let setup = Setup::of(start, group, build, u64::from_le_bytes(seed), timing.clone());
         let setup = Setup { redis: config.main_memory.is_some(), ..setup };
         let found = recovered.remove(&group).unwrap_or_default();
@@ -132,19 +132,20 @@ pub(super) fn create(
 /// The times and limits of a replica.
 fn timing(config: &ServeConfig) -> Timing {
     let mut timing = Timing::default();
-    replace_times(&mut timing, config.timing);
-    if config.no_auto_upgrade {
+    replace_times(&mut timing, config.flags.timing);
+    if config.flags.no_auto_upgrade {
         timing.auto_upgrade_us = None;
     }
     if config.set.is_some() {
         // Kubernetes replaces lost volumes without asking anybody, so an absent founder may have the only data.
         timing.gather_us = u64::MAX / 2;
     }
-    timing.cache.through.clone_from(&config.write_through);
+    timing.cache.through.clone_from(&config.flags.write_through);
     // As in a grant, a prefix may end with a star.
-    timing.cache.evictable = config.evictable.iter().map(|it| it.strip_suffix('*').unwrap_or(it).to_owned()).collect();
-    timing.cache.memory_bytes_max = (config.cache_mb as usize).saturating_mul(1024 * 1024);
-    Budget::new(config.memory_mb, config.groups).divide(&mut timing);
+    timing.cache.evictable =
+        config.flags.evictable.iter().map(|it| it.strip_suffix('*').unwrap_or(it).to_owned()).collect();
+    timing.cache.memory_bytes_max = (config.flags.cache_mb as usize).saturating_mul(1024 * 1024);
+    Budget::of(config).divide(&mut timing);
     timing
 }
 

@@ -15,7 +15,7 @@ use foldhash::HashMap;
 use tokio::sync::oneshot;
 use trine_core::ledger::{Identity, Ledger, Payer, Table};
 use trine_core::node::claim::{Claim, Won};
-use trine_core::node::effect::RequestId;
+use trine_core::node::effect::{Input, RequestId};
 use trine_protocol::{Error, ErrorCode, Request, Response};
 
 use crate::gateway::PushClients;
@@ -166,18 +166,17 @@ impl Drop for ReplyHandle {
         match self.answer.try_recv() {
             Ok(Answered { outcome: Err(_), .. }) => {}
             Ok(answered) => match answered.undelivered() {
-                Some(won) => replica.undelivered(won),
+                Some(won) => replica.put(Input::Undelivered(won)),
                 // Won in the client's own session, where the replica knows the winnings.
-                None => replica.gone(self.id()),
+                None => replica.put(Input::Gone { id: self.id() }),
             },
-            Err(_) => replica.gone(self.id()),
+            Err(_) => replica.put(Input::Gone { id: self.id() }),
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use trine_core::node::effect::Input;
     use trine_protocol::cache::{Get, Put};
     use trine_protocol::cluster::Kept;
 

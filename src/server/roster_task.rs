@@ -11,11 +11,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use trine_core::ids::{NodeId, ReplicaId};
 use trine_core::node::Roster;
+use trine_core::node::effect::Input;
 use trine_protocol::cluster::{NodeAddresses, Role};
 
 use crate::api::native::{NodeIdentity, Outbox};
@@ -46,6 +48,7 @@ impl RosterTask {
     /// Applies every roster that replicas receive, until `close`.
     pub(super) async fn run(self, mut received: watch::Receiver<Roster>, stored: watch::Sender<Roster>) {
         let leaving = self.leave(stored.subscribe());
+        let noticing = join_all(self.groups.iter().map(|group| self.notice_losses(group)));
         let applying = async {
             while received.changed().await.is_ok() {
                 let roster = received.borrow_and_update().clone();
@@ -54,7 +57,7 @@ impl RosterTask {
         };
         tokio::select! {
             () = self.close.cancelled() => {}
-            ((), (), ()) = async { tokio::join!(leaving, applying, self.notice_losses()) } => {}
+            _ = async { tokio::join!(leaving, applying, noticing) } => {}
         }
     }
 
@@ -69,20 +72,12 @@ impl RosterTask {
         stored.send_replace(roster.clone());
         self.connect(&roster);
         for group in &self.groups {
-            group.inbox.roster(roster.clone());
+            group.inbox.put(Input::Roster(roster.clone()));
         }
     }
 
-    /// Stops accepting the nodes whose disks lack entries, as the leaders on this node detect them.
-    async fn notice_losses(&self) {
-        let mut noticing = Vec::new();
-        for group in &self.groups {
-            noticing.push(self.notice_losses_in(group));
-        }
-        futures_util::future::join_all(noticing).await;
-    }
-
-    async fn notice_losses_in(&self, group: &GroupHandle) {
+    /// Stops accepting the nodes whose disks lack entries, as the leader of a group on this node detects them.
+    async fn notice_losses(&self, group: &GroupHandle) {
         let mut health = group.health.clone();
         let mut known: Vec<ReplicaId> = Vec::new();
         loop {
@@ -118,7 +113,7 @@ impl RosterTask {
                 return;
             }
         }
-        self.groups.iter().for_each(|group| group.inbox.drain());
+        self.groups.iter().for_each(|group| group.inbox.put(Input::Drain));
         let released = async {
             for group in &self.groups {
                 // A replica that has exited releases nothing more.

@@ -25,6 +25,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use trine_core::ids::{Incarnation, ReplicaId};
 use trine_core::level;
+use trine_core::node::effect::Input;
 use trine_protocol::placement::Ring;
 use trine_storage::StorageStats;
 
@@ -74,7 +75,7 @@ const AGE_INTERVAL: Duration = Duration::from_secs(10);
 /// # Errors
 /// If the node cannot start. After a later error the process exits.
 pub async fn run(config: ServeConfig, shutdown: CancellationToken) -> Result<(), ServeError> {
-    let connections = raise_open_files(config.sqs.listen_sqs.is_some());
+    let connections = raise_open_files(config.flags.sqs.listen_sqs.is_some());
     let (tls, access) = read_protection(&config)?;
     let ports = Ports::bind(&config).await?;
     let [client, peer, http, sqs] = ports.addresses();
@@ -84,7 +85,7 @@ pub async fn run(config: ServeConfig, shutdown: CancellationToken) -> Result<(),
     let cluster_id = started.cluster_id;
     let mut node = Node::start(&config, &tls, (ports, connections), started, Arc::new(access))?;
     tracing::info!(
-        node = %config.node,
+        node = %config.flags.node,
         cluster = format!("{cluster_id:016x}"),
         %client,
         %peer,
@@ -107,21 +108,21 @@ pub async fn run(config: ServeConfig, shutdown: CancellationToken) -> Result<(),
     }
     systemd::notify(systemd::STOPPING);
     node.stop().await;
-    tracing::info!(node = %config.node, "stopped");
+    tracing::info!(node = %config.flags.node, "stopped");
     Ok(())
 }
 
 /// Reads the certificates, the access file and its keys.
 pub(crate) fn read_protection(config: &ServeConfig) -> Result<(Tls, Access), ServeError> {
-    let tls = match &config.tls_dir {
-        Some(path) => Tls::read(path, config.node).map_err(ServeError::Tls)?,
+    let tls = match &config.flags.tls_dir {
+        Some(path) => Tls::read(path, config.flags.node).map_err(ServeError::Tls)?,
         None => Tls::default(),
     };
     let open = |path: &PathBuf| Access::open(path.clone(), config.credentials.clone());
-    let access = config.access.as_ref().map(open).transpose().map_err(ServeError::Access)?;
+    let access = config.flags.access.as_ref().map(open).transpose().map_err(ServeError::Access)?;
     let access = access.unwrap_or_else(|| Access::of_proof(config.credentials.clone()));
-    let access = access.with_keys(config.sqs.files.access_keys.clone()).map_err(ServeError::Keys)?;
-    let public = config.sqs.files.sqs_certificate.as_deref().map(Public::read).transpose();
+    let access = access.with_keys(config.flags.sqs.files.access_keys.clone()).map_err(ServeError::Keys)?;
+    let public = config.flags.sqs.files.sqs_certificate.as_deref().map(Public::read).transpose();
     let tls = tls.heeding(access.listed()).with_public(public.map_err(ServeError::Public)?);
     Ok((tls, access))
 }
@@ -141,12 +142,12 @@ fn restart(heard: &str) {
 /// The node's identity in a handshake.
 fn identity(config: &ServeConfig, cluster_id: u64, incarnation: Incarnation) -> NodeIdentity {
     NodeIdentity {
-        node: config.node,
+        node: config.flags.node,
         incarnation,
         cluster_id,
-        groups: config.groups,
+        groups: config.flags.groups,
         credentials: config.credentials.to_bytes(),
-        build: level::this_build(config.rehearse_next_level),
+        build: level::this_build(config.flags.rehearse_next_level),
     }
 }
 
@@ -164,27 +165,9 @@ struct Node {
     /// Connections with other nodes, and the tasks that run as long as they do.
     peer_tasks: TaskTracker,
     stages: Stages,
-    doors: Doors,
     /// Cancelled when this node has left the cluster.
     left: CancellationToken,
     pod: Option<Pod>,
-}
-
-/// The entrance of each port.
-struct Doors {
-    peer: Door,
-    client: Door,
-    http: Door,
-}
-
-impl Doors {
-    fn new(tls: &Tls, config: &ServeConfig) -> Self {
-        Self {
-            peer: Door::new(tls, config.tls_peer, Port::Peer),
-            client: Door::new(tls, config.tls_client, Port::Client),
-            http: Door::new(tls, config.tls_http, Port::Http),
-        }
-    }
 }
 
 /// The stages of a shutdown, in their order. Cancelling a token begins its stage.
@@ -222,13 +205,13 @@ impl Node {
         let (received_sender, received_roster) = watch::channel(roster.clone());
         let stored_roster = watch::Sender::new(roster);
         let shared = SharedResources {
-            lines: Arc::new(SharedLines::new(config.groups)),
+            lines: Arc::new(SharedLines::new(config.flags.groups)),
             replies: Arc::default(),
             outbox: Outbox::over(Dialer::new(tls, config.tls_peer)),
             disk: Arc::new(writers.disk()),
             received_roster: received_sender,
             redis: redis.clone(),
-            queue_metrics: config.queue_metrics.clone(),
+            queue_metrics: config.flags.queue_metrics.clone(),
             fatal: die,
         };
         let stages = Stages::default();
@@ -243,7 +226,7 @@ impl Node {
         let standing = Arc::new(Standing::new(start, stored_roster.subscribe(), groups.clone()));
         let (own, stands) = (Arc::clone(&identity), Arc::clone(&standing));
         let info = NodeInfo { identity: own, standing: stands, protection, others, examiner, redis };
-        let ring = Ring::new(config.groups).expect("the number of groups was checked");
+        let ring = Ring::new(config.flags.groups).expect("the number of groups was checked");
         let backups = Some(writers.backups());
         let mut node = Self {
             gateway: NodeGateway::new(info, ring, groups.clone(), shared.lines, shared.replies, stats, backups),
@@ -254,21 +237,20 @@ impl Node {
             client_tasks: TaskTracker::new(),
             peer_tasks: TaskTracker::new(),
             stages,
-            doors: Doors::new(tls, config),
             left: CancellationToken::new(),
             pod: None,
         };
         let close = || node.stages.close_peers.clone();
         node.peer_tasks.spawn(warning);
-        node.peer_tasks.spawn(hangs::report(config.data_dir.clone(), close()));
+        node.peer_tasks.spawn(hangs::report(config.flags.data_dir.clone(), close()));
         node.peer_tasks.spawn(tls.clone().watch(close()));
         node.peer_tasks.spawn(update_metrics(node.gateway.clone(), close()));
 
         let rooms = node.watch_room(config, inboxes.clone());
-        let exits = Exits { fatal: die, restart, accepts_old_copy: config.accept_old_copy };
+        let exits = Exits { fatal: die, restart, accepts_old_copy: config.flags.accept_old_copy };
         let peers = NodePeers::new(Arc::clone(&standing), inboxes, rooms, directory, exits);
-        node.accept_peers(ports.peer, peers.clone(), arrivals);
-        let replica = ReplicaId::of(config.node, incarnation, joins);
+        node.accept_peers(ports.peer, Door::new(tls, config.tls_peer, Port::Peer), peers.clone(), arrivals);
+        let replica = ReplicaId::of(config.flags.node, incarnation, joins);
         let roster_task = node.roster_task(replica, peers, shared.outbox);
         node.pod = config.set.clone().map(|set| Pod::new(set, node.gateway.clone(), standing, &roster_task));
         roster_task.connect(&stored_roster.borrow());
@@ -276,12 +258,13 @@ impl Node {
 
         let memory = RequestMemory::default();
         let permits = Permits::for_clients_up_to(connections.native).within(memory.clone());
+        let permits = permits.behind(Door::new(tls, config.tls_client, Port::Client));
         node.accept_clients(ports.client, &node.gate(&access, config.tls_client), permits);
         let options = http::RestOptions {
             allow_foreign_hosts: !refuses_foreign_hosts,
-            public_queue_metrics: config.queue_metrics.queue_metrics_public,
+            public_queue_metrics: config.flags.queue_metrics.queue_metrics_public,
             memory,
-            door: node.doors.http.clone(),
+            door: Door::new(tls, config.tls_http, Port::Http),
             ..http_options(config, connections)
         };
         node.serve_sqs(config, tls, ports.sqs, &access, &options);
@@ -293,7 +276,7 @@ impl Node {
 
     /// Starts to measure the room of this node, and to report it to the other nodes.
     fn watch_room(&self, config: &ServeConfig, inboxes: Vec<Arc<Inbox>>) -> Arc<Rooms> {
-        let rooms = Arc::new(Rooms::new(config.node, inboxes));
+        let rooms = Arc::new(Rooms::new(config.flags.node, inboxes));
         let mut gauge = room::Gauge::new(config);
         room::begin(&rooms, &mut gauge);
         self.peer_tasks.spawn(room::watch(Arc::clone(&rooms), gauge, self.stages.close_peers.clone()));
@@ -343,7 +326,7 @@ impl Node {
         options: &http::RestOptions,
     ) {
         let Some(port) = port else { return };
-        let endpoint = sqs::Endpoint::new(config.sqs.sqs_account.clone(), config.sqs.sqs_url.clone());
+        let endpoint = sqs::Endpoint::new(config.flags.sqs.sqs_account.clone(), config.flags.sqs.sqs_url.clone());
         let options = http::RestOptions {
             sqs: Some(Arc::new(endpoint)),
             allow_foreign_hosts: false,
@@ -366,7 +349,7 @@ impl Node {
     }
 
     /// Accepts the connections of other nodes.
-    fn accept_peers(&self, port: TcpListener, peers: NodePeers, arrivals: Arrivals) {
+    fn accept_peers(&self, port: TcpListener, door: Door, peers: NodePeers, arrivals: Arrivals) {
         self.peer_tasks.spawn(grow_older(peers.clone(), self.stages.close_peers.clone()));
         let identity = Arc::clone(&self.identity);
         let gateway = self.gateway.clone();
@@ -376,7 +359,7 @@ impl Node {
             peer::serve(connection, Arc::clone(&identity), peers.clone(), arrivals.clone(), close.clone())
         };
         let stop = self.stages.close_peers.clone();
-        let permits = Permits::for_peers().behind(self.doors.peer.clone());
+        let permits = Permits::for_peers().behind(door);
         self.peer_tasks.spawn(listener::accept(port, permits, self.peer_tasks.clone(), stop, serve));
     }
 
@@ -398,7 +381,6 @@ impl Node {
         let close = self.stages.close_clients.clone();
         let serve = move |connection| session::serve(connection, Arc::clone(&identity), gateway.clone(), close.clone());
         let stop = self.stages.stop_accepting.clone();
-        let permits = permits.behind(self.doors.client.clone());
         self.client_tasks.spawn(listener::accept(port, permits, self.client_tasks.clone(), stop, serve));
     }
 
@@ -407,7 +389,7 @@ impl Node {
         self.stages.stop_accepting.cancel();
         self.gateway.shut_down();
         for group in &self.groups {
-            group.inbox.drain();
+            group.inbox.put(Input::Drain);
         }
         if tokio::time::timeout(DRAIN_MAX, drained(&mut self.groups)).await.is_err() {
             tracing::warn!("the drain did not finish in {DRAIN_MAX:?}: the journal keeps the rest");
@@ -443,8 +425,8 @@ impl Node {
 
 fn http_options(config: &ServeConfig, connections: Connections) -> http::RestOptions {
     http::RestOptions {
-        redirect_locks: config.redirect_locks,
-        origins: config.http_origins.clone(),
+        redirect_locks: config.flags.redirect_locks,
+        origins: config.flags.http_origins.clone(),
         hosts: config.own_hosts().into_iter().chain(process::machine()).collect(),
         connections_max: connections.http,
         connections_of_address_max: connections.http / 5 * 4,
@@ -462,11 +444,7 @@ async fn drained(groups: &mut [GroupHandle]) {
 
 /// Records on disk that this node is still running, until `close`.
 async fn grow_older(peers: NodePeers, close: CancellationToken) {
-    loop {
-        tokio::select! {
-            () = tokio::time::sleep(AGE_INTERVAL) => {}
-            () = close.cancelled() => return,
-        }
+    while close.run_until_cancelled(tokio::time::sleep(AGE_INTERVAL)).await.is_some() {
         let peers = peers.clone();
         // This fails only if the runtime shuts down.
         let _ = tokio::task::spawn_blocking(move || peers.grow_older()).await;
@@ -476,11 +454,7 @@ async fn grow_older(peers: NodePeers, close: CancellationToken) {
 /// Updates the metrics that no event updates, until `close`.
 async fn update_metrics(gateway: NodeGateway, close: CancellationToken) {
     let mut interval = tokio::time::interval(METRICS_INTERVAL);
-    loop {
-        tokio::select! {
-            _ = interval.tick() => {}
-            () = close.cancelled() => return,
-        }
+    while close.run_until_cancelled(interval.tick()).await.is_some() {
         gateway.update_metrics();
         let examiner = gateway.examiner();
         // This fails only if the runtime shuts down, and then the metrics have no reader.

@@ -47,7 +47,7 @@ impl Protection {
         let bound: Vec<_> = all.filter_map(|(port, listener)| Some((port, listener.local_addr().ok()?))).collect();
         Self {
             warning: warning(config, &bound),
-            has_certificate: config.tls_dir.is_some(),
+            has_certificate: config.flags.tls_dir.is_some(),
             has_empty_secret: config.has_empty_secret,
             refuses_file: Arc::clone(&config.refuses_file),
             tls: tls.clone(),
@@ -87,14 +87,10 @@ impl Protection {
         }
         let Some(warning) = self.warning else { return };
         metrics::node().exposed.set(1.0);
-        close.run_until_cancelled(every(WARN_EVERY, || tracing::warn!("{warning}"))).await;
-    }
-}
-
-async fn every(period: Duration, mut act: impl FnMut()) {
-    loop {
-        act();
-        tokio::time::sleep(period).await;
+        while !close.is_cancelled() {
+            tracing::warn!("{warning}");
+            close.run_until_cancelled(tokio::time::sleep(WARN_EVERY)).await;
+        }
     }
 }
 
@@ -107,11 +103,11 @@ fn warning(config: &ServeConfig, bound: &[(Port, SocketAddr)]) -> Option<String>
             Port::Peer => ("--tls-peer demand", config.tls_peer),
             Port::Client => ("--tls-client demand", config.tls_client),
             // A public certificate encrypts, and keeps nobody out.
-            Port::Sqs if config.sqs.files.sqs_certificate.is_some() && config.access.is_some() => continue,
-            Port::Sqs if config.sqs.files.sqs_certificate.is_some() => ("--access", config.tls_http),
+            Port::Sqs if config.flags.sqs.files.sqs_certificate.is_some() && config.flags.access.is_some() => continue,
+            Port::Sqs if config.flags.sqs.files.sqs_certificate.is_some() => ("--access", config.tls_http),
             Port::Http | Port::Sqs => ("--tls-http demand", config.tls_http),
         };
-        if config.insecure || mode == TlsMode::Demand || address.ip().to_canonical().is_loopback() {
+        if config.flags.insecure || mode == TlsMode::Demand || address.ip().to_canonical().is_loopback() {
             continue;
         }
         flags.push(flag);
@@ -122,7 +118,7 @@ fn warning(config: &ServeConfig, bound: &[(Port, SocketAddr)]) -> Option<String>
             Port::Peer => {
                 (0, format!("anybody who reaches {address} can pose as a node, and read, change and delete all data"))
             }
-            _ if config.access.is_some() => {
+            _ if config.flags.access.is_some() => {
                 (2, format!("anybody who reaches {address} can do what the access file does not refuse, in clear"))
             }
             _ => (1, format!("anybody who reaches {address} can read, change and delete all data")),
@@ -130,7 +126,7 @@ fn warning(config: &ServeConfig, bound: &[(Port, SocketAddr)]) -> Option<String>
     }
     let (_, worst) = harms.into_iter().min()?;
     flags.dedup();
-    let certificates = if config.tls_dir.is_some() || flags == ["--access"] { "" } else { "--tls-dir and " };
+    let certificates = if config.flags.tls_dir.is_some() || flags == ["--access"] { "" } else { "--tls-dir and " };
     Some(format!("{worst}: set {certificates}{}, or --insecure if this is meant", flags.join(" ")))
 }
 

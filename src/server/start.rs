@@ -33,13 +33,14 @@ pub(super) struct Started {
 /// Opens or creates the data directory, and decides how the node starts. Blocks.
 pub(super) fn open(config: &ServeConfig) -> Result<Started, ServeError> {
     let (mut examined, cluster_id) = examine(config)?;
-    let flags = Flags { node: config.node, roster: config.roster(), groups: config.groups, join: config.join };
+    let flags =
+        Flags { node: config.flags.node, roster: config.roster(), groups: config.flags.groups, join: config.join };
     let heard: Option<Introduction> =
         std::env::var(HEARD_VARIABLE).ok().and_then(|heard| serde_json::from_str(&heard).ok());
     let found = examined.directory.found(&examined.stores.recovered)?;
     let joined = found.joins;
     let start = plan(flags, found, heard.as_ref(), clock::wall_ms()).map_err(ServeError::Flags)?;
-    let build = level::this_build(config.rehearse_next_level);
+    let build = level::this_build(config.flags.rehearse_next_level);
     level::check(&build, start.roster.level(), start.roster.version_needed()).map_err(ServeError::Level)?;
     let redis = replicas::redis_server(config, cluster_id)?;
     let recovered = std::mem::take(&mut examined.stores.recovered);
@@ -65,25 +66,33 @@ pub(super) fn open(config: &ServeConfig) -> Result<Started, ServeError> {
 
 /// Locks and checks the data directory. Also returns the id of the cluster.
 fn examine(config: &ServeConfig) -> Result<(Examined, u64), StorageError> {
-    let claim = Claim { node: config.node, cluster: config.cluster_id, groups: config.groups, joins: config.join };
-    if config.accept_old_copy {
-        DataDirectory::accept_old_copy(&config.data_dir, &claim)?;
+    let claim = Claim {
+        node: config.flags.node,
+        cluster: config.flags.cluster_id,
+        groups: config.flags.groups,
+        joins: config.join,
+    };
+    if config.flags.accept_old_copy {
+        DataDirectory::accept_old_copy(&config.flags.data_dir, &claim)?;
     }
-    let options = Budget::new(config.memory_mb, config.groups).storage();
-    let mut examined = trine_storage::examine(&config.data_dir, &claim, options)?;
+    let options = Budget::of(config).storage();
+    let mut examined = trine_storage::examine(&config.flags.data_dir, &claim, options)?;
     // A cluster of one has no peer to agree with, so the random number of its directory serves as its id.
     let identity = *examined.directory.identity();
     if identity.cluster.is_none() && config.random_cluster_id {
         examined.directory.adopt_cluster(identity.incarnation.0.max(1))?;
     }
     let cluster_id = examined.directory.identity().cluster.ok_or_else(|| StorageError::Refused {
-        what: format!("{}: the first start needs --cluster-id, the same on every node", config.data_dir.display()),
+        what: format!(
+            "{}: the first start needs --cluster-id, the same on every node",
+            config.flags.data_dir.display()
+        ),
     })?;
     Ok((examined, cluster_id))
 }
 
 fn protect(config: &ServeConfig, opened: &Opened) {
-    let directory = config.data_dir.display();
+    let directory = config.flags.data_dir.display();
     match opened.directory.restrict_permissions() {
         DirectoryAccess::Private => {}
         DirectoryAccess::Restricted => {
@@ -97,7 +106,7 @@ fn protect(config: &ServeConfig, opened: &Opened) {
 
 fn begin_life(config: &ServeConfig, opened: &mut Opened) {
     let lives = opened.directory.lives();
-    if !lives.accept_old_copies(config.accept_old_copy) && config.accept_old_copy {
+    if !lives.accept_old_copies(config.flags.accept_old_copy) && config.flags.accept_old_copy {
         tracing::warn!(
             "--accept-old-copy was given at the last start too: it lets no further old copy of another node in. Remove it"
         );

@@ -183,7 +183,8 @@ async fn a_node_that_cannot_start_says_why_in_one_line() {
     let address = plan.sandbox.address(PEER, 1);
     let taken = TcpListener::bind(address).unwrap();
     let elsewhere = plan.sandbox.folder().join("elsewhere");
-    let config = ServeConfig { data_dir: elsewhere.clone(), ..plan.config(1, "--cluster-id 5eed") };
+    let mut config = plan.config(1, "--cluster-id 5eed");
+    config.flags.data_dir.clone_from(&elsewhere);
     let error = refusal(config).await;
     assert!(error.contains(&address.port().to_string()) && error.contains("--port-offset"), "{error}");
     assert!(!elsewhere.exists(), "nothing is written before every port is bound");

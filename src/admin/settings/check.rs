@@ -96,7 +96,7 @@ impl ConfigCommand {
 fn check_node(args: ServeArgs) -> Result<(), Box<dyn std::error::Error>> {
     let config = ServeConfig::new(args)?;
     server::read_protection(&config)?;
-    server::redis_server(&config, config.cluster_id.unwrap_or_default())?;
+    server::redis_server(&config, config.flags.cluster_id.unwrap_or_default())?;
     let covers = |one: &Address, other: &Address| {
         one == other || (one.port() == other.port() && one.host() == "0.0.0.0" && !other.host().starts_with('['))
     };

@@ -317,7 +317,7 @@ mod tests {
         let plan = plan("--secure --data-dir /d");
         let args = Serve::try_parse_from(&plan.nodes[1].arguments).unwrap().serve;
         let config = crate::config::ServeConfig::new(args).unwrap();
-        assert_eq!(config.tls_dir, Some(PathBuf::from("/d/tls/node2.pem")));
+        assert_eq!(config.flags.tls_dir, Some(PathBuf::from("/d/tls/node2.pem")));
         assert_eq!([config.tls_peer, config.tls_client, config.tls_http], [crate::config::TlsMode::Demand; 3]);
         let text = plan.announcement();
         assert!(text.contains("export TRINE_TLS_DIR=/d/tls/client.pem\n") && !text.contains("http://"), "{text}");

@@ -41,7 +41,7 @@ use trine_storage::{StateReader, StorageError};
 
 use crate::clock;
 
-pub(super) use track::{ChangeTracker, TrackedStore};
+pub(super) use track::ChangeTracker;
 use track::{FINAL_RECORDS_MAX, FinalRead};
 
 /// Rounds of step 2.

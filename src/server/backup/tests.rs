@@ -21,7 +21,8 @@ struct Bench {
 }
 
 struct World {
-    store: TrackedStore<StateDisk>,
+    store: StateDisk,
+    tracker: Arc<ChangeTracker>,
     dice: u64,
     index: Index,
     state: Contents,
@@ -65,7 +66,9 @@ impl World {
         if whole {
             self.at.insert(self.index, self.state.clone());
         }
-        self.store.checkpoint(&Checkpoint { group: GROUP, meta, changes, whole, snapshot_bytes_max: None }).unwrap();
+        self.tracker
+            .checkpoint(&mut self.store, &Checkpoint { group: GROUP, meta, changes, whole, snapshot_bytes_max: None })
+            .unwrap();
     }
 }
 
@@ -98,10 +101,9 @@ impl Bench {
         let store = StateDisk::open_at(folder.path(), true, 3, &StateOptions::default()).unwrap();
         let tracker = Arc::new(ChangeTracker::default());
         let backups = Arc::new(Backups::new(store.reader(), Arc::clone(&tracker)));
-        let store = TrackedStore { store, tracker };
         let state = Contents::new();
         let at = BTreeMap::new();
-        let mut world = World { store, dice: seed, index: 0, state, at, busy: 5 };
+        let mut world = World { store, tracker, dice: seed, index: 0, state, at, busy: 5 };
         for _ in 0..records.div_ceil(500) {
             world.checkpoint(500, 20_000, false);
         }
@@ -233,6 +235,9 @@ async fn parts_come_in_turn_and_a_copy_that_is_over_is_said_to_be() {
     let backup = bench.begin().await.unwrap();
     let meta = SnapshotMeta { index: 1_000, term: 1, ..SnapshotMeta::default() };
     let snapshot = Snapshot { meta, ..Snapshot::default() };
-    bench.world.lock().unwrap().store.install(GROUP, &snapshot).unwrap();
+    {
+        let World { store, tracker, .. } = &mut *bench.world.lock().unwrap();
+        tracker.install(store, GROUP, &snapshot).unwrap();
+    }
     assert!(bench.read(backup, 0).await.unwrap_err().message.contains("received a new snapshot"));
 }

@@ -12,15 +12,13 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::task::Poll;
 
 use bytes::Bytes;
 use tokio::sync::Notify;
 use trine_core::ids::GroupId;
 use trine_core::node::effect::Checkpoint;
 use trine_core::raft::{Snapshot, SnapshotMeta};
-use trine_core::record::Change;
-use trine_storage::{BodyBytes, Part, Records, StateReading, StateStore, StorageError};
+use trine_storage::{StateDisk, StateStore, StorageError};
 
 /// Changed records of one backup. A group that changes faster is not backed up.
 const CHANGED_MAX: usize = 1_000_000;
@@ -58,7 +56,7 @@ struct TrackedBackup {
 
 /// The backups that are being made on this node.
 #[derive(Debug, Default)]
-pub(in super::super) struct ChangeTracker {
+pub(in crate::server) struct ChangeTracker {
     writing: Mutex<()>,
     backups: Mutex<BTreeMap<u64, TrackedBackup>>,
 }
@@ -174,11 +172,7 @@ impl TrackedBackup {
 }
 
 /// Reads these records, unless they are too large in all.
-fn read_all<S: StateStore>(
-    store: &S,
-    group: GroupId,
-    keys: &BTreeSet<Vec<u8>>,
-) -> Result<Option<Vec<Record>>, StorageError> {
+fn read_all(store: &StateDisk, group: GroupId, keys: &BTreeSet<Vec<u8>>) -> Result<Option<Vec<Record>>, StorageError> {
     let mut records = Vec::with_capacity(keys.len());
     let mut bytes = 0;
     for key in keys {
@@ -192,27 +186,48 @@ fn read_all<S: StateStore>(
     Ok(Some(records))
 }
 
-/// A state store that tracks its changes for the backups.
-#[derive(Debug)]
-pub(in super::super) struct TrackedStore<S> {
-    pub(in super::super) store: S,
-    pub(in super::super) tracker: Arc<ChangeTracker>,
-}
+impl ChangeTracker {
+    /// Marks the records of a checkpoint as changed, and writes it to the store.
+    pub(in crate::server) fn checkpoint(
+        &self,
+        store: &mut StateDisk,
+        checkpoint: &Checkpoint,
+    ) -> Result<(), StorageError> {
+        let _writing = self.between_writes();
+        for tracked in self.lock().values_mut().filter(|tracked| tracked.group == checkpoint.group) {
+            tracked.note(checkpoint);
+        }
+        store.checkpoint(checkpoint)?;
+        if checkpoint.whole { self.end_backups(store, checkpoint) } else { Ok(()) }
+    }
 
-impl<S: StateStore> TrackedStore<S> {
+    /// Fails the backups of a group, and installs a snapshot in the store.
+    pub(in crate::server) fn install(
+        &self,
+        store: &mut StateDisk,
+        group: GroupId,
+        snapshot: &Snapshot,
+    ) -> Result<(), StorageError> {
+        let _writing = self.between_writes();
+        for tracked in self.lock().values_mut().filter(|tracked| tracked.group == group) {
+            tracked.fail("the node received a new snapshot of the group from its leader");
+        }
+        store.install(group, snapshot)
+    }
+
     /// Finishes the backups that wait for this checkpoint.
-    fn end_backups(&self, checkpoint: &Checkpoint) -> Result<(), StorageError> {
+    fn end_backups(&self, store: &StateDisk, checkpoint: &Checkpoint) -> Result<(), StorageError> {
         let group = checkpoint.group;
         let count_max = FINAL_RECORDS_MAX + checkpoint.changes.len();
         let mut ending = Vec::new();
-        for (backup, tracked) in self.tracker.lock().iter_mut() {
+        for (backup, tracked) in self.lock().iter_mut() {
             if tracked.group == group && tracked.ends_next && tracked.failure.is_none() {
                 ending.extend(tracked.take_if_few(count_max).map(|keys| (*backup, keys)));
             }
         }
         for (backup, keys) in ending {
-            let records = read_all(&self.store, group, &keys)?;
-            let mut backups = self.tracker.lock();
+            let records = read_all(store, group, &keys)?;
+            let mut backups = self.lock();
             let Some(tracked) = backups.get_mut(&backup) else { continue };
             match records {
                 Some(records) => tracked.report(FinalRead::Records(checkpoint.meta.clone(), records)),
@@ -224,68 +239,5 @@ impl<S: StateStore> TrackedStore<S> {
             }
         }
         Ok(())
-    }
-}
-
-impl<S: StateStore> StateStore for TrackedStore<S> {
-    fn checkpoint(&mut self, checkpoint: &Checkpoint) -> Result<(), StorageError> {
-        let tracker = Arc::clone(&self.tracker);
-        let _writing = tracker.between_writes();
-        for tracked in tracker.lock().values_mut().filter(|tracked| tracked.group == checkpoint.group) {
-            tracked.note(checkpoint);
-        }
-        self.store.checkpoint(checkpoint)?;
-        if checkpoint.whole { self.end_backups(checkpoint) } else { Ok(()) }
-    }
-
-    fn install(&mut self, group: GroupId, snapshot: &Snapshot) -> Result<(), StorageError> {
-        let tracker = Arc::clone(&self.tracker);
-        let _writing = tracker.between_writes();
-        for tracked in tracker.lock().values_mut().filter(|tracked| tracked.group == group) {
-            tracked.fail("the node received a new snapshot of the group from its leader");
-        }
-        self.store.install(group, snapshot)
-    }
-
-    fn snapshot(&self, group: GroupId, bytes_max: u64) -> Result<Option<Snapshot>, StorageError> {
-        self.store.snapshot(group, bytes_max)
-    }
-
-    fn read_on(&self, reading: &mut StateReading) -> Result<Poll<Option<Snapshot>>, StorageError> {
-        self.store.read_on(reading)
-    }
-
-    fn part(
-        &self,
-        group: GroupId,
-        part: Part,
-        after: Option<&[u8]>,
-        bytes_max: usize,
-    ) -> Result<Records, StorageError> {
-        self.store.part(group, part, after, bytes_max)
-    }
-
-    fn stage(&mut self, group: GroupId, first: bool, changes: &[Change]) -> Result<(), StorageError> {
-        self.store.stage(group, first, changes)
-    }
-
-    fn sync(&mut self) -> Result<(), StorageError> {
-        self.store.sync()
-    }
-
-    fn read(&self, group: GroupId, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
-        self.store.read(group, key)
-    }
-
-    fn reclaim(&mut self) -> Result<bool, StorageError> {
-        self.store.reclaim()
-    }
-
-    fn bytes_on_disk(&self) -> u64 {
-        self.store.bytes_on_disk()
-    }
-
-    fn body_bytes(&self) -> BodyBytes {
-        self.store.body_bytes()
     }
 }

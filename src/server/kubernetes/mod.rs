@@ -158,10 +158,11 @@ impl Pod {
                     tracing::info!(?change, "the list of nodes follows the StatefulSet");
                     pause = LOOK_SOON;
                 }
-                Err(error) if of_change.is_new(&error.message) => {
-                    tracing::info!(?change, %error, "a change of the list of nodes has to be repeated");
+                Err(error) => {
+                    if of_change.is_new(&error.message) {
+                        tracing::info!(?change, %error, "a change of the list of nodes has to be repeated");
+                    }
                 }
-                Err(_) => {}
             }
         }
     }
@@ -226,10 +227,11 @@ impl Pod {
             allowed_us = clock::mono_us();
             self.standing.pod().is_stopping = true;
             let look = self.look(0).await;
-            if look.why_stay(pods, &earlier, false).is_some() {
+            if look.shutdown_blocker(pods, &earlier, false).is_some() {
                 needed_us = clock::mono_us();
             }
-            let Some(why) = look.why_stay(pods, &earlier, clock::mono_us() < needed_us + PATIENCE_US) else { return };
+            let assume_quorum = clock::mono_us() < needed_us + PATIENCE_US;
+            let Some(why) = look.shutdown_blocker(pods, &earlier, assume_quorum) else { return };
             self.standing.pod().is_stopping = false;
             if api::is_namespace_being_deleted(&self.set).await {
                 return;

@@ -88,33 +88,38 @@ impl Look<'_> {
         })
     }
 
-    /// Why this pod goes on although it is to stop; None if it may stop. Another voter counts once it has the entries
-    /// that were committed in `earlier`, a status of this node: under load, no follower has the very last one.
-    /// With `is_patient`, a majority that seems lost may only have missed this look.
-    pub(super) fn why_stay(&self, pods: usize, earlier: &NodeStatus, is_patient: bool) -> Option<String> {
-        if self.reports[&self.node()].pod == PodState::Waiting || self.is_forgotten() {
+    /// Why shutdown must wait; None if this pod may stop. `earlier` is a previous status of this node. With
+    /// `assume_quorum`, a majority that seems lost may only have missed this look.
+    pub(super) fn shutdown_blocker(&self, pods: usize, earlier: &NodeStatus, assume_quorum: bool) -> Option<String> {
+        let state = self.reports[&self.node()].pod;
+        if state == PodState::Waiting || self.is_forgotten() {
             return None;
         }
-        if self.is_surplus(self.set.ordinal, pods) || self.reports[&self.node()].pod == PodState::Left {
+        if self.is_surplus(self.set.ordinal, pods) || state == PodState::Left {
             return Some("it hands its replicas over to the pods that stay".to_owned());
         }
         let own = self.roster.replica(self.node())?.to_string();
-        let mut voted = self.own().groups.iter().zip(&earlier.groups).filter(|(view, _)| view.voters.contains(&own));
-        voted.find_map(|(view, earlier)| {
-            let others = || view.voters.iter().filter(|voter| **voter != own && !self.older.contains(node_of(voter)));
-            let is_fit = |(pod, other): (PodState, &GroupStatus)| {
-                pod == PodState::Running && other.last_index >= earlier.commit_index
-            };
-            let away = others().filter(|voter| self.voter(voter, view.group).is_none()).count();
-            let unfit = others().filter(|voter| !self.voter(voter, view.group).is_some_and(is_fit));
-            let unfit = Vec::from_iter(unfit.map(|voter| node_of(voter)));
-            let has_majority_without = |count: usize| (view.voters.len() - count) * 2 > view.voters.len();
-            // Waiting is of no use if nobody is missing, or if the majority is lost already.
-            let may_have_majority = is_patient || view.leader.is_some() || has_majority_without(away);
-            (!unfit.is_empty() && may_have_majority && !has_majority_without(unfit.len() + 1)).then(|| {
-                format!("group {} needs it while {} is away, behind or stopping", view.group, unfit.join(" or "))
-            })
-        })
+        for (view, earlier) in
+            self.own().groups.iter().zip(&earlier.groups).filter(|(view, _)| view.voters.contains(&own))
+        {
+            let (mut away, mut unfit) = (0, Vec::new());
+            for voter in view.voters.iter().filter(|voter| **voter != own && !self.older.contains(node_of(voter))) {
+                let answer = self.voter(voter, view.group);
+                away += usize::from(answer.is_none());
+                // Under load, no follower has the very last entry. So those that were committed earlier count.
+                if !matches!(answer, Some((PodState::Running, other)) if other.last_index >= earlier.commit_index) {
+                    unfit.push(node_of(voter));
+                }
+            }
+            let has_quorum_without = |count: usize| (view.voters.len() - count) * 2 > view.voters.len();
+            // Staying is of no use if nobody is missing, or if the majority is lost already.
+            let may_have_quorum = assume_quorum || view.leader.is_some() || has_quorum_without(away);
+            if !unfit.is_empty() && may_have_quorum && !has_quorum_without(unfit.len() + 1) {
+                let unfit = unfit.join(" or ");
+                return Some(format!("group {} needs it while {unfit} is away, behind or stopping", view.group));
+            }
+        }
+        None
     }
 
     /// The state of a voter that answers with its data.

@@ -93,7 +93,7 @@ fn a_pod_stays_while_that_keeps_a_majority() {
     let stays = |nodes, change: fn(&mut Look<'_>)| {
         let mut look = healthy(&set, nodes);
         change(&mut look);
-        look.why_stay(nodes, look.own(), false).is_some()
+        look.shutdown_blocker(nodes, look.own(), false).is_some()
     };
     assert!([1, 2, 3, 5].iter().all(|nodes| !stays(*nodes, |_| {})));
     assert!(stays(3, |look| drop(look.reports.remove(&node(1)))));
@@ -110,11 +110,11 @@ fn a_pod_stays_while_that_keeps_a_majority() {
 fn a_look_without_answers_releases_no_pod_at_once_and_none_that_has_a_leader() {
     let set = set(0);
     let mut look = healthy(&set, 3);
-    assert_eq!(look.why_stay(3, look.own(), true), None);
+    assert_eq!(look.shutdown_blocker(3, look.own(), true), None);
     look.reports.retain(|it, _| *it == node(0));
-    assert!(look.why_stay(3, look.own(), true).is_some());
+    assert!(look.shutdown_blocker(3, look.own(), true).is_some());
     report(&mut look, 0).status.groups[0].leader = Some("node1".into());
-    assert!(look.why_stay(3, look.own(), false).is_some());
+    assert!(look.shutdown_blocker(3, look.own(), false).is_some());
 }
 
 #[test]
@@ -138,6 +138,6 @@ fn only_a_newer_list_of_the_leader_shows_that_a_node_is_forgotten() {
         assert!(!look.is_forgotten());
         report(&mut look, other).status.nodes.pop();
         assert_eq!(look.is_forgotten(), is_forgotten);
-        assert_eq!(look.why_stay(3, look.own(), true).is_none(), is_forgotten);
+        assert_eq!(look.shutdown_blocker(3, look.own(), true).is_none(), is_forgotten);
     }
 }

@@ -65,7 +65,7 @@ impl Latencies {
             }
             GroupMessage::Bus(BusMessage::ToHome(ToHome::SnoopAck { transaction, .. })) => {
                 if let Some(sent_us) = self.snoops.remove(&(*transaction, *from)) {
-                    handles.cache.snoop_seconds.record(passed(sent_us, now_us));
+                    handles.snoop_seconds.record(passed(sent_us, now_us));
                 }
             }
             _ => {}
@@ -92,7 +92,7 @@ impl Latencies {
                 if let Some((before, before_us)) = self.lease
                     && before == *tag
                 {
-                    handles.cache.lease_margin_seconds.record(passed(now_us, before_us));
+                    handles.lease_margin_seconds.record(passed(now_us, before_us));
                 }
                 self.lease = Some((*tag, *until_us));
             }
@@ -113,7 +113,7 @@ impl Latencies {
             && index <= commit
         {
             self.commits.pop_front();
-            handles.raft.commit_seconds.record(passed(handed_us, now_us));
+            handles.commit_seconds.record(passed(handed_us, now_us));
         }
     }
 

@@ -21,7 +21,6 @@
 //!   again.
 //! - The home limits the number of calls under way, and with them the calls that wait here.
 
-use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -33,6 +32,7 @@ use tokio::sync::mpsc;
 use tokio::time::Sleep;
 use trine_core::cache::{Fetched, RedisAnswer, RedisCall, StoreRefusal, Versioned};
 use trine_core::ids::{GroupId, Term};
+use trine_core::node::effect::Input;
 use trine_core::node::redis::{MainMemory, MainMemoryEvent};
 use trine_storage::redis::{Connection, Fence, MemoryError, Push, Server, Stored};
 
@@ -129,17 +129,17 @@ impl Task {
                 Ok((connection, fence)) => {
                     self.logged.clear();
                     self.warn(&connection);
-                    self.inbox.main_memory(term, MainMemoryEvent::Opened);
+                    self.report(term, MainMemoryEvent::Opened);
                     if let Some(change) = self.converse(term, Arc::new(connection), fence, &mut pushes).await {
                         return change;
                     }
-                    self.inbox.main_memory(term, MainMemoryEvent::Lost);
+                    self.report(term, MainMemoryEvent::Lost);
                 }
                 Err(error) => {
                     self.log(&error);
                     pause = retry_after(&error);
                     if matches!(error, MemoryError::Refused(_)) {
-                        self.inbox.main_memory(term, MainMemoryEvent::Refused(error.to_string()));
+                        self.report(term, MainMemoryEvent::Refused(error.to_string()));
                     }
                 }
             }
@@ -148,6 +148,10 @@ impl Task {
                 change = self.change(Some(term)) => return change,
             }
         }
+    }
+
+    fn report(&self, term: Term, event: MainMemoryEvent) {
+        self.inbox.put(Input::MainMemory { term, event });
     }
 
     fn log(&mut self, error: &MemoryError) {
@@ -194,14 +198,13 @@ impl Task {
         let mut silent = false;
         let mut expiries = Expiries::default();
         loop {
-            let has_room = self.inbox.main_memory_waiting() < PUSHES_MAX;
+            let has_room = self.inbox.main_memory_pending() < PUSHES_MAX;
             tokio::select! {
                 order = self.orders.recv() => match order {
                     None => return Some(Change::Stop),
                     Some(MainMemory::Call(of, call)) if of == term => {
                         calls.push(Box::pin(perform(Arc::clone(&connection), self.group, fence, call)));
                     }
-                    Some(MainMemory::Call(..)) => {}
                     Some(order) => {
                         let next = served_after(Some(term), &order);
                         if next != Some(term) {
@@ -213,7 +216,7 @@ impl Task {
                     if let RedisAnswer::Fetched { key, result: Ok(_), .. } = &answer {
                         expiries.note(key, expires_us);
                     }
-                    self.inbox.main_memory(term, MainMemoryEvent::Said(answer));
+                    self.report(term, MainMemoryEvent::Said(answer));
                     if let Some(error) = error {
                         self.log(&error);
                         if matches!(error, MemoryError::Lost(_) | MemoryError::Fenced(_)) {
@@ -224,7 +227,7 @@ impl Task {
                 reply = pulse_reply(&mut pulse, &mut patience, silent) => match reply {
                     Some(Ok(())) => {
                         if std::mem::take(&mut silent) {
-                            self.inbox.main_memory(term, MainMemoryEvent::Heard);
+                            self.report(term, MainMemoryEvent::Heard);
                         }
                         pulse = next_pulse();
                         patience = Box::pin(tokio::time::sleep(SILENT_AFTER));
@@ -236,15 +239,15 @@ impl Task {
                     None => {
                         silent = true;
                         self.log(&MemoryError::Lost(format!("it has not answered for {} s", SILENT_AFTER.as_secs())));
-                        self.inbox.main_memory(term, MainMemoryEvent::Silent);
+                        self.report(term, MainMemoryEvent::Silent);
                     }
                 },
                 push = pushes.recv(), if has_room => match push {
-                    Some(Push::Outside(keys)) => self.inbox.main_memory(term, MainMemoryEvent::Said(RedisAnswer::Outside(keys))),
-                    Some(Push::Emptied) => self.inbox.main_memory(term, MainMemoryEvent::Said(RedisAnswer::All)),
+                    Some(Push::Outside(keys)) => self.report(term, MainMemoryEvent::Said(RedisAnswer::Outside(keys))),
+                    Some(Push::Emptied) => self.report(term, MainMemoryEvent::Said(RedisAnswer::All)),
                     Some(Push::Lost) | None => return None,
                 },
-                notice = expiries.next(), if has_room => self.inbox.main_memory(term, MainMemoryEvent::Said(notice)),
+                notice = expiries.next(), if has_room => self.report(term, MainMemoryEvent::Said(notice)),
                 () = &mut tidying => {}
             }
         }

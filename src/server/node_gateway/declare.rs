@@ -52,10 +52,6 @@ impl Router {
         }
     }
 
-    async fn execute(&self, request: Request, options: CallOptions) -> Result<Response, Error> {
-        self.answer(self.submit(request, &options), options.deadline).await
-    }
-
     async fn guard(&self, change: Declaration, options: CallOptions) -> Result<Response, Error> {
         let Declaration { queue, partitions, request } = change;
         let names_fit = partition_name(&queue, PARTITIONS_MAX - 1).len() <= NAME_BYTES_MAX;

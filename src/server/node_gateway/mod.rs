@@ -24,10 +24,12 @@ use trine_core::cache::Versioned;
 use trine_core::ids::{GroupId, Index};
 use trine_core::node::Roster;
 use trine_core::node::claim::{Claim, Won};
+use trine_core::node::effect::Input;
 use trine_protocol::cache::{
     DeletePrefix, Explain, Filling, Got, KeyWrite, LineState, MultiWritten, Source, WriteKeys, Written,
 };
 use trine_protocol::cluster::{BackupBegun, BackupRead, BackupReplica, GroupStatus, NodeStatus, RefusalsListed, Role};
+use trine_protocol::operations::{answer, mismatch};
 use trine_protocol::placement::Ring;
 use trine_protocol::{Error, ErrorCode, Request, Response, Rpc, requests};
 use trine_storage::{StorageStats, redis};
@@ -40,7 +42,6 @@ use crate::metrics::{self, Refused};
 
 use super::backup::{BackupSource, Backups};
 use super::examiner::Examiner;
-use super::inbox::Queued;
 use super::lines::SharedLines;
 use super::move_holds::MoveHolds;
 use super::others::Others;
@@ -126,6 +127,10 @@ enum Call {
 }
 
 impl Call {
+    fn answered(response: Response) -> Self {
+        Self::One(Submitted::Answered(Ok(response)))
+    }
+
     fn refused(error: Error) -> Self {
         Self::One(Submitted::Answered(Err(error)))
     }
@@ -205,8 +210,8 @@ impl NodeGateway {
                 }
             }
             Question::Line(key) => {
-                let submitted = self.router.submit(Explain { key }.into(), &CallOptions::within(EXPLAIN_MAX));
-                report.line = self.router.answer(submitted, EXPLAIN_MAX).await.ok().and_then(Explain::answer);
+                let explained = self.router.execute(Explain { key }.into(), CallOptions::within(EXPLAIN_MAX)).await;
+                report.line = explained.ok().and_then(Explain::answer);
             }
         }
         report
@@ -283,10 +288,9 @@ impl Router {
         let registered = self.replies.register(&request, &options.payer, claim);
         let mut reply = registered.inspect_err(|_| metrics::node().refuse(Refused::Overloaded))?;
         let deadline_us = clock::mono_us().saturating_add(micros(options.deadline));
-        let queued =
-            Queued { id: reply.id(), session: options.session, deadline_us, payer: options.payer.clone(), request };
+        let (session, payer) = (options.session, options.payer.clone());
         let inbox = &self.groups[group as usize].inbox;
-        inbox.request(queued).map_err(|_| {
+        inbox.request(Input::Request { id: reply.id(), session, deadline_us, payer, request }).map_err(|_| {
             metrics::node().refuse(Refused::Overloaded);
             let message = format!("the inbox of group {group} on this node is full");
             Error::new(ErrorCode::Overloaded, message).retry_after(RETRY_AFTER_MS)
@@ -317,6 +321,11 @@ impl Router {
         Some((Got { value, version, state, source: Source::LocalCache, content_type }, now.mono_us))
     }
 
+    /// Submits a request, and waits for its answer.
+    async fn execute(&self, request: Request, options: CallOptions) -> Result<Response, Error> {
+        self.answer(self.submit(request, &options), options.deadline).await
+    }
+
     /// Waits for the answer to a submitted request.
     async fn answer(&self, submitted: Submitted, deadline: Duration) -> Result<Response, Error> {
         let mut reply = match submitted {
@@ -343,10 +352,8 @@ impl Router {
     ) -> Result<BackupBegun, Error> {
         let index = match self.answer(submitted, deadline).await? {
             Response::Backup(begun) => begun.index,
-            Response::BackupReplica(begun) => {
-                return self.backups()?.begin(group, begun.index).await;
-            }
-            other => return Err(Error::new(ErrorCode::Internal, format!("the answer is {other:?}"))),
+            Response::BackupReplica(begun) => return self.backups()?.begin(group, begun.index).await,
+            other => return Err(mismatch(&other)),
         };
         let mut health = self.groups[group.0 as usize].health.clone();
         let applied = async { health.wait_for(|health| health.status.applied_index >= index).await.is_ok() };
@@ -368,13 +375,8 @@ struct BackedUpNode(Arc<Router>);
 
 impl BackupSource for BackedUpNode {
     async fn request_checkpoint(&self, group: GroupId) -> Result<Index, Error> {
-        let options = CallOptions::default();
-        let request = Request::BackupReplica(BackupReplica { group: group.0, stale: true });
-        let submitted = self.0.submit(request, &options);
-        match self.0.answer(submitted, options.deadline).await? {
-            Response::BackupReplica(begun) => Ok(begun.index),
-            other => Err(Error::new(ErrorCode::Internal, format!("the answer is {other:?}"))),
-        }
+        let request = BackupReplica { group: group.0, stale: true };
+        Ok(answer::<BackupReplica>(self.0.execute(request.into(), CallOptions::default()).await?)?.index)
     }
 
     fn members(&self, group: GroupId) -> (Vec<String>, Vec<String>) {
@@ -394,7 +396,7 @@ impl Gateway for NodeGateway {
         let started_us = clock::mono_us();
         let command = request.command();
         let call = match request {
-            Request::Status(_) => Call::One(Submitted::Answered(Ok(Response::Status(self.status())))),
+            Request::Status(_) => Call::answered(Response::Status(self.status())),
             Request::Backup(backup) => {
                 Call::Backup(GroupId(backup.group), self.router.submit(backup.into(), &options), Response::Backup)
             }
@@ -409,10 +411,7 @@ impl Gateway for NodeGateway {
             Request::NoteBackup(note) => Call::AllNodes(Box::pin(self.clone().note_backup(note))),
             Request::HoldMoves(hold) => Call::AllNodes(Box::pin(self.clone().hold_moves(hold))),
             // A node with an access file answers at its gate.
-            Request::ListRefusals(_) => {
-                let none = RefusalsListed { refusals: Vec::new() };
-                Call::One(Submitted::Answered(Ok(Response::ListRefusals(none))))
-            }
+            Request::ListRefusals(_) => Call::answered(Response::ListRefusals(RefusalsListed { refusals: Vec::new() })),
             Request::MultiGet(get) => self.router.submit_reads(get, &options).map_or_else(Call::refused, Call::Reads),
             Request::MultiPut(multi) => match multi.check() {
                 Ok(()) => {
@@ -480,7 +479,7 @@ impl Gateway for NodeGateway {
 
     fn take_back(&self, won: Won) {
         let group = won.group(&self.router.ring);
-        self.router.groups[group as usize].inbox.undelivered(won);
+        self.router.groups[group as usize].inbox.put(Input::Undelivered(won));
     }
 
     fn listen(&self, client: u64) -> Option<Pushes> {
@@ -532,10 +531,7 @@ impl Gateway for NodeGateway {
         let mut complaints: Vec<String> =
             self.groups().into_iter().filter(|group| !group.ready).map(|group| group.why_not_ready).collect();
         complaints.dedup();
-        match complaints.is_empty() {
-            true => Ok(()),
-            false => Err(complaints.join("; ")),
-        }
+        if complaints.is_empty() { Ok(()) } else { Err(complaints.join("; ")) }
     }
 
     fn metrics(&self) -> String {
@@ -548,9 +544,9 @@ impl Gateway for NodeGateway {
             let health = handle.health.borrow();
             (health.status.role == Role::Leader).then(|| (health.status.group, Arc::clone(&health.queues)))
         };
-        let groups = Vec::from_iter(self.router.groups.iter().filter_map(led));
+        let groups = self.router.groups.iter().filter_map(led).collect::<Vec<_>>();
         let queues = groups.iter().flat_map(|(group, lines)| lines.iter().map(move |line| (*group, line)));
-        metrics::render_queues(&Vec::from_iter(queues.filter(|(_, line)| is_shown(&line.queue))))
+        metrics::render_queues(&queues.filter(|(_, line)| is_shown(&line.queue)).collect::<Vec<_>>())
     }
 }
 

@@ -87,7 +87,7 @@ impl Router {
                 }
                 results.push(got);
             }
-            let later = CallOptions { deadline: time_left(options.deadline, began_us), ..options.clone() };
+            let later = rest_of(options, began_us);
             round = self.submit_round(&mut keys, (MULTI_BYTES_MAX - bytes) / largest + 1, &later);
         }
         Ok(Response::MultiGet(MultiGot { results }))
@@ -101,12 +101,11 @@ impl Router {
         let mut results: Vec<Result<u64, Error>> = join_all(groups).await;
         // A key leaves the log only when Redis has it, so in this order none is missed on its way.
         if let Some(redis) = &self.node.redis {
-            let deadline = time_left(options.deadline, began_us);
-            let options = CallOptions { deadline, ..options.clone() };
+            let options = rest_of(options, began_us);
             let deleting = self.delete_prefix_in_redis(redis, &delete.prefix, &options);
             let late =
                 |_| Err(Error::new(ErrorCode::DeadlineExceeded, "the keys in Redis were not all deleted in time"));
-            results.push(tokio::time::timeout(deadline, deleting).await.unwrap_or_else(late));
+            results.push(tokio::time::timeout(options.deadline, deleting).await.unwrap_or_else(late));
         }
         let deleted = results.into_iter().sum::<Result<u64, Error>>()?;
         Ok(Response::DeletePrefix(DeletedPrefix { deleted }))
@@ -120,8 +119,7 @@ impl Router {
         let mut tally = Tally::default();
         while let Some(page) = scan.page().await.map_err(away)? {
             for keys in page.chunks(MULTI_MAX) {
-                let options = CallOptions { deadline: time_left(options.deadline, began_us), ..options.clone() };
-                tally.add(self.delete_listed(keys, &options).await);
+                tally.add(self.delete_listed(keys, &rest_of(options, began_us)).await);
             }
         }
         tally.end()
@@ -130,16 +128,13 @@ impl Router {
     /// Deletes the keys of one group, page by page.
     async fn delete_prefix_in(&self, group: u32, prefix: &str, options: &CallOptions) -> Result<u64, Error> {
         let began_us = clock::mono_us();
-        let remaining = || CallOptions { deadline: time_left(options.deadline, began_us), ..options.clone() };
         let mut tally = Tally::default();
         let mut after = Some(String::new());
         while let Some(last) = after {
             let list = ListKeys { group, prefix: prefix.to_owned(), after: last };
-            let options = remaining();
-            let submitted = self.submit(list.into(), &options);
-            let page = answer::<ListKeys>(self.answer(submitted, options.deadline).await?)?;
+            let page = answer::<ListKeys>(self.execute(list.into(), rest_of(options, began_us)).await?)?;
             for keys in page.keys.chunks(MULTI_MAX) {
-                tally.add(self.delete_listed(keys, &remaining()).await);
+                tally.add(self.delete_listed(keys, &rest_of(options, began_us)).await);
             }
             after = page.keys.last().filter(|_| page.more).cloned();
         }
@@ -152,7 +147,7 @@ impl Router {
         let began_us = clock::mono_us();
         let submit = |keys: &[String], only_if| {
             let deletion = |key: &String| Delete { key: key.clone(), only_if, through: true, ..Delete::default() };
-            let options = CallOptions { deadline: time_left(options.deadline, began_us), ..options.clone() };
+            let options = rest_of(options, began_us);
             self.submit_writes(keys.iter().map(deletion).map(KeyWrite::Delete).collect(), false, &options)
         };
         let first = submit(keys, OnlyIf::Present).join(self).await;
@@ -160,7 +155,7 @@ impl Router {
         let is_away =
             |result: &Result<_, Error>| result.as_ref().is_err_and(|error| error.code == ErrorCode::OwnerAway);
         let away: Vec<String> =
-            keys.iter().zip(&first).filter(|(_, it)| is_away(it)).map(|(key, _)| key.clone()).collect();
+            keys.iter().zip(&first).filter(|(_, result)| is_away(result)).map(|(key, _)| key.clone()).collect();
         let second = submit(&away, OnlyIf::Anything).join(self).await;
         let existed = |result| match result {
             Ok(_) => Ok(true),
@@ -169,6 +164,11 @@ impl Router {
         };
         first.into_iter().filter(|result| !is_away(result)).chain(second).map(existed).collect()
     }
+}
+
+/// The options for a later step of a request, which has only the time that is left.
+pub(super) fn rest_of(options: &CallOptions, began_us: u64) -> CallOptions {
+    CallOptions { deadline: time_left(options.deadline, began_us), ..options.clone() }
 }
 
 /// The time left of a deadline.

@@ -15,7 +15,7 @@ use trine_protocol::{Error, Request, Response};
 use crate::clock;
 use crate::gateway::CallOptions;
 
-use super::multi::time_left;
+use super::multi::{rest_of, time_left};
 use super::{Router, Submitted};
 
 /// Valid writes, of which one round is submitted.
@@ -58,7 +58,7 @@ impl Router {
 
 impl Writes {
     fn submit_round(&mut self, router: &Router) {
-        let options = CallOptions { deadline: time_left(self.options.deadline, self.began_us), ..self.options.clone() };
+        let options = rest_of(&self.options, self.began_us);
         let has_batches = router.node.standing.roster.borrow().level() >= level::CACHE_BATCHES;
         let mut groups: BTreeMap<u32, (Vec<KeyWrite>, Vec<usize>)> = BTreeMap::new();
         for (place, write) in self.take_round(has_batches) {

@@ -19,7 +19,6 @@
 //! - If the disk's queue is full, the task waits for it, and so do this group's heartbeats. A disk that is slower than
 //!   an election timeout therefore costs the node its leadership, as it should.
 
-use std::future::Future;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -28,7 +27,6 @@ use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use trine_core::ids::{GroupId, Index, Now, ReplicaId};
 use trine_core::ledger::Usage;
-use trine_core::lock::EndedGrant;
 use trine_core::node::effect::{Checkpoint, Effects, Fetch, Input, Piecework, Write};
 use trine_core::node::redis::MainMemory;
 use trine_core::node::{Replica, Roster};
@@ -68,18 +66,8 @@ pub(super) trait Replicated: Send + 'static {
     fn rests_until_us(&self, _now: Now) -> Option<u64> {
         None
     }
-    fn status(&self, now: Now) -> GroupStatus;
-    fn is_drained(&self, now: Now) -> bool;
-    /// Whether the replica owns no cache lines, and the home knows this.
-    fn is_released(&self) -> bool;
-    /// The replicas that lack entries that they had confirmed, if this node leads.
-    fn lost_entries(&self) -> Vec<ReplicaId> {
-        Vec::new()
-    }
-    /// Whether the group's state does not fit on this node's disk.
-    fn lacks_space(&self) -> bool {
-        false
-    }
+    /// The health without the measurements.
+    fn health(&self, now: Now) -> GroupHealth;
     fn due_moves(&self) -> Due {
         None
     }
@@ -90,10 +78,8 @@ pub(super) trait Replicated: Send + 'static {
     fn sample(&self, now: Now, chosen: &QueueMetricsArgs) -> Sample;
     /// The group's commit index, if this node leads.
     fn commit_of_leader(&self) -> Option<Index>;
-    /// The lock grants that ended since the last call.
-    fn take_ended_locks(&mut self) -> Vec<EndedGrant>;
-    /// How long the client waited for each lock granted since the last call, in milliseconds.
-    fn take_waited(&mut self) -> Vec<u64>;
+    /// Records the lock grants that began or ended since the last call.
+    fn measure_locks(&mut self, _meter: &Meter) {}
 }
 
 impl Replicated for Replica {
@@ -105,24 +91,14 @@ impl Replicated for Replica {
         Replica::rests_until_us(self, now)
     }
 
-    fn status(&self, now: Now) -> GroupStatus {
-        Replica::status(self, now)
-    }
-
-    fn is_drained(&self, now: Now) -> bool {
-        Replica::is_drained(self, now)
-    }
-
-    fn is_released(&self) -> bool {
-        self.agent().is_released()
-    }
-
-    fn lost_entries(&self) -> Vec<ReplicaId> {
-        Replica::lost_entries(self)
-    }
-
-    fn lacks_space(&self) -> bool {
-        Replica::lacks_space(self)
+    fn health(&self, now: Now) -> GroupHealth {
+        GroupHealth {
+            drained: self.is_drained(now),
+            released: self.agent().is_released(),
+            lost_entries: self.lost_entries(),
+            lacks_space: self.lacks_space(),
+            ..GroupHealth::of(self.status(now))
+        }
     }
 
     fn due_moves(&self) -> Due {
@@ -142,12 +118,9 @@ impl Replicated for Replica {
         self.raft().filter(|raft| raft.role() == raft::Role::Leader).map(Raft::commit)
     }
 
-    fn take_ended_locks(&mut self) -> Vec<EndedGrant> {
-        Replica::take_ended_locks(self)
-    }
-
-    fn take_waited(&mut self) -> Vec<u64> {
-        Replica::take_waited(self)
+    fn measure_locks(&mut self, meter: &Meter) {
+        meter.ended(self.take_ended_locks());
+        meter.waited(self.take_waited());
     }
 }
 
@@ -178,6 +151,21 @@ pub(super) struct GroupHealth {
     pub(super) queues: Arc<[QueueLine]>,
     /// The counts of that measurement.
     pub(super) counts: GroupCounts,
+}
+
+impl GroupHealth {
+    fn of(status: GroupStatus) -> Self {
+        Self {
+            status,
+            drained: false,
+            released: false,
+            lost_entries: Vec::new(),
+            lacks_space: false,
+            usage: Arc::default(),
+            queues: Arc::default(),
+            counts: GroupCounts::default(),
+        }
+    }
 }
 
 /// Everything that a replica's effects act on.
@@ -289,8 +277,7 @@ impl<D: Disk> Shell<D> {
                 self.outlive_pauses(pauses);
             }
         }
-        self.meter.ended(replica.take_ended_locks());
-        self.meter.waited(replica.take_waited());
+        replica.measure_locks(&self.meter);
         let due = replica.due_moves();
         if due.as_ref().map(Arc::as_ptr) != self.moves.borrow().as_ref().map(Arc::as_ptr) {
             self.moves.send_replace(due);
@@ -339,7 +326,7 @@ impl<D: Disk> Shell<D> {
         }
         for (id, outcome) in reply {
             if let Some(won) = self.replies.answer(id, outcome) {
-                self.inbox.undelivered(won);
+                self.inbox.put(Input::Undelivered(won));
             }
         }
         for checkpoint in checkpoint {
@@ -374,21 +361,11 @@ impl<D: Disk> Shell<D> {
         let queues = sample.as_ref().filter(|sample| !sample.skips_queues).map(|sample| Arc::clone(&sample.queues));
         let health = GroupHealth {
             counts: sample.as_ref().map_or_else(|| self.health.borrow().counts, |sample| sample.counts(now)),
-            status: replica.status(now),
-            drained: replica.is_drained(now),
-            released: replica.is_released(),
-            lost_entries: replica.lost_entries(),
-            lacks_space: replica.lacks_space(),
             usage: usage.unwrap_or_else(|| Arc::clone(&self.health.borrow().usage)),
             queues: queues.unwrap_or_else(|| Arc::clone(&self.health.borrow().queues)),
+            ..replica.health(now)
         };
-        self.health.send_if_modified(|known| {
-            let changed = *known != health;
-            if changed {
-                *known = health;
-            }
-            changed
-        });
+        self.health.send_if_modified(|known| std::mem::replace(known, health) != *known);
         if let Some(sample) = sample {
             let lines = self.lines.by_state(self.group);
             self.meter.measure(now, &self.health.borrow().status, lines, &sample);
@@ -398,7 +375,7 @@ impl<D: Disk> Shell<D> {
 
 /// The health of a group before its replica's first tick.
 pub(super) fn not_started(group: GroupId) -> GroupHealth {
-    let status = GroupStatus {
+    GroupHealth::of(GroupStatus {
         group: group.0,
         role: Role::Outside,
         term: 0,
@@ -414,17 +391,7 @@ pub(super) fn not_started(group: GroupId) -> GroupHealth {
         learners: Vec::new(),
         change: String::new(),
         full: String::new(),
-    };
-    GroupHealth {
-        status,
-        drained: false,
-        released: false,
-        lost_entries: Vec::new(),
-        lacks_space: false,
-        usage: Arc::default(),
-        queues: Arc::default(),
-        counts: GroupCounts::default(),
-    }
+    })
 }
 
 #[cfg(test)]

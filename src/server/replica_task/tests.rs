@@ -34,16 +34,8 @@ impl Replicated for Scripted {
         }
     }
 
-    fn status(&self, _: Now) -> GroupStatus {
-        not_started(GROUP).status
-    }
-
-    fn is_released(&self) -> bool {
-        false
-    }
-
-    fn is_drained(&self, _: Now) -> bool {
-        self.script.is_empty()
+    fn health(&self, _: Now) -> GroupHealth {
+        GroupHealth { drained: self.script.is_empty(), ..not_started(GROUP) }
     }
 
     fn sample(&self, _: Now, _: &QueueMetricsArgs) -> Sample {
@@ -52,14 +44,6 @@ impl Replicated for Scripted {
 
     fn commit_of_leader(&self) -> Option<Index> {
         None
-    }
-
-    fn take_ended_locks(&mut self) -> Vec<EndedGrant> {
-        Vec::new()
-    }
-
-    fn take_waited(&mut self) -> Vec<u64> {
-        Vec::new()
     }
 }
 
@@ -185,7 +169,7 @@ async fn effects_are_performed_in_the_order_of_their_fields() {
         place = Some(entered);
         vec![effects]
     });
-    bench.inbox.persisted(1);
+    bench.inbox.put(Input::Persisted { sequence: 1 });
     let answer = place.as_mut().unwrap().answer().await;
     assert_eq!(answer, Some(Ok(Response::KeepAlive(Kept {}))));
     let mut health = bench.health.clone();
@@ -208,8 +192,8 @@ async fn a_replica_that_cannot_go_on_stops_the_node_before_anything_else() {
         let fatal = Some("the state cannot be read".to_owned());
         vec![Effects { persist: vec![write(1)], fatal, ..Effects::default() }, Effects::default()]
     });
-    bench.inbox.persisted(1);
-    bench.inbox.drain();
+    bench.inbox.put(Input::Persisted { sequence: 1 });
+    bench.inbox.put(Input::Drain);
     bench.task.await.unwrap();
     assert_eq!(*FATAL.lock().unwrap(), ["g0: the state cannot be read"]);
     assert_eq!(*bench.disk.log.lock().unwrap(), [""; 0], "nothing of that step is performed");
@@ -227,7 +211,7 @@ async fn a_full_inbox_is_worked_off_without_another_wake() {
             1
         ));
     }
-    bench.inbox.drain();
+    bench.inbox.put(Input::Drain);
     let all = async {
         while bench.seen.lock().unwrap().len() < 3 * INPUTS_PER_TURN_MAX + 1 {
             tokio::task::yield_now().await;

@@ -30,6 +30,7 @@ use bytes::Bytes;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use trine_core::ids::NodeId;
+use trine_core::node::effect::Input;
 use trine_core::node::free_space::{Shortage, Shortages};
 use trine_core::record;
 
@@ -88,13 +89,13 @@ pub(super) struct Gauge {
 
 impl Gauge {
     pub(super) fn new(config: &ServeConfig) -> Self {
-        let data_dir = config.data_dir.canonicalize().unwrap_or_else(|_| config.data_dir.clone());
-        let budget = Budget::new(config.memory_mb, config.groups);
+        let data_dir = config.flags.data_dir.canonicalize().unwrap_or_else(|_| config.flags.data_dir.clone());
+        let budget = Budget::of(config);
         Self {
             data_dir,
             disk_reserve: budget.disk_reserve(),
-            memory: MemoryReader::new(config.memory_reserve_mb),
-            relief: Relief::new(budget.lines_bytes_max(), config.groups),
+            memory: MemoryReader::new(config.flags.memory_reserve_mb),
+            relief: Relief::new(budget.lines_bytes_max(), config.flags.groups),
             lines_bytes_max: None,
             disk_is_short: false,
             memory_is_short: false,
@@ -182,7 +183,7 @@ impl Rooms {
         change(&mut known);
         let now = shortages(&known);
         if now != before {
-            self.inboxes.iter().for_each(|inbox| inbox.shortages(now.clone()));
+            self.inboxes.iter().for_each(|inbox| inbox.put(Input::Shortages(now.clone())));
         }
     }
 
@@ -195,18 +196,14 @@ impl Rooms {
     fn limit_lines(&self, bytes_max: Option<u64>) {
         if let Some(bytes_max) = bytes_max {
             let bytes_max = usize::try_from(bytes_max).unwrap_or(usize::MAX);
-            self.inboxes.iter().for_each(|inbox| inbox.limit_lines(bytes_max));
+            self.inboxes.iter().for_each(|inbox| inbox.put(Input::LinesBytesMax(bytes_max)));
         }
     }
 
     /// Records this node's own room.
     fn measured(&self, shortage: Option<Shortage>) {
         let news = shortage.as_ref().map_or_else(Bytes::new, |shortage| record::encode(shortage).into());
-        self.news.send_if_modified(|told| {
-            let changed = *told != news;
-            *told = news;
-            changed
-        });
+        self.news.send_if_modified(|told| std::mem::replace(told, news) != *told);
         self.note(self.node, shortage, u64::MAX);
     }
 }
@@ -229,11 +226,7 @@ pub(super) async fn watch(rooms: Arc<Rooms>, mut gauge: Gauge, close: Cancellati
     let mut was_short = gauge.disk_is_short || gauge.memory_is_short;
     let mut was_dire = false;
     let mut measurements = 0_u32;
-    loop {
-        tokio::select! {
-            () = clock::sleep_to_multiple(MEASURE_EVERY) => {}
-            () = close.cancelled() => return,
-        }
+    while close.run_until_cancelled(clock::sleep_to_multiple(MEASURE_EVERY)).await.is_some() {
         let now_us = clock::mono_us();
         rooms.expire(now_us);
         let working = rooms.inboxes.iter().filter(|inbox| inbox.take_has_worked()).count();
