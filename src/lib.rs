@@ -11,6 +11,7 @@ pub mod fuzz;
 pub mod gateway;
 mod log_lines;
 pub mod metrics;
+mod mutex;
 pub mod server;
 mod terminal;
 pub mod text;

@@ -6,12 +6,13 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use trine_protocol::{Error, ErrorCode};
 
 use crate::clock;
 use crate::gateway::request_memory::RequestMemory;
+use crate::mutex::Mutex;
 
 /// When a refused connection may retry.
 const CONNECT_AFTER_MS: u32 = 1_000;
@@ -109,7 +110,7 @@ pub(super) struct Counted {
 
 impl Accounts {
     pub(super) fn of(&self, identity: &str, limits: Limits) -> Arc<Account> {
-        let mut accounts = self.accounts();
+        let mut accounts = self.of.lock();
         if let Some(account) = accounts.get(identity).and_then(Weak::upgrade) {
             return account;
         }
@@ -122,14 +123,9 @@ impl Accounts {
 
     /// Changes the limits of the accounts in use.
     pub(super) fn change(&self, limits: impl Fn(&str) -> Limits) {
-        for account in self.accounts().values().filter_map(Weak::upgrade) {
+        for account in self.of.lock().values().filter_map(Weak::upgrade) {
             account.limit(limits(&account.identity));
         }
-    }
-
-    fn accounts(&self) -> MutexGuard<'_, BTreeMap<Arc<str>, Weak<Account>>> {
-        // No change can panic halfway.
-        self.of.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -236,7 +232,7 @@ mod tests {
         assert_eq!(one.add(Resource::Request).1, Ok(()), "they are counted apart");
         drop((first, one, again));
         accounts.of("sales", limits);
-        assert_eq!(accounts.accounts().len(), 1);
+        assert_eq!(accounts.of.lock().len(), 1);
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Authenticates a client, and authorizes its requests by the access file.
 
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::json;
@@ -18,6 +18,7 @@ use crate::config::Secret;
 use crate::gateway::inquiry::{Granted, Rights};
 use crate::gateway::{Credentials, Signed};
 use crate::metrics::{self, Refused};
+use crate::mutex::Mutex;
 use crate::tls::{Listed, Proof};
 
 use super::account::{Account, Accounts, Counted, Resource};
@@ -178,14 +179,14 @@ impl Access {
 
     /// Why the file is refused now, if it is. Every client may read this.
     pub(crate) fn complaint(&self) -> Option<String> {
-        let complaint = self.complaint.lock().unwrap_or_else(PoisonError::into_inner);
+        let complaint = self.complaint.lock();
         Some(without_names(complaint.as_ref()?, self.path.as_ref()?))
     }
 
     /// Records why the file is refused, or that it is not. Logs each new reason.
     pub(super) fn complain(&self, error: Option<String>) {
         metrics::node().access_file_unusable.set(u8::from(error.is_some()));
-        let mut complaint = self.complaint.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut complaint = self.complaint.lock();
         if let Some(error) = error.as_ref().filter(|_| error != *complaint) {
             tracing::error!("the access file is wrong, so the one before it still counts: {error}");
         }

@@ -4,10 +4,11 @@
 //! to a client counts it, until the client uses it here, the node takes it back, or its lease ends.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use trine_protocol::placement::hash;
 use trine_protocol::{Error, ErrorCode};
+
+use crate::mutex::Mutex;
 
 /// Rights of one identity on one node. Twenty identities on three nodes leave a home room.
 const FILL_RIGHTS_MAX: usize = 16_384;
@@ -34,7 +35,7 @@ pub(super) struct FillRights(Mutex<BTreeMap<String, Rights>>);
 impl FillRights {
     /// Counts a right that was just granted.
     pub(super) fn add(&self, identity: &str, key: &str, now_us: u64, lease_ms: u32) -> Result<(), Error> {
-        let (mut all, key) = (self.all(), hash(key.as_bytes()));
+        let (mut all, key) = (self.0.lock(), hash(key.as_bytes()));
         let rights = all.entry(identity.to_owned()).or_default();
         rights.remove(key);
         while let Some(&(_, expired)) = rights.by_end.first().filter(|(until_us, _)| *until_us <= now_us) {
@@ -53,14 +54,9 @@ impl FillRights {
 
     /// Stops counting a right that is used or taken back.
     pub(super) fn remove(&self, identity: &str, key: &str) {
-        if let Some(rights) = self.all().get_mut(identity) {
+        if let Some(rights) = self.0.lock().get_mut(identity) {
             rights.remove(hash(key.as_bytes()));
         }
-    }
-
-    fn all(&self) -> MutexGuard<'_, BTreeMap<String, Rights>> {
-        // No change can panic halfway.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

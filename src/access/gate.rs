@@ -2,7 +2,7 @@
 
 use std::future::ready;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, Either};
@@ -22,6 +22,7 @@ use crate::clock;
 use crate::gateway::inquiry::{Inquired, Question, Rights};
 use crate::gateway::request_memory::RequestMemory;
 use crate::gateway::{CallOptions, Credentials, Gateway, OwnMemory, Pushes, check_sizes};
+use crate::mutex::Mutex;
 
 use super::account::{Account, Counted, Resource};
 use super::caller::{Admission, Caller};
@@ -297,8 +298,7 @@ impl<G: Gateway> Gateway for Gate<G> {
     fn review(&self, has_copies: bool) -> Result<(), Error> {
         let Some(client) = &self.client else { return Ok(()) };
         let now = client.access.rules();
-        let before =
-            std::mem::replace(&mut *client.reviewed.lock().unwrap_or_else(PoisonError::into_inner), Arc::clone(&now));
+        let before = std::mem::replace(&mut *client.reviewed.lock(), Arc::clone(&now));
         client.admission.check(&now)?;
         if has_copies { client.admission.check_copies(&before, &now) } else { Ok(()) }
     }

@@ -15,7 +15,6 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use serde_json::{Value, json};
 use trine_protocol::Request;
@@ -24,6 +23,7 @@ use trine_protocol::limits::{KEY_BYTES_MAX, NAME_BYTES_MAX};
 use trine_protocol::tls::Name;
 
 use crate::clock;
+use crate::mutex::Mutex;
 use crate::text::printable::{cut, escaped_json};
 use crate::tls::{Owner, Witness};
 
@@ -82,7 +82,7 @@ pub(super) struct Refusals(Mutex<Shares>);
 impl Refusals {
     /// Records a refusal. `refused` is false if the access file only observes.
     pub(super) fn note(&self, identity: &str, need: String, refused: bool) {
-        self.shares().refuse(clock::wall_ms(), identity, &need, refused);
+        self.0.lock().refuse(clock::wall_ms(), identity, &need, refused);
     }
 
     /// Writes an administrator's action at once, or counts it.
@@ -101,22 +101,17 @@ impl Refusals {
     }
 
     pub(super) fn list(&self) -> Vec<RefusalView> {
-        self.shares().list()
+        self.0.lock().list()
     }
 
     /// Keeps the lock, so that the numbers are in order. The log never waits for its reader.
     fn write_all(&self, events: impl FnOnce(&mut Shares) -> Vec<Value>) {
-        let mut shares = self.shares();
+        let mut shares = self.0.lock();
         for mut event in events(&mut shares) {
             shares.events_written += 1;
             event["number"] = shares.events_written.into();
             tracing::info!(target: "audit", "{}", line(&event));
         }
-    }
-
-    fn shares(&self) -> MutexGuard<'_, Shares> {
-        // No change can panic halfway.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -5,9 +5,11 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use tokio_util::sync::CancellationToken;
+
+use crate::mutex::Mutex;
 
 /// The part of an IPv6 address that names a network. One host may use every address in it.
 const NETWORK: u128 = u128::MAX << 64;
@@ -75,7 +77,7 @@ impl Slots {
     /// [`Full`] if no slot is available.
     pub(crate) fn take(&self, address: IpAddr) -> Result<Slot, Full> {
         let address = network(address);
-        let mut taken = self.taken();
+        let mut taken = self.0.taken.lock();
         let own = taken.by_address.get(&address).map_or(0, |of_address| of_address.count);
         if own >= self.0.of_address_max {
             return Err(Full::Address);
@@ -90,11 +92,6 @@ impl Slots {
         of_address.count += 1;
         of_address.evictable.insert(number, evicted.clone());
         Ok(Slot { slots: self.clone(), address, number, evicted })
-    }
-
-    fn taken(&self) -> MutexGuard<'_, Taken> {
-        // No change can panic halfway.
-        self.0.taken.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -131,7 +128,7 @@ impl Slot {
 
     /// Protects the slot from eviction for good.
     pub(crate) fn pin(&self) {
-        if let Some(of_address) = self.slots.taken().by_address.get_mut(&self.address) {
+        if let Some(of_address) = self.slots.0.taken.lock().by_address.get_mut(&self.address) {
             of_address.evictable.remove(&self.number);
         }
     }
@@ -146,7 +143,7 @@ impl Slot {
 impl Drop for Busy<'_> {
     fn drop(&mut self) {
         let Slot { slots, address, number, evicted } = self.0;
-        let mut taken = slots.taken();
+        let mut taken = slots.0.taken.lock();
         if let Some(of_address) = taken.by_address.get_mut(address).filter(|_| !evicted.is_cancelled()) {
             of_address.evictable.insert(*number, evicted.clone());
         }
@@ -155,7 +152,7 @@ impl Drop for Busy<'_> {
 
 impl Drop for Slot {
     fn drop(&mut self) {
-        let mut taken = self.slots.taken();
+        let mut taken = self.slots.0.taken.lock();
         // Eviction has already lowered the count.
         if !self.evicted.is_cancelled() {
             if let Some(of_address) = taken.by_address.get_mut(&self.address) {
@@ -194,7 +191,7 @@ mod tests {
         drop(second);
         assert_eq!(take("2001:db8::3").unwrap_err(), Full::Address, "they are one network");
         drop((third, fourth));
-        assert!(slots.taken().by_address.is_empty());
+        assert!(slots.0.taken.lock().by_address.is_empty());
     }
 
     #[test]
@@ -212,8 +209,8 @@ mod tests {
         let second = take("192.0.2.2").unwrap();
         assert_eq!(evicted(&greedy), [false, true, true, false], "its request is over");
         assert_eq!(take("192.0.2.2").unwrap_err(), Full::Node, "both have two");
-        assert_eq!(slots.taken().all, 4);
+        assert_eq!(slots.0.taken.lock().all, 4);
         drop((greedy, newcomer, second));
-        assert!(slots.taken().all == 0 && slots.taken().by_address.is_empty());
+        assert!(slots.0.taken.lock().all == 0 && slots.0.taken.lock().by_address.is_empty());
     }
 }

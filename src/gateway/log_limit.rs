@@ -8,9 +8,9 @@
 //! - Keys are string literals, so their number is limited by the code.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 
 use crate::clock;
+use crate::mutex::Mutex;
 
 /// Lines per key and interval: enough to see what happens, too few to fill a disk.
 pub const LINES_MAX: u32 = 5;
@@ -43,7 +43,7 @@ static WINDOWS: Mutex<BTreeMap<&'static str, Window>> = Mutex::new(BTreeMap::new
 
 /// Returns None if a line with this key must not be written now, otherwise how many were suppressed before it.
 pub fn allow(key: &'static str) -> Option<u64> {
-    let mut windows = WINDOWS.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut windows = WINDOWS.lock();
     windows.entry(key).or_default().allow(clock::mono_us())
 }
 

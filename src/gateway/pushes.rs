@@ -7,10 +7,12 @@
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use tokio::sync::mpsc;
 use trine_protocol::Push;
+
+use crate::mutex::Mutex;
 
 /// Pushes that wait to be written to one connection; each names a few keys.
 const PUSHES_MAX: usize = 1_024;
@@ -33,7 +35,7 @@ impl PushClients {
     /// Subscribes a client. None if another connection uses its id.
     pub fn listen(self: &Arc<Self>, client: u64) -> Option<Pushes> {
         let (sender, receiver) = mpsc::channel(PUSHES_MAX);
-        match self.lock().entry(client) {
+        match self.by_client.lock().entry(client) {
             Entry::Occupied(_) => return None,
             Entry::Vacant(entry) => entry.insert(sender),
         };
@@ -42,15 +44,10 @@ impl PushClients {
 
     /// Sends a push to a client, if it is connected here.
     pub fn send(&self, client: u64, push: Push) {
-        if let Some(sender) = self.lock().get(&client) {
+        if let Some(sender) = self.by_client.lock().get(&client) {
             // If the client does not read, the push is dropped: its sender waits only until the lease expires.
             let _ = sender.try_send(push);
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, mpsc::Sender<Push>>> {
-        // No change can panic halfway, so the map is consistent even if the lock is poisoned.
-        self.by_client.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -68,7 +65,7 @@ impl Pushes {
 
 impl Drop for Pushes {
     fn drop(&mut self) {
-        self.clients.lock().remove(&self.client);
+        self.clients.by_client.lock().remove(&self.client);
     }
 }
 

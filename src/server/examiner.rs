@@ -7,8 +7,8 @@
 //! - A process has one list of syncs. If several nodes run in one process, as in some tests, they share it.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use trine_protocol::cluster::NoteBackup;
@@ -19,6 +19,7 @@ use crate::api::native::Outbox;
 use crate::api::native::peer::Arrivals;
 use crate::config::ServeConfig;
 use crate::gateway::vitals::{BACKUP_AGE_MS_DEFAULT, BackupAge, Machine, Recent, Vitals};
+use crate::mutex::Mutex;
 use crate::tls::Tls;
 use crate::{clock, metrics};
 
@@ -33,10 +34,6 @@ const NOTE_MAX: Duration = Duration::from_secs(3);
 /// The microseconds of the last syncs. An idle node syncs once a second.
 static SYNCS: Mutex<Recent<31>> = Mutex::new(Recent::new());
 
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 fn age_limit_ms(every_ms: u64) -> u64 {
     match every_ms {
         0 => BACKUP_AGE_MS_DEFAULT,
@@ -48,7 +45,7 @@ fn age_limit_ms(every_ms: u64) -> u64 {
 pub(super) fn time_sync<T>(sync: impl FnOnce() -> T) -> T {
     let began_us = clock::mono_us();
     let result = sync();
-    locked(&SYNCS).add(clock::mono_us().saturating_sub(began_us));
+    SYNCS.lock().add(clock::mono_us().saturating_sub(began_us));
     result
 }
 
@@ -86,13 +83,13 @@ impl Examiner {
     /// Measures the machine again. Blocks.
     pub(super) fn measure(&self) {
         let machine = process::measure(&self.data_dir);
-        *locked(&self.machine) = machine;
+        *self.machine.lock() = machine;
     }
 
     pub(super) fn vitals(&self, storage: &StorageStats, copies_meant: u32) -> Vitals {
-        let sync_us = locked(&SYNCS).median();
+        let sync_us = SYNCS.lock().median();
         Vitals {
-            machine: locked(&self.machine).clone(),
+            machine: self.machine.lock().clone(),
             data_bytes: storage.log_disk_bytes.load(Relaxed) + storage.state_disk_bytes.load(Relaxed),
             disk_reserve_bytes: self.disk_reserve_bytes,
             sync_us,
@@ -106,20 +103,20 @@ impl Examiner {
     }
 
     fn backup(&self) -> Option<BackupAge> {
-        let LastBackup { at_ms, every_ms } = (*locked(&self.last_backup))?;
+        let LastBackup { at_ms, every_ms } = (*self.last_backup.lock())?;
         // A note from a clock that was far ahead must not pass for a new one.
         Some(BackupAge { age_ms: clock::wall_ms().abs_diff(at_ms), limit_ms: age_limit_ms(every_ms) })
     }
 
     /// If the disk fails, the note still counts until the node stops.
     pub(super) async fn note_backup(&self, noted: &NoteBackup) -> Result<(), Error> {
-        let every_ms = match *locked(&self.last_backup) {
+        let every_ms = match *self.last_backup.lock() {
             // A backup by hand must not make the next weekly one overdue.
             Some(last) if noted.every_ms == 0 && age_limit_ms(last.every_ms) > BACKUP_AGE_MS_DEFAULT => last.every_ms,
             _ => noted.every_ms,
         };
         let note = LastBackup { at_ms: clock::wall_ms(), every_ms };
-        *locked(&self.last_backup) = Some(note);
+        *self.last_backup.lock() = Some(note);
         let data_dir = self.data_dir.clone();
         let keep = async {
             let writing = Arc::clone(&self.writing).lock_owned().await;

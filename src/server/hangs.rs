@@ -14,12 +14,12 @@
 use std::fs::File;
 use std::ops::{Deref, DerefMut};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use rustix::fs::{Timespec, Timestamps, UTIME_NOW, UTIME_OMIT, futimens};
 use tokio_util::sync::CancellationToken;
 
+use crate::mutex::Mutex;
 use crate::{clock, metrics};
 
 /// Work that takes this long counts as hanging. A busy disk may need a second or two for one sync.
@@ -61,11 +61,6 @@ struct UnderWay {
 
 static UNDER_WAY: Mutex<UnderWay> = Mutex::new(UnderWay { work: Vec::new(), log_has_worked: false });
 
-fn under_way() -> MutexGuard<'static, UnderWay> {
-    // No change can panic halfway.
-    UNDER_WAY.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl UnderWay {
     fn waited_us(&self, work: Work, now_us: u64) -> u64 {
         let of_it = self.work.iter().filter(|(other, _)| *other == work);
@@ -95,7 +90,7 @@ impl<T> Watched<T> {
     }
 
     fn counting_from(since_us: u64, work: Work, value: T) -> Self {
-        let mut under_way = under_way();
+        let mut under_way = UNDER_WAY.lock();
         under_way.work.push((work, since_us));
         under_way.log_has_worked |= work == Work::Log;
         Self { entry: (work, since_us), value }
@@ -104,7 +99,7 @@ impl<T> Watched<T> {
 
 impl<T> Drop for Watched<T> {
     fn drop(&mut self) {
-        let mut under_way = under_way();
+        let mut under_way = UNDER_WAY.lock();
         if let Some(position) = under_way.work.iter().position(|entry| *entry == self.entry) {
             under_way.work.swap_remove(position);
         }
@@ -139,12 +134,12 @@ pub(super) fn watch_bulk<T>(step: impl FnOnce() -> T) -> T {
 
 /// Why the node is not ready, if its disk hangs.
 pub(super) fn complaint() -> Option<String> {
-    under_way().complaint(clock::mono_us())
+    UNDER_WAY.lock().complaint(clock::mono_us())
 }
 
 pub(super) fn update_metrics() {
     for work in Work::ALL {
-        let waited = Duration::from_micros(under_way().waited_us(work, clock::mono_us()));
+        let waited = Duration::from_micros(UNDER_WAY.lock().waited_us(work, clock::mono_us()));
         metrics::gauge("trine_disk_wait_seconds", &[work.names().0]).set(waited);
     }
 }
@@ -161,7 +156,7 @@ pub(super) async fn report(data_dir: PathBuf, close: CancellationToken) {
             _ => {}
         }
         hung = complaint.is_some();
-        let is_idle = !std::mem::take(&mut under_way().log_has_worked);
+        let is_idle = !std::mem::take(&mut UNDER_WAY.lock().log_has_worked);
         if is_idle && probing.as_ref().is_none_or(tokio::task::JoinHandle::is_finished) {
             let data_dir = data_dir.clone();
             // Only the time matters here. An error of the disk stops the node at its next real write.

@@ -21,12 +21,13 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::Notify;
 use trine_core::ids::{Index, NodeId};
 use trine_core::node::effect::Input;
 use trine_core::node::message::GroupMessage;
+
+use crate::mutex::Mutex;
 
 /// Messages from peers. A follower's window is 64 appends; the rest are bus messages, each of which awaits its answer.
 pub(super) const PEER_MESSAGES_MAX: usize = 16_384;
@@ -103,7 +104,7 @@ impl Inbox {
 
     /// The number of pending events from Redis.
     pub(super) fn main_memory_pending(&self) -> usize {
-        self.lock().main_memory.len()
+        self.inputs.lock().main_memory.len()
     }
 
     /// Delivers a peer's message of about this many bytes. Returns false if it was dropped.
@@ -130,19 +131,14 @@ impl Inbox {
     }
 
     fn change<T>(&self, change: impl FnOnce(&mut Inputs) -> T) -> T {
-        let changed = change(&mut self.lock());
+        let changed = change(&mut self.inputs.lock());
         self.wake.notify_one();
         changed
     }
 
-    fn lock(&self) -> MutexGuard<'_, Inputs> {
-        // No change can panic halfway, so the inbox is consistent even if the lock is poisoned.
-        self.inputs.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Takes about `inputs_max` inputs of peers and clients, and everything else. Returns true if more wait.
     pub(super) fn take(&self, inputs_max: usize, taken: &mut Vec<Input>) -> bool {
-        let mut inputs = self.lock();
+        let mut inputs = self.inputs.lock();
         taken.extend(inputs.persisted.take().map(|sequence| Input::Persisted { sequence }));
         taken.append(&mut inputs.states_read);
         // Before the later checkpoints, which would shorten the log that the receiver of the last piece needs.

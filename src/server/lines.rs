@@ -15,13 +15,13 @@
 //!   the retraction and is linearizable: the write that caused the retraction has not been acknowledged at that moment.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use trine_core::cache::{ByState, Found, LineChange, Lines};
 use trine_core::ids::GroupId;
 use trine_protocol::placement;
 
 use crate::clock;
+use crate::mutex::Mutex;
 
 /// Tables per group: with a few dozen threads, two of them rarely need the same one.
 const SHARDS: usize = 16;
@@ -50,9 +50,9 @@ impl SharedLines {
         let shards = &self.groups[group.0 as usize];
         for change in changes {
             match &change {
-                LineChange::Put(key, _) | LineChange::Drop(key) => lock(&shards[shard_of(key)]).apply(change),
+                LineChange::Put(key, _) | LineChange::Drop(key) => shards[shard_of(key)].lock().apply(change),
                 LineChange::DropAll | LineChange::Lease(..) => {
-                    shards.iter().for_each(|shard| lock(shard).apply(change.clone()));
+                    shards.iter().for_each(|shard| shard.lock().apply(change.clone()));
                 }
             }
         }
@@ -61,7 +61,7 @@ impl SharedLines {
     /// Finds the line of a key, if it belongs to the current lease. Read the clock after this call, and see
     /// [`Found::is_valid_at`].
     pub(super) fn find(&self, group: GroupId, key: &str) -> Option<Found> {
-        lock(&self.groups.get(group.0 as usize)?[shard_of(key)]).find(key)
+        self.groups.get(group.0 as usize)?[shard_of(key)].lock().find(key)
     }
 
     /// The number of pauses that the group's replica has handled. After a further pause its lines must not be served.
@@ -78,18 +78,13 @@ impl SharedLines {
     pub(super) fn by_state(&self, group: GroupId) -> ByState {
         let mut sum = ByState::default();
         for shard in self.groups.get(group.0 as usize).into_iter().flatten() {
-            let ByState { modified, exclusive, shared } = lock(shard).by_state();
+            let ByState { modified, exclusive, shared } = shard.lock().by_state();
             sum.modified += modified;
             sum.exclusive += exclusive;
             sum.shared += shared;
         }
         sum
     }
-}
-
-/// Every change of a table is a single step, so the table is consistent even if another thread panicked.
-fn lock(shard: &Mutex<Lines>) -> MutexGuard<'_, Lines> {
-    shard.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn shard_of(key: &str) -> usize {

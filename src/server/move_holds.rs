@@ -7,7 +7,7 @@
 //! move, and the backup begins again if one has slipped through.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::MutexGuard;
 use std::time::Duration;
 
 use tokio::sync::{RwLock, RwLockReadGuard};
@@ -15,6 +15,7 @@ use trine_protocol::cluster::HoldMoves;
 use trine_protocol::limits::MOVES_HOLD_MS;
 
 use crate::clock;
+use crate::mutex::Mutex;
 
 /// Backups whose holds a node keeps. One more gets no hold.
 const HOLDS_MAX: usize = 64;
@@ -45,7 +46,7 @@ impl MoveHolds {
 
     /// The holds that have not expired.
     fn current(&self) -> MutexGuard<'_, BTreeMap<u64, Hold>> {
-        let mut holds = self.holds.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut holds = self.holds.lock();
         let now_us = clock::mono_us();
         holds.retain(|_, hold| hold.until_us > now_us);
         holds

@@ -8,7 +8,7 @@
 //!   that lost its disk.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 
 use bytes::Bytes;
 use tokio::sync::watch;
@@ -26,6 +26,7 @@ use crate::api::native::PeerHandler;
 use crate::api::native::peer::{Age, OLD_COPY};
 use crate::gateway::log_limit;
 use crate::metrics;
+use crate::mutex::Mutex;
 
 use super::hangs::{Watched, Work};
 use super::inbox::Inbox;
@@ -106,7 +107,7 @@ impl NodePeers {
 
     /// Writes to disk that this node is still running, and the ages of its peers. Blocks.
     pub(super) fn grow_older(&self) {
-        let ages = std::mem::take(&mut self.admissions.heard().ages);
+        let ages = std::mem::take(&mut self.admissions.heard.lock().ages);
         let mut directory = self.admissions.directory();
         let lives = directory.lives();
         ages.into_iter().for_each(|(node, Age { life, age })| lives.hear_of_age(node, life, age));
@@ -116,7 +117,7 @@ impl NodePeers {
         {
             tracing::warn!(%error, suppressed, "cannot write this node's age: an old copy of its disk may go unnoticed");
         }
-        self.admissions.heard().own = lives.own().to_vec();
+        self.admissions.heard.lock().own = lives.own().to_vec();
     }
 
     /// Stops accepting a replica's node, because a leader on this node found that the replica lacks entries that it had
@@ -133,17 +134,13 @@ impl NodePeers {
             Err(error) => tracing::error!(%node, %error, "cannot store that a peer has lost entries"),
         }
         tracing::error!(error = %outdated(node, Outdated::LostEntries), "a peer is not accepted any more");
-        self.admissions.heard().lost_entries.insert(node);
+        self.admissions.heard.lock().lost_entries.insert(node);
     }
 }
 
 impl Admissions {
     fn directory(&self) -> Watched<MutexGuard<'_, DataDirectory>> {
-        Watched::new(Work::Files, self.directory.lock().unwrap_or_else(PoisonError::into_inner))
-    }
-
-    fn heard(&self) -> MutexGuard<'_, Heard> {
-        self.heard.lock().unwrap_or_else(PoisonError::into_inner)
+        Watched::new(Work::Files, self.directory.lock())
     }
 
     /// Blocks: stores a new life.
@@ -154,7 +151,7 @@ impl Admissions {
             tracing::warn!(%node, %error, "cannot store the life of a peer: an old copy of its disk may go unnoticed");
         }
         drop(directory);
-        self.heard().lost_entries.remove(&node);
+        self.heard.lock().lost_entries.remove(&node);
         Ok(())
     }
 
@@ -198,7 +195,7 @@ impl Admissions {
                 return Err(Error::new(ErrorCode::Internal, "the node cannot store the incarnation of this peer"));
             }
         }
-        *self.standing.peers() = peers;
+        *self.standing.peers.lock() = peers;
         // A peer that this node does not dial gets the introduction only here.
         admitted.map_err(|error| if heard.is_some() { error.with_hint(self.introduce(node)) } else { error })
     }
@@ -267,7 +264,7 @@ impl PeerHandler for NodePeers {
     }
 
     fn lives(&self) -> Vec<Life> {
-        self.admissions.heard().own.clone()
+        self.admissions.heard.lock().own.clone()
     }
 
     async fn meet(&self, node: NodeId, incarnation: Incarnation, lives: Vec<Life>) -> Result<(), Error> {
@@ -277,7 +274,7 @@ impl PeerHandler for NodePeers {
     }
 
     fn hear_of_age(&self, node: NodeId, age: Age) -> Result<(), Error> {
-        let mut heard = self.admissions.heard();
+        let mut heard = self.admissions.heard.lock();
         heard.ages.insert(node, age);
         if heard.lost_entries.contains(&node) { Err(outdated(node, Outdated::LostEntries)) } else { Ok(()) }
     }
@@ -299,7 +296,7 @@ impl PeerHandler for NodePeers {
     }
 
     fn meet_other_cluster(&self, node: NodeId, introduction: &str) -> String {
-        let own = self.admissions.standing.peers().start().flags.node;
+        let own = self.admissions.standing.peers.lock().start().flags.node;
         if serde_json::from_str(introduction).is_ok_and(|heard: Introduction| heard.claims(own)) {
             self.admissions.hear_of_cluster_at(node);
         }

@@ -6,13 +6,13 @@
 //! - The numbers are up to a second old.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 
 use ::metrics::Gauge;
 use trine_core::ledger::{Identity, Payer, Table, Usage};
 use trine_protocol::cluster::NearLimit;
 
 use crate::metrics;
+use crate::mutex::Mutex;
 
 /// From this part of a share or a table on, the status names it.
 const NEAR: f64 = 0.8;
@@ -72,8 +72,7 @@ pub(super) struct QuotaMetrics(Mutex<BTreeMap<(Table, Identity), Gauge>>);
 impl QuotaMetrics {
     /// Sets each series to its fullest group.
     pub(super) fn update(&self, levels: &[Level]) {
-        // No change can panic halfway.
-        let mut series = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut series = self.0.lock();
         let mut ratios: BTreeMap<(Table, Identity), f64> = BTreeMap::new();
         for level in levels {
             let mut key = (level.table, level.identity.clone());

@@ -8,8 +8,8 @@
 //! - If the request can win something ([`Claim`]), the entry stays, and the replica is notified that the caller is
 //!   gone. The winnings of an answer that no caller takes go back to the replica.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use foldhash::HashMap;
 use tokio::sync::oneshot;
@@ -20,6 +20,7 @@ use trine_protocol::{Error, ErrorCode, Request, Response};
 
 use crate::gateway::PushClients;
 use crate::metrics;
+use crate::mutex::Mutex;
 
 use super::inbox::Inbox;
 
@@ -93,7 +94,7 @@ impl ReplyTable {
         let bytes = request.effect().payload_bytes;
         let id = self.next.fetch_add(1, Ordering::Relaxed) + 1;
         let (caller, answer) = oneshot::channel();
-        let mut entries = self.lock();
+        let mut entries = self.entries.lock();
         entries.ledger.check_for(payer, Table::NodeRequests.at(entries.by_id.len(), UNANSWERED_MAX), 1)?;
         if entries.bytes + bytes > UNANSWERED_BYTES_MAX {
             let message = "too many requests on this node wait for an answer";
@@ -113,7 +114,7 @@ impl ReplyTable {
     }
 
     fn remove(&self, id: u64) -> Option<Entry> {
-        let mut entries = self.lock();
+        let mut entries = self.entries.lock();
         let entry = entries.by_id.remove(&id)?;
         entries.bytes -= entry.bytes;
         entries.ledger.remove(Table::NodeRequests, &entry.identity, 1);
@@ -121,15 +122,10 @@ impl ReplyTable {
         Some(entry)
     }
 
-    fn lock(&self) -> MutexGuard<'_, Entries> {
-        // No change can panic halfway, so the table is consistent even if the lock is poisoned.
-        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The number of entries.
     #[cfg(test)]
     pub(super) fn count(&self) -> usize {
-        self.lock().by_id.len()
+        self.entries.lock().by_id.len()
     }
 }
 
@@ -231,7 +227,7 @@ mod tests {
         handles.extend([register(&a).unwrap(), register(&a).unwrap()]);
         assert!(register(&a).is_err());
         drop(handles);
-        assert_eq!(replies.lock().ledger, Ledger::default());
+        assert_eq!(replies.entries.lock().ledger, Ledger::default());
     }
 
     #[test]

@@ -3,8 +3,6 @@
 //! The rules are those of [`trine_core::node::start`]. This module gives them the newest roster and the progress of the
 //! replicas, and never waits for the disk.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 use tokio::sync::watch;
 use trine_core::ids::NodeId;
 use trine_core::node::Roster;
@@ -12,6 +10,7 @@ use trine_core::node::start::{Peers, Progress, Start};
 
 use crate::clock;
 use crate::gateway::inquiry::PodState;
+use crate::mutex::Mutex;
 
 use super::replicas::GroupHandle;
 
@@ -22,10 +21,10 @@ const LINE_US: u64 = 5_000_000;
 pub(super) struct Standing {
     pub(super) roster: watch::Receiver<Roster>,
     groups: Vec<GroupHandle>,
-    peers: Mutex<Peers>,
+    pub(super) peers: Mutex<Peers>,
     /// Why this node and a peer do not work together, and when that was last reported.
     line: Mutex<(String, u64)>,
-    pod: Mutex<PodFacts>,
+    pub(super) pod: Mutex<PodFacts>,
 }
 
 /// What a node adds to its standing as a pod of a StatefulSet.
@@ -42,30 +41,22 @@ impl Standing {
         Self { roster, groups, peers: Mutex::new(Peers::new(start)), line: Mutex::default(), pod: Mutex::default() }
     }
 
-    pub(super) fn peers(&self) -> MutexGuard<'_, Peers> {
-        self.peers.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Asks the rules with the newest roster and this node's progress. `question` runs under two locks: it must be
     /// quick, and must not call back into `self`.
     pub(super) fn ask<T>(&self, question: impl FnOnce(&Peers, &Roster, Progress) -> T) -> T {
         let has_entries = self.groups.iter().any(|group| group.health.borrow().status.last_index > 0);
         let has_leader = self.groups.first().is_some_and(|group| group.health.borrow().status.leader.is_some());
         // The peers first, so that the roster's writer never waits behind a reader that waits for them.
-        let peers = self.peers();
+        let peers = self.peers.lock();
         let roster = self.roster.borrow();
         question(&peers, &roster, peers.progress(&roster, has_entries, has_leader))
-    }
-
-    pub(super) fn pod(&self) -> MutexGuard<'_, PodFacts> {
-        self.pod.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn pod_state(&self) -> PodState {
         if self.ask(|peers, roster, _| peers.waits(roster)) {
             return PodState::Waiting;
         }
-        match *self.pod() {
+        match *self.pod.lock() {
             PodFacts { has_left: true, .. } => PodState::Left,
             PodFacts { is_stopping: true, .. } => PodState::Stopping,
             _ => PodState::Running,
@@ -100,12 +91,12 @@ impl Standing {
 
     /// Shows a line in this node's status for a while, unless the node serves.
     pub(super) fn show(&self, line: String) {
-        *self.line.lock().unwrap_or_else(PoisonError::into_inner) = (line, clock::mono_us());
+        *self.line.lock() = (line, clock::mono_us());
     }
 
     /// Why this node takes no part in its cluster; empty if it does.
     pub(super) fn outside(&self) -> String {
-        let (line, shown_us) = self.line.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let (line, shown_us) = self.line.lock().clone();
         self.ask(|peers, roster, progress| {
             let Start { flags, joins, incarnation, .. } = peers.start();
             let listed = roster.nodes.get(&flags.node).is_some_and(|it| it.incarnation == Some(*incarnation));

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::future::poll_fn;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 
 use futures_util::task::AtomicWaker;
@@ -23,6 +23,7 @@ use trine_protocol::tls::{Certificate, Certificates, Name, Side};
 use trine_protocol::{Error, ErrorCode};
 
 use crate::clock;
+use crate::mutex::Mutex;
 
 /// The lists of one access file.
 #[derive(Clone, Debug, Default)]
@@ -191,13 +192,9 @@ impl Listed {
         Self { witness: Some(witness), ..Self::default() }
     }
 
-    fn registry(&self) -> MutexGuard<'_, Registry> {
-        self.registry.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Applies new lists, and closes the connections that they do not allow.
     pub(crate) fn replace(&self, lists: Lists) {
-        let mut registry = self.registry();
+        let mut registry = self.registry.lock();
         for open in registry.open.values() {
             lists.check(&open.owner).unwrap_or_else(|why| open.withdraw(why));
         }
@@ -206,7 +203,7 @@ impl Listed {
 
     /// Closes the connections whose certificates none of these authorities has signed. Blocks.
     pub(super) fn trust_only(&self, own: &Certificates) {
-        let all: Vec<Arc<Open>> = self.registry().open.values().cloned().collect();
+        let all: Vec<Arc<Open>> = self.registry.lock().open.values().cloned().collect();
         // Many connections share a chain, and signatures take time.
         let mut verified = BTreeMap::new();
         for open in &all {
@@ -223,12 +220,12 @@ impl Listed {
     /// The reason for the refusal.
     pub(super) fn admit(&self, own: &Certificates, shown: &[CertificateDer<'_>], side: Side) -> Result<Pass, String> {
         // Signatures take time, so they are checked without the lock, and the lists may change meanwhile.
-        let lists = Arc::clone(&self.registry().lists);
+        let lists = Arc::clone(&self.registry.lock().lists);
         let witness = self.witness.as_ref().filter(|_| matches!(side, Side::Connects));
         let refused = |owner: Option<&Owner>, why: &str| witness.iter().for_each(|it| it.refused(owner, why));
         let owner = lists.identify(own, shown, side).inspect_err(|why| refused(None, why))?;
         let chain = shown.iter().map(|certificate| certificate.clone().into_owned()).collect();
-        let mut registry = self.registry();
+        let mut registry = self.registry.lock();
         registry.lists.check(&owner).inspect_err(|why| refused(Some(&owner), why))?;
         let (admitted, task) = (clock::wall_seconds(), AtomicWaker::new());
         let open = Arc::new(Open { owner, chain, side, admitted, withdrawal: OnceLock::new(), task });
@@ -258,6 +255,6 @@ impl Pass {
 
 impl Drop for Pass {
     fn drop(&mut self) {
-        self.listed.registry().open.remove(&self.number);
+        self.listed.registry.lock().open.remove(&self.number);
     }
 }

@@ -30,7 +30,7 @@ mod stream;
 
 use std::fmt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use tokio_rustls::TlsAcceptor;
@@ -39,6 +39,7 @@ use tokio_util::sync::CancellationToken;
 use trine_core::ids::NodeId;
 use trine_protocol::tls::{self, Files, Name, Side, date};
 
+use crate::mutex::Mutex;
 use crate::{clock, metrics};
 
 pub use dialer::Dialer;
@@ -132,7 +133,7 @@ impl Tls {
 
     /// Why changed files are refused now, if they are.
     pub(crate) fn complaint(&self) -> Option<String> {
-        self.source.as_ref()?.complaint.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.source.as_ref()?.complaint.lock().clone()
     }
 
     /// Reloads changed certificates, and reports when the present ones expire, until `close`.
@@ -182,7 +183,7 @@ impl Source {
     /// Logs a new certificate, and each new reason for refusing one.
     fn report(&self, taken: Result<bool, String>) {
         metrics::node().certificates_unusable.set(u8::from(taken.is_err()));
-        let mut complaint = self.complaint.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut complaint = self.complaint.lock();
         match &taken {
             Ok(true) => tracing::info!(until = date(self.loaded().ends), "this node has a new certificate"),
             Err(why) if complaint.as_ref() != Some(why) => {

@@ -5,7 +5,7 @@ use std::fmt;
 use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::ServerConfig;
@@ -16,6 +16,7 @@ use tokio_util::sync::CancellationToken;
 use trine_protocol::saved;
 use trine_protocol::tls::{Certificate, date};
 
+use crate::mutex::Mutex;
 use crate::{clock, metrics};
 
 use super::LOOK_EVERY;
@@ -57,22 +58,18 @@ impl Public {
         Ok(Arc::new(Self { path: path.to_owned(), state: Mutex::new(State { loaded, seen, complaint: None }) }))
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn acceptor(&self) -> TlsAcceptor {
-        self.state().loaded.acceptor.clone()
+        self.state.lock().loaded.acceptor.clone()
     }
 
     /// The certificate's expiry in seconds since 1970.
     pub(crate) fn ends(&self) -> u64 {
-        self.state().loaded.certificate.ends
+        self.state.lock().loaded.certificate.ends
     }
 
     /// What is wrong with the files now. Every client may read this.
     pub(crate) fn complaint(&self) -> Option<String> {
-        self.state().complaint.clone()
+        self.state.lock().complaint.clone()
     }
 
     /// Takes changed files, until `close`.
@@ -86,7 +83,7 @@ impl Public {
 
     fn look(&self) {
         let found = pem(&self.path);
-        if std::mem::replace(&mut self.state().seen, found.clone()) != found {
+        if std::mem::replace(&mut self.state.lock().seen, found.clone()) != found {
             return;
         }
         let complaint = found.and_then(|pem| self.take(pem)).err();
@@ -97,11 +94,11 @@ impl Public {
                 "the files of --sqs-certificate do not fit: this node keeps the certificate that it has"
             );
         }
-        self.state().complaint = complaint;
+        self.state.lock().complaint = complaint;
     }
 
     fn take(&self, pem: String) -> Result<(), String> {
-        let old = Arc::clone(&self.state().loaded);
+        let old = Arc::clone(&self.state.lock().loaded);
         let is_new = pem != old.pem;
         let loaded = if is_new { Loaded::new(pem)? } else { old };
         let Certificate { begins, ends, .. } = loaded.certificate;
@@ -109,7 +106,7 @@ impl Public {
             return Err(format!("the certificate is valid only from {} to {}", date(begins), date(ends)));
         }
         if is_new {
-            self.state().loaded = loaded;
+            self.state.lock().loaded = loaded;
             tracing::info!(until = date(ends), "the SQS port has a new certificate");
         }
         Ok(())
@@ -173,7 +170,7 @@ mod tests {
             write(issue([-9, -8]));
             assert!(Public::read(&paths[0]).unwrap_err().contains("or a folder"));
             let public = Public::read(folder.path()).unwrap();
-            let ends = || public.state().loaded.certificate.ends;
+            let ends = || public.state.lock().loaded.certificate.ends;
             let (old, [chain, key], [_, other_key]) = (ends(), issue([-1, 2]), issue([-1, 2]));
             for (texts, words) in [
                 ([chain.clone(), other_key], "the key of the first"),

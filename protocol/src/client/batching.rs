@@ -20,9 +20,9 @@
 //! - If a caller gives up, its message stays in the batch, also in the repetitions.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicU32, AtomicUsize};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Waker};
 
 use tokio::runtime::Handle;
@@ -36,6 +36,7 @@ use crate::queue::{Ack, AckBatch, AckWhich, Acked, Enqueue, EnqueueBatch, Enqueu
 
 use super::call::Call;
 use super::endpoint::Endpoint;
+use super::mutex::Mutex;
 use super::shared::Shared;
 
 /// Counters of calls in flight. Queues that share one send a call later than necessary, by one turn of the runtime.
@@ -98,10 +99,6 @@ impl Batching {
         let counter = &self.flying[(xxhash_rust::xxh64::xxh64(queue.as_bytes(), 0) as usize ^ kind) % COUNTERS];
         Some(Flight { counter, has_company: counter.fetch_add(1, Relaxed) > 0 })
     }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u32, Open>> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl Flight<'_> {
@@ -115,7 +112,7 @@ impl Flight<'_> {
     ) -> Option<Batched> {
         let runtime = (self.has_company && shared.routes.has_batches()).then(Handle::try_current)?.ok()?;
         let (caller, result) = oneshot::channel();
-        let mut all = shared.batching.lock();
+        let mut all = shared.batching.open.lock();
         if let Some(open) = all.get_mut(&group)
             && open.runtime.id() == runtime.id()
             && open.add(request)
@@ -153,7 +150,7 @@ pub(super) fn send_open(shared: &Arc<Shared>, group: u32) {
         return;
     }
     // Held while the batch is sent, so that no later call overtakes it.
-    let mut all = batching.lock();
+    let mut all = batching.open.lock();
     if let Some(open) = all.remove(&group) {
         open.send(shared);
         batching.open_count.store(all.len(), Release);

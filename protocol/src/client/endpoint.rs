@@ -3,8 +3,8 @@
 //! After a failed attempt, the endpoint is not tried again for a while, which grows with each failure. Callers get the error
 //! of the last attempt at once in the meantime, and can go on to another endpoint.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::sync::Mutex as AsyncMutex;
@@ -17,6 +17,7 @@ use crate::handshake::Hello;
 
 use super::backoff::Backoff;
 use super::connection::{Connection, OnPush};
+use super::mutex::Mutex;
 use super::{Tls, clock};
 
 /// The address of a node and the connection to it.
@@ -78,41 +79,37 @@ impl Endpoint {
         &self.address
     }
 
-    fn behind(&self) -> MutexGuard<'_, Behind> {
-        self.behind.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The name of the node that was there last.
     pub(super) fn node(&self) -> Option<String> {
-        self.behind().node.clone()
+        self.behind.lock().node.clone()
     }
 
     /// Whether a node of another cluster has answered the last attempt.
     pub(super) fn is_foreign(&self) -> bool {
-        self.behind().is_foreign
+        self.behind.lock().is_foreign
     }
 
     /// Notes that the cluster advertises this address for a node. With `checks`, no other node is accepted here from now on.
     pub(super) fn is_advertised_for(&self, listed: &NodeAddresses, checks: bool) {
-        let mut behind = self.behind();
+        let mut behind = self.behind.lock();
         behind.node.get_or_insert_with(|| listed.node.clone());
         behind.expected = checks.then(|| listed.clone());
     }
 
     /// Notes the list of a node that takes part. From now on, a node that takes no part counts as down here.
     pub(super) fn set_listed(&self, listed: &[NodeAddresses]) {
-        self.behind().listed = listed.to_vec();
+        self.behind.lock().listed = listed.to_vec();
     }
 
     /// Lets go of the connection, because its node takes no part. Requests in flight keep the connection.
     pub(super) fn leave_outsider(&self) {
-        self.behind().had_outsider = true;
-        self.connection.lock().unwrap_or_else(PoisonError::into_inner).take();
+        self.behind.lock().had_outsider = true;
+        self.connection.lock().take();
     }
 
     /// Whether the node with this incarnation has to say first that it takes part.
     fn doubts(&self, incarnation: u64) -> bool {
-        let behind = self.behind();
+        let behind = self.behind.lock();
         let is_listed = behind.listed.iter().any(|listed| listed.may_have(incarnation));
         !behind.listed.is_empty() && (behind.had_outsider || !is_listed)
     }
@@ -133,8 +130,8 @@ impl Endpoint {
 
     /// Lets the next request open a new connection, which a load balancer may give to another node. Requests in flight keep the old one.
     pub(super) fn retire_connection(&self) {
-        if self.behind().opened_at.is_some_and(|opened_at| clock::now() >= opened_at + KEPT_FOR) {
-            self.connection.lock().unwrap_or_else(PoisonError::into_inner).take();
+        if self.behind.lock().opened_at.is_some_and(|opened_at| clock::now() >= opened_at + KEPT_FOR) {
+            self.connection.lock().take();
         }
     }
 
@@ -142,7 +139,7 @@ impl Endpoint {
     /// that lease lets go of the connection.
     pub(super) fn keep_open(&self, connection: Arc<Connection>, lease: Duration) {
         let now = clock::now();
-        let mut filling = self.filling.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut filling = self.filling.lock();
         filling.retain(|(kept, until)| now < *until && kept.is_open());
         match filling.iter_mut().find(|(kept, _)| Arc::ptr_eq(kept, &connection)) {
             Some((_, until)) => *until = (now + lease).max(*until),
@@ -166,7 +163,7 @@ impl Endpoint {
             Ok(connection) => self.unless_outside(connection, until).await,
             Err(error) => Err(error),
         };
-        let mut behind = self.behind();
+        let mut behind = self.behind.lock();
         behind.is_foreign = opened.as_ref().is_err_and(|error| error.code == ErrorCode::WrongCluster);
         let connection =
             opened.map_err(|error| if behind.is_foreign { self.of_another_cluster(&error) } else { error })?;
@@ -192,7 +189,7 @@ impl Endpoint {
 
     /// Whether a recent attempt to reach it failed.
     pub(super) fn failed_recently(&self) -> bool {
-        let failed_at = *self.failed_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let failed_at = *self.failed_at.lock();
         failed_at.is_some_and(|failed_at| clock::now() < failed_at + AVOID_FOR)
     }
 
@@ -209,7 +206,7 @@ impl Endpoint {
 
     /// The connection, if there is one.
     pub(super) fn open_connection(&self) -> Option<Arc<Connection>> {
-        let connection = self.connection.lock().unwrap_or_else(PoisonError::into_inner);
+        let connection = self.connection.lock();
         connection.as_ref().filter(|connection| connection.is_open()).cloned()
     }
 
@@ -242,13 +239,13 @@ impl Endpoint {
                 *failures = Failures::default();
                 self.is_gone.store(false, Ordering::Relaxed);
                 let connection = Arc::new(connection);
-                *self.connection.lock().unwrap_or_else(PoisonError::into_inner) = Some(connection.clone());
+                *self.connection.lock() = Some(connection.clone());
                 Ok(connection)
             }
             Err(error) => {
                 let now = clock::now();
                 self.is_gone.store(true, Ordering::Relaxed);
-                *self.failed_at.lock().unwrap_or_else(PoisonError::into_inner) = Some(now);
+                *self.failed_at.lock() = Some(now);
                 failures.last = Some((now + failures.backoff.next(), error.clone()));
                 Err(error)
             }

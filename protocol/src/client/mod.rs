@@ -44,6 +44,7 @@ mod connection;
 mod endpoint;
 pub mod fresh;
 pub mod lock;
+mod mutex;
 pub mod near;
 mod order;
 mod partitioned;

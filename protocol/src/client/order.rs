@@ -7,7 +7,7 @@
 //! - Only `Enqueue` and `EnqueueBatch` take part, and only a stored error starts a line. A retry after another failure may still change the order.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::Notify;
@@ -16,6 +16,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::error::{Error, Outcome};
 
 use super::clock;
+use super::mutex::Mutex;
 
 /// For this long after a stored error, the line sends one message at a time. Several at once would overtake each other, and fail.
 const CROWDED_FOR: Duration = Duration::from_secs(2);
@@ -75,7 +76,7 @@ impl Order {
     }
 
     fn with<T>(&self, queue: u64, change: impl FnOnce(&mut Line) -> T) -> T {
-        let mut lines = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut lines = self.0.lock();
         let line = lines.entry(queue).or_default();
         let result = change(line);
         if line.flying == 0 && line.waiting.is_empty() {

@@ -1,7 +1,7 @@
 //! The client under the [operations](crate::operations), and a queue in partitions for a program that keeps using it.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -9,6 +9,7 @@ use futures_util::future::BoxFuture;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
+use super::mutex::Mutex;
 use super::{Client, clock};
 use crate::command::{Request, Response};
 use crate::error::{Error, ErrorCode};
@@ -172,7 +173,7 @@ impl Partitioned {
     /// Those of `dequeue`.
     pub async fn dequeue(&self, dequeue: Dequeue) -> Result<Option<(String, Vec<Delivery>)>, Error> {
         let until = clock::now() + Duration::from_millis(dequeue.wait_ms.into());
-        if *self.refreshed.lock().unwrap_or_else(PoisonError::into_inner) + REFRESH_AFTER < clock::now() {
+        if *self.refreshed.lock() + REFRESH_AFTER < clock::now() {
             self.refresh().await;
         }
         loop {
@@ -189,7 +190,7 @@ impl Partitioned {
 
     /// Returns whether the number of partitions has changed. If it cannot be read, the known partitions may still work.
     async fn refresh(&self) -> bool {
-        *self.refreshed.lock().unwrap_or_else(PoisonError::into_inner) = clock::now();
+        *self.refreshed.lock() = clock::now();
         self.queue.refresh(&self.client).await.unwrap_or(false)
     }
 

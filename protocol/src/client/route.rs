@@ -22,8 +22,8 @@
 //! - A client that has not learnt one new address before the last old one is gone cannot follow.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -33,6 +33,7 @@ use crate::command::{AnsweredBy, Command, Request};
 
 use super::clock;
 use super::endpoint::Endpoint;
+use super::mutex::Mutex;
 
 /// Maximum number of addresses learnt from the cluster and in use. Further ones are ignored.
 const LEARNT_ENDPOINTS_MAX: usize = 64;
@@ -61,10 +62,6 @@ struct Member {
     advertised: String,
     /// The way to it.
     endpoint: Arc<Endpoint>,
-}
-
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Whether only the chosen node can answer the request, from its own cache or its own disk.
@@ -104,20 +101,20 @@ impl Routes {
 
     /// Whether a configured endpoint is no node's own address, and so may be that of a load balancer.
     pub(super) fn may_balance(&self, endpoint: &Endpoint) -> bool {
-        let members = locked(&self.members);
+        let members = self.members.lock();
         let is_advertised = members.values().any(|member| member.advertised == endpoint.address());
         !members.is_empty() && !is_advertised && self.is_configured(endpoint)
     }
 
     /// The number of nodes in the newest status.
     pub(super) fn members(&self) -> usize {
-        locked(&self.members).len()
+        self.members.lock().len()
     }
 
     /// Where the node of an endpoint that is gone is listed now, if that is elsewhere.
     pub(super) fn moved(&self, endpoint: &Arc<Endpoint>) -> Option<Arc<Endpoint>> {
         let node = endpoint.is_gone().then(|| endpoint.node())??;
-        let now = locked(&self.members).get(&node)?.endpoint.clone();
+        let now = self.members.lock().get(&node)?.endpoint.clone();
         (!Arc::ptr_eq(&now, endpoint)).then_some(now)
     }
 
@@ -126,7 +123,7 @@ impl Routes {
         if let Some(endpoint) = self.configured.iter().find(|endpoint| endpoint.address() == address) {
             return Some(endpoint.clone());
         }
-        let mut learnt = locked(&self.learnt);
+        let mut learnt = self.learnt.lock();
         if let Some(endpoint) = learnt.get(address) {
             return Some(endpoint.clone());
         }
@@ -142,20 +139,20 @@ impl Routes {
     /// The endpoint that worked last.
     pub(super) fn preferred(&self) -> Arc<Endpoint> {
         let configured = &self.configured[self.preferred.load(Ordering::Relaxed) % self.configured.len()];
-        let stand_in = configured.is_gone().then(|| locked(&self.stand_in).clone()).flatten();
+        let stand_in = configured.is_gone().then(|| self.stand_in.lock().clone()).flatten();
         stand_in.unwrap_or_else(|| configured.clone())
     }
 
     /// The leader of a group, or the endpoint that worked last.
     pub(super) fn leader_or_preferred(&self, group: Option<u32>) -> Arc<Endpoint> {
-        let leader = group.and_then(|group| locked(&self.leaders).get(&group).cloned());
+        let leader = group.and_then(|group| self.leaders.lock().get(&group).cloned());
         leader.unwrap_or_else(|| self.preferred())
     }
 
     /// Records that an endpoint failed for a group: it no longer counts as its leader, nor as the preferred endpoint if there is another.
     pub(super) fn forget(&self, group: Option<u32>, failed: &Arc<Endpoint>) {
         if let Some(group) = group {
-            let mut leaders = locked(&self.leaders);
+            let mut leaders = self.leaders.lock();
             if leaders.get(&group).is_some_and(|leader| Arc::ptr_eq(leader, failed)) {
                 leaders.remove(&group);
             }
@@ -166,7 +163,7 @@ impl Routes {
             let next = (preferred + 1) % self.configured.len();
             let _ = self.preferred.compare_exchange(preferred, next, Ordering::Relaxed, Ordering::Relaxed);
         }
-        let mut stand_in = locked(&self.stand_in);
+        let mut stand_in = self.stand_in.lock();
         // After a stand-in, the configured endpoints get their turn again.
         if stand_in.as_ref().is_some_and(|stand_in| Arc::ptr_eq(stand_in, failed)) {
             *stand_in = None;
@@ -176,7 +173,7 @@ impl Routes {
     }
 
     fn next_stand_in(&self) -> Option<Arc<Endpoint>> {
-        let members = locked(&self.members);
+        let members = self.members.lock();
         let others = members.values().map(|member| &member.endpoint).filter(|other| !self.is_configured(other));
         let hopeful: Vec<_> = others.filter(|other| !(other.is_gone() && other.failed_recently())).collect();
         let place = self.turns.fetch_add(1, Ordering::Relaxed).checked_rem(hopeful.len())?;
@@ -185,9 +182,9 @@ impl Routes {
 
     /// Records the leader of a group, by its advertised address.
     pub(super) fn learn(&self, group: u32, address: &str) {
-        let listed = locked(&self.members).values().find(|it| it.advertised == address).map(|it| it.endpoint.clone());
+        let listed = self.members.lock().values().find(|it| it.advertised == address).map(|it| it.endpoint.clone());
         if let Some(endpoint) = listed.or_else(|| self.endpoint(address)) {
-            locked(&self.leaders).insert(group, endpoint);
+            self.leaders.lock().insert(group, endpoint);
         }
     }
 
@@ -209,10 +206,10 @@ impl Routes {
         for group in &status.groups {
             let leader = group.leader.as_ref().and_then(|leader| members.get(leader));
             if let Some(leader) = leader.filter(|leader| !leader.endpoint.failed_recently()) {
-                locked(&self.leaders).entry(group.group).or_insert_with(|| leader.endpoint.clone());
+                self.leaders.lock().entry(group.group).or_insert_with(|| leader.endpoint.clone());
             }
         }
-        *locked(&self.members) = members;
+        *self.members.lock() = members;
     }
 
     /// Whether the cluster is known to have the feature level of batches.
@@ -222,13 +219,13 @@ impl Routes {
 
     /// Whether to ask a node for the leaders now: the group's is unknown, and nobody has asked for a second.
     pub(super) fn wants_refresh(&self, group: Option<u32>) -> bool {
-        group.is_some_and(|group| !locked(&self.leaders).contains_key(&group)) && self.may_refresh()
+        group.is_some_and(|group| !self.leaders.lock().contains_key(&group)) && self.may_refresh()
     }
 
     /// Whether nobody has asked for a status for a second. If so, the caller does.
     pub(super) fn may_refresh(&self) -> bool {
         let now = clock::now();
-        let mut refreshed = locked(&self.refreshed);
+        let mut refreshed = self.refreshed.lock();
         match *refreshed {
             Some(last) if now < last + REFRESH => false,
             _ => {

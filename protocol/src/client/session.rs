@@ -23,8 +23,8 @@
 //! - If a caller gives up, its sequence is released. Its command may still be executed, and nobody can find out whether it was.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::sync::{Mutex as AsyncMutex, Notify};
@@ -34,6 +34,7 @@ use crate::command::{Request, RequestHeader};
 use crate::limits::SESSION_WINDOW_MAX;
 
 use super::clock::LeaseTime;
+use super::mutex::Mutex;
 
 /// The common purpose of a session's commands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -112,7 +113,7 @@ impl Session {
 
     /// Records that a command sent at `sent` was executed, which restarted the timeout.
     pub(super) fn renew(&self, sent: LeaseTime) {
-        let mut alive = self.alive.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut alive = self.alive.lock();
         *alive = sent.max(*alive);
     }
 
@@ -123,17 +124,13 @@ impl Session {
 
     /// The start and length of the time for which the session is certainly alive. None if it has ended.
     pub(super) fn alive(&self) -> Option<(LeaseTime, Duration)> {
-        let alive = *self.alive.lock().unwrap_or_else(PoisonError::into_inner);
+        let alive = *self.alive.lock();
         (!self.ended.load(Ordering::Relaxed)).then_some((alive, self.timeout))
-    }
-
-    fn numbers(&self) -> MutexGuard<'_, Numbers> {
-        self.numbers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Sets the task that keeps the session alive. The task ends with the session.
     pub(super) fn set_keep_alive(&self, task: AbortHandle) {
-        let old = self.keep_alive.lock().unwrap_or_else(PoisonError::into_inner).replace(task);
+        let old = self.keep_alive.lock().replace(task);
         assert!(old.is_none(), "session {} is kept alive by two tasks", self.id);
     }
 
@@ -150,20 +147,20 @@ impl Session {
 
     /// Returns the sequence for a new command. None if the window is full.
     pub(super) fn try_begin(self: &Arc<Self>) -> Option<Sequenced> {
-        let mut numbers = self.numbers();
+        let mut numbers = self.numbers.lock();
         let has_room = numbers.next - numbers.acked_below() < SESSION_WINDOW_MAX;
         has_room.then(|| Sequenced { session: self.clone(), sequence: numbers.take() })
     }
 
     /// Returns the sequence for a command that must not wait for room, because it keeps the session alive or makes room itself.
     pub(super) fn begin_beyond_window(self: &Arc<Self>) -> Sequenced {
-        Sequenced { session: self.clone(), sequence: self.numbers().take() }
+        Sequenced { session: self.clone(), sequence: self.numbers.lock().take() }
     }
 }
 
 impl Drop for Session {
     fn drop(&mut self) {
-        if let Some(task) = self.keep_alive.get_mut().unwrap_or_else(PoisonError::into_inner).take() {
+        if let Some(task) = self.keep_alive.lock().take() {
             task.abort();
         }
     }
@@ -172,7 +169,7 @@ impl Drop for Session {
 impl Sequenced {
     /// The header of the command, with the same sequence every time.
     pub(super) fn header(&self) -> RequestHeader {
-        let acked_below = self.session.numbers().acked_below();
+        let acked_below = self.session.numbers.lock().acked_below();
         RequestHeader { remaining_ms: 0, session: self.session.id, sequence: self.sequence, acked_below }
     }
 
@@ -187,7 +184,7 @@ impl Sequenced {
 
 impl Drop for Sequenced {
     fn drop(&mut self) {
-        self.session.numbers().in_use.remove(&self.sequence);
+        self.session.numbers.lock().in_use.remove(&self.sequence);
         self.session.freed.notify_waiters();
     }
 }
@@ -203,7 +200,7 @@ pub(super) struct Sessions {
 
 impl Sessions {
     pub(super) fn slot(&self, group: u32, purpose: Purpose) -> Slot {
-        self.slots.lock().unwrap_or_else(PoisonError::into_inner).entry((group, purpose)).or_default().clone()
+        self.slots.lock().entry((group, purpose)).or_default().clone()
     }
 
     /// The sequence for a new command, if a session is open and has room.

@@ -1,7 +1,7 @@
 //! State that all clones of a client share: endpoints, sessions, and facts about the cluster.
 
 use std::collections::btree_map::{BTreeMap, Entry};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -19,6 +19,7 @@ use super::batching::Batching;
 use super::clock::{self, LeaseTime};
 use super::connection::{Connection, Failure};
 use super::endpoint::Endpoint;
+use super::mutex::Mutex;
 use super::order::Order;
 use super::route::Routes;
 use super::session::{Purpose, Session, Sessions};
@@ -66,7 +67,7 @@ struct Cluster {
 /// The ring of a cluster with this number of groups. All clients of a process share it, which keeps it in the processor's cache.
 fn shared_ring(groups: u32) -> Result<&'static Ring, Error> {
     static RINGS: Mutex<BTreeMap<u32, &'static Ring>> = Mutex::new(BTreeMap::new());
-    let mut rings = RINGS.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut rings = RINGS.lock();
     Ok(match rings.entry(groups) {
         Entry::Occupied(known) => known.get(),
         // `Ring::new` limits the number of groups, and so the number of rings.

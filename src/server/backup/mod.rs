@@ -26,8 +26,8 @@
 mod track;
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -40,6 +40,7 @@ use trine_storage::backup::pairs;
 use trine_storage::{StateReader, StorageError};
 
 use crate::clock;
+use crate::mutex::Mutex;
 
 pub(super) use track::ChangeTracker;
 use track::{FINAL_RECORDS_MAX, FinalRead};
@@ -108,17 +109,13 @@ impl Backups {
         Self { reader, tracker, backups: Mutex::default(), next }
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<Backup>>> {
-        self.backups.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Begins a backup of a group whose replica on this node has applied `index`.
     pub(super) async fn begin(self: &Arc<Self>, group: GroupId, index: Index) -> Result<BackupBegun, Error> {
         self.sweep();
         let id = self.next.fetch_add(1, Ordering::Relaxed);
         let progress = Progress { next: 0, last: None, bytes: Vec::new(), step: Step::Records(None) };
         {
-            let mut backups = self.lock();
+            let mut backups = self.backups.lock();
             if backups.len() >= BACKUPS_MAX {
                 let message = format!("this node is already making {BACKUPS_MAX} backups");
                 return Err(Error::new(ErrorCode::Overloaded, message).retry_after(1_000));
@@ -142,7 +139,7 @@ impl Backups {
         read: BackupRead,
         source: impl BackupSource,
     ) -> Result<BackupPart, Error> {
-        let backup = self.lock().get(&read.backup).cloned();
+        let backup = self.backups.lock().get(&read.backup).cloned();
         let backup = backup.ok_or_else(|| gone("there is no such backup, or it was idle for too long"))?;
         let this = Arc::clone(self);
         let made = tokio::spawn(async move {
@@ -282,7 +279,7 @@ impl Backups {
     }
 
     fn end(&self, id: u64) {
-        self.lock().remove(&id);
+        self.backups.lock().remove(&id);
         self.tracker.end(id);
     }
 
@@ -296,7 +293,7 @@ impl Backups {
             let done = progress.last.as_ref().is_some_and(|last| last.stands.is_some());
             done || now_us >= used_us.saturating_add(BACKUP_IDLE_MS_MAX * 1_000)
         };
-        let idle: Vec<u64> = self.lock().values().filter(idle).map(|backup| backup.id).collect();
+        let idle: Vec<u64> = self.backups.lock().values().filter(idle).map(|backup| backup.id).collect();
         for id in idle {
             self.end(id);
         }

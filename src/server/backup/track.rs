@@ -11,7 +11,7 @@
 //!   briefly, and is taken after `writing`.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 
 use bytes::Bytes;
 use tokio::sync::Notify;
@@ -19,6 +19,8 @@ use trine_core::ids::GroupId;
 use trine_core::node::effect::Checkpoint;
 use trine_core::raft::{Snapshot, SnapshotMeta};
 use trine_storage::{StateDisk, StateStore, StorageError};
+
+use crate::mutex::Mutex;
 
 /// Changed records of one backup. A group that changes faster is not backed up.
 const CHANGED_MAX: usize = 1_000_000;
@@ -62,30 +64,25 @@ pub(in crate::server) struct ChangeTracker {
 }
 
 impl ChangeTracker {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, TrackedBackup>> {
-        // No change can panic halfway, so the map is consistent even if the lock is poisoned.
-        self.backups.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Waits until no checkpoint is being written; none begins as long as the guard is held.
     fn between_writes(&self) -> MutexGuard<'_, ()> {
-        self.writing.lock().unwrap_or_else(PoisonError::into_inner)
+        self.writing.lock()
     }
 
     /// Begins to track the changes of a group. Waits for a checkpoint that is being written.
     pub(super) fn begin(&self, backup: u64, group: GroupId) {
         let _between = self.between_writes();
-        self.lock().insert(backup, TrackedBackup::new(group));
+        self.backups.lock().insert(backup, TrackedBackup::new(group));
     }
 
     /// Stops tracking for a backup.
     pub(super) fn end(&self, backup: u64) {
-        self.lock().remove(&backup);
+        self.backups.lock().remove(&backup);
     }
 
     /// Whether the record has changed.
     pub(super) fn has_changed(&self, backup: u64, key: &[u8]) -> bool {
-        self.lock().get(&backup).is_some_and(|tracked| tracked.changed.contains(key))
+        self.backups.lock().get(&backup).is_some_and(|tracked| tracked.changed.contains(key))
     }
 
     /// The number of changed records.
@@ -93,7 +90,7 @@ impl ChangeTracker {
     /// # Errors
     /// The reason why the backup has failed.
     pub(super) fn changed(&self, backup: u64) -> Result<usize, &'static str> {
-        let backups = self.lock();
+        let backups = self.backups.lock();
         let tracked = backups.get(&backup).ok_or("it has ended")?;
         tracked.failure.map_or(Ok(tracked.changed.len()), Err)
     }
@@ -102,7 +99,7 @@ impl ChangeTracker {
     /// [`ChangeTracker::begin`].
     pub(super) fn take_changed(&self, backup: u64) -> VecDeque<Vec<u8>> {
         let _between = self.between_writes();
-        let mut backups = self.lock();
+        let mut backups = self.backups.lock();
         let Some(tracked) = backups.get_mut(&backup) else { return VecDeque::new() };
         tracked.changed_bytes = 0;
         std::mem::take(&mut tracked.changed).into_iter().collect()
@@ -110,7 +107,7 @@ impl ChangeTracker {
 
     /// Finishes the backup with the next whole checkpoint, and returns the `Notify` that signals it.
     pub(super) fn end_at_next_checkpoint(&self, backup: u64) -> Arc<Notify> {
-        let mut backups = self.lock();
+        let mut backups = self.backups.lock();
         let Some(tracked) = backups.get_mut(&backup) else { return Arc::default() };
         tracked.ends_next = true;
         tracked.final_read = None;
@@ -119,7 +116,7 @@ impl ChangeTracker {
 
     /// Takes the result, once there is one.
     pub(super) fn take_final_read(&self, backup: u64) -> Option<FinalRead> {
-        self.lock().get_mut(&backup)?.final_read.take()
+        self.backups.lock().get_mut(&backup)?.final_read.take()
     }
 }
 
@@ -194,7 +191,7 @@ impl ChangeTracker {
         checkpoint: &Checkpoint,
     ) -> Result<(), StorageError> {
         let _writing = self.between_writes();
-        for tracked in self.lock().values_mut().filter(|tracked| tracked.group == checkpoint.group) {
+        for tracked in self.backups.lock().values_mut().filter(|tracked| tracked.group == checkpoint.group) {
             tracked.note(checkpoint);
         }
         store.checkpoint(checkpoint)?;
@@ -209,7 +206,7 @@ impl ChangeTracker {
         snapshot: &Snapshot,
     ) -> Result<(), StorageError> {
         let _writing = self.between_writes();
-        for tracked in self.lock().values_mut().filter(|tracked| tracked.group == group) {
+        for tracked in self.backups.lock().values_mut().filter(|tracked| tracked.group == group) {
             tracked.fail("the node received a new snapshot of the group from its leader");
         }
         store.install(group, snapshot)
@@ -220,14 +217,14 @@ impl ChangeTracker {
         let group = checkpoint.group;
         let count_max = FINAL_RECORDS_MAX + checkpoint.changes.len();
         let mut ending = Vec::new();
-        for (backup, tracked) in self.lock().iter_mut() {
+        for (backup, tracked) in self.backups.lock().iter_mut() {
             if tracked.group == group && tracked.ends_next && tracked.failure.is_none() {
                 ending.extend(tracked.take_if_few(count_max).map(|keys| (*backup, keys)));
             }
         }
         for (backup, keys) in ending {
             let records = read_all(store, group, &keys)?;
-            let mut backups = self.lock();
+            let mut backups = self.backups.lock();
             let Some(tracked) = backups.get_mut(&backup) else { continue };
             match records {
                 Some(records) => tracked.report(FinalRead::Records(checkpoint.meta.clone(), records)),

@@ -83,7 +83,7 @@ impl LastLine {
 impl Pod {
     /// The node is unready from now on, until it votes.
     pub(super) fn new(set: StatefulSet, gateway: NodeGateway, standing: Arc<Standing>, task: &RosterTask) -> Self {
-        standing.pod().unready = Some("the node is starting".to_owned());
+        standing.pod.lock().unready = Some("the node is starting".to_owned());
         let (identity, outbox, peers) = (Arc::clone(&task.identity), task.outbox.clone(), task.peers.clone());
         Self { set, gateway, standing, identity, outbox, peers, left: task.left.clone() }
     }
@@ -96,7 +96,7 @@ impl Pod {
         };
         let leaving = async {
             self.left.cancelled().await;
-            self.standing.pod().has_left = true;
+            self.standing.pod.lock().has_left = true;
         };
         tokio::select! {
             () = living => {}
@@ -184,7 +184,7 @@ impl Pod {
                 unready = rules::why_not_voting(&self.standing.located(), self.identity.node, &status.groups);
                 has_voted = unready.is_none();
             }
-            self.standing.pod().unready.clone_from(&unready);
+            self.standing.pod.lock().unready.clone_from(&unready);
             // A founder that waits for the others has its reason in the status of group 0.
             let why = unready.or_else(|| (status.nodes_version == 0).then(|| status.groups[0].why_not_ready.clone()));
             if let Some(why) = why.filter(|why| !why.is_empty() && last.is_new(why)) {
@@ -225,14 +225,14 @@ impl Pod {
                 Err(api::Unknown::Unreachable(_)) => {}
             }
             allowed_us = clock::mono_us();
-            self.standing.pod().is_stopping = true;
+            self.standing.pod.lock().is_stopping = true;
             let look = self.look(0).await;
             if look.shutdown_blocker(pods, &earlier, false).is_some() {
                 needed_us = clock::mono_us();
             }
             let assume_quorum = clock::mono_us() < needed_us + PATIENCE_US;
             let Some(why) = look.shutdown_blocker(pods, &earlier, assume_quorum) else { return };
-            self.standing.pod().is_stopping = false;
+            self.standing.pod.lock().is_stopping = false;
             if api::is_namespace_being_deleted(&self.set).await {
                 return;
             }

@@ -523,7 +523,7 @@ impl Gateway for NodeGateway {
         if self.router.shutting_down.load(Ordering::Relaxed) {
             return Err("the node is shutting down".to_owned());
         }
-        self.router.node.standing.pod().unready.clone().map_or(Ok(()), Err)?;
+        self.router.node.standing.pod.lock().unready.clone().map_or(Ok(()), Err)?;
         let outside = self.router.node.standing.outside();
         if !outside.is_empty() {
             return Err(outside);

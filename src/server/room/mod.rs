@@ -23,7 +23,7 @@ mod relief;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -37,6 +37,7 @@ use trine_core::record;
 use crate::clock;
 use crate::config::ServeConfig;
 use crate::metrics;
+use crate::mutex::Mutex;
 
 use super::budget::Budget;
 use super::inbox::Inbox;
@@ -178,18 +179,13 @@ impl Rooms {
 
     /// Changes the known shortages, and notifies the replicas of any difference.
     fn change(&self, change: impl FnOnce(&mut BTreeMap<NodeId, Report>)) {
-        let mut known = self.lock();
+        let mut known = self.known.lock();
         let before = shortages(&known);
         change(&mut known);
         let now = shortages(&known);
         if now != before {
             self.inboxes.iter().for_each(|inbox| inbox.put(Input::Shortages(now.clone())));
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, Report>> {
-        // No change can panic halfway.
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Sends the replicas the limit of their cache's lines, if it is reduced.

@@ -5,8 +5,8 @@
 //!
 //! One timer serves all requests ([`InFlight::expire`]). It is moved only for a request that is due before all others.
 
+use std::sync::MutexGuard;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
 use foldhash::HashMap;
@@ -15,6 +15,7 @@ use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use crate::client::clock;
+use crate::client::mutex::Mutex;
 use crate::command::{Command, Request, RequestHeader, Response};
 use crate::error::{Error, ErrorCode};
 use crate::frame::Frame;
@@ -34,7 +35,7 @@ pub(super) type Permits = (OwnedSemaphorePermit, Option<OwnedSemaphorePermit>);
 pub(super) struct InFlight {
     requests: Mutex<Requests>,
     /// The receiver of each subscription's deliveries. Credit limits how many can pile up.
-    subscribers: Mutex<HashMap<u64, Pushes>>,
+    pub(super) subscribers: Mutex<HashMap<u64, Pushes>>,
     timer_moved: Notify,
     pub(super) closed: CancellationToken,
     /// The same as `closed`, for every request to read without a lock.
@@ -74,17 +75,9 @@ impl Waiting {
 }
 
 impl InFlight {
-    fn requests(&self) -> MutexGuard<'_, Requests> {
-        self.requests.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub(super) fn subscribers(&self) -> MutexGuard<'_, HashMap<u64, Pushes>> {
-        self.subscribers.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Passes deliveries to their subscription. If it is gone, the deliveries time out and return to the queue.
     pub(super) fn pushed(&self, pushed: Pushed) {
-        let mut subscribers = self.subscribers();
+        let mut subscribers = self.subscribers.lock();
         let Some(subscriber) = subscribers.get(&pushed.subscription) else { return };
         let ended = pushed.error.is_some();
         let _ = subscriber.send(pushed.error.map_or(Ok(pushed.deliveries), Err));
@@ -103,7 +96,7 @@ impl InFlight {
         permits: Permits,
     ) -> Result<oneshot::Receiver<Outcome>, Failure> {
         let (reply, outcome) = oneshot::channel();
-        let mut requests = self.requests();
+        let mut requests = self.requests.lock();
         if let Some(error) = &requests.lost {
             return Err(not_sent(error));
         }
@@ -122,7 +115,7 @@ impl InFlight {
 
     /// Adds a ping or a pong to the next batch.
     pub(super) fn send_control(&self, frame: &Frame) {
-        let mut requests = self.requests();
+        let mut requests = self.requests.lock();
         if requests.unsent_controls < CONTROLS_MAX && frame.append_to(&mut requests.unsent).is_ok() {
             requests.unsent_controls += 1;
             wake_writer(requests);
@@ -131,7 +124,7 @@ impl InFlight {
 
     /// Ready if there is something to write, with the number of requests in flight.
     pub(super) fn poll_unsent(&self, context: &Context<'_>) -> Poll<usize> {
-        let mut requests = self.requests();
+        let mut requests = self.requests.lock();
         if requests.unsent.is_empty() {
             requests.writer = Some(context.waker().clone());
             return Poll::Pending;
@@ -141,18 +134,18 @@ impl InFlight {
 
     /// Takes the next batch in exchange for an empty buffer. From now on its requests may have been sent.
     pub(super) fn take_batch(&self, buffer: &mut Vec<u8>) {
-        let mut requests = self.requests();
+        let mut requests = self.requests.lock();
         std::mem::swap(&mut requests.unsent, buffer);
         requests.unsent_controls = 0;
         requests.batch += 1;
     }
 
     pub(super) fn remove(&self, id: u64) -> Option<Waiting> {
-        self.requests().waiting.remove(&id)
+        self.requests.lock().waiting.remove(&id)
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.requests().waiting.is_empty()
+        self.requests.lock().waiting.is_empty()
     }
 
     pub(super) fn is_open(&self) -> bool {
@@ -171,7 +164,7 @@ impl InFlight {
 
     /// Returns when to look again.
     fn expire_at(&self, now: Instant) -> Option<Instant> {
-        let mut requests = self.requests();
+        let mut requests = self.requests.lock();
         if requests.timer.is_some_and(|timer| timer <= now) {
             for waiting in
                 requests.waiting.values_mut().filter(|waiting| waiting.until <= now && waiting.reply.is_some())
@@ -185,7 +178,7 @@ impl InFlight {
 
     /// Fails every request in flight. Only the first reason counts.
     pub(super) fn close(&self, error: Error) {
-        let mut requests = self.requests();
+        let mut requests = self.requests.lock();
         let error = requests.lost.get_or_insert(error).clone();
         let mut waiting = Vec::from_iter(std::mem::take(&mut requests.waiting));
         let unsent = requests.batch;
@@ -193,7 +186,7 @@ impl InFlight {
         self.is_closed.store(true, Ordering::Release);
         drop(requests);
         self.closed.cancel();
-        self.subscribers().clear();
+        self.subscribers.lock().clear();
         // The callers retry in the order in which they hear of it, and that has to be the order of their requests.
         waiting.sort_unstable_by_key(|(id, _)| *id);
         for (_, mut waiting) in waiting {

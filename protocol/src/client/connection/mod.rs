@@ -183,7 +183,7 @@ impl Connection {
     /// Returns the id for a new subscription, whose deliveries go to `pushes` until it is forgotten or ends.
     pub(super) fn expect_deliveries(&self, pushes: Pushes) -> u64 {
         let id = self.next_id();
-        self.in_flight.subscribers().insert(id, pushes);
+        self.in_flight.subscribers.lock().insert(id, pushes);
         id
     }
 
@@ -196,7 +196,7 @@ impl Connection {
 
     /// Discards all further deliveries of a subscription.
     pub(super) fn forget_subscription(&self, subscription: u64) {
-        self.in_flight.subscribers().remove(&subscription);
+        self.in_flight.subscribers.lock().remove(&subscription);
     }
 
     async fn call_with_id(

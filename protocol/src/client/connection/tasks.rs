@@ -167,7 +167,7 @@ async fn read_all(mut reader: Reader, closes: Closes, on_push: Option<OnPush>) {
             Some(Ok(false)) => break lost("the node closed it"),
             Some(Err(error)) => break lost(error),
             None if silences == 0 && in_flight.is_empty() && quiets < QUIETS_MAX => {
-                quiets += u32::from(!in_flight.subscribers().is_empty());
+                quiets += u32::from(!in_flight.subscribers.lock().is_empty());
             }
             None if silences + 1 == SILENCES_MAX => break lost("the node is silent"),
             None => {

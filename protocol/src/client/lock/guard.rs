@@ -1,8 +1,8 @@
 //! The guard of a lock.
 
 use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicI32, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use super::DRIFT_PER_MILLE;
 use crate::client::call::Call;
 use crate::client::clock::LeaseTime;
+use crate::client::mutex::Mutex;
 use crate::client::session::Session;
 use crate::client::{Client, answer, clock};
 use crate::command::{Request, Response};
@@ -313,7 +314,7 @@ impl Guard {
     }
 
     fn stop_renewal(&self) {
-        if let Some(task) = self.renewal.lock().unwrap_or_else(PoisonError::into_inner).take() {
+        if let Some(task) = self.renewal.lock().take() {
             task.abort();
         }
     }

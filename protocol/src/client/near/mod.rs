@@ -27,13 +27,14 @@ mod kept;
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::{Instant, sleep};
 
 use crate::cache::{CopiesGone, DropCopies, GetCopy, Got, KeepCopies};
+use crate::client::mutex::Mutex;
 use crate::command::{RequestHeader, Response};
 use crate::error::Error;
 use crate::limits::COPY_LEASE_MS;
@@ -140,7 +141,7 @@ impl NearCache {
     /// Returns the statistics so far.
     pub fn stats(&self) -> NearStats {
         let Counts { hits, misses, notices } = &self.inner.counts;
-        let (copies, bytes) = self.inner.current().map_or((0, 0), |link| link.kept().size());
+        let (copies, bytes) = self.inner.current().map_or((0, 0), |link| link.kept.lock().size());
         NearStats {
             hits: hits.load(Ordering::Relaxed),
             misses: misses.load(Ordering::Relaxed),
@@ -157,25 +158,25 @@ impl Inner {
     }
 
     fn current(&self) -> Option<Arc<Link>> {
-        let link = self.current.lock().unwrap_or_else(PoisonError::into_inner);
+        let link = self.current.lock();
         link.as_ref().filter(|link| link.connection.is_open()).cloned()
     }
 
     fn hit(&self, key: &str) -> Option<Got> {
         let link = self.current()?;
-        link.kept().read(key, || self.now_us())
+        link.kept.lock().read(key, || self.now_us())
     }
 
     /// Requests a value to keep. None if there was no usable answer.
     async fn fetch(self: &Arc<Self>, key: &str) -> Option<Got> {
         let until = clock::now() + self.client.shared.config.deadline;
         let link = self.link(until).await?;
-        let reading = Reading { kept: &link.kept, ticket: link.kept().ask(key) };
+        let reading = Reading { kept: &link.kept, ticket: link.kept.lock().ask(key) };
         let sent_us = self.now_us();
         let request = GetCopy { key: key.to_owned(), copies: link.copies }.into();
         match link.connection.call(RequestHeader::default(), &request, until).await {
             Ok(Response::GetCopy(answer)) => {
-                link.kept().got(reading.ticket, sent_us, &answer);
+                link.kept.lock().got(reading.ticket, sent_us, &answer);
                 Some(answer.got)
             }
             _ => None,
@@ -226,7 +227,7 @@ impl Inner {
         let counted = Arc::downgrade(self);
         let on_push = move |push: Push| {
             if let Push::CopiesGone(gone) = push {
-                locked(&told).gone(&gone);
+                told.lock().gone(&gone);
                 if let Some(inner) = counted.upgrade() {
                     inner.counts.notices.fetch_add(1, Ordering::Relaxed);
                 }
@@ -247,7 +248,7 @@ impl Inner {
             }
         });
         tokio::spawn(keep(Arc::downgrade(self), Arc::downgrade(&link)));
-        *self.current.lock().unwrap_or_else(PoisonError::into_inner) = Some(link.clone());
+        *self.current.lock() = Some(link.clone());
         Some(link)
     }
 }
@@ -261,19 +262,11 @@ struct Reading<'a> {
 impl Drop for Reading<'_> {
     fn drop(&mut self) {
         // Without effect if the read has its result.
-        locked(self.kept).give_up(self.ticket);
+        self.kept.lock().give_up(self.ticket);
     }
-}
-
-fn locked(kept: &Mutex<Kept>) -> MutexGuard<'_, Kept> {
-    kept.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Link {
-    fn kept(&self) -> MutexGuard<'_, Kept> {
-        locked(&self.kept)
-    }
-
     /// Confirms that the copies in the notice are dropped. If this fails, the node waits for the lease to expire.
     async fn answer(&self, gone: &CopiesGone) {
         let request = DropCopies { group: gone.group, copies: self.copies, notice: gone.notice }.into();
@@ -289,7 +282,7 @@ async fn keep(inner: Weak<Inner>, link: Weak<Link>) {
         if !link.connection.is_open() {
             return;
         }
-        let leases = link.kept().to_keep();
+        let leases = link.kept.lock().to_keep();
         for (group, number) in leases {
             let sent_us = inner.now_us();
             let request = KeepCopies { group, copies: link.copies, number }.into();
@@ -297,7 +290,7 @@ async fn keep(inner: Weak<Inner>, link: Weak<Link>) {
             if let Ok(Response::KeepCopies(kept)) =
                 link.connection.call(RequestHeader::default(), &request, until).await
             {
-                link.kept().kept(group, number, sent_us, kept.lease);
+                link.kept.lock().kept(group, number, sent_us, kept.lease);
             }
         }
     }
@@ -357,7 +350,7 @@ mod tests {
         });
         let client = Client::connect(ClientConfig::new([address])).await.expect("a client");
         let near = client.near_cache(1_000_000);
-        let fetching = || near.inner.current().map_or(0, |link| link.kept().fetching());
+        let fetching = || near.inner.current().map_or(0, |link| link.kept.lock().fetching());
         for _ in 0..100 {
             let mut read = std::pin::pin!(near.get("k"));
             while fetching() == 0 {
