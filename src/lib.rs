@@ -12,6 +12,7 @@ pub mod gateway;
 mod log_lines;
 pub mod metrics;
 mod mutex;
+mod paging;
 pub mod server;
 mod terminal;
 pub mod text;

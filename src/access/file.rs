@@ -1,8 +1,6 @@
 //! The access file: its identities, their access tokens and their grants, and the revoked keys.
 
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::io::Read;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -14,6 +12,7 @@ use trine_protocol::needs::{Action, Need};
 use trine_protocol::saved;
 use trine_protocol::tls::DOMAIN;
 
+use crate::config::read_saved;
 use crate::tls::Lists;
 
 use super::account::Limits;
@@ -316,13 +315,8 @@ pub(super) fn administers(grants: &[Grant]) -> bool {
 
 /// The text of a file, as any editor saves it.
 pub(super) fn contents(path: &Path) -> Result<String, String> {
-    let mut bytes = Vec::new();
-    let read = File::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
-    read.map_err(|error| error.to_string())?;
-    if bytes.len() as u64 > FILE_BYTES_MAX {
-        return Err(format!("an access file has at most {FILE_BYTES_MAX} bytes"));
-    }
-    String::from_utf8(saved::decoded(bytes)).map_err(|_| "the file is no text in UTF-8".to_owned())
+    let bytes = read_saved(path, FILE_BYTES_MAX, &format!("an access file has at most {FILE_BYTES_MAX} bytes"))?;
+    String::from_utf8(bytes).map_err(|_| "the file is no text in UTF-8".to_owned())
 }
 
 fn read_text(path: &Path) -> Result<String, String> {

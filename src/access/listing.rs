@@ -12,17 +12,16 @@
 
 use std::collections::BTreeMap;
 
-use trine_protocol::cache::{Keys, ListKeys};
-use trine_protocol::limits::{
-    FENCES_LISTED_MAX, KEYS_MAX, LOCKS_SHOWN_MAX, NAME_BYTES_MAX, QUEUES_LISTED_MAX, SCHEDULES_LISTED_MAX,
-};
-use trine_protocol::lock::{FencePage, ListFences, ListLocks, LockPage};
+use trine_protocol::cache::Keys;
+use trine_protocol::limits::{NAME_BYTES_MAX, SCHEDULES_LISTED_MAX};
+use trine_protocol::lock::{FencePage, LockPage};
 use trine_protocol::needs::{Action, Need};
 use trine_protocol::operations::answer;
-use trine_protocol::queue::{ListQueues, ListSchedules, Queues, RankQueues, Schedules};
-use trine_protocol::{Error, ErrorCode, Request, Response, Rpc};
+use trine_protocol::queue::{ListSchedules, Queues, RankQueues, Schedules};
+use trine_protocol::{Error, ErrorCode, Request, Response};
 
 use crate::gateway::{CallOptions, Gateway};
+use crate::paging::Listing;
 
 use super::grant::Names;
 use super::{Grant, missing, ranking};
@@ -148,15 +147,9 @@ impl Visible {
 
 /// Whether the request lists names.
 pub(super) fn is_listing(request: &Request) -> bool {
-    matches!(
-        request,
-        Request::ListQueues(_)
-            | Request::ListLocks(_)
-            | Request::ListFences(_)
-            | Request::ListKeys(_)
-            | Request::ListSchedules(_)
-            | Request::RankQueues(RankQueues { within: None, .. })
-    )
+    use Request::{ListFences, ListKeys, ListLocks, ListQueues, ListSchedules};
+    matches!(request, ListQueues(_) | ListLocks(_) | ListFences(_) | ListKeys(_) | ListSchedules(_))
+        || matches!(request, Request::RankQueues(RankQueues { within: None, .. }))
 }
 
 /// A cursor before this name, with hardly any name between the two.
@@ -169,44 +162,4 @@ fn just_before(name: &str) -> String {
         }
     }
     before
-}
-
-/// A request for a page of items that are ordered by name.
-trait Listing: Rpc + Sync {
-    type Item: Send;
-    const ITEMS_MAX: usize;
-
-    /// The same request with another cursor.
-    fn after(&self, after: String) -> Self;
-    /// The items of a page, and whether more follow.
-    fn items(page: Self::Answer) -> (Vec<Self::Item>, bool);
-    fn name(item: &Self::Item) -> &str;
-}
-
-macro_rules! listings {
-    ($($request:ident: $items:ident of $item:ty, $max:ident $(, by $name:ident)?;)*) => {
-        $(impl Listing for $request {
-            type Item = $item;
-            const ITEMS_MAX: usize = $max;
-
-            fn after(&self, after: String) -> Self {
-                Self { after, ..self.clone() }
-            }
-
-            fn items(page: Self::Answer) -> (Vec<$item>, bool) {
-                (page.$items, page.more)
-            }
-
-            fn name(item: &$item) -> &str {
-                item$(.$name)?.as_str()
-            }
-        })*
-    };
-}
-
-listings! {
-    ListQueues: queues of trine_protocol::queue::QueueLine, QUEUES_LISTED_MAX, by queue;
-    ListLocks: locks of trine_protocol::lock::LockView, LOCKS_SHOWN_MAX, by lock;
-    ListFences: fences of trine_protocol::lock::FenceView, FENCES_LISTED_MAX, by resource;
-    ListKeys: keys of String, KEYS_MAX;
 }

@@ -60,7 +60,7 @@ pub(crate) fn set_aside(node: &str, directory: &Path, first: &NodeStatus, answer
         let line = format!("group {group} has no leader without {node}, so its data stays in place: {way_out}");
         return Err(Failure::new(Exit::NotDone, line));
     }
-    let name: NodeId = node.parse().map_err(|line: String| Failure::new(Exit::Usage, line))?;
+    let name: NodeId = node.parse().map_err(Failure::usage)?;
     let claim = Claim { node: name, cluster: Some(first.cluster_id), groups, joins: true };
     let _owner = Owner::of(directory);
     let folder = DataDirectory::give_up(directory, &claim)?;

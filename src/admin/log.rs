@@ -11,7 +11,7 @@ use crate::config::{LogFormat, ServeArgs};
 use crate::log_lines;
 use crate::text::printable::escaped;
 
-use crate::terminal::{Exit, Failure};
+use crate::terminal::Failure;
 
 const LEVELS: &str = "expected off, error, warn, info, debug or trace";
 /// The prefixes of the targets of Trine's events.
@@ -27,9 +27,9 @@ const MOVED: [(&str, &str); 5] = [
 
 /// Starts the log that the flags ask for.
 pub(crate) fn start(args: &ServeArgs) -> Result<LogFilter, Failure> {
-    let wrong = |error| Failure::new(Exit::Usage, format!("--log {}: {error}", args.log_filter));
+    let wrong = |error| Failure::usage(format!("--log {}: {error}", args.log_filter));
     let Filter { targets, unknown } = filter(&args.log_filter).map_err(wrong)?;
-    let failed = |error: &dyn std::error::Error| Failure::new(Exit::Failed, format!("cannot start the log: {error}"));
+    let failed = |error: &dyn std::error::Error| Failure::failed(format!("cannot start the log: {error}"));
     log_lines::start(|lines| tracing::warn!(lines, "log lines were dropped, because standard error did not take them"))
         .map_err(|error| failed(&error))?;
     let (targets, handle) = reload::Layer::new(targets);

@@ -3,6 +3,7 @@
 //! | module | program |
 //! | --- | --- |
 //! | `serve`, `up` | one node; a cluster on this machine |
+//! | `cluster` | adds, removes and upgrades nodes |
 //! | `settings`, `log` | a node's settings file and its log |
 //! | `backup`, `restore`, `recover`, `damage` | backups, and the ways out of a disaster |
 //! | `doctor`, `cert` | checks a cluster; makes its certificates |
@@ -11,6 +12,7 @@
 
 pub(crate) mod backup;
 pub(crate) mod cert;
+pub(crate) mod cluster;
 pub(crate) mod damage;
 pub(crate) mod directory_lock;
 pub(crate) mod doctor;

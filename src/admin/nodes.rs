@@ -18,8 +18,10 @@ use crate::terminal::client::{ClientArgs, Way};
 /// Timeout for each node, so that a dead one does not delay the answers of the others.
 const NODE_MAX: Duration = Duration::from_secs(1);
 
-/// A client of each node with that node's status, by the node's name.
-pub(crate) type Reached = BTreeMap<String, Result<(Client, NodeStatus), Error>>;
+/// A client of a node, and that node's status.
+pub(crate) type Met = (Client, NodeStatus);
+/// By the node's name.
+pub(crate) type Reached = BTreeMap<String, Result<Met, Error>>;
 
 /// The expiry of each node's certificate in seconds since 1970, where TLS has shown it.
 pub(crate) type Expiries = BTreeMap<String, u64>;
@@ -77,14 +79,7 @@ pub(crate) async fn ask_each(client: &Client, args: &ClientArgs) -> Result<Asked
 pub(crate) async fn reach(args: &ClientArgs, first: &NodeStatus) -> Result<Reached, Failure> {
     let way = args.way(Vec::new())?;
     let at_own_address = async |listed: &NodeAddresses| {
-        let answer = ask_one(way.clone(), &listed.client).await.and_then(|(client, status)| {
-            if is_listed(first, listed, &status) {
-                return Ok((client, status));
-            }
-            let message = format!("from this machine, {} leads to another node", listed.client);
-            Err(Error::new(ErrorCode::Unreachable, message))
-        });
-        (listed.node.clone(), answer)
+        (listed.node.clone(), ask_one(way.clone(), &listed.client).await.and_then(|met| if_listed(first, listed, met)))
     };
     let mut reached: Reached = join_all(first.nodes.iter().map(at_own_address)).await.into_iter().collect();
     if reached.values().all(Result::is_ok) {
@@ -92,10 +87,9 @@ pub(crate) async fn reach(args: &ClientArgs, first: &NodeStatus) -> Result<Reach
     }
     let mut once = way.clone();
     once.config.retry = false;
-    for (client, status) in
-        join_all(args.endpoints.iter().map(|it| ask_one(once.clone(), it))).await.into_iter().flatten()
-    {
-        if first.nodes.iter().any(|listed| is_listed(first, listed, &status))
+    let behind_endpoints = join_all(args.endpoints.iter().map(|endpoint| ask_one(once.clone(), endpoint))).await;
+    for (client, status) in behind_endpoints.into_iter().flatten() {
+        if is_member(first, &status)
             && let Some(answer @ Err(_)) = reached.get_mut(&status.node)
         {
             *answer = Ok((client, status));
@@ -104,17 +98,28 @@ pub(crate) async fn reach(args: &ClientArgs, first: &NodeStatus) -> Result<Reach
     Ok(reached)
 }
 
-async fn ask_one(mut way: Way, address: &str) -> Result<(Client, NodeStatus), Error> {
+async fn ask_one(mut way: Way, address: &str) -> Result<Met, Error> {
     way.config.endpoints = vec![address.to_owned()];
     way.config.deadline = way.config.deadline.min(NODE_MAX);
-    let client = way.connect().await?;
-    let status = client.status().await?;
-    Ok((client, status))
+    way.meet().await
+}
+
+/// Turns down the answer at a node's address if another node has given it.
+pub(crate) fn if_listed(first: &NodeStatus, listed: &NodeAddresses, met: Met) -> Result<Met, Error> {
+    if is_listed(first, listed, &met.1) {
+        return Ok(met);
+    }
+    Err(Error::new(ErrorCode::Unreachable, format!("from this machine, {} leads to another node", listed.client)))
+}
+
+/// Whether a status belongs to any node in the list of `first`.
+pub(crate) fn is_member(first: &NodeStatus, status: &NodeStatus) -> bool {
+    first.nodes.iter().any(|listed| is_listed(first, listed, status))
 }
 
 /// Whether a status belongs to a node in the list of `first`. A node that lost its disk has another incarnation, and
 /// reports that it takes no part.
-pub(crate) fn is_listed(first: &NodeStatus, listed: &NodeAddresses, status: &NodeStatus) -> bool {
+fn is_listed(first: &NodeStatus, listed: &NodeAddresses, status: &NodeStatus) -> bool {
     // A node before 0.2.0 names no incarnation but its own.
     let is_same = if listed.node == first.node {
         status.incarnation == first.incarnation

@@ -72,7 +72,7 @@ pub(crate) async fn run(args: RecoverArgs) -> Result<Exit, Failure> {
     if !args.accept_loss {
         let line = "a recovery makes a new cluster without what only the lost nodes had. If a majority of the nodes can still start, \
                     start them instead; otherwise add --accept-loss";
-        return Err(Failure::new(Exit::Usage, line));
+        return Err(Failure::usage(line));
     }
     keep_from_others();
     DirectoryLock::recovery(path).wait(print_error).await;
@@ -90,7 +90,7 @@ pub(crate) async fn run(args: RecoverArgs) -> Result<Exit, Failure> {
         Some((recovery, _)) if args.above_token > recovery.plan().above_token => {
             let line = "an interrupted recovery has chosen its tokens already: finish it without --above-token, start its \
                         node and stop it, and then recover again with the flag";
-            return Err(Failure::new(Exit::Refused, line));
+            return Err(Failure::refused(line));
         }
         Some((recovery, checked)) => {
             backup::warn_of_gaps(&checked.backup.summary);
@@ -115,7 +115,7 @@ pub(crate) async fn run(args: RecoverArgs) -> Result<Exit, Failure> {
         ),
         _ => {
             let count = u8::try_from(nodes.len()).unwrap_or(u8::MAX);
-            up::restored(path, cluster_id, count, groups)?;
+            up::mark_restored(path, cluster_id, count, groups)?;
             format!("start it with `trine up --data-dir {dir} --nodes {count} --groups {groups}`")
         }
     };
@@ -150,7 +150,7 @@ impl RecoverArgs {
             "{dir} holds cluster {found:016x}, not {only:016x}, so nothing is changed. If an earlier recovery has made \
              that cluster, start it under its id"
         );
-        Err(Failure::new(Exit::Refused, line))
+        Err(Failure::refused(line))
     }
 }
 
@@ -168,21 +168,21 @@ async fn begin(args: &RecoverArgs) -> Result<(Recovery, Checked), Failure> {
     let path = &args.data_dir;
     if let Some(cluster) = up::cluster_around(path) {
         let line = format!("{} belongs to `trine up`: use --data-dir {}", path.display(), cluster.display());
-        return Err(Failure::new(Exit::Usage, line));
+        return Err(Failure::usage(line));
     }
     let old = stopped::open(&[std::slice::from_ref(path), &args.from].concat()).await?;
     if args.only_cluster.is_some() && old.iter().all(|node| node.roster().is_restored() && node.roster().version == 0) {
         let line = format!("{} is recovered or restored, and has not run since: start its node", path.display());
-        return Err(Failure::new(Exit::Refused, line));
+        return Err(Failure::refused(line));
     }
     let way_out = "copy the data directory of a node that has one, and name it with --from DIR; if none is left, \
                    give the group up with --empty-group GROUP";
     stopped::check_groups(&old, &args.empty_group, way_out)?;
-    let id = new_restore_id().map_err(|error| Failure::new(Exit::Failed, error))?;
+    let id = new_restore_id().map_err(Failure::failed)?;
     let old_roster = old.iter().map(Stopped::roster).max_by_key(|roster| roster.version).cloned().unwrap_or_default();
     let (roster, nodes) = match up::stopped_cluster(path)? {
         Some(cluster) => {
-            let members = up::members(Path::new(""), cluster.nodes, old[0].identity().groups);
+            let members = up::members(Path::new(""), cluster.nodes);
             let nodes = members.iter().map(|(member, data)| (member.name, data.clone())).collect();
             let members: Vec<_> = members.into_iter().map(|(member, _)| member).collect();
             (roster_of(&members, 0), nodes)
@@ -191,7 +191,7 @@ async fn begin(args: &RecoverArgs) -> Result<(Recovery, Checked), Failure> {
             let own = old.iter().find(|node| node.path() == path).ok_or_else(|| {
                 let line =
                     format!("{} cannot be used: run the command on the directory of another node", path.display());
-                Failure::new(Exit::Failed, line)
+                Failure::failed(line)
             })?;
             check_others_are_stopped(own, &args.client).await?;
             (alone(own, &old)?, vec![(own.identity().node, PathBuf::new())])
@@ -216,10 +216,7 @@ fn alone(own: &Stopped, old: &[Stopped]) -> Result<Roster, Failure> {
     let node = own.identity().node;
     let lists = old.iter().map(Stopped::roster).filter(|roster| roster.nodes.contains_key(&node));
     let roster = lists.max_by_key(|roster| roster.version).ok_or_else(|| {
-        Failure::new(
-            Exit::Refused,
-            format!("{node} is in no list of nodes: run the command on the directory of another node"),
-        )
+        Failure::refused(format!("{node} is in no list of nodes: run the command on the directory of another node"))
     })?;
     let listed = Listed { incarnation: None, standing: NodeStanding::Voter, ..roster.nodes[&node].clone() };
     Ok(Roster { nodes: BTreeMap::from([(node, listed)]), ..Roster::default() })
@@ -240,7 +237,7 @@ async fn check_others_are_stopped(own: &Stopped, args: &ClientArgs) -> Result<()
                      otherwise stop that node first",
                     status.node
                 );
-                return Err(Failure::new(Exit::Refused, line));
+                return Err(Failure::refused(line));
             }
             Err(error) if error.code != trine_protocol::ErrorCode::Unreachable => {
                 print_error(&format!("make sure that no node of the old cluster runs at {address}: {error}"));

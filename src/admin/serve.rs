@@ -5,12 +5,12 @@
 //! `--until-stdin-closes`, the node also exits at once when standard input closes: the parent is gone, so no process
 //! waits for a drain.
 
-use std::io::{ErrorKind, Read};
+use std::io::{self, ErrorKind};
 use std::net::TcpListener;
 use std::path::PathBuf;
 
 use rustix::process::{Resource, Rlimit, setrlimit};
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::SignalKind;
 use tokio_util::sync::CancellationToken;
 
 use crate::config::{FileArgs, Secret, ServeArgs, ServeConfig, SqsFiles};
@@ -18,13 +18,12 @@ use crate::{log_lines, server};
 
 use super::directory_lock::{self, DirectoryLock};
 use super::{damage, keep_from_others, log};
-use crate::terminal::signals::StopSignals;
+use crate::terminal::signals::{StopSignals, listen};
 use crate::terminal::{Exit, Failure, print_error};
 
 pub(crate) async fn run(mut args: ServeArgs) -> Result<Exit, Failure> {
-    let failed = |line: String| Failure::new(Exit::Failed, line);
     Secret::check_once("--credentials", args.credentials.as_ref(), args.credentials_file.as_deref())
-        .map_err(|line| Failure::new(Exit::Usage, line))?;
+        .map_err(Failure::usage)?;
     keep_from_others();
     let filter = log::start(&args)?;
     let FileArgs { config: file, log_from, overridden } = args.file.clone();
@@ -32,7 +31,7 @@ pub(crate) async fn run(mut args: ServeArgs) -> Result<Exit, Failure> {
     let filter = log_from.is_some().then_some(filter);
     let until_stdin_closes = args.until_stdin_closes;
     args.memory_mb = args.memory_mb.or_else(|| Some(server::default_memory_mb(1)));
-    let mut config = ServeConfig::new(args).map_err(|error| Failure::new(Exit::Failed, error.to_string()))?;
+    let mut config = ServeConfig::new(args).map_err(|error| Failure::failed(error.to_string()))?;
     let if_damaged = damage::advice(&config);
     config.if_damaged.clone_from(&if_damaged);
     if let Some(path) = log_from.or(file.map(PathBuf::from).filter(|path| path.is_file())) {
@@ -44,23 +43,20 @@ pub(crate) async fn run(mut args: ServeArgs) -> Result<Exit, Failure> {
         let _ = setrlimit(Resource::Core, Rlimit { current: Some(0), maximum: Some(0) });
     }
     let stop = CancellationToken::new();
-    let no_signals = |error| Failure::new(Exit::Failed, format!("cannot wait for signals: {error}"));
-    let signals = StopSignals::without_hangup().map_err(no_signals)?;
+    let signals = StopSignals::without_hangup()?;
     tokio::spawn(stop_at_signal(signals, stop.clone(), config.flags.data_dir.clone()));
     // A handled signal does not terminate the process.
-    let mut hangup = signal(SignalKind::hangup()).map_err(no_signals)?;
+    let mut hangup = listen(SignalKind::hangup())?;
     tokio::spawn(async move { while hangup.recv().await.is_some() {} });
     if until_stdin_closes {
-        std::thread::Builder::new()
-            .name("stdin".into())
-            .spawn(end_with_input)
-            .map_err(|error| failed(format!("cannot start a thread: {error}")))?;
+        let reader = std::thread::Builder::new().name("stdin".into());
+        reader.spawn(end_with_input).map_err(|error| Failure::failed(format!("cannot start a thread: {error}")))?;
     }
     tokio::select! {
         () = wait_for_previous_process(&config) => {}
         () = stop.cancelled() => return Ok(Exit::Done),
     }
-    server::run(config, stop).await.map_err(|error| failed(error.with_way_out(&if_damaged)))?;
+    server::run(config, stop).await.map_err(|error| Failure::failed(error.with_way_out(&if_damaged)))?;
     Ok(Exit::Done)
 }
 
@@ -88,16 +84,8 @@ async fn stop_at_signal(mut signals: StopSignals, stop: CancellationToken, data_
 }
 
 fn end_with_input() {
-    let mut bytes = [0; 64];
-    let mut input = std::io::stdin().lock();
     // The bytes do not matter, only that the parent still holds the pipe open.
-    loop {
-        match input.read(&mut bytes) {
-            Ok(read) if read > 0 => {}
-            Err(error) if error.kind() == ErrorKind::Interrupted => {}
-            _ => break,
-        }
-    }
+    drop(io::copy(&mut io::stdin(), &mut io::sink()));
     print_error("the parent is gone");
     log_lines::exit(Exit::Failed as i32);
 }

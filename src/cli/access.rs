@@ -6,7 +6,6 @@ use std::path::PathBuf;
 
 use clap::Subcommand;
 use serde_json::json;
-use trine_protocol::client::Client;
 use trine_protocol::cluster::{ListRefusals, RefusalView};
 use trine_protocol::operations::ask;
 use trine_protocol::{Error, ErrorCode};
@@ -16,7 +15,7 @@ use crate::clock;
 
 use super::status::duration;
 use crate::terminal::client::ClientArgs;
-use crate::terminal::{Exit, Failure, layout, output, print, print_error, print_prose, shown};
+use crate::terminal::{Exit, Failure, layout, output, print, print_error, print_json, print_prose, shown};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum AccessCommand {
@@ -66,22 +65,22 @@ impl AccessCommand {
     pub(super) async fn run(self) -> Result<Exit, Failure> {
         match self {
             Self::Check { file, access_keys } => {
-                let rules = read(&file)?;
+                let rules = Rules::read(&file).map_err(Failure::failed)?;
                 rules.doubts().iter().for_each(|doubt| print_error(&format!("warning: {doubt}")));
                 let count = rules.identities.len();
                 print_prose(&format!("{}: fine, {count} identities, {}\n", file.display(), rules.digest))?;
                 access_keys.map_or(Ok(Exit::Done), |file| check_keys(&file, &rules))
             }
             Self::Test { identity, grant, access } => {
-                let rules = read(&access)?;
-                let asked: Grant = grant.parse().map_err(|line: String| Failure::new(Exit::Usage, line))?;
+                let rules = Rules::read(&access).map_err(Failure::failed)?;
+                let asked: Grant = grant.parse().map_err(Failure::usage)?;
                 if identity != "anyone" && !rules.identities.contains_key(&identity) {
                     let line = format!("{} has no identity '{identity}', so it has no grants", access.display());
-                    return Err(Failure::new(Exit::Refused, line));
+                    return Err(Failure::refused(line));
                 }
                 let grants = rules.grants(&identity);
                 if let Some(need) = missing(grants, &asked.needs()) {
-                    return Err(Failure::new(Exit::Refused, refusal(&identity, grants, &need)));
+                    return Err(Failure::refused(refusal(&identity, grants, &need)));
                 }
                 print_prose(&format!("'{}' may {}\n", shown(&identity), shown(&asked.to_string())))?;
                 Ok(Exit::Done)
@@ -93,19 +92,14 @@ impl AccessCommand {
     }
 }
 
-fn read(file: &std::path::Path) -> Result<Rules, Failure> {
-    Rules::read(file).map_err(|line| Failure::new(Exit::Failed, line))
-}
-
 fn token(identity: &str, json: bool) -> Result<Exit, Failure> {
     // The file's parser decides which names are allowed.
     let lines = |digest: &Digest| format!("[identity.{}]\ntokens = [\"{digest}\"]\n", json!(identity));
-    Rules::parse(&lines(&Digest::of(b""))).map_err(|line| Failure::new(Exit::Usage, line))?;
+    Rules::parse(&lines(&Digest::of(b""))).map_err(Failure::usage)?;
     let token = new_token().map_err(no_randomness)?;
     let digest = Digest::of(token.as_bytes());
     if json {
-        let object = json!({ "identity": identity, "token": token, "digest": digest.to_string() });
-        print(format!("{object}\n").as_bytes())?;
+        print_json(&json!({ "identity": identity, "token": token, "digest": digest.to_string() }))?;
     } else {
         // On separate streams, so that the token alone can go into a file.
         print(format!("{token}\n").as_bytes())?;
@@ -117,14 +111,14 @@ fn token(identity: &str, json: bool) -> Result<Exit, Failure> {
 }
 
 fn no_randomness(error: getrandom::Error) -> Failure {
-    Failure::new(Exit::Failed, format!("no random numbers: {error}"))
+    Failure::failed(format!("no random numbers: {error}"))
 }
 
 fn key(identity: String, json: bool) -> Result<Exit, Failure> {
-    Key::check_identity(&identity).map_err(|line| Failure::new(Exit::Usage, line))?;
+    Key::check_identity(&identity).map_err(Failure::usage)?;
     let Key { identity, id, secret } = Key::new(identity).map_err(no_randomness)?;
     if json {
-        print(format!("{}\n", json!({ "identity": identity, "key_id": id, "secret": secret.reveal() })).as_bytes())?;
+        print_json(&json!({ "identity": identity, "key_id": id, "secret": secret.reveal() }))?;
     } else {
         print(format!("{identity} {id} {}\n", secret.reveal()).as_bytes())?;
         let advice = "The line is for the file of --access-keys on every node. Its last two words are the client's \
@@ -135,7 +129,7 @@ fn key(identity: String, json: bool) -> Result<Exit, Failure> {
 }
 
 fn check_keys(file: &std::path::Path, rules: &Rules) -> Result<Exit, Failure> {
-    let keys = Keys::read(file).map_err(|line| Failure::new(Exit::Failed, line))?;
+    let keys = Keys::read(file).map_err(Failure::failed)?;
     for key in keys.0.values().filter(|key| rules.grants(&key.identity).is_empty()) {
         print_error(&format!("warning: the identity of the key {} has no grants", key.id));
     }
@@ -149,10 +143,7 @@ async fn refusals(args: &ClientArgs) -> Result<Exit, Failure> {
     let mut rows = vec![["node", "ago", "identity", "may not", "times", ""].map(String::from).to_vec()];
     let mut exit = Exit::Done;
     for (node, reached) in crate::admin::nodes::reach(args, &first).await? {
-        let listed = match reached {
-            Ok((client, _)) => of_node(&client).await,
-            Err(error) => Err(error),
-        };
+        let listed = async { Ok::<_, Error>(ask(&reached?.0, ListRefusals {}).await?.refusals) }.await;
         let listed = listed.unwrap_or_else(|error| {
             let what = if error.code == ErrorCode::Forbidden { "refused" } else { "did not answer" };
             print_error(&format!("{node} {what}: {error}"));
@@ -164,7 +155,7 @@ async fn refusals(args: &ClientArgs) -> Result<Exit, Failure> {
                 let object = json!({
                     "node": node, "at_ms": at_ms, "identity": identity, "need": need, "times": times, "refused": refused,
                 });
-                print(format!("{object}\n").as_bytes())?;
+                print_json(&object)?;
             }
             let ago = duration(clock::wall_ms().saturating_sub(at_ms));
             let observed = if refused { "" } else { "observed" };
@@ -175,8 +166,4 @@ async fn refusals(args: &ClientArgs) -> Result<Exit, Failure> {
         print(layout::table(&rows).as_bytes())?;
     }
     Ok(exit)
-}
-
-async fn of_node(client: &Client) -> Result<Vec<RefusalView>, Error> {
-    Ok(ask(client, ListRefusals {}).await?.refusals)
 }

@@ -1,8 +1,8 @@
 //! `trine cache`: reads and writes keys through the cache of the first endpoint.
 
-use clap::Subcommand;
-use serde_json::{Map, Value, json};
-use trine_protocol::cache::{Add, Delete, KeyWrite, OnlyIf, Put, Source, Version, WriteKeys};
+use clap::{Args, Subcommand};
+use serde_json::json;
+use trine_protocol::cache::{Add, Delete, KeyWrite, ListKeys, OnlyIf, Put, Source, Version, WriteKeys};
 use trine_protocol::limits::TTL_MS_MAX;
 use trine_protocol::lock::IfToken;
 use trine_protocol::operations::ask;
@@ -10,7 +10,8 @@ use trine_protocol::queue::{CacheWrite, Transact, Transacted};
 
 use super::delivery::IfDelivery;
 use super::explain;
-use crate::terminal::client::{ClientArgs, text_member, value_or_input};
+use crate::paging;
+use crate::terminal::client::{ClientArgs, merged, value_or_input, with_text};
 use crate::terminal::{Exit, Failure, duration, shown};
 
 #[derive(Debug, Subcommand)]
@@ -22,39 +23,7 @@ pub(super) enum CacheCommand {
         client: ClientArgs,
     },
     /// Writes a key.
-    Put {
-        key: String,
-        /// The value; by default, or if it is `-` and something is piped in, all of standard input.
-        value: Option<String>,
-        /// Write only if the key does not exist.
-        #[arg(long, conflicts_with = "if_version")]
-        if_absent: bool,
-        /// Write only if the key has this version, as `get --json` prints it.
-        #[arg(long, value_name = "VERSION", value_parser = version)]
-        if_version: Option<Version>,
-        /// Milliseconds until the key expires; 0 for never.
-        #[arg(long, value_name = "MS", default_value_t = 0)]
-        ttl_ms: u64,
-        /// The same with a unit, such as 30s or 1h30m.
-        #[arg(long, value_name = "TIME", value_parser = duration::milliseconds, conflicts_with = "ttl_ms")]
-        ttl: Option<u64>,
-        /// Wait until a majority of nodes has the value, not only the disk of this one.
-        #[arg(long)]
-        through: bool,
-        /// Let a full cache evict the value; implies --through.
-        #[arg(long, conflicts_with = "if_delivery")]
-        evictable: bool,
-        /// Media type of the value, such as text/plain.
-        #[arg(long, value_name = "TYPE", default_value = "")]
-        content_type: String,
-        /// Write only if this grant of a lock is still valid; implies --through.
-        #[arg(long, value_name = "LOCK:TOKEN", value_parser = super::lock::if_token)]
-        if_token: Option<IfToken>,
-        #[command(flatten)]
-        if_delivery: IfDelivery,
-        #[command(flatten)]
-        client: ClientArgs,
-    },
+    Put(Box<PutArgs>),
     /// Deletes a key.
     Delete {
         key: String,
@@ -109,48 +78,70 @@ pub(super) enum CacheCommand {
     },
 }
 
-async fn write(client: &ClientArgs, if_delivery: &IfDelivery, write: CacheWrite) -> Result<Transacted, Failure> {
-    Ok(if_delivery.run(&client.connect().await?, Transact::write(write)).await?.steps)
+#[derive(Debug, Args)]
+pub(super) struct PutArgs {
+    key: String,
+    /// The value; by default, or if it is `-` and something is piped in, all of standard input.
+    value: Option<String>,
+    /// Write only if the key does not exist.
+    #[arg(long, conflicts_with = "if_version")]
+    if_absent: bool,
+    /// Write only if the key has this version, as `get --json` prints it.
+    #[arg(long, value_name = "VERSION", value_parser = version)]
+    if_version: Option<Version>,
+    /// Milliseconds until the key expires; 0 for never.
+    #[arg(long, value_name = "MS", default_value_t = 0)]
+    ttl_ms: u64,
+    /// The same with a unit, such as 30s or 1h30m.
+    #[arg(long, value_name = "TIME", value_parser = duration::milliseconds, conflicts_with = "ttl_ms")]
+    ttl: Option<u64>,
+    /// Wait until a majority of nodes has the value, not only the disk of this one.
+    #[arg(long)]
+    through: bool,
+    /// Let a full cache evict the value; implies --through.
+    #[arg(long, conflicts_with = "if_delivery")]
+    evictable: bool,
+    /// Media type of the value, such as text/plain.
+    #[arg(long, value_name = "TYPE", default_value = "")]
+    content_type: String,
+    /// Write only if this grant of a lock is still valid; implies --through.
+    #[arg(long, value_name = "LOCK:TOKEN", value_parser = super::lock::if_token)]
+    if_token: Option<IfToken>,
+    #[command(flatten)]
+    if_delivery: IfDelivery,
+    #[command(flatten)]
+    client: ClientArgs,
 }
 
-async fn write_evictable(client: &ClientArgs, put: Put) -> Result<Option<Version>, Failure> {
-    let request = WriteKeys { writes: vec![KeyWrite::Put(put)], atomic: false, evictable: true };
-    let written = ask(&client.connect().await?, request).await?.results.pop();
-    Ok(written.transpose()?.map(|written| written.version))
+impl PutArgs {
+    async fn run(self) -> Result<Exit, Failure> {
+        let Self { key, through, content_type, if_token, client, .. } = self;
+        let only_if = match self.if_version {
+            Some(version) => OnlyIf::Version(version),
+            None if self.if_absent => OnlyIf::Absent,
+            None => OnlyIf::Anything,
+        };
+        let (value, ttl_ms) = (value_or_input(self.value)?, self.ttl.unwrap_or(self.ttl_ms));
+        let put = Put { key: key.clone(), value, only_if, ttl_ms, through, content_type, fill: 0, if_token };
+        let version = if self.evictable {
+            let request = WriteKeys { writes: vec![KeyWrite::Put(put)], atomic: false, evictable: true };
+            ask(&client.connect().await?, request).await?.results.pop().transpose()?.map(|written| written.version)
+        } else {
+            write(&client, &self.if_delivery, CacheWrite::Put(put)).await?.version
+        };
+        done(&client, "written", &key, version.unwrap_or_default())
+    }
+}
+
+async fn write(client: &ClientArgs, if_delivery: &IfDelivery, write: CacheWrite) -> Result<Transacted, Failure> {
+    Ok(if_delivery.run(&client.connect().await?, Transact::write(write)).await?.steps)
 }
 
 impl CacheCommand {
     pub(super) async fn run(self) -> Result<Exit, Failure> {
         match self {
             Self::Get { key, client } => get(key, client).await,
-            Self::Put {
-                key,
-                value,
-                if_absent,
-                if_version,
-                ttl_ms,
-                ttl,
-                through,
-                evictable,
-                content_type,
-                if_token,
-                if_delivery,
-                client,
-            } => {
-                let only_if = match if_version {
-                    Some(version) => OnlyIf::Version(version),
-                    None if if_absent => OnlyIf::Absent,
-                    None => OnlyIf::Anything,
-                };
-                let value = value_or_input(value)?;
-                let ttl_ms = ttl.unwrap_or(ttl_ms);
-                let put = Put { key: key.clone(), value, only_if, ttl_ms, through, content_type, fill: 0, if_token };
-                let version = match evictable {
-                    true => write_evictable(&client, put).await?,
-                    false => write(&client, &if_delivery, CacheWrite::Put(put)).await?.version,
-                };
-                done(&client, "written", &key, version.unwrap_or_default())
-            }
+            Self::Put(put) => put.run().await,
             Self::Delete { key, if_delivery, client } => {
                 let delete = Delete { key: key.clone(), ..Delete::default() };
                 let written = write(&client, &if_delivery, CacheWrite::Delete(delete)).await?;
@@ -176,10 +167,8 @@ impl CacheCommand {
             Self::Evacuate { node, accept_loss, client } => explain::evacuate(&client, &node, accept_loss).await,
             Self::DeletePrefix { prefix, client } => {
                 let deleted = client.connect().await?.delete_prefix(prefix.as_str()).await?.deleted;
-                client.answer(
-                    format!("deleted {deleted} keys that begin with {prefix}"),
-                    &json!({ "prefix": prefix, "deleted": deleted }),
-                )
+                let object = json!({ "prefix": prefix, "deleted": deleted });
+                client.answer(format!("deleted {deleted} keys that begin with {prefix}"), &object)
             }
         }
     }
@@ -190,15 +179,8 @@ async fn list(client: &ClientArgs, prefix: &str) -> Result<Vec<String>, Failure>
     let connected = client.connect().await?;
     let mut keys = Vec::new();
     for group in 0..connected.ring().groups() {
-        let mut after = String::new();
-        loop {
-            let page = connected.list_keys(group, prefix, after).await?;
-            after = page.keys.last().cloned().unwrap_or_default();
-            keys.extend(page.keys);
-            if !page.more {
-                break;
-            }
-        }
+        let listing = ListKeys { group, prefix: prefix.to_owned(), after: String::new() };
+        paging::each(&connected, listing, &mut |key| keys.push(key)).await?;
     }
     keys.sort_unstable();
     Ok(keys)
@@ -220,17 +202,11 @@ async fn get(key: String, client: ClientArgs) -> Result<Exit, Failure> {
         Source::LocalCache => "local_cache",
         Source::MainMemory => "main_memory",
     };
-    let mut object = Map::from_iter([("key".to_owned(), key.into()), text_member("value", &value)]);
-    object.insert("state".into(), format!("{:?}", got.state).into());
-    object.insert("source".into(), source.into());
-    object.insert("version".into(), got.version.to_string().into());
-    client.answer_data(value, &Value::Object(object))
+    let about = json!({ "state": format!("{:?}", got.state), "source": source, "version": got.version.to_string() });
+    client.answer_data(&value, &merged(with_text(json!({ "key": key }), "value", &value), about))
 }
 
 fn done(client: &ClientArgs, status: &str, key: &str, version: Version) -> Result<Exit, Failure> {
-    let version = version.to_string();
-    client.answer(
-        format!("{status} {key}, version {version}"),
-        &json!({ "status": status, "key": key, "version": version }),
-    )
+    let object = json!({ "status": status, "key": key, "version": version.to_string() });
+    client.answer(format!("{status} {key}, version {version}"), &object)
 }

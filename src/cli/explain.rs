@@ -14,26 +14,17 @@ use crate::terminal::{Exit, Failure, human};
 /// Shows the state of a key on every node of the cluster.
 pub(super) async fn explain(client: &ClientArgs, key: &str) -> Result<Exit, Failure> {
     let status = client.connect().await?.status().await?;
-    let mut views = Vec::new();
+    let (mut text, mut nodes) = (String::new(), Vec::new());
     for (node, reached) in nodes::reach(client, &status).await? {
-        let answer = match reached {
-            Ok((at, _)) => at.explain(key).await,
-            Err(error) => Err(error),
-        };
-        views.push((node, answer));
-    }
-    let nodes: Vec<Value> = views
-        .iter()
-        .map(|(node, answer)| match answer {
-            Ok(explained) => as_json(explained),
-            Err(error) => json!({ "node": node, "error": error.to_string() }),
-        })
-        .collect();
-    let mut text = String::new();
-    for (node, answer) in &views {
-        match answer {
-            Ok(explained) => write_node(&mut text, explained),
-            Err(error) => drop(writeln!(text, "{node}: no answer: {}", escaped(&error.to_string()))),
+        match async { reached?.0.explain(key).await }.await {
+            Ok(explained) => {
+                write_node(&mut text, &explained);
+                nodes.push(as_json(&explained));
+            }
+            Err(error) => {
+                let _ = writeln!(text, "{node}: no answer: {}", escaped(&error.to_string()));
+                nodes.push(json!({ "node": node, "error": error.to_string() }));
+            }
         }
     }
     client.answer_lines(format!("key {}\n{}", escaped(key), text.trim_end()), &json!({ "key": key, "nodes": nodes }))
@@ -49,14 +40,8 @@ fn write_node(text: &mut String, explained: &Explained) {
     };
     let _ = writeln!(text, "{node}: {state}, {version}{dirty}; {waiting} waiting; {lease}");
     for transition in transitions {
-        let _ = writeln!(
-            text,
-            "    {:>11} ago  {} -> {}  {}",
-            human::ms(transition.ago_ms),
-            transition.from,
-            transition.to,
-            escaped(&transition.why)
-        );
+        let (ago, why) = (human::ms(transition.ago_ms), escaped(&transition.why));
+        let _ = writeln!(text, "    {ago:>11} ago  {} -> {}  {why}", transition.from, transition.to);
     }
     if let Some(home) = home {
         write_home(text, *group, home);
@@ -66,9 +51,7 @@ fn write_node(text: &mut String, explained: &Explained) {
 fn write_home(text: &mut String, group: u32, home: &HomeView) {
     let memory = match home.version {
         _ if home.in_redis => "the value in Redis".to_owned(),
-        Some(version) => {
-            format!("version {}, {}, written by {}", version, human::bytes(home.bytes), home.writer)
-        }
+        Some(version) => format!("version {version}, {}, written by {}", human::bytes(home.bytes), home.writer),
         None => "nothing".to_owned(),
     };
     let owner = match (home.owner.as_str(), home.owner_present) {
@@ -94,11 +77,9 @@ fn write_home(text: &mut String, group: u32, home: &HomeView) {
 }
 
 fn as_json(explained: &Explained) -> Value {
-    let transitions: Vec<Value> = explained
-        .transitions
-        .iter()
-        .map(|it| json!({ "ago_ms": it.ago_ms, "from": it.from, "to": it.to, "why": it.why }))
-        .collect();
+    let transitions = explained.transitions.iter().map(|transition| {
+    json!({ "ago_ms": transition.ago_ms, "from": transition.from, "to": transition.to, "why": transition.why })
+    });
     let home = explained.home.as_ref().map(|home| {
         json!({
             "version": home.version.map(|version| version.to_string()), "bytes": home.bytes, "writer": home.writer, "owner": home.owner,
@@ -109,7 +90,7 @@ fn as_json(explained: &Explained) -> Value {
     json!({
         "node": explained.node, "group": explained.group, "state": explained.state,
         "version": explained.version.map(|version| version.to_string()), "dirty": explained.dirty, "waiting": explained.waiting,
-        "lease_ms": explained.lease_ms, "transitions": transitions, "home": home,
+        "lease_ms": explained.lease_ms, "transitions": transitions.collect::<Value>(), "home": home,
     })
 }
 
@@ -120,7 +101,7 @@ pub(super) async fn evacuate(client: &ClientArgs, node: &str, accept_loss: bool)
             "this loses the writes that {node} acknowledged and did not write back. If its disk still exists, start the node: it writes \
              everything back by itself. If the disk is gone for good, repeat the command with --accept-loss"
         );
-        return Err(Failure::new(Exit::Usage, line));
+        return Err(Failure::usage(line));
     }
     let connected = client.connect().await?;
     let mut lost = 0;
@@ -136,8 +117,6 @@ pub(super) async fn evacuate(client: &ClientArgs, node: &str, accept_loss: bool)
         }
         lost += most;
     }
-    client.answer(
-        format!("{node} no longer owns {lost} keys: the writes to them that it had not written back are lost"),
-        &json!({ "node": node, "keys": lost }),
-    )
+    let text = format!("{node} no longer owns {lost} keys: the writes to them that it had not written back are lost");
+    client.answer(text, &json!({ "node": node, "keys": lost }))
 }

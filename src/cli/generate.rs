@@ -1,37 +1,24 @@
 //! `trine completions` and `trine manual`: shell completions and man pages, generated from the definition of the
 //! command line.
 
-use std::path::PathBuf;
+use std::path::Path;
 
-use clap::{Args, ValueEnum};
+use clap::ValueEnum;
 use clap_complete::Generator;
 use clap_complete::aot::{Bash, Fish, Zsh};
 
 use crate::terminal::{Exit, Failure, print};
 
-#[derive(Debug, Args)]
-pub(super) struct CompletionsArgs {
-    /// The shell that reads them.
-    #[arg(value_enum)]
-    shell: Shell,
-}
-
 #[derive(Clone, Copy, Debug, ValueEnum)]
-enum Shell {
+pub(super) enum Shell {
     Bash,
     Fish,
     Zsh,
 }
 
-#[derive(Debug, Args)]
-pub(super) struct ManualArgs {
-    /// Directory for the pages; it must exist.
-    directory: PathBuf,
-}
-
 /// Prints the completions for a shell.
-pub(super) fn completions(args: &CompletionsArgs, mut command: clap::Command) -> Result<Exit, Failure> {
-    let shell: &dyn Generator = match args.shell {
+pub(super) fn completions(shell: Shell, mut command: clap::Command) -> Result<Exit, Failure> {
+    let shell: &dyn Generator = match shell {
         Shell::Bash => &Bash,
         Shell::Fish => &Fish,
         Shell::Zsh => &Zsh,
@@ -45,9 +32,8 @@ pub(super) fn completions(args: &CompletionsArgs, mut command: clap::Command) ->
 }
 
 /// Writes a man page for each subcommand.
-pub(super) fn manual(args: &ManualArgs, command: clap::Command) -> Result<Exit, Failure> {
-    clap_mangen::generate_to(command, &args.directory).map_err(|error| {
-        Failure::new(Exit::Failed, format!("cannot write to {}: {error}", args.directory.display()))
-    })?;
+pub(super) fn manual(directory: &Path, command: clap::Command) -> Result<Exit, Failure> {
+    clap_mangen::generate_to(command, directory)
+        .map_err(|error| Failure::failed(format!("cannot write to {}: {error}", directory.display())))?;
     Ok(Exit::Done)
 }

@@ -5,7 +5,6 @@
 
 use clap::Args;
 use serde_json::json;
-use trine_protocol::cluster::NodeStatus;
 
 use crate::findings::why_not_ready;
 
@@ -21,7 +20,7 @@ pub(super) struct HealthArgs {
 /// Asks the nodes one after the other, and fails at the first that is not ready.
 pub(super) async fn run(args: HealthArgs) -> Result<Exit, Failure> {
     for endpoint in &args.client.endpoints {
-        let status = ask(&args.client, endpoint).await?;
+        let status = args.client.connect_to(std::slice::from_ref(endpoint)).await?.status().await?;
         if let Some(why) = why_not_ready(&status) {
             return Err(Failure::new(Exit::NotDone, format!("{} is not ready: {why}", status.node)));
         }
@@ -29,8 +28,4 @@ pub(super) async fn run(args: HealthArgs) -> Result<Exit, Failure> {
         args.client.answer(format!("{} is ready", status.node), &object)?;
     }
     Ok(Exit::Done)
-}
-
-async fn ask(args: &ClientArgs, endpoint: &str) -> Result<NodeStatus, Failure> {
-    Ok(args.connect_to(&[endpoint.to_owned()]).await?.status().await?)
 }

@@ -21,12 +21,13 @@ mod schedule;
 mod status;
 
 use std::ffi::OsString;
+use std::path::PathBuf;
 use std::pin::Pin;
 use std::process::ExitCode;
 
 use clap::parser::ValueSource;
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
-use tokio::runtime;
+use tokio::runtime::Builder;
 
 use crate::admin::{backup, cert, default_threads, doctor, recover, restore, serve, settings, up};
 use crate::log_lines;
@@ -71,7 +72,7 @@ enum Command {
     /// Sends and receives messages, and manages queues.
     #[command(subcommand)]
     Queue(queue::QueueCommand),
-    /// Sends messages at recurring instants.
+    /// Sends messages at recurring times.
     #[command(subcommand)]
     Schedule(schedule::ScheduleCommand),
     /// Acquires and releases locks, and shows who holds them.
@@ -99,10 +100,17 @@ enum Command {
     #[command(subcommand)]
     Cert(cert::CertCommand),
     /// Prints completions for a shell, such as `source <(trine completions bash)`.
-    Completions(generate::CompletionsArgs),
+    Completions {
+        /// The shell that reads them.
+        #[arg(value_enum)]
+        shell: generate::Shell,
+    },
     /// Writes the man pages of all commands to a directory.
     #[command(hide = true)]
-    Manual(generate::ManualArgs),
+    Manual {
+        /// Directory for the pages; it must exist.
+        directory: PathBuf,
+    },
 }
 
 /// Runs the command that the arguments of this process name.
@@ -154,8 +162,8 @@ fn run(arguments: Vec<OsString>) -> ExitCode {
         Command::Doctor(args) => in_one_thread(Box::pin(doctor::run(args))),
         Command::Health(args) => in_one_thread(Box::pin(health::run(args))),
         Command::Cert(command) => in_one_thread(Box::pin(command.run())),
-        Command::Completions(args) => generate::completions(&args, Arguments::command()),
-        Command::Manual(args) => generate::manual(&args, Arguments::command()),
+        Command::Completions { shell } => generate::completions(shell, Arguments::command()),
+        Command::Manual { directory } => generate::manual(&directory, Arguments::command()),
     };
     let exit = outcome.unwrap_or_else(|failure| {
         print_error(&failure.line);
@@ -169,23 +177,13 @@ fn run(arguments: Vec<OsString>) -> ExitCode {
 type Running = Pin<Box<dyn Future<Output = Result<Exit, Failure>>>>;
 
 fn in_one_thread(subcommand: Running) -> Result<Exit, Failure> {
-    block_on(runtime::Builder::new_current_thread(), subcommand)
+    in_threads(1, subcommand)
 }
 
 fn in_threads(threads: usize, subcommand: Running) -> Result<Exit, Failure> {
-    if threads == 1 {
-        return in_one_thread(subcommand);
-    }
-    let mut builder = runtime::Builder::new_multi_thread();
-    builder.worker_threads(threads);
-    block_on(builder, subcommand)
-}
-
-fn block_on(mut builder: runtime::Builder, subcommand: Running) -> Result<Exit, Failure> {
-    let runtime = builder
-        .enable_all()
-        .build()
-        .map_err(|error| Failure::new(Exit::Failed, format!("cannot start threads or timers: {error}")))?;
+    let mut builder = if threads == 1 { Builder::new_current_thread() } else { Builder::new_multi_thread() };
+    let runtime = builder.worker_threads(threads).enable_all().build();
+    let runtime = runtime.map_err(|error| Failure::failed(format!("cannot start threads or timers: {error}")))?;
     let outcome = runtime.block_on(subcommand);
     // A thread may wait for a disk that hangs, or for a reader that has stopped.
     runtime.shutdown_timeout(std::time::Duration::from_secs(1));

@@ -1,8 +1,8 @@
-//! `trine schedule`: messages that the cluster sends at recurring instants.
+//! `trine schedule`: messages that the cluster sends at recurring times.
 //!
-//! Text shows an instant on the clock of its schedule's zone. JSON has that too, and milliseconds since 1970.
+//! Text shows a fire time on the clock of its schedule's zone. JSON has that too, and milliseconds since 1970.
 
-use clap::{Args, Subcommand, ValueEnum};
+use clap::{Args, Subcommand};
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, ZonedDateTime};
 use serde_json::{Value, json};
@@ -18,15 +18,15 @@ use crate::text::printable::escaped;
 
 use super::delivery::{self, headers_json};
 use super::queue::{PushOptions, sent_id, sent_json};
-use crate::terminal::client::{ClientArgs, text_member, value_or_input};
+use crate::terminal::client::{ClientArgs, merged, one_of, value_or_input, with_text};
 use crate::terminal::output::is_for_people;
-use crate::terminal::{Exit, Failure, duration, layout, print};
+use crate::terminal::{Exit, Failure, duration, layout, print, print_error};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum ScheduleCommand {
-    /// Creates a schedule, replaces it, or moves it to another queue. Prints its next instant.
+    /// Creates a schedule, replaces it, or moves it to another queue. Prints its next fire time.
     Put(Box<PutArgs>),
-    /// Lists the schedules, each with its next and its last instant.
+    /// Lists the schedules, each with its next and its last fire time.
     Ls {
         /// List only those of the queues whose names begin with this.
         #[arg(long, value_name = "PREFIX", default_value = "")]
@@ -34,13 +34,13 @@ pub(super) enum ScheduleCommand {
         #[command(flatten)]
         client: ClientArgs,
     },
-    /// Shows a schedule with its message and its next five instants.
+    /// Shows a schedule with its message and its next five fire times.
     Show(Named),
-    /// Sends the message of a schedule now, and prints its id. The instants stay as they are.
+    /// Sends the message of a schedule now, and prints its id. The fire times stay as they are.
     Run(Named),
     /// Stops a schedule until it is resumed.
     Pause(Named),
-    /// Lets a paused schedule send again, from its next instant on.
+    /// Lets a paused schedule send again, from its next fire time on.
     Resume(Named),
     /// Removes a schedule. The messages that it has sent stay.
     Rm(Named),
@@ -57,12 +57,7 @@ pub(super) struct Named {
     client: ClientArgs,
 }
 
-/// The messages for the instants of an outage.
-#[derive(Clone, Copy, Debug, ValueEnum)]
-enum MakeUp {
-    One,
-    Skip,
-}
+const CATCH_UP: &[(&str, CatchUp)] = &[("one", CatchUp::One), ("skip", CatchUp::Skip)];
 
 /// A schedule.
 #[derive(Debug, Args)]
@@ -86,10 +81,10 @@ pub(super) struct PutArgs {
     /// A header of each message; may be repeated.
     #[arg(long = "header", value_name = "NAME=VALUE", value_parser = delivery::header)]
     headers: Vec<Header>,
-    /// After an outage, send one message for all missed instants, or skip them.
-    #[arg(long, value_enum, default_value_t = MakeUp::One)]
-    catch_up: MakeUp,
-    /// Skip an instant while the last job is unfinished.
+    /// After an outage, send one message for all missed fire times, or skip them.
+    #[arg(long, value_parser = one_of(CATCH_UP), default_value = "one")]
+    catch_up: CatchUp,
+    /// Skip a fire time while the last job is unfinished.
     #[arg(long)]
     skip_if_unfinished: bool,
     /// Remember for this long how each job has ended.
@@ -114,10 +109,7 @@ impl PutArgs {
             headers: self.headers.clone(),
             options: self.options.to_wire(String::new()),
             keep_ms: self.keep.unwrap_or(0),
-            catch_up: match self.catch_up {
-                MakeUp::One => CatchUp::One,
-                MakeUp::Skip => CatchUp::Skip,
-            },
+            catch_up: self.catch_up,
             skip_if_unfinished: self.skip_if_unfinished,
             source: self.source.clone(),
         };
@@ -164,10 +156,7 @@ impl ScheduleCommand {
                 let sent = connected.run_schedule(&named.name, named.queue.as_deref()).await;
                 let sent = named.found(&connected, sent).await?;
                 if sent.submitted.duplicate {
-                    crate::terminal::print_error(&format!(
-                        "nothing was sent, because job {} is unfinished",
-                        sent_id(&sent)
-                    ));
+                    print_error(&format!("nothing was sent, because job {} is unfinished", sent_id(&sent)));
                 }
                 named.client.answer(sent_id(&sent), &sent_json(&sent))
             }
@@ -198,8 +187,8 @@ impl Named {
     }
 }
 
-/// An instant in RFC 3339, with the offset of the schedule's zone. None for 0.
-fn instant(timing: &Timing, ms: u64) -> Option<String> {
+/// A fire time in RFC 3339, with the offset of the schedule's zone. None for 0.
+fn fire_time(timing: &Timing, ms: u64) -> Option<String> {
     let zone = match Calendar::of(timing) {
         Ok(Calendar::Cron(_, zone)) => zone,
         _ => TimeZone::UTC,
@@ -209,7 +198,7 @@ fn instant(timing: &Timing, ms: u64) -> Option<String> {
 }
 
 fn next_text(line: &ScheduleLine) -> String {
-    match instant(&line.timing, line.next_ms) {
+    match fire_time(&line.timing, line.next_ms) {
         _ if line.paused => "paused".to_owned(),
         Some(next) => format!("next {next}"),
         None => "no next instant yet".to_owned(),
@@ -241,7 +230,7 @@ fn table(lines: &[ScheduleLine]) -> String {
 fn line_text(line: &ScheduleLine) -> String {
     let ScheduleLine { schedule, queue, timing, source, runs, .. } = line;
     let mut words = vec![next_text(line)];
-    words.extend(instant(timing, runs.last_ms).map(|last| format!("last {last} as job {}", runs.last_id)));
+    words.extend(fire_time(timing, runs.last_ms).map(|last| format!("last {last} as job {}", runs.last_id)));
     words.push(format!("{} sent, {} skipped, {} missed", runs.sent, runs.skipped, runs.missed));
     words.extend((!source.is_empty()).then(|| format!("from {source}")));
     words.extend((!runs.trouble.is_empty()).then(|| format!("REFUSED: {}", runs.trouble)));
@@ -257,14 +246,14 @@ fn line_json(line: &ScheduleLine) -> Value {
     let Runs { last_ms, last_id, sent, skipped, missed, trouble } = runs;
     json!({
         "schedule": schedule, "queue": queue, "cron": timing.cron, "zone": timing.zone, "every_ms": timing.every_ms,
-        "source": source, "paused": paused, "next": instant(timing, *next_ms), "next_ms": next_ms,
-        "last": instant(timing, *last_ms), "last_ms": last_ms, "last_id": last_id,
+        "source": source, "paused": paused, "next": fire_time(timing, *next_ms), "next_ms": next_ms,
+        "last": fire_time(timing, *last_ms), "last_ms": last_ms, "last_id": last_id,
         "sent": sent, "skipped": skipped, "missed": missed, "trouble": trouble,
     })
 }
 
 fn show(client: &ClientArgs, ScheduleShown { line, definition, upcoming_ms }: &ScheduleShown) -> Result<Exit, Failure> {
-    let upcoming = Vec::from_iter(upcoming_ms.iter().filter_map(|ms| instant(&line.timing, *ms)));
+    let upcoming = Vec::from_iter(upcoming_ms.iter().filter_map(|ms| fire_time(&line.timing, *ms)));
     let (catch_up, after_outage) = match definition.catch_up {
         CatchUp::One => ("one", "one message makes up for an outage"),
         CatchUp::Skip => ("skip", "the instants of an outage are skipped"),
@@ -272,9 +261,7 @@ fn show(client: &ClientArgs, ScheduleShown { line, definition, upcoming_ms }: &S
     let overlap = if definition.skip_if_unfinished { "; it skips while the last job is unfinished" } else { "" };
     let message = format!("message {}", escaped(&String::from_utf8_lossy(&definition.body)));
     let lines = [vec![line_text(line), message, format!("{after_outage}{overlap}")], upcoming.clone()].concat();
-    let mut json = line_json(line);
-    let (name, body) = text_member("message", &definition.body);
-    json[name] = body;
+    let json = with_text(line_json(line), "message", &definition.body);
     let options = definition.options.as_deref().cloned().unwrap_or_default();
     let more = json!({
         "headers": headers_json(&definition.headers), "priority": options.priority, "key": options.key,
@@ -282,10 +269,7 @@ fn show(client: &ClientArgs, ScheduleShown { line, definition, upcoming_ms }: &S
         "catch_up": catch_up, "skip_if_unfinished": definition.skip_if_unfinished,
         "upcoming": upcoming, "upcoming_ms": upcoming_ms,
     });
-    for (name, value) in more.as_object().into_iter().flatten() {
-        json[name] = value.clone();
-    }
-    client.answer_lines(lines.join("\n"), &json)
+    client.answer_lines(lines.join("\n"), &merged(json, more))
 }
 
 #[cfg(test)]
@@ -296,11 +280,11 @@ mod tests {
     fn an_instant_is_shown_on_the_clock_of_its_schedule() {
         let timing = |cron: &str, zone: &str| Timing { cron: cron.into(), zone: zone.into(), every_ms: 0 };
         let (winter_ms, summer_ms) = (1_798_761_600_000, 1_814_400_000_000);
-        assert_eq!(instant(&timing("@daily", "Europe/Berlin"), winter_ms).unwrap(), "2027-01-01T01:00:00+01:00");
-        assert_eq!(instant(&timing("@daily", "Europe/Berlin"), summer_ms).unwrap(), "2027-07-01T02:00:00+02:00");
-        assert_eq!(instant(&timing("TZ=Asia/Kolkata @daily", ""), winter_ms).unwrap(), "2027-01-01T05:30:00+05:30");
+        assert_eq!(fire_time(&timing("@daily", "Europe/Berlin"), winter_ms).unwrap(), "2027-01-01T01:00:00+01:00");
+        assert_eq!(fire_time(&timing("@daily", "Europe/Berlin"), summer_ms).unwrap(), "2027-07-01T02:00:00+02:00");
+        assert_eq!(fire_time(&timing("TZ=Asia/Kolkata @daily", ""), winter_ms).unwrap(), "2027-01-01T05:30:00+05:30");
         let every = Timing { every_ms: 250, ..Timing::default() };
-        assert_eq!(instant(&every, winter_ms + 250).unwrap(), "2027-01-01T00:00:00.25+00:00");
-        assert_eq!([instant(&every, 0), instant(&every, u64::MAX)], [None, None]);
+        assert_eq!(fire_time(&every, winter_ms + 250).unwrap(), "2027-01-01T00:00:00.25+00:00");
+        assert_eq!([fire_time(&every, 0), fire_time(&every, u64::MAX)], [None, None]);
     }
 }

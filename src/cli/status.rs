@@ -5,7 +5,6 @@
 //! [`findings`] judges the answers.
 
 use std::collections::BTreeMap;
-use std::fmt::Write;
 
 use clap::Args;
 use serde_json::{Value, json};
@@ -19,7 +18,7 @@ use crate::findings::{self, Answers, limits, majority, role, security, standing,
 use crate::text::printable::escaped;
 
 use crate::terminal::client::ClientArgs;
-use crate::terminal::{Exit, Failure, layout, print, print_prose};
+use crate::terminal::{Exit, Failure, layout, print_json, print_prose};
 
 #[derive(Debug, Args)]
 pub(super) struct StatusArgs {
@@ -31,13 +30,7 @@ pub(super) struct StatusArgs {
 pub(super) async fn run(args: StatusArgs) -> Result<Exit, Failure> {
     let Asked { first, answers, expiries, through, .. } = ask_each(&args.client.connect().await?, &args.client).await?;
     if args.client.json {
-        let mut object = object(&first, &answers, &expiries);
-        for (position, node) in first.nodes.iter().enumerate() {
-            if let Some(asker) = through.get(&node.node) {
-                object["nodes"][position]["asked_through"] = asker.as_str().into();
-            }
-        }
-        print(format!("{object}\n").as_bytes())?;
+        print_json(&object(&first, &answers, &expiries, &through))?;
     } else {
         let near: String = limits::lines(&answers).iter().map(|line| format!("{line}\n")).collect();
         let near = if near.is_empty() { near } else { format!("\n{near}") };
@@ -73,7 +66,7 @@ fn text(first: &NodeStatus, answers: &Answers, over_tls: bool) -> String {
     }
     out += &layout::table(&nodes);
     if let Some(upgrade) = upgrade(answers) {
-        write!(out, "\n{upgrade}\n").expect("writing to a string does not fail");
+        out += &format!("\n{upgrade}\n");
     }
     out.push('\n');
     let mut head = ["group", "leader", "term", "committed"].map(String::from).to_vec();
@@ -94,11 +87,11 @@ fn text(first: &NodeStatus, answers: &Answers, over_tls: bool) -> String {
     }
     out += &layout::table(&groups);
     for line in majority::advice(answers).into_iter().chain(findings::full(answers)).chain(findings::changes(answers)) {
-        writeln!(out, "\n{}", escaped(&line)).expect("writing to a string does not fail");
+        out += &format!("\n{}\n", escaped(&line));
     }
     let lines = security::lines(&findings::protection(answers));
     if !lines.is_empty() {
-        writeln!(out, "\n{}", lines.join("\n")).expect("writing to a string does not fail");
+        out += &format!("\n{}\n", lines.join("\n"));
     }
     out
 }
@@ -120,32 +113,34 @@ pub(super) fn duration(ms: u64) -> String {
     }
 }
 
-fn object(first: &NodeStatus, answers: &Answers, expiries: &Expiries) -> Value {
+fn object(first: &NodeStatus, answers: &Answers, expiries: &Expiries, through: &BTreeMap<String, String>) -> Value {
     let nodes = first.nodes.iter().map(|node| {
         let part = standing(node.standing);
         let mut object =
             json!({ "node": node.node, "part": part, "client": node.client, "http": node.http, "peer": node.peer });
-        let members = object.as_object_mut().expect("made as an object");
         if let Some(end) = expiries.get(&node.node) {
-            members.insert("certificate_ends".into(), (*end).into());
+            object["certificate_ends"] = (*end).into();
         }
         match &answers[&node.node] {
             Ok(status) => {
-                members.insert("version".into(), status.version.clone().into());
-                members.insert("incarnation".into(), format!("{:016x}", status.incarnation).into());
-                members.insert("uptime_ms".into(), status.uptime_ms.into());
-                members.insert("level_max".into(), status.build.level_max.into());
-                members.insert("ready".into(), why_not_ready(status).is_none().into());
-                members.insert("security".into(), json!(status.security));
+                object["version"] = status.version.clone().into();
+                object["incarnation"] = format!("{:016x}", status.incarnation).into();
+                object["uptime_ms"] = status.uptime_ms.into();
+                object["level_max"] = status.build.level_max.into();
+                object["ready"] = why_not_ready(status).is_none().into();
+                object["security"] = json!(status.security);
                 if !status.near_limits.is_empty() {
-                    members.insert("near_limits".into(), json!(status.near_limits));
+                    object["near_limits"] = json!(status.near_limits);
                 }
-                members.insert("groups".into(), status.groups.iter().map(group).collect());
+                object["groups"] = status.groups.iter().map(group).collect();
             }
             Err(error) => {
-                members.insert("ready".into(), false.into());
-                members.insert("error".into(), error.to_string().into());
+                object["ready"] = false.into();
+                object["error"] = error.to_string().into();
             }
+        }
+        if let Some(asker) = through.get(&node.node) {
+            object["asked_through"] = asker.as_str().into();
         }
         object
     });

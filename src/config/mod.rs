@@ -34,6 +34,7 @@ mod sqs;
 mod stateful_set;
 
 pub use file::FileArgs;
+pub(crate) use file::read_saved;
 pub use queue_metrics::QueueMetricsArgs;
 pub use secret::Secret;
 pub use sqs::{SqsArgs, SqsFiles};

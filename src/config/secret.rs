@@ -9,8 +9,6 @@
 //! - `protocol/tests/secrets.json` has the cases that this reader and that of the Python package agree on.
 
 use std::fmt;
-use std::fs::File;
-use std::io::Read;
 use std::path::Path;
 
 use bytes::Bytes;
@@ -51,13 +49,8 @@ impl Secret {
     }
 
     fn in_file(path: &Path) -> Result<Self, String> {
-        let mut bytes = Vec::new();
-        let read = File::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
-        read.map_err(|error| error.to_string())?;
-        if bytes.len() as u64 > FILE_BYTES_MAX {
-            return Err("the file is too large for a secret".to_owned());
-        }
-        let text = String::from_utf8(saved::decoded(bytes)).map_err(|_| "the file is no text in UTF-8".to_owned())?;
+        let bytes = super::read_saved(path, FILE_BYTES_MAX, "the file is too large for a secret")?;
+        let text = String::from_utf8(bytes).map_err(|_| "the file is no text in UTF-8".to_owned())?;
         if saved::visible(&text).is_empty() {
             return Err("the file is empty".to_owned());
         }

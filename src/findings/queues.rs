@@ -5,10 +5,11 @@
 
 use std::cmp::Reverse;
 
-use trine_protocol::operations::{Call, ask};
+use trine_protocol::operations::Call;
 use trine_protocol::queue::{Flow, ListQueues, QueueLine};
 use trine_protocol::{Error, ErrorCode};
 
+use crate::paging;
 use crate::text::printable::escaped;
 use crate::text::units::span;
 
@@ -47,13 +48,13 @@ impl Worst {
 /// Looks at the queues of each group that has a leader. Returns their number, and the findings.
 pub(crate) async fn examine(node: &dyn Call, answers: &Answers, age_ms: u64) -> (usize, Vec<Finding>) {
     let (mut seen, mut dead, mut old) = (0, Worst::default(), Worst::default());
-    let mut look = |line: &QueueLine| {
+    let mut look = |line: QueueLine| {
         seen += 1;
         if line.dead > 0 {
-            dead.add(line.dead, line, &line.dead.to_string());
+            dead.add(line.dead, &line, &line.dead.to_string());
         }
         if line.oldest_ready_ms > age_ms {
-            old.add(line.oldest_ready_ms, line, &span(line.oldest_ready_ms));
+            old.add(line.oldest_ready_ms, &line, &span(line.oldest_ready_ms));
         }
     };
     let failure = each_queue(node, &leaders(answers), &mut look).await.err();
@@ -66,11 +67,8 @@ pub(crate) async fn examine(node: &dyn Call, answers: &Answers, age_ms: u64) -> 
             ErrorCode::Forbidden => "ask with the grant `queue:look *`",
             _ => "ask again when every group has a leader",
         };
-        found.push(Check::Queues.finds(
-            Unchecked,
-            format!("dead and old messages may be missed: {}", error.message),
-            advice,
-        ));
+        let text = format!("dead and old messages may be missed: {}", error.message);
+        found.push(Check::Queues.finds(Unchecked, text, advice));
     }
     (seen, found)
 }
@@ -79,15 +77,10 @@ pub(crate) async fn examine(node: &dyn Call, answers: &Answers, age_ms: u64) -> 
 async fn each_queue(
     node: &dyn Call,
     leaders: &[Option<&str>],
-    look: &mut (dyn FnMut(&QueueLine) + Send),
+    look: &mut (dyn FnMut(QueueLine) + Send),
 ) -> Result<(), Error> {
-    for (group, leader) in (0..).zip(leaders) {
-        let mut next = leader.and(Some(String::new()));
-        while let Some(after) = next {
-            let page = ask(node, ListQueues { group, after }).await?;
-            next = page.queues.last().filter(|_| page.more).map(|line| line.queue.clone());
-            page.queues.iter().for_each(&mut *look);
-        }
+    for (group, _) in (0..).zip(leaders).filter(|(_, leader)| leader.is_some()) {
+        paging::each(node, ListQueues { group, after: String::new() }, look).await?;
     }
     if leaders.contains(&None) { Err(Error::new(ErrorCode::NoLeader, "a group has no leader")) } else { Ok(()) }
 }

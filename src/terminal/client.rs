@@ -7,11 +7,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::Args;
+use clap::builder::{PossibleValuesParser, TypedValueParser, ValueParser};
 use futures_util::future::join_all;
 use rustix::process::{getpgrp, getpid};
 use serde_json::Value;
 use tokio::net::TcpStream;
 use trine_protocol::client::{Client, ClientConfig};
+use trine_protocol::cluster::NodeStatus;
 use trine_protocol::limits::{DEADLINE_MS_DEFAULT, DEADLINE_MS_MAX, VALUE_BYTES_MAX};
 use trine_protocol::tls::Tls;
 use trine_protocol::{Error, ErrorCode};
@@ -19,7 +21,7 @@ use trine_protocol::{Error, ErrorCode};
 use crate::config::Secret;
 use crate::text::printable::escaped;
 
-use super::{Exit, Failure, duration, print, print_data, print_prose};
+use super::{Exit, Failure, duration, print_answer, print_data};
 
 /// The addresses that `trine up` uses, so that no argument is needed with it.
 const ENDPOINTS_DEFAULT: &str = "127.0.0.1:4101,127.0.0.1:4102,127.0.0.1:4103";
@@ -77,6 +79,13 @@ impl Way {
             None => Client::connect(self.config).await,
         }
     }
+
+    /// Connects, and asks for the status of the node that answers.
+    pub(crate) async fn meet(self) -> Result<(Client, NodeStatus), Error> {
+        let client = self.connect().await?;
+        let status = client.status().await?;
+        Ok((client, status))
+    }
 }
 
 impl ClientArgs {
@@ -109,7 +118,7 @@ impl ClientArgs {
     pub(crate) fn tls(&self) -> Result<Option<Tls>, Failure> {
         let Some(path) = &self.tls_dir else { return Ok(None) };
         if self.tls.get().is_none() {
-            let tls = Tls::read(path).map_err(|why| Failure::new(Exit::Failed, format!("--tls-dir {why}")))?;
+            let tls = Tls::read(path).map_err(|why| Failure::failed(format!("--tls-dir {why}")))?;
             let _ = self.tls.set(tls);
         }
         Ok(self.tls.get().cloned())
@@ -118,10 +127,8 @@ impl ClientArgs {
     fn secret(&self) -> Result<Option<&Secret>, Failure> {
         if self.secret.get().is_none() {
             let (given, file) = (self.credentials.clone(), self.credentials_file.as_deref());
-            Secret::check_once("--credentials", given.as_ref(), file)
-                .map_err(|line| Failure::new(Exit::Usage, line))?;
-            let secret = Secret::given_or_in_file("--credentials", given, file)
-                .map_err(|line| Failure::new(Exit::Failed, line))?;
+            Secret::check_once("--credentials", given.as_ref(), file).map_err(Failure::usage)?;
+            let secret = Secret::given_or_in_file("--credentials", given, file).map_err(Failure::failed)?;
             let _ = self.secret.set(secret.unwrap_or_default());
         }
         Ok(self.secret.get())
@@ -159,11 +166,7 @@ impl ClientArgs {
 
     /// The same for several lines. The caller escapes the line breaks in names.
     pub(crate) fn answer_lines(&self, text: impl AsRef<str>, json: &Value) -> Result<Exit, Failure> {
-        match self.json {
-            true => print(format!("{json}\n").as_bytes())?,
-            false => print_prose(&format!("{}\n", text.as_ref()))?,
-        }
-        Ok(Exit::Done)
+        print_answer(self.json, text.as_ref(), json)
     }
 
     /// The same for a value or for names, which a pipe gets exactly.
@@ -202,21 +205,35 @@ fn input() -> Result<Bytes, Failure> {
     let mut bytes = Vec::new();
     // One byte over the limit is enough to notice that the value is too large.
     let read = std::io::stdin().lock().take(VALUE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes);
-    read.map_err(|error| Failure::new(Exit::Failed, format!("cannot read standard input: {error}")))?;
+    read.map_err(|error| Failure::failed(format!("cannot read standard input: {error}")))?;
     if bytes.len() > VALUE_BYTES_MAX {
-        return Err(Failure::new(
-            Exit::Refused,
-            format!("the value on standard input is larger than {VALUE_BYTES_MAX} bytes"),
-        ));
+        return Err(Failure::refused(format!("the value on standard input is larger than {VALUE_BYTES_MAX} bytes")));
     }
     Ok(Bytes::from(bytes))
 }
 
-/// A JSON member for these bytes: a string if they are UTF-8, otherwise base64 under `NAME_base64`.
-pub(crate) fn text_member(name: &str, bytes: &[u8]) -> (String, Value) {
+/// Adds bytes to a JSON object: as a string if they are UTF-8, otherwise as base64 under `NAME_base64`.
+pub(crate) fn with_text(mut object: Value, name: &str, bytes: &[u8]) -> Value {
     use base64::Engine;
     match std::str::from_utf8(bytes) {
-        Ok(text) => (name.to_owned(), text.into()),
-        Err(_) => (format!("{name}_base64"), base64::engine::general_purpose::STANDARD.encode(bytes).into()),
+        Ok(text) => object[name] = text.into(),
+        Err(_) => object[format!("{name}_base64")] = base64::engine::general_purpose::STANDARD.encode(bytes).into(),
     }
+    object
+}
+
+/// Appends the members of one JSON object to another.
+pub(crate) fn merged(mut object: Value, more: Value) -> Value {
+    if let (Value::Object(members), Value::Object(more)) = (&mut object, more) {
+        members.extend(more);
+    }
+    object
+}
+
+/// The parser of an option that takes one of these words.
+pub(crate) fn one_of<T: Copy + Send + Sync + 'static>(choices: &[(&'static str, T)]) -> ValueParser {
+    let (words, choices) = (PossibleValuesParser::new(choices.iter().map(|(word, _)| *word)), choices.to_vec());
+    let find =
+        move |given: String| choices.iter().find(|(word, _)| *word == given).map(|(_, value)| *value).ok_or("unknown");
+    words.try_map(find).into()
 }

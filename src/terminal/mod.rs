@@ -17,7 +17,9 @@ pub(crate) mod variables;
 use trine_protocol::error::Outcome;
 use trine_protocol::{Error, ErrorCode};
 
-pub(crate) use output::{has_reader, print, print_data, print_error, print_prose, shown, shown_body};
+pub(crate) use output::{
+    has_reader, print, print_answer, print_data, print_error, print_json, print_prose, shown, shown_body,
+};
 
 /// The meaning of each exit code. `--help` prints this text, and scripts rely on it.
 pub(crate) const EXIT_CODES: &str = "Exit codes:
@@ -58,19 +60,25 @@ impl Failure {
     pub(crate) fn new(exit: Exit, line: impl Into<String>) -> Self {
         Self { exit, line: line.into() }
     }
+
+    pub(crate) fn failed(line: impl Into<String>) -> Self {
+        Self::new(Exit::Failed, line)
+    }
+
+    pub(crate) fn usage(line: impl Into<String>) -> Self {
+        Self::new(Exit::Usage, line)
+    }
+
+    pub(crate) fn refused(line: impl Into<String>) -> Self {
+        Self::new(Exit::Refused, line)
+    }
 }
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
+        use ErrorCode::{LockNotHeld, NoSuchJob, NoSuchQueue, NoSuchSchedule, NotInFlight};
         let exit = match (error.code, error.code.outcome()) {
-            (
-                ErrorCode::NotInFlight
-                | ErrorCode::LockNotHeld
-                | ErrorCode::NoSuchJob
-                | ErrorCode::NoSuchSchedule
-                | ErrorCode::NoSuchQueue,
-                _,
-            ) => Exit::Nothing,
+            (NotInFlight | LockNotHeld | NoSuchJob | NoSuchSchedule | NoSuchQueue, _) => Exit::Nothing,
             (_, Outcome::Refused) => Exit::Refused,
             (_, Outcome::NotDone) => Exit::NotDone,
             (_, Outcome::Unknown) => Exit::Unknown,

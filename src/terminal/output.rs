@@ -13,6 +13,7 @@ use std::io::{IsTerminal, Write};
 use std::os::fd::AsFd;
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use serde_json::Value;
 
 use crate::access::without_tokens;
 use crate::log_lines;
@@ -70,6 +71,17 @@ pub(crate) fn print_prose(text: &str) -> Result<(), Failure> {
     print(wrapped_for(std::io::stdout(), harmless(text).into_owned()).as_bytes())
 }
 
+/// Writes one JSON value and a line break.
+pub(crate) fn print_json(value: &Value) -> Result<(), Failure> {
+    print(format!("{value}\n").as_bytes())
+}
+
+/// Writes the answer of a command: its object with `--json`, and otherwise its sentences.
+pub(crate) fn print_answer(is_json: bool, text: &str, object: &Value) -> Result<Exit, Failure> {
+    let printed = if is_json { print_json(object) } else { print_prose(&format!("{text}\n")) };
+    printed.map(|()| Exit::Done)
+}
+
 /// An untrusted name as a part of data: exact for a program that reads it, and on one line on a terminal.
 pub(crate) fn shown(name: &str) -> Cow<'_, str> {
     if is_for_people() { escaped(name) } else { Cow::Borrowed(name) }
@@ -104,7 +116,7 @@ fn write(bytes: &[u8]) -> Result<bool, Failure> {
     match out.write_all(bytes).and_then(|()| out.flush()) {
         Ok(()) => Ok(true),
         Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => Ok(false),
-        Err(error) => Err(Failure::new(Exit::Failed, format!("cannot write to standard output: {error}"))),
+        Err(error) => Err(Failure::failed(format!("cannot write to standard output: {error}"))),
     }
 }
 

@@ -15,6 +15,8 @@ use signal_hook::low_level::siginfo::Cause;
 use tokio::signal::unix::{self, SignalKind, signal};
 use tokio::sync::mpsc;
 
+use super::Failure;
+
 /// Whether this process was started with the signal ignored. Ask before you set a handler.
 pub(crate) fn is_ignored(signal: Signal) -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
@@ -27,6 +29,11 @@ fn ignored(status: &str) -> Option<u64> {
     u64::from_str_radix(mask.trim(), 16).ok()
 }
 
+/// Handles a signal from now on.
+pub(crate) fn listen(kind: SignalKind) -> Result<unix::Signal, Failure> {
+    signal(kind).map_err(|error| Failure::failed(format!("cannot wait for signals: {error}")))
+}
+
 /// The signals that ask a process to stop: SIGINT, SIGTERM, and SIGHUP unless this process was started to ignore it.
 #[derive(Debug)]
 pub(crate) struct StopSignals {
@@ -37,15 +44,18 @@ pub(crate) struct StopSignals {
 
 impl StopSignals {
     /// Handles the signals from now on.
-    pub(crate) fn new() -> io::Result<Self> {
-        let hangup = if is_ignored(Signal::HUP) { None } else { Some(signal(SignalKind::hangup())?) };
+    pub(crate) fn new() -> Result<Self, Failure> {
+        let hangup = if is_ignored(Signal::HUP) { None } else { Some(listen(SignalKind::hangup())?) };
         Ok(Self { hangup, ..Self::without_hangup()? })
     }
 
     /// The same without SIGHUP.
-    pub(crate) fn without_hangup() -> io::Result<Self> {
-        let (interrupt, terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
-        Ok(Self { interrupt, terminate, hangup: None })
+    pub(crate) fn without_hangup() -> Result<Self, Failure> {
+        Ok(Self {
+            interrupt: listen(SignalKind::interrupt())?,
+            terminate: listen(SignalKind::terminate())?,
+            hangup: None,
+        })
     }
 
     /// Waits for one of the signals.

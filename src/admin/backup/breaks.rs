@@ -24,7 +24,7 @@ use trine_core::record;
 use trine_storage::backup::file::Partial;
 use trine_storage::backup::{self, Damage, Verified};
 
-use crate::terminal::{Exit, Failure, print_error};
+use crate::terminal::{Failure, print_error};
 
 use super::Checked;
 use super::folder::{self, Name};
@@ -147,7 +147,7 @@ pub(crate) fn refuse_break(folder: &Path, newest: &Checked) -> Result<(), Failur
         before.display(),
         last.display()
     );
-    Err(Failure::new(Exit::Refused, line))
+    Err(Failure::refused(line))
 }
 
 /// The last of the cluster's `earlier` backups that a later one does not continue.

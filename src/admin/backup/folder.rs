@@ -19,7 +19,7 @@ use trine_storage::backup::file::{Partial, give_to_owner};
 use trine_storage::lock_file;
 
 use crate::admin::owner::Owner;
-use crate::terminal::{Exit, Failure, print_error};
+use crate::terminal::{Failure, print_error};
 
 use super::{PAUSE, unusable};
 
@@ -63,7 +63,7 @@ impl fmt::Display for Name {
 pub(super) async fn lock(folder: &Path) -> Result<File, Failure> {
     if folder.is_file() {
         let line = format!("{} is a file; --every and --keep take a directory", folder.display());
-        return Err(Failure::new(Exit::Usage, line));
+        return Err(Failure::usage(line));
     }
     if !folder.exists() {
         let _owner = Owner::of(folder);
@@ -107,7 +107,7 @@ pub(super) fn newest(folder: &Path) -> Result<PathBuf, Failure> {
     let names = list(folder)?;
     let Some(newest) = names.iter().rfind(|name| name.is_complete) else {
         let line = format!("{} has no complete backup of --every or --keep: name a file", folder.display());
-        return Err(Failure::new(Exit::Failed, line));
+        return Err(Failure::failed(line));
     };
     if let Some(last) = names.last().filter(|last| *last != newest) {
         print_error(&format!("reading {newest}; to read the newer {last}, name that file"));

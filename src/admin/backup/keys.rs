@@ -14,7 +14,7 @@ use age::{DecryptError, EncryptError, Encryptor, Identity, IdentityFile, Recipie
 use age_core::format::{FILE_KEY_BYTES, FileKey, Stanza};
 use trine_protocol::saved;
 
-use crate::terminal::{Exit, Failure};
+use crate::terminal::Failure;
 
 use super::{is_stream, unusable};
 
@@ -40,7 +40,7 @@ impl Recipients {
             }
         }
         // Some kinds of keys do not go together, which should show before the cluster is copied.
-        all.seal(io::sink(), |_| Ok(())).map_err(|error| Failure::new(Exit::Usage, error.to_string()))?;
+        all.seal(io::sink(), |_| Ok(())).map_err(|error| Failure::usage(error.to_string()))?;
         Ok(all)
     }
 
@@ -49,7 +49,7 @@ impl Recipients {
         match (key.parse::<age::x25519::Recipient>(), key.parse::<age::pq::Recipient>()) {
             (Ok(classic), _) => self.0.push(Arc::new(classic)),
             (_, Ok(post_quantum)) => self.0.push(Arc::new(post_quantum)),
-            _ => return Err(Failure::new(Exit::Usage, format!("{origin}: {PUBLIC_EXPECTED}"))),
+            _ => return Err(Failure::usage(format!("{origin}: {PUBLIC_EXPECTED}"))),
         }
         Ok(())
     }
@@ -103,7 +103,7 @@ impl Identity for Witness {
 pub(super) fn identities(files: &[PathBuf]) -> Result<Vec<Key>, Failure> {
     let mut all = Vec::new();
     for file in files {
-        let wrong = || Failure::new(Exit::Usage, format!("--identity {}: {PRIVATE_EXPECTED}", file.display()));
+        let wrong = || Failure::usage(format!("--identity {}: {PRIVATE_EXPECTED}", file.display()));
         let text = keys_in(file, PRIVATE_EXPECTED)?.join("\n");
         let parsed = IdentityFile::from_buffer(text.as_bytes()).map_err(|_| wrong())?;
         all.extend(parsed.into_identities().map_err(|_| wrong())?);
@@ -114,8 +114,7 @@ pub(super) fn identities(files: &[PathBuf]) -> Result<Vec<Key>, Failure> {
 /// The lines of a file that are no comments. An empty file is an error, or it would turn the encryption off.
 fn keys_in(file: &Path, expected: &str) -> Result<Vec<String>, Failure> {
     if file.to_string_lossy().contains("AGE-SECRET-KEY-") {
-        return Err(Failure::new(
-            Exit::Usage,
+        return Err(Failure::usage(
             "each of --identity and --recipients-file takes the name of a file, and not the key itself",
         ));
     }
@@ -124,7 +123,7 @@ fn keys_in(file: &Path, expected: &str) -> Result<Vec<String>, Failure> {
     let text = saved::visible(&String::from_utf8_lossy(&bytes));
     let keys = Vec::from_iter(text.lines().filter(|line| !line.starts_with('#')).map(str::to_owned));
     if keys.is_empty() {
-        return Err(Failure::new(Exit::Usage, format!("{} has no key: {expected}", file.display())));
+        return Err(Failure::usage(format!("{} has no key: {expected}", file.display())));
     }
     Ok(keys)
 }

@@ -36,12 +36,12 @@ pub(super) async fn to_file(args: &BackupArgs) -> Result<Exit, Failure> {
     let path = &args.file;
     if path.is_dir() {
         let line = format!("{} is a directory: name a file, or add --keep or --every", path.display());
-        return Err(Failure::new(Exit::Failed, line));
+        return Err(Failure::failed(line));
     }
     // The finished file would replace the name. `/dev/stdout` is a link into `/proc`, also when it leads to a file.
     if (path.exists() && !path.is_file()) || path.read_link().is_ok_and(|target| target.starts_with("/proc")) {
         let line = format!("{} is a pipe or a device: name a file, or `-` for standard output", path.display());
-        return Err(Failure::new(Exit::Failed, line));
+        return Err(Failure::failed(line));
     }
     let recipients = args.recipients()?;
     if recipients.is_empty() && path.extension().is_some_and(|extension| extension == "age") {
@@ -62,7 +62,7 @@ pub(super) async fn to_file(args: &BackupArgs) -> Result<Exit, Failure> {
 /// The reader gets its first byte when the backup is verified, so a slow reader holds no node up.
 pub(super) async fn to_output(args: &BackupArgs) -> Result<Exit, Failure> {
     if is_for_people() {
-        return Err(Failure::new(Exit::Usage, "standard output is a terminal: pipe the backup on, or name a file"));
+        return Err(Failure::usage("standard output is a terminal: pipe the backup on, or name a file"));
     }
     let file = tempfile::tempfile().map_err(no_temporary)?;
     let mut made = make(args, args.recipients()?, file, &std::env::temp_dir()).await?;
@@ -70,7 +70,7 @@ pub(super) async fn to_output(args: &BackupArgs) -> Result<Exit, Failure> {
     let mut part = vec![0; 64 * 1024];
     while let length @ 1.. = made.file.read(&mut part).map_err(no_temporary)? {
         if !print_data(&part[..length], false)? {
-            return Err(Failure::new(Exit::Failed, "the reader of standard output left before the end of the backup"));
+            return Err(Failure::failed("the reader of standard output left before the end of the backup"));
         }
     }
     made.announce(args, &args.file).await
@@ -102,14 +102,8 @@ pub(super) async fn make(
         backup.summary.missing.is_empty() && (backup.summary.stale.is_empty() || !args.data_dir.is_empty());
     // In another thread, so that this one hears signals.
     let finishing = tokio::task::spawn_blocking(move || {
-        finish(spool, &file, &backup, is_complete).map(|(trace, stored_bytes)| Made {
-            file,
-            backup,
-            is_complete,
-            lacks_leader,
-            trace,
-            stored_bytes,
-        })
+        let (trace, stored_bytes) = finish(spool, &file, &backup, is_complete)?;
+        io::Result::Ok(Made { file, backup, is_complete, lacks_leader, trace, stored_bytes })
     });
     finishing.await.unwrap_or_else(|error| Err(error.into())).map_err(unwritable)
 }
@@ -160,7 +154,7 @@ impl Made {
     async fn note(&self, args: &BackupArgs) -> Result<(), Failure> {
         let client = args.client.connect().await?;
         if client.status().await?.cluster_id != self.backup.header.cluster_id {
-            return Err(Failure::new(Exit::Refused, "another cluster answers at --endpoints now"));
+            return Err(Failure::refused("another cluster answers at --endpoints now"));
         }
         match ask(&client, NoteBackup { every_ms: args.every.or(args.period).unwrap_or(0) }).await {
             // Older nodes do not watch the age of backups.

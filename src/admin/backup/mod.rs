@@ -109,7 +109,7 @@ pub(crate) async fn run(args: BackupArgs) -> Result<Exit, Failure> {
         let Checked { source, backup, .. } = checked;
         args.client.answer_lines(text(&source.path, &backup), &object("whole", &source.path, &backup))
     } else if !args.identity.is_empty() {
-        Err(Failure::new(Exit::Usage, "--identity is for --verify; to encrypt, give the public key with --recipient"))
+        Err(Failure::usage("--identity is for --verify; to encrypt, give the public key with --recipient"))
     } else if args.is_series() {
         series::run(&args).await
     } else if is_stream(&args.file) {
@@ -144,12 +144,12 @@ pub(crate) fn stale(summary: &Summary) -> Option<String> {
 }
 
 fn unusable(path: &Path, error: &std::io::Error) -> Failure {
-    Failure::new(Exit::Failed, format!("{}: {error}", path.display()))
+    Failure::failed(format!("{}: {error}", path.display()))
 }
 
 pub(crate) fn no_temporary(error: std::io::Error) -> Failure {
     let line = unusable(&std::env::temp_dir(), &error).line;
-    Failure::new(Exit::Failed, format!("{line}; set TMPDIR to a directory with room for the backup"))
+    Failure::failed(format!("{line}; set TMPDIR to a directory with room for the backup"))
 }
 
 /// A backup that this version can restore.
@@ -173,8 +173,8 @@ impl Checked {
 /// One line with the position of the damage, or the version that can read the file.
 pub(crate) fn check(source: Source) -> Result<Checked, Failure> {
     let path = &source.path;
-    let damaged = |damage: Damage| Failure::new(Exit::Failed, format!("{} is damaged: {damage}", path.display()));
-    let too_new = |why: String| Failure::new(Exit::Failed, format!("{}: {why}", path.display()));
+    let damaged = |damage: Damage| Failure::failed(format!("{} is damaged: {damage}", path.display()));
+    let too_new = |why: String| Failure::failed(format!("{}: {why}", path.display()));
     let reader = Reader::open(source.read()?)
         .map_err(|damage| if damage.is_too_new { too_new(damage.why) } else { damaged(damage) })?;
     reader.header().level.as_ref().map_or(Ok(()), backup::check_level).map_err(too_new)?;
@@ -197,8 +197,7 @@ pub(crate) fn check(source: Source) -> Result<Checked, Failure> {
 }
 
 /// Describes a backup for people.
-pub(crate) fn text(path: &Path, it: &Verified) -> String {
-    let Verified { header, groups, summary, bytes, digest } = it;
+pub(crate) fn text(path: &Path, Verified { header, groups, summary, bytes, digest }: &Verified) -> String {
     let bytes = human::bytes(*bytes);
     let mut out = format!(
         "{}: {} groups, {} records, {bytes}; cluster {:016x}, generation {}\n",
@@ -208,11 +207,10 @@ pub(crate) fn text(path: &Path, it: &Verified) -> String {
         header.cluster_id,
         summary.generation
     );
-    for end in groups {
-        let GroupEnd { group, index, term, records, bytes, .. } = end;
+    for GroupEnd { group, index, term, records, bytes, voters, .. } in groups {
         let bytes = human::bytes(*bytes);
         // The file is untrusted.
-        let voters = end.voters.join(" ");
+        let voters = voters.join(" ");
         let voters = escaped(&voters);
         out += &format!("  group {group}: index {index}, term {term}, {records} records, {bytes}, voters {voters}\n");
     }
@@ -229,13 +227,16 @@ pub(crate) fn text(path: &Path, it: &Verified) -> String {
 }
 
 /// Describes a backup for programs.
-pub(crate) fn object(status: &str, path: &Path, it: &Verified) -> Value {
-    let Verified { header, groups, summary, bytes, digest } = it;
+pub(crate) fn object(
+    status: &str,
+    path: &Path,
+    Verified { header, groups, summary, bytes, digest }: &Verified,
+) -> Value {
     let group = |end: &GroupEnd| {
         json!({ "group": end.group, "index": end.index, "term": end.term, "records": end.records,
                 "bytes": end.bytes, "voters": end.voters, "learners": end.learners })
     };
-    let missing = |it: &Missing| json!({ "node": it.node, "why": it.why, "keys": it.keys });
+    let missing = |Missing { node, why, keys }: &Missing| json!({ "node": node, "why": why, "keys": keys });
     json!({
         "status": status,
         "file": path.display().to_string(),

@@ -53,16 +53,18 @@ pub(super) async fn write(args: &ClientArgs, path: &Path, file: &mut dyn Cut) ->
     let mut nodes = Nodes::find(args, &first).await?;
     let written_back = nodes.write_back().await;
     let hold = Hold::new(&nodes);
-    hold.during(passes(&first, (&nodes, &written_back), &hold, begun_ms, (path, file))).await
+    hold.during(passes(&first, &nodes, &written_back, &hold, begun_ms, path, file)).await
 }
 
 /// Copies all groups, again and again until no message has slipped through.
 async fn passes(
     first: &NodeStatus,
-    (nodes, written_back): (&Nodes, &BTreeSet<(String, u64)>),
+    nodes: &Nodes,
+    written_back: &BTreeSet<(String, u64)>,
     hold: &Hold<'_>,
     begun_ms: u64,
-    (path, file): (&Path, &mut dyn Cut),
+    path: &Path,
+    file: &mut dyn Cut,
 ) -> Result<(Verified, bool), Failure> {
     let unwritable = |error: std::io::Error| unusable(path, &error);
     let groups = u32::try_from(first.groups.len()).unwrap_or(u32::MAX);

@@ -24,10 +24,9 @@ const INCOMPLETE_PER_PERIOD: u64 = 4;
 
 pub(super) async fn run(args: &BackupArgs) -> Result<Exit, Failure> {
     if is_stream(&args.file) {
-        return Err(Failure::new(Exit::Usage, "--every and --keep take a directory, and not standard output"));
+        return Err(Failure::usage("--every and --keep take a directory, and not standard output"));
     }
-    let mut signals =
-        StopSignals::new().map_err(|error| Failure::new(Exit::Failed, format!("cannot wait for signals: {error}")))?;
+    let mut signals = StopSignals::new()?;
     let work = async {
         match args.every {
             Some(every_ms) => repeat(args, every_ms).await,
@@ -51,7 +50,7 @@ async fn repeat(args: &BackupArgs, every_ms: u64) -> Result<Exit, Failure> {
     args.recipients()?;
     if let Some(pipe) = args.recipients_file.iter().find(|file| !file.is_file()) {
         let line = format!("--every reads {} for each backup: name a regular file, or use --recipient", pipe.display());
-        return Err(Failure::new(Exit::Usage, line));
+        return Err(Failure::usage(line));
     }
     args.client.way(Vec::new())?;
     drop(folder::lock(&args.file).await?);
@@ -88,10 +87,14 @@ async fn turn(args: &BackupArgs, every_ms: u64, is_first: bool) -> Result<u64, F
         let age_ms = last.and_then(|last| clock::wall_ms().checked_add_signed(-last.begun.as_millisecond()));
         Ok::<u64, Failure>(age_ms.map_or(0, |age_ms| every_ms.saturating_sub(age_ms)))
     };
-    match left_ms()? {
-        0 if add(args).await? == Exit::Incomplete => return Ok(every_ms / INCOMPLETE_PER_PERIOD),
-        left_ms @ 1.. if is_first => print_error(&format!("the next backup is due in {}", human::span(left_ms))),
-        _ => {}
+    let due_in_ms = left_ms()?;
+    if due_in_ms == 0 {
+        let exit = add(args).await?;
+        if exit == Exit::Incomplete {
+            return Ok(every_ms / INCOMPLETE_PER_PERIOD);
+        }
+    } else if is_first {
+        print_error(&format!("the next backup is due in {}", human::span(due_in_ms)));
     }
     left_ms()
 }

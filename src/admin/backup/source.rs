@@ -9,7 +9,7 @@ use age::armor::ArmoredReader;
 use age::{DecryptError, Decryptor, Identity};
 use flate2::read::MultiGzDecoder;
 
-use crate::terminal::{Exit, Failure};
+use crate::terminal::Failure;
 
 use super::keys::{self, Key};
 use super::{folder, is_stream, no_temporary, unusable};
@@ -34,7 +34,7 @@ impl Source {
     /// Opens a file, the newest backup of a directory, or for `-` standard input.
     pub(crate) fn open(path: &Path, identities: &[PathBuf]) -> Result<Self, Failure> {
         if is_stream(path) && identities.iter().any(|file| is_stream(file)) {
-            return Err(Failure::new(Exit::Usage, "only one of the backup and --identity can be standard input"));
+            return Err(Failure::usage("only one of the backup and --identity can be standard input"));
         }
         let keys = keys::identities(identities)?;
         let path = if path.is_dir() && !is_stream(path) { folder::newest(path)? } else { path.to_owned() };
@@ -42,7 +42,7 @@ impl Source {
             if is_stream(&path) { io::stdin().as_fd().try_clone_to_owned().map(File::from) } else { File::open(&path) };
         let mut file = file.map_err(|error| unusable(&path, &error))?;
         if file.is_terminal() {
-            return Err(Failure::new(Exit::Usage, "standard input is a terminal: pipe a backup in, or name a file"));
+            return Err(Failure::usage("standard input is a terminal: pipe a backup in, or name a file"));
         }
         let is_pipe = !matches!(file.stream_position(), Ok(0));
         Ok(Self { path, file, is_pipe, keys })

@@ -4,7 +4,6 @@
 //! its nodes. Among several directories a damaged one is skipped with a warning, so that it stops no backup. A
 //! directory in use is refused: each directory stays locked while it is open.
 
-use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use trine_storage::StorageError;
@@ -14,7 +13,7 @@ use trine_storage::backup::{Stopped, Verified, stopped};
 use crate::admin::directory_lock::DirectoryLock;
 use crate::admin::up;
 use crate::clock;
-use crate::terminal::{Exit, Failure, print_error};
+use crate::terminal::{Failure, print_error};
 
 use super::unusable;
 
@@ -43,10 +42,7 @@ pub(crate) async fn open(paths: &[PathBuf]) -> Result<Vec<Stopped>, Failure> {
         print_error(&format!("{node} lost its data and began anew, so its directory is left out"));
     }
     if nodes.is_empty() {
-        return Err(Failure::new(
-            Exit::Failed,
-            "no node has data there; `trine restore` makes a cluster from a backup",
-        ));
+        return Err(Failure::failed("no node has data there; `trine restore` makes a cluster from a backup"));
     }
     Ok(nodes)
 }
@@ -54,7 +50,7 @@ pub(crate) async fn open(paths: &[PathBuf]) -> Result<Vec<Stopped>, Failure> {
 pub(super) fn with_way_out(error: StorageError) -> Failure {
     let StorageError::Corrupt { .. } = error else { return error.into() };
     let way_out = "use the data directory of another node, or `trine restore` with the last backup";
-    Failure::new(Exit::Failed, format!("the data is damaged: {error}; {way_out}"))
+    Failure::failed(format!("the data is damaged: {error}; {way_out}"))
 }
 
 /// Refuses nodes that lack a group, unless the operator has `given_up` that group. `way_out` explains how to name more
@@ -67,12 +63,12 @@ pub(crate) fn check_groups(nodes: &[Stopped], given_up: &[u32], way_out: &str) -
     }
     let names: Vec<&str> = nodes.iter().map(|node| node.identity().node.as_str()).collect();
     let line = format!("there is no replica of group {} on {}: {way_out}", lacking.join(", "), names.join(", "));
-    Err(Failure::new(Exit::Refused, line))
+    Err(Failure::refused(line))
 }
 
 /// Writes a plain backup of these nodes, in place of any file at `path`.
 pub(crate) fn write(nodes: &[Stopped], path: &Path) -> Result<Verified, Failure> {
-    let (partial, file): (Partial, File) = Partial::create(path, true).map_err(|error| unusable(path, &error))?;
+    let (partial, file) = Partial::create(path, true).map_err(|error| unusable(path, &error))?;
     let (file, verified) = stopped::write(nodes, file, clock::wall_ms(), print_error).map_err(with_way_out)?;
     partial.keep(&file, true).map_err(|error| unusable(path, &error))?;
     Ok(verified)

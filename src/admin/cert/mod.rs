@@ -253,29 +253,26 @@ fn write(path: &Path, text: &str) -> Result<(), Failure> {
 }
 
 async fn show(what: &str, judging: Option<&Path>, lists: &Lists) -> Result<String, Failure> {
-    let unreadable = |why: String| Failure::new(Exit::Failed, why);
-    let refused = |why: String| Failure::new(Exit::Refused, why);
-    let judge = judging.map(Tls::read).transpose().map_err(unreadable)?;
+    let judge = judging.map(Tls::read).transpose().map_err(Failure::failed)?;
     let path = Path::new(what);
     if path.exists() {
-        let shown = Files::read(path).and_then(|files| files.certificates()).map_err(unreadable)?;
+        let shown = Files::read(path).and_then(|files| files.certificates()).map_err(Failure::failed)?;
         if shown.chain().is_empty() {
-            return Err(refused(format!(
-                "{what} has the certificate of an authority alone, which names no node or client"
-            )));
+            let line = format!("{what} has the certificate of an authority alone, which names no node or client");
+            return Err(Failure::refused(line));
         }
-        shown.connector().map_err(refused)?;
+        shown.connector().map_err(Failure::refused)?;
         let judge = judge.as_ref().map_or(&shown, Tls::certificates);
         let of_node = shown.own().is_some_and(|own| matches!(own.name, Name::Node(_)));
         if of_node {
-            lists.judge(judge, shown.chain(), Side::Listens).map_err(refused)?;
+            lists.judge(judge, shown.chain(), Side::Listens).map_err(Failure::refused)?;
         }
-        return describe(lists, judge, shown.chain(), Side::Connects).map_err(refused);
+        return describe(lists, judge, shown.chain(), Side::Connects).map_err(Failure::refused);
     }
     let Some(judge) = judge else {
         let line =
             format!("there is no file {what}. To show the certificate of a node there, give your own with --tls-dir");
-        return Err(Failure::new(Exit::Usage, line));
+        return Err(Failure::usage(line));
     };
     let unreachable = |why: &dyn Display| Failure::new(Exit::NotDone, format!("{what}: {why}"));
     let asked = async { judge.handshake(TcpStream::connect(what).await?).await };
@@ -283,9 +280,9 @@ async fn show(what: &str, judging: Option<&Path>, lists: &Lists) -> Result<Strin
     let mut stream = stream.map_err(|error| unreachable(&error))?;
     // Otherwise the node warns of a broken connection.
     drop(stream.shutdown().await);
-    judge.judge(&stream, clock::wall_seconds()).map_err(refused)?;
+    judge.judge(&stream, clock::wall_seconds()).map_err(Failure::refused)?;
     let shown = stream.get_ref().1.peer_certificates().unwrap_or_default();
-    describe(lists, judge.certificates(), shown, Side::Listens).map_err(refused)
+    describe(lists, judge.certificates(), shown, Side::Listens).map_err(Failure::refused)
 }
 
 /// The lines about a chain, or why it is refused.
@@ -300,7 +297,7 @@ fn describe(lists: &Lists, judge: &Certificates, chain: &[CertificateDer<'_>], s
 }
 
 fn failed<E: Display>(what: &str) -> impl Fn(E) -> Failure {
-    move |error: E| Failure::new(Exit::Failed, format!("{what}: {error}"))
+    move |error: E| Failure::failed(format!("{what}: {error}"))
 }
 
 /// Parses one part of a DNS name.

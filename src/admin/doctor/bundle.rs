@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use serde_json::{Value, json};
 
 use crate::clock;
-use crate::terminal::{Exit, Failure};
+use crate::terminal::Failure;
 
 use super::Visit;
 
@@ -32,7 +32,7 @@ pub(super) fn write(path: Option<PathBuf>, object: &Value) -> Result<String, Fai
     let file = File::options().write(true).create_new(true).mode(0o600).open(&path);
     file.and_then(|mut file| file.write_all(format!("{object:#}\n").as_bytes())).map_err(|error| {
         let hint = if error.kind() == ErrorKind::AlreadyExists { "; name a file that does not exist yet" } else { "" };
-        Failure::new(Exit::Failed, format!("--bundle {}: {error}{hint}", path.display()))
+        Failure::failed(format!("--bundle {}: {error}{hint}", path.display()))
     })?;
     Ok(path.display().to_string())
 }

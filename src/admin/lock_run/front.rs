@@ -32,7 +32,7 @@ use crate::terminal::{Exit, Failure, print_error};
 
 /// Starts the keeper with the arguments of this process, and exits as the keeper does.
 pub(crate) fn run() -> Result<Exit, Failure> {
-    let failed = |error: std::io::Error| Failure::new(Exit::Failed, format!("cannot start a process: {error}"));
+    let failed = |error: std::io::Error| Failure::failed(format!("cannot start a process: {error}"));
     // All other signals have their usual effect; if one kills the front, the keeper terminates the command.
     let mut signals = Senders::listen(&keeper::SIGNALS).map_err(failed)?;
     // If the keeper is killed, this process adopts its orphans and can kill them.

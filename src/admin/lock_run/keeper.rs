@@ -82,7 +82,7 @@ impl Keeper {
         let _ = set_parent_process_death_signal(Some(Signal::TERM));
         match front {
             Some(front) if getppid() == Some(front) => Ok(Some(Self { front })),
-            _ => Err(Failure::new(Exit::Failed, format!("{FRONT_VARIABLE} is set, but not to the parent process"))),
+            _ => Err(Failure::failed(format!("{FRONT_VARIABLE} is set, but not to the parent process"))),
         }
     }
 
@@ -102,7 +102,7 @@ impl Keeper {
             Ok(running) => running,
             Err(error) => {
                 drop(guard.release().await);
-                return Err(Failure::new(Exit::Failed, format!("cannot start a process: {error}")));
+                return Err(Failure::failed(format!("cannot start a process: {error}")));
             }
         };
         let name = command.first().map(|program| program.to_string_lossy()).unwrap_or_default();
@@ -131,7 +131,7 @@ impl Keeper {
         }
         // Back in the group of the front, this process may write to the terminal.
         let _ = setpgid(None, running.group);
-        Err(Failure::new(Exit::Refused, format!("lock '{lock}' was lost; the command was ended{when}")))
+        Err(Failure::refused(format!("lock '{lock}' was lost; the command was ended{when}")))
     }
 }
 
@@ -282,10 +282,10 @@ fn reap_all() {
 pub(crate) fn launch(keeper: i32, command: &[OsString]) -> Result<Exit, Failure> {
     let _ = set_parent_process_death_signal(Some(Signal::KILL));
     if getppid() != Pid::from_raw(keeper) {
-        return Err(Failure::new(Exit::Failed, "the process that has the lock is gone"));
+        return Err(Failure::failed("the process that has the lock is gone"));
     }
     let Some((program, arguments)) = command.split_first() else {
-        return Err(Failure::new(Exit::Usage, "no command is named"));
+        return Err(Failure::usage("no command is named"));
     };
     let error = Command::new(program).args(arguments).exec();
     print_error(&format!("cannot run '{}': {error}", program.to_string_lossy()));

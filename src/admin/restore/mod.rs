@@ -39,7 +39,7 @@ use super::backup::{Checked, Source, check, object, refuse_break, stale, text};
 use super::keep_from_others;
 use super::owner::{self, Owner};
 use super::up::{self, NODES_MAX};
-use crate::terminal::{Exit, Failure, print, print_error, print_prose};
+use crate::terminal::{Exit, Failure, print_answer, print_error};
 
 #[derive(Debug, Args)]
 pub(crate) struct RestoreArgs {
@@ -95,18 +95,18 @@ pub(crate) async fn run(args: RestoreArgs) -> Result<Exit, Failure> {
     keep_from_others();
     if args.file.is_dir() && args.members.len() > 1 {
         let line = "name a file and not a directory: every node needs the same backup, and a newer one may come";
-        return Err(Failure::new(Exit::Usage, line));
+        return Err(Failure::usage(line));
     }
     let source = Source::open(&args.file, &args.identity)?;
     let checked = check(if args.check { source } else { source.repeatable()? })?;
     refuse_break(&args.file, &checked)?;
     if args.check {
         let Checked { source, backup, .. } = checked;
-        return args.answer(text(&source.path, &backup), &object("whole", &source.path, &backup));
+        return print_answer(args.json, &text(&source.path, &backup), &object("whole", &source.path, &backup));
     }
     if args.rehearse {
         let (text, object) = rehearse::run(checked).await?;
-        return args.answer(text, &object);
+        return print_answer(args.json, &text, &object);
     }
     restore(&args, &checked)
 }
@@ -115,7 +115,7 @@ fn restore(args: &RestoreArgs, checked: &Checked) -> Result<Exit, Failure> {
     let backup = &checked.backup;
     let id = match args.restore_id {
         // No other node needs the id.
-        None if args.members.len() <= 1 => Some(new_restore_id().map_err(|error| Failure::new(Exit::Failed, error))?),
+        None if args.members.len() <= 1 => Some(new_restore_id().map_err(Failure::failed)?),
         given => given,
     };
     let old = checked.roster().cloned().unwrap_or_default();
@@ -129,7 +129,7 @@ fn restore(args: &RestoreArgs, checked: &Checked) -> Result<Exit, Failure> {
         Some(node) => {
             let names: Vec<NodeId> = args.members.iter().map(|member| member.name).collect();
             if !names.contains(&node) {
-                return Err(Failure::new(Exit::Usage, format!("--node {node} is not one of the members")));
+                return Err(Failure::usage(format!("--node {node} is not one of the members")));
             }
             let roster = roster_of(&args.members, replicas);
             restore.node(node, &roster, |claim, bootstrap| Restoring::begin(&args.data_dir, claim, bootstrap))?;
@@ -141,13 +141,13 @@ fn restore(args: &RestoreArgs, checked: &Checked) -> Result<Exit, Failure> {
         }
         None => {
             up::may_restore(&args.data_dir)?;
-            let members = up::members(&args.data_dir, nodes, backup.header.groups);
+            let members = up::members(&args.data_dir, nodes);
             let all: Vec<Member> = members.iter().map(|(member, _)| member.clone()).collect();
             let roster = roster_of(&all, replicas);
             for (member, directory) in &members {
                 restore.node(member.name, &roster, |claim, bootstrap| Restoring::begin(directory, claim, bootstrap))?;
             }
-            up::restored(&args.data_dir, cluster_id, nodes, backup.header.groups)?;
+            up::mark_restored(&args.data_dir, cluster_id, nodes, backup.header.groups)?;
             let dir = args.data_dir.display();
             let groups = backup.header.groups;
             format!("start it with `trine up --data-dir {dir} --nodes {nodes} --groups {groups}`")
@@ -181,14 +181,7 @@ fn restore(args: &RestoreArgs, checked: &Checked) -> Result<Exit, Failure> {
         "nodes": nodes,
         "replicas": replicas,
     });
-    args.answer(line, &object)
-}
-
-impl RestoreArgs {
-    fn answer(&self, text: String, object: &serde_json::Value) -> Result<Exit, Failure> {
-        if self.json { print(format!("{object}\n").as_bytes()) } else { print_prose(&(text + "\n")) }?;
-        Ok(Exit::Done)
-    }
+    print_answer(args.json, &line, &object)
 }
 
 /// The replicas of an old cluster; the default if its list of nodes is missing.
@@ -222,7 +215,7 @@ impl<'a> Restore<'a> {
         now_ms: Option<u64>,
     ) -> Result<Self, Failure> {
         let successor = Successor::new((&checked.backup, &checked.surveys), old, wishes, now_ms);
-        let successor = successor.map_err(|line| Failure::new(Exit::Refused, line))?;
+        let successor = successor.map_err(Failure::refused)?;
         Ok(Self { stop: CancellationToken::new(), checked, successor })
     }
 
@@ -263,10 +256,9 @@ impl<'a> Restore<'a> {
             let kept = kept.collect::<Result<Vec<_>, _>>().map_err(|bad| bad.to_string())?;
             restoring.put(GroupId(group), &successor.meta(end), kept).map_err(|error| error.to_string())
         });
-        let again =
-            again.map_err(|damage| Failure::new(Exit::Failed, format!("{}: {damage}", source.path.display())))?;
+        let again = again.map_err(|damage| Failure::failed(format!("{}: {damage}", source.path.display())))?;
         if again.digest != backup.digest {
-            return Err(Failure::new(Exit::Failed, format!("{} changed while it was read", source.path.display())));
+            return Err(Failure::failed(format!("{} changed while it was read", source.path.display())));
         }
         for end in backup.groups.iter().filter(|end| votes(end.group)) {
             restoring.put(GroupId(end.group), &successor.meta(end), successor.records(end.group, &bootstrap.roster))?;

@@ -16,7 +16,9 @@ use serde_json::Value;
 use tempfile::TempDir;
 use tokio::process::{Child, Command};
 use tokio_util::sync::CancellationToken;
+use trine_protocol::cache::ListKeys;
 use trine_protocol::client::{Client, ClientConfig};
+use trine_protocol::lock::ListLocks;
 use trine_protocol::queue::QueueLine;
 use trine_protocol::{Error, operations};
 use trine_storage::backup::Wishes;
@@ -25,6 +27,7 @@ use trine_storage::{Restoring, backup, lock_file};
 use crate::admin::backup::{Checked, no_temporary, object, text};
 use crate::clock;
 use crate::config::{MEMORY_MB_MIN, Member, roster_of};
+use crate::paging;
 use crate::server::program;
 use crate::terminal::signals::StopSignals;
 use crate::terminal::{Exit, Failure, human};
@@ -42,7 +45,7 @@ type Counts = [(&'static str, u64); 8];
 
 /// Returns the report for people and for programs.
 pub(super) async fn run(checked: Checked) -> Result<(String, Value), Failure> {
-    let mut signals = StopSignals::new().map_err(failed)?;
+    let mut signals = StopSignals::new()?;
     let stop = CancellationToken::new();
     let stopper = stop.clone();
     tokio::spawn(async move {
@@ -67,7 +70,7 @@ pub(super) async fn run(checked: Checked) -> Result<(String, Value), Failure> {
 }
 
 fn failed(why: impl std::fmt::Display) -> Failure {
-    Failure::new(Exit::Failed, format!("the rehearsal failed: {why}"))
+    Failure::failed(format!("the rehearsal failed: {why}"))
 }
 
 async fn rehearse(checked: Checked, stop: &CancellationToken) -> Result<Counts, Failure> {
@@ -174,18 +177,10 @@ async fn count(config: ClientConfig) -> Result<Counts, Error> {
     let queues = operations::list(&client, groups).await?;
     let (mut locks, mut keys) = (0, 0);
     for group in 0..groups {
-        let mut next = Some(String::new());
-        while let Some(after) = next {
-            let page = client.list_locks(group, "", after.as_str()).await?;
-            locks += page.locks.len() as u64;
-            next = page.locks.last().filter(|_| page.more).map(|last| last.lock.clone());
-        }
-        next = Some(String::new());
-        while let Some(after) = next {
-            let page = client.list_keys(group, "", after).await?;
-            keys += page.keys.len() as u64;
-            next = page.keys.last().filter(|_| page.more).cloned();
-        }
+        paging::each(&client, ListLocks { group, prefix: String::new(), after: String::new() }, &mut |_| locks += 1)
+            .await?;
+        paging::each(&client, ListKeys { group, prefix: String::new(), after: String::new() }, &mut |_| keys += 1)
+            .await?;
     }
     let messages = |state: fn(&QueueLine) -> u64| queues.iter().map(state).sum::<u64>();
     Ok([

@@ -59,15 +59,14 @@ pub(super) fn command_of(file: &SettingsFile, flags: &[OsString]) -> Command {
 impl ConfigCommand {
     pub(crate) fn run(self) -> Result<Exit, Failure> {
         let Self::Check(CheckArgs { file, command, json, flags }) = self;
-        let wrong = |line: String| Failure::new(Exit::Usage, line);
-        let file = SettingsFile::read(&file).map_err(wrong)?;
+        let file = SettingsFile::read(&file).map_err(Failure::usage)?;
         let named = commands().into_iter().find(|it| Some(it.get_name()) == command.as_deref());
         let command = named.unwrap_or_else(|| command_of(&file, &flags));
-        let words = [flags.clone(), added(&command, &flags, &file).map_err(wrong)?].concat();
+        let words = [flags.clone(), added(&command, &flags, &file).map_err(Failure::usage)?].concat();
         let refused = |error: clap::Error| {
             let text = error.to_string();
             let why = text.trim_start_matches("error:").split("\n\n").next().unwrap_or_default().split_whitespace();
-            wrong(format!("`trine {command}` would not start: {}", Vec::from_iter(why).join(" ")))
+            Failure::usage(format!("`trine {command}` would not start: {}", Vec::from_iter(why).join(" ")))
         };
         let matches = command.clone().no_binary_name(true).try_get_matches_from(words).map_err(refused)?;
         let shown = settings(&command).filter(|argument| argument.get_long() != Some("config"));
@@ -79,8 +78,8 @@ impl ConfigCommand {
         print(text.as_bytes())?;
         if command.get_name() == "serve" {
             let args = ServeArgs::from_arg_matches(&matches).map_err(refused)?;
-            log::check(&args.log_filter).map_err(wrong)?;
-            check_node(args).map_err(|error| Failure::new(Exit::Failed, error.to_string()))?;
+            log::check(&args.log_filter).map_err(Failure::usage)?;
+            check_node(args).map_err(|error| Failure::failed(error.to_string()))?;
         }
         if file.entries.is_empty() {
             print_error(&format!("{} sets nothing", file.path.display()));

@@ -7,15 +7,13 @@
 
 use std::any::TypeId;
 use std::ffi::OsString;
-use std::fs::File;
-use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use clap::{Arg, ArgAction, Command};
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
-use trine_protocol::saved;
 
+use crate::config::read_saved;
 use crate::terminal::variables;
 
 /// Far more than any settings take, so that a wrong path is noticed.
@@ -43,14 +41,10 @@ pub(super) struct Entry {
 
 impl SettingsFile {
     pub(super) fn read(path: &Path) -> Result<Self, String> {
-        let wrong = |why: &dyn std::fmt::Display| format!("{}: {why}", path.display());
-        let mut bytes = Vec::new();
-        let read = File::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
-        if read.map_err(|error| wrong(&error))? as u64 > FILE_BYTES_MAX {
-            return Err(wrong(&"the file is too large for settings: expected at most 1 MiB"));
-        }
+        let bytes = read_saved(path, FILE_BYTES_MAX, "the file is too large for settings: expected at most 1 MiB");
+        let bytes = bytes.map_err(|why| format!("{}: {why}", path.display()))?;
         // A comment may be in any encoding. A value is checked below.
-        let text = String::from_utf8_lossy(&saved::decoded(bytes)).replace("\r\n", "\n").replace('\r', "\n");
+        let text = String::from_utf8_lossy(&bytes).replace("\r\n", "\n").replace('\r', "\n");
         let text = text.trim_start_matches('\u{feff}');
         let breaks = Vec::from_iter(text.match_indices('\n').map(|(at, _)| at));
         let line_of = |at: usize| breaks.partition_point(|end| *end < at) + 1;

@@ -102,10 +102,8 @@ fn added(command: &Command, words: &[OsString], file: &SettingsFile) -> Result<V
                     return Err(file.at(entry.line, &why));
                 }
                 (Some(unit), _) => {
-                    format!(
-                        ", because {} has the data of a node. The key counts once that is moved away",
-                        unit.display()
-                    )
+                    let unit = unit.display();
+                    format!(", because {unit} has the data of a node. The key counts once that is moved away")
                 }
                 (None, _) => String::new(),
             };

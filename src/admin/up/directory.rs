@@ -12,7 +12,7 @@ use trine_storage::{DirectoryAccess, Recovery, is_empty, lock_file, names_in, re
 
 use super::NODES_MAX;
 use super::plan::CERTIFICATES;
-use crate::terminal::{Exit, Failure, print_error};
+use crate::terminal::{Failure, print_error};
 
 /// The marker file, and its name while it is being written.
 const MARKER: &str = "cluster";
@@ -43,14 +43,8 @@ pub(super) struct Directory {
 /// A directory that this process uses until this value is dropped.
 #[derive(Debug)]
 pub(super) struct OwnedDirectory {
-    cluster_id: u64,
+    pub(super) cluster_id: u64,
     _locked: File,
-}
-
-impl OwnedDirectory {
-    pub(super) fn cluster_id(&self) -> u64 {
-        self.cluster_id
-    }
 }
 
 impl Directory {
@@ -66,7 +60,7 @@ impl Directory {
         let marker = Marker { cluster_id: new_cluster_id()?, nodes, groups };
         if !entries.iter().any(|name| name == MARKER) {
             if entries.iter().any(|name| name != MARKER_NEW) {
-                return Err(failed(format!(
+                return Err(Failure::failed(format!(
                     "{shown} is not empty and holds no cluster of `trine up`; choose another --data-dir"
                 )));
             }
@@ -75,23 +69,19 @@ impl Directory {
         let (existing, locked) = read(path)?;
         if fresh {
             if let Some(foreign) = entries.iter().find(|name| !is_ours(name)) {
-                return Err(failed(format!(
+                return Err(Failure::failed(format!(
                     "--fresh would delete {shown}/{foreign}, which `trine up` did not create; delete or move it yourself"
                 )));
             }
             return Ok(Self { path: path.to_owned(), marker, locked: Some(locked), fresh: true });
         }
-        if existing.nodes != nodes {
-            let had = existing.nodes;
-            return Err(failed(format!(
-                "{shown} holds a cluster of {had} nodes, not {nodes}; use --nodes {had}, --fresh, or another --data-dir"
-            )));
-        }
-        if existing.groups != groups {
-            let had = existing.groups;
-            return Err(failed(format!(
-                "{shown} holds a cluster of {had} groups, not {groups}; use --groups {had}, --fresh, or another --data-dir"
-            )));
+        for (what, had, asked) in [("nodes", existing.nodes, nodes), ("groups", existing.groups, groups)] {
+            if had != asked {
+                let way_out = format!("use --{what} {had}, --fresh, or another --data-dir");
+                return Err(Failure::failed(format!(
+                    "{shown} holds a cluster of {had} {what}, not {asked}; {way_out}"
+                )));
+            }
         }
         Ok(Self { path: path.to_owned(), marker: existing, locked: Some(locked), fresh: false })
     }
@@ -151,12 +141,12 @@ impl Directory {
 ///
 /// # Errors
 /// One line with the reason.
-pub(super) fn may_restore(path: &Path) -> Result<(), Failure> {
+pub(crate) fn may_restore(path: &Path) -> Result<(), Failure> {
     let empty = is_empty(path).map_err(|error| unusable(path, &error))?;
     may_write(path)?;
     match empty {
         true => Ok(()),
-        false => Err(failed(format!("{} is not empty; a restore needs a new directory", path.display()))),
+        false => Err(Failure::failed(format!("{} is not empty; a restore needs a new directory", path.display()))),
     }
 }
 
@@ -165,8 +155,8 @@ pub(super) fn may_restore(path: &Path) -> Result<(), Failure> {
 ///
 /// # Errors
 /// If the marker cannot be written.
-pub(super) fn mark_restored(path: &Path, cluster_id: u64, nodes: u32, groups: u32) -> Result<(), Failure> {
-    let marker = Marker { cluster_id, nodes, groups };
+pub(crate) fn mark_restored(path: &Path, cluster_id: u64, nodes: u8, groups: u32) -> Result<(), Failure> {
+    let marker = Marker { cluster_id, nodes: nodes.into(), groups };
     let directory = Directory { path: path.to_owned(), marker, locked: None, fresh: false };
     directory.write().map(drop).map_err(|error| unusable(path, &error))
 }
@@ -175,14 +165,13 @@ pub(super) fn mark_restored(path: &Path, cluster_id: u64, nodes: u32, groups: u3
 pub(crate) struct StoppedCluster {
     pub(crate) cluster_id: u64,
     pub(crate) nodes: u8,
-    groups: u32,
     _locked: File,
 }
 
 impl StoppedCluster {
     /// The data directories of the nodes, if the cluster is in `path`.
     pub(crate) fn data(&self, path: &Path) -> impl Iterator<Item = PathBuf> + use<> {
-        super::members(path, self.nodes, self.groups).into_iter().map(|(_, data)| data)
+        super::members(path, self.nodes).into_iter().map(|(_, data)| data)
     }
 }
 
@@ -194,13 +183,9 @@ pub(crate) fn stopped_cluster(path: &Path) -> Result<Option<StoppedCluster>, Fai
     if !path.join(MARKER).exists() {
         return Ok(None);
     }
-    let (Marker { cluster_id, nodes, groups }, locked) = read(path)?;
-    Ok(Some(StoppedCluster {
-        cluster_id,
-        nodes: u8::try_from(nodes).unwrap_or(u8::MAX).min(NODES_MAX),
-        groups,
-        _locked: locked,
-    }))
+    let (Marker { cluster_id, nodes, .. }, locked) = read(path)?;
+    let nodes = u8::try_from(nodes).unwrap_or(u8::MAX).min(NODES_MAX);
+    Ok(Some(StoppedCluster { cluster_id, nodes, _locked: locked }))
 }
 
 /// The directory of `trine up` that has this data directory of a node, if there is one.
@@ -222,12 +207,12 @@ fn read(path: &Path) -> Result<(Marker, File), Failure> {
     let at = path.join(MARKER);
     let text = fs::read_to_string(&at).map_err(|error| unusable(&at, &error))?;
     let shown = at.display();
-    let marker =
-        parse(&text).ok_or_else(|| failed(format!("{shown} is not a cluster marker that this version knows")))?;
+    let marker = parse(&text)
+        .ok_or_else(|| Failure::failed(format!("{shown} is not a cluster marker that this version knows")))?;
     let file = File::options().read(true).write(true).open(&at).map_err(|error| unusable(&at, &error))?;
     match lock_file(&file, false).map_err(|error| unusable(&at, &error))? {
         true => Ok((marker, file)),
-        false => Err(failed(format!("{} is in use by another trine up", path.display()))),
+        false => Err(Failure::failed(format!("{} is in use by another trine up", path.display()))),
     }
 }
 
@@ -249,23 +234,19 @@ fn may_write(path: &Path) -> Result<(), Failure> {
     let whole = std::path::absolute(path).map_err(|error| unusable(path, &error))?;
     let nearest = whole.ancestors().find(|ancestor| ancestor.exists()).unwrap_or(Path::new("/"));
     if !nearest.is_dir() {
-        return Err(failed(format!("{} is not a directory", nearest.display())));
+        return Err(Failure::failed(format!("{} is not a directory", nearest.display())));
     }
     access(nearest, Access::WRITE_OK | Access::EXEC_OK).map_err(|error| unusable(nearest, &std::io::Error::from(error)))
 }
 
 /// A random id, never the invalid 0.
 fn new_cluster_id() -> Result<u64, Failure> {
-    let random = getrandom::u64().map_err(|error| failed(format!("cannot get random numbers: {error}")))?;
+    let random = getrandom::u64().map_err(|error| Failure::failed(format!("cannot get random numbers: {error}")))?;
     Ok(random.max(1))
 }
 
 fn unusable(path: &Path, error: &dyn std::error::Error) -> Failure {
-    failed(format!("cannot use {}: {error}", path.display()))
-}
-
-fn failed(line: String) -> Failure {
-    Failure::new(Exit::Failed, line)
+    Failure::failed(format!("cannot use {}: {error}", path.display()))
 }
 
 #[cfg(test)]
@@ -284,10 +265,10 @@ mod tests {
         assert!(!path.exists(), "checking writes nothing");
         let first = directory.take().unwrap();
         assert!(refused(&path, 3, false).contains("in use by another trine up"));
-        let id = first.cluster_id();
+        let id = first.cluster_id;
         drop(first);
         let again = Directory::check(&path, 3, 3, false).unwrap().take().unwrap();
-        assert_eq!(again.cluster_id(), id);
+        assert_eq!(again.cluster_id, id);
         drop(again);
         assert!(refused(&path, 5, false).contains("a cluster of 3 nodes, not 5"));
         assert!(Directory::check(&path, 3, 4, false).unwrap_err().line.contains("3 groups, not 4"));
@@ -297,7 +278,7 @@ mod tests {
     fn fresh_deletes_the_cluster_and_nothing_else() {
         let temp = tempfile::tempdir().unwrap();
         let path = temp.path().join("data");
-        let id = Directory::check(&path, 3, 3, true).unwrap().take().unwrap().cluster_id();
+        let id = Directory::check(&path, 3, 3, true).unwrap().take().unwrap().cluster_id;
         fs::create_dir_all(path.join("node3/data")).unwrap();
         fs::write(path.join("node3/data/file"), "x").unwrap();
         fs::write(path.join("notes.txt"), "mine").unwrap();
@@ -308,7 +289,7 @@ mod tests {
         assert!(path.join("node3").exists(), "checking removes nothing");
         let fresh = checked.take().unwrap();
         assert!(!path.join("node3").exists());
-        assert_ne!(fresh.cluster_id(), id);
+        assert_ne!(fresh.cluster_id, id);
         assert!(refused(&path, 1, false).contains("in use"), "the new marker is held");
         drop(fresh);
         assert!(Directory::check(&path, 1, 3, false).is_ok());

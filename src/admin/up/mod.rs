@@ -46,7 +46,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use trine_protocol::tls::Tls;
 
-use crate::config::{FileArgs, MEMORY_MB_MIN, Member, Secret, SqsFiles, parse_host, parse_origin};
+use crate::config::{FileArgs, MEMORY_MB_MIN, Secret, SqsFiles, parse_host, parse_origin};
 use crate::log_lines;
 
 use super::cert;
@@ -56,8 +56,9 @@ use crate::terminal::signals::StopSignals;
 use crate::terminal::{Exit, Failure, print, print_error};
 use child::{Ended, Supervised};
 use directory::Directory;
-pub(crate) use directory::{cluster_around, is_ours, stopped_cluster};
+pub(crate) use directory::{cluster_around, is_ours, mark_restored, may_restore, stopped_cluster};
 use plan::Plan;
+pub(crate) use plan::members;
 
 /// Milliseconds before a node that exited is restarted, so that one that always fails does not use up the processor.
 const RESTART_MS: u64 = 2_000;
@@ -149,65 +150,17 @@ pub(crate) struct UpArgs {
     pub(crate) log_filter: String,
 }
 
-/// Checks that a backup can be restored to this directory.
-///
-/// # Errors
-/// If the directory is not empty.
-pub(crate) fn may_restore(path: &Path) -> Result<(), Failure> {
-    directory::may_restore(path)
-}
-
-/// The members of a cluster in this directory, and the data directory of each.
-pub(crate) fn members(path: &Path, nodes: u8, groups: u32) -> Vec<(Member, PathBuf)> {
-    let args = UpArgs {
-        file: FileArgs::default(),
-        nodes,
-        takes_any_nodes: false,
-        data_dir: path.to_owned(),
-        fresh: false,
-        port_offset: 0,
-        all_interfaces: false,
-        secure: false,
-        no_restart: false,
-        groups,
-        redirect_locks: false,
-        http_origins: Vec::new(),
-        http_hosts: Vec::new(),
-        access: None,
-        sqs: SqsFiles::default(),
-        no_sqs: true,
-        main_memory: None,
-        main_memory_file: None,
-        write_through: Vec::new(),
-        evictable: Vec::new(),
-        cache_mb: 1024,
-        memory_mb: None,
-        memory_reserve_mb: None,
-        log_filter: String::new(),
-    };
-    let plan = Plan::new(&args, 0);
-    plan.nodes.iter().filter_map(|node| Some((node.member().parse().ok()?, node.data()))).collect()
-}
-
-/// Writes the cluster's marker after a backup was restored to the directories of the nodes.
-///
-/// # Errors
-/// If the marker cannot be written.
-pub(crate) fn restored(path: &Path, cluster_id: u64, nodes: u8, groups: u32) -> Result<(), Failure> {
-    directory::mark_restored(path, cluster_id, u32::from(nodes), groups)
-}
-
 /// Runs the cluster until a signal stops it.
 pub(crate) async fn run(mut args: UpArgs) -> Result<Exit, Failure> {
     keep_from_others();
     log_lines::start(|lines| {
         print_error(&format!("{lines} lines were dropped, because the terminal did not take them"))
     })
-    .map_err(|error| Failure::new(Exit::Failed, format!("cannot start a thread: {error}")))?;
+    .map_err(|error| Failure::failed(format!("cannot start a thread: {error}")))?;
     args.file.overridden.iter().for_each(|line| print_error(line));
     if let Some(file) = &args.main_memory_file {
         let url = Secret::given_or_in_file("--main-memory", None, Some(file));
-        let url = url.map_err(|line| Failure::new(Exit::Failed, line))?.unwrap_or_default();
+        let url = url.map_err(Failure::failed)?.unwrap_or_default();
         args.main_memory = Some(url);
     }
     DirectoryLock::cluster(&args.data_dir).wait(print_error).await;
@@ -218,10 +171,9 @@ pub(crate) async fn run(mut args: UpArgs) -> Result<Exit, Failure> {
     wait_for_orphaned_nodes(&args.data_dir).await;
     directory_lock::wait_for_ports(|| ports::are_free(args.nodes, args.port_offset)).await;
     ports::check(args.nodes, args.port_offset)?;
-    let failed = |line: String| Failure::new(Exit::Failed, line);
-    let mut signals = StopSignals::new().map_err(|error| failed(format!("cannot wait for signals: {error}")))?;
+    let mut signals = StopSignals::new()?;
     let directory = directory.take()?;
-    let mut plan = Plan::new(&args, directory.cluster_id());
+    let mut plan = Plan::new(&args, directory.cluster_id);
     ports::leave_out_taken_sqs(&mut plan).await;
     if args.secure {
         plan.tls = Some(make_certificates(&plan)?);
@@ -236,15 +188,14 @@ pub(crate) async fn run(mut args: UpArgs) -> Result<Exit, Failure> {
 /// Makes the certificates that are missing. Returns those of a client.
 fn make_certificates(plan: &Plan) -> Result<Tls, Failure> {
     let directory = plan::certificates(&plan.data_dir);
-    let unusable = |why: String| Failure::new(Exit::Failed, why);
     match fs::create_dir(&directory) {
         Err(error) if error.kind() != ErrorKind::AlreadyExists => {
-            return Err(unusable(format!("cannot create {}: {error}", directory.display())));
+            return Err(Failure::failed(format!("cannot create {}: {error}", directory.display())));
         }
         _ => {}
     }
     cert::make_missing(&directory, plan.nodes.iter().map(|node| node.name.as_str()))?;
-    Tls::read(&directory.join("client.pem")).map_err(unusable)
+    Tls::read(&directory.join("client.pem")).map_err(Failure::failed)
 }
 
 /// Waits for the nodes of a killed `trine up`, which notice the loss of their parent and exit.
@@ -300,12 +251,9 @@ impl Cluster {
             self.shut_down(signals).await;
             return Err(failure);
         }
-        let all_down = tokio::select! {
-            () = signals.recv() => false,
-            () = all_ended(&mut self.nodes) => true,
-        };
-        if all_down {
-            return Err(Failure::new(Exit::Failed, "no node is running any more"));
+        tokio::select! {
+            () = signals.recv() => {}
+            () = all_ended(&mut self.nodes) => return Err(Failure::failed("no node is running any more")),
         }
         self.terminal.print("trine: stopping; a second signal kills the nodes");
         Ok(self.shut_down(signals).await)
@@ -315,22 +263,22 @@ impl Cluster {
     async fn shut_down(mut self, signals: &mut StopSignals) -> Exit {
         let _stopping = directory_lock::stopping(&self.data_dir);
         self.stop.cancel();
-        let kill = self.kill.clone();
         let killing = async {
             signals.recv().await;
-            kill.cancel();
-            std::future::pending::<()>().await;
+            self.kill.cancel();
+            std::future::pending().await
         };
-        let mut clean = true;
-        let waiting = async {
+        let ending = async {
+            let mut clean = true;
             while let Some(ended) = self.nodes.join_next().await {
                 clean &= ended.unwrap_or(false);
             }
+            clean
         };
-        tokio::select! {
-            () = waiting => {}
-            () = killing => {}
-        }
+        let clean = tokio::select! {
+        clean = ending => clean,
+        never = killing => never,
+        };
         if clean { Exit::Done } else { Exit::Failed }
     }
 }
@@ -350,17 +298,11 @@ async fn all_ended(nodes: &mut JoinSet<bool>) {
 
 /// Returns when a node exits during the start: it would fail again, so the whole start has failed.
 async fn failed_to_start(ended: &mut mpsc::Receiver<Ended>) -> Failure {
-    loop {
-        match ended.recv().await {
-            Some(node) if node.by_itself => {
-                return Failure::new(
-                    Exit::Failed,
-                    format!("{} {}; its log is {}", node.name, node.how, node.log.display()),
-                );
-            }
-            // The node was killed, so it may run the next time.
-            Some(_) => {}
-            None => std::future::pending().await,
+    while let Some(Ended { name, how, by_itself, log }) = ended.recv().await {
+        // A node that was killed may run the next time.
+        if by_itself {
+            return Failure::failed(format!("{name} {how}; its log is {}", log.display()));
         }
     }
+    std::future::pending().await
 }

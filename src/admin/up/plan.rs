@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use trine_protocol::tls::Tls;
 
-use crate::config::Secret;
+use crate::config::{Member, Secret};
 use crate::server;
 
 use super::UpArgs;
@@ -37,8 +37,20 @@ pub(super) fn certificates(data_dir: &Path) -> PathBuf {
     data_dir.join(CERTIFICATES)
 }
 
-fn address(port: u16) -> String {
-    format!("{LOOPBACK}:{port}")
+/// The addresses of a node, in the order of [`PORTS`].
+fn addresses(number: u8, offset: u16) -> [String; 5] {
+    PORTS.map(|(_, base)| format!("{LOOPBACK}:{}", port(base, number, offset)))
+}
+
+/// The value for `--member`. Of the three HTTP addresses it names the one for locks, because redirects lead there.
+fn member(number: u8, offset: u16) -> String {
+    let [client, peer, _, lock_http, _] = addresses(number, offset);
+    format!("node{number},{client},{peer},{lock_http}")
+}
+
+/// The members of a cluster without an offset in this directory, and the data directory of each.
+pub(crate) fn members(data_dir: &Path, nodes: u8) -> Vec<(Member, PathBuf)> {
+    (1..=nodes).filter_map(|number| Some((member(number, 0).parse().ok()?, data(data_dir, number)))).collect()
 }
 
 /// One node.
@@ -65,8 +77,7 @@ pub(super) struct Node {
 impl Node {
     fn new(args: &UpArgs, number: u8) -> Self {
         let name = format!("node{number}");
-        let [client, peer, queue_http, lock_http, cache_http] =
-            PORTS.map(|(_, base)| address(port(base, number, args.port_offset)));
+        let [client, peer, queue_http, lock_http, cache_http] = addresses(number, args.port_offset);
         let directory = args.data_dir.join(&name);
         let main_memory = args.main_memory.clone();
         let host = if args.all_interfaces { Ipv4Addr::UNSPECIFIED } else { Ipv4Addr::LOCALHOST };
@@ -85,11 +96,6 @@ impl Node {
             main_memory,
             log_from: args.file.log_from.clone(),
         }
-    }
-
-    /// The value for `--member`. Of the three HTTP addresses it names the one for locks, because redirects lead there.
-    pub(super) fn member(&self) -> String {
-        [self.name.as_str(), &self.client, &self.peer, &self.lock_http].join(",")
     }
 
     pub(super) fn data(&self) -> PathBuf {
@@ -118,7 +124,7 @@ pub(super) struct Plan {
 impl Plan {
     pub(super) fn new(args: &UpArgs, cluster_id: u64) -> Self {
         let mut nodes: Vec<Node> = (1..=args.nodes).map(|number| Node::new(args, number)).collect();
-        let members: Vec<String> = nodes.iter().map(Node::member).collect();
+        let members: Vec<String> = (1..=args.nodes).map(|number| member(number, args.port_offset)).collect();
         for node in &mut nodes {
             node.arguments = arguments(node, &members, args, cluster_id);
         }
@@ -199,25 +205,21 @@ fn arguments(node: &Node, members: &[String], args: &UpArgs, cluster_id: u64) ->
     if let Some(reserve_mb) = args.memory_reserve_mb {
         flag("--memory-reserve", &reserve_mb.to_string());
     }
-    for prefix in &args.write_through {
-        flag("--write-through", prefix);
-    }
-    for prefix in &args.evictable {
-        flag("--evictable", prefix);
+    for (name, values) in [
+        ("--write-through", &args.write_through),
+        ("--evictable", &args.evictable),
+        ("--http-origin", &args.http_origins),
+        ("--http-host", &args.http_hosts),
+    ] {
+        values.iter().for_each(|value| flag(name, value));
     }
     flag("--cache-mb", &args.cache_mb.to_string());
-    for origin in &args.http_origins {
-        flag("--http-origin", origin);
-    }
     if args.secure {
         let file = certificates(&args.data_dir).join(format!("{}.pem", node.name));
         flag("--tls-dir", &file.to_string_lossy());
         for port in ["--tls-peer", "--tls-client", "--tls-http"] {
             flag(port, "demand");
         }
-    }
-    for host in &args.http_hosts {
-        flag("--http-host", host);
     }
     for (name, path) in [
         ("--access", &args.access),

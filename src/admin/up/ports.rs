@@ -6,7 +6,7 @@ use std::net::{Ipv4Addr, TcpListener};
 use super::plan::{PORTS, Plan, port};
 use super::{NODES_MAX, PORT_OFFSET_MAX};
 use crate::admin::directory_lock;
-use crate::terminal::{Exit, Failure, print_error};
+use crate::terminal::{Failure, print_error};
 
 /// How many offsets (10, 20 and so on) are tried to find one to suggest.
 const SUGGESTIONS_MAX: u16 = 500;
@@ -37,7 +37,7 @@ pub(super) fn check(nodes: u8, offset: u16) -> Result<(), Failure> {
         None => "stop the program that uses it, or choose another --port-offset".to_owned(),
     };
     let line = format!("port {} for {} {why}{more}: {advice}", first.port, first.use_for);
-    Err(Failure::new(Exit::Failed, line))
+    Err(Failure::failed(line))
 }
 
 /// Lets each node start without SQS if that port is taken, as by ElasticMQ, and says so.

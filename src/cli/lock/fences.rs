@@ -6,7 +6,7 @@ use trine_protocol::operations::{list_fences, unfence_prefix};
 
 use super::queries::seconds;
 use crate::terminal::client::ClientArgs;
-use crate::terminal::{Exit, Failure, layout, print};
+use crate::terminal::{Exit, Failure, layout, print, print_json};
 
 /// Checks a token for a resource.
 pub(super) async fn fence(
@@ -32,7 +32,7 @@ pub(super) async fn list(client: &ClientArgs, prefix: &str) -> Result<Exit, Fail
         for FenceView { resource, token, left_ms, identity } in &fences {
             let object =
                 json!({ "resource": resource, "fencing_token": token, "left_ms": left_ms, "identity": identity });
-            client.answer("", &object)?;
+            print_json(&object)?;
         }
         return Ok(Exit::Done);
     }

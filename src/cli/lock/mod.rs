@@ -341,15 +341,10 @@ impl LockCommand {
 
 /// Prints the token alone, so that a script can put it into a variable.
 fn print_grant(client: &ClientArgs, status: &str, lock: &str, name: &str, granted: Granted) -> Result<Exit, Failure> {
-    client.answer(
-        granted.token.to_string(),
-        &json!({
-            "status": status,
-            "lock": lock,
-            "client": name,
-            "fencing_token": granted.token,
-            "fencing_token_str": granted.token.to_string(),
-            "lease_ms": granted.lease_ms,
-        }),
-    )
+    let Granted { token, lease_ms, .. } = granted;
+    let object = json!({
+        "status": status, "lock": lock, "client": name,
+        "fencing_token": token, "fencing_token_str": token.to_string(), "lease_ms": lease_ms,
+    });
+    client.answer(token.to_string(), &object)
 }

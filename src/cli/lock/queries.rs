@@ -3,14 +3,17 @@
 use std::fmt::Write;
 
 use serde_json::{Value, json};
-use trine_protocol::client::Client;
 use trine_protocol::error::Outcome;
-use trine_protocol::lock::{ClientExplained, Ending, HolderView, LockExplained, LockView, Mode, Previous, WaiterView};
+use trine_protocol::lock::{
+    ClientExplained, ClientHold, ClientWait, Ending, HolderView, ListLocks, LockExplained, LockView, Mode, Previous,
+    WaiterView,
+};
 use trine_protocol::{Error, ErrorCode};
 
-use crate::terminal::client::{ClientArgs, text_member};
+use crate::paging;
+use crate::terminal::client::{ClientArgs, with_text};
 use crate::terminal::output::is_for_people;
-use crate::terminal::{Exit, Failure, human, layout, print, print_error, shown};
+use crate::terminal::{Exit, Failure, human, layout, print, print_error, print_json, shown};
 use crate::text::printable::escaped;
 
 /// A duration for standard output.
@@ -32,33 +35,25 @@ fn no_answer(group: u32, error: &Error) -> String {
 pub(super) async fn list(client: &ClientArgs, prefix: &str) -> Result<Exit, Failure> {
     let connected = client.connect().await?;
     let mut all = Vec::new();
-    let mut groups_missing = 0;
+    let mut exit = Exit::Done;
     for group in 0..connected.ring().groups() {
-        let mut after = String::new();
-        loop {
-            let page = match connected.list_locks(group, prefix, after.as_str()).await {
-                Ok(page) => page,
-                // Every group would say the same.
-                Err(error) if error.code.outcome() == Outcome::Refused => return Err(error.into()),
-                Err(error) => {
-                    groups_missing += 1;
-                    print_error(&no_answer(group, &error));
-                    break;
-                }
-            };
-            after = page.locks.last().map(|last| last.lock.clone()).unwrap_or_default();
-            all.extend(page.locks);
-            if !page.more {
-                break;
+        let listing = ListLocks { group, prefix: prefix.to_owned(), after: String::new() };
+        match paging::each(&connected, listing, &mut |view| all.push(view)).await {
+            Ok(()) => {}
+            // Every group would say the same.
+            Err(error) if error.code.outcome() == Outcome::Refused => return Err(error.into()),
+            Err(error) => {
+                exit = Exit::Incomplete;
+                print_error(&no_answer(group, &error));
             }
         }
     }
     all.sort_by(|one, other| one.lock.cmp(&other.lock));
     match client.json {
-        true => all.iter().try_for_each(|view| print(format!("{}\n", view_json(view)).as_bytes()))?,
+        true => all.iter().try_for_each(|view| print_json(&view_json(view)))?,
         false => print(table(&all).as_bytes())?,
     }
-    Ok(if groups_missing > 0 { Exit::Incomplete } else { Exit::Done })
+    Ok(exit)
 }
 
 fn table(all: &[LockView]) -> String {
@@ -80,18 +75,13 @@ fn table(all: &[LockView]) -> String {
 /// Explains the state of a lock.
 pub(super) async fn explain(client: &ClientArgs, lock: &str) -> Result<Exit, Failure> {
     let connected = client.connect().await?;
-    let explained = match connected.explain_lock(lock).await {
-        Ok(explained) => explained,
-        Err(error) => return Err(cannot_explain(&connected, lock, error)),
-    };
+    let explained = connected.explain_lock(lock).await.map_err(|error| Failure {
+        line: no_answer(connected.ring().group_of_lock(lock), &error),
+        ..Failure::from(error)
+    })?;
     let mut text = format!("lock {}, group {}\n", escaped(lock), explained.group);
     write_lock(&mut text, lock, &explained);
     client.answer_lines(text.trim_end(), &explained_json(lock, &explained))
-}
-
-fn cannot_explain(client: &Client, lock: &str, error: Error) -> Failure {
-    let line = no_answer(client.ring().group_of_lock(lock), &error);
-    Failure { line, ..Failure::from(error) }
 }
 
 fn write_lock(text: &mut String, lock: &str, explained: &LockExplained) {
@@ -103,11 +93,8 @@ fn write_lock(text: &mut String, lock: &str, explained: &LockExplained) {
         let _ = writeln!(text, "  and {} more", *holders_total as usize - holders.len());
     }
     if *delayed_ms > 0 {
-        let _ = writeln!(
-            text,
-            "  nobody can get it for {}: its last holder asked for this delay in case it does not release the lock",
-            seconds(*delayed_ms)
-        );
+        let why = "its last holder asked for this delay in case it does not release the lock";
+        let _ = writeln!(text, "  nobody can get it for {}: {why}", seconds(*delayed_ms));
     } else if holders.is_empty() {
         let _ = writeln!(text, "  nobody holds it");
     }
@@ -244,13 +231,11 @@ fn mode_json(mode: Mode) -> Value {
 
 fn holder_json(holder: &HolderView) -> Value {
     let HolderView { client, token, mode, held_ms, lease_left_ms, session, depth, note, identity } = holder;
-    let mut object = json!({
+    let object = json!({
         "client": client, "fencing_token": token, "mode": mode_json(*mode), "held_ms": held_ms,
         "lease_left_ms": lease_left_ms, "session": session, "depth": depth,
     });
-    let (name, note) = text_member("note", note);
-    object[name] = note;
-    with_identity(object, identity)
+    with_identity(with_text(object, "note", note), identity)
 }
 
 fn with_identity(mut object: Value, identity: &str) -> Value {
@@ -274,10 +259,8 @@ fn previous_json(previous: &Previous) -> Value {
         Ending::Expired => "expired",
         Ending::Forced => "forced",
     };
-    let mut object = json!({ "ending": ending, "client": previous.client, "fencing_token": previous.token });
-    let (name, left) = text_member("left", &previous.left);
-    object[name] = left;
-    object
+    let object = json!({ "ending": ending, "client": previous.client, "fencing_token": previous.token });
+    with_text(object, "left", &previous.left)
 }
 
 fn explained_json(lock: &str, explained: &LockExplained) -> Value {
@@ -290,8 +273,9 @@ fn explained_json(lock: &str, explained: &LockExplained) -> Value {
 }
 
 fn client_json(group: u32, explained: &ClientExplained) -> Value {
-    let hold = |held: &trine_protocol::lock::ClientHold| json!({ "lock": held.lock, "hold": holder_json(&held.hold), "waiters": held.waiters });
-    let wait = |wait: &trine_protocol::lock::ClientWait| {
+    let hold =
+        |held: &ClientHold| json!({ "lock": held.lock, "hold": holder_json(&held.hold), "waiters": held.waiters });
+    let wait = |wait: &ClientWait| {
         json!({
             "lock": wait.lock, "wait": waiter_json(&wait.wait), "behind": wait.behind,
             "holders": wait.holders.iter().map(holder_json).collect::<Vec<_>>(), "delayed_ms": wait.delayed_ms,

@@ -14,7 +14,7 @@ use trine_protocol::lock::Observed;
 use super::{Ask, Holder, Lease};
 use crate::admin::lock_run::front;
 use crate::admin::lock_run::keeper::Keeper;
-use crate::terminal::client::{ClientArgs, text_member};
+use crate::terminal::client::{ClientArgs, with_text};
 use crate::terminal::signals::StopSignals;
 use crate::terminal::{Exit, Failure, duration, has_reader, shown};
 
@@ -74,10 +74,7 @@ pub(super) async fn run(args: RunArgs) -> Result<Exit, Failure> {
     let name = holder.name_of_process();
     let guard = loop {
         let request = ask.request(&connected, &holder.lock, &name, lease.ms());
-        let guard = match now {
-            true => request.try_acquire().await?,
-            false => request.acquire().await?,
-        };
+        let guard = if now { request.try_acquire().await? } else { request.acquire().await? };
         // If this process was stopped while it waited, the lease may have expired by now.
         if guard.check().is_ok() {
             break guard;
@@ -118,10 +115,9 @@ pub(super) async fn elect(args: ElectArgs) -> Result<Exit, Failure> {
     if let Some(keeper) = keeper {
         return keeper.run(guard, &holder.lock, &name, &command, lease_for / 3).await;
     }
-    let mut signals =
-        StopSignals::new().map_err(|error| Failure::new(Exit::Failed, format!("cannot wait for signals: {error}")))?;
+    let mut signals = StopSignals::new()?;
     tokio::select! {
-        lost = guard.lost() => Err(Failure::new(Exit::Refused, lost.to_string())),
+        lost = guard.lost() => Err(Failure::refused(lost.to_string())),
         () = signals.recv() => {
             drop(timeout(Duration::from_secs(1), guard.release()).await);
             Ok(Exit::Done)
@@ -137,9 +133,7 @@ async fn no_reader() {
 }
 
 fn print_leader(client: &ClientArgs, lock: &str, leader: &Observed) -> Result<Exit, Failure> {
-    let mut object = json!({ "election": lock, "leader": leader.client, "fencing_token": leader.token });
-    let (name, note) = text_member("note", &leader.note);
-    object[name] = note;
+    let object = json!({ "election": lock, "leader": leader.client, "fencing_token": leader.token });
     let text = match leader.token {
         0 => "nobody".to_owned(),
         token => {
@@ -147,5 +141,5 @@ fn print_leader(client: &ClientArgs, lock: &str, leader: &Observed) -> Result<Ex
             format!("{token} {} {}", shown(&leader.client), shown(&note)).trim_end().to_owned()
         }
     };
-    client.answer_data(text, &object)
+    client.answer_data(text, &with_text(object, "note", &leader.note))
 }

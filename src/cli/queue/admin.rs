@@ -1,13 +1,13 @@
 //! Commands that change a whole queue: undeclare, rm, pause, drain, purge and redrive.
 
-use clap::{Args, ValueEnum};
+use clap::Args;
 use serde_json::json;
 use trine_protocol::client::Client;
 use trine_protocol::limits::REDRIVE_MAX;
 use trine_protocol::operations::{self, Deleted};
 use trine_protocol::queue::{DeadReason, Flow, MessageState, Redrive, RedriveFilter};
 
-use crate::terminal::client::ClientArgs;
+use crate::terminal::client::{ClientArgs, one_of};
 use crate::terminal::{Exit, Failure, print_error};
 use crate::text::missing;
 
@@ -56,15 +56,7 @@ pub(super) async fn undeclare(client: &ClientArgs, queue: &str) -> Result<Exit, 
     client.answer("undeclared", &json!({ "status": "undeclared", "queue": queue }))
 }
 
-pub(super) async fn pause(client: &ClientArgs, queue: &str, off: bool) -> Result<Exit, Failure> {
-    set_flow(client, queue, if off { Flow::Open } else { Flow::Paused }).await
-}
-
-pub(super) async fn drain(client: &ClientArgs, queue: &str, off: bool) -> Result<Exit, Failure> {
-    set_flow(client, queue, if off { Flow::Open } else { Flow::Draining }).await
-}
-
-async fn set_flow(client: &ClientArgs, queue: &str, flow: Flow) -> Result<Exit, Failure> {
+pub(super) async fn set_flow(client: &ClientArgs, queue: &str, flow: Flow) -> Result<Exit, Failure> {
     let connected = client.connect().await?;
     warn_if_missing(&connected, queue).await;
     operations::set_flow(&connected, queue, flow).await?;
@@ -80,7 +72,7 @@ pub(super) async fn purge(
 ) -> Result<Exit, Failure> {
     if !accept_loss {
         let line = "this deletes the messages for good: repeat the command with --accept-loss to confirm";
-        return Err(Failure::new(Exit::Usage, line));
+        return Err(Failure::usage(line));
     }
     let connected = client.connect().await?;
     let all = operations::purge(&connected, queue, state, &|| true).await?.messages;
@@ -90,13 +82,9 @@ pub(super) async fn purge(
     client.answer(format!("purged {all}"), &json!({ "status": "purged", "queue": queue, "messages": all }))
 }
 
-/// Why a message is dead.
-#[derive(Clone, Copy, Debug, ValueEnum)]
-enum Reason {
-    MaxDeliveries,
-    Rejected,
-    Expired,
-    TooOld,
+fn reasons() -> [(&'static str, DeadReason); 4] {
+    let all = [DeadReason::MaxDeliveries, DeadReason::Rejected, DeadReason::Expired, DeadReason::TooOld];
+    all.map(|reason| (super::queries::reason_name(reason), reason))
 }
 
 /// Which dead messages to redrive, and how fast.
@@ -104,8 +92,8 @@ enum Reason {
 pub(crate) struct RedriveArgs {
     queue: String,
     /// Only messages that are dead for this reason.
-    #[arg(long, value_enum)]
-    reason: Option<Reason>,
+    #[arg(long, value_parser = one_of(&reasons()))]
+    reason: Option<DeadReason>,
     /// Only messages with this key.
     #[arg(long, default_value = "")]
     key: String,
@@ -128,12 +116,6 @@ pub(crate) struct RedriveArgs {
 impl RedriveArgs {
     pub(super) async fn run(self) -> Result<Exit, Failure> {
         let Self { queue, reason, key, tenant, ids, count, per_second, client } = self;
-        let reason = reason.map(|reason| match reason {
-            Reason::MaxDeliveries => DeadReason::MaxDeliveries,
-            Reason::Rejected => DeadReason::Rejected,
-            Reason::Expired => DeadReason::Expired,
-            Reason::TooOld => DeadReason::TooOld,
-        });
         let filter = RedriveFilter { reason, key, tenant, ids };
         let filter = (filter != RedriveFilter::default()).then_some(filter);
         let redrive = Redrive { queue: queue.clone(), filter, count_max: count, per_second };
@@ -152,9 +134,8 @@ impl RedriveArgs {
             print_error(&format!("{dead} still dead: a job stays dead while another one holds its unique key"));
         }
         let more = if redriven.more { ", and there are more" } else { "" };
-        client.answer(
-            format!("redriven {}{more}", redriven.messages),
-            &json!({ "status": "redriven", "queue": queue, "messages": redriven.messages, "more": redriven.more }),
-        )
+        let json =
+            json!({ "status": "redriven", "queue": queue, "messages": redriven.messages, "more": redriven.more });
+        client.answer(format!("redriven {}{more}", redriven.messages), &json)
     }
 }

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use clap::{Args, Subcommand, ValueEnum};
+use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use trine_protocol::limits::TTL_MS_MAX;
 use trine_protocol::operations::{Found, Job, Joined, PROGRESS_MS_DEFAULT, Sent};
@@ -14,7 +14,7 @@ use trine_protocol::queue::{
     Enqueue, Hold, JobState, Join, LimitBy, OnCancelled, OnDead, QueueReceipt, Submit, Unique, WhichJob,
 };
 
-use crate::terminal::client::{ClientArgs, text_member, value_or_input};
+use crate::terminal::client::{ClientArgs, one_of, value_or_input, with_text};
 use crate::terminal::output::is_for_people;
 use crate::terminal::{Exit, Failure, duration, human, layout, print, print_data};
 use crate::text::printable::escaped;
@@ -137,12 +137,8 @@ impl JobArgs {
         }
     }
 
-    fn changed(
-        &self,
-        status: &str,
-        Found { queue, partition, answer }: Found<(u64, JobState)>,
-    ) -> Result<Exit, Failure> {
-        let (id, was) = (answer.0, answer.1.name());
+    fn changed(&self, status: &str, queue: &str, Id(id, partition): Id, was: JobState) -> Result<Exit, Failure> {
+        let was = was.name();
         let partition = partition.or(self.id.and_then(|id| id.1));
         let json = with_partition(json!({ "status": status, "queue": queue, "id": id, "was": was }), partition);
         let already = if status == was { " already" } else { "" };
@@ -195,20 +191,8 @@ pub(crate) fn sent_json(Sent { queue, partition, submitted, reached }: &Sent) ->
     with_partition(json, *partition)
 }
 
-/// How a dead member counts.
-#[derive(Clone, Copy, Debug, ValueEnum)]
-enum Dead {
-    Fail,
-    Count,
-    Wait,
-}
-
-/// How a cancelled member counts.
-#[derive(Clone, Copy, Debug, ValueEnum)]
-enum Cancelled {
-    Fail,
-    Count,
-}
+const ON_DEAD: &[(&str, OnDead)] = &[("fail", OnDead::Fail), ("count", OnDead::Count), ("wait", OnDead::Wait)];
+const ON_CANCELLED: &[(&str, OnCancelled)] = &[("fail", OnCancelled::Fail), ("count", OnCancelled::Count)];
 
 /// A join and its members.
 #[derive(Debug, Args)]
@@ -228,11 +212,11 @@ pub(crate) struct JoinArgs {
     #[arg(long, value_name = "TIME", value_parser = duration::within::<u64>(0..=TTL_MS_MAX))]
     keep: Option<u64>,
     /// A dead member makes the join dead, counts as finished, or is waited for until it is redriven and done.
-    #[arg(long, value_enum, default_value_t = Dead::Fail)]
-    on_dead: Dead,
+    #[arg(long, value_parser = one_of(ON_DEAD), default_value = "fail")]
+    on_dead: OnDead,
     /// A cancelled member makes the join dead, or counts as finished.
-    #[arg(long, value_enum, default_value_t = Cancelled::Fail)]
-    on_cancelled: Cancelled,
+    #[arg(long, value_parser = one_of(ON_CANCELLED), default_value = "fail")]
+    on_cancelled: OnCancelled,
     #[command(flatten)]
     client: ClientArgs,
 }
@@ -251,19 +235,10 @@ impl JoinArgs {
             Submit { keep_ms: keep.unwrap_or(0), ..Submit::new(enqueue) }
         };
         let members = bodies.into_iter().map(|body| job(members_queue.as_ref().unwrap_or(&queue), body)).collect();
-        let on_dead = match on_dead {
-            Dead::Fail => OnDead::Fail,
-            Dead::Count => OnDead::Count,
-            Dead::Wait => OnDead::Wait,
-        };
-        let on_cancelled = match on_cancelled {
-            Cancelled::Fail => OnCancelled::Fail,
-            Cancelled::Count => OnCancelled::Count,
-        };
         let join = Some(Join { on_dead, on_cancelled, ..Join::default() });
         let unique = unique.map(|key| Unique { key, ..Unique::default() });
-        let waiting = Submit { join, unique, ..job(&queue, message.into()) };
-        let Joined { join, members } = client.connect().await?.join(waiting, members).await?;
+        let fan_in = Submit { join, unique, ..job(&queue, message.into()) };
+        let Joined { join, members } = client.connect().await?.join(fan_in, members).await?;
         let mut json = sent_json(&join);
         json["members"] = members.iter().map(sent_json).collect();
         client.answer(sent_id(&join), &json)
@@ -282,14 +257,14 @@ impl JobCommand {
             Self::Cancel(args) => {
                 let (queue, which) = args.named();
                 let Found { queue, partition, answer } = args.client.connect().await?.cancel_job(&queue, which).await?;
-                args.changed("cancelled", Found { queue, partition, answer: (answer.id, answer.was) })
+                args.changed("cancelled", &queue, Id(answer.id, partition), answer.was)
             }
             Self::Run(args) => {
                 let (queue, which) = args.named();
                 let Found { queue, partition, answer } = args.client.connect().await?.run_job(&queue, which).await?;
                 let status =
                     if matches!(answer.was, JobState::Delayed | JobState::Dead) { "readied" } else { "unchanged" };
-                args.changed(status, Found { queue, partition, answer: (answer.id, answer.was) })
+                args.changed(status, &queue, Id(answer.id, partition), answer.was)
             }
             Self::Result { job, wait } => result(&job, wait.map_or(Duration::MAX, Duration::from_millis)).await,
             Self::Snooze { queue, receipt, delay, hold, client } => {
@@ -353,9 +328,8 @@ async fn members(client: &ClientArgs, queue: &str, id: u64) -> Result<Exit, Fail
     for (member, result) in members {
         let (place, id, state) = (member.place, member.id, member.state.name());
         let line = if client.json {
-            let mut json = json!({ "place": place, "queue": member.queue, "id": id, "state": state });
-            add_bytes(&mut json, "result", result.as_ref());
-            format!("{json}\n").into_bytes()
+            let json = json!({ "place": place, "queue": member.queue, "id": id, "state": state });
+            format!("{}\n", with_bytes(json, "result", result.as_ref())).into_bytes()
         } else {
             [format!("{place}\t{id}\t{state}\t").as_bytes(), &result.unwrap_or_default(), b"\n"].concat()
         };
@@ -366,10 +340,8 @@ async fn members(client: &ClientArgs, queue: &str, id: u64) -> Result<Exit, Fail
     Ok(Exit::Done)
 }
 
-fn add_bytes(json: &mut Value, name: &str, bytes: Option<&Bytes>) {
-    if let Some((name, value)) = bytes.map(|bytes| text_member(name, bytes)) {
-        json[name] = value;
-    }
+fn with_bytes(json: Value, name: &str, bytes: Option<&Bytes>) -> Value {
+    bytes.iter().fold(json, |json, bytes| with_text(json, name, bytes))
 }
 
 fn job_text(job: &Job) -> String {
@@ -394,7 +366,6 @@ fn job_json(Job { queue, partition, shown, progress, result }: &Job) -> Value {
     json["unique"] = Some(shown.unique.as_str()).filter(|key| !key.is_empty()).into();
     json["replaced_by"] = Some(shown.replaced_by).filter(|id| *id > 0).into();
     json["join"] = json!(shown.join);
-    add_bytes(&mut json, "progress", progress.as_ref());
-    add_bytes(&mut json, "result", result.as_ref());
-    with_partition(json, *partition)
+    let json = with_bytes(json, "progress", progress.as_ref());
+    with_partition(with_bytes(json, "result", result.as_ref()), *partition)
 }

@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use rustix::fs::{FileType, fstat};
 use rustix::io::ioctl_fionread;
-use serde_json::{Map, Value};
+use serde_json::json;
 use trine_protocol::operations::{Queue, Received};
 use trine_protocol::queue::{Delivery, Dequeue, QueueReceipt, Submit};
 
 use crate::api::receipt;
 use crate::cli::delivery::headers_json;
-use crate::terminal::client::{ClientArgs, text_member};
+use crate::terminal::client::{ClientArgs, merged, with_text};
 use crate::terminal::{Exit, Failure, has_reader, print_data, print_error, shown_body};
 
 use super::jobs::{sent_id, sent_json};
@@ -28,7 +28,7 @@ const UNREAD: &str = "nobody read the output of `pull`";
 
 /// Reads the receipt that `pull` printed for a message of a queue.
 pub(super) fn read_receipt(queue: &str, text: &str) -> Result<QueueReceipt, Failure> {
-    receipt::read_in(queue, text).ok_or_else(|| Failure::new(Exit::Usage, format!("'{text}' is not a receipt")))
+    receipt::read_in(queue, text).ok_or_else(|| Failure::usage(format!("'{text}' is not a receipt")))
 }
 
 pub(super) async fn push(job: Submit, if_declared: bool, client: &ClientArgs) -> Result<Exit, Failure> {
@@ -99,14 +99,12 @@ async fn was_read() -> bool {
 fn line(delivery: &Delivery, partition: Option<u32>, json: bool, ack: bool) -> Vec<u8> {
     let receipt = receipt::write_in(partition, delivery);
     if json {
-        let mut object = Map::from_iter([text_member("message", &delivery.body)]);
-        object.insert("id".into(), delivery.id.into());
-        object.insert("receipt".into(), receipt.into());
-        object.insert("deliveries".into(), delivery.deliveries.into());
+        let about = json!({ "id": delivery.id, "receipt": receipt, "deliveries": delivery.deliveries });
+        let mut object = merged(with_text(json!({}), "message", &delivery.body), about);
         if !delivery.headers().is_empty() {
-            object.insert("headers".into(), headers_json(delivery.headers()));
+            object["headers"] = headers_json(delivery.headers());
         }
-        return format!("{}\n", Value::Object(object)).into_bytes();
+        return format!("{object}\n").into_bytes();
     }
     let receipt = if ack { String::new() } else { format!("{receipt}\t") };
     [receipt.as_bytes(), &shown_body(&delivery.body), b"\n"].concat()

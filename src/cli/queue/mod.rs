@@ -23,11 +23,11 @@ use trine_protocol::limits::{BATCH_MAX, PRIORITY_MAX, TTL_MS_MAX, WAIT_MS_MAX};
 use trine_protocol::lock::IfToken;
 use trine_protocol::operations::{Queue, RESULT_MS_DEFAULT};
 use trine_protocol::queue::{
-    AckWhich, Dequeue, Enqueue, EnqueueOptions, Header, MessageState, QueueReceipt, Receipt, Submit,
+    AckWhich, Dequeue, Enqueue, EnqueueOptions, Flow, Header, MessageState, QueueReceipt, Receipt, Submit,
 };
 
 use super::delivery::{self, IfDelivery};
-use crate::terminal::client::{ClientArgs, value_or_input};
+use crate::terminal::client::{ClientArgs, one_of, value_or_input};
 use crate::terminal::{Exit, Failure, duration};
 pub(super) use jobs::{sent_id, sent_json};
 use messages::read_receipt;
@@ -35,31 +35,7 @@ use messages::read_receipt;
 #[derive(Debug, Subcommand)]
 pub(super) enum QueueCommand {
     /// Sends a message to a queue and prints the id of the message.
-    Push {
-        queue: String,
-        /// The message; by default, or if it is `-` and something is piped in, all of standard input.
-        message: Option<String>,
-        /// Send only if this grant of a lock is still valid.
-        #[arg(long, value_name = "LOCK:TOKEN", value_parser = super::lock::if_token)]
-        if_token: Option<IfToken>,
-        #[command(flatten)]
-        if_delivery: IfDelivery,
-        /// Send only if the queue is declared; otherwise the exit code is 3.
-        #[arg(long)]
-        if_declared: bool,
-        /// A header, which `pull --json` and `peek --json` show; may be repeated.
-        #[arg(long = "header", value_name = "NAME=VALUE", value_parser = delivery::header)]
-        headers: Vec<Header>,
-        #[command(flatten)]
-        options: Box<PushOptions>,
-        /// Deduplication id; a second message with the same id is dropped.
-        #[arg(long, default_value = "")]
-        dedup_id: String,
-        #[command(flatten)]
-        job: jobs::JobOptions,
-        #[command(flatten)]
-        client: ClientArgs,
-    },
+    Push(Box<PushArgs>),
     /// Receives messages and prints the receipt and the text of each; exit code 3 if none is ready.
     Pull {
         queue: String,
@@ -68,8 +44,12 @@ pub(super) enum QueueCommand {
         count: u32,
         #[command(flatten)]
         visibility: Visibility,
-        #[command(flatten)]
-        wait: Wait,
+        /// Milliseconds to wait if no message is ready.
+        #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u32).range(0..=i64::from(WAIT_MS_MAX)))]
+        wait_ms: u32,
+        /// The same with a unit, such as 20s.
+        #[arg(long, value_name = "TIME", value_parser = duration::within::<u32>(0..=WAIT_MS_MAX.into()), conflicts_with = "wait_ms")]
+        wait: Option<u32>,
         /// Name of this consumer, which `explain` and `peek` show.
         #[arg(long, default_value = "")]
         consumer: String,
@@ -127,8 +107,8 @@ pub(super) enum QueueCommand {
     Peek {
         queue: String,
         /// State of the messages to show.
-        #[arg(long, value_enum, default_value_t = State::Ready)]
-        state: State,
+        #[arg(long, value_parser = one_of(&states()), default_value = "ready")]
+        state: MessageState,
         /// Most messages to show.
         #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=i64::from(BATCH_MAX)))]
         count: u32,
@@ -197,8 +177,8 @@ pub(super) enum QueueCommand {
     Purge {
         queue: String,
         /// Delete only messages in this state.
-        #[arg(long, value_enum)]
-        state: Option<State>,
+        #[arg(long, value_parser = one_of(&states()))]
+        state: Option<MessageState>,
         /// Confirm that the messages are lost.
         #[arg(long)]
         accept_loss: bool,
@@ -229,6 +209,33 @@ pub(super) enum QueueCommand {
     },
 }
 
+#[derive(Debug, clap::Args)]
+pub(super) struct PushArgs {
+    queue: String,
+    /// The message; by default, or if it is `-` and something is piped in, all of standard input.
+    message: Option<String>,
+    /// Send only if this grant of a lock is still valid.
+    #[arg(long, value_name = "LOCK:TOKEN", value_parser = super::lock::if_token)]
+    if_token: Option<IfToken>,
+    #[command(flatten)]
+    if_delivery: IfDelivery,
+    /// Send only if the queue is declared; otherwise the exit code is 3.
+    #[arg(long)]
+    if_declared: bool,
+    /// A header, which `pull --json` and `peek --json` show; may be repeated.
+    #[arg(long = "header", value_name = "NAME=VALUE", value_parser = delivery::header)]
+    headers: Vec<Header>,
+    #[command(flatten)]
+    options: PushOptions,
+    /// Deduplication id; a second message with the same id is dropped.
+    #[arg(long, default_value = "")]
+    dedup_id: String,
+    #[command(flatten)]
+    job: jobs::JobOptions,
+    #[command(flatten)]
+    client: ClientArgs,
+}
+
 /// How long a delivery is hidden from other consumers.
 #[derive(Debug, clap::Args)]
 pub(super) struct Visibility {
@@ -245,23 +252,6 @@ pub(super) struct Visibility {
 impl Visibility {
     fn ms(&self) -> u32 {
         self.visibility.unwrap_or(self.visibility_ms)
-    }
-}
-
-/// How long to wait for a message.
-#[derive(Debug, clap::Args)]
-pub(super) struct Wait {
-    /// Milliseconds to wait if no message is ready.
-    #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u32).range(0..=i64::from(WAIT_MS_MAX)))]
-    wait_ms: u32,
-    /// The same with a unit, such as 20s.
-    #[arg(long, value_name = "TIME", value_parser = duration::within::<u32>(0..=WAIT_MS_MAX.into()), conflicts_with = "wait_ms")]
-    wait: Option<u32>,
-}
-
-impl Wait {
-    fn ms(&self) -> u32 {
-        self.wait.unwrap_or(self.wait_ms)
     }
 }
 
@@ -300,52 +290,23 @@ impl PushOptions {
     }
 }
 
-/// State of a message.
-#[derive(Clone, Copy, Debug, clap::ValueEnum)]
-pub(super) enum State {
-    Ready,
-    Delayed,
-    InFlight,
-    Dead,
-}
-
-impl State {
-    fn to_wire(self) -> MessageState {
-        match self {
-            Self::Ready => MessageState::Ready,
-            Self::Delayed => MessageState::Delayed,
-            Self::InFlight => MessageState::InFlight,
-            Self::Dead => MessageState::Dead,
-        }
-    }
+fn states() -> [(&'static str, MessageState); 4] {
+    let all = [MessageState::Ready, MessageState::Delayed, MessageState::InFlight, MessageState::Dead];
+    all.map(|state| (queries::state_name(state), state))
 }
 
 impl QueueCommand {
     pub(super) async fn run(self) -> Result<Exit, Failure> {
         match self {
-            Self::Push {
-                queue,
-                message,
-                if_token,
-                if_delivery,
-                if_declared,
-                headers,
-                options,
-                dedup_id,
-                job,
-                client,
-            } => {
-                let job = job.job(Enqueue {
-                    queue,
-                    body: value_or_input(message)?,
-                    if_token,
-                    options: options.to_wire(dedup_id),
-                });
-                messages::push(Submit { headers, if_delivery: if_delivery.if_delivery, ..job }, if_declared, &client)
-                    .await
+            Self::Push(push) => {
+                let PushArgs { queue, if_token, headers, .. } = *push;
+                let (body, options) = (value_or_input(push.message)?, push.options.to_wire(push.dedup_id));
+                let job = push.job.job(Enqueue { queue, body, if_token, options });
+                let job = Submit { headers, if_delivery: push.if_delivery.if_delivery, ..job };
+                messages::push(job, push.if_declared, &push.client).await
             }
-            Self::Pull { queue, count, visibility, wait, consumer, ack, client } => {
-                let (visibility_ms, wait_ms) = (visibility.ms(), wait.ms());
+            Self::Pull { queue, count, visibility, wait_ms, wait, consumer, ack, client } => {
+                let (visibility_ms, wait_ms) = (visibility.ms(), wait.unwrap_or(wait_ms));
                 let dequeue = Dequeue { queue, visibility_ms, count_max: count, wait_ms, consumer };
                 messages::pull(dequeue, ack, &client).await
             }
@@ -371,7 +332,7 @@ impl QueueCommand {
             Self::Ls { client } => queries::list(&client).await,
             Self::Show { queue, client } => queries::show(&client, &queue).await,
             Self::Peek { queue, state, count, after, client } => {
-                queries::peek(&client, &queue, state.to_wire(), after, count).await
+                queries::peek(&client, &queue, state, after, count).await
             }
             Self::Explain { queue, message, consumer, client } => {
                 queries::explain(&client, &queue, message, consumer).await
@@ -379,12 +340,15 @@ impl QueueCommand {
             Self::Declare(declare) => declare.run().await,
             Self::Set(set) => set.run().await,
             Self::Undeclare { queue, client } => admin::undeclare(&client, &queue).await,
-            Self::Pause { queue, off, client } => admin::pause(&client, &queue, off).await,
-            Self::Drain { queue, off, client } => admin::drain(&client, &queue, off).await,
+            Self::Pause { queue, off: true, client } | Self::Drain { queue, off: true, client } => {
+                admin::set_flow(&client, &queue, Flow::Open).await
+            }
+            Self::Pause { queue, client, .. } => admin::set_flow(&client, &queue, Flow::Paused).await,
+            Self::Drain { queue, client, .. } => admin::set_flow(&client, &queue, Flow::Draining).await,
             Self::Redrive(redrive) => redrive.run().await,
             Self::Move(moving) => moving.run().await,
             Self::Purge { queue, state, accept_loss, client } => {
-                admin::purge(&client, &queue, state.map(State::to_wire), accept_loss).await
+                admin::purge(&client, &queue, state, accept_loss).await
             }
             Self::Ack { queue, receipt, message, result, keep, client } => {
                 let delivery = receipt.map(|receipt| read_receipt(&queue, &receipt)).transpose()?;
@@ -402,10 +366,8 @@ impl QueueCommand {
                         Queue::new(queue.as_str()).ack_body(&client.connect().await?, &text).await?.id
                     }
                 };
-                client.answer(
-                    format!("acknowledged {id}"),
-                    &json!({ "status": "acknowledged", "queue": queue, "id": id }),
-                )
+                let json = json!({ "status": "acknowledged", "queue": queue, "id": id });
+                client.answer(format!("acknowledged {id}"), &json)
             }
         }
     }

@@ -100,7 +100,7 @@ impl MoveArgs {
             return client.answer(format!("cancelled {task}, {moved} moved so far"), &json);
         }
         if let Some(why) = unfit_target(&connected, &to).await {
-            return Err(Failure::new(Exit::Refused, why));
+            return Err(Failure::refused(why));
         }
         let task = ask(&connected, StartMove { queue: queue.clone(), to, per_second }).await?.task;
         client.answer(task.to_string(), &json!({ "status": "started", "queue": queue, "task": task }))

@@ -7,7 +7,7 @@ use trine_protocol::queue::{
 };
 
 use crate::cli::delivery::headers_json;
-use crate::terminal::client::{ClientArgs, text_member};
+use crate::terminal::client::{ClientArgs, merged, with_text};
 use crate::terminal::output::is_for_people;
 use crate::terminal::{Exit, Failure, human, print, print_data};
 use crate::text::printable::escaped;
@@ -88,12 +88,12 @@ pub(super) async fn show(client: &ClientArgs, queue: &str) -> Result<Exit, Failu
     }
     let policy = shown.policy.as_ref().map(|policy| format!("{policy:?}"));
     let mut json = line_json(&shown.line);
-    if let Value::Object(object) = &mut json {
-        object.insert("group".into(), shown.group.into());
-        object.insert("policy".into(), policy.into());
-        object.insert("policy_settings".into(), shown.policy.as_deref().map(settings_json).into());
-        object.insert("limits".into(), shown.limits.map(limits_json).into());
-        object.extend(shown.profile.as_deref().map(|it| ("profile".into(), profile::json(it))));
+    json["group"] = shown.group.into();
+    json["policy"] = policy.into();
+    json["policy_settings"] = shown.policy.as_deref().map(settings_json).into();
+    json["limits"] = shown.limits.map(limits_json).into();
+    if let Some(profile) = &shown.profile {
+        json["profile"] = profile::json(profile);
     }
     if is_for_people() {
         return client.answer_lines(screen::show(&shown), &json);
@@ -101,7 +101,9 @@ pub(super) async fn show(client: &ClientArgs, queue: &str) -> Result<Exit, Failu
     let policy = shown.policy.as_deref().map_or_else(|| "not declared".to_owned(), settings_line);
     let mut lines = vec![format!("{}group {}", line_text(&shown.line), shown.group), policy];
     lines.extend(shown.limits.map(limits_text));
-    lines.extend(shown.profile.iter().flat_map(|it| profile::facts(it)).map(|(name, text)| format!("{name} {text}")));
+    lines.extend(
+        shown.profile.iter().flat_map(|profile| profile::facts(profile)).map(|(name, text)| format!("{name} {text}")),
+    );
     client.answer_lines(lines.join("\n"), &json)
 }
 
@@ -148,7 +150,6 @@ pub(super) fn with_partition(mut object: Value, partition: Option<u32>) -> Value
 }
 
 pub(super) fn message_json(message: &PeekedMessage) -> Value {
-    let mut object = Map::from_iter([text_member("message", &message.body)]);
     let attempts: Vec<String> = message.history.iter().map(|attempt| format!("{attempt:?}")).collect();
     let fields = json!({
         "id": message.id,
@@ -166,10 +167,7 @@ pub(super) fn message_json(message: &PeekedMessage) -> Value {
         "history": attempts,
         "events": message.history.iter().map(attempt_json).collect::<Vec<_>>(),
     });
-    if let Value::Object(fields) = fields {
-        object.extend(fields);
-    }
-    Value::Object(object)
+    merged(with_text(json!({}), "message", &message.body), fields)
 }
 
 fn attempt_json(attempt: &Attempt) -> Value {
@@ -228,10 +226,8 @@ pub(super) async fn explain(
             details.push(with_partition(cause_json(cause), *partition));
         }
     }
-    client.answer_lines(
-        lines.join("\n"),
-        &json!({ "summary": summaries.join("; "), "causes": names, "sentences": sentences, "details": details }),
-    )
+    let json = json!({ "summary": summaries.join("; "), "causes": names, "sentences": sentences, "details": details });
+    client.answer_lines(lines.join("\n"), &json)
 }
 
 /// The name of a cause under `cause`, and its fields.

@@ -1,0 +1,382 @@
+//! `trine cluster`: changes which nodes the cluster has and which of them lead.
+//!
+//! A new node must already run with `trine serve --join`. Its status then gives its name, addresses and data directory,
+//! so the operator types only one address. Each change is one command in the log. The groups carry the change out by
+//! themselves, and these commands wait for them.
+//!
+//! # Invariants
+//! - A change continues in the cluster if the command is interrupted. Repeating the command waits for the rest of the
+//!   change.
+//! - The cluster rejects a change that leaves too few nodes. These commands reject one that leaves too few nodes that
+//!   *answer*.
+
+use std::path::Path;
+use std::time::Duration;
+
+use clap::Args;
+use serde_json::json;
+use trine_protocol::client::Client;
+use trine_protocol::cluster::{NewNode, NodeStanding, NodeStatus, Reshape, Reshaping, Role};
+use trine_protocol::operations::ask;
+use trine_protocol::{Error, ErrorCode};
+
+use crate::clock;
+
+use crate::findings::{Answers, majority};
+
+use crate::admin::directory_lock::DirectoryLock;
+use crate::admin::{damage, nodes};
+use crate::terminal::client::ClientArgs;
+use crate::terminal::{Exit, Failure};
+
+/// Attempts to make a change while others change the list of nodes too.
+const ATTEMPTS_MAX: u32 = 5;
+/// Time between two checks of the groups' progress.
+const POLL_EVERY: Duration = Duration::from_millis(200);
+/// How long a finished change waits for followers to learn of it. A follower that takes longer is cut off or far
+/// behind.
+const FOLLOWERS_WITHIN: Duration = Duration::from_secs(5);
+/// How long a transfer may take before it is asked for again.
+const TRANSFER_AGAIN_AFTER: Duration = Duration::from_secs(3);
+
+#[derive(Debug, Args)]
+pub(crate) struct Wait {
+    /// Seconds to wait for the change; after that it continues in the background. With 0, the answer says how far it
+    /// is.
+    #[arg(long, default_value_t = 120)]
+    wait: u64,
+    #[command(flatten)]
+    client: ClientArgs,
+}
+
+/// The progress of a change when the command exits.
+enum Reached {
+    /// The change is complete.
+    End,
+    /// The change is pending, and waits for this. Only with `--wait 0`; otherwise a pending change is a failure.
+    Start(String),
+}
+
+impl Wait {
+    pub(crate) async fn add(&self, address: &str, promote: bool) -> Result<Exit, Failure> {
+        let client = self.client.connect().await?;
+        let new = self.new_node(&client, address).await?;
+        let node = new.node.clone();
+        let version = self.reshape(&client, Reshaping::Add(new)).await?;
+        let reached = self.until(&client, version, &|_| Ok(())).await?;
+        if promote {
+            return self.promote(&node).await;
+        }
+        self.report(&node, &reached, ["adding", "added"], "it has caught up and does not vote yet")
+    }
+
+    pub(crate) async fn promote(&self, node: &str) -> Result<Exit, Failure> {
+        let client = self.client.connect().await?;
+        let version = self.reshape(&client, Reshaping::Promote(node.into())).await?;
+        let reached = self.until(&client, version, &|_| Ok(())).await?;
+        self.report(node, &reached, ["promoting", "promoted"], "it votes")
+    }
+
+    pub(crate) async fn remove(&self, node: &str, force: bool) -> Result<Exit, Failure> {
+        let client = self.client.connect().await?;
+        let (_, answers) = nodes::ask(&client, &self.client).await?;
+        let silent: Vec<&str> = answers
+            .iter()
+            .filter(|(name, answer)| *name != node && answer.is_err())
+            .map(|(name, _)| name.as_str())
+            .collect();
+        if !force && !silent.is_empty() {
+            let line = format!(
+                "{} does not answer: without {node} too, a group could lose its majority; start it, replace it, or use --force",
+                silent.join(", ")
+            );
+            return Err(Failure::refused(line));
+        }
+        let version = self.reshape(&client, Reshaping::Remove { node: node.into(), force }).await?;
+        let reached = self.until_gone(&client, node, version).await?;
+        let detail = "it holds no data of the cluster any more";
+        self.report(node, &reached, ["removing", "removed"], detail)
+    }
+
+    /// Sets the damaged data of a node aside, and waits until the node runs without it.
+    pub(crate) async fn until_empty(&self, node: &str, directory: &Path) -> Result<(), Failure> {
+        let client = self.client.connect().await?;
+        let is_up = |answers: &Answers| answers.get(node).is_some_and(Result::is_ok);
+        let (first, answers) = nodes::ask(&client, &self.client).await?;
+        match answers.get(node) {
+            None => return Err(Failure::refused(format!("there is no node {node}"))),
+            // The command is repeated.
+            Some(Ok(status)) if !status.outside.is_empty() => return Ok(()),
+            Some(Ok(_)) => {
+                let line = format!("{node} runs as a member: if its data is damaged, stop it first");
+                return Err(Failure::refused(line));
+            }
+            Some(Err(_)) => {}
+        }
+        // A supervisor starts the node again and again, and each attempt has the directory until it finds the damage.
+        drop(tokio::time::timeout(Duration::from_secs(self.wait), DirectoryLock::node(directory).released()).await);
+        damage::set_aside(node, directory, &first, &answers)?;
+        let started = poll(Duration::from_secs(self.wait), async || match nodes::ask(&client, &self.client).await {
+            Ok((_, answers)) if is_up(&answers) => Ok(()),
+            _ => Err(format!("{node} has not started: start it, and repeat this command")),
+        });
+        started.await.map_err(|line| Failure::new(Exit::NotDone, line))
+    }
+
+    pub(crate) async fn replace(&self, node: &str, address: Option<String>) -> Result<Exit, Failure> {
+        let client = self.client.connect().await?;
+        let by = match address {
+            Some(address) => self.new_node(&client, &address).await?,
+            None => {
+                let (first, mut answers) = nodes::ask(&client, &self.client).await?;
+                let listed = first.nodes.iter().find(|listed| listed.node == node).zip(answers.remove(node));
+                let (listed, answer) = listed.ok_or_else(|| Failure::refused(format!("there is no node {node}")))?;
+                as_new_node(&first, &listed.client, answer)?
+            }
+        };
+        let new = by.node.clone();
+        let version = self.reshape(&client, Reshaping::Replace { node: node.into(), by }).await?;
+        let reached = match new == node {
+            true => self.until(&client, version, &|_| Ok(())).await?,
+            false => self.until_gone(&client, node, version).await?,
+        };
+        let detail = format!("{new} took its place");
+        self.report(node, &reached, ["replacing", "replaced"], &detail)
+    }
+
+    pub(crate) async fn upgrade(&self, level: Option<u32>) -> Result<Exit, Failure> {
+        let client = self.client.connect().await?;
+        // The request goes to the leader, whose version must know feature levels.
+        let (_, answers) = nodes::ask(&client, &self.client).await?;
+        let old = answers.values().flatten().filter(|status| status.level == 0);
+        let old: Vec<String> = old.map(|status| format!("{} ({})", status.node, status.version)).collect();
+        if !old.is_empty() {
+            let line =
+                format!("these nodes run a version without feature levels, upgrade them first: {}", old.join(", "));
+            return Err(Failure::refused(line));
+        }
+        // Nodes read 0 as "the highest that every node reads".
+        let version = self.reshape(&client, Reshaping::Upgrade(level.unwrap_or(0))).await?;
+        let known = |answers: &Answers| {
+            behind(answers, version).map_or(Ok(()), |node| Err(format!("{node} to learn of the new level")))
+        };
+        let reached = self.until(&client, version, &known).await?;
+        let level = client.status().await?.level;
+        match reached {
+            Reached::End => {
+                let object = json!({ "status": "upgraded", "level": level });
+                self.client.answer(format!("the cluster has feature level {level}"), &object)
+            }
+            Reached::Start(what) => {
+                let object = json!({ "status": "upgrading", "level": level, "waits_for": what });
+                self.client.answer(format!("upgrading from feature level {level}: {}", continues(&what)), &object)
+            }
+        }
+    }
+
+    pub(crate) async fn transfer(&self, group: u32, node: &str) -> Result<Exit, Failure> {
+        let client = self.client.connect().await?;
+        client.transfer(group, node).await?;
+        let leads =
+            |status: &NodeStatus| status.groups.iter().any(|view| view.group == group && view.role == Role::Leader);
+        let done = |answers: &Answers| match answers.get(node) {
+            Some(Ok(status)) if leads(status) => Ok(()),
+            _ => Err(format!("{node} to lead group {group}")),
+        };
+        let mut leading = std::pin::pin!(self.until(&client, 0, &done));
+        let reached = loop {
+            match tokio::time::timeout(TRANSFER_AGAIN_AFTER, &mut leading).await {
+                Ok(reached) => break reached?,
+                // A leader gives up a transfer that takes longer than an election. The wait reports a lasting failure.
+                Err(_) => drop(client.transfer(group, node).await),
+            }
+        };
+        let detail = format!("it leads group {group}");
+        self.report(node, &reached, ["transferring", "transferred"], &detail)
+    }
+
+    /// Asks a new node for its name, addresses and data directory.
+    async fn new_node(&self, cluster: &Client, address: &str) -> Result<NewNode, Failure> {
+        let answer = self.client.way(vec![address.to_owned()])?.meet().await.map(|(_, status)| status);
+        as_new_node(&cluster.status().await?, address, answer)
+    }
+
+    async fn reshape(&self, client: &Client, change: Reshaping) -> Result<u64, Failure> {
+        let mut at_version = client.status().await?.nodes_version;
+        let mut attempts = 0;
+        loop {
+            attempts += 1;
+            match ask(client, Reshape { change: change.clone(), at_version: Some(at_version) }).await {
+                Ok(reshaped) => return Ok(reshaped.version),
+                // The node that answered lags behind, or another change came first. A refused change never happens, so
+                // a retry is safe.
+                Err(error) if error.code == ErrorCode::VersionMismatch && attempts < ATTEMPTS_MAX => {
+                    at_version = error.hint.parse().map_err(|_| Failure::from(error))?;
+                }
+                Err(error) => {
+                    let answers = nodes::ask(client, &self.client).await.ok();
+                    let mut failure = Failure::from(error);
+                    if let Some(way_out) = answers.and_then(|(_, answers)| majority::advice(&answers)) {
+                        failure.line += &format!("; {way_out}");
+                    }
+                    return Err(failure);
+                }
+            }
+        }
+    }
+
+    /// Waits until a node holds no replica and no longer runs, and then removes it from the list.
+    async fn until_gone(&self, client: &Client, node: &str, version: u64) -> Result<Reached, Failure> {
+        let has_exited = |answers: &Answers| match answers.get(node) {
+            Some(Ok(_)) => Err(format!("{node} to write back its data and exit")),
+            _ => Ok(()),
+        };
+        let reached = self.until(client, version, &has_exited).await?;
+        if matches!(reached, Reached::End) {
+            let version = self.reshape(client, Reshaping::Forget(node.into())).await?;
+            self.let_followers_learn(client, version).await;
+        }
+        Ok(reached)
+    }
+
+    /// Waits briefly until every node that answers has this version of the list, so that the next command sees the
+    /// change on any of them.
+    async fn let_followers_learn(&self, client: &Client, version: u64) {
+        let learnt = poll(FOLLOWERS_WITHIN, async || {
+            let (_, answers) = nodes::ask(client, &self.client).await.map_err(|failure| failure.line)?;
+            behind(&answers, version).map_or(Ok(()), |node| Err(node.to_owned()))
+        });
+        // The change is committed whether or not they have learnt of it.
+        drop(learnt.await);
+    }
+
+    /// Waits until every group matches this version of the list, and `done` returns Ok. An error from `done` names the
+    /// missing step. With `--wait 0`, checks only once. A finished change then waits briefly for the followers.
+    async fn until(
+        &self,
+        client: &Client,
+        version: u64,
+        done: &dyn Fn(&Answers) -> Result<(), String>,
+    ) -> Result<Reached, Failure> {
+        let mut all_know = true;
+        let looked = poll(Duration::from_secs(self.wait), async || {
+            let (_, answers) = nodes::ask(client, &self.client).await.map_err(|failure| failure.line)?;
+            all_know = behind(&answers, version).is_none();
+            settled(&answers, version).and_then(|()| done(&answers))
+        });
+        match looked.await {
+            Ok(()) => {
+                if !all_know {
+                    self.let_followers_learn(client, version).await;
+                }
+                Ok(Reached::End)
+            }
+            Err(what) if self.wait == 0 => Ok(Reached::Start(what)),
+            Err(what) => Err(Failure::new(Exit::NotDone, continues(&what))),
+        }
+    }
+
+    /// Prints the state of a change of a node: `begun` while it is pending, and then `done` with the detail.
+    fn report(&self, node: &str, reached: &Reached, [begun, done]: [&str; 2], detail: &str) -> Result<Exit, Failure> {
+        match reached {
+            Reached::End => {
+                self.client.answer(format!("{done} {node}: {detail}"), &json!({ "status": done, "node": node }))
+            }
+            Reached::Start(what) => {
+                let object = json!({ "status": begun, "node": node, "waits_for": what });
+                self.client.answer(format!("{begun} {node}: {}", continues(what)), &object)
+            }
+        }
+    }
+}
+
+/// The node that gave an answer at an address, if it may join the cluster of `first` or has joined it.
+fn as_new_node(first: &NodeStatus, address: &str, answer: Result<NodeStatus, Error>) -> Result<NewNode, Failure> {
+    let status = answer.map_err(|error| {
+        let line = format!(
+            "start the new node at {address} first, with `trine serve --join`; if this machine cannot reach that address, forward a port to it and name that port: {error}"
+        );
+        Failure::new(Exit::NotDone, line)
+    })?;
+    let waits = status.cluster_id == first.cluster_id && !status.outside.is_empty();
+    if !waits && !nodes::is_member(first, &status) {
+        let line = format!(
+            "{} at {address} belongs to another cluster: start the new node with --join, --cluster-id {:016x} and an empty data directory",
+            status.node, first.cluster_id
+        );
+        return Err(Failure::refused(line));
+    }
+    let own = status.nodes.iter().find(|listed| listed.node == status.node).cloned();
+    let own = own.ok_or_else(|| Failure::refused(format!("{address} does not report its own addresses")))?;
+    let NodeStatus { node, incarnation, .. } = status;
+    Ok(NewNode { node, incarnation, client: own.client, peer: own.peer, http: own.http })
+}
+
+fn continues(what: &str) -> String {
+    format!("not finished yet, but the change continues by itself; it waits for {what}")
+}
+
+/// Polls until nothing is missing or the time is up. A poll takes time itself: a second while a node is dead.
+///
+/// # Errors
+/// The step that was missing last.
+async fn poll(time: Duration, mut look: impl AsyncFnMut() -> Result<(), String>) -> Result<(), String> {
+    let begun_us = clock::mono_us();
+    loop {
+        let Err(missing) = look().await else { return Ok(()) };
+        if Duration::from_micros(clock::mono_us() - begun_us) >= time {
+            return Err(missing);
+        }
+        tokio::time::sleep(POLL_EVERY).await;
+    }
+}
+
+/// A node that answers, and does not have this version of the list yet.
+fn behind(answers: &Answers, version: u64) -> Option<&str> {
+    let late = answers.iter().find(|(_, answer)| answer.as_ref().is_ok_and(|status| status.nodes_version < version));
+    late.map(|(node, _)| node.as_str())
+}
+
+/// Checks that every group has a leader that knows the list, and that its members match the list.
+///
+/// # Errors
+/// The missing step.
+fn settled(answers: &Answers, version: u64) -> Result<(), String> {
+    let up: Vec<&NodeStatus> = answers.values().filter_map(|answer| answer.as_ref().ok()).collect();
+    let groups = up.iter().map(|status| status.groups.len()).max().unwrap_or(0);
+    for group in 0..groups {
+        let views = up.iter().filter_map(|status| Some((*status, status.groups.get(group)?)));
+        let leads = views.filter(|(_, view)| view.role == Role::Leader).max_by_key(|(_, view)| view.term);
+        let Some((status, view)) = leads else { return Err(format!("group {group} to have a leader")) };
+        if status.nodes_version < version {
+            return Err(format!("{} to learn of the change", status.node));
+        }
+        if !view.change.is_empty() {
+            return Err(format!("group {group}: {}", view.change));
+        }
+        let leaving = status.nodes.iter().filter(|node| node.standing == NodeStanding::Leaving);
+        let holds =
+            |name: &str| view.voters.iter().chain(&view.learners).any(|replica| majority::node_of(replica) == name);
+        if let Some(node) = leaving.map(|node| &node.node).find(|name| holds(name)) {
+            return Err(format!("group {group} to leave {node}"));
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_wait_is_not_longer_because_each_look_takes_long() {
+        let mut looks = 0;
+        let waited = poll(Duration::from_secs(1), async || {
+            looks += 1;
+            tokio::time::sleep(Duration::from_millis(400)).await;
+            Err("node3 to lead group 0".to_owned())
+        });
+        assert_eq!(waited.await, Err("node3 to lead group 0".to_owned()));
+        assert!(looks <= 3, "{looks} looks of 0.4 s");
+    }
+}
