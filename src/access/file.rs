@@ -36,54 +36,48 @@ pub(crate) enum Mode {
     Observe,
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
 struct Written {
-    #[serde(default)]
     mode: Mode,
-    #[serde(default)]
     revoked: Vec<Spanned<String>>,
-    #[serde(default)]
-    shares: WrittenShares,
-    #[serde(default)]
+    shares: WrittenQuotas,
     identity: BTreeMap<String, WrittenIdentity>,
 }
 
-/// Shares by the name of their table.
-type WrittenShares = BTreeMap<String, Spanned<u64>>;
+/// Quotas by the name of their table.
+type WrittenQuotas = BTreeMap<String, Spanned<u64>>;
 
-/// Reads shares. An error has the offset of the mistake, and does not repeat the name, which may be a token.
-fn shares_of(written: &WrittenShares) -> Result<BTreeMap<u8, u64>, (usize, String)> {
-    let share = |(name, share): (&String, &Spanned<u64>)| {
+/// The offset of a mistake in the file, and what is wrong there. It never repeats a word that may be a token.
+type Mistake = (usize, String);
+
+fn quotas_of(written: &WrittenQuotas) -> Result<BTreeMap<u8, u64>, Mistake> {
+    let quota = |(name, quota): (&String, &Spanned<u64>)| {
         let table = Table::with_quotas().find(|table| table.name() == name).ok_or_else(|| {
             let names: Vec<&str> = Table::with_quotas().map(Table::name).collect();
-            (share.span().start, format!("expected the share of one of {}", names.join(", ")))
+            (quota.span().start, format!("expected the quota of one of {}", names.join(", ")))
         })?;
-        Ok((table as u8, *share.get_ref()))
+        Ok((table as u8, *quota.get_ref()))
     };
-    written.iter().map(share).collect()
+    written.iter().map(quota).collect()
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
 struct WrittenIdentity {
-    #[serde(default)]
     tokens: Vec<Spanned<String>>,
-    #[serde(default)]
     certificates: Vec<Spanned<String>>,
-    #[serde(default)]
     may: Vec<Spanned<String>>,
     connections_max: Option<Spanned<usize>>,
     requests_max: Option<Spanned<usize>>,
     bytes_max: Option<Spanned<usize>>,
-    #[serde(default)]
-    shares: WrittenShares,
+    shares: WrittenQuotas,
     fence_ttl_ms: Option<Spanned<u64>>,
 }
 
 impl Written {
-    /// The file's lists of certificates. An error has the offset of the mistake, and never repeats a possible token.
-    fn lists(&self) -> Result<Lists, (usize, String)> {
+    /// The file's lists of certificates.
+    fn lists(&self) -> Result<Lists, Mistake> {
         let mut lists = Lists::default();
         for key in &self.revoked {
             let expected = "expected the digest of a key, as `trine cert show` prints it";
@@ -183,21 +177,21 @@ impl Rules {
     }
 
     fn of_text(text: &str) -> Result<Self, String> {
-        let line = |at: usize| 1 + text.bytes().take(at).filter(|byte| *byte == b'\n').count();
-        let written: Written = toml::from_str(text).map_err(|error| {
-            let at = error.span().map_or(0, |span| span.start);
-            format!("line {}: {}", line(at), without_values(error.message()))
-        })?;
-        let lists = written.lists().map_err(|(at, why)| format!("line {}: {why}", line(at)))?;
-        let at_line = |(at, why): (usize, String)| format!("line {}: {why}", line(at));
-        let usual_shares = shares_of(&written.shares).map_err(at_line)?;
+        let at_line = |(at, why): Mistake| {
+            let line = 1 + text.bytes().take(at).filter(|byte| *byte == b'\n').count();
+            format!("line {line}: {why}")
+        };
+        let written: Written = toml::from_str(text)
+            .map_err(|error| at_line((error.span().map_or(0, |span| span.start), without_values(error.message()))))?;
+        let lists = written.lists().map_err(at_line)?;
+        let usual_quotas = quotas_of(&written.shares).map_err(at_line)?;
         let mut identities = BTreeMap::new();
         let mut owners: Vec<(Digest, String)> = Vec::new();
         for (name, identity) in written.identity {
             check_name(&name)?;
             let mut known = Identity::default();
             for token in identity.tokens {
-                let wrong = |why: String| format!("line {}: {why}", line(token.span().start));
+                let wrong = |why: String| at_line((token.span().start, why));
                 let digest: Digest = token.get_ref().parse().map_err(wrong)?;
                 if name == ANYONE {
                     return Err(wrong(format!("'{ANYONE}' are those who have no token")));
@@ -209,28 +203,25 @@ impl Rules {
                 known.tokens.push(digest);
             }
             for grant in identity.may {
-                let wrong = |why: String| format!("line {}: {why}", line(grant.span().start));
+                let wrong = |why: String| at_line((grant.span().start, why));
                 let without_token = |why: String| match token::stands_in(grant.get_ref()) {
                     true => "a token stands among the grants: its digest belongs into `tokens`".to_owned(),
                     false => why,
                 };
                 known.may.push(grant.get_ref().parse().map_err(|why| wrong(without_token(why)))?);
             }
-            let limit = |given: Option<Spanned<usize>>, limit: &mut usize| match given {
+            let limit = |given: Option<Spanned<usize>>, default| match given {
                 Some(zero) if *zero.get_ref() == 0 => {
-                    Err(format!("line {}: 0 keeps '{name}' out: expected 1 or more", line(zero.span().start)))
+                    Err(at_line((zero.span().start, format!("0 keeps '{name}' out: expected 1 or more"))))
                 }
-                given => {
-                    *limit = given.map_or(*limit, Spanned::into_inner);
-                    Ok(())
-                }
+                given => Ok(given.map_or(default, Spanned::into_inner)),
             };
-            limit(identity.connections_max, &mut known.limits.connections_max)?;
-            limit(identity.requests_max, &mut known.limits.requests_max)?;
-            limit(identity.bytes_max, &mut known.limits.bytes_max)?;
+            known.limits.connections_max = limit(identity.connections_max, known.limits.connections_max)?;
+            known.limits.requests_max = limit(identity.requests_max, known.limits.requests_max)?;
+            known.limits.bytes_max = limit(identity.bytes_max, known.limits.bytes_max)?;
             let administers = written.mode == Mode::Observe || administers(&known.may);
-            let mut shares = if administers { BTreeMap::new() } else { usual_shares.clone() };
-            shares.extend(shares_of(&identity.shares).map_err(at_line)?);
+            let mut shares = if administers { BTreeMap::new() } else { usual_quotas.clone() };
+            shares.extend(quotas_of(&identity.shares).map_err(at_line)?);
             // A file that only observes refuses nothing.
             let shares = shares.into_iter().filter(|_| written.mode == Mode::Enforce).collect();
             let fence_ttl_ms = fence_ttl_of(identity.fence_ttl_ms).map_err(at_line)?;
@@ -273,13 +264,11 @@ impl Rules {
 
     /// The limits of an identity on one node.
     pub(super) fn limits(&self, identity: &str) -> Limits {
+        let limits = self.identities.get(identity).map(|known| known.limits).unwrap_or_default();
         match self.mode {
-            Mode::Enforce => self.identities.get(identity).map(|identity| identity.limits).unwrap_or_default(),
+            Mode::Enforce => limits,
             // An excess is only recorded.
-            Mode::Observe => Limits {
-                bytes_max: usize::MAX,
-                ..self.identities.get(identity).map(|it| it.limits).unwrap_or_default()
-            },
+            Mode::Observe => Limits { bytes_max: usize::MAX, ..limits },
         }
     }
 
@@ -293,14 +282,11 @@ impl Rules {
 
     /// The grants of an identity; none if the file does not have it.
     pub(crate) fn grants(&self, identity: &str) -> &[Grant] {
-        match self.identities.get(identity) {
-            Some(identity) => &identity.may,
-            None => &[],
-        }
+        self.identities.get(identity).map_or(&[], |known| &known.may)
     }
 }
 
-fn fence_ttl_of(written: Option<Spanned<u64>>) -> Result<u64, (usize, String)> {
+fn fence_ttl_of(written: Option<Spanned<u64>>) -> Result<u64, Mistake> {
     match written {
         Some(ttl) if *ttl.get_ref() > TTL_MS_MAX => Err((ttl.span().start, format!("expected at most {TTL_MS_MAX}"))),
         written => Ok(written.map_or(0, Spanned::into_inner)),

@@ -1,4 +1,4 @@
-//! Each identity's share of the rights to fill cache keys.
+//! Each identity's quota of the rights to fill cache keys.
 //!
 //! A home keeps a million of them for all identities, and does not know who has which. So the node that hands a right
 //! to a client counts it, until the client uses it here, the node takes it back, or its lease ends.
@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_identity_has_a_share_of_the_rights_to_fill_until_it_uses_them_or_they_expire() {
+    fn an_identity_has_a_quota_of_the_rights_to_fill_until_it_uses_them_or_they_expire() {
         let rights = FillRights::default();
         (0..FILL_RIGHTS_MAX).for_each(|key| rights.add("a", &key.to_string(), 0, 5).unwrap());
         assert!(rights.add("a", "more", 0, 5).unwrap_err().message.starts_with("'a' has 16384 rights"));

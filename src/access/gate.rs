@@ -91,7 +91,7 @@ impl Client {
         if backs_up { backup.to_vec() } else { own }
     }
 
-    /// Takes the shares of other identities out of a status, which needs no grant.
+    /// Takes the quotas of other identities out of a status, which needs no grant.
     fn hide_quotas(&self, status: &mut NodeStatus) {
         if !self.access.administers(&self.admission.caller) {
             let payer = self.access.payer(&self.admission.caller);
@@ -99,7 +99,7 @@ impl Client {
         }
     }
 
-    /// Counts the right to fill in an answer, and takes it back if the identity has its share.
+    /// Counts the right to fill in an answer, and takes it back if the identity has used up its quota.
     fn count_fill(&self, gateway: &impl Gateway, request: &Request, response: Response) -> Result<Response, Error> {
         if let (Request::GetOrFill(get), Response::GetOrFill(filling), Some((account, _))) =
             (request, &response, &self.account)
@@ -228,12 +228,10 @@ impl<G: Gateway> Gateway for Gate<G> {
 
     fn hit(&self, request: &Request) -> Option<Response> {
         if let Some(client) = &self.client {
-            let has_room =
-                || client.account.as_ref().is_none_or(|(account, _)| account.add(Resource::Request).1.is_ok());
-            if request.command() != Command::Get
-                || !client.access.allows(&client.admission.caller, &request.needs())
-                || !has_room()
-            {
+            let is_allowed =
+                request.command() == Command::Get && client.access.allows(&client.admission.caller, &request.needs());
+            let is_within_limit = |(account, _): &(Arc<Account>, Counted)| account.add(Resource::Request).1.is_ok();
+            if !is_allowed || !client.account.as_ref().is_none_or(is_within_limit) {
                 return None;
             }
         }
@@ -252,13 +250,8 @@ impl<G: Gateway> Gateway for Gate<G> {
         let access = &client.access;
         let reviewed = Mutex::new(access.rules());
         let admission = access.judge(shown)?;
-        let account = match access.account(&admission.caller) {
-            Some(account) => {
-                let connection = access.count(&account, Resource::Connection)?;
-                Some((account, connection))
-            }
-            None => None,
-        };
+        let connect = |account| access.count(&account, Resource::Connection).map(|connection| (account, connection));
+        let account = access.account(&admission.caller).map(connect).transpose()?;
         let client = Client { access: Arc::clone(access), admission, reviewed, account };
         Ok(Some(Self { gateway: self.gateway.clone(), client: Some(Arc::new(client)) }))
     }
@@ -346,7 +339,9 @@ impl<G: Gateway> Gateway for Gate<G> {
     fn queue_metrics(&self, is_shown: &dyn Fn(&str) -> bool) -> String {
         let client = self.client.as_ref().filter(|client| client.access.rules().mode == Mode::Enforce);
         let may_look = |queue: &str| {
-            client.is_none_or(|it| it.access.allows(&it.admission.caller, &[Need::On(Action::QueueLook, queue)]))
+            client.is_none_or(|client| {
+                client.access.allows(&client.admission.caller, &[Need::On(Action::QueueLook, queue)])
+            })
         };
         self.gateway.queue_metrics(&|queue| is_shown(queue) && may_look(queue))
     }

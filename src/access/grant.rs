@@ -71,7 +71,8 @@ impl Grant {
             Need::On(action, name) => {
                 // A queue's grant covers its partitions.
                 let whole = partition(name).filter(|_| action.service() == "queue").map(|(whole, _)| whole);
-                self.actions.contains(&action) && (self.names.has(name) || whole.is_some_and(|it| self.names.has(it)))
+                self.actions.contains(&action)
+                    && (self.names.has(name) || whole.is_some_and(|whole| self.names.has(whole)))
             }
             Need::OnAll(action, prefix) => self.actions.contains(&action) && self.names.have_all(prefix),
         }

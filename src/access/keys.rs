@@ -92,7 +92,7 @@ impl Keys {
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         let mut keys = BTreeMap::new();
         for (line, number) in text.lines().flat_map(|line| line.split('\r')).map(saved::visible).zip(1..) {
-            let words = Vec::from_iter(line.split_whitespace().take_while(|word| !word.starts_with('#')));
+            let words: Vec<_> = line.split_whitespace().take_while(|word| !word.starts_with('#')).collect();
             if words.is_empty() {
                 continue;
             }

@@ -39,7 +39,7 @@ pub(super) async fn rank<G: Gateway>(
 
 /// The queues that the grants allow a look at.
 fn parts(grants: &[Grant]) -> BTreeSet<QueueNames> {
-    let granted = Vec::from_iter(grants.iter().filter_map(|grant| grant.names_of(Action::QueueLook)));
+    let granted: Vec<_> = grants.iter().filter_map(|grant| grant.names_of(Action::QueueLook)).collect();
     let has_all = |start: &str| granted.iter().any(|names| names.have_all(start));
     let is_named = |queue: &str| granted.iter().any(|names| names.has(queue));
     let mut parts = BTreeSet::new();

@@ -4,7 +4,7 @@
 //! of administrators, and changes of the access file. Equal refusals of one minute are one event with their count.
 //!
 //! # Invariants
-//! - Clients decide how many events there are and what they name. So each identity has a share in bytes, of the memory
+//! - Clients decide how many events there are and what they name. So each identity has a quota in bytes, of the memory
 //!   and of each minute's log, and no identity displaces the events of another.
 //! - Every refusal and every action is counted once: in its own event, or in `suppressed` of a later event of its
 //!   identity.
@@ -33,7 +33,7 @@ use super::file::ANYONE;
 const REFUSALS_BYTES_MAX: usize = 32 * 1024;
 /// Bytes of one identity's actions that a node writes in a minute: about 1,000 with short names.
 const ACTIONS_BYTES_MAX: usize = 256 * 1024;
-/// Identities with a share of their own at one time. Further ones share that of [`OTHERS`].
+/// Identities with a quota of their own at one time. Further ones share that of [`OTHERS`].
 const AUDITED_MAX: usize = 256;
 const OTHERS: &str = "other identities";
 /// Bytes of a need: the longest name, and its action.
@@ -55,7 +55,7 @@ struct Refusal {
 
 /// The part of the audit log that belongs to one identity.
 #[derive(Debug, Default)]
-struct Share {
+struct Quota {
     /// The newest refusals, oldest first.
     refusals: VecDeque<Refusal>,
     refusals_bytes: usize,
@@ -64,20 +64,20 @@ struct Share {
     /// The minute of the next two fields.
     actions_minute: u64,
     actions_bytes: usize,
-    /// Actions beyond the share, by command.
+    /// Actions beyond the quota, by command.
     actions_suppressed: BTreeMap<&'static str, u64>,
 }
 
-/// The shares of all identities. Methods return the events to write, so that tests need no log.
+/// The quotas of all identities. Methods return the events to write, so that tests need no log.
 #[derive(Debug, Default)]
-struct Shares {
-    of: BTreeMap<String, Share>,
+struct Quotas {
+    of: BTreeMap<String, Quota>,
     events_written: u64,
 }
 
 /// A node's audit log.
 #[derive(Debug, Default)]
-pub(super) struct Refusals(Mutex<Shares>);
+pub(super) struct Refusals(Mutex<Quotas>);
 
 impl Refusals {
     /// Records a refusal. `refused` is false if the access file only observes.
@@ -87,7 +87,7 @@ impl Refusals {
 
     /// Writes an administrator's action at once, or counts it.
     pub(super) fn note_action(&self, identity: &str, command: &'static str, needs: &[String], change: Option<Value>) {
-        self.write_all(|shares| shares.act(clock::wall_ms(), identity, command, needs, change));
+        self.write_all(|quotas| quotas.act(clock::wall_ms(), identity, command, needs, change));
     }
 
     /// Writes an event that no client can cause.
@@ -97,7 +97,7 @@ impl Refusals {
 
     /// Writes what past minutes have left, or everything.
     pub(super) fn write(&self, all: bool) {
-        self.write_all(|shares| shares.due((!all).then(|| clock::wall_ms() / MINUTE_MS)));
+        self.write_all(|quotas| quotas.due((!all).then(|| clock::wall_ms() / MINUTE_MS)));
     }
 
     pub(super) fn list(&self) -> Vec<RefusalView> {
@@ -105,11 +105,11 @@ impl Refusals {
     }
 
     /// Keeps the lock, so that the numbers are in order. The log never waits for its reader.
-    fn write_all(&self, events: impl FnOnce(&mut Shares) -> Vec<Value>) {
-        let mut shares = self.0.lock();
-        for mut event in events(&mut shares) {
-            shares.events_written += 1;
-            event["number"] = shares.events_written.into();
+    fn write_all(&self, events: impl FnOnce(&mut Quotas) -> Vec<Value>) {
+        let mut quotas = self.0.lock();
+        for mut event in events(&mut quotas) {
+            quotas.events_written += 1;
+            event["number"] = quotas.events_written.into();
             tracing::info!(target: "audit", "{}", line(&event));
         }
     }
@@ -140,12 +140,12 @@ fn line(event: &Value) -> String {
     escaped_json(&event.to_string()).into_owned()
 }
 
-impl Shares {
-    /// The share of an identity, and the name that its events get.
-    fn share(&mut self, minute: u64, identity: &str) -> (&mut Share, String) {
+impl Quotas {
+    /// The quota of an identity, and the name that its events get.
+    fn quota(&mut self, minute: u64, identity: &str) -> (&mut Quota, String) {
         let mut name = cut(identity, NAME_BYTES_MAX).into_owned();
         if self.of.len() >= AUDITED_MAX && !self.of.contains_key(&name) {
-            match self.of.iter().find(|(_, share)| share.is_idle(minute)).map(|(idle, _)| idle.clone()) {
+            match self.of.iter().find(|(_, quota)| quota.is_idle(minute)).map(|(idle, _)| idle.clone()) {
                 Some(idle) => drop(self.of.remove(&idle)),
                 None => OTHERS.clone_into(&mut name),
             }
@@ -155,25 +155,28 @@ impl Shares {
 
     fn refuse(&mut self, now_ms: u64, identity: &str, need: &str, refused: bool) {
         let minute = now_ms / MINUTE_MS;
-        let (share, identity) = self.share(minute, identity);
+        let (quota, identity) = self.quota(minute, identity);
         let need = cut(need, NEED_BYTES_MAX);
-        let is_same = |it: &&mut Refusal| {
-            !it.is_written && it.view.at_ms / MINUTE_MS == minute && it.view.refused == refused && it.view.need == need
+        let is_same = |refusal: &&mut Refusal| {
+            !refusal.is_written
+                && refusal.view.at_ms / MINUTE_MS == minute
+                && refusal.view.refused == refused
+                && refusal.view.need == need
         };
-        if let Some(known) = share.refusals.iter_mut().rfind(is_same) {
+        if let Some(known) = quota.refusals.iter_mut().rfind(is_same) {
             known.view.times += 1;
             return;
         }
         let bytes = EVENT_BYTES + line(&json!([identity, need])).len();
         let view = RefusalView { at_ms: now_ms, identity, need: need.into_owned(), times: 1, refused };
-        share.refusals.push_back(Refusal { view, bytes, is_written: false });
-        share.refusals_bytes += bytes;
-        // The largest refusal is smaller than a share, so the newest stays and can carry the count.
-        while share.refusals_bytes > REFUSALS_BYTES_MAX
-            && let Some(oldest) = share.refusals.pop_front()
+        quota.refusals.push_back(Refusal { view, bytes, is_written: false });
+        quota.refusals_bytes += bytes;
+        // The largest refusal is smaller than a quota, so the newest stays and can carry the count.
+        while quota.refusals_bytes > REFUSALS_BYTES_MAX
+            && let Some(oldest) = quota.refusals.pop_front()
         {
-            share.refusals_bytes -= oldest.bytes;
-            share.refusals_suppressed += if oldest.is_written { 0 } else { oldest.view.times };
+            quota.refusals_bytes -= oldest.bytes;
+            quota.refusals_suppressed += if oldest.is_written { 0 } else { oldest.view.times };
         }
     }
 
@@ -186,22 +189,22 @@ impl Shares {
         change: Option<Value>,
     ) -> Vec<Value> {
         let minute = now_ms / MINUTE_MS;
-        let (share, identity) = self.share(minute, identity);
+        let (quota, identity) = self.quota(minute, identity);
         let mut events = Vec::new();
-        if share.actions_minute != minute {
-            events = share.suppressed_actions(&identity);
-            (share.actions_minute, share.actions_bytes) = (minute, 0);
+        if quota.actions_minute != minute {
+            events = quota.suppressed_actions(&identity);
+            (quota.actions_minute, quota.actions_bytes) = (minute, 0);
         }
-        if share.actions_bytes < ACTIONS_BYTES_MAX {
+        if quota.actions_bytes < ACTIONS_BYTES_MAX {
             let mut event = action(&identity, command, needs, 0);
             if let Some(change) = change {
-                share.actions_bytes += line(&change).len();
+                quota.actions_bytes += line(&change).len();
                 event["change"] = change;
             }
-            share.actions_bytes += EVENT_BYTES + line(&json!([identity, needs])).len();
+            quota.actions_bytes += EVENT_BYTES + line(&json!([identity, needs])).len();
             events.push(event);
         } else {
-            *share.actions_suppressed.entry(command).or_default() += 1;
+            *quota.actions_suppressed.entry(command).or_default() += 1;
         }
         events
     }
@@ -209,9 +212,10 @@ impl Shares {
     /// Takes the unwritten events, except for those of a minute that is still running.
     fn due(&mut self, running: Option<u64>) -> Vec<Value> {
         let mut events = Vec::new();
-        for (identity, share) in &mut self.of {
-            let is_due = |it: &&mut Refusal| !it.is_written && running != Some(it.view.at_ms / MINUTE_MS);
-            for Refusal { view, is_written, .. } in share.refusals.iter_mut().filter(is_due) {
+        for (identity, quota) in &mut self.of {
+            let is_due =
+                |refusal: &&mut Refusal| !refusal.is_written && running != Some(refusal.view.at_ms / MINUTE_MS);
+            for Refusal { view, is_written, .. } in quota.refusals.iter_mut().filter(is_due) {
                 *is_written = true;
                 events.push(json!({
                     "event": if view.refused { "refused" } else { "would be refused" },
@@ -219,11 +223,11 @@ impl Shares {
                     "need": view.need,
                     "times": view.times,
                     "first_ms": view.at_ms,
-                    "suppressed": std::mem::take(&mut share.refusals_suppressed),
+                    "suppressed": std::mem::take(&mut quota.refusals_suppressed),
                 }));
             }
-            if running != Some(share.actions_minute) {
-                events.extend(share.suppressed_actions(identity));
+            if running != Some(quota.actions_minute) {
+                events.extend(quota.suppressed_actions(identity));
             }
         }
         events
@@ -232,18 +236,18 @@ impl Shares {
     /// The newest refusals, oldest first. The identities take turns, so that each is listed.
     fn list(&self) -> Vec<RefusalView> {
         let mut ranked: Vec<(usize, &Refusal)> =
-            self.of.values().flat_map(|share| share.refusals.iter().rev().enumerate()).collect();
-        ranked.sort_by_key(|(rank, it)| (*rank, Reverse(it.view.at_ms)));
+            self.of.values().flat_map(|quota| quota.refusals.iter().rev().enumerate()).collect();
+        ranked.sort_by_key(|(rank, refusal)| (*rank, Reverse(refusal.view.at_ms)));
         ranked.truncate(LISTED_MAX);
-        ranked.sort_by_key(|(rank, it)| (it.view.at_ms, Reverse(*rank)));
-        ranked.into_iter().map(|(_, it)| it.view.clone()).collect()
+        ranked.sort_by_key(|(rank, refusal)| (refusal.view.at_ms, Reverse(*rank)));
+        ranked.into_iter().map(|(_, refusal)| refusal.view.clone()).collect()
     }
 }
 
-impl Share {
-    /// Whether the share has nothing to write and nothing to limit.
+impl Quota {
+    /// Whether the quota has nothing to write and nothing to limit.
     fn is_idle(&self, minute: u64) -> bool {
-        self.refusals.iter().rev().all(|it| it.is_written)
+        self.refusals.iter().rev().all(|refusal| refusal.is_written)
             && self.actions_suppressed.is_empty()
             && (self.actions_bytes == 0 || self.actions_minute != minute)
     }
@@ -269,32 +273,32 @@ mod tests {
 
     #[test]
     fn equal_refusals_of_a_minute_are_one_event_after_that_minute() {
-        let mut shares = Shares::default();
+        let mut quotas = Quotas::default();
         for now_ms in [0, 1, MINUTE_MS - 1, MINUTE_MS] {
-            shares.refuse(now_ms, "billing", "queue:take 'a'", true);
+            quotas.refuse(now_ms, "billing", "queue:take 'a'", true);
         }
-        assert_eq!(Vec::from_iter(shares.list().iter().map(|it| it.times)), [3, 1]);
-        assert_eq!(sum(&shares.due(Some(1)), "billing", "times"), 3);
+        assert_eq!(Vec::from_iter(quotas.list().iter().map(|it| it.times)), [3, 1]);
+        assert_eq!(sum(&quotas.due(Some(1)), "billing", "times"), 3);
         // The clock is set back into the minute that is written.
-        shares.refuse(1, "billing", "queue:take 'a'", true);
-        assert_eq!(sum(&shares.due(None), "billing", "times"), 2);
-        assert!(shares.due(None).is_empty());
+        quotas.refuse(1, "billing", "queue:take 'a'", true);
+        assert_eq!(sum(&quotas.due(None), "billing", "times"), 2);
+        assert!(quotas.due(None).is_empty());
     }
 
     #[test]
     fn a_flood_is_counted_whole_and_displaces_no_other_identity() {
         for name in [String::new(), "\u{1}".repeat(KEY_BYTES_MAX), "x".repeat(100_000)] {
-            let mut shares = Shares::default();
+            let mut quotas = Quotas::default();
             for number in 0..1_000 {
-                shares.refuse(number, "anyone", &format!("cache:read '{number}{name}'"), true);
+                quotas.refuse(number, "anyone", &format!("cache:read '{number}{name}'"), true);
                 if number == 500 {
-                    shares.refuse(number, "b", "cache:read 'a/payroll'", true);
+                    quotas.refuse(number, "b", "cache:read 'a/payroll'", true);
                 }
             }
-            let listed = shares.list();
+            let listed = quotas.list();
             assert!(listed.len() <= LISTED_MAX && listed.is_sorted_by_key(|it| it.at_ms));
             assert!(listed.iter().any(|it| it.identity == "b") && listed.last().is_some_and(|it| it.at_ms == 999));
-            let events = shares.due(None);
+            let events = quotas.due(None);
             assert_eq!(sum(&events, "anyone", "times") + sum(&events, "anyone", "suppressed"), 1_000);
             assert_eq!((sum(&events, "b", "times"), sum(&events, "b", "suppressed")), (1, 0));
             assert!(events.iter().map(|event| line(event).len()).sum::<usize>() <= REFUSALS_BYTES_MAX);
@@ -303,26 +307,26 @@ mod tests {
 
     #[test]
     fn identities_beyond_the_limit_share_one_name_until_others_are_idle() {
-        let mut shares = Shares::default();
-        (0..AUDITED_MAX + 10).for_each(|number| shares.refuse(0, &format!("team-{number}"), "open a session", true));
-        assert_eq!((shares.of.len(), shares.list().len()), (AUDITED_MAX + 1, LISTED_MAX));
-        assert_eq!(sum(&shares.due(Some(1)), OTHERS, "times"), 10);
-        shares.refuse(MINUTE_MS, "late", "open a session", true);
-        assert_eq!((sum(&shares.due(None), "late", "times"), shares.of.len()), (1, AUDITED_MAX + 1));
+        let mut quotas = Quotas::default();
+        (0..AUDITED_MAX + 10).for_each(|number| quotas.refuse(0, &format!("team-{number}"), "open a session", true));
+        assert_eq!((quotas.of.len(), quotas.list().len()), (AUDITED_MAX + 1, LISTED_MAX));
+        assert_eq!(sum(&quotas.due(Some(1)), OTHERS, "times"), 10);
+        quotas.refuse(MINUTE_MS, "late", "open a session", true);
+        assert_eq!((sum(&quotas.due(None), "late", "times"), quotas.of.len()), (1, AUDITED_MAX + 1));
     }
 
     #[test]
     fn actions_beyond_the_share_are_counted_by_command() {
         let needs = ["queue:manage 'a/orders'".to_owned()];
         for stops in [true, false] {
-            let mut shares = Shares::default();
-            let written: Vec<Value> = (0..5_000).flat_map(|_| shares.act(0, "a", "Declare", &needs, None)).collect();
+            let mut quotas = Quotas::default();
+            let written: Vec<Value> = (0..5_000).flat_map(|_| quotas.act(0, "a", "Declare", &needs, None)).collect();
             assert!(
                 written.len() > 1_000 && written.iter().map(|it| line(it).len()).sum::<usize>() <= ACTIONS_BYTES_MAX
             );
-            assert!(shares.act(0, "a", "Purge", &needs, None).is_empty() && shares.due(Some(0)).is_empty());
-            assert_eq!(shares.act(0, "b", "Purge", &needs, None).len(), 1);
-            let later = if stops { shares.due(None) } else { shares.act(MINUTE_MS, "a", "Purge", &needs, None) };
+            assert!(quotas.act(0, "a", "Purge", &needs, None).is_empty() && quotas.due(Some(0)).is_empty());
+            assert_eq!(quotas.act(0, "b", "Purge", &needs, None).len(), 1);
+            let later = if stops { quotas.due(None) } else { quotas.act(MINUTE_MS, "a", "Purge", &needs, None) };
             assert_eq!(later[0], action("a", "Declare", &[], 5_000 - written.len() as u64));
             assert_eq!((&later[1], later.len()), (&action("a", "Purge", &[], 1), if stops { 2 } else { 3 }));
         }
@@ -331,16 +335,16 @@ mod tests {
     #[test]
     fn a_change_of_the_cluster_names_its_node() {
         let change = |node: &str| change_of(&trine_protocol::cluster::Transfer { group: 1, node: node.into() }.into());
-        let events = Shares::default().act(0, "root", "Transfer", &[], change("node2"));
+        let events = Quotas::default().act(0, "root", "Transfer", &[], change("node2"));
         assert_eq!(events[0]["change"], json!({ "group": 1, "node": "node2" }));
     }
 
     #[test]
     fn an_event_stays_one_line_of_json_in_the_text_log() {
         let need = "queue:take 'a\n\u{1b}[2J\"}\u{7f}\u{9b}\u{202e}\u{2028}\\'";
-        let mut shares = Shares::default();
-        shares.refuse(0, "billing", need, true);
-        let line = line(&shares.due(None)[0]);
+        let mut quotas = Quotas::default();
+        quotas.refuse(0, "billing", need, true);
+        let line = line(&quotas.due(None)[0]);
         assert_eq!(crate::text::printable::escaped(&line), line);
         assert_eq!(serde_json::from_str::<Value>(&line).unwrap()["need"], need);
     }

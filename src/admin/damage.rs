@@ -16,8 +16,8 @@ use crate::terminal::{Exit, Failure, print_error};
 /// The commands that bring this node back if its data is damaged.
 pub(crate) fn advice(config: &ServeConfig) -> String {
     let directory = std::path::absolute(&config.flags.data_dir).unwrap_or_else(|_| config.flags.data_dir.clone());
-    let others =
-        Vec::from_iter(config.members.iter().filter(|it| it.name != config.flags.node).map(|it| it.client.as_str()));
+    let others = config.members.iter().filter(|member| member.name != config.flags.node);
+    let others: Vec<_> = others.map(|member| member.client.as_str()).collect();
     let with_majority = match (up::cluster_around(&directory), &config.set) {
         (Some(cluster), _) => {
             format!("stop `trine up` and run `trine recover --accept-loss --data-dir {}`", word(&cluster))
@@ -45,10 +45,10 @@ fn word(path: &Path) -> String {
 /// Sets the data of a stopped node aside, if the other nodes have all that the cluster has acknowledged.
 pub(crate) fn set_aside(node: &str, directory: &Path, first: &NodeStatus, answers: &Answers) -> Result<(), Failure> {
     let groups = u32::try_from(first.groups.len()).unwrap_or(u32::MAX);
-    let views = || answers.iter().filter(|(name, _)| *name != node).flat_map(|(_, it)| it).flat_map(|it| &it.groups);
+    let others = || answers.iter().filter(|(name, _)| *name != node).flat_map(|(_, answer)| answer);
     // A leader has every committed entry, and steps down without a majority. A node that is out of reach may lead too.
     let is_led = |group: &u32| {
-        views().any(|view| {
+        others().flat_map(|status| &status.groups).any(|view| {
             view.group == *group
                 && view.ready
                 && view.role != Role::Outside

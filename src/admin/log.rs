@@ -17,12 +17,13 @@ const LEVELS: &str = "expected off, error, warn, info, debug or trace";
 /// The prefixes of the targets of Trine's events.
 const TARGETS: [&str; 2] = ["trine", "audit"];
 /// Targets that filters of 0.2.0 may name, each with the module that has its events now.
-const MOVED: [(&str, &str); 5] = [
+const MOVED: [(&str, &str); 6] = [
     ("trine::transport", "trine::api::native"),
     ("trine::rest", "trine::api::http"),
     ("trine::cli::config", "trine::admin::settings"),
     ("trine::cli", "trine::admin"),
     ("trine::server::stateful_set", "trine::server::kubernetes"),
+    ("trine::server::room", "trine::server::free_space"),
 ];
 
 /// Starts the log that the flags ask for.

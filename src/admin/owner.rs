@@ -78,7 +78,7 @@ impl Owner {
 
 /// Says how a node can get what root has restored, if the directory is meant for a group.
 pub(crate) fn advise(path: &Path) {
-    let is_for_group = path.metadata().is_ok_and(|it| it.uid() == 0 && it.gid() != 0);
+    let is_for_group = path.metadata().is_ok_and(|folder| folder.uid() == 0 && folder.gid() != 0);
     if is_for_group && rustix::process::geteuid().is_root() && Owner::of(path).is_none() {
         let path = path.display();
         print_error(&format!("only root can open the files: if the node has another user, run `chown -R USER {path}`"));

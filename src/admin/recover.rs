@@ -226,7 +226,7 @@ fn alone(own: &Stopped, old: &[Stopped]) -> Result<Roster, Failure> {
 /// data.
 async fn check_others_are_stopped(own: &Stopped, args: &ClientArgs) -> Result<(), Failure> {
     let others = own.roster().nodes.iter().filter(|(node, _)| **node != own.identity().node);
-    for (address, answer) in backup::dial_all(args, others.map(|(_, it)| it.client.clone()).collect()).await? {
+    for (address, answer) in backup::dial_all(args, others.map(|(_, listed)| listed.client.clone()).collect()).await? {
         match answer {
             Ok((_, status))
                 if Some(status.cluster_id) == own.identity().cluster

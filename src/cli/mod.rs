@@ -124,7 +124,7 @@ fn run(arguments: Vec<OsString>) -> ExitCode {
     let tidied = variables::tidied(&command, &|name| std::env::var(name).ok());
     if !tidied.is_empty() {
         // Returns only on failure. clap then reports the invalid variable.
-        drop(execute_again(&Vec::from_iter(tidied.iter().map(|(name, value)| (name.as_str(), value.as_str())))));
+        drop(execute_again(&tidied.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect::<Vec<_>>()));
     }
     let arguments = match settings::with_file(arguments) {
         Ok(arguments) => arguments,

@@ -236,7 +236,7 @@ fn line_text(line: &ScheduleLine) -> String {
     words.extend((!runs.trouble.is_empty()).then(|| format!("REFUSED: {}", runs.trouble)));
     if is_for_people() {
         words.insert(0, format!("{schedule} sends to {queue}: {}", when(timing)));
-        return Vec::from_iter(words.iter().map(|line| escaped(line))).join("\n");
+        return words.iter().map(|line| escaped(line)).collect::<Vec<_>>().join("\n");
     }
     [schedule.as_str(), queue.as_str(), when(timing).as_str(), words.join(", ").as_str()].map(escaped).join("\t")
 }
@@ -253,10 +253,10 @@ fn line_json(line: &ScheduleLine) -> Value {
 }
 
 fn show(client: &ClientArgs, ScheduleShown { line, definition, upcoming_ms }: &ScheduleShown) -> Result<Exit, Failure> {
-    let upcoming = Vec::from_iter(upcoming_ms.iter().filter_map(|ms| fire_time(&line.timing, *ms)));
+    let upcoming: Vec<_> = upcoming_ms.iter().filter_map(|ms| fire_time(&line.timing, *ms)).collect();
     let (catch_up, after_outage) = match definition.catch_up {
         CatchUp::One => ("one", "one message makes up for an outage"),
-        CatchUp::Skip => ("skip", "the instants of an outage are skipped"),
+        CatchUp::Skip => ("skip", "the fire times of an outage are skipped"),
     };
     let overlap = if definition.skip_if_unfinished { "; it skips while the last job is unfinished" } else { "" };
     let message = format!("message {}", escaped(&String::from_utf8_lossy(&definition.body)));

@@ -150,7 +150,7 @@ pub struct ServeArgs {
     /// repeated. Give all nodes the same prefixes.
     #[arg(long, env = "TRINE_EVICTABLE", value_name = "PREFIX", value_delimiter = ' ', value_parser = crate::config::prefix)]
     pub evictable: Vec<String>,
-    /// MiB of cache keys and values in each group. Beyond it, marked values are evicted, or writes are refused. The
+    /// MiB of cache keys and values in each group. Beyond it, evictable values are evicted, or writes are refused. The
     /// same on every node.
     #[arg(long, env = "TRINE_CACHE_MB", value_name = "MIB", default_value_t = 1024, value_parser = clap::value_parser!(u32).range(1..))]
     pub cache_mb: u32,
@@ -574,7 +574,7 @@ pub fn roster_of(members: &[Member], replicas: u32) -> Roster {
     Roster { version: 0, replicas, nodes, ..Roster::default() }
 }
 
-/// Reads a prefix of `--evictable`. A variable that is empty or has two spaces in a row must not mark every key.
+/// Reads a prefix of `--evictable`. A variable that is empty or has two spaces in a row must not make every key evictable.
 pub(crate) fn prefix(text: &str) -> Result<String, String> {
     match text {
         "" => Err("the prefix is empty: write '*' if every key may be evicted".to_owned()),

@@ -40,6 +40,6 @@ fn parse_url(text: &str) -> Result<String, String> {
 }
 
 fn parse_account(text: &str) -> Result<String, String> {
-    let account = Some(text.trim()).filter(|it| it.len() == 12 && it.bytes().all(|byte| byte.is_ascii_digit()));
+    let account = Some(text.trim()).filter(|text| text.len() == 12 && text.bytes().all(|byte| byte.is_ascii_digit()));
     account.map(str::to_owned).ok_or_else(|| "expected 12 digits".to_owned())
 }

@@ -1,6 +1,6 @@
 //! The rules on nodes and groups. All but [`copies`] need only statuses, which every version gives to every client.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use trine_protocol::cluster::{NodeStanding, NodeStatus};
 
@@ -11,12 +11,12 @@ use super::{
 };
 
 pub(super) fn findings(answers: &Answers) -> Vec<Finding> {
-    let room = |text| Check::Room.finds(Problem, text, "give that node more room, or consume or purge messages");
+    let space = |text| Check::Room.finds(Problem, text, "give that node more space, or consume or purge messages");
     let limit =
-        |text| Check::Limits.finds(Warning, text, "remove what is not needed, or raise the share in the access file");
+        |text| Check::Limits.finds(Warning, text, "remove what is not needed, or raise the quota in the access file");
     let change = |text| Check::Groups.finds(Warning, text, "keep all nodes running until the change has ended");
     (leaderless(answers).into_iter())
-        .chain(full(answers).map(room))
+        .chain(full(answers).map(space))
         .chain(answers.keys().filter_map(|name| node(answers, name)))
         .chain(limits::lines(answers).into_iter().map(limit))
         .chain(versions(answers))
@@ -33,7 +33,7 @@ pub(super) fn leaders(answers: &Answers) -> Vec<Option<&str>> {
 
 fn leaderless(answers: &Answers) -> Option<Finding> {
     let without = leaders(answers).into_iter().enumerate().filter(|(_, leader)| leader.is_none());
-    let text = match &Vec::from_iter(without.map(|(group, _)| group.to_string()))[..] {
+    let text = match &without.map(|(group, _)| group.to_string()).collect::<Vec<_>>()[..] {
         [] => return None,
         [group] => format!("group {group} has no leader"),
         groups => format!("groups {} have no leader", groups.join(", ")),
@@ -50,13 +50,9 @@ pub(super) fn copies(Evidence { answers, vitals, .. }: &Evidence<'_>) -> Option<
         let known = views(answers, group).filter(|view| !view.voters.is_empty());
         known.max_by_key(|view| (view.term, view.last_index)).map(|view| view.voters.len())
     };
-    let short = Vec::from_iter(groups.clone().filter_map(voters).filter(|voters| *voters < meant));
-    let text = format!(
-        "{} of {} groups lack copies: the fewest is {} of {meant}",
-        short.len(),
-        groups.len(),
-        short.iter().min()?
-    );
+    let short: Vec<_> = groups.clone().filter_map(voters).filter(|voters| *voters < meant).collect();
+    let fewest = short.iter().min()?;
+    let text = format!("{} of {} groups lack copies: the fewest is {fewest} of {meant}", short.len(), groups.len());
     let advice = "start more nodes with `--join`, and run `trine cluster add ADDRESS --promote` for each. If fewer copies \
                   are meant, back up, and restore with that `--replicas`";
     Some(Check::Copies.finds(Warning, text, advice))
@@ -82,7 +78,9 @@ fn node(answers: &Answers, name: &str) -> Option<Finding> {
 
 fn versions(answers: &Answers) -> Option<Finding> {
     let up = || answers.values().flatten();
-    let versions = Vec::from_iter(BTreeSet::from_iter(up().map(|status| status.version.as_str())));
+    let mut versions: Vec<_> = up().map(|status| status.version.as_str()).collect();
+    versions.sort_unstable();
+    versions.dedup();
     let differ = (versions.len() > 1).then(|| format!("the nodes run different versions: {}", versions.join(", ")));
     if let Some(text) = upgrade(answers).or(differ) {
         return Some(Check::Versions.finds(Warning, text, "finish the upgrade, one node at a time"));
@@ -91,11 +89,8 @@ fn versions(answers: &Answers) -> Option<Finding> {
     let readable = up().map(|status| status.build.level_max).min()?;
     (level < readable && is_calm(answers)).then(|| {
         let text = format!("the cluster has feature level {level}, and all its nodes read level {readable}");
-        Check::Versions.finds(
-            Warning,
-            text,
-            "run `trine cluster upgrade` when no node has to go back to its old version",
-        )
+        let advice = "run `trine cluster upgrade` when no node has to go back to its old version";
+        Check::Versions.finds(Warning, text, advice)
     })
 }
 

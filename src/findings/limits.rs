@@ -1,4 +1,4 @@
-//! The tables and shares that are nearly full.
+//! The tables and quotas that are nearly full.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ pub(crate) fn lines(answers: &Answers) -> Vec<String> {
         let (table, identity) = (escaped(table), escaped(identity));
         match identity.is_empty() {
             true => format!("near a limit: group {group} has {used} of {max} {table}"),
-            false => format!("near a limit: '{identity}' has {used} of its share of {max} {table} in group {group}"),
+            false => format!("near a limit: '{identity}' has {used} of its quota of {max} {table} in group {group}"),
         }
     };
     fullest.into_values().map(line).collect()

@@ -26,7 +26,7 @@ pub(super) fn findings(Evidence { answers, vitals, .. }: &Evidence<'_>) -> Vec<F
             let ms = vitals.clock_ahead_ms.get(to).filter(|ms| **ms < -CLOCK_APART_MS_MAX)?;
             Some(format!("{} ahead of {node}", span(ms.unsigned_abs())))
         });
-        let behind = Vec::from_iter(behind).join(", and ");
+        let behind = behind.collect::<Vec<_>>().join(", and ");
         if !behind.is_empty() {
             let advice =
                 "check with `timedatectl` that each machine reaches a time server. Schedules go by these clocks";

@@ -31,7 +31,7 @@ pub(super) fn findings(evidence: &Evidence<'_>) -> Vec<Finding> {
         };
         [
             syncs(node, vitals),
-            room(node, vitals),
+            free_space(node, vitals),
             descriptors(node, &vitals.machine),
             file_system(node, vitals.machine.file_system, is_local),
             vitals.certificate_ends.and_then(|ends| certificate(node, ends, evidence.now)),
@@ -48,8 +48,8 @@ fn syncs(node: &str, vitals: &Vitals) -> Option<Finding> {
         .then(|| Check::Syncs.finds(Warning, format!("the disk of {node} takes {} to sync", span(ms)), advice))
 }
 
-/// A large disk that other programs have mostly filled may still have plenty of room for this node.
-fn room(node: &str, vitals: &Vitals) -> Option<Finding> {
+/// A large disk that other programs have mostly filled may still have plenty of free space for this node.
+fn free_space(node: &str, vitals: &Vitals) -> Option<Finding> {
     let Machine { disk_size_bytes: all, disk_free_bytes: free, .. } = vitals.machine;
     let wanted = vitals.disk_reserve_bytes.saturating_mul(2).saturating_add(vitals.data_bytes.min(all / 5));
     (all > 0 && free < wanted).then(|| {
@@ -119,8 +119,11 @@ mod tests {
     fn a_disk_is_judged_by_what_the_node_needs() {
         let warns = |all: u64, free: u64, data: u64| {
             let machine = Machine { disk_size_bytes: all << 30, disk_free_bytes: free << 30, ..Machine::default() };
-            room("a", &Vitals { machine, data_bytes: data << 30, disk_reserve_bytes: 1 << 30, ..Vitals::default() })
-                .is_some()
+            free_space(
+                "a",
+                &Vitals { machine, data_bytes: data << 30, disk_reserve_bytes: 1 << 30, ..Vitals::default() },
+            )
+            .is_some()
         };
         assert!(warns(1_000, 190, 800) && warns(1_000, 1, 0));
         assert!(!warns(1_000, 210, 790) && !warns(1_000, 20, 1) && !warns(0, 0, 1));

@@ -97,11 +97,11 @@ pub(crate) fn protection(answers: &Answers) -> Vec<(&str, &Security)> {
     answers.values().flatten().map(|status| (status.node.as_str(), &*status.security)).collect()
 }
 
-/// Which node is short of room, if one is.
+/// Which node is short of free space, if one is.
 pub(crate) fn full(answers: &Answers) -> Option<String> {
     let mut groups = answers.values().flatten().flat_map(|status| &status.groups);
     let full = &groups.find(|group| !group.full.is_empty())?.full;
-    Some(format!("requests that need more room are refused: {full}"))
+    Some(format!("requests that need more space are refused: {full}"))
 }
 
 /// What each group waits for that is changing its members.

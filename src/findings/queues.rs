@@ -40,7 +40,7 @@ impl Worst {
 
     fn finding(self, check: Check, start: &str, advice: &str) -> Option<Finding> {
         let rest = if self.count > NAMED_MAX { format!(" and {} more", self.count - NAMED_MAX) } else { String::new() };
-        let named = Vec::from_iter(self.named.into_iter().map(|(_, name)| name)).join(", ");
+        let named = self.named.into_iter().map(|(_, name)| name).collect::<Vec<_>>().join(", ");
         (self.count > 0).then(|| check.finds(Warning, format!("{start} {named}{rest}"), advice))
     }
 }

@@ -12,7 +12,7 @@ use super::{Check, Finding};
 /// The state of TLS and of the access files, and the [`findings`].
 pub(crate) fn lines(nodes: &[(&str, &Security)]) -> Vec<String> {
     let facts = plain_peers(nodes).into_iter().chain(access_files(nodes));
-    let mistakes = different_files(nodes).into_iter().chain(notices(nodes).map(|it| format!("warning: {it}")));
+    let mistakes = different_files(nodes).into_iter().chain(notices(nodes).map(|notice| format!("warning: {notice}")));
     open(nodes).chain(facts).chain(mistakes).map(|line| escaped(&line).to_string()).collect()
 }
 
@@ -41,7 +41,7 @@ fn different_files(nodes: &[(&str, &Security)]) -> Option<String> {
 }
 
 fn notices(nodes: &[(&str, &Security)]) -> impl Iterator<Item = String> {
-    nodes.iter().flat_map(|(node, security)| security.notices.iter().map(move |it| format!("{node} {it}")))
+    nodes.iter().flat_map(|(node, security)| security.notices.iter().map(move |notice| format!("{node} {notice}")))
 }
 
 fn plain_peers(nodes: &[(&str, &Security)]) -> Option<String> {

@@ -173,7 +173,7 @@ pub trait Gateway: Clone + Send + Sync + 'static {
     /// Subscribes to the pushes for the client with this self-chosen id. Returns None if another connection uses the
     /// id, or if this gateway has no pushes.
     fn listen(&self, client: u64) -> Option<Pushes>;
-    /// Waits until the node has the list of nodes of a founded cluster, and returns it.
+    /// Waits until the node has the list of nodes of a bootstrapped cluster, and returns it.
     fn bootstrapped(&self) -> BoxFuture<'_, Roster> {
         Box::pin(std::future::ready(Roster::default()))
     }

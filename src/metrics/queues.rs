@@ -29,7 +29,7 @@ const SERIES: &[Series] = &[
 
 /// The metrics of these queues, each with its group, in the Prometheus text format.
 pub fn render_queues(queues: &[(u32, &QueueLine)]) -> String {
-    let labels = Vec::from_iter(queues.iter().map(|(group, line)| labels(*group, &line.queue)));
+    let labels: Vec<_> = queues.iter().map(|(group, line)| labels(*group, &line.queue)).collect();
     let mut text = String::new();
     for metric in TABLE.iter().filter(|_| !queues.is_empty()) {
         let name = metric.name;

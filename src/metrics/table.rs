@@ -87,8 +87,8 @@ table! {
     "trine_memory_bytes" Gauge "bytes" [] "Memory that the process uses (resident set size).";
     "trine_disk_free_bytes" Gauge "bytes" [] "Free bytes, for this process, on the file system of the data directory.";
     "trine_disk_size_bytes" Gauge "bytes" [] "Size of the file system of the data directory.";
-    "trine_room_short" Gauge "boolean" ["resource"] "1 if the node has too little room to accept what grows, by resource: disk, memory.";
-    "trine_limit_used_ratio" Gauge "ratio" ["table", "identity"] "How full an identity's share of a table is in its fullest group, once it was half full; with an empty identity, the table itself.";
+    "trine_room_short" Gauge "boolean" ["resource"] "1 if the node has too little free space to accept what grows, by resource: disk, memory.";
+    "trine_limit_used_ratio" Gauge "ratio" ["table", "identity"] "How full an identity's quota of a table is in its fullest group, once it was half full; with an empty identity, the table itself.";
     "trine_disk_wait_seconds" Gauge "seconds" ["work"] "How long the oldest unfinished disk work has waited, by work: log, state, files (the small ones in the data directory).";
     "trine_log_lines_dropped_total" Counter "lines" [] "Log lines that were dropped because standard error did not take them.";
     // Between nodes.

@@ -9,7 +9,7 @@
 //!
 //! # Caveats
 //! - A process has one list. If several nodes run in one process, as in some tests, they share it.
-//! - A write that waits for room does not hang: the node is [short of room](super::room), and stays ready.
+//! - A write that waits for free space does not hang: the node is [short of it](super::free_space), and stays ready.
 
 use std::fs::File;
 use std::ops::{Deref, DerefMut};
@@ -165,7 +165,7 @@ pub(super) async fn report(data_dir: PathBuf, close: CancellationToken) {
     }
 }
 
-/// A write that needs no file and no room: it sets the directory's access time.
+/// A write that needs no file and no free space: it sets the directory's access time.
 fn probe(data_dir: &Path) -> std::io::Result<()> {
     let directory = File::open(data_dir)?;
     let time = |tv_nsec| Timespec { tv_sec: 0, tv_nsec };

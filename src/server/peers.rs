@@ -28,9 +28,9 @@ use crate::gateway::log_limit;
 use crate::metrics;
 use crate::mutex::Mutex;
 
+use super::free_space::FreeSpace;
 use super::hangs::{Watched, Work};
 use super::inbox::Inbox;
-use super::room::Rooms;
 use super::standing::Standing;
 
 /// Handles the peers of a node. Clones lead to the same node.
@@ -43,7 +43,7 @@ pub(super) struct NodePeers {
 struct Admissions {
     standing: Arc<Standing>,
     inboxes: Vec<Arc<Inbox>>,
-    rooms: Arc<Rooms>,
+    space: Arc<FreeSpace>,
     directory: Mutex<DataDirectory>,
     heard: Mutex<Heard>,
     exits: Exits,
@@ -75,13 +75,13 @@ impl NodePeers {
     pub(super) fn new(
         standing: Arc<Standing>,
         inboxes: Vec<Arc<Inbox>>,
-        rooms: Arc<Rooms>,
+        space: Arc<FreeSpace>,
         mut directory: DataDirectory,
         exits: Exits,
     ) -> Self {
         let heard = Mutex::new(Heard { own: directory.lives().own().to_vec(), ..Heard::default() });
         let directory = Mutex::new(directory);
-        Self { admissions: Arc::new(Admissions { standing, inboxes, rooms, directory, heard, exits }) }
+        Self { admissions: Arc::new(Admissions { standing, inboxes, space, directory, heard, exits }) }
     }
 
     /// Stores a roster on disk. Blocks.
@@ -331,11 +331,11 @@ impl PeerHandler for NodePeers {
     }
 
     fn news(&self) -> watch::Receiver<Bytes> {
-        self.admissions.rooms.news()
+        self.admissions.space.news()
     }
 
     fn hear(&self, from: NodeId, news: &[u8]) {
-        self.admissions.rooms.hear(from, news);
+        self.admissions.space.hear(from, news);
     }
 
     fn deliver(&self, from: NodeId, group: GroupId, message: GroupMessage, bytes: usize) {
@@ -362,9 +362,9 @@ mod tests {
         let directory = DataDirectory::open(path, &Claim { node, cluster: Some(5), groups: 3, joins: false }).unwrap();
         let member = |number| format!("node{number},h:410{number},h:420{number},h:900{number}").parse().unwrap();
         let standing = Standing::of_node1(crate::config::roster_of(&[1, 2, 3].map(member), 3));
-        let rooms = Arc::new(Rooms::new(node, Vec::new()));
+        let space = Arc::new(FreeSpace::new(node, Vec::new()));
         let exits = Exits { fatal: |_| {}, restart: |_| {}, accepts_old_copy: false };
-        NodePeers::new(Arc::new(standing), vec![Arc::default()], rooms, directory, exits)
+        NodePeers::new(Arc::new(standing), vec![Arc::default()], space, directory, exits)
     }
 
     #[tokio::test]

@@ -66,7 +66,8 @@ impl Ports {
 
     /// Names the ports that only this machine can reach, although the configuration seems meant for others.
     fn loopback_warning(&self, config: &ServeConfig) -> Option<String> {
-        let has_far_peers = config.members.iter().any(|it| it.name != config.flags.node && !it.peer.is_loopback());
+        let has_far_peers =
+            config.members.iter().any(|member| member.name != config.flags.node && !member.peer.is_loopback());
         let named = [
             ("--listen-client", &config.listen_client, &self.client, false),
             ("--listen-peer", &config.listen_peer, &self.peer, has_far_peers),

@@ -1,6 +1,6 @@
 //! Who is near a limit: for `trine status`, and as a metric.
 //!
-//! The replicas know what each identity has, and the access file knows its share.
+//! The replicas know what each identity has, and the access file knows its quota.
 //!
 //! # Caveats
 //! - The numbers are up to a second old.
@@ -14,18 +14,18 @@ use trine_protocol::cluster::NearLimit;
 use crate::metrics;
 use crate::mutex::Mutex;
 
-/// From this part of a share or a table on, the status names it.
+/// From this part of a quota or a table on, the status names it.
 const NEAR: f64 = 0.8;
 /// Entries of one status; the fullest come first.
 const LISTED_MAX: usize = 64;
-/// From this part of its share on, an identity gets a series of its own.
+/// From this part of its quota on, an identity gets a series of its own.
 const MEASURED: f64 = 0.5;
 /// Series with the name of an identity. Further identities share the label [`OTHERS`].
 const SERIES_MAX: usize = 256;
 /// No identity can have this name.
 const OTHERS: &str = "(others)";
 
-/// How full one share or one table of a group is.
+/// How full one quota or one table of a group is.
 #[derive(Debug)]
 pub(super) struct Level {
     group: u32,
@@ -41,7 +41,9 @@ impl Level {
         let Usage { identity, own, fill } = usage;
         let max = match identity.is_nobody() {
             true => fill.max,
-            false => Some(payer_of(identity.as_str())).filter(|it| it.is_limited_in(fill.table))?.quota(*own, *fill),
+            false => {
+                Some(payer_of(identity.as_str())).filter(|payer| payer.is_limited_in(fill.table))?.quota(*own, *fill)
+            }
         };
         Some(Self { group, table: fill.table, identity: identity.clone(), used: *own, max })
     }
@@ -51,7 +53,7 @@ impl Level {
     }
 }
 
-/// The shares and tables that are nearly full.
+/// The quotas and tables that are nearly full.
 pub(super) fn near_limits(mut levels: Vec<Level>) -> Vec<NearLimit> {
     levels.retain(|level| level.ratio() >= NEAR);
     levels.sort_by(|one, other| other.ratio().total_cmp(&one.ratio()));

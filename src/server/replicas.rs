@@ -117,10 +117,9 @@ pub(super) fn create(
     let timing = timing(config);
     let mut replicas = Vec::new();
     for group in (0..config.flags.groups).map(GroupId) {
-        let mut seed = [0; 8];
-        getrandom::fill(&mut seed).map_err(ServeError::Random)?;
+        let seed = getrandom::u64().map_err(ServeError::Random)?;
         let build = level::this_build(config.flags.rehearse_next_level);
-        let setup = Setup::of(start, group, build, u64::from_le_bytes(seed), timing.clone());
+        let setup = Setup::of(start, group, build, seed, timing.clone());
         let setup = Setup { redis: config.main_memory.is_some(), ..setup };
         let found = recovered.remove(&group).unwrap_or_default();
         let replica = read_records(state, group, |records| Replica::with_records(setup, found, records, now))?;
@@ -143,7 +142,7 @@ fn timing(config: &ServeConfig) -> Timing {
     timing.cache.through.clone_from(&config.flags.write_through);
     // As in a grant, a prefix may end with a star.
     timing.cache.evictable =
-        config.flags.evictable.iter().map(|it| it.strip_suffix('*').unwrap_or(it).to_owned()).collect();
+        config.flags.evictable.iter().map(|prefix| prefix.strip_suffix('*').unwrap_or(prefix).to_owned()).collect();
     timing.cache.memory_bytes_max = (config.flags.cache_mb as usize).saturating_mul(1024 * 1024);
     Budget::of(config).divide(&mut timing);
     timing

@@ -42,6 +42,7 @@ use crate::tls::{Dialer, Door, Port, Public, Tls};
 use super::disk::Writers;
 use super::error::ServeError;
 use super::examiner::Examiner;
+use super::free_space::{self, FreeSpace};
 use super::inbox::Inbox;
 use super::kubernetes::Pod;
 use super::lines::SharedLines;
@@ -50,7 +51,6 @@ use super::others::Others;
 use super::peers::{Exits, NodePeers};
 use super::ports::{Connections, Ports, raise_open_files};
 use super::replicas::{GroupHandle, SharedResources};
-use super::room::{self, Rooms};
 use super::roster_task::RosterTask;
 use super::security::Protection;
 use super::standing::Standing;
@@ -246,9 +246,9 @@ impl Node {
         node.peer_tasks.spawn(tls.clone().watch(close()));
         node.peer_tasks.spawn(update_metrics(node.gateway.clone(), close()));
 
-        let rooms = node.watch_room(config, inboxes.clone());
+        let space = node.watch_free_space(config, inboxes.clone());
         let exits = Exits { fatal: die, restart, accepts_old_copy: config.flags.accept_old_copy };
-        let peers = NodePeers::new(Arc::clone(&standing), inboxes, rooms, directory, exits);
+        let peers = NodePeers::new(Arc::clone(&standing), inboxes, space, directory, exits);
         node.accept_peers(ports.peer, Door::new(tls, config.tls_peer, Port::Peer), peers.clone(), arrivals);
         let replica = ReplicaId::of(config.flags.node, incarnation, joins);
         let roster_task = node.roster_task(replica, peers, shared.outbox);
@@ -274,13 +274,13 @@ impl Node {
         Ok(node)
     }
 
-    /// Starts to measure the room of this node, and to report it to the other nodes.
-    fn watch_room(&self, config: &ServeConfig, inboxes: Vec<Arc<Inbox>>) -> Arc<Rooms> {
-        let rooms = Arc::new(Rooms::new(config.flags.node, inboxes));
-        let mut gauge = room::Gauge::new(config);
-        room::begin(&rooms, &mut gauge);
-        self.peer_tasks.spawn(room::watch(Arc::clone(&rooms), gauge, self.stages.close_peers.clone()));
-        rooms
+    /// Starts to measure the free space of this node, and to report it to the other nodes.
+    fn watch_free_space(&self, config: &ServeConfig, inboxes: Vec<Arc<Inbox>>) -> Arc<FreeSpace> {
+        let space = Arc::new(FreeSpace::new(config.flags.node, inboxes));
+        let mut gauge = free_space::Gauge::new(config);
+        free_space::begin(&space, &mut gauge);
+        self.peer_tasks.spawn(free_space::watch(Arc::clone(&space), gauge, self.stages.close_peers.clone()));
+        space
     }
 
     /// The task that connects to the nodes of the roster, and follows its changes.

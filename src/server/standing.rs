@@ -63,7 +63,7 @@ impl Standing {
         }
     }
 
-    /// Waits for a roster of the founded cluster.
+    /// Waits for a roster of the bootstrapped cluster.
     pub(super) async fn bootstrapped(&self) -> Roster {
         let mut roster = self.roster.clone();
         let bootstrapped = roster.wait_for(|roster| roster.version > 0).await.map(|roster| roster.clone()).ok();
@@ -77,7 +77,7 @@ impl Standing {
     /// The copies that each group is meant to have.
     pub(super) fn copies_meant(&self) -> u32 {
         self.ask(|peers, roster, _| {
-            // Below feature level 4, only the founding shows that a cluster has lost nodes.
+            // Below feature level 4, only the bootstrap shows that a cluster has lost nodes.
             let Start { joins, bootstrap, .. } = peers.start();
             let wants_replicas = roster.wants_replicas() || (!joins && bootstrap.roster.wants_replicas());
             if wants_replicas { roster.replicas } else { 1 }
@@ -99,7 +99,7 @@ impl Standing {
         let (line, shown_us) = self.line.lock().clone();
         self.ask(|peers, roster, progress| {
             let Start { flags, joins, incarnation, .. } = peers.start();
-            let listed = roster.nodes.get(&flags.node).is_some_and(|it| it.incarnation == Some(*incarnation));
+            let listed = roster.nodes.get(&flags.node).is_some_and(|listed| listed.incarnation == Some(*incarnation));
             match *joins && !listed {
                 true => not_listed(flags.node, roster),
                 false if progress < Progress::Serves && clock::mono_us() < shown_us + LINE_US => line,

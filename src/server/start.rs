@@ -48,9 +48,9 @@ pub(super) fn open(config: &ServeConfig) -> Result<Started, ServeError> {
 
     let mut opened = examined.take_over()?;
     match opened.directory.keep_start(&start) {
-        // A node on a full disk has to start, so that an operator can make room. The next start derives the founding
+        // A node on a full disk has to start, so that an operator can free space. The next start derives the bootstrap
         // again.
-        Err(error) if error.is_full() && !start.is_blank => tracing::warn!(%error, "cannot store the founding"),
+        Err(error) if error.is_full() && !start.is_blank => tracing::warn!(%error, "cannot store the bootstrap"),
         kept => kept?,
     }
     if start.joins && !joined && !config.join {
@@ -111,7 +111,7 @@ fn begin_life(config: &ServeConfig, opened: &mut Opened) {
             "--accept-old-copy was given at the last start too: it lets no further old copy of another node in. Remove it"
         );
     }
-    // A node on a full disk has to start, so that an operator can make room.
+    // A node on a full disk has to start, so that an operator can free space.
     if let Err(error) = lives.begin() {
         tracing::warn!(%error, "cannot write this node's new life: an old copy of its disk may go unnoticed");
     }

@@ -39,7 +39,7 @@ pub(crate) fn table(rows: &[Vec<String>]) -> String {
 
 /// The same with the heading apart.
 pub(crate) fn headed<const N: usize>(heading: [&str; N], rows: impl Iterator<Item = [String; N]>) -> String {
-    table(&Vec::from_iter(std::iter::once(heading.map(str::to_owned)).chain(rows).map(Vec::from)))
+    table(&std::iter::once(heading.map(str::to_owned)).chain(rows).map(Vec::from).collect::<Vec<_>>())
 }
 
 /// The text with each long line wrapped at words. The rest of a line is indented, so it does not pass for a new one.
@@ -53,7 +53,7 @@ pub(crate) fn wrapped(text: &str, columns: usize) -> String {
             textwrap::fill(&line, at_words(columns).subsequent_indent(&rest))
         }
     };
-    Vec::from_iter(text.split('\n').map(line)).join("\n")
+    text.split('\n').map(line).collect::<Vec<_>>().join("\n")
 }
 
 fn at_words<'a>(width: usize) -> Options<'a> {
@@ -65,9 +65,9 @@ type Row<'a> = Vec<Cow<'a, str>>;
 fn aligned(rows: &[Row<'_>]) -> String {
     let lengths = |column: usize| rows.iter().map(move |row| row[column].chars().count());
     let width = |column| lengths(column).filter(|length| *length <= ALIGNED_MAX).max().unwrap_or(0);
-    let widths = Vec::from_iter((0..rows[0].len()).map(width));
+    let widths: Vec<_> = (0..rows[0].len()).map(width).collect();
     let line = |row: &Row<'_>| {
-        let cells = Vec::from_iter(row.iter().zip(&widths).map(|(cell, width)| format!("{cell:width$}")));
+        let cells: Vec<_> = row.iter().zip(&widths).map(|(cell, width)| format!("{cell:width$}")).collect();
         format!("{}\n", cells.join(GAP).trim_end())
     };
     rows.iter().map(line).collect()
@@ -84,7 +84,7 @@ struct Column {
 impl Column {
     fn of(rows: &[Row<'_>], index: usize) -> Self {
         let longest_word = |row: &Row<'_>| row[index].split(' ').map(display_width).max().unwrap_or(0);
-        let mut words = Vec::from_iter(rows[1..].iter().map(longest_word));
+        let mut words: Vec<_> = rows[1..].iter().map(longest_word).collect();
         words.sort_unstable();
         let usual = words.get(words.len() / 2).map_or(0, |word| NARROWED_MIN.min(*word));
         let width = rows.iter().map(|row| display_width(&row[index])).max().unwrap_or(0);
@@ -113,7 +113,7 @@ fn narrowed(mut columns: Vec<Column>, room: usize) -> Option<Vec<Column>> {
 
 /// The columns that stay. Those that have no room, or in which no cell fits, go below their rows.
 fn chosen(rows: &[Row<'_>], room: usize) -> Vec<Column> {
-    let mut columns = Vec::from_iter((0..rows[0].len()).map(|index| Column::of(rows, index)));
+    let mut columns: Vec<_> = (0..rows[0].len()).map(|index| Column::of(rows, index)).collect();
     let is_useless = |column: &Column| {
         let mut filled = rows[1..].iter().filter(|row| !row[column.index].is_empty()).peekable();
         column.index > 0 && filled.peek().is_some() && filled.all(|row| column.lines(row).is_none())
@@ -132,7 +132,7 @@ fn fitted(rows: &[Row<'_>], room: usize) -> String {
     let columns = chosen(rows, room);
     let mut out = Vec::new();
     for (number, row) in rows.iter().enumerate() {
-        let cells = Vec::from_iter(columns.iter().map(|column| column.lines(row)));
+        let cells: Vec<_> = columns.iter().map(|column| column.lines(row)).collect();
         if cells[0].is_none() {
             out.push(wrapped(&row[0], room));
         }
@@ -141,7 +141,7 @@ fn fitted(rows: &[Row<'_>], room: usize) -> String {
                 let text = cell.as_ref().and_then(|lines| lines.get(line)).map_or("", |text| text);
                 format!("{text}{}", " ".repeat(column.width - display_width(text)))
             });
-            out.push(Vec::from_iter(padded).join(GAP).trim_end().to_owned());
+            out.push(padded.collect::<Vec<_>>().join(GAP).trim_end().to_owned());
         }
         let is_shown = |index| columns.iter().zip(&cells).any(|(column, cell)| column.index == index && cell.is_some());
         for index in (1..row.len()).filter(|index| number > 0 && !is_shown(*index) && !row[*index].is_empty()) {

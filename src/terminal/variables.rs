@@ -44,7 +44,7 @@ pub(crate) fn tidy(argument: &Arg, value: &str) -> String {
     let kind = argument.get_value_parser().type_id();
     let is_exact = [TypeId::of::<Secret>(), TypeId::of::<PathBuf>(), TypeId::of::<String>(), TypeId::of::<OsString>()]
         .iter()
-        .any(|it| kind == *it);
+        .any(|exact| kind == *exact);
     if is_exact { value } else { value.trim() }.to_owned()
 }
 

@@ -43,7 +43,7 @@ pub(crate) async fn no_queue(node: &dyn Call, groups: u32, queue: &str) -> Strin
         for _ in 0..PAGES_MAX {
             let Ok(page) = ask(node, ListQueues { group, after }).await else { break };
             after = page.queues.last().map(|line| line.queue.clone()).unwrap_or_default();
-            near = nearest(queue, &Vec::from_iter(page.queues.into_iter().map(|line| line.queue).chain(near)));
+            near = nearest(queue, &page.queues.into_iter().map(|line| line.queue).chain(near).collect::<Vec<_>>());
             if !page.more {
                 break;
             }
@@ -63,7 +63,7 @@ pub(crate) async fn with_near_schedule(node: &dyn Call, groups: u32, name: &str,
     if error.code == ErrorCode::NoSuchSchedule
         && let Ok(page) = operations::schedule_page(node, groups, &ListSchedules::default()).await
     {
-        let known = Vec::from_iter(page.schedules.into_iter().map(|line| line.schedule));
+        let known: Vec<_> = page.schedules.into_iter().map(|line| line.schedule).collect();
         error.message += &suggestion(nearest(name, &known));
     }
     error

@@ -119,7 +119,10 @@ impl Lists {
                 Err(format!("the access file does not list {} any more", owner.title))
             }
             (_, Name::Client(client))
-                if owner.spelled.as_ref().is_some_and(|it| self.capitalised.contains(it) != (it == client)) =>
+                if owner
+                    .spelled
+                    .as_ref()
+                    .is_some_and(|spelled| self.capitalised.contains(spelled) != (spelled == client)) =>
             {
                 Err(format!("the access file makes another identity of {} now", owner.title))
             }
@@ -222,7 +225,7 @@ impl Listed {
         // Signatures take time, so they are checked without the lock, and the lists may change meanwhile.
         let lists = Arc::clone(&self.registry.lock().lists);
         let witness = self.witness.as_ref().filter(|_| matches!(side, Side::Connects));
-        let refused = |owner: Option<&Owner>, why: &str| witness.iter().for_each(|it| it.refused(owner, why));
+        let refused = |owner: Option<&Owner>, why: &str| witness.iter().for_each(|witness| witness.refused(owner, why));
         let owner = lists.identify(own, shown, side).inspect_err(|why| refused(None, why))?;
         let chain = shown.iter().map(|certificate| certificate.clone().into_owned()).collect();
         let mut registry = self.registry.lock();

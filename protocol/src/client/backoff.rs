@@ -5,7 +5,7 @@ use std::time::Duration;
 
 /// The first wait in milliseconds: about one round trip and one commit.
 pub(super) const BACKOFF_MS_MIN: u64 = 10;
-/// The longest wait in milliseconds. A takeover lasts up to 3 s, and a client notices its end within a third of that.
+/// The longest wait in milliseconds. A failover lasts up to 3 s, and a client notices its end within a third of that.
 pub(super) const BACKOFF_MS_MAX: u64 = 1_000;
 
 /// The waits of one caller.

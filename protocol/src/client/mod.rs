@@ -144,12 +144,8 @@ impl ClientConfig {
             let bytes = self.credentials.len();
             format!("the credentials have {bytes} bytes, {CREDENTIALS_BYTES_MAX} are allowed")
         } else if !sessions.contains(&self.session_timeout) {
-            format!(
-                "the session's timeout is {:?}, {:?} to {:?} are allowed",
-                self.session_timeout,
-                sessions.start(),
-                sessions.end()
-            )
+            let (timeout, min, max) = (self.session_timeout, sessions.start(), sessions.end());
+            format!("the session's timeout is {timeout:?}, {min:?} to {max:?} are allowed")
         } else if !deadlines.contains(&self.deadline) {
             format!("the deadline is {:?}, {:?} to {:?} are allowed", self.deadline, deadlines.start(), deadlines.end())
         } else {
@@ -416,7 +412,11 @@ impl Client {
     /// Those of the node, and those of the client: `TooLarge` and `InvalidArgument` before anything is sent, `Unreachable` if no node
     /// could be reached, `OutcomeUnknown` if the connection was lost before the answer, `DeadlineExceeded` if no answer came in time.
     pub async fn call(&self, request: impl Into<Request>) -> Result<Response, Error> {
-        let mut request = request.into();
+        self.send(request.into()).await
+    }
+
+    /// Not generic, so that it is compiled once and not for each kind of request.
+    async fn send(&self, mut request: Request) -> Result<Response, Error> {
         request.cut_notes();
         request.check()?;
         Call::new(&self.shared, &request, &self.cache).run().await
@@ -424,7 +424,7 @@ impl Client {
 
     /// Sends a request and returns its answer. Unlike [`crate::operations::ask`], it boxes no future.
     async fn ask<R: Rpc>(&self, request: R) -> Result<R::Answer, Error> {
-        answer::<R>(self.call(request).await?)
+        answer::<R>(self.send(request.into()).await?)
     }
 }
 

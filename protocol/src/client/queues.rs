@@ -177,7 +177,8 @@ impl Client {
             let answers = one(first).await;
             // The node may not have heard of the cluster's feature level yet.
             let codes = [ErrorCode::UnknownCommand, ErrorCode::InvalidArgument];
-            let is_refused = answers.iter().all(|it| it.as_ref().is_err_and(|error| codes.contains(&error.code)));
+            let is_refused =
+                answers.iter().all(|answer| answer.as_ref().is_err_and(|error| codes.contains(&error.code)));
             if !has_batches || !is_refused || requests[0].check().is_err() {
                 break (answers, commands);
             }

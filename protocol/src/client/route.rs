@@ -167,7 +167,10 @@ impl Routes {
         // After a stand-in, the configured endpoints get their turn again.
         if stand_in.as_ref().is_some_and(|stand_in| Arc::ptr_eq(stand_in, failed)) {
             *stand_in = None;
-        } else if stand_in.is_none() && self.is_configured(failed) && self.configured.iter().all(|it| it.is_gone()) {
+        } else if stand_in.is_none()
+            && self.is_configured(failed)
+            && self.configured.iter().all(|endpoint| endpoint.is_gone())
+        {
             *stand_in = self.next_stand_in();
         }
     }
@@ -182,7 +185,12 @@ impl Routes {
 
     /// Records the leader of a group, by its advertised address.
     pub(super) fn learn(&self, group: u32, address: &str) {
-        let listed = self.members.lock().values().find(|it| it.advertised == address).map(|it| it.endpoint.clone());
+        let listed = self
+            .members
+            .lock()
+            .values()
+            .find(|member| member.advertised == address)
+            .map(|member| member.endpoint.clone());
         if let Some(endpoint) = listed.or_else(|| self.endpoint(address)) {
             self.leaders.lock().insert(group, endpoint);
         }

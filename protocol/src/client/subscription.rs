@@ -321,11 +321,13 @@ impl Worker {
                 if self.acks.len() >= BATCH_MAX as usize {
                     self.flush(stream);
                 }
-                false
             }
             Some(Done::Nack(receipt, delay_ms, reason, reply)) => {
-                self.give_back(stream, receipt, delay_ms, reason, reply);
-                false
+                give_credit(stream, self.settle(receipt).into());
+                let (client, queue) = (self.client.clone(), self.queue.clone());
+                self.settling.spawn(async move {
+                    drop(reply.send(client.nack(queue, receipt, delay_ms, reason).await.map(drop)))
+                });
             }
             Some(Done::Snooze(receipt, delay_ms, hold, reply)) => {
                 let (credit, client, queue) = (self.settle(receipt).into(), self.client.clone(), self.queue.clone());
@@ -338,14 +340,12 @@ impl Worker {
                     }
                     drop(reply.send(result.map(drop)));
                 });
-                false
             }
             Some(Done::Transact(receipt, steps, reply)) => {
                 give_credit(stream, self.settle(receipt).into());
                 let client = self.client.clone();
                 let transact = Transact { ack: Some(QueueReceipt { queue: self.queue.clone(), receipt }), ..*steps };
                 self.settling.spawn(async move { drop(reply.send(client.transact(transact).await)) });
-                false
             }
             Some(Done::Close(reply)) => {
                 // Without credit for more messages.
@@ -359,10 +359,11 @@ impl Worker {
                     let _ = stream.connection.call(RequestHeader::default(), &end, until).await;
                 }
                 let _ = reply.send(());
-                true
+                return true;
             }
-            None => true,
+            None => return true,
         }
+        false
     }
 
     fn take(&mut self, deliveries: Vec<Delivery>, third: Duration) {
@@ -401,23 +402,6 @@ impl Worker {
     /// Notes that the consumer is done with a delivery. Returns whether that came over this connection, and so used some of its credit.
     fn settle(&mut self, receipt: Receipt) -> bool {
         self.held.remove(&(receipt.id, receipt.token)).is_some()
-    }
-
-    fn give_back(
-        &mut self,
-        stream: Option<&Stream>,
-        receipt: Receipt,
-        delay_ms: Option<u32>,
-        reason: String,
-        reply: oneshot::Sender<Result<(), Error>>,
-    ) {
-        let settled = self.settle(receipt);
-        give_credit(stream, settled.into());
-        let client = self.client.clone();
-        let queue = self.queue.clone();
-        self.settling.spawn(async move {
-            let _ = reply.send(client.nack(queue, receipt, delay_ms, reason).await.map(drop));
-        });
     }
 
     /// Extends the deliveries that are due.

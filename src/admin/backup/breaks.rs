@@ -46,7 +46,9 @@ impl Trace {
         let mut disks = BTreeSet::new();
         let backup = backup::verify(input, |_, changes| {
             let members = changes.iter().filter(|change| change.key.starts_with(MEMBER_PREFIX));
-            disks.extend(members.filter_map(|it| record::decode::<Incarnation>(&it.key, it.value.as_ref()?).ok()));
+            disks.extend(
+                members.filter_map(|member| record::decode::<Incarnation>(&member.key, member.value.as_ref()?).ok()),
+            );
             Ok(())
         })?;
         let entries = is_complete.then(|| entries(&backup));
@@ -92,7 +94,7 @@ fn write_note(folder: &Path, kind: &str, cluster_id: u64, note: &impl Serialize)
 /// The number of the first backup that `new` continues. `earlier` are the directory's other backups.
 pub(super) fn first_of_series(folder: &Path, earlier: &[Name], new: &Name, trace: &Trace) -> u64 {
     let id = new.cluster_id;
-    let own = Vec::from_iter(earlier.iter().filter(|name| name.cluster_id == id));
+    let own: Vec<_> = earlier.iter().filter(|name| name.cluster_id == id).collect();
     let (first, mut entries) = read_note(folder, "series", id).unwrap_or_else(|| {
         // A copy of the directory may lack the notes. The series then goes back as far as the backups prove it.
         let encrypted = own.iter().rfind(|name| name.is_encrypted).copied();
@@ -134,7 +136,8 @@ pub(crate) fn refuse_break(folder: &Path, newest: &Checked) -> Result<(), Failur
     let names = folder::list(folder)?;
     let Some(at) = names.iter().position(|name| newest.source.path.ends_with(name.to_string())) else { return Ok(()) };
     let last = &names[at];
-    let (own, others): (Vec<&Name>, Vec<&Name>) = names[..at].iter().partition(|it| it.cluster_id == last.cluster_id);
+    let (own, others): (Vec<&Name>, Vec<&Name>) =
+        names[..at].iter().partition(|name| name.cluster_id == last.cluster_id);
     let (why, before) = match (before_new_beginning(folder, newest, last, &own), others.last()) {
         (Some(before), _) => ("the cluster began again, or replaced all its disks", before),
         (None, Some(before)) if !is_restored_from(newest, before) => ("another cluster took over", *before),
@@ -164,7 +167,7 @@ fn before_new_beginning<'a>(folder: &Path, newest: &Checked, last: &Name, earlie
 
 fn is_restored_from(newest: &Checked, before: &Name) -> bool {
     match newest.roster().filter(|roster| roster.is_restored()) {
-        Some(roster) => roster.history.ancestors.iter().any(|it| it.cluster_id == before.cluster_id),
+        Some(roster) => roster.history.ancestors.iter().any(|ancestor| ancestor.cluster_id == before.cluster_id),
         // A version before 0.3.0 does not record what it has restored.
         None => newest.backup.summary.generation > 0,
     }

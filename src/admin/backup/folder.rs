@@ -97,7 +97,7 @@ pub(super) fn begin(folder: &Path) -> io::Result<(Partial, File)> {
 pub(super) fn list(folder: &Path) -> Result<Vec<Name>, Failure> {
     let entries = fs::read_dir(folder).and_then(|entries| entries.collect::<io::Result<Vec<_>>>());
     let entries = entries.map_err(|error| unusable(folder, &error))?;
-    let mut names = Vec::from_iter(entries.iter().filter_map(|entry| Name::parse(entry.file_name().to_str()?)));
+    let mut names: Vec<_> = entries.iter().filter_map(|entry| Name::parse(entry.file_name().to_str()?)).collect();
     names.sort();
     Ok(names)
 }

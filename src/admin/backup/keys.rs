@@ -68,8 +68,8 @@ impl Recipients {
             return write(&mut out).map(|()| None);
         }
         let seen = Cell::default();
-        let watched = Vec::from_iter(self.0.iter().map(|it| Watched { recipient: it.as_ref(), seen: &seen }));
-        let encryptor = Encryptor::with_recipients(watched.iter().map(|it| it as &dyn Recipient));
+        let watched: Vec<_> = self.0.iter().map(|key| Watched { recipient: key.as_ref(), seen: &seen }).collect();
+        let encryptor = Encryptor::with_recipients(watched.iter().map(|watched| watched as &dyn Recipient));
         let mut sealed = encryptor.map_err(|error| io::Error::other(error.to_string()))?.wrap_output(out)?;
         write(&mut sealed)?;
         sealed.finish()?;
@@ -121,7 +121,7 @@ fn keys_in(file: &Path, expected: &str) -> Result<Vec<String>, Failure> {
     let file = if is_stream(file) { Path::new("/dev/stdin") } else { file };
     let bytes = saved::decoded(std::fs::read(file).map_err(|error| unusable(file, &error))?);
     let text = saved::visible(&String::from_utf8_lossy(&bytes));
-    let keys = Vec::from_iter(text.lines().filter(|line| !line.starts_with('#')).map(str::to_owned));
+    let keys: Vec<_> = text.lines().filter(|line| !line.starts_with('#')).map(str::to_owned).collect();
     if keys.is_empty() {
         return Err(Failure::usage(format!("{} has no key: {expected}", file.display())));
     }

@@ -149,7 +149,7 @@ fn unusable(path: &Path, error: &std::io::Error) -> Failure {
 
 pub(crate) fn no_temporary(error: std::io::Error) -> Failure {
     let line = unusable(&std::env::temp_dir(), &error).line;
-    Failure::failed(format!("{line}; set TMPDIR to a directory with room for the backup"))
+    Failure::failed(format!("{line}; set TMPDIR to a directory with free space for the backup"))
 }
 
 /// A backup that this version can restore.

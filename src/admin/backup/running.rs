@@ -104,7 +104,7 @@ async fn passes(
         // The header names the level, which may have risen while the groups were copied.
         let now = nodes.statuses().await.into_iter().map(|(_, status)| level_of(&status));
         let copied = surveys.iter().filter_map(|survey| survey.roster.as_ref()?.raised.clone());
-        level = now.chain(copied).max_by_key(|it| it.level).unwrap_or(level);
+        level = now.chain(copied).max_by_key(|raised| raised.level).unwrap_or(level);
         if header.covers(level.level) {
             return Ok((Verified { header, groups: ends, summary, bytes, digest }, lacks_leader));
         }
@@ -260,7 +260,9 @@ impl Copying<'_> {
             }
             let end = GroupEnd { group, index, term, stamp_ms, wall_ms, voters, learners, records, bytes };
             self.writer.group_end(&end).map_err(|error| Broken::File(unusable(self.path, &error)))?;
-            survey.owned.retain(|_, it| !self.written_back.contains(&(it.node.to_string(), it.incarnation.0)));
+            survey
+                .owned
+                .retain(|_, raised| !self.written_back.contains(&(raised.node.to_string(), raised.incarnation.0)));
             return Ok(Copied { end, survey, is_stale, last_move, source: node.clone() });
         }
         Err(unreadable("the copy has 4 billion parts and no end".to_owned()).into())

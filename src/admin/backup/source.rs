@@ -83,7 +83,7 @@ pub(super) fn decrypted<'a>(input: impl Read + 'a, keys: &[Key]) -> io::Result<B
         return Ok(input);
     }
     let identities = keys.iter().map(|key| key.as_ref() as &dyn Identity);
-    let why = match Decryptor::new_buffered(ArmoredReader::new(input)).and_then(|it| it.decrypt(identities)) {
+    let why = match Decryptor::new_buffered(ArmoredReader::new(input)).and_then(|file| file.decrypt(identities)) {
         Ok(plain) => return Ok(Box::new(plain)),
         Err(DecryptError::NoMatchingKeys) if keys.is_empty() => {
             "the backup is encrypted: name the file of the private key with --identity".to_owned()

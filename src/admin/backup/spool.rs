@@ -41,7 +41,8 @@ impl Spool {
     /// Writes the whole backup to `out`. Returns the key that opens it, if it is encrypted.
     pub(super) fn finish(mut self, out: impl Write) -> io::Result<Option<Key>> {
         self.pack()?;
-        self.recipients.seal(out, |out| self.pieces.iter().try_for_each(|it| out.write_all(&self.compressed(it)?)))
+        self.recipients
+            .seal(out, |out| self.pieces.iter().try_for_each(|piece| out.write_all(&self.compressed(piece)?)))
     }
 
     fn pack(&mut self) -> io::Result<()> {
@@ -71,8 +72,8 @@ impl Write for Spool {
         if self.rest.len() == PIECE_BYTES {
             self.pack()?;
         }
-        let room = PIECE_BYTES - self.rest.len();
-        self.rest.write(&bytes[..bytes.len().min(room)])
+        let free = PIECE_BYTES - self.rest.len();
+        self.rest.write(&bytes[..bytes.len().min(free)])
     }
 
     fn flush(&mut self) -> io::Result<()> {

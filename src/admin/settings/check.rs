@@ -60,13 +60,13 @@ impl ConfigCommand {
     pub(crate) fn run(self) -> Result<Exit, Failure> {
         let Self::Check(CheckArgs { file, command, json, flags }) = self;
         let file = SettingsFile::read(&file).map_err(Failure::usage)?;
-        let named = commands().into_iter().find(|it| Some(it.get_name()) == command.as_deref());
+        let named = commands().into_iter().find(|known| Some(known.get_name()) == command.as_deref());
         let command = named.unwrap_or_else(|| command_of(&file, &flags));
         let words = [flags.clone(), added(&command, &flags, &file).map_err(Failure::usage)?].concat();
         let refused = |error: clap::Error| {
             let text = error.to_string();
             let why = text.trim_start_matches("error:").split("\n\n").next().unwrap_or_default().split_whitespace();
-            Failure::usage(format!("`trine {command}` would not start: {}", Vec::from_iter(why).join(" ")))
+            Failure::usage(format!("`trine {command}` would not start: {}", why.collect::<Vec<_>>().join(" ")))
         };
         let matches = command.clone().no_binary_name(true).try_get_matches_from(words).map_err(refused)?;
         let shown = settings(&command).filter(|argument| argument.get_long() != Some("config"));
@@ -99,7 +99,8 @@ fn check_node(args: ServeArgs) -> Result<(), Box<dyn std::error::Error>> {
     let covers = |one: &Address, other: &Address| {
         one == other || (one.port() == other.port() && one.host() == "0.0.0.0" && !other.host().starts_with('['))
     };
-    let is_shared = |one: &&Address| one.port() != 0 && config.listening().filter(|it| covers(one, it)).count() > 1;
+    let is_shared =
+        |one: &&Address| one.port() != 0 && config.listening().filter(|other| covers(one, other)).count() > 1;
     match config.listening().find(is_shared) {
         Some(address) => Err(format!("the node would listen twice on {address}: each port needs its own").into()),
         None => Ok(()),
@@ -115,7 +116,7 @@ fn row<'a>(
     let key = argument.get_long().unwrap_or_default();
     let values = matches.get_raw(argument.get_id().as_str()).into_iter().flatten();
     let is_secret = |value: &std::ffi::OsStr| argument.is_hide_env_values_set() && !value.is_empty();
-    let values = values.map(|it| if is_secret(it) { "(hidden)".to_owned() } else { it.display().to_string() });
+    let values = values.map(|value| if is_secret(value) { "(hidden)".to_owned() } else { value.display().to_string() });
     let (name, line) = (overrider(key), file.entry(argument).map(|entry| entry.line));
     let origin = match (&name, line) {
         (Some(name), _) if name.starts_with("--") => "flag",

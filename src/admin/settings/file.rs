@@ -46,7 +46,7 @@ impl SettingsFile {
         // A comment may be in any encoding. A value is checked below.
         let text = String::from_utf8_lossy(&bytes).replace("\r\n", "\n").replace('\r', "\n");
         let text = text.trim_start_matches('\u{feff}');
-        let breaks = Vec::from_iter(text.match_indices('\n').map(|(at, _)| at));
+        let breaks: Vec<_> = text.match_indices('\n').map(|(at, _)| at).collect();
         let line_of = |at: usize| breaks.partition_point(|end| *end < at) + 1;
         let mut file = Self { path: path.to_owned(), entries: Vec::new() };
         let table = DeTable::parse(text).map_err(|error| {
@@ -179,7 +179,7 @@ fn check(argument: &Arg, value: &str) -> Result<(), String> {
     let parser = argument.get_value_parser().clone();
     let alone = Arg::new("value").value_parser(parser).value_delimiter(argument.get_value_delimiter());
     let Err(error) = Command::new("").arg(alone).try_get_matches_from(["", "--", value]) else { return Ok(()) };
-    let possible = Vec::from_iter(argument.get_possible_values().iter().map(|it| it.get_name().to_owned()));
+    let possible: Vec<_> = argument.get_possible_values().iter().map(|value| value.get_name().to_owned()).collect();
     Err(match std::error::Error::source(&error) {
         Some(why) if why.is::<std::num::ParseIntError>() => {
             format!("expected a whole number without a unit, not '{value}'")

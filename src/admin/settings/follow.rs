@@ -31,7 +31,7 @@ pub(crate) async fn follow(path: PathBuf, mut filter: Option<LogFilter>, is_refu
                     filter.change(values.get("log").and_then(|values| values.first()).map_or("info", String::as_str));
                 }
                 if let Some(before) = last_good.replace(values.clone()) {
-                    let keys = BTreeSet::from_iter(before.keys().chain(values.keys()));
+                    let keys: BTreeSet<_> = before.keys().chain(values.keys()).collect();
                     for key in keys.into_iter().filter(|key| *key != "log" && before.get(*key) != values.get(*key)) {
                         tracing::info!("`{key}` has changed in the settings file, and counts from the next start");
                     }

@@ -123,7 +123,7 @@ pub(crate) fn with_file(mut words: Vec<OsString>) -> Result<Vec<OsString>, Strin
     let path = flag(&words, "config").map(OsStr::to_owned).or_else(|| variable("TRINE_CONFIG".as_ref()));
     let only_asks = words.iter().any(|word| ["--help", "-h", "--version", "-V"].iter().any(|flag| word == flag));
     let Some(path) = path.filter(|path| !path.is_empty() && !only_asks) else { return Ok(words) };
-    let name = words.get(1).filter(|word| !word.as_bytes().starts_with(b"-")).map_or("up".as_ref(), |it| &**it);
+    let name = words.get(1).filter(|word| !word.as_bytes().starts_with(b"-")).map_or("up".as_ref(), |word| &**word);
     if let Some(command) = commands().iter().find(|command| name == command.get_name()) {
         words.extend(added(command, &words, &SettingsFile::read(Path::new(&path))?)?);
     }

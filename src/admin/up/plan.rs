@@ -157,7 +157,7 @@ impl Plan {
         let who = if self.secure { "  (with --cert, as below)" } else { "" };
         out += &format!("\n  console        {scheme}://{http}/console");
         out += &format!("\n  documentation  {scheme}://{http}/docs\n  metrics        {scheme}://{http}/metrics{who}\n");
-        let sqs = Vec::from_iter(self.nodes.iter().filter_map(|node| Some(format!(":{}", node.sqs?.port()))));
+        let sqs: Vec<_> = self.nodes.iter().filter_map(|node| Some(format!(":{}", node.sqs?.port()))).collect();
         if !sqs.is_empty() {
             out += &format!("  SQS            {}://{LOOPBACK}{}\n", self.sqs_scheme, sqs.join(" "));
         }

@@ -224,7 +224,7 @@ pub(crate) struct JoinArgs {
 impl JoinArgs {
     async fn run(self) -> Result<Exit, Failure> {
         let Self { queue, message, members, members_queue, unique, keep, on_dead, on_cancelled, client } = self;
-        let mut bodies = Vec::from_iter(members.into_iter().map(Bytes::from));
+        let mut bodies: Vec<_> = members.into_iter().map(Bytes::from).collect();
         if bodies.is_empty() {
             let input = value_or_input(None)?;
             let lines = input.split(|byte| *byte == b'\n').filter(|line| !line.is_empty());

@@ -48,7 +48,7 @@ pub(super) async fn replicas(set: &StatefulSet) -> Result<usize, Unknown> {
 
 /// Kubernetes deletes the pods of a namespace first, and the set only when they are gone.
 pub(super) async fn is_namespace_being_deleted(set: &StatefulSet) -> bool {
-    get(set, |namespace| format!("/api/v1/namespaces/{namespace}")).await.is_ok_and(|it| is_being_deleted(&it))
+    get(set, |namespace| format!("/api/v1/namespaces/{namespace}")).await.is_ok_and(|object| is_being_deleted(&object))
 }
 
 fn is_being_deleted(object: &Value) -> bool {

@@ -110,13 +110,13 @@ impl Pod {
         let older = self.outbox.older();
         let listed = roster.nodes.iter().map(|(node, listed)| (*node, listed.peer.clone()));
         let pods = self.set.pods.iter().take(pods).map(|pod| (pod.name, pod.peer.to_string()));
-        let mut others = BTreeMap::from_iter(listed.chain(pods));
+        let mut others: BTreeMap<_, _> = listed.chain(pods).collect();
         others.retain(|node, _| *node != self.identity.node && !older.contains_key(node.as_str()));
         let ask = async |(node, address)| {
             let asked = self.outbox.inquire_at(node, address, &self.identity, &Question::Status);
             Some((node, tokio::time::timeout(ANSWER_MAX, asked).await.ok()??))
         };
-        let mut reports = BTreeMap::from_iter(join_all(others.into_iter().map(ask)).await.into_iter().flatten());
+        let mut reports: BTreeMap<_, _> = join_all(others.into_iter().map(ask)).await.into_iter().flatten().collect();
         reports.insert(self.identity.node, self.gateway.clone().report(Question::Status).await);
         Look { set: &self.set, roster, reports, older: older.into_keys().collect() }
     }

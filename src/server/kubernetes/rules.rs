@@ -74,8 +74,9 @@ impl Look<'_> {
             };
             if listed.standing == NodeStanding::Leaving {
                 let mut replicas = leaders.iter().flat_map(|view| view.voters.iter().chain(&view.learners));
-                let has_left = report.map_or(is_dead(pod.name), |it| it.pod == PodState::Left) || new.is_some();
-                return (has_left && replicas.all(|it| node_of(it) != node)).then_some(Reshaping::Forget(node));
+                let has_left = report.map_or(is_dead(pod.name), |report| report.pod == PodState::Left) || new.is_some();
+                return (has_left && replicas.all(|replica| node_of(replica) != node))
+                    .then_some(Reshaping::Forget(node));
             }
             if self.is_surplus(ordinal, pods) {
                 return Some(Reshaping::Remove { node, force: false });
@@ -136,7 +137,7 @@ impl Look<'_> {
         let lacks_this = |other: &NodeStatus| {
             other.nodes_version > own.nodes_version
                 && other.groups.first().is_some_and(|view| view.role == Role::Leader)
-                && !other.nodes.iter().any(|it| it.node == own.node && it.may_have(own.incarnation))
+                && !other.nodes.iter().any(|listed| listed.node == own.node && listed.may_have(own.incarnation))
         };
         own.nodes_version > 0 && self.reports.values().any(|report| lacks_this(&report.status))
     }
@@ -145,7 +146,7 @@ impl Look<'_> {
     pub(super) fn why_not_admitted(&self) -> String {
         let listed = self.reports.values().flat_map(|report| &report.status.nodes);
         let mut answers: Answers =
-            listed.map(|it| (it.node.clone(), Err(Error::new(ErrorCode::Unreachable, "")))).collect();
+            listed.map(|listed| (listed.node.clone(), Err(Error::new(ErrorCode::Unreachable, "")))).collect();
         answers.extend(self.reports.values().map(|report| (report.status.node.clone(), Ok(report.status.clone()))));
         let why = match self.leaders() {
             Ok(_) if !self.may_grow() => "a set with one founder does not grow, so restore its backup into a set with three".to_owned(),

@@ -21,7 +21,8 @@ impl NodeGateway {
 
     pub(super) async fn examine(self) -> Result<Response, Error> {
         let reports = self.inquire(Question::Activity).await?.reports.into_iter();
-        let vitals = BTreeMap::from_iter(reports.filter_map(|it| Some((it.status.node, it.activity?.vitals))));
+        let vitals: BTreeMap<_, _> =
+            reports.filter_map(|report| Some((report.status.node, report.activity?.vitals))).collect();
         let vitals = serde_json::to_string(&vitals).expect("names and numbers have a JSON form");
         Ok(Response::Examine(Examined { vitals }))
     }

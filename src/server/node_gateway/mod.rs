@@ -90,7 +90,7 @@ struct Router {
     storage: Arc<StorageStats>,
     backups: Option<Arc<Backups>>,
     move_holds: Arc<MoveHolds>,
-    shares: QuotaMetrics,
+    quotas: QuotaMetrics,
     shutting_down: AtomicBool,
 }
 
@@ -156,7 +156,7 @@ impl NodeGateway {
             replies,
             storage,
             backups,
-            shares: QuotaMetrics::default(),
+            quotas: QuotaMetrics::default(),
             shutting_down: AtomicBool::new(false),
         };
         Self { router: Arc::new(router) }
@@ -181,7 +181,7 @@ impl NodeGateway {
         metrics::node().uptime_seconds.set(Duration::from_micros(passed_us).as_secs_f64());
         metrics::node().ready.set(if self.readiness().is_ok() { 1.0 } else { 0.0 });
         metrics::node().log_lines_dropped.absolute(crate::log_lines::dropped());
-        self.router.shares.update(&self.levels());
+        self.router.quotas.update(&self.levels());
         self.router.node.examiner.update_metrics();
         disk::update_metrics(&self.router.storage);
         if let Some(backups) = &self.router.backups {
@@ -217,7 +217,7 @@ impl NodeGateway {
         report
     }
 
-    /// How full each table and each share is, in the groups as this node has them.
+    /// How full each table and each quota is, in the groups as this node has them.
     fn levels(&self) -> Vec<Level> {
         let payer_of = |identity: &str| self.router.node.protection.payer_of(identity);
         let mut levels = Vec::new();

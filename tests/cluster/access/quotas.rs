@@ -166,7 +166,7 @@ async fn an_identity_at_its_share_is_refused_and_named_and_the_others_go_on() {
         a.call(put(format!("{tag}small"), 1)).await.expect("room for a byte");
         assert_at_share(a.call(put(format!("{tag}small"), 5_000)).await, "cache_bytes", ErrorCode::TooLarge);
     }
-    let line = "near a limit: 'a' has 1 of its share of 1 fences in group 0";
+    let line = "near a limit: 'a' has 1 of its quota of 1 fences in group 0";
     wait::until_blocking("the status", PATIENCE, || {
         run(&sandbox, "admin", "status").printed.contains(line).then_some(())
     });

@@ -70,7 +70,7 @@ const NOT_BY_REQUESTS: &[(&str, &str)] = &[
     ("src/server/main_memory/expiries.rs", "the keys in Redis, up to 8 MiB"),
     ("src/server/meter.rs", "nodes"),
     ("src/server/peers.rs", "nodes"),
-    ("src/server/room/", "nodes"),
+    ("src/server/free_space/", "nodes"),
     ("src/server/kubernetes/", "nodes"),
     ("src/server/shares.rs", "identities, up to 256 series"),
     ("src/api/native/peer/incoming.rs", "nodes"),

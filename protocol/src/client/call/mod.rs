@@ -176,7 +176,8 @@ impl<'a> Call<'a> {
         };
         let may_join = !self.in_batch && !place.as_ref().is_some_and(Place::must_wait);
         let flight = shared.batching.begin(request).filter(|_| may_join);
-        let joined = flight.as_ref().and_then(|it| it.join(shared, self.chosen, (self.group?, self.until), request));
+        let joined =
+            flight.as_ref().and_then(|flight| flight.join(shared, self.chosen, (self.group?, self.until), request));
         let ended = match joined {
             Some(joined) => self.in_batched(joined, &mut place).await,
             None => {

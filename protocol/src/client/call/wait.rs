@@ -20,7 +20,7 @@ use tokio::time::{sleep, sleep_until};
 
 use super::{Call, Case, Failure, Verdict, is_of_endpoint, is_stored, judge, may_be_done};
 use crate::command::{Repeat, Request, Response};
-use crate::error::{Error, ErrorCode};
+use crate::error::{Error, ErrorCode, Outcome};
 use crate::lock::{Acquire, Cancel};
 
 use crate::client::clock::{self, LeaseTime};
@@ -46,24 +46,23 @@ pub(crate) struct Waited {
 struct TakeBack {
     shared: Arc<Shared>,
     group: u32,
-    cancel: Option<Cancel>,
+    cancel: Cancel,
+    /// None once there is nothing to cancel.
     sequenced: Option<Sequenced>,
 }
 
 impl Drop for TakeBack {
     fn drop(&mut self) {
-        let (Some(cancel), Some(sequenced)) = (self.cancel.take(), self.sequenced.take()) else { return };
+        let Some(sequenced) = self.sequenced.take() else { return };
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-            runtime.spawn(take_back(self.shared.clone(), self.group, cancel, sequenced));
+            runtime.spawn(take_back(self.shared.clone(), self.group, self.cancel.clone(), sequenced));
         }
     }
 }
 
-/// Drops a wait that has ended, so that the next attempt gets a sequence of its own.
-fn forget(back: &mut Option<TakeBack>) {
-    if let Some(mut over) = back.take() {
-        over.cancel = None;
-    }
+/// Drops a wait that has ended without cancelling it, so that the next attempt gets a sequence of its own.
+fn forget(back: &mut Option<TakeBack>) -> Option<Sequenced> {
+    back.take()?.sequenced.take()
 }
 
 /// Cancels the wait with this sequence. The sequence stays in use until then, so that the cluster still remembers the wait.
@@ -108,11 +107,7 @@ impl Call<'_> {
             let sent = LeaseTime::now();
             let failure = match self.slice(&target, slice, acquire, &mut back).await {
                 Ok(response) => {
-                    let session = back.as_mut().map(|back| {
-                        back.cancel = None;
-                        back.sequenced.as_ref().map(|number| number.session().clone())
-                    });
-                    let session = session.flatten();
+                    let session = forget(&mut back).map(|sequenced| sequenced.session().clone());
                     if let Some(session) = &session {
                         session.renew(after);
                     }
@@ -163,12 +158,16 @@ impl Call<'_> {
                 }
             };
             if verdict == Verdict::AgainInNewSession {
-                self.leave_waiting_session(&mut back).await;
+                self.sequenced = forget(&mut back).or(self.sequenced.take());
+                self.leave_session().await;
             }
             let wait = self.reroute(&target, &failure);
             let resume = clock::now() + wait;
             if verdict == Verdict::GiveUp || resume >= self.until {
-                self.keep_or_drop(&failure, &mut back);
+                // Nothing is left to cancel if the node rejected the request for good.
+                if matches!(&failure, Failure::Node(error) if error.code.outcome() == Outcome::Refused) {
+                    forget(&mut back);
+                }
                 return Err(self.last_word(failure));
             }
             sleep_until(resume).await;
@@ -189,33 +188,17 @@ impl Call<'_> {
             *back = self.sequenced.take().zip(self.group).map(|(sequenced, group)| TakeBack {
                 shared: self.shared.clone(),
                 group,
-                cancel: Some(Cancel {
+                cancel: Cancel {
                     lock: acquire.lock.clone(),
                     client: acquire.client.clone(),
                     also: acquire.also.clone(),
                     give_back: true,
                     sequence: 0,
-                }),
+                },
                 sequenced: Some(sequenced),
             });
         }
         let header = back.as_ref().and_then(|back| back.sequenced.as_ref()).map(Sequenced::header);
         connection.call_with_grace(header.unwrap_or_default(), self.request, until, GRACE).await
-    }
-
-    async fn leave_waiting_session(&mut self, back: &mut Option<TakeBack>) {
-        if let Some(mut back) = back.take() {
-            back.cancel = None;
-            self.sequenced = back.sequenced.take();
-        }
-        self.leave_session().await;
-    }
-
-    /// Keeps nothing to cancel if the node rejected the request for good.
-    fn keep_or_drop(&self, failure: &Failure, back: &mut Option<TakeBack>) {
-        let refused = matches!(failure, Failure::Node(error) if error.code.outcome() == crate::error::Outcome::Refused);
-        if let (true, Some(back)) = (refused, back) {
-            back.cancel = None;
-        }
     }
 }

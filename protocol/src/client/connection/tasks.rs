@@ -27,7 +27,7 @@ const SILENCES_MAX: u32 = 3;
 /// Number of silent intervals in a row after which a node is pinged that owes no answer, but has subscriptions: 4.8 s. Without that, a
 /// consumer on a quiet queue would wait for ever for a node that has vanished.
 const QUIETS_MAX: u32 = 12;
-/// Least and most room for one read. It doubles if a read fills it, so a quiet connection takes little memory.
+/// Least and most bytes for one read. It doubles if a read fills it, so a quiet connection takes little memory.
 const READ_BYTES_MIN: usize = 1024;
 const READ_BYTES_MAX: usize = 64 * 1024;
 /// A write buffer that has grown beyond this size is freed.
@@ -67,12 +67,12 @@ pub(super) struct Reader {
     read: Read,
     codec: FrameCodec,
     buffer: BytesMut,
-    room: usize,
+    read_bytes: usize,
 }
 
 impl Reader {
     pub(super) fn new(read: Read) -> Self {
-        Self { read, codec: FrameCodec::new(), buffer: BytesMut::new(), room: READ_BYTES_MIN }
+        Self { read, codec: FrameCodec::new(), buffer: BytesMut::new(), read_bytes: READ_BYTES_MIN }
     }
 
     /// The next frame. None at the end of the stream.
@@ -89,10 +89,10 @@ impl Reader {
 
     /// Reads more bytes if the buffer has no whole frame. False at the end of the stream.
     async fn fill(&mut self) -> Result<bool, FrameError> {
-        self.buffer.reserve(self.room);
+        self.buffer.reserve(self.read_bytes);
         let bytes = self.read.read_buf(&mut self.buffer).await?;
-        if bytes >= self.room {
-            self.room = (self.room * 2).min(READ_BYTES_MAX);
+        if bytes >= self.read_bytes {
+            self.read_bytes = (self.read_bytes * 2).min(READ_BYTES_MAX);
         }
         if bytes == 0 && !self.buffer.is_empty() {
             return Err(FrameError::CutOff(self.buffer.len()));

@@ -218,9 +218,7 @@ impl Inner {
 
     async fn open(self: &Arc<Self>, until: Instant) -> Option<Arc<Link>> {
         let shared = &self.client.shared;
-        let mut number = [0; 8];
-        getrandom::fill(&mut number).ok()?;
-        let copies = u64::from_le_bytes(number) | 1;
+        let copies = getrandom::u64().ok()? | 1;
         let kept = Arc::new(Mutex::new(Kept::new(self.bytes_max)));
         let (notices, mut to_answer) = tokio::sync::mpsc::unbounded_channel();
         let told = kept.clone();

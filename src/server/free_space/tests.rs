@@ -6,9 +6,9 @@ fn shortage(free: u64) -> Shortage {
     Shortage { what: "the disk of /data".into(), size: 1_000, free, reserve: 100 }
 }
 
-fn rooms() -> (Rooms, Arc<Inbox>) {
+fn space() -> (FreeSpace, Arc<Inbox>) {
     let inbox = Arc::new(Inbox::default());
-    (Rooms::new(NodeId::numbered(1), vec![Arc::clone(&inbox)]), inbox)
+    (FreeSpace::new(NodeId::numbered(1), vec![Arc::clone(&inbox)]), inbox)
 }
 
 /// The nodes that were reported to the replica as short since the last call.
@@ -31,21 +31,21 @@ fn room_is_short_below_the_reserve_until_a_quarter_more_is_free() {
 
 #[test]
 fn replicas_hear_of_each_change_and_a_silent_node_is_forgotten() {
-    let (rooms, inbox) = rooms();
+    let (space, inbox) = space();
     let other = NodeId::numbered(2);
-    rooms.hear(other, &[]);
+    space.hear(other, &[]);
     assert_eq!(told(&inbox), None, "nothing has changed");
-    rooms.hear(other, &record::encode(&shortage(5)));
+    space.hear(other, &record::encode(&shortage(5)));
     assert_eq!(told(&inbox), Some(vec!["node2".to_owned()]));
-    rooms.measured(Some(shortage(7)));
+    space.measured(Some(shortage(7)));
     assert_eq!(told(&inbox), Some(vec!["node1".to_owned(), "node2".to_owned()]));
-    assert_eq!(record::decode::<Shortage>(&[], &rooms.news().borrow()), Ok(shortage(7)));
-    rooms.expire(clock::mono_us() + REPORT_US_MAX + 1);
+    assert_eq!(record::decode::<Shortage>(&[], &space.news().borrow()), Ok(shortage(7)));
+    space.expire(clock::mono_us() + REPORT_US_MAX + 1);
     assert_eq!(told(&inbox), Some(vec!["node1".to_owned()]), "a node knows its own room");
-    rooms.measured(None);
-    assert_eq!((told(&inbox), rooms.news().borrow().len()), (Some(Vec::new()), 0));
-    rooms.hear(other, b"no shortage at all");
-    rooms.hear(other, &vec![0xc1; NEWS_BYTES_MAX + 1]);
+    space.measured(None);
+    assert_eq!((told(&inbox), space.news().borrow().len()), (Some(Vec::new()), 0));
+    space.hear(other, b"no shortage at all");
+    space.hear(other, &vec![0xc1; NEWS_BYTES_MAX + 1]);
     assert_eq!(told(&inbox), None, "what cannot be read says nothing");
 }
 

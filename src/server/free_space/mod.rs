@@ -1,13 +1,13 @@
-//! Watches the free room on this node's disk and in its memory, and reports shortages to the other nodes.
+//! Watches the free space on this node's disk and in its memory, and reports shortages to the other nodes.
 //!
 //! ```text
-//!   disk, memory ──measured──▶ Rooms ──▶ every replica of this node: refuses what grows
+//!   disk, memory ──measured──▶ FreeSpace ──▶ every replica here: refuses what grows
 //!                              │   ▲
 //!                 with a ping  ▼   │  with a ping
 //!                              other nodes
 //! ```
 //!
-//! Room is short below a reserve ([`Budget::disk_reserve`], `--memory-reserve`), and until a quarter more than the
+//! Free space is short below a reserve ([`Budget::disk_reserve`], `--memory-reserve`), and until a quarter more than the
 //! reserve is free. Before memory is short, cache lines are evicted, see [`relief`].
 //!
 //! # Invariants
@@ -16,7 +16,7 @@
 //!
 //! # Caveats
 //! - Between two measurements a node may use up [`MEASURE_EVERY`] worth of writes. The reserve allows for this.
-//! - An idle node with enough room notices only after [`IDLE_US`] that another program has taken it.
+//! - An idle node with enough space notices only after [`IDLE_US`] that another program has taken it.
 
 mod memory;
 mod relief;
@@ -47,7 +47,7 @@ use relief::Relief;
 
 /// Time between two measurements.
 const MEASURE_EVERY: Duration = Duration::from_millis(100);
-/// The same on an idle node with enough room.
+/// The same on an idle node with enough space.
 const IDLE_US: u64 = 1_000_000;
 /// How long another node's report of a shortage counts. The node repeats the report every second.
 const REPORT_US_MAX: u64 = 5_000_000;
@@ -131,14 +131,14 @@ fn disk(path: &Path, reserve: u64) -> Option<Measured> {
     (size > 0).then(|| Measured { what: format!("the disk of {}", path.display()), size, free, reserve })
 }
 
-/// This node's knowledge of the room on all nodes.
+/// This node's knowledge of the free space on all nodes.
 #[derive(Debug)]
-pub(super) struct Rooms {
+pub(super) struct FreeSpace {
     node: NodeId,
     inboxes: Vec<Arc<Inbox>>,
-    /// This node's report to the others; empty if it has enough room.
+    /// This node's report to the others; empty if it has enough space.
     news: watch::Sender<Bytes>,
-    /// The nodes that are short of room, each with the expiry of its report.
+    /// The nodes that are short of space, each with the expiry of its report.
     known: Mutex<BTreeMap<NodeId, Report>>,
 }
 
@@ -148,7 +148,7 @@ struct Report {
     until_us: u64,
 }
 
-impl Rooms {
+impl FreeSpace {
     pub(super) fn new(node: NodeId, inboxes: Vec<Arc<Inbox>>) -> Self {
         Self { node, inboxes, news: watch::Sender::new(Bytes::new()), known: Mutex::default() }
     }
@@ -158,9 +158,9 @@ impl Rooms {
         self.news.subscribe()
     }
 
-    /// Records another node's report on its room.
+    /// Records another node's report on its free space.
     pub(super) fn hear(&self, from: NodeId, news: &[u8]) {
-        // An empty report means enough room. The first release always sends one.
+        // An empty report means enough space. The first release always sends one.
         let said = (!news.is_empty() && news.len() <= NEWS_BYTES_MAX).then(|| record::decode(&[], news).ok()).flatten();
         self.note(from, said, clock::mono_us().saturating_add(REPORT_US_MAX));
     }
@@ -196,7 +196,7 @@ impl Rooms {
         }
     }
 
-    /// Records this node's own room.
+    /// Records this node's own free space.
     fn measured(&self, shortage: Option<Shortage>) {
         let news = shortage.as_ref().map_or_else(Bytes::new, |shortage| record::encode(shortage).into());
         self.news.send_if_modified(|told| std::mem::replace(told, news) != *told);
@@ -209,23 +209,23 @@ fn shortages(known: &BTreeMap<NodeId, Report>) -> Shortages {
 }
 
 /// Measures this node once, before it takes requests. Blocks.
-pub(super) fn begin(rooms: &Rooms, gauge: &mut Gauge) {
+pub(super) fn begin(space: &FreeSpace, gauge: &mut Gauge) {
     let shortage = gauge.measure();
     report(false, shortage.as_ref());
-    rooms.limit_lines(gauge.lines_bytes_max);
-    rooms.measured(shortage);
+    space.limit_lines(gauge.lines_bytes_max);
+    space.measured(shortage);
 }
 
 /// Measures this node periodically, until `close`.
-pub(super) async fn watch(rooms: Arc<Rooms>, mut gauge: Gauge, close: CancellationToken) {
+pub(super) async fn watch(space: Arc<FreeSpace>, mut gauge: Gauge, close: CancellationToken) {
     let mut due_us = 0;
     let mut was_short = gauge.disk_is_short || gauge.memory_is_short;
     let mut was_dire = false;
     let mut measurements = 0_u32;
     while close.run_until_cancelled(clock::sleep_to_multiple(MEASURE_EVERY)).await.is_some() {
         let now_us = clock::mono_us();
-        rooms.expire(now_us);
-        let working = rooms.inboxes.iter().filter(|inbox| inbox.take_has_worked()).count();
+        space.expire(now_us);
+        let working = space.inboxes.iter().filter(|inbox| inbox.take_has_worked()).count();
         if working == 0 && !was_short && gauge.lines_bytes_max.is_none() && now_us < due_us {
             continue;
         }
@@ -237,7 +237,7 @@ pub(super) async fn watch(rooms: Arc<Rooms>, mut gauge: Gauge, close: Cancellati
         // This fails only if the runtime shuts down.
         let Ok((same, shortage)) = measuring.await else { return };
         gauge = same;
-        rooms.limit_lines(gauge.lines_bytes_max);
+        space.limit_lines(gauge.lines_bytes_max);
         let is_short = shortage.is_some();
         measurements = measurements.wrapping_add(1);
         let is_dire = shortage.as_ref().is_some_and(Shortage::is_dire);
@@ -245,21 +245,21 @@ pub(super) async fn watch(rooms: Arc<Rooms>, mut gauge: Gauge, close: Cancellati
             if is_short != was_short {
                 report(was_short, shortage.as_ref());
             }
-            rooms.measured(shortage);
+            space.measured(shortage);
         }
         (was_short, was_dire) = (is_short, is_dire);
     }
 }
 
-/// Logs that room has become short, or no longer is.
+/// Logs that free space has become short, or no longer is.
 fn report(was_short: bool, shortage: Option<&Shortage>) {
     match shortage {
         Some(Shortage { what, free, reserve, .. }) => tracing::warn!(
             free_bytes = free,
             reserve_bytes = reserve,
-            "{what} is almost full: requests that need more room are refused until there is some"
+            "{what} is almost full: requests that need more space are refused until there is some"
         ),
-        None if was_short => tracing::info!("there is room again: every request is accepted"),
+        None if was_short => tracing::info!("there is free space again: every request is accepted"),
         None => {}
     }
 }

@@ -21,10 +21,10 @@ use super::Measured;
 
 const MIB: u64 = 1024 * 1024;
 /// The part of the memory that stays free by default.
-const RESERVE_SHARE: u64 = 10;
+const RESERVE_DIVISOR: u64 = 10;
 /// The part of the memory that the caches and buffers of all nodes take by default. The rest is for state that cannot
 /// be limited.
-const CACHES_SHARE: u64 = 4;
+const CACHES_DIVISOR: u64 = 4;
 
 /// The default of `--memory-mb` for each of `nodes` that share this machine or container. Blocks.
 pub(crate) fn default_memory_mb(nodes: u32) -> u32 {
@@ -34,7 +34,7 @@ pub(crate) fn default_memory_mb(nodes: u32) -> u32 {
 fn share_mb(memory: &[Measured], nodes: u32) -> u32 {
     let least = memory.iter().map(|memory| memory.size).min();
     least.map_or(MEMORY_MB_DEFAULT, |bytes| {
-        let share = bytes / CACHES_SHARE / u64::from(nodes.max(1)) / MIB;
+        let share = bytes / CACHES_DIVISOR / u64::from(nodes.max(1)) / MIB;
         u32::try_from(share).unwrap_or(u32::MAX).clamp(MEMORY_MB_MIN, MEMORY_MB_DEFAULT)
     })
 }
@@ -85,7 +85,7 @@ impl MemoryReader {
     }
 
     fn measured(&self, what: &str, size: u64, free: u64) -> Measured {
-        Measured { what: what.to_owned(), size, free, reserve: self.reserve.unwrap_or(size / RESERVE_SHARE) }
+        Measured { what: what.to_owned(), size, free, reserve: self.reserve.unwrap_or(size / RESERVE_DIVISOR) }
     }
 
     fn machine(&self) -> Option<Measured> {
