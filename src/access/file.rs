@@ -62,15 +62,19 @@ fn quotas_of(written: &WrittenQuotas) -> Result<BTreeMap<u8, u64>, Mistake> {
     written.iter().map(quota).collect()
 }
 
-#[derive(Default, Deserialize)]
-#[serde(default, deny_unknown_fields)]
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
 struct WrittenIdentity {
+    #[serde(default)]
     tokens: Vec<Spanned<String>>,
+    #[serde(default)]
     certificates: Vec<Spanned<String>>,
+    #[serde(default)]
     may: Vec<Spanned<String>>,
     connections_max: Option<Spanned<usize>>,
     requests_max: Option<Spanned<usize>>,
     bytes_max: Option<Spanned<usize>>,
+    #[serde(default)]
     shares: WrittenQuotas,
     fence_ttl_ms: Option<Spanned<u64>>,
 }

@@ -157,11 +157,8 @@ impl Quotas {
         let minute = now_ms / MINUTE_MS;
         let (quota, identity) = self.quota(minute, identity);
         let need = cut(need, NEED_BYTES_MAX);
-        let is_same = |refusal: &&mut Refusal| {
-            !refusal.is_written
-                && refusal.view.at_ms / MINUTE_MS == minute
-                && refusal.view.refused == refused
-                && refusal.view.need == need
+        let is_same = |Refusal { view, is_written, .. }: &&mut Refusal| {
+            !is_written && view.at_ms / MINUTE_MS == minute && view.refused == refused && view.need == need
         };
         if let Some(known) = quota.refusals.iter_mut().rfind(is_same) {
             known.view.times += 1;

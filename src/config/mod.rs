@@ -574,7 +574,7 @@ pub fn roster_of(members: &[Member], replicas: u32) -> Roster {
     Roster { version: 0, replicas, nodes, ..Roster::default() }
 }
 
-/// Reads a prefix of `--evictable`. A variable that is empty or has two spaces in a row must not make every key evictable.
+/// Reads a prefix of `--evictable`. A variable that is empty or has two spaces in a row must not select every key.
 pub(crate) fn prefix(text: &str) -> Result<String, String> {
     match text {
         "" => Err("the prefix is empty: write '*' if every key may be evicted".to_owned()),

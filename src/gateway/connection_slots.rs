@@ -98,11 +98,8 @@ impl Slots {
 impl Taken {
     /// Evicts a connection whose address then still has as many slots as the new connection's address, which has `own`.
     fn evict_one(&mut self, own: usize) -> bool {
-        let with_most = self
-            .by_address
-            .iter_mut()
-            .filter(|(_, holder)| !holder.evictable.is_empty())
-            .max_by_key(|(_, holder)| holder.count);
+        let candidates = self.by_address.iter_mut().filter(|(_, holder)| !holder.evictable.is_empty());
+        let with_most = candidates.max_by_key(|(_, holder)| holder.count);
         let Some((address, holder)) = with_most.filter(|(_, holder)| holder.count > own + 1) else { return false };
         let address = *address;
         if let Some((_, evicted)) = holder.evictable.pop_first() {

@@ -39,11 +39,11 @@ impl Level {
     /// None for an identity that may use the whole table.
     pub(super) fn of(group: u32, usage: &Usage, payer_of: impl Fn(&str) -> Payer) -> Option<Self> {
         let Usage { identity, own, fill } = usage;
-        let max = match identity.is_nobody() {
-            true => fill.max,
-            false => {
-                Some(payer_of(identity.as_str())).filter(|payer| payer.is_limited_in(fill.table))?.quota(*own, *fill)
-            }
+        let max = if identity.is_nobody() {
+            fill.max
+        } else {
+            let payer = payer_of(identity.as_str());
+            payer.is_limited_in(fill.table).then(|| payer.quota(*own, *fill))?
         };
         Some(Self { group, table: fill.table, identity: identity.clone(), used: *own, max })
     }

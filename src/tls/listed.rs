@@ -114,16 +114,14 @@ impl Lists {
         if self.revoked.contains(&owner.key) {
             return Err(format!("the certificate of {} is revoked: the access file lists its key", owner.title));
         }
+        let is_spelled_otherwise = |client: &String| {
+            owner.spelled.as_ref().is_some_and(|spelled| self.capitalised.contains(spelled) != (spelled == client))
+        };
         match (&owner.listed_as, &owner.name) {
             (Some(name), Name::Client(client)) if self.clients.get(name) != Some(client) => {
                 Err(format!("the access file does not list {} any more", owner.title))
             }
-            (_, Name::Client(client))
-                if owner
-                    .spelled
-                    .as_ref()
-                    .is_some_and(|spelled| self.capitalised.contains(spelled) != (spelled == client)) =>
-            {
+            (_, Name::Client(client)) if is_spelled_otherwise(client) => {
                 Err(format!("the access file makes another identity of {} now", owner.title))
             }
             _ => Ok(()),

@@ -163,14 +163,12 @@ impl Routes {
             let next = (preferred + 1) % self.configured.len();
             let _ = self.preferred.compare_exchange(preferred, next, Ordering::Relaxed, Ordering::Relaxed);
         }
+        let are_all_gone = || self.configured.iter().all(|endpoint| endpoint.is_gone());
         let mut stand_in = self.stand_in.lock();
         // After a stand-in, the configured endpoints get their turn again.
         if stand_in.as_ref().is_some_and(|stand_in| Arc::ptr_eq(stand_in, failed)) {
             *stand_in = None;
-        } else if stand_in.is_none()
-            && self.is_configured(failed)
-            && self.configured.iter().all(|endpoint| endpoint.is_gone())
-        {
+        } else if stand_in.is_none() && self.is_configured(failed) && are_all_gone() {
             *stand_in = self.next_stand_in();
         }
     }
@@ -185,12 +183,8 @@ impl Routes {
 
     /// Records the leader of a group, by its advertised address.
     pub(super) fn learn(&self, group: u32, address: &str) {
-        let listed = self
-            .members
-            .lock()
-            .values()
-            .find(|member| member.advertised == address)
-            .map(|member| member.endpoint.clone());
+        let way_to = |member: &Member| (member.advertised == address).then(|| member.endpoint.clone());
+        let listed = self.members.lock().values().find_map(way_to);
         if let Some(endpoint) = listed.or_else(|| self.endpoint(address)) {
             self.leaders.lock().insert(group, endpoint);
         }

@@ -260,9 +260,8 @@ impl Copying<'_> {
             }
             let end = GroupEnd { group, index, term, stamp_ms, wall_ms, voters, learners, records, bytes };
             self.writer.group_end(&end).map_err(|error| Broken::File(unusable(self.path, &error)))?;
-            survey
-                .owned
-                .retain(|_, raised| !self.written_back.contains(&(raised.node.to_string(), raised.incarnation.0)));
+            let is_written_back = |node, incarnation| self.written_back.contains(&(node, incarnation));
+            survey.owned.retain(|_, owner| !is_written_back(owner.node.to_string(), owner.incarnation.0));
             return Ok(Copied { end, survey, is_stale, last_move, source: node.clone() });
         }
         Err(unreadable("the copy has 4 billion parts and no end".to_owned()).into())

@@ -276,8 +276,8 @@ impl Cluster {
             clean
         };
         let clean = tokio::select! {
-        clean = ending => clean,
-        never = killing => never,
+            clean = ending => clean,
+            never = killing => never,
         };
         if clean { Exit::Done } else { Exit::Failed }
     }

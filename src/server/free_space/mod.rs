@@ -7,8 +7,8 @@
 //!                              other nodes
 //! ```
 //!
-//! Free space is short below a reserve ([`Budget::disk_reserve`], `--memory-reserve`), and until a quarter more than the
-//! reserve is free. Before memory is short, cache lines are evicted, see [`relief`].
+//! Free space is short below a reserve ([`Budget::disk_reserve`], `--memory-reserve`), and until a quarter more than
+//! the reserve is free. Before memory is short, cache lines are evicted, see [`relief`].
 //!
 //! # Invariants
 //! - A node is measured before it takes its first request.
