@@ -624,7 +624,7 @@ mod tests {
     #[test]
     fn origins_are_written_as_browsers_write_them() {
         let line = format!("{} --http-origin HTTPS://Queues.Example:443/ --http-origin http://[::1]:8080", three());
-        assert_eq!(parse(&line).unwrap().http_origins, ["https://queues.example", "http://[::1]:8080"]);
+        assert_eq!(parse(&line).unwrap().flags.http_origins, ["https://queues.example", "http://[::1]:8080"]);
         for wrong in ["*", "queues.example", "https://", "https://a.example/page", "https://*.example"] {
             let error = parse(&format!("{} --http-origin {wrong}", three())).unwrap_err();
             assert!(error.contains(&format!("'{wrong}' is not an origin")), "{error}");

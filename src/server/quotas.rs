@@ -111,6 +111,6 @@ mod tests {
         assert_eq!((near.len(), near[0].identity.as_str(), near[0].max), (LISTED_MAX, "team-24999", 25_000));
         let metrics = QuotaMetrics::default();
         metrics.update(&levels());
-        assert_eq!(metrics.0.lock().unwrap().len(), SERIES_MAX + 1);
+        assert_eq!(metrics.0.lock().len(), SERIES_MAX + 1);
     }
 }

@@ -87,10 +87,14 @@ impl Protection {
         }
         let Some(warning) = self.warning else { return };
         metrics::node().exposed.set(1.0);
-        while !close.is_cancelled() {
-            tracing::warn!("{warning}");
-            close.run_until_cancelled(tokio::time::sleep(WARN_EVERY)).await;
-        }
+        close.run_until_cancelled(every(WARN_EVERY, || tracing::warn!("{warning}"))).await;
+    }
+}
+
+async fn every(period: Duration, mut act: impl FnMut()) {
+    loop {
+        act();
+        tokio::time::sleep(period).await;
     }
 }
 

@@ -79,7 +79,7 @@ struct Replica(Arc<Mutex<World>>);
 impl BackupSource for Replica {
     async fn request_checkpoint(&self, group: GroupId) -> Result<Index, Error> {
         assert_eq!(group, GROUP);
-        let mut world = self.0.lock().unwrap();
+        let mut world = self.0.lock();
         let busy = world.busy;
         world.checkpoint(3, 300, false);
         world.checkpoint(busy, 300, true);
@@ -137,7 +137,7 @@ impl Bench {
                 pairs.end().unwrap();
                 return Ok((state, stands.index));
             }
-            let mut world = self.world.lock().unwrap();
+            let mut world = self.world.lock();
             for _ in 0..changes.div_ceil(1_000) {
                 world.checkpoint(changes.min(1_000), 20_000, false);
             }
@@ -146,7 +146,7 @@ impl Bench {
     }
 
     fn is_of_one_instant(&self, (state, index): &(Contents, Index)) {
-        let world = self.world.lock().unwrap();
+        let world = self.world.lock();
         let expected = &world.at[index];
         assert_eq!(state.len(), expected.len());
         for (key, value) in expected {
@@ -168,12 +168,12 @@ async fn a_copy_of_a_store_that_changes_is_of_one_instant() {
 #[tokio::test]
 async fn what_has_changed_too_much_to_be_read_at_once_is_read_again_first() {
     let bench = Bench::new(7, 1_500);
-    bench.world.lock().unwrap().busy = 50;
+    bench.world.lock().busy = 50;
     let backup = bench.begin().await.unwrap();
     bench.read(backup, 0).await.unwrap();
     {
         // Twice as many small records as can be read at once.
-        let mut world = bench.world.lock().unwrap();
+        let mut world = bench.world.lock();
         for round in 0..40 {
             world.index += 1;
             let change =
@@ -196,9 +196,9 @@ async fn large_records_are_read_again_a_part_at_a_time() {
     let bench = Bench::new(1, 0);
     let keys: VecDeque<Vec<u8>> = (0..32).map(trine_core::record::slab_key).collect();
     let run = |key: &Vec<u8>| Change { key: key.clone(), value: Some(vec![1; BACKUP_PART_BYTES_MAX / 4]) };
-    bench.world.lock().unwrap().write(keys.iter().map(run).collect(), false);
+    bench.world.lock().write(keys.iter().map(run).collect(), false);
     let id = bench.begin().await.unwrap();
-    let backup = Arc::clone(&bench.backups.lock()[&id]);
+    let backup = Arc::clone(&bench.backups.backups.lock()[&id]);
     backup.progress.lock().await.step = Step::Reread(keys, 1);
     assert_eq!(bench.read(id, 0).await.unwrap().bytes.len(), BACKUP_PART_BYTES_MAX);
     let ahead = backup.progress.lock().await.bytes.len();
@@ -236,7 +236,7 @@ async fn parts_come_in_turn_and_a_copy_that_is_over_is_said_to_be() {
     let meta = SnapshotMeta { index: 1_000, term: 1, ..SnapshotMeta::default() };
     let snapshot = Snapshot { meta, ..Snapshot::default() };
     {
-        let World { store, tracker, .. } = &mut *bench.world.lock().unwrap();
+        let World { store, tracker, .. } = &mut *bench.world.lock();
         tracker.install(store, GROUP, &snapshot).unwrap();
     }
     assert!(bench.read(backup, 0).await.unwrap_err().message.contains("received a new snapshot"));
