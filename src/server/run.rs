@@ -256,17 +256,10 @@ impl Node {
         roster_task.connect(&stored_roster.borrow());
         node.peer_tasks.spawn(roster_task.run(received_roster, stored_roster));
 
-        let memory = RequestMemory::default();
-        let permits = Permits::for_clients_up_to(connections.native).within(memory.clone());
+        let options = http_options(config, tls, connections, refuses_foreign_hosts);
+        let permits = Permits::for_clients_up_to(connections.native).within(options.memory.clone());
         let permits = permits.behind(Door::new(tls, config.tls_client, Port::Client));
         node.accept_clients(ports.client, &node.gate(&access, config.tls_client), permits);
-        let options = http::RestOptions {
-            allow_foreign_hosts: !refuses_foreign_hosts,
-            public_queue_metrics: config.flags.queue_metrics.queue_metrics_public,
-            memory,
-            door: Door::new(tls, config.tls_http, Port::Http),
-            ..http_options(config, connections)
-        };
         node.serve_sqs(config, tls, ports.sqs, &access, &options);
         node.move_messages(&access);
         node.serve_http(ports.http, ports.metrics, node.gate(&access, config.tls_http), options);
@@ -423,8 +416,17 @@ impl Node {
     }
 }
 
-fn http_options(config: &ServeConfig, connections: Connections) -> http::RestOptions {
+fn http_options(
+    config: &ServeConfig,
+    tls: &Tls,
+    connections: Connections,
+    refuses_foreign_hosts: bool,
+) -> http::RestOptions {
     http::RestOptions {
+        allow_foreign_hosts: !refuses_foreign_hosts,
+        public_queue_metrics: config.flags.queue_metrics.queue_metrics_public,
+        memory: RequestMemory::default(),
+        door: Door::new(tls, config.tls_http, Port::Http),
         redirect_locks: config.flags.redirect_locks,
         origins: config.flags.http_origins.clone(),
         hosts: config.own_hosts().into_iter().chain(process::machine()).collect(),

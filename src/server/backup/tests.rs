@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use trine_core::node::effect::Checkpoint;
 use trine_core::raft::Snapshot;
 use trine_core::record::Change;
-use trine_storage::{StateDisk, StateOptions, StateStore};
+use trine_storage::{StateDisk, StateOptions};
 
 use super::*;
 

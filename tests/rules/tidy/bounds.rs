@@ -72,7 +72,7 @@ const NOT_BY_REQUESTS: &[(&str, &str)] = &[
     ("src/server/peers.rs", "nodes"),
     ("src/server/free_space/", "nodes"),
     ("src/server/kubernetes/", "nodes"),
-    ("src/server/shares.rs", "identities, up to 256 series"),
+    ("src/server/quotas.rs", "identities, up to 256 series"),
     ("src/api/native/peer/incoming.rs", "nodes"),
     ("crates/core/src/ledger/", "the identities that have something in the tables above"),
     ("crates/core/src/node/membership/", "nodes"),
