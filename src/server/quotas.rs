@@ -1,31 +1,31 @@
 //! Who is near a limit: for `trine status`, and as a metric.
 //!
-//! The replicas know what each identity has, and the access file knows its share.
+//! The replicas know what each identity has, and the access file knows its quota.
 //!
 //! # Caveats
 //! - The numbers are up to a second old.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 
 use ::metrics::Gauge;
 use trine_core::ledger::{Identity, Payer, Table, Usage};
 use trine_protocol::cluster::NearLimit;
 
 use crate::metrics;
+use crate::mutex::Mutex;
 
-/// From this part of a share or a table on, the status names it.
+/// From this part of a quota or a table on, the status names it.
 const NEAR: f64 = 0.8;
 /// Entries of one status; the fullest come first.
 const LISTED_MAX: usize = 64;
-/// From this part of its share on, an identity gets a series of its own.
+/// From this part of its quota on, an identity gets a series of its own.
 const MEASURED: f64 = 0.5;
 /// Series with the name of an identity. Further identities share the label [`OTHERS`].
 const SERIES_MAX: usize = 256;
 /// No identity can have this name.
 const OTHERS: &str = "(others)";
 
-/// How full one share or one table of a group is.
+/// How full one quota or one table of a group is.
 #[derive(Debug)]
 pub(super) struct Level {
     group: u32,
@@ -39,9 +39,11 @@ impl Level {
     /// None for an identity that may use the whole table.
     pub(super) fn of(group: u32, usage: &Usage, payer_of: impl Fn(&str) -> Payer) -> Option<Self> {
         let Usage { identity, own, fill } = usage;
-        let max = match identity.is_nobody() {
-            true => fill.max,
-            false => Some(payer_of(identity.as_str())).filter(|it| it.is_limited_in(fill.table))?.quota(*own, *fill),
+        let max = if identity.is_nobody() {
+            fill.max
+        } else {
+            let payer = payer_of(identity.as_str());
+            payer.is_limited_in(fill.table).then(|| payer.quota(*own, *fill))?
         };
         Some(Self { group, table: fill.table, identity: identity.clone(), used: *own, max })
     }
@@ -51,7 +53,7 @@ impl Level {
     }
 }
 
-/// The shares and tables that are nearly full.
+/// The quotas and tables that are nearly full.
 pub(super) fn near_limits(mut levels: Vec<Level>) -> Vec<NearLimit> {
     levels.retain(|level| level.ratio() >= NEAR);
     levels.sort_by(|one, other| other.ratio().total_cmp(&one.ratio()));
@@ -72,8 +74,7 @@ pub(super) struct QuotaMetrics(Mutex<BTreeMap<(Table, Identity), Gauge>>);
 impl QuotaMetrics {
     /// Sets each series to its fullest group.
     pub(super) fn update(&self, levels: &[Level]) {
-        // No change can panic halfway.
-        let mut series = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut series = self.0.lock();
         let mut ratios: BTreeMap<(Table, Identity), f64> = BTreeMap::new();
         for level in levels {
             let mut key = (level.table, level.identity.clone());
@@ -110,6 +111,6 @@ mod tests {
         assert_eq!((near.len(), near[0].identity.as_str(), near[0].max), (LISTED_MAX, "team-24999", 25_000));
         let metrics = QuotaMetrics::default();
         metrics.update(&levels());
-        assert_eq!(metrics.0.lock().unwrap().len(), SERIES_MAX + 1);
+        assert_eq!(metrics.0.lock().len(), SERIES_MAX + 1);
     }
 }

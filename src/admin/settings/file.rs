@@ -7,15 +7,13 @@
 
 use std::any::TypeId;
 use std::ffi::OsString;
-use std::fs::File;
-use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use clap::{Arg, ArgAction, Command};
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
-use trine_protocol::saved;
 
+use crate::config::read_saved;
 use crate::terminal::variables;
 
 /// Far more than any settings take, so that a wrong path is noticed.
@@ -43,16 +41,12 @@ pub(super) struct Entry {
 
 impl SettingsFile {
     pub(super) fn read(path: &Path) -> Result<Self, String> {
-        let wrong = |why: &dyn std::fmt::Display| format!("{}: {why}", path.display());
-        let mut bytes = Vec::new();
-        let read = File::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
-        if read.map_err(|error| wrong(&error))? as u64 > FILE_BYTES_MAX {
-            return Err(wrong(&"the file is too large for settings: expected at most 1 MiB"));
-        }
+        let bytes = read_saved(path, FILE_BYTES_MAX, "the file is too large for settings: expected at most 1 MiB");
+        let bytes = bytes.map_err(|why| format!("{}: {why}", path.display()))?;
         // A comment may be in any encoding. A value is checked below.
-        let text = String::from_utf8_lossy(&saved::decoded(bytes)).replace("\r\n", "\n").replace('\r', "\n");
+        let text = String::from_utf8_lossy(&bytes).replace("\r\n", "\n").replace('\r', "\n");
         let text = text.trim_start_matches('\u{feff}');
-        let breaks = Vec::from_iter(text.match_indices('\n').map(|(at, _)| at));
+        let breaks: Vec<_> = text.match_indices('\n').map(|(at, _)| at).collect();
         let line_of = |at: usize| breaks.partition_point(|end| *end < at) + 1;
         let mut file = Self { path: path.to_owned(), entries: Vec::new() };
         let table = DeTable::parse(text).map_err(|error| {
@@ -185,7 +179,7 @@ fn check(argument: &Arg, value: &str) -> Result<(), String> {
     let parser = argument.get_value_parser().clone();
     let alone = Arg::new("value").value_parser(parser).value_delimiter(argument.get_value_delimiter());
     let Err(error) = Command::new("").arg(alone).try_get_matches_from(["", "--", value]) else { return Ok(()) };
-    let possible = Vec::from_iter(argument.get_possible_values().iter().map(|it| it.get_name().to_owned()));
+    let possible: Vec<_> = argument.get_possible_values().iter().map(|value| value.get_name().to_owned()).collect();
     Err(match std::error::Error::source(&error) {
         Some(why) if why.is::<std::num::ParseIntError>() => {
             format!("expected a whole number without a unit, not '{value}'")
