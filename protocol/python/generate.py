@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Writes the modules `trine.wire`, `trine.errors`, `trine.jobs.table` and `trine.testing.shapes` from protocol/schema.json, and `trine.sync` from the async classes.
+"""Writes the modules that `main` lists: `trine.sync` from the async classes, and the others from protocol/schema.json.
 
     python3 generate.py            writes them
     python3 generate.py --check    ends with 1 if they are not up to date
@@ -222,6 +222,8 @@ LimitBy: TypeAlias = Literal["queue", "key", "tenant"]
 
 # The settings that are no part of a policy, each with its field in `wire.QueueLimits`.
 LIMITS = {limits}
+# The field of each case of `wire.Setting`, in `wire.Policy` or `wire.QueueLimits`.
+FIELDS = {cases}
 
 
 class Settings(TypedDict, total=False):
@@ -247,7 +249,8 @@ def settings(schema: Json) -> str:
         docs.append(wrapped(f"{row['doc']} {form}", "    ", f"{row['name']}: "))
         fields.append(f"    {row['name']}: {annotation}")
     limits = {row["name"]: row["field"] for row in schema["settings"] if row["home"] == "Limits"}
-    return SETTINGS.format(limits=json.dumps(limits), docs="\n".join(docs), fields="\n".join(fields))
+    cases = {row["case"]: row["field"] for row in schema["settings"]}
+    return SETTINGS.format(limits=json.dumps(limits), cases=json.dumps(cases), docs="\n".join(docs), fields="\n".join(fields))
 
 
 def newer_settings(schema: Json) -> list[str]:

@@ -13,7 +13,7 @@ NAMES = {
     "app": ["connect", "Trine"],
     "tasks": ["Task", "Sender"],
     "jobs/queue": ["Queue"],
-    "jobs/settings": ["Settings"],
+    "jobs/table": ["Settings"],
     "jobs/partitions": ["Sent"],
     "jobs/state": ["JobStatus"],
     "jobs/joins": ["Prepared", "Member"],

@@ -18,6 +18,7 @@ class Asked(NamedTuple):
     header: wire.RequestHeader
     message: Any
     connection: int
+    level: int = 0
 
 
 class Hang(Exception):
@@ -81,8 +82,9 @@ class Node:
                 elif kind == wire.PONG:
                     self.pongs.append(identity)
                 else:
-                    message = wire.READERS[OF_CODE[code]](body[1])
-                    self._reply(writer, identity, code, Asked(wire.READERS[wire.RequestHeader](body[0]), message, number))
+                    *level, header, raw = body
+                    message = wire.READERS[OF_CODE[code]](raw)
+                    self._reply(writer, identity, code, Asked(wire.READERS[wire.RequestHeader](header), message, number, *level))
         except (asyncio.IncompleteReadError, ConnectionError, Cut):
             writer.close()
 

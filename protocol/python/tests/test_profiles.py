@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import unittest
+from unittest import mock
 
 import trine
 from trine import errors, wire
@@ -37,6 +38,16 @@ class Calls(unittest.IsolatedAsyncioTestCase):
         self.assertTrue(first.session and not waiting.session)
         self.assertEqual((first.session, first.sequence), (again.session, again.sequence))
         self.assertGreater(waiting.remaining_ms, wire.WAIT_MS_MAX)
+
+    async def test_a_request_states_the_level_of_its_newest_setting(self) -> None:
+        node = await Node(lambda _: wire.Amended(False, wire.Policy(), wire.QueueLimits())).start()
+        self.addAsyncCleanup(node.stop)
+        async with trine.connect(node.address) as t:
+            with mock.patch.dict(wire.NEWER_SETTINGS, DeadMsMax=4, AgeingMs=5):
+                await t.queue("q").amend(fair=True)
+                await t.queue("q").amend(fair=True, dead_ms_max=1)
+                await t.queue("q").amend(ageing_ms=1, dead_ms_max=1)
+        self.assertEqual([asked.level for asked in node.of(wire.Amend)], [0, 4, 5])
 
 
 class LargeHeaders(WithWorker):

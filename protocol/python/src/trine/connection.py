@@ -166,7 +166,7 @@ class Connection(asyncio.BufferedProtocol):
             if self.lost:
                 raise Failure("not sent", Unreachable(self.lost.message))
             identity, self._next = self._next, self._next + 1
-            level = _level_of(request) if type(request) is wire.Amend else 0
+            level = _level_of(request)
             body = self._pack((level, header, request) if level else (header, request))
             frame = HEAD.pack(HEAD_BYTES + len(body), wire.REQUEST, identity, command.code) + body
             if len(frame) > self._frame_bytes_max:
@@ -406,6 +406,8 @@ class Connection(asyncio.BufferedProtocol):
             self.welcome.exception()  # nobody else asks for it
 
 
-def _level_of(amend: wire.Amend) -> int:
+def _level_of(request: object) -> int:
     """The feature level that the request has to state, or 0."""
-    return max((wire.NEWER_SETTINGS.get(case, 0) for setting in amend.settings for case in setting), default=0)
+    if type(request) is not wire.Amend:
+        return 0
+    return max((wire.NEWER_SETTINGS.get(case, 0) for setting in request.settings for case in setting), default=0)

@@ -517,7 +517,7 @@ class Queue(Twin):
     def declare(self, **policy: Any) -> bool:
         """Declares the queue, or replaces its policy: the fields of `trine.wire.Policy`. Returns whether it is new.
 
-        rate: As in `Settings`, and so are `in_flight_max`, `limit_by` and `dead_ms_max`. These four stay as they are unless they are named.
+        rate: As in `Settings`, and so are the other settings that are no part of a policy. These stay as they are unless they are named.
         back_off: As for `send`, or in the form of the wire.
         weights: A dictionary from tenants to their weights.
         partitions: Their number changes only while the queue is empty. Otherwise the error is `QueuePartitioned`, or `InvalidArgument` for a

@@ -202,6 +202,9 @@ BACKUP_IDLE_MS_MAX = 30_000
 # Milliseconds for which one HoldMoves pauses moves, so that a killed backup stops none for longer.
 MOVES_HOLD_MS = 10_000
 
+# The cases of `Setting` that need a higher feature level than `Amend`.
+NEWER_SETTINGS: dict[str, int] = {}
+
 # The kinds of frames.
 HELLO = 1
 WELCOME = 2
@@ -1544,7 +1547,7 @@ class QueueLimits(NamedTuple):
 
     rate: The highest rate of deliveries, repeated ones included; nil for none.
     in_flight_max: Maximum number of messages in flight; 0 for none. By key, this sets Policy.key_in_flight_max.
-    by: Whom rate and in_flight_max count for.
+    by: The scope of rate and in_flight_max.
     dead_ms_max: A dead message is removed after this many milliseconds, or up to a twentieth later; 0 for never.
     """
 

@@ -1,6 +1,7 @@
 //! The contract as data, made from the message types and the tables of the crate. `schema.json`, the tables of the
 //! pages and the Python package's messages all come from it.
 
+mod probe;
 mod source;
 
 use std::sync::LazyLock;
@@ -181,10 +182,12 @@ fn lines(value: &Value, indent: &str) -> String {
 fn the_schema_file_is_up_to_date() {
     let kind = |kind: &Kind| json!({"code": *kind as u8, "name": kind.name(), "doc": kind.meaning()});
     let command = |command: &Command| {
-        json!({
+        let mut row = json!({
             "code": command.code(), "name": command.name(), "module": command.module(),
             "answer": command.answer_name(), "repeat": format!("{:?}", command.repeat()), "level": command.level(),
-        })
+        });
+        row.as_object_mut().unwrap().extend(probe::facts(*command));
+        row
     };
     let push = |(code, name, module): &(u16, &str, &str)| json!({"code": code, "name": name, "module": module});
     let error = |code: &ErrorCode| {
@@ -193,12 +196,13 @@ fn the_schema_file_is_up_to_date() {
     };
     let limit = |(name, value, doc): &(&str, u64, &str)| json!({"name": name, "value": value, "doc": doc});
     let schema = json!({
-        "kinds": Value::from_iter(Kind::ALL.iter().map(kind)),
-        "commands": Value::from_iter(Command::ALL.iter().map(command)),
-        "pushes": Value::from_iter(Push::ALL.iter().map(push)),
-        "errors": Value::from_iter(ErrorCode::ALL.iter().map(error)),
-        "limits": Value::from_iter(limits::ALL.iter().map(limit)),
+        "kinds": Kind::ALL.iter().map(kind).collect::<Value>(),
+        "commands": Command::ALL.iter().map(command).collect::<Value>(),
+        "pushes": Push::ALL.iter().map(push).collect::<Value>(),
+        "errors": ErrorCode::ALL.iter().map(error).collect::<Value>(),
+        "limits": limits::ALL.iter().map(limit).collect::<Value>(),
         "settings": trine_protocol::queue::SETTING_ROWS,
+        "bounds": probe::bounds(),
         "types": *TYPES,
     });
     assert_file("schema.json", &(lines(&schema, "") + "\n"));

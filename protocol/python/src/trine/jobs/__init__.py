@@ -14,8 +14,8 @@ from .options import JobOptions, Options, checked, options_to_wire
 from .partitions import Sent
 from .queue import POLL_S, VISIBILITY, Queue
 from .record import Dead
-from .settings import Settings
 from .state import Cancelled, JobStatus, NoResult, Replaced, UnknownJob, Which
+from .table import Settings
 
 __all__ = [
     "POLL_S", "VISIBILITY", "Cancelled", "Dead", "Job", "JobOptions", "JobStatus", "Member", "Message", "NoResult", "OnCancelled", "OnDead",

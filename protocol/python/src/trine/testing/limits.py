@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Any, TypeAlias
 
 from .. import wire
 from ..errors import InvalidArgument
+from ..jobs.table import FIELDS
 
 # The queue, a key or a tenant.
 Gate: TypeAlias = tuple[wire.LimitBy, str]
@@ -65,11 +65,6 @@ def _interval_ms(rate: wire.Rate) -> float:
     return (rate.per_ms + _slack_ms(rate)) / rate.count
 
 
-def field_of(case: str) -> str:
-    """The field that a case of `Setting` stands for."""
-    return "by" if case == "LimitBy" else re.sub("(?<!^)(?=[A-Z])", "_", case).lower()
-
-
 def amended(policy: wire.Policy, limits: wire.QueueLimits, settings: Iterable[Any]) -> tuple[wire.Policy, wire.QueueLimits]:
     # The maximum of a key that came from the limits goes with them.
     if limits.by == "Key" and limits.in_flight_max:
@@ -81,10 +76,10 @@ def amended(policy: wire.Policy, limits: wire.QueueLimits, settings: Iterable[An
             policy = policy._replace(weights=tuple(weights.values()))
         elif case == "Rate":
             limits = limits._replace(rate=value if value.count else None)
-        elif field_of(case) in limits._fields:
-            limits = limits._replace(**{field_of(case): value})
+        elif FIELDS[case] in limits._fields:
+            limits = limits._replace(**{FIELDS[case]: value})
         else:
-            policy = policy._replace(**{field_of(case): value})
+            policy = policy._replace(**{FIELDS[case]: value})
         if case == "KeyInFlightMax" and limits.by == "Key":
             limits = limits._replace(in_flight_max=0)
     return policy, limits
