@@ -195,10 +195,49 @@ def shapes(schema: Json) -> str:
 
     for command in schema["commands"]:
         shape({"name": command["name"]})
-    lines = ['"""The types in requests, for `decode`. Written by generate.py from protocol/schema.json: do not edit."""', ""]
+    lines = ['"""The types and bounds in requests. Written by generate.py from protocol/schema.json: do not edit."""', ""]
     lines += ["from typing import Any", "", "SHAPES: dict[str, Any] = {"]
     lines += [f'    "{name}": {json.dumps(found[name]).replace("null", "None")},' for name in sorted(found)]
+    lines += ["}", "", "# The lowest and the highest value of a number, or length of a text or list. `*` stands for each element of a list."]
+    lines += ["BOUNDS: dict[str, tuple[int, int]] = {", *('    "{of}": ({min:_}, {max:_}),'.format(**row) for row in schema["bounds"])]
     return "\n".join([*lines, "}", ""])
+
+
+SPECS = '''"""The facts that a client needs of each command. Written by generate.py from protocol/schema.json: do not edit."""
+
+from typing import Literal, NamedTuple, TypeAlias
+
+from . import wire
+
+Path: TypeAlias = tuple[str, ...]
+"""The fields and cases that lead to a part of a request, and `*` for each element of a list."""
+
+
+class Spec(NamedTuple):
+    answered_by: Literal["Connection", "Node", "Cache", "Leader", "Log"]
+    writes: bool
+    """Whether it changes more than which locks and deliveries its client holds."""
+    wait: Path
+    """The milliseconds that add to its deadline."""
+    group: int | Literal["group"] | None = None
+    """Its group, or the field that has it."""
+    names: tuple[tuple[str, Path], ...] = ()
+    """Otherwise the names that choose its group, each with its kind."""
+
+
+SPECS: dict[type, Spec] = {'''
+
+
+def specs(schema: Json) -> str:
+    lines = [SPECS]
+    for command in schema["commands"]:
+        wait = tuple(command["wait"].split(".")) if command["wait"] else ()
+        place = repr(command["place"])
+        if isinstance(command["place"], list):
+            names = [(name["service"].replace("cache", "key"), tuple(name["path"].split("."))) for name in command["place"]]
+            place = f"names={tuple(names)}"
+        lines.append(f"    wire.{command['name']}: Spec({command['answered_by']!r}, {command['writes']}, {wait}, {place}),")
+    return "\n".join([*lines, "}", ""]).replace("'", '"')
 
 
 # The settings that Python takes in a form of its own, with their annotation and its description.
@@ -470,7 +509,7 @@ def main() -> int:
     schema = json.loads(SCHEMA.read_text(encoding="utf-8"))
     differing = []
     modules = {"wire.py": wire(schema), "errors.py": errors(schema), "testing/shapes.py": shapes(schema), "sync.py": sync()}
-    modules["jobs/table.py"] = settings(schema)
+    modules |= {"jobs/table.py": settings(schema), "specs.py": specs(schema)}
     for name, module in modules.items():
         path = PACKAGE / name
         if not path.exists() or path.read_text(encoding="utf-8") != module:

@@ -8,7 +8,7 @@ from unittest import mock
 import trine
 from trine import errors, wire
 from trine.placement import Ring
-from trine.routes import group_of
+from trine.requests import group_of
 
 from .cluster import OnNodes, needs_nodes, taken
 from .node import Asked, Cut, Node

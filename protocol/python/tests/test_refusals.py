@@ -16,7 +16,7 @@ import trine.call
 import trine.testing
 from trine import errors, wire
 from trine.jobs.batches import errors_of
-from trine.testing import _accepted
+from trine.testing.checks import accepted
 
 from .cluster import OnMemory, OnNodes, needs_nodes
 
@@ -158,7 +158,7 @@ def highest_accepted(make: Callable[[int], Any], low: int, high: int) -> int:
     while low < high:
         middle = min((low + high + 1) // 2, 2 * low + 1)
         try:
-            _accepted(make(middle))
+            accepted(make(middle))
             low = middle
         except trine.TrineError:
             high = middle - 1

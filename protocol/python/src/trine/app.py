@@ -14,7 +14,7 @@ from . import wire
 from .bodies import to_bytes
 from .cache import Cache
 from .cached import Cached
-from .call import Waited, poll_ms
+from .call import Waited
 from .client import Caller, Client, Settings
 from .connection import Request
 from .guards import before_write
@@ -24,6 +24,7 @@ from .jobs.limits import DEFAULTS
 from .locks import Election, Lock
 from .near import Near
 from .near.link import Link
+from .requests import wait_ms_of
 from .saved import secret
 from .schedules import Schedules, define
 from .tasks import Settings as TaskSettings
@@ -309,10 +310,10 @@ class Trine:
         return hook
 
     async def call(self, request: Request[A]) -> A:
-        """Sends any command of `trine.wire`. A wait for messages adds to the deadline."""
+        """Sends any command of `trine.wire`. A wait for messages or for the end of a job adds to the deadline."""
         if type(request) in WRITES:
             before_write()
-        return await self._caller.call(request, max(poll_ms(request), 0) / 1000)
+        return await self._caller.call(request, wait_ms_of(request) / 1000)
 
     async def status(self) -> wire.NodeStatus:
         """The state of a node, and its view of the cluster."""

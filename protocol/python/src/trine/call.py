@@ -47,18 +47,18 @@ from .errors import (
     WaitCancelled,
 )
 from .order import Place
-from .routes import Backoff, Endpoint, group_of, writes_of
+from .requests import group_of, wait_ms_of, writes_of
+from .routes import Backoff, Endpoint
 from .session import Session
+from .specs import SPECS
 from .within import within
 
 if TYPE_CHECKING:
     from .client import Client
 
-# Cache commands that concern a group and not the cache of the asked node.
-OF_GROUP = (wire.ListKeys, wire.Evacuate)
-# These are answered from the disk or the connection of one node.
-OF_NODE = (wire.Backup, wire.BackupRead, wire.Subscribe, wire.Credit, wire.Unsubscribe)
-STAY_AT_NODE = {kind for kind, command in wire.COMMANDS.items() if kind in OF_NODE or (command.about == "cache" and kind not in OF_GROUP)}
+# These concern the cache or the connection of one node, or a backup, which is read where it was begun.
+STAY_AT_NODE = {kind for kind, spec in SPECS.items() if spec.answered_by in ("Cache", "Connection")}
+STAY_AT_NODE |= {wire.WriteKeys, wire.Backup, wire.BackupRead}
 # How long to try to cancel a wait. After that, the cluster has given up the waiter by itself.
 CANCEL_S = 20.0
 # One request waits no longer than this. It is how long a node of version 0.1.0 may keep what nobody waits for.
@@ -104,12 +104,6 @@ def is_of_endpoint(failure: Failure) -> bool:
     return not isinstance(failure.error, TooManyInFlight)
 
 
-def poll_ms(request: object) -> int:
-    """How long a request waits for messages."""
-    dequeue = request.dequeue if type(request) is wire.Receive else request
-    return dequeue.wait_ms if type(dequeue) is wire.Dequeue else 0
-
-
 class Call:
     """A request and the state of its attempts."""
 
@@ -122,7 +116,7 @@ class Call:
         self.roams = client.settings.cache_any
         self.waits = type(request) is wire.Acquire and request.wait_ms > 0
         # A dequeue that waits has no session. It may be repeated: messages in a lost answer return by themselves.
-        self.is_poll = poll_ms(request) > 0 or type(request) is wire.GetOrFill
+        self.is_poll = (wait_ms_of(request) > 0 and type(request) is not wire.ShowJob) or type(request) is wire.GetOrFill
         if self.is_poll:
             self.repeat = "Freely"
         self.group: int | None = None

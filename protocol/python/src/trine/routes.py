@@ -19,14 +19,12 @@ from __future__ import annotations
 import asyncio
 import random
 import time
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Any
 
 from . import wire
 from .connection import Connection, Failure, host_and_port
 from .errors import Refused, TrineError, Unreachable, WrongCluster
-from .placement import Ring
 
 BACKOFF_S_MIN, BACKOFF_S_MAX = 0.01, 1.0
 # How long leaders at an address are ignored after a failure. Perhaps only nodes can reach that address.
@@ -335,51 +333,3 @@ class Routes:
         at = self.configured.index(endpoint) + 1 if endpoint in self.configured else 0
         turns = self.configured[at:] + self.configured[:at]
         return next((other for other in (*turns, *self.members.values()) if not other.is_gone), turns[0])
-
-
-def _place(message: Any) -> tuple[str, int] | None:
-    """Where the name or number is that a command's group follows from."""
-    if message in (wire.Credit, wire.Unsubscribe, wire.BackupRead, wire.HandOff, wire.Transact, wire.Reshape):
-        return None
-    for field, kind in (("group", "group"), ("queue", "queue"), ("lock", "lock"), ("resource", "lock"), ("key", "key")):
-        if field in message._fields:
-            return kind, message._fields.index(field)
-    return None
-
-
-PLACES = {message: _place(message) for message in wire.COMMANDS}
-
-
-def steps_of(request: wire.HandOff | wire.Transact | wire.Submit) -> Iterator[Any]:
-    """The parts of a request that name something."""
-    for field in ("if_delivery", "ack", "enqueue", "lock", "fence", "write", "member"):
-        if step := getattr(request, field, None):
-            yield from step.values() if isinstance(step, Mapping) else [step]
-
-
-def writes_of(request: wire.WriteKeys) -> Iterator[Any]:
-    """The puts and deletes of a batch. Leaves out what is malformed, which the node refuses."""
-    for write in request.writes if isinstance(request.writes, Sequence) else ():
-        yield from write.values() if isinstance(write, Mapping) else ()
-
-
-def group_of(ring: Ring, request: Any) -> int | None:
-    """The group of a request; None if it concerns one node or several groups. For a batch of keys, that of the first."""
-    place = PLACES[type(request)]
-    if place is None:
-        if isinstance(request, wire.Submit):
-            return group_of(ring, request.enqueue)
-        if isinstance(request, wire.Receive):
-            return group_of(ring, request.dequeue)
-        if isinstance(request, wire.AckAndDequeue):
-            return group_of(ring, request.ack)
-        if isinstance(request, wire.WriteKeys):
-            return next((group_of(ring, write) for write in writes_of(request)), None)
-        if isinstance(request, (wire.HandOff, wire.Transact)):
-            first = next(steps_of(request), None)
-            return ring.group("queue", first.queue) if isinstance(first, wire.QueueReceipt) else group_of(ring, first) if first else None
-        return 0 if isinstance(request, wire.Reshape) else None
-    kind, name = place[0], request[place[1]]
-    if kind == "group":
-        return name if name < ring.groups else None
-    return ring.group(kind, name)

@@ -920,7 +920,7 @@ class Trine(Twin):
         return answer
 
     def call(self, request: Request[A]) -> A:
-        """Sends any command of `trine.wire`. A wait for messages adds to the deadline."""
+        """Sends any command of `trine.wire`. A wait for messages or for the end of a job adds to the deadline."""
         answer: A = self._wait(self._it.call(request))
         return answer
 

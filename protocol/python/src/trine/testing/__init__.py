@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
+from collections.abc import Callable, Coroutine, Iterator, Mapping
 from contextlib import contextmanager
 from datetime import datetime
 from typing import Any, TypeVar
@@ -25,17 +25,14 @@ from ..bodies import dump, to_bytes
 from ..call import Waited
 from ..clock import lease_time
 from ..connection import Request
-from ..errors import NotColocated, UnknownCommand
+from ..errors import UnknownCommand
 from ..jobs import VISIBILITY, Job
 from ..jobs.job import INSTANT_HEADER
 from ..jobs.offers import REFUSED
 from ..jobs.options import headers_to_wire
 from ..jobs.record import BOOKMARK, key_of
-from ..placement import partition, placement_key, tag_of
-from ..routes import steps_of, writes_of
 from .cache import Keys
-from .checks import check
-from .decode import decode
+from .checks import accepted
 from .jobs import Jobs
 from .locks import Locks
 from .schedules import Schedules
@@ -43,7 +40,6 @@ from .state import Clock, Wait
 from .transact import transact
 
 A = TypeVar("A")
-R = TypeVar("R", bound=Request[Any])
 
 __all__ = ["Memory", "Testing", "connect", "job", "use"]
 
@@ -64,14 +60,14 @@ class Memory:
         self._background: set[asyncio.Task[Any]] = set()
 
     async def call(self, request: Request[A], wait_s: float = 0, late: Callable[[A], None] | None = None, anywhere: bool = False) -> A:
-        answer: A = await self._repeat(_accepted(request), self.clock.now() + round(wait_s * 1000))
+        answer: A = await self._repeat(accepted(request), self.clock.now() + round(wait_s * 1000))
         return answer
 
     async def link(self) -> None:
         """All values are in this process already, so there are no near copies."""
 
     async def wait(self, request: Request[Any], slice_s: float, total_s: float | None) -> Waited:
-        request = _accepted(request)
+        request = accepted(request)
         wait_ms = request.wait_ms if isinstance(request, wire.Acquire) else wire.WAIT_MS_FOREVER
         until = None if wait_ms == wire.WAIT_MS_FOREVER else self.clock.now() + wait_ms
         try:
@@ -140,56 +136,6 @@ class Memory:
         await self.settle()
 
 
-def _accepted(sent: R) -> R:
-    """The request as a node reads it. Raises the error of a node that refuses it at first sight."""
-    request: R = decode(sent)
-    check(request)
-    is_in_parts = isinstance(request, wire.MultiPut) or (isinstance(request, wire.WriteKeys) and not request.atomic)
-    for part in _parts(request) if is_in_parts else [request]:
-        _check_colocated(part)
-    return request
-
-
-def _parts(request: Any) -> Iterable[Any]:
-    return writes_of(request) if isinstance(request, wire.WriteKeys) else request.puts if isinstance(request, wire.MultiPut) else steps_of(request)
-
-
-def _check_colocated(request: Any) -> None:
-    # Names without a common tag may still share a group of a real cluster, by chance. Here a missing tag is found in any case.
-    names = list(_names(request))
-    for kind, name in names[1:]:
-        if not _tags(kind, name) & _tags(*names[0]):
-            what = f"{names[0][0]} '{names[0][1]}' and {kind} '{name}'"
-            raise NotColocated(f"{what} belong to different groups; give them a common {{tag}}", 0, name)
-
-
-def _tags(kind: str, name: str) -> set[str]:
-    if kind != "queue":
-        return {placement_key(kind, name)}
-    # Only partition 0 is in the group of the queue's own name.
-    return {tag_of(name, 1)[1:-1], *([] if partition(name)[1] else [placement_key(kind, name)])}
-
-
-def _names(request: Any) -> Iterator[tuple[str, str]]:
-    """The names that have to belong to one group."""
-    if isinstance(request, (wire.HandOff, wire.Transact, wire.Submit, wire.WriteKeys)):
-        for step in _parts(request):
-            yield from _names(step)
-        return
-    if isinstance(request, wire.AckAndDequeue):
-        yield from (*_names(request.ack), *_names(request.dequeue))
-    for field, kind in (("queue", "queue"), ("lock", "lock"), ("resource", "lock"), ("key", "key")):
-        if hasattr(request, field):
-            yield kind, getattr(request, field)
-    for name in getattr(request, "also", ()):
-        yield "lock", name
-    if getattr(request, "if_token", None):
-        yield "lock", request.if_token.lock
-    if isinstance(request, wire.EnqueueBatch):
-        for other in (request.if_delivery, *(message.job.member for message in request.messages if message.job)):
-            yield from _names(other)
-
-
 class Testing(Trine):
     """A cluster in the memory of this process."""
 
@@ -227,7 +173,7 @@ def job(
     if scheduled_for:
         headers = {**(headers or {}), INSTANT_HEADER: str(round(scheduled_for.timestamp() * 1000))}
     memory = Memory()
-    sent = _accepted(wire.Transact(enqueue=wire.Enqueue(queue, to_bytes(body)), headers=headers_to_wire(headers or {})))
+    sent = accepted(wire.Transact(enqueue=wire.Enqueue(queue, to_bytes(body)), headers=headers_to_wire(headers or {})))
     memory.queues.HandOff(wire.HandOff(enqueue=sent.enqueue), sent.headers)
     (delivery,) = memory.queues.Dequeue(wire.Dequeue(queue)).deliveries
     if bookmark is not ...:

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 
 from .. import wire
 from ..errors import ConditionFailed, DeadlineExceeded, NotANumber, StaleFill, TooLarge, TrineError
-from ..routes import writes_of
+from ..requests import writes_of
 from .decode import RANGES
 from .locks import Locks
 from .state import Clock, Wait

@@ -10,9 +10,15 @@ from .shapes import SHAPES
 
 RANGES = {**{f"u{bits}": range(2**bits) for bits in (8, 16, 32, 64)}, "i64": range(-(2**63), 2**63)}
 
+Parts = list[tuple[str, Any]]
+"""Values with their names in `BOUNDS`. Each comes after those that it contains."""
 
-def decode(request: Any) -> Any:
-    """Raises `MalformedBody` or `TooLarge`, and the error of MessagePack for a value that it cannot write."""
+
+def decode(request: Any) -> Parts:
+    """The parts of a request, and at last the whole.
+
+    Raises `MalformedBody` or `TooLarge`, and the error of MessagePack for a value that it cannot write.
+    """
     name = wire.COMMANDS[type(request)].name
     frame = codec.pack(wire.REQUEST, 0, 0, request)
     if len(frame) > wire.FRAME_BYTES_MAX:
@@ -21,45 +27,50 @@ def decode(request: Any) -> Any:
         raw = codec.unpack(frame[codec.HEAD.size :])
     except codec.Malformed as error:
         raise MalformedBody(f"{name}: {error}") from error
-    return _read(name, raw, name)
+    parts: Parts = []
+    _read(name, raw, name, name, parts)
+    return parts
 
 
-def _read(shape: Any, raw: Any, path: str) -> Any:
-    if isinstance(shape, str):
-        if shape not in SHAPES:
-            return _scalar(shape, raw, path)
-        value = _read(SHAPES[shape], raw, path)
-        if "cases" in SHAPES[shape]:
-            return value
+def _read(shape: Any, raw: Any, path: str, name: str, parts: Parts) -> Any:
+    """path: Names the value within its request, where `name` names it within its type."""
+    if isinstance(shape, dict) and "optional" in shape:
+        return None if raw is None else _read(shape["optional"], raw, path, name, parts)
+    if isinstance(shape, dict) and "list" in shape:
+        value = tuple(_read(shape["list"], element, path, f"{name}.*", parts) for element in _array(raw, path, "a list"))
+    elif isinstance(shape, dict):
+        value = _fields(shape["fields"], len(shape["fields"]), raw, path, name, parts)
+    elif shape not in SHAPES:
+        value = _scalar(shape, raw, path)
+    elif "cases" in SHAPES[shape]:
+        value = _case(shape, raw, path, parts)
+    else:
         kind = getattr(wire, shape)
-        if len(value) < len(kind._fields) - len(kind._field_defaults):
-            raise _malformed(path, raw, f"all fields of {shape}")
-        return kind(*value)
-    ((form, inner),) = shape.items()
-    if form == "optional":
-        return None if raw is None else _read(inner, raw, path)
-    if form == "cases":
-        return _case(inner, raw, path)
+        value = kind(*_fields(SHAPES[shape]["fields"], len(kind._fields) - len(kind._field_defaults), raw, path, shape, parts))
+    parts.append((name, value))
+    return value
+
+
+def _array(raw: Any, path: str, expected: str) -> Any:
     if type(raw) not in (tuple, bytes):
-        raise _malformed(path, raw, "a list" if form == "list" else f"a tuple ({', '.join(inner)})")
-    if form == "list":
-        return tuple(_read(inner, element, path) for element in raw)
-    return tuple(_read(field, element, f"{path}.{name}") for (name, field), element in zip(inner.items(), raw))
+        raise _malformed(path, raw, expected)
+    return raw
 
 
-def _case(cases: dict[str, Any], raw: Any, path: str) -> Any:
+def _fields(fields: dict[str, Any], needed: int, raw: Any, path: str, owner: str, parts: Parts) -> tuple[Any, ...]:
+    if len(_array(raw, path, f"a tuple ({', '.join(fields)})")) < needed:
+        raise _malformed(path, raw, f"all fields of {owner}: {', '.join(fields)}")
+    return tuple(_read(shape, element, f"{path}.{field}", f"{owner}.{field}", parts) for (field, shape), element in zip(fields.items(), raw))
+
+
+def _case(enum: str, raw: Any, path: str, parts: Parts) -> Any:
+    cases = SHAPES[enum]["cases"]
     name, content = next(iter(raw.items())) if type(raw) is dict and len(raw) == 1 else (raw, None)
     if type(name) is int and 0 <= name < len(cases):
         name = list(cases)[name]
     if type(name) is not str or name not in cases or (cases[name] is None) != (content is None):
         raise _malformed(path, raw, f"one of the cases {', '.join(cases)}")
-    shape = cases[name]
-    if shape is None:
-        return name
-    value = _read(shape, content, f"{path}.{name}")
-    if isinstance(shape, dict) and len(value) < len(shape.get("fields", ())):
-        raise _malformed(path, raw, f"{name} with {', '.join(shape['fields'])}")
-    return {name: value}
+    return name if content is None else {name: _read(cases[name], content, f"{path}.{name}", f"{enum}.{name}", parts)}
 
 
 def _scalar(kind: str, raw: Any, path: str) -> Any:

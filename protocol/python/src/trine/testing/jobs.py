@@ -9,7 +9,7 @@ from .. import wire
 from ..errors import InvalidArgument, NoSuchJob, QueueFull, QueuePartitioned, TooLarge, TrineError, UniqueHeld
 from ..jobs.sending import partition_key
 from ..jobs.state import UNFINISHED
-from .checks import check
+from .checks import accepted
 from .limits import Gates, amended, gate_of, suited
 from .locks import Locks
 from .queues import FOR_MEMBERS, Message, Queues, refusal
@@ -244,7 +244,7 @@ class Jobs(Queues):
         if line.is_retired:
             raise QueuePartitioned(f"partition '{request.queue}' was removed")
         policy, limits = amended(line.policy or wire.Policy(), line.limits, request.settings)
-        check(policy)
+        accepted(wire.Declare(request.queue, policy))
         made, line.policy, line.limits = line.policy is None, suited(policy, limits), limits
         line.gates.follow(limits, self._clock.now())
         return wire.Amended(made, line.policy, limits)

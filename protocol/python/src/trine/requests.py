@@ -1,0 +1,46 @@
+"""Reads from a request what `trine.specs` points to. Leaves out what is malformed, which the node refuses."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any
+
+from . import wire
+from .placement import Ring
+from .specs import SPECS, Path
+
+
+def _at(part: Any, path: Path) -> list[Any]:
+    for depth, step in enumerate(path):
+        if step == "*":
+            return [found for element in part for found in _at(element, path[depth + 1 :])] if isinstance(part, Sequence) else []
+        part = part.get(step) if isinstance(part, dict) else getattr(part, step, None)
+    return [] if part is None else [part]
+
+
+def names_of(request: Any) -> Iterator[tuple[str, str]]:
+    """The names that have to belong to one group, each with its kind."""
+    return ((kind, name) for kind, path in SPECS[type(request)].names for name in _at(request, path))
+
+
+def group_of(ring: Ring, request: Any) -> int | None:
+    """The group of a request; None if it concerns one node or several groups. For a batch of keys, that of one of them."""
+    spec = SPECS[type(request)]
+    for kind, path in spec.names:
+        for name in _at(request, path):
+            return ring.group(kind, name)
+    if spec.group == "group":
+        return request.group if request.group < ring.groups else None
+    return spec.group
+
+
+def wait_ms_of(request: Any) -> int:
+    """How long a request waits for messages, or for the end of a job."""
+    path = SPECS[type(request)].wait
+    return max([0, *_at(request, path)]) if path else 0
+
+
+def writes_of(request: wire.WriteKeys) -> Iterator[Any]:
+    """The puts and deletes of a batch."""
+    for write in _at(request, ("writes", "*")):
+        yield from write.values() if isinstance(write, Mapping) else ()
