@@ -53,6 +53,18 @@ class Routes(unittest.IsolatedAsyncioTestCase):
                     await (await self.client(far)).call(ENQUEUE)
                     self.assertEqual((len(far.of(wire.Enqueue)), stranger.asked), (1, []))
 
+    async def test_a_backup_is_read_at_the_node_that_has_begun_it(self) -> None:
+        def refuse(_: Asked) -> None:
+            raise errors.Forbidden("no cluster:backup")
+
+        first, leader = await self.node("node1", 1, refuse), await self.node("node2", 2, refuse)
+        lists(first, "node2", node1=(first.address, 1), node2=(leader.address, 2))
+        client = await self.client(first)
+        for request in (wire.Backup(0), wire.BackupReplica(0, False), wire.BackupRead(1, 0)):
+            with self.assertRaises(errors.Forbidden):
+                await client.call(request)
+        self.assertEqual((len(first.asked), leader.asked), (3, []))
+
     async def test_queue_and_cache_follow_a_node_that_moves(self) -> None:
         old, other, new = await self.node("node1", 1), await self.node("node2", 2), await self.node("node1", 1)
         lists(old, "node1", node1=(old.address, 1), node2=(other.address, 2))

@@ -58,7 +58,7 @@ if TYPE_CHECKING:
 
 # These concern the cache or the connection of one node, or a backup, which is read where it was begun.
 STAY_AT_NODE = {kind for kind, spec in SPECS.items() if spec.answered_by in ("Cache", "Connection")}
-STAY_AT_NODE |= {wire.WriteKeys, wire.Backup, wire.BackupRead}
+STAY_AT_NODE |= {wire.WriteKeys, wire.Backup, wire.BackupReplica, wire.BackupRead}
 # How long to try to cancel a wait. After that, the cluster has given up the waiter by itself.
 CANCEL_S = 20.0
 # One request waits no longer than this. It is how long a node of version 0.1.0 may keep what nobody waits for.
