@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
 import socket
-from collections.abc import Callable, Coroutine, Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeVar, overload
@@ -14,16 +13,13 @@ from . import wire
 from .bodies import to_bytes
 from .cache import Cache
 from .cached import Cached
-from .call import Waited
-from .client import Caller, Client, Settings
+from .client import Caller, PerLoop, Settings
 from .connection import Request
-from .guards import before_write
 from .hold import Duration, ms
 from .jobs import Job, JobOptions, Options, Queue, checked
 from .jobs.limits import DEFAULTS
 from .locks import Election, Lock
 from .near import Near
-from .near.link import Link
 from .requests import wait_ms_of
 from .saved import secret
 from .schedules import Schedules, define
@@ -43,59 +39,6 @@ R = TypeVar("R")
 PORT = 4101
 # The addresses that `trine up` uses.
 ENDPOINTS = "127.0.0.1:4101,127.0.0.1:4102,127.0.0.1:4103"
-# The commands that `call` does not send for the body of a lost lock or job.
-WRITES: set[type] = {
-    wire.Enqueue, wire.Ack, wire.AckMany, wire.HandOff, wire.Transact, wire.Put, wire.Add, wire.Delete, wire.MultiPut, wire.DeletePrefix,
-    wire.Submit, wire.CancelJob, wire.AddExpiring, wire.Unfence, wire.UnfencePrefix, wire.EnqueueBatch, wire.AckBatch, wire.AckAndDequeue,
-    wire.WriteKeys,
-}
-
-
-class PerLoop:
-    """A client for each event loop, which connects when it is first used. So programs can make objects before there is a loop."""
-
-    def __init__(self, settings: Settings) -> None:
-        self.settings, self.name, self.deadline_s = settings, settings.name, settings.deadline_s
-        self._clients: dict[asyncio.AbstractEventLoop, Client] = {}
-
-    def _current(self) -> Client:
-        loop = asyncio.get_running_loop()
-        client = self._clients.get(loop)
-        if client is None:
-            for other in list(self._clients):
-                if other.is_closed():
-                    self._clients.pop(other, None)
-            client = self._clients[loop] = Client(self.settings)
-        return client
-
-    def call(
-        self, request: Request[A], wait_s: float = 0, late: Callable[[A], None] | None = None, anywhere: bool = False
-    ) -> Coroutine[Any, Any, A]:
-        return self._current().call(request, wait_s, late, anywhere)
-
-    async def link(self) -> Link | None:
-        return await self._current().link()
-
-    async def wait(self, request: Request[Any], slice_s: float, total_s: float | None) -> Waited:
-        return await self._current().wait(request, slice_s, total_s)
-
-    async def groups(self) -> int:
-        return await self._current().groups()
-
-    def spawn(self, work: Coroutine[Any, Any, object]) -> None:
-        self._current().spawn(work)
-
-    async def settle(self) -> None:
-        await self._current().settle()
-
-    async def close(self) -> None:
-        loop = asyncio.get_running_loop()
-        if client := self._clients.get(loop):
-            try:
-                await client.settle()  # Work in the background would otherwise make a new client.
-            finally:
-                self._clients.pop(loop, None)
-            await client.close()
 
 
 class Decorator(Protocol):
@@ -193,7 +136,6 @@ class Trine:
         if_delivery: A job that has to be this worker's at that time. Otherwise the error is `StaleReceipt`.
         ttl: The fence is removed after this time without an accepted token, and then refuses nothing; 0 for never. None leaves it as it is.
         """
-        before_write()
         fence = wire.Fence(resource, token)
         timed = None if ttl is None else wire.FenceFor(resource, token, ms(ttl))
         if if_delivery:
@@ -211,12 +153,10 @@ class Trine:
 
         token: A token that the fence accepts; otherwise the error is `StaleToken`. 0 removes any fence, and needs `lock:force`.
         """
-        before_write()
         return (await self._caller.call(wire.Unfence(resource, token))).token
 
     async def unfence_prefix(self, prefix: str) -> int:
         """Removes the fences of all resources that begin so. Returns their number."""
-        before_write()
         total = 0
         for group in range(await self._caller.groups()):
             more = True
@@ -311,8 +251,6 @@ class Trine:
 
     async def call(self, request: Request[A]) -> A:
         """Sends any command of `trine.wire`. A wait for messages or for the end of a job adds to the deadline."""
-        if type(request) in WRITES:
-            before_write()
         return await self._caller.call(request, wait_ms_of(request) / 1000)
 
     async def status(self) -> wire.NodeStatus:

@@ -14,7 +14,6 @@ from .batches import write_all, write_each
 from .bodies import to_bytes
 from .client import Caller
 from .errors import DeadlineExceeded, OutcomeUnknown, StaleFill, TooLarge, TrineError
-from .guards import before_write
 from .hold import Duration, ms
 from .locks import Held, if_token_of
 from .routes import Backoff
@@ -78,7 +77,6 @@ class Cache:
         if_delivery: A job that has to be this worker's then. Otherwise the error is `StaleReceipt`. The key needs the job's `{tag}`.
         evictable: Lets a full cache evict the value. Implies `through`. Not with `if_delivery`.
         """
-        before_write()
         put = wire.Put(key, to_bytes(value), condition(only_if), ms(ttl), through, content_type, 0, if_token_of(if_token))
         if evictable:
             if if_delivery:
@@ -96,7 +94,6 @@ class Cache:
         atomic: Writes all or none. The keys, at most 256, need a common `{tag}`.
         evictable: Lets a full cache evict the values.
         """
-        before_write()
         puts = [wire.Put(key, to_bytes(value), ttl_ms=ms(ttl)) for key, value in values.items()]
         await (write_all if atomic else write_each)(self._caller, puts, evictable=evictable)
 
@@ -105,7 +102,6 @@ class Cache:
 
         ttl: A time to live that starts if the key is new or has none, so the counter counts one fixed window. Not with `if_delivery`.
         """
-        before_write()
         if ms(ttl):
             if if_delivery:
                 raise ValueError("a counter that expires takes no `if_delivery`: set it with a `ttl` first, which `add` keeps")
@@ -121,7 +117,6 @@ class Cache:
         self, key: str, *, only_if: wire.Version | wire.OnlyIf = "Anything", if_token: Held | None = None, if_delivery: Job | None = None
     ) -> None:
         """Deletes a key. When this returns, nobody reads the old value any more."""
-        before_write()
         delete = wire.Delete(key, condition(only_if), False, if_token_of(if_token))
         if if_delivery:
             await self._caller.call(wire.Transact(if_delivery._named, write={"Delete": delete}))
@@ -135,12 +130,10 @@ class Cache:
         """
         if isinstance(keys, str):
             raise TypeError("`delete_many` takes several keys, and would delete each character of this one: use `delete`")
-        before_write()
         await (write_all if atomic else write_each)(self._caller, [wire.Delete(key, through=True) for key in dict.fromkeys(keys)])
 
     async def delete_prefix(self, prefix: str) -> int:
         """Deletes all keys that begin so. Returns their number."""
-        before_write()
         return (await self._caller.call(wire.DeletePrefix(prefix))).deleted
 
     async def keys(self, prefix: str = "") -> AsyncIterator[str]:
@@ -192,7 +185,6 @@ class Cache:
     async def _fill(self, put: wire.Put, evictable: bool, anywhere: bool = False) -> None:
         """Uses the right to fill, or passes it on and raises the error."""
         try:
-            before_write()
             if len(put.value) > wire.VALUE_BYTES_MAX:
                 raise TooLarge(f"the value has {len(put.value)} bytes, {wire.VALUE_BYTES_MAX} are allowed")
             if evictable:

@@ -23,6 +23,7 @@ from typing import Any, Generic, ParamSpec, TypeVar, cast
 from . import wire
 from .cache import Cache, repeated
 from .errors import ConditionFailed, Lost, TrineError
+from .guards import unguarded
 from .hold import Duration, ms
 from .keys import Keys
 from .near import Near
@@ -72,9 +73,13 @@ class Cached(Generic[P, R]):
 
     async def invalidate(self, *args: P.args, **kwargs: P.kwargs) -> None:
         """Deletes the result for these arguments. No call that begins afterwards gets the old one, in any process."""
+        await self._delete(self.key(*args, **kwargs), "Anything")
+
+    async def _delete(self, key: str, only_if: wire.OnlyIf) -> None:
         # An invalidation is never wrong, so the holder of a lost lock may send it too. It has to outlast the disk of one node.
-        caller, delete = self._cache._caller, wire.Delete(self.key(*args, **kwargs), through=True)
-        await repeated(lambda: caller.call(delete, anywhere=True), caller.deadline_s)
+        caller, delete = self._cache._caller, wire.Delete(key, only_if, through=True)
+        with unguarded(), suppress(ConditionFailed):
+            await repeated(lambda: caller.call(delete, anywhere=True), caller.deadline_s)
 
     async def _in_loop(self, key: str, run: Callable[[], Awaitable[object]]) -> Any:
         got = await self._near.read(key)
@@ -129,9 +134,7 @@ class Cached(Generic[P, R]):
 
     async def _claim(self, key: str, unfit: wire.Got) -> wire.Filling:
         if unfit.value is not None:
-            caller, delete = self._cache._caller, wire.Delete(key, {"Version": unfit.version}, through=True)
-            with suppress(ConditionFailed):
-                await repeated(lambda: caller.call(delete, anywhere=True), caller.deadline_s)
+            await self._delete(key, {"Version": unfit.version})
         return await self._cache._claim(key, self._lease_ms, anywhere=True)
 
     async def _store(self, key: str, stored: bytes | None, token: int) -> None:

@@ -5,19 +5,22 @@ from __future__ import annotations
 import asyncio
 import time
 import weakref
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine
-from typing import Any, NamedTuple, Protocol, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 from . import wire
 from .call import WAIT_S_MAX, Call, Waited
 from .clock import lease_time
 from .connection import Connection, Failure, Request
 from .errors import Refused, SessionExpired, TrineError, Unknown, Unreachable
+from .guards import before_write, unguarded
 from .near.link import Link, Linker
 from .order import Line
 from .placement import Ring
 from .routes import Backoff, Endpoint, Routes
 from .session import Session
+from .specs import SPECS
 from .tls import Tls
 
 A = TypeVar("A")
@@ -42,34 +45,60 @@ class Settings(NamedTuple):
     near_bytes: int = 0
 
 
-class Caller(Protocol):
+class Caller(ABC):
     """The part of a client that the everyday objects need. `trine.testing` has one without a server."""
 
-    name: str
-    deadline_s: float
+    def __init__(self, name: str, deadline_s: float) -> None:
+        self.name, self.deadline_s = name, deadline_s
+        self._background: set[asyncio.Task[Any]] = set()
 
     def call(
         self, request: Request[A], wait_s: float = 0, late: Callable[[A], None] | None = None, anywhere: bool = False
-    ) -> Coroutine[Any, Any, A]: ...
+    ) -> Coroutine[Any, Any, A]:
+        """Sends any command, but no write for the body of a lost lock or job. `wait_s` is the time that the request asks the node to wait.
 
+        Raises the error of the node; `Unreachable` if no node could be reached; `OutcomeUnknown` or `DeadlineExceeded` if it may have been
+        executed. `late` gets an answer that comes after the caller was cancelled. With `anywhere`, a cache request goes where a queue's would.
+        """
+        if SPECS[type(request)].writes:
+            before_write()
+        return self._send(request, wait_s, late, anywhere)
+
+    def spawn(self, work: Coroutine[Any, Any, object]) -> None:
+        """Tidies up in the background, also for the body of a lost lock or job. `close` waits for that for a moment."""
+        with unguarded():
+            task = asyncio.get_running_loop().create_task(work)
+        self._background.add(task)
+        task.add_done_callback(self._background.discard)
+
+    async def settle(self) -> None:
+        """Waits until the cluster knows what the client of this event loop does not want any more."""
+        until, loop = time.monotonic() + WAIT_S_MAX + 1, asyncio.get_running_loop()
+        while (own := [task for task in list(self._background) if task.get_loop() is loop]) and time.monotonic() < until:
+            await asyncio.wait(own, timeout=until - time.monotonic())
+
+    @abstractmethod
+    def _send(self, request: Request[A], wait_s: float, late: Callable[[A], None] | None, anywhere: bool) -> Coroutine[Any, Any, A]: ...
+
+    @abstractmethod
     async def link(self) -> Link | None: ...
 
+    @abstractmethod
     async def wait(self, request: Request[Any], slice_s: float, total_s: float | None) -> Waited: ...
 
+    @abstractmethod
     async def groups(self) -> int: ...
 
-    def spawn(self, work: Coroutine[Any, Any, object]) -> None: ...
-
-    async def settle(self) -> None: ...
-
+    @abstractmethod
     async def close(self) -> None: ...
 
 
-class Client:
+class Client(Caller):
     """A client of a cluster, for one event loop."""
 
     def __init__(self, settings: Settings) -> None:
-        self.settings, self.name, self.deadline_s = settings, settings.name, settings.deadline_s
+        super().__init__(settings.name, settings.deadline_s)
+        self.settings = settings
         self.ring: Ring | None = None
         self.cluster_id = self._groups = 0
         self.routes = Routes(settings.endpoints, self._open)
@@ -80,7 +109,6 @@ class Client:
         self.sessions: dict[tuple[int, bool], Session] = {}
         self.lines: dict[str, Line] = {}
         self._opening: dict[tuple[int, bool], asyncio.Lock] = {}
-        self._background: set[asyncio.Task[Any]] = set()
 
     # Connections.
 
@@ -200,12 +228,6 @@ class Client:
                 pass
             routes.forget(None, endpoint)
 
-    def spawn(self, work: Coroutine[Any, Any, object]) -> None:
-        """Runs something in the background. `close` waits for it for a moment."""
-        task = asyncio.get_running_loop().create_task(work)
-        self._background.add(task)
-        task.add_done_callback(self._background.discard)
-
     # Sessions.
 
     async def session(self, group: int, waits: bool, connection: Connection, within_s: float) -> Session:
@@ -257,26 +279,13 @@ class Client:
 
     # Calls.
 
-    def call(
-        self, request: Request[A], wait_s: float = 0, late: Callable[[A], None] | None = None, anywhere: bool = False
-    ) -> Coroutine[Any, Any, A]:
-        """Sends any command. `wait_s` is the time that the request itself asks the node to wait.
-
-        Raises the error of the node; `Unreachable` if no node could be reached; `OutcomeUnknown` or `DeadlineExceeded` if it may have been
-        executed. `late` gets an answer that comes after the caller was cancelled. With `anywhere`, a cache request goes where a queue's would.
-        """
+    def _send(self, request: Request[A], wait_s: float, late: Callable[[A], None] | None, anywhere: bool) -> Coroutine[Any, Any, A]:
         return Call(self, request, late).run(self.deadline_s + wait_s, anywhere)
 
     async def wait(self, request: Request[Any], slice_s: float, total_s: float | None) -> Waited:
         """Repeats a command that may wait for long, in slices and under the same sequence, until it is answered."""
         await self.start()
         return await Call(self, request).run_waiting(slice_s, total_s or FOREVER_S)
-
-    async def settle(self) -> None:
-        """Waits until the cluster knows what this client does not want any more."""
-        until = time.monotonic() + WAIT_S_MAX + 1
-        while self._background and time.monotonic() < until:
-            await asyncio.wait(self._background, timeout=until - time.monotonic())
 
     async def close(self) -> None:
         """Gives back what has arrived unasked, and ends all connections."""
@@ -292,3 +301,49 @@ class Client:
         await self._linker.close()
         for endpoint in self.routes.endpoints():
             await endpoint.close(0)
+
+
+class PerLoop(Caller):
+    """A client for each event loop, which connects when it is first used. So programs can make objects before there is a loop."""
+
+    def __init__(self, settings: Settings) -> None:
+        super().__init__(settings.name, settings.deadline_s)
+        self.settings = settings
+        self._clients: dict[asyncio.AbstractEventLoop, Client] = {}
+
+    def _current(self) -> Client:
+        loop = asyncio.get_running_loop()
+        client = self._clients.get(loop)
+        if client is None:
+            for other in list(self._clients):
+                if other.is_closed():
+                    self._clients.pop(other, None)
+            client = self._clients[loop] = Client(self.settings)
+        return client
+
+    def _send(self, request: Request[A], wait_s: float, late: Callable[[A], None] | None, anywhere: bool) -> Coroutine[Any, Any, A]:
+        return self._current().call(request, wait_s, late, anywhere)
+
+    async def link(self) -> Link | None:
+        return await self._current().link()
+
+    async def wait(self, request: Request[Any], slice_s: float, total_s: float | None) -> Waited:
+        return await self._current().wait(request, slice_s, total_s)
+
+    async def groups(self) -> int:
+        return await self._current().groups()
+
+    def spawn(self, work: Coroutine[Any, Any, object]) -> None:
+        self._current().spawn(work)
+
+    async def settle(self) -> None:
+        await self._current().settle()
+
+    async def close(self) -> None:
+        loop = asyncio.get_running_loop()
+        if client := self._clients.get(loop):
+            try:
+                await client.settle()  # Work in the background would otherwise make a new client.
+            finally:
+                self._clients.pop(loop, None)
+            await client.close()

@@ -29,7 +29,6 @@ from .batches import KeyWrite, write_each
 from .cache import repeated
 from .cached import LOG, MISS
 from .errors import ConditionFailed, DeadlineExceeded, NotANumber, TrineError, Unreachable
-from .guards import before_write
 from .hold import ms
 from .portal import PORTAL
 from .routes import Backoff
@@ -158,7 +157,6 @@ class TrineCache(BaseCache):  # type: ignore[misc]
         PORTAL.wait(self._send([self._request(name, None) for name in {self._name(key, version) for key in keys}]))
 
     def clear(self) -> None:
-        before_write()
         caller, delete = self._t._caller, wire.DeletePrefix(self._prefix)
         try:
             PORTAL.wait(repeated(lambda: caller.call(delete), caller.deadline_s))
@@ -222,7 +220,6 @@ class TrineCache(BaseCache):  # type: ignore[misc]
         return wire.Put(name, stored, condition(only_if), ms(min(seconds or 0, wire.TTL_MS_MAX / 1000)), through=True)
 
     async def _send(self, writes: Sequence[KeyWrite], evictable: bool = True) -> None:
-        before_write()
         caller = self._t._caller
         # A second `add` or `incr` would take the first one's write for another's.
         is_harmless = all(write.only_if in ("Anything", "Present") for write in writes)

@@ -1,13 +1,14 @@
 """Stops the writes of code whose lock or job is lost.
 
 A cancellation reaches a body only at an `await` that waits, and by then a write is on its way. It never reaches a thread. So each `with` of
-a lock or job leaves a guard in its context, and each write asks the guards first.
+a lock or job leaves a guard in its context, and `Caller.call` asks the guards before each write.
 """
 
 from __future__ import annotations
 
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from contextvars import ContextVar
 
 _GUARDS: ContextVar[tuple[Guard, ...]] = ContextVar("trine_guards", default=())
@@ -33,6 +34,16 @@ def before_write() -> None:
     for guard in _GUARDS.get():
         if check := guard.check:
             check()
+
+
+@contextmanager
+def unguarded() -> Iterator[None]:
+    """Surrounds writes that are right whoever holds a lock or job by now, and the start of tasks that make them."""
+    before = _GUARDS.set(())
+    try:
+        yield
+    finally:
+        _GUARDS.reset(before)
 
 
 if hasattr(os, "register_at_fork"):

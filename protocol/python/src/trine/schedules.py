@@ -21,7 +21,6 @@ from . import wire
 from .client import Caller
 from .codec import packer
 from .errors import Forbidden, NoSuchSchedule
-from .guards import before_write
 from .hold import Duration, ms
 from .jobs import Prepared, Sent
 from .jobs.job import INSTANT_HEADER, SCHEDULE_HEADER
@@ -84,7 +83,6 @@ class Schedules:
 
         message: What `task.prepare(...)` or `queue.prepare(...)` returned. The other arguments are those of `t.cron`.
         """
-        before_write()
         return (await self._caller.call(wire.PutSchedule(*define(name, message, cron, every, tz, catch_up, skip_if_unfinished, "")))).changed
 
     async def list(self, name: str = "", *, queue_prefix: str = "") -> Sequence[wire.ScheduleLine]:
@@ -163,7 +161,6 @@ class Schedules:
         return queues[0]
 
     async def _change(self, name: str, queue: str, change: wire.ScheduleChange) -> None:
-        before_write()
         await self._caller.call(wire.ChangeSchedule(await self._queue_of(name, queue), name, change))
 
     async def _stored(self, queue: str, name: str) -> Defined | None:

@@ -10,7 +10,6 @@ from typing import NamedTuple
 from .. import tracing, wire
 from ..client import Caller
 from ..errors import InvalidArgument, NotColocated, NotDone, QueuePartitioned, TooLarge, TrineError, UnknownCommand, error_of
-from ..guards import before_write
 from .offers import if_offered, is_too_old
 from .options import JobOptions, headers_to_wire, with_headers
 from .partitions import Partitions, Sent
@@ -32,7 +31,6 @@ def errors_of(refused: Sequence[wire.RefusedMessages]) -> dict[int, TrineError]:
 
 async def send_many(caller: Caller, partitions: Partitions, messages: Sequence[Outgoing], *, atomic: bool = False) -> list[Sent]:
     """Sends messages in their order. The first error ends that. All messages of an atomic batch have the same options."""
-    before_write()
     # A node would refuse it only after the earlier parts are stored, and count from the start of its part.
     for place, message in enumerate(messages):
         if (size := len(message.job.enqueue.body)) > wire.VALUE_BYTES_MAX:
@@ -77,7 +75,6 @@ def _parts(messages: Sequence[Outgoing]) -> Iterator[dict[int, Outgoing]]:
 
 async def _send_part(caller: Caller, partitions: Partitions, part: dict[int, Outgoing], done: dict[int, Sent]) -> None:
     """Adds the answer of each stored message to `done`, also if others fail."""
-    before_write()
 
     async def to_partition(queue: str, places: list[int]) -> None:
         call = partial(caller.call, _batch(queue, [part[place].job for place in places]))

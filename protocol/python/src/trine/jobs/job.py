@@ -15,7 +15,7 @@ from .. import wire
 from ..bodies import dump, load, to_bytes
 from ..client import Caller
 from ..errors import InvalidArgument, Lost, NotInFlight, OutcomeUnknown, Refused, StaleReceipt, TrineError, UnknownCommand
-from ..guards import Guard, before_write
+from ..guards import Guard
 from ..hold import Duration, Hold, ms
 from ..locks import Held, if_token_of
 from ..placement import tag_of
@@ -177,7 +177,6 @@ class Job:
         keep: The bookmark is deleted after the acknowledgement, or after this time, by default a week; 0 for no limit.
         """
         self.check()
-        before_write()
         try:
             await self._record.save(self._named, dump(bookmark), keep)
         except StaleReceipt as refused:
@@ -220,7 +219,6 @@ class Job:
         result: A value for `Queue.result`, in place of `write`.
         keep: The result expires after this time; 0 for no limit.
         """
-        before_write()
         if result is not ...:
             if write:
                 raise ValueError("one step writes one key: give `write` or `result`, not both")
@@ -283,7 +281,6 @@ class Job:
 
         All names need a common `{tag}`, such as `{order}paid` and `{order}ship`. The arguments are those of `ack` and `Queue.send`.
         """
-        before_write()
         enqueue = wire.Enqueue(queue, to_bytes(body), if_token_of(if_token), options_to_wire(options))
         written, partitions = write_to_wire(write) if write else None, Partitions(self._caller, queue)
 

@@ -14,7 +14,6 @@ from ..call import WAIT_S_MAX
 from ..client import Caller
 from ..clock import lease_time
 from ..errors import InvalidArgument, NotColocated, NotDone, Refused, TrineError, Unknown
-from ..guards import before_write
 from ..hold import Duration, ms
 from ..locks import Held, if_token_of
 from . import manage
@@ -151,12 +150,10 @@ class Queue:
 
     async def cancel(self, sent: Which) -> bool:
         """Removes a job. Its worker is told, and its late writes are refused. Returns False if the job has ended in another way, or is unknown."""
-        before_write()
         return await self._one(sent).change(wire.CancelJob)
 
     async def run_now(self, sent: Which) -> bool:
         """Makes a delayed or dead job ready, also a follow-up whose members are unfinished. Returns False if the job is not in the queue."""
-        before_write()
         return await self._one(sent).change(wire.RunJob)
 
     def _one(self, sent: Which) -> One:
@@ -199,7 +196,6 @@ class Queue:
 
         atomic: Acknowledges all or none, and raises the error of a job that is another's. They are 256 at most, of one partition.
         """
-        before_write()
         queues = {job.queue for job in jobs}
         jobs = jobs if atomic else list(dict.fromkeys(jobs))  # the cluster would call the second mention a lost job
         if atomic and len(queues) > 1:
@@ -223,7 +219,6 @@ class Queue:
         if not 0 < len(jobs) <= wire.BATCH_MAX or any(job.queue != self._name for job in jobs):
             await self.ack_many(jobs)
             return await self.get_many(count, wait=wait, visibility=visibility)
-        before_write()
         errors, taken = await self._exchange([job._receipt for job in jobs], count, visibility, "")
         _settle(jobs, errors)
         return taken or await self.get_many(count, wait=wait, visibility=visibility)
@@ -271,7 +266,6 @@ class Queue:
 
     async def delete(self) -> int:
         """Removes the queue with its messages, settings, deduplication ids and holds, and returns the number of messages. Schedules stay."""
-        before_write()
         VISIBILITY.get(self._caller, {}).pop(self.name, None)
         return await manage.delete(self._caller, self.name)
 
@@ -306,7 +300,6 @@ class Queue:
         count: Up to so many, 10,000 at most.
         per_second: So many become ready in a second, in each partition; 0 for all at once.
         """
-        before_write()
         if reason is not None:
             check_case("reason", reason, wire.DeadReason)
         chosen = wire.RedriveFilter(reason, key, tenant, tuple(ids or ()))
@@ -317,7 +310,6 @@ class Queue:
 
     async def purge(self, state: wire.MessageState | None = None) -> int:
         """Removes all messages, or those in one state, and returns their number. The policy stays."""
-        before_write()
         if state is not None:
             check_case("state", state, wire.MessageState)
         return await manage.purge(self._caller, self.name, state)

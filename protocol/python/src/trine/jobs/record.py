@@ -18,7 +18,7 @@ from typing import Any
 
 from .. import wire
 from ..client import Caller
-from ..errors import ConditionFailed, Forbidden, Refused, StaleReceipt, TrineError, Unknown
+from ..errors import ConditionFailed, Forbidden, Lost, Refused, StaleReceipt, TrineError, Unknown
 from ..hold import Duration
 from ..placement import tag_of
 from ..routes import Backoff
@@ -77,7 +77,7 @@ class Record:
                     write = write_to_wire(Set(key, value, keep, self.version or "Absent", BOOKMARK))
                     self.version = (await self._caller.call(wire.Transact(if_delivery=delivery, write=write), anywhere=True)).version
                     return
-                except StaleReceipt:
+                except (StaleReceipt, Lost):
                     raise
                 except TrineError as error:
                     unknown = error if isinstance(error, Unknown) else unknown

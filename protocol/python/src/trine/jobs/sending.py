@@ -11,7 +11,6 @@ from typing import TypeVar
 from .. import tracing, wire
 from ..client import Caller
 from ..errors import InvalidArgument, UnknownCommand
-from ..guards import before_write
 from ..hold import Duration, ms
 from .offers import if_offered
 from .options import JobOptions, options_to_wire, split, with_headers
@@ -46,7 +45,6 @@ def partition_key(job: wire.Submit) -> str | None:
 
 
 async def send(caller: Caller, partitions: Partitions, job: wire.Submit, options: JobOptions) -> Sent:
-    before_write()
     attempt = partial(_attempt, caller, partitions, job)
     if "headers" in options or tracing.is_on():
         return await with_headers(job.enqueue.queue, options, lambda headers: partitions.follow(partial(attempt, headers)))

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import Callable, Coroutine, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from datetime import datetime
 from typing import Any, TypeVar
@@ -23,6 +23,7 @@ from .. import wire
 from ..app import Trine
 from ..bodies import dump, to_bytes
 from ..call import Waited
+from ..client import Caller
 from ..clock import lease_time
 from ..connection import Request
 from ..errors import UnknownCommand
@@ -44,11 +45,11 @@ A = TypeVar("A")
 __all__ = ["Memory", "Testing", "connect", "job", "use"]
 
 
-class Memory:
+class Memory(Caller):
     """Answers the commands of the wire contract from the memory of this process."""
 
     def __init__(self) -> None:
-        self.name, self.deadline_s = "test", 5.0
+        super().__init__("test", 5.0)
         self.clock = Clock()
         self.locks = Locks(self.clock)
         self.queues = Jobs(self.clock, self.locks)
@@ -57,9 +58,8 @@ class Memory:
         # Sync functions reach this cluster through an event loop in another thread.
         self._mutex = threading.RLock()
         self._changed: set[asyncio.Future[None]] = set()
-        self._background: set[asyncio.Task[Any]] = set()
 
-    async def call(self, request: Request[A], wait_s: float = 0, late: Callable[[A], None] | None = None, anywhere: bool = False) -> A:
+    async def _send(self, request: Request[A], wait_s: float, late: Callable[[A], None] | None, anywhere: bool) -> A:
         answer: A = await self._repeat(accepted(request), self.clock.now() + round(wait_s * 1000))
         return answer
 
@@ -122,15 +122,6 @@ class Memory:
 
     async def groups(self) -> int:
         return 1
-
-    def spawn(self, work: Coroutine[Any, Any, object]) -> None:
-        task = asyncio.get_running_loop().create_task(work)
-        self._background.add(task)
-        task.add_done_callback(self._background.discard)
-
-    async def settle(self) -> None:
-        if own := [task for task in list(self._background) if task.get_loop() is asyncio.get_running_loop()]:
-            await asyncio.wait(own, timeout=1)
 
     async def close(self) -> None:
         await self.settle()

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from .. import tracing
 from ..errors import Lost
-from ..guards import Guard
+from ..guards import Guard, unguarded
 from ..jobs import Job
 from ..jobs.limits import DEFAULTS, Limits
 from ..jobs.reasons import cut, describe, with_frames
@@ -126,7 +126,8 @@ class Attempt:
         if self.verdict is None:  # The cluster has it already, and the function goes on.
             return
         reporter = self._worker._reporter
-        outcome, self.verdict = await reporter.report(self.job, self.verdict, batched=batched)
+        with unguarded():  # The work is done, also if the worker runs in the body of a lock that is lost by now.
+            outcome, self.verdict = await reporter.report(self.job, self.verdict, batched=batched)
         reporter.tell(self._label, outcome, self.verdict, time.monotonic() - self._begun, self._about)
 
     async def _prepare_retry(self) -> bool:

@@ -11,7 +11,8 @@ import sys
 from collections.abc import Sequence
 from typing import Any
 
-from ..app import PerLoop, Trine, addresses
+from ..app import Trine, addresses
+from ..client import PerLoop
 from ..errors import TrineError
 from ..green import patched
 from ..jobs.reasons import describe

@@ -18,7 +18,7 @@ from contextlib import suppress
 from typing import Any, NoReturn, TypeVar
 
 from .. import wire
-from ..app import PerLoop
+from ..client import PerLoop
 from ..jobs.reasons import cut, describe
 from .child import END_S, REPORT_S
 from .execution import Helpers

@@ -13,6 +13,7 @@ from .. import wire
 from ..batches import write_each
 from ..client import Caller
 from ..errors import Forbidden, InvalidArgument, Lost, NotDone, NotInFlight, Refused, StaleReceipt, TrineError, Unknown
+from ..guards import unguarded
 from ..hold import Duration
 from ..jobs import Job, Queue, Snooze, give_back
 from ..jobs.acks import Unexplained, acknowledge
@@ -159,7 +160,8 @@ class Reporter:
         await give_back(self._caller, queue, [job._delivery for job in await sending])
 
     def _start(self, batch: Batch, send: Callable[[list[wire.Receipt]], Awaitable[Exchanged]]) -> asyncio.Task[list[Job]]:
-        sending = asyncio.create_task(_send_batch(batch, send))
+        with unguarded():
+            sending = asyncio.create_task(_send_batch(batch, send))
         self._sending.add(sending)
         sending.add_done_callback(self._sending.discard)
         return sending

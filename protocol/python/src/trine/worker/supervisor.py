@@ -17,8 +17,8 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any
 
-from ..app import PerLoop, Trine
-from ..client import Settings
+from ..app import Trine
+from ..client import PerLoop, Settings
 from ..tls import Tls
 from ..within import within
 from .child import Child
