@@ -418,8 +418,8 @@ TWINS = {
 }
 # These stay in the caller's thread: the way to the event loop takes a hundred times as long as the hit of a near copy.
 DIRECT = {
-    "Near.get": "(self._it._hit(key) or self._wait(self._it._fetch(key))).value",
-    "Near.read": "self._it._hit(key) or self._wait(self._it._fetch(key))",
+    "Near.get": "(self._it.reader.hit(key) or self._wait(self._it.reader.fetch(key))).value",
+    "Near.read": "self._it.reader.hit(key) or self._wait(self._it.reader.fetch(key))",
     "Cached.__call__": "self._it(*args, **kwargs)",
     # A hook comes back as it is.
     "Trine.on_worker_start": "self._it.on_worker_start(hook)",

@@ -75,13 +75,13 @@ for theirs, ours in ((InMemoryBroker, InMemory), (AsyncQueueBroker, Queue)):
 def on_trine(request, monkeypatch):
     if reason := DO_NOT_APPLY.get(request.node.originalname):
         pytest.skip(reason)
-    call = t._caller.call
+    call = t.caller.call
 
     def noted(*arguments, **named):
         reached.append(request.node.nodeid)
         return call(*arguments, **named)
 
-    monkeypatch.setattr(t._caller, "call", noted)
+    monkeypatch.setattr(t.caller, "call", noted)
 
 
 def pytest_terminal_summary(terminalreporter):

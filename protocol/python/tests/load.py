@@ -68,7 +68,7 @@ class Load:
             self.note("sent", tag=tag, outcome=outcome_of(error))
 
     async def run(self, job: trine.Job, tag: list[int]) -> None:
-        self.note("delivered", queue=int(job.queue.removeprefix("load-")), tag=tag, token=job.token, asked=int(job._taken * 1e6))
+        self.note("delivered", queue=int(job.queue.removeprefix("load-")), tag=tag, token=job.token, asked=int(job.claim.taken * 1e6))
         await asyncio.sleep(work_s())
         self.note("acknowledging", tag=tag, token=job.token)
         try:

@@ -121,7 +121,7 @@ class Secure(unittest.IsolatedAsyncioTestCase):
             queue = t.queue(uuid.uuid4().hex)
             with self.assertRaises(asyncio.TimeoutError):
                 await asyncio.wait_for(queue.get(wait=30), 0.3)
-            await t._caller.settle()
+            await t.caller.settle()
             await queue.send("for somebody else")
             job = await queue.get(wait=10)
             assert job

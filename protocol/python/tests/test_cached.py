@@ -179,7 +179,7 @@ class Values(OnMemory):
         self.assertEqual(len(await self.t.cache.get_or_fill(self.tag, lambda: bytes(2_000_000))), 2_000_000)
 
     async def test_a_failed_write_costs_no_result_and_no_invalidation(self) -> None:
-        call, failures = self.t._caller.call, {wire.WriteKeys: errors.Overloaded("short of room"), wire.Delete: errors.OutcomeUnknown("cut off")}
+        call, failures = self.t.caller.call, {wire.WriteKeys: errors.Overloaded("short of room"), wire.Delete: errors.OutcomeUnknown("cut off")}
 
         async def failing(request: Any, *args: Any, **kwargs: Any) -> Any:
             if getattr(request, "only_if", "Anything") == "Anything" and type(request) in failures:
@@ -187,7 +187,7 @@ class Values(OnMemory):
             return await call(request, *args, **kwargs)
 
         function = self.functions(7, int, [])[0]
-        with patch.object(self.t._caller, "call", failing), self.assertLogs("trine.cache"):
+        with patch.object(self.t.caller, "call", failing), self.assertLogs("trine.cache"):
             self.assertEqual([await asyncio.wait_for(function(self.tag), 20) for _ in range(2)], [7, 7])
             await function.invalidate(self.tag)
         self.assertEqual((failures, await self.t.cache.get(self.tag)), ({}, None))

@@ -105,7 +105,7 @@ class Jobs(OnMemory):
         await job.save({"page": 7})  # without having read the one before
         self.assertEqual(await self.queue.progress(self.sent), {"page": 7})
         await job.ack()
-        await job._caller.settle()
+        await job.claim.caller.settle()
         self.assertIsNone(await self.queue.progress(self.sent))
 
     async def test_a_late_worker_is_lost_also_if_its_bookmark_was_replaced(self) -> None:
@@ -129,7 +129,7 @@ class Jobs(OnMemory):
         self.assertIsNone(await waiting)
         with self.assertRaises(errors.NotInFlight):
             await job.ack(result="again")
-        await job._caller.settle()
+        await job.claim.caller.settle()
         self.assertIsNone(await self.queue.result(self.sent, timeout=0))
 
     async def test_a_dead_message_has_a_reason_and_no_result(self) -> None:

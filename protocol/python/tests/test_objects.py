@@ -37,7 +37,7 @@ class Queues(OnMemory):
         for visibility, least, most in ((None, 200, 300), (60, 30, 60), (0, 200, 300)):
             job = await self.new().queue(queue.name).get(visibility=visibility)
             assert job
-            self.assertTrue(least < job._hold.remaining_s < most, (visibility, job._hold.remaining_s))
+            self.assertTrue(least < job.claim.hold.remaining_s < most, (visibility, job.claim.hold.remaining_s))
             await job.nack(delay=0)
 
     async def test_what_is_no_text_is_json(self) -> None:

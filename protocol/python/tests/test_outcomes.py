@@ -106,7 +106,7 @@ class Outcomes(IsolatedAsyncioTestCase):
             raising(ValueError("ö" * 9000 + " no such customer"))
 
         await task.send()
-        with mock.patch.object(self.t._caller, "call", wraps=self.t._caller.call) as call:
+        with mock.patch.object(self.t.caller, "call", wraps=self.t.caller.call) as call:
             self.start()
             self.assertEqual(await self.outcomes(2), {"task failed": 1, "task dead": 1})
         self.assertEqual([made.args[0].evictable for made in call.call_args_list if isinstance(made.args[0], wire.WriteKeys)], [True])
@@ -199,7 +199,7 @@ class Outcomes(IsolatedAsyncioTestCase):
         for count in range(2, 12):
             await until(lambda: len(self.ran) == count)  # noqa: B023
             await self.outcomes(count - 2)
-            await self.t._caller.settle()
+            await self.t.caller.settle()
             self.assertEqual(sum([len(await self.messages("InFlight", name)) for name in names]), 2)
             gate.release()
         self.assertEqual(set(self.ran), {(name, 1) for name in names})

@@ -178,7 +178,7 @@ class Routes(unittest.IsolatedAsyncioTestCase):
         async with trine.connect([first.address, second.address], deadline=20) as t:
             await t.status()
             await first.stop()
-            await until(lambda: (connection := t._caller._current().cache.latest) is None or connection.lost)  # type: ignore[attr-defined]
+            await until(lambda: (connection := t.caller._current().cache.latest) is None or connection.lost)  # type: ignore[attr-defined]
             await t.cache.delete_many(["a", "b"])
         self.assertEqual([[len(asked.message.writes) for asked in node.of(wire.WriteKeys)] for node in (first, second)], [[1], [2]])
 

@@ -43,7 +43,7 @@ class WithSchedules(WithWorker):
 
     def program(self, cron: str = OLD, *, queue: str = "a", name: str = "nightly", program: str = "") -> trine.Trine:
         """One version of a program."""
-        t = trine.Trine(self.new()._caller, self.tag + program)
+        t = trine.Trine(self.new().caller, self.tag + program)
         t.cron(cron, queue=self.tag + queue, name=self.tag + name)(lambda: None)
         return t
 

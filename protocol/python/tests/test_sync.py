@@ -22,7 +22,7 @@ class Fork(unittest.TestCase):
     def test_a_child_works_although_its_parent_was_in_the_middle_of_a_call(self) -> None:
         program = """if True:
             import os, signal, trine.portal, trine.sync, trine.testing
-            trine.portal.PORTAL._starting.acquire()
+            trine.portal.PORTAL.starting.acquire()
             if os.fork():
                 os.wait()
             else:

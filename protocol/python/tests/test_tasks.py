@@ -123,7 +123,7 @@ class Tasks(unittest.IsolatedAsyncioTestCase):
 
     async def runs_once(self, keep: int | None, is_executed: bool = False, refusal: errors.TrineError | None = None) -> None:
         t, runs = trine.testing.connect(), list[int]()
-        failures, call = [refusal or errors.Overloaded("short of room"), errors.DeadlineExceeded("late")], t._caller.call
+        failures, call = [refusal or errors.Overloaded("short of room"), errors.DeadlineExceeded("late")], t.caller.call
 
         async def failing(request: Any, *args: Any, **kwargs: Any) -> Any:
             if failures and isinstance(request, (wire.Ack, wire.AckBatch, wire.AckAndDequeue, wire.Transact)):
@@ -138,7 +138,7 @@ class Tasks(unittest.IsolatedAsyncioTestCase):
 
         await charge.send()
         worker = Worker(t)
-        with mock.patch.object(t._caller, "call", failing):
+        with mock.patch.object(t.caller, "call", failing):
             running = asyncio.create_task(worker.run())
             await until(lambda: any(name.startswith("jobs_total") for name in worker.metrics.samples))
             worker.stop()

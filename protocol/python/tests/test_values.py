@@ -73,8 +73,8 @@ def exactly(value: Any) -> Any:
 def called(function: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
     """The result of the function for the message of a call."""
     task = trine.testing.connect().task(name="task")(function)
-    message = json.loads(task._pack(args, kwargs))
-    bound = task._unpack(message["args"], message["kwargs"])
+    message = json.loads(task.definition.pack(args, kwargs))
+    bound = task.definition.unpack(message["args"], message["kwargs"])
     return function(*bound.args, **bound.kwargs)
 
 
@@ -172,7 +172,7 @@ class Values(unittest.TestCase):
             (3, 10): "def task(a: 'tuple[Later, Missing]'): return a\n@dataclass\nclass Later: price: Decimal\nvalue = Later(PRICE), ID",
             (3, 12): "type Many[T] = list[T | Many[T]]\n@dataclass\nclass Box[T]: it: T\ndef task(a: Many[Box[Decimal]]): return a\nvalue = [[Box(PRICE)]]",
             (3, 14): "def task(a: tuple[Later, Missing | None]): return a\nmade = t.task()(task)\n@dataclass\nclass Later: price: Decimal; db: Missing\n"
-            "value = Later(PRICE, None), ID\nassert made._unpack(json.loads(made._pack((value,), {}))['args'], {}).args == (value,)",
+            "value = Later(PRICE, None), ID\nassert made.definition.unpack(json.loads(made.definition.pack((value,), {}))['args'], {}).args == (value,)",
         }
         for version, program in programs.items():
             if sys.version_info >= version:

@@ -321,8 +321,8 @@ class Verbs(WithWorker):
         worker = self.work()
         self.assertEqual(await total.result(sent), "squares: [1, 4, 9]")
         self.assertEqual(await total.result(await total.after([]).send("none")), "none: []")
-        await until(lambda: not worker._held)
-        await self.t._caller.settle()
+        await until(lambda: not worker.pool.held)
+        await self.t.caller.settle()
         with self.assertRaises(trine.NoResult):
             await square.result(members[0])
 
@@ -353,8 +353,8 @@ class Verbs(WithWorker):
         await queue.declare(partitions=2)
         members = [queue.prepare(number) for number in range(3)]
 
-        async def dying(caller: Any, partitions: Any, messages: Any) -> None:
-            await batches.send_many(caller, partitions, messages[::2])
+        async def dying(partitions: Any, messages: Any) -> None:
+            await batches.send_many(partitions, messages[::2])
             raise OSError
 
         with mock.patch.object(joins, "send_many", dying), self.assertRaises(OSError):

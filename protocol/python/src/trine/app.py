@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import socket
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
@@ -22,7 +23,7 @@ from .locks import Election, Lock
 from .near import Near
 from .requests import wait_ms_of
 from .saved import secret
-from .schedules import Schedules, define
+from .schedules import Defined, Schedules, define
 from .tasks import Settings as TaskSettings
 from .tasks import Task, name_of
 from .tls import Tls
@@ -54,21 +55,34 @@ class Decorator(Protocol):
     def __call__(self, function: Callable[P, R]) -> Task[P, P, R]: ...
 
 
+class Program:
+    """What the decorators of a `Trine` have collected for its workers."""
+
+    def __init__(self, name: str) -> None:
+        self._name = name
+        self.tasks: dict[str, Task[Any, Any, Any]] = {}
+        self.crons: dict[str, Defined] = {}
+        self.start_hooks: list[Callable[[], object]] = []
+        self.stop_hooks: list[Callable[[], object]] = []
+
+    def source(self, function: Callable[..., object] | None) -> str:
+        """Names the program in its schedules: as `connect` says, or else by the top-level package of a task."""
+        name = self._name or (re.split("[.:]", name_of(function))[0] if function else "")
+        return name and f"python:{name}"
+
+
 class Trine:
     """A cluster. Made by `trine.connect`."""
 
     def __init__(self, caller: Caller, program: str = "") -> None:
-        self._caller = caller
+        self.caller, self.program = caller, Program(program)
         self._near = Near(caller)
-        self.tasks: dict[str, Task[Any, Any, Any]] = {}
-        self._schedules = Schedules(caller, program, self.tasks)
-        self._on_worker_start: list[Callable[[], object]] = []
-        self._on_worker_stop: list[Callable[[], object]] = []
+        self.tasks = self.program.tasks
 
     @property
     def cache(self) -> Cache:
         """The cache of the first node."""
-        return Cache(self._caller)
+        return Cache(self.caller)
 
     @property
     def near(self) -> Near:
@@ -78,7 +92,7 @@ class Trine:
     @property
     def schedules(self) -> Schedules:
         """The schedules of the cluster."""
-        return self._schedules
+        return Schedules(self.caller, self.program)
 
     def cached(self, key: str, *, ttl: Duration = 0, lease: Duration = 30.0) -> Callable[[Callable[P, R]], Cached[P, R]]:
         """Keeps the results of a function, async or not, in the cache. One caller in the cluster computes each; all read near copies.
@@ -89,11 +103,11 @@ class Trine:
         """
         if not isinstance(key, str):
             raise TypeError('`cached` needs a key, as in @t.cached("user:{user}")')
-        return lambda function: Cached(self.cache, self._near, function, key, ttl, lease)
+        return lambda function: Cached(self.caller, self._near, function, key, ttl, lease)
 
     def queue(self, name: str) -> Queue:
         """A queue. It exists as soon as there is a message in it."""
-        return Queue(self._caller, name)
+        return Queue(self.caller, name)
 
     def lock(
         self,
@@ -122,11 +136,11 @@ class Trine:
         mode: wire.Mode = {"Permits": permits} if permits else "Shared" if shared else "Exclusive"
         wait_ms = wire.WAIT_MS_FOREVER if wait is None else ms(wait)
         acquire = wire.Acquire(name, holder, ms(lease), mode, wait_ms, tuple(also), delay_ms=ms(delay), note=to_bytes(note))
-        return Lock(self._caller, acquire)
+        return Lock(self.caller, acquire)
 
     def election(self, name: str) -> Election:
         """An election, which is a lock whose holder publishes a note."""
-        return Election(self._caller, name)
+        return Election(self.caller, name)
 
     async def fence(self, resource: str, token: int, *, if_delivery: Job | None = None, ttl: Duration | None = None) -> int:
         """Presents a token for a resource that cannot store tokens itself. Returns the highest one so far; `StaleToken` if that is higher.
@@ -139,39 +153,39 @@ class Trine:
         fence = wire.Fence(resource, token)
         timed = None if ttl is None else wire.FenceFor(resource, token, ms(ttl))
         if if_delivery:
-            fenced = (await self._caller.call(wire.Transact(if_delivery._named, fence=fence))).fenced
+            fenced = (await self.caller.call(wire.Transact(if_delivery.claim.named, fence=fence))).fenced
             assert fenced
             if timed:  # a transaction has no field for the time to live
-                await self._caller.call(timed)
+                await self.caller.call(timed)
             return fenced.before
         if timed:
-            return (await self._caller.call(timed)).before
-        return (await self._caller.call(fence)).before
+            return (await self.caller.call(timed)).before
+        return (await self.caller.call(fence)).before
 
     async def unfence(self, resource: str, token: int = 0) -> int:
         """Removes a fence, so that its resource accepts any token again. Returns the fence's token, or 0 if there was none.
 
         token: A token that the fence accepts; otherwise the error is `StaleToken`. 0 removes any fence, and needs `lock:force`.
         """
-        return (await self._caller.call(wire.Unfence(resource, token))).token
+        return (await self.caller.call(wire.Unfence(resource, token))).token
 
     async def unfence_prefix(self, prefix: str) -> int:
         """Removes the fences of all resources that begin so. Returns their number."""
         total = 0
-        for group in range(await self._caller.groups()):
+        for group in range(await self.caller.groups()):
             more = True
             while more:
-                removed, more = await self._caller.call(wire.UnfencePrefix(group, prefix))
+                removed, more = await self.caller.call(wire.UnfencePrefix(group, prefix))
                 total += removed
         return total
 
     async def fences(self, prefix: str = "") -> list[wire.FenceView]:
         """The fences of the resources that begin so, ordered by resource. Each has `resource`, `token`, `left_ms` and `identity`."""
         found: list[wire.FenceView] = []
-        for group in range(await self._caller.groups()):
+        for group in range(await self.caller.groups()):
             after, more = "", True
             while more:
-                page, more = await self._caller.call(wire.ListFences(group, prefix, after))
+                page, more = await self.caller.call(wire.ListFences(group, prefix, after))
                 found += page
                 after = page[-1].resource if page else ""
         return sorted(found)
@@ -195,7 +209,7 @@ class Trine:
             settings = TaskSettings(queue, name or name_of(function), timeout, {**DEFAULTS, **checked(options, JobOptions)}, keep)
             if settings.name in self.tasks:
                 raise ValueError(f"there are two tasks with the name {settings.name}")
-            task: Task[Any, Any, Any] = Task(self.queue(queue), function, settings)
+            task: Task[Any, Any, Any] = Task(self.caller, function, settings)
             self.tasks[settings.name] = task
             return task
 
@@ -229,37 +243,37 @@ class Trine:
         make: Callable[[Any], Task[Any, Any, Any]] = self.task(queue=queue, name=name, timeout=timeout, keep=keep, **checked(options))
 
         def decorate(function: Callable[..., Any]) -> Task[Any, Any, Any]:
-            task, source = make(function), self._schedules._source(function)
+            task, source = make(function), self.program.source(function)
             try:
                 message = task.prepare()
             except TypeError as error:
                 raise TypeError(f"a schedule calls {task.name} without arguments: {error}; `t.schedules.put` takes some") from error
-            self._schedules._own[task.name] = define(task.name, message, cron, every, tz, catch_up, skip_if_unfinished, source)
+            self.program.crons[task.name] = define(task.name, message, cron, every, tz, catch_up, skip_if_unfinished, source)
             return task
 
         return decorate
 
     def on_worker_start(self, hook: Callable[[], R]) -> Callable[[], R]:
         """Marks a function, async or not, that each worker process calls before its first job. An exception ends the worker."""
-        self._on_worker_start.append(hook)
+        self.program.start_hooks.append(hook)
         return hook
 
     def on_worker_stop(self, hook: Callable[[], R]) -> Callable[[], R]:
         """Marks a function, async or not, that each worker process calls after its last job, unless the process dies."""
-        self._on_worker_stop.append(hook)
+        self.program.stop_hooks.append(hook)
         return hook
 
     async def call(self, request: Request[A]) -> A:
         """Sends any command of `trine.wire`. A wait for messages or for the end of a job adds to the deadline."""
-        return await self._caller.call(request, wait_ms_of(request) / 1000)
+        return await self.caller.call(request, wait_ms_of(request) / 1000)
 
     async def status(self) -> wire.NodeStatus:
         """The state of a node, and its view of the cluster."""
-        return await self._caller.call(wire.Status())
+        return await self.caller.call(wire.Status())
 
     async def close(self) -> None:
         """Ends the connections. The next call connects again."""
-        await self._caller.close()
+        await self.caller.close()
 
     async def __aenter__(self) -> Self:
         """Calls `close` at the end of the body."""

@@ -83,7 +83,7 @@ class Cache:
                 raise ValueError("a write with `if_delivery` cannot be `evictable`: leave one of them out")
             return (await write_each(self._caller, [put._replace(through=True)], evictable=True))[0]
         if if_delivery:
-            version = (await self._caller.call(wire.Transact(if_delivery._named, write={"Put": put}))).version
+            version = (await self._caller.call(wire.Transact(if_delivery.claim.named, write={"Put": put}))).version
             assert version
             return version
         return (await self._caller.call(put)).version
@@ -108,7 +108,7 @@ class Cache:
             return (await self._caller.call(wire.AddExpiring(key, by, ms(ttl), if_token_of(if_token)))).sum
         add = wire.Add(key, by, False, if_token_of(if_token))
         if if_delivery:
-            total = (await self._caller.call(wire.Transact(if_delivery._named, write={"Add": add}))).sum
+            total = (await self._caller.call(wire.Transact(if_delivery.claim.named, write={"Add": add}))).sum
             assert total is not None
             return total
         return (await self._caller.call(add)).sum
@@ -119,7 +119,7 @@ class Cache:
         """Deletes a key. When this returns, nobody reads the old value any more."""
         delete = wire.Delete(key, condition(only_if), False, if_token_of(if_token))
         if if_delivery:
-            await self._caller.call(wire.Transact(if_delivery._named, write={"Delete": delete}))
+            await self._caller.call(wire.Transact(if_delivery.claim.named, write={"Delete": delete}))
         else:
             await self._caller.call(delete)
 
@@ -153,58 +153,61 @@ class Cache:
             large is returned and not stored.
         evictable: Lets a full cache evict the value.
         """
-        found, token = await self._claim(key, ms(lease))
+        found, token = await claim_fill(self._caller, key, ms(lease))
         if found and found.value is not None:
             return found.value
         try:
             made = fill()
             value = to_bytes(await made if inspect.isawaitable(made) else made)
         except BaseException:
-            self._abandon(key)
+            abandon_fill(self._caller, key)
             raise
         with suppress(TooLarge):
-            await self._fill(wire.Put(key, value, ttl_ms=ms(ttl), fill=token), evictable)
+            await finish_fill(self._caller, wire.Put(key, value, ttl_ms=ms(ttl), fill=token), evictable)
         return value
 
-    async def _claim(self, key: str, lease_ms: int, anywhere: bool = False) -> wire.Filling:
-        """The value, or the token of the right to fill the key."""
-        until = time.monotonic() + lease_ms / 1000 + self._caller.deadline_s
 
-        def late(filling: wire.Filling) -> None:
-            if filling.token:
-                self._abandon(key, anywhere)
+async def claim_fill(caller: Caller, key: str, lease_ms: int, anywhere: bool = False) -> wire.Filling:
+    """The value, or the token of the right to fill the key."""
+    until = time.monotonic() + lease_ms / 1000 + caller.deadline_s
 
-        while True:
-            try:
-                return await self._caller.call(wire.GetOrFill(key, lease_ms), lease_ms / 1000, late, anywhere)
-            except DeadlineExceeded:
-                # A single request waits for a minute at most.
-                if time.monotonic() >= until:
-                    raise
+    def late(filling: wire.Filling) -> None:
+        if filling.token:
+            abandon_fill(caller, key, anywhere)
 
-    async def _fill(self, put: wire.Put, evictable: bool, anywhere: bool = False) -> None:
-        """Uses the right to fill, or passes it on and raises the error."""
+    while True:
         try:
-            if len(put.value) > wire.VALUE_BYTES_MAX:
-                raise TooLarge(f"the value has {len(put.value)} bytes, {wire.VALUE_BYTES_MAX} are allowed")
-            if evictable:
-                await write_each(self._caller, [put], evictable=True, anywhere=anywhere)
-            else:
-                await self._caller.call(put, anywhere=anywhere)
-        except StaleFill:
-            pass  # Somebody has written the key, or `fill` took too long. Its value is as good as it was.
-        except BaseException:
-            self._abandon(put.key, anywhere)
-            raise
+            return await caller.call(wire.GetOrFill(key, lease_ms), lease_ms / 1000, late, anywhere)
+        except DeadlineExceeded:
+            # A single request waits for a minute at most.
+            if time.monotonic() >= until:
+                raise
 
-    def _abandon(self, key: str, anywhere: bool = False) -> None:
-        """Passes the right to fill on. Any write ends that right, and this one changes nothing."""
 
-        async def write() -> None:
-            with suppress(TrineError):
-                await self._caller.call(wire.Delete(key, "Absent", through=True), anywhere=anywhere)
+async def finish_fill(caller: Caller, put: wire.Put, evictable: bool, anywhere: bool = False) -> None:
+    """Uses the right to fill, or passes it on and raises the error."""
+    try:
+        if len(put.value) > wire.VALUE_BYTES_MAX:
+            raise TooLarge(f"the value has {len(put.value)} bytes, {wire.VALUE_BYTES_MAX} are allowed")
+        if evictable:
+            await write_each(caller, [put], evictable=True, anywhere=anywhere)
+        else:
+            await caller.call(put, anywhere=anywhere)
+    except StaleFill:
+        pass  # Somebody has written the key, or `fill` took too long. Its value is as good as it was.
+    except BaseException:
+        abandon_fill(caller, put.key, anywhere)
+        raise
 
-        self._caller.spawn(write())
+
+def abandon_fill(caller: Caller, key: str, anywhere: bool = False) -> None:
+    """Passes the right to fill on. Any write ends that right, and this one changes nothing."""
+
+    async def write() -> None:
+        with suppress(TrineError):
+            await caller.call(wire.Delete(key, "Absent", through=True), anywhere=anywhere)
+
+    caller.spawn(write())
 
 
 async def repeated(write: Callable[[], Awaitable[A]], within_s: float) -> A:

@@ -21,7 +21,8 @@ from contextlib import suppress
 from typing import Any, Generic, ParamSpec, TypeVar, cast
 
 from . import wire
-from .cache import Cache, repeated
+from .cache import abandon_fill, claim_fill, finish_fill, repeated
+from .client import Caller
 from .errors import ConditionFailed, Lost, TrineError
 from .guards import unguarded
 from .hold import Duration, ms
@@ -40,9 +41,9 @@ LOG = logging.getLogger("trine.cache")
 class Cached(Generic[P, R]):
     """A function whose results are in the cache. Made by `t.cached`."""
 
-    def __init__(self, cache: Cache, near: Near, function: Callable[P, R], key: str, ttl: Duration, lease: Duration) -> None:
+    def __init__(self, caller: Caller, near: Near, function: Callable[P, R], key: str, ttl: Duration, lease: Duration) -> None:
         functools.update_wrapper(self, function)
-        self._cache, self._near, self._function = cache, near, function
+        self._caller, self._near, self._function = caller, near, function
         self._ttl_ms, self._lease_ms = ms(ttl), ms(lease)
         self._calls = Calls(function)
         self._is_async = inspect.iscoroutinefunction(function)
@@ -77,7 +78,7 @@ class Cached(Generic[P, R]):
 
     async def _delete(self, key: str, only_if: wire.OnlyIf) -> None:
         # An invalidation is never wrong, so the holder of a lost lock may send it too. It has to outlast the disk of one node.
-        caller, delete = self._cache._caller, wire.Delete(key, only_if, through=True)
+        caller, delete = self._caller, wire.Delete(key, only_if, through=True)
         with unguarded(), suppress(ConditionFailed):
             await repeated(lambda: caller.call(delete, anywhere=True), caller.deadline_s)
 
@@ -97,7 +98,7 @@ class Cached(Generic[P, R]):
 
     def _in_thread(self, key: str, run: Callable[[], object]) -> Any:
         """The function runs in its caller's thread, which may have a database transaction."""
-        got = self._near._hit(key) or PORTAL.wait(self._near._fetch(key))
+        got = self._near.reader.read_in_thread(key)
         if (value := self._load(got)) is not MISS:
             return value
         found, token = PORTAL.wait(self._claim(key, got))
@@ -135,16 +136,16 @@ class Cached(Generic[P, R]):
     async def _claim(self, key: str, unfit: wire.Got) -> wire.Filling:
         if unfit.value is not None:
             await self._delete(key, {"Version": unfit.version})
-        return await self._cache._claim(key, self._lease_ms, anywhere=True)
+        return await claim_fill(self._caller, key, self._lease_ms, anywhere=True)
 
     async def _store(self, key: str, stored: bytes | None, token: int) -> None:
         """Uses the right to fill, or passes it on. The caller has its result in either case."""
         if token and stored is None:
-            self._cache._abandon(key, anywhere=True)
+            abandon_fill(self._caller, key, anywhere=True)
         elif token and stored is not None:
             put = wire.Put(key, stored, ttl_ms=self._ttl_ms, through=True, content_type=self._content_type, fill=token)
             try:
-                await self._cache._fill(put, evictable=True, anywhere=True)
+                await finish_fill(self._caller, put, evictable=True, anywhere=True)
             except Lost:
                 raise
             except TrineError as error:

@@ -197,14 +197,12 @@ class Client(Caller):
 
     def _follow_later(self) -> None:
         # The timer must not keep a client alive that the program has dropped.
-        client = weakref.ref(self)
+        follow = weakref.WeakMethod(self._follow)
+        self._following = asyncio.get_running_loop().call_later(FOLLOW_S, lambda: (alive := follow()) and alive())
 
-        def follow() -> None:
-            if alive := client():
-                alive.refresh_members()
-                alive._follow_later()
-
-        self._following = asyncio.get_running_loop().call_later(FOLLOW_S, follow)
+    def _follow(self) -> None:
+        self.refresh_members()
+        self._follow_later()
 
     def refresh_members(self) -> None:
         """Asks in the background where the nodes are, at most once a second."""

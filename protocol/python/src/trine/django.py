@@ -157,7 +157,7 @@ class TrineCache(BaseCache):  # type: ignore[misc]
         PORTAL.wait(self._send([self._request(name, None) for name in {self._name(key, version) for key in keys}]))
 
     def clear(self) -> None:
-        caller, delete = self._t._caller, wire.DeletePrefix(self._prefix)
+        caller, delete = self._t.caller, wire.DeletePrefix(self._prefix)
         try:
             PORTAL.wait(repeated(lambda: caller.call(delete), caller.deadline_s))
         except DeadlineExceeded:  # There are many keys.
@@ -201,12 +201,11 @@ class TrineCache(BaseCache):  # type: ignore[misc]
         return [name for name in entries if name not in fitting]
 
     def _near(self, name: str) -> bytes | None:
-        near = self._t.near
-        return _live((near._hit(name) or PORTAL.wait(near._fetch(name))).value)
+        return _live(self._t.near.reader.read_in_thread(name).value)
 
     def _attempts(self, name: str) -> Iterator[wire.Got]:
         """Reads the key for each attempt of a conditional write, until the deadline."""
-        until, backoff = time.monotonic() + self._t._caller.deadline_s, Backoff()
+        until, backoff = time.monotonic() + self._t.caller.deadline_s, Backoff()
         while time.monotonic() < until:
             yield PORTAL.wait(self._t.cache.read(name))
             time.sleep(backoff.next())
@@ -220,7 +219,7 @@ class TrineCache(BaseCache):  # type: ignore[misc]
         return wire.Put(name, stored, condition(only_if), ms(min(seconds or 0, wire.TTL_MS_MAX / 1000)), through=True)
 
     async def _send(self, writes: Sequence[KeyWrite], evictable: bool = True) -> None:
-        caller = self._t._caller
+        caller = self._t.caller
         # A second `add` or `incr` would take the first one's write for another's.
         is_harmless = all(write.only_if in ("Anything", "Present") for write in writes)
         await repeated(lambda: write_each(caller, writes, evictable=evictable), caller.deadline_s if is_harmless else 0)

@@ -17,7 +17,6 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from datetime import timedelta
-from types import TracebackType
 from typing import Any, TypeAlias
 from weakref import WeakKeyDictionary
 
@@ -73,6 +72,10 @@ class Hold:
 
     def lost(self) -> Lost:
         return Lost(f"{self._what} is lost: {self.why_lost}")
+
+    def check(self) -> None:
+        if self.why_lost:
+            raise self.lost()
 
     def lose(self, why: str) -> None:
         """The cluster has said that it is another's."""
@@ -154,7 +157,7 @@ class Hold:
             self._renewal.cancel()
             self._renewal = None
 
-    def leave(self, kind: type[BaseException] | None, error: BaseException | None, _: TracebackType | None = None) -> None:
+    def leave(self, kind: type[BaseException] | None, error: BaseException | None) -> None:
         """Ends the body: raises `Lost` if that is why it was cancelled, or if it did not notice."""
         self.stop()
         cancelled, self._has_cancelled = self._has_cancelled, False

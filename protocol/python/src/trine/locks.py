@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Sequence
-from contextlib import AbstractContextManager, nullcontext
 from types import TracebackType
 from typing import Any, NamedTuple
 
@@ -24,90 +23,83 @@ OBSERVE_S = 10.0
 SEEN_NOTHING = 2**64 - 1
 
 
+class Grant:
+    """The state of a lock that this program holds, which its `Held` shares with the rest of the package."""
+
+    def __init__(self, acquire: wire.Acquire, granted: wire.Granted, hold: Hold) -> None:
+        self.acquire, self.granted, self.hold = acquire, granted, hold
+        self.guard: Guard | None = None
+        self.is_over = self.is_released = False
+
+    def release(self, left: bytes = b"") -> wire.Release:
+        return wire.Release(self.acquire.lock, self.acquire.client, self.granted.token, left, self.acquire.also)
+
+    def stop(self) -> None:
+        """Nothing relies on the lock any more."""
+        if self.guard:
+            self.guard.end()
+        self.is_over = True
+        self.hold.stop()
+
+
 class Held:
     """A lock that this program holds."""
 
-    def __init__(self, caller: Caller, acquire: wire.Acquire, granted: wire.Granted, hold: Hold | None) -> None:
-        self._caller, self._acquire, self._granted, self._hold = caller, acquire, granted, hold
-        self._is_over = False
-        self._guard: Guard | None = None
-        self._is_released = self._may_be_released = False
+    def __init__(self, caller: Caller, grant: Grant) -> None:
+        self._caller, self.grant = caller, grant
+        self._may_be_released = False
 
     @property
     def name(self) -> str:
         """The name of the lock."""
-        return self._acquire.lock
+        return self.grant.acquire.lock
 
     @property
     def holder(self) -> str:
         """The name that the cluster knows this holder by."""
-        return self._acquire.client
+        return self.grant.acquire.client
 
     @property
     def token(self) -> int:
         """The fencing token. Pass it on with every write, so that a late one is rejected."""
-        return self._granted.token
+        return self.grant.granted.token
 
     @property
     def previous(self) -> Sequence[wire.Previous]:
         """How the previous grant ended, unless it was a plain release: a holder that expired may have stopped half-way."""
-        return self._granted.previous
+        return self.grant.granted.previous
 
     @property
     def is_lost(self) -> bool:
         """Whether it is no longer certain that this program holds the lock."""
-        return self._is_over or self._hold is None or self._hold.why_lost is not None
+        return self.grant.is_over or self.grant.hold.why_lost is not None
 
     def check(self) -> None:
         """Raises `Lost` if it is no longer certain that this program holds the lock."""
-        if self._is_over:
+        if self.grant.is_over:
             raise Lost(f"lock '{self.name}' was released")
-        if self._hold and self._hold.why_lost:
-            raise self._hold.lost()
+        self.grant.hold.check()
 
     async def release(self, left: bytes | str = b"") -> bool:
         """Releases the lock, and leaves data for the next holder. Returns whether it was held until now. After an error or a cancellation, it
         may be called again.
         """
-        if self._is_released:
+        if self.grant.is_released:
             return True
-        self._stop()
-        release = wire.Release(self.name, self.holder, self.token, to_bytes(left), self._acquire.also)
+        self.grant.stop()
         try:
-            was_held = (await self._caller.call(release)).was_held
+            was_held = (await self._caller.call(self.grant.release(to_bytes(left)))).was_held
         except (LockNotHeld, LockHeldByOther, StaleToken):
-            self._is_released = True
+            self.grant.is_released = True
             if not self._may_be_released:
                 raise
             was_held = False
         except (Unknown, asyncio.CancelledError):
             self._may_be_released = True
             raise
-        self._is_released = True
+        self.grant.is_released = True
         # If the lock is gone, an earlier attempt has released it.
         return was_held or self._may_be_released
-
-    def _stop(self) -> None:
-        """Nothing relies on the lock any more."""
-        if self._guard:
-            self._guard.end()
-        self._is_over = True
-        if self._hold:
-            self._hold.stop()
-
-    def _ending(self) -> AbstractContextManager[None]:
-        return self._hold.ending() if self._hold else nullcontext()
-
-    def _finish(self) -> None:
-        """A hand-off has released the lock."""
-        self._stop()
-        self._is_released = True
-
-    def _leave(self, kind: type[BaseException] | None, error: BaseException | None) -> None:
-        if self._guard:
-            self._guard.end()
-        if self._hold and not self._is_over:
-            self._hold.leave(kind, error)
 
 
 def if_token_of(held: Held | None) -> wire.IfToken | None:
@@ -140,12 +132,12 @@ class Lock:
 
         hold = Hold(f"lock '{acquire.lock}', token {granted.token},", renew, waited.after, granted.lease_ms)
         hold.start(body)
-        return Held(self._caller, acquire, granted, hold)
+        return Held(self._caller, Grant(acquire, granted, hold))
 
     async def __aenter__(self) -> Held:
         """Holds the lock while the body runs. If it is lost, the body's next write and its end raise `Lost`."""
         held = await self._take(asyncio.current_task())
-        held._guard = Guard(held.check)
+        held.grant.guard = Guard(held.check)
         self._held.append((owner(), held))
         return held
 
@@ -153,7 +145,11 @@ class Lock:
         # The newest of this task. An exit stack may be closed by another one.
         places = [place for place, (name, _) in enumerate(self._held) if name == owner()]
         _, held = self._held.pop(places[-1] if places else -1)
-        held._leave(kind, error)
+        grant = held.grant
+        if not grant.is_over:
+            assert grant.guard
+            grant.guard.end()
+            grant.hold.leave(kind, error)
         try:
             was_held = await held.release()
         except Refused:

@@ -20,13 +20,13 @@ from .hold import THREAD
 class Portal:
     """Runs coroutines in an event loop, for other threads."""
 
-    _starting = threading.Lock()
+    starting = threading.Lock()
 
     def __init__(self, loop: asyncio.AbstractEventLoop | None = None) -> None:
         self._loop, self._process = loop, os.getpid()
 
     def _running(self, green: Green | None) -> asyncio.AbstractEventLoop:
-        with self._starting:
+        with self.starting:
             # The thread is not there in a process that was forked.
             if self._loop is None or self._process != os.getpid():
                 self._loop, self._process = green.start_loop() if green else asyncio.new_event_loop(), os.getpid()
@@ -59,7 +59,7 @@ class Portal:
 
 def _after_fork() -> None:
     """The thread that held the lock is not there in the child."""
-    Portal._starting = threading.Lock()
+    Portal.starting = threading.Lock()
 
 
 if hasattr(os, "register_at_fork"):

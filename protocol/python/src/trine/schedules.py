@@ -11,11 +11,10 @@ Only the cluster reads a cron expression.
 from __future__ import annotations
 
 import hashlib
-import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from datetime import datetime
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from . import wire
 from .client import Caller
@@ -28,7 +27,9 @@ from .jobs.offers import if_offered
 from .jobs.options import headers_to_wire
 from .jobs.partitions import Partitions
 from .jobs.sending import SCHEDULE_KEY_PREFIX, send
-from .tasks import Task, name_of
+
+if TYPE_CHECKING:
+    from .app import Program
 
 
 class Defined(NamedTuple):
@@ -51,12 +52,12 @@ def define(
         raise TypeError(f"the message of a schedule is what `task.prepare(...)` or `queue.prepare(...)` returns, not {message!r:.100}")
     if not isinstance(cron, str) or bool(cron) == (every is not None):
         raise ValueError("a schedule has either a cron expression, such as '0 7 * * MON', or an interval, such as every=300")
-    job = message._job
+    job, options = message.outgoing
     if job.unique:
         raise ValueError("the job of a schedule has no unique key: give it `unique=''`, and the schedule `skip_if_unfinished=True`")
     # A `ZoneInfo` prints as its name.
     timing = wire.Timing(cron, str(tz), ms(every or 0))
-    headers = headers_to_wire(message._options.get("headers", {}))
+    headers = headers_to_wire(options.get("headers", {}))
     rule: wire.CatchUp = "One" if catch_up else "Skip"
     return Defined(job.enqueue.queue, name, wire.Schedule(timing, job.enqueue.body, headers, job.enqueue.options, job.keep_ms, rule, skip_if_unfinished, source))
 
@@ -64,9 +65,8 @@ def define(
 class Schedules:
     """The schedules of the cluster. A schedule belongs to its queue; `queue` may be left out where only one schedule has the name."""
 
-    def __init__(self, caller: Caller, program: str, tasks: Mapping[str, Task[Any, Any, Any]]) -> None:
-        self._caller, self._program, self._tasks = caller, program, tasks
-        self._own: dict[str, Defined] = {}
+    def __init__(self, caller: Caller, program: Program) -> None:
+        self._caller, self._program = caller, program
 
     async def put(
         self,
@@ -106,13 +106,13 @@ class Schedules:
         instant: What the job gets as `scheduled_for`.
         """
         queue = await self._queue_of(name, queue)
-        own = self._own.get(name)
+        own = self._program.crons.get(name)
         definition = own.definition if own and own.queue == queue else (await self.show(name, queue=queue)).definition
         headers = [*definition.headers, wire.Header(SCHEDULE_HEADER, name)]
         headers += [wire.Header(INSTANT_HEADER, str(round(instant.timestamp() * 1000)))] if instant else []
         unique = wire.Unique(SCHEDULE_KEY_PREFIX + name) if definition.skip_if_unfinished else None
         job = wire.Submit(wire.Enqueue(queue, definition.body, None, definition.options), unique=unique, keep_ms=definition.keep_ms)
-        return await send(self._caller, Partitions(self._caller, queue), job, {"headers": dict(headers)})
+        return await send(Partitions(self._caller, queue), job, {"headers": dict(headers)})
 
     async def pause(self, name: str, *, queue: str = "") -> None:
         """Lets a schedule send nothing. No deploy ends that."""
@@ -132,27 +132,22 @@ class Schedules:
 
     async def stale(self) -> Sequence[wire.ScheduleLine]:
         """The schedules that a `t.cron` of this program once made, and that neither this code nor a running worker has."""
-        sources, found = {self._source(task.function) for task in self._tasks.values()} | {self._source(None)}, []
+        sources, found = {self._program.source(task.function) for task in self._program.tasks.values()} | {self._program.source(None)}, []
         for line in await self.list():
-            if line.source and line.source in sources and line.schedule not in self._own:
-                stored = await self._stored(line.queue, line.schedule)
-                found += [line] if stored and not await self._is_held(stored) else []
+            if line.source and line.source in sources and line.schedule not in self._program.crons:
+                defined = await stored(self._caller, line.queue, line.schedule)
+                found += [line] if defined and not await is_held(self._caller, defined) else []
         return found
 
     async def prune(self) -> Sequence[wire.ScheduleLine]:
         """Removes the `stale` schedules, and returns them."""
         return [line for line in await self.stale() if await self.remove(line.schedule, queue=line.queue)]
 
-    def _source(self, function: Callable[..., object] | None) -> str:
-        """Names the program: as `connect` says, or else by the top-level package of a task."""
-        name = self._program or (re.split("[.:]", name_of(function))[0] if function else "")
-        return name and f"python:{name}"
-
     async def _queue_of(self, name: str, queue: str) -> str:
         if not isinstance(name, str) or not name:
             raise ValueError(f"the name of a schedule is a text, such as `task.name`, not {name!r:.100}")
-        if queue or name in self._own:
-            return queue or self._own[name].queue
+        if queue or name in self._program.crons:
+            return queue or self._program.crons[name].queue
         queues = [line.queue for line in await self.list(name)]
         if len(queues) > 1:
             raise ValueError(f"the queues {queues} all have a schedule '{name}': name one with `queue`")
@@ -163,13 +158,15 @@ class Schedules:
     async def _change(self, name: str, queue: str, change: wire.ScheduleChange) -> None:
         await self._caller.call(wire.ChangeSchedule(await self._queue_of(name, queue), name, change))
 
-    async def _stored(self, queue: str, name: str) -> Defined | None:
-        with suppress(NoSuchSchedule):
-            return Defined(queue, name, (await self.show(name, queue=queue)).definition)
-        return None
 
-    async def _is_held(self, defined: Defined) -> bool:
-        """Whether a worker with this definition runs, as far as this client may know."""
-        with suppress(Forbidden):
-            return bool((await if_offered(self._caller, ("", "inspect"), lambda: self._caller.call(wire.Inspect(defined.lock)))).token)
-        return False
+async def stored(caller: Caller, queue: str, name: str) -> Defined | None:
+    with suppress(NoSuchSchedule):
+        return Defined(queue, name, (await caller.call(wire.ShowSchedule(queue, name))).definition)
+    return None
+
+
+async def is_held(caller: Caller, defined: Defined) -> bool:
+    """Whether a worker with this definition runs, as far as this client may know."""
+    with suppress(Forbidden):
+        return bool((await if_offered(caller, ("", "inspect"), lambda: caller.call(wire.Inspect(defined.lock)))).token)
+    return False

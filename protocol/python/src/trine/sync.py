@@ -123,12 +123,12 @@ class Near(Twin):
 
     def get(self, key: str) -> bytes | None:
         """The value, or None. The absence of a key is kept like a value."""
-        answer: bytes | None = (self._it._hit(key) or self._wait(self._it._fetch(key))).value
+        answer: bytes | None = (self._it.reader.hit(key) or self._wait(self._it.reader.fetch(key))).value
         return answer
 
     def read(self, key: str) -> wire.Got:
         """The value with its version and content type."""
-        answer: wire.Got = self._it._hit(key) or self._wait(self._it._fetch(key))
+        answer: wire.Got = self._it.reader.hit(key) or self._wait(self._it.reader.fetch(key))
         return answer
 
     @property

@@ -28,7 +28,8 @@ from . import wire
 from .app import Trine
 from .errors import NotDone, NotInFlight, StaleReceipt, Unknown
 from .hold import Duration, ms
-from .jobs import POLL_S, Job, Options, give_back
+from .jobs import POLL_S, Job, Options
+from .jobs.job import give_back_all
 from .jobs.reasons import cut, describe
 from .routes import Backoff
 
@@ -108,12 +109,12 @@ class TrineBroker(AsyncBroker):
             await super().shutdown()
         finally:
             # The node has to know that we take no more. Otherwise a message that is returned could come to us again.
-            await self._t._caller.settle()
+            await self._t.caller.settle()
             jobs = list(self._held)
             for job in jobs:
                 self._let_go(job)
             # After an error, a message returns with its visibility timeout.
-            await asyncio.gather(*(give_back(self._t._caller, job.queue, [job._delivery]) for job in jobs))
+            await asyncio.gather(*(give_back_all([job]) for job in jobs))
             await self._t.close()
 
     def _hold(self, job: Job) -> AckableMessage:
@@ -134,13 +135,13 @@ class TrineBroker(AsyncBroker):
                     loop.call_soon_threadsafe(self._let_go, job)
 
         self._held.add(job)
-        job._hold.start(None)
+        job.claim.hold.start(None)
         weakref.finalize(ack, dropped)
         return AckableMessage(data=job.body, ack=ack)
 
     def _let_go(self, job: Job) -> None:
         self._held.discard(job)
-        job._hold.stop()
+        job.claim.hold.stop()
 
 
 class NoResult(ResultGetError):

@@ -18,11 +18,14 @@ from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, ParamSpec, TypeVar, overload
 
 from . import wire
+from .client import Caller
 from .hold import Duration, ms
 from .jobs import Job, JobOptions, JobStatus, OnCancelled, OnDead, Options, Prepared, Queue, Sent, Which, checked
 from .jobs.batches import Outgoing, send_many
-from .jobs.joins import Join
+from .jobs.joins import Join, send_join
 from .jobs.limits import Limits
+from .jobs.partitions import Partitions
+from .jobs.sending import send, submission
 from .keys import Keys
 from .locks import Held
 from .values import Calls, encode, module_of, read, signature_of, write_anyhow
@@ -70,26 +73,56 @@ def _layers(function: Any) -> Iterator[object]:
         yield from _layers(function.__wrapped__)
 
 
-class Task(Generic[C, P, R]):
-    """A function that can be sent to a queue."""
+class Definition:
+    """What senders and workers know of a task."""
 
-    def __init__(self, queue: Queue, function: Callable[C, R], settings: Settings) -> None:
-        functools.update_wrapper(self, function)
-        self.function, self.settings = function, settings
-        self._queue = queue
+    def __init__(self, caller: Caller, function: Callable[..., object], settings: Settings) -> None:
+        self.settings, self.partitions = settings, Partitions(caller, settings.queue)
         self._signature = signature_of(function)
         first = next(iter(self._signature.parameters.values()), None)
         self.takes_job = first is not None and _is_job(function, first)
         if self.takes_job:
             self._signature = self._signature.replace(parameters=list(self._signature.parameters.values())[1:])
-        self._calls = Calls(function, self._signature)
-        self._is_async = inspect.iscoroutinefunction(function)
+        self.calls = Calls(function, self._signature)
         # The body awaits the methods of its job, whatever wraps it.
-        self._awaits = any(inspect.iscoroutinefunction(layer) for layer in _layers(function))
-        self._timeout_s = None if settings.timeout is None else ms(settings.timeout) / 1000
-        self._limits = Limits.of(settings.options)
+        self.awaits = any(inspect.iscoroutinefunction(layer) for layer in _layers(function))
+        self.timeout_s = None if settings.timeout is None else ms(settings.timeout) / 1000
+        self.limits = Limits.of(settings.options)
         unique = settings.options.get("unique")
-        self._unique = Keys(unique, self._calls.key_kinds, wire.UNIQUE_KEY_BYTES_MAX) if unique else None
+        self.unique = Keys(unique, self.calls.key_kinds, wire.UNIQUE_KEY_BYTES_MAX) if unique else None
+
+    def unique_key(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> str:
+        if self.unique is None:
+            raise ValueError(f"task {self.settings.name} has no unique key: give it a format, as in @t.task(unique='digest:{{user}}')")
+        bound = self._signature.bind(*args, **kwargs)
+        bound.apply_defaults()
+        return self.unique.of(bound.arguments)
+
+    def pack(self, args: tuple[Any, ...], kwargs: Mapping[str, Any], options: Options | None = None) -> bytes:
+        plain_args, plain_kwargs = self.calls.write(args, kwargs)
+        limit = (options or self.settings.options).get("max_deliveries", 0)
+        return encode({"task": self.settings.name, "args": plain_args, "kwargs": plain_kwargs, LIMIT: limit})
+
+    def unpack(self, args: list[Any], kwargs: dict[str, Any]) -> inspect.BoundArguments:
+        """The arguments, with the types that the function asks for."""
+        args, kwargs = self.calls.read(args, kwargs)
+        return self._signature.bind(*args, **kwargs)
+
+    def pack_result(self, result: object) -> object:
+        """The result for `Job.ack`. Raises `TypeError` if it has no form in JSON."""
+        return write_anyhow(result, self.calls.result, "the result")
+
+
+class Task(Generic[C, P, R]):
+    """A function that can be sent to a queue."""
+
+    def __init__(self, caller: Caller, function: Callable[C, R], settings: Settings) -> None:
+        functools.update_wrapper(self, function)
+        self.function, self.settings = function, settings
+        self.definition = Definition(caller, function, settings)
+        self.takes_job = self.definition.takes_job
+        self._queue = Queue(caller, settings.queue, self.definition.partitions)
+        self._is_async = inspect.iscoroutinefunction(function)
 
     @property
     def name(self) -> str:
@@ -107,34 +140,30 @@ class Task(Generic[C, P, R]):
 
     async def send(self, *args: P.args, **kwargs: P.kwargs) -> Sent:
         """Sends the task to its queue. When this returns, a majority has it on disk."""
-        return await Sender(self).send(*args, **kwargs)
+        return await self.options().send(*args, **kwargs)
 
     async def send_many(self, calls: Iterable[tuple[Any, ...] | Mapping[str, Any]]) -> list[Sent]:
         """Sends the task once for each call, which is a tuple of arguments or a dictionary of them. That is faster than one `send` after another.
 
         Nothing is sent if a call is wrong. After an error of the cluster, some of the calls may be stored.
         """
-        return await Sender(self).send_many(calls)
+        return await self.options().send_many(calls)
 
     def options(self, *, if_token: Held | None = None, if_delivery: Job | None = None, **options: Unpack[JobOptions]) -> Sender[P]:
         """The same task, sent in another way. The arguments are those of `Queue.send`, so `unique` is the key itself, and `""` for none."""
-        return Sender(self, options, if_token, if_delivery)
+        return Sender(self.definition, options, if_token, if_delivery)
 
     def prepare(self, *args: P.args, **kwargs: P.kwargs) -> Prepared:
         """A call that is not sent yet: a member for `after`, or the message of a schedule."""
-        return Sender(self).prepare(*args, **kwargs)
+        return self.options().prepare(*args, **kwargs)
 
     def after(self, members: Iterable[Prepared], *, on_dead: OnDead = "fail", on_cancelled: OnCancelled = "fail") -> Sender[P]:
         """The same task as a follow-up: its `send` also sends the members, and it runs once they have finished. See `Queue.join`."""
-        return Sender(self).after(members, on_dead=on_dead, on_cancelled=on_cancelled)
+        return self.options().after(members, on_dead=on_dead, on_cancelled=on_cancelled)
 
     def unique_key(self, *args: P.args, **kwargs: P.kwargs) -> str:
         """The unique key of the job with these arguments, for `state`, `cancel` and `run_now`."""
-        if self._unique is None:
-            raise ValueError(f"task {self.name} has no unique key: give it a format, as in @t.task(unique='digest:{{user}}')")
-        bound = self._signature.bind(*args, **kwargs)
-        bound.apply_defaults()
-        return self._unique.of(bound.arguments)
+        return self.definition.unique_key(args, kwargs)
 
     @overload
     async def result(self: Task[C, P, Coroutine[Any, Any, A]], sent: Which, *, timeout: Duration | None = 30.0) -> A: ...
@@ -145,7 +174,7 @@ class Task(Generic[C, P, R]):
     async def result(self, sent: Which, *, timeout: Duration | None = 30.0) -> Any:
         """Waits for what the function returns in a worker, like `Queue.result`. The task needs `keep`."""
         self._check_keeps()
-        return read(await self._queue.result(sent, timeout=timeout), self._calls.result)
+        return read(await self._queue.result(sent, timeout=timeout), self.definition.calls.result)
 
     @overload
     async def results(self: Task[C, P, Coroutine[Any, Any, A]], follow_up: Job) -> list[A]: ...
@@ -156,7 +185,7 @@ class Task(Generic[C, P, R]):
     async def results(self, follow_up: Job) -> list[Any]:
         """`Job.results` with the return type of this task, for a join whose members are all calls of it. The task needs `keep`."""
         self._check_keeps()
-        return [read(value, self._calls.result) for value in await follow_up.results()]
+        return [read(value, self.definition.calls.result) for value in await follow_up.results()]
 
     async def progress(self, sent: Which) -> Any:
         """The bookmark of a job; None before the first `save`, and when the job is done."""
@@ -178,20 +207,6 @@ class Task(Generic[C, P, R]):
         if self.settings.keep is None:
             raise ValueError(f"task {self.name} keeps no results: give it a time, as in @t.task(keep=3600)")
 
-    def _pack(self, args: tuple[Any, ...], kwargs: Mapping[str, Any], options: Options | None = None) -> bytes:
-        plain_args, plain_kwargs = self._calls.write(args, kwargs)
-        limit = (options or self.settings.options).get("max_deliveries", 0)
-        return encode({"task": self.name, "args": plain_args, "kwargs": plain_kwargs, LIMIT: limit})
-
-    def _unpack(self, args: list[Any], kwargs: dict[str, Any]) -> inspect.BoundArguments:
-        """The arguments, with the types that the function asks for."""
-        args, kwargs = self._calls.read(args, kwargs)
-        return self._signature.bind(*args, **kwargs)
-
-    def _pack_result(self, result: object) -> object:
-        """The result for `Job.ack`. Raises `TypeError` if it has no form in JSON."""
-        return write_anyhow(result, self._calls.result, "the result")
-
 
 def _is_job(function: Callable[..., object], parameter: inspect.Parameter) -> bool:
     # The job of `trine.sync` has the same name, and only the type checker may know either.
@@ -207,7 +222,7 @@ class Sender(Generic[P]):
 
     def __init__(
         self,
-        task: Task[Any, P, Any],
+        task: Definition,
         options: JobOptions | None = None,
         if_token: Held | None = None,
         if_delivery: Job | None = None,
@@ -219,18 +234,19 @@ class Sender(Generic[P]):
     async def send(self, *args: P.args, **kwargs: P.kwargs) -> Sent:
         """Sends the task to its queue. When this returns, a majority has it on disk."""
         body, options = self._message(args, kwargs)
-        return await self._task._queue._send(body, self._if_token, self._if_delivery, self._task.settings.keep, options, self._join)
+        job, partitions = self._submission(body, options), self._task.partitions
+        return await (send_join(partitions, job, options, self._join) if self._join else send(partitions, job, options))
 
     async def send_many(self, calls: Iterable[tuple[Any, ...] | Mapping[str, Any]]) -> list[Sent]:
         """Sends the task once for each call, like `Task.send_many`."""
         self._check_no_join()
-        queue, messages = self._task._queue, []
+        messages = []
         for call in calls:
             if not isinstance(call, (tuple, Mapping)):
                 raise TypeError(f"a call is a tuple of arguments or a dictionary of them, such as (7,) or {{'user': 7}}, not {call!r:.100}")
             body, options = self._message(call, {}) if isinstance(call, tuple) else self._message((), call)
-            messages.append(Outgoing(queue._job(body, self._if_token, self._if_delivery, self._task.settings.keep, options), options))
-        return await send_many(queue._caller, queue._partitions, messages)
+            messages.append(Outgoing(self._submission(body, options), options))
+        return await send_many(self._task.partitions, messages)
 
     def prepare(self, *args: P.args, **kwargs: P.kwargs) -> Prepared:
         """A call with these options that is not sent yet, like `Task.prepare`."""
@@ -246,10 +262,13 @@ class Sender(Generic[P]):
         return Sender(self._task, self._own, self._if_token, self._if_delivery, join)
 
     def _message(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> tuple[bytes, JobOptions]:
-        body = self._task._pack(args, kwargs, self._options)
-        if self._task._unique is None or "unique" in self._own:
+        body = self._task.pack(args, kwargs, self._options)
+        if self._task.unique is None or "unique" in self._own:
             return body, self._options
-        return body, {**self._options, "unique": self._task.unique_key(*args, **kwargs)}
+        return body, {**self._options, "unique": self._task.unique_key(args, kwargs)}
+
+    def _submission(self, body: bytes, options: JobOptions) -> wire.Submit:
+        return submission(self._task.settings.queue, body, self._task.settings.keep, options, self._if_token, self._if_delivery)
 
     def _check_no_join(self) -> None:
         if self._join:

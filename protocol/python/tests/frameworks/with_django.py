@@ -99,19 +99,19 @@ class Django(OnNodes):
             self.assertEqual((self.cache.set_many({"b": large, "c": "new"}), self.cache.get_or_set("a", large) is large), (["b"], True))
         with self.assertRaises(TypeError):
             self.cache.set_many({"d": threading.Lock(), "e": "new"})
-        call = self.cache._t._caller.call
+        call = self.cache._t.caller.call
 
         async def full(request: Any, **kwargs: Any) -> Any:
             if "Put" in request.writes[0]:
                 raise errors.Overloaded("short of room")
             return await call(request, **kwargs)
 
-        with patch.object(self.cache._t._caller, "call", full), self.assertRaises(errors.Overloaded):
+        with patch.object(self.cache._t.caller, "call", full), self.assertRaises(errors.Overloaded):
             self.cache.set("f", "new")
         self.assertEqual(self.other.get_many("abcdef"), {"c": "new", "e": "new"})
 
     def test_values_are_evictable_and_counters_are_not(self) -> None:
-        with patch.object(self.cache._t._caller, "call", wraps=self.cache._t._caller.call) as call:
+        with patch.object(self.cache._t.caller, "call", wraps=self.cache._t.caller.call) as call:
             self.cache.set_many({"page": "a", "n": 1, "share": 0.5})
             self.cache.add("other", "b")
             for key in ("page", "n"):
@@ -126,14 +126,14 @@ class Django(OnNodes):
             self.assertEqual((self.cache.get("a", 7), self.cache.get_many("a"), self.cache.get_or_set("a", 8), self.other.get("a")), (7, {}, 8, 8))
 
     def test_a_write_that_is_cut_off_is_repeated_if_that_is_harmless(self) -> None:
-        call, cuts = self.cache._t._caller.call, list[Exception]()
+        call, cuts = self.cache._t.caller.call, list[Exception]()
 
         async def cut_off(request: Any, *args: Any, **kwargs: Any) -> Any:
             if cuts and not isinstance(request, wire.Get):
                 raise cuts.pop()
             return await call(request, *args, **kwargs)
 
-        with patch.object(self.cache._t._caller, "call", cut_off):
+        with patch.object(self.cache._t.caller, "call", cut_off):
             for write, found in ((lambda: self.cache.set_many({"a": 1, "b": 2}), {"a": 1, "b": 2}), (lambda: self.cache.delete("a"), {"b": 2})):
                 cuts.append(errors.OutcomeUnknown("the node is silent"))
                 write()

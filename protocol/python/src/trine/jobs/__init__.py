@@ -7,7 +7,8 @@
             await deliver(job.json())
 """
 
-from .job import Job, Snooze, give_back
+from .claim import give_back
+from .job import Job, Snooze
 from .joins import Member, OnCancelled, OnDead, Prepared
 from .manage import Message
 from .options import JobOptions, Options, checked, options_to_wire

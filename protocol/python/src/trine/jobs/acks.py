@@ -8,7 +8,7 @@ from .. import wire
 from ..client import Caller
 from ..errors import InvalidArgument, StaleReceipt, TrineError, UnknownCommand
 from .batches import OFFER, errors_of
-from .job import give_back
+from .claim import give_back
 from .offers import if_offered, is_too_old
 
 

@@ -8,7 +8,6 @@ from functools import partial
 from typing import NamedTuple
 
 from .. import tracing, wire
-from ..client import Caller
 from ..errors import InvalidArgument, NotColocated, NotDone, QueuePartitioned, TooLarge, TrineError, UnknownCommand, error_of
 from .offers import if_offered, is_too_old
 from .options import JobOptions, headers_to_wire, with_headers
@@ -29,7 +28,7 @@ def errors_of(refused: Sequence[wire.RefusedMessages]) -> dict[int, TrineError]:
     return {place: error_of(run.error) for run in refused for place in range(run.place, run.place + run.count)}
 
 
-async def send_many(caller: Caller, partitions: Partitions, messages: Sequence[Outgoing], *, atomic: bool = False) -> list[Sent]:
+async def send_many(partitions: Partitions, messages: Sequence[Outgoing], *, atomic: bool = False) -> list[Sent]:
     """Sends messages in their order. The first error ends that. All messages of an atomic batch have the same options."""
     # A node would refuse it only after the earlier parts are stored, and count from the start of its part.
     for place, message in enumerate(messages):
@@ -37,20 +36,20 @@ async def send_many(caller: Caller, partitions: Partitions, messages: Sequence[O
             raise TooLarge(f"message {place}: body has {size} bytes, {wire.VALUE_BYTES_MAX} are allowed")
     if atomic and messages:
         job, options = messages[0]
-        whole = partial(_send_whole, caller, partitions, [message.job for message in messages])
+        whole = partial(_send_whole, partitions, [message.job for message in messages])
         return await with_headers(job.enqueue.queue, options, lambda headers: partitions.follow(partial(whole, headers)))
     done: dict[int, Sent] = {}
     # A traced message has a span of its own, and goes without its trace if there is no room for it.
     for part in () if tracing.is_on() else _parts(messages):
         try:
-            await _send_part(caller, partitions, part, done)
+            await _send_part(partitions, part, done)
         except (UnknownCommand, InvalidArgument) as error:
             if not is_too_old(error):
                 raise
             break
     # During an upgrade, one partition may take its batch while another refuses.
     rest = [place for place in range(len(messages)) if place not in done]
-    done.update(zip(rest, await together([partial(send, caller, partitions, *messages[place]) for place in rest])))
+    done.update(zip(rest, await together([partial(send, partitions, *messages[place]) for place in rest])))
     return [done[place] for place in range(len(messages))]
 
 
@@ -73,19 +72,19 @@ def _parts(messages: Sequence[Outgoing]) -> Iterator[dict[int, Outgoing]]:
         yield part
 
 
-async def _send_part(caller: Caller, partitions: Partitions, part: dict[int, Outgoing], done: dict[int, Sent]) -> None:
+async def _send_part(partitions: Partitions, part: dict[int, Outgoing], done: dict[int, Sent]) -> None:
     """Adds the answer of each stored message to `done`, also if others fail."""
 
     async def to_partition(queue: str, places: list[int]) -> None:
-        call = partial(caller.call, _batch(queue, [part[place].job for place in places]))
-        answer = await if_offered(caller, OFFER, call, is_level_only=True)
+        call = partial(partitions.caller.call, _batch(queue, [part[place].job for place in places]))
+        answer = await if_offered(partitions.caller, OFFER, call, is_level_only=True)
         errors = errors_of(answer.refused)
         done.update((place, sent) for at, (place, sent) in enumerate(zip(places, _sent(queue, answer, len(places)))) if at not in errors)
         for at, error in errors.items():
             # A message waits for room, unless a later one has overtaken it.
             if not isinstance(error, NotDone) or any(later in done and not done[later].duplicate for later in places[at:]):
                 raise error
-            done[places[at]] = await send(caller, partitions, *part[places[at]])
+            done[places[at]] = await send(partitions, *part[places[at]])
 
     async def attempt(count: int) -> None:
         queues: dict[str, list[int]] = {}
@@ -100,10 +99,10 @@ async def _send_part(caller: Caller, partitions: Partitions, part: dict[int, Out
     await partitions.follow(attempt)
 
 
-async def _send_whole(caller: Caller, partitions: Partitions, jobs: Sequence[wire.Submit], headers: Sequence[wire.Header], count: int) -> list[Sent]:
+async def _send_whole(partitions: Partitions, jobs: Sequence[wire.Submit], headers: Sequence[wire.Header], count: int) -> list[Sent]:
     queue = partitions.address(partition_key(jobs[0]), count)
     batch = _batch(queue, [job._replace(headers=headers) for job in jobs])
-    return _sent(queue, await caller.call(batch._replace(atomic=True)), len(jobs))
+    return _sent(queue, await partitions.caller.call(batch._replace(atomic=True)), len(jobs))
 
 
 def _batch(queue: str, jobs: Sequence[wire.Submit]) -> wire.EnqueueBatch:

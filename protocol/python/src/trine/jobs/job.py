@@ -4,31 +4,31 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import Callable, Sequence
-from contextlib import nullcontext
+from collections.abc import Iterable, Sequence
+from contextlib import nullcontext, suppress
 from datetime import datetime, timezone
-from functools import cached_property, partial
+from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
 from .. import wire
 from ..bodies import dump, load, to_bytes
 from ..client import Caller
-from ..errors import InvalidArgument, Lost, NotInFlight, OutcomeUnknown, Refused, StaleReceipt, TrineError, UnknownCommand
+from ..errors import Lost, NotInFlight, OutcomeUnknown, Refused, StaleReceipt, TrineError
 from ..guards import Guard
-from ..hold import Duration, Hold, ms
+from ..hold import Duration, ms
 from ..locks import Held, if_token_of
 from ..placement import tag_of
 from ..tracing import Processing
 from ..writes import Set, Write, write_to_wire
+from .claim import Claim, give_back
 from .joins import Member, keep_of_result, members_of
-from .limits import Limits
 from .options import Options, options_to_wire, with_headers
 from .partitions import Partitions, sent_to
 from .reasons import cut, reason_of
 from .record import BOOKMARK, RESULT, Record
 from .sending import partition_key, together
-from .state import CANCELLED, NoResult, await_cancel
+from .state import NoResult
 
 if TYPE_CHECKING:
     from typing_extensions import Self, Unpack
@@ -46,76 +46,37 @@ class Snooze(Exception):
         self.delay, self.hold = delay, hold
 
 
-async def give_back(caller: Caller, queue: str, deliveries: Sequence[wire.Delivery]) -> None:
-    """Returns deliveries without using up their attempts. Nodes that cannot do that count them as failed."""
-    if not deliveries:
-        return
-    receipts = [wire.Receipt(delivery.id, delivery.token) for delivery in deliveries]
-    try:
-        await caller.call(wire.GiveBack(queue, receipts))
-    except (UnknownCommand, InvalidArgument):
-        for receipt in receipts:
-            try:
-                await caller.call(wire.Nack(queue, receipt, 0, "nobody has seen it"))
-            except TrineError:
-                pass
-    except TrineError:
-        pass  # They return after their visibility timeout.
-
-
 class Job:
     """A message that was delivered to this program, and is hidden from others for a while."""
 
     def __init__(self, caller: Caller, queue: str, delivery: wire.Delivery, taken: float, visibility_ms: int) -> None:
-        self._caller, self._queue, self._delivery = caller, queue, delivery
-        self._taken, self._visibility_ms = taken, visibility_ms
-        self._is_settled = self._is_cancelled = False
-        # The results of members that were read, which the acknowledgement deletes.
-        self._read: Sequence[Record] = ()
-        self._outcome = ""
-        # A worker sets them for a message that has none of its own.
-        self._limits: Limits | None = None
-        self._renewed_elsewhere: Callable[[], float] | None = None
+        self.claim = Claim(caller, queue, delivery, taken, visibility_ms)
         self._bodies: tuple[tuple[Guard, Processing], ...] = ()
-
-    # Many jobs are acknowledged at once and need neither of these two.
-
-    @cached_property
-    def _hold(self) -> Hold:
-        made = Hold(f"job {self.id} of '{self.queue}'", self._extend, self._taken, self._visibility_ms, self._renewed_elsewhere)
-        made.watch = self._watch
-        # The thread of a task and the event loop may both be the first to ask.
-        hold: Hold = self.__dict__.setdefault("_hold", made)
-        return hold
-
-    @cached_property
-    def _record(self) -> Record:
-        return Record(self._caller, self.queue, self.id)
 
     @property
     def queue(self) -> str:
         """The queue, or the partition of it."""
-        return self._queue
+        return self.claim.queue
 
     @property
     def id(self) -> int:
         """The number of the message, the same in each delivery."""
-        return self._delivery.id
+        return self.claim.delivery.id
 
     @property
     def token(self) -> int:
         """The fencing token of this delivery, above that of every earlier one of this message."""
-        return self._delivery.token
+        return self.claim.delivery.token
 
     @property
     def attempt(self) -> int:
         """Number of deliveries of the message, including this one."""
-        return self._delivery.deliveries
+        return self.claim.delivery.deliveries
 
     @property
     def body(self) -> bytes:
         """The message."""
-        return self._delivery.body
+        return self.claim.delivery.body
 
     @property
     def text(self) -> str:
@@ -134,17 +95,17 @@ class Job:
     @property
     def attributes(self) -> wire.Attributes:
         """Its priority, key and tenant."""
-        return self._delivery.attributes or wire.Attributes()
+        return self.claim.delivery.attributes or wire.Attributes()
 
     @property
     def is_lost(self) -> bool:
         """Whether the job may be another's by now."""
-        return self._hold.why_lost is not None
+        return self.claim.hold.why_lost is not None
 
     @property
     def is_cancelled(self) -> bool:
         """Whether this worker has learned that somebody has cancelled the job. It is lost then."""
-        return self._is_cancelled
+        return self.claim.is_cancelled
 
     @property
     def scheduled_for(self) -> datetime | None:
@@ -154,16 +115,15 @@ class Job:
 
     def check(self) -> None:
         """Raises `Lost` if the job may be another's by now, or was cancelled."""
-        if self._hold.why_lost:
-            raise self._hold.lost()
+        self.claim.hold.check()
 
     async def tag(self) -> str:
         """A `{tag}` that puts a key, a queue or a lock into the group of this job, also if its queue is a partition."""
-        return tag_of(self.queue, await self._caller.groups())
+        return tag_of(self.queue, await self.claim.caller.groups())
 
     async def bookmark(self, default: Any = None) -> Any:
         """The bookmark that this or an earlier worker of the message saved last, as the type of `default`; `default` if nobody has saved anything."""
-        saved = await self._record.read(BOOKMARK)
+        saved = await self.claim.record.read(BOOKMARK)
         if saved is None:
             # If another worker has finished the job, this one must not begin it again.
             self.check()
@@ -178,25 +138,25 @@ class Job:
         """
         self.check()
         try:
-            await self._record.save(self._named, dump(bookmark), keep)
+            await self.claim.record.save(self.claim.named, dump(bookmark), keep)
         except StaleReceipt as refused:
-            self._note(refused)
-            self._hold.lose(str(refused))
-            raise self._hold.lost() from refused
+            self.claim.note(refused)
+            self.claim.hold.lose(str(refused))
+            raise self.claim.hold.lost() from refused
 
     async def members(self) -> list[Member]:
         """The members that this follow-up has waited for, in their order, each with its state."""
-        return await members_of(self._caller, self.queue, self.id)
+        return await members_of(self.claim.caller, self.queue, self.id)
 
     async def results(self) -> list[Any]:
         """The results of the members that are done, in their order. They are deleted once this job is done. `NoResult` if one has stored none."""
-        records = [Record(self._caller, member.queue, member.id) for member in await self.members() if member.state == "Done"]
+        records = [Record(self.claim.caller, member.queue, member.id) for member in await self.members() if member.state == "Done"]
         found = []
         for record, value in zip(records, await together([partial(record.read, RESULT) for record in records])):
             if value is None:
                 raise NoResult(f"member {record.identity} in '{record.queue}' is done, and has no result: its task needs `keep`")
             found.append(json.loads(value))
-        self._read = records
+        self.claim.read = records
         return found
 
     async def ack(
@@ -222,7 +182,7 @@ class Job:
         if result is not ...:
             if write:
                 raise ValueError("one step writes one key: give `write` or `result`, not both")
-            write = Set(await self._record.key(), dump(result), keep_of_result(self.attributes.headers, keep), content_type=RESULT)
+            write = Set(await self.claim.record.key(), dump(result), keep_of_result(self.attributes.headers, keep), content_type=RESULT)
         if release or write or if_delivery:
             if if_token and if_token is not release and not write:
                 if_token.check()
@@ -230,28 +190,28 @@ class Job:
                 await self._hand_off(None, (), write_to_wire(write, if_token_of(if_token)) if write else None, release, if_delivery)
             except OutcomeUnknown:
                 # There is a result exactly if the message is acknowledged.
-                if result is ... or release or not await self._record.has_result(dump(result)):
+                if result is ... or release or not await self.claim.record.has_result(dump(result)):
                     raise
-                self._end()
+                self.claim.end()
         else:
-            await self._caller.call(wire.Ack(self._queue, {"Receipt": self._delivery[:2]}, if_token_of(if_token)))
-            self._end()
+            await self.claim.caller.call(wire.Ack(self.claim.queue, {"Receipt": self.claim.receipt}, if_token_of(if_token)))
+            self.claim.end()
         if result is ...:
-            self._drop_bookmark()
+            self.claim.drop_bookmark()
 
     async def nack(self, reason: str = "", *, delay: Duration | None = None) -> None:
         """Returns the message to the queue, for another attempt after `delay`, or after the back-off of the message or the queue."""
         delay_ms, is_last = None if delay is None else ms(delay), False
-        if self._limits:
-            is_last, back_off_ms = await self._limits.after(self._caller, self.queue, self.attempt)
+        if self.claim.limits:
+            is_last, back_off_ms = await self.claim.limits.after(self.claim.caller, self.queue, self.attempt)
             reason, delay_ms = reason or "returned by its task", back_off_ms if delay is None else delay_ms
-        nacked = await self._caller.call(wire.Nack(self.queue, self._receipt, delay_ms, cut(reason), is_last))
-        self._end("dead" if nacked.state == "Dead" else "returned")
+        nacked = await self.claim.caller.call(wire.Nack(self.queue, self.claim.receipt, delay_ms, cut(reason), is_last))
+        self.claim.end("dead" if nacked.state == "Dead" else "returned")
 
     async def reject(self, reason: str = "") -> None:
         """Marks the message dead, because nobody can process it."""
-        await self._caller.call(wire.Nack(self.queue, self._receipt, None, cut(reason), True))
-        self._end("rejected")
+        await self.claim.caller.call(wire.Nack(self.queue, self.claim.receipt, None, cut(reason), True))
+        self.claim.end("rejected")
 
     async def snooze(self, delay: Duration, *, hold: bool = False) -> None:
         """Puts the job off: it comes again after `delay`, and this delivery does not count as an attempt.
@@ -259,12 +219,12 @@ class Job:
         hold: Also holds the jobs that share its limit for that time, as after a 429. Without a limit these are the jobs of its key, else those
             of its tenant in a fair queue, else all.
         """
-        await self._caller.call(wire.Snooze(self.queue, self._receipt, ms(delay), hold))
-        self._end("snoozed")
+        await self.claim.caller.call(wire.Snooze(self.queue, self.claim.receipt, ms(delay), hold))
+        self.claim.end("snoozed")
 
     async def extend(self) -> None:
         """Hides the message for another visibility timeout. `async with job` does so by itself."""
-        await self._hold.renew()
+        await self.claim.hold.renew()
 
     async def hand_off(
         self,
@@ -282,7 +242,7 @@ class Job:
         All names need a common `{tag}`, such as `{order}paid` and `{order}ship`. The arguments are those of `ack` and `Queue.send`.
         """
         enqueue = wire.Enqueue(queue, to_bytes(body), if_token_of(if_token), options_to_wire(options))
-        written, partitions = write_to_wire(write) if write else None, Partitions(self._caller, queue)
+        written, partitions = write_to_wire(write) if write else None, Partitions(self.claim.caller, queue)
 
         async def attempt(headers: Sequence[wire.Header], count: int) -> wire.Enqueued | None:
             addressed = enqueue._replace(queue=partitions.address(partition_key(wire.Submit(enqueue)) or "", count))
@@ -291,96 +251,51 @@ class Job:
 
         enqueued = await with_headers(queue, options, lambda headers: partitions.follow(partial(attempt, headers)))
         assert enqueued
-        self._drop_bookmark()
+        self.claim.drop_bookmark()
         return enqueued
-
-    @property
-    def _named(self) -> wire.QueueReceipt:
-        return wire.QueueReceipt(self._queue, self._receipt)
-
-    @property
-    def _receipt(self) -> wire.Receipt:
-        return wire.Receipt(self._delivery.id, self._delivery.token)
-
-    async def _extend(self) -> None:
-        try:
-            await self._caller.call(wire.Extend(self.queue, self._receipt, self._visibility_ms))
-        except Refused as refused:
-            self._note(refused)
-            raise
-
-    async def _watch(self) -> None:
-        if await await_cancel(self._caller, self.queue, self.id):
-            self._is_cancelled = True
-            self._hold.lose("it was cancelled")
-
-    def _note(self, refused: TrineError) -> None:
-        self._is_cancelled = self._is_cancelled or refused.hint == CANCELLED
 
     async def _hand_off(
         self, enqueue: wire.Enqueue | None, headers: Sequence[wire.Header], write: wire.CacheWrite | None, release: Held | None, other: Job | None
     ) -> wire.Enqueued | None:
-        step = {"Release": wire.Release(release.name, release.holder, release.token, b"", release._acquire.also)} if release else None
+        step = {"Release": release.grant.release()} if release else None
         # A renewal may be refused because of this very step, before its answer is here. That is no loss.
-        with self._hold.ending(), release._ending() if release else nullcontext():
+        with self.claim.hold.ending(), release.grant.hold.ending() if release else nullcontext():
             if headers or write or other:
-                transact = wire.Transact(other._named if other else None, self._named, enqueue, headers, step, None, write)
+                transact = wire.Transact(other.claim.named if other else None, self.claim.named, enqueue, headers, step, None, write)
                 enqueued = (await self._transact(transact)).enqueued
             else:
-                enqueued = (await self._caller.call(wire.HandOff(self._named, enqueue, step))).enqueued
-            self._end()
+                enqueued = (await self.claim.caller.call(wire.HandOff(self.claim.named, enqueue, step))).enqueued
+            self.claim.end()
             if release:
-                release._finish()
+                release.grant.stop()
+                release.grant.is_released = True
         return enqueued
 
     async def _transact(self, transact: wire.Transact) -> wire.Transacted:
         try:
-            return await self._caller.call(transact, anywhere=True)
+            return await self.claim.caller.call(transact, anywhere=True)
         except OutcomeUnknown as unknown:
             if not transact.write:
                 raise
             # A step with a write has no session. But a message is acknowledged only once, so a second attempt does nothing twice.
             try:
-                return await self._caller.call(transact, anywhere=True)
+                return await self.claim.caller.call(transact, anywhere=True)
             except TrineError as error:
                 raise unknown from error
-
-    async def _has_used_up(self, attempts: int) -> bool:
-        """Whether the limits of the worker allow no attempt after that many."""
-        try:
-            return self._limits is not None and (await self._limits.after(self._caller, self.queue, attempts))[0]
-        except TrineError:
-            return False
-
-    def _end(self, outcome: str = "done") -> None:
-        """The cluster has what became of this job."""
-        self._is_settled, self._outcome = True, outcome
-        if "_hold" in self.__dict__:
-            self._hold.stop()
-        if self._read and outcome == "done":
-            self._caller.spawn(together([record.remove for record in self._read]))
-
-    def _drop_bookmark(self) -> None:
-        if "_record" in self.__dict__ and self._record.version:
-            self._caller.spawn(self._record.remove())
-
-    def _check_unless_settled(self) -> None:
-        if not self._is_settled:
-            self.check()
 
     async def __aenter__(self) -> Self:
         """Hides the message while the body runs, and acknowledges it at the end. An exception returns it to the queue, with the reason.
         A `Snooze` puts it off, and goes no further.
         """
-        self._hold.start(asyncio.current_task())
-        self._bodies += ((Guard(self._check_unless_settled), Processing(self.queue, self.id, self.attempt, self.headers)),)
+        self.claim.hold.start(asyncio.current_task())
+        self._bodies += ((Guard(self.claim.check_unless_settled), Processing(self.queue, self.id, self.attempt, self.headers)),)
         return self
 
     async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> bool | None:
         (guard, processing), self._bodies = self._bodies[-1], self._bodies[:-1]
         guard.end()
         try:
-            await self._leave(kind, error, trace)
+            await self._leave(kind, error)
         except BaseException as raised:
             processing.end(raised, _failure(raised))
             raise
@@ -388,29 +303,36 @@ class Job:
         processing.end(*(None, "") if is_snooze else (error, _failure(error)))
         return is_snooze
 
-    async def _leave(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
-        if self._is_settled:
+    async def _leave(self, kind: type[BaseException] | None, error: BaseException | None) -> None:
+        if self.claim.outcome:
             return
-        self._hold.leave(kind, error, trace)
+        self.claim.hold.leave(kind, error)
         if isinstance(error, Snooze):
             try:
                 await self.snooze(error.delay, hold=error.hold)
             except (NotInFlight, StaleReceipt) as refused:
-                self._note(refused)
+                self.claim.note(refused)
                 raise Lost(f"job {self.id} of '{self.queue}' was lost before it was put off: {refused}") from refused
         elif kind is None:
             try:
                 await self.ack()
             except Refused as refused:
-                self._note(refused)
+                self.claim.note(refused)
                 raise Lost(f"job {self.id} of '{self.queue}' was lost before it was acknowledged: {refused}") from refused
         else:
             failure = _failure(error)
-            try:
+            with suppress(TrineError):  # It returns after its visibility timeout.
                 # A job that was interrupted is not to blame.
                 await self.nack(failure or "the worker stops", delay=None if failure else 0)
-            except TrineError:
-                pass  # It returns after its visibility timeout.
+
+
+async def give_back_all(jobs: Iterable[Job]) -> None:
+    """Returns jobs of one client that nobody has worked on."""
+    queues: dict[str, list[Claim]] = {}
+    for job in jobs:
+        queues.setdefault(job.queue, []).append(job.claim)
+    for queue, claims in queues.items():
+        await give_back(claims[0].caller, queue, [claim.delivery for claim in claims])
 
 
 def _failure(error: BaseException | None) -> str:

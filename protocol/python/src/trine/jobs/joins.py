@@ -33,7 +33,7 @@ class Prepared:
     """A message that is not sent yet: a member for a join, or the message of a schedule. Made by `Task.prepare` and `Queue.prepare`."""
 
     def __init__(self, queue: str, body: bytes, keep: Duration | None, options: JobOptions) -> None:
-        self._job, self._options = submission(queue, body, keep, options), options
+        self.outgoing = Outgoing(submission(queue, body, keep, options), options)
 
 
 class Member(Sent):
@@ -62,9 +62,9 @@ class Join(NamedTuple):
         for member in listed:
             if not isinstance(member, Prepared):
                 raise TypeError(f"a member is what `task.prepare(...)` or `queue.prepare(...)` returns, not {member!r:.100}")
-            if member._job.unique or member._options.get("dedup_id"):
+            if member.outgoing.job.unique or member.outgoing.options.get("dedup_id"):
                 raise ValueError("a member of a join has no unique key and no dedup_id: give them to the follow-up, and `unique=''` to the member")
-        for name in {member._job.enqueue.queue for member in listed}:
+        for name in {member.outgoing.job.enqueue.queue for member in listed}:
             _check_group(queue, name)
         dead: dict[OnDead, wire.OnDead] = {"fail": "Fail", "count": "Count", "wait": "Wait"}
         return Join(listed, wire.Join(len(listed), dead[on_dead], "Fail" if on_cancelled == "fail" else "Count"))
@@ -79,17 +79,17 @@ def _check_group(queue: str, member: str) -> None:
         raise NotColocated(f"{why}: use one queue, or name the members' queue '{{{tag}}}{bare}'", 0, member)
 
 
-async def send_join(caller: Caller, partitions: Partitions, job: wire.Submit, options: JobOptions, join: Join) -> Sent:
-    sent = await send(caller, partitions, job._replace(join=join.rule), options)
+async def send_join(partitions: Partitions, job: wire.Submit, options: JobOptions, join: Join) -> Sent:
+    sent = await send(partitions, job._replace(join=join.rule), options)
     queues: dict[str, list[Outgoing]] = {}
     for place, member in enumerate(join.members):
-        own = member._job._replace(member=wire.Member(sent.queue, sent.id, place), if_delivery=job.if_delivery)
+        own = member.outgoing.job._replace(member=wire.Member(sent.queue, sent.id, place), if_delivery=job.if_delivery)
         own = own._replace(enqueue=own.enqueue._replace(if_token=job.enqueue.if_token))
-        headers = {**member._options.get("headers", {}), MEMBER_HEADER: f"{sent.id}.{place}"}
+        headers = {**member.outgoing.options.get("headers", {}), MEMBER_HEADER: f"{sent.id}.{place}"}
         queues.setdefault(own.enqueue.queue, []).append(Outgoing(own, {"headers": headers}))
     with suppress(NoSuchJob):  # The follow-up has left its queue: another sender has completed it, or it was cancelled.
         for name, members in queues.items():
-            await send_many(caller, Partitions(caller, name), members)
+            await send_many(Partitions(partitions.caller, name), members)
     return sent
 
 

@@ -73,14 +73,14 @@ class Partitions:
     """The number of partitions that a queue had last."""
 
     def __init__(self, caller: Caller, queue: str) -> None:
-        self._caller, self._queue = caller, queue
+        self.caller, self.queue = caller, queue
         self.count = 1
         # One counter for both directions would starve partitions in a program that alternates between sending and receiving.
         self._next_to = self._next_from = random.randrange(2**32)
 
     def names(self, count: int) -> list[str]:
         """The queues that have the messages."""
-        return partition_names(self._queue, count) or [self._queue]
+        return partition_names(self.queue, count) or [self.queue]
 
     def in_turn(self, count: int) -> list[str]:
         """The same, starting with another one each time."""
@@ -91,24 +91,24 @@ class Partitions:
     def address(self, key: str | None, count: int) -> str:
         """The queue or partition for a message with this `partition_key`."""
         if count == 1:
-            return self._queue
+            return self.queue
         if key is None:
             number = self._next_to = self._next_to + 1
         else:
             # Partition 0 is in the group of the queue's own name, like the names of a condition or of other steps.
             number = hashed(key) if key else 0
-        return f"{self._queue}#{number % count}"
+        return f"{self.queue}#{number % count}"
 
     async def read(self) -> int:
         """Reads the number, with the grant to look at the queue."""
-        count = self.count = count_of(await self._caller.call(wire.ShowQueue(self._queue)))
+        count = self.count = count_of(await self.caller.call(wire.ShowQueue(self.queue)))
         return count
 
     async def refresh(self) -> bool:
         """Reads the number with the grant of a consumer, and returns whether it has changed. No refusal tells a consumer of added partitions."""
         before = self.count
         with suppress(TrineError):  # The known partitions may still work.
-            self.count = await probe(self._caller, wire.Peek(self._queue, "Dead", NO_ID, 1))
+            self.count = await probe(self.caller, wire.Peek(self.queue, "Dead", NO_ID, 1))
         return self.count != before
 
     async def follow(self, attempt: Callable[[int], Awaitable[A]]) -> A:
@@ -126,11 +126,11 @@ class Partitions:
 
     async def _count_after(self, refusal: TrineError, used: int) -> int:
         # A partition that refuses a key tells the number of its queue, which is not its own.
-        is_ambiguous = used == 1 and partition(self._queue)[0] != self._queue
+        is_ambiguous = used == 1 and partition(self.queue)[0] != self.queue
         if isinstance(refusal, QueuePartitioned) and not is_ambiguous:
             # After the refusal of a partition, the queue itself either accepts the command or tells the number.
             return count_in(refusal) or 1
         # The node compares the groups of a command's names before it asks the queue. A partition may be in the right one.
         with suppress(TrineError):
-            return count_of(await self._caller.call(wire.ShowQueue(self._queue)))
+            return count_of(await self.caller.call(wire.ShowQueue(self.queue)))
         return used

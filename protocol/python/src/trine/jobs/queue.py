@@ -15,11 +15,12 @@ from ..client import Caller
 from ..clock import lease_time
 from ..errors import InvalidArgument, NotColocated, NotDone, Refused, TrineError, Unknown
 from ..hold import Duration, ms
-from ..locks import Held, if_token_of
+from ..locks import Held
 from . import manage
 from .acks import acknowledge
 from .batches import Outgoing, send_many
-from .job import Job, give_back
+from .claim import give_back
+from .job import Job, give_back_all
 from .joins import Join, OnCancelled, OnDead, Prepared, send_join
 from .manage import Message
 from .options import JobOptions
@@ -51,10 +52,10 @@ VISIBILITY: WeakKeyDictionary[Caller, dict[str, tuple[float, int]]] = WeakKeyDic
 class Queue:
     """A queue, or one in partitions."""
 
-    def __init__(self, caller: Caller, name: str) -> None:
+    def __init__(self, caller: Caller, name: str, partitions: Partitions | None = None) -> None:
         self._caller, self._name = caller, name
-        self._partitions = Partitions(caller, name)
-        self._refreshed = lease_time()
+        self._partitions = partitions or Partitions(caller, name)
+        self._taker = Taker(self._partitions)
 
     @property
     def name(self) -> str:
@@ -70,7 +71,7 @@ class Queue:
         if_delivery: A job that has to be this worker's at that time. Otherwise the error is `StaleReceipt`.
         keep: `state` tells for this time how the job has ended; 0 for as long as the cluster allows.
         """
-        return await self._send(to_bytes(body), if_token, if_delivery, keep, options)
+        return await send(self._partitions, submission(self._name, to_bytes(body), keep, options, if_token, if_delivery), options)
 
     async def send_many(
         self,
@@ -90,9 +91,9 @@ class Queue:
         """
         if isinstance(bodies, (str, bytes, bytearray, memoryview, Mapping)):
             raise TypeError(f"`send_many` takes several bodies, and would take this {type(bodies).__name__} apart: use `send`, or a list")
-        job = self._job(b"", if_token, if_delivery, keep, options)
+        job = submission(self._name, b"", keep, options, if_token, if_delivery)
         messages = [Outgoing(job._replace(enqueue=job.enqueue._replace(body=to_bytes(body))), options) for body in bodies]
-        return await send_many(self._caller, self._partitions, messages, atomic=atomic)
+        return await send_many(self._partitions, messages, atomic=atomic)
 
     def prepare(self, body: object, *, keep: Duration | None = None, **options: Unpack[JobOptions]) -> Prepared:
         """A message for `join` or for a schedule. The arguments are those of `send`."""
@@ -116,19 +117,8 @@ class Queue:
         on_dead: A dead member makes the follow-up dead (`"fail"`), counts as finished (`"count"`), or is waited for until a redrive (`"wait"`).
         on_cancelled: The same for a member that is cancelled, purged or dropped, without `"wait"`.
         """
-        return await self._send(to_bytes(body), if_token, if_delivery, keep, options, Join.of(self._name, members, on_dead, on_cancelled))
-
-    def _send(
-        self, body: bytes, if_token: Held | None, if_delivery: Job | None, keep: Duration | None, options: JobOptions, join: Join | None = None
-    ) -> Awaitable[Sent]:
-        job = self._job(body, if_token, if_delivery, keep, options)
-        return send_join(self._caller, self._partitions, job, options, join) if join else send(self._caller, self._partitions, job, options)
-
-    def _job(self, body: bytes, if_token: Held | None, if_delivery: Job | None, keep: Duration | None, options: JobOptions) -> wire.Submit:
-        job = submission(self._name, body, keep, options)
-        if if_token or if_delivery:
-            job = job._replace(enqueue=job.enqueue._replace(if_token=if_token_of(if_token)), if_delivery=if_delivery._named if if_delivery else None)
-        return job
+        job = submission(self._name, to_bytes(body), keep, options, if_token, if_delivery)
+        return await send_join(self._partitions, job, options, Join.of(self._name, members, on_dead, on_cancelled))
 
     async def result(self, sent: Which, *, timeout: Duration | None = 30.0) -> Any:
         """Waits for what a worker gives to `ack(result=...)`. Raises `TimeoutError` if the job is unfinished by then, and `Dead` if it is dead.
@@ -170,26 +160,7 @@ class Queue:
 
     async def get_many(self, count: int, *, wait: Duration = 0, visibility: Duration | None = None, consumer: str = "") -> list[Job]:
         """Takes up to `count` messages, 256 at most. Waits only for the first."""
-        until = lease_time() + ms(wait) / 1000
-        visibility_ms = ms(visibility or 0) or await self._own_visibility_ms()
-
-        def attempt(partitions: int) -> Awaitable[list[Job]]:
-            left = until - lease_time()
-            if partitions == 1:
-                return self._take(self.name, count, max(0.0, min(left, WAIT_S_MAX)), visibility_ms, consumer)
-            return self._take_any(self._partitions.in_turn(partitions), count, left, visibility_ms, consumer)
-
-        if lease_time() >= self._refreshed + REFRESH_S:
-            await self._refresh()
-        while True:
-            jobs = await self._partitions.follow(attempt)
-            if jobs or (not await self._refresh() and lease_time() >= until):
-                return jobs
-
-    async def _refresh(self) -> bool:
-        """Returns whether the number of partitions has changed. A queue that had none refuses the next dequeue, which is enough."""
-        self._refreshed = lease_time()
-        return self._partitions.count > 1 and await self._partitions.refresh()
+        return await self._taker.get_many(count, wait, visibility, consumer)
 
     async def ack_many(self, jobs: Sequence[Job], *, atomic: bool = False) -> list[Job]:
         """Acknowledges several jobs at once, which is faster. Returns those that were another's by then.
@@ -205,7 +176,7 @@ class Queue:
             of_queue = [job for job in jobs if job.queue == queue]
             for start in range(0, len(of_queue), step):
                 part = of_queue[start : start + step]
-                errors, _ = await acknowledge(self._caller, wire.AckBatch(queue, [job._receipt for job in part], atomic))
+                errors, _ = await acknowledge(self._caller, wire.AckBatch(queue, [job.claim.receipt for job in part], atomic))
                 refused += _settle(part, errors)
         return refused
 
@@ -219,18 +190,9 @@ class Queue:
         if not 0 < len(jobs) <= wire.BATCH_MAX or any(job.queue != self._name for job in jobs):
             await self.ack_many(jobs)
             return await self.get_many(count, wait=wait, visibility=visibility)
-        errors, taken = await self._exchange([job._receipt for job in jobs], count, visibility, "")
+        errors, taken = await self._taker.exchange([job.claim.receipt for job in jobs], count, visibility, "")
         _settle(jobs, errors)
         return taken or await self.get_many(count, wait=wait, visibility=visibility)
-
-    async def _exchange(
-        self, receipts: Sequence[wire.Receipt], count: int, visibility: Duration | None, consumer: str
-    ) -> tuple[dict[int, TrineError], list[Job]]:
-        """Acknowledges and takes in one step. Returns the errors by the places of their receipts, and the next jobs."""
-        visibility_ms = ms(visibility or 0) or await self._own_visibility_ms()
-        taken, dequeue = lease_time(), wire.Dequeue(self._name, visibility_ms, count, 0, consumer)
-        errors, deliveries = await acknowledge(self._caller, wire.AckBatch(self._name, receipts), dequeue)
-        return errors, [Job(self._caller, self._name, delivery, taken, visibility_ms) for delivery in deliveries]
 
     async def __aiter__(self) -> AsyncIterator[Job]:
         """Takes one job after the other, and waits while there is none."""
@@ -343,7 +305,46 @@ class Queue:
         explained = await self._caller.call(wire.ExplainQueue(queue))
         return "; ".join(dict.fromkeys([explained.summary, *(cause.sentence for cause in explained.further)]))
 
-    async def _own_visibility_ms(self) -> int:
+
+class Taker:
+    """Takes the messages of a queue, from all its partitions."""
+
+    def __init__(self, partitions: Partitions) -> None:
+        self._caller, self.name, self._partitions = partitions.caller, partitions.queue, partitions
+        self._refreshed = lease_time()
+
+    async def get_many(self, count: int, wait: Duration, visibility: Duration | None, consumer: str) -> list[Job]:
+        until = lease_time() + ms(wait) / 1000
+        visibility_ms = ms(visibility or 0) or await self.own_visibility_ms()
+
+        def attempt(partitions: int) -> Awaitable[list[Job]]:
+            left = until - lease_time()
+            if partitions == 1:
+                return self._take(self.name, count, max(0.0, min(left, WAIT_S_MAX)), visibility_ms, consumer)
+            return self._take_any(self._partitions.in_turn(partitions), count, left, visibility_ms, consumer)
+
+        if lease_time() >= self._refreshed + REFRESH_S:
+            await self._refresh()
+        while True:
+            jobs = await self._partitions.follow(attempt)
+            if jobs or (not await self._refresh() and lease_time() >= until):
+                return jobs
+
+    async def _refresh(self) -> bool:
+        """Returns whether the number of partitions has changed. A queue that had none refuses the next dequeue, which is enough."""
+        self._refreshed = lease_time()
+        return self._partitions.count > 1 and await self._partitions.refresh()
+
+    async def exchange(
+        self, receipts: Sequence[wire.Receipt], count: int, visibility: Duration | None, consumer: str
+    ) -> tuple[dict[int, TrineError], list[Job]]:
+        """Acknowledges and takes in one step. Returns the errors by the places of their receipts, and the next jobs."""
+        visibility_ms = ms(visibility or 0) or await self.own_visibility_ms()
+        taken, dequeue = lease_time(), wire.Dequeue(self.name, visibility_ms, count, 0, consumer)
+        errors, deliveries = await acknowledge(self._caller, wire.AckBatch(self.name, receipts), dequeue)
+        return errors, [Job(self._caller, self.name, delivery, taken, visibility_ms) for delivery in deliveries]
+
+    async def own_visibility_ms(self) -> int:
         """The visibility timeout in the policy of the queue. The renewal of a job depends on it, and a delivery does not tell it."""
         known = VISIBILITY.setdefault(self._caller, {})
         until, visibility_ms = known.get(self.name, (0.0, 0))
@@ -405,14 +406,13 @@ class Queue:
         for found in await asyncio.gather(*waiting, return_exceptions=True):
             if isinstance(found, list):
                 jobs += found
-        for job in jobs:
-            await give_back(self._caller, job.queue, [job._delivery])
+        await give_back_all(jobs)
 
 
 def _settle(jobs: Sequence[Job], errors: dict[int, TrineError]) -> list[Job]:
     """Ends the jobs that were acknowledged, and returns the others."""
     for place, job in enumerate(jobs):
         if place not in errors:
-            job._end()
-            job._drop_bookmark()
+            job.claim.end()
+            job.claim.drop_bookmark()
     return [jobs[place] for place in errors]

@@ -6,15 +6,18 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 from .. import tracing, wire
-from ..client import Caller
 from ..errors import InvalidArgument, UnknownCommand
 from ..hold import Duration, ms
+from ..locks import Held, if_token_of
 from .offers import if_offered
 from .options import JobOptions, options_to_wire, split, with_headers
 from .partitions import Partitions, Sent, sent_to
+
+if TYPE_CHECKING:
+    from .job import Job
 
 A = TypeVar("A")
 
@@ -27,10 +30,13 @@ def keep_to_wire(keep: Duration | None) -> int:
     return 0 if keep is None else min(ms(keep), wire.TTL_MS_MAX) or wire.TTL_MS_MAX
 
 
-def submission(queue: str, body: bytes, keep: Duration | None, options: JobOptions) -> wire.Submit:
+def submission(
+    queue: str, body: bytes, keep: Duration | None, options: JobOptions, if_token: Held | None = None, if_delivery: Job | None = None
+) -> wire.Submit:
     """The job without its headers, which depend on the trace at the time of sending."""
     plain, unique = split(options)
-    return wire.Submit(wire.Enqueue(queue, body, None, options_to_wire(plain)), unique=unique, keep_ms=keep_to_wire(keep))
+    enqueue = wire.Enqueue(queue, body, if_token_of(if_token), options_to_wire(plain))
+    return wire.Submit(enqueue, (), if_delivery.claim.named if if_delivery else None, unique, keep_to_wire(keep))
 
 
 def partition_key(job: wire.Submit) -> str | None:
@@ -44,16 +50,16 @@ def partition_key(job: wire.Submit) -> str | None:
     return unique or (options and options.dedup_id) or ("" if job.if_delivery or job.enqueue.if_token else None)
 
 
-async def send(caller: Caller, partitions: Partitions, job: wire.Submit, options: JobOptions) -> Sent:
-    attempt = partial(_attempt, caller, partitions, job)
+async def send(partitions: Partitions, job: wire.Submit, options: JobOptions) -> Sent:
+    attempt = partial(_attempt, partitions, job)
     if "headers" in options or tracing.is_on():
         return await with_headers(job.enqueue.queue, options, lambda headers: partitions.follow(partial(attempt, headers)))
     return await partitions.follow(partial(attempt, job.headers))
 
 
-async def _attempt(caller: Caller, partitions: Partitions, job: wire.Submit, headers: Sequence[wire.Header], count: int) -> Sent:
+async def _attempt(partitions: Partitions, job: wire.Submit, headers: Sequence[wire.Header], count: int) -> Sent:
     enqueue = job.enqueue if count == 1 else job.enqueue._replace(queue=partitions.address(partition_key(job), count))
-    queue = enqueue.queue
+    caller, queue = partitions.caller, enqueue.queue
     if job.unique or job.join or job.member or job.keep_ms:
         submit = partial(caller.call, job._replace(enqueue=enqueue, headers=headers))
         if job.unique or job.join or job.member:

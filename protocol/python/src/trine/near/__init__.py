@@ -10,6 +10,7 @@ import asyncio
 from typing import TYPE_CHECKING, NamedTuple
 
 from .. import wire
+from ..portal import PORTAL
 from .kept import NOTHING
 
 if TYPE_CHECKING:
@@ -34,52 +35,58 @@ class NearStats(NamedTuple):
     bytes: int
 
 
+class Reader:
+    """Reads for `Near`, and for the parts of the package that run in the caller's thread."""
+
+    def __init__(self, caller: Caller) -> None:
+        self._caller, self.kept = caller, NOTHING
+        self.hits = self.misses = 0
+
+    def read_in_thread(self, key: str) -> wire.Got:
+        return self.hit(key) or PORTAL.wait(self.fetch(key))
+
+    def hit(self, key: str) -> wire.Got | None:
+        """The valid copy of a key. Any thread may ask."""
+        got = self.kept.read(key)
+        if got is not None:
+            self.hits += 1
+        return got
+
+    async def fetch(self, key: str) -> wire.Got:
+        self.misses += 1
+        if link := await self._caller.link():
+            self.kept = link.kept
+            if got := await link.fetch(key, self._caller.deadline_s):
+                return got
+        # An ordinary read recovers from whatever went wrong, or reports it. It must not depend on the node that has just failed.
+        return await self._caller.call(wire.Get(key), anywhere=True)
+
+
 class Near:
     """Reads the cache from copies in this process. A read sees every write that was answered before it began."""
 
     def __init__(self, caller: Caller) -> None:
-        self._caller, self._kept = caller, NOTHING
-        self._hits = self._misses = 0
+        self.reader = Reader(caller)
 
     async def get(self, key: str) -> bytes | None:
         """The value, or None. The absence of a key is kept like a value."""
-        got = self._kept.read(key)
+        got = self.reader.hit(key)
         if got is None:
-            return (await self._fetch(key)).value
-        self._hits += 1
-        if not self._hits % HITS_PER_TURN:
+            return (await self.reader.fetch(key)).value
+        if not self.reader.hits % HITS_PER_TURN:
             await asyncio.sleep(0)
         return got.value
 
     async def read(self, key: str) -> wire.Got:
         """The value with its version and content type."""
-        got = self._hit(key)
+        got = self.reader.hit(key)
         if got is None:
-            return await self._fetch(key)
-        if not self._hits % HITS_PER_TURN:
+            return await self.reader.fetch(key)
+        if not self.reader.hits % HITS_PER_TURN:
             await asyncio.sleep(0)
         return got
 
     @property
     def stats(self) -> NearStats:
         """Hits, misses, and the number and size of the copies."""
-        return NearStats(self._hits, self._misses, len(self._kept.copies), self._kept.bytes)
-
-    def _hit(self, key: str) -> wire.Got | None:
-        """The valid copy of a key. Any thread may ask."""
-        got = self._kept.read(key)
-        if got is not None:
-            self._hits += 1
-        return got
-
-    async def _fetch(self, key: str) -> wire.Got:
-        self._misses += 1
-        if link := await self._caller.link():
-            self._kept = link.kept
-            if got := await link.fetch(key, self._caller.deadline_s):
-                return got
-        # An ordinary read recovers from whatever went wrong, or reports it. It must not depend on the node that has just failed.
-        return await self._caller.call(wire.Get(key), anywhere=True)
-
-    def _forget(self) -> None:
-        self._kept = NOTHING
+        return NearStats(self.reader.hits, self.reader.misses, len(self.reader.kept.copies), self.reader.kept.bytes)

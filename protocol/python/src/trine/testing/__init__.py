@@ -32,6 +32,7 @@ from ..jobs.job import INSTANT_HEADER
 from ..jobs.offers import REFUSED
 from ..jobs.options import headers_to_wire
 from ..jobs.record import BOOKMARK, key_of
+from ..near.kept import NOTHING
 from .cache import Keys
 from .checks import accepted
 from .jobs import Jobs
@@ -176,15 +177,14 @@ def job(
 def use(t: Trine) -> Iterator[Testing]:
     """Lets a `Trine` of the program work without a server for a while: also the queues, locks and tasks that were made from it before."""
     testing = connect()
-    real = t._caller
-    swapped = {name: getattr(real, name) for name in ("call", "link", "wait", "groups", "spawn", "settle", "close")}
+    real = t.caller
+    swapped = ("call", "link", "wait", "groups", "spawn", "settle", "close")
     for name in swapped:
         setattr(real, name, getattr(testing.memory, name))
-    testing.tasks, testing._on_worker_start, testing._on_worker_stop = t.tasks, t._on_worker_start, t._on_worker_stop
-    testing._schedules = t.schedules
+    testing.tasks, testing.program = t.tasks, t.program
     VISIBILITY.pop(real, None)
     REFUSED.pop(real, None)
-    t.near._forget()
+    t.near.reader.kept = NOTHING
     try:
         yield testing
     finally:

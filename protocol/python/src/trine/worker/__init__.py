@@ -4,8 +4,8 @@
         | journal                     the jobs of a process, in shared memory
     process --> runner --> intake     takes as many jobs as can start
                        --> crons      keeps the program's schedules in the cluster
-                       --> attempt --> execution, threads    run the function to a verdict
-                                   --> reports               acknowledges the job, or returns it with the reason
+                       --> pool --> attempt --> execution, threads    run the function to a verdict
+                                            --> reports               acknowledges the job, or returns it with the reason
 
 SIGTERM and SIGINT stop it: it takes no new jobs and finishes those that run. What is not done after `grace` is cancelled and given back, and so is
 everything after a second signal.

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import enum
 import functools
 import json
 import logging
@@ -14,6 +15,7 @@ from .. import tracing
 from ..errors import Lost
 from ..guards import Guard, unguarded
 from ..jobs import Job
+from ..jobs.job import give_back_all
 from ..jobs.limits import DEFAULTS, Limits
 from ..jobs.reasons import cut, describe, with_frames
 from ..sync import Job as SyncJob
@@ -25,7 +27,7 @@ from .logs import ABOUT, say
 from .reports import DONE, Verdict
 
 if TYPE_CHECKING:
-    from .runner import Worker
+    from .pool import Pool
 
 # The time for the `finally` of an interrupted function. A thread that needs longer is nearly always in a call that nothing interrupts.
 CANCEL_S, CANCEL_THREAD_S = 2.0, 0.2
@@ -36,22 +38,39 @@ def overdue(timeout_s: float) -> str:
     return f"TimeoutError: the task took longer than {timeout_s:g} s"
 
 
+class Renewal(enum.Enum):
+    """Most jobs end before their delivery needs a renewal."""
+
+    NOT_BEGUN = enum.auto()
+    RUNNING = enum.auto()
+    ENDED = enum.auto()
+
+
+class Report(enum.Enum):
+    """When the cluster gets the outcome. The job stays in the journal until then."""
+
+    NOW = enum.auto()
+    AFTER_THE_WORKER = enum.auto()
+
+
 class Attempt:
-    def __init__(self, worker: Worker, job: Job, slot: int) -> None:
-        self._worker, self.job, self.slot = worker, job, slot
+    def __init__(self, pool: Pool, job: Job, slot: int) -> None:
+        self._pool, self.job, self.slot = pool, job, slot
         self._about: dict[str, Any] = {"queue": job.queue, "job": job.id, "attempt": job.attempt}
         self._task: Task[Any, Any, Any] | None = None
         self._message: Any = None
         self._execution: Execution | None = None
         self._begun = time.monotonic()
         self.verdict: Verdict | None = None
-        self._is_hidden = False
+        self._renewal = Renewal.NOT_BEGUN
+        self._is_reported = False
         self._read()
-        task = self._task
+        task, claim = self._task, job.claim
         # Only the names of known tasks are labels of metrics: anybody may send others.
-        self._label, self._timeout_s = (cut(task.name, TASK_BYTES_MAX), task._timeout_s) if task else ("", None)
-        self.entry = Entry(job.queue, job.id, job.token, job.attempt, job._taken, job._visibility_ms, self._label, self._timeout_s, job._limits)
-        job._renewed_elsewhere = functools.partial(worker._journal.renewed, slot, self.entry)
+        self._label = cut(task.name, TASK_BYTES_MAX) if task else ""
+        self._timeout_s = task.definition.timeout_s if task else None
+        self.entry = Entry(job.queue, job.id, job.token, job.attempt, claim.taken, claim.visibility_ms, self._label, self._timeout_s, claim.limits)
+        claim.renewed_elsewhere = functools.partial(pool.journal.renewed, slot, self.entry)
 
     def _read(self) -> None:
         try:
@@ -62,16 +81,16 @@ class Attempt:
         except (ValueError, KeyError, TypeError, RecursionError) as error:
             self.verdict = Verdict(State.REJECTED, f"no task: {describe(error)}")
             return
-        self._about["task"], self._task = name[:TASK_BYTES_MAX], self._worker._t.tasks.get(name)
+        self._about["task"], self._task = name[:TASK_BYTES_MAX], self._pool.t.tasks.get(name)
         if type(message.get(LIMIT)) is not int:
-            self.job._limits = self._task._limits if self._task else DEFAULT_LIMITS
+            self.job.claim.limits = self._task.definition.limits if self._task else DEFAULT_LIMITS
         if self._task is None:
             # A newer worker may know it.
             self.verdict = Verdict(State.FAILED, describe(LookupError(f"no task {name!r:.200} in this worker")))
 
     @property
     def _is_last(self) -> bool:
-        return (self.job._limits or Limits(self._message[LIMIT], 0, 0)).is_last(self.job.attempt)
+        return (self.job.claim.limits or Limits(self._message[LIMIT], 0, 0)).is_last(self.job.attempt)
 
     @property
     def is_running(self) -> bool:
@@ -80,16 +99,18 @@ class Attempt:
 
     def keep_hidden(self) -> None:
         """Renews the delivery from now on."""
-        if not self._is_hidden and not self.job._is_settled:
-            self._is_hidden, self.job._hold.on_lost = True, self._lose
-            self.job._hold.start(None, within_s=0)
+        if self._renewal is Renewal.NOT_BEGUN and not self.job.claim.outcome:
+            self._renewal = Renewal.RUNNING
+            self.job.claim.hold.on_lost = self._lose
+            self.job.claim.hold.start(None, within_s=0)
 
     def end(self) -> None:
-        if self._is_hidden:
-            self.job._hold.stop()
-            self.job._hold.on_lost = None
+        if self._renewal is Renewal.RUNNING:
+            self.job.claim.hold.stop()
+            self.job.claim.hold.on_lost = None
+        self._renewal = Renewal.ENDED
         # Without a cycle of references, the arguments are freed now and not by the garbage collector.
-        self._is_hidden, self._execution = True, None
+        self._execution = None
 
     def stop(self) -> None:
         """The worker ends: the job goes back to its queue."""
@@ -99,54 +120,55 @@ class Attempt:
         else:
             self._execution.interrupt(verdict)
 
-    async def run(self) -> bool:
-        """Returns whether the cluster has the outcome. Otherwise the job stays in the journal until the worker has ended."""
+    async def run(self) -> Report:
         job = self.job
         ABOUT.set(self._about)
         if job.attempt > 1 and not self.verdict and not await self._prepare_retry():
-            return await self._worker._decline(self)
-        if self._is_hidden and job.is_lost:  # It has waited for the cluster or for room, and may run elsewhere by now.
-            self.verdict = Verdict(State.UNFINISHED, str(job._hold.lost()))
-        processing = tracing.Processing(job.queue, job.id, job.attempt, job.headers if job._delivery.attributes else {})
+            await give_back_all([job])
+            return Report.NOW
+        if self._renewal is Renewal.RUNNING and job.is_lost:  # It has waited for the cluster or for a place, and may run elsewhere by now.
+            self.verdict = Verdict(State.UNFINISHED, str(job.claim.hold.lost()))
+        processing = tracing.Processing(job.queue, job.id, job.attempt, job.headers if job.claim.delivery.attributes else {})
         try:
             if tracing.is_on() and (traceparent := tracing.headers().get("traceparent")):
                 self._about["trace_id"] = traceparent[3:35]
             if self._task and not self.verdict:
                 self._begun = time.monotonic()
-                if not await self._execute(self._task):
-                    return False
-            self._worker._release(self)
+                if await self._execute(self._task) is Report.AFTER_THE_WORKER:
+                    return Report.AFTER_THE_WORKER
+            self._pool.release(self)
             await self.report(batched=True)
-            return True
+            return Report.NOW
         finally:
             verdict = self.verdict or DONE
             processing.end(verdict.error, verdict.reason)
 
     async def report(self, *, batched: bool = False) -> None:
-        if self.verdict is None:  # The cluster has it already, and the function goes on.
+        if self._is_reported or self.verdict is None:
             return
-        reporter = self._worker._reporter
+        reporter = self._pool.reporter
         with unguarded():  # The work is done, also if the worker runs in the body of a lock that is lost by now.
             outcome, self.verdict = await reporter.report(self.job, self.verdict, batched=batched)
+        self._is_reported = True
         reporter.tell(self._label, outcome, self.verdict, time.monotonic() - self._begun, self._about)
 
     async def _prepare_retry(self) -> bool:
         """Looks at how the earlier attempts have ended. Returns whether this worker can run the job."""
         job, ends = self.job, await earlier_ends(self.job)
-        if job._limits and ends[-1:] == [TIMED_OUT] and await job._has_used_up(job.attempt - 1):
+        if job.claim.limits and ends[-1:] == [TIMED_OUT] and await job.claim.has_used_up(job.attempt - 1):
             self.verdict = Verdict(State.REJECTED, "WorkerLost: the worker of the last attempt has never reported")
             return True
-        return not is_dangerous(ends, self._is_last) or await self._worker._make_room_for(self)
+        return not is_dangerous(ends, self._is_last) or await self._pool.isolate(self)
 
-    async def _execute(self, task: Task[Any, Any, Any]) -> bool:
-        worker, job = self._worker, self.job
-        guard = Guard(job._check_unless_settled)
+    async def _execute(self, task: Task[Any, Any, Any]) -> Report:
+        pool, job = self._pool, self.job
+        guard = Guard(job.claim.check_unless_settled)
         keep = task.settings.keep
-        result = None if keep is None else lambda value: (task._pack_result(value), keep)
-        execution = self._execution = Execution(self._call, result, worker._journal, self.slot)
+        result = None if keep is None else lambda value: (task.definition.pack_result(value), keep)
+        execution = self._execution = Execution(self._call, result, pool.journal, self.slot)
         guard.leave_context()
         timer = None if self._timeout_s is None else asyncio.get_running_loop().call_later(self._timeout_s, self._time_out)
-        execution.start(None if task.is_async else worker._threads)
+        execution.start(None if task.is_async else pool.threads)
         verdict = self.verdict = await execution.verdict
         if timer:
             timer.cancel()
@@ -154,50 +176,47 @@ class Attempt:
             guard.end()
             if isinstance(verdict.error, Lost) and job.is_lost:
                 self.verdict = Verdict(State.UNFINISHED, str(verdict.error))
-            return True
+            return Report.NOW
         if not execution.is_in_thread:
             await execution.ends_within(CANCEL_S)
-        if job.is_cancelled and verdict.state is State.UNFINISHED and not worker._is_ending:
+        if job.is_cancelled and verdict.state is State.UNFINISHED and not pool.is_ending:
             # No attempt follows, so work in a thread may end by itself, and need not cost the process.
             await execution.ends_within(self._timeout_s or math.inf)
         guard.check = self._refuse_write
         return await self._outlast(execution, verdict)
 
-    async def _outlast(self, execution: Execution, verdict: Verdict) -> bool:
-        """Keeps the job of an interrupted function from its next attempt while code of this one may run. Returns whether to report now."""
-        worker = self._worker
-        if worker._is_ending:
+    async def _outlast(self, execution: Execution, verdict: Verdict) -> Report:
+        """Keeps the job of an interrupted function from its next attempt while code of this one may run."""
+        pool = self._pool
+        if pool.is_ending:
             await execution.ends_within(CANCEL_THREAD_S)
-            return False
+            return Report.AFTER_THE_WORKER
         if not execution.is_in_thread and not execution.is_running:
-            worker._journal.mark(self.slot, State.FAILED if verdict.state is State.OVERDUE else verdict.state, verdict.reason)
-            return True
-        if worker._is_replaceable:
+            pool.journal.mark(self.slot, State.FAILED if verdict.state is State.OVERDUE else verdict.state, verdict.reason)
+            return Report.NOW
+        if pool.is_replaceable:
             # Even a thread that has ended may have left a lock of Python held, or a child process behind.
-            worker._retire("a task cannot be stopped", hurry=True)
+            pool.retire("a task cannot be stopped", hurry=True)
             if verdict.state is State.OVERDUE:
                 head = overdue(self._timeout_s or 0)
                 self.verdict = verdict._replace(reason=cut(head + REPLACED + verdict.reason[len(head) :]))
-                worker._journal.mark(self.slot, State.OVERDUE, self.verdict.reason)
+                pool.journal.mark(self.slot, State.OVERDUE, self.verdict.reason)
             await execution.ends_within(CANCEL_THREAD_S)
-            return False
+            return Report.AFTER_THE_WORKER
         if not await execution.ends_within(CANCEL_THREAD_S):
             say("cannot stop a task", logging.ERROR, error=verdict.reason)
             if self._is_last:  # No attempt follows. The function keeps its place among those that run.
                 await self.report()
-                self.verdict = None
             await execution.ends_within(math.inf)
-        if self.verdict is None:
-            worker._forget(self)
-        return self.verdict is not None
+        return Report.NOW
 
     def _call(self) -> object:
         task = self._task
         assert task
-        bound = task._unpack(self._message["args"], self._message["kwargs"])
+        bound = task.definition.unpack(self._message["args"], self._message["kwargs"])
         if not task.takes_job:
             return task.function(*bound.args, **bound.kwargs)
-        return task.function(self.job if task._awaits else SyncJob(self.job, self._worker._portal), *bound.args, **bound.kwargs)
+        return task.function(self.job if task.definition.awaits else SyncJob(self.job, self._pool.portal), *bound.args, **bound.kwargs)
 
     def _time_out(self) -> None:
         assert self._execution and self._timeout_s is not None
@@ -206,7 +225,7 @@ class Attempt:
     def _lose(self) -> None:
         # A thread goes on, and its guard stops its writes. An interruption would cost the process.
         if self._execution and not self._execution.is_in_thread:
-            self._execution.interrupt(Verdict(State.UNFINISHED, str(self.job._hold.lost())))
+            self._execution.interrupt(Verdict(State.UNFINISHED, str(self.job.claim.hold.lost())))
 
     def _refuse_write(self) -> None:
         raise Lost(f"job {self.job.id} of '{self.job.queue}' is lost: the worker has given it up")

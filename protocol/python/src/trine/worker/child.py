@@ -23,7 +23,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any
 
-from ..app import Trine
+from ..client import Caller
 from ..clock import lease_time
 from ..within import within
 from .history import DIED
@@ -42,7 +42,7 @@ LATE_ANSWER_S = 1.0
 
 
 class Child:
-    def __init__(self, concurrency: int, suspects: Sequence[Entry], connect: Callable[[dict[str, Any]], Trine], metrics: Metrics) -> None:
+    def __init__(self, concurrency: int, suspects: Sequence[Entry], connect: Callable[[dict[str, Any]], Caller], metrics: Metrics) -> None:
         # A Python that was built for an old C library lacks the call on Linux too.
         self._file = open(os.memfd_create("trine-journal"), "r+b") if hasattr(os, "memfd_create") else tempfile.TemporaryFile()  # noqa: SIM115
         self._journal, self._connect, self._metrics = Journal(concurrency, self._file.fileno()), connect, metrics
@@ -97,7 +97,7 @@ class Child:
         try:
             if self.keeper:
                 if "ready" in self.said and "ended" not in self.said:
-                    self.keeper._t._caller.spawn(self._return_unseen(self.keeper))
+                    self.keeper.caller.spawn(self._return_unseen(self.keeper))
                 return await within(self.keeper.settle(death, has_successor=has_successor and "ready" in self.said), END_S)
         except asyncio.TimeoutError:
             say("cannot report the jobs of a process", logging.ERROR, process=self._process.pid)

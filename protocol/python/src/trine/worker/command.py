@@ -42,7 +42,7 @@ def load(target: str) -> Trine:
 
 def configure(t: Trine, endpoints: str, credentials_file: str, tls_dir: str) -> None:
     """Connects elsewhere, or as somebody else, than the program says; an empty text changes nothing."""
-    caller = t._caller
+    caller = t.caller
     if isinstance(caller, PerLoop):
         asked = caller.settings
         caller.settings = asked._replace(

@@ -26,7 +26,7 @@ from ..app import Trine
 from ..errors import Forbidden, InvalidArgument, TooLarge, TrineError
 from ..jobs.offers import if_offered, is_too_old
 from ..locks import Held
-from ..schedules import Defined
+from ..schedules import Defined, is_held, stored
 from ..within import within
 from .logs import say
 
@@ -40,7 +40,7 @@ LEASE_S, RELEASE_S = 30.0, 1.0
 class Crons:
     def __init__(self, t: Trine, queues: Sequence[str], *, prune: bool) -> None:
         self._t, self._schedules, self._prune = t, t.schedules, prune
-        self._own = [own for own in t.schedules._own.values() if own.queue in queues]
+        self._own = [own for own in t.program.crons.values() if own.queue in queues]
         self._locks: dict[str, Held] = {}
         # By name, whether no other worker had this definition when this one came; False once that has had its effect.
         self._is_first: dict[str, bool] = {}
@@ -66,21 +66,21 @@ class Crons:
                 await within(asyncio.gather(*(held.release() for held in self._locks.values()), return_exceptions=True), RELEASE_S)
 
     async def _keep(self, own: Defined, *, search: bool) -> None:
-        schedules, call = self._schedules, self._t._caller.call
+        schedules, caller = self._schedules, self._t.caller
         if own.name not in self._is_first:
-            self._is_first[own.name] = not await schedules._is_held(own)
+            self._is_first[own.name] = not await is_held(caller, own)
         await self._hold(own)
-        stored = await schedules._stored(own.queue, own.name)
-        is_right = stored is not None and stored.lock == own.lock
+        current = await stored(caller, own.queue, own.name)
+        is_right = current is not None and current.lock == own.lock
         elsewhere = await self._elsewhere(own) if search or not is_right else []
-        others = [] if is_right else [stored]
-        others += [await schedules._stored(line.queue, own.name) for line in elsewhere]
+        others = [] if is_right else [current]
+        others += [await stored(caller, line.queue, own.name) for line in elsewhere]
         for other in filter(None, () if self._is_first[own.name] else others):
-            if await schedules._is_held(other):
+            if await is_held(caller, other):
                 self._say_once("other workers define a schedule differently", logging.WARNING, other.queue, own.name)
                 return
         if not is_right:
-            await call(wire.PutSchedule(*own))
+            await caller.call(wire.PutSchedule(*own))
             say("schedule put", schedule=own.name, queue=own.queue)
         for line in elsewhere:
             if line.paused:
@@ -93,12 +93,12 @@ class Crons:
         if own.name not in self._locks or self._locks[own.name].is_lost:
             lock = self._t.lock(own.lock, shared=True, wait=0, lease=LEASE_S)
             with suppress(TrineError):  # The schedule matters more than its lock.
-                self._locks[own.name] = await if_offered(self._t._caller, ("", "acquire"), lock.acquire)
+                self._locks[own.name] = await if_offered(self._t.caller, ("", "acquire"), lock.acquire)
 
     async def _elsewhere(self, own: Defined) -> list[wire.ScheduleLine]:
         """The schedule as this program had it in other queues."""
         with suppress(Forbidden):
-            lines = await if_offered(self._t._caller, ("", "list"), lambda: self._schedules.list(own.name))
+            lines = await if_offered(self._t.caller, ("", "list"), lambda: self._schedules.list(own.name))
             return [line for line in lines if line.queue != own.queue and line.source == own.definition.source]
         return []
 
@@ -108,7 +108,7 @@ class Crons:
                 for line in await self._schedules.prune():
                     say("schedule removed", logging.WARNING, schedule=line.schedule, queue=line.queue)
             else:
-                for line in await if_offered(self._t._caller, ("", "list"), self._schedules.stale):
+                for line in await if_offered(self._t.caller, ("", "list"), self._schedules.stale):
                     remedy = "trine-worker --prune-schedules, or t.schedules.prune()"
                     self._say_once("a schedule has left the code and still sends", logging.WARNING, line.queue, line.schedule, remedy=remedy)
         except TrineError as error:

@@ -26,7 +26,7 @@ async def in_flight(caller: Caller, queue: str, identity: int, token: int) -> wi
 
 async def earlier_ends(job: Job) -> list[str]:
     """The reason of each earlier attempt, or `TIMED_OUT`."""
-    message = await in_flight(job._caller, job.queue, job.id, job.token)
+    message = await in_flight(job.claim.caller, job.queue, job.id, job.token)
     if message is None:
         return []
     ends = [str(*end.values()) if isinstance(end := attempt.end, Mapping) else end for attempt in message.history]

@@ -10,17 +10,17 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from typing import TYPE_CHECKING
 
 from .. import wire
 from ..clock import lease_time
 from ..errors import Refused, TrineError
-from ..jobs import POLL_S, Job, give_back
+from ..jobs import POLL_S, Job
+from ..jobs.job import give_back_all
+from ..jobs.partitions import Partitions
+from ..jobs.queue import Taker
 from ..routes import Backoff
 from .logs import say
-
-if TYPE_CHECKING:
-    from .runner import Worker
+from .pool import Pool
 
 # The wait of a busy queue. A node takes back the answer to a request that waits, if the consumer has gone meanwhile.
 GLANCE_S = 0.001
@@ -29,41 +29,39 @@ FRESH = 0.5
 
 
 class Intake:
-    def __init__(self, worker: Worker, consumer: str) -> None:
-        self._worker, self._consumer = worker, consumer
+    def __init__(self, pool: Pool, queues: int) -> None:
+        self._pool, self._queues = pool, queues
         self._busy: set[str] = set()
         self._reserved = 0
         self._turn = asyncio.Lock()
-        self.changed = asyncio.Event()
-        """Set when there may be more room."""
 
     async def poll(self, name: str) -> None:
         """Takes the jobs of one queue. Raises the error of a queue that cannot be worked on."""
-        worker = self._worker
-        queue, backoff = worker._t.queue(name), Backoff()
+        pool = self._pool
+        taker, backoff = Taker(Partitions(pool.t.caller, name)), Backoff()
         while True:
             count = await self._places()
-            if len(worker.queues) == 1:
+            if self._queues == 1:
                 reserved, wait_s = 0, POLL_S
             elif name in self._busy:
-                count = min(count, -(-worker._concurrency // len(self._busy)))
+                count = min(count, -(-pool.concurrency // len(self._busy)))
                 reserved, wait_s = count, GLANCE_S
             else:
                 count, reserved, wait_s = 1, 0, POLL_S
             self._reserved += reserved
             jobs: list[Job] | None
             try:
-                jobs = await worker._reporter.exchange(queue, count, self._consumer) if name in self._busy else []
-                jobs = jobs or await queue.get_many(count, wait=wait_s, consumer=self._consumer)
+                jobs = await pool.reporter.exchange(taker, count, pool.consumer) if name in self._busy else []
+                jobs = jobs or await taker.get_many(count, wait_s, None, pool.consumer)
             except Refused:
                 raise
             except TrineError as error:
-                worker.metrics.add("poll_errors_total", queue=name)
+                pool.metrics.add("poll_errors_total", queue=name)
                 say("cannot take jobs", logging.WARNING, queue=name, error=str(error))
                 jobs = None
             finally:
                 self._reserved -= reserved
-                self.changed.set()
+                self._pool.changed.set()
             (self._busy.add if jobs else self._busy.discard)(name)
             if jobs is None:
                 await asyncio.sleep(backoff.next())
@@ -73,15 +71,14 @@ class Intake:
 
     async def _places(self) -> int:
         async with self._turn:
-            while (free := self._worker._room - self._reserved) <= 0:
-                self.changed.clear()
-                await self.changed.wait()
+            while (free := self._pool.free_places - self._reserved) <= 0:
+                self._pool.changed.clear()
+                await self._pool.changed.wait()
         return min(free, wire.BATCH_MAX)
 
     def _start(self, jobs: list[Job]) -> None:
-        is_fresh = lease_time() - jobs[0]._taken < FRESH * jobs[0]._visibility_ms / 1000
-        count = max(0, self._worker._room - self._reserved) if is_fresh else 0
-        self._worker._start(jobs[:count])
-        for queue in {job.queue for job in jobs[count:]}:
-            caller = self._worker._t._caller
-            caller.spawn(give_back(caller, queue, [job._delivery for job in jobs[count:] if job.queue == queue]))
+        is_fresh = lease_time() - jobs[0].claim.taken < FRESH * jobs[0].claim.visibility_ms / 1000
+        count = max(0, self._pool.free_places - self._reserved) if is_fresh else 0
+        self._pool.start(jobs[:count])
+        if jobs[count:]:
+            self._pool.t.caller.spawn(give_back_all(jobs[count:]))

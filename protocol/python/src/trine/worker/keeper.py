@@ -16,18 +16,20 @@ from contextlib import suppress
 from typing import Any
 
 from .. import wire
-from ..app import Trine
+from ..client import Caller
 from ..clock import lease_time
 from ..errors import TrineError
 from ..jobs import Job, give_back
 from ..jobs.limits import Limits
+from ..jobs.partitions import Partitions
+from ..jobs.queue import Taker
 from .attempt import CANCEL_S, overdue
 from .history import REPLACED
 from .intake import FRESH
 from .journal import Entry, Journal, Record, State
 from .metrics import Metrics
+from .pool import NEIGHBOURS_S
 from .reports import Reporter, Verdict
-from .runner import NEIGHBOURS_S
 
 # A process that has not noticed a timeout after this time is blocked.
 NOTICE_S = 2.0
@@ -44,9 +46,9 @@ def is_overdue(record: Record, now: float) -> bool:
 
 
 class Keeper:
-    def __init__(self, t: Trine, queues: Sequence[str], consumer: str, journal: Journal, metrics: Metrics) -> None:
-        self._t, self._queues, self._consumer, self._journal = t, queues, consumer, journal
-        self._reporter = Reporter(t._caller, metrics)
+    def __init__(self, caller: Caller, queues: Sequence[str], consumer: str, journal: Journal, metrics: Metrics) -> None:
+        self.caller, self._queues, self._consumer, self._journal = caller, queues, consumer, journal
+        self._reporter = Reporter(caller, metrics)
         self._renewing: set[tuple[str, int]] = set()
         self._known: set[tuple[str, int, int]] = set()
 
@@ -54,12 +56,12 @@ class Keeper:
         entry = record.entry
         if now > record.renewed + RENEW * entry.visibility_ms / 1000 and entry[:2] not in self._renewing:
             self._renewing.add(entry[:2])
-            self._t._caller.spawn(self._renew(record.slot, entry))
+            self.caller.spawn(self._renew(record.slot, entry))
 
     async def _renew(self, slot: int, entry: Entry) -> None:
         sent = lease_time()
         try:
-            await self._job(entry)._extend()
+            await self._job(entry).claim.extend()
             with suppress(ValueError):  # The journal is closed.
                 self._journal.note_renewal(slot, entry, sent)
         except TrineError:
@@ -69,14 +71,14 @@ class Keeper:
 
     async def return_unseen(self, *, has_ended: bool) -> None:
         """Gives back the jobs that a node has sent to the process, and that the process has not read."""
-        caller = self._t._caller
+        caller = self.caller
         for name in self._queues:
             with suppress(TrineError):  # They return after their visibility timeout.
-                queue = self._t.queue(name)
-                await queue._partitions.refresh()
+                partitions = Partitions(caller, name)
+                await partitions.refresh()
                 # A process that lives may still start a fresh job.
-                due_ms = wire.VISIBILITY_MS_MAX if has_ended else 0.8 * (1 - FRESH) * await queue._own_visibility_ms()
-                for part in queue._partitions.names(queue._partitions.count):
+                due_ms = wire.VISIBILITY_MS_MAX if has_ended else 0.8 * (1 - FRESH) * await Taker(partitions).own_visibility_ms()
+                for part in partitions.names(partitions.count):
                     page = wire.Peeked((), True)
                     while page.more:
                         page = await caller.call(wire.Peek(part, "InFlight", page.messages[-1].id if page.messages else 0, wire.BATCH_MAX))
@@ -122,6 +124,6 @@ class Keeper:
         self._reporter.tell(entry.task, outcome, verdict, seconds, about)
 
     def _job(self, entry: Entry) -> Job:
-        job = Job(self._t._caller, entry.queue, wire.Delivery(entry.id, entry.token, entry.attempt, b""), entry.taken, entry.visibility_ms)
-        job._limits = Limits(*entry.limits) if entry.limits else None
+        job = Job(self.caller, entry.queue, wire.Delivery(entry.id, entry.token, entry.attempt, b""), entry.taken, entry.visibility_ms)
+        job.claim.limits = Limits(*entry.limits) if entry.limits else None
         return job

@@ -61,14 +61,14 @@ class Link:
 
     async def serve(self, worker: Worker) -> None:
         """Runs the worker, reports its metrics, and passes the requests to stop on."""
-        caller, cluster = worker._t._caller, None
+        caller, cluster = worker.pool.t.caller, None
         if isinstance(caller, PerLoop):
             settings = caller.settings
             tls = os.path.abspath(settings.tls.path) if settings.tls else ""
             cluster = {"endpoints": settings.endpoints, "credentials": settings.credentials.hex(), "deadline_s": settings.deadline_s, "tls": tls}
-            worker._is_supervised = lambda: self.is_up
-        worker._on_finished = lambda: self.tell(ends_within=worker._grace)
-        self.tell(ready={"cluster": cluster, "queues": worker.queues, "consumer": worker._consumer})
+            worker.pool.is_supervised = lambda: self.is_up
+        worker.pool.on_finished = lambda: self.tell(ends_within=worker.pool.grace)
+        self.tell(ready={"cluster": cluster, "queues": worker.queues, "consumer": worker.pool.consumer})
         obeying, running = asyncio.create_task(self._obey(worker)), asyncio.create_task(worker.run())
         try:
             while not running.done():
@@ -100,12 +100,12 @@ class Link:
 
 def adopt(worker: Worker, link: Link | None) -> None:
     """Makes this process the worker's own."""
-    worker._is_replaceable = True
+    worker.pool.is_replaceable = True
     asyncio.get_running_loop().set_default_executor(Helpers(thread_name_prefix="asyncio"))
     if link:
-        worker._journal = Journal(worker._concurrency, link.journal)
+        worker.pool.journal = Journal(worker.pool.concurrency, link.journal)
         # The supervisor finds the deliveries of this process by the name, so no other process may have it.
-        worker._consumer = f"{cut(worker._consumer, wire.CONSUMER_BYTES_MAX - 9)}-{secrets.token_hex(4)}"
+        worker.pool.consumer = f"{cut(worker.pool.consumer, wire.CONSUMER_BYTES_MAX - 9)}-{secrets.token_hex(4)}"
     if os.name == "posix":
         keep_from_children([link.socket.fileno(), link.journal] if link else [])
 

@@ -15,8 +15,10 @@ from ..client import Caller
 from ..errors import Forbidden, InvalidArgument, Lost, NotDone, NotInFlight, Refused, StaleReceipt, TrineError, Unknown
 from ..guards import unguarded
 from ..hold import Duration
-from ..jobs import Job, Queue, Snooze, give_back
+from ..jobs import Job, Snooze
 from ..jobs.acks import Unexplained, acknowledge
+from ..jobs.job import give_back_all
+from ..jobs.queue import Taker
 from ..jobs.reasons import describe, reason_of, traceback_of
 from ..routes import Backoff
 from .journal import State
@@ -66,9 +68,9 @@ class Reporter:
     async def report(self, job: Job, verdict: Verdict, *, batched: bool = False) -> tuple[str, Verdict]:
         """Returns the outcome, once the cluster has it or the job is another's. A batched acknowledgement waits for `flush`."""
         backoff, maybe_done, begun = None, False, time.monotonic()
-        while not job._is_settled:
+        while not job.claim.outcome:
             if job.is_cancelled:
-                job._end("cancelled")
+                job.claim.end("cancelled")
                 return "cancelled", Verdict(State.UNFINISHED)
             try:
                 if batched and verdict is DONE and not backoff:
@@ -77,15 +79,15 @@ class Reporter:
                 else:
                     await _send(job, verdict)
             except (StaleReceipt, NotInFlight) as refused:
-                job._note(refused)
+                job.claim.note(refused)
                 if job.is_cancelled:
                     continue
                 if not (maybe_done and isinstance(refused, NotInFlight)):
                     return "lost", verdict._replace(reason=f"{verdict.reason}; {refused}" if verdict.reason else str(refused))
                 # The attempt whose answer was lost has ended the delivery.
-                job._end({State.DONE: "done", State.REJECTED: "rejected"}.get(verdict.state, "snoozed" if verdict.snooze else "returned"))
+                job.claim.end({State.DONE: "done", State.REJECTED: "rejected"}.get(verdict.state, "snoozed" if verdict.snooze else "returned"))
                 if verdict.state is State.DONE and not verdict.result:
-                    job._drop_bookmark()
+                    job.claim.drop_bookmark()
             except (NotDone, Unknown) as error:
                 if not backoff:
                     say("cannot acknowledge yet" if verdict.state is State.DONE else "cannot report yet", logging.WARNING, error=str(error))
@@ -101,18 +103,18 @@ class Reporter:
                     verdict = Verdict(State.FAILED, reason_of(error), error)
                 else:
                     return "lost", verdict._replace(reason=describe(error))
-        if job._outcome in ("dead", "rejected") and verdict.error:
+        if job.claim.outcome in ("dead", "rejected") and verdict.error:
             await self._leave_traceback(job, verdict.error)
-        is_failure = job._outcome == "returned" and verdict.state in (State.FAILED, State.OVERDUE)
-        return "failed" if is_failure else job._outcome, verdict
+        is_failure = job.claim.outcome == "returned" and verdict.state in (State.FAILED, State.OVERDUE)
+        return "failed" if is_failure else job.claim.outcome, verdict
 
     async def _leave_traceback(self, job: Job, error: BaseException) -> None:
         """Tries once: the job has its reason, and the log has the traceback anyway."""
         if job.queue in self._without_tracebacks:
             return
         try:
-            put = await job._record.traceback_put(job.token, traceback_of(error))
-            # Without the mark, the tracebacks of many queues could fill the cache for a week.
+            put = await job.claim.record.traceback_put(job.token, traceback_of(error))
+            # Unless they are evictable, the tracebacks of many queues could fill the cache for a week.
             await asyncio.wait_for(write_each(self._caller, [put], evictable=True, anywhere=True), TRACEBACK_WAIT_S)
         except Forbidden:
             self._without_tracebacks.add(job.queue)
@@ -144,20 +146,17 @@ class Reporter:
     async def _only_acknowledge(self, queue: str, receipts: list[wire.Receipt]) -> Exchanged:
         return (await acknowledge(self._caller, wire.AckBatch(queue, receipts)))[0], []
 
-    async def exchange(self, queue: Queue, count: int, consumer: str) -> list[Job]:
+    async def exchange(self, taker: Taker, count: int, consumer: str) -> list[Job]:
         """Sends the acknowledgements that wait for a queue, and takes its next jobs in the same step. Takes none if none wait."""
-        if not 0 < len(self._batches.get(queue.name, ())) <= wire.BATCH_MAX:
+        if not 0 < len(self._batches.get(taker.name, ())) <= wire.BATCH_MAX:
             return []
-        sending = self._start(self._batches.pop(queue.name), lambda receipts: queue._exchange(receipts, count, None, consumer))
+        sending = self._start(self._batches.pop(taker.name), lambda receipts: taker.exchange(receipts, count, None, consumer))
         try:
             # The acknowledgements go on if the worker stops taking jobs.
             return await asyncio.shield(sending)
         except asyncio.CancelledError:
-            self._caller.spawn(self._give_back(queue.name, sending))
+            self._caller.spawn(_give_back(sending))
             raise
-
-    async def _give_back(self, queue: str, sending: asyncio.Task[list[Job]]) -> None:
-        await give_back(self._caller, queue, [job._delivery for job in await sending])
 
     def _start(self, batch: Batch, send: Callable[[list[wire.Receipt]], Awaitable[Exchanged]]) -> asyncio.Task[list[Job]]:
         with unguarded():
@@ -174,13 +173,17 @@ class Reporter:
             return  # The job goes on by itself.
         if error:
             raise error
-        job._end()
-        job._drop_bookmark()
+        job.claim.end()
+        job.claim.drop_bookmark()
+
+
+async def _give_back(sending: asyncio.Task[list[Job]]) -> None:
+    await give_back_all(await sending)
 
 
 async def _send_batch(batch: Batch, send: Callable[[list[wire.Receipt]], Awaitable[Exchanged]]) -> list[Job]:
     try:
-        errors, taken = await send([wire.Receipt(*job._delivery[:2]) for job, _ in batch])
+        errors, taken = await send([job.claim.receipt for job, _ in batch])
     except TrineError as error:
         # Each job goes on by itself, and gets a refusal of its own.
         errors, taken = dict.fromkeys(range(len(batch)), NotDone(str(error)) if isinstance(error, Refused) else error), []
@@ -200,7 +203,7 @@ async def _send(job: Job, verdict: Verdict) -> None:
     elif verdict.state is State.REJECTED:
         await job.reject(verdict.reason)
     elif verdict.state is State.UNFINISHED:
-        await give_back(job._caller, job.queue, [job._delivery])
-        job._end("lost" if job.is_lost else "given back")
+        await give_back_all([job])
+        job.claim.end("lost" if job.is_lost else "given back")
     else:
         await job.nack(verdict.reason)

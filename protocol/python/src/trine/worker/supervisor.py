@@ -17,7 +17,6 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any
 
-from ..app import Trine
 from ..client import PerLoop, Settings
 from ..tls import Tls
 from ..within import within
@@ -50,7 +49,7 @@ class Supervisor:
     def __init__(self, arguments: Sequence[str], processes: int, concurrency: int, grace: float, *, reload: bool) -> None:
         self._arguments, self._processes, self._concurrency, self._grace, self._reload = arguments, processes, concurrency, grace, reload
         self._children: set[Child] = set()
-        self._clusters: dict[str, Trine] = {}
+        self._clusters: dict[str, PerLoop] = {}
         # Of the processes that have ended, and of the jobs that the supervisor has reported.
         self._metrics = Metrics(0)
         self._stops = self._code = 0
@@ -79,8 +78,8 @@ class Supervisor:
         await asyncio.gather(*(self._keep_one() for _ in range(self._processes)))
         if watching:
             watching.cancel()
-        for t in self._clusters.values():
-            await t.close()
+        for caller in self._clusters.values():
+            await caller.close()
         return self._code
 
     async def _watch(self, seen: dict[str, tuple[int, int]]) -> None:
@@ -137,11 +136,11 @@ class Supervisor:
                 self._metrics.samples[name] += value
         return code
 
-    def _connect(self, cluster: dict[str, Any]) -> Trine:
+    def _connect(self, cluster: dict[str, Any]) -> PerLoop:
         """A client with the settings of the program. It connects when a job first needs it."""
         key = json.dumps(cluster)
         if key not in self._clusters:
             credentials, tls = bytes.fromhex(cluster["credentials"]), Tls(cluster["tls"]) if cluster["tls"] else None
             settings = Settings(cluster["endpoints"], f"supervisor-{os.getpid()}", credentials, cluster["deadline_s"], tls=tls)
-            self._clusters[key] = Trine(PerLoop(settings))
+            self._clusters[key] = PerLoop(settings)
         return self._clusters[key]

@@ -1,0 +1,103 @@
+"""The state of a delivery, which its `Job` shares with the rest of the package."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from functools import cached_property
+
+from .. import wire
+from ..client import Caller
+from ..errors import InvalidArgument, Refused, TrineError, UnknownCommand
+from ..hold import Hold
+from .limits import Limits
+from .record import Record
+from .sending import together
+from .state import CANCELLED, await_cancel
+
+
+async def give_back(caller: Caller, queue: str, deliveries: Sequence[wire.Delivery]) -> None:
+    """Returns deliveries without using up their attempts. Nodes that cannot do that count them as failed."""
+    if not deliveries:
+        return
+    receipts = [wire.Receipt(delivery.id, delivery.token) for delivery in deliveries]
+    with suppress(TrineError):  # They return after their visibility timeout.
+        try:
+            await caller.call(wire.GiveBack(queue, receipts))
+        except (UnknownCommand, InvalidArgument):
+            for receipt in receipts:
+                with suppress(TrineError):
+                    await caller.call(wire.Nack(queue, receipt, 0, "nobody has seen it"))
+
+
+class Claim:
+    def __init__(self, caller: Caller, queue: str, delivery: wire.Delivery, taken: float, visibility_ms: int) -> None:
+        self.caller, self.queue, self.delivery = caller, queue, delivery
+        self.taken, self.visibility_ms = taken, visibility_ms
+        # Empty until the cluster has what became of the job.
+        self.outcome = ""
+        self.is_cancelled = False
+        # The results of members that were read, which the acknowledgement deletes.
+        self.read: Sequence[Record] = ()
+        # A worker sets them for a message that has none of its own.
+        self.limits: Limits | None = None
+        self.renewed_elsewhere: Callable[[], float] | None = None
+
+    # Many jobs are acknowledged at once and need neither of these two.
+
+    @cached_property
+    def hold(self) -> Hold:
+        made = Hold(f"job {self.delivery.id} of '{self.queue}'", self.extend, self.taken, self.visibility_ms, self.renewed_elsewhere)
+        made.watch = self._watch
+        # The thread of a task and the event loop may both be the first to ask.
+        hold: Hold = self.__dict__.setdefault("hold", made)
+        return hold
+
+    @cached_property
+    def record(self) -> Record:
+        return Record(self.caller, self.queue, self.delivery.id)
+
+    @property
+    def receipt(self) -> wire.Receipt:
+        return wire.Receipt(self.delivery.id, self.delivery.token)
+
+    @property
+    def named(self) -> wire.QueueReceipt:
+        return wire.QueueReceipt(self.queue, self.receipt)
+
+    def check_unless_settled(self) -> None:
+        if not self.outcome:
+            self.hold.check()
+
+    async def extend(self) -> None:
+        try:
+            await self.caller.call(wire.Extend(self.queue, self.receipt, self.visibility_ms))
+        except Refused as refused:
+            self.note(refused)
+            raise
+
+    async def _watch(self) -> None:
+        if await await_cancel(self.caller, self.queue, self.delivery.id):
+            self.is_cancelled = True
+            self.hold.lose("it was cancelled")
+
+    def note(self, refused: TrineError) -> None:
+        self.is_cancelled = self.is_cancelled or refused.hint == CANCELLED
+
+    async def has_used_up(self, attempts: int) -> bool:
+        """Whether the limits of the worker allow no attempt after that many."""
+        with suppress(TrineError):
+            return self.limits is not None and (await self.limits.after(self.caller, self.queue, attempts))[0]
+        return False
+
+    def end(self, outcome: str = "done") -> None:
+        """The cluster has what became of this job."""
+        self.outcome = outcome
+        if "hold" in self.__dict__:
+            self.hold.stop()
+        if self.read and outcome == "done":
+            self.caller.spawn(together([record.remove for record in self.read]))
+
+    def drop_bookmark(self) -> None:
+        if "record" in self.__dict__ and self.record.version:
+            self.caller.spawn(self.record.remove())
