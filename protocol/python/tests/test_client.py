@@ -303,7 +303,7 @@ class Calls(unittest.IsolatedAsyncioTestCase):
         while not node.of(wire.Dequeue):
             await asyncio.sleep(0.001)
         connection = await client.routes.for_waits(client.cache).connection(1)
-        (identity,) = connection._waiting
+        (identity,) = connection._pending
         dequeued = wire.Dequeued((wire.Delivery(41, 45, 1, b"x"),))
         connection.data_received(pack(wire.RESPONSE, identity, 0x0202, dequeued))
         waiting.cancel()

@@ -339,7 +339,7 @@ class Outcomes(IsolatedAsyncioTestCase):
                     raise refusal
                 return store(*args)  # type: ignore[arg-type]
 
-            with mock.patch.object(queues, "EnqueueBatch", answer), mock.patch("trine.jobs.batches.if_offered", lambda _, __, call, **___: call()):
+            with mock.patch.object(queues, "EnqueueBatch", answer), mock.patch("trine.jobs.offers.LEVEL_S", 0):
                 if second:
                     with self.assertRaises(errors.OutcomeUnknown):
                         await queue.send_many(list("abcd"))

@@ -111,7 +111,7 @@ class Schedules(WithSchedules):
             self.t.cron(OLD, name="a")(lambda user: None)
         with self.assertRaisesRegex(ValueError, "either a cron expression"):
             self.t.cron(OLD, every=60, name="b")(lambda: None)
-        with self.assertRaisesRegex(TypeError, "needs its instants"):
+        with self.assertRaisesRegex(TypeError, "needs its fire times"):
             self.t.cron(print)  # type: ignore[arg-type]
 
     async def test_an_old_worker_that_restarts_during_a_deploy_changes_nothing(self) -> None:

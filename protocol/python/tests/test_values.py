@@ -20,9 +20,9 @@ from zoneinfo import ZoneInfo, available_timezones
 
 import trine
 import trine.testing
-from trine import bodies
 from trine.values import Kind, encode, read, write
 from trine.values.hints import Scope
+from trine.values.untagged import dump
 
 from . import kinds
 from .kinds import (
@@ -144,7 +144,7 @@ class Values(unittest.TestCase):
             with self.assertRaises(ValueError):
                 sent(value, Any)
         with self.assertRaisesRegex(TypeError, "object cannot be sent"):
-            bodies.dump([object()])
+            dump([object()])
 
     def test_a_tree_of_unions_is_read_once(self) -> None:
         plain: object = {"cents": 1}

@@ -152,15 +152,13 @@ class Trine:
         """
         fence = wire.Fence(resource, token)
         timed = None if ttl is None else wire.FenceFor(resource, token, ms(ttl))
-        if if_delivery:
-            fenced = (await self.caller.call(wire.Transact(if_delivery.claim.named, fence=fence))).fenced
-            assert fenced
-            if timed:  # a transaction has no field for the time to live
-                await self.caller.call(timed)
-            return fenced.before
-        if timed:
-            return (await self.caller.call(timed)).before
-        return (await self.caller.call(fence)).before
+        if not if_delivery:
+            return (await self.caller.call(timed)).before if timed else (await self.caller.call(fence)).before
+        fenced = (await self.caller.call(wire.Transact(if_delivery.claim.named, fence=fence))).fenced
+        assert fenced
+        if timed:  # a transaction has no field for the time to live
+            await self.caller.call(timed)
+        return fenced.before
 
     async def unfence(self, resource: str, token: int = 0) -> int:
         """Removes a fence, so that its resource accepts any token again. Returns the fence's token, or 0 if there was none.
@@ -229,17 +227,17 @@ class Trine:
         keep: Duration | None = None,
         **options: Unpack[Options],
     ) -> Decorator:
-        """Makes a task that the cluster sends at recurring instants, once for each, however many workers run. The workers put its schedule.
+        """Makes a task that the cluster sends once for each fire time of a schedule, however many workers run. The workers put the schedule.
 
         cron: Five fields from the minute to the weekday, six with the second before them, or a word such as `@daily`.
-        every: An interval in place of `cron`. The instants are its multiples since 1970.
+        every: An interval in place of `cron`. The fire times are its multiples since 1970.
         tz: The IANA name of the time zone of `cron`; by default UTC.
-        catch_up: Whether one job makes up for the instants that an outage of the cluster has cost.
-        skip_if_unfinished: Skips an instant while the last job waits or runs.
+        catch_up: Whether one job makes up for the fire times that an outage of the cluster has cost.
+        skip_if_unfinished: Skips a fire time while the last job is unfinished.
         name: The name of the task and of its schedule. This and the remaining arguments are those of `task`.
         """
         if not isinstance(cron, str):
-            raise TypeError('`cron` needs its instants, as in @t.cron("0 7 * * MON") or @t.cron(every=300)')
+            raise TypeError('`cron` needs its fire times, as in @t.cron("0 7 * * MON") or @t.cron(every=300)')
         make: Callable[[Any], Task[Any, Any, Any]] = self.task(queue=queue, name=name, timeout=timeout, keep=keep, **checked(options))
 
         def decorate(function: Callable[..., Any]) -> Task[Any, Any, Any]:

@@ -2,12 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
-
-from .values import Kind, read
 from .values.untagged import dump
-
-__all__ = ["dump", "load", "to_bytes"]
 
 
 def to_bytes(value: object) -> bytes:
@@ -17,8 +12,3 @@ def to_bytes(value: object) -> bytes:
     if isinstance(value, (bytes, bytearray, memoryview)):
         return bytes(value)
     return value.encode() if isinstance(value, str) else dump(value)
-
-
-def load(value: Any, hint: Any) -> Any:
-    """JSON as the type that an annotation names."""
-    return read(value, Kind(hint))

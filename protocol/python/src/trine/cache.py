@@ -7,12 +7,13 @@ import inspect
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 
 from . import wire
 from .batches import write_all, write_each
 from .bodies import to_bytes
 from .client import Caller
+from .connection import Request
 from .errors import DeadlineExceeded, OutcomeUnknown, StaleFill, TooLarge, TrineError
 from .hold import Duration, ms
 from .locks import Held, if_token_of
@@ -49,7 +50,7 @@ class Cache:
         for start in range(0, len(keys), wire.MULTI_MAX):
             part = keys[start : start + wire.MULTI_MAX]
             for key, result in zip(part, (await self._caller.call(wire.MultiGet(part))).results):
-                # Alone, a key has more time, and more room in its answer.
+                # Alone, a key has more time, and more space in its answer.
                 value = result["Ok"].value if "Ok" in result else await self.get(key)
                 if value is not None:
                     found[key] = value
@@ -82,11 +83,8 @@ class Cache:
             if if_delivery:
                 raise ValueError("a write with `if_delivery` cannot be `evictable`: leave one of them out")
             return (await write_each(self._caller, [put._replace(through=True)], evictable=True))[0]
-        if if_delivery:
-            version = (await self._caller.call(wire.Transact(if_delivery.claim.named, write={"Put": put}))).version
-            assert version
-            return version
-        return (await self._caller.call(put)).version
+        version: wire.Version = (await self._write(put, if_delivery)).version
+        return version
 
     async def set_many(self, values: Mapping[str, object], *, ttl: Duration = 0, atomic: bool = False, evictable: bool = False) -> None:
         """Writes several keys, each for itself. Raises the first error; the others may be written all the same.
@@ -106,22 +104,19 @@ class Cache:
             if if_delivery:
                 raise ValueError("a counter that expires takes no `if_delivery`: set it with a `ttl` first, which `add` keeps")
             return (await self._caller.call(wire.AddExpiring(key, by, ms(ttl), if_token_of(if_token)))).sum
-        add = wire.Add(key, by, False, if_token_of(if_token))
-        if if_delivery:
-            total = (await self._caller.call(wire.Transact(if_delivery.claim.named, write={"Add": add}))).sum
-            assert total is not None
-            return total
-        return (await self._caller.call(add)).sum
+        total: int = (await self._write(wire.Add(key, by, False, if_token_of(if_token)), if_delivery)).sum
+        return total
 
     async def delete(
         self, key: str, *, only_if: wire.Version | wire.OnlyIf = "Anything", if_token: Held | None = None, if_delivery: Job | None = None
     ) -> None:
         """Deletes a key. When this returns, nobody reads the old value any more."""
-        delete = wire.Delete(key, condition(only_if), False, if_token_of(if_token))
-        if if_delivery:
-            await self._caller.call(wire.Transact(if_delivery.claim.named, write={"Delete": delete}))
-        else:
-            await self._caller.call(delete)
+        await self._write(wire.Delete(key, condition(only_if), False, if_token_of(if_token)), if_delivery)
+
+    def _write(self, write: wire.Put | wire.Add | wire.Delete, if_delivery: Job | None) -> Awaitable[Any]:
+        """Only a transaction can name a delivery. Its answer has the fields of the write's own."""
+        request: Request[Any] = wire.Transact(if_delivery.claim.named, write={type(write).__name__: write}) if if_delivery else write
+        return self._caller.call(request)
 
     async def delete_many(self, keys: Iterable[str], *, atomic: bool = False) -> None:
         """Deletes several keys, each for itself. Raises the first error; the others may be deleted all the same.
@@ -210,13 +205,13 @@ def abandon_fill(caller: Caller, key: str, anywhere: bool = False) -> None:
     caller.spawn(write())
 
 
-async def repeated(write: Callable[[], Awaitable[A]], within_s: float) -> A:
-    """Repeats a write that does no harm twice, if its node dies or falls silent before the answer."""
+async def repeated(write: Callable[[], Awaitable[A]], within_s: float, errors: tuple[type[TrineError], ...] = (OutcomeUnknown,)) -> A:
+    """Repeats a write that does no harm twice: by default, if its node dies or falls silent before the answer."""
     until, backoff = time.monotonic() + within_s, Backoff()
     while True:
         try:
             return await write()
-        except OutcomeUnknown:
+        except errors:
             if time.monotonic() >= until:
                 raise
         await asyncio.sleep(backoff.next())

@@ -7,6 +7,7 @@ import time
 import weakref
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine
+from contextlib import suppress
 from typing import Any, NamedTuple, TypeVar
 
 from . import wire
@@ -50,6 +51,8 @@ class Caller(ABC):
 
     def __init__(self, name: str, deadline_s: float) -> None:
         self.name, self.deadline_s = name, deadline_s
+        self.refused: dict[tuple[str, str], tuple[float, TrineError]] = {}
+        """The memory of `trine.jobs.offers`."""
         self._background: set[asyncio.Task[Any]] = set()
 
     def call(
@@ -219,11 +222,9 @@ class Client(Caller):
         routes, until = self.routes, time.monotonic() + self.deadline_s
         for _ in range(len(routes.configured) + 2 * len(routes.members)):
             endpoint, within_s = routes.preferred, until - time.monotonic()
-            try:
+            with suppress(TrineError):
                 if within_s <= 0 or ((status := await self._learn(endpoint, within_s)) and not status.outside):
                     return
-            except TrineError:
-                pass
             routes.forget(None, endpoint)
 
     # Sessions.
@@ -247,7 +248,7 @@ class Client(Caller):
             return session
 
     def leave(self, group: int, waits: bool, session: Session, *, ended: bool) -> None:
-        """Takes no new commands into a session that has expired or has no room."""
+        """Takes no new commands into a session that has expired or whose window is full."""
         if self.sessions.get((group, waits)) is session:
             del self.sessions[group, waits]
         if ended:

@@ -12,6 +12,7 @@ import ssl
 import time
 import weakref
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Literal, Protocol, TypeVar, cast
 
@@ -29,6 +30,7 @@ from .errors import (
     Unreachable,
     error_of,
 )
+from .requests import level_of
 from .tls import DOMAIN, Tls, judge
 from .within import within
 
@@ -64,7 +66,7 @@ class Failure(Exception):
 
 
 @dataclass(slots=True)
-class _Waiting:
+class _Pending:
     request: Request[Any]
     answer: asyncio.Future[Any]
     late: Callable[[Any], None] | None
@@ -92,7 +94,7 @@ class Connection(asyncio.BufferedProtocol):
         self.on_silence: Callable[[TrineError], None] | None = None
         self._loop = asyncio.get_running_loop()
         self._transport: asyncio.Transport | None = None
-        self._waiting: dict[int, _Waiting] = {}
+        self._pending: dict[int, _Pending] = {}
         # The rights to fill that this connection has brought, by key and token, and the end of each.
         self.fills: dict[tuple[str, int], float] = {}
         self._next = 1
@@ -166,19 +168,19 @@ class Connection(asyncio.BufferedProtocol):
             if self.lost:
                 raise Failure("not sent", Unreachable(self.lost.message))
             identity, self._next = self._next, self._next + 1
-            level = _level_of(request)
+            level = level_of(request)
             body = self._pack((level, header, request) if level else (header, request))
             frame = HEAD.pack(HEAD_BYTES + len(body), wire.REQUEST, identity, command.code) + body
             if len(frame) > self._frame_bytes_max:
                 self._pack = packer()  # it would keep its grown buffer
                 raise Failure("not sent", TooLarge(f"{command.name} has {len(frame)} bytes, {self._frame_bytes_max} are allowed"))
-            if self._waiting or self._unsent:
+            if self._pending or self._unsent:
                 self._write(frame)
             else:
                 self._send(frame)
             answer: asyncio.Future[A] = self._loop.create_future()
             until = time.monotonic() + within_s
-            self._waiting[identity] = _Waiting(request, answer, late, until)
+            self._pending[identity] = _Pending(request, answer, late, until)
             self._watch = self._watch or self._loop.call_later(SILENCE_S, self._look)
             if until < self._timer_at:
                 self._set_timer(until)
@@ -192,7 +194,7 @@ class Connection(asyncio.BufferedProtocol):
             finally:
                 # A request that was given up is still to be answered: `late` may want to know, and the node to be told.
                 if not answer.cancelled():
-                    self._waiting.pop(identity, None)
+                    self._pending.pop(identity, None)
         finally:
             self._room.release()
 
@@ -210,11 +212,11 @@ class Connection(asyncio.BufferedProtocol):
 
     def _time_out(self) -> None:
         now = time.monotonic()
-        for waiting in self._waiting.values():
-            if waiting.until <= now and not waiting.answer.done():
-                error = DeadlineExceeded(f"{self.address} did not answer {type(waiting.request).__name__} in its time")
-                waiting.answer.set_exception(Failure("cut off", error))
-        self._set_timer(min((waiting.until for waiting in self._waiting.values() if not waiting.answer.done()), default=math.inf))
+        for pending in self._pending.values():
+            if pending.until <= now and not pending.answer.done():
+                error = DeadlineExceeded(f"{self.address} did not answer {type(pending.request).__name__} in its time")
+                pending.answer.set_exception(Failure("cut off", error))
+        self._set_timer(min((pending.until for pending in self._pending.values() if not pending.answer.done()), default=math.inf))
 
     def _write(self, frame: bytes) -> None:
         if not self._unsent:
@@ -232,7 +234,7 @@ class Connection(asyncio.BufferedProtocol):
     def _look(self) -> None:
         """Counts turns and not time, as the program may have blocked the event loop meanwhile."""
         self._watch = None
-        if self.lost or not self._waiting or self._is_half_closed:
+        if self.lost or not self._pending or self._is_half_closed:
             self._silences = 0
             return
         self._silences += 1
@@ -309,25 +311,25 @@ class Connection(asyncio.BufferedProtocol):
             self._end(str(error))
 
     def _answer(self, kind: int, identity: int, body: bytes) -> None:
-        waiting = self._waiting.get(identity)
-        if waiting is None or (waiting.answer.done() and not waiting.answer.cancelled()):
+        pending = self._pending.get(identity)
+        if pending is None or (pending.answer.done() and not pending.answer.cancelled()):
             return
         answer: Any
         try:
             raw = unpack(body)
-            answer = waiting.request.answer(raw) if kind == wire.RESPONSE else error_of(wire.READERS[wire.Error](raw))
+            answer = pending.request.answer(raw) if kind == wire.RESPONSE else error_of(wire.READERS[wire.Error](raw))
         except Malformed as error:
             answer = Internal(f"{self.address} answered with a malformed body: {error}")
-        if waiting.answer.cancelled():
-            del self._waiting[identity]
-            if waiting.late and not isinstance(answer, TrineError):
-                waiting.late(answer)
-            if self._is_half_closed and not self._waiting:
+        if pending.answer.cancelled():
+            del self._pending[identity]
+            if pending.late and not isinstance(answer, TrineError):
+                pending.late(answer)
+            if self._is_half_closed and not self._pending:
                 self._end("nothing is left to answer")
         elif isinstance(answer, TrineError):
-            waiting.answer.set_exception(Failure("answered", answer))
+            pending.answer.set_exception(Failure("answered", answer))
         else:
-            waiting.answer.set_result(answer)
+            pending.answer.set_result(answer)
 
     def _end(self, why: str) -> None:
         if self.lost:
@@ -335,11 +337,11 @@ class Connection(asyncio.BufferedProtocol):
         self.lost = OutcomeUnknown(f"the connection to {self.address} is lost: {why}")
         if not self.welcome.done():
             self.welcome.set_exception(Unreachable(self.lost.message))
-        for waiting in self._waiting.values():
-            if not waiting.answer.done():
+        for pending in self._pending.values():
+            if not pending.answer.done():
                 # It was sent: nobody knows what became of it.
-                waiting.answer.set_exception(Failure("cut off", self.lost))
-        self._waiting = {key: waiting for key, waiting in self._waiting.items() if not waiting.answer.cancelled()}
+                pending.answer.set_exception(Failure("cut off", self.lost))
+        self._pending = {key: pending for key, pending in self._pending.items() if not pending.answer.cancelled()}
         self._writable.set()
         self.ended.set()
         self._set_timer(math.inf)
@@ -369,18 +371,18 @@ class Connection(asyncio.BufferedProtocol):
     @property
     def is_idle(self) -> bool:
         """Whether no answer is still to come."""
-        return not self._waiting
+        return not self._pending
 
     @property
     def is_abandoned(self) -> bool:
         """Whether nobody waits for the answers any more that are still to come."""
-        return bool(self._waiting) and all(waiting.answer.cancelled() for waiting in self._waiting.values())
+        return bool(self._pending) and all(pending.answer.cancelled() for pending in self._pending.values())
 
     async def drain(self, within_s: float) -> None:
         """Ends the connection, and first lets the node answer what it has. Closing our half ends the waits at once; nodes of version 0.1.0
         answer them in their time.
         """
-        if self._transport and not self.lost and self._waiting and within_s:
+        if self._transport and not self.lost and self._pending and within_s:
             has_halves = self._transport.can_write_eof()
             if not has_halves:  # asyncio closes TLS only as a whole; a goodbye says the same
                 self._write(pack(wire.GOODBYE, 0, 0, wire.Error(ShuttingDown.code, "the client closes the connection")))
@@ -388,10 +390,8 @@ class Connection(asyncio.BufferedProtocol):
             self._is_half_closed = True
             if has_halves:
                 self._transport.write_eof()
-            try:
+            with suppress(asyncio.TimeoutError):
                 await within(self.ended.wait(), within_s)
-            except asyncio.TimeoutError:
-                pass
         self.close()
         if self._transport:
             try:
@@ -404,10 +404,3 @@ class Connection(asyncio.BufferedProtocol):
         self._end("the client closed it")
         if self.welcome.done() and not self.welcome.cancelled():
             self.welcome.exception()  # nobody else asks for it
-
-
-def _level_of(request: object) -> int:
-    """The feature level that the request has to state, or 0."""
-    if type(request) is not wire.Amend:
-        return 0
-    return max((wire.NEWER_SETTINGS.get(case, 0) for setting in request.settings for case in setting), default=0)

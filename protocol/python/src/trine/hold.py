@@ -14,7 +14,7 @@ import itertools
 import os
 import secrets
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from datetime import timedelta
 from typing import Any, TypeAlias
@@ -146,10 +146,8 @@ class Hold:
                     await asyncio.sleep(min(wait, 1.0))
                 continue
             tried = lease_time()
-            try:
+            with suppress(TrineError):  # While there is time, it is tried again.
                 await self.renew()
-            except TrineError:
-                pass  # While there is time, it is tried again.
 
     def stop(self) -> None:
         """Ends the renewal, and so the danger that the body is cancelled."""

@@ -75,7 +75,7 @@ class Field:
             rivals.setdefault(sole.made, classes)
             if self._end and self._end in OWN_CHARACTERS.get(sole.cls, ""):
                 self._ends_itself = sole.cls
-        self._rivals = {cls: re.compile("|".join(TEXTS[it] for it in others), re.DOTALL) if others else None for cls, others in rivals.items()}
+        self._rivals = {cls: re.compile("|".join(TEXTS[other] for other in others), re.DOTALL) if others else None for cls, others in rivals.items()}
 
     def text(self, arguments: Mapping[str, Any]) -> str:
         if not self._rivals:

@@ -40,6 +40,14 @@ def wait_ms_of(request: Any) -> int:
     return max([0, *_at(request, path)]) if path else 0
 
 
+def level_of(request: object) -> int:
+    """The feature level that a request has to state, or 0."""
+    if type(request) is not wire.Amend:
+        return 0
+    cases = [case for setting in _at(request, ("settings", "*")) if isinstance(setting, Mapping) for case in setting]
+    return max((wire.NEWER_SETTINGS.get(case, 0) for case in cases), default=0)
+
+
 def writes_of(request: wire.WriteKeys) -> Iterator[Any]:
     """The puts and deletes of a batch."""
     for write in _at(request, ("writes", "*")):

@@ -279,7 +279,7 @@ class Routes:
         return self._stand_in if self._stand_in and configured.is_gone else configured
 
     def leader_or_preferred(self, group: int | None) -> Endpoint:
-        return self.preferred if group is None else self.leaders.get(group, self.preferred)
+        return self.leaders.get(group, self.preferred)
 
     def forget(self, group: int | None, failed: Endpoint) -> None:
         """An endpoint failed for a group: it counts as its leader no longer, nor as the preferred one."""
@@ -295,10 +295,8 @@ class Routes:
             self._stand_in = hopeful[self._turns % len(hopeful)] if hopeful else None
 
     def learn(self, group: int, address: str) -> None:
-        try:
+        with suppress(ValueError):  # The hint may be no address.
             self.leaders[group] = self._advertised.get(address) or self.endpoint(address)
-        except ValueError:
-            pass  # the hint is no address
 
     def learn_all(self, status: wire.NodeStatus, asked: Endpoint) -> None:
         """Notes the nodes in the status that `asked` gave, and the leaders of all groups without a known one."""

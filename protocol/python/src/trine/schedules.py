@@ -1,4 +1,4 @@
-"""Schedules: the cluster sends a message at recurring instants, one for each, whoever leads.
+"""Schedules: the cluster sends one message for each fire time, whoever leads.
 
     @t.cron("0 7 * * MON", tz="Asia/Jakarta")      # a worker puts this schedule: see `trine.worker.crons`
     async def weekly() -> None: ...
@@ -22,7 +22,7 @@ from .codec import packer
 from .errors import Forbidden, NoSuchSchedule
 from .hold import Duration, ms
 from .jobs import Prepared, Sent
-from .jobs.job import INSTANT_HEADER, SCHEDULE_HEADER
+from .jobs.job import FIRE_TIME_HEADER, SCHEDULE_HEADER
 from .jobs.offers import if_offered
 from .jobs.options import headers_to_wire
 from .jobs.partitions import Partitions
@@ -97,7 +97,7 @@ class Schedules:
         return sorted(found, key=lambda line: (line.schedule, line.queue))
 
     async def show(self, name: str, *, queue: str = "") -> wire.ScheduleShown:
-        """A schedule: its `line` with its past `runs`, its `definition`, and its next instants in `upcoming_ms`."""
+        """A schedule: its `line` with its past `runs`, its `definition`, and its next fire times in `upcoming_ms`."""
         return await self._caller.call(wire.ShowSchedule(await self._queue_of(name, queue), name))
 
     async def run(self, name: str, *, queue: str = "", instant: datetime | None = None) -> Sent:
@@ -109,7 +109,7 @@ class Schedules:
         own = self._program.crons.get(name)
         definition = own.definition if own and own.queue == queue else (await self.show(name, queue=queue)).definition
         headers = [*definition.headers, wire.Header(SCHEDULE_HEADER, name)]
-        headers += [wire.Header(INSTANT_HEADER, str(round(instant.timestamp() * 1000)))] if instant else []
+        headers += [wire.Header(FIRE_TIME_HEADER, str(round(instant.timestamp() * 1000)))] if instant else []
         unique = wire.Unique(SCHEDULE_KEY_PREFIX + name) if definition.skip_if_unfinished else None
         job = wire.Submit(wire.Enqueue(queue, definition.body, None, definition.options), unique=unique, keep_ms=definition.keep_ms)
         return await send(Partitions(self._caller, queue), job, {"headers": dict(headers)})
@@ -119,7 +119,7 @@ class Schedules:
         await self._change(name, queue, "Pause")
 
     async def resume(self, name: str, *, queue: str = "") -> None:
-        """Lets a paused schedule send again, from its next instant on."""
+        """Lets a paused schedule send again, from its next fire time on."""
         await self._change(name, queue, "Resume")
 
     async def remove(self, name: str, *, queue: str = "") -> bool:

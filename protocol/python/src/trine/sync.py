@@ -307,7 +307,7 @@ class Job(Twin):
 
     @property
     def scheduled_for(self) -> datetime | None:
-        """The instant that a schedule has sent the job for, in UTC; None for any other job, also for a run by hand."""
+        """The fire time that a schedule has sent the job for, in UTC; None for any other job, also for one that was sent by hand."""
         answer: datetime | None = self._wrap(self._it.scheduled_for)
         return answer
 
@@ -740,7 +740,7 @@ class Schedules(Twin):
         return answer
 
     def show(self, name: str, *, queue: str='') -> wire.ScheduleShown:
-        """A schedule: its `line` with its past `runs`, its `definition`, and its next instants in `upcoming_ms`."""
+        """A schedule: its `line` with its past `runs`, its `definition`, and its next fire times in `upcoming_ms`."""
         answer: wire.ScheduleShown = self._wait(self._it.show(name, queue=queue))
         return answer
 
@@ -757,7 +757,7 @@ class Schedules(Twin):
         self._wait(self._it.pause(name, queue=queue))
 
     def resume(self, name: str, *, queue: str='') -> None:
-        """Lets a paused schedule send again, from its next instant on."""
+        """Lets a paused schedule send again, from its next fire time on."""
         self._wait(self._it.resume(name, queue=queue))
 
     def remove(self, name: str, *, queue: str='') -> bool:
@@ -897,13 +897,13 @@ class Trine(Twin):
     def cron(
         self, cron: str='', *, every: Duration | None=None, tz: str='', catch_up: bool=True, skip_if_unfinished: bool=False, queue: str='tasks', name: str='', timeout: Duration | None=None, keep: Duration | None=None, **options: Unpack[Options]
     ) -> Decorator:
-        """Makes a task that the cluster sends at recurring instants, once for each, however many workers run. The workers put its schedule.
+        """Makes a task that the cluster sends once for each fire time of a schedule, however many workers run. The workers put the schedule.
 
         cron: Five fields from the minute to the weekday, six with the second before them, or a word such as `@daily`.
-        every: An interval in place of `cron`. The instants are its multiples since 1970.
+        every: An interval in place of `cron`. The fire times are its multiples since 1970.
         tz: The IANA name of the time zone of `cron`; by default UTC.
-        catch_up: Whether one job makes up for the instants that an outage of the cluster has cost.
-        skip_if_unfinished: Skips an instant while the last job waits or runs.
+        catch_up: Whether one job makes up for the fire times that an outage of the cluster has cost.
+        skip_if_unfinished: Skips a fire time while the last job is unfinished.
         name: The name of the task and of its schedule. This and the remaining arguments are those of `task`.
         """
         answer: Decorator = self._wrap(self._it.cron(cron, every=every, tz=tz, catch_up=catch_up, skip_if_unfinished=skip_if_unfinished, queue=queue, name=name, timeout=timeout, keep=keep, **options))

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import time
 import weakref
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
 from contextlib import suppress
@@ -26,6 +25,7 @@ from taskiq.serializers import JSONSerializer
 
 from . import wire
 from .app import Trine
+from .cache import repeated
 from .errors import NotDone, NotInFlight, StaleReceipt, Unknown
 from .hold import Duration, ms
 from .jobs import POLL_S, Job, Options
@@ -51,12 +51,7 @@ REPEAT_S_MAX = 300.0
 
 async def _repeat(report: Callable[[], Awaitable[None]]) -> None:
     """Outlasts a cluster that is away, so that the task does not run again."""
-    until, backoff = time.monotonic() + REPEAT_S_MAX, Backoff()
-    while time.monotonic() < until:
-        with suppress(NotDone, Unknown):
-            return await report()
-        await asyncio.sleep(backoff.next())
-    return await report()
+    await repeated(report, REPEAT_S_MAX, (NotDone, Unknown))
 
 
 def _options(labels: Mapping[str, Any]) -> Options:

@@ -6,10 +6,10 @@ from collections.abc import Sequence
 
 from .. import wire
 from ..client import Caller
-from ..errors import InvalidArgument, StaleReceipt, TrineError, UnknownCommand
+from ..errors import StaleReceipt, TrineError
 from .batches import OFFER, errors_of
 from .claim import give_back
-from .offers import if_offered, is_too_old
+from .offers import unless_too_old
 
 
 class Unexplained(StaleReceipt):
@@ -28,11 +28,8 @@ async def acknowledge(caller: Caller, batch: wire.AckBatch, then: wire.Dequeue |
             return await caller.call(wire.AckAndDequeue(batch, then), 0, late)
         return wire.AckedAndDequeued(await caller.call(batch), ())
 
-    try:
-        done = await if_offered(caller, OFFER, call, is_level_only=True)
-    except (UnknownCommand, InvalidArgument) as error:
-        if batch.atomic or not is_too_old(error):
-            raise
+    done = await (call() if batch.atomic else unless_too_old(caller, OFFER, call))
+    if done is None:
         refused = (await caller.call(wire.AckMany(batch.queue, batch.receipts))).refused
         return {receipt.place: Unexplained("the message is another worker's by now, or gone") for receipt in refused}, ()
     return errors_of(done.acked.refused), done.deliveries

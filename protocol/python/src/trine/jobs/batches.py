@@ -3,18 +3,20 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
 from .. import tracing, wire
-from ..errors import InvalidArgument, NotColocated, NotDone, QueuePartitioned, TooLarge, TrineError, UnknownCommand, error_of
-from .offers import if_offered, is_too_old
+from ..errors import NotColocated, NotDone, QueuePartitioned, TooLarge, TrineError, error_of
+from .offers import unless_too_old
 from .options import JobOptions, headers_to_wire, with_headers
 from .partitions import Partitions, Sent
 from .sending import partition_key, send, submitted_to, together
 
-OFFER = ("", "batches")
+A = TypeVar("A")
+
+OFFER = "batches"
 
 
 class Outgoing(NamedTuple):
@@ -39,37 +41,41 @@ async def send_many(partitions: Partitions, messages: Sequence[Outgoing], *, ato
         whole = partial(_send_whole, partitions, [message.job for message in messages])
         return await with_headers(job.enqueue.queue, options, lambda headers: partitions.follow(partial(whole, headers)))
     done: dict[int, Sent] = {}
-    # A traced message has a span of its own, and goes without its trace if there is no room for it.
-    for part in () if tracing.is_on() else _parts(messages):
-        try:
-            await _send_part(partitions, part, done)
-        except (UnknownCommand, InvalidArgument) as error:
-            if not is_too_old(error):
-                raise
-            break
+    # A traced message has a span of its own, and goes without its trace if that does not fit.
+    if not tracing.is_on():
+        for part in in_parts(enumerate(map(_with_own_headers, messages)), _bytes_of, wire.BATCH_MAX, wire.ENQUEUE_BATCH_BYTES_MAX):
+            await _send_part(partitions, dict(part), done)
+            if any(place not in done for place, _ in part):
+                break  # The cluster is too old.
     # During an upgrade, one partition may take its batch while another refuses.
     rest = [place for place in range(len(messages)) if place not in done]
     done.update(zip(rest, await together([partial(send, partitions, *messages[place]) for place in rest])))
     return [done[place] for place in range(len(messages))]
 
 
-def _parts(messages: Sequence[Outgoing]) -> Iterator[dict[int, Outgoing]]:
-    """As many messages at a time as one command takes, by their places, each with its headers."""
-    part: dict[int, Outgoing] = {}
+def in_parts(elements: Iterable[A], bytes_of: Callable[[A], int], count_max: int, bytes_max: int) -> Iterator[list[A]]:
+    """As many elements at a time as one command takes."""
+    part: list[A] = []
     total = 0
-    for place, message in enumerate(messages):
-        size = len(message.job.enqueue.body)
-        if "headers" in message.options:
-            headers = headers_to_wire(message.options["headers"] or {})
-            message = Outgoing(message.job._replace(headers=headers), message.options)
-            size += sum(len(text.encode()) for header in headers for text in header)
-        if part and (len(part) == wire.BATCH_MAX or total + size > wire.ENQUEUE_BATCH_BYTES_MAX):
+    for element in elements:
+        size = bytes_of(element)
+        if part and (len(part) == count_max or total + size > bytes_max):
             yield part
-            part, total = {}, 0
-        part[place] = message
+            part, total = [], 0
+        part.append(element)
         total += size
     if part:
         yield part
+
+
+def _with_own_headers(message: Outgoing) -> Outgoing:
+    headers = message.options.get("headers")
+    return Outgoing(message.job._replace(headers=headers_to_wire(headers)), message.options) if headers else message
+
+
+def _bytes_of(placed: tuple[int, Outgoing]) -> int:
+    job = placed[1].job
+    return len(job.enqueue.body) + (sum(len(text.encode()) for header in job.headers for text in header) if job.headers else 0)
 
 
 async def _send_part(partitions: Partitions, part: dict[int, Outgoing], done: dict[int, Sent]) -> None:
@@ -77,11 +83,13 @@ async def _send_part(partitions: Partitions, part: dict[int, Outgoing], done: di
 
     async def to_partition(queue: str, places: list[int]) -> None:
         call = partial(partitions.caller.call, _batch(queue, [part[place].job for place in places]))
-        answer = await if_offered(partitions.caller, OFFER, call, is_level_only=True)
+        answer = await unless_too_old(partitions.caller, OFFER, call)
+        if answer is None:
+            return
         errors = errors_of(answer.refused)
         done.update((place, sent) for at, (place, sent) in enumerate(zip(places, _sent(queue, answer, len(places)))) if at not in errors)
         for at, error in errors.items():
-            # A message waits for room, unless a later one has overtaken it.
+            # A message waits for free space, unless a later one has overtaken it.
             if not isinstance(error, NotDone) or any(later in done and not done[later].duplicate for later in places[at:]):
                 raise error
             done[places[at]] = await send(partitions, *part[places[at]])
@@ -92,8 +100,8 @@ async def _send_part(partitions: Partitions, part: dict[int, Outgoing], done: di
             if place not in done:
                 queues.setdefault(partitions.address(partition_key(job) if count > 1 else None, count), []).append(place)
         ends = await asyncio.gather(*(to_partition(*of_queue) for of_queue in queues.items()), return_exceptions=True)
-        # Only the refusal of a partition or of an older cluster is safe to repeat, so any other error comes first.
-        for error in sorted((end for end in ends if end), key=lambda end: isinstance(end, (QueuePartitioned, NotColocated)) or is_too_old(end)):
+        # Only the refusal of a partition is safe to repeat, so any other error comes first.
+        for error in sorted((end for end in ends if end), key=lambda end: isinstance(end, (QueuePartitioned, NotColocated))):
             raise error
 
     await partitions.follow(attempt)

@@ -12,7 +12,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
 from .. import wire
-from ..bodies import dump, load, to_bytes
+from ..bodies import to_bytes
 from ..client import Caller
 from ..errors import Lost, NotInFlight, OutcomeUnknown, Refused, StaleReceipt, TrineError
 from ..guards import Guard
@@ -20,6 +20,8 @@ from ..hold import Duration, ms
 from ..locks import Held, if_token_of
 from ..placement import tag_of
 from ..tracing import Processing
+from ..values import Kind, read
+from ..values.untagged import dump
 from ..writes import Set, Write, write_to_wire
 from .claim import Claim, give_back
 from .joins import Member, keep_of_result, members_of
@@ -33,7 +35,7 @@ from .state import NoResult
 if TYPE_CHECKING:
     from typing_extensions import Self, Unpack
 
-SCHEDULE_HEADER, INSTANT_HEADER = "trine-schedule", "trine-scheduled-ms"
+SCHEDULE_HEADER, FIRE_TIME_HEADER = "trine-schedule", "trine-scheduled-ms"
 
 
 class Snooze(Exception):
@@ -109,9 +111,9 @@ class Job:
 
     @property
     def scheduled_for(self) -> datetime | None:
-        """The instant that a schedule has sent the job for, in UTC; None for any other job, also for a run by hand."""
-        instant = self.headers.get(INSTANT_HEADER, "")
-        return datetime.fromtimestamp(int(instant) / 1000, timezone.utc) if instant.isdecimal() and len(instant) < 15 else None
+        """The fire time that a schedule has sent the job for, in UTC; None for any other job, also for one that was sent by hand."""
+        fire_time_ms = self.headers.get(FIRE_TIME_HEADER, "")
+        return datetime.fromtimestamp(int(fire_time_ms) / 1000, timezone.utc) if fire_time_ms.isdecimal() and len(fire_time_ms) < 15 else None
 
     def check(self) -> None:
         """Raises `Lost` if the job may be another's by now, or was cancelled."""
@@ -128,7 +130,7 @@ class Job:
             # If another worker has finished the job, this one must not begin it again.
             self.check()
             return default
-        return load(json.loads(saved), type(default))
+        return read(json.loads(saved), Kind(type(default)))
 
     async def save(self, bookmark: object, *, keep: Duration = 604_800) -> None:
         """Stores how far the work has come, on a majority of the nodes. Raises `Lost` if the job is another's by now.

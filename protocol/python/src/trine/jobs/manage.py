@@ -102,7 +102,7 @@ async def _count_and_state(caller: Caller, queue: str) -> tuple[int, wire.QueueS
 
 
 async def _check_empty(caller: Caller, queue: str, count: int) -> None:
-    """After a change of the number, no consumer would receive a waiting message, or later messages with its key would overtake it."""
+    """After a change of the number, no consumer would receive a ready message, or later messages with its key would overtake it."""
     for name in partition_names(queue, count) or [queue]:
         try:
             line = (await caller.call(wire.ShowQueue(name))).line

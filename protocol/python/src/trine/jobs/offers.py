@@ -8,10 +8,9 @@ from __future__ import annotations
 import time
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
-from weakref import WeakKeyDictionary
 
 from ..client import Caller
-from ..errors import Forbidden, InvalidArgument, TrineError, UnknownCommand
+from ..errors import Forbidden, InvalidArgument, UnknownCommand
 
 A = TypeVar("A")
 
@@ -19,8 +18,6 @@ REFUSALS = (UnknownCommand, InvalidArgument, Forbidden)
 # The level rises during an upgrade, and grants seldom change.
 LEVEL_S, GRANT_S = 10.0, 60.0
 REMEMBERED_MAX = 1000
-
-REFUSED: WeakKeyDictionary[Caller, dict[tuple[str, str], tuple[float, TrineError]]] = WeakKeyDictionary()
 
 
 def is_too_old(error: BaseException) -> bool:
@@ -30,7 +27,7 @@ def is_too_old(error: BaseException) -> bool:
 
 async def if_offered(caller: Caller, what: tuple[str, str], call: Callable[[], Awaitable[A]], *, is_level_only: bool = False) -> A:
     """Calls, or raises the recent refusal of `what`, which is a queue and a word."""
-    refused = REFUSED.setdefault(caller, {})
+    refused = caller.refused
     if (known := refused.get(what)) and time.monotonic() < known[0]:
         raise type(known[1])(*known[1].args)
     try:
@@ -42,3 +39,13 @@ async def if_offered(caller: Caller, what: tuple[str, str], call: Callable[[], A
             # A copy has no traceback, which would keep the caller alive.
             refused[what] = (time.monotonic() + (GRANT_S if isinstance(error, Forbidden) else LEVEL_S), type(error)(*error.args))
         raise
+
+
+async def unless_too_old(caller: Caller, word: str, call: Callable[[], Awaitable[A]]) -> A | None:
+    """The answer, or None if the cluster lacks the command. Nothing was done then."""
+    try:
+        return await if_offered(caller, ("", word), call, is_level_only=True)
+    except (UnknownCommand, InvalidArgument) as error:
+        if not is_too_old(error):
+            raise
+    return None

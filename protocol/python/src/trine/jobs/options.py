@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
 from datetime import datetime
 from typing import TypedDict, TypeVar, cast
 
@@ -22,7 +23,7 @@ class Options(TypedDict, total=False):
     priority: 0 to 31; higher priorities are delivered first.
     key: Messages with the same key are delivered in order, one at a time.
     delay: The earliest delivery, from now.
-    at: The earliest delivery, as an instant.
+    at: The earliest delivery, as a point in time.
     ttl: The message expires if it is not delivered within this time.
     dedup_id: Another message with this id within the queue's window is not stored.
     tenant: The tenant that the message counts for, if the queue is fair.
@@ -113,8 +114,7 @@ async def with_headers(queue: str, options: Options, send: Callable[[Sequence[wi
         if of_trace and "traceparent" not in own:
             bare = {name: of_trace[name] for name in tracing.HEADERS if name in of_trace}
             for headers in [of_trace] if bare in ({}, of_trace) else [of_trace, bare]:
-                try:
+                # The cluster may be too old for headers, or they may not fit. The message matters more than its trace and baggage.
+                with suppress(UnknownCommand, InvalidArgument, TooLarge):
                     return await send(headers_to_wire({**headers, **own}))
-                except (UnknownCommand, InvalidArgument, TooLarge):
-                    pass  # The cluster is too old for headers, or there is no room. The message matters more than its trace and baggage.
         return await send(headers_to_wire(own))

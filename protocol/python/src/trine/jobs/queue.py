@@ -384,26 +384,26 @@ class Taker:
         if left <= 0:
             return []
         wait_s = min(left, ROUND_S)
-        waiting = {asyncio.ensure_future(self._take(name, count, wait_s, visibility_ms, consumer)) for name in names}
+        taking = {asyncio.ensure_future(self._take(name, count, wait_s, visibility_ms, consumer)) for name in names}
         try:
-            while waiting:
-                done, _ = await asyncio.wait(waiting, return_when=asyncio.FIRST_COMPLETED)
-                # If one partition refuses, `waiting` still has those that delivered at the same moment.
+            while taking:
+                done, _ = await asyncio.wait(taking, return_when=asyncio.FIRST_COMPLETED)
+                # If one partition refuses, `taking` still has those that delivered at the same moment.
                 jobs = [job for task in done for job in task.result()]
-                waiting -= done
+                taking -= done
                 if jobs:
-                    self._caller.spawn(self._return(jobs[count:], waiting))
+                    self._caller.spawn(self._return(jobs[count:], taking))
                     return jobs[:count]
             return []
         except BaseException:
-            for task in waiting:
+            for task in taking:
                 task.cancel()
-            self._caller.spawn(self._return([], waiting))
+            self._caller.spawn(self._return([], taking))
             raise
 
-    async def _return(self, jobs: list[Job], waiting: set[asyncio.Task[list[Job]]]) -> None:
+    async def _return(self, jobs: list[Job], taking: set[asyncio.Task[list[Job]]]) -> None:
         """Several partitions may deliver at once, where one is enough."""
-        for found in await asyncio.gather(*waiting, return_exceptions=True):
+        for found in await asyncio.gather(*taking, return_exceptions=True):
             if isinstance(found, list):
                 jobs += found
         await give_back_all(jobs)

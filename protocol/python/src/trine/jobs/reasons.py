@@ -2,7 +2,7 @@
 
     ValueError: no such customer [at shop.py:41 in find, from tasks.py:12 in bill]
 
-A node keeps `REASON_BYTES_MAX` bytes, and older nodes refuse more. So the innermost frame comes first, and a long text leaves room for it.
+A node keeps `REASON_BYTES_MAX` bytes, and older nodes refuse more. So the innermost frame comes first, and a long text leaves space for it.
 """
 
 from __future__ import annotations
@@ -64,10 +64,10 @@ def with_frames(text: str, innermost_first: Iterable[tuple[FrameType, int]]) -> 
     """A text, and as many frames of the program as fit."""
     codes = [(frame.f_code, line) for frame, line in innermost_first if not frame.f_code.co_filename.startswith(_PACKAGE)]
     places = [cut(f"{os.path.basename(code.co_filename)}:{line} in {code.co_name}", FRAMES_BYTES_MIN) for code, line in codes]
-    room, shown = max(FRAMES_BYTES_MIN, wire.REASON_BYTES_MAX - len(cut(text).encode())), ""
+    free_bytes, shown = max(FRAMES_BYTES_MIN, wire.REASON_BYTES_MAX - len(cut(text).encode())), ""
     for count in range(1, len(places) + 1):
         longer = f" [at {', from '.join(places[:count])}]"
-        if shown and len(longer.encode()) > room:
+        if shown and len(longer.encode()) > free_bytes:
             break
         shown = longer
     return cut(text, wire.REASON_BYTES_MAX - len(shown.encode())) + shown

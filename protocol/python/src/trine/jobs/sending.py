@@ -4,15 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, TypeVar
 
 from .. import tracing, wire
-from ..errors import InvalidArgument, UnknownCommand
 from ..hold import Duration, ms
 from ..locks import Held, if_token_of
-from .offers import if_offered
+from .offers import unless_too_old
 from .options import JobOptions, options_to_wire, split, with_headers
 from .partitions import Partitions, Sent, sent_to
 
@@ -64,9 +62,9 @@ async def _attempt(partitions: Partitions, job: wire.Submit, headers: Sequence[w
         submit = partial(caller.call, job._replace(enqueue=enqueue, headers=headers))
         if job.unique or job.join or job.member:
             return submitted_to(queue, await submit())
-        # An older cluster lacks only the state of the finished job. A wrong argument gets its error from the older command too.
-        with suppress(UnknownCommand, InvalidArgument):
-            return submitted_to(queue, await if_offered(caller, ("", "submit"), submit, is_level_only=True))
+        # An older cluster lacks only the state of the finished job.
+        if submitted := await unless_too_old(caller, "submit", submit):
+            return submitted_to(queue, submitted)
     if not job.if_delivery and not headers:
         return sent_to(queue, await caller.call(enqueue))
     enqueued = (await caller.call(wire.Transact(job.if_delivery, enqueue=enqueue, headers=headers))).enqueued

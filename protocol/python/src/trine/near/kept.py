@@ -6,7 +6,7 @@
 - The copies stay within the given size.
 
 Only the event loop changes this state, but any thread may `read`. So a read does not reorder the copies: it marks one, and a marked copy
-gets a second chance when room is needed.
+gets a second chance when space is needed.
 """
 
 from __future__ import annotations

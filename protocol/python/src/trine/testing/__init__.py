@@ -21,18 +21,18 @@ from typing import Any, TypeVar
 
 from .. import wire
 from ..app import Trine
-from ..bodies import dump, to_bytes
+from ..bodies import to_bytes
 from ..call import Waited
 from ..client import Caller
 from ..clock import lease_time
 from ..connection import Request
 from ..errors import UnknownCommand
 from ..jobs import VISIBILITY, Job
-from ..jobs.job import INSTANT_HEADER
-from ..jobs.offers import REFUSED
+from ..jobs.job import FIRE_TIME_HEADER
 from ..jobs.options import headers_to_wire
 from ..jobs.record import BOOKMARK, key_of
 from ..near.kept import NOTHING
+from ..values.untagged import dump
 from .cache import Keys
 from .checks import accepted
 from .jobs import Jobs
@@ -160,10 +160,10 @@ def job(
     """A job to call a task's function with, in a cluster of its own. It may be acknowledged, returned or extended, as any other.
 
     bookmark: What an earlier worker has saved.
-    scheduled_for: The instant that a schedule has sent it for.
+    scheduled_for: The fire time that a schedule has sent it for.
     """
     if scheduled_for:
-        headers = {**(headers or {}), INSTANT_HEADER: str(round(scheduled_for.timestamp() * 1000))}
+        headers = {**(headers or {}), FIRE_TIME_HEADER: str(round(scheduled_for.timestamp() * 1000))}
     memory = Memory()
     sent = accepted(wire.Transact(enqueue=wire.Enqueue(queue, to_bytes(body)), headers=headers_to_wire(headers or {})))
     memory.queues.HandOff(wire.HandOff(enqueue=sent.enqueue), sent.headers)
@@ -183,7 +183,7 @@ def use(t: Trine) -> Iterator[Testing]:
         setattr(real, name, getattr(testing.memory, name))
     testing.tasks, testing.program = t.tasks, t.program
     VISIBILITY.pop(real, None)
-    REFUSED.pop(real, None)
+    real.refused.clear()
     t.near.reader.kept = NOTHING
     try:
         yield testing

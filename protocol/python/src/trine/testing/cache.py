@@ -128,12 +128,12 @@ class Keys:
 
     def MultiGet(self, request: wire.MultiGet) -> wire.MultiGot:
         results: list[dict[str, object]] = []
-        room = wire.MULTI_BYTES_MAX
+        free_bytes = wire.MULTI_BYTES_MAX
         for got in (self.Get(wire.Get(key)) for key in request.keys):
-            if len(got.value or b"") > room:
+            if len(got.value or b"") > free_bytes:
                 results.append({"Err": wire.Error(TooLarge.code, f"the values exceed {wire.MULTI_BYTES_MAX} bytes: get this key by itself")})
             else:
-                room -= len(got.value or b"")
+                free_bytes -= len(got.value or b"")
                 results.append({"Ok": got})
         return wire.MultiGot(results)
 
@@ -141,7 +141,7 @@ class Keys:
         return wire.MultiWritten([self._result(put) for put in request.puts])
 
     def WriteKeys(self, request: wire.WriteKeys) -> wire.KeysWritten:
-        """This cache is never full, so it needs no marks."""
+        """This cache is never full, so it evicts nothing."""
         if not request.atomic:
             return wire.KeysWritten([self._result(write) for write in writes_of(request)])
         results = []

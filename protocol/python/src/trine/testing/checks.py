@@ -7,7 +7,7 @@ from typing import Any, TypeVar
 
 from .. import wire
 from ..errors import InvalidArgument, NotColocated, TooLarge, UnknownCommand
-from ..jobs.job import INSTANT_HEADER, SCHEDULE_HEADER
+from ..jobs.job import FIRE_TIME_HEADER, SCHEDULE_HEADER
 from ..placement import partition, placement_key, tag_of
 from ..requests import names_of, writes_of
 from .decode import RANGES, decode
@@ -108,7 +108,7 @@ def _check_together(part: Any) -> None:
             _holds(not 0 < part.every_ms < wire.EVERY_MS_MIN, f"every_ms is {part.every_ms}, at least {wire.EVERY_MS_MIN} are needed")
         case wire.PutSchedule(definition=wire.Schedule(options=options, headers=headers)):
             _holds(not (options and (options.at_ms or options.dedup_id)), "the message of a schedule has no at_ms and no dedup_id")
-            added = wire.Header(SCHEDULE_HEADER, part.schedule), wire.Header(INSTANT_HEADER, str(RANGES["u64"][-1]))
+            added = wire.Header(SCHEDULE_HEADER, part.schedule), wire.Header(FIRE_TIME_HEADER, str(RANGES["u64"][-1]))
             _check_headers((*headers, *added))
 
 

@@ -86,7 +86,7 @@ class Jobs(Queues):
     def EnqueueBatch(self, request: wire.EnqueueBatch) -> wire.EnqueuedBatch:
         self._locks.check(request.if_token)
         self.check_delivery(request.if_delivery)
-        jobs = [wire.Submit(wire.Enqueue(request.queue, it.body, None, it.options), it.headers, None, *it.job or ()) for it in request.messages]
+        jobs = [wire.Submit(wire.Enqueue(request.queue, body, None, options), headers, None, *job or ()) for body, headers, options, job in request.messages]
         if request.atomic:
             self._rehearse(request.queue, jobs)
         first_id, matched, refused = self._clock.last_index + 1, [], []
@@ -143,7 +143,7 @@ class Jobs(Queues):
         self._check_partition(enqueue.queue, partition_key(request) or "")
         line = self._lines[enqueue.queue]
         if holder and line.policy and line.policy.overflow == "DropOldest" and not self._admit(enqueue):
-            self._remove(holder, "Replaced")  # Otherwise the new job would make room by dropping a third one.
+            self._remove(holder, "Replaced")  # Otherwise the new job would free space by dropping a third one.
         sent = self.Enqueue(enqueue, request.headers)
         if sent.duplicate:
             return wire.Submitted(sent.id, True, False, 0)

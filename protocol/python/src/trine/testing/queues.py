@@ -101,14 +101,14 @@ class Line:
         return max(1, self.policy.partitions) if self.policy else 1
 
     def excess(self, body: bytes) -> list[Message]:
-        """The messages that the policy drops to make room for this body. Raises `QueueFull` if no room can be made."""
+        """The messages that the policy drops to free space for this body. Raises `QueueFull` if that is not enough."""
         policy, dropped = self.policy or wire.Policy(), list[Message]()
         count, size = len(self.messages) + 1, len(body)
         if policy.bytes_max:
             size += sum(len(message.body) for message in self.messages.values())
-        waiting = (message for message in self.messages.values() if message.hidden_until is None)
+        droppable = (message for message in self.messages.values() if message.hidden_until is None)
         while 0 < policy.messages_max < count or 0 < policy.bytes_max < size:
-            oldest = next(waiting, None) if policy.overflow == "DropOldest" else None
+            oldest = next(droppable, None) if policy.overflow == "DropOldest" else None
             if oldest is None:
                 raise QueueFull(f"the queue is full: its policy has messages_max={policy.messages_max} and bytes_max={policy.bytes_max}")
             dropped.append(oldest)
@@ -290,16 +290,9 @@ class Queues:
         return wire.Acked(message.id)
 
     def AckMany(self, request: wire.AckMany) -> wire.AckedMany:
-        self._locks.check(request.if_token)
-        refused = []
-        for place, receipt in enumerate(request.receipts):
-            try:
-                self.Ack(wire.Ack(request.queue, {"Receipt": receipt}))
-            except (NotInFlight, StaleReceipt) as error:
-                refused.append(wire.RefusedReceipt(place, error.code))
-            except QueuePartitioned:
-                refused.append(wire.RefusedReceipt(place, NotInFlight.code))
-        return wire.AckedMany(refused)
+        refused = self.AckBatch(wire.AckBatch(request.queue, request.receipts, False, request.if_token)).refused
+        codes = {QueuePartitioned.code: NotInFlight.code}
+        return wire.AckedMany([wire.RefusedReceipt(place, codes.get(error.code, error.code)) for place, _, error in refused])
 
     def AckBatch(self, request: wire.AckBatch) -> wire.AckedBatch:
         self._locks.check(request.if_token)

@@ -1,4 +1,4 @@
-"""Schedules in memory. They are stored, and have no instants: a test sends a run with `t.schedules.run`."""
+"""Schedules in memory. They are stored, and never fire: a test sends their message with `t.schedules.run`."""
 
 from __future__ import annotations
 

@@ -23,7 +23,8 @@ class Calls:
         self.kinds = {parameter.name: self._scope.kind(parameter.annotation) for parameter in parameters}
         positional = [parameter for parameter in parameters if parameter.kind <= Parameter.POSITIONAL_OR_KEYWORD]
         self._positional = [(self.kinds[parameter.name], f"the argument `{parameter.name}`") for parameter in positional]
-        self._named = {it.name: self.kinds[it.name] for it in parameters if it.kind in (Parameter.POSITIONAL_OR_KEYWORD, Parameter.KEYWORD_ONLY)}
+        by_name = (Parameter.POSITIONAL_OR_KEYWORD, Parameter.KEYWORD_ONLY)
+        self._named = {parameter.name: self.kinds[parameter.name] for parameter in parameters if parameter.kind in by_name}
         self._rest = {parameter.kind: self.kinds[parameter.name] for parameter in parameters}
         # Calls by their number of arguments and their keywords, which `bind` has accepted. It takes longer than all the rest.
         self._accepted: set[tuple[object, ...]] = set()

@@ -45,7 +45,7 @@ def _read_instant(cls: Any, text: str) -> Any:
     # A conversion would move a time that the start of summer time skips.
     local = instant.replace(tzinfo=ZoneInfo(zone))
     offset = instant.utcoffset()
-    return next((it for it in (local, local.replace(fold=1)) if it.utcoffset() == offset), None) or instant.astimezone(local.tzinfo)
+    return next((fold for fold in (local, local.replace(fold=1)) if fold.utcoffset() == offset), None) or instant.astimezone(local.tzinfo)
 
 
 FORMS: dict[type, Form] = {

@@ -233,7 +233,7 @@ def _options_of(hint: Any, scope: Scope) -> Iterator[Option]:
         yield from _value_of(origin, tuple(map(scope.kind, args))).options
         return
     elif special == "Literal":
-        yield from (Option(cls, literals=tuple(it for it in args if type(it) is cls)) for cls in dict.fromkeys(map(type, args)))
+        yield from (Option(cls, literals=tuple(arg for arg in args if type(arg) is cls)) for cls in dict.fromkeys(map(type, args)))
         return
     else:
         yield _option_of(NONE if hint is None else origin, args, scope)

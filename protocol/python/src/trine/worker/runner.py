@@ -173,8 +173,8 @@ class Worker:
             say("finishing", jobs=len(self.pool.held), grace_s=grace)
             either: list[asyncio.Task[Any]] = [asyncio.create_task(wait) for wait in (self.pool.hurrying.wait(), self.pool.until(lambda: not self.pool.held))]
             await asyncio.wait(either, timeout=grace, return_when=asyncio.FIRST_COMPLETED)
-            for waiting in either:
-                waiting.cancel()
+            for wait in either:
+                wait.cancel()
         self.pool.is_ending = True
         if self.pool.held or self.pool.interrupted:
             # The node has to know that we take no more. Otherwise a job that is given back could come to us again.
