@@ -8,6 +8,7 @@ from typing import Any, TypeVar
 from .. import wire
 from ..errors import InvalidArgument, NotColocated, TooLarge, UnknownCommand
 from ..jobs.job import FIRE_TIME_HEADER, SCHEDULE_HEADER
+from ..jobs.table import FIELDS
 from ..placement import partition, placement_key, tag_of
 from ..requests import names_of, writes_of
 from .decode import RANGES, decode
@@ -27,7 +28,7 @@ def accepted(sent: R) -> R:
         if field in NEED_A_SERVER and part is not False:
             raise UnknownCommand(f"{field} is not there without a server: test it on `trine up`")
         if name in BOUNDS:
-            _check_bounds(field, part, *BOUNDS[name])
+            _check_bounds(FIELDS.get(field, field), part, *BOUNDS[name])
         _check_together(part)
     request: R = parts[-1][1]
     _check_colocated(request)
