@@ -7,14 +7,14 @@ import inspect
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 
 from . import wire
 from .batches import write_all, write_each
 from .bodies import to_bytes
 from .client import Caller
+from .connection import Request
 from .errors import DeadlineExceeded, OutcomeUnknown, StaleFill, TooLarge, TrineError
-from .guards import before_write
 from .hold import Duration, ms
 from .locks import Held, if_token_of
 from .routes import Backoff
@@ -50,7 +50,7 @@ class Cache:
         for start in range(0, len(keys), wire.MULTI_MAX):
             part = keys[start : start + wire.MULTI_MAX]
             for key, result in zip(part, (await self._caller.call(wire.MultiGet(part))).results):
-                # Alone, a key has more time, and more room in its answer.
+                # Alone, a key has more time, and more space in its answer.
                 value = result["Ok"].value if "Ok" in result else await self.get(key)
                 if value is not None:
                     found[key] = value
@@ -78,17 +78,13 @@ class Cache:
         if_delivery: A job that has to be this worker's then. Otherwise the error is `StaleReceipt`. The key needs the job's `{tag}`.
         evictable: Lets a full cache evict the value. Implies `through`. Not with `if_delivery`.
         """
-        before_write()
         put = wire.Put(key, to_bytes(value), condition(only_if), ms(ttl), through, content_type, 0, if_token_of(if_token))
         if evictable:
             if if_delivery:
                 raise ValueError("a write with `if_delivery` cannot be `evictable`: leave one of them out")
             return (await write_each(self._caller, [put._replace(through=True)], evictable=True))[0]
-        if if_delivery:
-            version = (await self._caller.call(wire.Transact(if_delivery._named, write={"Put": put}))).version
-            assert version
-            return version
-        return (await self._caller.call(put)).version
+        version: wire.Version = (await self._write(put, if_delivery)).version
+        return version
 
     async def set_many(self, values: Mapping[str, object], *, ttl: Duration = 0, atomic: bool = False, evictable: bool = False) -> None:
         """Writes several keys, each for itself. Raises the first error; the others may be written all the same.
@@ -96,7 +92,6 @@ class Cache:
         atomic: Writes all or none. The keys, at most 256, need a common `{tag}`.
         evictable: Lets a full cache evict the values.
         """
-        before_write()
         puts = [wire.Put(key, to_bytes(value), ttl_ms=ms(ttl)) for key, value in values.items()]
         await (write_all if atomic else write_each)(self._caller, puts, evictable=evictable)
 
@@ -105,28 +100,23 @@ class Cache:
 
         ttl: A time to live that starts if the key is new or has none, so the counter counts one fixed window. Not with `if_delivery`.
         """
-        before_write()
         if ms(ttl):
             if if_delivery:
                 raise ValueError("a counter that expires takes no `if_delivery`: set it with a `ttl` first, which `add` keeps")
             return (await self._caller.call(wire.AddExpiring(key, by, ms(ttl), if_token_of(if_token)))).sum
-        add = wire.Add(key, by, False, if_token_of(if_token))
-        if if_delivery:
-            total = (await self._caller.call(wire.Transact(if_delivery._named, write={"Add": add}))).sum
-            assert total is not None
-            return total
-        return (await self._caller.call(add)).sum
+        total: int = (await self._write(wire.Add(key, by, False, if_token_of(if_token)), if_delivery)).sum
+        return total
 
     async def delete(
         self, key: str, *, only_if: wire.Version | wire.OnlyIf = "Anything", if_token: Held | None = None, if_delivery: Job | None = None
     ) -> None:
         """Deletes a key. When this returns, nobody reads the old value any more."""
-        before_write()
-        delete = wire.Delete(key, condition(only_if), False, if_token_of(if_token))
-        if if_delivery:
-            await self._caller.call(wire.Transact(if_delivery._named, write={"Delete": delete}))
-        else:
-            await self._caller.call(delete)
+        await self._write(wire.Delete(key, condition(only_if), False, if_token_of(if_token)), if_delivery)
+
+    def _write(self, write: wire.Put | wire.Add | wire.Delete, if_delivery: Job | None) -> Awaitable[Any]:
+        """Only a transaction can name a delivery. Its answer has the fields of the write's own."""
+        request: Request[Any] = wire.Transact(if_delivery.claim.named, write={type(write).__name__: write}) if if_delivery else write
+        return self._caller.call(request)
 
     async def delete_many(self, keys: Iterable[str], *, atomic: bool = False) -> None:
         """Deletes several keys, each for itself. Raises the first error; the others may be deleted all the same.
@@ -135,12 +125,10 @@ class Cache:
         """
         if isinstance(keys, str):
             raise TypeError("`delete_many` takes several keys, and would delete each character of this one: use `delete`")
-        before_write()
         await (write_all if atomic else write_each)(self._caller, [wire.Delete(key, through=True) for key in dict.fromkeys(keys)])
 
     async def delete_prefix(self, prefix: str) -> int:
         """Deletes all keys that begin so. Returns their number."""
-        before_write()
         return (await self._caller.call(wire.DeletePrefix(prefix))).deleted
 
     async def keys(self, prefix: str = "") -> AsyncIterator[str]:
@@ -160,68 +148,70 @@ class Cache:
             large is returned and not stored.
         evictable: Lets a full cache evict the value.
         """
-        found, token = await self._claim(key, ms(lease))
+        found, token = await claim_fill(self._caller, key, ms(lease))
         if found and found.value is not None:
             return found.value
         try:
             made = fill()
             value = to_bytes(await made if inspect.isawaitable(made) else made)
         except BaseException:
-            self._abandon(key)
+            abandon_fill(self._caller, key)
             raise
         with suppress(TooLarge):
-            await self._fill(wire.Put(key, value, ttl_ms=ms(ttl), fill=token), evictable)
+            await finish_fill(self._caller, wire.Put(key, value, ttl_ms=ms(ttl), fill=token), evictable)
         return value
 
-    async def _claim(self, key: str, lease_ms: int, anywhere: bool = False) -> wire.Filling:
-        """The value, or the token of the right to fill the key."""
-        until = time.monotonic() + lease_ms / 1000 + self._caller.deadline_s
 
-        def late(filling: wire.Filling) -> None:
-            if filling.token:
-                self._abandon(key, anywhere)
+async def claim_fill(caller: Caller, key: str, lease_ms: int, anywhere: bool = False) -> wire.Filling:
+    """The value, or the token of the right to fill the key."""
+    until = time.monotonic() + lease_ms / 1000 + caller.deadline_s
 
-        while True:
-            try:
-                return await self._caller.call(wire.GetOrFill(key, lease_ms), lease_ms / 1000, late, anywhere)
-            except DeadlineExceeded:
-                # A single request waits for a minute at most.
-                if time.monotonic() >= until:
-                    raise
+    def late(filling: wire.Filling) -> None:
+        if filling.token:
+            abandon_fill(caller, key, anywhere)
 
-    async def _fill(self, put: wire.Put, evictable: bool, anywhere: bool = False) -> None:
-        """Uses the right to fill, or passes it on and raises the error."""
+    while True:
         try:
-            before_write()
-            if len(put.value) > wire.VALUE_BYTES_MAX:
-                raise TooLarge(f"the value has {len(put.value)} bytes, {wire.VALUE_BYTES_MAX} are allowed")
-            if evictable:
-                await write_each(self._caller, [put], evictable=True, anywhere=anywhere)
-            else:
-                await self._caller.call(put, anywhere=anywhere)
-        except StaleFill:
-            pass  # Somebody has written the key, or `fill` took too long. Its value is as good as it was.
-        except BaseException:
-            self._abandon(put.key, anywhere)
-            raise
-
-    def _abandon(self, key: str, anywhere: bool = False) -> None:
-        """Passes the right to fill on. Any write ends that right, and this one changes nothing."""
-
-        async def write() -> None:
-            with suppress(TrineError):
-                await self._caller.call(wire.Delete(key, "Absent", through=True), anywhere=anywhere)
-
-        self._caller.spawn(write())
+            return await caller.call(wire.GetOrFill(key, lease_ms), lease_ms / 1000, late, anywhere)
+        except DeadlineExceeded:
+            # A single request waits for a minute at most.
+            if time.monotonic() >= until:
+                raise
 
 
-async def repeated(write: Callable[[], Awaitable[A]], within_s: float) -> A:
-    """Repeats a write that does no harm twice, if its node dies or falls silent before the answer."""
+async def finish_fill(caller: Caller, put: wire.Put, evictable: bool, anywhere: bool = False) -> None:
+    """Uses the right to fill, or passes it on and raises the error."""
+    try:
+        if len(put.value) > wire.VALUE_BYTES_MAX:
+            raise TooLarge(f"the value has {len(put.value)} bytes, {wire.VALUE_BYTES_MAX} are allowed")
+        if evictable:
+            await write_each(caller, [put], evictable=True, anywhere=anywhere)
+        else:
+            await caller.call(put, anywhere=anywhere)
+    except StaleFill:
+        pass  # Somebody has written the key, or `fill` took too long. Its value is as good as it was.
+    except BaseException:
+        abandon_fill(caller, put.key, anywhere)
+        raise
+
+
+def abandon_fill(caller: Caller, key: str, anywhere: bool = False) -> None:
+    """Passes the right to fill on. Any write ends that right, and this one changes nothing."""
+
+    async def write() -> None:
+        with suppress(TrineError):
+            await caller.call(wire.Delete(key, "Absent", through=True), anywhere=anywhere)
+
+    caller.spawn(write())
+
+
+async def repeated(write: Callable[[], Awaitable[A]], within_s: float, errors: tuple[type[TrineError], ...] = (OutcomeUnknown,)) -> A:
+    """Repeats a write that does no harm twice: by default, if its node dies or falls silent before the answer."""
     until, backoff = time.monotonic() + within_s, Backoff()
     while True:
         try:
             return await write()
-        except OutcomeUnknown:
+        except errors:
             if time.monotonic() >= until:
                 raise
         await asyncio.sleep(backoff.next())

@@ -11,7 +11,8 @@ import sys
 from collections.abc import Sequence
 from typing import Any
 
-from ..app import PerLoop, Trine, addresses
+from ..app import Trine, addresses
+from ..client import PerLoop
 from ..errors import TrineError
 from ..green import patched
 from ..jobs.reasons import describe
@@ -41,7 +42,7 @@ def load(target: str) -> Trine:
 
 def configure(t: Trine, endpoints: str, credentials_file: str, tls_dir: str) -> None:
     """Connects elsewhere, or as somebody else, than the program says; an empty text changes nothing."""
-    caller = t._caller
+    caller = t.caller
     if isinstance(caller, PerLoop):
         asked = caller.settings
         caller.settings = asked._replace(
