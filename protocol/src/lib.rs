@@ -30,6 +30,8 @@ pub mod table;
 #[cfg(feature = "tls")]
 pub mod tls;
 mod validate;
+#[doc(hidden)]
+pub mod words;
 
 pub use command::{Command, Request, Response, Rpc};
 pub use error::{Error, ErrorCode};

@@ -71,7 +71,8 @@ pub(crate) fn why_not_ready(status: &NodeStatus) -> Option<String> {
         return Some(status.outside.clone());
     }
     let group = status.groups.iter().find(|group| !group.ready)?;
-    Some(format!("group {}: {}", group.group, group.why_not_ready))
+    let (name, why) = (format!("group {}", group.group), &group.why_not_ready);
+Some(if why.starts_with(&name) { why.clone() } else { format!("{name}: {why}") })
 }
 
 /// The same, without a node's advice to replace it where no leader could.

@@ -5,24 +5,10 @@
 //! # Caveats
 //! - The figures are rounded down. Output for programs has the exact numbers.
 
+pub(crate) use trine_protocol::words::span;
+
 const SIZES: [&str; 6] = ["KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
 
-/// A duration in its two largest units, rounded down. The options take the same form.
-pub(crate) fn span(ms: u64) -> String {
-    let seconds = ms / 1_000;
-    let two = |large: u64, unit: &str, small: u64, small_unit: &str| match small {
-        0 => format!("{large}{unit}"),
-        _ => format!("{large}{unit}{small}{small_unit}"),
-    };
-    match seconds {
-        0 => format!("{ms}ms"),
-        1..10 if ms % 1_000 >= 100 => format!("{seconds}.{}s", ms % 1_000 / 100),
-        1..60 => format!("{seconds}s"),
-        60..3_600 => two(seconds / 60, "m", seconds % 60, "s"),
-        3_600..86_400 => two(seconds / 3_600, "h", seconds / 60 % 60, "m"),
-        _ => two(seconds / 86_400, "d", seconds / 3_600 % 24, "h"),
-    }
-}
 
 /// A size in its largest unit, rounded down.
 pub(crate) fn size(bytes: u64) -> String {

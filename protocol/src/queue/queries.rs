@@ -13,6 +13,7 @@ use super::policy::Policy;
 use super::profile::Profile;
 use super::settings::QueueLimits;
 use crate::spec::specs;
+use crate::words::{counted, reason_name, span};
 
 /// Reads messages in one state without taking them, ordered by id.
 ///
@@ -269,43 +270,39 @@ impl fmt::Display for Cause {
     /// The sentence that people read.
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let who = |consumer: &str| if consumer.is_empty() { "a consumer".to_owned() } else { format!("'{consumer}'") };
-        let sentence = match self {
+        let deliveries = |count: u64| counted(count, "delivery", "deliveries");
+ let sentence = match self {
             Cause::NoQuorum { group } => format!("no quorum in group {group}"),
             Cause::NoQueue => "there is no such queue".to_owned(),
-            Cause::NoMessage => "there is no such message: it was acknowledged, dropped, or never was".to_owned(),
+            Cause::NoMessage => "there is no such message: it was acknowledged or dropped, or never existed".to_owned(),
             Cause::Paused => "the queue is paused".to_owned(),
             Cause::Draining => "the queue is being drained and takes nothing in".to_owned(),
             Cause::NothingReady { in_ms: 0 } => "nothing is ready, and nothing is on its way".to_owned(),
-            Cause::NothingReady { in_ms } => {
-                format!("nothing is ready; the first message is in {in_ms} ms at the latest")
-            }
-            Cause::LimitReached { limit, is, max } => format!("limit reached: {limit} is {max}, and there are {is}"),
+            Cause::NothingReady { in_ms } => format!("nothing is ready; the next message comes within {}", span(*in_ms)),
+            Cause::LimitReached { limit, is, max } => format!("limit reached: {limit} is {max}, with {is} in use"),
+            Cause::NobodyAsks { ready: 1 } => "1 message is ready, and nobody asks for it".to_owned(),
             Cause::NobodyAsks { ready } => format!("{ready} messages are ready, and nobody asks for them"),
             Cause::HeldByKey { key, id, token, consumer, since_ms, free_in_ms } => {
-                let who = who(consumer);
-                format!(
-                    "key '{key}' is held by message {id}, delivery {token} of {who} since {since_ms} ms, for {free_in_ms} ms at most"
-                )
+                let delivered = format!("delivered to {} {} ago with token {token}", who(consumer), span(*since_ms));
+                format!("key '{key}' is held by message {id}, {delivered}, for {} at most", span(*free_in_ms))
             }
-            Cause::HeldByKeys { messages, keys } => {
-                format!("{messages} messages wait for earlier ones of their {keys} keys")
-            }
-            Cause::Delayed { due_in_ms } => format!("it is scheduled, for {due_in_ms} ms from now"),
-            Cause::BackingOff { due_in_ms, deliveries } => {
-                format!("it was returned after {deliveries} deliveries, and is ready in {due_in_ms} ms")
+            Cause::HeldByKeys { messages: 1, .. } => "1 message is behind an earlier one with the same key".to_owned(),
+            Cause::HeldByKeys { messages, keys: 1 } => format!("{messages} messages are behind earlier ones with the same key"),
+            Cause::HeldByKeys { messages, keys } => format!("{messages} messages are behind earlier ones of their {keys} keys"),
+            Cause::Delayed { due_in_ms } => format!("it is due in {}", span(*due_in_ms)),
+            Cause::BackingOff { due_in_ms, deliveries: count } => {
+                format!("it was returned after {}, and is ready in {}", deliveries((*count).into()), span(*due_in_ms))
             }
             Cause::InFlight { token, consumer, free_in_ms, deliveries, .. } => {
-                let who = who(consumer);
-                format!(
-                    "it is delivered to {who} for the {deliveries}. time, by delivery {token}, for {free_in_ms} ms at most"
-                )
+                let (who, left) = (who(consumer), span(*free_in_ms));
+                format!("it is delivered to {who} in attempt {deliveries}, with token {token}, for {left} at most")
             }
-            Cause::Dead { reason, note } if note.is_empty() => format!("it is dead: {reason:?}"),
-            Cause::Dead { reason, note } => format!("it is dead: {reason:?}, '{note}'"),
-            Cause::Behind { messages } => format!("it is ready, and {messages} are before it"),
-            Cause::Next => "it is ready, and the next dequeue gets it".to_owned(),
-            Cause::Asks { since_ms } => format!("it waits for messages since {since_ms} ms"),
-            Cause::NoCredit { holds } => format!("it asks for nothing while it has {holds} deliveries: no credit"),
+            Cause::Dead { reason, note } if note.is_empty() => format!("it is dead: {}", reason_name(*reason)),
+            Cause::Dead { reason, note } => format!("it is dead: {}, '{note}'", reason_name(*reason)),
+            Cause::Behind { messages } => format!("it is ready, behind {}", counted(*messages, "other message", "other messages")),
+            Cause::Next => "it is ready, and the next consumer gets it".to_owned(),
+            Cause::Asks { since_ms } => format!("it has been waiting for messages for {}", span(*since_ms)),
+            Cause::NoCredit { holds } => format!("it asks for nothing while it has {}: no credit", deliveries(*holds)),
             Cause::NoConsumer => "no consumer of this name holds a message or waits for one".to_owned(),
         };
         formatter.write_str(&sentence)

@@ -338,7 +338,7 @@ async fn result(args: &JobArgs, wait: Duration) -> Result<Exit, Failure> {
         JobState::Waiting | JobState::Delayed | JobState::Running => Exit::NotDone,
         JobState::Dead | JobState::Cancelled | JobState::Replaced | JobState::Removed => Exit::Refused,
     };
-    Err(Failure::new(exit, format!("{which} is {}: {}", job.shown.state.name(), human::sentence(&job.shown.summary))))
+    Err(Failure::new(exit, format!("{which} is {}: {}", job.shown.state.name(), job.shown.summary)))
 }
 
 async fn members(client: &ClientArgs, queue: &str, id: u64) -> Result<Exit, Failure> {
@@ -373,7 +373,7 @@ fn add_bytes(json: &mut Value, name: &str, bytes: Option<&Bytes>) {
 }
 
 fn job_text(job: &Job) -> String {
-    let mut lines = vec![job.shown.state.name().to_owned(), escaped(&human::sentence(&job.shown.summary)).into_owned()];
+    let mut lines = vec![job.shown.state.name().to_owned(), escaped(&job.shown.summary).into_owned()];
     if !job.shown.unique.is_empty() {
         lines.push(format!("job {} with the unique key '{}'", job.shown.id, escaped(&job.shown.unique)));
     }

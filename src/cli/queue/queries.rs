@@ -3,13 +3,15 @@
 use serde_json::{Map, Value, json};
 use trine_protocol::operations::{self, AnyCause, Explanation, Page};
 use trine_protocol::queue::{
-    About, Attempt, AttemptEnd, Cause, DeadReason, Flow, MessageState, Peek, PeekedMessage, QueueLine,
+    About, Attempt, AttemptEnd, Cause, Flow, MessageState, Peek, PeekedMessage, QueueLine,
 };
+
+pub(super) use trine_protocol::words::reason_name;
 
 use crate::cli::delivery::headers_json;
 use crate::terminal::client::{ClientArgs, text_member};
 use crate::terminal::output::is_for_people;
-use crate::terminal::{Exit, Failure, human, print, print_data};
+use crate::terminal::{Exit, Failure, print, print_data};
 use crate::text::printable::escaped;
 
 use super::admin::no_queue;
@@ -33,14 +35,6 @@ pub(super) fn flow_name(flow: Flow) -> &'static str {
     }
 }
 
-pub(super) fn reason_name(reason: DeadReason) -> &'static str {
-    match reason {
-        DeadReason::MaxDeliveries => "max-deliveries",
-        DeadReason::Rejected => "rejected",
-        DeadReason::Expired => "expired",
-        DeadReason::TooOld => "too-old",
-    }
-}
 
 fn line_json(line: &QueueLine) -> Value {
     json!({
@@ -214,7 +208,7 @@ pub(super) async fn explain(
         let (Explanation { queue: name, partition, explained }, causes) = (explanation, explanation.causes());
         let prefix = if partition.is_some() { format!("{name}: ") } else { String::new() };
         // A sentence may quote a key, a consumer or a reason.
-        let line = |sentence: &str| escaped(&format!("{prefix}{}", human::sentence(sentence))).into_owned();
+        let line = |sentence: &str| escaped(&format!("{prefix}{sentence}")).into_owned();
         let summary = format!("{prefix}{}", explained.summary);
         if explained.causes.is_empty() && causes.first().is_none_or(|first| first.to_string() != explained.summary) {
             lines.push(line(&explained.summary));

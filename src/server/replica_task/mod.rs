@@ -409,7 +409,7 @@ pub(super) fn not_started(group: GroupId) -> GroupHealth {
         applied_index: 0,
         bus_lease: false,
         ready: false,
-        why_not_ready: format!("{group} is starting"),
+        why_not_ready: format!("group {} is starting", group.0),
         voters: Vec::new(),
         learners: Vec::new(),
         change: String::new(),

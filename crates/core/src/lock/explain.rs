@@ -7,6 +7,7 @@
 use std::ops::Bound;
 use std::sync::Arc;
 
+use trine_protocol::words::counted;
 use trine_protocol::limits::{HOLDERS_SHOWN_MAX, LOCKS_SHOWN_MAX, WAITERS_SHOWN_MAX};
 use trine_protocol::lock::{
     ClientExplained, ClientHold, ClientWait, HolderView, LockExplained, LockPage, LockView, Observed, WaiterView,
@@ -164,9 +165,8 @@ impl State {
         let before = lock.wait_queue.range(..ticket).count();
         let reader =
             if waiter.identity.is_nobody() { Payer::default() } else { Payer::named(waiter.identity.as_str()) };
-        match lock.grants.iter().map(Grant::holder).min().map(|holder| holder.shown_to(&reader)) {
-            Some(holder) => format!("behind {before} others for lock '{name}', which {holder} holds"),
-            None => format!("behind {before} others for lock '{name}', which nobody holds"),
-        }
+        let holder = lock.grants.iter().map(Grant::holder).min();
+let holder = holder.map_or("nobody".to_owned(), |holder| holder.shown_to(&reader));
+format!("behind {} for lock '{name}', which {holder} holds", counted(before as u64, "other", "others"))
     }
 }

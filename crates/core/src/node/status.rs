@@ -90,43 +90,35 @@ impl Replica {
         }
     }
 
-    fn why_not_ready(&self, now: Now) -> Option<String> {
-        let group = self.setup.group;
+    /// A sentence that begins with the group.
+fn why_not_ready(&self, now: Now) -> Option<String> { let group = self.setup.group.0;
         if self.lacks_space() {
             let node = self.setup.node;
             return Some(format!(
-                "the state of {group} does not fit on the disk of {node}: make room there, consume or purge messages, or run `trine cluster replace {node} ADDRESS`"
+                "group {group} does not fit on the disk of {node}: free some space there, consume or purge messages, or run `trine cluster replace {node} ADDRESS`"
             ));
         }
         if self.leader().is_none() {
             let waits = if self.gathering.waits_for.is_empty() { "" } else { ", and waits for " };
-            return Some(format!("{group} has no leader that this node knows{waits}{}", self.gathering.waits_for));
+            return Some(format!("group {group} has no leader that this node knows{waits}{}", self.gathering.waits_for));
         }
         if self.takes_part() {
             let member = &self.member;
             let applied = member.machine.applied().index;
             let commit = member.raft.commit();
             if !member.caught_up {
-                return Some(format!("{group} has applied {applied} of {commit} entries"));
+                return Some(format!("group {group} has applied {applied} of {commit} entries"));
             }
-            if let Some(Err(why)) = member
-                .leadership
-                .as_ref()
-                .map(|leadership| leadership.home.readiness(member.machine.memory(), self.leader_view(now)))
-            {
+            if let Some(leadership) = &member.leadership && let Err(why) = leadership.home.readiness(member.machine.memory(), self.leader_view(now)) {
                 let why = self.redis.refusal.clone().unwrap_or(why);
-                return Some(format!("{group}: {why}"));
+                return Some(format!("group {group}: {why}"));
             }
         }
         if self.agent.valid_tag(now.mono_us).is_none() {
-            return Some(format!("{group} has given this node no bus lease"));
+            return Some(format!("group {group} has given this node no bus lease"));
         }
-        self.requests
-            .sessions
-            .commands
-            .session()
-            .is_none()
-            .then(|| format!("{group} has opened no session for this node"))
+        let session = self.requests.sessions.commands.session();
+session.is_none().then(|| format!("group {group} has opened no session for this node"))
     }
 }
 

@@ -75,36 +75,12 @@ export function relative(ms) {
 export const instant = (atMs) => new Date(atMs).toLocaleString(undefined, { dateStyle: "medium", timeStyle: "medium" });
 
 /**
- * Scripts read a node's sentences too, so the node keeps their words, and the page mends them.
- * @type {[RegExp, string][]}
- */
-const REWORDED = [
-  [/\b1 messages are ready, and nobody asks for them/, "1 message is ready, and nobody asks for it"],
-  [/\b1 messages wait for earlier ones/, "1 message waits for an earlier one"],
-  [/of their 1 keys/, "of the same key"],
-  [/(?<![\d,])1 (message|key)s\b/g, "1 $1"],
-  [/\b1 deliveries/, "1 delivery"],
-  [/\b1 are before/, "1 is before"],
-  [/for the (\d+)\. time, by delivery (\d+)/, "in attempt $1, with token $2"],
-  [/the next dequeue gets it/, "the next consumer gets it"],
-  [/the first message is in/, "the next message comes in"],
-  [/scheduled, for (\d+ ms) from now/, "due in $1"],
-  [/since (\d+ ms)/, "from $1 ago"],
-  [/(group \d+: )?\bg(\d+) (?=has)/g, "group $2 "],
-];
-
-/** @param {string} words */
-const reworded = (words) =>
-  REWORDED.reduce((text, [from, to]) => text.replace(from, to), words).replace(/\b(\d{4,}) ms\b/g, (_, ms) => duration(Number(ms)));
-
-/**
- * A node's words as a sentence. The name of a node keeps its case, and what is in quotes stays as it is.
+ * A node's words as a sentence. The name of a node keeps its case.
  * @param {string} text
  */
 export function sentence(text) {
-  const timed = text.replace(/('[^']*')|[^']+/g, (part, quoted) => quoted ?? reworded(part));
   const hasName = /^\S+ (does not answer|is not ready|is open|is connected|has refused its|cannot use the files|asks for no secret)/.test(
-    timed,
+    text,
   );
-  return `${hasName ? timed : timed.charAt(0).toUpperCase() + timed.slice(1)}${/[.?!]$/.test(timed) ? "" : "."}`;
+  return `${hasName ? text : text.charAt(0).toUpperCase() + text.slice(1)}${/[.?!]$/.test(text) ? "" : "."}`;
 }

@@ -296,7 +296,7 @@ impl Replica {
             return Err(Error::new(ErrorCode::StillWaiting, what));
         }
         if sent.sends == 0 {
-            let what = format!("{} has had no leader for the whole time of the request", self.setup.group);
+            let what = format!("group {} has had no leader for the whole time of the request", self.setup.group.0);
             return Err(Error::new(ErrorCode::NoLeader, what).retry_after(500));
         }
         if let Some(slot) = sent.slot.filter(|_| sent.own_session)

@@ -1,6 +1,7 @@
 //! The causes of waiting that jobs add, in words.
 
 use trine_protocol::queue::{FurtherCause, JoinLine, LimitBy, MoveTask, Rate};
+use trine_protocol::words::{counted, span};
 
 use super::gates::{Gate, GateKey};
 use crate::ids::Index;
@@ -22,7 +23,7 @@ fn per(Rate { count, per_ms }: Rate) -> String {
         60_000 => format!("{count} a minute"),
         3_600_000 => format!("{count} an hour"),
         86_400_000 => format!("{count} a day"),
-        _ => format!("{count} in {per_ms} ms"),
+        _ => format!("{count} in {}", span(per_ms.into())),
     }
 }
 
@@ -42,7 +43,8 @@ impl State {
         if let Some((key, gate)) = closed.iter().min_by_key(|(_, gate)| gate.opens_ms()) {
             let mut first = self.gate_cause(now, slot, key, gate);
             if closed.len() > 1 {
-                first.sentence += &format!("; {} more keys or tenants wait for longer", closed.len() - 1);
+                let others = counted(closed.len() as u64 - 1, "more key or tenant is", "more keys or tenants are");
+first.sentence += &format!("; {others} held for longer");
             }
             causes.push(first);
         }
@@ -66,29 +68,30 @@ impl State {
     pub(in crate::queue) fn delay_cause(&self, slot: Slot, id: Index, due_in_ms: u64) -> Option<FurtherCause> {
         if let Some(join) = self.jobs.joins.get(&id).filter(|join| join.waits()) {
             let JoinLine { members, sent, unfinished, dead, done } = join.line;
-            let sentence = format!(
-                "it waits for the {members} members of its join: {done} are done, {unfinished} unfinished, {dead} dead, {} not sent",
-                members - sent
-            );
+            let (unsent, members) = (members - sent, counted(members, "member", "members"));
+let sentence = format!("it follows the {members} of its join: {done} done, {unfinished} unfinished, {dead} dead, {unsent} not sent");
             return Some(cause("Join", sentence, 0));
         }
         let delivery = self.queues[slot].deliveries.get(&id).filter(|delivery| delivery.deadline_ms.is_some())?;
-        let sentence = format!("its consumer has put it off without an attempt, and it is ready in {due_in_ms} ms");
+        let sentence = format!("its consumer has put it off without an attempt, and it is ready in {}", span(due_in_ms));
         delivery.details.as_ref()?.snoozed.then(|| cause("Snoozed", sentence, due_in_ms))
     }
 
     /// Messages of a queue that hold nothing up, but that whoever asks about the queue looks for.
     pub(in crate::queue) fn remarks(&self, slot: Slot) -> Vec<FurtherCause> {
         let queue = &self.queues[slot];
-        let dead = queue.dead.len();
-        let are = if dead == 1 { "message is" } else { "messages are" };
-        let dead =
-            (dead > 0).then(|| cause("DeadMessages", format!("{dead} {are} dead: peek shows why, redrive retries"), 0));
-        let waits = |id: &&Index| self.jobs.joins.get(id).is_some_and(|join| join.waits());
-        let joins =
-            queue.delayed.iter().take(if self.jobs.joins.len() > 0 { usize::MAX } else { 0 }).filter(waits).count();
-        let joins = (joins > 0).then(|| cause("Join", format!("{joins} of the delayed messages wait for a join"), 0));
-        joins.into_iter().chain(self.move_causes(slot)).chain(dead).collect()
+        let mut remarks = Vec::new();
+let is_join = |id: &&Index| self.jobs.joins.get(id).is_some_and(|join| join.waits());
+let joins = if self.jobs.joins.len() > 0 { queue.delayed.iter().filter(is_join).count() } else { 0 };
+if joins > 0 {
+remarks.push(cause("Join", counted(joins as u64, "delayed message is a join", "delayed messages are joins"), 0));
+}
+remarks.extend(self.move_causes(slot));
+if !queue.dead.is_empty() {
+let dead = counted(queue.dead.len() as u64, "message is", "messages are");
+remarks.push(cause("DeadMessages", format!("{dead} dead: peek shows why, redrive retries"), 0));
+}
+remarks
     }
 
     /// The moves that are under way, and why they wait.
@@ -102,7 +105,7 @@ impl State {
         let dead = (self.moves_dead(slot) && !queue.dead.is_empty())
             .then(|| moving(format!("dead messages move to '{}'", profile.dead_to), &profile.trouble));
         let task = profile.running().map(|MoveTask { task, moved, messages, trouble, .. }| {
-            moving(format!("move {task} has taken {moved} of {messages} messages"), trouble)
+            moving(format!("move {task} has taken {moved} of {}", counted(*messages, "message", "messages")), trouble)
         });
         dead.into_iter().chain(task).collect()
     }
@@ -134,13 +137,10 @@ impl State {
             LimitBy::Tenant => format!("tenant '{subject}'"),
         };
         let in_ms = gate.opens_ms().saturating_sub(now.stamp_ms).max(1);
-        match self.queues[slot].limits().rate.filter(|_| gate.held_ms < gate.opens_ms()) {
-            Some(rate) => cause(
-                "Rate",
-                format!("{who} has a rate of {}, and its next delivery is in {in_ms} ms", per(rate)),
-                in_ms,
-            ),
-            None => cause("Held", format!("{who} is held for another {in_ms} ms"), in_ms),
-        }
+        let left = span(in_ms);
+let Some(rate) = self.queues[slot].limits().rate.filter(|_| gate.held_ms < gate.opens_ms()) else {
+return cause("Held", format!("{who} is held for another {left}"), in_ms);
+};
+cause("Rate", format!("{who} has a rate of {}, and its next delivery is in {left}", per(rate)), in_ms)
     }
 }
