@@ -48,21 +48,21 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The disk of {{ $labels.node }} is more than 80 % full"
-          description: "When only the reserve is left, messages and cache writes are refused until there is room again."
+          description: "When only the reserve is left, messages and cache writes are refused until there is free space again."
       - alert: TrineDiskAlmostFull
         expr: '1 - trine_disk_free_bytes / trine_disk_size_bytes > 0.95'
         for: 1m
         labels: { severity: critical }
         annotations:
           summary: "The disk of {{ $labels.node }} is more than 95 % full"
-          description: "When only the reserve is left, messages and cache writes are refused until there is room again."
+          description: "When only the reserve is left, messages and cache writes are refused until there is free space again."
       - alert: TrineRoomShort
         expr: 'trine_room_short > 0'
         for: 0m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.node }} is short of room: {{ $labels.resource }}"
-          description: "The groups of this node refuse messages, cache writes and declarations. They still take everything that makes room."
+          summary: "{{ $labels.node }} is short of space: {{ $labels.resource }}"
+          description: "The groups of this node refuse messages, cache writes and declarations. They still take everything that frees space."
       - alert: TrineNearALimit
         # A cache that evicts is meant to be full, but eviction keeps it below 31/32.
         expr: 'max by (table, identity) (trine_limit_used_ratio unless (trine_limit_used_ratio{table="cache_bytes"} <= 0.97 and on () max(trine_cache_evicted_values_total) > 0)) > 0.8'
@@ -70,7 +70,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The table {{ $labels.table }} is more than 80 % full{{ with $labels.identity }} for {{ . }}{{ end }}"
-          description: "At the limit, requests that add to it are refused. `trine status` names the group. Remove what is not needed, or raise the share in the access file."
+          description: "At the limit, requests that add to it are refused. `trine status` names the group. Remove what is not needed, or raise the quota under `shares` in the access file."
       - alert: TrineLogLinesDropped
         expr: 'increase(trine_log_lines_dropped_total[5m]) > 0'
         for: 0m
@@ -180,7 +180,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "Group {{ $labels.group }} has no leader"
-          description: "Nothing that goes through the group's log is done. A takeover takes 3 seconds; this is longer, so a majority of the nodes is away or cannot hear each other."
+          description: "Nothing that goes through the group's log is done. A failover takes 3 seconds; this is longer, so a majority of the nodes is away or cannot hear each other."
       - alert: TrineLeaderUnknown
         expr: 'trine_raft_leader_known == 0'
         for: 30s
@@ -323,7 +323,7 @@ groups:
         for: 0m
         labels: { severity: warning }
         annotations:
-          summary: "Schedules of group {{ $labels.group }} have missed instants"
+          summary: "Schedules of group {{ $labels.group }} have missed fire times"
           description: "The group had no leader, or a queue refused messages. `trine schedule ls` says which; `trine schedule run` makes up for one."
       - alert: TrineScheduleRefused
         expr: 'max by (group) (rate(trine_schedule_refused_total[1m])) > 0'
@@ -413,7 +413,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "The main memory of group {{ $labels.group }} is more than 97 % full"
-          description: "Eviction makes no room, so cache writes are about to be refused. Delete keys, mark values as evictable, or raise --cache-mb."
+          description: "Eviction frees no space, so cache writes are about to be refused. Delete keys, mark values as evictable, or raise --cache-mb."
       - alert: TrineCacheWritesLost
         expr: 'increase(trine_cache_writes_lost_total[10m]) > 0'
         for: 0m

@@ -109,7 +109,7 @@ tests:
           - exp_labels: { node: "node1", severity: "warning" }
             exp_annotations:
               summary: "The disk of node1 is more than 80 % full"
-              description: "When only the reserve is left, messages and cache writes are refused until there is room again."
+              description: "When only the reserve is left, messages and cache writes are refused until there is free space again."
   - name: TrineDiskFilling is quiet next to its threshold
     interval: 15s
     input_series:
@@ -135,7 +135,7 @@ tests:
           - exp_labels: { node: "node1", severity: "critical" }
             exp_annotations:
               summary: "The disk of node1 is more than 95 % full"
-              description: "When only the reserve is left, messages and cache writes are refused until there is room again."
+              description: "When only the reserve is left, messages and cache writes are refused until there is free space again."
   - name: TrineDiskAlmostFull is quiet next to its threshold
     interval: 15s
     input_series:
@@ -158,8 +158,8 @@ tests:
         exp_alerts:
           - exp_labels: { node: "node1", resource: "disk", severity: "critical" }
             exp_annotations:
-              summary: "node1 is short of room: disk"
-              description: "The groups of this node refuse messages, cache writes and declarations. They still take everything that makes room."
+              summary: "node1 is short of space: disk"
+              description: "The groups of this node refuse messages, cache writes and declarations. They still take everything that frees space."
   - name: TrineRoomShort is quiet next to its threshold
     interval: 15s
     input_series:
@@ -187,11 +187,11 @@ tests:
           - exp_labels: { table: "fences", identity: "billing", severity: "warning" }
             exp_annotations:
               summary: "The table fences is more than 80 % full for billing"
-              description: "At the limit, requests that add to it are refused. `trine status` names the group. Remove what is not needed, or raise the share in the access file."
+              description: "At the limit, requests that add to it are refused. `trine status` names the group. Remove what is not needed, or raise the quota under `shares` in the access file."
           - exp_labels: { table: "cache_bytes", identity: "jobs", severity: "warning" }
             exp_annotations:
               summary: "The table cache_bytes is more than 80 % full for jobs"
-              description: "At the limit, requests that add to it are refused. `trine status` names the group. Remove what is not needed, or raise the share in the access file."
+              description: "At the limit, requests that add to it are refused. `trine status` names the group. Remove what is not needed, or raise the quota under `shares` in the access file."
   - name: TrineNearALimit is quiet next to its threshold
     interval: 15s
     input_series:
@@ -599,7 +599,7 @@ tests:
           - exp_labels: { group: "0", severity: "critical" }
             exp_annotations:
               summary: "Group 0 has no leader"
-              description: "Nothing that goes through the group's log is done. A takeover takes 3 seconds; this is longer, so a majority of the nodes is away or cannot hear each other."
+              description: "Nothing that goes through the group's log is done. A failover takes 3 seconds; this is longer, so a majority of the nodes is away or cannot hear each other."
   - name: TrineNoLeader is quiet next to its threshold
     interval: 15s
     input_series:
@@ -1224,7 +1224,7 @@ tests:
         exp_alerts:
           - exp_labels: { group: "0", severity: "warning" }
             exp_annotations:
-              summary: "Schedules of group 0 have missed instants"
+              summary: "Schedules of group 0 have missed fire times"
               description: "The group had no leader, or a queue refused messages. `trine schedule ls` says which; `trine schedule run` makes up for one."
   - name: TrineScheduleMissed is quiet next to its threshold
     interval: 15s
@@ -1507,7 +1507,7 @@ tests:
           - exp_labels: { group: "0", severity: "critical" }
             exp_annotations:
               summary: "The main memory of group 0 is more than 97 % full"
-              description: "Eviction makes no room, so cache writes are about to be refused. Delete keys, mark values as evictable, or raise --cache-mb."
+              description: "Eviction frees no space, so cache writes are about to be refused. Delete keys, mark values as evictable, or raise --cache-mb."
   - name: TrineCacheMemoryFull is quiet next to its threshold
     interval: 15s
     input_series:

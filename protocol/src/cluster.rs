@@ -281,13 +281,13 @@ pub struct NodeStatus {
     // Boxed, because every answer takes as much memory as the largest.
     #[serde(default)]
     pub security: Box<Security>,
-    /// The tables and shares that are at least four fifths full, the fullest first. An identity sees only its own
-    /// shares, unless it administers the cluster.
+    /// The tables and quotas that are at least four fifths full, the fullest first. An identity sees only its own
+    /// quotas, unless it administers the cluster.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub near_limits: Vec<NearLimit>,
 }
 
-/// A table of a group that is nearly full, or an identity's share of it.
+/// A table of a group that is nearly full, or an identity's quota of it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NearLimit {
     /// The group.
@@ -457,7 +457,7 @@ pub struct GroupStatus {
     /// On the leader: what a change of the group's members waits for; empty if there is no change.
     #[serde(default)]
     pub change: String,
-    /// Why the group refuses requests that need more room: one of its nodes is short of it. Empty if it refuses none.
+    /// Why the group refuses requests that need more space: one of its nodes is short of it. Empty if it refuses none.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub full: String,
 }

@@ -86,7 +86,7 @@ limits! {
     SCHEDULE_BODY_BYTES_MAX: usize = 16 * 1024, "Bytes of the body that a schedule sends; above it `TooLarge`. Every replica keeps it in memory.";
     CRON_BYTES_MAX: usize = 256, "Bytes of a cron expression, and of the name of a time zone; above it `TooLarge`.";
     EVERY_MS_MIN: u64 = 100, "Shortest interval of a schedule in milliseconds; below it `InvalidArgument`.";
-    SCHEDULE_LATE_MS: u64 = 5_000, "Milliseconds without a leader after which the instants of a schedule count as missed. Longer than a takeover.";
+    SCHEDULE_LATE_MS: u64 = 5_000, "Milliseconds without a leader after which the fire times of a schedule count as missed. Longer than a failover.";
     SCHEDULES_LISTED_MAX: usize = 1_000, "Schedules in one answer to a listing.";
     CREDIT_MAX: u32 = 4_096, "Deliveries that a subscription may have outstanding; above it `InvalidArgument`.";
     SUBSCRIPTIONS_MAX: usize = 64, "Subscriptions per connection; above it `TooLarge`.";

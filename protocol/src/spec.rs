@@ -48,7 +48,7 @@ pub struct Effect<'a> {
     pub if_token: Option<&'a IfToken>,
     /// Bytes of its fields that may be large.
     pub payload_bytes: usize,
-    /// The state that it adds. A group that is short of room refuses it.
+    /// The state that it adds. A group that is short of space refuses it.
     pub grows: Option<Growth>,
     /// The deliveries that it ends.
     pub settles: Settles<'a>,

@@ -106,8 +106,8 @@ bugs! {
         BatchesForgottenAtRestart,
         /// A command is executed although the queue does not meet its condition.
         QueueNotDemanded,
-        /// A run of a key continues with its newest message.
-        RunOutOfOrder,
+        /// A pack of a key continues with its newest message.
+        PackOutOfOrder,
         /// A delivery that has timed out takes its key back, which another consumer may hold.
         KeyTakenBackLate,
         /// A named receive is repeated although one of its deliveries has ended.
@@ -148,7 +148,7 @@ bugs! {
 
     /// Bugs of the verbs of jobs.
     JOBS {
-        /// A schedule sends its instants again whenever the date is set back.
+        /// A schedule sends its fire times again whenever the date is set back.
         FireTimesRepeatedAfterSetBack,
         /// A job that runs does not hold its unique key.
         UniqueKeyFreedAtDelivery,
@@ -212,7 +212,7 @@ bugs! {
         BatchBeforeCopiesAreGone,
         /// An atomic batch keeps the writes before the one that fails.
         AtomicBatchHalfWritten,
-        /// A full main memory evicts values that nobody has marked.
+        /// A full main memory evicts values that are not evictable.
         UnevictableValueEvicted,
         /// A late report of an eviction makes the home forget the copy that the node has read since.
         LateReportCounts,
@@ -301,9 +301,9 @@ bugs! {
     START {
         /// Each start takes the voters of the groups from its flags.
         FoundersFromFlags,
-        /// Nodes that have never met accept each other, although they come from different foundings.
+        /// Nodes that have never met accept each other, although they come from different bootstraps.
         BootstrapsNotCompared,
-        /// A cluster that is founded without one of its founders counts its tokens from 1.
+        /// A cluster that is bootstrapped without one of its founders counts its tokens from 1.
         TokensBeginAgain,
     }
 }

@@ -57,7 +57,7 @@ pub const JOBS: u32 = Command::Submit.level();
 pub const FIGURES: u32 = Command::RankQueues.level();
 /// From here on, an entry says who pays for it, and a session compares the whole of a repeated command.
 pub const QUOTAS: u32 = 3;
-/// From here on, the cache's cells are stored in runs, and its large values in files.
+/// From here on, the cache's cells are stored in slabs, and its large values in files.
 pub const PACKED_CELLS: u32 = 3;
 /// From here on, the cache puts many keys into one entry, and nodes report their evictions and hits to the home.
 pub const CACHE_BATCHES: u32 = Command::WriteKeys.level();

@@ -107,7 +107,7 @@ rare! {
     DirectoryFull "cache: a home's directory of copies is full";
     CopiesRecalled "cache: a home takes copies back to make room in its directory";
     ValueFetched "cache: a large value is read from the state store";
-    SlabCleaned "cache: the current cells of an old run are written again";
+    SlabCleaned "cache: the current cells of an old slab are written again";
     BatchMeetsLine "cache: a batch of writes waits for a key that has copies, an owner or requests";
     CommandsBatched "cache: several commands of a home share an entry";
     ValueEvicted "cache: a full main memory evicts a value";

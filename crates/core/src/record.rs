@@ -11,7 +11,7 @@ use trine_protocol::codec;
 pub mod prefix {
     /// The replica's own: members of the bus, counters.
     pub const META: u8 = b'a';
-    /// What lives in the body files: a message body that compaction overtook, a large value of the cache, a run of
+    /// What lives in the body files: a message body that compaction overtook, a large value of the cache, a slab of
     /// the cache's cells.
     pub const BODY: u8 = b'b';
     /// A key of the cache's main memory, with its owner.
@@ -28,7 +28,7 @@ pub mod prefix {
 
 /// The first id of a body that is a large value of the cache. The ids of messages are below it.
 pub const FILED_FIRST: u64 = 0b10 << 62;
-/// The first id of a body that is a run of the cache's cells.
+/// The first id of a body that is a slab of the cache's cells.
 pub const SLAB_FIRST: u64 = 0b11 << 62;
 
 /// The id of the body that has a large value of the cache.
@@ -41,12 +41,12 @@ pub fn body_key(id: u64) -> Vec<u8> {
     [&[prefix::BODY], id.to_be_bytes().as_slice()].concat()
 }
 
-/// The key of a run of the cache's cells.
+/// The key of a slab of the cache's cells.
 pub fn slab_key(number: u64) -> Vec<u8> {
     body_key(SLAB_FIRST | number)
 }
 
-/// The number of the run that has this key, if one has.
+/// The number of the slab that has this key, if one has.
 pub fn slab_of(key: &[u8]) -> Option<u64> {
     u64::from_be_bytes(key.strip_prefix(&[prefix::BODY])?.try_into().ok()?).checked_sub(SLAB_FIRST)
 }

@@ -93,7 +93,7 @@ bank! {
     BatchHalfDone 2 10 batches "a batch that fails half-way and reports that nothing was done";
     BatchesForgottenAtRestart 16 10 batches "an index in memory that a restart does not rebuild";
     QueueNotDemanded 0 10 moves "a check before the command, which a deletion overtakes";
-    RunOutOfOrder 0 10 steady_moves "a batch that is gathered from the wrong end";
+    PackOutOfOrder 0 10 steady_moves "a batch that is gathered from the wrong end";
     KeyTakenBackLate 0 10 steady_moves "a heartbeat after the timeout gives a group two consumers";
     ChangedAttemptRepeated 0 10 steady_moves "SQS repeats an attempt only while none of its messages has changed";
     RemovedWithoutCopy 2 10 moves "dead letters that are sent without a confirmation";

@@ -221,7 +221,7 @@ fn a_node_that_goes_back_while_the_level_rises_stops_and_the_cluster_recovers() 
 #[test]
 fn receives_and_moves_keep_every_promise() {
     let mut reached: BTreeMap<&str, u64> = BTreeMap::new();
-    for (bug, seeds) in [(Bug::RemovedWithoutCopy, 24), (Bug::RunOutOfOrder, 3)] {
+    for (bug, seeds) in [(Bug::RemovedWithoutCopy, 24), (Bug::PackOutOfOrder, 3)] {
         let world = BANK.iter().find(|case| case.bug == bug).expect("it is in the bank");
         for seed in 0..seeds {
             let report = trine_sim::run(seed, &world.options());

@@ -56,7 +56,7 @@ async fn nothing_is_lost_while_disks_are_filled_and_drained_twice() {
         for node in 1..=NODES {
             wait::until("room on every node", PATIENCE, async || {
                 let ready = http::get(sandbox.address(QUEUE_HTTP, node), "/readyz").expect("an answer");
-                (ready.status == 200 && !ready.text().contains("short of room")).then_some(())
+                (ready.status == 200 && !ready.text().contains("short of space")).then_some(())
             })
             .await;
         }

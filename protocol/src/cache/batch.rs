@@ -10,7 +10,7 @@ use crate::spec::{Needs, Spec, specs};
 
 /// Writes and deletes keys. The keys of each group take one log entry, and a majority has them before the answer. No
 /// node owns them afterwards. Each write succeeds or fails by itself, unless `atomic` is set. Writes of one key are done
-/// in their order. Below feature level 3 each write takes its own entry, and no value is marked.
+/// in their order. Below feature level 3 each write takes its own entry, and no value is evictable.
 ///
 /// Errors: with `atomic`, the error of the first write that fails, and nothing is written; `NotColocated`;
 /// `InvalidArgument` if a key is named twice, below feature level 3, or for a condition if Redis is main memory.

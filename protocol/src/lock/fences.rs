@@ -96,7 +96,7 @@ pub struct FenceView {
     pub token: u64,
     /// Milliseconds until its time to live ends; 0 if it has none.
     pub left_ms: u64,
-    /// The identity in whose share it counts; empty if there is none.
+    /// The identity in whose quota it counts; empty if there is none.
     pub identity: String,
 }
 

@@ -176,7 +176,7 @@ pub async fn await_job(
     job: &WhichJob,
     left_ms: &(dyn Fn() -> u64 + Sync),
 ) -> Result<Job, Error> {
-    // The wait is for an id, because a unique key may pass to another job during a takeover.
+    // The wait is for an id, because a unique key may pass to another job during a failover.
     let mut job = Job::find(node, queue, job).await?;
     let mut goes_on = left_ms() > 0;
     while goes_on && !job.shown.state.has_ended() {
@@ -289,7 +289,7 @@ pub async fn members(node: &dyn Call, ring: &Ring, list: ListMembers) -> Result<
     let mut members = Vec::new();
     for (line, record) in listed.members.into_iter().zip(records) {
         let record = match record {
-            // A caller repeats a request that failed during a takeover, but not one key of it.
+            // A caller repeats a request that failed during a failover, but not one key of it.
             Err(error) if error.code.outcome() == crate::error::Outcome::NotDone => {
                 ask(node, Get { key: ring.record_key(&line.queue, line.id) }).await
             }

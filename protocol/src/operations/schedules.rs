@@ -106,7 +106,7 @@ pub async fn put_schedule(node: &dyn Call, groups: u32, put: &PutSchedule) -> Re
     Ok(scheduled)
 }
 
-/// Shows a schedule with its message and its next instants.
+/// Shows a schedule with its message and its next fire times.
 ///
 /// # Errors
 /// Those of `ShowSchedule`; without a queue, those of `ListSchedules`, and `InvalidArgument` if several have the name.
@@ -120,7 +120,7 @@ pub async fn show_schedule(
     ask(node, ShowSchedule { queue, schedule: name.to_owned() }).await
 }
 
-/// Sends the message of a schedule now, even if the schedule is paused. Its instants stay as they are.
+/// Sends the message of a schedule now, even if the schedule is paused. Its fire times stay as they are.
 ///
 /// # Errors
 /// Those of [`show_schedule`] and of `Submit`.

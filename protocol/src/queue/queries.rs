@@ -238,7 +238,7 @@ pub enum Cause {
     Draining,
     /// Nothing is ready, and nothing will be before `in_ms`; 0 if no message is delayed or in flight.
     NothingReady { in_ms: u64 },
-    /// The queue is full. `limit` names a field of its policy, is `group`, or names a node that is short of room.
+    /// The queue is full. `limit` names a field of its policy, is `group`, or names a node that is short of space.
     LimitReached { limit: String, is: u64, max: u64 },
     /// Messages are ready, but no consumer asks for them.
     NobodyAsks { ready: u64 },

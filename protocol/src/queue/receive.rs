@@ -19,7 +19,7 @@ pub struct Receive {
     #[serde(default)]
     pub visible: bool,
     /// Takes all ready messages of a free key in their order, and then those of the next key. Each of these deliveries
-    /// holds up the later messages of its key. A queue with a rate or a maximum in flight delivers no runs.
+    /// holds up the later messages of its key. A queue with a rate or a maximum in flight delivers no such packs.
     #[serde(default)]
     pub runs: bool,
     /// Names this request, in at most [`crate::limits::DEDUP_ID_BYTES_MAX`] bytes; empty for no name. Within

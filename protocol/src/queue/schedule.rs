@@ -1,6 +1,6 @@
-//! Schedules, which send a message to a queue at recurring instants. All commands need feature level 3.
+//! Schedules, which send a message to a queue at recurring fire times. All commands need feature level 3.
 //!
-//! A schedule lives in the group of its queue, so its name and its queue together identify it. Instants are in
+//! A schedule lives in the group of its queue, so its name and its queue together identify it. Fire times are in
 //! milliseconds since 1970.
 
 use bytes::Bytes;
@@ -14,15 +14,15 @@ use crate::validate::{self, at_most, holds, in_range};
 
 /// The header with the name of the schedule that has sent a message.
 pub const SCHEDULE_HEADER: &str = "trine-schedule";
-/// The header with the instant that a message was sent for, in milliseconds since 1970. A run by hand has none.
+/// The header with the fire time that a message was sent for, in milliseconds since 1970. A run by hand has none.
 pub const INSTANT_HEADER: &str = "trine-scheduled-ms";
 /// How the unique key of a schedule's jobs begins.
 pub const SCHEDULE_KEY_PREFIX: &str = "schedule:";
 
-/// Creates a schedule, or replaces its definition. A pause stays. With the same `timing` the next instant stays too, so
+/// Creates a schedule, or replaces its definition. A pause stays. With the same `timing` the next fire time stays too, so
 /// any number of programs may put the same schedule. Needs feature level 3.
 ///
-/// Errors: `InvalidArgument` for a cron expression or a zone that the leader cannot read, or that names no instant.
+/// Errors: `InvalidArgument` for a cron expression or a zone that the leader cannot read, or that names no fire time.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PutSchedule {
     /// The queue that gets the messages. Of a queue with partitions, the first one gets them.
@@ -36,7 +36,7 @@ pub struct PutSchedule {
 /// When a schedule sends, and what.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Schedule {
-    /// The instants.
+    /// The fire times.
     pub timing: Timing,
     /// The body of each message, at most [`crate::limits::SCHEDULE_BODY_BYTES_MAX`] bytes.
     pub body: Bytes,
@@ -49,10 +49,10 @@ pub struct Schedule {
     /// As in [`Submit::keep_ms`].
     #[serde(default)]
     pub keep_ms: u64,
-    /// The rule for instants that passed during an outage.
+    /// The rule for fire times that passed during an outage.
     #[serde(default)]
     pub catch_up: CatchUp,
-    /// Skips an instant while the last job is unfinished. The jobs then have the unique key `schedule:` and the name.
+    /// Skips a fire time while the last job is unfinished. The jobs then have the unique key `schedule:` and the name.
     #[serde(default)]
     pub skip_if_unfinished: bool,
     /// The program that has put the schedule, so that it finds those that it no longer has. At most
@@ -61,7 +61,7 @@ pub struct Schedule {
     pub source: String,
 }
 
-/// The instants of a schedule: `cron` with a `zone`, or `every_ms`.
+/// The fire times of a schedule: `cron` with a `zone`, or `every_ms`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Timing {
     /// Five fields from the minute to the weekday, six with the second before them, or a word such as `@daily`. At most
@@ -71,14 +71,14 @@ pub struct Timing {
     /// The IANA name of the expression's time zone, such as `Europe/Berlin`; empty for UTC.
     #[serde(default)]
     pub zone: String,
-    /// The instants are the multiples of this many milliseconds, [`crate::limits::EVERY_MS_MIN`] to
+    /// The fire times are the multiples of this many milliseconds, [`crate::limits::EVERY_MS_MIN`] to
     /// [`crate::limits::TTL_MS_MAX`]; 0 with `cron`.
     #[serde(default)]
     pub every_ms: u64,
 }
 
-/// The rule for the instants that passed while the group had no leader, or while the queue refused messages. It applies
-/// once the first of them is [`crate::limits::SCHEDULE_LATE_MS`] late, so a takeover costs no instant.
+/// The rule for the fire times that passed while the group had no leader, or while the queue refused messages. It applies
+/// once the first of them is [`crate::limits::SCHEDULE_LATE_MS`] late, so a failover costs no fire time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CatchUp {
     /// One message makes up for all of them.
@@ -115,7 +115,7 @@ pub struct ChangeSchedule {
 pub enum ScheduleChange {
     /// It sends nothing.
     Pause,
-    /// It sends again, from the next instant on.
+    /// It sends again, from the next fire time on.
     Resume,
     /// It is removed.
     Remove,
@@ -146,7 +146,7 @@ pub struct ScheduleShown {
     pub line: Box<ScheduleLine>,
     /// The definition.
     pub definition: Box<Schedule>,
-    /// The next five instants; none while it is paused.
+    /// The next five fire times; none while it is paused.
     pub upcoming_ms: Vec<u64>,
 }
 
@@ -185,13 +185,13 @@ pub struct ScheduleLine {
     pub schedule: String,
     /// Its queue.
     pub queue: String,
-    /// Its instants.
+    /// Its fire times.
     pub timing: Timing,
     /// As in [`Schedule::source`].
     pub source: String,
     /// Whether it is paused.
     pub paused: bool,
-    /// The next instant; 0 if it has none.
+    /// The next fire time; 0 if it has none.
     pub next_ms: u64,
     /// Its past.
     pub runs: Runs,
@@ -200,17 +200,17 @@ pub struct ScheduleLine {
 /// The past of a schedule.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Runs {
-    /// The instant of the last message; 0 if there was none.
+    /// The fire time of the last message; 0 if there was none.
     pub last_ms: u64,
     /// The id of that message.
     pub last_id: u64,
     /// Messages that were sent.
     pub sent: u64,
-    /// Instants that were skipped because the last job was unfinished.
+    /// Fire times that were skipped because the last job was unfinished.
     pub skipped: u64,
-    /// Instants that got no message because of an outage. Of a cron expression, at most 100 count for one outage.
+    /// Fire times that got no message because of an outage. Of a cron expression, at most 100 count for one outage.
     pub missed: u64,
-    /// Why the next instant gets no message, such as a full queue; empty if nothing is wrong. The leader keeps trying.
+    /// Why the next fire time gets no message, such as a full queue; empty if nothing is wrong. The leader keeps trying.
     pub trouble: String,
 }
 
@@ -229,7 +229,7 @@ impl Timing {
 }
 
 impl Schedule {
-    /// The job of the schedule with this name: for an instant, or without one for a run by hand.
+    /// The job of the schedule with this name: for a fire time, or without one for a run by hand.
     pub fn job(&self, queue: &str, name: &str, instant_ms: Option<u64>) -> Submit {
         let mut headers = self.headers.clone();
         headers.push(Header::new(SCHEDULE_HEADER, name));

@@ -38,7 +38,7 @@ async fn refusal(client: &Client, code: ErrorCode, put: bool) -> Error {
             true => client.put("key", "value").await.map(drop),
             false => client.enqueue("other", "more").await.map(drop),
         };
-        answer.err().filter(|error| error.code == code && error.message.contains("short of room"))
+        answer.err().filter(|error| error.code == code && error.message.contains("short of space"))
     })
     .await
 }
@@ -70,7 +70,7 @@ async fn a_full_disk_refuses_what_grows_and_a_drained_queue_makes_room() {
             let ready = page("/readyz");
             assert_eq!(ready.status, 200, "{}", ready.text());
             let counted = http::metric(page("/metrics").text(), "trine_room_short", "disk") > 0.0;
-            (counted && ready.text().contains("short of room")).then_some(())
+            (counted && ready.text().contains("short of space")).then_some(())
         })
         .await;
         let explained = client.explain_queue("full", About::Queue).await.expect("an explanation");

@@ -87,7 +87,7 @@ async fn empty_nodes_with_another_cluster_id_found_nothing_in_the_place_of_membe
         cluster.sandbox.start(&format!("node{node}"), arguments)
     });
     for node in [2, 3] {
-        is_outside(&cluster.sandbox, node, "founds no cluster beside that of node1").await;
+        is_outside(&cluster.sandbox, node, "bootstraps no cluster beside that of node1").await;
     }
 }
 
@@ -99,7 +99,7 @@ async fn new_nodes_found_no_cluster_beside_a_node_with_data() {
     sandbox.patient_client(&[1]).await.enqueue("q", "kept").await.expect("an enqueue");
     let _others = [2, 3].map(|node| sandbox.serve(node, &[]));
     for node in [2, 3] {
-        is_outside(&sandbox, node, "founds no cluster").await;
+        is_outside(&sandbox, node, "bootstraps no cluster").await;
     }
     // The advice works.
     let (address, endpoints) = (sandbox.endpoints(&[2]), sandbox.endpoints(&[1]));

@@ -48,7 +48,7 @@ const QUIET: &[(&str, &str)] = &[
     ("Snapshots installed", "no node is away for longer than the log is kept"),
     ("Committed and not applied", "a node applies entries at once, so a scrape seldom sees the difference"),
     ("Writes that wait for the log", "a scrape seldom sees a write that waits"),
-    ("Short of room", "the nodes of the run have room"),
+    ("Short of space", "the nodes of the run have free space"),
     ("Clock ahead of other nodes", "the nodes of the run share one clock"),
     ("Open to other machines", "the nodes listen on loopback"),
     ("Log lines dropped", "the logs of the run go to files"),

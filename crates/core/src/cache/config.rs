@@ -31,7 +31,7 @@ pub struct Config {
     pub waiting_max: usize,
     /// Keys for which one home knows transactions or sharers. Beyond it, readers may not keep what they read.
     pub directory_max: usize,
-    /// Bytes of keys and values in one group's main memory. A write beyond it evicts marked values, or is refused.
+    /// Bytes of keys and values in one group's main memory. A write beyond it evicts evictable values, or is refused.
     pub memory_bytes_max: usize,
     /// Prefixes of keys whose values may be evicted, whatever their writers said.
     pub evictable: Vec<String>,
@@ -59,8 +59,8 @@ impl Default for Config {
 }
 
 impl Config {
-    /// Whether an operator has marked the key's values as ones that may be evicted.
-    pub fn marks(&self, key: &str) -> bool {
+    /// Whether an operator has declared the key's values ones that may be evicted.
+    pub fn is_evictable(&self, key: &str) -> bool {
         self.evictable.iter().any(|prefix| key.starts_with(prefix.as_str()))
     }
 

@@ -86,7 +86,7 @@
 //! | a dirty line goes by its write-back | `DirtyLineEvicted` | its owner says that it has nothing | `Cramped` |
 //! | a batch enters the log when its copies are gone | `BatchBeforeCopiesAreGone` | one of its keys is read new, and another one old | `Batched` |
 //! | an atomic batch is checked before it writes | `AtomicBatchHalfWritten` | a value is read whose batch was refused | `Batched` |
-//! | only marked values are evicted | `UnevictableValueEvicted` | a result or a counter is lost | `Full` |
+//! | only evictable values are evicted | `UnevictableValueEvicted` | a result or a counter is lost | `Full` |
 //! | a report counts for older copies only | `LateReportCounts` | a write does not wait for the copy that the node has read since | `Reported` |
 //!
 //! Two rules are in the log's own state machine and have no such bug, because every replica must apply the same: an

@@ -17,7 +17,7 @@ use crate::ledger::{Payer, Table};
 use super::message::Versioned;
 use super::steps::Steps;
 
-/// Bytes by which even the smallest owned value may grow without a look at the share.
+/// Bytes by which even the smallest owned value may grow without a look at the quota.
 const FREE_GROWTH_BYTES: usize = 256;
 
 /// A client's write of a key.
@@ -141,8 +141,8 @@ impl Mutation {
             || matches!(self.kind, MutationKind::Put { ttl_ms: 1.., .. } | MutationKind::AddExpiring { .. })
     }
 
-    /// Whether the home has to check the payer's share, although this node owns the line and got it with so many bytes.
-    /// A value may grow by a quarter without that: the home grants no ownership in the last fifth of a share.
+    /// Whether the home has to check the payer's quota, although this node owns the line and got it with so many bytes.
+    /// A value may grow by a quarter without that: the home grants no ownership in the last fifth of a quota.
     pub fn outgrows(&self, owned_bytes: usize) -> bool {
         self.payer.is_limited_in(Table::CacheBytes) && self.bytes() > owned_bytes + owned_bytes / 4 + FREE_GROWTH_BYTES
     }

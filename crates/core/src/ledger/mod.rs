@@ -1,6 +1,6 @@
-//! Shares: who has filled how much of the tables that all identities share, and the refusal at a limit.
+//! Quotas: who has filled how much of the tables that all identities share, and the refusal at a limit.
 //!
-//! The node that admits a request attaches its [`Payer`]: the identity, and its shares from that node's access file.
+//! The node that admits a request attaches its [`Payer`]: the identity, and its quotas from that node's access file.
 //! The payer travels to the leader and into the log, so all replicas decide alike even if their files differ. A stored
 //! thing remembers the [`Identity`] that pays for it, and the owner of each table keeps a [`Ledger`] of the sums.
 //!
@@ -16,7 +16,7 @@
 //!
 //! # Invariants
 //! - No ledger is stored: the records of the things rebuild it.
-//! - A share only refuses more. Nothing is removed because an identity is above its share.
+//! - A quota only refuses more. Nothing is removed because an identity is above its quota.
 //! - Things without an identity are not counted and take no more bytes: those from before feature level
 //!   [`QUOTAS`](crate::level::QUOTAS), those of the cluster itself, and all of a cluster without an access file.
 //!
@@ -88,7 +88,7 @@ impl Ledger {
         self.payer().identity().clone()
     }
 
-    /// Lets the current entry exceed its shares from here on, because it has been checked and must not fail halfway.
+    /// Lets the current entry exceed its quotas from here on, because it has been checked and must not fail halfway.
     pub(crate) fn waive_quotas(&mut self) {
         if !self.payer().is_nobody() {
             self.payer = Some(Terms { identity: self.identity(), administers: true, ..Terms::default() }.into());
@@ -103,7 +103,7 @@ impl Ledger {
     /// Checks that the current entry may add so much to a table.
     ///
     /// # Errors
-    /// The table's error if the table is full, or if the payer has its share.
+    /// The table's error if the table is full, or if the payer has its quota.
     pub fn check(&self, fill: Fill, more: usize) -> Result<(), Error> {
         self.check_for(self.payer(), fill, more)
     }
@@ -127,13 +127,13 @@ impl Ledger {
         }
         let (things, way_out) = (table.things(), table.way_out());
         let message = if is_over_quota && payer.is_limited_in(table) {
-            let share = payer.quota(own, fill);
+            let quota = payer.quota(own, fill);
             let key = if identity.as_str().contains('.') { format!("\"{identity}\"") } else { identity.to_string() };
-            let remedy = match share < payer.quota(own, Fill { used: own, ..fill }) {
-                true => format!("ask the administrator for room: others have {} of {max}", used.saturating_sub(own)),
+            let remedy = match quota < payer.quota(own, Fill { used: own, ..fill }) {
+                true => format!("ask the administrator for space: others have {} of {max}", used.saturating_sub(own)),
                 false => format!("raise shares.{table} of [identity.{key}] in the access file"),
             };
-            format!("'{identity}' has {own} {things}, and its share of {table} is {share}: {way_out}, or {remedy}")
+            format!("'{identity}' has {own} {things}, and its quota of {table} is {quota}: {way_out}, or {remedy}")
         } else {
             format!("there are {used} {things}, and the limit of {table} is {max}: {way_out}")
         };
@@ -179,7 +179,7 @@ impl Ledger {
         self.columns.get(&table).and_then(|column| column.by_identity.get(identity)).copied().unwrap_or(0)
     }
 
-    /// How much of a table has an identity.
+    /// The total charged to all identities.
     pub(crate) fn sum(&self, table: Table) -> u64 {
         self.columns.get(&table).map_or(0, |column| column.sum)
     }

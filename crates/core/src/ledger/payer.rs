@@ -1,4 +1,4 @@
-//! The identity that pays for a request, and its shares.
+//! The identity that pays for a request, and its quotas.
 
 use std::fmt;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use super::{Fill, Table};
 
 /// One part in so many of each table is for administrators and the cluster itself.
 const RESERVE_PARTS: u64 = 10;
-/// An identity's default share is one part in so many.
+/// An identity's default quota is one part in so many.
 const QUOTA_PARTS: u64 = 4;
 
 /// The name of an identity of the access file, or nobody. It takes one word, and is stored as its text.
@@ -61,7 +61,7 @@ pub struct Terms {
     pub identity: Identity,
     /// It administers the cluster: it may use the reserve, and sees the clients of all identities.
     pub administers: bool,
-    /// The shares that the file sets, by the number of their table.
+    /// The quotas that the file sets under `shares`, by the number of their table.
     pub shares: Vec<(u8, u64)>,
     /// The time to live of its new fences that name none; 0 for ever.
     pub fence_ttl_ms: u64,
@@ -81,7 +81,7 @@ impl Payer {
     /// The default.
     pub const NOBODY: &'static Self = &Self(None);
 
-    /// An identity with the default shares.
+    /// An identity with the default quotas.
     pub fn named(identity: &str) -> Self {
         Terms { identity: Identity::named(identity), ..Terms::default() }.into()
     }
@@ -111,10 +111,10 @@ impl Payer {
     }
 
     fn configured_quota(&self, table: Table) -> Option<u64> {
-        self.0.as_ref()?.shares.iter().find(|(code, _)| *code == table as u8).map(|(_, share)| *share)
+        self.0.as_ref()?.shares.iter().find(|(code, _)| *code == table as u8).map(|(_, quota)| *quota)
     }
 
-    /// Whether it has a share of the table, and not all of it.
+    /// Whether it has a quota of the table, and not all of it.
     pub fn is_limited_in(&self, table: Table) -> bool {
         !self.administers() || self.configured_quota(table).is_some()
     }
@@ -130,7 +130,7 @@ impl Payer {
     pub fn quota(&self, own: u64, Fill { table, used, max }: Fill) -> u64 {
         let left = self.reach(max).saturating_sub(used.saturating_sub(own));
         match self.configured_quota(table) {
-            Some(share) => share.min(left),
+            Some(quota) => quota.min(left),
             None if self.administers() => left,
             None => (max / QUOTA_PARTS).min(left / 2),
         }

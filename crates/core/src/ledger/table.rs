@@ -67,7 +67,7 @@ impl Table {
         Fill { table: self, used: used as u64, max: max as u64 }
     }
 
-    /// The tables in which the access file can set a share.
+    /// The tables in which the access file can set a quota.
     pub fn with_quotas() -> impl Iterator<Item = Self> {
         Self::ALL.iter().copied().filter(|table| !table.way_out().is_empty())
     }

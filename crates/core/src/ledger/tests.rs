@@ -1,4 +1,4 @@
-//! The arithmetic of shares, and the refusal.
+//! The arithmetic of quotas, and the refusal.
 
 use super::*;
 
@@ -16,8 +16,8 @@ fn fill(ledger: &mut Ledger, used: &mut usize, payer: &Payer) -> (usize, Error) 
     }
 }
 
-fn with(identity: &str, administers: bool, share: Option<u64>) -> Payer {
-    let shares = Vec::from_iter(share.map(|share| (Table::Fences as u8, share)));
+fn with(identity: &str, administers: bool, quota: Option<u64>) -> Payer {
+    let shares = Vec::from_iter(quota.map(|quota| (Table::Fences as u8, quota)));
     Terms { identity: Identity::named(identity), administers, shares, fence_ttl_ms: 0 }.into()
 }
 

@@ -31,7 +31,7 @@ struct Claim {
     own_before: u64,
 }
 
-/// The remaining clients' share of a lock, and who waits for less.
+/// The remaining clients' part of a lock, and who waits for less.
 #[derive(Debug, Default)]
 struct Holders {
     /// For each holder: its permits, and the grants that are not shared.

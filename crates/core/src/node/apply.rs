@@ -58,7 +58,7 @@ pub(crate) enum FetchFor {
     Peek { node: Option<NodeId>, id: u64, messages: Vec<PeekedMessage>, more: bool, found: Contents },
     /// A large value of the cache.
     Value(cache::Filed),
-    /// The oldest runs of the cache's cells.
+    /// The oldest slabs of the cache's cells.
     Slabs,
 }
 

@@ -64,7 +64,7 @@ pub enum Input {
     /// Another node has a cluster that this one must not found a second time. If the objection `lasts`, it is not
     /// repeated.
     Objection { lasts: bool },
-    /// The nodes that are short of room, this one included: all that are known, and no others.
+    /// The nodes that are short of space, this one included: all that are known, and no others.
     Shortages(Shortages),
     /// The new limit for the cache's lines on this node, in bytes. Repeated while the limit is reduced.
     LinesBytesMax(usize),
@@ -168,7 +168,7 @@ pub enum PieceworkDone {
     Read { number: u64, piece: Option<Piece> },
     /// The piece is written, unless its bytes cannot be read.
     Staged { ticket: u64, readable: bool },
-    /// The disk has no room for the piece.
+    /// The disk has no space for the piece.
     NoSpace { ticket: u64 },
     /// The records, in key order. There are none after the last ones.
     Loaded { records: Records },

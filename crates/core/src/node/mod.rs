@@ -128,9 +128,9 @@ pub struct Replica {
     upkeep: Upkeep,
     /// The builds of the other nodes. Empty in all groups but the first.
     builds: Builds,
-    /// The conditions for founding the cluster.
+    /// The conditions for bootstrapping the cluster.
     gathering: Gathering,
-    /// The nodes that are short of room.
+    /// The nodes that are short of space.
     shortages: Shortages,
 
     // Shutdown.

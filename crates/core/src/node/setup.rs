@@ -21,7 +21,7 @@ pub struct Setup {
     pub joins: bool,
     /// An earlier process of this node may have given copies to clients.
     pub lived_before: bool,
-    /// The node may have to found its cluster. False if it joins, was restored, or has its data from an older version.
+    /// The node may have to bootstrap its cluster. False if it joins, was restored, or has its data from an older version.
     pub bootstraps: bool,
     /// The addresses at which others reach this node; None to take them from the list of nodes.
     pub addresses: Option<Addresses>,
@@ -77,7 +77,7 @@ pub struct Timing {
     pub remove_us: u64,
     /// Bytes of applied entries that stay in the log after a compaction, for followers that are a little behind.
     pub retain_bytes: usize,
-    /// Bytes that the runs of the cache's cells may take on disk beyond twice the cells, before they are cleaned.
+    /// Bytes that the slabs of the cache's cells may take on disk beyond twice the cells, before they are cleaned.
     pub slabs_slack_bytes: usize,
     /// Size of a snapshot chunk.
     pub snapshot_chunk_bytes: usize,
@@ -99,7 +99,7 @@ pub struct Timing {
     /// The cluster's feature level rises by itself when all nodes have supported the next one for this long; None for
     /// never.
     pub auto_upgrade_us: Option<u64>,
-    /// A majority of the founders waits this long for the others, before it founds the cluster without them.
+    /// A majority of the founders waits this long for the others, before it bootstraps the cluster without them.
     pub gather_us: u64,
     /// Settings of the cache.
     pub cache: cache::Config,

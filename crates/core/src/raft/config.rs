@@ -9,7 +9,7 @@ use super::quorum::VOTERS_MAX;
 pub struct Config {
     /// This replica's node.
     pub id: NodeId,
-    /// This node's incarnation: 0 for a founding node of the group, otherwise that of its data
+    /// This node's incarnation: 0 for a first node of the group, otherwise that of its data
     /// directory.
     pub incarnation: Incarnation,
     /// The initial voters of the group. A replica that is not among them takes part once a leader's

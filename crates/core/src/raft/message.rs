@@ -67,7 +67,7 @@ pub struct Message {
     pub term: Term,
     /// The content.
     pub body: Body,
-    /// The sender's incarnation: 0 for a founding node of the group, otherwise that of its data
+    /// The sender's incarnation: 0 for a first node of the group, otherwise that of its data
     /// directory.
     #[serde(default)]
     pub from: Incarnation,
@@ -110,7 +110,7 @@ pub enum Body {
     /// same term. `end` comes with the final bytes: the last entry that the state includes.
     Piece { number: u64, offset: u64, data: Bytes, end: Option<SnapshotMeta> },
     /// The follower has staged the bytes before `next_offset`. None if it does not have those before
-    /// the ones that it got, or has no room, so that the snapshot has to begin again.
+    /// the ones that it got, or has no space, so that the snapshot has to begin again.
     PieceReply { number: u64, next_offset: Option<u64> },
 }
 

@@ -5,7 +5,7 @@
 //!   the last ones ──▶ staged ──▶ the snapshot replaces state and log, as one that came as a whole does
 //! ```
 //! Staged data belongs to one snapshot of one leader. It counts for nothing until the snapshot is installed, and is
-//! discarded when the snapshot is given up: after a change of term, if another one begins, if the disk has no room for
+//! discarded when the snapshot is given up: after a change of term, if another one begins, if the disk has no space for
 //! a piece, or if the leader sends entries after all. A restart discards it too.
 
 use bytes::Bytes;

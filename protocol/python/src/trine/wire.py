@@ -165,7 +165,7 @@ SCHEDULE_BODY_BYTES_MAX = 16_384
 CRON_BYTES_MAX = 256
 # Shortest interval of a schedule in milliseconds; below it InvalidArgument.
 EVERY_MS_MIN = 100
-# Milliseconds without a leader after which the instants of a schedule count as missed. Longer than a takeover.
+# Milliseconds without a leader after which the fire times of a schedule count as missed. Longer than a failover.
 SCHEDULE_LATE_MS = 5_000
 # Schedules in one answer to a listing.
 SCHEDULES_LISTED_MAX = 1_000
@@ -399,7 +399,7 @@ class GroupStatus(NamedTuple):
         or NAME.INCARNATION for a node that joined.
     learners: Names of the learners.
     change: On the leader: what a change of the group's members waits for; empty if there is no change.
-    full: Why the group refuses requests that need more room: one of its nodes is short of it. Empty if it refuses none.
+    full: Why the group refuses requests that need more space: one of its nodes is short of it. Empty if it refuses none.
     """
 
     group: int
@@ -451,7 +451,7 @@ class Security(NamedTuple):
 
 
 class NearLimit(NamedTuple):
-    """A table of a group that is nearly full, or an identity's share of it.
+    """A table of a group that is nearly full, or an identity's quota of it.
 
     group: The group.
     table: The table, such as fences.
@@ -483,8 +483,8 @@ class NodeStatus(NamedTuple):
     level: The cluster's feature level, as this node knows it; 0 if the node does not say.
     build: The feature levels that the node reads. Version 0.1.0, which reads level 1, leaves it out.
     security: How the node is protected.
-    near_limits: The tables and shares that are at least four fifths full, the fullest first. An identity sees only its
-        own shares, unless it administers the cluster.
+    near_limits: The tables and quotas that are at least four fifths full, the fullest first. An identity sees only its
+        own quotas, unless it administers the cluster.
     """
 
     node: str
@@ -2402,12 +2402,12 @@ class QueueDeleted(NamedTuple):
 
 
 class Timing(NamedTuple):
-    """The instants of a schedule: cron with a zone, or every_ms.
+    """The fire times of a schedule: cron with a zone, or every_ms.
 
     cron: Five fields from the minute to the weekday, six with the second before them, or a word such as @daily. At most
         CRON_BYTES_MAX bytes.
     zone: The IANA name of the expression's time zone, such as Europe/Berlin; empty for UTC.
-    every_ms: The instants are the multiples of this many milliseconds, EVERY_MS_MIN to TTL_MS_MAX; 0 with cron.
+    every_ms: The fire times are the multiples of this many milliseconds, EVERY_MS_MIN to TTL_MS_MAX; 0 with cron.
     """
 
     cron: str = ""
@@ -2418,13 +2418,13 @@ class Timing(NamedTuple):
 class Schedule(NamedTuple):
     """When a schedule sends, and what.
 
-    timing: The instants.
+    timing: The fire times.
     body: The body of each message, at most SCHEDULE_BODY_BYTES_MAX bytes.
     headers: Its headers. Each message also gets trine-schedule and trine-scheduled-ms, which count for the limits.
     options: Its options, without at_ms and dedup_id.
     keep_ms: As in Submit.keep_ms.
-    catch_up: The rule for instants that passed during an outage.
-    skip_if_unfinished: Skips an instant while the last job is unfinished. The jobs then have the unique key schedule:
+    catch_up: The rule for fire times that passed during an outage.
+    skip_if_unfinished: Skips a fire time while the last job is unfinished. The jobs then have the unique key schedule:
         and the name.
     source: The program that has put the schedule, so that it finds those that it no longer has. At most
         SCHEDULE_NAME_BYTES_MAX bytes, may be empty.
@@ -2441,7 +2441,7 @@ class Schedule(NamedTuple):
 
 
 class PutSchedule(NamedTuple):
-    """Creates a schedule, or replaces its definition. A pause stays. With the same timing the next instant stays too,
+    """Creates a schedule, or replaces its definition. A pause stays. With the same timing the next fire time stays too,
     so any number of programs may put the same schedule. Needs feature level 3.
 
     queue: The queue that gets the messages. Of a queue with partitions, the first one gets them.
@@ -2516,12 +2516,12 @@ class ShowSchedule(NamedTuple):
 class Runs(NamedTuple):
     """The past of a schedule.
 
-    last_ms: The instant of the last message; 0 if there was none.
+    last_ms: The fire time of the last message; 0 if there was none.
     last_id: The id of that message.
     sent: Messages that were sent.
-    skipped: Instants that were skipped because the last job was unfinished.
-    missed: Instants that got no message because of an outage. Of a cron expression, at most 100 count for one outage.
-    trouble: Why the next instant gets no message, such as a full queue; empty if nothing is wrong. The leader keeps
+    skipped: Fire times that were skipped because the last job was unfinished.
+    missed: Fire times that got no message because of an outage. Of a cron expression, at most 100 count for one outage.
+    trouble: Why the next fire time gets no message, such as a full queue; empty if nothing is wrong. The leader keeps
         trying.
     """
 
@@ -2538,10 +2538,10 @@ class ScheduleLine(NamedTuple):
 
     schedule: Its name.
     queue: Its queue.
-    timing: Its instants.
+    timing: Its fire times.
     source: As in Schedule.source.
     paused: Whether it is paused.
-    next_ms: The next instant; 0 if it has none.
+    next_ms: The next fire time; 0 if it has none.
     runs: Its past.
     """
 
@@ -2559,7 +2559,7 @@ class ScheduleShown(NamedTuple):
 
     line: The summary.
     definition: The definition.
-    upcoming_ms: The next five instants; none while it is paused.
+    upcoming_ms: The next five fire times; none while it is paused.
     """
 
     line: ScheduleLine
@@ -2978,7 +2978,7 @@ class Receive(NamedTuple):
     if_queue: The condition on the queue, if any.
     visible: A visibility timeout of zero: the deliveries count, and time out at once.
     runs: Takes all ready messages of a free key in their order, and then those of the next key. Each of these
-        deliveries holds up the later messages of its key. A queue with a rate or a maximum in flight delivers no runs.
+        deliveries holds up the later messages of its key. A queue with a rate or a maximum in flight delivers no such packs.
     attempt: Names this request, in at most DEDUP_ID_BYTES_MAX bytes; empty for no name. Within DEDUP_WINDOW_MS_DEFAULT,
         a request of the same name gets the same deliveries with a new timeout, unless one of them has ended or was
         extended.
@@ -3666,7 +3666,7 @@ class FenceView(NamedTuple):
     resource: The resource.
     token: The highest token presented.
     left_ms: Milliseconds until its time to live ends; 0 if it has none.
-    identity: The identity in whose share it counts; empty if there is none.
+    identity: The identity in whose quota it counts; empty if there is none.
     """
 
     resource: str
@@ -4139,7 +4139,7 @@ class AddExpiring(NamedTuple):
 class WriteKeys(NamedTuple):
     """Writes and deletes keys. The keys of each group take one log entry, and a majority has them before the answer. No
     node owns them afterwards. Each write succeeds or fails by itself, unless atomic is set. Writes of one key are done
-    in their order. Below feature level 3 each write takes its own entry, and no value is marked.
+    in their order. Below feature level 3 each write takes its own entry, and no value is evictable.
 
     writes: 1 to MULTI_MAX writes, with values of MULTI_BYTES_MAX bytes in total.
     atomic: All writes or none, at one instant. Their keys and locks must be in one group.

@@ -1,7 +1,7 @@
 //! Writes of many keys in one entry. The home *holds* all keys of a batch, and then proposes it.
 //!
 //! ```text
-//!   take_batch ─▶ waits for room ─▶ a Hold behind the requests of each key ─▶ all are held ─▶ the log ─▶ batch_ended
+//!   take_batch ─▶ waits for space ─▶ a Hold behind the requests of each key ─▶ all are held ─▶ the log ─▶ batch_ended
 //!                                     owned: its value goes to main memory
 //!                                     shared: its copies go
 //! ```
@@ -11,7 +11,7 @@
 //!   keys at once, and whichever home answers it.
 //! - A batch takes its places at all its keys in one step. So no two wait for each other.
 //! - No node repeats a `Hold`, so the home never drops one.
-//! - A batch for which the home has found room keeps that room: the log does not check again, as for a single write.
+//! - A batch for which the home has found space keeps that space: the log does not check again, as for a single write.
 //!   The log checks the other batches, write by write.
 //!
 //! # Caveats
@@ -101,12 +101,12 @@ impl Home {
         self.tend_eviction(turn, false);
     }
 
-    /// Gives the batches their places, as far as main memory has room for them or will not get any.
+    /// Gives the batches their places, as far as main memory has space for them or will not get any.
     pub(super) fn place_batches(&mut self, turn: &mut HomeTurn<'_>) {
         if self.batches.arrived.is_empty() || !self.is_serving(turn) {
             return;
         }
-        // One identity at its share holds up no other, and no batch that needs no room.
+        // One identity at its quota holds up no other, and no batch that needs no space.
         let mut waiting: Vec<Payer> = Vec::new();
         for (id, batch, payer) in std::mem::take(&mut self.batches.arrived) {
             let growth = |write: &KeyWrite| turn.memory.growth(write.key(), size_of(write), &payer).more;
@@ -116,12 +116,12 @@ impl Home {
             }
             // The exact growth costs a search for each key, and matters only near the bound.
             let most = batch.request.writes.iter().map(size_of).sum();
-            let has_plenty = self.has_plenty_of_room(turn.memory, &payer, most);
+            let has_plenty = self.has_plenty_of_space(turn.memory, &payer, most);
             let more = if has_plenty { most } else { batch.request.writes.iter().map(growth).sum() };
-            match self.ask_for_room(turn, &payer, more) {
-                Fits::Yes => self.place(turn, id, Batch { bytes_max: None, ..batch }, &payer),
-                Fits::Hardly => self.place(turn, id, batch, &payer),
-                Fits::Later => {
+            match self.ask_for_space(turn, &payer, more) {
+                Fits::Now => self.place(turn, id, Batch { bytes_max: None, ..batch }, &payer),
+                Fits::Never => self.place(turn, id, batch, &payer),
+                Fits::AfterEviction => {
                     waiting.push(payer.clone());
                     self.batches.arrived.push_back((id, batch, payer));
                 }
@@ -134,8 +134,8 @@ impl Home {
         // The whole values count, because those that they replace may be gone by then.
         let reserve = |write: &KeyWrite| {
             let bytes = size_of(write) as u64;
-            let is_marked = batch.request.evictable || self.config.marks(write.key());
-            Reserved { bytes, evictable_bytes: if is_marked { bytes } else { 0 } }
+            let is_evictable = batch.request.evictable || self.config.is_evictable(write.key());
+            Reserved { bytes, evictable_bytes: if is_evictable { bytes } else { 0 } }
         };
         let reserved = batch.request.writes.iter().map(reserve).fold(Reserved::default(), Reserved::plus);
         let identity = payer.identity().clone();

@@ -1,16 +1,16 @@
-//! Makes room in main memory by removing marked values, least used first.
+//! Frees space in main memory by removing evictable values, least used first.
 //!
-//! A value is *marked* if its writer said so, or if its key has one of the prefixes in the home's settings. The home
+//! A value is *evictable* if its writer said so, or if its key has one of the prefixes in the home's settings. The home
 //! chooses the victims, and each goes like an expired value: by an entry that names its version, and with all its copies.
 //!
-//! Eviction begins when a write would leave less than 1/32 of the room free, and goes on until 1/16 is. So writes
-//! rarely wait for it. A hand goes round the keys in their order. Each round samples when the marked values were used
+//! Eviction begins when a write would leave less than 1/32 of the space free, and goes on until 1/16 is. So writes
+//! rarely wait for it. A hand goes round the keys in their order. Each round samples when the evictable values were used
 //! last, and the next round evicts those that are among the least used eighth.
 //!
 //! # Invariants
-//! - No value is evicted that is not marked, or was written since the hand saw it.
-//! - An identity with a share evicts its own values, and those of others only while they narrow its share.
-//! - A write waits only while the marked values could make room for it. Otherwise it is refused, and they stay.
+//! - Only evictable values are evicted, and none that was written since the hand saw it.
+//! - An identity with a quota evicts its own values, and those of others only while they use space within its quota.
+//! - A write waits only while the evictable values could free enough space for it. Otherwise it is refused, and they stay.
 //! - A victim that has an owner is taken back from it first: an owner may never give it back by itself.
 //! - One step looks at a bounded number of keys.
 //!
@@ -44,9 +44,9 @@ const LOOKS_AT_TICK_MAX: usize = 32_768;
 const VICTIMS_MAX: usize = 512;
 /// Samples of one round: beyond it, every second one is dropped.
 const SAMPLES_MAX: usize = 2_048;
-/// Eviction begins when less than this part of the room is free, and ends when twice as much is.
+/// Eviction begins when less than this part of the space is free, and ends when twice as much is.
 const FREE_PART: u64 = 32;
-/// A round evicts from this part of the marked values.
+/// A round evicts from this part of the evictable values.
 const LEAST_USED_PART: usize = 8;
 
 /// The state of eviction at a home.
@@ -59,7 +59,7 @@ pub(super) struct Eviction {
     evicted: u64,
 }
 
-/// Leaves out the uses, which decide only which marked value goes first.
+/// Leaves out the uses, which decide only which evictable value goes first.
 #[cfg(test)]
 impl Hash for Eviction {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
@@ -68,15 +68,15 @@ impl Hash for Eviction {
     }
 }
 
-/// Whether main memory has room for a write.
+/// Whether main memory has space for a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fits {
-    /// It has, also when all placed batches are applied.
-    Yes,
-    /// Eviction is about to make it.
-    Later,
+    /// It fits, also when all placed batches are applied.
+    Now,
+    /// Eviction is about to free the space.
+    AfterEviction,
     /// Eviction cannot help.
-    Hardly,
+    Never,
 }
 
 /// Whose values may go.
@@ -84,14 +84,14 @@ pub(super) enum Fits {
 enum Scope {
     All,
     Own(Identity),
-    /// Everybody's, for an identity whose share the others narrow.
+    /// Everybody's, for an identity whose quota is limited by what the others use.
     AllFor(Identity),
 }
 
 /// The hand of one scope.
 #[derive(Clone, Debug, Default, Hash)]
 struct Sweep {
-    /// Who needs room, and the bytes of the largest write that waits for it.
+    /// Who needs space, and the bytes of the largest write that waits for it.
     wanted: Option<(Payer, u64)>,
     /// The next key.
     hand: String,
@@ -100,16 +100,16 @@ struct Sweep {
     samples: Vec<Index>,
     /// One value in 2 to this power is a sample.
     thinned: u32,
-    /// The marked values that this round has left.
+    /// The evictable values that this round has left.
     spared: u64,
-    /// Bytes of the marked values that this round has met, or that were written behind its hand.
+    /// Bytes of the evictable values that this round has met, or that were written behind its hand.
     met_bytes: u64,
     /// The most bytes that can be evicted. None until they are counted.
     evictable_bytes_max: Option<u64>,
 }
 
 /// How much a payer has, and may have.
-struct Room {
+struct Space {
     scope: Scope,
     own: u64,
     limit: u64,
@@ -121,7 +121,7 @@ struct Room {
     crowding: u64,
 }
 
-impl Room {
+impl Space {
     /// The bytes that have to go, so that so many parts are free after the placed batches and a write.
     fn excess(&self, more: u64, free_parts: u64) -> u64 {
         (self.own + self.reserved.bytes + more).saturating_sub(self.limit - self.limit / FREE_PART * free_parts)
@@ -135,8 +135,8 @@ impl Room {
 
 impl Scope {
     fn has(&self, memory: &Memory, config: &Config, key: &str, cell: &Summary) -> bool {
-        let is_marked = cell.evictable || config.marks(key) || bugs::has(Bug::UnevictableValueEvicted);
-        if !is_marked || !cell.has_value {
+        let is_evictable = cell.evictable || config.is_evictable(key) || bugs::has(Bug::UnevictableValueEvicted);
+        if !is_evictable || !cell.has_value {
             return false;
         }
         match self {
@@ -164,7 +164,7 @@ impl Sweep {
         self.samples.get(self.samples.len() / LEAST_USED_PART).copied()
     }
 
-    /// Begins the next round, if the marked values have as many bytes as must go.
+    /// Begins the next round, if the evictable values have as many bytes as must go.
     fn end_round(&mut self, least_to_evict: u64) {
         let cutoff = self.least_used();
         let wanted = self.wanted.take().filter(|_| self.met_bytes >= least_to_evict);
@@ -184,7 +184,7 @@ impl Home {
         self.eviction.evicted
     }
 
-    /// A value was written that may be marked.
+    /// A value was written that may be evictable.
     pub(super) fn note_written(&mut self, memory: &Memory, key: &str) {
         for (scope, sweep) in &mut self.eviction.sweeps {
             if let Some(cell) = memory.summary(key).filter(|cell| scope.has(memory, &self.config, key, cell)) {
@@ -194,9 +194,9 @@ impl Home {
         }
     }
 
-    /// An owner is back, or its ownerships have ended: marked values that were out of reach count again.
+    /// An owner is back, or its ownerships have ended: evictable values that were out of reach count again.
     pub(super) fn count_evictable_again(&mut self) {
-        // Only a prefix can mark a value that has an owner.
+        // Only a prefix can make a value with an owner evictable.
         if !self.config.evictable.is_empty() {
             for sweep in self.eviction.sweeps.values_mut() {
                 *sweep = Sweep { wanted: sweep.wanted.take(), ..Sweep::default() };
@@ -204,78 +204,78 @@ impl Home {
         }
     }
 
-    /// A share that others narrow is reckoned as if they had so many parts more. Else their next write would take the
-    /// room that eviction has made.
-    fn room(&self, memory: &Memory, payer: &Payer, spare_parts: u64) -> Room {
+    /// If other identities limit this quota, adds `spare_parts`/32 of the capacity to their usage. Otherwise their next
+    /// write would take the space that eviction has freed.
+    fn space(&self, memory: &Memory, payer: &Payer, spare_parts: u64) -> Space {
         let fill = Table::CacheBytes.at(memory.bytes(), self.config.memory_bytes_max);
         let all = self.batches.reserved();
         if !payer.is_limited_in(Table::CacheBytes) {
             let Fill { used: own, max: limit, .. } = fill;
-            return Room { scope: Scope::All, own, limit, limit_max: limit, reserved: all, crowding: 0 };
+            return Space { scope: Scope::All, own, limit, limit_max: limit, reserved: all, crowding: 0 };
         }
         let identity = payer.identity().clone();
         let (own, reserved) = (memory.ledger.of(Table::CacheBytes, &identity), self.batches.reserved_by(&identity));
         let fill = Fill { used: fill.used + all.bytes - reserved.bytes, ..fill };
         let limit_max = payer.quota(0, Fill { used: 0, ..fill });
         if payer.quota(own, fill) == limit_max {
-            return Room { scope: Scope::Own(identity), own, limit: limit_max, limit_max, reserved, crowding: 0 };
+            return Space { scope: Scope::Own(identity), own, limit: limit_max, limit_max, reserved, crowding: 0 };
         }
         let spare = fill.max / FREE_PART * spare_parts;
         let limit = payer.quota(own, Fill { used: fill.used + spare, ..fill });
         let crowding = (memory.bytes() as u64 + spare).saturating_sub(own + payer.reach(fill.max));
-        Room { scope: Scope::AllFor(identity), own, limit, limit_max, reserved, crowding }
+        Space { scope: Scope::AllFor(identity), own, limit, limit_max, reserved, crowding }
     }
 
-    /// Whether a value is marked, in the scope, and not with an owner that is away.
+    /// Whether a value is evictable, in the scope, and not with an owner that is away.
     fn may_evict(&self, turn: &HomeTurn<'_>, scope: &Scope, key: &str, cell: &Summary) -> bool {
         scope.has(turn.memory, &self.config, key, cell)
             && turn.memory.owner(key).is_none_or(|owner| self.leases.is_present(owner, turn.now_us()))
     }
 
     /// Whether so many more bytes neither begin an eviction nor meet one.
-    pub(super) fn has_plenty_of_room(&self, memory: &Memory, payer: &Payer, more: usize) -> bool {
-        self.eviction.rests() && self.room(memory, payer, 0).excess(more as u64, 1) == 0
+    pub(super) fn has_plenty_of_space(&self, memory: &Memory, payer: &Payer, more: usize) -> bool {
+        self.eviction.rests() && self.space(memory, payer, 0).excess(more as u64, 1) == 0
     }
 
-    /// Whether a write that adds so many bytes has room. Lets eviction begin if little would be left.
-    pub(super) fn ask_for_room(&mut self, turn: &HomeTurn<'_>, payer: &Payer, more: usize) -> Fits {
+    /// Whether a write that adds so many bytes has space. Lets eviction begin if little would be left.
+    pub(super) fn ask_for_space(&mut self, turn: &HomeTurn<'_>, payer: &Payer, more: usize) -> Fits {
         let (memory, more) = (turn.memory, more as u64);
-        let room = self.room(memory, payer, 0);
-        let has_room = room.excess(more, 0) == 0;
-        // A write that has its room counts among the reserved or the stored bytes from now on.
-        if has_room
-            && let Some((_, waiting)) = self.eviction.sweeps.get_mut(&room.scope).and_then(|it| it.wanted.as_mut())
+        let space = self.space(memory, payer, 0);
+        let has_space = space.excess(more, 0) == 0;
+        // A write that has its space counts among the reserved or the stored bytes from now on.
+        if has_space
+            && let Some((_, waiting)) = self.eviction.sweeps.get_mut(&space.scope).and_then(|sweep| sweep.wanted.as_mut())
             && *waiting == more
         {
             *waiting = 0;
         }
-        if more == 0 || room.excess(more, 1) == 0 {
-            return Fits::Yes;
+        if more == 0 || space.excess(more, 1) == 0 {
+            return Fits::Now;
         }
         let mut is_coming = false;
-        if more <= room.limit_max && !memory.is_backed_by_redis() {
-            let mut sweep = self.eviction.sweeps.remove(&room.scope).unwrap_or_default();
-            // A small memory without marks refuses at once.
+        if more <= space.limit_max && !memory.is_backed_by_redis() {
+            let mut sweep = self.eviction.sweeps.remove(&space.scope).unwrap_or_default();
+            // A small memory without evictable values refuses at once.
             if sweep.evictable_bytes_max.is_none() && memory.count() <= LOOKS_MAX {
-                let marked = memory.walk("").filter(|(key, cell)| self.may_evict(turn, &room.scope, key, cell));
-                sweep.evictable_bytes_max = Some(marked.map(|(_, cell)| cell.size as u64).sum());
+                let evictable = memory.walk("").filter(|(key, cell)| self.may_evict(turn, &space.scope, key, cell));
+                sweep.evictable_bytes_max = Some(evictable.map(|(_, cell)| cell.size as u64).sum());
             }
-            let least = room.least_to_evict(more);
-            is_coming = sweep.evictable_bytes_max.is_none_or(|bytes| bytes + room.reserved.evictable_bytes >= least);
+            let least = space.least_to_evict(more);
+            is_coming = sweep.evictable_bytes_max.is_none_or(|bytes| bytes + space.reserved.evictable_bytes >= least);
             if is_coming {
                 let before = sweep.wanted.as_ref().map_or(0, |(_, bytes)| *bytes);
-                sweep.wanted = Some((payer.clone(), if has_room { before } else { before.max(more) }));
+                sweep.wanted = Some((payer.clone(), if has_space { before } else { before.max(more) }));
             }
-            self.eviction.sweeps.insert(room.scope.clone(), sweep);
+            self.eviction.sweeps.insert(space.scope.clone(), sweep);
         }
-        match has_room {
-            true => Fits::Yes,
-            false if is_coming => Fits::Later,
-            false => Fits::Hardly,
+        match has_space {
+            true => Fits::Now,
+            false if is_coming => Fits::AfterEviction,
+            false => Fits::Never,
         }
     }
 
-    /// Moves the hands of those that need room, and begins to remove their victims.
+    /// Moves the hands of those that need space, and begins to remove their victims.
     pub(super) fn tend_eviction(&mut self, turn: &mut HomeTurn<'_>, at_tick: bool) {
         let Eviction { sweeps, under_way, evicted, .. } = &mut self.eviction;
         while let Some((key, version)) = under_way.last() {
@@ -286,8 +286,8 @@ impl Home {
             *evicted += u64::from(is_gone);
             under_way.pop();
         }
-        let scopes: Vec<Scope> =
-            sweeps.iter().filter(|(_, it)| it.wanted.is_some()).map(|(it, _)| it.clone()).collect();
+        let wanting = sweeps.iter().filter(|(_, sweep)| sweep.wanted.is_some());
+let scopes: Vec<Scope> = wanting.map(|(scope, _)| scope.clone()).collect();
         if scopes.is_empty() || !self.is_serving(turn) {
             return;
         }
@@ -314,13 +314,13 @@ impl Home {
     fn sweep(&self, turn: &HomeTurn<'_>, scope: &Scope, sweep: &mut Sweep, mut looks: usize) -> Vec<(String, Version)> {
         let memory = turn.memory;
         let Some((payer, more)) = sweep.wanted.clone() else { return Vec::new() };
-        let (room, goal) = (self.room(memory, &payer, 0), self.room(memory, &payer, 1));
+        let (space, goal) = (self.space(memory, &payer, 0), self.space(memory, &payer, 1));
         let mut excess = goal.crowding + goal.excess(more, 2);
-        if room.scope != *scope || excess == 0 {
+        if space.scope != *scope || excess == 0 {
             sweep.wanted = None;
             return Vec::new();
         }
-        if sweep.cutoff.is_none() && sweep.spared >= SAMPLES_MAX as u64 && room.excess(more, 0) > 0 {
+        if sweep.cutoff.is_none() && sweep.spared >= SAMPLES_MAX as u64 && space.excess(more, 0) > 0 {
             sweep.cutoff = sweep.least_used();
         }
         let mut victims = Vec::new();
@@ -350,7 +350,7 @@ impl Home {
                     sweep.spare(last_use);
                 }
             }
-            sweep.end_round(room.least_to_evict(more));
+            sweep.end_round(space.least_to_evict(more));
         }
         victims
     }

@@ -249,7 +249,7 @@ impl Home {
             if self.finish_standalone(&proposal.command) {
                 continue;
             }
-            if !matches!(proposal.command, Command::Remove(_)) && self.config.marks(&proposal.key) {
+            if !matches!(proposal.command, Command::Remove(_)) && self.config.is_evictable(&proposal.key) {
                 self.note_written(turn.memory, &proposal.key);
             }
             removed += usize::from(matches!(committed, Committed::Applied(Applied::Removed)));

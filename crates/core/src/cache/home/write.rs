@@ -127,11 +127,11 @@ impl Home {
         let RequestKind::Write { write, acked_below, mutation, .. } = &request.kind else { return };
         let payer = &mutation.payer;
         let growth = turn.memory.growth(key, new.value.as_ref().map_or(0, |_| key.len() + new.bytes()), payer);
-        if self.ask_for_room(turn, payer, growth.more) == Fits::Later {
+        if self.ask_for_space(turn, payer, growth.more) == Fits::AfterEviction {
             // Its node sends it again.
             return;
         }
-        // In the last fifth of its share, no node may let a payer's values grow unseen.
+        // In the last fifth of its quota, no node may let a payer's values grow unseen.
         let own = turn.memory.ledger.of(Table::CacheBytes, payer.identity());
         let is_nearly_full = match turn.memory.check_room(payer, growth, self.config.memory_bytes_max) {
             Ok(fill) => {

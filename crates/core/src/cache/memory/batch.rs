@@ -25,7 +25,7 @@ pub struct Batch {
     /// The node that it has asked.
     pub writer: NodeId,
     /// The bound of main memory at the home, which is a setting and may differ between the replicas. None if the
-    /// home has found room for the batch.
+    /// home has found space for the batch.
     pub bytes_max: Option<u64>,
     /// The places of the writes whose right to fill is over, which only the home knows.
     pub stale_fills: Vec<u16>,
@@ -92,7 +92,7 @@ impl Memory {
         }
     }
 
-    /// Checks that main memory and the payer's share have room, and returns how full main memory is.
+    /// Checks that main memory and the payer's quota have space, and returns how full main memory is.
     pub(in crate::cache) fn check_room(&self, payer: &Payer, growth: Growth, bytes_max: usize) -> Result<Fill, Error> {
         let fill = Table::CacheBytes.at(self.bytes - growth.taken, bytes_max);
         if growth.more > 0 {

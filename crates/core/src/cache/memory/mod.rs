@@ -323,7 +323,7 @@ impl Memory {
             content_type: own.content_type.clone(),
             expires_ms,
         };
-        // A value that does not grow was not checked against the writer's share, so its payer stays.
+        // A value that does not grow was not checked against the writer's quota, so its payer stays.
         let size = own.key.len() + stored.bytes();
         let old = self.cells.get(&own.key).map(Packed::parts).filter(|old| old.has_value() && size <= old.size());
         let identity = old.map_or_else(|| self.ledger.identity(), |old| old.identity());

@@ -1,23 +1,23 @@
 //! The cells on disk: how the changes of main memory become records, and how the space of outdated ones comes back.
 //!
 //! Below feature level 3 each key is a record of its own, a *loose* one. From then on a checkpoint appends the changed
-//! cells to *runs*, which go to the body files. So a key costs a copy of its bytes, in whatever order keys come.
+//! cells to *slabs*, which go to the body files. So a key costs a copy of its bytes, in whatever order keys come.
 //!
 //! ```text
-//!   run 17 | run 18 | ... | run 40 |  ◀── each checkpoint appends the changed cells, and the keys that are gone
-//!     └──▶ read back when half of all runs is outdated: its current cells count as changed, and the run is removed
+//!   slab 17 | slab 18 | ... | slab 40 |  ◀── each checkpoint appends the changed cells, and the keys that are gone
+//!     └──▶ read back when half of all slabs is outdated: its current cells count as changed, and the slab is removed
 //! ```
-//! A start reads the runs, oldest first, and then the loose records. The last word on a key counts. Cells with an owner
+//! A start reads the slabs, oldest first, and then the loose records. The last word on a key counts. Cells with an owner
 //! or without a value stay loose, because a backup is cleansed of them record by record.
 //!
 //! # Invariants
-//! - Runs are removed oldest first, so the news that a key is gone outlasts all earlier cells of the key.
-//! - A run is removed by the checkpoint that writes its current cells again.
-//! - A key without a value is gone in the runs, so nothing comes back when its loose record is dropped.
+//! - Slabs are removed oldest first, so the news that a key is gone outlasts all earlier cells of the key.
+//! - A slab is removed by the checkpoint that writes its current cells again.
+//! - A key without a value is gone in the slabs, so nothing comes back when its loose record is dropped.
 //!
 //! # Caveats
-//! - Replicas have the same cells in different runs. [`Memory::records`] has a form that is the same on all.
-//! - Loose records from below level 3 move into runs a few thousand at each checkpoint.
+//! - Replicas have the same cells in different slabs. [`Memory::records`] has a form that is the same on all.
+//! - Loose records from below level 3 move into slabs a few thousand at each checkpoint.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,12 +27,12 @@ use crate::record::{self, BadRecord, Change, prefix};
 use super::packed::{self, Packed};
 use super::{Cell, Memory};
 
-/// A run ends with the cell that makes it this long.
+/// A slab ends with the cell that makes it this long.
 const SLAB_BYTES: usize = 256 * 1024;
-/// Loose records that one checkpoint moves into runs, and their bytes.
+/// Loose records that one checkpoint moves into slabs, and their bytes.
 const MOVED_MAX: usize = 8 * 1024;
 const MOVED_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// Runs that are read back at a time, and their bytes.
+/// Slabs that are read back at a time, and their bytes.
 const CLEANED_MAX: usize = 256;
 const CLEANED_BYTES_MAX: usize = 2 * 1024 * 1024;
 
@@ -41,25 +41,25 @@ const CLEANED_BYTES_MAX: usize = 2 * 1024 * 1024;
 pub(super) struct Slabs {
     /// The changes since the last checkpoint, oldest first. Each shares its allocation with the table.
     changed: Vec<Packed>,
-    /// The length of each run that was not read back, by number.
+    /// The length of each slab that was not read back, by number.
     lengths: BTreeMap<u64, usize>,
     /// The sum of `lengths`.
     bytes: usize,
     next: u64,
-    /// Runs below this number can be read back.
+    /// Slabs below this number can be read back.
     durable_below: u64,
-    /// The runs that the next checkpoint removes.
+    /// The slabs that the next checkpoint removes.
     cleaned: Vec<u64>,
     /// Bytes of the cells that it writes again.
     carried_bytes: usize,
     /// Keys that have a loose record, from feature level 3 on.
     loose: BTreeSet<String>,
-    /// More such keys, whose cells belong into a run. Below feature level 3 it has all keys already, so that the step to
+    /// More such keys, whose cells belong into a slab. Below feature level 3 it has all keys already, so that the step to
     /// that level takes no time.
     unmoved: BTreeSet<Packed>,
 }
 
-/// Cuts a sequence of cells into runs.
+/// Cuts a sequence of cells into slabs.
 #[derive(Debug, Default)]
 struct SlabWriter(Vec<Vec<u8>>);
 
@@ -67,7 +67,7 @@ impl SlabWriter {
     fn push(&mut self, cell: &Packed) {
         match self.0.last_mut() {
             Some(slab) if slab.len() < SLAB_BYTES => packed::put_bytes(slab, cell.bytes()),
-            // A checkpoint that fills one run is likely to fill the next.
+            // A checkpoint that fills one slab is likely to fill the next.
             full => {
                 let mut slab = Vec::with_capacity(full.map_or(0, |full| full.len().min(2 * SLAB_BYTES) + 1024));
                 packed::put_bytes(&mut slab, cell.bytes());
@@ -169,7 +169,7 @@ impl Memory {
         Some(change)
     }
 
-    /// Counts some cells as changed whose loose records belong into a run.
+    /// Counts some cells as changed whose loose records belong into a slab.
     fn move_some(&mut self) {
         let mut bytes = 0;
         for _ in 0..MOVED_MAX {
@@ -215,7 +215,7 @@ impl Memory {
         Ok(())
     }
 
-    /// By how many bytes the runs exceed twice the cells and this slack.
+    /// By how many bytes the slabs exceed twice the cells and this slack.
     fn excess_bytes(&self, slack_bytes: usize) -> usize {
         (self.slabs.bytes + self.slabs.carried_bytes).saturating_sub(2 * self.cells.packed_bytes() + slack_bytes)
     }
@@ -236,7 +236,7 @@ impl Memory {
         self.slabs.carried_bytes
     }
 
-    /// The keys of the runs to read back now, for [`Memory::clean`].
+    /// The keys of the slabs to read back now, for [`Memory::clean`].
     pub(crate) fn slabs_to_clean(&self, slack_bytes: usize) -> Vec<Vec<u8>> {
         let mut left = self.excess_bytes(slack_bytes).min(CLEANED_BYTES_MAX);
         let is_needed = |(_, length): &(&u64, &usize)| {
@@ -248,7 +248,7 @@ impl Memory {
         oldest.map(|(number, _)| record::slab_key(*number)).collect()
     }
 
-    /// Takes the oldest run, as the state store has it. The next checkpoint replaces it with its current cells.
+    /// Takes the oldest slab, as the state store has it. The next checkpoint replaces it with its current cells.
     pub(crate) fn clean(&mut self, slab: &[u8]) -> Result<(), BadRecord> {
         let Some((number, length)) = self.slabs.lengths.pop_first() else { return Ok(()) };
         if slab.len() != length {
@@ -268,13 +268,13 @@ impl Memory {
     }
 }
 
-/// The bytes of each cell in a run; None where the run is damaged.
+/// The bytes of each cell in a slab; None where the slab is damaged.
 fn cells_of(mut slab: &[u8]) -> impl Iterator<Item = Option<&[u8]>> {
     std::iter::from_fn(move || (!slab.is_empty()).then(|| packed::take_bytes(&mut slab)))
 }
 
 fn bad_slab(number: u64) -> BadRecord {
-    BadRecord { key: record::slab_key(number), why: "it is not the run of cells that was written".to_owned() }
+    BadRecord { key: record::slab_key(number), why: "it is not the slab of cells that was written".to_owned() }
 }
 
 fn loose_key(key: &str) -> Vec<u8> {

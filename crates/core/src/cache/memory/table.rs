@@ -13,7 +13,7 @@ use super::packed::Packed;
 pub(super) struct Cells {
     packed: BTreeSet<Packed>,
     owners: BTreeMap<String, Owner>,
-    /// Bytes that the cells take in runs.
+    /// Bytes that the cells take in slabs.
     packed_bytes: usize,
 }
 

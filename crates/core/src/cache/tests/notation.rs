@@ -244,7 +244,7 @@ pub(super) fn applied(applied: Applied) -> String {
 pub(super) fn batch(batch: &Batch) -> String {
     let write = |write: &KeyWrite| format!("{} {}", write.key(), value(write.put().map(|put| &put.value)));
     let writes: Vec<String> = batch.request.writes.iter().map(write).collect();
-    let flags = [(batch.request.atomic, " atomic"), (batch.request.evictable, " marked")];
+    let flags = [(batch.request.atomic, " atomic"), (batch.request.evictable, " evictable")];
     let flags: String = flags.iter().filter(|(is_set, _)| *is_set).map(|(_, word)| *word).collect();
     format!("Batch{flags} [{}]", writes.join(", "))
 }

@@ -90,7 +90,7 @@ enum Step {
         #[arg(key)]
         after: Option<String>,
     },
-    /// `identity NAME [locks=] [waiters=] [fences=] [ttl=]`: sets the sender of the next commands, and its shares. `admin`
+    /// `identity NAME [locks=] [waiters=] [fences=] [ttl=]`: sets the sender of the next commands, and its quotas. `admin`
     /// administers the cluster, and `nobody` is a client without an access file. Before it, entries are of feature level 2.
     Identity {
         name: String,

@@ -35,8 +35,8 @@ pub(crate) struct Batches {
     bytes: usize,
     /// The entries of batches whose keys are held, until the log takes them.
     ready: VecDeque<(WriteId, Bytes)>,
-    joined: Vec<Proposal>,
-    joined_bytes: usize,
+    batched: Vec<Proposal>,
+    batched_bytes: usize,
 }
 
 /// The request that a batch came with.
@@ -113,18 +113,18 @@ impl Replica {
     }
 
     /// Keeps a proposal of the home for an entry that it shares with others. Returns it if it needs its own.
-    pub(super) fn join(&mut self, step: &mut Step, proposal: Proposal) -> Option<Proposal> {
+    pub(super) fn add_to_batch(&mut self, step: &mut Step, proposal: Proposal) -> Option<Proposal> {
         let bytes = match &proposal.command {
             cache::Command::WriteBack(back) => back.key.len() + back.dirty.as_ref().map_or(0, |dirty| dirty.bytes()),
             cache::Command::Remove(remove) | cache::Command::Flushed(remove) => remove.key.len(),
             _ => return Some(proposal),
         };
-        let may_join = self.roster.level() >= level::CACHE_BATCHES;
-        let Some(leadership) = self.member.leadership.as_mut().filter(|_| may_join) else { return Some(proposal) };
+        let may_batch = self.roster.level() >= level::CACHE_BATCHES;
+        let Some(leadership) = self.member.leadership.as_mut().filter(|_| may_batch) else { return Some(proposal) };
         let batches = &mut leadership.batches;
-        batches.joined.push(proposal);
-        batches.joined_bytes += bytes;
-        if batches.joined.len() >= BATCHED_MAX || batches.joined_bytes >= BATCHED_BYTES_MAX {
+        batches.batched.push(proposal);
+        batches.batched_bytes += bytes;
+        if batches.batched.len() >= BATCHED_MAX || batches.batched_bytes >= BATCHED_BYTES_MAX {
             self.propose_batched(step);
         }
         None
@@ -134,11 +134,11 @@ impl Replica {
     pub(crate) fn propose_batched(&mut self, step: &mut Step) {
         self.propose_ready_batches(step);
         let Some(batches) = self.member.leadership.as_mut().map(|it| &mut it.batches) else { return };
-        if batches.joined.is_empty() {
+        if batches.batched.is_empty() {
             return;
         }
-        batches.joined_bytes = 0;
-        let proposals = std::mem::take(&mut batches.joined);
+        batches.batched_bytes = 0;
+        let proposals = std::mem::take(&mut batches.batched);
         let command = Command::Buses(proposals.iter().map(|proposal| proposal.command.clone()).collect());
         match self.member.raft.propose(step.now, record::encode(&command).into()) {
             Ok(index) => self.wait_for_entry(index, Waiter::Batched(proposals)),

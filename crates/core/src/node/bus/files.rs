@@ -1,4 +1,4 @@
-//! Reads what the cache keeps in the body files: large values for the home, and runs of cells that are to be cleaned.
+//! Reads what the cache keeps in the body files: large values for the home, and slabs of cells that are to be cleaned.
 //!
 //! The home decides everything from the cells, in which a filed value is empty. A message of the home that carries such
 //! a value is held back here until the value is read. To the protocol that is a delay of the network.
@@ -133,7 +133,7 @@ impl Replica {
         }
     }
 
-    /// Reads the oldest runs of cells back, if too many cells on disk are outdated and the next checkpoint has room.
+    /// Reads the oldest slabs of cells back, if too many cells on disk are outdated and the next checkpoint has room.
     pub(crate) fn clean_slabs(&mut self, step: &mut Step) {
         let (memory, timing) = (self.member.machine.memory(), &self.setup.timing);
         if self.member.reading.cleans || memory.carried_bytes() >= timing.checkpoint_bytes {
@@ -146,7 +146,7 @@ impl Replica {
         }
     }
 
-    /// The runs that [`Replica::clean_slabs`] asked for were read.
+    /// The slabs that [`Replica::clean_slabs`] asked for were read.
     pub(crate) fn slabs_read(&mut self, step: &mut Step, slabs: &[(Vec<u8>, Option<Bytes>)]) {
         self.member.reading.cleans = false;
         for (_, slab) in slabs {

@@ -7,7 +7,7 @@
 //! | --- | --- |
 //! | `batches` | entries that many keys share |
 //! | `client_copies` | the copies of lines that this node's clients keep |
-//! | `files` | reads large values, and runs of cells, from the state store |
+//! | `files` | reads large values, and slabs of cells, from the state store |
 //! | [`redis`] | the leader's connection to Redis, if the cache's values are there |
 
 pub(super) mod batches;
@@ -34,7 +34,7 @@ use crate::node::message::GroupMessage;
 use crate::node::{Replica, Step};
 
 impl Replica {
-    /// Runs the agent, and collects its effects.
+    /// Slabs the agent, and collects its effects.
     pub(crate) fn with_agent(&mut self, step: &mut Step, act: impl FnOnce(&mut Agent, &mut AgentTurn<'_>)) {
         let mut out = AgentOut::default();
         let sequences = &mut self.requests.sessions.commands;
@@ -59,7 +59,7 @@ impl Replica {
         }
     }
 
-    /// Runs the home if this node has it, and collects its effects.
+    /// Slabs the home if this node has it, and collects its effects.
     pub(crate) fn with_home(&mut self, step: &mut Step, act: impl FnOnce(&mut Home, &mut HomeTurn<'_>)) {
         let leader = self.leader_view(step.now);
         let member = &mut self.member;
@@ -179,8 +179,8 @@ impl Replica {
             self.propose_batch(step, write, batch);
         }
         while let Some(proposal) = step.propose.pop_front() {
-            let Some(proposal) = self.join(step, proposal) else { continue };
-            // A write that takes ownership runs in its writer's session, so that it is executed once.
+            let Some(proposal) = self.add_to_batch(step, proposal) else { continue };
+            // A write that takes ownership slabs in its writer's session, so that it is executed once.
             let command = match (&proposal.command, proposal.write) {
                 (cache::Command::Own(own), Some((write, acked_below))) => {
                     let once = Once::new(write.session, write.sequence, acked_below, Operation::Own(own.clone()));

@@ -1,7 +1,7 @@
 //! The leader's part of schedules: it reads their calendars, and proposes an entry for each one that is due.
 //!
 //! The leader goes by the date that the log knows (`dates`), so that a wall clock counts only once it can be relied on.
-//! It sends nothing while a node of the group is short of room, which the schedules then treat as an outage.
+//! It sends nothing while a node of the group is short of space, which the schedules then treat as an outage.
 
 use std::collections::BTreeSet;
 
@@ -34,7 +34,7 @@ pub(crate) struct Firings {
 }
 
 impl Replica {
-    /// Refuses a schedule whose instants this node cannot tell.
+    /// Refuses a schedule whose fire times this node cannot tell.
     pub(super) fn check_calendar(request: &Request) -> Result<(), Error> {
         let Request::PutSchedule(put) = request else { return Ok(()) };
         Calendar::of(&put.definition.timing)?.check()

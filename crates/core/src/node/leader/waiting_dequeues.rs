@@ -309,7 +309,7 @@ impl Replica {
             Ok(Some(taken)) => self.deliver(step, poll.node, poll.id, taken, &BTreeMap::new()),
             other => self.answer(step, poll.node, poll.id, other.map(|_| no_messages(&poll.request))),
         }
-        // A run has taken more than the one message of its key that was counted as deliverable.
+        // A pack has taken more than the one message of its key that was counted as deliverable.
         let is_rest_free = took < poll.promised() || matches!(*poll.request, Request::Receive(_));
         // A change of the queue ends all its waits, and none of them has to walk the others again.
         if is_rest_free && (took > 0 || self.member.machine.queue().deliverable(&poll.dequeue().queue) > 0) {

@@ -54,7 +54,7 @@ pub enum Command {
     TokenFloor(u64),
     /// A node is at other addresses now, in group 0.
     Move(NodeId, Addresses),
-    /// A schedule sends its message, or learns its next instant.
+    /// A schedule sends its message, or learns its next fire time.
     Fire(Box<queue::Firing>),
     /// Like [`Command::OpenSessionAs`], for an identity.
     OpenSessionBy(u64, u32, Payer),

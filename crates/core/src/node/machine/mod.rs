@@ -284,7 +284,7 @@ impl Machine {
             self.lock.abandon_wait(at, lock::Caller { session, sequence });
         }
         let admission = match admission {
-            Admission::New => match self.sessions.check_share(once.session, once.operation.has_large_answer()) {
+            Admission::New => match self.sessions.check_quota(once.session, once.operation.has_large_answer()) {
                 Ok(()) => Admission::New,
                 Err(error) => Admission::Refused(error),
             },

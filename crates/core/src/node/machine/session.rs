@@ -48,7 +48,7 @@ pub const WINDOW_MAX: usize = 65_536;
 const KEPT_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// Bytes of the results kept for the sessions of all identities. Sessions without an identity do not count.
 const ANSWER_BYTES_MAX: usize = 1024 * 1024 * 1024;
-/// A session with fewer bytes of results takes small commands even if its identity has its share. So a client that
+/// A session with fewer bytes of results takes small commands even if its identity has its quota. So a client that
 /// acknowledges its answers keeps its session and its locks.
 const FEW_BYTES: usize = 4096;
 /// The fixed cost of a result, besides its contents.
@@ -308,11 +308,11 @@ impl Sessions {
         [self.fill(), self.answers_fill()].into_iter().flat_map(|fill| self.ledger.usage(fill))
     }
 
-    /// Checks that the payer's share has room for the result of a new command.
+    /// Checks that the payer's quota has room for the result of a new command.
     ///
     /// # Errors
     /// `Overloaded` until its clients acknowledge results, or their sessions expire.
-    pub fn check_share(&self, id: u64, is_large: bool) -> Result<(), Error> {
+    pub fn check_quota(&self, id: u64, is_large: bool) -> Result<(), Error> {
         let is_counted = |session: &Session| !session.identity.is_nobody() && (is_large || session.bytes >= FEW_BYTES);
         if self.ledger.payer().is_nobody() || !self.table.get(&id).is_some_and(is_counted) {
             return Ok(());

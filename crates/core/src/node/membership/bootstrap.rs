@@ -7,14 +7,14 @@
 //!
 //! Blank nodes cannot tell a first start from the loss of their disks. If all founders meet and all are blank, the
 //! cluster is new. If one is absent, it may have the data of an earlier cluster, whose tokens clients still hold. A
-//! majority then founds the cluster all the same, and its tokens begin at a **floor** that grows with the wall clock.
+//! majority then bootstraps the cluster all the same, and its tokens begin at a **floor** that grows with the wall clock.
 //!
 //! A restored cluster gets a floor too, which lifts its tokens to the time of its first start. So they are above those
 //! of every cluster that ran before, whenever and however its directories were made.
 //!
 //! # Invariants
 //! - A leader writes `Found` or `TokenFloor` before any command of a client.
-//! - No group but the first elects a leader before the cluster is founded, so a minority of the founders serves
+//! - No group but the first elects a leader before the cluster is bootstrapped, so a minority of the founders serves
 //!   nothing.
 //!
 //! # Caveats
@@ -50,7 +50,7 @@ pub fn position_of(wall_ms: u64) -> u64 {
     (seconds << TOKEN_FLOOR_BITS) + since_ms % 1_000 * 32
 }
 
-/// The conditions that a replica of group 0 waits for before it founds the cluster.
+/// The conditions that a replica of group 0 waits for before it bootstraps the cluster.
 #[derive(Debug, Default)]
 pub(crate) struct Gathering {
     /// Since when a majority of the founders has met.
@@ -64,13 +64,13 @@ pub(crate) struct Gathering {
 }
 
 impl Replica {
-    /// A peer has a cluster already, or other settings for it, so this node founds none.
+    /// A peer has a cluster already, or other settings for it, so this node bootstraps none.
     pub(crate) fn hear_objection(&mut self, now: Now, lasts: bool) {
         self.gathering.objected_until_us = now.mono_us + OBJECTION_US;
         self.gathering.defers |= lasts;
     }
 
-    /// Whether this replica must not stand for election, as the cluster is not founded yet.
+    /// Whether this replica must not stand for election, as the cluster is not bootstrapped yet.
     pub(crate) fn gathers(&mut self, now: Now) -> bool {
         let needs_bootstrap = self.needs_bootstrap() && !self.leads();
         self.gathering.waits_for =
@@ -84,7 +84,7 @@ impl Replica {
 
     fn waits_for(&mut self, now: Now) -> Option<String> {
         if self.setup.group.0 != 0 {
-            return Some("group 0 to found the cluster".to_owned());
+            return Some("group 0 to bootstrap the cluster".to_owned());
         }
         if self.roster.is_restored() {
             return None;
@@ -105,7 +105,7 @@ impl Replica {
         if absent.is_empty() {
             return None;
         }
-        // A founding in the log shows that the founders have met, so a majority may complete it.
+        // A bootstrap in the log shows that the founders have met, so a majority may complete it.
         if self.bootstrap_level() < level::TOKEN_FLOOR && !self.has_found_entry() {
             return Some(format!("{}: below feature level 3, all founders are needed", list(&absent)));
         }
@@ -122,7 +122,7 @@ impl Replica {
         read.filter(|_| self.setup.timing.auto_upgrade_us.is_some()).unwrap_or(level::FIRST)
     }
 
-    /// The first list of nodes, as this node would found the cluster now.
+    /// The first list of nodes, as this node would bootstrap the cluster now.
     pub(crate) fn first_roster(&self, now: Now) -> Roster {
         // From the state, which also a blank node has once it has caught up with a restored one.
         let restored = self.member.machine.roster();

@@ -5,7 +5,7 @@
 //! | [`roster`] | the list of nodes, which the log of group 0 changes |
 //! | [`history`] | the clusters that this one was restored from |
 //! | `reconcile` | changes a group's voters and learners until they match that list |
-//! | [`start`], `founding` | decide how a node starts, and write the first entries of a cluster |
+//! | [`start`], `bootstrap` | decide how a node starts, and write the first entries of a cluster |
 //! | `moves` | follows a node to other addresses |
 //! | `upgrade` | raises the feature level |
 

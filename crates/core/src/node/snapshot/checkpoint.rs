@@ -6,7 +6,7 @@
 //!
 //! The first checkpoint after a message was removed deletes its body there, which frees the space. So acknowledgements
 //! make a checkpoint due as enqueues do: by their bytes, or after a time ([`Timing::remove_us`](crate::node::Timing))
-//! if there are few. The same holds for outdated values and runs of the cache.
+//! if there are few. The same holds for outdated values and slabs of the cache.
 //!
 //! **A snapshot for a follower** is read from the state store, by the thread that writes it. To read and encode a
 //! million messages takes longer than an election timeout, so a leader that did so within its turn would have to step

@@ -17,7 +17,7 @@ fn batch(prefix: char, first: u64, count: u64, bytes: usize) -> WriteKeys {
     WriteKeys { writes: (first..first + count).map(write).collect(), ..WriteKeys::default() }
 }
 
-fn marked(batch: WriteKeys) -> WriteKeys {
+fn evictable(batch: WriteKeys) -> WriteKeys {
     WriteKeys { evictable: true, ..batch }
 }
 
@@ -135,7 +135,7 @@ fn a_large_memory_takes_marked_values_for_ever_and_keeps_the_others_and_the_newe
     let mut alone = with_room(200_000);
     assert_eq!(alone.writes(Payer::NOBODY, batch('u', 0, 250, 12)), []);
     for first in (0..30_000).step_by(250) {
-        assert_eq!(alone.writes(Payer::NOBODY, marked(batch('m', first, 250, 12))), [], "from {first}");
+        assert_eq!(alone.writes(Payer::NOBODY, evictable(batch('m', first, 250, 12))), [], "from {first}");
         assert!(alone.memory().bytes() <= 200_000);
     }
     let memory = alone.memory();
@@ -155,7 +155,7 @@ fn an_identity_without_marks_is_refused_at_its_share_while_others_write_marked_v
     assert_eq!(alone.writes(&team, batch('t', 0, 1, 80)), []);
     alone.ask(2, &team, batch('t', 1, 1, 80));
     let answered = (0..100).find_map(|number| {
-        assert_eq!(alone.writes(Payer::NOBODY, marked(batch('m', number, 1, 100))), []);
+        assert_eq!(alone.writes(Payer::NOBODY, evictable(batch('m', number, 1, 100))), []);
         alone.errors(2)
     });
     assert_eq!(answered, Some(vec![ErrorCode::TooLarge]));

@@ -1,4 +1,4 @@
-//! The shares of the requests that a node keeps for one group.
+//! The quotas of the requests that a node keeps for one group.
 
 use super::*;
 use crate::ledger::Payer;

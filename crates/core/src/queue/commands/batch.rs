@@ -66,7 +66,7 @@ impl Handle<EnqueueBatch> for State {
                 // The condition holds for the whole batch, even if an earlier message has dropped that delivery.
                 let job = Submit { if_delivery: None, headers: Vec::new(), ..batch.single(message.clone()) };
                 let result = self.enqueue(at, id, New::Job(&job));
-                // A job that replaces another one waives the shares, for itself only.
+                // A job that replaces another one waives the quotas, for itself only.
                 self.ledger.set_payer(Some(payer.clone()));
                 result
             } else {

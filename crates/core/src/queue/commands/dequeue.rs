@@ -12,8 +12,8 @@ use crate::queue::store::table::Slot;
 use crate::queue::{DeliveredMessage, Received};
 
 impl State {
-    /// Delivers messages, with `runs` all that are ready of each key.
-    pub(super) fn take_ready(&mut self, at: At, dequeue: &Dequeue, runs: bool) -> Result<Received, Error> {
+    /// Delivers messages, with `packs` all that are ready of each key.
+    pub(super) fn take_ready(&mut self, at: At, dequeue: &Dequeue, packs: bool) -> Result<Received, Error> {
         check_name(&dequeue.queue)?;
         if dequeue.visibility_ms > VISIBILITY_MS_MAX {
             return Err(out_of_range("visibility_ms", dequeue.visibility_ms, VISIBILITY_MS_MAX));
@@ -34,11 +34,11 @@ impl State {
         }
         let visibility_ms = self.visibility_ms(slot, dequeue.visibility_ms);
         let deadline_ms = at.stamp_ms.saturating_add(u64::from(visibility_ms));
-        let (runs, moves_dead) = (runs && !self.queues[slot].limits().limit_deliveries(), self.moves_dead(slot));
+        let (packs, moves_dead) = (packs && !self.queues[slot].limits().limit_deliveries(), self.moves_dead(slot));
         let mut delivered: Vec<DeliveredMessage> = Vec::new();
         let (mut bytes, mut died) = (0, 0);
         while delivered.len() < dequeue.count_max.max(1) as usize && died < self.limits.budget.changes_max {
-            let in_pack = delivered.last().filter(|_| runs).and_then(|last| self.next_of_key(slot, last.id));
+            let in_pack = delivered.last().filter(|_| packs).and_then(|last| self.next_of_key(slot, last.id));
             let next = in_pack.or_else(|| self.next_ready(slot, at.stamp_ms));
             let Some(id) = next.filter(|_| self.allowance(slot) > 0) else { break };
             if moves_dead && self.deliveries_exhausted(id) {
@@ -59,7 +59,7 @@ impl State {
     /// The first ready message with the key of this one, unless a holder of the key is between the two.
     fn next_of_key(&self, slot: Slot, id: Index) -> Option<Index> {
         let of_key = self.queues[slot].features.as_ref()?.keys.get(&self.attributes.get(&id)?.key)?;
-        let next = if bugs::has(Bug::RunOutOfOrder) { of_key.waiting.last() } else { of_key.waiting.first() }?;
+        let next = if bugs::has(Bug::PackOutOfOrder) { of_key.ready.last() } else { of_key.ready.first() }?;
         of_key.holders.range(id + 1..).next().is_none_or(|holder| next < holder).then_some(*next)
     }
 

@@ -189,8 +189,8 @@ impl State {
         if !over || policy.overflow != Overflow::DropOldest {
             return None;
         }
-        let waiting = [queue.ready.first(), queue.delayed.first().copied(), queue.dead.first().copied()];
-        waiting.into_iter().flatten().min()
+        let oldest = [queue.ready.first(), queue.delayed.first().copied(), queue.dead.first().copied()];
+        oldest.into_iter().flatten().min()
     }
 
     /// Stores the options of a new message, and makes it ready or schedules it.

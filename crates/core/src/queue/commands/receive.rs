@@ -70,11 +70,11 @@ impl State {
     /// Tells which of the receives that wait at a queue may get their answer although no message is ready.
     pub fn answers_at_once(&self, queue: &str) -> impl Fn(&Receive) -> bool {
         let version = self.version_of(queue);
-        move |receive| receive.if_queue.is_some_and(|it| !holds(it, version)) || !self.marked(receive).is_empty()
+        move |receive| receive.if_queue.is_some_and(|it| !holds(it, version)) || !self.ids_of_attempt(receive).is_empty()
     }
 
     /// The messages that an earlier request with this one's name has in flight.
-    fn marked(&self, receive: &Receive) -> Vec<Index> {
+    fn ids_of_attempt(&self, receive: &Receive) -> Vec<Index> {
         let Some(attempt) = attempt_of(receive) else { return Vec::new() };
         let Some(slot) = self.queues.find(&receive.dequeue.queue) else { return Vec::new() };
         self.by_attempt.range((slot, attempt, 0)..=(slot, attempt, Index::MAX)).map(|(_, _, id)| *id).collect()
@@ -82,7 +82,7 @@ impl State {
 
     /// Restarts the deliveries of an earlier request with this name. Forgets that request if it cannot be repeated.
     fn repeat_attempt(&mut self, at: At, receive: &Receive) -> Option<Vec<DeliveredMessage>> {
-        let mut ids = self.marked(receive);
+        let mut ids = self.ids_of_attempt(receive);
         let slot = self.messages[*ids.first()?].slot;
         let mark = |id: &Index| self.queues[slot].deliveries[id].attempt().expect("the index has only marks");
         let AttemptMark { count, since_ms, .. } = mark(&ids[0]);

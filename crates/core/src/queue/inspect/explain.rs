@@ -63,7 +63,7 @@ impl State {
             Cause::HeldByKey { key, .. } => queue.features.as_ref().is_some_and(|it| it.is_key_at_max(key)),
             Cause::NobodyAsks { .. } => self.deliverable(&queue.name) > 0,
             Cause::HeldByKeys { .. } => queue.features.as_ref().is_some_and(|it| {
-                it.keys.iter().any(|(key, of_key)| !of_key.waiting.is_empty() && it.is_key_at_max(key))
+                it.keys.iter().any(|(key, of_key)| !of_key.ready.is_empty() && it.is_key_at_max(key))
             }),
             _ => true,
         });
@@ -78,7 +78,7 @@ impl State {
         let deliverable = queue.deliverable();
         if deliverable < ready {
             let keys = queue.features.iter().flat_map(|features| features.keys.values());
-            let keys = keys.filter(|key| key.candidate.is_none() && !key.waiting.is_empty()).count() as u64;
+            let keys = keys.filter(|key| key.candidate.is_none() && !key.ready.is_empty()).count() as u64;
             causes.push(Cause::HeldByKeys { messages: ready - deliverable, keys });
         }
         if deliverable > 0 && demand.waiting == 0 && queue.flow() != Flow::Paused {
@@ -151,7 +151,7 @@ impl State {
             return behind(features.lanes.before(attributes.priority, id));
         }
         let key = &features.keys[&attributes.key];
-        let Some(holder) = key.holders.first().or_else(|| key.waiting.first()).copied() else { return behind(0) };
+        let Some(holder) = key.holders.first().or_else(|| key.ready.first()).copied() else { return behind(0) };
         let delivery = queue.deliveries.get(&holder);
         Cause::HeldByKey {
             key: attributes.key,

@@ -114,9 +114,9 @@ pub struct Counts {
     pub dead_removed: u64,
     /// Messages that schedules have sent.
     pub schedule_sent: u64,
-    /// Instants that were skipped because the schedule's last job was unfinished.
+    /// Fire times that were skipped because the schedule's last job was unfinished.
     pub schedule_skipped: u64,
-    /// Instants that got no message because of an outage.
+    /// Fire times that got no message because of an outage.
     pub schedule_missed: u64,
     /// Attempts of schedules that their queue has refused.
     pub schedule_refused: u64,

@@ -1,4 +1,4 @@
-//! The instants of a schedule. Only a leader asks for them, and writes the answer into the log: the table of time zones
+//! The fire times of a schedule. Only a leader asks for them, and writes the answer into the log: the table of time zones
 //! is a part of the binary, so replicas of different versions could disagree.
 //!
 //! | the clock of the zone | a fixed time, such as `30 2 * * *` | with `*` or a step in the time, such as `*/15 * * * *` |
@@ -13,7 +13,7 @@ use jiff::{Timestamp, ZonedDateTime};
 use trine_protocol::queue::Timing;
 use trine_protocol::{Error, ErrorCode};
 
-/// Instants of a cron expression that one call of [`Calendar::count`] goes through.
+/// Fire times of a cron expression that one call of [`Calendar::count`] goes through.
 const COUNTED_MAX: usize = 100;
 /// 1 January 4960. The days of the week repeat after 28 years, and the library's search ends with the year 5000.
 const LAST_YEARS_MS: u64 = 94_355_280_000_000;
@@ -103,7 +103,7 @@ impl Calendar {
         Ok(Self::Cron(Box::new(cron), zone))
     }
 
-    /// The first instant after this one, in milliseconds since 1970.
+    /// The first fire time after this one, in milliseconds since 1970.
     ///
     /// # Errors
     /// `InvalidArgument` if there is none.
@@ -121,7 +121,7 @@ impl Calendar {
         next_ms.filter(|next_ms| *next_ms > after_ms).ok_or_else(never)
     }
 
-    /// Refuses a calendar without instants. A search from today would keep the leader busy with 3,000 years of days.
+    /// Refuses a calendar without fire times. A search from today would keep the leader busy with 3,000 years of days.
     ///
     /// # Errors
     /// `InvalidArgument`.
@@ -132,12 +132,12 @@ impl Calendar {
         }
     }
 
-    /// The instants after this one.
+    /// The fire times after this one.
     pub fn fire_times(&self, after_ms: u64) -> impl Iterator<Item = u64> {
         std::iter::successors(Some(after_ms), |ms| self.after(*ms).ok()).skip(1)
     }
 
-    /// The number of instants in (after, through].
+    /// The number of fire times in (after, through].
     pub(super) fn count(&self, after_ms: u64, through_ms: u64) -> u64 {
         match self {
             Self::Every(every_ms) => (through_ms / every_ms).saturating_sub(after_ms / every_ms),

@@ -36,7 +36,7 @@ impl State {
         let gates = self.jobs.gates.range((queue.name.to_string(), LimitBy::Key, String::new())..);
         let gates = gates.take_while(|((name, ..), _)| **name == *queue.name).take(GATES_LOOKED_MAX);
         let has_ready = |(_, by, subject): &GateKey| match by {
-            LimitBy::Key => features.keys.get(subject).is_some_and(|key| !key.waiting.is_empty()),
+            LimitBy::Key => features.keys.get(subject).is_some_and(|key| !key.ready.is_empty()),
             _ => features.lanes.has_tenant(subject),
         };
         let closed: Vec<_> = gates.filter(|(key, gate)| gate.closed && has_ready(key)).collect();
@@ -48,8 +48,8 @@ first.sentence += &format!("; {others} held for longer");
             }
             causes.push(first);
         }
-        let waiting = features.flights.keys().filter(|tenant| features.lanes.has_tenant(tenant));
-        causes.extend(waiting.filter_map(|tenant| self.tenant_cause(slot, tenant)).take(1));
+        let tenants = features.flights.keys().filter(|tenant| features.lanes.has_tenant(tenant));
+        causes.extend(tenants.filter_map(|tenant| self.tenant_cause(slot, tenant)).take(1));
         causes
     }
 

@@ -7,7 +7,7 @@
 //! | `joins` | a job that waits for others |
 //! | `gates` | rates, maximums in flight, holds, snoozes |
 //! | `chores` | work on a whole queue that takes several entries: deletion, old dead messages, a new rate |
-//! | `schedules`, `calendar` | recurring messages, and their instants |
+//! | `schedules`, `calendar` | recurring messages, and their fire times |
 //! | `explain` | the sentences for these causes of waiting |
 //!
 //! All of this lives in side tables, so a message that uses none of it takes no more memory, and its commands only ask

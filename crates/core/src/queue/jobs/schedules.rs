@@ -1,18 +1,18 @@
-//! Schedules: one message for each instant, whoever leads.
+//! Schedules: one message for each fire time, whoever leads.
 //!
-//! The leader turns a schedule that is due into a [`Firing`]: an entry with the message and the next instant. The entry
+//! The leader turns a schedule that is due into a [`Firing`]: an entry with the message and the next fire time. The entry
 //! names the revision of the schedule that it was made from, and is void if the schedule has changed since. So two
-//! leaders cannot both send an instant, and replicas never read a calendar.
+//! leaders cannot both send a fire time, and replicas never read a calendar.
 //!
 //! ```text
-//!   Put, Resume --> no next instant -- Firing without a message --> next instant -- Firing with its message --.
+//!   Put, Resume --> no next fire time -- Firing without a message --> next fire time -- Firing with its message --.
 //!                                                                         ^-----------------------------------'
 //! ```
 //!
 //! All times here are dates.
 //!
 //! # Caveats
-//! - If the date is set back by more than [`SET_BACK_MS`], the instants come again. Otherwise a clock that was a year
+//! - If the date is set back by more than [`SET_BACK_MS`], the fire times come again. Otherwise a clock that was a year
 //!   ahead for a minute would silence every schedule for a year.
 
 use std::ops::Bound;
@@ -41,9 +41,9 @@ pub const SCHEDULES_MAX: usize = 100_000;
 pub const SCHEDULE_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// See the module. Cron daemons take a change of three hours for a correction too.
 const SET_BACK_MS: u64 = 3 * 3_600_000;
-/// A leader that is this far behind its schedules gives up the instants in between, as after an outage.
+/// A leader that is this far behind its schedules gives up the fire times in between, as after an outage.
 const BEHIND_MS_MAX: u64 = 600_000;
-/// Bounds of the wait after a refusal, which is as long as the instant is late.
+/// Bounds of the wait after a refusal, which is as long as the fire time is late.
 const RETRY_MS: (u64, u64) = (100, 10_000);
 const UPCOMING: usize = 5;
 
@@ -56,16 +56,16 @@ pub(super) struct StoredSchedule {
     paused: bool,
     /// The entry that has changed it last.
     revision: Index,
-    /// No instant up to this one is sent any more.
+    /// No fire time up to this one is sent any more.
     through_ms: u64,
-    /// The log did not know the date of its last restart, so no instant before the next firing counts as missed.
+    /// The log did not know the date of its last restart, so no fire time before the next firing counts as missed.
     is_undated: bool,
-    /// The first instant after `through_ms`; 0 until a leader has computed it.
+    /// The first fire time after `through_ms`; 0 until a leader has computed it.
     next_ms: u64,
     /// When to try again after trouble.
     retry_ms: u64,
     runs: Runs,
-    /// Who has put it last, with the shares of that time. It pays for the messages too.
+    /// Who has put it last, with the quotas of that time. It pays for the messages too.
     payer: Payer,
 }
 
@@ -90,7 +90,7 @@ impl StoredSchedule {
         self.definition.body.len() + Header::bytes(&self.definition.headers)
     }
 
-    /// Goes on with the first instant after this date.
+    /// Goes on with the first fire time after this date.
     fn restart(&mut self, date_ms: Option<u64>) {
         (self.through_ms, self.next_ms, self.retry_ms) = (self.through_ms.max(date_ms.unwrap_or(0)), 0, 0);
         self.is_undated = date_ms.is_none();
@@ -102,7 +102,7 @@ impl StoredSchedule {
         self.through_ms > now_ms.saturating_add(set_back_ms)
     }
 
-    /// The date after which its next instant comes.
+    /// The date after which its next fire time comes.
     fn after_ms(&self, now_ms: u64) -> u64 {
         let is_over = self.is_set_back(now_ms) || (self.is_undated && self.through_ms < now_ms);
         if is_over { now_ms } else { self.through_ms }
@@ -128,12 +128,12 @@ pub struct Firing {
     /// The schedule.
     pub key: ScheduleKey,
     revision: Index,
-    /// The message for the schedule's next instant, if one is sent.
+    /// The message for the schedule's next fire time, if one is sent.
     pub job: Option<Submit>,
     through_ms: u64,
     next_ms: u64,
     missed: u64,
-    /// Why this leader cannot tell the next instant or address the message; empty if it can.
+    /// Why this leader cannot tell the next fire time or address the message; empty if it can.
     trouble: String,
 }
 
@@ -210,7 +210,7 @@ impl State {
         self.jobs.schedules.all_due(now_ms)
     }
 
-    /// The schedules after this one, each with whether its instants or its next try are far ahead of this date.
+    /// The schedules after this one, each with whether its fire times or its next try are far ahead of this date.
     pub fn schedules_ahead(&self, after: ScheduleKey, now_ms: u64) -> impl Iterator<Item = (&ScheduleKey, bool)> {
         let schedules = self.jobs.schedules.range((Bound::Excluded(after), Bound::Unbounded));
         schedules.map(move |(key, it)| (key, it.is_set_back(now_ms) || it.retry_ms > now_ms.saturating_add(RETRY_MS.1)))
@@ -219,21 +219,21 @@ impl State {
     /// Decides about a schedule that is due, or far ahead. The leader has been able to send since `awake_ms`.
     pub fn plan_firing(&self, key: &ScheduleKey, now_ms: u64, awake_ms: u64) -> Option<Firing> {
         let schedule = self.jobs.schedules.get(key)?;
-        let StoredSchedule { definition, revision, next_ms: instant_ms, runs, .. } = schedule;
+        let StoredSchedule { definition, revision, next_ms: fire_ms, runs, .. } = schedule;
         let mut firing = Firing { key: key.clone(), revision: *revision, ..Firing::default() };
         let planned = Calendar::of(&definition.timing).and_then(|calendar| {
             firing.through_ms = schedule.after_ms(now_ms);
-            if (1..=now_ms).contains(instant_ms) {
+            if (1..=now_ms).contains(fire_ms) {
                 let hindered_until_ms = if runs.trouble.is_empty() { awake_ms } else { now_ms };
                 let is_missed =
-                    instant_ms + SCHEDULE_LATE_MS < hindered_until_ms || instant_ms + BEHIND_MS_MAX < now_ms;
+                    fire_ms + SCHEDULE_LATE_MS < hindered_until_ms || fire_ms + BEHIND_MS_MAX < now_ms;
                 let sends = !is_missed || definition.catch_up == CatchUp::One;
                 if sends {
                     firing.job =
-                        Some(definition.job(&self.destination(&key.1, definition)?, &key.0, Some(*instant_ms)));
+                        Some(definition.job(&self.destination(&key.1, definition)?, &key.0, Some(*fire_ms)));
                 }
-                firing.through_ms = if is_missed { now_ms } else { *instant_ms };
-                firing.missed = if is_missed { calendar.count(*instant_ms, now_ms) + u64::from(!sends) } else { 0 };
+                firing.through_ms = if is_missed { now_ms } else { *fire_ms };
+                firing.missed = if is_missed { calendar.count(*fire_ms, now_ms) + u64::from(!sends) } else { 0 };
             }
             calendar.after(firing.through_ms)
         });
@@ -262,7 +262,7 @@ impl State {
         Err(Error::new(ErrorCode::InvalidArgument, why))
     }
 
-    /// Applies the leader's decision. If the queue refuses the message, the instant stays due.
+    /// Applies the leader's decision. If the queue refuses the message, the fire time stays due.
     pub fn fire(&mut self, at: At, firing: &Firing) {
         let Some(schedule) = self.jobs.schedules.get(&firing.key).filter(|it| it.revision == firing.revision) else {
             return;

@@ -11,7 +11,7 @@
 //! timeouts and back-offs. Two kinds of messages do not hold their key: a scheduled message that was never delivered,
 //! which takes its place when its time comes, and a dead message, so that the following ones can go on.
 //!
-//! If the first messages of a run time out while later ones are in flight, they are delivered again at once, as in SQS.
+//! If the first messages of a pack time out while later ones are in flight, they are delivered again at once, as in SQS.
 //!
 //! A plain queue needs none of this (it has no [`Features`]): it delivers the lowest ready id.
 //!
@@ -37,7 +37,7 @@ use crate::queue::store::table::Slot;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct KeyMessages {
     /// Ready messages.
-    pub(crate) waiting: BTreeSet<Index>,
+    pub(crate) ready: BTreeSet<Index>,
     /// Messages in flight or backing off.
     pub(crate) holders: BTreeSet<Index>,
     /// The waiting message that is in the lanes.
@@ -215,7 +215,7 @@ impl State {
     fn offer(&mut self, slot: Slot, id: Index, pass: Pass) {
         match self.key_of(id) {
             Some(key) if !bugs::has(Bug::KeyOrderIgnored) => {
-                self.features(slot).keys.entry(key.clone()).or_default().waiting.insert(id);
+                self.features(slot).keys.entry(key.clone()).or_default().ready.insert(id);
                 self.update_candidate(slot, &key, pass);
             }
             _ => self.add_to_lane(slot, id, pass),
@@ -229,8 +229,8 @@ impl State {
         }
         match self.key_of(id) {
             Some(key) if !bugs::has(Bug::KeyOrderIgnored) => {
-                let of_key = self.features(slot).keys.get_mut(&key).expect("a waiting message is known to its key");
-                of_key.waiting.remove(&id);
+                let of_key = self.features(slot).keys.get_mut(&key).expect("a ready message is known to its key");
+                of_key.ready.remove(&id);
                 self.update_candidate(slot, &key, Pass::CatchesUp);
             }
             _ => self.remove_from_lane(slot, id),
@@ -268,7 +268,7 @@ impl State {
         let features = self.features(slot);
         let Some(of_key) = features.keys.get_mut(key) else { return };
         let previous = std::mem::replace(&mut of_key.candidate, next);
-        if of_key.waiting.is_empty() && of_key.holders.is_empty() {
+        if of_key.ready.is_empty() && of_key.holders.is_empty() {
             features.keys.remove(key);
         }
         if previous == next {

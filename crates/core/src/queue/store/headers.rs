@@ -1,5 +1,5 @@
 //! The sizes of headers beyond [`HEADERS_BYTES_MAX`]. An answer has room for smaller ones beside its bodies; these
-//! count like a body, in an answer and in their sender's share.
+//! count like a body, in an answer and in their sender's quota.
 
 use serde::{Deserialize, Serialize};
 use trine_protocol::limits::HEADERS_BYTES_MAX;

@@ -40,7 +40,7 @@ impl State {
         Table::Messages.at(self.messages.len(), self.limits.messages_max)
     }
 
-    /// Only the disks limit the bodies, so only a share that the access file sets does.
+    /// Only the disks limit the bodies, so only a quota that the access file sets does.
     fn bytes_fill(&self) -> Fill {
         Fill { table: Table::MessageBytes, used: self.gauges.bytes, max: u64::MAX }
     }

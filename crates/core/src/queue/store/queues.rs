@@ -164,8 +164,7 @@ impl Queue {
     /// The first ready message of a key, unless it has to wait for the key's holders.
     pub(crate) fn first_of_key(&self, key: &str) -> Option<ids::Index> {
         let features = self.features.as_ref()?;
-        let KeyMessages { waiting, holders, .. } = features.keys.get(key)?;
-        let first = waiting.first()?;
+        let KeyMessages { ready, holders, .. } = features.keys.get(key)?; let first = ready.first()?;
         let has_timed_out = || self.deliveries.get(first).is_some_and(|it| it.reception().is_some() && !it.is_void());
         (holders.len() < features.holders_max(key) || (Some(first) < holders.first() && has_timed_out()))
             .then_some(*first)

@@ -1,4 +1,4 @@
-//! Each side table of jobs has a share for each identity.
+//! Each side table of jobs has a quota for each identity.
 
 use trine_protocol::queue::*;
 use trine_protocol::{Error, ErrorCode};
@@ -26,7 +26,7 @@ impl Group {
         At { index: self.index, stamp_ms: now_ms, span_ms: now_ms, generation: 0, token_floor: 0 }
     }
 
-    /// Applies a command of an identity that has a share of 1 in a table.
+    /// Applies a command of an identity that has a quota of 1 in a table.
     fn by(&mut self, identity: &str, table: Table, command: Command) -> Result<Answer, Error> {
         let at = self.next(0);
         let terms = Terms { identity: Identity::named(identity), shares: vec![(table as u8, 1)], ..Terms::default() };
@@ -83,5 +83,5 @@ fn the_messages_of_a_schedule_count_for_its_identity() {
         group.state.fire(at, &firing);
     }
     let runs = group.state.show_schedule(&key, 2_001).unwrap().line.runs;
-    assert!(runs.sent == 1 && runs.trouble.contains("its share of messages is 1"), "{runs:?}");
+    assert!(runs.sent == 1 && runs.trouble.contains("its quota of messages is 1"), "{runs:?}");
 }

@@ -11,7 +11,7 @@ use crate::queue::{Command, State};
 
 type Outcome<T> = Result<T, Box<dyn Error>>;
 
-/// The tables whose shares a script can set.
+/// The tables whose quotas a script can set.
 const TABLES: [Table; 2] = [Table::MessageBytes, Table::ProfileBytes];
 
 pub(super) fn condition(word: &str) -> Outcome<Option<IfQueue>> {

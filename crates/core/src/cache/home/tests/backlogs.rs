@@ -8,17 +8,17 @@ use crate::ledger::{Identity, Payer, Terms};
 
 const KEYS: usize = 20_000;
 
-fn marked(numbers: std::ops::Range<usize>, ttl_ms: u64) -> WriteKeys {
+fn evictable(numbers: std::ops::Range<usize>, ttl_ms: u64) -> WriteKeys {
     let put = |number| Put { key: format!("{number:05}"), value: "value".into(), ttl_ms, ..Put::default() };
     WriteKeys { writes: numbers.map(put).map(KeyWrite::Put).collect(), atomic: false, evictable: true }
 }
 
-/// A scene whose main memory is full of an administrator's marked values.
+/// A scene whose main memory is full of an administrator's evictable values.
 fn full(ttl_ms: u64) -> Scene {
     let mut scene = Scene { index: 1, ..Scene::new() };
     let administrator = Terms { identity: Identity::named("admin"), administers: true, ..Terms::default() };
     scene.memory.ledger.set_payer(Some(administrator.into()));
-    let request = marked(0..KEYS, ttl_ms);
+    let request = evictable(0..KEYS, ttl_ms);
     let batch = Batch { request, writer: NodeId::numbered(0), bytes_max: None, stale_fills: Vec::new() };
     let at = At { index: 1, stamp_ms: 0, span_ms: 0, generation: 0, token_floor: 0 };
     scene.memory.write_batch(at, &batch, |_| Ok(())).unwrap();
@@ -52,7 +52,7 @@ fn a_backlog_of_expired_values_waits_for_no_second_tick() {
 fn an_identity_gets_a_share_of_a_memory_that_is_full_of_the_marked_values_of_another() {
     let mut scene = full(0);
     let team = Payer::from(Terms { identity: Identity::named("team"), ..Terms::default() });
-    let (id, request) = (WriteId { session: 1, sequence: 1 }, marked(KEYS..KEYS + 1, 0));
+    let (id, request) = (WriteId { session: 1, sequence: 1 }, evictable(KEYS..KEYS + 1, 0));
     let out = scene.act(scene.leader(), |home, turn| home.take_batch(turn, id, NodeId::numbered(0), team, request));
     assert!(out.batches.is_empty(), "it waits for room");
     let (commits, batches) = work_off(&mut scene);

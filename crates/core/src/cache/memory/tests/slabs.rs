@@ -1,4 +1,4 @@
-//! Runs and filed values say what the state says, within a bound of space.
+//! Slabs and filed values say what the state says, within a bound of space.
 
 use crate::random::Random;
 
@@ -120,13 +120,13 @@ fn the_state_store_has_the_values_through_an_upgrade_restarts_and_cleaning() {
         stored.checkpoint();
         stored.tidy_up();
         let slabs = stored.bytes_of(|key| record::slab_of(key).is_some());
-        assert!(slabs <= 2 * stored.memory.cells.packed_bytes() + SLACK_BYTES, "seed {seed}: {slabs} bytes of runs");
+        assert!(slabs <= 2 * stored.memory.cells.packed_bytes() + SLACK_BYTES, "seed {seed}: {slabs} bytes of slabs");
         stored.restart();
     }
 }
 
 #[test]
-fn below_level_3_each_key_is_a_record_and_later_they_move_into_runs() {
+fn below_level_3_each_key_is_a_record_and_later_they_move_into_slabs() {
     let mut stored = Stored::default();
     stored.write("large", Some(vec![b'x'; FILED_BYTES_MIN].into()), true);
     (0..10_000).for_each(|number| stored.write(&format!("k{number}"), Some("v".into()), true));
@@ -176,7 +176,7 @@ fn writes_at_random_cost_the_disk_a_small_multiple_of_their_bytes() {
         stored.clean();
         written += stored.checkpoint();
         let slabs = stored.bytes_of(|key| record::slab_of(key).is_some());
-        assert!(slabs < 10_000 * 125 * 5 / 2, "{slabs} bytes of runs");
+        assert!(slabs < 10_000 * 125 * 5 / 2, "{slabs} bytes of slabs");
     }
     assert!(written < 100_000 * 125 * 3 / 2, "{written} bytes were written");
     stored.restart();

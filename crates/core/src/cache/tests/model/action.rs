@@ -288,8 +288,8 @@ impl World {
         self.act(at, |world, step| match (entry.proposal, entry.batch, outcome) {
             (Some(proposal), _, Outcome::Command(committed)) => {
                 // No value of the model expires.
-                let is_marked = || before.memory.summary(&proposal.key).is_some_and(|cell| cell.evictable);
-                if committed == Committed::Applied(Applied::Removed) && !is_marked() {
+                let is_evictable = || before.memory.summary(&proposal.key).is_some_and(|cell| cell.evictable);
+                if committed == Committed::Applied(Applied::Removed) && !is_evictable() {
                     world.broken(UNEVICTABLE_KEPT, proposal.key.clone());
                 }
                 if is_own {

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use trine_protocol::Error;
 use trine_protocol::cache::{KeyWrite, OnlyIf, Put, Version, WriteKeys};
 
-use super::step::FINDS_ROOM;
+use super::step::FINDS_SPACE;
 use super::world::{KEYS, LARGE_BYTES, Waits, Want, World};
 use crate::cache::{Batch, BatchDone, Versioned, WriteId};
 use crate::ids::NodeId;
@@ -20,7 +20,7 @@ pub(super) enum BatchKind {
     Both { reversed: bool },
     /// Both keys atomically, the second one under a condition that fails.
     Doomed,
-    /// A large marked value of this key.
+    /// A large evictable value of this key.
     Large(&'static str),
 }
 
@@ -66,7 +66,7 @@ impl World {
                 }
                 Arc::make_mut(&mut self.seen).done += u8::from(waited);
             }
-            Ok(done) => self.broken(FINDS_ROOM, format!("{done:?}")),
+            Ok(done) => self.broken(FINDS_SPACE, format!("{done:?}")),
             Err(_) => Arc::make_mut(&mut self.seen).refused.extend(puts.map(|put| put.value.clone())),
         }
     }

@@ -24,7 +24,7 @@
 //! - a value that was seen is in main memory, or in the journal of the owner that the log names, as long as that disk
 //!   exists;
 //! - a write that was refused is never done, and a value that was written back is in main memory;
-//! - a batch is seen from the instant of its entry; only marked values are evicted, and a write finds their room;
+//! - a batch is seen from the instant of its entry; only evictable values are evicted, and a write finds their room;
 //! - `fair`: every client is answered, and every node can read and write, if nothing more goes wrong. That is played to
 //!   the end from one state in 64 and from all states in which nothing else can happen, half of them with the messages
 //!   that were on their way and half without;

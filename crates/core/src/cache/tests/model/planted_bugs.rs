@@ -74,7 +74,7 @@ found! {
     a_fill_for_any_request_is_found: FillForAnyRequest from Refill violates NO_STALE_LINE;
     a_batch_before_its_copies_are_gone_is_found: BatchBeforeCopiesAreGone from Batched violates NO_STALE_LINE;
     half_of_an_atomic_batch_is_found: AtomicBatchHalfWritten from Batched violates NOT_DONE;
-    an_unmarked_value_that_is_evicted_is_found: UnevictableValueEvicted from Full violates UNEVICTABLE_KEPT;
+    an_unevictable_value_that_is_evicted_is_found: UnevictableValueEvicted from Full violates UNEVICTABLE_KEPT;
     a_late_report_that_counts_is_found: LateReportCounts from Reported violates NO_STALE_LINE;
 }
 

@@ -64,7 +64,7 @@ pub(super) enum Start {
     Batched,
     /// The same, and another home is elected, or a lease expires.
     Interrupted,
-    /// Main memory has a small value without a mark and a large one with one, which node 2 shares. Another large one comes.
+    /// Main memory has a small value and a large, evictable one, which node 2 shares. Another large one comes.
     Full,
     /// Node 2 has evicted its copy, and its report of that is on its way.
     Reported,

@@ -25,8 +25,8 @@ pub(super) const ONE_VALUE: &str = "one version has one value";
 pub(super) const NOTHING_LOST: &str = "what was seen is in main memory or in its owner's journal";
 pub(super) const NOT_DONE: &str = "a write that was refused is not done";
 pub(super) const WRITTEN_BACK: &str = "what was written back is in main memory";
-pub(super) const UNEVICTABLE_KEPT: &str = "no value is evicted that is not marked";
-pub(super) const FINDS_ROOM: &str = "a write finds the room that marked values take";
+pub(super) const UNEVICTABLE_KEPT: &str = "only evictable values are evicted";
+pub(super) const FINDS_SPACE: &str = "a write finds the space that evictable values take";
 pub(super) const ASSERTIONS: &str = "the code's own assertions";
 
 /// Messages of a step that are still to be delivered.

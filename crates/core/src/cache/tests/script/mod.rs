@@ -2,10 +2,10 @@
 //!
 //! | command | what happens |
 //! | --- | --- |
-//! | `cluster` | three nodes on the bus, the home of term 1 on node 1; `nodes=2`; limits as `waiting=`, `directory=`, `memory=`, `lines=`, `dirty=` in milliseconds; `marks=` a prefix; `reports=1`; `bare`: no home yet |
+//! | `cluster` | three nodes on the bus, the home of term 1 on node 1; `nodes=2`; limits as `waiting=`, `directory=`, `memory=`, `lines=`, `dirty=` in milliseconds; `evictable=` a prefix; `reports=1`; `bare`: no home yet |
 //! | `get 1 a`, `put 1 a x`, `delete 1 a`, `writeback 1 a`, `writebackall 1` | a client of node 1 asks |
 //! | `fill 1 a` | a client of node 1 reads, or gets the right to fill |
-//! | `batch 1 a.x b c.x.absent d.x.t5`, `atomic ...`, `marked ...` | one entry writes `a`, deletes `b`, writes `c` if it is absent and fills `d` under token 5 of the first home; `by=team share=20` pays |
+//! | `batch 1 a.x b c.x.absent d.x.t5`, `atomic ...`, `evictable ...` | one entry writes `a`, deletes `b`, writes `c` if it is absent and fills `d` under token 5 of the first home; `by=team quota=20` pays |
 //! | `expire 3` | client 3 waits no longer |
 //! | `deliver [from=n1] [to=h1] [only=BusRd] [key=a] [count=1]` | what is on its way now arrives, or a part of it |
 //! | `drop`, `repeat`, `swap` | lose, double or reverse what is on its way; the same filters |
@@ -87,7 +87,7 @@ fn new_cluster(arguments: &mut ArgumentConsumer<'_>) -> Result<Cluster> {
     config.lines_bytes_max = number("lines")?.unwrap_or(config.lines_bytes_max);
     config.dirty_us_max = number("dirty")?.map_or(config.dirty_us_max, |ms| ms as u64 * 1000);
     let reports = number("reports")?.is_some();
-    config.evictable.extend(arguments.take_key("marks").map(str::to_owned));
+    config.evictable.extend(arguments.take_key("evictable").map(str::to_owned));
     let mut cluster = Cluster::new(nodes, config, reports);
     if arguments.next_pos() != Some("bare") {
         let term = cluster.elect(1, true);
@@ -121,7 +121,7 @@ fn act(cluster: &mut Cluster, name: &str, arguments: &mut ArgumentConsumer<'_>) 
             };
             cluster.asks(node, &key, operation);
         }
-        "batch" | "atomic" | "marked" => batch(cluster, name, arguments)?,
+        "batch" | "atomic" | "evictable" => batch(cluster, name, arguments)?,
         "writebackall" => cluster.writes_all_back(number(arguments)?),
         "expire" => cluster.expire(number(arguments)?),
         "deliver" | "drop" | "repeat" | "swap" | "stabilize" => network::network(cluster, name, arguments)?,
@@ -193,7 +193,7 @@ fn put(value: Option<&str>) -> CacheOperation {
 }
 
 fn batch(cluster: &mut Cluster, name: &str, arguments: &mut ArgumentConsumer<'_>) -> Result<()> {
-    let share = arguments.take_key("share").map(str::parse::<u64>).transpose()?;
+    let share = arguments.take_key("quota").map(str::parse::<u64>).transpose()?;
     let shares = share.map(|share| (Table::CacheBytes as u8, share)).into_iter().collect();
     let identity = arguments.take_key("by").map(Identity::named);
     let payer = identity.map_or_else(Payer::default, |identity| Terms { identity, shares, ..Terms::default() }.into());
@@ -214,7 +214,7 @@ fn batch(cluster: &mut Cluster, name: &str, arguments: &mut ArgumentConsumer<'_>
         }
         writes.push(KeyWrite::Put(put));
     }
-    cluster.writes_keys(node, payer, WriteKeys { writes, atomic: name == "atomic", evictable: name == "marked" });
+    cluster.writes_keys(node, payer, WriteKeys { writes, atomic: name == "atomic", evictable: name == "evictable" });
     Ok(())
 }
 

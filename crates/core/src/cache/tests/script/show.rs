@@ -82,7 +82,7 @@ fn memory(cluster: &Cluster) -> String {
             Some(owner) => format!("{} owns since {}", notation::node(owner.node), owner.epoch),
             None => "nobody owns".into(),
         };
-        let mark = if cell.evictable { ", marked" } else { "" };
+        let mark = if cell.evictable { ", evictable" } else { "" };
         writeln!(shown, "{key}: {}, {owner}{mark}", notation::versioned(&cell.stored)).expect("a string");
     }
     shown

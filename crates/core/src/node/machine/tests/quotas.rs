@@ -22,8 +22,8 @@ struct Client {
     acknowledges: bool,
 }
 
-fn payer(identity: &str, table: Table, share: u64) -> Payer {
-    Terms { identity: Identity::named(identity), shares: vec![(table as u8, share)], ..Terms::default() }.into()
+fn payer(identity: &str, table: Table, quota: u64) -> Payer {
+    Terms { identity: Identity::named(identity), shares: vec![(table as u8, quota)], ..Terms::default() }.into()
 }
 
 fn enqueue(queue: &str, options: EnqueueOptions) -> Enqueue {
@@ -81,9 +81,9 @@ fn each_table_of_the_queues_refuses_only_the_identity_at_its_share() {
         (Table::Queues, 1, declare().into(), ErrorCode::TooLarge),
         (Table::DedupIds, 1, with_id("second").into(), ErrorCode::Overloaded),
     ];
-    for (table, share, request, code) in cases {
+    for (table, quota, request, code) in cases {
         let mut bench = Bench::new();
-        let [mut a, mut b] = ["a", "b"].map(|identity| bench.open(&payer(identity, table, share)).unwrap());
+        let [mut a, mut b] = ["a", "b"].map(|identity| bench.open(&payer(identity, table, quota)).unwrap());
         assert_eq!(bench.send(&mut a, with_id("first")), Ok(()));
         assert_eq!(bench.send(&mut a, request.clone()), Err(code), "{table}");
         assert_eq!(bench.send(&mut a, with_id("first")), Ok(()), "a duplicate needs no room");
@@ -102,7 +102,7 @@ fn each_table_of_the_queues_refuses_only_the_identity_at_its_share() {
 #[test]
 fn a_hand_off_that_empties_its_own_queue_is_done_whole_at_the_share_of_queues() {
     let mut bench = Bench::new();
-    let [mut a, mut b] = [0, 1].map(|share| bench.open(&payer(&share.to_string(), Table::Queues, share)).unwrap());
+    let [mut a, mut b] = [0, 1].map(|quota| bench.open(&payer(&quota.to_string(), Table::Queues, quota)).unwrap());
     bench.send(&mut b, plain("q")).unwrap();
     bench.send(&mut a, Dequeue { queue: "q".into(), ..Dequeue::default() }).unwrap();
     let ack = Some(QueueReceipt { queue: "q".into(), receipt: Receipt { id: bench.index - 1, token: bench.index } });

@@ -1,7 +1,7 @@
 //! A node's description of its cluster, which a peer gets in the handshake and with a refusal.
 //!
-//! The id of a cluster does not distinguish it from one that was founded again with the same flags. The data
-//! directories of its founders do. Any two majorities of the founders share a name, so two nodes of different foundings
+//! The id of a cluster does not distinguish it from one that was bootstrapped again with the same flags. The data
+//! directories of its founders do. Any two majorities of the founders share a name, so two nodes of different bootstraps
 //! know one founder with different directories.
 //!
 //! 0.1.0 and 0.1.1 send no introduction, and skip the one that they get.
@@ -55,15 +55,15 @@ pub struct Introduction {
     pub(super) knows_as: Option<Incarnation>,
     /// Whether the list of nodes has that node as one that joined.
     pub(super) as_joined: bool,
-    /// Whether the sender joins, or has joined, a cluster that it has not founded.
+    /// Whether the sender joins, or has joined, a cluster that it has not bootstrapped.
     pub(super) joins: bool,
     /// None if the sender joins.
     pub(super) shape: Option<Shape>,
-    /// Whether the sender has derived its founding from a directory of an older version.
+    /// Whether the sender has derived its bootstrap from a directory of an older version.
     pub(super) is_derived: bool,
     /// The founders that the sender knows, itself included.
     pub(super) known: Known,
-    /// Where the tokens of the sender's cluster begin, if it is founded. A restored cluster has 0, and blank nodes that
+    /// Where the tokens of the sender's cluster begin, if it is bootstrapped. A restored cluster has 0, and blank nodes that
     /// did without it have more.
     pub(super) token_floor: Option<u64>,
     pub(super) progress: Progress,

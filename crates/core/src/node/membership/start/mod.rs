@@ -2,7 +2,7 @@
 //! both run it.
 //!
 //! ```text
-//!   flags, disk ──▶ plan ──▶ Start: the founding, the voters of each group, whether the node joins
+//!   flags, disk ──▶ plan ──▶ Start: the bootstrap, the voters of each group, whether the node joins
 //!         ▲                    │
 //!         │                    ▼
 //!         └─ StartAgain ──── Peers: whom the node accepts, and what their words mean for it
@@ -10,15 +10,15 @@
 //!
 //! A node is **blank** while its disk has no entry and no list of nodes. A blank node cannot tell a first start from
 //! the loss of its disk, so it listens to its peers: one that knew it with another data directory makes it start again,
-//! as a node that joins. The leader of group 0 then founds the cluster with the first entries of its log
-//! (`membership::founding`).
+//! as a node that joins. The leader of group 0 then bootstraps the cluster with the first entries of its log
+//! (`membership::bootstrap`).
 //!
 //! # Invariants
 //! - The [`Bootstrap`] is stored at the first start. Flags replace it only while the node is blank and has met no peer.
 //! - Flags give the addresses of nodes, and never decide who votes.
 //!
 //! # Caveats
-//! - A directory of 0.1.0 or 0.1.1 has no founding, so [`plan`] derives one. The result lacks a founder that this node
+//! - A directory of 0.1.0 or 0.1.1 has no bootstrap, so [`plan`] derives one. The result lacks a founder that this node
 //!   never met, that has left since, and that its logs have forgotten. That matters only in a cluster with more nodes
 //!   than replicas.
 
@@ -57,7 +57,7 @@ pub struct Bootstrap {
 /// The origin of a data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MadeBy {
-    /// A version that stored no founding.
+    /// A version that stored no bootstrap.
     OlderVersion,
     /// The node's first start.
     Start,
@@ -66,7 +66,7 @@ pub enum MadeBy {
 }
 
 impl Bootstrap {
-    /// The founding of a restored cluster of these nodes. Its records may need any feature level, so it begins at the
+    /// The bootstrap of a restored cluster of these nodes. Its records may need any feature level, so it begins at the
     /// highest.
     pub fn restored(roster: Roster, now_ms: u64) -> Self {
         let roster = Roster { raised: Raised::to(level::HIGHEST), ..roster };
@@ -104,7 +104,7 @@ pub struct Disk<'a> {
     pub logs: &'a BTreeMap<GroupId, Recovered>,
 }
 
-/// How a node starts. The caller stores `joins`, `founding` and `known` before the node talks to a peer.
+/// How a node starts. The caller stores `joins`, `bootstrap` and `known` before the node talks to a peer.
 #[derive(Clone, Debug)]
 pub struct Start {
     /// The flags of this start.
@@ -197,7 +197,7 @@ fn derive(flags: &Flags, disk: &Disk<'_>) -> Result<Roster, String> {
 /// A line for each flag that contradicts the disk.
 fn ignored(flags: &Flags, bootstrap: &Bootstrap, roster: &Roster, is_blank: bool) -> Vec<String> {
     let mut lines = Vec::new();
-    let other_way = if is_blank { "; to found another cluster, empty the data directory" } else { "" };
+    let other_way = if is_blank { "; to bootstrap another cluster, empty the data directory" } else { "" };
     let given = flags.roster.names();
     if given != roster.names() && given != bootstrap.roster.names() {
         lines.push(format!(
@@ -232,7 +232,7 @@ impl Start {
         self.ran_before || !self.founders(group).contains(&self.flags.node)
     }
 
-    /// Whether this node may have to found its cluster.
+    /// Whether this node may have to bootstrap its cluster.
     pub fn bootstraps(&self) -> bool {
         !self.joins && self.bootstrap.made_by == MadeBy::Start
     }

@@ -2,13 +2,13 @@
 //!
 //! | a peer that | this node is blank | this node has data |
 //! | --- | --- | --- |
-//! | knew this node with another data directory | starts again, and joins | stays apart; yields if it was founded beside the peer's running cluster |
+//! | knew this node with another data directory | starts again, and joins | stays apart; yields if it was bootstrapped beside the peer's running cluster |
 //! | knows a founder with another data directory | starts again with what the peer knows | stays apart |
-//! | was founded with other settings | founds nothing if the peer has data, or counts this node in | stays apart |
+//! | was bootstrapped with other settings | bootstraps nothing if the peer has data, or counts this node in | stays apart |
 //! | has data, and agrees | stands for no election before it has entries too | |
 //!
 //! # Invariants
-//! - A node's messages are accepted from one data directory only, and only if both nodes come from one founding.
+//! - A node's messages are accepted from one data directory only, and only if both nodes come from one bootstrap.
 //! - No message of a peer makes a node exit, and none changes its data. A node that yields keeps its data aside.
 //!
 //! # Caveats
@@ -39,7 +39,7 @@ pub enum Reaction {
     Defers,
     /// The two nodes are of different clusters. Both continue without each other.
     Apart(String),
-    /// This node has founded a cluster beside the running one that it belongs to. It sets its data aside, and joins.
+    /// This node has bootstrapped a cluster beside the running one that it belongs to. It sets its data aside, and joins.
     Yields(String),
 }
 
@@ -185,7 +185,7 @@ impl Peers {
         let is_younger = self.start.bootstrap.made_ms > heard.made_ms;
         if was_known && heard.progress == Progress::Serves && is_younger && !knows_other {
             return Some(Reaction::Yields(format!(
-                "{node} runs a cluster that knew {own} with another data directory, and {own} has founded a second one beside it"
+                "{node} runs a cluster that knew {own} with another data directory, and {own} has bootstrapped a second one beside it"
             )));
         }
         let why = match was_known {
@@ -212,7 +212,7 @@ impl Peers {
             let settings = shape.describe();
             return Some(match (has_data || is_stranger, shape.founders.contains(&own)) {
                 (true, true) => Reaction::Waits(format!(
-                    "{own} founds no cluster, as {node} has one with {settings}: start {own} with these"
+                    "{own} bootstraps no cluster, as {node} has one with {settings}: start {own} with these"
                 )),
                 (true, false) => Reaction::Waits(beside(own, node)),
                 (false, _) => Reaction::Apart(format!("{node} has {settings}: start all nodes with the same")),
@@ -236,16 +236,16 @@ impl Peers {
             .then(|| Reaction::Waits(beside(self.start.flags.node, node)))
     }
 
-    /// Why a peer comes from another founding, if it does.
+    /// Why a peer comes from another bootstrap, if it does.
     fn difference(&self, node: NodeId, heard: &Introduction, roster: &Roster) -> Option<String> {
         if bugs::has(Bug::BootstrapsNotCompared) || bugs::has(Bug::FoundersFromFlags) {
             return None;
         }
         if let Some(shape) = self.other_shape(heard) {
-            return Some(format!("{node} was founded with {}", shape.describe()));
+            return Some(format!("{node} was bootstrapped with {}", shape.describe()));
         }
         if self.token_floor(roster).zip(heard.token_floor).is_some_and(|(own, theirs)| own != theirs) {
-            return Some("empty nodes have founded one of the two clusters anew".to_owned());
+            return Some("empty nodes have bootstrapped one of the two clusters anew".to_owned());
         }
         self.disputed(heard, roster).map(|founder| format!("they know {founder} with different data directories"))
     }
@@ -266,7 +266,7 @@ impl Peers {
         all.filter(|(node, _)| roster.nodes.get(node).is_some_and(Listed::is_founder)).collect()
     }
 
-    /// The settings that a peer was founded with, if they are not this node's. Two derived foundings may differ in one
+    /// The settings that a peer was bootstrapped with, if they are not this node's. Two derived bootstraps may differ in one
     /// cluster.
     fn other_shape<'a>(&self, heard: &'a Introduction) -> Option<&'a Shape> {
         let own = self.shape().filter(|_| !(heard.is_derived && self.is_derived()))?;
@@ -342,7 +342,7 @@ impl Peers {
 
 fn beside(own: NodeId, node: NodeId) -> String {
     format!(
-        "{own} founds no cluster beside that of {node}. To become a part of that cluster, start {own} on an empty data directory with --join and that cluster's id, and run `trine cluster add ADDRESS` with its client address. If that cluster is a mistake, stop it and empty its data directories"
+        "{own} bootstraps no cluster beside that of {node}. To become a part of that cluster, start {own} on an empty data directory with --join and that cluster's id, and run `trine cluster add ADDRESS` with its client address. If that cluster is a mistake, stop it and empty its data directories"
     )
 }
 

@@ -2,7 +2,7 @@
 //!
 //! Nodes exchange their builds in the handshake. The leader of group 0 raises the level once every listed node can read
 //! the new one: on an operator's request, or by itself after [`Timing::auto_upgrade_us`](crate::node::Timing). A new
-//! cluster has its level from its first entry (`founding`). A node that cannot read the cluster's level stops, and
+//! cluster has its level from its first entry (`bootstrap`). A node that cannot read the cluster's level stops, and
 //! names the version to install.
 //!
 //! # Caveats

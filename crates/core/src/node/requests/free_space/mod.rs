@@ -1,8 +1,8 @@
-//! Room on the nodes' disks and in their memory: growth is refused before the room runs out.
+//! Free space on the nodes' disks and in their memory: growth is refused before it runs out.
 //!
-//! Each node measures its own room and tells the others ([`Input::Shortages`](crate::node::effect::Input::Shortages)).
-//! While a node that holds the group is short of room, every node refuses requests that make the group's state grow.
-//! All other requests are served, above all those that make room: acknowledgements, deletions, purges and releases.
+//! Each node measures its own free space and tells the others ([`Input::Shortages`](crate::node::effect::Input::Shortages)).
+//! While a node that holds the group is short of space, every node refuses requests that make the group's state grow.
+//! All other requests are served, above all those that free some: acknowledgements, deletions, purges and releases.
 //!
 //! A step that acknowledges one message and adds a result or the next message is how many workers drain a queue. It is
 //! served too, until hardly anything is left of the reserve ([`Shortage::is_dire`]).
@@ -10,7 +10,7 @@
 //! # Invariants
 //! - A request is refused where it arrives, before it is sent anywhere. So the refusal always means that it was not
 //!   executed.
-//! - The log knows nothing of room: its entries are executed on every replica alike.
+//! - The log knows nothing of free space: its entries are executed on every replica alike.
 //!
 //! # Caveats
 //! - Locks are granted and deliveries made as usual, although the log and the state note them: a worker that drains a
@@ -56,11 +56,11 @@ impl Shortage {
     }
 }
 
-/// The nodes that are short of room.
+/// The nodes that are short of space.
 pub type Shortages = BTreeMap<NodeId, Shortage>;
 
 impl Replica {
-    /// Refuses a request that makes the state grow while a node of this group is short of room.
+    /// Refuses a request that makes the state grow while a node of this group is short of space.
     pub(crate) fn check_growth(&self, request: &Request) -> Result<(), Error> {
         let effect = request.effect();
         let code = match effect.grows {
@@ -73,7 +73,7 @@ impl Replica {
             return Ok(());
         }
         let Some(why) = self.why_full() else { return Ok(()) };
-        let what = format!("{why}. Acknowledge, delete or purge something, or make more room there");
+        let what = format!("{why}. Acknowledge, delete or purge something, or free more space there");
         Err(Error::new(code, what).retry_after(RETRY_AFTER_MS))
     }
 
@@ -82,7 +82,7 @@ impl Replica {
         let (node, Shortage { what, size, free, reserve }) = self.shortage()?;
         let mib = |bytes: &u64| bytes / MIB;
         Some(format!(
-            "{node} is short of room: {what} has {} of {} MiB free, and {} must stay free",
+            "{node} is short of space: {what} has {} of {} MiB free, and {} must stay free",
             mib(free),
             mib(size),
             mib(reserve)
@@ -102,7 +102,7 @@ impl Replica {
         explained
     }
 
-    /// The first node that is short of room, among this one and those that hold the group. A dire shortage comes before
+    /// The first node that is short of space, among this one and those that hold the group. A dire shortage comes before
     /// others.
     fn shortage(&self) -> Option<(NodeId, &Shortage)> {
         if self.shortages.is_empty() {

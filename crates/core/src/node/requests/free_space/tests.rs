@@ -1,4 +1,4 @@
-//! A replica whose group has a node that is short of room.
+//! A replica whose group has a node that is short of space.
 
 use trine_protocol::cache::{Delete, Get, Put};
 use trine_protocol::queue::{
@@ -50,7 +50,7 @@ fn what_grows_is_refused_and_what_makes_room_is_not() {
     replica.handle(NOW, short(&[3]));
     let refused = refusal(&mut replica, enqueue()).expect("it is refused");
     assert_eq!((refused.code, refused.retry_after_ms), (ErrorCode::QueueFull, RETRY_AFTER_MS));
-    let named = "node3 is short of room: the disk of /data has 12 of 400 MiB free, and 72 must stay free";
+    let named = "node3 is short of space: the disk of /data has 12 of 400 MiB free, and 72 must stay free";
     assert!(refused.message.contains(named), "{refused}");
     assert_eq!(replica.status(NOW).full, named);
     let hand_off = HandOff { enqueue: Some(enqueue()), ..HandOff::default() };
@@ -60,9 +60,9 @@ fn what_grows_is_refused_and_what_makes_room_is_not() {
     let declare = Declare { queue: "q".into(), ..Declare::default() };
     assert_eq!(refusal(&mut replica, declare).map(|error| error.code), Some(ErrorCode::Overloaded));
     // The cache has no lease here, so it refuses for another reason.
-    let refuses_for_room = |error: Option<Error>| error.is_some_and(|error| error.message.contains("short of room"));
-    assert!(!refuses_for_room(refusal(&mut replica, Delete { key: "k".into(), ..Delete::default() })));
-    assert!(!refuses_for_room(refusal(&mut replica, Get { key: "k".into() })));
+    let refuses_for_space = |error: Option<Error>| error.is_some_and(|error| error.message.contains("short of space"));
+    assert!(!refuses_for_space(refusal(&mut replica, Delete { key: "k".into(), ..Delete::default() })));
+    assert!(!refuses_for_space(refusal(&mut replica, Get { key: "k".into() })));
     assert_eq!(refusal(&mut replica, Dequeue { queue: "q".into(), ..Dequeue::default() }), None);
     assert_eq!(
         refusal(&mut replica, Ack { queue: "q".into(), which: AckWhich::Receipt { id: 1, token: 2 }, if_token: None }),
@@ -109,7 +109,7 @@ fn a_step_that_acknowledges_goes_on_until_hardly_any_room_is_left() {
         let short = [(NodeId::numbered(1), of(70, 72)), (NodeId::numbered(3), of(free, reserve))];
         replica.handle(NOW, Input::Shortages(short.into()));
         for request in [Request::from(hand_off.clone()), with_result.clone().into()] {
-            let refused = refusal(&mut replica, request).is_some_and(|error| error.message.contains("short of room"));
+            let refused = refusal(&mut replica, request).is_some_and(|error| error.message.contains("short of space"));
             assert_eq!(refused, refuses, "{free} MiB of a reserve of {reserve}");
         }
     }

@@ -229,7 +229,7 @@ fn refusal<T, E: std::fmt::Debug>(id: NodeId, result: std::result::Result<T, E>)
     result.err().map(refusal).unwrap_or_default()
 }
 
-/// Parses replicas such as `1.2.3:5`: founding nodes 1 and 2, and node 3 in incarnation 5.
+/// Parses replicas such as `1.2.3:5`: first nodes 1 and 2, and node 3 in incarnation 5.
 fn replicas(arguments: &mut ArgumentConsumer<'_>, key: &str) -> Result<BTreeSet<ReplicaId>> {
     let replica = |text: &str| {
         let (number, life) = text.split_once(':').unwrap_or((text, "0"));

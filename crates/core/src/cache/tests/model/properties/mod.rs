@@ -5,7 +5,7 @@ mod tests;
 use stateright::{Model, Property};
 
 use super::step::{
-    ASSERTIONS, FINDS_ROOM, NO_STALE_LINE, NOT_DONE, NOTHING_LOST, ONE_VALUE, READS, SINGLE_WRITER, UNEVICTABLE_KEPT,
+    ASSERTIONS, FINDS_SPACE, NO_STALE_LINE, NOT_DONE, NOTHING_LOST, ONE_VALUE, READS, SINGLE_WRITER, UNEVICTABLE_KEPT,
     VERSIONS_GROW, WRITTEN_BACK,
 };
 use super::world::World;
@@ -36,7 +36,7 @@ pub(super) fn always() -> Vec<Property<Bus>> {
         NOT_DONE,
         WRITTEN_BACK,
         UNEVICTABLE_KEPT,
-        FINDS_ROOM,
+        FINDS_SPACE,
         ASSERTIONS
     )
 }
