@@ -11,6 +11,8 @@ pub mod fuzz;
 pub mod gateway;
 mod log_lines;
 pub mod metrics;
+mod mutex;
+mod paging;
 pub mod server;
 mod terminal;
 pub mod text;

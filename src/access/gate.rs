@@ -2,7 +2,7 @@
 
 use std::future::ready;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, Either};
@@ -22,6 +22,7 @@ use crate::clock;
 use crate::gateway::inquiry::{Inquired, Question, Rights};
 use crate::gateway::request_memory::RequestMemory;
 use crate::gateway::{CallOptions, Credentials, Gateway, OwnMemory, Pushes, check_sizes};
+use crate::mutex::Mutex;
 
 use super::account::{Account, Counted, Resource};
 use super::caller::{Admission, Caller};
@@ -90,15 +91,15 @@ impl Client {
         if backs_up { backup.to_vec() } else { own }
     }
 
-    /// Takes the shares of other identities out of a status, which needs no grant.
-    fn hide_shares(&self, status: &mut NodeStatus) {
+    /// Takes the quotas of other identities out of a status, which needs no grant.
+    fn hide_quotas(&self, status: &mut NodeStatus) {
         if !self.access.administers(&self.admission.caller) {
             let payer = self.access.payer(&self.admission.caller);
             status.near_limits.retain(|near| near.identity.is_empty() || near.identity == payer.identity().as_str());
         }
     }
 
-    /// Counts the right to fill in an answer, and takes it back if the identity has its share.
+    /// Counts the right to fill in an answer, and takes it back if the identity has used up its quota.
     fn count_fill(&self, gateway: &impl Gateway, request: &Request, response: Response) -> Result<Response, Error> {
         if let (Request::GetOrFill(get), Response::GetOrFill(filling), Some((account, _))) =
             (request, &response, &self.account)
@@ -152,8 +153,8 @@ impl Client {
         if matches!(request, Request::Status(_) | Request::Survey(_)) {
             let mut response = gateway.call(request, options).await?;
             match &mut response {
-                Response::Status(status) => self.hide_shares(status),
-                Response::Survey(surveyed) => surveyed.nodes.iter_mut().for_each(|status| self.hide_shares(status)),
+                Response::Status(status) => self.hide_quotas(status),
+                Response::Survey(surveyed) => surveyed.nodes.iter_mut().for_each(|status| self.hide_quotas(status)),
                 _ => {}
             }
             return Ok(response);
@@ -227,12 +228,10 @@ impl<G: Gateway> Gateway for Gate<G> {
 
     fn hit(&self, request: &Request) -> Option<Response> {
         if let Some(client) = &self.client {
-            let has_room =
-                || client.account.as_ref().is_none_or(|(account, _)| account.add(Resource::Request).1.is_ok());
-            if request.command() != Command::Get
-                || !client.access.allows(&client.admission.caller, &request.needs())
-                || !has_room()
-            {
+            let is_allowed =
+                request.command() == Command::Get && client.access.allows(&client.admission.caller, &request.needs());
+            let is_within_limit = |(account, _): &(Arc<Account>, Counted)| account.add(Resource::Request).1.is_ok();
+            if !is_allowed || !client.account.as_ref().is_none_or(is_within_limit) {
                 return None;
             }
         }
@@ -251,13 +250,8 @@ impl<G: Gateway> Gateway for Gate<G> {
         let access = &client.access;
         let reviewed = Mutex::new(access.rules());
         let admission = access.judge(shown)?;
-        let account = match access.account(&admission.caller) {
-            Some(account) => {
-                let connection = access.count(&account, Resource::Connection)?;
-                Some((account, connection))
-            }
-            None => None,
-        };
+        let connect = |account| access.count(&account, Resource::Connection).map(|connection| (account, connection));
+        let account = access.account(&admission.caller).map(connect).transpose()?;
         let client = Client { access: Arc::clone(access), admission, reviewed, account };
         Ok(Some(Self { gateway: self.gateway.clone(), client: Some(Arc::new(client)) }))
     }
@@ -297,8 +291,7 @@ impl<G: Gateway> Gateway for Gate<G> {
     fn review(&self, has_copies: bool) -> Result<(), Error> {
         let Some(client) = &self.client else { return Ok(()) };
         let now = client.access.rules();
-        let before =
-            std::mem::replace(&mut *client.reviewed.lock().unwrap_or_else(PoisonError::into_inner), Arc::clone(&now));
+        let before = std::mem::replace(&mut *client.reviewed.lock(), Arc::clone(&now));
         client.admission.check(&now)?;
         if has_copies { client.admission.check_copies(&before, &now) } else { Ok(()) }
     }
@@ -311,13 +304,13 @@ impl<G: Gateway> Gateway for Gate<G> {
         self.gateway.listen(client)
     }
 
-    fn founded(&self) -> BoxFuture<'_, Roster> {
-        self.gateway.founded()
+    fn bootstrapped(&self) -> BoxFuture<'_, Roster> {
+        self.gateway.bootstrapped()
     }
 
     fn status(&self) -> NodeStatus {
         let mut status = self.gateway.status();
-        self.client.iter().for_each(|client| client.hide_shares(&mut status));
+        self.client.iter().for_each(|client| client.hide_quotas(&mut status));
         status
     }
 
@@ -326,7 +319,7 @@ impl<G: Gateway> Gateway for Gate<G> {
         Box::pin(async move {
             client.permit(&question.needs())?;
             let mut inquired = self.gateway.inquire(question).await?;
-            inquired.reports.iter_mut().for_each(|report| client.hide_shares(&mut report.status));
+            inquired.reports.iter_mut().for_each(|report| client.hide_quotas(&mut report.status));
             Ok(inquired)
         })
     }
@@ -346,7 +339,9 @@ impl<G: Gateway> Gateway for Gate<G> {
     fn queue_metrics(&self, is_shown: &dyn Fn(&str) -> bool) -> String {
         let client = self.client.as_ref().filter(|client| client.access.rules().mode == Mode::Enforce);
         let may_look = |queue: &str| {
-            client.is_none_or(|it| it.access.allows(&it.admission.caller, &[Need::On(Action::QueueLook, queue)]))
+            client.is_none_or(|client| {
+                client.access.allows(&client.admission.caller, &[Need::On(Action::QueueLook, queue)])
+            })
         };
         self.gateway.queue_metrics(&|queue| is_shown(queue) && may_look(queue))
     }

@@ -71,7 +71,8 @@ pub(crate) fn why_not_ready(status: &NodeStatus) -> Option<String> {
         return Some(status.outside.clone());
     }
     let group = status.groups.iter().find(|group| !group.ready)?;
-    Some(format!("group {}: {}", group.group, group.why_not_ready))
+    let (name, why) = (format!("group {}", group.group), &group.why_not_ready);
+Some(if why.starts_with(&name) { why.clone() } else { format!("{name}: {why}") })
 }
 
 /// The same, without a node's advice to replace it where no leader could.
@@ -97,11 +98,11 @@ pub(crate) fn protection(answers: &Answers) -> Vec<(&str, &Security)> {
     answers.values().flatten().map(|status| (status.node.as_str(), &*status.security)).collect()
 }
 
-/// Which node is short of room, if one is.
+/// Which node is short of free space, if one is.
 pub(crate) fn full(answers: &Answers) -> Option<String> {
     let mut groups = answers.values().flatten().flat_map(|status| &status.groups);
     let full = &groups.find(|group| !group.full.is_empty())?.full;
-    Some(format!("requests that need more room are refused: {full}"))
+    Some(format!("requests that need more space are refused: {full}"))
 }
 
 /// What each group waits for that is changing its members.

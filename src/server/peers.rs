@@ -8,13 +8,14 @@
 //!   that lost its disk.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 
 use bytes::Bytes;
 use tokio::sync::watch;
 use trine_core::ids::{GroupId, Incarnation, NodeId, ReplicaId};
 use trine_core::level;
 use trine_core::node::Roster;
+use trine_core::node::effect::Input;
 use trine_core::node::message::GroupMessage;
 use trine_core::node::start::{Introduction, Progress, Reaction};
 use trine_protocol::build::{Build, Life};
@@ -25,10 +26,11 @@ use crate::api::native::PeerHandler;
 use crate::api::native::peer::{Age, OLD_COPY};
 use crate::gateway::log_limit;
 use crate::metrics;
+use crate::mutex::Mutex;
 
+use super::free_space::FreeSpace;
 use super::hangs::{Watched, Work};
 use super::inbox::Inbox;
-use super::room::Rooms;
 use super::standing::Standing;
 
 /// Handles the peers of a node. Clones lead to the same node.
@@ -41,7 +43,7 @@ pub(super) struct NodePeers {
 struct Admissions {
     standing: Arc<Standing>,
     inboxes: Vec<Arc<Inbox>>,
-    rooms: Arc<Rooms>,
+    space: Arc<FreeSpace>,
     directory: Mutex<DataDirectory>,
     heard: Mutex<Heard>,
     exits: Exits,
@@ -73,13 +75,13 @@ impl NodePeers {
     pub(super) fn new(
         standing: Arc<Standing>,
         inboxes: Vec<Arc<Inbox>>,
-        rooms: Arc<Rooms>,
+        space: Arc<FreeSpace>,
         mut directory: DataDirectory,
         exits: Exits,
     ) -> Self {
         let heard = Mutex::new(Heard { own: directory.lives().own().to_vec(), ..Heard::default() });
         let directory = Mutex::new(directory);
-        Self { admissions: Arc::new(Admissions { standing, inboxes, rooms, directory, heard, exits }) }
+        Self { admissions: Arc::new(Admissions { standing, inboxes, space, directory, heard, exits }) }
     }
 
     /// Stores a roster on disk. Blocks.
@@ -105,7 +107,7 @@ impl NodePeers {
 
     /// Writes to disk that this node is still running, and the ages of its peers. Blocks.
     pub(super) fn grow_older(&self) {
-        let ages = std::mem::take(&mut self.admissions.heard().ages);
+        let ages = std::mem::take(&mut self.admissions.heard.lock().ages);
         let mut directory = self.admissions.directory();
         let lives = directory.lives();
         ages.into_iter().for_each(|(node, Age { life, age })| lives.hear_of_age(node, life, age));
@@ -115,7 +117,7 @@ impl NodePeers {
         {
             tracing::warn!(%error, suppressed, "cannot write this node's age: an old copy of its disk may go unnoticed");
         }
-        self.admissions.heard().own = lives.own().to_vec();
+        self.admissions.heard.lock().own = lives.own().to_vec();
     }
 
     /// Stops accepting a replica's node, because a leader on this node found that the replica lacks entries that it had
@@ -132,17 +134,13 @@ impl NodePeers {
             Err(error) => tracing::error!(%node, %error, "cannot store that a peer has lost entries"),
         }
         tracing::error!(error = %outdated(node, Outdated::LostEntries), "a peer is not accepted any more");
-        self.admissions.heard().lost_entries.insert(node);
+        self.admissions.heard.lock().lost_entries.insert(node);
     }
 }
 
 impl Admissions {
     fn directory(&self) -> Watched<MutexGuard<'_, DataDirectory>> {
-        Watched::new(Work::Files, self.directory.lock().unwrap_or_else(PoisonError::into_inner))
-    }
-
-    fn heard(&self) -> MutexGuard<'_, Heard> {
-        self.heard.lock().unwrap_or_else(PoisonError::into_inner)
+        Watched::new(Work::Files, self.directory.lock())
     }
 
     /// Blocks: stores a new life.
@@ -153,7 +151,7 @@ impl Admissions {
             tracing::warn!(%node, %error, "cannot store the life of a peer: an old copy of its disk may go unnoticed");
         }
         drop(directory);
-        self.heard().lost_entries.remove(&node);
+        self.heard.lock().lost_entries.remove(&node);
         Ok(())
     }
 
@@ -197,7 +195,7 @@ impl Admissions {
                 return Err(Error::new(ErrorCode::Internal, "the node cannot store the incarnation of this peer"));
             }
         }
-        *self.standing.peers() = peers;
+        *self.standing.peers.lock() = peers;
         // A peer that this node does not dial gets the introduction only here.
         admitted.map_err(|error| if heard.is_some() { error.with_hint(self.introduce(node)) } else { error })
     }
@@ -218,7 +216,7 @@ impl Admissions {
     }
 
     fn react(&self, node: NodeId, heard: &Introduction, reaction: Option<Reaction>) {
-        let object = |lasts| self.inboxes.iter().take(1).for_each(|inbox| inbox.objection(lasts));
+        let object = |lasts| self.inboxes.iter().take(1).for_each(|inbox| inbox.put(Input::Objection { lasts }));
         let line = match reaction {
             None => return,
             Some(Reaction::Defers) => return object(true),
@@ -266,7 +264,7 @@ impl PeerHandler for NodePeers {
     }
 
     fn lives(&self) -> Vec<Life> {
-        self.admissions.heard().own.clone()
+        self.admissions.heard.lock().own.clone()
     }
 
     async fn meet(&self, node: NodeId, incarnation: Incarnation, lives: Vec<Life>) -> Result<(), Error> {
@@ -276,7 +274,7 @@ impl PeerHandler for NodePeers {
     }
 
     fn hear_of_age(&self, node: NodeId, age: Age) -> Result<(), Error> {
-        let mut heard = self.admissions.heard();
+        let mut heard = self.admissions.heard.lock();
         heard.ages.insert(node, age);
         if heard.lost_entries.contains(&node) { Err(outdated(node, Outdated::LostEntries)) } else { Ok(()) }
     }
@@ -288,7 +286,7 @@ impl PeerHandler for NodePeers {
             .map_err(|why| Error::new(ErrorCode::UnsupportedVersion, why).with_hint(needed))?;
         // Group 0 keeps the list of nodes, and with it the cluster's feature level.
         if let Some(inbox) = self.admissions.inboxes.first() {
-            inbox.peer_build(node, build);
+            inbox.put(Input::PeerBuild { node, build });
         }
         Ok(())
     }
@@ -298,7 +296,7 @@ impl PeerHandler for NodePeers {
     }
 
     fn meet_other_cluster(&self, node: NodeId, introduction: &str) -> String {
-        let own = self.admissions.standing.peers().start().flags.node;
+        let own = self.admissions.standing.peers.lock().start().flags.node;
         if serde_json::from_str(introduction).is_ok_and(|heard: Introduction| heard.claims(own)) {
             self.admissions.hear_of_cluster_at(node);
         }
@@ -333,11 +331,11 @@ impl PeerHandler for NodePeers {
     }
 
     fn news(&self) -> watch::Receiver<Bytes> {
-        self.admissions.rooms.news()
+        self.admissions.space.news()
     }
 
     fn hear(&self, from: NodeId, news: &[u8]) {
-        self.admissions.rooms.hear(from, news);
+        self.admissions.space.hear(from, news);
     }
 
     fn deliver(&self, from: NodeId, group: GroupId, message: GroupMessage, bytes: usize) {
@@ -364,9 +362,9 @@ mod tests {
         let directory = DataDirectory::open(path, &Claim { node, cluster: Some(5), groups: 3, joins: false }).unwrap();
         let member = |number| format!("node{number},h:410{number},h:420{number},h:900{number}").parse().unwrap();
         let standing = Standing::of_node1(crate::config::roster_of(&[1, 2, 3].map(member), 3));
-        let rooms = Arc::new(Rooms::new(node, Vec::new()));
+        let space = Arc::new(FreeSpace::new(node, Vec::new()));
         let exits = Exits { fatal: |_| {}, restart: |_| {}, accepts_old_copy: false };
-        NodePeers::new(Arc::new(standing), vec![Arc::default()], rooms, directory, exits)
+        NodePeers::new(Arc::new(standing), vec![Arc::default()], space, directory, exits)
     }
 
     #[tokio::test]

@@ -106,8 +106,8 @@ bugs! {
         BatchesForgottenAtRestart,
         /// A command is executed although the queue does not meet its condition.
         QueueNotDemanded,
-        /// A run of a key continues with its newest message.
-        RunOutOfOrder,
+        /// A pack of a key continues with its newest message.
+        PackOutOfOrder,
         /// A delivery that has timed out takes its key back, which another consumer may hold.
         KeyTakenBackLate,
         /// A named receive is repeated although one of its deliveries has ended.
@@ -148,8 +148,8 @@ bugs! {
 
     /// Bugs of the verbs of jobs.
     JOBS {
-        /// A schedule sends its instants again whenever the date is set back.
-        InstantsRepeatedAfterSetBack,
+        /// A schedule sends its fire times again whenever the date is set back.
+        FireTimesRepeatedAfterSetBack,
         /// A job that runs does not hold its unique key.
         UniqueKeyFreedAtDelivery,
         /// A limit saves a whole period of its rate up, and spends it at once.
@@ -212,8 +212,8 @@ bugs! {
         BatchBeforeCopiesAreGone,
         /// An atomic batch keeps the writes before the one that fails.
         AtomicBatchHalfWritten,
-        /// A full main memory evicts values that nobody has marked.
-        UnmarkedValueEvicted,
+        /// A full main memory evicts values that are not evictable.
+        UnevictableValueEvicted,
         /// A late report of an eviction makes the home forget the copy that the node has read since.
         LateReportCounts,
         /// The leases of one home have no numbers, so a grant under one also counts under the next.
@@ -301,9 +301,9 @@ bugs! {
     START {
         /// Each start takes the voters of the groups from its flags.
         FoundersFromFlags,
-        /// Nodes that have never met accept each other, although they come from different foundings.
-        FoundingsNotCompared,
-        /// A cluster that is founded without one of its founders counts its tokens from 1.
+        /// Nodes that have never met accept each other, although they come from different bootstraps.
+        BootstrapsNotCompared,
+        /// A cluster that is bootstrapped without one of its founders counts its tokens from 1.
         TokensBeginAgain,
     }
 }

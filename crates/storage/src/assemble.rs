@@ -24,7 +24,7 @@ use trine_core::ids::GroupId;
 use trine_core::marks::{Rare, mark};
 use trine_core::node::effect::Write;
 use trine_core::raft::{HardState, Persist, Snapshot, SnapshotMeta};
-use trine_core::record::{RUN_FIRST, body_key, run_key};
+use trine_core::record::{SLAB_FIRST, body_key, slab_key};
 
 use super::identity::{Claim, DataDirectory, Identity};
 use super::log::{FoundLog, LogsRecovered};
@@ -107,7 +107,8 @@ impl Stores {
             true => StateDisk::examine_at(&path.join("state"), identity.groups, &options.state)?,
             false => StateDisk::open_at(&path.join("state"), true, identity.groups, &options.state)?,
         };
-        let (recovered, repairs) = compare(identity.groups, logs, &state).map_err(|error| state.blamed(error))?;
+        let (recovered, repairs) =
+            compare(identity.groups, logs, state.records()).map_err(|error| state.blamed(error))?;
         Ok(Self { state, recovered, log, repairs })
     }
 }
@@ -118,9 +119,9 @@ impl Stores {
 /// As [`open`].
 pub fn examine(path: &Path, claim: &Claim, options: StorageOptions) -> Result<Examined, StorageError> {
     let directory = match DataDirectory::open(path, claim) {
-        // Even its lock file needs a little room.
+        // Even its lock file needs a little free space.
         Err(error) if error.is_full() => {
-            state_disk::make_room_to_start(&path.join("state"), &options.state)?;
+            state_disk::free_space_to_start(&path.join("state"), &options.state)?;
             DataDirectory::open(path, claim)?
         }
         opened => opened?,
@@ -136,7 +137,7 @@ impl Examined {
     /// If the disk fails.
     pub fn take_over(self) -> Result<Opened, StorageError> {
         let Self { mut directory, stores: Stores { state, recovered, log, repairs }, options } = self;
-        state_disk::make_room_to_start(&directory.state_path(), &options.state)?;
+        state_disk::free_space_to_start(&directory.state_path(), &options.state)?;
         let mut log = log.resume(options.log)?;
         let state = state.take_over(&directory.state_path())?;
         repair(&mut log, &repairs)?;
@@ -145,7 +146,8 @@ impl Examined {
     }
 }
 
-/// Passes a group's records to `read`, in key order and without the bodies that stay on disk. They are loaded a part at a time.
+/// Passes a group's records to `read`, in key order and without the bodies that stay on disk. They are loaded a part at
+/// a time.
 ///
 /// # Errors
 /// If the store fails. `read` has seen only some of the records then, so its result is dropped.
@@ -167,7 +169,7 @@ pub fn read_records<T>(
 }
 
 /// Reads the next records that a machine is restored from, of the group's state or of the staged one: about `bytes_max`
-/// bytes, in key order. Of the bodies, these are only the runs of the cache's cells, which sort last.
+/// bytes, in key order. Of the bodies, these are only the slabs of the cache's cells, which sort last.
 pub(super) fn load_part(
     state: &(impl StateStore + ?Sized),
     group: GroupId,
@@ -176,18 +178,18 @@ pub(super) fn load_part(
     bytes_max: usize,
 ) -> Result<Records, StorageError> {
     let others = || state.part(group, Part { staged, bodies: false }, after, bytes_max);
-    let before_runs = body_key(RUN_FIRST - 1);
+    let before_slabs = body_key(SLAB_FIRST - 1);
     let after_or_start = after.unwrap_or_default();
-    if after_or_start < before_runs.as_slice() {
+    if after_or_start < before_slabs.as_slice() {
         let mut first = others()?;
-        first.retain(|(key, _)| *key < before_runs);
+        first.retain(|(key, _)| *key < before_slabs);
         if !first.is_empty() {
             return Ok(first);
         }
     }
-    if after_or_start <= run_key(u64::MAX).as_slice() {
+    if after_or_start <= slab_key(u64::MAX).as_slice() {
         let runs =
-            state.part(group, Part { staged, bodies: true }, Some(after_or_start.max(&before_runs)), bytes_max)?;
+            state.part(group, Part { staged, bodies: true }, Some(after_or_start.max(&before_slabs)), bytes_max)?;
         if !runs.is_empty() {
             return Ok(runs);
         }
@@ -301,7 +303,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let mut store = StateDisk::open_at(&folder.path().join("state"), true, 3, &StateOptions::default()).unwrap();
         let mut written = checkpoint(G, 5, 1, &[]);
-        written.changes.extend((0..6).map(|run| Change { key: run_key(run), value: Some(vec![1; PART_BYTES / 2]) }));
+        written.changes.extend((0..6).map(|run| Change { key: slab_key(run), value: Some(vec![1; PART_BYTES / 2]) }));
         store.checkpoint(&written).unwrap();
         assert_eq!(read_records(&store, G, |records| records.count()).unwrap(), 6);
         let mut seen = 0;

@@ -30,8 +30,8 @@
 //! - A node that refuses to start must come back with a new data directory, as a new incarnation. Nothing is repaired
 //!   in place.
 //! - A disk that reports a sync it has not done is believed.
-//! - On a full disk a step waits for room if it is known in time that it would not fit ([`StorageError::NoRoom`]). Any
-//!   other error of a full disk stops the node.
+//! - On a full disk a step waits for free space if it is known in time that it would not fit
+//!   ([`StorageError::NoSpace`]). Any other error of a full disk stops the node.
 
 mod assemble;
 pub mod backup;
@@ -67,7 +67,7 @@ use std::task::Poll;
 use bytes::Bytes;
 
 pub use assemble::{Examined, Opened, StorageOptions, Stores, assemble, examine, open, read_records};
-pub use bodies::{Bodies, BodyBytes, BodyReader};
+pub use bodies::{Bodies, BodyBytes};
 pub use files::{is_empty, names_in, sync_ancestors};
 pub use fold::{Inconsistency, LogRecovered};
 pub use identity::{Claim, DataDirectory, Identity};
@@ -92,7 +92,7 @@ use trine_core::node::effect::{Checkpoint, Write};
 use trine_core::raft::{Snapshot, SnapshotMeta};
 use trine_core::record::{self, Change};
 
-/// Any of these errors but [`StorageError::NoRoom`] stops the node: an acknowledgement could otherwise rest on nothing.
+/// Any of these errors but [`StorageError::NoSpace`] stops the node: an acknowledgement could otherwise rest on nothing.
 #[derive(Debug, thiserror::Error)]
 pub enum StorageError {
     /// The operating system reported an error.
@@ -115,22 +115,22 @@ pub enum StorageError {
         /// The found and the expected value.
         what: String,
     },
-    /// The disk has no room for a step. It has changed nothing, and can be taken again when there is.
+    /// The disk has no free space for a step. It has changed nothing, and can be taken again when there is.
     #[error("{what}, and the disk is full")]
-    NoRoom {
-        /// The data that needs room, and where.
+    NoSpace {
+        /// The data that needs free space, and where.
         what: String,
     },
 }
 
 impl StorageError {
-    /// Whether the disk has no room.
+    /// Whether the disk has no free space.
     pub fn is_full(&self) -> bool {
         match self {
             Self::Io { source, .. } => {
                 matches!(source.kind(), std::io::ErrorKind::StorageFull | std::io::ErrorKind::QuotaExceeded)
             }
-            Self::NoRoom { .. } => true,
+            Self::NoSpace { .. } => true,
             Self::Corrupt { .. } | Self::Refused { .. } => false,
         }
     }
@@ -143,14 +143,19 @@ impl StorageError {
                 matches!(source.kind(), std::io::ErrorKind::InvalidData | std::io::ErrorKind::UnexpectedEof)
                     || rustix::io::Errno::from_io_error(source) == Some(rustix::io::Errno::IO)
             }
-            Self::Refused { .. } | Self::NoRoom { .. } => false,
+            Self::Refused { .. } | Self::NoSpace { .. } => false,
         }
     }
 
     /// Whether nothing was changed, so that the same step can be taken again.
     pub fn is_retryable(&self) -> bool {
-        matches!(self, Self::NoRoom { .. })
+        matches!(self, Self::NoSpace { .. })
     }
+}
+
+/// The error for damaged state of a group.
+fn corrupt(group: GroupId, why: &str) -> StorageError {
+    StorageError::Corrupt { what: format!("{group}: {why}") }
 }
 
 /// The log of one node.
@@ -158,7 +163,7 @@ pub trait LogStore {
     /// Appends a write. It becomes durable with the next [`LogStore::sync`], together with all writes before it.
     ///
     /// # Errors
-    /// [`StorageError::NoRoom`]: try again later. If the disk fails, nothing may be appended any more.
+    /// [`StorageError::NoSpace`]: try again later. If the disk fails, nothing may be appended any more.
     fn append(&mut self, write: &Write) -> Result<(), StorageError>;
 
     /// Makes everything appended so far durable. An error is final: the kernel may drop the pages and still mark them
@@ -169,12 +174,11 @@ pub trait LogStore {
     fn sync(&mut self) -> Result<(), StorageError>;
 
     /// Does the work that can wait until the acknowledgements of the last sync are out: preallocates the next segment
-    /// and frees old ones. `now_us` is read from a monotonic clock.
+    /// and frees old ones. The time is read from a monotonic clock.
     ///
     /// # Errors
     /// If the disk fails.
-    fn idle(&mut self, now_us: u64) -> Result<(), StorageError> {
-        let _ = now_us;
+    fn idle(&mut self, _now_us: u64) -> Result<(), StorageError> {
         Ok(())
     }
 
@@ -198,14 +202,14 @@ pub trait StateStore {
     /// Writes the changes together with the index they bring the state to, atomically.
     ///
     /// # Errors
-    /// [`StorageError::NoRoom`]: try again later. Any other error is final.
+    /// [`StorageError::NoSpace`]: try again later. Any other error is final.
     fn checkpoint(&mut self, checkpoint: &Checkpoint) -> Result<(), StorageError>;
 
     /// Replaces the whole state of a group with a snapshot from its leader, or with what is staged of it. It is durable
     /// when this returns.
     ///
     /// # Errors
-    /// [`StorageError::NoRoom`]: try again later. If the disk fails, or the snapshot cannot be read.
+    /// [`StorageError::NoSpace`]: try again later. If the disk fails, or the snapshot cannot be read.
     fn install(&mut self, group: GroupId, snapshot: &Snapshot) -> Result<(), StorageError>;
 
     /// Reads the whole state of a group, message bodies included, as a snapshot for another replica. Returns None if
@@ -236,7 +240,7 @@ pub trait StateStore {
     /// are the `first`, what was staged before is discarded; a start discards it too.
     ///
     /// # Errors
-    /// [`StorageError::NoRoom`]: try again later. Any other error is final.
+    /// [`StorageError::NoSpace`]: try again later. Any other error is final.
     fn stage(&mut self, group: GroupId, first: bool, changes: &[Change]) -> Result<(), StorageError>;
 
     /// Makes all checkpoints so far durable.
@@ -285,39 +289,29 @@ pub trait RecordReader: Send {
     fn read_all(&self, group: GroupId, keys: Vec<Vec<u8>>) -> Result<FetchedRecords, StorageError>;
 }
 
-/// The part of a state store that startup needs.
-pub trait StateLoad {
-    /// Returns how far the state of a group is applied, and all its records except message bodies, in key order.
+/// A store of records, below the layer that keeps message bodies in files.
+pub trait StateLoad: StateStore {
+    /// Returns the records of a group that come after a key, except message bodies, in key order. If there are more
+    /// than `count_max`, the rest may be missing.
     ///
     /// # Errors
     /// If the disk fails, or a record cannot be decoded.
-    fn load(&self, group: GroupId) -> Result<(SnapshotMeta, Records), StorageError>;
-
-    /// Returns the records of [`StateLoad::load`] that come after a key. If there are more than `count_max`, the rest
-    /// may be missing.
-    ///
-    /// # Errors
-    /// As [`StateLoad::load`].
-    fn load_after(&self, group: GroupId, after: Option<&[u8]>, count_max: usize) -> Result<Records, StorageError> {
-        let _ = count_max;
-        let (_, mut records) = self.load(group)?;
-        records.retain(|(key, _)| after.is_none_or(|after| key.as_slice() > after));
-        Ok(records)
-    }
+    fn load_after(&self, group: GroupId, after: Option<&[u8]>, count_max: usize) -> Result<Records, StorageError>;
 
     /// Returns how far the state of a group is applied.
     fn applied_meta(&self, group: GroupId) -> SnapshotMeta;
 
-    /// Passes each record that [`StateLoad::load`] leaves out to `visit`, in key order, until `visit` fails.
+    /// Passes each record that [`StateLoad::load_after`] leaves out to `visit`, in key order, until `visit` fails.
     ///
     /// # Errors
-    /// As [`StateLoad::load`], and any error of `visit`.
+    /// As [`StateLoad::load_after`], and any error of `visit`.
     fn for_each_body(&self, group: GroupId, visit: Visitor<'_>) -> Result<(), StorageError>;
 }
 
 /// [`StateStore::snapshot`] of a store that keeps message bodies as records like all others.
 fn snapshot_of(store: &impl StateLoad, group: GroupId, bytes_max: u64) -> Result<Option<Snapshot>, StorageError> {
-    let (meta, mut records) = store.load(group)?;
+    let meta = store.applied_meta(group);
+    let mut records = store.load_after(group, None, usize::MAX)?;
     store.for_each_body(group, &mut |key, value| {
         records.push((key.to_vec(), Bytes::copy_from_slice(value)));
         Ok(())

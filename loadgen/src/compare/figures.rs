@@ -1,6 +1,7 @@
 //! Medians and ratios of the runs, and the exit code that follows from them.
 
 use super::rows::{Kind, Row};
+use crate::measurements::median;
 
 /// Largest share of failed operations at which a figure is still compared.
 pub(super) const FAILED_SHARE_MAX: f64 = 0.01;
@@ -92,7 +93,7 @@ impl Trials {
     }
 
     /// Whether too many operations failed for a comparison.
-    pub(super) fn is_marked(&self) -> bool {
+    pub(super) fn has_too_many_failures(&self) -> bool {
         self.failed_share() > FAILED_SHARE_MAX
     }
 
@@ -103,17 +104,6 @@ impl Trials {
         errors.sort_unstable();
         errors.dedup();
         errors
-    }
-}
-
-/// The middle figure, or the mean of the two in the middle.
-fn median(mut figures: Vec<f64>) -> Option<f64> {
-    figures.sort_unstable_by(f64::total_cmp);
-    let middle = figures.len() / 2;
-    match figures.len() {
-        0 => None,
-        length if length % 2 == 1 => Some(figures[middle]),
-        _ => Some(f64::midpoint(figures[middle - 1], figures[middle])),
     }
 }
 
@@ -133,10 +123,10 @@ pub(super) struct Comparison {
 }
 
 impl Comparison {
-    /// How many times better Trine is, by the figure that the row is about: the rate, the median latency, the memory, or
-    /// the processor time. None if a side has no figure or is marked.
+    /// How many times better Trine is, by the figure that the row is about: the rate, the median latency, the memory,
+    /// or the processor time. None if a side has no figure or too many failures.
     pub(super) fn ratio(&self) -> Option<f64> {
-        if self.ours.is_marked() || self.theirs.is_marked() {
+        if self.ours.has_too_many_failures() || self.theirs.has_too_many_failures() {
             return None;
         }
         let (better, worse) = match self.row.kind {

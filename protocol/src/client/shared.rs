@@ -1,7 +1,7 @@
 //! State that all clones of a client share: endpoints, sessions, and facts about the cluster.
 
 use std::collections::btree_map::{BTreeMap, Entry};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -15,10 +15,11 @@ use crate::limits::SESSION_MS_MAX;
 use crate::placement::Ring;
 
 use super::backoff::Backoff;
+use super::batching::Batching;
 use super::clock::{self, LeaseTime};
 use super::connection::{Connection, Failure};
 use super::endpoint::Endpoint;
-use super::joining::Joining;
+use super::mutex::Mutex;
 use super::order::Order;
 use super::route::Routes;
 use super::session::{Purpose, Session, Sessions};
@@ -51,7 +52,7 @@ pub(super) struct Shared {
     pub(super) routes: Routes,
     pub(super) sessions: Sessions,
     pub(super) order: Order,
-    pub(super) joining: Joining,
+    pub(super) batching: Batching,
     /// How many partitions have delivered too late, and are about to get their messages back.
     pub(super) returning: watch::Sender<u32>,
     cluster: OnceLock<Cluster>,
@@ -66,7 +67,7 @@ struct Cluster {
 /// The ring of a cluster with this number of groups. All clients of a process share it, which keeps it in the processor's cache.
 fn shared_ring(groups: u32) -> Result<&'static Ring, Error> {
     static RINGS: Mutex<BTreeMap<u32, &'static Ring>> = Mutex::new(BTreeMap::new());
-    let mut rings = RINGS.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut rings = RINGS.lock();
     Ok(match rings.entry(groups) {
         Entry::Occupied(known) => known.get(),
         // `Ring::new` limits the number of groups, and so the number of rings.
@@ -83,7 +84,7 @@ impl Shared {
             routes,
             sessions: Sessions::default(),
             order: Order::default(),
-            joining: Joining::default(),
+            batching: Batching::default(),
             returning: watch::Sender::new(0),
             cluster: OnceLock::new(),
         })

@@ -53,16 +53,18 @@ pub(super) async fn write(args: &ClientArgs, path: &Path, file: &mut dyn Cut) ->
     let mut nodes = Nodes::find(args, &first).await?;
     let written_back = nodes.write_back().await;
     let hold = Hold::new(&nodes);
-    hold.during(passes(&first, (&nodes, &written_back), &hold, begun_ms, (path, file))).await
+    hold.during(passes(&first, &nodes, &written_back, &hold, begun_ms, path, file)).await
 }
 
 /// Copies all groups, again and again until no message has slipped through.
 async fn passes(
     first: &NodeStatus,
-    (nodes, written_back): (&Nodes, &BTreeSet<(String, u64)>),
+    nodes: &Nodes,
+    written_back: &BTreeSet<(String, u64)>,
     hold: &Hold<'_>,
     begun_ms: u64,
-    (path, file): (&Path, &mut dyn Cut),
+    path: &Path,
+    file: &mut dyn Cut,
 ) -> Result<(Verified, bool), Failure> {
     let unwritable = |error: std::io::Error| unusable(path, &error);
     let groups = u32::try_from(first.groups.len()).unwrap_or(u32::MAX);
@@ -102,7 +104,7 @@ async fn passes(
         // The header names the level, which may have risen while the groups were copied.
         let now = nodes.statuses().await.into_iter().map(|(_, status)| level_of(&status));
         let copied = surveys.iter().filter_map(|survey| survey.roster.as_ref()?.raised.clone());
-        level = now.chain(copied).max_by_key(|it| it.level).unwrap_or(level);
+        level = now.chain(copied).max_by_key(|raised| raised.level).unwrap_or(level);
         if header.covers(level.level) {
             return Ok((Verified { header, groups: ends, summary, bytes, digest }, lacks_leader));
         }
@@ -258,7 +260,8 @@ impl Copying<'_> {
             }
             let end = GroupEnd { group, index, term, stamp_ms, wall_ms, voters, learners, records, bytes };
             self.writer.group_end(&end).map_err(|error| Broken::File(unusable(self.path, &error)))?;
-            survey.owned.retain(|_, it| !self.written_back.contains(&(it.node.to_string(), it.incarnation.0)));
+            let is_written_back = |node, incarnation| self.written_back.contains(&(node, incarnation));
+            survey.owned.retain(|_, owner| !is_written_back(owner.node.to_string(), owner.incarnation.0));
             return Ok(Copied { end, survey, is_stale, last_move, source: node.clone() });
         }
         Err(unreadable("the copy has 4 billion parts and no end".to_owned()).into())

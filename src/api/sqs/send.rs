@@ -81,14 +81,11 @@ impl<'a> Outgoing<'a> {
     }
 
     fn to_native(&self, cx: &Context<'_>, is_fifo: bool, settings: &Settings) -> BatchMessage {
-        let sha256 = |text: &str| format!("{:x}", Sha256::digest(text));
+        let sha256 = |text: &str| hex::encode(Sha256::digest(text));
         let mut headers: Vec<_> = self.attributes.iter().flat_map(Attribute::headers).collect();
         headers.push(Header::new(Header::SENT_MS, clock::wall_ms().to_string()));
-        let trace = self
-            .system
-            .first()
-            .map(|attribute| attribute.text)
-            .or(cx.trace.filter(|trace| trace.len() <= TRACE_BYTES_MAX));
+        let of_request = cx.trace.filter(|trace| trace.len() <= TRACE_BYTES_MAX);
+        let trace = self.system.first().map(|attribute| attribute.text).or(of_request);
         headers.extend(trace.map(|trace| Header::new(message::TRACE, trace)));
         headers.extend((!cx.rights.identity.is_empty()).then(|| Header::new(message::SENDER, &cx.rights.identity)));
         let delay_seconds = self.delay_seconds.filter(|_| !is_fifo).unwrap_or(settings.delay_seconds);

@@ -3,13 +3,15 @@
 use serde_json::{Map, Value, json};
 use trine_protocol::operations::{self, AnyCause, Explanation, Page};
 use trine_protocol::queue::{
-    About, Attempt, AttemptEnd, Cause, DeadReason, Flow, MessageState, Peek, PeekedMessage, QueueLine,
+    About, Attempt, AttemptEnd, Cause, Flow, MessageState, Peek, PeekedMessage, QueueLine,
 };
 
+pub(super) use trine_protocol::words::reason_name;
+
 use crate::cli::delivery::headers_json;
-use crate::terminal::client::{ClientArgs, text_member};
+use crate::terminal::client::{ClientArgs, merged, with_text};
 use crate::terminal::output::is_for_people;
-use crate::terminal::{Exit, Failure, human, print, print_data};
+use crate::terminal::{Exit, Failure, print, print_data};
 use crate::text::printable::escaped;
 
 use super::admin::no_queue;
@@ -33,14 +35,6 @@ pub(super) fn flow_name(flow: Flow) -> &'static str {
     }
 }
 
-pub(super) fn reason_name(reason: DeadReason) -> &'static str {
-    match reason {
-        DeadReason::MaxDeliveries => "max-deliveries",
-        DeadReason::Rejected => "rejected",
-        DeadReason::Expired => "expired",
-        DeadReason::TooOld => "too-old",
-    }
-}
 
 fn line_json(line: &QueueLine) -> Value {
     json!({
@@ -88,12 +82,12 @@ pub(super) async fn show(client: &ClientArgs, queue: &str) -> Result<Exit, Failu
     }
     let policy = shown.policy.as_ref().map(|policy| format!("{policy:?}"));
     let mut json = line_json(&shown.line);
-    if let Value::Object(object) = &mut json {
-        object.insert("group".into(), shown.group.into());
-        object.insert("policy".into(), policy.into());
-        object.insert("policy_settings".into(), shown.policy.as_deref().map(settings_json).into());
-        object.insert("limits".into(), shown.limits.map(limits_json).into());
-        object.extend(shown.profile.as_deref().map(|it| ("profile".into(), profile::json(it))));
+    json["group"] = shown.group.into();
+    json["policy"] = policy.into();
+    json["policy_settings"] = shown.policy.as_deref().map(settings_json).into();
+    json["limits"] = shown.limits.map(limits_json).into();
+    if let Some(profile) = &shown.profile {
+        json["profile"] = profile::json(profile);
     }
     if is_for_people() {
         return client.answer_lines(screen::show(&shown), &json);
@@ -101,7 +95,9 @@ pub(super) async fn show(client: &ClientArgs, queue: &str) -> Result<Exit, Failu
     let policy = shown.policy.as_deref().map_or_else(|| "not declared".to_owned(), settings_line);
     let mut lines = vec![format!("{}group {}", line_text(&shown.line), shown.group), policy];
     lines.extend(shown.limits.map(limits_text));
-    lines.extend(shown.profile.iter().flat_map(|it| profile::facts(it)).map(|(name, text)| format!("{name} {text}")));
+    lines.extend(
+        shown.profile.iter().flat_map(|profile| profile::facts(profile)).map(|(name, text)| format!("{name} {text}")),
+    );
     client.answer_lines(lines.join("\n"), &json)
 }
 
@@ -148,7 +144,6 @@ pub(super) fn with_partition(mut object: Value, partition: Option<u32>) -> Value
 }
 
 pub(super) fn message_json(message: &PeekedMessage) -> Value {
-    let mut object = Map::from_iter([text_member("message", &message.body)]);
     let attempts: Vec<String> = message.history.iter().map(|attempt| format!("{attempt:?}")).collect();
     let fields = json!({
         "id": message.id,
@@ -166,10 +161,7 @@ pub(super) fn message_json(message: &PeekedMessage) -> Value {
         "history": attempts,
         "events": message.history.iter().map(attempt_json).collect::<Vec<_>>(),
     });
-    if let Value::Object(fields) = fields {
-        object.extend(fields);
-    }
-    Value::Object(object)
+    merged(with_text(json!({}), "message", &message.body), fields)
 }
 
 fn attempt_json(attempt: &Attempt) -> Value {
@@ -214,7 +206,7 @@ pub(super) async fn explain(
         let (Explanation { queue: name, partition, explained }, causes) = (explanation, explanation.causes());
         let prefix = if partition.is_some() { format!("{name}: ") } else { String::new() };
         // A sentence may quote a key, a consumer or a reason.
-        let line = |sentence: &str| escaped(&format!("{prefix}{}", human::sentence(sentence))).into_owned();
+        let line = |sentence: &str| escaped(&format!("{prefix}{sentence}")).into_owned();
         let summary = format!("{prefix}{}", explained.summary);
         if explained.causes.is_empty() && causes.first().is_none_or(|first| first.to_string() != explained.summary) {
             lines.push(line(&explained.summary));
@@ -228,10 +220,8 @@ pub(super) async fn explain(
             details.push(with_partition(cause_json(cause), *partition));
         }
     }
-    client.answer_lines(
-        lines.join("\n"),
-        &json!({ "summary": summaries.join("; "), "causes": names, "sentences": sentences, "details": details }),
-    )
+    let json = json!({ "summary": summaries.join("; "), "causes": names, "sentences": sentences, "details": details });
+    client.answer_lines(lines.join("\n"), &json)
 }
 
 /// The name of a cause under `cause`, and its fields.

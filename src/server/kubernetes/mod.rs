@@ -83,7 +83,7 @@ impl LastLine {
 impl Pod {
     /// The node is unready from now on, until it votes.
     pub(super) fn new(set: StatefulSet, gateway: NodeGateway, standing: Arc<Standing>, task: &RosterTask) -> Self {
-        standing.pod().unready = Some("the node is starting".to_owned());
+        standing.pod.lock().unready = Some("the node is starting".to_owned());
         let (identity, outbox, peers) = (Arc::clone(&task.identity), task.outbox.clone(), task.peers.clone());
         Self { set, gateway, standing, identity, outbox, peers, left: task.left.clone() }
     }
@@ -96,7 +96,7 @@ impl Pod {
         };
         let leaving = async {
             self.left.cancelled().await;
-            self.standing.pod().has_left = true;
+            self.standing.pod.lock().has_left = true;
         };
         tokio::select! {
             () = living => {}
@@ -110,13 +110,13 @@ impl Pod {
         let older = self.outbox.older();
         let listed = roster.nodes.iter().map(|(node, listed)| (*node, listed.peer.clone()));
         let pods = self.set.pods.iter().take(pods).map(|pod| (pod.name, pod.peer.to_string()));
-        let mut others = BTreeMap::from_iter(listed.chain(pods));
+        let mut others: BTreeMap<_, _> = listed.chain(pods).collect();
         others.retain(|node, _| *node != self.identity.node && !older.contains_key(node.as_str()));
         let ask = async |(node, address)| {
             let asked = self.outbox.inquire_at(node, address, &self.identity, &Question::Status);
             Some((node, tokio::time::timeout(ANSWER_MAX, asked).await.ok()??))
         };
-        let mut reports = BTreeMap::from_iter(join_all(others.into_iter().map(ask)).await.into_iter().flatten());
+        let mut reports: BTreeMap<_, _> = join_all(others.into_iter().map(ask)).await.into_iter().flatten().collect();
         reports.insert(self.identity.node, self.gateway.clone().report(Question::Status).await);
         Look { set: &self.set, roster, reports, older: older.into_keys().collect() }
     }
@@ -158,10 +158,11 @@ impl Pod {
                     tracing::info!(?change, "the list of nodes follows the StatefulSet");
                     pause = LOOK_SOON;
                 }
-                Err(error) if of_change.is_new(&error.message) => {
-                    tracing::info!(?change, %error, "a change of the list of nodes has to be repeated");
+                Err(error) => {
+                    if of_change.is_new(&error.message) {
+                        tracing::info!(?change, %error, "a change of the list of nodes has to be repeated");
+                    }
                 }
-                Err(_) => {}
             }
         }
     }
@@ -183,7 +184,7 @@ impl Pod {
                 unready = rules::why_not_voting(&self.standing.located(), self.identity.node, &status.groups);
                 has_voted = unready.is_none();
             }
-            self.standing.pod().unready.clone_from(&unready);
+            self.standing.pod.lock().unready.clone_from(&unready);
             // A founder that waits for the others has its reason in the status of group 0.
             let why = unready.or_else(|| (status.nodes_version == 0).then(|| status.groups[0].why_not_ready.clone()));
             if let Some(why) = why.filter(|why| !why.is_empty() && last.is_new(why)) {
@@ -224,13 +225,14 @@ impl Pod {
                 Err(api::Unknown::Unreachable(_)) => {}
             }
             allowed_us = clock::mono_us();
-            self.standing.pod().is_stopping = true;
+            self.standing.pod.lock().is_stopping = true;
             let look = self.look(0).await;
-            if look.why_stay(pods, &earlier, false).is_some() {
+            if look.shutdown_blocker(pods, &earlier, false).is_some() {
                 needed_us = clock::mono_us();
             }
-            let Some(why) = look.why_stay(pods, &earlier, clock::mono_us() < needed_us + PATIENCE_US) else { return };
-            self.standing.pod().is_stopping = false;
+            let assume_quorum = clock::mono_us() < needed_us + PATIENCE_US;
+            let Some(why) = look.shutdown_blocker(pods, &earlier, assume_quorum) else { return };
+            self.standing.pod.lock().is_stopping = false;
             if api::is_namespace_being_deleted(&self.set).await {
                 return;
             }

@@ -1,6 +1,6 @@
-//! Shares: who has filled how much of the tables that all identities share, and the refusal at a limit.
+//! Quotas: who has filled how much of the tables that all identities share, and the refusal at a limit.
 //!
-//! The node that admits a request attaches its [`Payer`]: the identity, and its shares from that node's access file.
+//! The node that admits a request attaches its [`Payer`]: the identity, and its quotas from that node's access file.
 //! The payer travels to the leader and into the log, so all replicas decide alike even if their files differ. A stored
 //! thing remembers the [`Identity`] that pays for it, and the owner of each table keeps a [`Ledger`] of the sums.
 //!
@@ -16,9 +16,9 @@
 //!
 //! # Invariants
 //! - No ledger is stored: the records of the things rebuild it.
-//! - A share only refuses more. Nothing is removed because an identity is above its share.
+//! - A quota only refuses more. Nothing is removed because an identity is above its quota.
 //! - Things without an identity are not counted and take no more bytes: those from before feature level
-//!   [`SHARES`](crate::level::SHARES), those of the cluster itself, and all of a cluster without an access file.
+//!   [`QUOTAS`](crate::level::QUOTAS), those of the cluster itself, and all of a cluster without an access file.
 //!
 //! # Caveats
 //! - Replicas must agree on the fractions and the rows: other ones need a new feature level.
@@ -88,8 +88,8 @@ impl Ledger {
         self.payer().identity().clone()
     }
 
-    /// Lets the current entry exceed its shares from here on, because it has been checked and must not fail halfway.
-    pub(crate) fn waive_shares(&mut self) {
+    /// Lets the current entry exceed its quotas from here on, because it has been checked and must not fail halfway.
+    pub(crate) fn waive_quotas(&mut self) {
         if !self.payer().is_nobody() {
             self.payer = Some(Terms { identity: self.identity(), administers: true, ..Terms::default() }.into());
         }
@@ -103,7 +103,7 @@ impl Ledger {
     /// Checks that the current entry may add so much to a table.
     ///
     /// # Errors
-    /// The table's error if the table is full, or if the payer has its share.
+    /// The table's error if the table is full, or if the payer has its quota.
     pub fn check(&self, fill: Fill, more: usize) -> Result<(), Error> {
         self.check_for(self.payer(), fill, more)
     }
@@ -121,23 +121,23 @@ impl Ledger {
         let Fill { table, used, max } = fill;
         let (identity, more) = (payer.identity(), more as u64);
         let own = self.of(table, identity);
-        let is_over_share = !identity.is_nobody() && more > 0 && own + more > payer.share(own, fill);
-        if !is_over_share && used.saturating_add(more) <= max {
+        let is_over_quota = !identity.is_nobody() && more > 0 && own + more > payer.quota(own, fill);
+        if !is_over_quota && used.saturating_add(more) <= max {
             return Ok(());
         }
         let (things, way_out) = (table.things(), table.way_out());
-        let message = if is_over_share && payer.is_limited_in(table) {
-            let share = payer.share(own, fill);
+        let message = if is_over_quota && payer.is_limited_in(table) {
+            let quota = payer.quota(own, fill);
             let key = if identity.as_str().contains('.') { format!("\"{identity}\"") } else { identity.to_string() };
-            let remedy = match share < payer.share(own, Fill { used: own, ..fill }) {
-                true => format!("ask the administrator for room: others have {} of {max}", used.saturating_sub(own)),
+            let remedy = match quota < payer.quota(own, Fill { used: own, ..fill }) {
+                true => format!("ask the administrator for space: others have {} of {max}", used.saturating_sub(own)),
                 false => format!("raise shares.{table} of [identity.{key}] in the access file"),
             };
-            format!("'{identity}' has {own} {things}, and its share of {table} is {share}: {way_out}, or {remedy}")
+            format!("'{identity}' has {own} {things}, and its quota of {table} is {quota}: {way_out}, or {remedy}")
         } else {
             format!("there are {used} {things}, and the limit of {table} is {max}: {way_out}")
         };
-        let never_fits = more > payer.share(0, Fill { used: 0, ..fill });
+        let never_fits = more > payer.quota(0, Fill { used: 0, ..fill });
         let error = Error::new(if never_fits { ErrorCode::TooLarge } else { table.error() }, message);
         Err(match error.code {
             ErrorCode::TooLarge => error.with_hint(table.name()),
@@ -179,7 +179,7 @@ impl Ledger {
         self.columns.get(&table).and_then(|column| column.by_identity.get(identity)).copied().unwrap_or(0)
     }
 
-    /// How much of a table has an identity.
+    /// The total charged to all identities.
     pub(crate) fn sum(&self, table: Table) -> u64 {
         self.columns.get(&table).map_or(0, |column| column.sum)
     }

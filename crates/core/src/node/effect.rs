@@ -15,7 +15,7 @@ use crate::record::Change;
 use crate::node::bus::redis::{MainMemory, MainMemoryEvent};
 use crate::node::message::{GroupMessage, Roster};
 use crate::node::requests::claim::Won;
-use crate::node::requests::room::Shortages;
+use crate::node::requests::free_space::Shortages;
 use crate::node::snapshot::recovered::Records;
 
 /// The caller's number for a client's request; the answer carries it.
@@ -64,7 +64,7 @@ pub enum Input {
     /// Another node has a cluster that this one must not found a second time. If the objection `lasts`, it is not
     /// repeated.
     Objection { lasts: bool },
-    /// The nodes that are short of room, this one included: all that are known, and no others.
+    /// The nodes that are short of space, this one included: all that are known, and no others.
     Shortages(Shortages),
     /// The new limit for the cache's lines on this node, in bytes. Repeated while the limit is reduced.
     LinesBytesMax(usize),
@@ -168,8 +168,8 @@ pub enum PieceworkDone {
     Read { number: u64, piece: Option<Piece> },
     /// The piece is written, unless its bytes cannot be read.
     Staged { ticket: u64, readable: bool },
-    /// The disk has no room for the piece.
-    NoRoom { ticket: u64 },
+    /// The disk has no space for the piece.
+    NoSpace { ticket: u64 },
     /// The records, in key order. There are none after the last ones.
     Loaded { records: Records },
 }

@@ -7,8 +7,8 @@
 //! - **A checkpoint is on disk after [`StateStore::sync`].** That includes a check that `blobs/` is empty, because sled
 //!   never syncs the files in it.
 //! - **Synced data is there at the next open, or the open fails.** If sled silently truncates its tail, either the log
-//!   replays the missing part, or the applied state ends before the log begins and `assemble` reports the damage. If sled
-//!   silently skips a part, the records do not match their checksum (`contents`).
+//!   replays the missing part, or the applied state ends before the log begins and `assemble` reports the damage. If
+//!   sled silently skips a part, the records do not match their checksum (`contents`).
 //!
 //! sled recovers a prefix of its batches, in the order they were written, and each batch completely. That holds only
 //! because `real_sync` makes its syncs real.
@@ -213,7 +213,8 @@ impl SledStore {
         pointer: Option<Pointer>,
     ) -> Result<(), StorageError> {
         // Records in use never change without their checksum.
-        let in_use = self.pointers.get(&group).filter(|it| it.generation == generation).map(|it| (group, it.clone()));
+        let in_use =
+            self.pointers.get(&group).filter(|old| old.generation == generation).map(|old| (group, old.clone()));
         let mut batch = Batch::default();
         let mut count = 0;
         let mut bytes = 0;
@@ -341,7 +342,7 @@ impl SledStore {
             self.write_changes(group, generation, pairs, Some(Pointer { generation, applied, staged: 0 }))?;
         }
         self.dead.push((group, old.generation));
-        self.make_durable()
+        self.database.sync()
     }
 
     /// Reads records of one generation in these ranges that come after a key, as many as fit both limits, but at least
@@ -373,10 +374,6 @@ impl SledStore {
             }
         }
         Ok(records)
-    }
-
-    fn make_durable(&mut self) -> Result<(), StorageError> {
-        self.database.sync()
     }
 }
 
@@ -432,15 +429,13 @@ impl StateStore for SledStore {
     }
 
     fn sync(&mut self) -> Result<(), StorageError> {
-        self.attempt(Self::make_durable)
+        self.attempt(|store| store.database.sync())
     }
 
     fn read(&self, group: GroupId, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
         let generation = self.pointer(group).generation;
-        match self.get(&keys::record(group, generation, key))? {
-            Some(stored) => self.value(group, generation, key, &stored).map(Some),
-            None => Ok(None),
-        }
+        let stored = self.get(&keys::record(group, generation, key))?;
+        stored.map(|stored| self.value(group, generation, key, &stored)).transpose()
     }
 
     /// Removes some records of a dead generation. If there is none, rewrites the store if it is mostly dead.
@@ -461,10 +456,6 @@ impl StateStore for SledStore {
 }
 
 impl StateLoad for SledStore {
-    fn load(&self, group: GroupId) -> Result<(SnapshotMeta, Records), StorageError> {
-        Ok((self.applied_meta(group), self.load_after(group, None, usize::MAX)?))
-    }
-
     fn load_after(&self, group: GroupId, after: Option<&[u8]>, count_max: usize) -> Result<Records, StorageError> {
         let generation = self.pointer(group).generation;
         let ranges = keys::but_bodies(group, generation);

@@ -1,6 +1,6 @@
 //! One test suite for every kind of storage, so that simulated and real disks behave the same.
 
-use crate::simulated::{ByteDisk, Draw, SimDisk, SimulatedDisk as _};
+use crate::simulated::{ByteDisk, Draw, SimDisk, SimulatedDisk};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
@@ -38,7 +38,7 @@ impl Disk for SimDisk {
         self
     }
     fn state(&mut self) -> &mut dyn StateStore {
-        self
+        SimulatedDisk::state(self)
     }
     fn restart(&mut self) {
         self.crash(0);
@@ -71,7 +71,7 @@ impl Disk for BytesDisk {
         &mut self.disk
     }
     fn state(&mut self) -> &mut dyn StateStore {
-        &mut self.disk
+        self.disk.state()
     }
     fn restart(&mut self) {
         self.disk.die(true, &mut |_| 0);
@@ -458,7 +458,7 @@ fn staged_pieces_count_for_nothing_until_they_are_installed(disk: &mut dyn Disk)
 
 fn runs_of_cells_are_loaded_in_their_place_and_filed_values_are_not(disk: &mut dyn Disk) {
     let filed = body_key(record::filed_id(3));
-    let runs = [0, 63, 64, 900].map(record::run_key);
+    let runs = [0, 63, 64, 900].map(record::slab_key);
     let keys = [&[b"a1".to_vec(), b"a2".to_vec()][..], &runs, &[b"c1".to_vec(), b"q1".to_vec()]].concat();
     let loaded: Records = (0..).zip(keys).map(|(number, key)| (key, vec![number; 300].into())).collect();
     let mut written = checkpoint(G, 5, 1, &[(BODY_1, Some("body"))]);

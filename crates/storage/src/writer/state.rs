@@ -1,7 +1,6 @@
 //! The thread that writes the state store.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::Poll;
@@ -14,8 +13,8 @@ use trine_core::node::effect::{Checkpoint, Fetch, Input, Piecework, PieceworkDon
 use trine_core::raft::Snapshot;
 
 use super::inbox::{EndOnDrop, Inbox, Stopped};
-use super::reads::{Reads, ReadsHandle};
-use super::{Fatal, PIECE_PATIENCE_US, ROOM_RETRY, STATE_ROUND_MAX, STATE_WAITING_MAX, SharedFatal, spawn_thread};
+use super::reads::{ReadQueue, Reads};
+use super::{Fatal, PIECE_PATIENCE_US, SPACE_RETRY, STATE_ROUND_MAX, STATE_WAITING_MAX, SharedFatal, spawn_thread};
 
 /// Reports finished work to a group's replica; called by both threads.
 pub(super) type Done = Arc<dyn Fn(GroupId, Input) + Send + Sync>;
@@ -32,7 +31,7 @@ pub struct StateWriter<S> {
 #[derive(Clone, Debug)]
 pub struct StateHandle {
     inbox: Arc<Inbox<StateQueue>>,
-    reads: Option<ReadsHandle>,
+    reads: Option<Arc<Inbox<ReadQueue>>>,
     /// Snapshots that were submitted and are not installed yet.
     installing: Arc<AtomicUsize>,
 }
@@ -62,7 +61,7 @@ impl Job {
     }
 
     /// Whether this has to wait for an earlier job that an earlier round has left. A fetch waits for an install only,
-    /// so that consumers can drain a queue while a checkpoint waits. So does what makes room.
+    /// so that consumers can drain a queue while a checkpoint waits. So does what frees space.
     fn waits_for(&self, earlier: &Self) -> bool {
         let is_free = matches!(self, Self::Fetch(_) | Self::Piecework(_, Piecework::Discard));
         let is_free = is_free && !matches!(earlier, Self::Install(..));
@@ -71,20 +70,6 @@ impl Job {
 
     fn takes_room(&self) -> bool {
         !matches!(self, Self::Install(..))
-    }
-}
-
-impl fmt::Debug for Job {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Checkpoint(checkpoint) => {
-                write!(f, "checkpoint of {} at {}", checkpoint.group, checkpoint.meta.index)
-            }
-            Self::Fetch(fetch) => write!(f, "fetch {} of {}", fetch.ticket, fetch.group),
-            Self::Piecework(group, _) => write!(f, "a piece of a snapshot of {group}"),
-            Self::Install(group, snapshot, _) => write!(f, "install of {group} at {}", snapshot.meta.index),
-            Self::Read(reading, index) => write!(f, "read of {} at {index}", reading.group()),
-        }
     }
 }
 
@@ -115,7 +100,9 @@ impl StateHandle {
     /// [`Stopped`] if the thread has exited.
     pub async fn fetch(&self, fetch: Fetch) -> Result<(), Stopped> {
         match &self.reads {
-            Some(reads) if self.installing.load(Ordering::SeqCst) == 0 => reads.fetch(fetch).await,
+            Some(reads) if self.installing.load(Ordering::SeqCst) == 0 => {
+                reads.put(|queue| queue.push_back(fetch)).await
+            }
             _ => self.inbox.put(|queue| queue.push_back(Job::Fetch(fetch))).await,
         }
     }
@@ -152,10 +139,10 @@ impl<S: StateStore + Send + 'static> StateWriter<S> {
         let reads = reader.map(|reader| Reads::spawn(reader, Arc::clone(&done), fatal.clone(), Arc::clone(&stats)));
         let reads = reads.transpose()?;
         let installing = Arc::new(AtomicUsize::new(0));
-        let reading = reads.as_ref().map(Reads::handle);
+        let reading = reads.as_ref().map(|reads| Arc::clone(&reads.inbox));
         let handle = StateHandle { inbox: Arc::clone(&inbox), reads: reading, installing: Arc::clone(&installing) };
         let thread = spawn_thread("trine-state", move || {
-            let mut fatal = Fatal::new("state", fatal);
+            let mut fatal = Fatal { what: "state", fatal };
             let mut worker = Worker {
                 state,
                 inbox: EndOnDrop(inbox),
@@ -164,7 +151,7 @@ impl<S: StateStore + Send + 'static> StateWriter<S> {
                 micros,
                 later: Vec::new(),
                 pieces: Pieces::default(),
-                without_room_since_us: BTreeMap::new(),
+                without_space_since_us: BTreeMap::new(),
             };
             match worker.run(&done) {
                 Ok(()) => Some(worker.state),
@@ -199,11 +186,11 @@ struct Worker<S> {
     installing: Arc<AtomicUsize>,
     stats: Arc<StorageStats>,
     micros: fn() -> u64,
-    /// States that are being read, jobs for which the disk had no room, and those behind them in their groups.
+    /// States that are being read, jobs for which the disk had no free space, and those behind them in their groups.
     later: Vec<Job>,
     pieces: Pieces,
-    /// Since when a piece of each group waits for room.
-    without_room_since_us: BTreeMap<GroupId, u64>,
+    /// Since when a piece of each group waits for free space.
+    without_space_since_us: BTreeMap<GroupId, u64>,
 }
 
 impl<S: StateStore> Worker<S> {
@@ -242,7 +229,7 @@ impl<S: StateStore> Worker<S> {
             if is_stopping && self.inbox.0.inspect(VecDeque::is_empty) {
                 return None;
             }
-            std::thread::sleep(ROOM_RETRY);
+            std::thread::sleep(SPACE_RETRY);
         }
         let take = |queue: &mut StateQueue| {
             let count = queue.len().min(STATE_ROUND_MAX);
@@ -269,7 +256,7 @@ impl<S: StateStore> Worker<S> {
             if let Job::Piecework(group, work) = &job
                 && work.gives_up_earlier()
             {
-                // Pieces that wait for room belong to an abandoned snapshot.
+                // Pieces that wait for free space belong to an abandoned snapshot.
                 let is_staged = |job: &Job| matches!(job, Job::Piecework(of, Piecework::Stage(_)) if of == group);
                 self.later.retain(|earlier| !is_staged(earlier));
             }
@@ -331,16 +318,16 @@ impl<S: StateStore> Worker<S> {
         Ok(())
     }
 
-    /// A piece for which the disk has no room waits a moment, and is then given up: the entries that would make room
-    /// travel behind it.
+    /// A piece for which the disk has no free space waits a moment, and is then given up: the entries that would free
+    /// space travel behind it.
     fn piecework(&mut self, group: GroupId, work: Piecework, done: &Done) -> Result<(), StorageError> {
         let worked = match self.pieces.work(&mut self.state, group, &work) {
             Err(error) if error.is_retryable() => {
                 let now_us = (self.micros)();
-                let since_us = *self.without_room_since_us.entry(group).or_insert(now_us);
+                let since_us = *self.without_space_since_us.entry(group).or_insert(now_us);
                 match work {
                     Piecework::Stage(stage) if now_us - since_us >= PIECE_PATIENCE_US => {
-                        Some(PieceworkDone::NoRoom { ticket: stage.ticket })
+                        Some(PieceworkDone::NoSpace { ticket: stage.ticket })
                     }
                     work => {
                         self.later.push(Job::Piecework(group, work));
@@ -350,7 +337,7 @@ impl<S: StateStore> Worker<S> {
             }
             worked => worked?,
         };
-        self.without_room_since_us.remove(&group);
+        self.without_space_since_us.remove(&group);
         if let Some(worked) = worked {
             done(group, Input::PieceworkDone(worked));
         }

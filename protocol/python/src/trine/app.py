@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
+import re
 import socket
-from collections.abc import Callable, Coroutine, Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeVar, overload
@@ -14,18 +14,16 @@ from . import wire
 from .bodies import to_bytes
 from .cache import Cache
 from .cached import Cached
-from .call import Waited, poll_ms
-from .client import Caller, Client, Settings
+from .client import Caller, PerLoop, Settings
 from .connection import Request
-from .guards import before_write
 from .hold import Duration, ms
 from .jobs import Job, JobOptions, Options, Queue, checked
 from .jobs.limits import DEFAULTS
 from .locks import Election, Lock
 from .near import Near
-from .near.link import Link
+from .requests import wait_ms_of
 from .saved import secret
-from .schedules import Schedules, define
+from .schedules import Defined, Schedules, define
 from .tasks import Settings as TaskSettings
 from .tasks import Task, name_of
 from .tls import Tls
@@ -42,59 +40,6 @@ R = TypeVar("R")
 PORT = 4101
 # The addresses that `trine up` uses.
 ENDPOINTS = "127.0.0.1:4101,127.0.0.1:4102,127.0.0.1:4103"
-# The commands that `call` does not send for the body of a lost lock or job.
-WRITES: set[type] = {
-    wire.Enqueue, wire.Ack, wire.AckMany, wire.HandOff, wire.Transact, wire.Put, wire.Add, wire.Delete, wire.MultiPut, wire.DeletePrefix,
-    wire.Submit, wire.CancelJob, wire.AddExpiring, wire.Unfence, wire.UnfencePrefix, wire.EnqueueBatch, wire.AckBatch, wire.AckAndDequeue,
-    wire.WriteKeys,
-}
-
-
-class PerLoop:
-    """A client for each event loop, which connects when it is first used. So programs can make objects before there is a loop."""
-
-    def __init__(self, settings: Settings) -> None:
-        self.settings, self.name, self.deadline_s = settings, settings.name, settings.deadline_s
-        self._clients: dict[asyncio.AbstractEventLoop, Client] = {}
-
-    def _current(self) -> Client:
-        loop = asyncio.get_running_loop()
-        client = self._clients.get(loop)
-        if client is None:
-            for other in list(self._clients):
-                if other.is_closed():
-                    self._clients.pop(other, None)
-            client = self._clients[loop] = Client(self.settings)
-        return client
-
-    def call(
-        self, request: Request[A], wait_s: float = 0, late: Callable[[A], None] | None = None, anywhere: bool = False
-    ) -> Coroutine[Any, Any, A]:
-        return self._current().call(request, wait_s, late, anywhere)
-
-    async def link(self) -> Link | None:
-        return await self._current().link()
-
-    async def wait(self, request: Request[Any], slice_s: float, total_s: float | None) -> Waited:
-        return await self._current().wait(request, slice_s, total_s)
-
-    async def groups(self) -> int:
-        return await self._current().groups()
-
-    def spawn(self, work: Coroutine[Any, Any, object]) -> None:
-        self._current().spawn(work)
-
-    async def settle(self) -> None:
-        await self._current().settle()
-
-    async def close(self) -> None:
-        loop = asyncio.get_running_loop()
-        if client := self._clients.get(loop):
-            try:
-                await client.settle()  # Work in the background would otherwise make a new client.
-            finally:
-                self._clients.pop(loop, None)
-            await client.close()
 
 
 class Decorator(Protocol):
@@ -110,21 +55,34 @@ class Decorator(Protocol):
     def __call__(self, function: Callable[P, R]) -> Task[P, P, R]: ...
 
 
+class Program:
+    """What the decorators of a `Trine` have collected for its workers."""
+
+    def __init__(self, name: str) -> None:
+        self._name = name
+        self.tasks: dict[str, Task[Any, Any, Any]] = {}
+        self.crons: dict[str, Defined] = {}
+        self.start_hooks: list[Callable[[], object]] = []
+        self.stop_hooks: list[Callable[[], object]] = []
+
+    def source(self, function: Callable[..., object] | None) -> str:
+        """Names the program in its schedules: as `connect` says, or else by the top-level package of a task."""
+        name = self._name or (re.split("[.:]", name_of(function))[0] if function else "")
+        return name and f"python:{name}"
+
+
 class Trine:
     """A cluster. Made by `trine.connect`."""
 
     def __init__(self, caller: Caller, program: str = "") -> None:
-        self._caller = caller
+        self.caller, self.program = caller, Program(program)
         self._near = Near(caller)
-        self.tasks: dict[str, Task[Any, Any, Any]] = {}
-        self._schedules = Schedules(caller, program, self.tasks)
-        self._on_worker_start: list[Callable[[], object]] = []
-        self._on_worker_stop: list[Callable[[], object]] = []
+        self.tasks = self.program.tasks
 
     @property
     def cache(self) -> Cache:
         """The cache of the first node."""
-        return Cache(self._caller)
+        return Cache(self.caller)
 
     @property
     def near(self) -> Near:
@@ -134,7 +92,7 @@ class Trine:
     @property
     def schedules(self) -> Schedules:
         """The schedules of the cluster."""
-        return self._schedules
+        return Schedules(self.caller, self.program)
 
     def cached(self, key: str, *, ttl: Duration = 0, lease: Duration = 30.0) -> Callable[[Callable[P, R]], Cached[P, R]]:
         """Keeps the results of a function, async or not, in the cache. One caller in the cluster computes each; all read near copies.
@@ -145,11 +103,11 @@ class Trine:
         """
         if not isinstance(key, str):
             raise TypeError('`cached` needs a key, as in @t.cached("user:{user}")')
-        return lambda function: Cached(self.cache, self._near, function, key, ttl, lease)
+        return lambda function: Cached(self.caller, self._near, function, key, ttl, lease)
 
     def queue(self, name: str) -> Queue:
         """A queue. It exists as soon as there is a message in it."""
-        return Queue(self._caller, name)
+        return Queue(self.caller, name)
 
     def lock(
         self,
@@ -178,11 +136,11 @@ class Trine:
         mode: wire.Mode = {"Permits": permits} if permits else "Shared" if shared else "Exclusive"
         wait_ms = wire.WAIT_MS_FOREVER if wait is None else ms(wait)
         acquire = wire.Acquire(name, holder, ms(lease), mode, wait_ms, tuple(also), delay_ms=ms(delay), note=to_bytes(note))
-        return Lock(self._caller, acquire)
+        return Lock(self.caller, acquire)
 
     def election(self, name: str) -> Election:
         """An election, which is a lock whose holder publishes a note."""
-        return Election(self._caller, name)
+        return Election(self.caller, name)
 
     async def fence(self, resource: str, token: int, *, if_delivery: Job | None = None, ttl: Duration | None = None) -> int:
         """Presents a token for a resource that cannot store tokens itself. Returns the highest one so far; `StaleToken` if that is higher.
@@ -192,45 +150,40 @@ class Trine:
         if_delivery: A job that has to be this worker's at that time. Otherwise the error is `StaleReceipt`.
         ttl: The fence is removed after this time without an accepted token, and then refuses nothing; 0 for never. None leaves it as it is.
         """
-        before_write()
         fence = wire.Fence(resource, token)
         timed = None if ttl is None else wire.FenceFor(resource, token, ms(ttl))
-        if if_delivery:
-            fenced = (await self._caller.call(wire.Transact(if_delivery._named, fence=fence))).fenced
-            assert fenced
-            if timed:  # a transaction has no field for the time to live
-                await self._caller.call(timed)
-            return fenced.before
-        if timed:
-            return (await self._caller.call(timed)).before
-        return (await self._caller.call(fence)).before
+        if not if_delivery:
+            return (await self.caller.call(timed)).before if timed else (await self.caller.call(fence)).before
+        fenced = (await self.caller.call(wire.Transact(if_delivery.claim.named, fence=fence))).fenced
+        assert fenced
+        if timed:  # a transaction has no field for the time to live
+            await self.caller.call(timed)
+        return fenced.before
 
     async def unfence(self, resource: str, token: int = 0) -> int:
         """Removes a fence, so that its resource accepts any token again. Returns the fence's token, or 0 if there was none.
 
         token: A token that the fence accepts; otherwise the error is `StaleToken`. 0 removes any fence, and needs `lock:force`.
         """
-        before_write()
-        return (await self._caller.call(wire.Unfence(resource, token))).token
+        return (await self.caller.call(wire.Unfence(resource, token))).token
 
     async def unfence_prefix(self, prefix: str) -> int:
         """Removes the fences of all resources that begin so. Returns their number."""
-        before_write()
         total = 0
-        for group in range(await self._caller.groups()):
+        for group in range(await self.caller.groups()):
             more = True
             while more:
-                removed, more = await self._caller.call(wire.UnfencePrefix(group, prefix))
+                removed, more = await self.caller.call(wire.UnfencePrefix(group, prefix))
                 total += removed
         return total
 
     async def fences(self, prefix: str = "") -> list[wire.FenceView]:
         """The fences of the resources that begin so, ordered by resource. Each has `resource`, `token`, `left_ms` and `identity`."""
         found: list[wire.FenceView] = []
-        for group in range(await self._caller.groups()):
+        for group in range(await self.caller.groups()):
             after, more = "", True
             while more:
-                page, more = await self._caller.call(wire.ListFences(group, prefix, after))
+                page, more = await self.caller.call(wire.ListFences(group, prefix, after))
                 found += page
                 after = page[-1].resource if page else ""
         return sorted(found)
@@ -254,7 +207,7 @@ class Trine:
             settings = TaskSettings(queue, name or name_of(function), timeout, {**DEFAULTS, **checked(options, JobOptions)}, keep)
             if settings.name in self.tasks:
                 raise ValueError(f"there are two tasks with the name {settings.name}")
-            task: Task[Any, Any, Any] = Task(self.queue(queue), function, settings)
+            task: Task[Any, Any, Any] = Task(self.caller, function, settings)
             self.tasks[settings.name] = task
             return task
 
@@ -274,53 +227,51 @@ class Trine:
         keep: Duration | None = None,
         **options: Unpack[Options],
     ) -> Decorator:
-        """Makes a task that the cluster sends at recurring instants, once for each, however many workers run. The workers put its schedule.
+        """Makes a task that the cluster sends once for each fire time of a schedule, however many workers run. The workers put the schedule.
 
         cron: Five fields from the minute to the weekday, six with the second before them, or a word such as `@daily`.
-        every: An interval in place of `cron`. The instants are its multiples since 1970.
+        every: An interval in place of `cron`. The fire times are its multiples since 1970.
         tz: The IANA name of the time zone of `cron`; by default UTC.
-        catch_up: Whether one job makes up for the instants that an outage of the cluster has cost.
-        skip_if_unfinished: Skips an instant while the last job waits or runs.
+        catch_up: Whether one job makes up for the fire times that an outage of the cluster has cost.
+        skip_if_unfinished: Skips a fire time while the last job is unfinished.
         name: The name of the task and of its schedule. This and the remaining arguments are those of `task`.
         """
         if not isinstance(cron, str):
-            raise TypeError('`cron` needs its instants, as in @t.cron("0 7 * * MON") or @t.cron(every=300)')
+            raise TypeError('`cron` needs its fire times, as in @t.cron("0 7 * * MON") or @t.cron(every=300)')
         make: Callable[[Any], Task[Any, Any, Any]] = self.task(queue=queue, name=name, timeout=timeout, keep=keep, **checked(options))
 
         def decorate(function: Callable[..., Any]) -> Task[Any, Any, Any]:
-            task, source = make(function), self._schedules._source(function)
+            task, source = make(function), self.program.source(function)
             try:
                 message = task.prepare()
             except TypeError as error:
                 raise TypeError(f"a schedule calls {task.name} without arguments: {error}; `t.schedules.put` takes some") from error
-            self._schedules._own[task.name] = define(task.name, message, cron, every, tz, catch_up, skip_if_unfinished, source)
+            self.program.crons[task.name] = define(task.name, message, cron, every, tz, catch_up, skip_if_unfinished, source)
             return task
 
         return decorate
 
     def on_worker_start(self, hook: Callable[[], R]) -> Callable[[], R]:
         """Marks a function, async or not, that each worker process calls before its first job. An exception ends the worker."""
-        self._on_worker_start.append(hook)
+        self.program.start_hooks.append(hook)
         return hook
 
     def on_worker_stop(self, hook: Callable[[], R]) -> Callable[[], R]:
         """Marks a function, async or not, that each worker process calls after its last job, unless the process dies."""
-        self._on_worker_stop.append(hook)
+        self.program.stop_hooks.append(hook)
         return hook
 
     async def call(self, request: Request[A]) -> A:
-        """Sends any command of `trine.wire`. A wait for messages adds to the deadline."""
-        if type(request) in WRITES:
-            before_write()
-        return await self._caller.call(request, max(poll_ms(request), 0) / 1000)
+        """Sends any command of `trine.wire`. A wait for messages or for the end of a job adds to the deadline."""
+        return await self.caller.call(request, wait_ms_of(request) / 1000)
 
     async def status(self) -> wire.NodeStatus:
         """The state of a node, and its view of the cluster."""
-        return await self._caller.call(wire.Status())
+        return await self.caller.call(wire.Status())
 
     async def close(self) -> None:
         """Ends the connections. The next call connects again."""
-        await self._caller.close()
+        await self.caller.close()
 
     async def __aenter__(self) -> Self:
         """Calls `close` at the end of the body."""

@@ -249,7 +249,7 @@ impl Home {
             if self.finish_standalone(&proposal.command) {
                 continue;
             }
-            if !matches!(proposal.command, Command::Remove(_)) && self.config.marks(&proposal.key) {
+            if !matches!(proposal.command, Command::Remove(_)) && self.config.is_evictable(&proposal.key) {
                 self.note_written(turn.memory, &proposal.key);
             }
             removed += usize::from(matches!(committed, Committed::Applied(Applied::Removed)));
@@ -337,7 +337,7 @@ impl Home {
             Command::Join { node, .. } => drop(self.joining.remove(node)),
             Command::Release { node, .. } => {
                 self.releasing.remove(node);
-                self.count_marked_again();
+                self.count_evictable_again();
             }
             Command::Leave { node, .. } => drop(self.leaving.remove(node)),
             Command::UseRedis => self.redis.declared(),

@@ -1,4 +1,4 @@
-//! Reads what the cache keeps in the body files: large values for the home, and runs of cells that are to be cleaned.
+//! Reads what the cache keeps in the body files: large values for the home, and slabs of cells that are to be cleaned.
 //!
 //! The home decides everything from the cells, in which a filed value is empty. A message of the home that carries such
 //! a value is held back here until the value is read. To the protocol that is a delay of the network.
@@ -133,28 +133,28 @@ impl Replica {
         }
     }
 
-    /// Reads the oldest runs of cells back, if too many cells on disk are outdated and the next checkpoint has room.
-    pub(crate) fn clean_runs(&mut self, step: &mut Step) {
+    /// Reads the oldest slabs of cells back, if too many cells on disk are outdated and the next checkpoint has room.
+    pub(crate) fn clean_slabs(&mut self, step: &mut Step) {
         let (memory, timing) = (self.member.machine.memory(), &self.setup.timing);
         if self.member.reading.cleans || memory.carried_bytes() >= timing.checkpoint_bytes {
             return;
         }
-        let keys = memory.runs_to_clean(timing.runs_slack_bytes);
+        let keys = memory.slabs_to_clean(timing.slabs_slack_bytes);
         if !keys.is_empty() {
             self.member.reading.cleans = true;
-            self.fetch(step, keys, FetchFor::Runs);
+            self.fetch(step, keys, FetchFor::Slabs);
         }
     }
 
-    /// The runs that [`Replica::clean_runs`] asked for were read.
-    pub(crate) fn runs_read(&mut self, step: &mut Step, runs: &[(Vec<u8>, Option<Bytes>)]) {
+    /// The slabs that [`Replica::clean_slabs`] asked for were read.
+    pub(crate) fn slabs_read(&mut self, step: &mut Step, slabs: &[(Vec<u8>, Option<Bytes>)]) {
         self.member.reading.cleans = false;
-        for (_, run) in runs {
-            if let Err(error) = self.member.machine.memory.clean(run.as_deref().unwrap_or_default()) {
+        for (_, slab) in slabs {
+            if let Err(error) = self.member.machine.memory.clean(slab.as_deref().unwrap_or_default()) {
                 self.fatal.get_or_insert_with(|| format!("the state store is damaged: {error}"));
                 return;
             }
         }
-        self.clean_runs(step);
+        self.clean_slabs(step);
     }
 }

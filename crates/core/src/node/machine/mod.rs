@@ -38,7 +38,7 @@ use crate::node::leader::dates::{self, Dates};
 use crate::node::machine::command::{Answer, Command, Once, Operation, Outcome, Stored};
 use crate::node::machine::rehearsal::Rehearsals;
 use crate::node::machine::session::{Admission, Sessions};
-use crate::node::membership::founding::TOKEN_FLOOR_MAX;
+use crate::node::membership::bootstrap::TOKEN_FLOOR_MAX;
 use crate::node::membership::roster::Roster;
 
 /// The state of one group.
@@ -284,7 +284,7 @@ impl Machine {
             self.lock.abandon_wait(at, lock::Caller { session, sequence });
         }
         let admission = match admission {
-            Admission::New => match self.sessions.check_share(once.session, once.operation.has_large_answer()) {
+            Admission::New => match self.sessions.check_quota(once.session, once.operation.has_large_answer()) {
                 Ok(()) => Admission::New,
                 Err(error) => Admission::Refused(error),
             },

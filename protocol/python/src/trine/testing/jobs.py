@@ -9,7 +9,7 @@ from .. import wire
 from ..errors import InvalidArgument, NoSuchJob, QueueFull, QueuePartitioned, TooLarge, TrineError, UniqueHeld
 from ..jobs.sending import partition_key
 from ..jobs.state import UNFINISHED
-from .checks import check
+from .checks import accepted
 from .limits import Gates, amended, gate_of, suited
 from .locks import Locks
 from .queues import FOR_MEMBERS, Message, Queues, refusal
@@ -86,7 +86,7 @@ class Jobs(Queues):
     def EnqueueBatch(self, request: wire.EnqueueBatch) -> wire.EnqueuedBatch:
         self._locks.check(request.if_token)
         self.check_delivery(request.if_delivery)
-        jobs = [wire.Submit(wire.Enqueue(request.queue, it.body, None, it.options), it.headers, None, *it.job or ()) for it in request.messages]
+        jobs = [wire.Submit(wire.Enqueue(request.queue, body, None, options), headers, None, *job or ()) for body, headers, options, job in request.messages]
         if request.atomic:
             self._rehearse(request.queue, jobs)
         first_id, matched, refused = self._clock.last_index + 1, [], []
@@ -143,7 +143,7 @@ class Jobs(Queues):
         self._check_partition(enqueue.queue, partition_key(request) or "")
         line = self._lines[enqueue.queue]
         if holder and line.policy and line.policy.overflow == "DropOldest" and not self._admit(enqueue):
-            self._remove(holder, "Replaced")  # Otherwise the new job would make room by dropping a third one.
+            self._remove(holder, "Replaced")  # Otherwise the new job would free space by dropping a third one.
         sent = self.Enqueue(enqueue, request.headers)
         if sent.duplicate:
             return wire.Submitted(sent.id, True, False, 0)
@@ -244,7 +244,7 @@ class Jobs(Queues):
         if line.is_retired:
             raise QueuePartitioned(f"partition '{request.queue}' was removed")
         policy, limits = amended(line.policy or wire.Policy(), line.limits, request.settings)
-        check(policy)
+        accepted(wire.Declare(request.queue, policy))
         made, line.policy, line.limits = line.policy is None, suited(policy, limits), limits
         line.gates.follow(limits, self._clock.now())
         return wire.Amended(made, line.policy, limits)

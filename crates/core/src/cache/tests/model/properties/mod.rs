@@ -5,7 +5,7 @@ mod tests;
 use stateright::{Model, Property};
 
 use super::step::{
-    ASSERTIONS, FINDS_ROOM, NO_STALE_LINE, NOT_DONE, NOTHING_LOST, ONE_VALUE, READS, SINGLE_WRITER, UNMARKED_KEPT,
+    ASSERTIONS, FINDS_SPACE, NO_STALE_LINE, NOT_DONE, NOTHING_LOST, ONE_VALUE, READS, SINGLE_WRITER, UNEVICTABLE_KEPT,
     VERSIONS_GROW, WRITTEN_BACK,
 };
 use super::world::World;
@@ -35,8 +35,8 @@ pub(super) fn always() -> Vec<Property<Bus>> {
         NOTHING_LOST,
         NOT_DONE,
         WRITTEN_BACK,
-        UNMARKED_KEPT,
-        FINDS_ROOM,
+        UNEVICTABLE_KEPT,
+        FINDS_SPACE,
         ASSERTIONS
     )
 }
