@@ -18,10 +18,7 @@ fn wrong(message: String) -> Error {
 }
 
 pub(crate) fn not_empty(field: &str, text: &str) -> Result<(), Error> {
-    match text.is_empty() {
-        true => Err(Error::new(ErrorCode::InvalidArgument, format!("{field} is empty"))),
-        false => Ok(()),
-    }
+    if text.is_empty() { Err(wrong(format!("{field} is empty"))) } else { Ok(()) }
 }
 
 pub(crate) fn at_most(field: &str, bytes: usize, bytes_max: usize) -> Result<(), Error> {
@@ -137,8 +134,7 @@ pub(crate) fn policy(policy: &Policy) -> Result<(), Error> {
         at_most("tenant", weight.tenant.len(), TENANT_BYTES_MAX)?;
         in_range("weight", weight.weight, 1, WEIGHT_MAX)?;
         if policy.weights[..place].iter().any(|other| other.tenant == weight.tenant) {
-            let message = format!("tenant '{}' has two weights, one is allowed", weight.tenant);
-            return Err(Error::new(ErrorCode::InvalidArgument, message));
+            return Err(wrong(format!("tenant '{}' has two weights, one is allowed", weight.tenant)));
         }
     }
     Ok(())
@@ -166,8 +162,7 @@ pub(crate) fn headers_within(headers: &[Header], bytes_max: usize) -> Result<(),
     for (place, Header { name, .. }) in headers.iter().enumerate() {
         not_empty("the name of a header", name)?;
         if headers[..place].iter().any(|earlier| earlier.name == *name) {
-            let message = format!("header {name:?} is given twice: each name may have one value");
-            return Err(Error::new(ErrorCode::InvalidArgument, message));
+            return Err(wrong(format!("header {name:?} is given twice: each name may have one value")));
         }
     }
     Ok(())

@@ -72,7 +72,7 @@ pub(crate) fn why_not_ready(status: &NodeStatus) -> Option<String> {
     }
     let group = status.groups.iter().find(|group| !group.ready)?;
     let (name, why) = (format!("group {}", group.group), &group.why_not_ready);
-Some(if why.starts_with(&name) { why.clone() } else { format!("{name}: {why}") })
+    Some(if why.starts_with(&name) { why.clone() } else { format!("{name}: {why}") })
 }
 
 /// The same, without a node's advice to replace it where no leader could.

@@ -9,7 +9,6 @@ pub(crate) use trine_protocol::words::span;
 
 const SIZES: [&str; 6] = ["KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
 
-
 /// A size in its largest unit, rounded down.
 pub(crate) fn size(bytes: u64) -> String {
     let Some(power) = bytes.checked_ilog(1_024).filter(|power| *power > 0) else { return format!("{bytes} B") };

@@ -73,7 +73,7 @@ impl<'de> Deserialize<'de> for NodeId {
 }
 
 /// Number of a Raft group, 0 to groups - 1.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct GroupId(pub u32);
 
 impl fmt::Display for GroupId {

@@ -28,6 +28,7 @@ pub mod queue;
 pub mod raft;
 pub mod random;
 pub mod record;
+mod refusal;
 pub mod sequence;
 #[cfg(test)]
 mod testing;

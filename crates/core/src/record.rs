@@ -75,6 +75,12 @@ pub struct BadRecord {
     pub why: String,
 }
 
+impl BadRecord {
+    pub(crate) fn new(key: &[u8], why: impl Into<String>) -> Self {
+        Self { key: key.to_vec(), why: why.into() }
+    }
+}
+
 /// The value as MessagePack.
 ///
 /// # Panics
@@ -156,7 +162,7 @@ pub fn take_change(rest: &mut &[u8]) -> Result<Option<Change>, BadRecord> {
     let mut after = *rest;
     let expect = |bytes: &[u8], markers: &[u8]| match bytes.first() {
         Some(found) if !markers.contains(found) => {
-            Err(bad(&[], "a piece of a snapshot has something else than records"))
+            Err(BadRecord::new(&[], "a piece of a snapshot has something else than records"))
         }
         found => Ok(found.is_some()),
     };
@@ -212,18 +218,18 @@ impl Decoder {
             return Ok(Self { bytes, at: 0, left: 0, last_key: None });
         }
         if take(&mut rest, 1) != Some(&[ARRAY_32]) {
-            return Err(bad(&[], "a snapshot begins with an array"));
+            return Err(BadRecord::new(&[], "a snapshot begins with an array"));
         }
-        let left = take_u32(&mut rest).ok_or_else(|| bad(&[], "a snapshot ends in its count"))?;
+        let left = take_u32(&mut rest).ok_or_else(|| BadRecord::new(&[], "a snapshot ends in its count"))?;
         Ok(Self { bytes, at: HEAD_BYTES, left, last_key: None })
     }
 
     fn read(&mut self) -> Result<(Bytes, Bytes), BadRecord> {
         if self.left == 0 {
-            return Err(bad(&[], "bytes follow the last record of the snapshot"));
+            return Err(BadRecord::new(&[], "bytes follow the last record of the snapshot"));
         }
         let last = self.last_key.as_deref().unwrap_or_default();
-        let cut = || bad(last, "the snapshot ends, or is no array of pairs, after this key");
+        let cut = || BadRecord::new(last, "the snapshot ends, or is no array of pairs, after this key");
         let mut rest = &self.bytes[self.at..];
         if take(&mut rest, 1) != Some(&[PAIR]) {
             return Err(cut());
@@ -231,7 +237,7 @@ impl Decoder {
         let key = take_bin(&mut rest).ok_or_else(cut)?;
         let value = take_bin(&mut rest).ok_or_else(cut)?;
         if self.last_key.is_some() && key <= last {
-            return Err(bad(key, "the key is not above the one before it"));
+            return Err(BadRecord::new(key, "the key is not above the one before it"));
         }
         let record = (self.bytes.slice_ref(key), self.bytes.slice_ref(value));
         self.at = self.bytes.len() - rest.len();
@@ -255,10 +261,6 @@ impl Iterator for Decoder {
         }
         Some(record)
     }
-}
-
-fn bad(key: &[u8], why: &str) -> BadRecord {
-    BadRecord { key: key.to_vec(), why: why.to_owned() }
 }
 
 /// Bytes of a pair beside its key and value: three markers and two lengths.

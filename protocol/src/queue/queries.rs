@@ -271,14 +271,16 @@ impl fmt::Display for Cause {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let who = |consumer: &str| if consumer.is_empty() { "a consumer".to_owned() } else { format!("'{consumer}'") };
         let deliveries = |count: u64| counted(count, "delivery", "deliveries");
- let sentence = match self {
+        let sentence = match self {
             Cause::NoQuorum { group } => format!("no quorum in group {group}"),
             Cause::NoQueue => "there is no such queue".to_owned(),
             Cause::NoMessage => "there is no such message: it was acknowledged or dropped, or never existed".to_owned(),
             Cause::Paused => "the queue is paused".to_owned(),
             Cause::Draining => "the queue is being drained and takes nothing in".to_owned(),
             Cause::NothingReady { in_ms: 0 } => "nothing is ready, and nothing is on its way".to_owned(),
-            Cause::NothingReady { in_ms } => format!("nothing is ready; the next message comes within {}", span(*in_ms)),
+            Cause::NothingReady { in_ms } => {
+                format!("nothing is ready; the next message comes within {}", span(*in_ms))
+            }
             Cause::LimitReached { limit, is, max } => format!("limit reached: {limit} is {max}, with {is} in use"),
             Cause::NobodyAsks { ready: 1 } => "1 message is ready, and nobody asks for it".to_owned(),
             Cause::NobodyAsks { ready } => format!("{ready} messages are ready, and nobody asks for them"),
@@ -287,8 +289,12 @@ impl fmt::Display for Cause {
                 format!("key '{key}' is held by message {id}, {delivered}, for {} at most", span(*free_in_ms))
             }
             Cause::HeldByKeys { messages: 1, .. } => "1 message is behind an earlier one with the same key".to_owned(),
-            Cause::HeldByKeys { messages, keys: 1 } => format!("{messages} messages are behind earlier ones with the same key"),
-            Cause::HeldByKeys { messages, keys } => format!("{messages} messages are behind earlier ones of their {keys} keys"),
+            Cause::HeldByKeys { messages, keys: 1 } => {
+                format!("{messages} messages are behind earlier ones with the same key")
+            }
+            Cause::HeldByKeys { messages, keys } => {
+                format!("{messages} messages are behind earlier ones of their {keys} keys")
+            }
             Cause::Delayed { due_in_ms } => format!("it is due in {}", span(*due_in_ms)),
             Cause::BackingOff { due_in_ms, deliveries: count } => {
                 format!("it was returned after {}, and is ready in {}", deliveries((*count).into()), span(*due_in_ms))
@@ -299,7 +305,9 @@ impl fmt::Display for Cause {
             }
             Cause::Dead { reason, note } if note.is_empty() => format!("it is dead: {}", reason_name(*reason)),
             Cause::Dead { reason, note } => format!("it is dead: {}, '{note}'", reason_name(*reason)),
-            Cause::Behind { messages } => format!("it is ready, behind {}", counted(*messages, "other message", "other messages")),
+            Cause::Behind { messages } => {
+                format!("it is ready, behind {}", counted(*messages, "other message", "other messages"))
+            }
             Cause::Next => "it is ready, and the next consumer gets it".to_owned(),
             Cause::Asks { since_ms } => format!("it has been waiting for messages for {}", span(*since_ms)),
             Cause::NoCredit { holds } => format!("it asks for nothing while it has {}: no credit", deliveries(*holds)),

@@ -244,7 +244,7 @@ impl Certificates {
     }
 
     fn key_proof(&self) -> Arc<KeyProof> {
-        Arc::new(KeyProof::new(&self.provider, self.authorities.subjects()))
+        Arc::new(KeyProof { provider: Arc::clone(&self.provider), authorities: self.authorities.subjects() })
     }
 }
 

@@ -2,9 +2,7 @@
 
 use serde_json::{Map, Value, json};
 use trine_protocol::operations::{self, AnyCause, Explanation, Page};
-use trine_protocol::queue::{
-    About, Attempt, AttemptEnd, Cause, Flow, MessageState, Peek, PeekedMessage, QueueLine,
-};
+use trine_protocol::queue::{About, Attempt, AttemptEnd, Cause, Flow, MessageState, Peek, PeekedMessage, QueueLine};
 
 pub(super) use trine_protocol::words::reason_name;
 
@@ -34,7 +32,6 @@ pub(super) fn flow_name(flow: Flow) -> &'static str {
         Flow::Draining => "draining",
     }
 }
-
 
 fn line_json(line: &QueueLine) -> Value {
     json!({

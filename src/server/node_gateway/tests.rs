@@ -218,7 +218,10 @@ fn a_full_inbox_is_overloaded_and_says_when_to_come_back() {
 #[test]
 fn readiness_names_what_is_missing_and_a_shutdown_refuses() {
     let bench = bench();
-    assert_eq!(bench.gateway.readiness(), Err("group 0 is starting; group 1 is starting; group 2 is starting".to_owned()));
+    assert_eq!(
+        bench.gateway.readiness(),
+        Err("group 0 is starting; group 1 is starting; group 2 is starting".to_owned())
+    );
     for health in &bench.health {
         health.send_modify(|health| health.status.ready = true);
     }

@@ -16,6 +16,7 @@ use super::{Answer, Caller};
 use crate::bugs::{self, Bug};
 use crate::ids::At;
 use crate::ledger::Identity;
+use crate::refusal::invalid;
 
 impl State {
     pub(super) fn acquire(&mut self, at: At, by: Caller, acquire: &Acquire) -> Result<Answer, Error> {
@@ -81,7 +82,7 @@ impl State {
             None => Ok(()),
             Some(other) => {
                 let message = format!("'{name}' has {other} permits, not {of}, while any is held or waited for");
-                Err(Error::new(ErrorCode::InvalidArgument, message).with_hint(other.to_string()))
+                Err(invalid(message).with_hint(other.to_string()))
             }
         }
     }
@@ -118,7 +119,7 @@ impl State {
 
     /// How the last grant of a lock ended, if that is known.
     pub(super) fn previous(&self, name: &str) -> Option<Previous> {
-        let previous = self.previous_grants.get(name)?;
+        let previous = self.previous_grants.table.get(name)?;
         Some(Previous {
             lock: name.to_owned(),
             ending: previous.ending,
@@ -137,7 +138,7 @@ impl State {
                 "lock '{name}' is held as {:?} and cannot be reentered as {mode:?}: release it first",
                 grant.mode
             );
-            return Err(Error::new(ErrorCode::InvalidArgument, message));
+            return Err(invalid(message));
         }
         if grant.depth() == u32::MAX {
             let code = if self.ledger.is_old_entry() { ErrorCode::Overloaded } else { ErrorCode::TooLarge };
@@ -203,7 +204,7 @@ impl State {
                 Error::new(ErrorCode::StaleToken, message)
             } else {
                 let message = format!("token {token} was never issued; the grant's token is {newest}");
-                Error::new(ErrorCode::InvalidArgument, message)
+                invalid(message)
             }
         })
     }

@@ -7,11 +7,11 @@
 use std::ops::Bound;
 use std::sync::Arc;
 
-use trine_protocol::words::counted;
 use trine_protocol::limits::{HOLDERS_SHOWN_MAX, LOCKS_SHOWN_MAX, WAITERS_SHOWN_MAX};
 use trine_protocol::lock::{
     ClientExplained, ClientHold, ClientWait, HolderView, LockExplained, LockPage, LockView, Observed, WaiterView,
 };
+use trine_protocol::words::counted;
 
 use super::grant::{Grant, Lock, NEVER_MS};
 use super::state::State;
@@ -166,7 +166,7 @@ impl State {
         let reader =
             if waiter.identity.is_nobody() { Payer::default() } else { Payer::named(waiter.identity.as_str()) };
         let holder = lock.grants.iter().map(Grant::holder).min();
-let holder = holder.map_or("nobody".to_owned(), |holder| holder.shown_to(&reader));
-format!("behind {} for lock '{name}', which {holder} holds", counted(before as u64, "other", "others"))
+        let holder = holder.map_or("nobody".to_owned(), |holder| holder.shown_to(&reader));
+        format!("behind {} for lock '{name}', which {holder} holds", counted(before as u64, "other", "others"))
     }
 }

@@ -23,13 +23,13 @@ use trine_protocol::lock::{
 };
 use trine_protocol::{Error, ErrorCode};
 
-use super::release::check_name;
 use super::state::State;
 use super::stored::Record;
 use super::{Caller, ENDINGS_MAX, Handle};
 use crate::ids::At;
 use crate::ledger::{Fill, Identity, Table};
 use crate::record::{self, BadRecord};
+use crate::refusal::{check_name, invalid};
 
 /// The fence of one resource.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -135,7 +135,7 @@ impl State {
         if token == 0 || token > at.token() {
             let message =
                 format!("token {token} was never issued in this group, where tokens go from 1 to {}", at.token());
-            return Err(Error::new(ErrorCode::InvalidArgument, message));
+            return Err(invalid(message));
         }
         let before = self.fences.get(resource).map_or(0, |fence| fence.token);
         if token < before {

@@ -146,15 +146,11 @@ impl Lock {
 
 /// Whether these holders leave room for one more.
 pub(super) fn admits<C: PartialEq>(grants: &[(Mode, C)], mode: Mode, client: &C) -> bool {
-    let permits = |(mode, _): &(Mode, C)| match mode {
-        Mode::Permits { count, .. } => u64::from(*count),
-        Mode::Exclusive | Mode::Shared => u64::from(u32::MAX),
-    };
     match mode {
         Mode::Exclusive => grants.is_empty(),
         Mode::Shared => grants.iter().all(|(held, holder)| *held == Mode::Shared && holder != client),
         Mode::Permits { count, of } => {
-            let taken: u64 = grants.iter().map(permits).sum();
+            let taken: u64 = grants.iter().map(|(held, _)| permits(*held)).sum();
             taken + u64::from(count) <= u64::from(of)
         }
     }
@@ -163,4 +159,12 @@ pub(super) fn admits<C: PartialEq>(grants: &[(Mode, C)], mode: Mode, client: &C)
 /// Whether one of the two modes prevents the other, for the same lock.
 pub(super) fn excludes(one: Mode, other: Mode) -> bool {
     !matches!((one, other), (Mode::Shared, Mode::Shared))
+}
+
+/// The permits of a semaphore that a grant or a wait takes. Any other mode takes them all.
+pub(super) fn permits(mode: Mode) -> u64 {
+    match mode {
+        Mode::Permits { count, .. } => u64::from(count),
+        Mode::Exclusive | Mode::Shared => u64::from(u32::MAX),
+    }
 }

@@ -17,8 +17,12 @@ impl State {
     pub fn check_invariants(&self) {
         let bounds = &self.bounds;
         assert!(self.locks.len() <= bounds.locks_max, "{} locks", self.locks.len());
-        assert!(self.waiters.len() <= bounds.waiters_max && self.fences.len() <= bounds.fences_max);
-        assert!(self.previous_grants.len() <= bounds.previous_max, "{} hand-off records", self.previous_grants.len());
+        assert!(self.waiters.table.len() <= bounds.waiters_max && self.fences.len() <= bounds.fences_max);
+        assert!(
+            self.previous_grants.table.len() <= bounds.previous_max,
+            "{} hand-off records",
+            self.previous_grants.table.len()
+        );
         let mut grants = 0;
         for (name, lock) in &self.locks {
             assert!(!lock.is_unused(), "lock {name} is unused");
@@ -71,7 +75,7 @@ impl State {
         let mut recount = Ledger::default();
         let holders = self.locks.values().flat_map(|lock| &lock.grants).map(Grant::identity);
         holders.chain(self.delayed_by.values()).for_each(|identity| recount.add(Table::Locks, identity, 1));
-        for (_, waiter) in self.waiters.iter() {
+        for waiter in self.waiters.table.values() {
             recount.add(Table::Locks, &waiter.identity, waiter.acquire.locks().count());
             recount.add(Table::LockWaiters, &waiter.identity, 1);
         }
@@ -81,8 +85,8 @@ impl State {
     }
 
     fn check_waiters(&self) {
-        for (ticket, waiter) in self.waiters.iter() {
-            let due = (waiter.time_limit_ms.min(waiter.silence_limit_ms), Due::Wait(*ticket));
+        for (ticket, waiter) in &self.waiters.table {
+            let due = (waiter.due_ms(), Due::Wait(*ticket));
             assert!(self.deadlines.contains(&due), "waiter {ticket} has no deadline");
             assert!(
                 waiter.silence_limit_ms < NEVER_MS,
@@ -95,7 +99,7 @@ impl State {
                 );
             }
         }
-        for (ticket, waiter) in self.waiters.iter() {
+        for (ticket, waiter) in &self.waiters.table {
             let is_scheduled = |name: &str| self.retries.iter().any(|(_, lock)| **lock == *name);
             let free = |name: &str| {
                 let lock = &self.locks[name];
@@ -108,14 +112,15 @@ impl State {
             assert!(!needless || self.has_lapsed(waiter), "waiter {ticket} could already have its locks: {waiter:?}");
         }
         let in_queues: usize = self.locks.values().map(|lock| lock.wait_queue.len()).sum();
-        let waiting: usize = self.waiters.iter().map(|(_, waiter)| 1 + waiter.acquire.also.len()).sum();
+        let waiting: usize = self.waiters.table.values().map(|waiter| 1 + waiter.acquire.also.len()).sum();
         assert_eq!(in_queues, waiting, "tickets in wait queues");
-        let waits_for = |wanted: fn(Mode) -> bool| self.waiters.iter().any(|(_, waiter)| wanted(waiter.acquire.mode));
+        let waits_for =
+            |wanted: fn(Mode) -> bool| self.waiters.table.iter().any(|(_, waiter)| wanted(waiter.acquire.mode));
         if waits_for(|mode| mode == Mode::Shared) && waits_for(|mode| matches!(mode, Mode::Permits { .. })) {
             // The search may find more later than it did when each of them came: see `deadlock`.
             return;
         }
-        let cycle = self.waiters.iter().find_map(|(ticket, _)| self.find_deadlock(*ticket));
+        let cycle = self.waiters.table.iter().find_map(|(ticket, _)| self.find_deadlock(*ticket));
         assert!(cycle.is_none(), "deadlock: {cycle:?}");
     }
 }

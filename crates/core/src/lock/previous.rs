@@ -40,24 +40,12 @@ impl PreviousGrant {
 /// The last recorded grant of each lock.
 #[derive(Clone, Debug, Default)]
 pub(super) struct PreviousGrants {
-    table: BTreeMap<Arc<str>, PreviousGrant>,
+    pub(super) table: BTreeMap<Arc<str>, PreviousGrant>,
     by_end: BTreeSet<(Identity, u64, u64, Arc<str>)>,
     ledger: Ledger,
 }
 
 impl PreviousGrants {
-    pub(super) fn get(&self, lock: &str) -> Option<&PreviousGrant> {
-        self.table.get(lock)
-    }
-
-    pub(super) fn len(&self) -> usize {
-        self.table.len()
-    }
-
-    pub(super) fn iter(&self) -> impl Iterator<Item = (&Arc<str>, &PreviousGrant)> {
-        self.table.iter()
-    }
-
     pub(super) fn insert(&mut self, lock: Arc<str>, previous: PreviousGrant) {
         self.remove(&lock);
         self.ledger.add(Table::PreviousGrants, &previous.identity, 1);
@@ -78,7 +66,7 @@ impl State {
     pub(super) fn remember(&mut self, lock: &Arc<str>, previous: PreviousGrant) {
         self.touch(Record::Previous(Arc::clone(lock)));
         self.previous_grants.insert(Arc::clone(lock), previous);
-        while self.previous_grants.len() > self.bounds.previous_max {
+        while self.previous_grants.table.len() > self.bounds.previous_max {
             let PreviousGrants { table, by_end, ledger } = &self.previous_grants;
             let from = (ledger.largest(Table::PreviousGrants, table.len()), 0, 0, Arc::from(""));
             let Some((.., oldest)) = by_end.range(from..).next().cloned() else { return };
@@ -88,7 +76,7 @@ impl State {
 
     /// Drops the record of a lock, because its last grant was released and left nothing.
     pub(super) fn forget(&mut self, lock: &Arc<str>) {
-        if self.previous_grants.get(lock).is_some() {
+        if self.previous_grants.table.contains_key(lock) {
             self.touch(Record::Previous(Arc::clone(lock)));
             self.previous_grants.remove(lock);
         }

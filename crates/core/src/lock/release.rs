@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use trine_protocol::limits::{LEASE_MS_MAX, LEFT_BYTES_MAX, LOCKS_TOGETHER_MAX, NAME_BYTES_MAX};
+use trine_protocol::limits::{LEASE_MS_MAX, LEFT_BYTES_MAX, LOCKS_TOGETHER_MAX};
 use trine_protocol::lock::{Ending, ForceRelease, ForceReleased, Granted, Release, Released, Renew};
 use trine_protocol::{Error, ErrorCode};
 
@@ -12,6 +12,7 @@ use super::previous::PreviousGrant;
 use super::state::{State, granted};
 use super::{Caller, Handle};
 use crate::ids::At;
+use crate::refusal::{check_name, invalid};
 
 impl Handle<Release> for State {
     fn handle(&mut self, at: At, _: Caller, release: &Release) -> Result<Released, Error> {
@@ -98,14 +99,14 @@ impl State {
         check_together(&renew.lock, &renew.also, &renew.client)?;
         if !(1..=LEASE_MS_MAX).contains(&renew.lease_ms) {
             let message = format!("lease_ms is {}, 1 to {LEASE_MS_MAX} is allowed", renew.lease_ms);
-            return Err(Error::new(ErrorCode::InvalidArgument, message));
+            return Err(invalid(message));
         }
         let names = || std::iter::once(&renew.lock).chain(&renew.also);
         for name in names() {
             let grant = self.find_grant(name, &renew.client, renew.token)?;
             if grant.deadline_ms == NEVER_MS {
                 let message = format!("lock '{name}' has no lease: it is held until session {} ends", grant.session());
-                return Err(Error::new(ErrorCode::InvalidArgument, message));
+                return Err(invalid(message));
             }
         }
         let deadline_ms = at.stamp_ms.saturating_add(u64::from(renew.lease_ms));
@@ -127,18 +128,7 @@ fn check_together(lock: &str, also: &[String], client: &str) -> Result<(), Error
     check_name("client", client)?;
     if also.len() >= LOCKS_TOGETHER_MAX {
         let message = format!("{} locks are named, but at most {LOCKS_TOGETHER_MAX} are allowed", also.len() + 1);
-        return Err(Error::new(ErrorCode::InvalidArgument, message));
+        return Err(invalid(message));
     }
     also.iter().try_for_each(|name| check_name("lock", name))
-}
-
-pub(super) fn check_name(what: &str, name: &str) -> Result<(), Error> {
-    if name.is_empty() {
-        return Err(Error::new(ErrorCode::InvalidArgument, format!("the {what}'s name is empty")));
-    }
-    if name.len() > NAME_BYTES_MAX {
-        let message = format!("the {what}'s name has {} bytes, at most {NAME_BYTES_MAX} are allowed", name.len());
-        return Err(Error::new(ErrorCode::TooLarge, message));
-    }
-    Ok(())
 }

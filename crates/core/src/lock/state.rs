@@ -93,10 +93,10 @@ impl State {
         });
         Stats {
             held: self.by_token.len() as u64,
-            waiting: self.waiters.len() as u64,
+            waiting: self.waiters.table.len() as u64,
             fences: self.fences.len() as u64,
             oldest_granted_ms: oldest.map(|grant| grant.granted_ms),
-            oldest_waiting_ms: self.waiters.first().map(|(_, waiter)| waiter.since_ms),
+            oldest_waiting_ms: self.waiters.table.first_key_value().map(|(_, waiter)| waiter.since_ms),
         }
     }
 
@@ -112,7 +112,7 @@ impl State {
     }
 
     pub(super) fn waiters_fill(&self) -> Fill {
-        Table::LockWaiters.at(self.waiters.len(), self.bounds.waiters_max)
+        Table::LockWaiters.at(self.waiters.table.len(), self.bounds.waiters_max)
     }
 
     /// Sets who pays for the delay of a lock; nobody if it has ended.

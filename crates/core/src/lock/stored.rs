@@ -20,11 +20,11 @@ use serde::{Deserialize, Serialize};
 use super::fence::KeptFence;
 use super::grant::{Grant, Lock, NEVER_MS, StoredGrant};
 use super::previous::PreviousGrant;
-use super::release::check_name;
 use super::state::{Due, State};
 use super::wait::Waiter;
 use crate::ledger::{Identity, Table};
 use crate::record::{self, BadRecord, Change, prefix};
+use crate::refusal::check_name;
 
 /// Identifies a record of this module.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -103,8 +103,8 @@ impl State {
                 })
             }
             Record::Fence(resource) => self.fences.get(resource).map(KeptFence::encode),
-            Record::Previous(lock) => self.previous_grants.get(lock).map(record::encode),
-            Record::Waiter(ticket) => self.waiters.find(*ticket).map(record::encode),
+            Record::Previous(lock) => self.previous_grants.table.get(lock).map(record::encode),
+            Record::Waiter(ticket) => self.waiters.table.get(ticket).map(record::encode),
         }
     }
 
@@ -125,8 +125,8 @@ impl State {
     pub fn records(&self) -> Vec<(Vec<u8>, Vec<u8>)> {
         let locks = self.locks.keys().cloned().map(Record::Lock);
         let fences = self.fences.keys().cloned().map(Record::Fence);
-        let previous = self.previous_grants.iter().map(|(lock, _)| Record::Previous(Arc::clone(lock)));
-        let waiters = self.waiters.iter().map(|(ticket, _)| Record::Waiter(*ticket));
+        let previous = self.previous_grants.table.keys().cloned().map(Record::Previous);
+        let waiters = self.waiters.table.keys().copied().map(Record::Waiter);
         let all = locks.chain(fences).chain(previous).chain(waiters);
         let mut records: Vec<_> = all.filter_map(|record| Some((record.key(), self.value(&record)?))).collect();
         records.sort_unstable();
@@ -156,7 +156,7 @@ impl State {
             Record::Waiter(ticket) => {
                 let waiter: Waiter = record::decode(key, value)?;
                 waiter.acquire.check().map_err(|error| bad(error.message))?;
-                let twice = self.waiters.find(ticket).is_some();
+                let twice = self.waiters.table.contains_key(&ticket);
                 if twice || ticket == 0 || self.waiters.find_by_command(waiter.session, waiter.sequence).is_some() {
                     return Err(bad(format!("ticket {ticket} is invalid or already in use")));
                 }

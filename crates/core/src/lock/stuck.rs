@@ -19,6 +19,7 @@ use trine_protocol::lock::Mode;
 
 use super::client::Client;
 use super::state::State;
+use crate::lock::grant::permits;
 
 /// A waiter that needs one of its locks.
 #[derive(Clone, Debug)]
@@ -59,14 +60,6 @@ struct Search {
     locks: BTreeMap<Arc<str>, Holders>,
     /// Clients that wait for nothing.
     free: Vec<Client>,
-}
-
-/// The permits of a semaphore that a grant or a wait takes. Any other mode takes them all.
-fn permits(mode: Mode) -> u64 {
-    match mode {
-        Mode::Permits { count, .. } => u64::from(count),
-        Mode::Exclusive | Mode::Shared => u64::from(u32::MAX),
-    }
 }
 
 impl State {
@@ -234,7 +227,7 @@ pub(super) mod tests {
 
     /// Compares both for all clients of a state, and for all but each one of them.
     pub(in crate::lock) fn check_search(state: &State) {
-        let waiting = state.waiters.iter().map(|(_, waiter)| waiter.client());
+        let waiting = state.waiters.table.values().map(|waiter| waiter.client());
         let holding = state.grants().map(|(_, grant)| grant.holder());
         let all: BTreeSet<Client> = waiting.chain(holding).collect();
         let without = all.iter().map(|one| all.iter().filter(|client| *client != one).cloned().collect());

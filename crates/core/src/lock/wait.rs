@@ -56,34 +56,18 @@ impl Waiter {
 /// All waiters of a group.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Waiters {
-    table: BTreeMap<u64, Waiter>,
+    pub(super) table: BTreeMap<u64, Waiter>,
     by_command: BTreeMap<(u64, u64), u64>,
     by_client: BTreeSet<(Arc<str>, u64)>,
 }
 
 impl Waiters {
-    pub(super) fn len(&self) -> usize {
-        self.table.len()
-    }
-
-    pub(super) fn first(&self) -> Option<(&u64, &Waiter)> {
-        self.table.first_key_value()
-    }
-
-    pub(super) fn iter(&self) -> impl Iterator<Item = (&u64, &Waiter)> {
-        self.table.iter()
-    }
-
     /// The waiter with this ticket.
     ///
     /// # Panics
     /// If there is none. Tickets in wait queues always belong to a waiter.
     pub(super) fn get(&self, ticket: u64) -> &Waiter {
         &self.table[&ticket]
-    }
-
-    pub(super) fn find(&self, ticket: u64) -> Option<&Waiter> {
-        self.table.get(&ticket)
     }
 
     pub(super) fn find_by_command(&self, session: u64, sequence: u64) -> Option<u64> {
@@ -129,12 +113,9 @@ impl Handle<Cancel> for State {
         let Some(ticket) = self.waiters.find_by_command(by.session, cancel.sequence) else {
             return Ok(Cancelled { was_waiting: false, token: 0 });
         };
-        let mut changed = BTreeSet::new();
-        let waiter = self.remove_waiter(ticket, &mut changed);
         self.counts.cancelled += 1;
-        let what = format!("the wait for lock '{}' was cancelled", waiter.acquire.lock);
-        self.end_wait(&waiter, Err(Error::new(ErrorCode::WaitCancelled, what)));
-        self.serve_waiters(at, changed);
+        let what = format!("the wait for lock '{}' was cancelled", self.waiters.get(ticket).acquire.lock);
+        self.cancel_wait(at, ticket, what);
         Ok(Cancelled { was_waiting: true, token: 0 })
     }
 }
@@ -145,7 +126,7 @@ impl State {
         let longest = acquire.locks().filter_map(|name| self.locks.get(name)).map(|lock| lock.wait_queue.len()).max();
         let waiters_max = self.bounds.waiters_max;
         let waiters_per_lock_max = self.bounds.waiters_per_lock_max;
-        if self.waiters.len() >= waiters_max || longest.unwrap_or(0) >= waiters_per_lock_max {
+        if self.waiters.table.len() >= waiters_max || longest.unwrap_or(0) >= waiters_per_lock_max {
             let message = format!(
                 "too many clients are waiting: at most {waiters_max} may wait in a group and {waiters_per_lock_max} for one lock"
             );
@@ -262,12 +243,16 @@ impl State {
     /// Abandons a wait whose sender no longer needs the answer.
     pub fn abandon_wait(&mut self, at: At, by: Caller) {
         if let Some(ticket) = self.waiters.find_by_command(by.session, by.sequence) {
-            let mut changed = BTreeSet::new();
-            let waiter = self.remove_waiter(ticket, &mut changed);
-            self.end_wait(&waiter, Err(Error::new(ErrorCode::WaitCancelled, "its sender gave the wait up")));
             self.counts.abandoned += 1;
-            self.serve_waiters(at, changed);
+            self.cancel_wait(at, ticket, "its sender gave the wait up".to_owned());
         }
+    }
+
+    fn cancel_wait(&mut self, at: At, ticket: u64, what: String) {
+        let mut changed = BTreeSet::new();
+        let waiter = self.remove_waiter(ticket, &mut changed);
+        self.end_wait(&waiter, Err(Error::new(ErrorCode::WaitCancelled, what)));
+        self.serve_waiters(at, changed);
     }
 
     /// Whether the command is waiting.

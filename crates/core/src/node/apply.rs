@@ -4,21 +4,23 @@ use std::collections::BTreeMap;
 use std::mem::take;
 
 use bytes::Bytes;
+use trine_protocol::cluster::SessionOpened;
 use trine_protocol::queue::{
-    AckedAndDequeued, Delivery, Dequeued, Durability, Enqueued, EnqueuedBatch, HandedOff, PeekedMessage,
-    ReceivedMessages, Transacted,
+    AckedAndDequeued, Delivery, Dequeued, Durability, Enqueued, EnqueuedBatch, HandedOff, Peeked, ReceivedMessages,
+    Transacted,
 };
 use trine_protocol::{Error, ErrorCode, Request, Response, error};
 
 use crate::cache::{self, Committed, Proposal, WriteId};
-use crate::ids::{Index, NodeId};
+use crate::ids::Index;
 use crate::ledger::Payer;
 use crate::marks::{Rare, mark};
 use crate::raft::Entry;
 use crate::{lock, queue, record};
 
 use crate::node::effect::Fetch;
-use crate::node::leader::requests::session_opened;
+use crate::node::leader::lock_waits::ReplyTo;
+
 use crate::node::machine::body::{Content, Contents, body_key};
 use crate::node::machine::command::{Answer, Command, Outcome, Stored};
 use crate::node::{Replica, Step};
@@ -26,8 +28,8 @@ use crate::node::{Replica, Step};
 /// The receiver of an entry's result.
 #[derive(Clone, Debug)]
 pub(crate) enum Waiter {
-    /// A client's command. `node` is the node that forwarded it, None for this one.
-    Client { node: Option<NodeId>, id: u64 },
+    /// A client's command.
+    Client(ReplyTo),
     /// The cache's home.
     Home(Box<Proposal>),
     /// The same, for the commands of one entry.
@@ -41,9 +43,7 @@ pub(crate) enum Waiter {
 /// A read that waits until a majority has confirmed the leader.
 #[derive(Clone, Debug)]
 pub(crate) struct Read {
-    /// The node that forwarded it, None for this one.
-    pub(crate) node: Option<NodeId>,
-    pub(crate) id: u64,
+    pub(crate) reply_to: ReplyTo,
     pub(crate) payer: Payer,
     pub(crate) request: Request,
 }
@@ -51,23 +51,59 @@ pub(crate) struct Read {
 /// The purpose of a read from the state store.
 #[derive(Clone, Debug)]
 pub(crate) enum FetchFor {
-    /// The bodies for a dequeue. `found` has those that were still in the log, because compaction may remove them
+    /// The bodies for an answer. `found` has those that were still in the log, because compaction may remove them
     /// before the others arrive.
-    Delivery { node: Option<NodeId>, id: u64, taken: Taken, found: Contents },
-    /// The same for a peek.
-    Peek { node: Option<NodeId>, id: u64, messages: Vec<PeekedMessage>, more: bool, found: Contents },
+    Bodies { reply_to: ReplyTo, answer: Bodiless, found: Contents },
     /// A large value of the cache.
     Value(cache::Filed),
     /// The oldest slabs of the cache's cells.
     Slabs,
 }
 
-/// The messages that a command has delivered, still without their bodies.
+/// An answer whose messages still lack their bodies.
+#[derive(Clone, Debug)]
+pub(crate) enum Bodiless {
+    Taken(Taken),
+    Peeked(Peeked),
+}
+
+/// The messages that a command has delivered.
 #[derive(Clone, Debug)]
 pub(crate) struct Taken {
     pub(crate) messages: Vec<queue::DeliveredMessage>,
     /// The command's answer, still without its deliveries.
     response: Box<Response>,
+}
+
+impl Bodiless {
+    /// Leaves out a message without a body: it was acknowledged meanwhile, and a repeated dequeue may still deliver it.
+    fn with_bodies(self, body: &dyn Fn(Index) -> Option<Content>) -> Response {
+        let Taken { messages, mut response } = match self {
+            Self::Taken(taken) => taken,
+            Self::Peeked(Peeked { messages, more }) => {
+                let messages = messages.into_iter().filter_map(|mut message| {
+                    Content { body: message.body, headers: message.attributes.headers } = body(message.id)?;
+                    Some(message)
+                });
+                return Response::Peek(Peeked { messages: messages.collect(), more });
+            }
+        };
+        let deliveries = messages.into_iter().filter_map(|message| {
+            let queue::DeliveredMessage { id, token, deliveries, mut attributes } = message;
+            let Content { body, headers } = body(id)?;
+            if !headers.is_empty() {
+                attributes.get_or_insert_default().headers = headers;
+            }
+            Some(Delivery { id, token, deliveries, body, attributes })
+        });
+        if let Response::Dequeue(Dequeued { deliveries: list })
+        | Response::AckAndDequeue(AckedAndDequeued { deliveries: list, .. })
+        | Response::Receive(ReceivedMessages { deliveries: list, .. }) = &mut *response
+        {
+            list.extend(deliveries);
+        }
+        *response
+    }
 }
 
 impl Taken {
@@ -113,7 +149,7 @@ impl Replica {
                 member.last_move = entry.index;
             }
         }
-        member.checkpoints.removed(&member.batches, member.machine.take_removed_messages());
+        member.checkpoints.removed(&member.batches, member.machine.queue.take_removed());
         self.report_lock_changes(step);
         self.report_ended_jobs(step);
         if let Some(Command::Fire(firing)) = &command {
@@ -121,20 +157,20 @@ impl Replica {
         }
         self.go_on(step, entry, command.as_ref(), &outcome);
         match self.member.take_waiter(entry.index) {
-            Some(Waiter::Client { node, id }) => match (command, &outcome) {
+            Some(Waiter::Client(reply_to)) => match (command, &outcome) {
                 (Some(Command::Once(once)), Outcome::Once { result: Ok(Answer::Lock(lock::Answer::Waiting)), .. }) => {
-                    self.wait_for_lock(step, (node, id), &once);
+                    self.wait_for_lock(step, reply_to, &once);
                 }
                 (
                     Some(Command::Once(once)),
                     Outcome::Once { result: Ok(Answer::Lock(lock::Answer::Granted(_))), repeated },
                 ) => {
                     if let Some(leadership) = &mut self.member.leadership {
-                        leadership.lock_waits.asked.told((once.session, once.sequence), (node, id), !repeated);
+                        leadership.lock_waits.asked.told((once.session, once.sequence), reply_to, !repeated);
                     }
                     match self.taken_back(&once) {
-                        None => self.client_applied(step, node, id, outcome),
-                        Some(error) => self.answer(step, node, id, Err(error)),
+                        None => self.client_applied(step, reply_to, outcome),
+                        Some(error) => self.answer(step, reply_to, Err(error)),
                     }
                 }
                 (
@@ -143,13 +179,12 @@ impl Replica {
                 ) => {
                     let command = WriteId { session: once.session, sequence: once.sequence };
                     let error = self.marked_if_stored(command, error.clone());
-                    self.answer(step, node, id, Err(error));
+                    self.answer(step, reply_to, Err(error));
                 }
-                _ => self.client_applied(step, node, id, outcome),
+                _ => self.client_applied(step, reply_to, outcome),
             },
             Some(Waiter::Home(proposal)) => {
-                let committed = home_result(outcome);
-                self.home_committed(step, &proposal, committed);
+                self.with_home(step, |home, turn| home.committed(turn, &proposal, home_result(outcome)));
             }
             Some(Waiter::Batched(proposals)) => {
                 if let Outcome::Buses(results) = outcome {
@@ -178,14 +213,14 @@ impl Replica {
         }
     }
 
-    fn client_applied(&mut self, step: &mut Step, node: Option<NodeId>, id: u64, outcome: Outcome) {
+    fn client_applied(&mut self, step: &mut Step, reply_to: ReplyTo, outcome: Outcome) {
         let result = match outcome {
             Outcome::Session(result) => result.map(|session| {
                 let timeout_ms = self.member.machine.sessions().timeout_ms(session).unwrap_or_default();
-                session_opened(session, timeout_ms)
+                Response::OpenSession(SessionOpened { session, timeout_ms })
             }),
             Outcome::Once { result: Ok(Answer::Queue(mut answer)), .. } => match Taken::of(&mut answer) {
-                Some(taken) => return self.deliver(step, node, id, taken, &BTreeMap::new()),
+                Some(taken) => return self.add_bodies(step, reply_to, Bodiless::Taken(taken), &BTreeMap::new()),
                 None => self.response(Ok(Answer::Queue(answer))),
             },
             Outcome::Once { result, .. } => self.response(result),
@@ -193,44 +228,27 @@ impl Replica {
                 Err(Error::new(ErrorCode::Internal, "the entry is no command of a client"))
             }
         };
-        self.answer(step, node, id, result);
+        self.answer(step, reply_to, result);
     }
 
-    /// Answers a dequeue. The bodies are in the log, or in the state store if their entries were compacted.
-    pub(crate) fn deliver(&mut self, step: &mut Step, node: Option<NodeId>, id: u64, taken: Taken, fetched: &Contents) {
-        let (member, messages) = (&self.member, &taken.messages);
+    /// Answers a dequeue or a peek. The bodies are in the log, or in the state store if their entries were compacted.
+    pub(crate) fn add_bodies(&mut self, step: &mut Step, reply_to: ReplyTo, answer: Bodiless, fetched: &Contents) {
+        let member = &self.member;
         let body = |id: Index| fetched.get(&id).cloned().or_else(|| member.content(id));
+        let ids: Vec<Index> = match &answer {
+            Bodiless::Taken(taken) => taken.messages.iter().map(|message| message.id).collect(),
+            Bodiless::Peeked(peeked) => peeked.messages.iter().map(|message| message.id).collect(),
+        };
         let base = member.last_compacted_id();
-        let is_missing = |id: &Index| *id <= base && !fetched.contains_key(id);
-        let missing: Vec<Index> = messages.iter().map(|message| message.id).filter(is_missing).collect();
-        if !missing.is_empty() && fetched.is_empty() {
+        let missing: Vec<Vec<u8>> =
+            ids.iter().copied().filter(|id| *id <= base && fetched.is_empty()).map(body_key).collect();
+        if !missing.is_empty() {
             mark(Rare::BodyFetched);
-            let found = messages.iter().filter_map(|message| Some((message.id, body(message.id)?))).collect();
-            return self.fetch_bodies(step, missing, FetchFor::Delivery { node, id, taken, found });
+            let found = ids.into_iter().filter_map(|id| Some((id, body(id)?))).collect();
+            return self.fetch(step, missing, FetchFor::Bodies { reply_to, answer, found });
         }
-        // A body that is in neither belongs to a message that was acknowledged meanwhile, which a repeated dequeue may
-        // deliver.
-        let deliveries = taken.messages.into_iter().filter_map(|message| {
-            let queue::DeliveredMessage { id, token, deliveries, mut attributes } = message;
-            let Content { body, headers } = body(id)?;
-            if !headers.is_empty() {
-                attributes.get_or_insert_default().headers = headers;
-            }
-            Some(Delivery { id, token, deliveries, body, attributes })
-        });
-        let mut response = *taken.response;
-        if let Response::Dequeue(Dequeued { deliveries: list })
-        | Response::AckAndDequeue(AckedAndDequeued { deliveries: list, .. })
-        | Response::Receive(ReceivedMessages { deliveries: list, .. }) = &mut response
-        {
-            list.extend(deliveries);
-        }
-        self.answer(step, node, id, Ok(response));
-    }
-
-    /// Reads bodies from the state store; [`Replica::fetched`] continues.
-    pub(crate) fn fetch_bodies(&mut self, step: &mut Step, messages: Vec<Index>, purpose: FetchFor) {
-        self.fetch(step, messages.into_iter().map(body_key).collect(), purpose);
+        let response = answer.with_bodies(&body);
+        self.answer(step, reply_to, Ok(response));
     }
 
     /// The same for the records with these keys.
@@ -252,21 +270,19 @@ impl Replica {
         };
         let bodies: Contents = records.iter().filter_map(content).collect();
         match member.fetches.remove(&ticket) {
-            Some(FetchFor::Delivery { node, id, taken, found }) => {
+            Some(FetchFor::Bodies { reply_to, answer, found }) => {
                 let bodies: Contents = found.into_iter().chain(bodies).collect();
                 if bodies.is_empty() {
-                    let message = "the message's body is gone: it was acknowledged while it was looked up";
-                    return self.answer(step, node, id, Err(Error::new(ErrorCode::OutcomeUnknown, message)));
+                    // A dequeue was executed, but a peek can simply be repeated.
+                    let code = if matches!(answer, Bodiless::Taken(_)) {
+                        ErrorCode::OutcomeUnknown
+                    } else {
+                        ErrorCode::Overloaded
+                    };
+                    let why = "the messages' bodies are gone: they were acknowledged while they were looked up";
+                    return self.answer(step, reply_to, Err(Error::new(code, why)));
                 }
-                self.deliver(step, node, id, taken, &bodies);
-            }
-            Some(FetchFor::Peek { node, id, messages, more, found }) => {
-                let bodies: Contents = found.into_iter().chain(bodies).collect();
-                if bodies.is_empty() {
-                    let message = "the messages' bodies are gone: they were acknowledged while they were looked up";
-                    return self.answer(step, node, id, Err(Error::new(ErrorCode::Overloaded, message)));
-                }
-                self.show_bodies(step, node, id, messages, more, &bodies);
+                self.add_bodies(step, reply_to, answer, &bodies);
             }
             Some(FetchFor::Value(filed)) => self.value_read(step, filed, records.first().and_then(|it| it.1.as_ref())),
             Some(FetchFor::Slabs) => self.slabs_read(step, records),
@@ -280,7 +296,8 @@ impl Replica {
         let member = &mut self.member;
         let Some(leadership) = member.leadership.as_mut().filter(|_| leads) else { return };
         let due = member.machine.next_deadline_ms().is_some_and(|due| due <= member.raft.log_time_ms(step.now));
-        let due = due || member.machine.next_span_ms().is_some_and(|due| due <= member.raft.span_time_ms(step.now));
+        let due =
+            due || member.machine.queue.next_span_ms().is_some_and(|due| due <= member.raft.span_time_ms(step.now));
         let due = due || member.raft.has_news_of_time();
         if due && leadership.tick_index.is_none() {
             let command = record::encode(&Command::Tick);

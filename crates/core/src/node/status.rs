@@ -39,12 +39,12 @@ impl Replica {
 
     /// The grants that ended since the last call, for metrics.
     pub fn take_ended_locks(&mut self) -> Vec<lock::EndedGrant> {
-        self.member.machine.take_ended_locks()
+        self.member.machine.lock.take_ended_grants()
     }
 
     /// The wait time of each grant since the last call, in milliseconds, for metrics.
     pub fn take_waited(&mut self) -> Vec<u64> {
-        self.member.machine.take_waited()
+        self.member.machine.lock.take_waited()
     }
 
     /// How full the group's tables are as far as this node has them, and with whose things.
@@ -91,7 +91,8 @@ impl Replica {
     }
 
     /// A sentence that begins with the group.
-fn why_not_ready(&self, now: Now) -> Option<String> { let group = self.setup.group.0;
+    fn why_not_ready(&self, now: Now) -> Option<String> {
+        let group = self.setup.group.0;
         if self.lacks_space() {
             let node = self.setup.node;
             return Some(format!(
@@ -100,7 +101,10 @@ fn why_not_ready(&self, now: Now) -> Option<String> { let group = self.setup.gro
         }
         if self.leader().is_none() {
             let waits = if self.gathering.waits_for.is_empty() { "" } else { ", and waits for " };
-            return Some(format!("group {group} has no leader that this node knows{waits}{}", self.gathering.waits_for));
+            return Some(format!(
+                "group {group} has no leader that this node knows{waits}{}",
+                self.gathering.waits_for
+            ));
         }
         if self.takes_part() {
             let member = &self.member;
@@ -109,7 +113,9 @@ fn why_not_ready(&self, now: Now) -> Option<String> { let group = self.setup.gro
             if !member.caught_up {
                 return Some(format!("group {group} has applied {applied} of {commit} entries"));
             }
-            if let Some(leadership) = &member.leadership && let Err(why) = leadership.home.readiness(member.machine.memory(), self.leader_view(now)) {
+            if let Some(leadership) = &member.leadership
+                && let Err(why) = leadership.home.readiness(member.machine.memory(), self.leader_view(now))
+            {
                 let why = self.redis.refusal.clone().unwrap_or(why);
                 return Some(format!("group {group}: {why}"));
             }
@@ -118,7 +124,7 @@ fn why_not_ready(&self, now: Now) -> Option<String> { let group = self.setup.gro
             return Some(format!("group {group} has given this node no bus lease"));
         }
         let session = self.requests.sessions.commands.session();
-session.is_none().then(|| format!("group {group} has opened no session for this node"))
+        session.is_none().then(|| format!("group {group} has opened no session for this node"))
     }
 }
 

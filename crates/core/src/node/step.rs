@@ -10,7 +10,7 @@ use crate::node::effect::Effects;
 use crate::node::message::GroupMessage;
 
 /// The effects so far, and messages that are still to be delivered within this node.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Step {
     pub(crate) now: Now,
     pub(crate) effects: Effects,
@@ -24,15 +24,7 @@ pub(crate) struct Step {
 
 impl Step {
     pub(crate) fn new(now: Now) -> Self {
-        Self {
-            now,
-            effects: Effects::default(),
-            journal: Vec::new(),
-            to_home: VecDeque::new(),
-            to_node: VecDeque::new(),
-            propose: VecDeque::new(),
-            batches: VecDeque::new(),
-        }
+        Self { now, ..Self::default() }
     }
 
     /// Whether no bus message and no proposal is left.

@@ -10,7 +10,6 @@ use trine_protocol::queue::{self as wire, AckWhich};
 use trine_protocol::spec::{Effect, Spec};
 use trine_protocol::{Command as Row, Error, Request, Response, Rpc};
 
-use super::commands::enqueue::New;
 use super::{DeliveredMessage, Progress, Received, State};
 use crate::fingerprint::Fingerprint;
 use crate::ids::{At, Index};
@@ -129,10 +128,7 @@ macro_rules! commands {
             /// Those of [`State::apply`].
             pub fn resume(&mut self, at: At, command: &Command, from: Progress) -> Result<Answer, Error> {
                 match command {
-                    Command::Enqueue(it) => {
-                        let stored = self.enqueue(at, self.first_id(at), New::Message(it))?;
-                        Ok(Answer::Enqueued { id: stored.id, duplicate: stored.duplicate })
-                    }
+                    Command::Enqueue(it) => self.enqueue_one(at, it).map(|(id, duplicate)| Answer::Enqueued { id, duplicate }),
                     Command::Dequeue(it) => Ok(Answer::Delivered(self.receive(at, it, None)?.messages)),
                     Command::AckAndDequeue(it) => self.ack_and_dequeue(at, it),
                     Command::Receive(it) => Ok(Answer::Received(Box::new(self.receive(at, &it.dequeue, Some(it))?))),

@@ -20,6 +20,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
 use crate::bugs::{self, Bug};
 use crate::record;
+use crate::refusal::invalid;
 
 /// The pause after a round that has moved nothing.
 const RETRY_MS: u64 = 500;
@@ -37,12 +38,20 @@ pub enum MoveStep {
     Pause(u64),
 }
 
+/// Which messages move.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Source {
+    #[default]
+    DeadLetters,
+    /// The ready messages that were there when the task began. The bound is also the task's number.
+    Task { before_id: u64 },
+}
+
 /// One round of a move.
 #[derive(Clone, Debug, Default)]
 pub struct Mover {
     queue: String,
-    /// 0 for dead messages.
-    task: u64,
+    source: Source,
     to: String,
     per_second: u32,
     /// The trouble on record.
@@ -60,7 +69,8 @@ fn ask(request: impl Into<Request>) -> MoveStep {
 impl Mover {
     /// Begins a round of one of the [due moves](super::State::due_moves).
     pub fn begin(queue: &str, task: u64) -> (Self, MoveStep) {
-        (Self { queue: queue.to_owned(), task, ..Self::default() }, ask(ShowQueue { queue: queue.to_owned() }))
+        let source = if task == 0 { Source::DeadLetters } else { Source::Task { before_id: task } };
+        (Self { queue: queue.to_owned(), source, ..Self::default() }, ask(ShowQueue { queue: queue.to_owned() }))
     }
 
     /// Takes the result of the last request, at this date.
@@ -70,13 +80,15 @@ impl Mover {
             Ok(Response::ShowQueue(shown)) if self.copies.is_empty() => self.look(*shown.profile.unwrap_or_default()),
             Ok(Response::Peek(peeked)) => self.choose(peeked.messages, date_ms),
             // Any sender can write the header, so the target has to confirm it.
-            Ok(Response::ShowQueue(shown)) => match shown.profile.is_some_and(|it| it.dead_to == self.queue) {
-                true => self.send(),
-                false => {
-                    let why = format!("'{}' sends no dead messages here any more: name a target", self.to);
-                    self.report(&Error::new(ErrorCode::InvalidArgument, why))
+            Ok(Response::ShowQueue(shown)) => {
+                match shown.profile.is_some_and(|profile| profile.dead_to == self.queue) {
+                    true => self.send(),
+                    false => {
+                        let why = format!("'{}' sends no dead messages here any more: name a target", self.to);
+                        self.report(&invalid(why))
+                    }
                 }
-            },
+            }
             Ok(Response::EnqueueBatch(stored)) => match stored.refused.first() {
                 None => self.settle(String::new(), false),
                 Some(refused) => self.refused(&refused.error),
@@ -93,14 +105,18 @@ impl Mover {
     }
 
     fn look(&mut self, profile: Profile) -> MoveStep {
-        let state = match profile.running().filter(|running| running.task == self.task).cloned() {
+        let state = match profile
+            .running()
+            .filter(|running| self.source == Source::Task { before_id: running.task })
+            .cloned()
+        {
             Some(task) if task.state == MoveState::Cancelling => return self.settle(String::new(), true),
             Some(task) => {
                 (self.to, self.trouble) = (task.to, task.trouble);
                 self.per_second = if task.per_second == 0 { PER_SECOND_DEFAULT } else { task.per_second };
                 MessageState::Ready
             }
-            None if self.task == 0 && !profile.dead_to.is_empty() => {
+            None if self.source == Source::DeadLetters && !profile.dead_to.is_empty() => {
                 (self.to, self.trouble) = (profile.dead_to, profile.trouble);
                 MessageState::Dead
             }
@@ -116,15 +132,22 @@ impl Mover {
 
     /// Copies the first message, and as many others for the same target as fit one batch.
     fn choose(&mut self, mut messages: Vec<PeekedMessage>, date_ms: u64) -> MoveStep {
-        messages.retain(|message| self.task == 0 || message.id < self.task);
+        if let Source::Task { before_id } = self.source {
+            messages.retain(|message| message.id < before_id);
+        }
         let Some(first) = messages.first() else {
-            return if self.task == 0 { MoveStep::Pause(0) } else { self.settle(String::new(), true) };
+            return if self.source == Source::DeadLetters {
+                MoveStep::Pause(0)
+            } else {
+                self.settle(String::new(), true)
+            };
         };
         let goes_back = self.to.is_empty();
         if goes_back {
-            let Some(source) = died_in(first).filter(|it| ShowQueue { queue: (*it).to_owned() }.check().is_ok()) else {
+            let Some(source) = died_in(first).filter(|name| ShowQueue { queue: (*name).to_owned() }.check().is_ok())
+            else {
                 let why = format!("message {} has died in no other queue: name a target", first.id);
-                return self.report(&Error::new(ErrorCode::InvalidArgument, why));
+                return self.report(&invalid(why));
             };
             self.to = source.to_owned();
             messages.retain(|message| died_in(message) == Some(&self.to));
@@ -162,7 +185,7 @@ impl Mover {
         let options = Some(Box::new(EnqueueOptions { priority, key, tenant, dedup_id, ..EnqueueOptions::default() }));
         let mut copy = BatchMessage { body, headers: attributes.headers, options, job: None };
         copy.headers.retain(|header| past.iter().all(|(name, _)| header.name != *name));
-        for (name, value) in past.into_iter().filter(|_| self.task == 0) {
+        for (name, value) in past.into_iter().filter(|_| self.source == Source::DeadLetters) {
             let room = ENQUEUE_BATCH_BYTES_MAX.saturating_sub(copy.payload_bytes());
             let value = value.filter(|value| copy.headers.len() < HEADERS_MAX && name.len() + value.len() <= room);
             copy.headers.extend(value.map(|value| Header { name: name.to_owned(), value }));
@@ -190,7 +213,7 @@ impl Mover {
     /// Records why nothing has moved. A refusal for good ends a task; dead messages wait for a better target.
     fn report(&mut self, error: &Error) -> MoveStep {
         self.copies.clear();
-        let ends = self.task > 0 && error.code.outcome() == Outcome::Refused;
+        let ends = self.source != Source::DeadLetters && error.code.outcome() == Outcome::Refused;
         let mut trouble = error.to_string();
         while trouble.len() > REASON_BYTES_MAX {
             trouble.pop();
@@ -200,7 +223,11 @@ impl Mover {
 
     fn settle(&self, trouble: String, ends: bool) -> MoveStep {
         let ids = self.copies.iter().map(|(id, _)| *id).collect();
-        ask(SettleMove { queue: self.queue.clone(), task: self.task, ids, trouble, ends })
+        let task = match self.source {
+            Source::DeadLetters => 0,
+            Source::Task { before_id } => before_id,
+        };
+        ask(SettleMove { queue: self.queue.clone(), task, ids, trouble, ends })
     }
 }
 

@@ -6,9 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use trine_protocol::limits::NAME_BYTES_MAX;
+use trine_protocol::Error;
 use trine_protocol::queue::JobState;
-use trine_protocol::{Error, ErrorCode};
 
 use super::commands::admin::Progress;
 use super::inspect::queries::Counts;
@@ -21,7 +20,7 @@ use super::store::attributes::Attributes;
 use super::store::dedup::Dedup;
 use super::store::delivery::BodyKey;
 use super::store::payers::Payers;
-use super::store::queues::{Queue, Queues};
+use super::store::queues::Queues;
 use super::store::records::DirtyBucket;
 use super::store::table::{Bitmap, Slot, Table};
 use super::store::tracked::Tracked;
@@ -180,9 +179,9 @@ impl State {
         self.flight_ended(slot, id);
     }
 
-    fn leave_delayed(&mut self, slot: Slot, id: Index) {
+    pub(super) fn leave_delayed(&mut self, slot: Slot, id: Index) {
         let queue = &mut self.queues[slot];
-        queue.delayed.remove(&id);
+        assert!(queue.delayed.remove(&id), "message {id} is not delayed");
         self.gauges.delayed -= 1;
         let back_off_ends = queue.deliveries.get_mut(&id).and_then(|delivery| delivery.deadline_ms.take());
         if let Some(deadline_ms) = back_off_ends {
@@ -225,9 +224,7 @@ impl State {
         self.mark_dirty(id);
         let message = self.messages[id];
         let slot = message.slot;
-        if let Some(delivery) = self.queues[slot].deliveries.get(&id).filter(|delivery| !delivery.is_void()) {
-            self.by_body.remove(&BodyKey::new(id, &message, delivery));
-        }
+        self.forget_body(slot, id);
         self.leave_state(slot, id);
         self.messages.remove(id);
         self.refund_message(id, message.bytes);
@@ -238,38 +235,11 @@ impl State {
         self.gauges.bytes -= u64::from(message.bytes);
         self.removed.push(id);
         self.uncount_tenant(slot, id);
-        let attributes = if self.attributes.len() > 0 { self.attributes.remove(&id) } else { None };
+        let attributes = self.attributes.remove(&id);
         if let Some((by_log, expires_ms)) = attributes.as_ref().and_then(|it| Some((it.by_log, it.expires_ms?))) {
             self.timers.expiries(by_log).remove(&(expires_ms, id));
         }
         self.queues.rest_if_unused(slot, self.jobs.now.stamp_ms);
         self.close_queue_if_unused(slot);
     }
-}
-
-pub(super) fn check_name(name: &str) -> Result<(), Error> {
-    match name.len() {
-        0 => Err(Error::new(ErrorCode::InvalidArgument, "the queue's name is empty")),
-        1..=NAME_BYTES_MAX => Ok(()),
-        bytes => Err(too_large("queue's name", bytes, NAME_BYTES_MAX)),
-    }
-}
-
-/// Rejects requests for a partitioned queue: its messages are in its partitions, `name#0`, `name#1` and so on.
-pub(super) fn check_unpartitioned(queue: &Queue) -> Result<(), Error> {
-    match queue.policy().partitions {
-        0 | 1 => Ok(()),
-        partitions => {
-            let name = &queue.name;
-            let last = partitions - 1;
-            let message = format!(
-                "queue '{name}' is declared in {partitions} partitions: name one of '{name}#0' to '{name}#{last}'"
-            );
-            Err(Error::new(ErrorCode::QueuePartitioned, message).with_hint(partitions.to_string()))
-        }
-    }
-}
-
-pub(super) fn too_large(what: &str, bytes: usize, bytes_max: usize) -> Error {
-    Error::new(ErrorCode::TooLarge, format!("the {what} has {bytes} bytes, at most {bytes_max} are allowed"))
 }

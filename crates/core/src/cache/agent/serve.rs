@@ -49,7 +49,7 @@ impl Agent {
     /// Forgets a client that no longer waits for its answer.
     pub fn abandon(&mut self, turn: &mut AgentTurn<'_>, caller: u64) {
         self.set_cause(turn, "nobody waits any more");
-        self.abandon_full_write_back(caller);
+        self.full_write_backs.retain(|write_back| write_back.caller != caller);
         self.abandon_fill(caller);
         let Some(key) = self.callers.remove(&caller) else { return };
         let Some(slot) = self.slots.get_mut(key.as_str()) else { return };
@@ -317,18 +317,10 @@ impl Agent {
 
     /// Answers a transaction's snoop with the value of a line in MI.
     pub(super) fn answer_snoop(&mut self, turn: &mut AgentTurn<'_>, key: &str, transaction: u64) {
-        let request = self.next_request();
         let Some(State::Leaving(leaving)) = self.slots.get(key).map(|slot| &slot.state) else { return };
         let snooped = if leaving.dirty { Snooped::Dirty(leaving.value.clone()) } else { Snooped::Clean };
         let version = leaving.value.version;
-        turn.out.to_home.push(ToHome::SnoopAck {
-            request,
-            transaction,
-            key: key.to_owned(),
-            tag: self.valid_tag(turn.now_us).unwrap_or_default(),
-            snooped,
-            incarnation: self.incarnation,
-        });
+        self.acknowledge(turn, transaction, key, snooped);
         self.schedule(key, Some(turn.now_us + 5 * self.config.retry_us));
         if bugs::has(Bug::HandedOverAndForgotten) {
             turn.out.journal.push(JournalRecord::Ended { key: key.to_owned(), version });

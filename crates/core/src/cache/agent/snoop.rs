@@ -88,7 +88,7 @@ impl Agent {
         }
     }
 
-    fn acknowledge(&mut self, turn: &mut AgentTurn<'_>, transaction: u64, key: &str, snooped: Snooped) {
+    pub(super) fn acknowledge(&mut self, turn: &mut AgentTurn<'_>, transaction: u64, key: &str, snooped: Snooped) {
         let request = self.next_request();
         turn.out.to_home.push(ToHome::SnoopAck {
             request,

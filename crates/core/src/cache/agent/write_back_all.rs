@@ -19,7 +19,7 @@ const FULL_WRITE_BACKS_MAX: usize = 16;
 /// A client that waits for everything that was dirty when it asked.
 #[derive(Clone, Debug, Hash)]
 pub(super) struct FullWriteBack {
-    caller: u64,
+    pub(super) caller: u64,
     lines: u64,
     /// The versions that main memory still lacks, by key.
     missing: BTreeMap<String, Version>,
@@ -43,23 +43,18 @@ impl Agent {
         self.tend_full_write_backs(turn);
     }
 
-    /// Forgets a client that no longer waits.
-    pub(super) fn abandon_full_write_back(&mut self, caller: u64) {
-        self.full_write_backs.retain(|it| it.caller != caller);
-    }
-
     /// Answers the clients whose lines are all through, and has the other lines written back.
     pub(super) fn tend_full_write_backs(&mut self, turn: &mut AgentTurn<'_>) {
-        for mut it in std::mem::take(&mut self.full_write_backs) {
-            it.missing.retain(|key, version| self.lacks(key, *version));
-            for key in it.missing.keys() {
+        for mut full in std::mem::take(&mut self.full_write_backs) {
+            full.missing.retain(|key, version| self.lacks(key, *version));
+            for key in full.missing.keys() {
                 self.write_back_now(turn, key);
             }
-            if it.missing.is_empty() {
-                let written = AllWrittenBack { lines: it.lines };
-                turn.out.reply.push((it.caller, Ok(Response::WriteBackAll(written))));
+            if full.missing.is_empty() {
+                let written = AllWrittenBack { lines: full.lines };
+                turn.out.reply.push((full.caller, Ok(Response::WriteBackAll(written))));
             } else {
-                self.full_write_backs.push(it);
+                self.full_write_backs.push(full);
             }
         }
     }

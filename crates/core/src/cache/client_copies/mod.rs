@@ -79,6 +79,13 @@ struct Holder {
 }
 
 impl Holder {
+    /// Tells the holder to drop these keys, or all if there are none.
+    fn notify(&mut self, group: GroupId, last_notice: &mut u64, keys: Vec<String>) -> CopiesGone {
+        *last_notice += 1;
+        self.notices.insert(*last_notice, keys.clone());
+        CopiesGone { group: group.0, notice: *last_notice, keys }
+    }
+
     /// Whether it was told to drop everything.
     fn must_drop_all(&self) -> bool {
         self.notices.values().any(Vec::is_empty)
@@ -91,7 +98,7 @@ impl Holder {
 }
 
 /// The copies that this node's clients have of one group.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct ClientCopies {
     group: GroupId,
     drift_ppm: u64,
@@ -135,19 +142,8 @@ impl ClientCopies {
     pub fn new(group: GroupId, drift_ppm: u64, now_us: u64, restarted: bool) -> Self {
         let waits = restarted && !bugs::has(Bug::CopiesOfAnEarlierLife);
         let lease_us = u64::from(COPY_LEASE_MS) * 1_000;
-        Self {
-            group,
-            drift_ppm,
-            holders: BTreeMap::new(),
-            holders_by_key: BTreeMap::new(),
-            held: VecDeque::new(),
-            waiting: BTreeMap::new(),
-            callers: BTreeMap::new(),
-            last_lease: now_us,
-            last_notice: 0,
-            unknown_until_us: if waits { now_us + lease_us + lease_us * drift_ppm / 1_000_000 } else { 0 },
-            next_expiry_us: u64::MAX,
-        }
+        let unknown_until_us = if waits { now_us + lease_us + lease_us * drift_ppm / 1_000_000 } else { 0 };
+        Self { group, drift_ppm, last_lease: now_us, unknown_until_us, next_expiry_us: u64::MAX, ..Self::default() }
     }
 
     /// Copies that clients may have.
@@ -363,10 +359,7 @@ impl ClientCopies {
         for client in self.holders_by_key.get(key).into_iter().flatten() {
             let Some(holder) = self.holders.get_mut(client) else { continue };
             if !holder.must_drop(key) {
-                self.last_notice += 1;
-                let keys = vec![key.to_owned()];
-                holder.notices.insert(self.last_notice, keys.clone());
-                out.notify.push((*client, CopiesGone { group: self.group.0, notice: self.last_notice, keys }));
+                out.notify.push((*client, holder.notify(self.group, &mut self.last_notice, vec![key.to_owned()])));
             }
         }
     }
@@ -379,19 +372,14 @@ impl ClientCopies {
         let round = holder.keys.range((last, Bound::Unbounded)).chain(&holder.keys);
         let keys: Vec<String> = round.take(RECALLED).cloned().collect();
         holder.last_recalled = keys.last().cloned().unwrap_or_default();
-        self.last_notice += 1;
-        holder.notices.insert(self.last_notice, keys.clone());
-        out.notify.push((client, CopiesGone { group: self.group.0, notice: self.last_notice, keys }));
+        out.notify.push((client, holder.notify(self.group, &mut self.last_notice, keys)));
     }
 
     /// Tells all clients to drop all copies.
     fn notify_all(&mut self, out: &mut ClientCopiesOut) {
         for (client, holder) in &mut self.holders {
             if !holder.must_drop_all() {
-                self.last_notice += 1;
-                holder.notices.insert(self.last_notice, Vec::new());
-                let gone = CopiesGone { group: self.group.0, notice: self.last_notice, keys: Vec::new() };
-                out.notify.push((*client, gone));
+                out.notify.push((*client, holder.notify(self.group, &mut self.last_notice, Vec::new())));
             }
         }
     }

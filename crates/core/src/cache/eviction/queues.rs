@@ -51,23 +51,17 @@ pub(super) enum End {
 pub(super) struct Queues {
     entries: Vec<Option<Entry>>,
     free: Vec<Place>,
-    small: Queue,
-    main: Queue,
+    /// By [`Which`].
+    queues: [Queue; 2],
 }
 
 impl Queues {
     pub(super) fn queue(&self, which: Which) -> &Queue {
-        match which {
-            Which::Small => &self.small,
-            Which::Main => &self.main,
-        }
+        &self.queues[which as usize]
     }
 
     fn queue_mut(&mut self, which: Which) -> &mut Queue {
-        match which {
-            Which::Small => &mut self.small,
-            Which::Main => &mut self.main,
-        }
+        &mut self.queues[which as usize]
     }
 
     /// The line at a place.
@@ -107,7 +101,7 @@ impl Queues {
         self.unlink(place);
         let entry = self.entries[place.0 as usize].take().expect("a place has a line until that is removed");
         self.free.push(place);
-        if self.small.lines + self.main.lines == 0 {
+        if self.queues.iter().all(|queue| queue.lines == 0) {
             // All lines go together when their lease expires, and should give back their memory then.
             self.entries = Vec::new();
             self.free = Vec::new();

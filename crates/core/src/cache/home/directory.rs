@@ -137,17 +137,12 @@ pub(super) enum Done {
 }
 
 impl DirectoryEntry {
-    /// Ends the transaction, and returns it.
-    pub(super) fn take_transaction(&mut self) -> Option<Transaction> {
-        self.take_transaction_if(|_| true)
-    }
-
-    /// Does the same if the transaction is the one that is meant.
-    pub(super) fn take_transaction_if(
-        &mut self,
-        is_meant: impl FnOnce(&mut Transaction) -> bool,
-    ) -> Option<Transaction> {
-        self.transaction.take_if(|transaction| is_meant(transaction)).map(|transaction| *transaction)
+    /// Takes the transaction if it waits for Redis and, with a ticket, is the one that has it.
+    pub(super) fn take_redis_transaction(&mut self, ticket: Option<u64>) -> Option<Transaction> {
+        let is_meant = |id| ticket.is_none_or(|ticket| ticket == id);
+        let taken =
+            self.transaction.take_if(|current| matches!(current.phase, Phase::Redis { .. }) && is_meant(current.id));
+        taken.map(|transaction| *transaction)
     }
 
     /// Takes the transaction's request back. Copies whose invalidation is not acknowledged are sharers again.

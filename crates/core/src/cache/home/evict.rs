@@ -244,7 +244,8 @@ impl Home {
         let has_space = space.excess(more, 0) == 0;
         // A write that has its space counts among the reserved or the stored bytes from now on.
         if has_space
-            && let Some((_, waiting)) = self.eviction.sweeps.get_mut(&space.scope).and_then(|sweep| sweep.wanted.as_mut())
+            && let Some((_, waiting)) =
+                self.eviction.sweeps.get_mut(&space.scope).and_then(|sweep| sweep.wanted.as_mut())
             && *waiting == more
         {
             *waiting = 0;
@@ -287,7 +288,7 @@ impl Home {
             under_way.pop();
         }
         let wanting = sweeps.iter().filter(|(_, sweep)| sweep.wanted.is_some());
-let scopes: Vec<Scope> = wanting.map(|(scope, _)| scope.clone()).collect();
+        let scopes: Vec<Scope> = wanting.map(|(scope, _)| scope.clone()).collect();
         if scopes.is_empty() || !self.is_serving(turn) {
             return;
         }

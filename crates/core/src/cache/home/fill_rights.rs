@@ -160,8 +160,3 @@ pub(super) fn is_over(key: &str) -> Error {
     let what = format!("the right to fill key '{key}' is over: it has expired, or somebody wrote the key");
     Error::new(ErrorCode::StaleFill, what)
 }
-
-/// The answer to a request for a right that the home cannot decide on.
-pub(super) fn refusal(key: String, request: u64, error: Error) -> ToNode {
-    ToNode::FillAnswered { request, key, answer: FillAnswer::Refused(error) }
-}

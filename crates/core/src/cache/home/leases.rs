@@ -112,13 +112,8 @@ impl Home {
             return;
         }
         let repeated = known.filter(|lease| lease.round == round || bugs::has(Bug::LeasesNotNumbered));
-        let number = repeated.map_or_else(
-            || {
-                self.last_lease += 1;
-                self.last_lease
-            },
-            |lease| lease.number,
-        );
+        self.last_lease += u64::from(repeated.is_none());
+        let number = repeated.map_or(self.last_lease, |lease| lease.number);
         let lease = NodeLease {
             incarnation,
             number,

@@ -161,8 +161,8 @@ impl Home {
 
     /// Main memory has the owner's value, and the ownership is over if the command said so.
     pub(super) fn written_back(&mut self, turn: &mut HomeTurn<'_>, key: &str) {
-        let Some(transaction) = self.directory.get_mut(key).and_then(|entry| entry.take_transaction()) else { return };
-        let Transaction { request, phase: Phase::Commit { ending: Some(ending), .. }, .. } = transaction else {
+        let Some(transaction) = self.directory.get_mut(key).and_then(|entry| entry.transaction.take()) else { return };
+        let Transaction { request, phase: Phase::Commit { ending: Some(ending), .. }, .. } = *transaction else {
             return;
         };
         let epoch = ending.owner.epoch;

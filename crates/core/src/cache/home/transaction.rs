@@ -32,10 +32,8 @@ enum Verdict {
     WrittenBack,
     /// The write was done before, and another one came after it: its node gets the answer, and not the line.
     Overwritten(WriteDone),
-    /// The request is refused.
-    Refused(Error),
-    /// The write is refused, and so is each of its duplicates.
-    RefusedBefore(Error),
+    /// The request is refused. With `stored`, so is each of its duplicates.
+    Refused { error: Error, stored: bool },
     /// The state that the command depended on had changed: the request starts again.
     Void,
 }
@@ -45,8 +43,8 @@ impl Verdict {
         let (applied, repeated) = match committed {
             Committed::Applied(applied) => (applied, false),
             Committed::Repeated(applied) => (applied, true),
-            Committed::Refused(error) => return Self::Refused(error),
-            Committed::RefusedBefore(error) => return Self::RefusedBefore(error),
+            Committed::Refused(error) => return Self::Refused { error, stored: false },
+            Committed::RefusedBefore(error) => return Self::Refused { error, stored: true },
         };
         match &transaction.phase {
             Phase::Commit { .. } => Self::of_command(key, &transaction.request, applied, repeated),
@@ -55,7 +53,7 @@ impl Verdict {
                     mark(Rare::WriteRepeated);
                     Self::Overwritten(write)
                 }
-                None if applied == Applied::Refused => Self::Refused(error.clone()),
+                None if applied == Applied::Refused => Self::Refused { error: error.clone(), stored: false },
                 _ => Self::Void,
             },
             // These transactions have proposed nothing yet.
@@ -70,7 +68,7 @@ impl Verdict {
             // An earlier duplicate was refused, when the key had another value. That stands.
             (Applied::Refused, RequestKind::Write { mutation, .. }) if repeated => {
                 mark(Rare::RefusedComesAgain);
-                Self::Refused(was_refused(key, mutation))
+                Self::Refused { error: was_refused(key, mutation), stored: false }
             }
             _ => {
                 let Some(write) = applied.write() else { return Self::Void };
@@ -176,8 +174,7 @@ impl Home {
             }
             // That ownership is over, and the node has not heard of it yet.
             RequestKind::WriteBack { epoch, .. } => {
-                let ended = self.ownership_ended(turn.memory, key, *epoch);
-                turn.send(request.node, ended);
+                turn.send(request.node, self.ownership_ended(turn.memory, key, *epoch))
             }
             // The write is done, and its answer was lost.
             RequestKind::Write { write, .. } if owner.write == *write => {
@@ -204,8 +201,7 @@ impl Home {
         }
         match request.kind {
             RequestKind::WriteBack { epoch, .. } => {
-                let ended = self.ownership_ended(turn.memory, key, epoch);
-                turn.send(request.node, ended);
+                turn.send(request.node, self.ownership_ended(turn.memory, key, epoch))
             }
             RequestKind::Refresh | RequestKind::Recall => {}
             RequestKind::Hold(_) => self.hold(turn, key, request),
@@ -295,14 +291,9 @@ impl Home {
                     answer_write(turn, key, &request, write, false);
                 }
             }
-            Verdict::Refused(error) => {
+            Verdict::Refused { error, stored } => {
                 if let Some(request) = entry.abort() {
-                    self.refuse(turn, key, &request, error);
-                }
-            }
-            Verdict::RefusedBefore(error) => {
-                if let Some(request) = entry.abort() {
-                    self.send_refusal(turn, key, &request, error, true);
+                    self.send_refusal(turn, key, &request, error, stored);
                 }
             }
             Verdict::Void => {
@@ -340,7 +331,7 @@ impl Home {
                 self.count_evictable_again();
             }
             Command::Leave { node, .. } => drop(self.leaving.remove(node)),
-            Command::UseRedis => self.redis.declared(),
+            Command::UseRedis => self.redis.declaring = false,
             Command::Flushed(flushed) => self.flushed(&flushed.key),
             Command::Own(_) | Command::WriteBack(_) | Command::Remove(_) => return false,
         }
@@ -397,8 +388,8 @@ impl Home {
             Phase::Owner(owner) => {
                 let owner = *owner;
                 if !self.leases.is_present(&owner, now_us) {
-                    if let Some(Transaction { request, .. }) = entry.take_transaction() {
-                        self.owner_away(turn, key, request, owner);
+                    if let Some(transaction) = entry.transaction.take() {
+                        self.owner_away(turn, key, transaction.request, owner);
                     }
                     return;
                 }

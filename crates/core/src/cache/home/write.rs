@@ -14,7 +14,7 @@ use trine_protocol::{Error, ErrorCode};
 
 use crate::bugs::{self, Bug};
 use crate::cache::memory::{Command, Own, Remove};
-use crate::cache::message::ToNode;
+use crate::cache::message::{FillAnswer, ToNode};
 use crate::cache::mutation::{Mutation, MutationKind, NewValue};
 use crate::ids::NodeId;
 use crate::ledger::Table;
@@ -31,7 +31,7 @@ pub(super) fn was_refused(key: &str, mutation: &Mutation) -> Error {
         return fill_rights::is_over(key);
     }
     let (code, what) = match mutation.kind {
-        _ if !mutation.depends_on_value() => (ErrorCode::TooLarge, "main memory had no room for the value"),
+        _ if !mutation.depends_on_value() => (ErrorCode::TooLarge, "main memory had no space for the value"),
         MutationKind::Add(_) | MutationKind::AddExpiring { .. } => {
             (ErrorCode::NotANumber, "the value was not a number")
         }
@@ -91,7 +91,8 @@ impl Home {
                 ToNode::WriteFailed { request: number, write: *write, key, error, stored }
             }
             RequestKind::FillRight { .. } => {
-                return turn.send(request.node, fill_rights::refusal(key, number, error));
+                let answer = FillAnswer::Refused(error);
+                return turn.send(request.node, ToNode::FillAnswered { request: number, key, answer });
             }
             // A write-back is repeated until it is done.
             RequestKind::WriteBack { .. }

@@ -126,7 +126,7 @@ impl Memory {
     pub fn begin_entry(&mut self, index: Index, may_pack: bool) {
         self.advance(index);
         self.files.may_pack = may_pack;
-        if index % FILING_ENTRIES != 0 || !self.is_packed() || self.redis.is_enabled() {
+        if index % FILING_ENTRIES != 0 || !self.is_packed() || self.is_backed_by_redis() {
             return;
         }
         let mut bytes = 0;
@@ -150,8 +150,9 @@ impl Memory {
         if self.files.may_pack {
             self.pack();
         }
+        let has_redis = self.is_backed_by_redis();
         let (Some(next), Some(value)) = (&mut self.files.next, &mut cell.stored.value) else { return };
-        if self.redis.is_enabled() || !belongs_in_file(value) {
+        if has_redis || !belongs_in_file(value) {
             return;
         }
         cell.filed = Some(Filed { number: *next, bytes: value.len() as u64 });

@@ -385,7 +385,7 @@ impl Memory {
         self.file(&mut cell);
         // A deleted key without an owner leaves nothing: the version of its absence is the log's index. But Redis must
         // be told of it.
-        if cell.stored.value.is_none() && cell.owner.is_none() && !self.redis.is_enabled() {
+        if cell.stored.value.is_none() && cell.owner.is_none() && !self.is_backed_by_redis() {
             return self.remove(key);
         }
         self.change(key, (Packed::new(key, &cell), cell.owner));

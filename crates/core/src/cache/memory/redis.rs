@@ -15,7 +15,7 @@ use trine_protocol::cache::Version;
 use crate::bugs::{self, Bug};
 use crate::record::{self, Change, prefix};
 
-use super::packed::Parts;
+use super::packed::{Packed, Parts};
 use super::{Applied, Cell, Memory, Remove, overdue};
 
 /// The record that says that the group uses Redis. It sorts between the generation and the members of the bus.
@@ -44,10 +44,6 @@ pub enum Lacking {
 }
 
 impl RedisBacking {
-    pub(super) fn is_enabled(&self) -> bool {
-        self.enabled
-    }
-
     fn lacks(&self, is_flushed: bool, is_owned: bool) -> bool {
         self.enabled && !is_owned && !is_flushed
     }
@@ -108,11 +104,8 @@ impl Memory {
 
     /// Whether main memory has the last word on a key; otherwise Redis has.
     pub fn is_authoritative(&self, key: &str) -> bool {
-        !self.redis.enabled
-            || self
-                .cells
-                .get(key)
-                .is_some_and(|cell| !cell.parts().is_flushed() || bugs::has(Bug::ExpiringKeyIgnoresRedis))
+        let is_newer = |cell: &Packed| !cell.parts().is_flushed() || bugs::has(Bug::ExpiringKeyIgnoresRedis);
+        !self.redis.enabled || self.cells.get(key).is_some_and(is_newer)
     }
 
     /// The keys whose value has expired at this instant of log time and is in Redis, the longest overdue first.

@@ -118,10 +118,10 @@ impl Memory {
     pub(super) fn take_cell_changes(&mut self) -> Vec<Change> {
         if !self.is_packed() {
             let keys = BTreeSet::from_iter(std::mem::take(&mut self.slabs.changed));
-            for gone in keys.iter().filter(|it| self.cells.get(it.key()).is_none()) {
+            for gone in keys.iter().filter(|cell| self.cells.get(cell.key()).is_none()) {
                 self.slabs.unmoved.remove(gone);
             }
-            return keys.iter().map(|it| loose_change(it.key(), self.cell(it.key()).as_ref())).collect();
+            return keys.iter().map(|cell| loose_change(cell.key(), self.cell(cell.key()).as_ref())).collect();
         }
         self.move_some();
         let mut writer = SlabWriter::default();

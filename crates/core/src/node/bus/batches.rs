@@ -12,12 +12,12 @@ use trine_protocol::cache::{WriteKeys, check_distinct};
 use trine_protocol::{Error, ErrorCode};
 
 use crate::cache::{self, Applied, Batch, Committed, Proposal, WriteId};
-use crate::ids::NodeId;
 use crate::ledger::Payer;
 use crate::marks::{Rare, mark};
 use crate::{level, record};
 
 use crate::node::apply::Waiter;
+use crate::node::leader::lock_waits::ReplyTo;
 use crate::node::machine::command::{Answer, Command, Once, Operation, Outcome};
 use crate::node::{Replica, Step};
 
@@ -42,9 +42,7 @@ pub(crate) struct Batches {
 /// The request that a batch came with.
 #[derive(Debug)]
 pub(crate) struct Asker {
-    /// The node that forwarded it, None for this one.
-    pub(crate) node: Option<NodeId>,
-    pub(crate) id: u64,
+    pub(crate) reply_to: ReplyTo,
     pub(crate) acked_below: u64,
     pub(crate) payer: Payer,
     pub(crate) bytes: usize,
@@ -71,9 +69,9 @@ impl Replica {
             return mark(Rare::CommandUnderWay);
         }
         if let Err(error) = check_distinct(&request.writes) {
-            return self.answer(step, asker.node, asker.id, Err(error));
+            return self.answer(step, asker.reply_to, Err(error));
         }
-        let (from, payer) = (asker.node.unwrap_or(self.setup.node), asker.payer.clone());
+        let (from, payer) = (asker.reply_to.0.unwrap_or(self.setup.node), asker.payer.clone());
         asker.bytes += request.writes.iter().map(|write| write.key().len()).sum::<usize>();
         *bytes += asker.bytes;
         askers.insert(write, asker);
@@ -109,7 +107,7 @@ impl Replica {
         let done = if let Ok(Answer::Written(done)) = &result { Some(done) } else { None };
         self.with_home(step, |home, turn| home.batch_ended(turn, write, done));
         let result = self.response(result).map_err(|error| self.marked_if_stored(write, error));
-        self.answer(step, asker.node, asker.id, result);
+        self.answer(step, asker.reply_to, result);
     }
 
     /// Keeps a proposal of the home for an entry that it shares with others. Returns it if it needs its own.

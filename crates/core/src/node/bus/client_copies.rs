@@ -3,7 +3,7 @@
 use trine_protocol::Response;
 use trine_protocol::cache::{CopiesDropped, CopiesKept, CopyGot, DropCopies, Got, KeepCopies, LineState};
 
-use crate::cache::{CacheOperation, ClientCopiesOut, ToHome};
+use crate::cache::{CacheOperation, ClientCopies, ClientCopiesOut, ToHome};
 
 use crate::node::{Replica, Step};
 
@@ -15,9 +15,7 @@ impl Replica {
 
     /// Starts a client's cache operation, once no other client has a copy that it would change.
     pub(crate) fn begin_operation(&mut self, step: &mut Step, caller: u64, key: &str, operation: CacheOperation) {
-        let mut out = ClientCopiesOut::default();
-        let operation = self.copies.admit(step.now.mono_us, caller, key, operation, &mut out);
-        self.take_copies(step, out);
+        let operation = self.with_copies(step, |copies, now_us, out| copies.admit(now_us, caller, key, operation, out));
         if let Some(operation) = operation {
             self.with_agent(step, |agent, turn| agent.operation(turn, caller, key, operation));
         }
@@ -26,16 +24,11 @@ impl Replica {
     /// Holds back an agent's message to the home until the clients' copies are gone too. Returns it if it can leave
     /// now.
     pub(crate) fn pass_copies(&mut self, step: &mut Step, message: ToHome) -> Option<ToHome> {
-        let mut out = ClientCopiesOut::default();
-        let message = self.copies.pass(step.now.mono_us, message, &mut out);
-        self.take_copies(step, out);
-        message
+        self.with_copies(step, |copies, now_us, out| copies.pass(now_us, message, out))
     }
 
     pub(crate) fn tick_copies(&mut self, step: &mut Step) {
-        let mut out = ClientCopiesOut::default();
-        self.copies.tend(step.now.mono_us, &mut out);
-        self.take_copies(step, out);
+        self.with_copies(step, |copies, now_us, out| copies.tend(now_us, out));
     }
 
     /// Renews the lease of a client's copies.
@@ -48,9 +41,7 @@ impl Replica {
 
     /// Notes that a client has dropped the copies that a notice named.
     pub(crate) fn drop_copies(&mut self, step: &mut Step, drop: &DropCopies) -> Response {
-        let mut out = ClientCopiesOut::default();
-        self.copies.dropped(step.now.mono_us, drop.copies, drop.notice, &mut out);
-        self.take_copies(step, out);
+        self.with_copies(step, |copies, now_us, out| copies.dropped(now_us, drop.copies, drop.notice, out));
         Response::DropCopies(CopiesDropped {})
     }
 
@@ -59,17 +50,24 @@ impl Replica {
         let now_us = step.now.mono_us;
         let kept = got.state != LineState::I && self.agent.is_stable(key, got.version);
         let left_us = self.agent.lease_left_us(now_us);
-        let mut out = ClientCopiesOut::default();
-        let lease = kept.then(|| self.copies.grant(now_us, client, key, left_us, &mut out)).flatten();
-        self.take_copies(step, out);
+        let lease = kept
+            .then(|| self.with_copies(step, |copies, now_us, out| copies.grant(now_us, client, key, left_us, out)))
+            .flatten();
         Response::GetCopy(CopyGot { got, lease })
     }
 
-    fn take_copies(&mut self, step: &mut Step, out: ClientCopiesOut) {
+    fn with_copies<T>(
+        &mut self,
+        step: &mut Step,
+        act: impl FnOnce(&mut ClientCopies, u64, &mut ClientCopiesOut) -> T,
+    ) -> T {
+        let mut out = ClientCopiesOut::default();
+        let result = act(&mut self.copies, step.now.mono_us, &mut out);
         step.effects.push.extend(out.notify.into_iter().map(|(client, gone)| (client, gone.into())));
         step.to_home.extend(out.to_home);
         for (caller, key, operation) in out.operations {
             self.with_agent(step, |agent, turn| agent.operation(turn, caller, &key, operation));
         }
+        result
     }
 }

@@ -20,12 +20,13 @@ use trine_protocol::queue::CacheWrite;
 use trine_protocol::{Error, ErrorCode, Request, Response, requests};
 
 use crate::cache::{
-    self, Agent, AgentOut, AgentTurn, BusMessage, Committed, Home, HomeOut, HomeTurn, LineChange, Mutation,
-    MutationKind, Proposal, Steps, ToHome, ToNode,
+    self, Agent, AgentOut, AgentTurn, BusMessage, Home, HomeOut, HomeTurn, LineChange, Mutation, MutationKind, Steps,
+    ToHome, ToNode,
 };
 use crate::ids::{Index, NodeId};
 use crate::ledger::Payer;
 use crate::marks::{Rare, mark};
+use crate::refusal::invalid;
 use crate::{level, record};
 
 use crate::node::apply::Waiter;
@@ -80,7 +81,7 @@ impl Replica {
 
     /// Discards the writes that a dead node has not written back, on behalf of an operator.
     pub(crate) fn evacuate(&mut self, step: &mut Step, node: &str) -> Result<Response, Error> {
-        let node: NodeId = node.parse().map_err(|what: String| Error::new(ErrorCode::InvalidArgument, what))?;
+        let node: NodeId = node.parse().map_err(|what: String| invalid(what))?;
         let mut result = Err(self.not_leader());
         self.with_home(step, |home, turn| result = home.evacuate(turn, node));
         result.map(|keys| Response::Evacuate(Evacuated { keys }))
@@ -204,11 +205,6 @@ impl Replica {
     /// The number of values that this node has evicted from main memory in its present term as the leader.
     pub fn evicted_values(&self) -> u64 {
         self.member.leadership.as_ref().map_or(0, |leadership| leadership.home.evicted())
-    }
-
-    /// Tells the home that its entry was applied.
-    pub(crate) fn home_committed(&mut self, step: &mut Step, proposal: &Proposal, committed: Committed) {
-        self.with_home(step, |home, turn| home.committed(turn, proposal, committed));
     }
 }
 

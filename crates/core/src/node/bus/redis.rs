@@ -75,16 +75,8 @@ impl Replica {
             return;
         }
         self.redis.refusal = None;
-        match home {
-            Some(term) => {
-                self.redis.connection = Connection::Away(term);
-                step.effects.main_memory.push(MainMemory::Open(term));
-            }
-            None => {
-                self.redis.connection = Connection::Closed;
-                step.effects.main_memory.push(MainMemory::Close);
-            }
-        }
+        self.redis.connection = home.map_or(Connection::Closed, Connection::Away);
+        step.effects.main_memory.push(home.map_or(MainMemory::Close, MainMemory::Open));
     }
 
     /// Handles an event of the connection of this term.

@@ -14,7 +14,7 @@
 
 use crate::level;
 use crate::raft::Entry;
-use crate::record::{self, BadRecord, Change, prefix};
+use crate::record::{self, prefix};
 
 use crate::node::machine::command::Command;
 use crate::node::{Replica, Step};
@@ -26,37 +26,6 @@ const NEAR_MS: u64 = 20;
 
 /// Largest size of a `Date` entry.
 const ENTRY_BYTES_MAX: usize = 32;
-
-/// The date as the log knows it.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Dates {
-    /// By how many milliseconds the date is ahead of span time.
-    ahead_ms: Option<i64>,
-    changed: bool,
-}
-
-impl Dates {
-    pub(crate) fn restore(key: &[u8], value: &[u8]) -> Result<Self, BadRecord> {
-        Ok(Self { ahead_ms: Some(record::decode(key, value)?), changed: false })
-    }
-
-    pub(crate) fn set(&mut self, ahead_ms: i64) {
-        *self = Self { ahead_ms: Some(ahead_ms), changed: true };
-    }
-
-    pub(crate) fn ahead_ms(&self) -> Option<i64> {
-        self.ahead_ms
-    }
-
-    pub(crate) fn record(&self) -> Option<(Vec<u8>, Vec<u8>)> {
-        self.ahead_ms.map(|ahead_ms| (KEY.to_vec(), record::encode(&ahead_ms)))
-    }
-
-    pub(crate) fn take_change(&mut self) -> Option<Change> {
-        let changed = std::mem::take(&mut self.changed);
-        self.record().filter(|_| changed).map(|(key, value)| Change { key, value: Some(value) })
-    }
-}
 
 /// The date in the newest of these entries that has one.
 pub(crate) fn newest_in(entries: &[Entry]) -> Option<i64> {

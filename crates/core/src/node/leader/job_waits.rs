@@ -76,11 +76,11 @@ impl Replica {
         self.answer_job(step, reply_to, result);
     }
 
-    fn answer_job(&mut self, step: &mut Step, (node, id): ReplyTo, mut result: Result<JobShown, Error>) {
+    fn answer_job(&mut self, step: &mut Step, reply_to: ReplyTo, mut result: Result<JobShown, Error>) {
         if let Ok(JobShown { message: Some(message), .. }) = &mut result {
             self.date(step, message);
         }
-        self.answer(step, node, id, result.map(Response::ShowJob));
+        self.answer(step, reply_to, result.map(Response::ShowJob));
     }
 
     /// Ends a wait with the state of its job. `end` tells how the job has just ended, if it has.

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   client ──▶ node ── Forward ──▶ leader ── entry ──▶ the acquire must wait
-//!                 ◀── StillWaiting ──  remembers (session, sequence) → (node, id)
+//!                 ◀── StillWaiting ──  remembers (session, sequence) → reply_to
 //!                 ── Forward, repeatedly ──▶  keeps the wait alive; a new leader remembers it again
 //!                                      an entry hands the lock to the waiter
 //!          ◀── Granted ── ◀── Answer ──
@@ -31,6 +31,7 @@ use trine_protocol::{Error, ErrorCode, Request, Response};
 use crate::ids::NodeId;
 use crate::ledger::{Fill, Ledger, Payer, Table, Usage};
 use crate::lock::{self, ALIVE_MS_MAX, ALIVE_MS_MIN};
+use crate::refusal::invalid;
 
 use crate::node::leader::abandoned_acquires::Asked;
 use crate::node::machine::command::{Answer, Once, Operation};
@@ -131,7 +132,7 @@ pub(crate) fn again_us(request: &Request) -> u64 {
 
 /// Rejects requests that need a client session, and caps the wait: it cannot be resumed without a session.
 pub(crate) fn check_without_session(request: &mut Request, remaining_us: u64) -> Result<(), Error> {
-    let wrong = |what: &str| Err(Error::new(ErrorCode::InvalidArgument, what));
+    let wrong = |what: &str| Err(invalid(what));
     match request {
         Request::Cancel(_) => wrong("a cancellation must use the session of its acquire: this request has none"),
         Request::Acquire(Acquire { through_session: true, .. }) => {
@@ -160,26 +161,26 @@ impl Replica {
             }
         }
         let standing = self.member.machine.lock().describe_wait(session, sequence);
-        self.answer(step, reply_to.0, reply_to.1, Err(Error::new(ErrorCode::StillWaiting, standing)));
+        self.answer(step, reply_to, Err(Error::new(ErrorCode::StillWaiting, standing)));
     }
 
     /// Answers the requests whose wait ended with the last entry.
     pub(crate) fn report_lock_changes(&mut self, step: &mut Step) {
         let settled = self.member.machine.take_finished_waits();
-        let changed = self.member.machine.take_changed_locks();
+        let changed = self.member.machine.lock.take_changed();
         for (session, sequence, result) in settled {
             let Some(leadership) = &mut self.member.leadership else { return };
-            let Some(((node, id), cancel)) = leadership.lock_waits.acquires.remove(&(session, sequence)) else {
+            let Some((reply_to, cancel)) = leadership.lock_waits.acquires.remove(&(session, sequence)) else {
                 continue;
             };
             if let Ok(Answer::Lock(lock::Answer::Granted(granted))) = &result {
-                leadership.lock_waits.asked.told((session, sequence), (node, id), true);
-                if granted.depth <= 1 && self.take_back_from_silent_node(step, node, session, cancel) {
+                leadership.lock_waits.asked.told((session, sequence), reply_to, true);
+                if granted.depth <= 1 && self.take_back_from_silent_node(step, reply_to.0, session, cancel) {
                     continue;
                 }
             }
             let result = self.response(result);
-            self.answer(step, node, id, result);
+            self.answer(step, reply_to, result);
         }
         for lock in changed {
             let Some(leadership) =
@@ -198,11 +199,11 @@ impl Replica {
     pub(super) fn observe(&mut self, step: &mut Step, reply_to: ReplyTo, lock: &str, observer: Observer) {
         let observed = self.member.machine.lock().observe(lock);
         if observed.token != observer.seen {
-            return self.answer(step, reply_to.0, reply_to.1, Ok(Response::Observe(observed)));
+            return self.answer(step, reply_to, Ok(Response::Observe(observed)));
         }
         let Some(leadership) = &mut self.member.leadership else { return };
         if let Err(error) = leadership.lock_waits.park(lock, reply_to, observer) {
-            self.answer(step, reply_to.0, reply_to.1, Err(error));
+            self.answer(step, reply_to, Err(error));
         }
     }
 

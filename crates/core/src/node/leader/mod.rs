@@ -43,9 +43,8 @@ pub(crate) struct Leadership {
     pub(crate) batches: Batches,
     /// The receivers of the results of entries that are not applied yet.
     pub(crate) waiting: BTreeMap<Index, Waiter>,
-    /// The clients' commands among these: the (session, sequence) of each, by the node that forwarded it (None for this
-    /// one) and the node's number for it.
-    under_way: BTreeMap<(Option<NodeId>, u64), (u64, u64)>,
+    /// The clients' commands among these: the (session, sequence) of each.
+    under_way: BTreeMap<ReplyTo, (u64, u64)>,
     /// Reads that wait until a majority has confirmed the leader.
     pub(crate) reads: BTreeMap<u64, Read>,
     /// Dequeues that wait for messages.
@@ -80,19 +79,17 @@ impl Leadership {
             tick_index: None,
         }
     }
-}
 
-impl Leadership {
     /// Notes that a client's command is in the log, and will be answered when its entry is applied.
-    pub(crate) fn proposed(&mut self, index: Index, node: Option<NodeId>, id: u64, command: (u64, u64)) {
-        self.waiting.insert(index, Waiter::Client { node, id });
-        self.under_way.insert((node, id), command);
+    pub(crate) fn proposed(&mut self, index: Index, reply_to: ReplyTo, command: (u64, u64)) {
+        self.waiting.insert(index, Waiter::Client(reply_to));
+        self.under_way.insert(reply_to, command);
     }
 
     /// Whether this very request is in the log and not applied yet. A duplicate would only add to the load that delays
     /// it.
-    pub(crate) fn is_under_way(&self, node: Option<NodeId>, id: u64, command: (u64, u64)) -> bool {
-        self.under_way.get(&(node, id)) == Some(&command) && !bugs::has(Bug::ProposedWhileUnderWay)
+    pub(crate) fn is_under_way(&self, reply_to: ReplyTo, command: (u64, u64)) -> bool {
+        self.under_way.get(&reply_to) == Some(&command) && !bugs::has(Bug::ProposedWhileUnderWay)
     }
 
     /// The requests of all nodes for this command that are in the log and not applied yet.
@@ -102,8 +99,8 @@ impl Leadership {
 
     pub(crate) fn take_waiter(&mut self, index: Index) -> Option<Waiter> {
         let waiter = self.waiting.remove(&index)?;
-        if let Waiter::Client { node, id } = &waiter {
-            self.under_way.remove(&(*node, *id));
+        if let Waiter::Client(reply_to) = &waiter {
+            self.under_way.remove(reply_to);
         }
         Some(waiter)
     }

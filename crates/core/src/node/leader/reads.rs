@@ -10,20 +10,20 @@ use std::collections::BTreeMap;
 use trine_protocol::cache::Keys;
 use trine_protocol::cluster::BackupBegun;
 use trine_protocol::limits::{KEYS_MAX, QUEUES_LISTED_MAX};
-use trine_protocol::lock::{Inspected, LockExplained, Observe};
+use trine_protocol::lock::{Inspected, LockExplained, Observe, Observed};
 use trine_protocol::queue::{
     About, Cause, ExplainQueue, ExplainedQueue, Peeked, PeekedMessage, QueueLine, Queues, Sources,
 };
 use trine_protocol::{Error, ErrorCode, Request, Response, requests};
 
-use crate::ids::{GroupId, Index, NodeId};
+use crate::ids::GroupId;
 use crate::ledger::Payer;
 use crate::level;
 use crate::queue::{Demand, Instants};
 
-use crate::node::apply::{FetchFor, Read};
+use crate::node::apply::{Bodiless, Read};
 use crate::node::leader::lock_waits::Observer;
-use crate::node::machine::body::{Content, Contents};
+use crate::node::leader::lock_waits::ReplyTo;
 use crate::node::{Replica, Step};
 
 /// The explanation of a queue whose group does not answer.
@@ -61,7 +61,7 @@ impl Replica {
             (Ok(()), None) => {}
             (Err(refusal), _) => {
                 let error = Error::new(ErrorCode::Overloaded, refusal.to_string()).retry_after(50);
-                self.answer(step, read.node, read.id, Err(error));
+                self.answer(step, read.reply_to, Err(error));
             }
         }
     }
@@ -70,97 +70,94 @@ impl Replica {
     pub(crate) fn answer_read(&mut self, step: &mut Step, ticket: u64) {
         let now = self.instants(step);
         let Some(leadership) = &mut self.member.leadership else { return };
-        let Some(Read { node, id, payer, request }) = leadership.reads.remove(&ticket) else { return };
+        let Some(Read { reply_to, payer, request }) = leadership.reads.remove(&ticket) else { return };
         let (dequeues, now_us, group) = (&leadership.dequeues, step.now.mono_us, self.setup.group.0);
         let machine = &self.member.machine;
         let (queues, locks) = (machine.queue(), machine.lock());
         let waiting = |queue: &str| dequeues.count_at(queue);
         // An older node on the way could not read it.
         let traffic = |queue: &str| queues.traffic(now, queue).filter(|_| self.roster.level() >= level::FIGURES);
-        let response = match &request {
-            Request::Backup(_) => Response::Backup(BackupBegun { backup: 0, index: machine.applied().index }),
+        let result = match &request {
+            Request::Backup(_) => Ok(Response::Backup(BackupBegun { backup: 0, index: machine.applied().index })),
             Request::ListQueues(list) => {
                 let lines = queues.list(now, &list.after, QUEUES_LISTED_MAX + 1).into_iter();
-                let lines = lines.map(|line| QueueLine {
+                let complete = |line: QueueLine| QueueLine {
                     waiting: waiting(&line.queue),
                     traffic: traffic(&line.queue),
                     ..line
-                });
-                let (queues, more) = page(lines, QUEUES_LISTED_MAX);
-                Response::ListQueues(Queues { queues, more })
+                };
+                let (queues, more) = page(lines.map(complete), QUEUES_LISTED_MAX);
+                Ok(Response::ListQueues(Queues { queues, more }))
             }
             Request::ShowQueue(show) => {
                 let mut shown = queues.show(now, &show.queue);
                 // The line of a queue that does not exist has no name.
                 (shown.line.waiting, shown.line.traffic) = (waiting(&show.queue), traffic(&show.queue));
                 shown.group = group;
-                Response::ShowQueue(shown)
+                Ok(Response::ShowQueue(shown))
             }
             Request::ExplainQueue(explain) => {
                 let consumer = if let About::Consumer(consumer) = &explain.about { consumer.as_str() } else { "" };
                 let demand = dequeues.demand(&explain.queue, consumer, now_us);
-                self.explain_queue(now, explain, demand)
+                Ok(self.explain_queue(now, explain, demand))
             }
             Request::Peek(peek) => match queues.peek(now, peek) {
                 Ok((mut messages, more)) => {
                     messages.iter_mut().for_each(|message| self.date(step, message));
-                    return self.show_bodies(step, node, id, messages, more, &BTreeMap::new());
+                    let peeked = Bodiless::Peeked(Peeked { messages, more });
+                    return self.add_bodies(step, reply_to, peeked, &BTreeMap::new());
                 }
-                Err(error) => return self.answer(step, node, id, Err(error)),
+                Err(error) => Err(error),
             },
-            Request::ShowJob(show) => return self.show_job(step, (node, id), &payer, show),
-            Request::ListMembers(list) => {
-                let result = queues.list_members(list).map(Response::ListMembers);
-                return self.answer(step, node, id, result);
-            }
+            Request::ShowJob(show) => return self.show_job(step, reply_to, &payer, show),
+            Request::ListMembers(list) => queues.list_members(list).map(Response::ListMembers),
             Request::ShowSchedule(show) => {
-                let result =
-                    queues.show_schedule(&(show.schedule.clone(), show.queue.clone()), self.wall_date_ms(step));
-                return self.answer(step, node, id, result.map(Response::ShowSchedule));
+                let key = (show.schedule.clone(), show.queue.clone());
+                queues.show_schedule(&key, self.wall_date_ms(step)).map(Response::ShowSchedule)
             }
-            Request::ListSchedules(list) => Response::ListSchedules(queues.list_schedules(list)),
+            Request::ListSchedules(list) => Ok(Response::ListSchedules(queues.list_schedules(list))),
             Request::ListSources(list) => {
                 let (queues, more) = page(queues.sources(&list.queue, &list.after), QUEUES_LISTED_MAX);
-                Response::ListSources(Sources { queues, more })
+                Ok(Response::ListSources(Sources { queues, more }))
             }
-            Request::RankQueues(rank) => Response::RankQueues(queues.rank(now, rank, &waiting)),
-            Request::CountDead(count) => return self.answer(step, node, id, self.count_dead(step, &count.queue)),
-            Request::FindDead(find) => {
-                return self.answer(step, node, id, queues.find_dead(find).map(Response::FindDead));
-            }
+            Request::RankQueues(rank) => Ok(Response::RankQueues(queues.rank(now, rank, &waiting))),
+            Request::CountDead(count) => self.count_dead(step, &count.queue),
+            Request::FindDead(find) => queues.find_dead(find).map(Response::FindDead),
             Request::ListConsumers(list) => {
-                let result = queues.consumers(&list.queue, &dequeues.consumers(&list.queue));
-                return self.answer(step, node, id, result.map(Response::ListConsumers));
+                queues.consumers(&list.queue, &dequeues.consumers(&list.queue)).map(Response::ListConsumers)
             }
-            Request::Inspect(inspect) => self.inspect_lock(&inspect.lock),
-            Request::ExplainLock(explain) => Response::ExplainLock(LockExplained {
-                group,
-                ..locks.explain_lock(&payer, &explain.lock, now.stamp_ms)
-            }),
-            Request::ExplainClient(it) => {
-                Response::ExplainClient(locks.explain_client(&payer, &it.client, now.stamp_ms))
+            Request::Inspect(inspect) => {
+                let Observed { client, token, .. } = locks.observe(&inspect.lock);
+                Ok(Response::Inspect(Inspected { client, token }))
             }
-            Request::ListLocks(list) => Response::ListLocks(locks.list_locks(&list.prefix, &list.after, now.stamp_ms)),
-            Request::ListFences(list) => Response::ListFences(locks.list_fences(list, now.stamp_ms)),
-            Request::Observe(observe) => return self.begin_observing(step, (node, id), payer, observe),
+            Request::ExplainLock(explain) => {
+                let explained = locks.explain_lock(&payer, &explain.lock, now.stamp_ms);
+                Ok(Response::ExplainLock(LockExplained { group, ..explained }))
+            }
+            Request::ExplainClient(explain) => {
+                Ok(Response::ExplainClient(locks.explain_client(&payer, &explain.client, now.stamp_ms)))
+            }
+            Request::ListLocks(list) => {
+                Ok(Response::ListLocks(locks.list_locks(&list.prefix, &list.after, now.stamp_ms)))
+            }
+            Request::ListFences(list) => Ok(Response::ListFences(locks.list_fences(list, now.stamp_ms))),
+            Request::Observe(observe) => return self.begin_observing(step, reply_to, payer, observe),
             Request::ListKeys(list) => {
                 let (keys, more) = page(machine.memory().keys(&list.prefix, &list.after).map(str::to_owned), KEYS_MAX);
-                Response::ListKeys(Keys { keys, more })
+                Ok(Response::ListKeys(Keys { keys, more }))
             }
-            requests!(Queue, Lock, Log, Leader, Cache, Node, Connection) => {
-                return self.answer(step, node, id, Err(not_for_the_leader(&request)));
-            }
+            requests!(Queue, Lock, Log, Leader, Cache, Node, Connection) => Err(not_for_the_leader(&request)),
         };
-        self.answer(step, node, id, Ok(response));
+        self.answer(step, reply_to, result);
     }
 
-    fn begin_observing(&mut self, step: &mut Step, (node, id): (Option<NodeId>, u64), payer: Payer, observe: &Observe) {
+    fn begin_observing(&mut self, step: &mut Step, reply_to: ReplyTo, payer: Payer, observe: &Observe) {
         if self.member.machine.lock().observe(&observe.lock).token == observe.seen {
             let what = format!("the holder of '{}' is the one that was seen", observe.lock);
-            self.answer(step, node, id, Err(Error::new(ErrorCode::StillWaiting, what)));
+            self.answer(step, reply_to, Err(Error::new(ErrorCode::StillWaiting, what)));
         }
         let observer = Observer { payer, seen: observe.seen, since_us: step.now.mono_us };
-        self.observe(step, (node, id), &observe.lock, observer);
+        self.observe(step, reply_to, &observe.lock, observer);
     }
 
     fn explain_queue(&self, now: Instants, explain: &ExplainQueue, demand: Demand) -> Response {
@@ -172,46 +169,12 @@ impl Replica {
         Response::ExplainQueue(self.explain_shortage(&explain.about, explained))
     }
 
-    fn inspect_lock(&self, lock: &str) -> Response {
-        let held = self.member.machine.lock().holder(lock);
-        let client = held.map(|held| held.client.to_string()).unwrap_or_default();
-        Response::Inspect(Inspected { client, token: held.map_or(0, |held| held.token) })
-    }
-
     fn count_dead(&self, step: &Step, queue: &str) -> Result<Response, Error> {
         let mut counted = self.member.machine.queue().count_dead(queue)?;
         for group in &mut counted.groups {
             group.newest_ms = self.member.raft.date_of_span_ms(step.now, group.newest_ms);
         }
         Ok(Response::CountDead(counted))
-    }
-
-    /// Answers a peek. The bodies are in the log, or in the state store if their entries were compacted.
-    pub(crate) fn show_bodies(
-        &mut self,
-        step: &mut Step,
-        node: Option<NodeId>,
-        id: u64,
-        messages: Vec<PeekedMessage>,
-        more: bool,
-        fetched: &Contents,
-    ) {
-        let member = &self.member;
-        let body = |id: Index| fetched.get(&id).cloned().or_else(|| member.content(id));
-        let base = member.last_compacted_id();
-        let missing: Vec<Index> = messages.iter().map(|message| message.id).filter(|id| *id <= base).collect();
-        if fetched.is_empty() && !missing.is_empty() {
-            let found = messages.iter().filter_map(|message| Some((message.id, body(message.id)?))).collect();
-            return self.fetch_bodies(step, missing, FetchFor::Peek { node, id, messages, more, found });
-        }
-        // A message whose body is in neither was acknowledged meanwhile.
-        let with_body = |mut message: PeekedMessage| {
-            let Content { body, headers } = body(message.id)?;
-            message.attributes.headers = headers;
-            Some(PeekedMessage { body, ..message })
-        };
-        let messages = messages.into_iter().filter_map(with_body).collect();
-        self.answer(step, node, id, Ok::<_, Error>(Response::Peek(Peeked { messages, more })));
     }
 }
 

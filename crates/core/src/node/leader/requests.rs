@@ -5,7 +5,7 @@
 //! # Invariants
 //! - A node that does not lead answers no read. It names the leader instead.
 
-use trine_protocol::cluster::{OpenSession, SessionOpened, Transferring};
+use trine_protocol::cluster::{OpenSession, Transferring};
 use trine_protocol::command::AnsweredBy;
 use trine_protocol::lock::Cancelled;
 use trine_protocol::queue::EnqueueOptions;
@@ -16,8 +16,11 @@ use crate::ids::{NodeId, Now};
 use crate::ledger::Payer;
 use crate::level;
 use crate::marks::{Rare, mark};
+use crate::node::leader::lock_waits::ReplyTo;
+use crate::node::requests::not_for_a_group;
 use crate::raft::{Entry, ProposeError};
 use crate::record;
+use crate::refusal::invalid;
 
 use crate::cache::WriteId;
 use crate::node::apply::{Read, Waiter};
@@ -48,17 +51,17 @@ impl Replica {
             // As for a full log: no copy of a refused batch may have been taken, or be taken later.
             if !leadership.streams.has(sender, at) {
                 leadership.streams.close(sender, at);
-                self.answer(step, from, id, Err(error));
+                self.answer(step, (from, id), Err(error));
             }
             return;
         }
         if !self.take_position(step, from, id, at) {
             return;
         }
-        let asker = Asker { node: from, id, acked_below, payer, bytes: request.effect().payload_bytes };
+        let asker = Asker { reply_to: (from, id), acked_below, payer, bytes: request.effect().payload_bytes };
         match request {
             Request::WriteKeys(keys) => self.take_batch(step, WriteId { session, sequence }, asker, keys),
-            other => self.answer(step, from, id, Err(not_for_the_leader(&other))),
+            other => self.answer(step, (from, id), Err(not_for_the_leader(&other))),
         }
     }
 
@@ -68,8 +71,7 @@ impl Replica {
         let sender = from.unwrap_or(self.setup.node);
         let leads = self.leads();
         let Some(leadership) = self.member.leadership.as_mut().filter(|_| leads) else {
-            let error = self.not_leader();
-            self.answer(step, from, id, Err(error));
+            self.answer(step, (from, id), Err(self.not_leader()));
             return false;
         };
         if !leadership.streams.admits(sender, at) {
@@ -111,14 +113,12 @@ impl Replica {
                 .map(|once| self.entry_for(step.now, payer, once)),
         };
         let Some(command) = command else {
-            let error = Error::new(ErrorCode::InvalidArgument, "this command does not go through the log");
-            return self.answer(step, from, id, Err(error));
+            return self.answer(step, (from, id), Err(not_for_a_group()));
         };
         let sender = from.unwrap_or(self.setup.node);
         let member = &mut self.member;
         let Some(leadership) = &mut member.leadership else {
-            let error = self.not_leader();
-            return self.answer(step, from, id, Err(error));
+            return self.answer(step, (from, id), Err(self.not_leader()));
         };
         if !leadership.streams.admits(sender, at) {
             mark(Rare::StreamOutOfOrder);
@@ -131,13 +131,13 @@ impl Replica {
                 // The command takes its position all the same, or later commands would be out of order.
                 _ => leadership.streams.take(sender, at),
             }
-            return self.answer(step, from, id, Err(error));
+            return self.answer(step, (from, id), Err(error));
         }
         if !matches!(number, Ok(Some(_))) {
             leadership.streams.take(sender, at);
-            return self.answer(step, from, id, number.map(|_| Response::Cancel(Cancelled::default())));
+            return self.answer(step, (from, id), number.map(|_| Response::Cancel(Cancelled::default())));
         }
-        if leadership.is_under_way(from, id, (session, sequence)) {
+        if leadership.is_under_way((from, id), (session, sequence)) {
             mark(Rare::CommandUnderWay);
             return leadership.streams.take(sender, at);
         }
@@ -146,24 +146,22 @@ impl Replica {
             && let Err(error) = member.machine.sessions().check_room(session, sequence, acked_below)
         {
             leadership.streams.take(sender, at);
-            return self.answer(step, from, id, Err(error));
+            return self.answer(step, (from, id), Err(error));
         }
         match member.raft.propose(step.now, record::encode(&command).into()) {
             Ok(index) => {
                 leadership.streams.take(sender, at);
-                leadership.proposed(index, from, id, (session, sequence));
+                leadership.proposed(index, (from, id), (session, sequence));
             }
             Err(ProposeError::NotLeader { .. } | ProposeError::Transferring) => {
-                let error = self.not_leader();
-                self.answer(step, from, id, Err(error));
+                self.answer(step, (from, id), Err(self.not_leader()));
             }
             // An earlier copy is in the log and will be answered from there. An error now would tell the client that
             // nothing happened.
             Err(ProposeError::Overloaded) if leadership.streams.has(sender, at) => {}
             Err(ProposeError::Overloaded) => {
                 leadership.streams.close(sender, at);
-                let error = self.overloaded();
-                self.answer(step, from, id, Err(error));
+                self.answer(step, (from, id), Err(self.overloaded()));
             }
         }
     }
@@ -203,11 +201,11 @@ impl Replica {
             && let Some(Command::Once(once) | Command::OnceBeforeGap(once, _)) = command
             && matches!(outcome, Outcome::Once { result: Ok(_), .. })
             && member.machine.sessions().unfinished(once.session, once.sequence).is_some()
-            && let Some(Waiter::Client { node, id }) = leadership.take_waiter(entry.index)
+            && let Some(Waiter::Client(reply_to)) = leadership.take_waiter(entry.index)
         {
             // If the log is full, the node gets no answer and repeats the command, which also continues the work.
             if let Ok(index) = member.raft.propose(step.now, entry.data.clone()) {
-                leadership.proposed(index, node, id, (once.session, once.sequence));
+                leadership.proposed(index, reply_to, (once.session, once.sequence));
             }
         } else if member.leadership.is_some() && member.machine.is_behind() {
             self.tick_log_time(step);
@@ -242,21 +240,16 @@ impl Replica {
         if !self.take_position(step, from, id, at) {
             return;
         }
-        match request {
-            Request::Transfer(transfer) => {
-                let result = self.transfer(step, &transfer.node);
-                self.answer(step, from, id, result);
+        let result = match request {
+            Request::Transfer(transfer) => self.transfer(step, &transfer.node),
+            Request::Evacuate(evacuate) => self.evacuate(step, &evacuate.node),
+            Request::Dequeue(_) | Request::Receive(_) => {
+                return self.wait_for_messages(step, (from, id), &payer, request);
             }
-            Request::Evacuate(evacuate) => {
-                let result = self.evacuate(step, &evacuate.node);
-                self.answer(step, from, id, result);
-            }
-            Request::Dequeue(_) | Request::Receive(_) => self.wait_for_messages(step, from, id, &payer, request),
-            requests!(Read) => self.confirm_read(step, Read { node: from, id, payer, request }),
-            requests!(Queue, Lock, Log, Cache, Node, Connection) => {
-                self.answer(step, from, id, Err(not_for_the_leader(&request)));
-            }
-        }
+            requests!(Read) => return self.confirm_read(step, Read { reply_to: (from, id), payer, request }),
+            requests!(Queue, Lock, Log, Cache, Node, Connection) => Err(not_for_the_leader(&request)),
+        };
+        self.answer(step, (from, id), result);
     }
 
     fn refuse_out_of_order(&mut self, step: &mut Step, from: Option<NodeId>, stream: u64) {
@@ -268,17 +261,17 @@ impl Replica {
 
     fn transfer(&mut self, step: &Step, node: &str) -> Result<Response, Error> {
         let group = self.setup.group;
-        let refused = |what: String| Err(Error::new(ErrorCode::InvalidArgument, what));
+
         let raft = &mut self.member.raft;
         if node == self.setup.node.as_str() {
             return Ok(Response::Transfer(Transferring {}));
         }
         let Some(target) = raft.membership().voters.iter().find(|id| id.node.as_str() == node).copied() else {
             let voters: Vec<String> = raft.membership().voters.iter().map(|id| id.node.to_string()).collect();
-            return refused(format!("{node} is no voter of {group}: {} are", voters.join(", ")));
+            return Err(invalid(format!("{node} is no voter of {group}: {} are", voters.join(", "))));
         };
         if !raft.followers().iter().any(|follower| follower.replica == target && follower.active) {
-            return refused(format!("{node} does not answer the leader of {group}"));
+            return Err(invalid(format!("{node} does not answer the leader of {group}")));
         }
         raft.transfer_to(step.now, target.node);
         Ok(Response::Transfer(Transferring {}))
@@ -293,15 +286,10 @@ impl Replica {
     }
 
     /// Sends an answer to the node that forwarded the request, None for this one.
-    pub(crate) fn answer(&mut self, step: &mut Step, to: Option<NodeId>, id: u64, result: Result<Response, Error>) {
+    pub(crate) fn answer(&mut self, step: &mut Step, (to, id): ReplyTo, result: Result<Response, Error>) {
         match to {
             None => self.answered(step, id, result),
             Some(node) => step.send(node, GroupMessage::Answer(Answer { id, result })),
         }
     }
-}
-
-/// The answer to a request that opened a session.
-pub(crate) fn session_opened(session: u64, timeout_ms: u32) -> Response {
-    Response::OpenSession(SessionOpened { session, timeout_ms })
 }

@@ -32,13 +32,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use trine_protocol::queue::Dequeue;
 use trine_protocol::{Error, Request};
 
-use crate::ids::NodeId;
 use crate::ledger::{Fill, Identity, Ledger, Payer, Table, Usage};
 use crate::marks::{Rare, mark};
 use crate::queue::{self, Demand};
 use crate::record;
 
-use crate::node::apply::{Taken, Waiter};
+use crate::node::apply::{Bodiless, Taken, Waiter};
+use crate::node::leader::Leadership;
+use crate::node::leader::lock_waits::ReplyTo;
 use crate::node::machine::command::Command;
 use crate::node::requests::claim::no_messages;
 use crate::node::{Replica, Step};
@@ -48,8 +49,7 @@ pub const POLLS_MAX: usize = 65_536;
 
 #[derive(Debug)]
 struct WaitingDequeue {
-    node: Option<NodeId>,
-    id: u64,
+    reply_to: ReplyTo,
     identity: Identity,
     /// A `Dequeue` or a `Receive`.
     request: Box<Request>,
@@ -80,7 +80,7 @@ impl WaitingDequeue {
 
     /// Whether the dequeue's node is this one, or has resent it since this time.
     fn is_heard(&self, since_us: u64) -> bool {
-        self.node.is_none() || self.heard_us >= since_us
+        self.reply_to.0.is_none() || self.heard_us >= since_us
     }
 }
 
@@ -88,12 +88,12 @@ impl WaitingDequeue {
 #[derive(Debug, Default)]
 pub(crate) struct WaitingDequeues {
     by_ticket: BTreeMap<u64, WaitingDequeue>,
-    by_origin: BTreeMap<(Option<NodeId>, u64), u64>,
+    by_origin: BTreeMap<ReplyTo, u64>,
     /// The tickets at each queue, in the order of arrival.
     by_queue: BTreeMap<String, BTreeSet<u64>>,
     by_deadline: BTreeSet<(u64, u64)>,
     /// Recently answered dequeues, and when the last duplicate of each arrived. The answer may still be in flight.
-    answered: BTreeMap<(Option<NodeId>, u64), u64>,
+    answered: BTreeMap<ReplyTo, u64>,
     /// Queues whose dequeues found no room in the log.
     unserved: BTreeSet<String>,
     next_ticket: u64,
@@ -123,7 +123,7 @@ impl WaitingDequeues {
         self.ledger.add(Table::Dequeues, &poll.identity, 1);
         self.next_ticket += 1;
         let ticket = self.next_ticket;
-        self.by_origin.insert((poll.node, poll.id), ticket);
+        self.by_origin.insert(poll.reply_to, ticket);
         self.by_queue.entry(poll.dequeue().queue.clone()).or_default().insert(ticket);
         self.by_deadline.insert((poll.until_us, ticket));
         self.by_ticket.insert(ticket, poll);
@@ -132,7 +132,7 @@ impl WaitingDequeues {
     fn remove(&mut self, ticket: u64) -> Option<WaitingDequeue> {
         let poll = self.by_ticket.remove(&ticket)?;
         self.ledger.remove(Table::Dequeues, &poll.identity, 1);
-        self.by_origin.remove(&(poll.node, poll.id));
+        self.by_origin.remove(&poll.reply_to);
         self.by_deadline.remove(&(poll.until_us, ticket));
         if let Some(tickets) = self.by_queue.get_mut(&poll.dequeue().queue) {
             tickets.remove(&ticket);
@@ -146,12 +146,12 @@ impl WaitingDequeues {
     /// Removes a dequeue that is answered now.
     fn answer(&mut self, ticket: u64, now_us: u64) -> Option<WaitingDequeue> {
         let poll = self.remove(ticket)?;
-        self.answered.insert((poll.node, poll.id), now_us);
+        self.answered.insert(poll.reply_to, now_us);
         Some(poll)
     }
 
     /// Whether this is a late duplicate of a dequeue that was answered.
-    fn is_late(&mut self, origin: (Option<NodeId>, u64), now_us: u64) -> bool {
+    fn is_late(&mut self, origin: ReplyTo, now_us: u64) -> bool {
         let Some(answered_us) = self.answered.get_mut(&origin) else { return false };
         // No answer to this node can get lost, but its messages may have to be read first.
         if origin.0.is_none() {
@@ -162,7 +162,7 @@ impl WaitingDequeues {
 
     /// Notes that a dequeue was resent, and returns the time of the previous send. None if the dequeue does not wait
     /// yet.
-    fn copied(&mut self, origin: (Option<NodeId>, u64), now_us: u64, until_us: u64) -> Option<u64> {
+    fn copied(&mut self, origin: ReplyTo, now_us: u64, until_us: u64) -> Option<u64> {
         let ticket = self.by_origin.get(&origin)?;
         let poll = self.by_ticket.get_mut(ticket).expect("what has an origin waits");
         if until_us < poll.until_us {
@@ -185,15 +185,10 @@ impl WaitingDequeues {
     /// `heard_us`.
     fn to_propose(&self, queue: &str, messages: u64, heard_us: u64, queues: &queue::State) -> Vec<u64> {
         let Some(tickets) = self.by_queue.get(queue) else { return Vec::new() };
-        let mut promised: u64 = 0;
+        let proposed = tickets.iter().map(|ticket| &self.by_ticket[ticket]).filter(|poll| poll.proposed);
+        let mut promised: u64 = proposed.map(WaitingDequeue::promised).sum();
         let mut chosen = Vec::new();
         let answers_at_once = queues.answers_at_once(queue);
-        for ticket in tickets {
-            let poll = &self.by_ticket[ticket];
-            if poll.proposed {
-                promised += poll.promised();
-            }
-        }
         for ticket in tickets {
             let poll = &self.by_ticket[ticket];
             let needs_no_message = || matches!(&*poll.request, Request::Receive(it) if answers_at_once(it));
@@ -228,36 +223,29 @@ impl WaitingDequeues {
 
 impl Replica {
     /// Lets a dequeue wait, and proposes it at once if there is a message for it.
-    pub(crate) fn wait_for_messages(
-        &mut self,
-        step: &mut Step,
-        node: Option<NodeId>,
-        id: u64,
-        payer: &Payer,
-        request: Request,
-    ) {
+    pub(crate) fn wait_for_messages(&mut self, step: &mut Step, reply_to: ReplyTo, payer: &Payer, request: Request) {
         let (Some(leadership), Some(dequeue)) = (&mut self.member.leadership, request.dequeue()) else { return };
         let since_us = step.now.mono_us;
         // A wait of 1 ms is over at once.
         let until_us = since_us + u64::from(dequeue.wait_ms.saturating_sub(1)) * 1_000;
         let overdue_us = since_us.saturating_sub(self.setup.timing.copy_overdue_us());
-        if let Some(heard_us) = leadership.dequeues.copied((node, id), since_us, until_us) {
+        if let Some(heard_us) = leadership.dequeues.copied(reply_to, since_us, until_us) {
             self.end_dequeues(step);
-            if node.is_some() && heard_us < overdue_us {
+            if reply_to.0.is_some() && heard_us < overdue_us {
                 self.serve_dequeues(step, &dequeue.queue);
             }
             return;
         }
-        if leadership.dequeues.is_late((node, id), since_us) {
+        if leadership.dequeues.is_late(reply_to, since_us) {
             return mark(Rare::LateDequeue);
         }
         if let Err(error) = leadership.dequeues.ledger.check_for(payer, leadership.dequeues.fill(), 1) {
-            return self.answer(step, node, id, Err(error));
+            return self.answer(step, reply_to, Err(error));
         }
         let queue = dequeue.queue.clone();
         let (identity, request) = (payer.identity().clone(), Box::new(request));
         let poll =
-            WaitingDequeue { node, id, identity, request, since_us, until_us, heard_us: since_us, proposed: false };
+            WaitingDequeue { reply_to, identity, request, since_us, until_us, heard_us: since_us, proposed: false };
         leadership.dequeues.park(poll);
         self.serve_dequeues(step, &queue);
     }
@@ -265,11 +253,8 @@ impl Replica {
     /// Proposes the dequeues that wait at a queue, as many as there are messages for.
     fn serve_dequeues(&mut self, step: &mut Step, queue: &str) {
         let member = &mut self.member;
-        let Some(leadership) =
-            member.leadership.as_mut().filter(|leadership| leadership.dequeues.by_queue.contains_key(queue))
-        else {
-            return;
-        };
+        let is_awaited = |leadership: &&mut Leadership| leadership.dequeues.by_queue.contains_key(queue);
+        let Some(leadership) = member.leadership.as_mut().filter(is_awaited) else { return };
         let heard_us = step.now.mono_us.saturating_sub(self.setup.timing.copy_overdue_us());
         let queues = member.machine.queue();
         for ticket in leadership.dequeues.to_propose(queue, queues.deliverable(queue), heard_us, queues) {
@@ -306,8 +291,8 @@ impl Replica {
         }
         let Some(poll) = leadership.dequeues.answer(ticket, step.now.mono_us) else { return };
         match result {
-            Ok(Some(taken)) => self.deliver(step, poll.node, poll.id, taken, &BTreeMap::new()),
-            other => self.answer(step, poll.node, poll.id, other.map(|_| no_messages(&poll.request))),
+            Ok(Some(taken)) => self.add_bodies(step, poll.reply_to, Bodiless::Taken(taken), &BTreeMap::new()),
+            other => self.answer(step, poll.reply_to, other.map(|_| no_messages(&poll.request))),
         }
         // A pack has taken more than the one message of its key that was counted as deliverable.
         let is_rest_free = took < poll.promised() || matches!(*poll.request, Request::Receive(_));
@@ -340,8 +325,8 @@ impl Replica {
         let due: Vec<u64> = due.collect();
         let ended: Vec<WaitingDequeue> =
             due.into_iter().filter_map(|ticket| leadership.dequeues.answer(ticket, step.now.mono_us)).collect();
-        for WaitingDequeue { node, id, request, .. } in ended {
-            self.answer(step, node, id, Ok(no_messages(&request)));
+        for WaitingDequeue { reply_to, request, .. } in ended {
+            self.answer(step, reply_to, Ok(no_messages(&request)));
         }
     }
 
@@ -358,8 +343,7 @@ mod tests {
     fn poll(id: u64, count_max: u32) -> WaitingDequeue {
         let dequeue = Dequeue { queue: "q".into(), count_max, consumer: format!("c{id}"), ..Dequeue::default() };
         WaitingDequeue {
-            node: None,
-            id,
+            reply_to: (None, id),
             identity: Identity::default(),
             request: Box::new(dequeue.into()),
             since_us: id * 1_000,

@@ -32,11 +32,12 @@ use crate::ids::{At, Index};
 use crate::ledger::{Payer, Table, Usage};
 use crate::raft::{Entry, SnapshotMeta};
 use crate::record::{self, BadRecord, Change, prefix};
+use crate::refusal::invalid;
 use crate::{cache, level, lock, queue};
 
-use crate::node::leader::dates::{self, Dates};
+use crate::node::leader::dates;
 use crate::node::machine::command::{Answer, Command, Once, Operation, Outcome, Stored};
-use crate::node::machine::rehearsal::Rehearsals;
+
 use crate::node::machine::session::{Admission, Sessions};
 use crate::node::membership::bootstrap::TOKEN_FLOOR_MAX;
 use crate::node::membership::roster::Roster;
@@ -48,17 +49,21 @@ pub struct Machine {
     /// Whether the records contain the generation, because the state was restored from a backup.
     restored: bool,
     token_floor: u64,
-    token_floor_changed: bool,
+
     applied: SnapshotMeta,
     sessions: Sessions,
     pub(crate) queue: queue::State,
     pub(crate) lock: lock::State,
     pub(crate) memory: cache::Memory,
     roster: Roster,
-    roster_changed: bool,
+
     finished_waits: Vec<(u64, u64, Stored)>,
-    rehearsals: Rehearsals,
-    dates: Dates,
+    /// Number of applied entries of the level [`level::REHEARSAL`].
+    rehearsals: u64,
+    /// By how many milliseconds the date is ahead of span time, once the log knows it.
+    date_ahead_ms: Option<i64>,
+    /// The keys of the [`Machine::own_records`] that changed since the last checkpoint.
+    changed: BTreeSet<&'static [u8]>,
 }
 
 impl Machine {
@@ -102,8 +107,8 @@ impl Machine {
                 self.restored = true;
             }
             _ if key == TOKEN_FLOOR_KEY => self.token_floor = record::decode::<u64>(key, value)?.min(TOKEN_FLOOR_MAX),
-            _ if key == dates::KEY => self.dates = Dates::restore(key, value)?,
-            _ if key == rehearsal::KEY => self.rehearsals = Rehearsals::restore(key, value)?,
+            _ if key == dates::KEY => self.date_ahead_ms = Some(record::decode(key, value)?),
+            _ if key == rehearsal::KEY => self.rehearsals = record::decode(key, value)?,
             _ if key.starts_with(queue::TRANSITION_PREFIX) => self.queue.restore(key, value)?,
             Some(&prefix::SESSION) => self.sessions.restore(key, value)?,
             Some(&prefix::QUEUE) => self.queue.restore(key, value)?,
@@ -112,7 +117,7 @@ impl Machine {
             Some(&prefix::NODES) => self.roster = record::decode(key, value)?,
             Some(&prefix::BODY) if record::is_loaded(key) => self.memory.restore(key, value)?,
             Some(&prefix::BODY) => {}
-            _ => return Err(BadRecord { key: key.to_vec(), why: "nobody's".to_owned() }),
+            _ => return Err(BadRecord::new(key, "nobody's")),
         }
         Ok(())
     }
@@ -123,7 +128,7 @@ impl Machine {
         finishing: &mut queue::Finishing,
         messages_max: usize,
     ) -> Result<bool, BadRecord> {
-        if let Some(ahead_ms) = self.dates.ahead_ms() {
+        if let Some(ahead_ms) = self.date_ahead_ms {
             self.queue.set_date_ahead(ahead_ms);
         }
         let finished = self.queue.finish_restore_part(finishing, messages_max)?;
@@ -171,7 +176,7 @@ impl Machine {
             Command::Found(roster) => {
                 if self.roster.version == 0 {
                     self.roster = Roster { version: at.index, ..roster.clone() };
-                    self.roster_changed = true;
+                    self.changed.insert(ROSTER_KEY);
                     self.raise_token_floor(roster.token_floor);
                 }
                 Outcome::Nothing
@@ -182,7 +187,7 @@ impl Machine {
             }
             Command::Move(node, addresses) => {
                 self.roster.move_node(at.index, *node, addresses);
-                self.roster_changed = true;
+                self.changed.insert(ROSTER_KEY);
                 Outcome::Nothing
             }
             Command::Upgrade(level) => {
@@ -192,7 +197,8 @@ impl Machine {
                 Outcome::Nothing
             }
             Command::Date(ahead_ms) => {
-                self.dates.set(*ahead_ms);
+                self.date_ahead_ms = Some(*ahead_ms);
+                self.changed.insert(dates::KEY);
                 self.queue.set_date_ahead(*ahead_ms);
                 Outcome::Nothing
             }
@@ -201,7 +207,7 @@ impl Machine {
                 Outcome::Nothing
             }
             Command::Rehearse => {
-                self.rehearsals.count();
+                self.count_rehearsal();
                 Outcome::Nothing
             }
         }
@@ -210,8 +216,13 @@ impl Machine {
     fn raise_token_floor(&mut self, floor: u64) {
         if floor > self.token_floor {
             self.token_floor = floor.min(TOKEN_FLOOR_MAX);
-            self.token_floor_changed = true;
+            self.changed.insert(TOKEN_FLOOR_KEY);
         }
+    }
+
+    fn count_rehearsal(&mut self) {
+        self.rehearsals += 1;
+        self.changed.insert(rehearsal::KEY);
     }
 
     /// Expires everything that is due. The state's level decides the budget, so all replicas begin to keep it at the
@@ -276,7 +287,7 @@ impl Machine {
 
     fn execute_once(&mut self, at: At, once: &Once) -> Outcome {
         if once.rehearsed {
-            self.rehearsals.count();
+            self.count_rehearsal();
         }
         let admission = self.sessions.admit(at, once.session, once.sequence, once.acked_below);
         let by = lock::Caller { session: once.session, sequence: once.sequence };
@@ -393,17 +404,12 @@ impl Machine {
         std::mem::take(&mut self.finished_waits)
     }
 
-    /// The locks whose holders changed since the last call. Call this after every entry.
-    pub fn take_changed_locks(&mut self) -> BTreeSet<Arc<str>> {
-        self.lock.take_changed()
-    }
-
     fn reshape(&mut self, at: At, reshape: &Reshape) -> Result<Index, Error> {
         if self.roster.version == 0 {
             let message = "the cluster has just begun, and has no list of nodes yet";
             return Err(Error::new(ErrorCode::NotReady, message).retry_after(200));
         }
-        self.roster_changed = true;
+        self.changed.insert(ROSTER_KEY);
         self.roster.apply(at.index, reshape)
     }
 
@@ -430,19 +436,20 @@ impl Machine {
 
     /// The lowest feature level that has all of this state.
     pub fn level(&self) -> u32 {
-        let of_dates = self.dates.ahead_ms().map_or(level::FIRST, |_| level::DATES);
-        let of_tokens = if self.token_floor > 0 { level::TOKEN_FLOOR } else { level::FIRST };
-        let of_jobs = if self.queue.has_jobs() { level::JOBS } else { level::FIRST };
-        let of_cells = if self.memory.is_packed() { level::PACKED_CELLS } else { level::FIRST };
-        let of_ids = if self.queue.id_skew() > 0 { level::BATCHES } else { level::FIRST };
-        [of_dates, of_tokens, of_jobs, of_cells, of_ids, self.rehearsals.level()]
-            .into_iter()
-            .fold(self.roster.level(), u32::max)
+        let uses = [
+            (self.date_ahead_ms.is_some(), level::DATES),
+            (self.token_floor > 0, level::TOKEN_FLOOR),
+            (self.queue.has_jobs(), level::JOBS),
+            (self.memory.is_packed(), level::PACKED_CELLS),
+            (self.queue.id_skew() > 0, level::BATCHES),
+            (self.rehearsals > 0, level::REHEARSAL),
+        ];
+        uses.into_iter().filter_map(|(is_used, level)| is_used.then_some(level)).fold(self.roster.level(), u32::max)
     }
 
     /// By how many milliseconds the date is ahead of span time, if the log knows that.
     pub fn date_ahead_ms(&self) -> Option<i64> {
-        self.dates.ahead_ms()
+        self.date_ahead_ms
     }
 
     /// The top bits of every token, which a restore sets.
@@ -468,20 +475,10 @@ impl Machine {
             .min()
     }
 
-    /// The span time at which something is due next.
-    pub fn next_span_ms(&self) -> Option<u64> {
-        self.queue.next_span_ms()
-    }
-
     /// The queues that got deliverable messages since the last call. Empty if `waits` is false: no dequeue waits for
     /// messages.
     pub fn take_refilled_queues(&mut self, waits: bool) -> Vec<Arc<str>> {
         self.queue.take_refilled(waits)
-    }
-
-    /// The messages that were removed since the last call.
-    pub fn take_removed_messages(&mut self) -> Vec<Index> {
-        self.queue.take_removed()
     }
 
     /// The highest message id that the applied entries have used.
@@ -497,16 +494,6 @@ impl Machine {
     /// The locks.
     pub fn lock(&self) -> &lock::State {
         &self.lock
-    }
-
-    /// The grants that ended since the last call.
-    pub fn take_ended_locks(&mut self) -> Vec<lock::EndedGrant> {
-        self.lock.take_ended_grants()
-    }
-
-    /// The wait time of each grant since the last call, in milliseconds.
-    pub fn take_waited(&mut self) -> Vec<u64> {
-        self.lock.take_waited()
     }
 
     /// The cache's main memory.
@@ -525,32 +512,31 @@ impl Machine {
         changes.extend(self.lock.take_changes());
         changes.extend(self.queue.take_changes());
         changes.extend(self.sessions.take_changes());
-        changes.extend(self.rehearsals.take_change());
-        changes.extend(self.dates.take_change());
-        if std::mem::take(&mut self.token_floor_changed) {
-            changes.push(Change { key: TOKEN_FLOOR_KEY.to_vec(), value: Some(record::encode(&self.token_floor)) });
-        }
-        if std::mem::take(&mut self.roster_changed) {
-            changes.push(Change { key: ROSTER_KEY.to_vec(), value: Some(record::encode(&self.roster)) });
+        if !self.changed.is_empty() {
+            let own = self.own_records().into_iter().filter(|(key, ..)| self.changed.contains(key));
+            changes.extend(own.map(|(key, _, value)| Change { key: key.to_vec(), value: Some(value) }));
+            self.changed.clear();
         }
         changes
     }
 
+    /// The records that belong to no part of the state, in key order: the key, whether the record exists, its value.
+    fn own_records(&self) -> [(&'static [u8], bool, Vec<u8>); 5] {
+        [
+            (rehearsal::KEY, self.rehearsals > 0, record::encode(&self.rehearsals)),
+            (dates::KEY, self.date_ahead_ms.is_some(), record::encode(&self.date_ahead_ms)),
+            (TOKEN_FLOOR_KEY, self.token_floor > 0, record::encode(&self.token_floor)),
+            (GENERATION_KEY, self.restored, record::encode(&self.generation)),
+            (ROSTER_KEY, self.roster.version > 0 || self.roster.is_restored(), record::encode(&self.roster)),
+        ]
+    }
+
     /// All records except for the bodies, in key order.
     pub fn records(&self) -> Vec<(Vec<u8>, Vec<u8>)> {
-        let mut records = Vec::from_iter(self.rehearsals.record());
-        records.extend(self.dates.record());
-        if self.token_floor > 0 {
-            records.push((TOKEN_FLOOR_KEY.to_vec(), record::encode(&self.token_floor)));
-        }
-        if self.restored {
-            records.push((GENERATION_KEY.to_vec(), record::encode(&self.generation)));
-        }
+        let own = self.own_records().into_iter().filter(|(_, exists, _)| *exists);
+        let mut records: Vec<_> = own.map(|(key, _, value)| (key.to_vec(), value)).collect();
         records.extend(self.memory.records());
         records.extend(self.lock.records());
-        if self.roster.version > 0 || self.roster.is_restored() {
-            records.push((ROSTER_KEY.to_vec(), record::encode(&self.roster)));
-        }
         records.extend(self.queue.records());
         records.extend(self.sessions.records());
         // The queues have some records among the metadata.
@@ -565,7 +551,7 @@ impl Machine {
 fn another_has_it(once: &Once) -> Error {
     let Once { session, sequence, .. } = once;
     let what = format!("sequence {sequence} of session {session} belongs to another command, which was executed");
-    Error::new(ErrorCode::InvalidArgument, what)
+    invalid(what)
 }
 
 /// Key of the generation, which only a state that was restored from a backup has. It sorts before the cache's other

@@ -12,7 +12,7 @@
 
 use crate::bugs::{self, Bug};
 use crate::level;
-use crate::record::{self, BadRecord, Change, prefix};
+use crate::record::{self, prefix};
 
 use crate::node::machine::command::Command;
 use crate::node::{Replica, Step};
@@ -22,38 +22,6 @@ pub const KEY: &[u8] = &[prefix::META, b'a', b'h', b'e', b'a', b'd'];
 
 /// Interval of the commands.
 const EVERY_US: u64 = 500_000;
-
-/// Number of applied entries of the level.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Rehearsals {
-    count: u64,
-    changed: bool,
-}
-
-impl Rehearsals {
-    pub(crate) fn restore(key: &[u8], value: &[u8]) -> Result<Self, BadRecord> {
-        Ok(Self { count: record::decode(key, value)?, changed: false })
-    }
-
-    pub(crate) fn count(&mut self) {
-        self.count += 1;
-        self.changed = true;
-    }
-
-    /// The lowest feature level that has this state.
-    pub(crate) fn level(&self) -> u32 {
-        if self.count > 0 { level::REHEARSAL } else { level::FIRST }
-    }
-
-    pub(crate) fn record(&self) -> Option<(Vec<u8>, Vec<u8>)> {
-        (self.count > 0).then(|| (KEY.to_vec(), record::encode(&self.count)))
-    }
-
-    pub(crate) fn take_change(&mut self) -> Option<Change> {
-        let changed = std::mem::take(&mut self.changed);
-        self.record().filter(|_| changed).map(|(key, value)| Change { key, value: Some(value) })
-    }
-}
 
 impl Replica {
     /// Whether this node writes data that only the next version can read.

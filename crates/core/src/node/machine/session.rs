@@ -439,7 +439,7 @@ impl Sessions {
     /// If it is not the record of a session.
     pub fn restore(&mut self, bytes: &[u8], value: &[u8]) -> Result<(), BadRecord> {
         let id = bytes.get(1..).and_then(|id| id.try_into().ok()).map(u64::from_be_bytes);
-        let id = id.ok_or_else(|| BadRecord { key: bytes.to_vec(), why: "no session id".to_owned() })?;
+        let id = id.ok_or_else(|| BadRecord::new(bytes, "no session id"))?;
         let mut session: Session = record::decode(bytes, value)?;
         session.bytes = session.results.values().map(bytes_of).sum();
         self.ledger.add(Table::Sessions, &session.identity, 1);

@@ -8,12 +8,12 @@
 //! - The next message must fit into its queue before the acknowledged one has left.
 
 use trine_protocol::Error;
-use trine_protocol::queue::{Ack, AckWhich, Acked, HandOff, LockStep, Transact};
+use trine_protocol::queue::{HandOff, LockStep, Transact};
 
 use crate::bugs::{self, Bug};
 use crate::cache::{self, Applied, Own, Steps, StepsDone, WriteDone};
 use crate::ids::At;
-use crate::{lock, queue};
+use crate::lock;
 
 use crate::node::machine::Machine;
 use crate::node::machine::command::Answer;
@@ -65,27 +65,8 @@ impl Machine {
         }
         // If the acknowledgement removes the queue, the enqueue creates that queue again.
         self.queue.ledger().waive_quotas();
-        let acked = match ack {
-            Some(ack) => {
-                let which = AckWhich::Receipt { id: ack.receipt.id, token: ack.receipt.token };
-                let ack = Ack { queue: ack.queue.clone(), which, if_token: None };
-                match self.queue.apply(at, &queue::Command::Ack(ack)).expect("its receipt was looked at") {
-                    queue::Answer::Acked(Acked { id }) => Some(id),
-                    other => unreachable!("an acknowledgement answered by {other:?}"),
-                }
-            }
-            None => None,
-        };
-        let enqueued = match enqueue.as_deref() {
-            Some(enqueue) => {
-                let enqueue = queue::Command::Enqueue(enqueue.clone());
-                match self.queue.apply(at, &enqueue).expect("it was seen to be taken") {
-                    queue::Answer::Enqueued { id, duplicate } => Some((id, duplicate)),
-                    other => unreachable!("an enqueue answered by {other:?}"),
-                }
-            }
-            None => None,
-        };
+        let acked = ack.as_ref().map(|ack| self.queue.acknowledge(ack.receipt.id));
+        let enqueued = enqueue.as_deref().map(|enqueue| self.queue.enqueue_one(at, enqueue).expect("it was checked"));
         Ok(StepsDone { acked, enqueued, fenced })
     }
 

@@ -39,6 +39,7 @@ use crate::ids::{GroupId, Incarnation, Index, NodeId, ReplicaId};
 use crate::level;
 use crate::marks::{Rare, mark};
 use crate::node::membership::history::History;
+use crate::refusal::invalid;
 
 /// Nodes of a cluster. Every node is on the bus of every group, and connected to every other node.
 pub const NODES_MAX: usize = 32;
@@ -75,7 +76,7 @@ impl Addresses {
     pub(crate) fn check(&self) -> Result<(), Error> {
         let is_wrong = |address: &&String| address.len() > ADDRESS_BYTES_MAX || !address.contains(':');
         match [&self.client, &self.peer, &self.http].into_iter().find(is_wrong) {
-            Some(address) => Err(refused(format!("'{address}' is not an address: expected host:port"))),
+            Some(address) => Err(invalid(format!("'{address}' is not an address: expected host:port"))),
             None => Ok(()),
         }
     }
@@ -287,7 +288,7 @@ impl Roster {
     fn raise(&mut self, to: u32) -> Result<(), Error> {
         let level = self.level();
         if to < level {
-            return Err(refused(format!("the cluster has feature level {level}, which cannot be lowered")));
+            return Err(invalid(format!("the cluster has feature level {level}, which cannot be lowered")));
         }
         if to > level {
             mark(Rare::LevelRaised);
@@ -302,12 +303,12 @@ impl Roster {
             if there.incarnation == listed.incarnation && there.standing != NodeStanding::Leaving {
                 return Ok(());
             }
-            return Err(refused(format!(
+            return Err(invalid(format!(
                 "{node} is listed already, with another data directory; replace it, or add a node of another name"
             )));
         }
         if self.nodes.len() >= NODES_MAX {
-            return Err(refused(format!("a cluster has at most {NODES_MAX} nodes")));
+            return Err(invalid(format!("a cluster has at most {NODES_MAX} nodes")));
         }
         self.check_addresses(node, &listed)?;
         self.nodes.insert(node, listed);
@@ -319,7 +320,7 @@ impl Roster {
         let taken = self.nodes.iter().filter(|(name, _)| **name != node);
         for (name, listed) in taken {
             if let Some(address) = addresses(new).intersection(&addresses(listed)).next() {
-                return Err(refused(format!("{address} is an address of {name}")));
+                return Err(invalid(format!("{address} is an address of {name}")));
             }
         }
         Ok(())
@@ -328,7 +329,7 @@ impl Roster {
     fn promote(&mut self, node: &NodeId) -> Result<(), Error> {
         let listed = self.nodes.get_mut(node).expect("looked up before");
         if listed.standing == NodeStanding::Leaving {
-            return Err(refused(format!("{node} is being removed")));
+            return Err(invalid(format!("{node} is being removed")));
         }
         listed.standing = NodeStanding::Voter;
         Ok(())
@@ -341,10 +342,10 @@ impl Roster {
         let left = self.voters();
         let replicas = self.replicas as usize;
         if left == 0 {
-            return Err(refused(format!("{node} is the last node")));
+            return Err(invalid(format!("{node} is the last node")));
         }
         if voted && left < replicas && !force {
-            return Err(refused(format!(
+            return Err(invalid(format!(
                 "without {node} there are {left} nodes for {replicas} replicas, so fewer may fail: add a node first, replace this one, or use --force"
             )));
         }
@@ -372,32 +373,28 @@ impl Roster {
     fn forget(&mut self, node: &str) -> Result<(), Error> {
         let Ok(node) = known(&self.nodes, node) else { return Ok(()) };
         if self.nodes[&node].standing != NodeStanding::Leaving {
-            return Err(refused(format!("{node} belongs to the cluster: remove it first")));
+            return Err(invalid(format!("{node} belongs to the cluster: remove it first")));
         }
         self.nodes.remove(&node);
         Ok(())
     }
 }
 
-fn refused(message: String) -> Error {
-    Error::new(ErrorCode::InvalidArgument, message)
-}
-
 fn known(nodes: &BTreeMap<NodeId, Listed>, name: &str) -> Result<NodeId, Error> {
-    let node: NodeId = name.parse().map_err(refused)?;
+    let node: NodeId = name.parse().map_err(invalid)?;
     if nodes.contains_key(&node) {
         return Ok(node);
     }
     let names: Vec<&str> = nodes.keys().map(NodeId::as_str).collect();
-    Err(refused(format!("there is no node {name}: expected one of {}", names.join(", "))))
+    Err(invalid(format!("there is no node {name}: expected one of {}", names.join(", "))))
 }
 
 fn listed(new: &NewNode, standing: NodeStanding) -> Result<(NodeId, Listed), Error> {
-    let node: NodeId = new.node.parse().map_err(refused)?;
+    let node: NodeId = new.node.parse().map_err(invalid)?;
     let addresses = Addresses { client: new.client.clone(), peer: new.peer.clone(), http: new.http.clone() };
     addresses.check()?;
     if new.incarnation == 0 {
-        return Err(refused(format!("the id of {node}'s data directory is missing: its status shows it")));
+        return Err(invalid(format!("the id of {node}'s data directory is missing: its status shows it")));
     }
     Ok((node, Listed::at(addresses, Some(Incarnation(new.incarnation)), standing)))
 }

@@ -42,6 +42,7 @@ use crate::ids::{NodeId, Term};
 use crate::ledger::{Payer, Usage};
 use crate::level;
 use crate::marks::{Rare, mark};
+use crate::refusal::invalid;
 
 use crate::node::bus::operation_of;
 use crate::node::effect::{RequestId, SessionRef};
@@ -181,14 +182,15 @@ impl Replica {
             Request::DropCopies(drop) => self.drop_copies(step, drop),
             Request::Explain(explain) => Response::Explain(self.explain(step, &explain.key)),
             Request::WriteBackAll(_) => {
-                let caller = self.requests.table.insert_for(client, payer, deadline_us, Kind::Cache(CacheReply::Plain));
+                let caller =
+                    self.requests.table.insert(Some(client), payer, deadline_us, Kind::Cache(CacheReply::Plain));
                 self.with_agent(step, |agent, turn| agent.write_back_all(turn, caller));
                 return Ok(());
             }
             _ => {
                 let (key, operation) = operation_of(&request, self.to_send(&payer)).ok_or_else(not_for_a_group)?;
                 let reply = CacheReply::to(request);
-                let caller = self.requests.table.insert_for(client, payer, deadline_us, Kind::Cache(reply));
+                let caller = self.requests.table.insert(Some(client), payer, deadline_us, Kind::Cache(reply));
                 self.begin_operation(step, caller, &key, operation);
                 return Ok(());
             }
@@ -230,7 +232,7 @@ impl Replica {
         };
         let clients_acquire = session.filter(|_| matches!(request, Request::Acquire(_)));
         let sent = LeaderRequest::new(request, slot, own_session, now_us);
-        let id = self.requests.table.insert_for(client, payer, deadline_us, Kind::Leader(sent));
+        let id = self.requests.table.insert(Some(client), payer, deadline_us, Kind::Leader(sent));
         if let Some(SessionRef { session, sequence, .. }) = clients_acquire {
             self.requests.abandoned_acquires.asked((session, sequence));
         }
@@ -312,6 +314,6 @@ fn deadline_exceeded() -> Error {
     Error::new(ErrorCode::DeadlineExceeded, "no answer within the request's time; it may still be executed")
 }
 
-fn not_for_a_group() -> Error {
-    Error::new(ErrorCode::InvalidArgument, "this command does not go through the log")
+pub(super) fn not_for_a_group() -> Error {
+    invalid("this command does not go through the log")
 }

@@ -114,7 +114,7 @@ impl Replica {
     pub(crate) fn ask_in_session_of(&mut self, step: &mut Step, session: u64, request: Request) {
         let slot = SessionSlot { session, sequence: 0, acked_below: 0 };
         let sent = LeaderRequest::new(request, Some(slot), false, step.now.mono_us);
-        let id = self.requests.table.insert_own(step.now.mono_us + UNDO_US, Kind::Leader(sent));
+        let id = self.requests.table.insert(None, Payer::default(), step.now.mono_us + UNDO_US, Kind::Leader(sent));
         self.dispatch(step, id);
     }
 
@@ -133,6 +133,6 @@ impl Replica {
         let now_us = step.now.mono_us;
         let patience_us = if claim::undoes(&request) { UNDO_US } else { 4 * self.setup.timing.resend_us };
         let sent = LeaderRequest::new(request, slot, true, now_us);
-        self.requests.table.insert_own(now_us + patience_us, Kind::Leader(sent))
+        self.requests.table.insert(None, Payer::default(), now_us + patience_us, Kind::Leader(sent))
     }
 }

@@ -150,22 +150,13 @@ impl Table {
         self.last_id + 1
     }
 
-    /// Adds a command of the node itself.
-    pub(super) fn insert_own(&mut self, deadline_us: u64, kind: Kind) -> u64 {
-        self.insert(None, Payer::default(), deadline_us, kind)
-    }
-
-    /// Adds a client's request.
-    pub(super) fn insert_for(&mut self, client: RequestId, payer: Payer, deadline_us: u64, kind: Kind) -> u64 {
-        self.insert(Some(client), payer, deadline_us, kind)
-    }
-
     /// Who pays for the request with this id.
     pub(super) fn payer(&self, id: u64) -> &Payer {
         self.entries.get(&id).map_or(Payer::NOBODY, |entry| &entry.payer)
     }
 
-    fn insert(&mut self, client: Option<RequestId>, payer: Payer, deadline_us: u64, kind: Kind) -> u64 {
+    /// Adds a request and returns its id. Without a client, it is the node's own.
+    pub(super) fn insert(&mut self, client: Option<RequestId>, payer: Payer, deadline_us: u64, kind: Kind) -> u64 {
         self.ledger.add(kind.table(), payer.identity(), 1);
         self.last_id += 1;
         let id = self.last_id;
@@ -260,10 +251,7 @@ impl Table {
 
     /// The matching requests for the leader, in the order of arrival.
     pub(super) fn chosen(&self, which: fn(&LeaderRequest) -> bool) -> Vec<u64> {
-        let chosen = self.entries.iter().filter(|(_, entry)| match &entry.kind {
-            Kind::Leader(sent) => which(sent),
-            Kind::Cache(_) => false,
-        });
-        chosen.map(|(id, _)| *id).collect()
+        let is_chosen = |entry: &Entry| matches!(&entry.kind, Kind::Leader(sent) if which(sent));
+        self.entries.iter().filter(|(_, entry)| is_chosen(entry)).map(|(id, _)| *id).collect()
     }
 }

@@ -40,7 +40,7 @@ use crate::node::{Replica, Step};
 const IDS_PER_ENTRY: u64 = 8;
 
 /// The changes since the last checkpoint.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Checkpoints {
     /// Index of the last checkpoint.
     index: Index,
@@ -63,17 +63,7 @@ pub(crate) struct Checkpoints {
 
 impl Checkpoints {
     pub(crate) fn new(index: Index, bodies_through: Index) -> Self {
-        Self {
-            index,
-            bytes: 0,
-            in_flight: None,
-            bodies_through,
-            maybe_stored_through: index,
-            dead_bodies: Vec::new(),
-            dead_since_us: None,
-            body_bytes: 0,
-            whole_wanted: false,
-        }
+        Self { index, bodies_through, maybe_stored_through: index, ..Self::default() }
     }
 
     pub(crate) fn applied(&mut self, entry: &Entry) {
@@ -148,15 +138,10 @@ impl Replica {
         changes.extend(dead.into_iter().map(|index| Change { key: body_key(index), value: None }));
         let bodies_through = member.checkpoints.bodies_through.max(bodies_to);
         member.checkpoints = Checkpoints {
-            index: applied.index,
-            bytes: 0,
             in_flight: Some((applied.index, compact_to)),
-            bodies_through,
             maybe_stored_through: member.checkpoints.maybe_stored_through,
-            dead_bodies: Vec::new(),
-            dead_since_us: None,
             body_bytes,
-            whole_wanted: false,
+            ..Checkpoints::new(applied.index, bodies_through)
         };
         if bugs::has(Bug::SnapshotMadeInOneTurn) && (member.wants_snapshot || member.first_piece.is_some()) {
             drop(member.machine.records());

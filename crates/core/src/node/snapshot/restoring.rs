@@ -110,9 +110,7 @@ impl Restoring {
         }
         self.machine.finish_restore(&mut self.finishing, bytes_max.div_ceil(MESSAGE_WEIGHT))
     }
-}
 
-impl Restoring {
     /// Accepts the records that the state store has loaded.
     pub(crate) fn loaded(&mut self, records: Records) {
         let Source::Staged(loading) = &mut self.records else { return };

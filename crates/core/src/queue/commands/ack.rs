@@ -6,16 +6,18 @@ use trine_protocol::queue::{
 use trine_protocol::{Error, ErrorCode};
 
 use super::enqueue::check_body;
+use super::receive::too_late;
 use crate::bugs::{self, Bug};
 use crate::ids::{At, Index};
-use crate::queue::state::{State, check_name, check_unpartitioned};
+use crate::queue::state::State;
 use crate::queue::store::delivery::BodyKey;
 use crate::queue::store::table::Slot;
 use crate::queue::{Handle, Progress};
+use crate::refusal::check_name;
 
 impl Handle<Ack> for State {
     fn handle(&mut self, _: At, ack: &Ack, _: Progress) -> Result<Acked, Error> {
-        check_name(&ack.queue)?;
+        check_name("queue", &ack.queue)?;
         let slot = self.find_unpartitioned(&ack.queue)?;
         let id = match &ack.which {
             AckWhich::Receipt { id, token } => {
@@ -26,32 +28,55 @@ impl Handle<Ack> for State {
                 self.find_body(slot, body)?
             }
         };
-        self.remove_message(id, JobState::Done);
-        self.counts.acknowledged += 1;
-        Ok(Acked { id })
+        Ok(Acked { id: self.acknowledge(id) })
     }
 }
 
 impl Handle<AckMany> for State {
     fn handle(&mut self, _: At, ack: &AckMany, _: Progress) -> Result<AckedMany, Error> {
         ack.check()?;
-        let mut refused = Vec::new();
-        for (place, receipt) in ack.receipts.iter().enumerate() {
-            // Looked up each time, because the queue may vanish with its last message.
-            let slot = self.queues.find(&ack.queue);
-            match self.find_receipt(&ack.queue, slot, *receipt) {
-                Ok(id) => {
-                    self.remove_message(id, JobState::Done);
-                    self.counts.acknowledged += 1;
-                }
-                Err(error) => refused.push(RefusedReceipt { place: place as u32, code: error.code }),
-            }
-        }
-        Ok(AckedMany { refused })
+        let refused = self.ack_each(&ack.queue, Ok(self.queues.find(&ack.queue)), &ack.receipts, false);
+        Ok(AckedMany { refused: refused.map(|(place, error)| RefusedReceipt { place, code: error.code }).collect() })
     }
 }
 
 impl State {
+    /// Removes a message whose receipt or body was checked.
+    pub(crate) fn acknowledge(&mut self, id: Index) -> Index {
+        self.remove_message(id, JobState::Done);
+        self.counts.acknowledged += 1;
+        id
+    }
+
+    /// Acknowledges one receipt after the other as the iterator advances, and yields the places of the refused ones.
+    pub(super) fn ack_each(
+        &mut self,
+        queue: &str,
+        slot: Result<Option<Slot>, Error>,
+        receipts: &[Receipt],
+        in_time: bool,
+    ) -> impl Iterator<Item = (u32, Error)> {
+        (0..).zip(receipts).filter_map(move |(place, receipt)| {
+            // The queue may vanish with its last message.
+            let slot = slot.clone().map(|slot| slot.filter(|slot| self.queues.name(*slot).is_some()));
+            let id = slot.and_then(|slot| self.find_acked(queue, slot, *receipt, in_time));
+            Some((place, id.map(|id| self.acknowledge(id)).err()?))
+        })
+    }
+
+    /// With `in_time`, refuses a delivery that has timed out.
+    pub(super) fn find_acked(
+        &self,
+        queue: &str,
+        slot: Option<Slot>,
+        receipt: Receipt,
+        in_time: bool,
+    ) -> Result<Index, Error> {
+        let id = self.find_receipt(queue, slot, receipt)?;
+        let is_late = in_time && !self.queues[self.messages[id].slot].deliveries[&id].is_in_flight();
+        if is_late { Err(too_late(id)) } else { Ok(id) }
+    }
+
     /// Checks whether an acknowledgement with this receipt would succeed.
     ///
     /// # Errors
@@ -75,13 +100,18 @@ impl State {
         })
     }
 
-    /// The slot of a queue, None if there is no such queue; an error if the queue is partitioned.
+    /// The slot of a queue, None if there is no such queue; an error if its messages are in partitions.
     pub(crate) fn find_unpartitioned(&self, queue: &str) -> Result<Option<Slot>, Error> {
-        let slot = self.queues.find(queue);
-        if let Some(slot) = slot {
-            check_unpartitioned(&self.queues[slot])?;
+        let Some(slot) = self.queues.find(queue) else { return Ok(None) };
+        let partitions = self.queues[slot].policy().partitions;
+        if partitions <= 1 {
+            return Ok(Some(slot));
         }
-        Ok(slot)
+        let last = partitions - 1;
+        let why = format!(
+            "queue '{queue}' is declared in {partitions} partitions: name one of '{queue}#0' to '{queue}#{last}'"
+        );
+        Err(Error::new(ErrorCode::QueuePartitioned, why).with_hint(partitions.to_string()))
     }
 
     /// Returns the message's id if the receipt is of its newest delivery and not void.

@@ -17,10 +17,11 @@ use crate::bugs::{self, Bug};
 use crate::ids::{At, Index};
 use crate::queue::Handle;
 use crate::queue::jobs::FOR_MEMBERS_MS;
-use crate::queue::state::{State, check_name, check_unpartitioned};
+use crate::queue::state::State;
 use crate::queue::store::attributes::Attributes;
-use crate::queue::store::delivery::BodyKey;
+use crate::queue::store::delivery::Delivery;
 use crate::queue::store::table::Slot;
+use crate::refusal::check_name;
 
 /// How far a purge or a redrive has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -51,12 +52,11 @@ struct Part {
 impl Handle<Purge> for State {
     /// Removes the oldest messages, of one state or of all, up to [`PURGE_MAX`].
     fn handle(&mut self, _: At, purge: &Purge, from: Progress) -> Result<Purged, Error> {
-        check_name(&purge.queue)?;
-        let Some(slot) = self.queues.find(&purge.queue) else {
+        check_name("queue", &purge.queue)?;
+        let Some(slot) = self.find_unpartitioned(&purge.queue)? else {
             return Ok(Purged { messages: from.messages, more: false });
         };
         let queue = &self.queues[slot];
-        check_unpartitioned(queue)?;
         let candidates: Box<dyn Iterator<Item = Index>> = match purge.state {
             None => Box::new(std::iter::successors(queue.after(from.through), |id| queue.after(*id))),
             // Not `in_state`, which would skip the deliveries that have ended without counting them.
@@ -92,11 +92,10 @@ impl State {
     /// Makes the oldest dead messages that match the filter ready again: at once, or spread over time if the request
     /// limits the rate.
     fn redrive(&mut self, at: At, redrive: &Redrive, note: Option<&str>, from: Progress) -> Result<Redriven, Error> {
-        let Some(slot) = self.queues.find(&redrive.queue) else {
+        let Some(slot) = self.find_unpartitioned(&redrive.queue)? else {
             return Ok(Redriven { messages: from.messages, more: false });
         };
         let queue = &self.queues[slot];
-        check_unpartitioned(queue)?;
         let count_max = if redrive.count_max == 0 { REDRIVE_MAX } else { redrive.count_max };
         let named: BTreeSet<Index> = redrive.filter.iter().flat_map(|filter| &filter.ids).copied().collect();
         let candidates: Box<dyn Iterator<Item = Index>> = match named.is_empty() {
@@ -162,12 +161,10 @@ impl State {
         let due_ms = if self.job_revived(slot, id) { Some(FOR_MEMBERS_MS) } else { due_ms };
         self.mark_dirty(id);
         self.leave_state(slot, id);
+        self.forget_body(slot, id);
         let delivery = self.queues[slot].deliveries.get_mut(&id);
         let deliveries = delivery.as_ref().map_or(0, |delivery| delivery.count);
-        if let Some(delivery) = delivery.filter(|delivery| !delivery.is_void()) {
-            self.by_body.remove(&BodyKey::new(id, &self.messages[id], delivery));
-            delivery.make_void();
-        }
+        delivery.into_iter().for_each(Delivery::make_void);
         let attributes = self.attributes.get_mut(&id).expect("a message that was dead has attributes");
         attributes.forgiven = deliveries;
         // No second time to live: a message that expired once would expire again at once.

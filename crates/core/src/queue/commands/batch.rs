@@ -19,19 +19,18 @@
 use std::collections::BTreeSet;
 
 use trine_protocol::queue::{
-    AckAndDequeue, AckBatch, AckedBatch, BatchMessage, Enqueue, EnqueueBatch, EnqueuedBatch, JobState, MatchedMessage,
-    Overflow, Receipt, RefusedMessages, Submit, Submitted,
+    AckAndDequeue, AckBatch, AckedBatch, BatchMessage, Enqueue, EnqueueBatch, EnqueuedBatch, MatchedMessage, Overflow,
+    RefusedMessages, Submit, Submitted,
 };
 use trine_protocol::{Error, ErrorCode, Request};
 
 use super::enqueue::{New, RETRY_AFTER_MS};
-use super::receive::too_late;
 use crate::bugs::{self, Bug};
 use crate::ids::{At, Index};
 use crate::queue::jobs::large_header_bytes;
 use crate::queue::state::State;
-use crate::queue::store::table::Slot;
 use crate::queue::{Answer, Handle, Progress};
+use crate::refusal::invalid;
 
 /// The highest id of a message: the highest integer that every JSON reader takes exactly.
 pub const ID_MAX: Index = (1 << 53) - 1;
@@ -98,7 +97,25 @@ fn with_message<'a>(enqueue: &'a mut Enqueue, message: &BatchMessage) -> &'a Enq
 
 impl Handle<AckBatch> for State {
     fn handle(&mut self, _: At, batch: &AckBatch, _: Progress) -> Result<AckedBatch, Error> {
-        self.ack_batch(batch)
+        batch.check()?;
+        let slot = self.find_unpartitioned(&batch.queue);
+        if batch.atomic && !bugs::has(Bug::BatchHalfDone) {
+            let mut ids = BTreeSet::new();
+            for receipt in &batch.receipts {
+                if !ids.insert(self.find_acked(&batch.queue, slot.clone()?, *receipt, batch.in_time)?) {
+                    let why = format!("message {} is twice in the batch: name each delivery once", receipt.id);
+                    return Err(Error::new(ErrorCode::NotInFlight, why));
+                }
+            }
+        }
+        let mut refused = Vec::new();
+        for (place, error) in self.ack_each(&batch.queue, slot, &batch.receipts, batch.in_time) {
+            if batch.atomic {
+                return Err(error);
+            }
+            RefusedMessages::push(&mut refused, place, error);
+        }
+        Ok(AckedBatch { refused })
     }
 }
 
@@ -123,10 +140,7 @@ impl State {
     /// Refuses a batch before it gets into the log if its ids could exceed [`ID_MAX`].
     pub(crate) fn check_ids_left(&self, request: &Request) -> Result<(), Error> {
         if matches!(request, Request::EnqueueBatch(_)) && self.id_skew() >= SKEW_MAX {
-            return Err(Error::new(
-                ErrorCode::InvalidArgument,
-                "the group has no ids left for batches: send single messages",
-            ));
+            return Err(invalid("the group has no ids left for batches: send single messages"));
         }
         Ok(())
     }
@@ -140,10 +154,8 @@ impl State {
                 continue;
             }
             if message.job.is_some() {
-                self.check_partition_of(
-                    &batch.queue,
-                    batch.single(message.clone()).partition_key().unwrap_or_default(),
-                )?;
+                let job = batch.single(message.clone());
+                self.check_partition_of(&batch.queue, job.partition_key().unwrap_or_default())?;
             }
             dedup_ids.extend(Some(dedup_id).filter(|id| !id.is_empty()));
             (count, bytes) = (count + 1, bytes + message.body.len());
@@ -168,46 +180,12 @@ impl State {
         Ok(())
     }
 
-    fn ack_batch(&mut self, batch: &AckBatch) -> Result<AckedBatch, Error> {
-        batch.check()?;
-        let mut slot = self.find_unpartitioned(&batch.queue);
-        if batch.atomic && !bugs::has(Bug::BatchHalfDone) {
-            let mut ids = BTreeSet::new();
-            for receipt in &batch.receipts {
-                if !ids.insert(self.find_acked(batch, slot.clone()?, *receipt)?) {
-                    let why = format!("message {} is twice in the batch: name each delivery once", receipt.id);
-                    return Err(Error::new(ErrorCode::NotInFlight, why));
-                }
-            }
-        }
-        let mut refused = Vec::new();
-        for (place, receipt) in (0..).zip(&batch.receipts) {
-            match slot.clone().and_then(|slot| self.find_acked(batch, slot, *receipt)) {
-                Ok(id) => {
-                    self.remove_message(id, JobState::Done);
-                    self.counts.acknowledged += 1;
-                    // The queue may vanish with its last message.
-                    slot = slot.map(|slot| slot.filter(|slot| self.queues.name(*slot).is_some()));
-                }
-                Err(error) if batch.atomic => return Err(error),
-                Err(error) => RefusedMessages::push(&mut refused, place, error),
-            }
-        }
-        Ok(AckedBatch { refused })
-    }
-
-    fn find_acked(&self, batch: &AckBatch, slot: Option<Slot>, receipt: Receipt) -> Result<Index, Error> {
-        let id = self.find_receipt(&batch.queue, slot, receipt)?;
-        let is_late = batch.in_time && !self.queues[self.messages[id].slot].deliveries[&id].is_in_flight();
-        if is_late { Err(too_late(id)) } else { Ok(id) }
-    }
-
     pub(crate) fn ack_and_dequeue(&mut self, at: At, step: &AckAndDequeue) -> Result<Answer, Error> {
         // Everything that could refuse the dequeue. No acknowledgement changes it.
         step.check()?;
         self.check_not_retired(&step.dequeue.queue)?;
         self.find_unpartitioned(&step.dequeue.queue)?;
-        let acked = self.ack_batch(&step.ack)?;
+        let acked = self.handle(at, &step.ack, Progress::new(self.first_id(at)))?;
         Ok(Answer::AckedAndDelivered(acked, self.receive(at, &step.dequeue, None)?.messages))
     }
 }

@@ -1,20 +1,21 @@
 //! Dequeue: delivers ready messages to a consumer.
 
+use trine_protocol::Error;
 use trine_protocol::limits::{BATCH_MAX, CONSUMER_BYTES_MAX, VISIBILITY_MS_DEFAULT, VISIBILITY_MS_MAX};
 use trine_protocol::queue::{DeadReason, Dequeue, Flow};
-use trine_protocol::{Error, ErrorCode};
 
 use crate::bugs::{self, Bug};
 use crate::ids::{At, Index};
-use crate::queue::state::{State, check_name, check_unpartitioned, too_large};
+use crate::queue::state::State;
 use crate::queue::store::delivery::{BodyKey, Delivery, DeliveryDetails};
 use crate::queue::store::table::Slot;
 use crate::queue::{DeliveredMessage, Received};
+use crate::refusal::{check_name, invalid, too_large};
 
 impl State {
     /// Delivers messages, with `packs` all that are ready of each key.
     pub(super) fn take_ready(&mut self, at: At, dequeue: &Dequeue, packs: bool) -> Result<Received, Error> {
-        check_name(&dequeue.queue)?;
+        check_name("queue", &dequeue.queue)?;
         if dequeue.visibility_ms > VISIBILITY_MS_MAX {
             return Err(out_of_range("visibility_ms", dequeue.visibility_ms, VISIBILITY_MS_MAX));
         }
@@ -25,10 +26,7 @@ impl State {
             return Err(too_large("consumer's name", dequeue.consumer.len(), CONSUMER_BYTES_MAX));
         }
         self.check_not_retired(&dequeue.queue)?;
-        let Some(slot) = self.queues.find(&dequeue.queue) else {
-            return Ok(Received::default());
-        };
-        check_unpartitioned(&self.queues[slot])?;
+        let Some(slot) = self.find_unpartitioned(&dequeue.queue)? else { return Ok(Received::default()) };
         if self.queues[slot].flow() == Flow::Paused && !bugs::has(Bug::PausedDelivers) {
             return Ok(Received::default());
         }
@@ -74,14 +72,11 @@ impl State {
         self.mark_dirty(id);
         self.charge_tenant(slot, id);
         self.leave_ready(slot, id);
+        self.forget_body(slot, id);
         let queue = &mut self.queues[slot];
-        let message = &self.messages[id];
         self.counts.delivered += 1;
         let (mut count, mut reception) = (1, None);
         if let Some(previous) = queue.deliveries.get(&id) {
-            if !previous.is_void() {
-                self.by_body.remove(&BodyKey::new(id, message, previous));
-            }
             count = previous.count.saturating_add(1);
             reception = previous.reception().filter(|_| previous.count > 0).cloned().map(Box::new);
             self.counts.redelivered += u64::from(previous.count > 0);
@@ -111,5 +106,5 @@ impl State {
 }
 
 fn out_of_range(field: &str, value: u32, value_max: u32) -> Error {
-    Error::new(ErrorCode::InvalidArgument, format!("{field} is {value}, at most {value_max} is allowed"))
+    invalid(format!("{field} is {value}, at most {value_max} is allowed"))
 }

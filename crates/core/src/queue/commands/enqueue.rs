@@ -10,10 +10,11 @@ use crate::bugs::{self, Bug};
 use crate::ids::{At, Index};
 use crate::queue::jobs::Admission;
 use crate::queue::scheduling::timers::DUE_MAX;
-use crate::queue::state::{State, check_name, check_unpartitioned, too_large};
+use crate::queue::state::State;
 use crate::queue::store::attributes::Attributes;
 use crate::queue::store::dedup::Remembered;
 use crate::queue::store::table::{Digest, Message, Slot};
+use crate::refusal::{check_name, too_large};
 
 /// When a client should retry at a queue that is full or draining.
 pub(crate) const RETRY_AFTER_MS: u32 = 500;
@@ -27,6 +28,12 @@ pub(crate) enum New<'a> {
 }
 
 impl State {
+    /// Stores the only message of an entry. Returns its id, and whether it is a duplicate.
+    pub(crate) fn enqueue_one(&mut self, at: At, enqueue: &Enqueue) -> Result<(Index, bool), Error> {
+        let stored = self.store_message(at, self.first_id(at), enqueue)?;
+        Ok((stored.id, stored.duplicate))
+    }
+
     /// Adds a message under this id, unless it is a duplicate. Every command that sends a message ends here: single
     /// ones, batches, transactions and schedules.
     pub(crate) fn enqueue(&mut self, at: At, id: Index, new: New<'_>) -> Result<Submitted, Error> {
@@ -78,7 +85,7 @@ impl State {
     /// # Errors
     /// Those of the enqueue.
     pub fn check_enqueue(&self, enqueue: &Enqueue) -> Result<Option<Index>, Error> {
-        check_name(&enqueue.queue)?;
+        check_name("queue", &enqueue.queue)?;
         check_body(&enqueue.body)?;
         self.check_not_deleting(&enqueue.queue)?;
         if let Some(options) = enqueue.options.as_deref() {
@@ -103,7 +110,7 @@ impl State {
         if queue.features.is_none() {
             return Ok(());
         }
-        check_unpartitioned(queue)?;
+        self.find_unpartitioned(&queue.name)?;
         self.check_room_for_rate(slot)?;
         let name = &queue.name;
         let policy = queue.policy();

@@ -11,7 +11,7 @@ use trine_protocol::{Error, ErrorCode};
 
 use crate::ids::{At, Index};
 use crate::queue::state::State;
-use crate::queue::store::delivery::{BodyKey, DeliveryDetails};
+use crate::queue::store::delivery::{BodyKey, Delivery, DeliveryDetails};
 use crate::queue::store::table::Slot;
 use crate::queue::{Handle, Progress};
 
@@ -35,14 +35,26 @@ impl Handle<GiveBack> for State {
 }
 
 impl State {
+    /// Ends a delivery in flight. Its record stays, so that a late acknowledgement finds out that it is over.
+    pub(super) fn void_flight(&mut self, slot: Slot, id: Index) -> &mut Delivery {
+        self.forget_body(slot, id);
+        self.leave_in_flight(slot, id);
+        let delivery = self.queues[slot].deliveries.get_mut(&id).expect("it was delivered");
+        delivery.make_void();
+        delivery
+    }
+
+    /// Takes the message's delivery, if it has one, out of the index for acknowledgements by body.
+    pub(crate) fn forget_body(&mut self, slot: Slot, id: Index) {
+        if let Some(delivery) = self.queues[slot].deliveries.get(&id).filter(|delivery| !delivery.is_void()) {
+            self.by_body.remove(&BodyKey::new(id, &self.messages[id], delivery));
+        }
+    }
+
     /// Ends a delivery without counting it. The caller puts the message into its next state.
     pub(crate) fn undo_delivery(&mut self, slot: Slot, id: Index) -> &mut DeliveryDetails {
         self.mark_dirty(id);
-        self.by_body.remove(&BodyKey::new(id, &self.messages[id], &self.queues[slot].deliveries[&id]));
-        self.leave_in_flight(slot, id);
-        let delivery = self.queues[slot].deliveries.get_mut(&id).expect("it was delivered");
-        // The record stays, so that a late acknowledgement finds out that the delivery is over.
-        delivery.make_void();
+        let delivery = self.void_flight(slot, id);
         delivery.count -= 1;
         delivery.details.get_or_insert_default()
     }

@@ -26,7 +26,6 @@ use crate::bugs::{self, Bug};
 use crate::ids::{At, Index};
 use crate::queue::state::State;
 use crate::queue::store::attributes::back_off_ms;
-use crate::queue::store::delivery::BodyKey;
 use crate::queue::store::table::Slot;
 use crate::queue::{Handle, Progress};
 
@@ -107,12 +106,8 @@ impl State {
 
     /// Ends a delivery and voids its receipt. The caller puts the message into its next state.
     fn end_by_nack(&mut self, slot: Slot, id: Index, reason: &str, span_ms: u64) {
-        let delivery = &self.queues[slot].deliveries[&id];
-        let token = delivery.token;
-        let consumer = delivery.consumer().to_owned();
-        self.by_body.remove(&BodyKey::new(id, &self.messages[id], delivery));
-        self.leave_in_flight(slot, id);
-        self.queues[slot].deliveries.get_mut(&id).expect("it was delivered").make_void();
+        let delivery = self.void_flight(slot, id);
+        let (token, consumer) = (delivery.token, delivery.consumer().to_owned());
         self.counts.given_back += 1;
         self.queues[slot].traffic.failed += 1;
         let end = AttemptEnd::GivenBack(reason.to_owned());
@@ -132,7 +127,7 @@ impl State {
     /// Whether a message has been delivered as often as it may be.
     pub(crate) fn deliveries_exhausted(&self, id: Index) -> bool {
         let queue = &self.queues[self.messages[id].slot];
-        let attributes = if self.attributes.len() > 0 { self.attributes.get(&id) } else { None };
+        let attributes = self.attributes.get(&id);
         let max = attributes.map_or(queue.policy().max_deliveries, |of| of.max_deliveries(queue.policy()));
         let forgiven = attributes.map_or(0, |attributes| attributes.forgiven);
         let deliveries = queue.deliveries.get(&id).map_or(0, |delivery| delivery.count);
@@ -143,7 +138,7 @@ impl State {
     /// has no maximum of deliveries and the consumer gave no reason.
     pub(crate) fn record_attempt(&mut self, id: Index, attempt: Attempt) {
         let may_die = self.queues[self.messages[id].slot].policy().max_deliveries > 0;
-        let has_attributes = self.attributes.len() > 0 && self.attributes.get(&id).is_some();
+        let has_attributes = self.attributes.contains_key(&id);
         let has_reason = matches!(&attempt.end, AttemptEnd::GivenBack(reason) if !reason.is_empty());
         if may_die || has_attributes || has_reason {
             self.attributes.or_default(&id).record_attempt(attempt);

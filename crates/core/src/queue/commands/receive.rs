@@ -13,7 +13,7 @@ use crate::bugs::{self, Bug};
 use crate::ids::{At, Index};
 use crate::queue::jobs::holds;
 use crate::queue::state::State;
-use crate::queue::store::delivery::{AttemptMark, BodyKey, Reception};
+use crate::queue::store::delivery::{AttemptMark, Reception};
 use crate::queue::store::table::Slot;
 use crate::queue::{DeliveredMessage, Handle, Progress};
 
@@ -70,7 +70,9 @@ impl State {
     /// Tells which of the receives that wait at a queue may get their answer although no message is ready.
     pub fn answers_at_once(&self, queue: &str) -> impl Fn(&Receive) -> bool {
         let version = self.version_of(queue);
-        move |receive| receive.if_queue.is_some_and(|it| !holds(it, version)) || !self.ids_of_attempt(receive).is_empty()
+        move |receive| {
+            receive.if_queue.is_some_and(|it| !holds(it, version)) || !self.ids_of_attempt(receive).is_empty()
+        }
     }
 
     /// The messages that an earlier request with this one's name has in flight.
@@ -148,7 +150,7 @@ impl State {
             }
             let delivery = delivery.clone();
             self.mark_dirty(id);
-            self.by_body.remove(&BodyKey::new(id, &self.messages[id], &delivery));
+            self.forget_body(slot, id);
             self.leave_ready(slot, id);
             self.enter_flight(slot, id, delivery, deadline_ms);
             self.counts.extended += 1;

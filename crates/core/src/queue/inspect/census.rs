@@ -83,7 +83,7 @@ impl State {
                 uncounted -= 1;
             }
         }
-        waiting.iter().for_each(|consumer| by_name.entry(consumer).or_default().ready += 1);
+        waiting.iter().for_each(|consumer| by_name.entry(consumer).or_default().waiting += 1);
         let more = uncounted > 0 || by_name.len() > CONSUMERS_LISTED_MAX;
         let lines = by_name.into_iter().take(CONSUMERS_LISTED_MAX);
         let lines = lines.map(|(consumer, line)| ConsumerLine { consumer: consumer.to_owned(), ..line });

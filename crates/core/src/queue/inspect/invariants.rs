@@ -116,7 +116,7 @@ impl State {
     }
 
     fn check_attributes(&self) {
-        for (id, _) in self.attributes.iter() {
+        for id in self.attributes.keys() {
             assert!(self.messages.get(*id).is_some(), "attributes of message {id}, which is gone");
         }
         for (timers, by_log) in [(&self.timers.expiries, false), (&self.timers.expiries_by_log, true)] {
@@ -161,7 +161,7 @@ impl State {
         let first_new = queue.ready.iter().find(|id| !queue.deliveries.contains_key(id));
         let last_delivered = queue.deliveries.keys().next_back().copied();
         let in_order = first_new.zip(last_delivered).is_none_or(|(new, delivered)| delivered < new);
-        assert!(in_order || !queue.delayed.is_empty() || self.attributes.len() > 0, "order of queue {}", queue.name);
+        assert!(in_order || !queue.delayed.is_empty() || !self.attributes.is_empty(), "order of queue {}", queue.name);
     }
 
     /// The lanes and keys of a queue are those that `order` promises.

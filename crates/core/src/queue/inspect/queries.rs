@@ -7,7 +7,7 @@ use trine_protocol::queue::{MessageState, Peek, PeekedMessage, QueueLine, QueueS
 
 use crate::ids::{At, Index};
 use crate::queue::jobs::{FOR_MEMBERS_MS, JobTotals};
-use crate::queue::state::{State, check_unpartitioned};
+use crate::queue::state::State;
 use crate::queue::store::attributes::{Attributes, Clock};
 use crate::queue::store::queues::Queue;
 use crate::queue::store::table::Slot;
@@ -230,9 +230,8 @@ impl State {
     /// `InvalidArgument`, `TooLarge`, `QueuePartitioned`.
     pub fn peek(&self, now: Instants, peek: &Peek) -> Result<(Vec<PeekedMessage>, bool), Error> {
         peek.check()?;
-        let Some(slot) = self.queues.find(&peek.queue) else { return Ok((Vec::new(), false)) };
+        let Some(slot) = self.find_unpartitioned(&peek.queue)? else { return Ok((Vec::new(), false)) };
         let queue = &self.queues[slot];
-        check_unpartitioned(queue)?;
         let mut ids = queue.in_state(peek.state, peek.after).peekable();
         let mut messages = Vec::new();
         let mut bytes = 0;
@@ -263,11 +262,8 @@ impl State {
         let attributes = self.attributes.get(&id);
         let deadline_ms = delivery.and_then(|delivery| delivery.deadline_ms);
         let scheduled_in_ms = attributes.and_then(|attributes| self.scheduled_in_ms(now, attributes));
-        let due_in_ms = match (deadline_ms, scheduled_in_ms) {
-            (Some(deadline_ms), _) => deadline_ms.saturating_sub(now.stamp_ms),
-            (None, Some(scheduled_in_ms)) => scheduled_in_ms,
-            (None, None) => 0,
-        };
+        let due_in_ms =
+            deadline_ms.map(|deadline_ms| deadline_ms.saturating_sub(now.stamp_ms)).or(scheduled_in_ms).unwrap_or(0);
         PeekedMessage {
             id,
             body: Bytes::new(),
@@ -286,9 +282,6 @@ impl State {
 
     /// The attributes that a consumer gets with a message; None if it has none.
     pub(crate) fn wire_attributes(&self, id: Index) -> Option<Box<trine_protocol::queue::Attributes>> {
-        if self.attributes.len() == 0 {
-            return None;
-        }
         self.attributes.get(&id).and_then(Attributes::to_wire).map(Box::new)
     }
 }

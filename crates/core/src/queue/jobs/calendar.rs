@@ -6,12 +6,13 @@
 //! | skips the time | runs once, at the end of the gap | does not run in the gap |
 //! | repeats the time | runs the first time only | runs both times |
 
+use crate::refusal::invalid;
 use croner::Cron;
 use croner::parser::{CronParser, FixedTimeRule, Seconds, Year};
 use jiff::tz::{TimeZone, TimeZoneDatabase};
 use jiff::{Timestamp, ZonedDateTime};
+use trine_protocol::Error;
 use trine_protocol::queue::Timing;
-use trine_protocol::{Error, ErrorCode};
 
 /// Fire times of a cron expression that one call of [`Calendar::count`] goes through.
 const COUNTED_MAX: usize = 100;
@@ -35,16 +36,12 @@ pub enum Calendar {
     Cron(Box<Cron>, TimeZone),
 }
 
-fn wrong(why: String) -> Error {
-    Error::new(ErrorCode::InvalidArgument, why)
-}
-
 /// Refuses a step that is longer than its field. The parser would run `*/90 * * * *` each hour.
 fn check_steps(words: &[&str]) -> Result<(), Error> {
     for (word, (field, values)) in words.iter().rev().zip(FIELDS) {
         let mut steps = word.split(',').filter_map(|part| part.split_once('/')?.1.parse::<u32>().ok());
         if let Some(step) = steps.find(|step| *step > values) {
-            return Err(wrong(format!(
+            return Err(invalid(format!(
                 "the step {step} is too long: the {field} starts over after {values}. Give an interval in place of an expression"
             )));
         }
@@ -65,7 +62,7 @@ impl Calendar {
         let mut zone = timing.zone.trim();
         if let Some(named) = words.first().and_then(|word| word.strip_prefix("CRON_TZ=").or(word.strip_prefix("TZ="))) {
             if !zone.is_empty() && zone != named {
-                return Err(wrong(format!("the schedule names the zones '{named}' and '{zone}': leave one out")));
+                return Err(invalid(format!("the schedule names the zones '{named}' and '{zone}': leave one out")));
             }
             zone = named;
             words.remove(0);
@@ -73,7 +70,7 @@ impl Calendar {
         let zone = match zone {
             "" => TimeZone::UTC,
             name => TimeZoneDatabase::bundled().get(name).ok().filter(|zone| !zone.is_unknown()).ok_or_else(|| {
-                wrong(format!("'{name}' is no time zone: use an IANA name such as Europe/Berlin, or UTC"))
+                invalid(format!("'{name}' is no time zone: use an IANA name such as Europe/Berlin, or UTC"))
             })?,
         };
         let expression = words.join(" ");
@@ -94,7 +91,7 @@ impl Calendar {
             } else {
                 "minute, hour, day, month and weekday, as in '0 3 * * MON-FRI', or a word such as @daily"
             };
-            wrong(format!(
+            invalid(format!(
                 "cannot read the cron expression '{expression}' ({}). Write {form}",
                 why.trim_end_matches('.')
             ))
@@ -117,7 +114,7 @@ impl Calendar {
                 next.and_then(|next| u64::try_from(next.timestamp().as_millisecond()).ok())
             }
         };
-        let never = || wrong("the schedule names no time that will come, such as the 30th of February".to_owned());
+        let never = || invalid("the schedule names no time that will come, such as the 30th of February".to_owned());
         next_ms.filter(|next_ms| *next_ms > after_ms).ok_or_else(never)
     }
 

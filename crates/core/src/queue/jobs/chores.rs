@@ -50,7 +50,7 @@ impl Handle<DeleteQueue> for State {
         self.check_queue_is(&delete.queue, delete.if_queue)?;
         let slot = self.find_unpartitioned(&delete.queue)?;
         let messages = slot.map_or(0, |slot| self.queues[slot].len());
-        let existed = self.declarations.find(&delete.queue).is_some() || messages > 0;
+        let existed = self.declarations.contains_key(delete.queue.as_str()) || messages > 0;
         if !delete.keeps_declaration {
             self.remove_declaration(&delete.queue);
         }

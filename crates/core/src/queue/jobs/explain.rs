@@ -44,7 +44,7 @@ impl State {
             let mut first = self.gate_cause(now, slot, key, gate);
             if closed.len() > 1 {
                 let others = counted(closed.len() as u64 - 1, "more key or tenant is", "more keys or tenants are");
-first.sentence += &format!("; {others} held for longer");
+                first.sentence += &format!("; {others} held for longer");
             }
             causes.push(first);
         }
@@ -69,11 +69,14 @@ first.sentence += &format!("; {others} held for longer");
         if let Some(join) = self.jobs.joins.get(&id).filter(|join| join.waits()) {
             let JoinLine { members, sent, unfinished, dead, done } = join.line;
             let (unsent, members) = (members - sent, counted(members, "member", "members"));
-let sentence = format!("it follows the {members} of its join: {done} done, {unfinished} unfinished, {dead} dead, {unsent} not sent");
+            let sentence = format!(
+                "it follows the {members} of its join: {done} done, {unfinished} unfinished, {dead} dead, {unsent} not sent"
+            );
             return Some(cause("Join", sentence, 0));
         }
         let delivery = self.queues[slot].deliveries.get(&id).filter(|delivery| delivery.deadline_ms.is_some())?;
-        let sentence = format!("its consumer has put it off without an attempt, and it is ready in {}", span(due_in_ms));
+        let sentence =
+            format!("its consumer has put it off without an attempt, and it is ready in {}", span(due_in_ms));
         delivery.details.as_ref()?.snoozed.then(|| cause("Snoozed", sentence, due_in_ms))
     }
 
@@ -81,17 +84,21 @@ let sentence = format!("it follows the {members} of its join: {done} done, {unfi
     pub(in crate::queue) fn remarks(&self, slot: Slot) -> Vec<FurtherCause> {
         let queue = &self.queues[slot];
         let mut remarks = Vec::new();
-let is_join = |id: &&Index| self.jobs.joins.get(id).is_some_and(|join| join.waits());
-let joins = if self.jobs.joins.len() > 0 { queue.delayed.iter().filter(is_join).count() } else { 0 };
-if joins > 0 {
-remarks.push(cause("Join", counted(joins as u64, "delayed message is a join", "delayed messages are joins"), 0));
-}
-remarks.extend(self.move_causes(slot));
-if !queue.dead.is_empty() {
-let dead = counted(queue.dead.len() as u64, "message is", "messages are");
-remarks.push(cause("DeadMessages", format!("{dead} dead: peek shows why, redrive retries"), 0));
-}
-remarks
+        let is_join = |id: &&Index| self.jobs.joins.get(id).is_some_and(|join| join.waits());
+        let joins = if self.jobs.joins.len() > 0 { queue.delayed.iter().filter(is_join).count() } else { 0 };
+        if joins > 0 {
+            remarks.push(cause(
+                "Join",
+                counted(joins as u64, "delayed message is a join", "delayed messages are joins"),
+                0,
+            ));
+        }
+        remarks.extend(self.move_causes(slot));
+        if !queue.dead.is_empty() {
+            let dead = counted(queue.dead.len() as u64, "message is", "messages are");
+            remarks.push(cause("DeadMessages", format!("{dead} dead: peek shows why, redrive retries"), 0));
+        }
+        remarks
     }
 
     /// The moves that are under way, and why they wait.
@@ -138,9 +145,9 @@ remarks
         };
         let in_ms = gate.opens_ms().saturating_sub(now.stamp_ms).max(1);
         let left = span(in_ms);
-let Some(rate) = self.queues[slot].limits().rate.filter(|_| gate.held_ms < gate.opens_ms()) else {
-return cause("Held", format!("{who} is held for another {left}"), in_ms);
-};
-cause("Rate", format!("{who} has a rate of {}, and its next delivery is in {left}", per(rate)), in_ms)
+        let Some(rate) = self.queues[slot].limits().rate.filter(|_| gate.held_ms < gate.opens_ms()) else {
+            return cause("Held", format!("{who} is held for another {left}"), in_ms);
+        };
+        cause("Rate", format!("{who} has a rate of {}, and its next delivery is in {left}", per(rate)), in_ms)
     }
 }

@@ -10,8 +10,8 @@
 //! at most a twentieth of the period, which is all that a busy queue loses.
 
 use serde::{Deserialize, Serialize};
+use trine_protocol::Error;
 use trine_protocol::queue::{Held, Hold, LimitBy, Rate, Snooze, Snoozed};
-use trine_protocol::{Error, ErrorCode};
 
 use crate::bugs::{self, Bug};
 use crate::ids::{At, Index};
@@ -21,6 +21,7 @@ use crate::queue::state::State;
 use crate::queue::store::table::Slot;
 use crate::queue::store::timed::Row;
 use crate::queue::{Handle, Progress};
+use crate::refusal::invalid;
 
 /// Gates of one group. At this number a hold gets `Overloaded`, and so does a message for a queue with a rate by key or
 /// tenant. Deliveries go on, so the messages that are there may still add a gate each.
@@ -77,13 +78,10 @@ impl Handle<Hold> for State {
         let slot = self.find_unpartitioned(queue)?;
         if *by == LimitBy::Tenant && *for_ms > 0 && !slot.is_some_and(|slot| self.queues[slot].policy().fair) {
             let why = format!("queue '{queue}' does not tell tenants apart: declare it fair, or limit it by tenant");
-            return Err(Error::new(ErrorCode::InvalidArgument, why));
+            return Err(invalid(why));
         }
         let key = (queue.clone(), *by, subject.clone());
-        if *for_ms > 0 && self.jobs.gates.get(&key).is_none() {
-            self.check_room_for_gate()?;
-        }
-        Ok(Held { left_ms: self.hold(key, *for_ms).saturating_sub(at.stamp_ms) })
+        Ok(Held { left_ms: self.hold(key, *for_ms)?.saturating_sub(at.stamp_ms) })
     }
 }
 
@@ -94,10 +92,7 @@ impl Handle<Snooze> for State {
         let slot = self.find_in_flight(&snooze.queue, snooze.receipt)?;
         let held = (snooze.hold && snooze.delay_ms > 0).then(|| self.peers_of(slot, id));
         if let Some(key) = held.clone() {
-            if self.jobs.gates.get(&key).is_none() {
-                self.check_room_for_gate()?;
-            }
-            self.hold(key, snooze.delay_ms);
+            self.hold(key, snooze.delay_ms)?;
         }
         self.undo_delivery(slot, id).snoozed = true;
         self.counts.snoozed += 1;
@@ -117,11 +112,14 @@ impl State {
     }
 
     /// Returns the log time at which the hold ends.
-    fn hold(&mut self, key: GateKey, for_ms: u64) -> u64 {
+    fn hold(&mut self, key: GateKey, for_ms: u64) -> Result<u64, Error> {
+        if for_ms > 0 && self.jobs.gates.get(&key).is_none() {
+            self.check_room_for_gate()?;
+        }
         let gate = self.gate(&key, self.ledger.identity());
         let held_ms = if for_ms == 0 { 0 } else { gate.held_ms.max(self.jobs.now.stamp_ms.saturating_add(for_ms)) };
         self.set_gate(key, Gate { held_ms, ..gate });
-        held_ms
+        Ok(held_ms)
     }
 
     /// The gate of the messages that [`Snooze::hold`] holds together with this one.

@@ -15,11 +15,11 @@
 //! for each link, and no recursion.
 
 use serde::{Deserialize, Serialize};
+use trine_protocol::Error;
 use trine_protocol::limits::{JOIN_OPEN_MS_DEFAULT, MEMBERS_LISTED_MAX};
 use trine_protocol::queue::{
     DeadReason, JobState, Join, JoinLine, ListMembers, Member, MemberLine, Members, OnCancelled, OnDead, WhichJob,
 };
-use trine_protocol::{Error, ErrorCode};
 
 use super::one::no_such_job;
 use crate::bugs::{self, Bug};
@@ -27,6 +27,7 @@ use crate::ids::Index;
 use crate::ledger::{Fill, Identity, Table};
 use crate::queue::state::State;
 use crate::queue::store::timed::Row;
+use crate::refusal::invalid;
 
 /// Members of all joins of one group; one more gets `QueueFull`. A member counts until its join has left the queue.
 pub const JOIN_MEMBERS_PER_GROUP_MAX: usize = 1_000_000;
@@ -111,9 +112,11 @@ impl State {
         let job = WhichJob::Id(id);
         match self.find_job(queue, &job)? {
             (_, state) if state > JobState::Dead => Err(no_such_job(queue, &job, state)),
-            _ => self.jobs.joins.get(&id).ok_or_else(|| {
-                Error::new(ErrorCode::InvalidArgument, format!("job {id} of queue '{queue}' was not sent as a join"))
-            }),
+            _ => self
+                .jobs
+                .joins
+                .get(&id)
+                .ok_or_else(|| invalid(format!("job {id} of queue '{queue}' was not sent as a join"))),
         }
     }
 
@@ -122,7 +125,7 @@ impl State {
         let members = self.find_join(queue, *id)?.line.members;
         if *place >= members {
             let why = format!("place is {place}, and join {id} has {members} places, counted from 0");
-            return Err(Error::new(ErrorCode::InvalidArgument, why));
+            return Err(invalid(why));
         }
         let first = self.jobs.members.get(&(*id, *place)).map(|member| member.id);
         if first.is_none() {

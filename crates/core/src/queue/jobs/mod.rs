@@ -140,7 +140,7 @@ impl Jobs {
     pub(super) fn restore(&mut self, key: &[u8], value: &[u8]) -> Result<(), BadRecord> {
         match tables!(self, &mut).into_iter().find(|(letter, _)| key.get(2) == Some(letter)) {
             Some((_, table)) => table.restore(key, value),
-            None => Err(BadRecord { key: key.to_vec(), why: "no table of jobs has this letter".into() }),
+            None => Err(BadRecord::new(key, "no table of jobs has this letter")),
         }
     }
 
@@ -301,12 +301,8 @@ impl State {
         let bytes: usize = self.jobs.schedules.range(..).map(|(_, schedule)| schedule.bytes()).sum();
         assert_eq!(bytes, self.jobs.schedule_bytes, "bytes of schedules");
         for (_, queue) in self.queues.iter() {
-            assert_eq!(
-                queue.limits(),
-                self.jobs.limits_of(&queue.name).unwrap_or_default(),
-                "limits of {}",
-                queue.name
-            );
+            let stored = self.jobs.limits_of(&queue.name).unwrap_or_default();
+            assert_eq!(queue.limits(), stored, "limits of {}", queue.name);
         }
         self.check_joins();
         self.check_profiles();

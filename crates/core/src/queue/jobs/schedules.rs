@@ -34,6 +34,7 @@ use crate::queue::commands::enqueue::New;
 use crate::queue::state::State;
 use crate::queue::store::timed::Row;
 use crate::queue::{Handle, Progress};
+use crate::refusal::invalid;
 
 /// Schedules of one group.
 pub const SCHEDULES_MAX: usize = 100_000;
@@ -225,12 +226,10 @@ impl State {
             firing.through_ms = schedule.after_ms(now_ms);
             if (1..=now_ms).contains(fire_ms) {
                 let hindered_until_ms = if runs.trouble.is_empty() { awake_ms } else { now_ms };
-                let is_missed =
-                    fire_ms + SCHEDULE_LATE_MS < hindered_until_ms || fire_ms + BEHIND_MS_MAX < now_ms;
+                let is_missed = fire_ms + SCHEDULE_LATE_MS < hindered_until_ms || fire_ms + BEHIND_MS_MAX < now_ms;
                 let sends = !is_missed || definition.catch_up == CatchUp::One;
                 if sends {
-                    firing.job =
-                        Some(definition.job(&self.destination(&key.1, definition)?, &key.0, Some(*fire_ms)));
+                    firing.job = Some(definition.job(&self.destination(&key.1, definition)?, &key.0, Some(*fire_ms)));
                 }
                 firing.through_ms = if is_missed { now_ms } else { *fire_ms };
                 firing.missed = if is_missed { calendar.count(*fire_ms, now_ms) + u64::from(!sends) } else { 0 };
@@ -259,7 +258,7 @@ impl State {
         let why = format!(
             "a schedule of '{queue}' sends to the first partition, and the key '{key}' belongs to '{name}': name that as the queue, or leave the key out"
         );
-        Err(Error::new(ErrorCode::InvalidArgument, why))
+        Err(invalid(why))
     }
 
     /// Applies the leader's decision. If the queue refuses the message, the fire time stays due.
@@ -268,17 +267,13 @@ impl State {
             return;
         };
         self.ledger.set_payer(Some(schedule.payer.clone()));
+        let enqueue = |job| self.enqueue(at, self.first_id(at), New::Job(job)).map_err(|error| error.message);
         let sent = match firing.trouble.as_str() {
-            "" => firing
-                .job
-                .as_ref()
-                .map(|job| self.enqueue(at, self.first_id(at), New::Job(job)))
-                .transpose()
-                .map_err(|error| error.message),
+            "" => firing.job.as_ref().map(enqueue).transpose(),
             trouble => Err(trouble.to_owned()),
         };
         self.ledger.set_payer(None);
-        let now_ms = self.date_ms(at.span_ms).unwrap_or(at.span_ms);
+        let now_ms = self.date_now_ms(at);
         let counts = &mut self.counts;
         self.jobs.schedules.update(&firing.key, |schedule| {
             schedule.revision = at.index;

@@ -100,7 +100,7 @@ enum Step {
 impl State {
     /// Makes a message that is in no state ready.
     pub(crate) fn make_ready(&mut self, slot: Slot, id: Index) {
-        if self.attributes.len() > 0 && self.attributes.get(&id).is_some_and(Attributes::affects_order) {
+        if self.attributes.get(&id).is_some_and(Attributes::affects_order) {
             // Before the message is in `ready`, because the lanes start with all that is in there.
             self.enable_features(slot);
         }
@@ -163,12 +163,7 @@ impl State {
         self.continue_rebuild(&mut rebuild, usize::MAX);
     }
 
-    /// Begins to build the lanes, keys and tenants of a queue after its messages and passes were read from records.
-    pub(crate) fn restore_order(&mut self, slot: Slot) -> Rebuild {
-        self.begin_rebuild(slot, Pass::Restored)
-    }
-
-    fn begin_rebuild(&mut self, slot: Slot, pass: Pass) -> Rebuild {
+    pub(crate) fn begin_rebuild(&mut self, slot: Slot, pass: Pass) -> Rebuild {
         let queue = &mut self.queues[slot];
         let features = queue.features.as_deref_mut().expect("only a queue with features has an order to rebuild");
         features.lanes = Lanes::default();
@@ -188,7 +183,7 @@ impl State {
         steps.extend(holders.map(|(id, _)| Step::Hold(*id)));
         steps.extend(ready.into_iter().map(Step::Offer));
         if !fair && pass == Pass::CatchesUp {
-            self.forget_passes(slot);
+            self.passes.remove_queue(&self.queues[slot].name);
         }
         Rebuild { slot, pass, left: steps.into_iter() }
     }
@@ -355,20 +350,12 @@ impl State {
         }
     }
 
-    /// Removes the passes of all tenants of a queue that no longer has a fair share.
-    fn forget_passes(&mut self, slot: Slot) {
-        self.passes.remove_queue(&self.queues[slot].name);
-    }
-
     /// Sets the timer for the oldest ready message of a queue whose policy limits their age.
     pub(crate) fn update_age_timer(&mut self, slot: Slot) {
         let queue = &mut self.queues[slot];
         let Some(features) = queue.features.as_deref_mut() else { return };
         let oldest = queue.ready.first().filter(|_| features.policy.age_ms_max > 0);
-        let age_due = oldest.map(|id| {
-            let enqueued_ms = self.messages[id].enqueued_ms;
-            (enqueued_ms.saturating_add(features.policy.age_ms_max), id)
-        });
+        let age_due = oldest.map(|id| (self.messages[id].enqueued_ms.saturating_add(features.policy.age_ms_max), id));
         let previous = std::mem::replace(&mut features.age_due, age_due);
         if previous == age_due {
             return;

@@ -7,8 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use crate::queue::store::stored::pass_key;
 use crate::queue::store::tracked::Tracked;
-use crate::record::Change;
+use crate::record::{self, Change};
 
 /// A queue and one of its tenants.
 pub(crate) type Share = (Arc<str>, String);
@@ -72,21 +73,13 @@ impl Passes {
     }
 
     /// See [`Tracked::take_changes`].
-    pub(crate) fn take_changes(
-        &mut self,
-        key: impl Fn(&Share) -> Vec<u8>,
-        value: impl Fn(&u64) -> Vec<u8>,
-    ) -> Vec<Change> {
-        self.entries.take_changes(key, value)
+    pub(crate) fn take_changes(&mut self) -> Vec<Change> {
+        self.entries.take_changes(|(queue, tenant)| pass_key(queue, tenant), record::encode)
     }
 
     /// See [`Tracked::records`].
-    pub(crate) fn records(
-        &self,
-        key: impl Fn(&Share) -> Vec<u8>,
-        value: impl Fn(&u64) -> Vec<u8>,
-    ) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> {
-        self.entries.records(key, value)
+    pub(crate) fn records(&self) -> Vec<(Vec<u8>, Vec<u8>)> {
+        self.entries.records(|(queue, tenant)| pass_key(queue, tenant), record::encode)
     }
 }
 

@@ -53,10 +53,6 @@ impl Timers {
     pub(crate) fn expiries(&mut self, by_log: bool) -> &mut BTreeSet<(u64, Index)> {
         if by_log { &mut self.expiries_by_log } else { &mut self.expiries }
     }
-
-    fn next_span_ms(&self) -> Option<u64> {
-        next_due_ms([&self.scheduled, &self.expiries])
-    }
 }
 
 fn next_due_ms<const N: usize>(timers: [&BTreeSet<(u64, Index)>; N]) -> Option<u64> {
@@ -80,7 +76,9 @@ impl State {
         for (clock, now_ms) in [(Clock::Span, span_ms), (Clock::Log, stamp_ms), (Clock::Date, date_ms)] {
             for _ in 0..DUE_MAX {
                 let Some((_, id)) = first_due(self.timers.schedules(clock), now_ms) else { break };
-                self.schedule_reached(id);
+                let slot = self.messages[id].slot;
+                self.leave_delayed(slot, id);
+                self.make_ready(slot, id);
             }
         }
         self.expire_messages(false, span_ms, span_ms);
@@ -98,14 +96,12 @@ impl State {
 
     /// The log time at which [`State::expire`] has something to do.
     pub fn next_deadline_ms(&self) -> Option<u64> {
-        if self.transitions.len() > 0 {
+        if !self.transitions.is_empty() {
             return Some(0);
         }
-        self.timers
-            .next_log_ms()
+        [self.timers.next_log_ms(), self.dedup.next_due_ms(true), self.jobs.next_deadline_ms()]
             .into_iter()
-            .chain(self.dedup.next_due_ms(true))
-            .chain(self.jobs.next_deadline_ms())
+            .flatten()
             .min()
     }
 
@@ -113,7 +109,8 @@ impl State {
     pub fn next_span_ms(&self) -> Option<u64> {
         let back_ms = self.date_ahead_ms.unwrap_or(0).saturating_neg();
         let dated = self.timers.dated.first().map(|(due_ms, _)| due_ms.saturating_add_signed(back_ms));
-        self.timers.next_span_ms().into_iter().chain(self.dedup.next_due_ms(false)).chain(dated).min()
+        let spans = next_due_ms([&self.timers.scheduled, &self.timers.expiries]);
+        [spans, self.dedup.next_due_ms(false), dated].into_iter().flatten().min()
     }
 
     /// The date is ahead of span time by so many milliseconds from now on.
@@ -180,21 +177,11 @@ impl State {
 
     /// Whether the time to live of a message is over.
     pub(crate) fn is_expired(&self, id: Index, now: Instants) -> bool {
-        let attributes = if self.attributes.len() > 0 { self.attributes.get(&id) } else { None };
+        let attributes = self.attributes.get(&id);
         let Some((by_log, expires_ms)) = attributes.and_then(|it| Some((it.by_log, it.expires_ms?))) else {
             return false;
         };
         expires_ms <= if by_log { now.stamp_ms } else { now.span_ms }
-    }
-
-    fn schedule_reached(&mut self, id: Index) {
-        let attributes = self.attributes.get_mut(&id).expect("a scheduled message has attributes");
-        let (clock, due_ms) = attributes.take_due().expect("a scheduled message has its time");
-        self.timers.schedules(clock).remove(&(due_ms, id));
-        let slot = self.messages[id].slot;
-        assert!(self.queues[slot].delayed.remove(&id), "message {id} is scheduled and not delayed");
-        self.gauges.delayed -= 1;
-        self.make_ready(slot, id);
     }
 
     /// Expires the messages whose time to live is over, by log time or by span time.

@@ -40,6 +40,7 @@ use crate::ids::{At, Index};
 use crate::ledger::{Identity, Table};
 use crate::queue::state::State;
 use crate::queue::{Handle, Progress};
+use crate::refusal::invalid;
 
 /// Marks of one group. Each takes about 100 bytes besides its name. Replicas must agree on it: another number needs a
 /// new feature level.
@@ -93,7 +94,7 @@ impl Handle<Repartition> for State {
     fn handle(&mut self, at: At, request: &Repartition, _: Progress) -> Result<Repartitioned, Error> {
         request.check()?;
         let name = request.queue.as_str();
-        let mut mark = self.marks.find(name).cloned().unwrap_or_default();
+        let mut mark = self.marks.get(name).cloned().unwrap_or_default();
         let (messages, partitions) = self.size_of(name);
         let mut queue = mark.queue.unwrap_or_default();
         match request.step {
@@ -165,7 +166,7 @@ impl State {
 
     /// Refuses a number of partitions that no change has prepared.
     pub(crate) fn check_partitions(&self, name: &str, partitions: u32) -> Result<(), Error> {
-        let Some(queue) = self.marks.find(name).and_then(|mark| mark.queue) else { return Ok(()) };
+        let Some(queue) = self.marks.get(name).and_then(|mark| mark.queue) else { return Ok(()) };
         let partitions = partitions.max(1);
         let is_prepared = queue.allowed && queue.target == partitions;
         if is_prepared || partitions == self.size_of(name).1 { Ok(()) } else { Err(replaced(name)) }
@@ -173,7 +174,7 @@ impl State {
 
     /// Makes a retired partition a plain queue.
     pub(crate) fn revive_partition(&mut self, name: &str) {
-        if let Some(mut mark) = self.marks.find(name).cloned()
+        if let Some(mut mark) = self.marks.get(name).cloned()
             && let Some(part) = mark.partition.as_mut().filter(|part| part.phase == Phase::Retired)
         {
             part.phase = Phase::Plain;
@@ -183,7 +184,7 @@ impl State {
 
     /// Refuses a dequeue at a retired partition.
     pub(crate) fn check_not_retired(&self, name: &str) -> Result<(), Error> {
-        if self.marks.find(name).and_then(|mark| mark.partition).is_some_and(|part| part.phase == Phase::Retired) {
+        if self.marks.get(name).and_then(|mark| mark.partition).is_some_and(|part| part.phase == Phase::Retired) {
             let why =
                 format!("partition '{name}' was removed: use the name of its queue, or declare it with 1 partition");
             return Err(Error::new(ErrorCode::QueuePartitioned, why));
@@ -193,7 +194,7 @@ impl State {
 
     /// Refuses a message that a change of partitions would strand, or that could overtake others with its key.
     pub(crate) fn check_partition_of(&self, name: &str, key: &str) -> Result<(), Error> {
-        let Some(part) = self.marks.find(name).and_then(|mark| mark.partition) else { return Ok(()) };
+        let Some(part) = self.marks.get(name).and_then(|mark| mark.partition) else { return Ok(()) };
         match (part.phase, partition(name)) {
             (Phase::Closed, Some((queue, _))) => {
                 let why = format!("the partitions of '{queue}' are changing; if this lasts, declare the queue again");
@@ -217,7 +218,7 @@ impl State {
 fn fence(name: &str, mark: &Mark, token: u64) -> Result<u32, Error> {
     let Some((queue, number)) = partition(name) else {
         let why = format!("'{name}' is not the name of a partition, such as '{name}#0'");
-        return Err(Error::new(ErrorCode::InvalidArgument, why));
+        return Err(invalid(why));
     };
     if mark.partition.is_some_and(|part| part.token > token) { Err(replaced(queue)) } else { Ok(number) }
 }

@@ -6,13 +6,14 @@
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
+use trine_protocol::Error;
 use trine_protocol::queue::{Declare, Declared, Flow, FlowSet, Policy, QueueLimits, SetFlow, Undeclare, Undeclared};
-use trine_protocol::{Error, ErrorCode};
 
 use crate::ids::At;
-use crate::queue::state::{State, check_name};
+use crate::queue::state::State;
 use crate::queue::store::table::Slot;
 use crate::queue::{Handle, Progress};
+use crate::refusal::{check_name, invalid};
 
 /// A declaration as it is stored.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,7 +38,7 @@ impl Handle<Declare> for State {
 
 impl Handle<Undeclare> for State {
     fn handle(&mut self, _: At, undeclare: &Undeclare, _: Progress) -> Result<Undeclared, Error> {
-        check_name(&undeclare.queue)?;
+        check_name("queue", &undeclare.queue)?;
         self.check_partitions(&undeclare.queue, 1)?;
         Ok(Undeclared { was_declared: self.remove_declaration(&undeclare.queue) })
     }
@@ -45,7 +46,7 @@ impl Handle<Undeclare> for State {
 
 impl Handle<SetFlow> for State {
     fn handle(&mut self, _: At, set: &SetFlow, _: Progress) -> Result<FlowSet, Error> {
-        check_name(&set.queue)?;
+        check_name("queue", &set.queue)?;
         let slot = self.find_or_check_room(&set.queue)?;
         let before = slot.map_or(Flow::Open, |slot| self.queues[slot].flow());
         let policy = slot.map_or_else(Policy::default, |slot| self.queues[slot].policy().clone());
@@ -66,7 +67,7 @@ impl State {
                 "queue '{}' has {messages} messages, which would belong to no partition: consume them first",
                 declare.queue
             );
-            return Err(Error::new(ErrorCode::InvalidArgument, message));
+            return Err(invalid(message));
         }
         slot.map_or(Ok(()), |slot| self.queues[slot].limits().check(&declare.policy))?;
         self.check_partitions(&declare.queue, declare.policy.partitions)?;
@@ -89,7 +90,7 @@ impl State {
         let name = Arc::clone(&self.queues[slot].name);
         self.declarations.remove(&name);
         self.timers.overfull.remove(&name);
-        self.remove_profile(&name);
+        self.set_profile(&name, None);
         self.retired.push(name);
         self.set_limits(slot, QueueLimits::default());
         let features = self.enable_features(slot);

@@ -17,12 +17,13 @@ use trine_protocol::{Error, ErrorCode};
 use crate::bugs::{self, Bug};
 use crate::ids::At;
 use crate::ledger::{Fill, Identity, Table};
-use crate::queue::state::{State, too_large};
+use crate::queue::state::State;
 use crate::queue::store::stored::Kind;
 use crate::queue::store::table::Slot;
 use crate::queue::store::timed::Row;
 use crate::queue::{Handle, Progress};
 use crate::record;
+use crate::refusal::{invalid, too_large};
 
 /// Bytes of the attributes and moves of all queues of a group; above it `TooLarge`. Every replica keeps them in memory.
 pub const PROFILE_BYTES_MAX: usize = 128 * 1024 * 1024;
@@ -174,7 +175,7 @@ impl State {
 
     /// The version of a declared queue.
     pub(in crate::queue) fn version_of(&self, queue: &str) -> Option<u64> {
-        self.declarations.find(queue).map(|_| self.profile(queue).map_or(0, |profile| profile.version))
+        self.declarations.get(queue).map(|_| self.profile(queue).map_or(0, |profile| profile.version))
     }
 
     /// Tells clients that a whole policy was replaced. The version stays at or below the id of the current entry.
@@ -213,7 +214,7 @@ impl State {
         let (count, bytes) = (stored.profile.attributes.len(), Header::bytes(&stored.profile.attributes));
         if count > ATTRIBUTES_MAX {
             let why = format!("the queue would have {count} attributes, at most {ATTRIBUTES_MAX} are allowed");
-            return Err(Error::new(ErrorCode::InvalidArgument, why));
+            return Err(invalid(why));
         }
         if bytes > ATTRIBUTES_BYTES_MAX {
             return Err(too_large("list of attributes", bytes, ATTRIBUTES_BYTES_MAX));
@@ -243,10 +244,6 @@ impl State {
 
     pub(crate) fn profiles_fill(&self) -> Fill {
         Table::ProfileBytes.at(self.jobs.profile_bytes, PROFILE_BYTES_MAX)
-    }
-
-    pub(in crate::queue) fn remove_profile(&mut self, queue: &str) {
-        self.set_profile(queue, None);
     }
 
     pub(crate) fn set_profile(&mut self, queue: &str, stored: Option<StoredProfile>) {
@@ -298,7 +295,10 @@ impl State {
     /// See [`State::check_invariants`].
     pub(crate) fn check_profiles(&self) {
         let all = || self.jobs.profiles.range(..);
-        assert!(all().all(|(queue, _)| self.declarations.find(queue).is_some()), "a profile without a declaration");
+        assert!(
+            all().all(|(queue, _)| self.declarations.contains_key(queue.as_str())),
+            "a profile without a declaration"
+        );
         assert_eq!(
             self.jobs.profile_bytes,
             all().map(|(_, stored)| stored.bytes()).sum::<usize>(),

@@ -116,13 +116,8 @@ impl Attributes {
 
     /// The attributes that consumers see; None if there are none.
     pub(crate) fn to_wire(&self) -> Option<wire::Attributes> {
-        let Self { priority, key, tenant, .. } = self;
-        self.affects_order().then(|| wire::Attributes {
-            priority: *priority,
-            key: key.clone(),
-            tenant: tenant.clone(),
-            headers: Vec::new(),
-        })
+        let (priority, key, tenant) = (self.priority, self.key.clone(), self.tenant.clone());
+        self.affects_order().then(|| wire::Attributes { priority, key, tenant, headers: Vec::new() })
     }
 }
 

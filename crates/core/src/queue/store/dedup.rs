@@ -142,7 +142,7 @@ impl Dedup {
         self.by_message.take_changes(|message| stored::message_key(Kind::Dedup, *message), Remembered::encode)
     }
 
-    pub(crate) fn records(&self) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> {
+    pub(crate) fn records(&self) -> Vec<(Vec<u8>, Vec<u8>)> {
         self.by_message.records(|message| stored::message_key(Kind::Dedup, *message), Remembered::encode)
     }
 

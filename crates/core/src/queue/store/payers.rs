@@ -126,7 +126,8 @@ impl State {
 
     /// Removes a queue if it is unused.
     pub(crate) fn close_queue_if_unused(&mut self, slot: Slot) {
-        if let Some(identity) = self.queues.remove_if_unused(slot).and_then(|it| self.payers.of_queues.remove(&it)) {
+        if let Some(identity) = self.queues.remove_if_unused(slot).and_then(|name| self.payers.of_queues.remove(&name))
+        {
             self.ledger.remove(Table::Queues, &identity, 1);
         }
     }

@@ -25,7 +25,7 @@ pub(crate) const STATES: [MessageState; 4] =
 static UNDECLARED: LazyLock<Policy> = LazyLock::new(Policy::default);
 
 /// One queue. A message is in `ready`, `delayed` or `dead`, or its delivery is in flight.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Queue {
     pub(crate) name: Arc<str>,
     /// Messages that are ready, lowest id first.
@@ -82,27 +82,10 @@ impl Features {
 }
 
 impl Queue {
-    fn new(name: Arc<str>, traffic: QueueTraffic) -> Self {
-        Self {
-            name,
-            ready: Bitmap::default(),
-            deliveries: BTreeMap::new(),
-            delayed: BTreeSet::new(),
-            dead: BTreeSet::new(),
-            in_flight: 0,
-            in_flight_bytes: 0,
-            bytes: 0,
-            traffic,
-            features: None,
-        }
-    }
-
     /// The oldest message, in any state.
     pub(crate) fn oldest(&self) -> Option<ids::Index> {
-        let delivered = self.deliveries.keys().next().copied();
-        let delayed = self.delayed.first().copied();
-        let dead = self.dead.first().copied();
-        [self.ready.first(), delivered, delayed, dead].into_iter().flatten().min()
+        let others = [self.deliveries.keys().next(), self.delayed.first(), self.dead.first()];
+        others.into_iter().flatten().copied().chain(self.ready.first()).min()
     }
 
     /// The message with the lowest id above this one, in any state.
@@ -164,7 +147,8 @@ impl Queue {
     /// The first ready message of a key, unless it has to wait for the key's holders.
     pub(crate) fn first_of_key(&self, key: &str) -> Option<ids::Index> {
         let features = self.features.as_ref()?;
-        let KeyMessages { ready, holders, .. } = features.keys.get(key)?; let first = ready.first()?;
+        let KeyMessages { ready, holders, .. } = features.keys.get(key)?;
+        let first = ready.first()?;
         let has_timed_out = || self.deliveries.get(first).is_some_and(|it| it.reception().is_some() && !it.is_void());
         (holders.len() < features.holders_max(key) || (Some(first) < holders.first() && has_timed_out()))
             .then_some(*first)
@@ -222,16 +206,15 @@ impl Queues {
     }
 
     pub(crate) fn find_or_create(&mut self, name: &str) -> Slot {
-        self.find(name).unwrap_or_else(|| self.create(name))
-    }
-
-    fn create(&mut self, name: &str) -> Slot {
+        if let Some(slot) = self.find(name) {
+            return slot;
+        }
         let (name, traffic) = self.resting.take(name).unwrap_or_else(|| (name.into(), QueueTraffic::default()));
         let slot = self.free.pop().unwrap_or_else(|| {
             self.slots.push(None);
             Slot::try_from(self.slots.len() - 1).expect("the number of queues is bounded")
         });
-        self.slots[slot as usize] = Some(Queue::new(Arc::clone(&name), traffic));
+        self.slots[slot as usize] = Some(Queue { name: Arc::clone(&name), traffic, ..Queue::default() });
         self.by_name.insert(name, slot);
         slot
     }

@@ -17,7 +17,7 @@ use super::table::{Digest, Message, Slot, bit_of, bucket_of, ids_of};
 use crate::ids::Index;
 use crate::ledger::Table;
 use crate::queue::commands::batch::ID_MAX;
-use crate::queue::scheduling::order::Rebuild;
+use crate::queue::scheduling::order::{Pass, Rebuild};
 use crate::queue::settings::partitions::Mark;
 use crate::queue::settings::policy::StoredQueue;
 use crate::queue::state::State;
@@ -72,14 +72,11 @@ impl State {
         changes.extend(changed);
         changes.extend(self.attributes.take_changes(|id| stored::message_key(Kind::Attributes, *id), record::encode));
         changes.extend(self.dedup.take_changes());
-        let mut passes = self.passes.take_changes(|(queue, tenant)| stored::pass_key(queue, tenant), record::encode);
-        // The keys begin with the length of the name, so their order differs from that of the entries.
-        passes.sort_unstable_by(|one, other| one.key.cmp(&other.key));
-        changes.extend(passes);
-        changes.extend(self.payers.of_queues.take_changes(|name| stored::payer_key(name), record::encode));
+        changes.extend(self.passes.take_changes());
+        changes.extend(self.payers.of_queues.take_changes(|name| stored::name_key(Kind::Payer, name), record::encode));
         changes.extend(self.skew.take_changes(|()| stored::SKEW_KEY.to_vec(), record::encode));
-        changes.extend(self.declarations.take_changes(|name| stored::queue_key(name), record::encode));
-        changes.extend(self.marks.take_changes(|name| stored::mark_key(name), record::encode));
+        changes.extend(self.declarations.take_changes(|name| stored::name_key(Kind::Queue, name), record::encode));
+        changes.extend(self.marks.take_changes(|name| stored::name_key(Kind::Mark, name), record::encode));
         changes.extend(self.jobs.take_changes());
         changes
     }
@@ -87,18 +84,15 @@ impl State {
     /// All records, in key order.
     pub fn records(&self) -> Vec<(Vec<u8>, Vec<u8>)> {
         let buckets = self.messages.buckets().map(|bucket| (stored::bucket_key(bucket), self.encode(bucket)));
-        let transitions = self.transitions.records(|name| stored::transition_key(name), record::encode);
-        let mut records: Vec<(Vec<u8>, Vec<u8>)> = transitions.chain(buckets).collect();
+        let mut records = self.transitions.records(|name| stored::transition_key(name), record::encode);
+        records.extend(buckets);
         records.extend(self.attributes.records(|id| stored::message_key(Kind::Attributes, *id), record::encode));
         records.extend(self.dedup.records());
-        let passes = self.passes.records(|(queue, tenant)| stored::pass_key(queue, tenant), record::encode);
-        let mut passes: Vec<(Vec<u8>, Vec<u8>)> = passes.collect();
-        passes.sort_unstable();
-        records.extend(passes);
-        records.extend(self.payers.of_queues.records(|name| stored::payer_key(name), record::encode));
+        records.extend(self.passes.records());
+        records.extend(self.payers.of_queues.records(|name| stored::name_key(Kind::Payer, name), record::encode));
         records.extend(self.skew.records(|()| stored::SKEW_KEY.to_vec(), record::encode));
-        records.extend(self.declarations.records(|name| stored::queue_key(name), record::encode));
-        records.extend(self.marks.records(|name| stored::mark_key(name), record::encode));
+        records.extend(self.declarations.records(|name| stored::name_key(Kind::Queue, name), record::encode));
+        records.extend(self.marks.records(|name| stored::name_key(Kind::Mark, name), record::encode));
         records.extend(self.jobs.records());
         records
     }
@@ -136,62 +130,58 @@ impl State {
     /// # Errors
     /// If this module would not write such a record. The state is then unusable.
     pub fn restore(&mut self, key: &[u8], value: &[u8]) -> Result<(), BadRecord> {
-        let duplicate = || BadRecord { key: key.to_vec(), why: "the record is there twice".into() };
-        if key.starts_with(stored::TRANSITION_PREFIX) {
-            let name = stored::queue_name(key)?.into();
-            return self.transitions.restore(name, record::decode(key, value)?).then_some(()).ok_or_else(duplicate);
-        }
-        match stored::kind_of(key)? {
-            Kind::Bucket => self.restore_bucket(key, value),
-            Kind::Attributes => {
-                let attributes: Attributes = record::decode(key, value)?;
-                self.attributes.restore(stored::message_id(key)?, attributes).then_some(()).ok_or_else(duplicate)
-            }
-            Kind::Dedup => {
-                let remembered: Remembered = record::decode(key, value)?;
-                self.dedup.restore(&mut self.ledger, key, stored::message_id(key)?, remembered)
-            }
-            Kind::Pass => {
-                let (queue, tenant) = stored::pass_entry(key)?;
-                let pass: u64 = record::decode(key, value)?;
-                self.passes.restore((queue.into(), tenant), pass).then_some(()).ok_or_else(duplicate)
-            }
-            Kind::Skew => match record::decode(key, value)? {
-                skew @ ..=ID_MAX if key == stored::SKEW_KEY => {
-                    self.skew.restore((), skew).then_some(()).ok_or_else(duplicate)
+        let is_new = if key.starts_with(stored::TRANSITION_PREFIX) {
+            self.transitions.restore(stored::queue_name(key)?.into(), record::decode(key, value)?)
+        } else {
+            match stored::kind_of(key)? {
+                Kind::Bucket => return self.restore_bucket(key, value),
+                Kind::Job => return self.jobs.restore(key, value),
+                Kind::Dedup => {
+                    let remembered: Remembered = record::decode(key, value)?;
+                    return self.dedup.restore(&mut self.ledger, key, stored::message_id(key)?, remembered);
                 }
-                _ => Err(BadRecord { key: key.to_vec(), why: "no distance of ids from log indexes".into() }),
-            },
-            Kind::Job => self.jobs.restore(key, value),
-            Kind::Mark => {
-                let name = stored::queue_name(key)?.into();
-                let mark: Mark = record::decode(key, value)?;
-                self.ledger.add(Table::Marks, &mark.identity, 1);
-                self.marks.restore(name, mark).then_some(()).ok_or_else(duplicate)
+                Kind::Attributes => {
+                    let attributes: Attributes = record::decode(key, value)?;
+                    self.attributes.restore(stored::message_id(key)?, attributes)
+                }
+                Kind::Pass => {
+                    let (queue, tenant) = stored::pass_entry(key)?;
+                    self.passes.restore((queue.into(), tenant), record::decode(key, value)?)
+                }
+                Kind::Skew => match record::decode(key, value)? {
+                    skew @ ..=ID_MAX if key == stored::SKEW_KEY => self.skew.restore((), skew),
+                    _ => return Err(BadRecord::new(key, "no distance of ids from log indexes")),
+                },
+                Kind::Mark => {
+                    let name = stored::queue_name(key)?.into();
+                    let mark: Mark = record::decode(key, value)?;
+                    self.ledger.add(Table::Marks, &mark.identity, 1);
+                    self.marks.restore(name, mark)
+                }
+                Kind::Payer => {
+                    let (name, identity) = (stored::queue_name(key)?.into(), record::decode(key, value)?);
+                    self.ledger.add(Table::Queues, &identity, 1);
+                    self.payers.of_queues.restore(name, identity)
+                }
+                Kind::Queue => {
+                    let declared: StoredQueue = record::decode(key, value)?;
+                    self.declarations.restore(stored::queue_name(key)?.into(), declared)
+                }
             }
-            Kind::Payer => {
-                let (name, identity) = (stored::queue_name(key)?.into(), record::decode(key, value)?);
-                self.ledger.add(Table::Queues, &identity, 1);
-                self.payers.of_queues.restore(name, identity).then_some(()).ok_or_else(duplicate)
-            }
-            Kind::Queue => {
-                let declared: StoredQueue = record::decode(key, value)?;
-                let name: Arc<str> = stored::queue_name(key)?.into();
-                self.declarations.restore(name, declared).then_some(()).ok_or_else(duplicate)
-            }
-        }
+        };
+        if is_new { Ok(()) } else { Err(BadRecord::new(key, "the record is there twice")) }
     }
 
     fn restore_bucket(&mut self, key: &[u8], value: &[u8]) -> Result<(), BadRecord> {
         let (bucket, record) = stored::decode_bucket(key, value)?;
         if self.messages.live_bits(bucket) != 0 {
-            return Err(BadRecord { key: key.to_vec(), why: "the record is there twice".into() });
+            return Err(BadRecord::new(key, "the record is there twice"));
         }
         for message in record.messages {
             let slot = self.queues.find_or_create(&record.queues[usize::from(message.queue)]);
             self.restore_message(stored::id_of(bucket, message.offset), slot, message);
         }
-        let bad = || BadRecord { key: key.to_vec(), why: "a payer of no message".into() };
+        let bad = || BadRecord::new(key, "a payer of no message");
         self.restore_payers(bucket, record.payers).then_some(()).ok_or_else(bad)
     }
 
@@ -272,7 +262,7 @@ impl State {
             let Some(rebuild) = &mut finishing.rebuild else {
                 let Some(slot) = finishing.with_features.pop_first() else { break };
                 self.queues[slot].features.get_or_insert_default();
-                finishing.rebuild = Some(self.restore_order(slot));
+                finishing.rebuild = Some(self.begin_rebuild(slot, Pass::Restored));
                 continue;
             };
             left -= self.continue_rebuild(rebuild, left);
@@ -288,15 +278,14 @@ impl State {
 
     /// Gives the queues their policies and transitions. Returns those that have any.
     fn restore_declarations(&mut self) -> Vec<Slot> {
-        let declarations: Vec<(Arc<str>, StoredQueue)> =
-            self.declarations.iter().map(|(name, stored)| (Arc::clone(name), stored.clone())).collect();
         let mut declared = Vec::new();
-        for (name, StoredQueue { policy, flow, gradual: _, overfull }) in declarations {
+        for (name, stored) in self.declarations.iter() {
+            let StoredQueue { policy, flow, gradual: _, overfull } = stored.clone();
             if overfull {
-                self.timers.overfull.insert(Arc::clone(&name));
+                self.timers.overfull.insert(Arc::clone(name));
             }
-            let slot = self.queues.find_or_create(&name);
-            let limits = self.jobs.limits_of(&name).unwrap_or_default();
+            let slot = self.queues.find_or_create(name);
+            let limits = self.jobs.limits_of(name).unwrap_or_default();
             let features = Features { declared: true, policy, limits, flow, ..Features::default() };
             self.queues[slot].features = Some(Box::new(features));
             declared.push(slot);

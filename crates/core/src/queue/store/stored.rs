@@ -50,42 +50,33 @@ const KEY_BYTES: usize = 9;
 /// How the keys of transitions begin. They are among the group's metadata.
 pub const TRANSITION_PREFIX: &[u8] = &[record::prefix::META, b't', b'r', b'a', b'n', b's'];
 
-/// The kind of a record.
+/// The kind of a record, which is the second byte of its key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(u8)]
 pub(crate) enum Kind {
     /// The messages of a bucket.
-    Bucket,
+    Bucket = 0,
     /// Options and history of one message.
-    Attributes,
+    Attributes = b'a',
     /// A deduplication id.
-    Dedup,
+    Dedup = b'd',
     /// The pass of a tenant.
-    Pass,
+    Pass = b'f',
     /// The identity that pays for a queue.
-    Payer,
+    Payer = b'i',
     /// The distance of ids from log indexes.
-    Skew,
+    Skew = b'n',
     /// A declaration.
-    Queue,
+    Queue = b'p',
     /// The mark of a change of partitions.
-    Mark,
+    Mark = b'r',
     /// A row of one of the side tables of jobs.
-    Job,
+    Job = b'x',
 }
 
 impl Kind {
     pub(crate) const fn letter(self) -> u8 {
-        match self {
-            Self::Bucket => 0,
-            Self::Attributes => b'a',
-            Self::Dedup => b'd',
-            Self::Pass => b'f',
-            Self::Payer => b'i',
-            Self::Skew => b'n',
-            Self::Queue => b'p',
-            Self::Mark => b'r',
-            Self::Job => b'x',
-        }
+        self as u8
     }
 }
 
@@ -95,17 +86,8 @@ pub(crate) fn kind_of(key: &[u8]) -> Result<Kind, BadRecord> {
         // Too short for any record. Reading it as a bucket gives an error that says what the key should look like.
         _ => return Ok(Kind::Bucket),
     };
-    let all = [
-        Kind::Bucket,
-        Kind::Attributes,
-        Kind::Dedup,
-        Kind::Pass,
-        Kind::Payer,
-        Kind::Skew,
-        Kind::Queue,
-        Kind::Mark,
-        Kind::Job,
-    ];
+    use Kind::*;
+    let all = [Bucket, Attributes, Dedup, Pass, Payer, Skew, Queue, Mark, Job];
     let known = all.into_iter().find(|kind| kind.letter() == letter);
     known.ok_or_else(|| BadRecord { key: key.to_vec(), why: format!("no record of a queue begins with {letter}") })
 }
@@ -118,26 +100,15 @@ pub(crate) fn message_key(kind: Kind, id: Index) -> Vec<u8> {
 /// The message that such a record belongs to.
 pub(crate) fn message_id(key: &[u8]) -> Result<Index, BadRecord> {
     let id = key.get(2..).and_then(|id| id.try_into().ok()).map(u64::from_be_bytes);
-    id.filter(|id| *id > 0 && *id <= ID_MAX)
-        .ok_or_else(|| BadRecord { key: key.to_vec(), why: "no message's id".into() })
+    id.filter(|id| *id > 0 && *id <= ID_MAX).ok_or_else(|| BadRecord::new(key, "no message's id"))
 }
 
 /// The key of the distance of ids from log indexes.
 pub const SKEW_KEY: &[u8] = &[record::prefix::QUEUE, Kind::Skew.letter()];
 
-/// The key of a declaration.
-pub(crate) fn queue_key(name: &str) -> Vec<u8> {
-    [&[record::prefix::QUEUE, Kind::Queue.letter()], name.as_bytes()].concat()
-}
-
-/// The key of a queue's payer.
-pub(crate) fn payer_key(name: &str) -> Vec<u8> {
-    [&[record::prefix::QUEUE, Kind::Payer.letter()], name.as_bytes()].concat()
-}
-
-/// The key of a mark.
-pub(crate) fn mark_key(name: &str) -> Vec<u8> {
-    [&[record::prefix::QUEUE, Kind::Mark.letter()], name.as_bytes()].concat()
+/// The key of a record that belongs to a queue: its declaration, its payer or its mark.
+pub(crate) fn name_key(kind: Kind, name: &str) -> Vec<u8> {
+    [&[record::prefix::QUEUE, kind.letter()], name.as_bytes()].concat()
 }
 
 /// The key of a transition.
@@ -149,7 +120,7 @@ pub(crate) fn transition_key(name: &str) -> Vec<u8> {
 pub(crate) fn queue_name(key: &[u8]) -> Result<&str, BadRecord> {
     let name = key.strip_prefix(TRANSITION_PREFIX).unwrap_or(&key[2..]);
     let name = std::str::from_utf8(name).ok().filter(|name| (1..=NAME_BYTES_MAX).contains(&name.len()));
-    name.ok_or_else(|| BadRecord { key: key.to_vec(), why: "no queue's name".into() })
+    name.ok_or_else(|| BadRecord::new(key, "no queue's name"))
 }
 
 /// The key of a tenant's pass.
@@ -161,7 +132,7 @@ pub(crate) fn pass_key(queue: &str, tenant: &str) -> Vec<u8> {
 
 /// The queue and the tenant that a pass's key names.
 pub(crate) fn pass_entry(key: &[u8]) -> Result<(String, String), BadRecord> {
-    let bad = || BadRecord { key: key.to_vec(), why: "no queue's name and tenant".into() };
+    let bad = || BadRecord::new(key, "no queue's name and tenant");
     let (length, names) = key[2..].split_first_chunk::<2>().ok_or_else(bad)?;
     let (queue, tenant) = names.split_at_checked(u16::from_be_bytes(*length).into()).ok_or_else(bad)?;
     let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).map_err(|_| bad());
@@ -204,10 +175,7 @@ impl StoredMessage {
 
 /// The key of a bucket's record.
 pub(crate) fn bucket_key(bucket: u64) -> Vec<u8> {
-    let mut key = Vec::with_capacity(KEY_BYTES);
-    key.push(record::prefix::QUEUE);
-    key.extend_from_slice(&bucket.to_be_bytes());
-    key
+    [&[record::prefix::QUEUE], bucket.to_be_bytes().as_slice()].concat()
 }
 
 /// Decodes the record of a bucket, and rejects it if it would break an invariant.
@@ -236,12 +204,8 @@ pub(crate) fn decode_bucket(key: &[u8], value: &[u8]) -> Result<(u64, StoredBuck
             return Err(bad(format!("a message at offset {offset} where none can be")));
         }
         if usize::from(message.queue) >= bucket.queues.len() {
-            return Err(bad(format!(
-                "message {} is in queue {} of {}",
-                message.offset,
-                message.queue,
-                bucket.queues.len()
-            )));
+            let (queue, queues) = (message.queue, bucket.queues.len());
+            return Err(bad(format!("message {offset} is in queue {queue} of {queues}")));
         }
         if message.bytes as usize > VALUE_BYTES_MAX {
             return Err(bad(format!("message {} has a body of {} bytes", message.offset, message.bytes)));

@@ -164,22 +164,17 @@ where
     }
 
     fn take_changes(&mut self, letter: u8) -> Vec<Change> {
-        let mut changes = self.rows.take_changes(|key| record_key(letter, key), record::encode);
-        // MessagePack puts the length before a text, so the keys sort differently from the rows.
-        changes.sort_unstable_by(|one, other| one.key.cmp(&other.key));
-        changes
+        self.rows.take_changes(|key| record_key(letter, key), record::encode)
     }
 
     fn records(&self, letter: u8) -> Vec<(Vec<u8>, Vec<u8>)> {
-        let mut records = Vec::from_iter(self.rows.records(|key| record_key(letter, key), record::encode));
-        records.sort_unstable();
-        records
+        self.rows.records(|key| record_key(letter, key), record::encode)
     }
 
     fn restore(&mut self, key: &[u8], value: &[u8]) -> Result<(), BadRecord> {
         let (name, row): (K, V) = (record::decode(key, &key[3..])?, record::decode(key, value)?);
         self.index(&name, &row);
-        let twice = || BadRecord { key: key.to_vec(), why: "the record is there twice".into() };
+        let twice = || BadRecord::new(key, "the record is there twice");
         self.rows.restore(name, row).then_some(()).ok_or_else(twice)
     }
 }

@@ -1,8 +1,7 @@
 //! A map that has one record for each entry, and remembers which entries changed since their records were written.
 
 use std::collections::BTreeMap;
-use std::ops::RangeBounds;
-use std::sync::Arc;
+use std::ops::Deref;
 
 use crate::record::Change;
 
@@ -20,23 +19,16 @@ impl<K, V> Default for Tracked<K, V> {
     }
 }
 
+/// Reading needs no tracking.
+impl<K, V> Deref for Tracked<K, V> {
+    type Target = BTreeMap<K, V>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.map
+    }
+}
+
 impl<K: Ord + Clone, V> Tracked<K, V> {
-    pub(crate) fn get(&self, key: &K) -> Option<&V> {
-        self.map.get(key)
-    }
-
-    pub(crate) fn len(&self) -> usize {
-        self.map.len()
-    }
-
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (&K, &V)> {
-        self.map.iter()
-    }
-
-    pub(crate) fn range(&self, range: impl RangeBounds<K>) -> impl Iterator<Item = (&K, &V)> {
-        self.map.range(range)
-    }
-
     /// An existing entry, marked as changed.
     pub(crate) fn get_mut(&mut self, key: &K) -> Option<&mut V> {
         if self.map.contains_key(key) {
@@ -77,30 +69,28 @@ impl<K: Ord + Clone, V> Tracked<K, V> {
         }
     }
 
-    /// The records that changed since the last call, in the order of the entries.
+    /// The records that changed since the last call, in key order. That may differ from the order of the entries,
+    /// because a key may have the length of a text before the text.
     pub(crate) fn take_changes(&mut self, key: impl Fn(&K) -> Vec<u8>, value: impl Fn(&V) -> Vec<u8>) -> Vec<Change> {
         let dirty = std::mem::take(&mut self.dirty);
         let changed = dirty.into_iter().filter_map(|(entry, stored)| {
             let present = self.map.get(&entry).map(&value);
             (stored || present.is_some()).then(|| Change { key: key(&entry), value: present })
         });
-        changed.collect()
+        let mut changes: Vec<Change> = changed.collect();
+        changes.sort_unstable_by(|one, other| one.key.cmp(&other.key));
+        changes
     }
 
-    /// All records, in the order of the entries.
+    /// All records, in key order.
     pub(crate) fn records(
         &self,
         key: impl Fn(&K) -> Vec<u8>,
         value: impl Fn(&V) -> Vec<u8>,
-    ) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> {
-        self.map.iter().map(move |(entry, kept)| (key(entry), value(kept)))
-    }
-}
-
-impl<V> Tracked<Arc<str>, V> {
-    /// [`Tracked::get`] without allocating the name.
-    pub(crate) fn find(&self, name: &str) -> Option<&V> {
-        self.map.get(name)
+    ) -> Vec<(Vec<u8>, Vec<u8>)> {
+        let mut records: Vec<_> = self.map.iter().map(|(entry, kept)| (key(entry), value(kept))).collect();
+        records.sort_unstable();
+        records
     }
 }
 

@@ -231,8 +231,7 @@ impl Home {
     /// A fetch may return a stale value, or get no answer: its request starts again.
     fn restart_fetch(&mut self, turn: &mut HomeTurn<'_>, key: &str) {
         let Some(entry) = self.directory.get_mut(key) else { return };
-        let fetches = |transaction: &mut Transaction| matches!(transaction.phase, Phase::Redis { .. });
-        if let Some(transaction) = entry.take_transaction_if(fetches) {
+        if let Some(transaction) = entry.take_redis_transaction(None) {
             entry.waiting.push_front(transaction.request);
             self.advance(turn, key);
         }
@@ -299,8 +298,7 @@ impl Home {
     fn fetched(&mut self, turn: &mut HomeTurn<'_>, key: &str, ticket: u64, result: Result<Fetched, String>) {
         self.redis.fetches = self.redis.fetches.saturating_sub(1);
         let Some(entry) = self.directory.get_mut(key) else { return };
-        let current = |it: &mut Transaction| it.id == ticket && matches!(it.phase, Phase::Redis { .. });
-        let Some(Transaction { request, phase, .. }) = entry.take_transaction_if(current) else { return };
+        let Some(Transaction { request, phase, .. }) = entry.take_redis_transaction(Some(ticket)) else { return };
         match result {
             // The key was written since the home asked.
             _ if matches!(phase, Phase::Redis { poisoned: true }) => self.fetch(turn, key, request),

@@ -30,7 +30,7 @@ pub(in crate::cache::home) struct RedisTraffic {
     deletions: Walk,
     pub(super) fetches: usize,
     /// `UseRedis` is on its way into the log.
-    pub(super) declaring: bool,
+    pub(in crate::cache::home) declaring: bool,
 }
 
 /// A walk through the keys that Redis lacks.
@@ -45,11 +45,6 @@ struct Walk {
 }
 
 impl RedisTraffic {
-    /// `UseRedis` is through, or did not get into the log.
-    pub(in crate::cache::home) fn declared(&mut self) {
-        self.declaring = false;
-    }
-
     /// The connection is lost, and nothing on it is answered any more.
     pub(super) fn calls_lost(&mut self) {
         self.storing.clear();
@@ -177,8 +172,7 @@ impl Home {
     /// Redis does not have the expired value any more. It may have one that another client has set since, which stays.
     pub(super) fn expired_in_redis(&mut self, turn: &mut HomeTurn<'_>, key: &str, ticket: u64, done: bool) {
         let Some(entry) = self.directory.get_mut(key) else { return };
-        let current = |it: &mut Transaction| it.id == ticket && matches!(it.phase, Phase::Redis { .. });
-        let Some(Transaction { mut request, .. }) = entry.take_transaction_if(current) else { return };
+        let Some(Transaction { mut request, .. }) = entry.take_redis_transaction(Some(ticket)) else { return };
         if let RequestKind::Expire { left_redis, .. } = &mut request.kind
             && done
         {

@@ -22,6 +22,7 @@ use trine_protocol::{Error, ErrorCode, Request};
 use crate::ids::NodeId;
 use crate::marks::{Rare, mark};
 use crate::raft::Entry;
+use crate::refusal::invalid;
 use crate::{level, record};
 
 use crate::node::effect::SessionRef;
@@ -75,7 +76,7 @@ impl Replica {
         if needed <= level {
             return Ok(());
         }
-        Err(refused(format!(
+        Err(invalid(format!(
             "{} needs feature level {needed}, and the cluster has {level}: `trine cluster upgrade` raises it once every node runs Trine {} or later",
             request.command().name(),
             level::version_of(needed)
@@ -120,7 +121,7 @@ impl Replica {
 
     fn check_upgrade(&self, level: &mut u32) -> Result<(), Error> {
         let common = self.common_level().map_err(|node| {
-            refused(format!("{node} is not connected, so nobody knows what it runs: start it, or remove it"))
+            invalid(format!("{node} is not connected, so nobody knows what it runs: start it, or remove it"))
         })?;
         if *level == 0 {
             *level = common.max(self.roster.level());
@@ -129,7 +130,7 @@ impl Replica {
             let behind = self.builds.nodes.iter().find(|(_, build)| build.level_max < *level);
             let (node, build) = behind.map_or((&self.setup.node, &self.setup.build), |behind| behind);
             let (version, reads, needed) = (&build.version, build.level_max, level::version_of(*level));
-            return Err(refused(format!(
+            return Err(invalid(format!(
                 "{node} runs Trine {version}, which reads up to feature level {reads}: level {level} needs {needed} or later on every node"
             )));
         }
@@ -181,10 +182,6 @@ impl Replica {
             }
         }
     }
-}
-
-fn refused(what: String) -> Error {
-    Error::new(ErrorCode::InvalidArgument, what)
 }
 
 #[cfg(test)]

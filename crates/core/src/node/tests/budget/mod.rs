@@ -102,9 +102,9 @@ impl Full {
         let outcome = self.machine.apply(&entry, Some(command));
         let took = processor_time() - before;
         // A replica collects all this after each entry, or with a checkpoint.
-        self.machine.take_removed_messages();
+        self.machine.queue.take_removed();
         self.machine.take_refilled_queues(false);
-        self.machine.take_changed_locks();
+        self.machine.lock.take_changed();
         self.machine.take_finished_waits();
         if self.index % 10_000 == 0 {
             self.machine.take_changes();
