@@ -172,7 +172,8 @@ pub struct At {
     pub span_ms: u64,
     /// The top bits of every token, which a restore sets.
     pub generation: u16,
-    /// What tokens add to the index if the cluster was restored, or bootstrapped without one of its founders; otherwise 0.
+    /// What tokens add to the index if the cluster was restored, or bootstrapped without one of its founders; otherwise
+    /// 0.
     pub token_floor: u64,
 }
 

@@ -10,7 +10,7 @@
 //!   node      a group's replica: sessions, forwarding, and the state machines behind one log
 //!    ├─ raft    consensus about opaque bytes
 //!    ├─ queue   ├─ lock   ├─ cache (a node's lines, a group's home, its main memory)
-//!    └─ ids, ledger, level, record, sequence, marks, random, bugs: shared by them
+//!    └─ ids, ledger, level, record, refusal, sequence, marks, random, bugs: shared by them
 //! ```
 //!
 //! This crate depends only on `trine-protocol`. The workspace's tests in `tests/rules/tidy` reject code that is not pure.

@@ -20,7 +20,6 @@ use crate::{lock, queue, record};
 
 use crate::node::effect::Fetch;
 use crate::node::leader::lock_waits::ReplyTo;
-
 use crate::node::machine::body::{Content, Contents, body_key};
 use crate::node::machine::command::{Answer, Command, Outcome, Stored};
 use crate::node::{Replica, Step};
@@ -251,7 +250,7 @@ impl Replica {
         self.answer(step, reply_to, Ok(response));
     }
 
-    /// The same for the records with these keys.
+    /// Reads records from the state store; [`Replica::fetched`] continues.
     pub(crate) fn fetch(&mut self, step: &mut Step, keys: Vec<Vec<u8>>, purpose: FetchFor) {
         let member = &mut self.member;
         member.next_ticket += 1;

@@ -21,7 +21,8 @@ pub struct Setup {
     pub joins: bool,
     /// An earlier process of this node may have given copies to clients.
     pub lived_before: bool,
-    /// The node may have to bootstrap its cluster. False if it joins, was restored, or has its data from an older version.
+    /// The node may have to bootstrap its cluster. False if it joins, was restored, or has its data from an older
+    /// version.
     pub bootstraps: bool,
     /// The addresses at which others reach this node; None to take them from the list of nodes.
     pub addresses: Option<Addresses>,

@@ -128,7 +128,9 @@ macro_rules! commands {
             /// Those of [`State::apply`].
             pub fn resume(&mut self, at: At, command: &Command, from: Progress) -> Result<Answer, Error> {
                 match command {
-                    Command::Enqueue(it) => self.enqueue_one(at, it).map(|(id, duplicate)| Answer::Enqueued { id, duplicate }),
+                    Command::Enqueue(it) => {
+                        self.enqueue_one(at, it).map(|(id, duplicate)| Answer::Enqueued { id, duplicate })
+                    }
                     Command::Dequeue(it) => Ok(Answer::Delivered(self.receive(at, it, None)?.messages)),
                     Command::AckAndDequeue(it) => self.ack_and_dequeue(at, it),
                     Command::Receive(it) => Ok(Answer::Received(Box::new(self.receive(at, &it.dequeue, Some(it))?))),

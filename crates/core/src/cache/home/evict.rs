@@ -4,13 +4,14 @@
 //! chooses the victims, and each goes like an expired value: by an entry that names its version, and with all its copies.
 //!
 //! Eviction begins when a write would leave less than 1/32 of the space free, and goes on until 1/16 is. So writes
-//! rarely wait for it. A hand goes round the keys in their order. Each round samples when the evictable values were used
-//! last, and the next round evicts those that are among the least used eighth.
+//! rarely wait for it. A hand goes round the keys in their order. Each round samples when the evictable values were
+//! used last, and the next round evicts those that are among the least used eighth.
 //!
 //! # Invariants
 //! - Only evictable values are evicted, and none that was written since the hand saw it.
 //! - An identity with a quota evicts its own values, and those of others only while they use space within its quota.
-//! - A write waits only while the evictable values could free enough space for it. Otherwise it is refused, and they stay.
+//! - A write waits only while the evictable values could free enough space for it. Otherwise it is refused, and they
+//!   stay.
 //! - A victim that has an owner is taken back from it first: an owner may never give it back by itself.
 //! - One step looks at a bounded number of keys.
 //!

@@ -31,8 +31,8 @@ pub const FILED_BYTES_MIN: usize = 8 * 1024;
 pub(super) const FILING_ENTRIES: Index = 256;
 const FILING_BYTES: usize = 1024 * 1024;
 
-/// The record that says that the cells are in slabs, with the number of the next filed value. It sorts after the members
-/// of the bus.
+/// The record that says that the cells are in slabs, with the number of the next filed value. It sorts after the
+/// members of the bus.
 pub(super) const PACKED_KEY: &[u8] = &[prefix::META, b'm', b'e', b'm', b'o', b'r', b'y'];
 
 /// The filed values that the state store lacks, or has in vain.

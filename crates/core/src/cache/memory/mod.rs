@@ -9,7 +9,7 @@
 //! | module | job |
 //! | --- | --- |
 //! | `cell`, `packed`, `table` | a key's cell: as a value, in one allocation, and among the others |
-//! | `runs` | the cells on disk |
+//! | `slabs` | the cells on disk |
 //! | `files` | large values, which are on disk only |
 //! | `redis` | what Redis lacks |
 

@@ -7,8 +7,8 @@
 //!   slab 17 | slab 18 | ... | slab 40 |  ◀── each checkpoint appends the changed cells, and the keys that are gone
 //!     └──▶ read back when half of all slabs is outdated: its current cells count as changed, and the slab is removed
 //! ```
-//! A start reads the slabs, oldest first, and then the loose records. The last word on a key counts. Cells with an owner
-//! or without a value stay loose, because a backup is cleansed of them record by record.
+//! A start reads the slabs, oldest first, and then the loose records. The last word on a key counts. Cells with an
+//! owner or without a value stay loose, because a backup is cleansed of them record by record.
 //!
 //! # Invariants
 //! - Slabs are removed oldest first, so the news that a key is gone outlasts all earlier cells of the key.
@@ -54,8 +54,8 @@ pub(super) struct Slabs {
     carried_bytes: usize,
     /// Keys that have a loose record, from feature level 3 on.
     loose: BTreeSet<String>,
-    /// More such keys, whose cells belong into a slab. Below feature level 3 it has all keys already, so that the step to
-    /// that level takes no time.
+    /// More such keys, whose cells belong into a slab. Below feature level 3 it has all keys already, so that the step
+    /// to that level takes no time.
     unmoved: BTreeSet<Packed>,
 }
 

@@ -90,8 +90,9 @@ enum Step {
         #[arg(key)]
         after: Option<String>,
     },
-    /// `identity NAME [locks=] [waiters=] [fences=] [ttl=]`: sets the sender of the next commands, and its quotas. `admin`
-    /// administers the cluster, and `nobody` is a client without an access file. Before it, entries are of feature level 2.
+    /// `identity NAME [locks=] [waiters=] [fences=] [ttl=]`: sets the sender of the next commands, and its quotas.
+    /// `admin` administers the cluster, and `nobody` is a client without an access file. Before it, entries are of
+    /// feature level 2.
     Identity {
         name: String,
         #[arg(key)]

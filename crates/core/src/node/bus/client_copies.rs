@@ -50,9 +50,9 @@ impl Replica {
         let now_us = step.now.mono_us;
         let kept = got.state != LineState::I && self.agent.is_stable(key, got.version);
         let left_us = self.agent.lease_left_us(now_us);
-        let lease = kept
-            .then(|| self.with_copies(step, |copies, now_us, out| copies.grant(now_us, client, key, left_us, out)))
-            .flatten();
+        let grant =
+            |copies: &mut ClientCopies, _, out: &mut ClientCopiesOut| copies.grant(now_us, client, key, left_us, out);
+        let lease = if kept { self.with_copies(step, grant) } else { None };
         Response::GetCopy(CopyGot { got, lease })
     }
 

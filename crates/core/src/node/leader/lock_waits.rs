@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   client ──▶ node ── Forward ──▶ leader ── entry ──▶ the acquire must wait
-//!                 ◀── StillWaiting ──  remembers (session, sequence) → reply_to
+//!                 ◀── StillWaiting ──  remembers (session, sequence) → (node, id)
 //!                 ── Forward, repeatedly ──▶  keeps the wait alive; a new leader remembers it again
 //!                                      an entry hands the lock to the waiter
 //!          ◀── Granted ── ◀── Answer ──

@@ -16,8 +16,6 @@ use crate::ids::{NodeId, Now};
 use crate::ledger::Payer;
 use crate::level;
 use crate::marks::{Rare, mark};
-use crate::node::leader::lock_waits::ReplyTo;
-use crate::node::requests::not_for_a_group;
 use crate::raft::{Entry, ProposeError};
 use crate::record;
 use crate::refusal::invalid;
@@ -25,9 +23,11 @@ use crate::refusal::invalid;
 use crate::cache::WriteId;
 use crate::node::apply::{Read, Waiter};
 use crate::node::bus::batches::Asker;
+use crate::node::leader::lock_waits::ReplyTo;
 use crate::node::leader::reads::not_for_the_leader;
 use crate::node::machine::command::{Command, Once, Operation, Outcome, Sent};
 use crate::node::message::{Answer, Forward, GroupMessage, Position};
+use crate::node::requests::not_for_a_group;
 use crate::node::{Replica, Step};
 
 impl Replica {
@@ -261,7 +261,6 @@ impl Replica {
 
     fn transfer(&mut self, step: &Step, node: &str) -> Result<Response, Error> {
         let group = self.setup.group;
-
         let raft = &mut self.member.raft;
         if node == self.setup.node.as_str() {
             return Ok(Response::Transfer(Transferring {}));

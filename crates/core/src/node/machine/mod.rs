@@ -37,7 +37,6 @@ use crate::{cache, level, lock, queue};
 
 use crate::node::leader::dates;
 use crate::node::machine::command::{Answer, Command, Once, Operation, Outcome, Stored};
-
 use crate::node::machine::session::{Admission, Sessions};
 use crate::node::membership::bootstrap::TOKEN_FLOOR_MAX;
 use crate::node::membership::roster::Roster;
@@ -49,14 +48,12 @@ pub struct Machine {
     /// Whether the records contain the generation, because the state was restored from a backup.
     restored: bool,
     token_floor: u64,
-
     applied: SnapshotMeta,
     sessions: Sessions,
     pub(crate) queue: queue::State,
     pub(crate) lock: lock::State,
     pub(crate) memory: cache::Memory,
     roster: Roster,
-
     finished_waits: Vec<(u64, u64, Stored)>,
     /// Number of applied entries of the level [`level::REHEARSAL`].
     rehearsals: u64,

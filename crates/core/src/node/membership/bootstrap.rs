@@ -7,7 +7,8 @@
 //!
 //! Blank nodes cannot tell a first start from the loss of their disks. If all founders meet and all are blank, the
 //! cluster is new. If one is absent, it may have the data of an earlier cluster, whose tokens clients still hold. A
-//! majority then bootstraps the cluster all the same, and its tokens begin at a **floor** that grows with the wall clock.
+//! majority then bootstraps the cluster all the same, and its tokens begin at a **floor** that grows with the wall
+//! clock.
 //!
 //! A restored cluster gets a floor too, which lifts its tokens to the time of its first start. So they are above those
 //! of every cluster that ran before, whenever and however its directories were made.

@@ -119,7 +119,8 @@ pub struct Roster {
     /// The cluster's feature level, once it has risen above the first.
     #[serde(default)]
     pub raised: Option<Raised>,
-    /// What tokens add to the index if the cluster was restored, or bootstrapped without one of its founders; otherwise 0.
+    /// What tokens add to the index if the cluster was restored, or bootstrapped without one of its founders; otherwise
+    /// 0.
     #[serde(default)]
     pub token_floor: u64,
     /// The past of the cluster.

@@ -1,5 +1,5 @@
-//! The fire times of a schedule. Only a leader asks for them, and writes the answer into the log: the table of time zones
-//! is a part of the binary, so replicas of different versions could disagree.
+//! The fire times of a schedule. Only a leader asks for them, and writes the answer into the log: the table of time
+//! zones is a part of the binary, so replicas of different versions could disagree.
 //!
 //! | the clock of the zone | a fixed time, such as `30 2 * * *` | with `*` or a step in the time, such as `*/15 * * * *` |
 //! | --- | --- | --- |

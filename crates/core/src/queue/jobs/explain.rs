@@ -69,10 +69,8 @@ impl State {
         if let Some(join) = self.jobs.joins.get(&id).filter(|join| join.waits()) {
             let JoinLine { members, sent, unfinished, dead, done } = join.line;
             let (unsent, members) = (members - sent, counted(members, "member", "members"));
-            let sentence = format!(
-                "it follows the {members} of its join: {done} done, {unfinished} unfinished, {dead} dead, {unsent} not sent"
-            );
-            return Some(cause("Join", sentence, 0));
+            let states = format!("{done} done, {unfinished} unfinished, {dead} dead, {unsent} not sent");
+            return Some(cause("Join", format!("it follows the {members} of its join: {states}"), 0));
         }
         let delivery = self.queues[slot].deliveries.get(&id).filter(|delivery| delivery.deadline_ms.is_some())?;
         let sentence =

@@ -1,8 +1,8 @@
 //! Schedules: one message for each fire time, whoever leads.
 //!
-//! The leader turns a schedule that is due into a [`Firing`]: an entry with the message and the next fire time. The entry
-//! names the revision of the schedule that it was made from, and is void if the schedule has changed since. So two
-//! leaders cannot both send a fire time, and replicas never read a calendar.
+//! The leader turns a schedule that is due into a [`Firing`]: an entry with the message and the next fire time. The
+//! entry names the revision of the schedule that it was made from, and is void if the schedule has changed since. So
+//! two leaders cannot both send a fire time, and replicas never read a calendar.
 //!
 //! ```text
 //!   Put, Resume --> no next fire time -- Firing without a message --> next fire time -- Firing with its message --.

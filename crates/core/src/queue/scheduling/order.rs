@@ -11,7 +11,8 @@
 //! timeouts and back-offs. Two kinds of messages do not hold their key: a scheduled message that was never delivered,
 //! which takes its place when its time comes, and a dead message, so that the following ones can go on.
 //!
-//! If the first messages of a pack time out while later ones are in flight, they are delivered again at once, as in SQS.
+//! If the first messages of a pack time out while later ones are in flight, they are delivered again at once, as in
+//! SQS.
 //!
 //! A plain queue needs none of this (it has no [`Features`]): it delivers the lowest ready id.
 //!

@@ -1,8 +1,8 @@
 //! A node's description of its cluster, which a peer gets in the handshake and with a refusal.
 //!
 //! The id of a cluster does not distinguish it from one that was bootstrapped again with the same flags. The data
-//! directories of its founders do. Any two majorities of the founders share a name, so two nodes of different bootstraps
-//! know one founder with different directories.
+//! directories of its founders do. Any two majorities of the founders share a name, so two nodes of different
+//! bootstraps know one founder with different directories.
 //!
 //! 0.1.0 and 0.1.1 send no introduction, and skip the one that they get.
 
@@ -63,8 +63,8 @@ pub struct Introduction {
     pub(super) is_derived: bool,
     /// The founders that the sender knows, itself included.
     pub(super) known: Known,
-    /// Where the tokens of the sender's cluster begin, if it is bootstrapped. A restored cluster has 0, and blank nodes that
-    /// did without it have more.
+    /// Where the tokens of the sender's cluster begin, if it is bootstrapped. A restored cluster has 0, and blank nodes
+    /// that did without it have more.
     pub(super) token_floor: Option<u64>,
     pub(super) progress: Progress,
     /// When the sender's data directory was made.

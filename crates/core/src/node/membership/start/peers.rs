@@ -39,7 +39,8 @@ pub enum Reaction {
     Defers,
     /// The two nodes are of different clusters. Both continue without each other.
     Apart(String),
-    /// This node has bootstrapped a cluster beside the running one that it belongs to. It sets its data aside, and joins.
+    /// This node has bootstrapped a cluster beside the running one that it belongs to. It sets its data aside, and
+    /// joins.
     Yields(String),
 }
 
@@ -266,8 +267,8 @@ impl Peers {
         all.filter(|(node, _)| roster.nodes.get(node).is_some_and(Listed::is_founder)).collect()
     }
 
-    /// The settings that a peer was bootstrapped with, if they are not this node's. Two derived bootstraps may differ in one
-    /// cluster.
+    /// The settings that a peer was bootstrapped with, if they are not this node's. Two derived bootstraps may differ
+    /// in one cluster.
     fn other_shape<'a>(&self, heard: &'a Introduction) -> Option<&'a Shape> {
         let own = self.shape().filter(|_| !(heard.is_derived && self.is_derived()))?;
         heard.shape.as_ref().filter(|shape| **shape != own)

@@ -1,8 +1,9 @@
 //! Free space on the nodes' disks and in their memory: growth is refused before it runs out.
 //!
-//! Each node measures its own free space and tells the others ([`Input::Shortages`](crate::node::effect::Input::Shortages)).
-//! While a node that holds the group is short of space, every node refuses requests that make the group's state grow.
-//! All other requests are served, above all those that free some: acknowledgements, deletions, purges and releases.
+//! Each node measures its own free space and tells the others
+//! ([`Input::Shortages`](crate::node::effect::Input::Shortages)). While a node that holds the group is short of space,
+//! every node refuses requests that make the group's state grow. All other requests are served, above all those that
+//! free some: acknowledgements, deletions, purges and releases.
 //!
 //! A step that acknowledges one message and adds a result or the next message is how many workers drain a queue. It is
 //! served too, until hardly anything is left of the reserve ([`Shortage::is_dire`]).
@@ -102,8 +103,8 @@ impl Replica {
         explained
     }
 
-    /// The first node that is short of space, among this one and those that hold the group. A dire shortage comes before
-    /// others.
+    /// The first node that is short of space, among this one and those that hold the group. A dire shortage comes
+    /// before others.
     fn shortage(&self) -> Option<(NodeId, &Shortage)> {
         if self.shortages.is_empty() {
             return None;
