@@ -7,8 +7,8 @@
 //!   slab 17 | slab 18 | ... | slab 40 |  ◀── each checkpoint appends the changed cells, and the keys that are gone
 //!     └──▶ read back when half of all slabs is outdated: its current cells count as changed, and the slab is removed
 //! ```
-//! A start reads the slabs, oldest first, and then the loose records. The last word on a key counts. Cells with an owner
-//! or without a value stay loose, because a backup is cleansed of them record by record.
+//! A start reads the slabs, oldest first, and then the loose records. The last word on a key counts. Cells with an
+//! owner or without a value stay loose, because a backup is cleansed of them record by record.
 //!
 //! # Invariants
 //! - Slabs are removed oldest first, so the news that a key is gone outlasts all earlier cells of the key.
@@ -54,8 +54,8 @@ pub(super) struct Slabs {
     carried_bytes: usize,
     /// Keys that have a loose record, from feature level 3 on.
     loose: BTreeSet<String>,
-    /// More such keys, whose cells belong into a slab. Below feature level 3 it has all keys already, so that the step to
-    /// that level takes no time.
+    /// More such keys, whose cells belong into a slab. Below feature level 3 it has all keys already, so that the step
+    /// to that level takes no time.
     unmoved: BTreeSet<Packed>,
 }
 
@@ -118,10 +118,10 @@ impl Memory {
     pub(super) fn take_cell_changes(&mut self) -> Vec<Change> {
         if !self.is_packed() {
             let keys = BTreeSet::from_iter(std::mem::take(&mut self.slabs.changed));
-            for gone in keys.iter().filter(|it| self.cells.get(it.key()).is_none()) {
+            for gone in keys.iter().filter(|cell| self.cells.get(cell.key()).is_none()) {
                 self.slabs.unmoved.remove(gone);
             }
-            return keys.iter().map(|it| loose_change(it.key(), self.cell(it.key()).as_ref())).collect();
+            return keys.iter().map(|cell| loose_change(cell.key(), self.cell(cell.key()).as_ref())).collect();
         }
         self.move_some();
         let mut writer = SlabWriter::default();
