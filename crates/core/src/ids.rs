@@ -73,7 +73,7 @@ impl<'de> Deserialize<'de> for NodeId {
 }
 
 /// Number of a Raft group, 0 to groups - 1.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct GroupId(pub u32);
 
 impl fmt::Display for GroupId {
@@ -172,7 +172,8 @@ pub struct At {
     pub span_ms: u64,
     /// The top bits of every token, which a restore sets.
     pub generation: u16,
-    /// What tokens add to the index if the cluster was restored, or bootstrapped without one of its founders; otherwise 0.
+    /// What tokens add to the index if the cluster was restored, or bootstrapped without one of its founders; otherwise
+    /// 0.
     pub token_floor: u64,
 }
 

@@ -4,13 +4,14 @@
 //! chooses the victims, and each goes like an expired value: by an entry that names its version, and with all its copies.
 //!
 //! Eviction begins when a write would leave less than 1/32 of the space free, and goes on until 1/16 is. So writes
-//! rarely wait for it. A hand goes round the keys in their order. Each round samples when the evictable values were used
-//! last, and the next round evicts those that are among the least used eighth.
+//! rarely wait for it. A hand goes round the keys in their order. Each round samples when the evictable values were
+//! used last, and the next round evicts those that are among the least used eighth.
 //!
 //! # Invariants
 //! - Only evictable values are evicted, and none that was written since the hand saw it.
 //! - An identity with a quota evicts its own values, and those of others only while they use space within its quota.
-//! - A write waits only while the evictable values could free enough space for it. Otherwise it is refused, and they stay.
+//! - A write waits only while the evictable values could free enough space for it. Otherwise it is refused, and they
+//!   stay.
 //! - A victim that has an owner is taken back from it first: an owner may never give it back by itself.
 //! - One step looks at a bounded number of keys.
 //!
@@ -244,7 +245,8 @@ impl Home {
         let has_space = space.excess(more, 0) == 0;
         // A write that has its space counts among the reserved or the stored bytes from now on.
         if has_space
-            && let Some((_, waiting)) = self.eviction.sweeps.get_mut(&space.scope).and_then(|sweep| sweep.wanted.as_mut())
+            && let Some((_, waiting)) =
+                self.eviction.sweeps.get_mut(&space.scope).and_then(|sweep| sweep.wanted.as_mut())
             && *waiting == more
         {
             *waiting = 0;
@@ -287,7 +289,7 @@ impl Home {
             under_way.pop();
         }
         let wanting = sweeps.iter().filter(|(_, sweep)| sweep.wanted.is_some());
-let scopes: Vec<Scope> = wanting.map(|(scope, _)| scope.clone()).collect();
+        let scopes: Vec<Scope> = wanting.map(|(scope, _)| scope.clone()).collect();
         if scopes.is_empty() || !self.is_serving(turn) {
             return;
         }

@@ -31,8 +31,8 @@ pub const FILED_BYTES_MIN: usize = 8 * 1024;
 pub(super) const FILING_ENTRIES: Index = 256;
 const FILING_BYTES: usize = 1024 * 1024;
 
-/// The record that says that the cells are in slabs, with the number of the next filed value. It sorts after the members
-/// of the bus.
+/// The record that says that the cells are in slabs, with the number of the next filed value. It sorts after the
+/// members of the bus.
 pub(super) const PACKED_KEY: &[u8] = &[prefix::META, b'm', b'e', b'm', b'o', b'r', b'y'];
 
 /// The filed values that the state store lacks, or has in vain.
@@ -126,7 +126,7 @@ impl Memory {
     pub fn begin_entry(&mut self, index: Index, may_pack: bool) {
         self.advance(index);
         self.files.may_pack = may_pack;
-        if index % FILING_ENTRIES != 0 || !self.is_packed() || self.redis.is_enabled() {
+        if index % FILING_ENTRIES != 0 || !self.is_packed() || self.is_backed_by_redis() {
             return;
         }
         let mut bytes = 0;
@@ -150,8 +150,9 @@ impl Memory {
         if self.files.may_pack {
             self.pack();
         }
+        let has_redis = self.is_backed_by_redis();
         let (Some(next), Some(value)) = (&mut self.files.next, &mut cell.stored.value) else { return };
-        if self.redis.is_enabled() || !belongs_in_file(value) {
+        if has_redis || !belongs_in_file(value) {
             return;
         }
         cell.filed = Some(Filed { number: *next, bytes: value.len() as u64 });

@@ -9,7 +9,7 @@
 //! | module | job |
 //! | --- | --- |
 //! | `cell`, `packed`, `table` | a key's cell: as a value, in one allocation, and among the others |
-//! | `runs` | the cells on disk |
+//! | `slabs` | the cells on disk |
 //! | `files` | large values, which are on disk only |
 //! | `redis` | what Redis lacks |
 
@@ -385,7 +385,7 @@ impl Memory {
         self.file(&mut cell);
         // A deleted key without an owner leaves nothing: the version of its absence is the log's index. But Redis must
         // be told of it.
-        if cell.stored.value.is_none() && cell.owner.is_none() && !self.redis.is_enabled() {
+        if cell.stored.value.is_none() && cell.owner.is_none() && !self.is_backed_by_redis() {
             return self.remove(key);
         }
         self.change(key, (Packed::new(key, &cell), cell.owner));
