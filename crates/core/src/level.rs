@@ -17,6 +17,10 @@
 //!    any other entry in [`Command::level`](crate::node::Command::level). A new field comes last in its struct, has a
 //!    default, and is left out while it has that default.
 //!
+//! # To change the result of an entry
+//! All replicas of a group must begin with the new rule at the same entry. So the leader announces a new level in the
+//! commands of clients ([`Sent::level`](crate::node::Sent)), and the state keeps it. The rule asks the state.
+//!
 //! # Invariants
 //! - Nothing of a level is written before the cluster has reached it.
 //! - A replica that cannot read an entry stops before it applies it, and never skips it.
@@ -65,6 +69,9 @@ pub const CACHE_BATCHES: u32 = Command::WriteKeys.level();
 pub const BATCHES: u32 = Command::EnqueueBatch.level();
 /// From here on, the list of nodes has the history of the cluster.
 pub const HISTORY: u32 = 4;
+/// From here on, queues bound how often a message is passed over, limits count work that runs, and a job that moves
+/// stays the same job.
+pub const PROGRESS: u32 = 4;
 /// The level after the highest. Tests and the simulator rehearse an upgrade to it.
 pub const REHEARSAL: u32 = HIGHEST + 1;
 

@@ -34,6 +34,9 @@ pub struct State {
     pub(super) limits: Limits,
     /// Whether the current entry keeps to [`Limits::budget`].
     pub(super) budgeted: bool,
+    /// Whether entries have the results that they had below feature level [`PROGRESS`](crate::level::PROGRESS). No
+    /// derived index depends on this, so nothing is rebuilt when it changes.
+    pub(super) old_rules: bool,
 
     // The queues and their messages.
     pub(super) messages: Table,
@@ -158,6 +161,11 @@ impl State {
     /// budget.
     pub fn set_budgeted(&mut self, budgeted: bool) {
         self.budgeted = budgeted;
+    }
+
+    /// Sets whether the group is below feature level [`PROGRESS`](crate::level::PROGRESS).
+    pub fn set_old_rules(&mut self, old_rules: bool) {
+        self.old_rules = old_rules;
     }
 
     pub(super) fn budget(&self) -> Budget {

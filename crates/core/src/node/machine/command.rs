@@ -92,13 +92,17 @@ pub struct Sent {
     /// The digest of the operation as the client sent it, if the leader has converted its times.
     #[serde(default)]
     pub digest: Option<u64>,
+    /// The feature level whose rules the group follows from this entry on; 0 if it knows that already.
+    #[serde(default)]
+    pub level: u32,
 }
 
 /// Leaves out the last fields while they have their defaults.
 impl Serialize for Sent {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match self {
-            Self { payer, digest: Some(digest) } => (payer, digest).serialize(serializer),
+            Self { payer, digest, level: level @ 1.. } => (payer, digest, level).serialize(serializer),
+            Self { payer, digest: Some(digest), .. } => (payer, digest).serialize(serializer),
             Self { payer, .. } if payer.is_nobody() => [0_u8; 0].serialize(serializer),
             Self { payer, .. } => (payer,).serialize(serializer),
         }
@@ -243,7 +247,7 @@ impl Once {
     }
 
     fn level(&self) -> u32 {
-        let of_sent = if self.sent.is_some() { level::QUOTAS } else { level::FIRST };
+        let of_sent = self.sent.as_ref().map_or(level::FIRST, |sent| sent.level.max(level::QUOTAS));
         self.level_of_operation().max(self.operation.effect().level).max(of_sent)
     }
 

@@ -48,6 +48,8 @@ pub struct Machine {
     /// Whether the records contain the generation, because the state was restored from a backup.
     restored: bool,
     token_floor: u64,
+    /// The highest feature level that an entry has announced; 0 for none.
+    announced_level: u32,
     applied: SnapshotMeta,
     sessions: Sessions,
     pub(crate) queue: queue::State,
@@ -104,6 +106,7 @@ impl Machine {
                 self.restored = true;
             }
             _ if key == TOKEN_FLOOR_KEY => self.token_floor = record::decode::<u64>(key, value)?.min(TOKEN_FLOOR_MAX),
+            _ if key == LEVEL_KEY => self.announced_level = record::decode(key, value)?,
             _ if key == dates::KEY => self.date_ahead_ms = Some(record::decode(key, value)?),
             _ if key == rehearsal::KEY => self.rehearsals = record::decode(key, value)?,
             _ if key.starts_with(queue::TRANSITION_PREFIX) => self.queue.restore(key, value)?,
@@ -128,6 +131,7 @@ impl Machine {
         if let Some(ahead_ms) = self.date_ahead_ms {
             self.queue.set_date_ahead(ahead_ms);
         }
+        self.queue.set_old_rules(self.level() < level::PROGRESS);
         let finished = self.queue.finish_restore_part(finishing, messages_max)?;
         if finished {
             self.memory.advance(self.applied.index);
@@ -147,6 +151,12 @@ impl Machine {
         let stamp_ms = if bugs::has(Bug::LeasesByWallClock) { span_ms } else { stamp_ms };
         let at = At { index, stamp_ms, span_ms, generation: self.generation, token_floor: self.token_floor };
         self.memory.begin_entry(index, command.is_some_and(|command| command.level() >= level::PACKED_CELLS));
+        if let Some(Command::Once(once) | Command::OnceBeforeGap(once, _)) = command
+            && let Some(sent) = once.sent.as_ref().filter(|sent| sent.level > self.announced_level)
+        {
+            self.announced_level = sent.level;
+            self.changed.insert(LEVEL_KEY);
+        }
         self.expire(at);
         let Some(command) = command else { return Outcome::Nothing };
         match command {
@@ -225,8 +235,10 @@ impl Machine {
     /// Expires everything that is due. The state's level decides the budget, so all replicas begin to keep it at the
     /// same entry.
     fn expire(&mut self, at: At) {
-        let budgeted = self.level() >= level::GRADUAL;
+        let level = self.level();
+        let budgeted = level >= level::GRADUAL;
         self.queue.set_budgeted(budgeted);
+        self.queue.set_old_rules(level < level::PROGRESS);
         self.queue.expire(at.stamp_ms, at.span_ms);
         let steps_max = if budgeted { lock::ENDINGS_MAX } else { usize::MAX };
         let due = self.sessions.due(at.stamp_ms, steps_max);
@@ -441,7 +453,8 @@ impl Machine {
             (self.queue.id_skew() > 0, level::BATCHES),
             (self.rehearsals > 0, level::REHEARSAL),
         ];
-        uses.into_iter().filter_map(|(is_used, level)| is_used.then_some(level)).fold(self.roster.level(), u32::max)
+        let known = self.roster.level().max(self.announced_level);
+        uses.into_iter().filter_map(|(is_used, level)| is_used.then_some(level)).fold(known, u32::max)
     }
 
     /// By how many milliseconds the date is ahead of span time, if the log knows that.
@@ -518,12 +531,13 @@ impl Machine {
     }
 
     /// The records that belong to no part of the state, in key order: the key, whether the record exists, its value.
-    fn own_records(&self) -> [(&'static [u8], bool, Vec<u8>); 5] {
+    fn own_records(&self) -> [(&'static [u8], bool, Vec<u8>); 6] {
         [
             (rehearsal::KEY, self.rehearsals > 0, record::encode(&self.rehearsals)),
             (dates::KEY, self.date_ahead_ms.is_some(), record::encode(&self.date_ahead_ms)),
             (TOKEN_FLOOR_KEY, self.token_floor > 0, record::encode(&self.token_floor)),
             (GENERATION_KEY, self.restored, record::encode(&self.generation)),
+            (LEVEL_KEY, self.announced_level > 0, record::encode(&self.announced_level)),
             (ROSTER_KEY, self.roster.version > 0 || self.roster.is_restored(), record::encode(&self.roster)),
         ]
     }
@@ -557,6 +571,9 @@ pub const GENERATION_KEY: &[u8] = &[prefix::META, b'g', b'e', b'n'];
 
 /// Key of the number above which tokens begin. It sorts between the date and the generation.
 pub const TOKEN_FLOOR_KEY: &[u8] = &[prefix::META, b'f', b'l', b'o', b'o', b'r'];
+
+/// Key of the announced feature level. It sorts between the generation and the cache's metadata.
+const LEVEL_KEY: &[u8] = &[prefix::META, b'l', b'e', b'v', b'e', b'l'];
 
 /// Key of the list of nodes.
 pub const ROSTER_KEY: &[u8] = &[prefix::NODES];

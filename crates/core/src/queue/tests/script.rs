@@ -516,9 +516,10 @@ impl Runner {
             Step::Checkpoint => return Ok(self.checkpoint()),
             Step::Restart => {
                 self.disk.checkpoint(&mut self.state);
-                let date_ahead_ms = self.state.date_ahead_ms;
-                self.state = State { date_ahead_ms, ..self.disk.restore(self.state.limits) };
+                let State { date_ahead_ms, old_rules, .. } = self.state;
+                self.state = State { date_ahead_ms, old_rules, ..self.disk.restore(self.state.limits) };
             }
+            Step::OldRules(old_rules) => self.state.set_old_rules(old_rules),
             Step::Records => {
                 let all: String = self.state.records().iter().map(|(key, value)| record("", key, value)).collect();
                 return Ok(if all.is_empty() { "no records\n".into() } else { all });

@@ -255,6 +255,8 @@ pub(super) enum Step {
     Checkpoint,
     /// `restart`: takes a checkpoint, and restores the state from it.
     Restart,
+    /// `old_rules true|false`: whether the group is below the feature level of progress.
+    OldRules(bool),
     /// `records`: shows all records.
     Records,
     /// `stats`: summarises each queue.

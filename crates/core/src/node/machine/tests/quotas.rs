@@ -43,7 +43,7 @@ impl Bench {
 
     fn repeat(&mut self, client: &Client, operation: Operation) -> Stored {
         let acked_below = if client.acknowledges { client.sequence } else { 1 };
-        let sent = Some(Sent { payer: client.payer.clone(), digest: None });
+        let sent = Some(Sent { payer: client.payer.clone(), ..Sent::default() });
         let once = Once { sent, ..Once::new(client.session, client.sequence, acked_below, operation) };
         let Outcome::Once { result, .. } = self.entry(&Command::Once(once)) else { panic!("no result") };
         result
@@ -212,4 +212,18 @@ fn a_repeated_command_may_have_a_shorter_wait_and_may_cross_an_upgrade() {
     assert!(waits.is_ok());
     assert_eq!(bench.repeat(&client, acquire("d", 4_000)), waits);
     assert_eq!(bench.once((client.session, 2), 1, acquire("d", 0)), waits, "from a leader that is behind");
+}
+
+#[test]
+fn an_announced_level_outlives_a_restart_and_no_older_build_reads_its_entry() {
+    let mut bench = Bench::new();
+    let once = Once::new(bench.session(0), 1, 1, Operation::KeepAlive);
+    let sent = Some(Sent { level: level::PROGRESS, ..Sent::default() });
+    let command = Command::Once(Once { sent, ..once });
+    assert_eq!((bench.machine.level(), command.level()), (level::FIRST, level::PROGRESS));
+    bench.entry(&command);
+    let records = bench.machine.records();
+    assert!(records.is_sorted());
+    let restored = Machine::restore(0, bench.machine.applied().clone(), records.into_iter()).unwrap();
+    assert_eq!((bench.machine.level(), restored.level()), (level::PROGRESS, level::PROGRESS));
 }
