@@ -340,6 +340,7 @@ commands! {
         0x0242 StartMove: queue -> MoveStarted, InSession, level 3;
         0x0243 CancelMove: queue -> MoveCancelled, InSession, level 3;
         0x0244 SettleMove: queue -> MoveSettled, InSession, level 3;
+        0x0247 RecordMove: queue -> MoveRecorded, InSession, level 4;
     }
     // The same for locks.
     Lock by Log {
@@ -383,6 +384,7 @@ commands! {
         0x0232 FindDead: queue -> DeadFound, Freely, level 3;
         0x0234 ListConsumers: queue -> Consumers, Freely, level 3;
         0x0245 ListSources: queue -> Sources, Freely, level 3;
+        0x0246 PeekMove: queue -> MovePage, Freely, level 4;
         0x0304 Inspect: lock -> Inspected, Freely, level 1;
         0x0308 ExplainLock: lock -> LockExplained, Freely, level 1;
         0x0309 ExplainClient: lock -> ClientExplained, Freely, level 1;

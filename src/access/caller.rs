@@ -430,6 +430,11 @@ impl Access {
         }
     }
 
+    /// Records that the node could not do something for an identity, which no client has been told.
+    pub(crate) fn note_refusal(&self, identity: &str, what: String) {
+        self.refusals.note(identity, what, true);
+    }
+
     /// The recent refusals.
     pub(super) fn refusals(&self) -> RefusalsListed {
         RefusalsListed { refusals: self.refusals.list() }

@@ -33,11 +33,13 @@ use super::{Access, Rules};
 /// A request that still waits after this time costs its node only memory, so it no longer counts as in flight.
 const WAITS_AFTER: Duration = Duration::from_millis(50);
 
-/// A gateway for one client. Without an access file the gate passes everything.
+/// A gateway for one client. Without an access file the gate passes everything but the headers of the cluster.
 #[derive(Clone, Debug)]
 pub(crate) struct Gate<G> {
     gateway: G,
     client: Option<Arc<Client>>,
+    /// Whether the node, and not the client, names the headers of messages.
+    trusts_headers: bool,
 }
 
 #[derive(Debug)]
@@ -57,7 +59,12 @@ impl<G: Gateway> Gate<G> {
             let reviewed = Mutex::new(access.rules());
             Arc::new(Client { access, admission: Caller::Anyone.into(), reviewed, account: None })
         });
-        Self { gateway, client }
+        Self { gateway, client, trusts_headers: false }
+    }
+
+    /// For a front end that writes headers of the cluster, and gives its clients no way to.
+    pub(crate) fn trusting_headers(self) -> Self {
+        Self { trusts_headers: true, ..self }
     }
 
     /// Whether the gate authenticates clients.
@@ -215,9 +222,16 @@ impl<G: Gateway> Gate<G> {
 }
 
 impl<G: Gateway> Gateway for Gate<G> {
-    fn call(&self, request: Request, mut options: CallOptions) -> impl Future<Output = Result<Response, Error>> + Send {
+    fn call(
+        &self,
+        mut request: Request,
+        mut options: CallOptions,
+    ) -> impl Future<Output = Result<Response, Error>> + Send {
         if let Err(error) = self.check_session(&request, &mut options) {
             return Either::Right(Either::Left(ready(Err(error))));
+        }
+        if !self.trusts_headers {
+            request.drop_headers_of_cluster();
         }
         match &self.client {
             None => Either::Left(self.gateway.call(request, options)),
@@ -253,7 +267,7 @@ impl<G: Gateway> Gateway for Gate<G> {
         let connect = |account| access.count(&account, Resource::Connection).map(|connection| (account, connection));
         let account = access.account(&admission.caller).map(connect).transpose()?;
         let client = Client { access: Arc::clone(access), admission, reviewed, account };
-        Ok(Some(Self { gateway: self.gateway.clone(), client: Some(Arc::new(client)) }))
+        Ok(Some(Self { gateway: self.gateway.clone(), client: Some(Arc::new(client)), ..*self }))
     }
 
     fn administers(&self) -> bool {
@@ -297,7 +311,7 @@ impl<G: Gateway> Gateway for Gate<G> {
     }
 
     fn unchecked(&self) -> Self {
-        Self { gateway: self.gateway.clone(), client: None }
+        Self { gateway: self.gateway.clone(), client: None, ..*self }
     }
 
     fn listen(&self, client: u64) -> Option<Pushes> {

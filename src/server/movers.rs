@@ -7,9 +7,11 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tokio::sync::{Semaphore, watch};
-use trine_core::ledger::{Identity, Payer};
+use trine_core::ledger::{Identity, is_over_quota};
 use trine_core::queue::{DueMoves, MoveStep, Mover};
-use trine_protocol::Request;
+use trine_protocol::needs::{Action, Need::On};
+use trine_protocol::queue::EnqueueBatch;
+use trine_protocol::{Error, Request, Response};
 
 use crate::access::Access;
 use crate::clock;
@@ -39,42 +41,63 @@ pub(super) async fn run(
                 Ok(()) => None,
                 Err(_) => return,
             },
-            Some(ended) = rounds.next() => running.take(&ended),
+            Some((ended, retries)) = rounds.next() => running.take(&ended).map(|key| (key, retries)),
         };
         let Some(all) = due.borrow().clone() else { continue };
-        for (key, identity) in next.as_ref().map_or_else(|| all.range(..), |key| all.range(key..=key)) {
+        let (retries, count) = (next.as_ref().map_or(0, |(_, retries)| *retries), all.len());
+        for (key, identity) in next.as_ref().map_or_else(|| all.range(..), |(key, _)| all.range(key..=key)) {
             if running.insert(key.clone()) {
                 let (key, identity) = (key.clone(), identity.clone());
                 rounds.push(async move {
                     let turn = turns.acquire().await;
                     let under_way = holds.begin_round(group).await;
-                    let pause = round(gateway, access, &key, &identity).await;
+                    let pause_ms = round(gateway, access, &key, &identity).await;
                     drop((under_way, turn));
-                    tokio::time::sleep(pause).await;
-                    key
+                    let retries = if pause_ms.is_some() { 0 } else { u32::saturating_add(retries, 1) };
+                    let pause_ms = pause_ms.unwrap_or_else(|| Mover::retry_ms(retries, count));
+                    tokio::time::sleep(Duration::from_millis(pause_ms)).await;
+                    (key, retries)
                 });
             }
         }
     }
 }
 
-/// Returns the pause before the next round.
-async fn round(gateway: &impl Gateway, access: &Access, (queue, task): &(Arc<str>, u64), by: &Identity) -> Duration {
+/// Returns the pause before the next round in milliseconds, or None for a [`MoveStep::Retry`].
+async fn round(gateway: &impl Gateway, access: &Access, (queue, task): &(Arc<str>, u64), by: &Identity) -> Option<u64> {
     let (mut mover, mut step) = Mover::begin(queue, *task);
     loop {
         let request = match step {
             MoveStep::Ask(request) => *request,
-            MoveStep::Pause(ms) => return Duration::from_millis(ms),
+            MoveStep::Pause(ms) => return Some(ms),
+            MoveStep::Retry => return None,
         };
-        let payer = match request {
-            Request::EnqueueBatch(_) if by.is_nobody() => Ok(Payer::default()),
-            Request::EnqueueBatch(_) if *task == 0 => Ok(access.payer_of(by.as_str())),
-            // The messages of a task may name their target, so no gate has checked it.
-            Request::EnqueueBatch(_) => access.acting_for(by.as_str(), &request.needs()),
-            _ => Ok(Payer::default()),
+        let result = match request {
+            Request::EnqueueBatch(batch) if !by.is_nobody() => send(gateway, access, queue, batch, by.as_str()).await,
+            other => gateway.call(other, CallOptions::default()).await,
         };
-        let result =
-            async { gateway.call(request, CallOptions { payer: payer?, ..CallOptions::default() }).await }.await;
         step = mover.next(result, clock::wall_ms());
     }
+}
+
+/// Stores copies with the grants and quotas that the identity has now. The grants are those that began the move.
+async fn send(
+    gateway: &impl Gateway,
+    access: &Access,
+    source: &str,
+    batch: EnqueueBatch,
+    identity: &str,
+) -> Result<Response, Error> {
+    let target = batch.queue.clone();
+    let needs = [On(Action::QueueManage, source), On(Action::QueueTake, source), On(Action::QueueSend, &target)];
+    let payer = access.acting_for(identity, &needs)?;
+    let result = gateway.call(batch.into(), CallOptions { payer, ..CallOptions::default() }).await;
+    let refusal = match &result {
+        Ok(Response::EnqueueBatch(stored)) => stored.refused.first().map(|refused| &refused.error),
+        other => other.as_ref().err(),
+    };
+    if refusal.is_some_and(is_over_quota) {
+        access.note_refusal(identity, format!("move messages to queue '{target}' beyond its quota"));
+    }
+    result
 }

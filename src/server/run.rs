@@ -330,7 +330,7 @@ impl Node {
             self.peer_tasks.spawn(Arc::clone(public).watch(self.stages.close_peers.clone()));
         }
         // A public certificate only encrypts. Whether a client has to prove anything is as for HTTP.
-        let gate = self.gate(access, config.tls_http);
+        let gate = self.gate(access, config.tls_http).trusting_headers();
         self.client_tasks.spawn(http::serve(vec![port], gate, options, self.stages.close_clients.clone()));
     }
 

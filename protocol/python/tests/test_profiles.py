@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import unittest
 from unittest import mock
 
@@ -85,6 +86,27 @@ class Profiles(OnNodes, LargeHeaders):
         await self.queue.amend(dead_to=None)
         profile = (await self.t.call(wire.ShowQueue(second.name))).profile
         self.assertEqual(profile and profile.dead_to, "")
+
+    async def test_a_job_that_moves_back_keeps_its_bookmark_and_answers_to_its_first_id(self) -> None:
+        failed = self.t.queue(f"{self.tag}failed")
+        await failed.declare()
+        await self.queue.amend(dead_to=failed.name)
+        sent = await self.queue.send("m", headers={"trine:died_in": "forged", "own": "1"})
+        job = await taken(self.queue)
+        self.assertEqual(job.headers, {"own": "1"})
+        await job.save(7)
+        await job.reject("broken")
+        letter = await taken(failed)
+        self.assertEqual(await letter.bookmark(0), 7)
+        await self.t.call(wire.GiveBack(failed.name, [wire.Receipt(letter.id, letter.token)]))
+        while not (status := await self.queue.state(sent)).moved_to:
+            await asyncio.sleep(0.01)
+        self.assertEqual((status.state, status.reason, status.moved_to), ("Dead", "broken", (failed.name, letter.id)))
+        await self.t.call(wire.StartMove(failed.name))
+        job = await taken(self.queue)
+        self.assertEqual((await job.bookmark(0), await self.queue.progress(sent), (await self.queue.state(sent)).progress), (7, 7, 7))
+        await job.ack(result="printed")
+        self.assertEqual(await self.queue.result(sent), "printed")
 
     async def test_a_run_is_received_from_a_declared_queue_and_retimed(self) -> None:
         receive = wire.Receive(wire.Dequeue(self.queue.name, 600_000, 10, wait_ms=20_000), "Declared", runs=True)

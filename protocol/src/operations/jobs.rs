@@ -16,8 +16,8 @@ use crate::error::{Error, ErrorCode};
 use crate::limits::{BATCH_MAX, JOIN_MEMBERS_MAX, MULTI_MAX, WAIT_MS_MAX};
 use crate::placement::{Ring, partition_name, partition_of};
 use crate::queue::{
-    CacheWrite, CancelJob, EnqueueBatch, Held, Hold, JobCancelled, JobReadied, JobShown, JobState, Join, LimitBy,
-    ListMembers, Member, MemberLine, QueueReceipt, RunJob, ShowJob, Submit, Transact, WhichJob,
+    CacheWrite, CancelJob, EnqueueBatch, Held, Hold, JobCancelled, JobPlace, JobReadied, JobShown, JobState, Join,
+    LimitBy, ListMembers, Member, MemberLine, QueueReceipt, RunJob, ShowJob, Submit, Transact, WhichJob,
 };
 
 /// The content type of a record with progress.
@@ -141,6 +141,16 @@ impl Job {
         let record = ask(node, Get { key: ring.record_key(&self.queue, id) }).await?;
         self.progress = value_of(&record, PROGRESS_TYPE).filter(|_| state <= JobState::Dead);
         self.result = value_of(&record, RESULT_TYPE);
+        let earlier = self.shown.moves.iter().flat_map(|moves| &moves.earlier);
+        for JobPlace { queue, id } in earlier.filter(|_| record.value.is_none()) {
+            match ask(node, Get { key: ring.record_key(queue, *id) }).await {
+                Err(error) if error.code == ErrorCode::Forbidden => {}
+                got => self.progress = value_of(&got?, PROGRESS_TYPE),
+            }
+            if self.progress.is_some() {
+                break;
+            }
+        }
         if self.result.is_some() {
             self.shown = JobShown { id, state: JobState::Done, summary: "it is done".into(), ..JobShown::default() };
         }

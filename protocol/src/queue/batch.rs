@@ -297,6 +297,7 @@ specs! {
             payload_bytes: payload_bytes(messages),
             grows: Some(Growth::Message),
             has_spans: messages.iter().filter_map(|message| message.options.as_deref()).any(EnqueueOptions::has_spans),
+            level: if messages.iter().any(BatchMessage::has_moved) { 4 } else { 1 },
             ..Effect::NONE
         },
     }

@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Enqueue, EnqueueOptions, Header, MessageState, PeekedMessage, QueueReceipt};
+use super::{Enqueue, EnqueueOptions, Header, JobMoves, MessageState, PeekedMessage, QueueReceipt};
 use crate::error::Error;
 use crate::limits::{JOIN_MEMBERS_MAX, TTL_MS_MAX, UNIQUE_KEY_BYTES_MAX};
 use crate::spec::specs;
@@ -56,7 +56,8 @@ pub struct Unique {
     pub latest_ms: u64,
 }
 
-/// The members that a job waits for. A join that fails is dead; after a redrive it waits for the members that are left.
+/// The members that a job waits for. A join that fails is dead. After a redrive it waits for its members again; if one
+/// is missing for good, only [`RunJob`] starts it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Join {
     /// Number of members, 0 to [`crate::limits::JOIN_MEMBERS_MAX`].
@@ -137,7 +138,7 @@ pub enum JobState {
     Delayed,
     /// A consumer has it.
     Running,
-    /// It is not delivered any more unless it is redriven.
+    /// It is not delivered any more unless it is redriven, or it has moved to a dead-letter queue.
     Dead,
     /// It was acknowledged.
     Done,
@@ -145,7 +146,7 @@ pub enum JobState {
     Cancelled,
     /// A later job with its unique key has taken its place.
     Replaced,
-    /// It has expired, or was dropped or purged.
+    /// It has expired, or was dropped, purged or moved.
     Removed,
     /// The group has no trace of it: it never existed, or its end is not remembered.
     #[default]
@@ -173,13 +174,13 @@ pub struct ShowJob {
 /// Answer to [`ShowJob`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobShown {
-    /// The job's id; 0 if no job holds the unique key.
+    /// The job's id, which is a new one after a move back; 0 if no job holds the unique key.
     pub id: u64,
     /// Its state.
     pub state: JobState,
     /// Why it is in this state, as a sentence for people to read.
     pub summary: String,
-    /// The message, without body and headers; nil if it has left its queue.
+    /// The message, without body and headers; nil if it has left its queue, unless it has moved as a dead letter.
     pub message: Option<Box<PeekedMessage>>,
     /// Its unique key; empty for none.
     pub unique: String,
@@ -187,6 +188,9 @@ pub struct JobShown {
     pub replaced_by: u64,
     /// Its members, if it is a join.
     pub join: Option<JoinLine>,
+    /// From feature level 4, its other ids if it has moved.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub moves: Option<Box<JobMoves>>,
 }
 
 /// How far the members of a join are.

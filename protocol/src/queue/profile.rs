@@ -70,7 +70,7 @@ pub enum MoveState {
     Completed,
     /// It was cancelled.
     Cancelled,
-    /// A message has no target that could take it, and stays with the rest.
+    /// A message has no target that could take it, and stays with the rest; or some jobs could not move.
     Failed,
 }
 

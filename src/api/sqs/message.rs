@@ -20,7 +20,7 @@ use super::seeds::Seeds;
 pub(super) const MESSAGE_BYTES_MAX: usize = 1024 * 1024;
 /// With an attribute's name behind it: the attribute's type, unless that is `String`.
 const TYPE: &str = "sqs:type:";
-pub(super) const SENDER: &str = "sqs:sender";
+pub(super) const SENDER: &str = Header::SQS_SENDER;
 pub(super) const TRACE: &str = "sqs:trace";
 pub(super) const DEDUP_ID: &str = "sqs:dedup_id";
 /// The group of a standard queue's message, if it is too long for a tenant.

@@ -6,7 +6,8 @@ use trine_protocol::limits::{BATCH_MAX, JOIN_MEMBERS_MAX, PARTITIONS_MAX, TTL_MS
 use trine_protocol::operations::{self, Job, Joined, MemberPage, PROGRESS_MS_DEFAULT};
 use trine_protocol::placement::partition_name;
 use trine_protocol::queue::{
-    Held, Hold, JobState, JoinLine, LimitBy, ListMembers, MemberLine, QueueReceipt, Snooze, Snoozed, Submit, WhichJob,
+    Held, Hold, JobPlace, JobState, JoinLine, LimitBy, ListMembers, MemberLine, QueueReceipt, Snooze, Snoozed, Submit,
+    WhichJob,
 };
 
 use crate::clock;
@@ -74,6 +75,7 @@ answers! {
         dead: NUMBER, "Those that are dead.";
         done: NUMBER, "Those that were acknowledged.";
     };
+    PLACE = JobPlace(place: JobPlace) { queue: NAME, "The queue or partition."; id: NUMBER, "The job's id there." };
     JOB = Job(job: Job, traceback: String) {
         state: STATE, "`gone`: it never existed, or its end is not remembered." => job.shown.state.name();
         summary: TEXT, "Why it is in this state, for a person." => job.shown.summary;
@@ -81,7 +83,8 @@ answers! {
         partition?: PARTITION;
         unique?: TEXT, "The unique key that it holds." => job.shown.unique;
         replaced_by?: NUMBER, "The job that has taken its place." => job.shown.replaced_by;
-        message?: COURSE, "Present while it is in its queue." => job.shown.message;
+        moved_to?: PLACE, "Where it has moved." => job.shown.moves.as_ref().and_then(|moves| moves.to.clone());
+        message?: COURSE, "Present while it is in its queue, and for a dead letter that has moved." => job.shown.message;
         *traceback?: TEXT, "Present if it is dead, and its last worker has left one.";
         join?: JOIN, "Present if it is a join." => job.shown.join;
         progress?: DATA, "What its worker has saved last.";

@@ -131,7 +131,8 @@ impl RedriveArgs {
             && shown.line.dead > 0
         {
             let dead = shown.line.dead;
-            print_error(&format!("{dead} still dead: a job stays dead while another one holds its unique key"));
+            let why = "a job stays dead while another one holds its unique key, and a join that has lost a member";
+            print_error(&format!("{dead} still dead: {why}"));
         }
         let more = if redriven.more { ", and there are more" } else { "" };
         let json =

@@ -366,6 +366,9 @@ fn job_json(Job { queue, partition, shown, progress, result }: &Job) -> Value {
     json["unique"] = Some(shown.unique.as_str()).filter(|key| !key.is_empty()).into();
     json["replaced_by"] = Some(shown.replaced_by).filter(|id| *id > 0).into();
     json["join"] = json!(shown.join);
+    if let Some(to) = shown.moves.as_ref().and_then(|moves| moves.to.as_ref()) {
+        json["moved_to"] = json!(to);
+    }
     let json = with_bytes(json, "progress", progress.as_ref());
     with_partition(with_bytes(json, "result", result.as_ref()), *partition)
 }

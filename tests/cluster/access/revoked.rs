@@ -14,7 +14,7 @@ use trine_protocol::frame::{Frame, Kind};
 use trine_protocol::handshake::Hello;
 use trine_protocol::lock::Acquire;
 use trine_protocol::operations::{ask, show};
-use trine_protocol::queue::{Enqueue, Subscribe};
+use trine_protocol::queue::{Amend, Dequeue, Enqueue, ExplainQueue, Nack, Setting, Subscribe};
 use trine_protocol::tls::{Files, Tls};
 use trine_protocol::{Error, ErrorCode, Push, Request};
 use trine_testkit::certificates::Authority;
@@ -199,6 +199,30 @@ async fn a_lost_grant_ends_subscriptions_waits_fills_and_copies() {
     node.until_all_is_free().await;
     raw.send(Put { key: "own/key".into(), ..Put::default() });
     raw.next(Kind::Response).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn dead_letters_wait_while_their_grant_is_lost() {
+    let node = Guarded::start(Sandbox::new(TRINE), &[]).await;
+    let a = client(&node.sandbox, "old").await;
+    let (queue, failed) = (|| "a/jobs".to_owned(), || "a/failed".to_owned());
+    ask(&a, Amend::new(failed(), vec![Setting::MaxDeliveries(9)])).await.unwrap();
+    ask(&a, Amend::new(queue(), vec![Setting::DeadTo(failed())])).await.unwrap();
+    grant(&node.sandbox, "old", r#"["queue:* a/jobs"]"#);
+    wait::until("the end of the grant", PATIENCE, async || show(&a, &failed()).await.err()).await;
+
+    ask(&a, Enqueue { queue: queue(), ..Enqueue::default() }).await.unwrap();
+    let receipt = ask(&a, Dequeue { queue: queue(), ..Dequeue::default() }).await.unwrap().deliveries[0].receipt();
+    ask(&a, Nack { queue: queue(), receipt, reject: true, ..Nack::default() }).await.unwrap();
+    let names_grant = async || {
+        let explained = ask(&a, ExplainQueue { queue: queue(), ..ExplainQueue::default() }).await.ok()?;
+        explained.further.into_iter().find(|cause| cause.sentence.contains("may not queue:send 'a/failed'"))
+    };
+    wait::until("the refusal", PATIENCE, names_grant).await;
+    let arrived = async || show(&node.admin, &failed()).await.ok().filter(|shown| shown.line.ready == 1);
+    assert!(arrived().await.is_none());
+    grant(&node.sandbox, "old", ALL);
+    wait::until("the dead letter", PATIENCE, arrived).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

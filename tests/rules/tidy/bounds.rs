@@ -52,7 +52,14 @@ const BOUNDS: &[(&str, &[&str])] = &[
     ("crates/core/src/queue/", &["QUEUES_MAX", "MESSAGES_MAX", "DEDUP_IDS_MAX", "RESTING_MAX"]),
     (
         "crates/core/src/queue/jobs/",
-        &["ENDINGS_MAX", "GATES_MAX", "JOIN_MEMBERS_PER_GROUP_MAX", "SCHEDULE_BYTES_MAX", "PROFILE_BYTES_MAX"],
+        &[
+            "ENDINGS_MAX",
+            "GATES_MAX",
+            "JOIN_MEMBERS_PER_GROUP_MAX",
+            "SCHEDULE_BYTES_MAX",
+            "PROFILE_BYTES_MAX",
+            "TRACES_MAX",
+        ],
     ),
     ("crates/core/src/sequence.rs", &["WINDOW_MAX"]),
 ];

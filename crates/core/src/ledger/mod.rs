@@ -72,6 +72,11 @@ pub struct Ledger {
     payer: Option<Payer>,
 }
 
+/// Whether [`Ledger::check_for`] has made this error for a quota, and not for the limit of a table.
+pub fn is_over_quota(error: &Error) -> bool {
+    error.message.contains(", and its quota of ")
+}
+
 impl Ledger {
     /// Sets who pays for the current entry.
     pub fn set_payer(&mut self, payer: Option<Payer>) {

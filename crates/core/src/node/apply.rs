@@ -6,8 +6,8 @@ use std::mem::take;
 use bytes::Bytes;
 use trine_protocol::cluster::SessionOpened;
 use trine_protocol::queue::{
-    AckedAndDequeued, Delivery, Dequeued, Durability, Enqueued, EnqueuedBatch, HandedOff, Peeked, ReceivedMessages,
-    Transacted,
+    AckedAndDequeued, Delivery, Dequeued, Durability, Enqueued, EnqueuedBatch, HandedOff, MovePage, MovingMessage,
+    Peeked, PeekedMessage, ReceivedMessages, Transacted,
 };
 use trine_protocol::{Error, ErrorCode, Request, Response, error};
 
@@ -64,6 +64,7 @@ pub(crate) enum FetchFor {
 pub(crate) enum Bodiless {
     Taken(Taken),
     Peeked(Peeked),
+    Moving(MovePage),
 }
 
 /// The messages that a command has delivered.
@@ -77,14 +78,19 @@ pub(crate) struct Taken {
 impl Bodiless {
     /// Leaves out a message without a body: it was acknowledged meanwhile, and a repeated dequeue may still deliver it.
     fn with_bodies(self, body: &dyn Fn(Index) -> Option<Content>) -> Response {
+        let filled = |mut message: PeekedMessage| {
+            Content { body: message.body, headers: message.attributes.headers } = body(message.id)?;
+            Some(message)
+        };
         let Taken { messages, mut response } = match self {
             Self::Taken(taken) => taken,
             Self::Peeked(Peeked { messages, more }) => {
-                let messages = messages.into_iter().filter_map(|mut message| {
-                    Content { body: message.body, headers: message.attributes.headers } = body(message.id)?;
-                    Some(message)
-                });
-                return Response::Peek(Peeked { messages: messages.collect(), more });
+                return Response::Peek(Peeked { messages: messages.into_iter().filter_map(filled).collect(), more });
+            }
+            Self::Moving(MovePage { messages, stays_through }) => {
+                let fill = |moving: MovingMessage| Some(MovingMessage { message: filled(moving.message)?, ..moving });
+                let messages = messages.into_iter().filter_map(fill).collect();
+                return Response::PeekMove(MovePage { messages, stays_through });
             }
         };
         let deliveries = messages.into_iter().filter_map(|message| {
@@ -237,6 +243,7 @@ impl Replica {
         let ids: Vec<Index> = match &answer {
             Bodiless::Taken(taken) => taken.messages.iter().map(|message| message.id).collect(),
             Bodiless::Peeked(peeked) => peeked.messages.iter().map(|message| message.id).collect(),
+            Bodiless::Moving(page) => page.messages.iter().map(|moving| moving.message.id).collect(),
         };
         let base = member.last_compacted_id();
         let missing: Vec<Vec<u8>> =

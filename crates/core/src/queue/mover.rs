@@ -1,19 +1,23 @@
 //! Moves messages to a queue of any group, by ordinary commands. The node that leads the source's group runs this.
 //!
 //! ```text
-//!   ShowQueue --> Peek --> (ShowQueue of the queue that they died in) --> EnqueueBatch at the target --> SettleMove
+//!   ShowQueue --> PeekMove --> (ShowQueue of the queue that they died in) --> EnqueueBatch at the target --> RecordMove
 //! ```
+//!
+//! Below feature level 4 the cluster refuses `PeekMove`. `Peek` and `SettleMove` stand in then, and know nothing of jobs.
 //!
 //! # Invariants
 //! - A message is removed only after the target has stored its copy. So a round may stop anywhere, and two may overlap.
 //! - Copies have a deduplication id, so the next round stores no second one within the target's window.
 //! - The copies for one target are stored in the order of their ids: all of a round, or none.
+//! - A job whose unique key is held at the target stays where it is, and holds up no other.
 
 use trine_protocol::error::Outcome;
 use trine_protocol::limits::{BATCH_MAX, ENQUEUE_BATCH_BYTES_MAX, HEADERS_MAX, REASON_BYTES_MAX};
 use trine_protocol::queue::{
-    BatchMessage, EnqueueBatch, EnqueueOptions, Header, IfQueue, MessageState, MoveState, Peek, PeekedMessage, Profile,
-    SettleMove, ShowQueue,
+    BatchJob, BatchMessage, EARLIER_MAX, EnqueueBatch, EnqueueOptions, Header, IfQueue, JobPlace, MOVED_DEDUP_PREFIX,
+    MessageState, MovePage, MoveState, MovedMessage, MovingMessage, Peek, PeekMove, PeekedMessage, Profile, RecordMove,
+    SettleMove, ShowQueue, Unique,
 };
 use trine_protocol::{Error, ErrorCode, Request, Response};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
@@ -24,6 +28,10 @@ use crate::refusal::invalid;
 
 /// The pause after a round that has moved nothing.
 const RETRY_MS: u64 = 500;
+/// That pause doubles up to so much for each move that is due in the group, and at most to a minute. So a few moves
+/// notice the end of their trouble at once, and thousands take a small part of a core.
+const RETRY_MS_PER_MOVE: u64 = 20;
+const RETRY_MS_MAX: u64 = 60_000;
 /// The rate of a task that names none. At full speed its copies would use up the deduplication ids of their group.
 const PER_SECOND_DEFAULT: u32 = 500;
 /// Rounds in a second of a move with a rate.
@@ -36,6 +44,8 @@ pub enum MoveStep {
     Ask(Box<Request>),
     /// The round is over. If the move is still due after so many milliseconds, begins the next one.
     Pause(u64),
+    /// The round is over, and has moved nothing. The next one begins after [`Mover::retry_ms`].
+    Retry,
 }
 
 /// Which messages move.
@@ -60,6 +70,10 @@ pub struct Mover {
     copies: Vec<(u64, BatchMessage)>,
     /// Whether the current request stores the copies.
     sends: bool,
+    /// Whether the cluster is below feature level 4.
+    is_old: bool,
+    /// The request that stands in for the current one there.
+    old_peek: Option<Peek>,
 }
 
 fn ask(request: impl Into<Request>) -> MoveStep {
@@ -73,13 +87,31 @@ impl Mover {
         (Self { queue: queue.to_owned(), source, ..Self::default() }, ask(ShowQueue { queue: queue.to_owned() }))
     }
 
+    /// The pause after so many rounds in a row have ended with [`MoveStep::Retry`], while so many moves are due.
+    pub fn retry_ms(retries: u32, due: usize) -> u64 {
+        let longest_ms = (due as u64 * RETRY_MS_PER_MOVE).clamp(RETRY_MS, RETRY_MS_MAX);
+        (RETRY_MS << retries.saturating_sub(1).min(16)).min(longest_ms)
+    }
+
     /// Takes the result of the last request, at this date.
     pub fn next(&mut self, result: Result<Response, Error>, date_ms: u64) -> MoveStep {
         let was_send = std::mem::take(&mut self.sends);
+        if let Some(peek) = self.old_peek.take()
+            && result.as_ref().is_err_and(|error| error.code == ErrorCode::InvalidArgument)
+        {
+            self.is_old = true;
+            return ask(peek);
+        }
         match result {
             Ok(Response::ShowQueue(shown)) if self.copies.is_empty() => self.look(*shown.profile.unwrap_or_default()),
-            Ok(Response::Peek(peeked)) => self.choose(peeked.messages, date_ms),
-            // Any sender can write the header, so the target has to confirm it.
+            Ok(Response::PeekMove(MovePage { messages, stays_through: 0 })) => self.choose(messages, date_ms),
+            Ok(Response::PeekMove(page)) => self.skip(page.stays_through),
+            Ok(Response::Peek(peeked)) => {
+                let plain = |message| MovingMessage { message, ..MovingMessage::default() };
+                self.choose(peeked.messages.into_iter().map(plain).collect(), date_ms)
+            }
+            // The target has to confirm the header: its name may be another queue's by now, and before version 0.3.0
+            // any sender could write it.
             Ok(Response::ShowQueue(shown)) => {
                 match shown.profile.is_some_and(|profile| profile.dead_to == self.queue) {
                     true => self.send(),
@@ -90,17 +122,24 @@ impl Mover {
                 }
             }
             Ok(Response::EnqueueBatch(stored)) => match stored.refused.first() {
-                None => self.settle(String::new(), false),
+                None if self.is_old => self.settle(String::new(), false),
+                None => {
+                    let stored = stored.results(self.copies.len()).into_iter().flatten();
+                    let moved =
+                        self.copies.iter().zip(stored).map(|((id, _), new)| MovedMessage { id: *id, new_id: new.id });
+                    ask(RecordMove::new(&self.queue, self.task(), &self.to, moved.collect()))
+                }
                 Some(refused) => self.refused(&refused.error),
             },
-            Ok(Response::SettleMove(_)) if !self.copies.is_empty() => match self.per_second {
+            Ok(Response::RecordMove(_)) if self.copies.is_empty() => MoveStep::Pause(0),
+            Ok(Response::SettleMove(_) | Response::RecordMove(_)) if !self.copies.is_empty() => match self.per_second {
                 0 => MoveStep::Pause(0),
                 per_second => MoveStep::Pause((self.copies.len() as u64 * 1_000).div_ceil(per_second.into())),
             },
             Err(error) if was_send => self.refused(&error),
             // The source has got partitions, so its task would never end.
             Err(error) if error.code == ErrorCode::QueuePartitioned => self.report(&error),
-            _ => MoveStep::Pause(RETRY_MS),
+            _ => MoveStep::Retry,
         }
     }
 
@@ -120,22 +159,23 @@ impl Mover {
                 (self.to, self.trouble) = (profile.dead_to, profile.trouble);
                 MessageState::Dead
             }
-            None => return MoveStep::Pause(RETRY_MS),
+            None => return MoveStep::Retry,
         };
         let count_max = match self.per_second {
             _ if !self.trouble.is_empty() => 1,
             0 => BATCH_MAX,
             per_second => (per_second / ROUNDS_PER_SECOND).clamp(1, BATCH_MAX),
         };
-        ask(Peek { queue: self.queue.clone(), state, after: 0, count_max })
+        self.old_peek = Some(Peek { queue: self.queue.clone(), state, after: 0, count_max });
+        ask(PeekMove::new(&self.queue, self.task(), count_max))
     }
 
     /// Copies the first message, and as many others for the same target as fit one batch.
-    fn choose(&mut self, mut messages: Vec<PeekedMessage>, date_ms: u64) -> MoveStep {
+    fn choose(&mut self, mut messages: Vec<MovingMessage>, date_ms: u64) -> MoveStep {
         if let Source::Task { before_id } = self.source {
-            messages.retain(|message| message.id < before_id);
+            messages.retain(|moving| moving.message.id < before_id);
         }
-        let Some(first) = messages.first() else {
+        let Some(MovingMessage { message: first, .. }) = messages.first() else {
             return if self.source == Source::DeadLetters {
                 MoveStep::Pause(0)
             } else {
@@ -150,13 +190,16 @@ impl Mover {
                 return self.report(&invalid(why));
             };
             self.to = source.to_owned();
-            messages.retain(|message| died_in(message) == Some(&self.to));
+            messages.retain(|moving| died_in(&moving.message) == Some(&self.to));
         }
         let mut bytes = 0;
-        for message in messages {
-            let (id, copy) = (message.id, self.copy(message, date_ms));
+        for moving in messages {
+            let (id, copy) = (moving.message.id, self.copy(moving, date_ms));
             bytes += copy.payload_bytes();
-            if bytes > ENQUEUE_BATCH_BYTES_MAX && !self.copies.is_empty() {
+            // An atomic batch has no unique jobs, so each goes alone.
+            let is_full =
+                |(_, first): &(u64, _)| bytes > ENQUEUE_BATCH_BYTES_MAX || is_unique(first) || is_unique(&copy);
+            if self.copies.first().is_some_and(is_full) {
                 break;
             }
             self.copies.push((id, copy));
@@ -164,28 +207,32 @@ impl Mover {
         if goes_back { ask(ShowQueue { queue: self.to.clone() }) } else { self.send() }
     }
 
-    /// A dead message keeps its past in headers, as far as they fit. A task makes a new message.
-    fn copy(&self, message: PeekedMessage, date_ms: u64) -> BatchMessage {
-        let PeekedMessage { id, body, age_ms, deliveries, token, attributes, dead, first_delivery_ms, .. } = message;
-        let old = |name| Header::find(&attributes.headers, name).map(str::to_owned);
-        let earlier: u32 = old(Header::DELIVERIES).and_then(|count| count.parse().ok()).unwrap_or(0);
-        let first_delivery_ms = first_delivery_ms.map(|ms| ms.to_string());
-        let died_of = dead.map(|dead| if dead.note.is_empty() { format!("{:?}", dead.reason) } else { dead.note });
-        let past = [
-            (Header::DIED_IN, Some(self.queue.clone())),
-            (Header::FIRST_ID, old(Header::FIRST_ID).or_else(|| Some(format!("{id}@{}", self.queue)))),
-            (Header::SENT_MS, old(Header::SENT_MS).or_else(|| Some(date_ms.saturating_sub(age_ms).to_string()))),
-            (Header::DELIVERIES, Some(earlier.saturating_add(deliveries).to_string())),
-            (Header::FIRST_DELIVERY_MS, old(Header::FIRST_DELIVERY_MS).or(first_delivery_ms)),
-            (Header::DIED_OF, died_of),
-        ];
+    /// The same job at the target. A dead letter does not hold its unique key, and takes it again with a task.
+    fn copy(&self, moving: MovingMessage, date_ms: u64) -> BatchMessage {
+        let MovingMessage { message, max_deliveries, back_off, keep_ms, unique } = moving;
+        let of_dead = || Header::find(&message.attributes.headers, Header::UNIQUE).map(str::to_owned);
+        let unique = Some(unique).filter(|key| !key.is_empty()).or_else(of_dead).filter(|_| !self.is_old);
+        let mut past = vec![(Header::EARLIER, self.earlier(&message))];
+        let unique = match self.source {
+            Source::DeadLetters => {
+                past.splice(..0, [(Header::DIED_IN, Some(self.queue.clone())), (Header::UNIQUE, unique)]);
+                past.extend(self.death(&message, date_ms));
+                None
+            }
+            Source::Task { .. } => unique.map(|key| Unique { key, ..Unique::default() }),
+        };
+        let PeekedMessage { id, body, token, attributes, .. } = message;
         // The token and the body tell messages apart whose ids repeat after a restore.
-        let dedup_id = format!("moved:{:x}", xxh3_128(&record::encode(&(&self.queue, id, token, xxh3_64(&body)))));
+        let hash = xxh3_128(&record::encode(&(&self.queue, id, token, xxh3_64(&body))));
+        let dedup_id = format!("{}{hash:x}", if self.is_old { "moved:" } else { MOVED_DEDUP_PREFIX });
         let (priority, key, tenant) = (attributes.priority, attributes.key, attributes.tenant);
-        let options = Some(Box::new(EnqueueOptions { priority, key, tenant, dedup_id, ..EnqueueOptions::default() }));
-        let mut copy = BatchMessage { body, headers: attributes.headers, options, job: None };
-        copy.headers.retain(|header| past.iter().all(|(name, _)| header.name != *name));
-        for (name, value) in past.into_iter().filter(|_| self.source == Source::DeadLetters) {
+        let options =
+            EnqueueOptions { priority, key, tenant, dedup_id, max_deliveries, back_off, ..Default::default() };
+        let job =
+            (unique.is_some() || keep_ms > 0).then(|| Box::new(BatchJob { unique, keep_ms, ..Default::default() }));
+        let mut copy = BatchMessage { body, headers: attributes.headers, options: Some(Box::new(options)), job };
+        copy.headers.retain(|header| !header.tells_past());
+        for (name, value) in past {
             let room = ENQUEUE_BATCH_BYTES_MAX.saturating_sub(copy.payload_bytes());
             let value = value.filter(|value| copy.headers.len() < HEADERS_MAX && name.len() + value.len() <= room);
             copy.headers.extend(value.map(|value| Header { name: name.to_owned(), value }));
@@ -193,10 +240,38 @@ impl Mover {
         copy
     }
 
+    /// The ids under which a message may have progress or a sender who asks for it. A stay in a queue in which it was
+    /// neither delivered nor has died adds none.
+    fn earlier(&self, message: &PeekedMessage) -> Option<String> {
+        let counts = (message.token > 0 || message.dead.is_some()) && !self.queue.contains('\n');
+        let here = counts.then(|| JobPlace { queue: self.queue.clone(), id: message.id });
+        let places = here.into_iter().chain(JobPlace::earlier(&message.attributes.headers)).take(EARLIER_MAX);
+        let lines = Vec::from_iter(places.map(|JobPlace { queue, id }| format!("{id}@{queue}")));
+        (!lines.is_empty() && !self.is_old).then(|| lines.join("\n"))
+    }
+
+    /// The headers that tell how a dead letter has fared.
+    fn death(&self, message: &PeekedMessage, date_ms: u64) -> [(&'static str, Option<String>); 5] {
+        let PeekedMessage { id, age_ms, deliveries, attributes, dead, first_delivery_ms, .. } = message;
+        let old = |name| Header::find(&attributes.headers, name).map(str::to_owned);
+        let earlier: u32 = old(Header::DELIVERIES).and_then(|count| count.parse().ok()).unwrap_or(0);
+        let first_delivery_ms = first_delivery_ms.map(|ms| ms.to_string());
+        let died_of =
+            dead.clone().map(|dead| if dead.note.is_empty() { format!("{:?}", dead.reason) } else { dead.note });
+        [
+            (Header::FIRST_ID, old(Header::FIRST_ID).or_else(|| Some(format!("{id}@{}", self.queue)))),
+            (Header::SENT_MS, old(Header::SENT_MS).or_else(|| Some(date_ms.saturating_sub(*age_ms).to_string()))),
+            (Header::DELIVERIES, Some(earlier.saturating_add(*deliveries).to_string())),
+            (Header::FIRST_DELIVERY_MS, old(Header::FIRST_DELIVERY_MS).or(first_delivery_ms)),
+            (Header::DIED_OF, died_of),
+        ]
+    }
+
     fn send(&mut self) -> MoveStep {
         self.sends = true;
         let batch = EnqueueBatch::new(&self.to, self.copies.iter().map(|(_, copy)| copy.clone()));
-        ask(EnqueueBatch { atomic: true, if_queue: Some(IfQueue::Declared), ..batch })
+        let atomic = !batch.messages.iter().any(is_unique);
+        ask(EnqueueBatch { atomic, if_queue: Some(IfQueue::Declared), ..batch })
     }
 
     fn refused(&mut self, error: &Error) -> MoveStep {
@@ -206,8 +281,17 @@ impl Mover {
                 self.copies.truncate(1);
                 self.send()
             }
+            ErrorCode::UniqueHeld => self.skip(self.copies[0].0),
             _ => self.report(error),
         }
+    }
+
+    /// Lets the task go on behind this message.
+    fn skip(&mut self, through: u64) -> MoveStep {
+        self.copies.clear();
+        let mut record = RecordMove::new(&self.queue, self.task(), "", Vec::new());
+        record.stays_through = through;
+        ask(record)
     }
 
     /// Records why nothing has moved. A refusal for good ends a task; dead messages wait for a better target.
@@ -218,17 +302,24 @@ impl Mover {
         while trouble.len() > REASON_BYTES_MAX {
             trouble.pop();
         }
-        if ends || trouble != self.trouble { self.settle(trouble, ends) } else { MoveStep::Pause(RETRY_MS) }
+        if ends || trouble != self.trouble { self.settle(trouble, ends) } else { MoveStep::Retry }
     }
 
     fn settle(&self, trouble: String, ends: bool) -> MoveStep {
         let ids = self.copies.iter().map(|(id, _)| *id).collect();
-        let task = match self.source {
+        ask(SettleMove { queue: self.queue.clone(), task: self.task(), ids, trouble, ends })
+    }
+
+    fn task(&self) -> u64 {
+        match self.source {
             Source::DeadLetters => 0,
             Source::Task { before_id } => before_id,
-        };
-        ask(SettleMove { queue: self.queue.clone(), task, ids, trouble, ends })
+        }
     }
+}
+
+fn is_unique(copy: &BatchMessage) -> bool {
+    copy.job.as_ref().is_some_and(|job| job.unique.is_some())
 }
 
 fn died_in(message: &PeekedMessage) -> Option<&str> {

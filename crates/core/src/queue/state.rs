@@ -206,9 +206,7 @@ impl State {
         self.queues[slot].dead.remove(&id);
         self.gauges.dead -= 1;
         self.attributes.get_mut(&id).expect("a dead message has attributes").dead = None;
-        if self.queues[slot].dead.is_empty() {
-            self.update_due_moves(slot);
-        }
+        self.note_dead(slot, id, false);
     }
 
     /// Takes a message out of its state, whichever that is. Call [`State::mark_dirty`] first. Its newest delivery

@@ -11,7 +11,7 @@ use trine_core::random::Random;
 use trine_protocol::limits::HEADERS_BYTES_MAX;
 use trine_protocol::queue::{
     AckBatch, Amend, BatchMessage, CancelMove, DeleteQueue, Delivery, Dequeue, EnqueueBatch, EnqueueOptions, Header,
-    IfQueue, NewTimeout, Receipt, Receive, Retime, Setting, ShowQueue, StartMove,
+    IfQueue, NewTimeout, PeekedMessage, Receipt, Receive, Retime, Setting, ShowQueue, StartMove,
 };
 use trine_protocol::{Error, ErrorCode, Request, Response};
 
@@ -62,6 +62,8 @@ pub(crate) fn queue_of(request: &Request) -> Option<(&'static str, GroupId)> {
         Request::SettleMove(it) => &it.queue,
         Request::ShowQueue(it) => &it.queue,
         Request::Peek(it) => &it.queue,
+        Request::PeekMove(it) => &it.queue,
+        Request::RecordMove(it) => &it.queue,
         other => &other.dequeue()?.queue,
     };
     QUEUES.into_iter().find(|(name, _)| name == queue)
@@ -77,6 +79,10 @@ impl Known {
             Verdict::Unknown => Err(Error::new(ErrorCode::OutcomeUnknown, "")),
         };
         let queue = self.queues.entry(name.to_owned()).or_default();
+        let mark = |message: &mut PeekedMessage| {
+            message.attributes.headers.retain(|header| header.name != ORIGIN);
+            message.attributes.headers.push(Header::new(ORIGIN, format!("{}@{name}", message.id)));
+        };
         match &mut result {
             Ok(Response::ShowQueue(shown)) => {
                 let profile = shown.profile.clone().unwrap_or_default();
@@ -86,12 +92,8 @@ impl Known {
             Ok(Response::Amend(_)) => queue.is_declared = true,
             Ok(Response::StartMove(started)) => queue.task = started.task,
             Ok(Response::Receive(got)) => queue.receipts.extend(got.deliveries.iter().map(Delivery::receipt)),
-            Ok(Response::Peek(peeked)) => {
-                for message in &mut peeked.messages {
-                    message.attributes.headers.retain(|header| header.name != ORIGIN);
-                    message.attributes.headers.push(Header::new(ORIGIN, format!("{}@{name}", message.id)));
-                }
-            }
+            Ok(Response::Peek(peeked)) => peeked.messages.iter_mut().for_each(mark),
+            Ok(Response::PeekMove(page)) => page.messages.iter_mut().map(|it| &mut it.message).for_each(mark),
             _ => {}
         }
         forget_oldest(&mut queue.receipts);
@@ -101,7 +103,7 @@ impl Known {
         };
         match round.mover.next(result, operation.sent_us / 1_000) {
             MoveStep::Ask(request) => (round.request, round.due_us) = (*request, Some(0)),
-            MoveStep::Pause(_) => drop(self.rounds.remove(&operation.client)),
+            MoveStep::Pause(_) | MoveStep::Retry => drop(self.rounds.remove(&operation.client)),
         }
     }
 

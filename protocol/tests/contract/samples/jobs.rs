@@ -116,6 +116,7 @@ answers! {
         unique: "digest:7".into(),
         replaced_by: 0,
         join: Some(JoinLine { members: 9, sent: 8, unfinished: 4, dead: 1, done: 3 }),
+        moves: None,
     };
     let members = vec![MemberLine { place: 2, queue: mail(), id: 44, state: JobState::Done }];
     let schedule = ScheduleShown { line: Box::new(line()), definition: definition(), upcoming_ms: vec![1_800_086_400_000] };

@@ -29,6 +29,8 @@ pub(super) fn requests() -> Vec<(&'static str, Request)> {
     let empty = DeleteQueue { queue: mail(), if_queue: Some(IfQueue::Version(30)), keeps_declaration: true };
     let timeouts = vec![NewTimeout { receipt: RECEIPT, visibility_ms: 60_000 }];
     let settle = SettleMove { queue: failed(), task: 50, ids: vec![41, 42], trouble: "full".into(), ends: true };
+    let mut record = RecordMove::new(failed(), 50, mail(), vec![MovedMessage { id: 41, new_id: 7 }]);
+    record.stays_through = 40;
     vec![
         ("amend, a new profile", Amend { queue: mail(), settings, if_queue: Some(IfQueue::Undeclared) }.into()),
         ("enqueue a batch, if the queue is declared", batch.into()),
@@ -40,6 +42,8 @@ pub(super) fn requests() -> Vec<(&'static str, Request)> {
         ("cancel move", CancelMove { queue: failed(), task: 50 }.into()),
         ("settle move", settle.into()),
         ("list sources", ListSources { group: 2, queue: failed(), after: "jobs".into() }.into()),
+        ("peek move", PeekMove::new(failed(), 50, 20).into()),
+        ("record move", record.into()),
     ]
 }
 
@@ -73,6 +77,9 @@ answers! {
     let refused = vec![RefusedMessages { place: 0, count: 1, error: Error::new(ErrorCode::StaleReceipt, "too late") }];
     let shown = QueueShown { limits: Some(QueueLimits::default()), profile: Some(Box::new(profile())), ..QueueShown::default() };
     let messages = vec![PeekedMessage { id: 41, first_delivery_ms: Some(DATE_MS), ..PeekedMessage::default() }];
+    let (message, back_off) = (PeekedMessage::default(), Some(BackOff::Fixed { ms: 500 }));
+    let moving = MovingMessage { message, max_deliveries: 2, back_off, keep_ms: 60_000, unique: "digest:7".into() };
+    let moves = JobMoves { to: Some(JobPlace { queue: failed(), id: 7 }), earlier: vec![JobPlace { queue: mail(), id: 30 }] };
     [
         ("answer to receive", Response::Receive(ReceivedMessages { deliveries, dates, died: 2 })),
         ("answer to retime", Response::Retime(Retimed { refused })),
@@ -82,5 +89,8 @@ answers! {
         ("answer to list sources", Response::ListSources(Sources { queues: vec![mail()], more: false })),
         ("answer to show queue, with a profile", Response::ShowQueue(shown)),
         ("answer to peek, after a receive", Response::Peek(Peeked { messages, more: false })),
+        ("answer to peek move", Response::PeekMove(MovePage { messages: vec![moving], stays_through: 40 })),
+        ("answer to record move", Response::RecordMove(MoveRecorded { removed: 1 })),
+        ("answer to show job, after a move", Response::ShowJob(JobShown { moves: Some(Box::new(moves)), ..JobShown::default() })),
     ]
 }

@@ -89,7 +89,9 @@ impl Replica {
         let Some(queue) = waits.and_then(|waits| waits.remove(job, reply_to)) else { return };
         let queues = self.member.machine.queue();
         let result = match end {
-            Some(end) if !queues.is_live(job) => Ok(queues.show_ended(job, end)),
+            Some(end) if !queues.is_live(job) => {
+                Ok(queues.show_moved(&queue, job).unwrap_or_else(|| queues.show_ended(job, end)))
+            }
             _ => queues.show_job(self.instants(step), &queue, &WhichJob::Id(job)),
         };
         self.answer_job(step, reply_to, result);

@@ -109,6 +109,10 @@ impl Replica {
                 }
                 Err(error) => Err(error),
             },
+            Request::PeekMove(peek) => match queues.peek_move(now, peek) {
+                Ok(page) => return self.add_bodies(step, reply_to, Bodiless::Moving(page), &BTreeMap::new()),
+                Err(error) => Err(error),
+            },
             Request::ShowJob(show) => return self.show_job(step, reply_to, &payer, show),
             Request::ListMembers(list) => queues.list_members(list).map(Response::ListMembers),
             Request::ShowSchedule(show) => {

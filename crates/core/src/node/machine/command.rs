@@ -373,6 +373,7 @@ impl Operation {
     /// Whether it removes messages whose copies another queue has stored.
     pub(crate) fn ends_move(&self) -> bool {
         matches!(self, Self::Queue(queue::Command::SettleMove(settle)) if !settle.ids.is_empty())
+            || matches!(self, Self::Queue(queue::Command::RecordMove(record)) if !record.moved.is_empty())
     }
 
     /// The options of the messages that it enqueues.

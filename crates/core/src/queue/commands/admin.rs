@@ -107,6 +107,7 @@ impl State {
             let attributes = self.attributes.get(&id).expect("a dead message has attributes");
             // A job stays dead while another one holds its unique key.
             redrive.filter.as_ref().is_none_or(|filter| matches(filter, attributes))
+                && !self.lacks_member(id)
                 && note.is_none_or(|note| self.dead_letter(id).note == note)
                 && self.needed_key(id).is_none_or(|(key, holder)| holder.is_none() && keys.insert(key))
         };

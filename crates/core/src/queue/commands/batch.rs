@@ -61,6 +61,8 @@ impl Handle<EnqueueBatch> for State {
                 && let Err(error) = self.check_room_for_messages(0, message.payload_bytes())
             {
                 Err(error)
+            } else if self.is_arrival(message) {
+                self.arrive(at, id, batch, message)
             } else if message.job.is_some() {
                 // The condition holds for the whole batch, even if an earlier message has dropped that delivery.
                 let job = Submit { if_delivery: None, headers: Vec::new(), ..batch.single(message.clone()) };
@@ -153,7 +155,7 @@ impl State {
             if dedup_ids.contains(dedup_id) || self.check_enqueue(with_message(enqueue, message))?.is_some() {
                 continue;
             }
-            if message.job.is_some() {
+            if message.job.is_some() && !self.is_arrival(message) {
                 let job = batch.single(message.clone());
                 self.check_partition_of(&batch.queue, job.partition_key().unwrap_or_default())?;
             }

@@ -163,8 +163,6 @@ impl State {
         self.counts.buried += 1;
         self.queues[slot].traffic.died += 1;
         self.job_died(slot, id);
-        if self.queues[slot].dead.len() == 1 {
-            self.update_due_moves(slot);
-        }
+        self.note_dead(slot, id, true);
     }
 }

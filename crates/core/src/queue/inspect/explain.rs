@@ -38,10 +38,11 @@ impl State {
         causes.truncate(CAUSES_MAX);
         let slot = self.queues.find(queue);
         let mut further = slot.map_or_else(Vec::new, |slot| self.further_causes(now, slot, about, &mut causes));
+        further.extend(self.moved_cause(queue, about));
         // A pause outlasts any limit.
         let first = further.first().filter(|_| !causes.contains(&Cause::Paused)).map(|cause| cause.sentence.clone());
         let summary = first.or_else(|| causes.first().map(Cause::to_string));
-        further.extend(slot.filter(|_| *about == About::Queue).into_iter().flat_map(|slot| self.remarks(slot)));
+        further.extend(slot.into_iter().flat_map(|slot| self.remarks(slot, about)));
         ExplainedQueue { summary: summary.unwrap_or_else(|| "nothing holds it up".to_owned()), causes, further }
     }
 

@@ -231,20 +231,31 @@ impl State {
     pub fn peek(&self, now: Instants, peek: &Peek) -> Result<(Vec<PeekedMessage>, bool), Error> {
         peek.check()?;
         let Some(slot) = self.find_unpartitioned(&peek.queue)? else { return Ok((Vec::new(), false)) };
-        let queue = &self.queues[slot];
-        let mut ids = queue.in_state(peek.state, peek.after).peekable();
+        Ok(self.page(now, slot, peek.state, self.queues[slot].in_state(peek.state, peek.after), peek.count_max))
+    }
+
+    /// The first of these messages that fit one answer, and whether there are more.
+    pub(crate) fn page(
+        &self,
+        now: Instants,
+        slot: Slot,
+        state: MessageState,
+        ids: impl Iterator<Item = Index>,
+        count_max: u32,
+    ) -> (Vec<PeekedMessage>, bool) {
+        let mut ids = ids.peekable();
         let mut messages = Vec::new();
         let mut bytes = 0;
         while let Some(id) = ids.peek().copied() {
             bytes += self.answer_bytes(id);
-            let full = messages.len() >= peek.count_max.max(1) as usize;
+            let full = messages.len() >= count_max.max(1) as usize;
             if full || (bytes > self.limits.batch_bytes_max && !messages.is_empty()) {
                 break;
             }
-            messages.push(self.peeked_message(now, slot, id, peek.state));
+            messages.push(self.peeked_message(now, slot, id, state));
             ids.next();
         }
-        Ok((messages, ids.peek().is_some()))
+        (messages, ids.peek().is_some())
     }
 
     /// When a scheduled message becomes ready.

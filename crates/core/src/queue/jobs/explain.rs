@@ -1,6 +1,6 @@
 //! The causes of waiting that jobs add, in words.
 
-use trine_protocol::queue::{FurtherCause, JoinLine, LimitBy, MoveTask, Rate};
+use trine_protocol::queue::{About, FurtherCause, JoinLine, LimitBy, MoveState, MoveTask, Rate};
 use trine_protocol::words::{counted, span};
 
 use super::gates::{Gate, GateKey};
@@ -15,6 +15,13 @@ const GATES_LOOKED_MAX: usize = 10_000;
 
 fn cause(kind: &str, sentence: String, ends_in_ms: u64) -> FurtherCause {
     FurtherCause { kind: kind.to_owned(), sentence, ends_in_ms }
+}
+
+fn moving(what: String, trouble: &str) -> FurtherCause {
+    match trouble {
+        "" => cause("Moving", what, 0),
+        _ => cause("Moving", format!("{what}, and the next one waits: {trouble}"), 0),
+    }
 }
 
 fn per(Rate { count, per_ms }: Rate) -> String {
@@ -78,8 +85,25 @@ impl State {
         delivery.details.as_ref()?.snoozed.then(|| cause("Snoozed", sentence, due_in_ms))
     }
 
-    /// Messages of a queue that hold nothing up, but that whoever asks about the queue looks for.
-    pub(in crate::queue) fn remarks(&self, slot: Slot) -> Vec<FurtherCause> {
+    /// What holds nothing up, but what whoever asks looks for.
+    pub(in crate::queue) fn remarks(&self, slot: Slot, about: &About) -> Vec<FurtherCause> {
+        match about {
+            About::Queue => self.queue_remarks(slot),
+            About::Message(id) if self.queues[slot].dead.contains(id) => self.dead_remarks(slot, *id),
+            About::Message(_) | About::Consumer(_) => Vec::new(),
+        }
+    }
+
+    fn dead_remarks(&self, slot: Slot, id: Index) -> Vec<FurtherCause> {
+        let lack = "a member has left undone, so redrive leaves the join dead: run starts it without that result";
+        let moving = match self.is_in_join(id) {
+            true => self.moves_dead(slot).then(|| cause("Moving", "it belongs to a join, and stays here".into(), 0)),
+            false => self.dead_letters_cause(slot),
+        };
+        self.lacks_member(id).then(|| cause("Join", lack.into(), 0)).into_iter().chain(moving).collect()
+    }
+
+    fn queue_remarks(&self, slot: Slot) -> Vec<FurtherCause> {
         let queue = &self.queues[slot];
         let mut remarks = Vec::new();
         let is_join = |id: &&Index| self.jobs.joins.get(id).is_some_and(|join| join.waits());
@@ -99,20 +123,32 @@ impl State {
         remarks
     }
 
-    /// The moves that are under way, and why they wait.
+    fn dead_letters_cause(&self, slot: Slot) -> Option<FurtherCause> {
+        let profile = self.profile(&self.queues[slot].name)?;
+        (self.moves_dead(slot) && self.count_dead_letters(slot) > 0)
+            .then(|| moving(format!("dead messages move to '{}'", profile.dead_to), &profile.trouble))
+    }
+
+    /// The moves that are under way and why they wait, and what they leave.
     fn move_causes(&self, slot: Slot) -> Vec<FurtherCause> {
         let queue = &self.queues[slot];
         let Some(profile) = self.profile(&queue.name) else { return Vec::new() };
-        let moving = |what: String, trouble: &str| match trouble {
-            "" => cause("Moving", what, 0),
-            _ => cause("Moving", format!("{what}, and the next one waits: {trouble}"), 0),
-        };
-        let dead = (self.moves_dead(slot) && !queue.dead.is_empty())
-            .then(|| moving(format!("dead messages move to '{}'", profile.dead_to), &profile.trouble));
-        let task = profile.running().map(|MoveTask { task, moved, messages, trouble, .. }| {
-            moving(format!("move {task} has taken {moved} of {}", counted(*messages, "message", "messages")), trouble)
+        let staying = Some(self.count_dead_in_joins(slot) as u64).filter(|count| *count > 0 && self.moves_dead(slot));
+        let staying = staying.map(|count| {
+            let stay = counted(count, "dead message stays", "dead messages stay");
+            cause("Moving", format!("{stay} here, because joins and their members do not move"), 0)
         });
-        dead.into_iter().chain(task).collect()
+        let task = profile.moves.first().and_then(|MoveTask { task, moved, messages, state, trouble, .. }| {
+            let taken = format!("move {task} has taken {moved} of {}", counted(*messages, "message", "messages"));
+            match state {
+                MoveState::Running | MoveState::Cancelling => Some(moving(taken, trouble)),
+                MoveState::Failed if queue.ready.first().is_some_and(|id| id < *task) => {
+                    Some(cause("Moving", format!("{taken}, and has failed: {trouble}"), 0))
+                }
+                MoveState::Failed | MoveState::Completed | MoveState::Cancelled => None,
+            }
+        });
+        self.dead_letters_cause(slot).into_iter().chain(staying).chain(task).collect()
     }
 
     fn whole_queue_causes(&self, now: Instants, slot: Slot) -> Vec<FurtherCause> {

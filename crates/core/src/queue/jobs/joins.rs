@@ -7,7 +7,7 @@
 //! ```text
 //!   WAITING -- all members have finished, or RunJob --> RELEASED --.
 //!     |   ^                                                         +-- its job leaves the queue --> GONE
-//!     v   '-- redriven, while members are left                      |
+//!     v   '-- redriven, unless it lacks a member for good           |
 //!   FAILED: a member is dead, cancelled or missing; the job is dead -'
 //! ```
 //!
@@ -209,6 +209,18 @@ impl State {
             });
         }
         has_failed
+    }
+
+    /// Whether a job is a failed join that no redrive may start, because a member that it needs has left undone.
+    pub(in crate::queue) fn lacks_member(&self, id: Index) -> bool {
+        let Some(join) = self.jobs.joins.get(&id).filter(|join| join.phase == Phase::Failed) else { return false };
+        let JoinLine { sent, unfinished, dead, done, members: _ } = join.line;
+        let has_lost = match join.rule.on_dead {
+            // A dead member may leave, and only the loss of another one is a failure.
+            OnDead::Count => !join.failure.is_empty(),
+            OnDead::Fail | OnDead::Wait => sent > unfinished + dead + done,
+        };
+        has_lost && join.rule.on_cancelled == OnCancelled::Fail && !self.old_rules
     }
 
     /// Ends the wait of a join, if the job is one that waits.

@@ -5,6 +5,7 @@
 //! | `submit` | unique keys, and replacing the holder of one |
 //! | `one` | shows, cancels and runs one job, and remembers how jobs have ended |
 //! | `joins` | a job that waits for others |
+//! | `moved` | a job that moves to another queue |
 //! | `gates` | rates, maximums in flight, holds, snoozes |
 //! | `chores` | work on a whole queue that takes several entries: deletion, old dead messages, a new rate |
 //! | `schedules`, `calendar` | recurring messages, and their fire times |
@@ -25,6 +26,7 @@ pub(super) mod chores;
 mod explain;
 mod gates;
 mod joins;
+mod moved;
 mod one;
 mod schedules;
 mod submit;
@@ -59,6 +61,7 @@ use gates::{Gate, GateKey};
 pub(super) use joins::FOR_MEMBERS_MS;
 pub use joins::JOIN_MEMBERS_PER_GROUP_MAX;
 use joins::{JoinState, MemberState};
+use moved::{Earlier, Trace};
 pub use one::ENDINGS_MAX;
 use one::Ending;
 use schedules::StoredSchedule;
@@ -78,6 +81,8 @@ pub(super) struct Jobs {
     schedules: Timed<ScheduleKey, StoredSchedule>,
     pub(super) profiles: Timed<String, StoredProfile>,
     pub(super) headers: Timed<Index, LargeHeaders>,
+    traces: Timed<Index, Trace>,
+    earlier: Timed<Index, Earlier>,
 
     // Derived.
     /// The holder of each unique key.
@@ -88,6 +93,8 @@ pub(super) struct Jobs {
     /// Each queue that gets dead messages, with each queue that they come from.
     pub(super) sources: BTreeSet<(String, String)>,
     pub(super) due_moves: Arc<DueMoves>,
+    /// The dead joins and members of each queue that has any.
+    dead_in_joins: BTreeMap<Slot, BTreeSet<Index>>,
 
     /// The times of the current entry.
     pub(super) now: Instants,
@@ -121,8 +128,10 @@ macro_rules! tables {
             (b'j', $($borrow)+ $jobs.jobs),
             (b'l', $($borrow)+ $jobs.limits),
             (b'm', $($borrow)+ $jobs.members),
+            (b'o', $($borrow)+ $jobs.earlier),
             (profiles::LETTER, $($borrow)+ $jobs.profiles),
             (b's', $($borrow)+ $jobs.schedules),
+            (b't', $($borrow)+ $jobs.traces),
             (b'w', $($borrow)+ $jobs.joins),
         ]
     };
@@ -148,7 +157,7 @@ impl Jobs {
     pub(super) fn next_deadline_ms(&self) -> Option<u64> {
         let due =
             [self.endings.next_due_ms(), self.joins.next_due_ms(), self.gates.next_due_ms(), self.chores.next_due_ms()];
-        due.into_iter().flatten().min()
+        due.into_iter().chain([self.traces.next_due_ms()]).flatten().min()
     }
 
     /// The limits of a queue.
@@ -215,6 +224,9 @@ impl State {
             if let Some(id) = self.jobs.endings.first_due(now_ms) {
                 self.jobs.endings.remove(&id);
             }
+            if let Some(id) = self.jobs.traces.first_due(now_ms) {
+                self.jobs.traces.remove(&id);
+            }
             if let Some(key) = self.jobs.gates.first_due(now_ms) {
                 self.gate_is_due(&key);
             }
@@ -231,6 +243,7 @@ impl State {
     pub(super) fn job_left(&mut self, id: Index, end: JobState) {
         self.jobs.ended.push((id, end));
         self.refund_headers(id);
+        self.jobs.earlier.remove(&id);
         let job = self.jobs.jobs.remove(&id);
         self.remember_ending(id, end, job.as_ref().map_or(0, |job| job.keep_ms));
         let Some(job) = job else { return };
@@ -271,7 +284,7 @@ impl State {
 
     /// Derives the unique keys of at most `jobs_max` jobs with ids above `through`. Returns how many they were.
     pub(super) fn restore_jobs(&mut self, through: &mut Index, jobs_max: usize) -> Result<usize, BadRecord> {
-        let Jobs { jobs, uniques, schedules, schedule_bytes, .. } = &mut self.jobs;
+        let Jobs { jobs, joins, uniques, dead_in_joins, schedules, schedule_bytes, .. } = &mut self.jobs;
         if *through == 0 {
             *schedule_bytes = schedules.range(..).map(|(_, schedule)| schedule.bytes()).sum();
         }
@@ -281,6 +294,9 @@ impl State {
             let slot = self.messages.get(*id).ok_or_else(bad)?.slot;
             if !job.unique.is_empty() && !self.queues[slot].dead.contains(id) {
                 uniques.insert((slot, job.unique.clone()), *id);
+            }
+            if self.queues[slot].dead.contains(id) && (job.member.is_some() || joins.get(id).is_some()) {
+                dead_in_joins.entry(slot).or_default().insert(*id);
             }
             (*through, count) = (*id, count + 1);
         }
@@ -305,6 +321,7 @@ impl State {
             assert_eq!(queue.limits(), stored, "limits of {}", queue.name);
         }
         self.check_joins();
+        self.check_moved();
         self.check_profiles();
     }
 }

@@ -104,9 +104,10 @@ impl State {
     pub(super) fn find_job(&self, queue: &str, job: &WhichJob) -> Result<(Index, JobState), Error> {
         let slot = self.find_unpartitioned(queue)?;
         let id = match job {
-            WhichJob::Id(id) => *id,
+            WhichJob::Id(id) => self.latest_id(queue, *id),
             WhichJob::Unique(key) => self.unique_holder(queue, key).unwrap_or(0),
         };
+        self.check_not_moved(queue, id)?;
         let live = self.live_state(id).filter(|_| slot == Some(self.messages[id].slot));
         let ended = || self.jobs.endings.get(&id).filter(|ending| ending.queue == queue).map(|ending| ending.state);
         Ok((id, live.or_else(ended).unwrap_or_default()))
@@ -122,6 +123,11 @@ impl State {
     /// # Errors
     /// `QueuePartitioned`.
     pub fn show_job(&self, now: Instants, queue: &str, job: &WhichJob) -> Result<JobShown, Error> {
+        if let WhichJob::Id(id) = job
+            && let Some(moved) = self.show_moved(queue, *id)
+        {
+            return Ok(moved);
+        }
         let (id, state) = self.find_job(queue, job)?;
         if state > JobState::Dead {
             return Ok(self.show_ended(id, state));
@@ -136,6 +142,7 @@ impl State {
             unique: self.jobs.jobs.get(&id).map(|job| job.unique.clone()).unwrap_or_default(),
             replaced_by: 0,
             join: self.jobs.joins.get(&id).map(|join| join.line),
+            moves: self.moves_of(id),
         })
     }
 

@@ -30,6 +30,8 @@ pub const PROFILE_BYTES_MAX: usize = 128 * 1024 * 1024;
 /// The bytes that an attribute counts beside its text, and that a move counts.
 const ATTRIBUTE_BYTES: usize = 64;
 const MOVE_BYTES: usize = 1_024;
+/// The trouble of a task that has skipped messages.
+const SOME_STAY: &str = "some jobs stay: they belong to joins, or other jobs hold their unique keys at the target";
 /// The letter of the table in the keys of its records.
 pub(crate) const LETTER: u8 = b'p';
 
@@ -45,6 +47,9 @@ pub(crate) struct StoredProfile {
     dead_payer: Identity,
     /// Who has started the newest move.
     task_payer: Identity,
+    /// The last message that this move has had to leave.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    skipped: Option<u64>,
 }
 
 impl StoredProfile {
@@ -97,7 +102,7 @@ impl Handle<StartMove> for State {
         let (task, started_ms) = (self.first_id(at), self.date_now_ms(at));
         stored.profile.moves.insert(0, MoveTask { task, to, per_second, started_ms, messages, ..MoveTask::default() });
         stored.profile.moves.truncate(MOVES_KEPT_MAX);
-        stored.task_payer = self.ledger.identity();
+        (stored.task_payer, stored.skipped) = (self.ledger.identity(), None);
         let stored = self.charged(&queue, stored)?;
         self.set_profile(&queue, Some(stored));
         // A first profile changes the version that a waiting receive may demand.
@@ -130,7 +135,7 @@ impl Handle<SettleMove> for State {
                 removed += 1;
             }
         }
-        self.jobs.profiles.update(queue, |StoredProfile { profile, .. }| {
+        self.jobs.profiles.update(queue, |StoredProfile { profile, skipped, .. }| {
             if *task == 0 {
                 return profile.trouble.clone_from(trouble);
             }
@@ -138,11 +143,12 @@ impl Handle<SettleMove> for State {
             let Some(task) = profile.moves.iter_mut().find(|it| it.task == *task) else { return };
             task.moved += u64::from(removed);
             if runs {
-                task.trouble.clone_from(trouble);
+                let is_short = *ends && trouble.is_empty() && skipped.is_some();
+                task.trouble = if is_short { SOME_STAY.to_owned() } else { trouble.clone() };
                 task.state = match task.state {
                     MoveState::Cancelling => MoveState::Cancelled,
                     _ if !ends => MoveState::Running,
-                    _ if trouble.is_empty() => MoveState::Completed,
+                    _ if task.trouble.is_empty() => MoveState::Completed,
                     _ => MoveState::Failed,
                 };
             }
@@ -160,6 +166,18 @@ impl State {
     /// Whether the dead messages of a queue move to another one.
     pub(in crate::queue) fn moves_dead(&self, slot: Slot) -> bool {
         self.profile(&self.queues[slot].name).is_some_and(|profile| !profile.dead_to.is_empty())
+    }
+
+    /// Lets a running task go on behind this message.
+    pub(in crate::queue) fn skip_in_move(&mut self, queue: &String, task: u64, through: u64) {
+        if through > 0 && self.profile(queue).and_then(Profile::running).is_some_and(|running| running.task == task) {
+            self.jobs.profiles.update(queue, |stored| stored.skipped = stored.skipped.max(Some(through)));
+        }
+    }
+
+    /// The message behind which the newest task of a queue goes on; 0 if it has skipped none.
+    pub(in crate::queue) fn skipped_in_move(&self, queue: &str) -> u64 {
+        self.jobs.profiles.find(|| queue.to_owned()).and_then(|stored| stored.skipped).unwrap_or(0)
     }
 
     /// The moves that have work to do. A caller that keeps a clone sees a change by the pointer.
@@ -275,12 +293,13 @@ impl State {
     fn due_moves_of(&self, slot: Slot) -> DueMoves {
         let queue = &self.queues[slot];
         let Some(stored) = self.jobs.profiles.find(|| queue.name.to_string()) else { return DueMoves::new() };
-        let dead = (!stored.profile.dead_to.is_empty() && !queue.dead.is_empty()).then_some((0, &stored.dead_payer));
+        let is_due = !stored.profile.dead_to.is_empty() && self.count_dead_letters(slot) > 0;
+        let dead = is_due.then_some((0, &stored.dead_payer));
         let task = stored.profile.running().map(|running| (running.task, &stored.task_payer));
         dead.into_iter().chain(task).map(|(task, payer)| ((Arc::clone(&queue.name), task), payer.clone())).collect()
     }
 
-    /// Call this after a change of a queue's profile, and when it gets its first dead message or loses its last.
+    /// Call this after a change of a queue's profile, and when it gets its first dead letter or loses its last.
     pub(in crate::queue) fn update_due_moves(&mut self, slot: Slot) {
         let (due, name) = (self.due_moves_of(slot), &self.queues[slot].name);
         let known = self.jobs.due_moves.range((Arc::clone(name), 0)..=(Arc::clone(name), u64::MAX));

@@ -28,6 +28,7 @@ pub(super) struct Now {
     pub(super) span_ms: u64,
     /// Whether its delays count in log time.
     pub(super) by_log: bool,
+    old_rules: bool,
     /// The true time of its commit.
     true_us: u64,
 }
@@ -172,7 +173,15 @@ impl Ledger {
 
     pub(super) fn apply(&mut self, true_us: u64, entry: &Entry, applied: &Applied) -> Check {
         let Entry { term, stamp_ms, span_ms, .. } = *entry;
-        let now = Now { id: applied.id, term, stamp_ms, span_ms, by_log: applied.by_log, true_us };
+        let now = Now {
+            id: applied.id,
+            term,
+            stamp_ms,
+            span_ms,
+            by_log: applied.by_log,
+            old_rules: applied.old_rules,
+            true_us,
+        };
         if std::mem::replace(&mut self.now, now).term != term {
             self.led_since_us = true_us;
             self.schedules.begin_term(now);
@@ -275,6 +284,15 @@ impl Ledger {
         } else {
             join.places.values().all(has_finished).then_some(State::Ready)
         }
+    }
+
+    /// Whether a job is a failed join that only `RunJob` starts.
+    fn lacks_member(&self, job: &Job) -> bool {
+        let Some(join) = job.join.as_ref().filter(|join| join.has_failed && !self.now.old_rules) else { return false };
+        let is_lost = |id: &Index| matches!(self.jobs[id].state, State::Left(end) if end != JobState::Done);
+        let has_lost =
+            if join.rule.on_dead == OnDead::Count { join.is_broken } else { join.places.values().any(is_lost) };
+        has_lost && join.rule.on_cancelled == OnCancelled::Fail
     }
 
     fn check_receipt(&self, Receipt { id, token }: Receipt) -> Check {
@@ -391,7 +409,7 @@ impl Ledger {
                 }
             }
             (Command::Redrive(it), Answer::Redriven(got)) if is_judged(&it.queue) => {
-                let dead = self.ids(&it.queue, |job| job.state == State::Dead);
+                let dead = self.ids(&it.queue, |job| job.state == State::Dead && !self.lacks_member(job));
                 expect(got.messages as usize, dead.into_iter().filter(|id| self.revive(*id)).count())?;
             }
             (Command::Purge(it), Answer::Purged(got)) if is_judged(&it.queue) => {

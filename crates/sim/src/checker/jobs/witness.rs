@@ -57,6 +57,8 @@ pub(super) struct Applied {
     pub(super) by_log: bool,
     /// The deliveries of all queues that have timed out with it.
     pub(super) timed_out: u64,
+    /// Whether the group is below the feature level of progress.
+    pub(super) old_rules: bool,
 }
 
 impl Applied {
@@ -120,7 +122,8 @@ impl Witness {
             (Some(Command::Date(ahead_ms)), _) => Event::Date(ahead_ms),
             _ => Event::Nothing,
         };
-        Ok(Applied { event, id, by_log, timed_out: timed_out(&self.machine) - before })
+        let old_rules = self.machine.level() < trine_core::level::PROGRESS;
+        Ok(Applied { event, id, by_log, old_rules, timed_out: timed_out(&self.machine) - before })
     }
 
     /// Checks what the last entry tells the dequeues that wait. Returns the queues at which it wakes them.

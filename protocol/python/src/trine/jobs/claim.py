@@ -95,6 +95,8 @@ class Claim:
         self.outcome = outcome
         if "hold" in self.__dict__:
             self.hold.stop()
+        if "record" in self.__dict__ and self.record.inherited and outcome == "done":
+            self.caller.spawn(self.record.inherited.remove())
         if self.read and outcome == "done":
             self.caller.spawn(together([record.remove for record in self.read]))
 

@@ -28,7 +28,7 @@ from .joins import Member, keep_of_result, members_of
 from .options import Options, options_to_wire, with_headers
 from .partitions import Partitions, sent_to
 from .reasons import cut, reason_of
-from .record import BOOKMARK, RESULT, Record
+from .record import BOOKMARK, RESULT, Record, earlier_places
 from .sending import partition_key, together
 from .state import NoResult
 
@@ -129,8 +129,8 @@ class Job:
         if saved is None:
             # If another worker has finished the job, this one must not begin it again.
             self.check()
-            return default
-        return read(json.loads(saved), Kind(type(default)))
+            saved = await self.claim.record.inherit(earlier_places(self.headers))
+        return default if saved is None else read(json.loads(saved), Kind(type(default)))
 
     async def save(self, bookmark: object, *, keep: Duration = 604_800) -> None:
         """Stores how far the work has come, on a majority of the nodes. Raises `Lost` if the job is another's by now.

@@ -13,6 +13,7 @@ import asyncio
 import itertools
 import json
 import time
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from typing import Any
 
@@ -26,6 +27,8 @@ from ..writes import Set, write_to_wire
 
 BOOKMARK = "application/vnd.trine.bookmark+json"
 RESULT = "application/vnd.trine.result+json"
+# The header with the ids that a moved job has had, newest first.
+EARLIER_HEADER = "trine:earlier"
 # A queue has so many keys for tracebacks, so that a million dead jobs cannot fill the cache. The nodes read them by the same number.
 TRACEBACKS_MAX = 4_093
 TRACEBACK_S = 604_800
@@ -45,12 +48,19 @@ def key_of(queue: str, identity: int, groups: int) -> str:
     return f"{tag_of(queue, groups)}:job:{identity}"
 
 
+def earlier_places(headers: Mapping[str, str]) -> list[wire.JobPlace]:
+    lines = (line.partition("@") for line in headers.get(EARLIER_HEADER, "").split("\n"))
+    return [wire.JobPlace(queue, int(identity)) for identity, _, queue in lines if identity.isdecimal() and queue]
+
+
 class Record:
     def __init__(self, caller: Caller, queue: str, identity: int) -> None:
         self._caller, self.queue, self.identity = caller, queue, identity
         self._saving = asyncio.Lock()
         # As last seen; None if the key was absent.
         self.version: wire.Version | None = None
+        # The record from before a move whose bookmark was read.
+        self.inherited: Record | None = None
 
     async def key(self) -> str:
         return key_of(self.queue, self.identity, await self._caller.groups())
@@ -64,6 +74,16 @@ class Record:
         """The value, if it is of that kind."""
         got = await self.get()
         return got.value if got.content_type == content_type else None
+
+    async def inherit(self, earlier: Iterable[wire.JobPlace]) -> bytes | None:
+        """The last bookmark from before the job has moved."""
+        for place in earlier:
+            record = Record(self._caller, place.queue, place.id)
+            with suppress(Forbidden):  # The worker of another queue may have no grant for it.
+                if (saved := await record.read(BOOKMARK)) is not None:
+                    self.inherited = record
+                    return saved
+        return None
 
     async def save(self, delivery: wire.QueueReceipt, value: bytes, keep: Duration) -> None:
         """Each write names the version that it replaces. So it may be repeated: an attempt that arrives late cannot undo a later bookmark."""

@@ -55,7 +55,7 @@ class JobStatus(NamedTuple):
     """The state of one job.
 
     state: `"Waiting"`, `"Delayed"`, `"Running"` or `"Dead"` while it is in its queue. Then `"Done"`, `"Cancelled"`, `"Replaced"`, `"Removed"` (it
-        has expired or was purged), or `"Gone"` if nothing is known.
+        has expired, or was purged or moved), or `"Gone"` if nothing is known.
     summary: Why it is in this state, as a sentence for people to read.
     queue: The queue, or the partition of it.
     id: Its number; 0 if no job holds the unique key.
@@ -66,6 +66,7 @@ class JobStatus(NamedTuple):
     unique: Its unique key, while it is in its queue.
     replaced_by: The id of the job that has replaced it.
     join: For a join, the numbers of its `members`, and of those that are `sent`, `unfinished`, `dead` and `done`.
+    moved_to: The `queue` that it has moved to, and its `id` there.
     """
 
     state: wire.JobState
@@ -79,6 +80,7 @@ class JobStatus(NamedTuple):
     unique: str = ""
     replaced_by: int = 0
     join: wire.JoinLine | None = None
+    moved_to: wire.JobPlace | None = None
 
 
 async def show(caller: Caller, queue: str, which: wire.WhichJob, wait_s: float = 0, *, as_consumer: bool = False) -> wire.JobShown:
@@ -165,17 +167,28 @@ class One:
         return (await self._find(ask, bool))[1]
 
     async def progress(self) -> Any:
-        saved = await (await self._record()).read(BOOKMARK)
+        try:
+            queue, shown = await self._show()
+        except (*REFUSALS, ValueError):  # The record alone does, unless the job has moved.
+            saved = await (await self._record()).read(BOOKMARK)
+        else:
+            record = Record(self._caller, queue, shown.id)
+            saved = await record.read(BOOKMARK) or await record.inherit(shown.moves.earlier if shown.moves else ())
         return None if saved is None else json.loads(saved)
 
     async def status(self) -> JobStatus:
         queue, shown = await self._show()
         status = JobStatus(shown.state, shown.summary, queue, shown.id, unique=shown.unique, replaced_by=shown.replaced_by, join=shown.join)
+        if shown.moves:
+            status = status._replace(moved_to=shown.moves.to)
         if message := shown.message:
             reason = (message.dead.note or message.dead.reason) if message.dead else ""
             status = status._replace(attempt=message.deliveries, consumer=message.consumer, reason=reason)
         with suppress(Forbidden):  # A client without grants for the cache still sees the state.
-            got = await if_offered(self._caller, (queue, "record"), Record(self._caller, queue, shown.id).get)
+            record = Record(self._caller, queue, shown.id)
+            got = await if_offered(self._caller, (queue, "record"), record.get)
+            if got.value is None and shown.moves and (saved := await record.inherit(shown.moves.earlier)):
+                return status._replace(progress=json.loads(saved))
             if got.value is not None and got.content_type == BOOKMARK:
                 return status._replace(progress=json.loads(got.value))
             if got.value is not None and got.content_type == RESULT and shown.state == "Gone":
@@ -191,7 +204,8 @@ class One:
             shown = await await_end(self._caller, record.queue, record.identity, until)
         except (*REFUSALS, QueuePartitioned):
             return await record.poll(until)
-        if (value := await record.read(RESULT)) is not None:
+        # A job that has moved back has another id.
+        if (value := await Record(self._caller, record.queue, shown.id).read(RESULT)) is not None:
             return json.loads(value)
         raise _no_result(record.queue, shown)
 

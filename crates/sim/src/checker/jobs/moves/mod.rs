@@ -65,6 +65,7 @@ fn subject(command: &Command) -> Option<(&str, Option<IfQueue>)> {
         Command::Retime(it) => (&it.queue, None),
         Command::GiveBack(it) => (&it.queue, None),
         Command::SettleMove(it) => (&it.queue, None),
+        Command::RecordMove(it) => (&it.queue, None),
         _ => return None,
     })
 }
@@ -153,6 +154,10 @@ impl MovesChecker {
             }
             (Command::GiveBack(back), _) => back.receipts.iter().for_each(|receipt| queue.give_back(*receipt)),
             (Command::SettleMove(settle), _) => self.settled(name, settle)?,
+            (Command::RecordMove(record), _) => {
+                let ids = record.moved.iter().map(|moved| moved.id).collect();
+                self.settled(name, &SettleMove { task: record.task, ids, ..SettleMove::default() })?;
+            }
             _ => return Err(format!("{command:?} is answered by {answer:?}")),
         }
         Ok(())

@@ -1,5 +1,7 @@
 //! Rounds of a [`Mover`] against real queues, which are restored before every request.
 
+mod jobs;
+
 use std::collections::BTreeMap;
 
 use trine_protocol::limits::{ENQUEUE_BATCH_BYTES_MAX, HEADERS_MAX, NAME_BYTES_MAX, VALUE_BYTES_MAX};
@@ -18,6 +20,8 @@ struct Group {
     disk: Disk,
     index: u64,
     contents: BTreeMap<u64, BatchMessage>,
+    /// Whether it is below feature level 4.
+    is_old: bool,
 }
 
 impl Group {
@@ -31,7 +35,14 @@ impl Group {
         self.state.check_invariants();
         self.disk.checkpoint(&mut self.state);
         self.state = self.disk.restore(self.state.limits);
+        self.state.set_old_rules(self.is_old);
         let command = match request.into() {
+            request if self.is_old && request.level() > 3 => return Err(Error::new(ErrorCode::InvalidArgument, "")),
+            Request::PeekMove(peek) => {
+                let mut page = self.state.peek_move(Instants::default(), &peek)?;
+                page.messages.iter_mut().for_each(|moving| self.fill(&mut moving.message));
+                return Ok(Response::PeekMove(page));
+            }
             Request::ShowQueue(show) => {
                 return Ok(Response::ShowQueue(self.state.show(Instants::default(), &show.queue)));
             }
@@ -55,11 +66,13 @@ impl Group {
 
     fn peek(&self, peek: &Peek) -> Result<Peeked, Error> {
         let (mut messages, more) = self.state.peek(Instants::default(), peek)?;
-        for message in &mut messages {
-            let BatchMessage { body, headers, .. } = self.contents[&message.id].clone();
-            (message.body, message.attributes.headers) = (body, headers);
-        }
+        messages.iter_mut().for_each(|message| self.fill(message));
         Ok(Peeked { messages, more })
+    }
+
+    fn fill(&self, message: &mut PeekedMessage) {
+        let BatchMessage { body, headers, .. } = self.contents[&message.id].clone();
+        (message.body, message.attributes.headers) = (body, headers);
     }
 
     fn messages(&self, queue: &str) -> Vec<PeekedMessage> {
@@ -112,8 +125,11 @@ impl Group {
 
     /// Returns the pause after the round.
     fn finish(&mut self, round: (Mover, MoveStep)) -> u64 {
-        let (_, MoveStep::Pause(ms)) = self.steps(round, 9) else { panic!("the round does not end") };
-        ms
+        match self.steps(round, 9).1 {
+            MoveStep::Pause(ms) => ms,
+            MoveStep::Retry => Mover::retry_ms(1, 1),
+            MoveStep::Ask(_) => panic!("the round does not end"),
+        }
     }
 
     /// Runs the first move that is due, for at most nine rounds. Returns the pauses.
@@ -135,13 +151,13 @@ fn three_dead() -> Group {
 }
 
 #[test]
-fn a_dead_message_keeps_its_past_over_two_moves_and_a_task_makes_it_new() {
+fn a_dead_message_keeps_its_past_over_two_moves_and_a_task_leaves_only_its_ids() {
     let mut group = Group::with(&["second", "third"]);
     let options = EnqueueOptions { key: "k".into(), tenant: "t".into(), priority: 3, ..EnqueueOptions::default() };
     let headers = vec![Header::new("own", "1")];
     let message = BatchMessage { headers, options: Some(Box::new(options)), ..BatchMessage::new("a") };
     group.call(EnqueueBatch::new("first", [message])).unwrap();
-    let sent = group.messages("first").remove(0);
+    let mut sent = group.messages("first").remove(0);
     for (from, to) in [("first", "second"), ("second", "third")] {
         group.kill(from, to);
         assert_eq!(group.run(), [0]);
@@ -149,6 +165,7 @@ fn a_dead_message_keeps_its_past_over_two_moves_and_a_task_makes_it_new() {
     let past = [
         ("own", "1"),
         (Header::DIED_IN, "second"),
+        (Header::EARLIER, "6@second\n3@first"),
         (Header::FIRST_ID, "3@first"),
         (Header::SENT_MS, "7000"),
         (Header::DELIVERIES, "2"),
@@ -158,6 +175,7 @@ fn a_dead_message_keeps_its_past_over_two_moves_and_a_task_makes_it_new() {
     assert_eq!(group.messages("third")[0].attributes.headers, past.map(|(name, value)| Header::new(name, value)));
     group.start("third", "first", 0);
     group.run();
+    sent.attributes.headers.push(Header::new(past[2].0, past[2].1));
     assert_eq!(PeekedMessage { id: sent.id, ..group.messages("first").remove(0) }, sent);
 }
 

@@ -1,0 +1,274 @@
+//! A job that moves stays the same job: what it takes along, how it arrives, and the trace that it leaves.
+//!
+//! ```text
+//!   mail: 41 --- dies ---> failed: 7 --- moves back ---> mail: 90
+//!   the trace of 41:       "dead, and now 7 of failed"   "the same as 90"
+//! ```
+//!
+//! Joins and their members never move: a join counts its members by their ids in its own group.
+//!
+//! # Invariants
+//! - A trace that leads to its own queue leads to a higher id.
+//!
+//! # Caveats
+//! - A group knows nothing of another one. A trace says where a job has gone, and that queue knows what became of it.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+use trine_protocol::queue::{
+    About, BatchMessage, Cause, EnqueueBatch, FurtherCause, JobMoves, JobPlace, JobShown, JobState, MessageState,
+    MovePage, MoveRecorded, MovedMessage, MovingMessage, PeekMove, PeekedMessage, RecordMove, SettleMove, Submit,
+    Submitted,
+};
+use trine_protocol::{Error, ErrorCode};
+
+use super::Job;
+use crate::ids::{At, Index};
+use crate::ledger::{Identity, Table};
+use crate::queue::commands::enqueue::New;
+use crate::queue::inspect::queries::Instants;
+use crate::queue::state::State;
+use crate::queue::store::table::Slot;
+use crate::queue::store::timed::Row;
+use crate::queue::{Handle, Progress};
+
+/// Traces of one group. One more evicts the one that expires first, of the identity that has the most. They are no
+/// endings, because they last longer, and a flood of dead letters would evict the endings that jobs have asked for.
+const TRACES_MAX: usize = 250_000;
+/// A trace lasts for a week, like the progress of a job, unless the job asks for longer.
+const TRACE_MS_MIN: u64 = 604_800_000;
+
+/// Where a job has gone.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Trace {
+    queue: String,
+    to: JobPlace,
+    /// The message as it left, without attributes and history, if it was dead.
+    dead: Option<Box<PeekedMessage>>,
+    /// Log time at which the trace is forgotten.
+    until_ms: u64,
+    /// The sender of the job.
+    identity: Identity,
+}
+
+/// The ids that a job had before, newest first.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Earlier(Vec<JobPlace>);
+
+impl Row for Earlier {}
+
+impl Row for Trace {
+    const TABLES: &[Table] = &[Table::Endings];
+    const IS_EVICTED: bool = true;
+
+    fn identity(&self) -> &Identity {
+        &self.identity
+    }
+
+    fn due_ms(&self) -> Option<u64> {
+        Some(self.until_ms)
+    }
+}
+
+impl Trace {
+    fn sentence(&self) -> String {
+        let moved = format!("it has moved to queue '{}' as job {}", self.to.queue, self.to.id);
+        match self.dead.as_ref().and_then(|message| message.dead.clone()) {
+            Some(dead) => format!("{}; {moved}", Cause::Dead { reason: dead.reason, note: dead.note }),
+            None if self.to.queue == self.queue => format!("it has come back as job {}", self.to.id),
+            None => moved,
+        }
+    }
+
+    fn state(&self) -> JobState {
+        if self.dead.is_some() { JobState::Dead } else { JobState::Removed }
+    }
+}
+
+impl Handle<RecordMove> for State {
+    fn handle(&mut self, at: At, record: &RecordMove, from: Progress) -> Result<MoveRecorded, Error> {
+        record.check()?;
+        let RecordMove { queue, task, to, moved, stays_through, .. } = record;
+        let slot = self.queues.find(queue);
+        for MovedMessage { id, new_id } in moved {
+            if let Some(slot) = slot.filter(|slot| self.messages.get(*id).is_some_and(|it| it.slot == *slot)) {
+                self.leave_trace(at, slot, *id, JobPlace { queue: to.clone(), id: *new_id });
+            }
+        }
+        self.skip_in_move(queue, *task, *stays_through);
+        let ids = moved.iter().map(|message| message.id).collect();
+        let settle = SettleMove { queue: queue.clone(), task: *task, ids, ..SettleMove::default() };
+        Ok(MoveRecorded { removed: self.handle(at, &settle, from)?.removed })
+    }
+}
+
+impl State {
+    /// The next messages of a move. The caller fills in the bodies.
+    ///
+    /// # Errors
+    /// `InvalidArgument`, `TooLarge`, `QueuePartitioned`.
+    pub fn peek_move(&self, now: Instants, peek: &PeekMove) -> Result<MovePage, Error> {
+        peek.check()?;
+        let Some(slot) = self.find_unpartitioned(&peek.queue)? else { return Ok(MovePage::default()) };
+        let (queue, none) = (&self.queues[slot], BTreeSet::new());
+        let messages = if peek.task == 0 {
+            let leaving = queue.dead.difference(self.jobs.dead_in_joins.get(&slot).unwrap_or(&none));
+            self.page(now, slot, MessageState::Dead, leaving.copied(), peek.count_max).0
+        } else {
+            let skipped = self.skipped_in_move(&peek.queue);
+            let ready = || queue.in_state(MessageState::Ready, skipped).take_while(|id| *id < peek.task);
+            let staying = ready().take(self.limits.budget.looks_max).take_while(|id| self.is_in_join(*id));
+            if let Some(stays_through) = staying.last() {
+                return Ok(MovePage { messages: Vec::new(), stays_through });
+            }
+            self.page(now, slot, MessageState::Ready, ready().take_while(|id| !self.is_in_join(*id)), peek.count_max).0
+        };
+        Ok(MovePage { messages: messages.into_iter().map(|message| self.moving(message)).collect(), stays_through: 0 })
+    }
+
+    fn moving(&self, message: PeekedMessage) -> MovingMessage {
+        let attributes = self.attributes.get(&message.id);
+        let (max_deliveries, back_off) = attributes.map_or((0, None), |it| (it.max_deliveries, it.back_off));
+        let Job { unique, keep_ms, .. } = self.jobs.jobs.get(&message.id).cloned().unwrap_or_default();
+        let message = PeekedMessage { history: Vec::new(), ..message };
+        MovingMessage { message, max_deliveries, back_off, keep_ms, unique }
+    }
+
+    /// Whether a message of a batch takes the way of [`State::arrive`].
+    pub(in crate::queue) fn is_arrival(&self, message: &BatchMessage) -> bool {
+        !self.old_rules && message.has_moved()
+    }
+
+    /// Stores the copy of a message that moves. It is a duplicate only of itself, because its original is then removed.
+    pub(in crate::queue) fn arrive(
+        &mut self,
+        at: At,
+        id: Index,
+        batch: &EnqueueBatch,
+        message: &BatchMessage,
+    ) -> Result<Submitted, Error> {
+        let job = batch.single(message.clone());
+        let Submit { enqueue, unique, keep_ms, .. } = &job;
+        let unique = unique.as_ref().map(|unique| unique.key.clone()).unwrap_or_default();
+        if !unique.is_empty() && self.check_enqueue(enqueue)?.is_none() {
+            self.check_partition_of(&batch.queue, job.partition_key().unwrap_or_default())?;
+            if let Some(holder) = self.unique_holder(&batch.queue, &unique) {
+                return Err(Error::new(ErrorCode::UniqueHeld, format!("job {holder} holds the unique key '{unique}'")));
+            }
+        }
+        let stored = self.enqueue(at, id, New::Message(enqueue))?;
+        if stored.duplicate {
+            return Ok(stored);
+        }
+        if !unique.is_empty() {
+            self.jobs.uniques.insert((self.messages[id].slot, unique.clone()), id);
+        }
+        if !unique.is_empty() || *keep_ms > 0 {
+            self.jobs.jobs.insert(id, Job { unique, first_ms: at.stamp_ms, keep_ms: *keep_ms, ..Job::default() });
+        }
+        let earlier = Vec::from_iter(JobPlace::earlier(&message.headers));
+        for place in earlier.iter().filter(|place| place.queue == batch.queue && place.id < id) {
+            if self.trace(&place.queue, place.id).is_some() {
+                let to = JobPlace { queue: batch.queue.clone(), id };
+                self.jobs.traces.update(&place.id, |trace| (trace.to, trace.dead) = (to, None));
+            }
+        }
+        if !earlier.is_empty() {
+            self.jobs.earlier.insert(id, Earlier(earlier));
+        }
+        Ok(stored)
+    }
+
+    /// Remembers where a message goes that is still in its queue.
+    fn leave_trace(&mut self, at: At, slot: Slot, id: Index, to: JobPlace) {
+        let dead = self.queues[slot].dead.contains(&id).then(|| {
+            let message = self.peeked_message(at.into(), slot, id, MessageState::Dead);
+            Box::new(PeekedMessage { attributes: Default::default(), history: Vec::new(), ..message })
+        });
+        // The copy has taken over the wish for an ending.
+        let keep_ms = self.jobs.jobs.update(&id, |job| std::mem::take(&mut job.keep_ms)).unwrap_or(0);
+        if self.jobs.traces.len() >= TRACES_MAX {
+            self.jobs.traces.evict(Table::Endings);
+        }
+        let (queue, until_ms) = (self.queues[slot].name.to_string(), at.stamp_ms + keep_ms.max(TRACE_MS_MIN));
+        self.jobs.traces.insert(id, Trace { queue, to, dead, until_ms, identity: self.sender_of(id) });
+    }
+
+    fn trace(&self, queue: &str, id: Index) -> Option<&Trace> {
+        self.jobs.traces.get(&id).filter(|trace| trace.queue == queue)
+    }
+
+    /// The id that a job has had last in its queue.
+    pub(super) fn latest_id(&self, queue: &str, id: Index) -> Index {
+        let next = |id: &Index| self.trace(queue, *id).filter(|trace| trace.to.queue == queue).map(|trace| trace.to.id);
+        std::iter::successors(Some(id), next).take(self.limits.budget.looks_max).last().unwrap_or(id)
+    }
+
+    /// Refuses a command on a job that is in another queue now.
+    pub(super) fn check_not_moved(&self, queue: &str, id: Index) -> Result<(), Error> {
+        let Some(trace) = self.trace(queue, id) else { return Ok(()) };
+        let why = format!("job {id} has left queue '{queue}': {}", trace.sentence());
+        Err(Error::new(ErrorCode::NoSuchJob, why).with_hint(trace.state().name()))
+    }
+
+    /// Shows a job that has moved to another queue.
+    pub fn show_moved(&self, queue: &str, id: Index) -> Option<JobShown> {
+        let id = self.latest_id(queue, id);
+        let trace = self.trace(queue, id)?;
+        let moves = Some(Box::new(JobMoves { to: Some(trace.to.clone()), earlier: Vec::new() }));
+        let (state, summary, message) = (trace.state(), trace.sentence(), trace.dead.clone());
+        Some(JobShown { id, state, summary, message, moves, ..JobShown::default() })
+    }
+
+    /// The earlier ids of a job that is in its queue.
+    pub(super) fn moves_of(&self, id: Index) -> Option<Box<JobMoves>> {
+        self.jobs.earlier.get(&id).map(|Earlier(earlier)| Box::new(JobMoves { to: None, earlier: earlier.clone() }))
+    }
+
+    /// Why a message is not in its queue, if it has moved.
+    pub(in crate::queue) fn moved_cause(&self, queue: &str, about: &About) -> Option<FurtherCause> {
+        let About::Message(id) = about else { return None };
+        Some(FurtherCause { kind: "Moving".into(), sentence: self.trace(queue, *id)?.sentence(), ends_in_ms: 0 })
+    }
+
+    /// Whether a message is a join or a member of one.
+    pub(super) fn is_in_join(&self, id: Index) -> bool {
+        self.jobs.jobs.get(&id).is_some_and(|job| job.member.is_some() || self.jobs.joins.get(&id).is_some())
+    }
+
+    /// The dead messages of a queue that are joins or members.
+    pub(super) fn count_dead_in_joins(&self, slot: Slot) -> usize {
+        self.jobs.dead_in_joins.get(&slot).map_or(0, BTreeSet::len)
+    }
+
+    /// The dead messages that would move if their queue had a target.
+    pub(in crate::queue) fn count_dead_letters(&self, slot: Slot) -> usize {
+        self.queues[slot].dead.len() - self.count_dead_in_joins(slot)
+    }
+
+    /// Notes that a message has become dead, or is dead no longer.
+    pub(in crate::queue) fn note_dead(&mut self, slot: Slot, id: Index, is_dead: bool) {
+        if is_dead && self.is_in_join(id) {
+            self.jobs.dead_in_joins.entry(slot).or_default().insert(id);
+        } else if !is_dead && self.jobs.dead_in_joins.get_mut(&slot).is_some_and(|ids| ids.remove(&id)) {
+            if self.count_dead_in_joins(slot) == 0 {
+                self.jobs.dead_in_joins.remove(&slot);
+            }
+        } else if self.count_dead_letters(slot) == usize::from(is_dead) {
+            self.update_due_moves(slot);
+        }
+    }
+
+    /// See [`State::check_invariants`].
+    pub(super) fn check_moved(&self) {
+        assert!(self.jobs.earlier.range(..).all(|(id, _)| self.is_live(*id)), "earlier ids of no message");
+        assert!(self.jobs.traces.range(..).all(|(id, _)| !self.is_live(*id)), "a trace of a message that is there");
+        let of_queue = |(slot, dead): (Slot, &BTreeSet<Index>)| {
+            let ids = BTreeSet::from_iter(dead.iter().copied().filter(|id| self.is_in_join(*id)));
+            (!ids.is_empty()).then_some((slot, ids))
+        };
+        let recounted = self.queues.iter().map(|(slot, queue)| (slot, &queue.dead)).filter_map(of_queue);
+        assert_eq!(self.jobs.dead_in_joins, recounted.collect(), "dead joins and members");
+    }
+}

@@ -1,0 +1,190 @@
+//! What a job keeps when it moves, and the jobs that stay.
+
+use super::*;
+
+impl Group {
+    fn submit(&mut self, queue: &str, letter: &str, job: BatchJob) -> u64 {
+        let back_off = Some(BackOff::Fixed { ms: 70 });
+        let options = Some(Box::new(EnqueueOptions { max_deliveries: 2, back_off, ..EnqueueOptions::default() }));
+        let message = BatchMessage { options, job: Some(Box::new(job)), ..BatchMessage::new(letter.to_owned()) };
+        let Ok(Response::EnqueueBatch(stored)) = self.call(EnqueueBatch::new(queue, [message])) else { panic!() };
+        stored.results(1).remove(0).unwrap().id
+    }
+
+    fn take(&mut self, queue: &str) -> Receipt {
+        let (at, dequeue) = (self.next_entry(), Dequeue { queue: queue.into(), ..Dequeue::default() });
+        let taken = self.state.receive(at, &dequeue, None).unwrap().messages.remove(0);
+        Receipt { id: taken.id, token: taken.token }
+    }
+
+    fn nack(&mut self, queue: &str, reject: bool) {
+        let receipt = self.take(queue);
+        self.call(Nack {
+            queue: queue.into(),
+            receipt,
+            delay_ms: None,
+            reason: "declined".into(),
+            reject,
+            if_token: None,
+        })
+        .unwrap();
+    }
+
+    fn job(&self, queue: &str, job: impl Into<WhichJob>) -> JobShown {
+        self.state.show_job(Instants::default(), queue, &job.into()).unwrap()
+    }
+
+    fn explained(&self, queue: &str, about: About) -> String {
+        let further = self.state.explain(Instants::default(), queue, &about, Default::default()).further;
+        Vec::from_iter(further.into_iter().map(|cause| cause.sentence)).join("\n")
+    }
+
+    fn move_on(&mut self, queue: &str, to: &str) {
+        self.start(queue, to, 0);
+        self.run();
+    }
+}
+
+/// `q` moves its dead messages to `dead`.
+fn with_dead_letters() -> Group {
+    let mut group = Group::with(&["dead"]);
+    group.call(Amend::new("q", vec![Setting::DeadTo("dead".into())])).unwrap();
+    group
+}
+
+fn unique(key: &str) -> BatchJob {
+    BatchJob { unique: Some(Unique { key: key.into(), ..Unique::default() }), keep_ms: 9_000, ..BatchJob::default() }
+}
+
+fn join_of_two(group: &mut Group, rule: Join) -> u64 {
+    let id = group.submit("q", "j", BatchJob { join: Some(Join { members: 2, ..rule }), ..BatchJob::default() });
+    for (place, letter) in (0..).zip(["a", "b"]) {
+        let member = Some(Member { queue: "q".into(), id, place });
+        group.submit("q", letter, BatchJob { member, ..BatchJob::default() });
+    }
+    id
+}
+
+#[test]
+fn a_job_comes_back_with_its_limits_its_key_and_its_ending() {
+    for is_old in [false, true] {
+        let mut group = Group { is_old, ..with_dead_letters() };
+        group.submit("q", "a", unique("k"));
+        group.nack("q", true);
+        group.run();
+        assert_eq!(group.job("dead", "k").id, 0, "a dead letter holds no key");
+        group.move_on("dead", "");
+        let id = group.messages("q")[0].id;
+        group.nack("q", false);
+        let shown = group.job("q", id);
+        let kept = (shown.unique.as_str(), shown.message.unwrap().due_in_ms, shown.moves.is_some());
+        assert_eq!(kept, if is_old { ("", 0, false) } else { ("k", 70, true) });
+        group.call(RunJob { queue: "q".into(), job: id.into() }).unwrap();
+        group.nack("q", false);
+        assert_eq!(group.job("q", id).state, if is_old { JobState::Waiting } else { JobState::Dead });
+        group.call(Purge { queue: "q".into(), state: None }).unwrap();
+        assert_eq!(group.job("q", id).state, if is_old { JobState::Gone } else { JobState::Removed });
+    }
+}
+
+#[test]
+fn the_first_id_tells_where_the_job_is_and_reaches_it_again_when_it_is_back() {
+    let mut group = with_dead_letters();
+    let first = group.submit("q", "a", BatchJob::default());
+    let mut earlier = vec![JobPlace { queue: "q".into(), id: first }];
+    let cancel = || CancelJob { queue: "q".into(), job: first.into() };
+    for _ in 0..2 {
+        group.nack("q", true);
+        group.run();
+        let (shown, there) = (group.job("q", first), group.messages("dead")[0].id);
+        let summary = format!("it is dead: rejected, 'declined'; it has moved to queue 'dead' as job {there}");
+        assert_eq!((shown.state, &shown.summary), (JobState::Dead, &summary));
+        assert_eq!(shown.moves.unwrap().to, Some(JobPlace { queue: "dead".into(), id: there }));
+        assert_eq!(group.explained("q", About::Message(shown.id)), summary);
+        assert!(group.call(cancel()).unwrap_err().message.ends_with(&summary));
+        group.move_on("dead", "");
+        let (shown, back) = (group.job("q", first), group.messages("q")[0].id);
+        assert_eq!((shown.id, shown.state), (back, JobState::Waiting));
+        assert_eq!(shown.moves.unwrap().earlier, earlier);
+        assert_eq!(group.job("dead", there).summary, format!("it has moved to queue 'q' as job {back}"));
+        earlier.insert(0, JobPlace { queue: "q".into(), id: back });
+    }
+    group.call(cancel()).unwrap();
+    assert_eq!((group.job("q", first).state, group.state.len()), (JobState::Cancelled, 0));
+    group.state.expire(604_800_000, DATE_MS);
+    assert_eq!(group.job("q", first).state, JobState::Gone);
+}
+
+#[test]
+fn a_job_whose_key_is_held_stays_and_holds_up_no_other() {
+    let mut group = with_dead_letters();
+    for (letter, job) in [("a", unique("k")), ("b", BatchJob::default()), ("c", unique("k")), ("d", unique("l"))] {
+        group.submit("q", letter, job);
+        group.nack("q", true);
+    }
+    group.run();
+    group.move_on("dead", "");
+    assert_eq!(group.letters(["q", "dead"]), ["abd", "c"]);
+    assert!(
+        group.explained("dead", About::Queue).contains("has taken 3 of 4 messages, and has failed: some jobs stay")
+    );
+    group.call(CancelJob { queue: "q".into(), job: "k".into() }).unwrap();
+    group.move_on("dead", "");
+    assert_eq!((group.letters(["q"]), group.task("dead").state), (["bdc".into()], MoveState::Completed));
+}
+
+#[test]
+fn a_repeated_round_does_not_take_its_own_copy_for_another_holder() {
+    let mut group = Group::with(&["q", "to"]);
+    group.submit("q", "a", unique("k"));
+    let task = group.start("q", "to", 0);
+    group.steps(Mover::begin("q", task), 3);
+    assert_eq!(group.letters(["q", "to"]), ["a", "a"]);
+    group.run();
+    assert_eq!((group.letters(["q", "to"]), group.task("q").state), (["".into(), "a".into()], MoveState::Completed));
+}
+
+#[test]
+fn joins_and_members_stay_while_other_messages_move() {
+    let mut group = with_dead_letters();
+    let join = join_of_two(&mut group, Join::default());
+    group.nack("q", true);
+    group.send("q", "c");
+    assert_eq!((group.job("q", join).state, group.state.due_moves().len()), (JobState::Dead, 0));
+    assert!(group.explained("q", About::Queue).contains("2 dead messages stay here"));
+    assert_eq!(group.explained("q", About::Message(join)), "it belongs to a join, and stays here");
+    group.move_on("q", "dead");
+    assert_eq!((group.letters(["q", "dead"]), group.task("q").state), (["jab".into(), "c".into()], MoveState::Failed));
+    group.send("q", "d");
+    group.nack("q", true);
+    group.nack("q", true);
+    assert_eq!(group.run(), [0]);
+    assert_eq!(group.letters(["q", "dead"]), ["jab", "cd"]);
+    group.call(Redrive { queue: "q".into(), ..Redrive::default() }).unwrap();
+    assert_eq!(group.job("q", join).state, JobState::Delayed);
+}
+
+#[test]
+fn a_join_that_has_lost_a_member_runs_only_by_hand() {
+    let rules = [OnDead::Fail, OnDead::Count, OnDead::Wait];
+    for (on_dead, is_old) in rules.into_iter().flat_map(|rule| [(rule, false), (rule, true)]) {
+        let mut group = Group { is_old, ..Group::default() };
+        let join = join_of_two(&mut group, Join { on_dead, ..Join::default() });
+        group.call(CancelJob { queue: "q".into(), job: (join + 1).into() }).unwrap();
+        let Receipt { id, token } = group.take("q");
+        group.call(Ack { queue: "q".into(), which: AckWhich::Receipt { id, token }, if_token: None }).unwrap();
+        group.call(Redrive { queue: "q".into(), ..Redrive::default() }).unwrap();
+        group.next_entry();
+        assert_eq!(group.job("q", join).state, if is_old { JobState::Waiting } else { JobState::Dead });
+        assert_eq!(group.explained("q", About::Message(join)).contains("run starts it"), !is_old);
+        group.call(RunJob { queue: "q".into(), job: join.into() }).unwrap();
+        assert_eq!(group.job("q", join).state, JobState::Waiting);
+    }
+}
+
+#[test]
+fn only_many_moves_in_trouble_back_off() {
+    assert_eq!([1, 2, 99].map(|retries| Mover::retry_ms(retries, 3)), [500; 3]);
+    assert_eq!([1, 2, 3, 99].map(|retries| Mover::retry_ms(retries, 1_000)), [500, 1_000, 2_000, 20_000]);
+    assert_eq!(Mover::retry_ms(u32::MAX, 100_000), 60_000);
+}

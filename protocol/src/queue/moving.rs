@@ -1,0 +1,188 @@
+//! What a job takes along when it moves to another queue, and the headers that only the cluster writes.
+
+use serde::{Deserialize, Serialize};
+
+use super::{BackOff, BatchMessage, Header, INSTANT_HEADER, PeekedMessage};
+use crate::command::Request;
+use crate::spec::specs;
+
+/// The deduplication id of a moved message begins like this, from feature level 4.
+pub const MOVED_DEDUP_PREFIX: &str = "trine:moved:";
+/// The earlier ids that a job keeps. Each can cost a read of the cache when a worker looks for the job's progress.
+pub const EARLIER_MAX: usize = 8;
+
+/// Reads the messages that a move takes next. The leader of the queue's group sends this itself. Needs feature level 4.
+///
+/// Errors: `QueuePartitioned`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct PeekMove {
+    /// Name of the queue.
+    pub queue: String,
+    /// [`super::MoveTask::task`], or 0 for dead messages.
+    pub task: u64,
+    /// 1 to [`crate::limits::BATCH_MAX`].
+    pub count_max: u32,
+}
+
+/// Answer to [`PeekMove`]. Joins and their members do not move, and are left out.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MovePage {
+    /// Ordered by id.
+    pub messages: Vec<MovingMessage>,
+    /// In place of messages: the task's next ones belong to joins, up to this id. Otherwise 0.
+    pub stays_through: u64,
+}
+
+/// A message with the options that move with it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MovingMessage {
+    /// The message, without its history.
+    pub message: PeekedMessage,
+    /// As in [`super::EnqueueOptions::max_deliveries`].
+    pub max_deliveries: u32,
+    /// As in [`super::EnqueueOptions::back_off`].
+    pub back_off: Option<BackOff>,
+    /// As in [`super::Submit::keep_ms`].
+    pub keep_ms: u64,
+    /// Its unique key; empty for none.
+    pub unique: String,
+}
+
+/// Removes messages whose copies another queue has stored, and remembers where they are. The leader of the queue's
+/// group sends this itself. Needs feature level 4.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct RecordMove {
+    /// Name of the queue.
+    pub queue: String,
+    /// [`super::MoveTask::task`], or 0 for dead messages.
+    pub task: u64,
+    /// The queue that has the copies.
+    pub to: String,
+    /// At most [`crate::limits::BATCH_MAX`].
+    pub moved: Vec<MovedMessage>,
+    /// The task leaves the messages up to this id where they are; 0 for none.
+    pub stays_through: u64,
+}
+
+/// A message and its copy.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MovedMessage {
+    /// Its id in the queue that it leaves.
+    pub id: u64,
+    /// Its id in the other queue.
+    pub new_id: u64,
+}
+
+/// Answer to [`RecordMove`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MoveRecorded {
+    /// The messages that were still in the queue.
+    pub removed: u32,
+}
+
+/// The other ids of a job that has moved.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JobMoves {
+    /// Where it has gone; nil while it is in the queue that was asked.
+    pub to: Option<JobPlace>,
+    /// Where it was before, newest first. Its progress is the first one that these have, until it saves its own.
+    pub earlier: Vec<JobPlace>,
+}
+
+/// A queue, and the id of a job there.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JobPlace {
+    /// The queue or partition.
+    pub queue: String,
+    /// The id.
+    pub id: u64,
+}
+
+impl PeekMove {
+    /// Asks for so many messages of a task.
+    pub fn new(queue: impl Into<String>, task: u64, count_max: u32) -> Self {
+        Self { queue: queue.into(), task, count_max }
+    }
+}
+
+impl RecordMove {
+    /// Says that these messages of a task have moved.
+    pub fn new(queue: impl Into<String>, task: u64, to: impl Into<String>, moved: Vec<MovedMessage>) -> Self {
+        Self { queue: queue.into(), task, to: to.into(), moved, stays_through: 0 }
+    }
+}
+
+impl JobPlace {
+    /// The places in the header [`Header::EARLIER`].
+    pub fn earlier(headers: &[Header]) -> impl Iterator<Item = Self> {
+        let read = |line: &str| {
+            let (id, queue) = line.split_once('@')?;
+            Some(Self { queue: queue.to_owned(), id: id.parse().ok()? })
+        };
+        Header::find(headers, Header::EARLIER).unwrap_or_default().split('\n').filter_map(read).take(EARLIER_MAX)
+    }
+}
+
+impl BatchMessage {
+    /// Whether it is the copy of a message that moves, from feature level 4.
+    pub fn has_moved(&self) -> bool {
+        self.options.as_ref().is_some_and(|options| options.dedup_id.starts_with(MOVED_DEDUP_PREFIX))
+            && self.job.as_ref().is_none_or(|job| job.join.is_none() && job.member.is_none())
+    }
+}
+
+impl Header {
+    /// The ids that a moved job has had, newest first, with a line `ID@QUEUE` for each.
+    pub const EARLIER: &str = "trine:earlier";
+    /// The unique key of a dead letter, which takes it again when it moves on.
+    pub const UNIQUE: &str = "trine:unique";
+    /// The identity that has sent a message over SQS.
+    pub const SQS_SENDER: &str = "sqs:sender";
+
+    /// Whether a move writes this header.
+    pub fn tells_past(&self) -> bool {
+        let of_death = [Self::DIED_IN, Self::DIED_OF, Self::DELIVERIES, Self::FIRST_DELIVERY_MS];
+        let of_job = [Self::FIRST_ID, Self::SENT_MS, Self::EARLIER, Self::UNIQUE];
+        of_death.into_iter().chain(of_job).any(|name| name == self.name)
+    }
+}
+
+impl Request {
+    /// Drops the headers that only the cluster writes. They are no error, because programs send a message on with the
+    /// headers that it came with.
+    pub fn drop_headers_of_cluster(&mut self) {
+        let is_own =
+            |it: &Header| !it.tells_past() && ![INSTANT_HEADER, Header::SQS_SENDER].contains(&it.name.as_str());
+        let drop = |headers: &mut Vec<Header>| headers.retain(is_own);
+        match self {
+            Self::Submit(submit) => drop(&mut submit.headers),
+            Self::Transact(transact) => drop(&mut transact.headers),
+            Self::EnqueueBatch(batch) => batch.messages.iter_mut().for_each(|message| drop(&mut message.headers)),
+            // Its check refuses a fire time.
+            Self::PutSchedule(put) => put.definition.headers.retain(|it| is_own(it) || it.name == INSTANT_HEADER),
+            _ => {}
+        }
+    }
+}
+
+specs! {
+    PeekMove { queue, task, count_max } {
+        check: [name("queue", queue), in_range("count_max", *count_max, 1, BATCH_MAX)],
+        needs: [On(QueueTake, queue)],
+        place: Names,
+        effect: Effect::NONE,
+    }
+    RecordMove { queue, task, to, moved, stays_through } {
+        check: [
+            name("queue", queue),
+            at_most("to", to.len(), NAME_BYTES_MAX),
+            validate::holds(to != queue, "messages cannot move to their own queue: name another one"),
+            count("moved", moved, 0, BATCH_MAX as usize),
+        ],
+        needs: [On(QueueManage, queue)],
+        place: Names,
+        effect: Effect::NONE,
+    }
+}
