@@ -165,7 +165,7 @@ fn a_dead_message_keeps_its_past_over_two_moves_and_a_task_leaves_only_its_ids()
     let past = [
         ("own", "1"),
         (Header::DIED_IN, "second"),
-        (Header::EARLIER, "6@second\n3@first"),
+        (Header::EARLIER, "7@second\n3@first"),
         (Header::FIRST_ID, "3@first"),
         (Header::SENT_MS, "7000"),
         (Header::DELIVERIES, "2"),
