@@ -21,7 +21,7 @@ macro_rules! requests {
             $($rows)*);
     )*};
     (@const ($vis:vis $form:ident $name:ident $parameters:tt $types:tt [$($rule:expr)?]) $($row:tt)*) => {
-        #[allow(unused_parens, reason = "a single parameter is no tuple")]
+        #[allow(unused_parens, clippy::ptr_arg, reason = "a single parameter is no tuple, and may be of any type")]
         $vis const $form: super::form::Asked<$types> = {
             fn read(_input: &mut super::input::Input, $parameters: &mut $types) {
                 $(requests!(@read _input $row);)*
@@ -54,7 +54,7 @@ macro_rules! answers {
         rows!((answers $subject ($vis $form $name ($subject $(, $more)*) ($type $(, $more_type)*))) [] $($rows)*);
     )*};
     (@const ($vis:vis $form:ident $name:ident $parameters:tt $types:tt) $($row:tt)*) => {
-        #[allow(unused_parens, reason = "a single parameter is no tuple")]
+        #[allow(unused_parens, clippy::ptr_arg, reason = "a single parameter is no tuple, and may be of any type")]
         $vis const $form: super::form::Shown<$types> = {
             fn write($parameters: &$types, json: &mut super::json::Json) {
                 $(answers!(@write json $row);)*
