@@ -253,7 +253,7 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "Group {{ $labels.group }} has room for less than a million messages"
+          summary: "Group {{ $labels.group }} has space for less than a million messages"
           description: "At 10 million, delayed and dead ones included, all queues of the group refuse messages with QueueFull."
       - alert: TrineQueueOldestMessage
         expr: 'max by (group, queue) (last_over_time(trine_per_queue_oldest_ready_seconds[1m])) > 60 or on (group) max by (group) (trine_queue_oldest_ready_seconds) > 60'

@@ -873,7 +873,7 @@ tests:
         exp_alerts:
           - exp_labels: { group: "0", severity: "critical" }
             exp_annotations:
-              summary: "Group 0 has room for less than a million messages"
+              summary: "Group 0 has space for less than a million messages"
               description: "At 10 million, delayed and dead ones included, all queues of the group refuse messages with QueueFull."
   - name: TrineQueueAlmostFull is quiet next to its threshold
     interval: 15s

@@ -76,6 +76,25 @@ class InMemory(OnMemory):
         self.assertEqual((await cached(), await queue.size()), (3, 1))
         self.assertLess(time.monotonic() - begun, 20)
 
+    async def test_an_acknowledgement_whose_answer_is_lost_is_repeated_although_the_lock_ends(self) -> None:
+        queue, check = self.t.queue(f"{self.tag}q"), mock.Mock()
+        await queue.send("m")
+        job, call = await taken(queue), self.t.caller.call
+
+        async def cut_once(request: Any, **options: Any) -> Any:
+            if check.side_effect:
+                return await call(request, **options)
+            check.side_effect = trine.Lost("the lease has ended during the failover")
+            raise trine.errors.OutcomeUnknown("cut off")
+
+        guard = Guard(check)
+        with mock.patch.object(self.t.caller, "call", cut_once):
+            try:
+                await job.ack(result=7)
+            finally:
+                guard.end()
+        self.assertEqual((await self.t.call(wire.ShowQueue(queue.name))).line.in_flight, 0)
+
     async def test_a_worker_acknowledges_what_it_has_done(self) -> None:
         done = []
 

@@ -22,7 +22,7 @@ use trine_protocol::lock::ListLocks;
 use trine_protocol::queue::QueueLine;
 use trine_protocol::{Error, operations};
 use trine_storage::backup::Wishes;
-use trine_storage::{Restoring, backup, lock_file};
+use trine_storage::{Restoring, lock_file};
 
 use crate::admin::backup::{Checked, no_temporary, object, text};
 use crate::clock;

@@ -6,6 +6,7 @@ import os
 import re
 import socket
 from collections.abc import Callable, Iterable, Sequence
+from functools import cached_property
 from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeVar, overload
@@ -89,7 +90,7 @@ class Trine:
         """The same cache, read from copies in this process."""
         return self._near
 
-    @property
+    @cached_property
     def schedules(self) -> Schedules:
         """The schedules of the cluster."""
         return Schedules(self.caller, self.program)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
+from itertools import islice
 from typing import Any
 
 from . import wire
@@ -10,12 +11,15 @@ from .placement import Ring
 from .specs import SPECS, Path
 
 
-def _at(part: Any, path: Path) -> list[Any]:
+def _at(part: Any, path: Path) -> Iterator[Any]:
     for depth, step in enumerate(path):
         if step == "*":
-            return [found for element in part for found in _at(element, path[depth + 1 :])] if isinstance(part, Sequence) else []
+            for element in part if isinstance(part, Sequence) else ():
+                yield from _at(element, path[depth + 1 :])
+            return
         part = part.get(step) if isinstance(part, dict) else getattr(part, step, None)
-    return [] if part is None else [part]
+    if part is not None:
+        yield part
 
 
 def names_of(request: Any) -> Iterator[tuple[str, str]]:
@@ -26,6 +30,8 @@ def names_of(request: Any) -> Iterator[tuple[str, str]]:
 def group_of(ring: Ring, request: Any) -> int | None:
     """The group of a request; None if it concerns one node or several groups. For a batch of keys, that of one of them."""
     spec = SPECS[type(request)]
+    if type(request) is wire.WriteKeys:
+        request = request._replace(writes=list(islice(_at(request, ("writes", "*")), 1)))
     for kind, path in spec.names:
         for name in _at(request, path):
             return ring.group(kind, name)

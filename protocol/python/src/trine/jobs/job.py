@@ -15,7 +15,7 @@ from .. import wire
 from ..bodies import to_bytes
 from ..client import Caller
 from ..errors import Lost, NotInFlight, OutcomeUnknown, Refused, StaleReceipt, TrineError
-from ..guards import Guard
+from ..guards import Guard, unguarded
 from ..hold import Duration, ms
 from ..locks import Held, if_token_of
 from ..placement import tag_of
@@ -280,8 +280,10 @@ class Job:
             if not transact.write:
                 raise
             # A step with a write has no session. But a message is acknowledged only once, so a second attempt does nothing twice.
+            # The step has passed the guards, and its receipt still fences it.
             try:
-                return await self.claim.caller.call(transact, anywhere=True)
+                with unguarded():
+                    return await self.claim.caller.call(transact, anywhere=True)
             except TrineError as error:
                 raise unknown from error
 
