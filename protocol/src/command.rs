@@ -54,7 +54,7 @@ impl Request {
 
     /// The feature level that a cluster needs for it: that of its command, or of its newest field.
     pub fn level(&self) -> u32 {
-        self.command().level().max(self.effect().level)
+        self.command().level().max(self.level_of_fields())
     }
 
     /// How many milliseconds the request waits for a message or for the end of a job. Its deadline needs that much more.
@@ -232,6 +232,8 @@ macro_rules! commands {
             pub fn effect(&self) -> Effect<'_> { match self { $(Self::$name(it) => it.effect()),* } }
 
             pub(crate) fn place(&self) -> Place { match self { $(Self::$name(it) => it.place()),* } }
+
+            fn level_of_fields(&self) -> u32 { match self { $(Self::$name(it) => Spec::level(it)),* } }
 
             pub(crate) fn each_need<'a>(&'a self, visit: &mut dyn FnMut(Need<'a>)) {
                 match self { $(Self::$name(it) => it.each_need(visit)),* }

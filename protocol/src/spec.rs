@@ -8,7 +8,7 @@ use crate::lock::IfToken;
 use crate::needs::{Action, Need};
 use crate::queue::Receipt;
 
-/// The facts of one kind of request. No method has a default, so a new command decides each of them.
+/// The facts of one kind of request. Only the level has a default, so a new command decides each of the others.
 pub trait Spec {
     /// Checks that every field is in range. Clients check before they send, nodes before they execute.
     ///
@@ -24,6 +24,11 @@ pub trait Spec {
 
     /// Its effects on a node and a group.
     fn effect(&self) -> Effect<'_>;
+
+    /// The feature level that its fields need. It counts where it is above the level of its command.
+    fn level(&self) -> u32 {
+        1
+    }
 }
 
 /// The group that a request goes to.
@@ -54,8 +59,6 @@ pub struct Effect<'a> {
     pub settles: Settles<'a>,
     /// It starts something that lasts for a span of time: a delay, a time to live, a deduplication window.
     pub has_spans: bool,
-    /// The feature level that its fields need. It counts where it is above the level of its command.
-    pub level: u32,
 }
 
 impl Effect<'_> {
@@ -67,7 +70,6 @@ impl Effect<'_> {
         grows: None,
         settles: Settles::Nothing,
         has_spans: false,
-        level: 1,
     };
 }
 
@@ -145,14 +147,22 @@ impl<'a> Needs<'a> for &'a Option<IfToken> {
 }
 
 /// Implements [`Spec`]. Each request lists all its fields, so a new field does not compile before its rules are
-/// decided. The four expressions see the fields, `limits`, `validate`, and the cases of [`Action`], [`Need`] and
+/// decided. The expressions see the fields, `limits`, `validate`, and the cases of [`Action`], [`Need`] and
 /// [`Place`].
 macro_rules! specs {
+    (@level $fields:tt) => {};
+    (@level $fields:tt $level:expr) => {
+        fn level(&self) -> u32 {
+            let Self $fields = self;
+            $level
+        }
+    };
     ($($request:ident { $($field:ident),* } {
         check: [$($check:expr),* $(,)?],
         needs: [$($need:expr),* $(,)?],
         place: $place:expr,
         effect: $effect:expr,
+        $(level: $level:expr,)?
     })*) => {
         #[allow(unused_imports, unused_variables, reason = "each expression uses some of them")]
         const _: () = {
@@ -193,6 +203,8 @@ macro_rules! specs {
                     let Self { $($field),* } = self;
                     $effect
                 }
+
+                $crate::spec::specs!(@level { $($field),* } $($level)?);
             })*
         };
     };

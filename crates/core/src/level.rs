@@ -13,7 +13,7 @@
 //!
 //! # To add a command, a field or a record
 //! 1. If [`HIGHEST`] is released, raise it, and name the version in `VERSIONS`.
-//! 2. Give a client's command that level in its row of the protocol's table, a field of a request in its `Effect`, and
+//! 2. Give a client's command that level in its row of the protocol's table, a field of a request in `specs!`, and
 //!    any other entry in [`Command::level`](crate::node::Command::level). A new field comes last in its struct, has a
 //!    default, and is left out while it has that default.
 //!

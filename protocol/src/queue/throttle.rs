@@ -147,7 +147,8 @@ specs! {
         ],
         place: FirstName,
         // It can make room: it shortens the stay of dead messages, or lifts a rate.
-        effect: Effect { level: settings.iter().map(Setting::level).fold(1, u32::max), ..Effect::NONE },
+        effect: Effect::NONE,
+        level: settings.iter().map(Setting::level).fold(1, u32::max),
     }
     Snooze { queue, receipt, delay_ms, hold } {
         check: [name("queue", queue), in_range("delay_ms", *delay_ms, 0, TTL_MS_MAX)],

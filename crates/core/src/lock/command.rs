@@ -7,7 +7,7 @@
 
 use serde::{Deserialize, Serialize};
 use trine_protocol::lock as wire;
-use trine_protocol::spec::{Effect, Spec};
+use trine_protocol::spec::Spec;
 use trine_protocol::{Command as Row, Error, Request, Response, Rpc};
 
 use super::{Caller, State};
@@ -53,8 +53,8 @@ macro_rules! commands {
                 match self { Self::Acquire(_) => Row::Acquire, Self::Renew(_) => Row::Renew, $(Self::$name(_) => Row::$name,)* }
             }
 
-            pub(crate) fn effect(&self) -> Effect<'_> {
-                match self { Self::Acquire(it) => it.effect(), Self::Renew(it) => it.effect(), $(Self::$name(it) => it.effect(),)* }
+            pub(crate) fn spec(&self) -> &dyn Spec {
+                match self { Self::Acquire(it) => it, Self::Renew(it) => it, $(Self::$name(it) => it,)* }
             }
 
             pub(crate) fn fingerprint(&self) -> Fingerprint {

@@ -7,7 +7,7 @@
 
 use serde::{Deserialize, Serialize};
 use trine_protocol::queue::{self as wire, AckWhich};
-use trine_protocol::spec::{Effect, Spec};
+use trine_protocol::spec::Spec;
 use trine_protocol::{Command as Row, Error, Request, Response, Rpc};
 
 use super::{DeliveredMessage, Progress, Received, State};
@@ -77,14 +77,14 @@ macro_rules! commands {
                 }
             }
 
-            pub(crate) fn effect(&self) -> Effect<'_> {
+            pub(crate) fn spec(&self) -> &dyn Spec {
                 match self {
-                    Self::Enqueue(it) => it.effect(),
-                    Self::Dequeue(it) => it.effect(),
-                    Self::DeclareGradual(it) => it.effect(),
-                    Self::AckAndDequeue(it) => it.effect(),
-                    Self::Receive(it) => it.effect(),
-                    $(Self::$name(it) => it.effect(),)*
+                    Self::Enqueue(it) => it,
+                    Self::Dequeue(it) => it,
+                    Self::DeclareGradual(it) => it,
+                    Self::AckAndDequeue(it) => &**it,
+                    Self::Receive(it) => &**it,
+                    $(Self::$name(it) => std::borrow::Borrow::<wire::$name>::borrow(it),)*
                 }
             }
 

@@ -204,7 +204,7 @@ impl Command {
             Self::Move(..) => level::MOVES,
             Self::Fire(_) => level::JOBS,
             Self::Buses(_) => level::CACHE_BATCHES,
-            Self::PollReceive(receive) => Row::Receive.level().max(receive.effect().level),
+            Self::PollReceive(receive) => Row::Receive.level().max(receive.level()),
             Self::Date(_) => level::DATES,
             Self::Rehearse => level::REHEARSAL,
             Self::Once(once) => once.level(),
@@ -244,15 +244,15 @@ impl Once {
 
     fn level(&self) -> u32 {
         let of_sent = if self.sent.is_some() { level::QUOTAS } else { level::FIRST };
-        self.level_of_operation().max(self.operation.effect().level).max(of_sent)
+        self.level_of_operation().max(of_sent)
     }
 
     fn level_of_operation(&self) -> u32 {
         match &self.operation {
             _ if self.rehearsed => level::REHEARSAL,
             Operation::Queue(queue::Command::DeclareGradual(_)) => level::GRADUAL,
-            Operation::Queue(command) => command.row().level(),
-            Operation::Lock(command) => command.row().level(),
+            Operation::Queue(command) => command.row().level().max(command.spec().level()),
+            Operation::Lock(command) => command.row().level().max(command.spec().level()),
             Operation::Write(_) => level::CACHE_BATCHES,
             Operation::Transact(_) | Operation::Own(cache::Own { steps: Some(_), .. }) => level::TRANSACTS,
             Operation::Reshape(Reshape { change: Reshaping::Upgrade(level), .. }) => *level,
@@ -389,11 +389,11 @@ impl Operation {
         )
     }
 
-    /// The effects of its request that the log needs: the grant that it demands, its level, and whether it has spans.
+    /// The effects of its request that the log needs: the grant that it demands, and whether it has spans.
     pub(crate) fn effect(&self) -> Effect<'_> {
         match self {
-            Self::Queue(command) => command.effect(),
-            Self::Lock(command) => command.effect(),
+            Self::Queue(command) => command.spec().effect(),
+            Self::Lock(command) => command.spec().effect(),
             Self::HandOff(hand_off) => hand_off.effect(),
             Self::Transact(transact) => transact.effect(),
             Self::Own(own) => {
