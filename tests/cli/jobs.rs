@@ -104,9 +104,7 @@ async fn a_join_takes_its_members_from_a_pipe() {
     let id = joined.text().trim();
     assert_eq!(node.ok(&format!("{line} 1 2")).await, id);
     for result in ["10", "20"] {
-        assert!(
-            node.ok(&format!("queue state {{t}}sums {id}")).await.starts_with("delayed\nit waits for the 2 members")
-        );
+        assert!(node.ok(&format!("queue state {{t}}sums {id}")).await.starts_with("delayed\nit follows the 2 members"));
         node.ok(&format!("queue ack {{t}}parts {} --result {result}", node.pull("{t}parts").await)).await;
     }
     node.pull("{t}sums").await;

@@ -1,7 +1,7 @@
 //! Prints the settings of a queue from their table: as JSON, for a pipe, and for a terminal.
 
 use serde_json::{Map, Value as Json, json};
-use trine_protocol::queue::{BackOff, Policy, QueueLimits, Rate, SETTING_ROWS};
+use trine_protocol::queue::{BackOff, Policy, QueueLimits, Rate};
 use trine_protocol::table::{Home, Kind, Row, Unit, Value};
 
 use crate::log_lines;
@@ -93,11 +93,13 @@ pub(super) fn print_changes(before: &(Policy, QueueLimits), after: &(Policy, Que
             log_lines::print(format!("{flag} {old} -> {new}"));
         }
     };
-    for row in SETTING_ROWS {
+    let print_row = |row: &Row| {
         let values = [before, after].map(|(policy, limits)| argument(row, policy, limits));
         print(flag_in_ms(row).as_deref().unwrap_or(row.flag), values);
-    }
+    };
+    Home::Policy.rows().for_each(print_row);
     print("partitions", [before, after].map(|(policy, _)| policy.partitions.to_string()));
+    Home::Limits.rows().for_each(print_row);
 }
 
 pub(super) fn limits_text(limits: QueueLimits) -> String {

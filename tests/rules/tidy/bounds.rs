@@ -75,6 +75,7 @@ const NOT_BY_REQUESTS: &[(&str, &str)] = &[
     ("src/server/quotas.rs", "identities, up to 256 series"),
     ("src/api/native/peer/incoming.rs", "nodes"),
     ("crates/core/src/ledger/", "the identities that have something in the tables above"),
+    ("crates/core/src/node/machine/mod.rs", "the few records of its own"),
     ("crates/core/src/node/membership/", "nodes"),
     ("crates/core/src/node/snapshot/", "the state, which has the bounds above"),
     ("crates/core/src/node/step.rs", "the effects of one input"),

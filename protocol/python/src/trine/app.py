@@ -6,7 +6,6 @@ import os
 import re
 import socket
 from collections.abc import Callable, Iterable, Sequence
-from functools import cached_property
 from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeVar, overload
@@ -79,6 +78,7 @@ class Trine:
         self.caller, self.program = caller, Program(program)
         self._near = Near(caller)
         self.tasks = self.program.tasks
+        self._schedules: Schedules | None = None
 
     @property
     def cache(self) -> Cache:
@@ -90,10 +90,11 @@ class Trine:
         """The same cache, read from copies in this process."""
         return self._near
 
-    @cached_property
+    @property
     def schedules(self) -> Schedules:
         """The schedules of the cluster."""
-        return Schedules(self.caller, self.program)
+        self._schedules = self._schedules or Schedules(self.caller, self.program)
+        return self._schedules
 
     def cached(self, key: str, *, ttl: Duration = 0, lease: Duration = 30.0) -> Callable[[Callable[P, R]], Cached[P, R]]:
         """Keeps the results of a function, async or not, in the cache. One caller in the cluster computes each; all read near copies.

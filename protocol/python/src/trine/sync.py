@@ -807,9 +807,10 @@ class Trine(Twin):
         answer: Near = self._wrap(self._it.near)
         return answer
 
+    @property
     def schedules(self) -> Schedules:
         """The schedules of the cluster."""
-        answer: Schedules = self._wrap(self._it.schedules())
+        answer: Schedules = self._wrap(self._it.schedules)
         return answer
 
     def cached(self, key: str, *, ttl: Duration=0, lease: Duration=30.0) -> Callable[[Callable[P, R]], Cached[P, R]]:
