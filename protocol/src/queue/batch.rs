@@ -297,9 +297,9 @@ specs! {
             payload_bytes: payload_bytes(messages),
             grows: Some(Growth::Message),
             has_spans: messages.iter().filter_map(|message| message.options.as_deref()).any(EnqueueOptions::has_spans),
-            level: if messages.iter().any(BatchMessage::has_moved) { 4 } else { 1 },
             ..Effect::NONE
         },
+        level: if messages.iter().any(BatchMessage::has_moved) { 4 } else { 1 },
     }
     AckBatch { queue, receipts, atomic, if_token, in_time } {
         check: [
