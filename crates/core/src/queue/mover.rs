@@ -1,10 +1,10 @@
 //! Moves messages to a queue of any group, by ordinary commands. The node that leads the source's group runs this.
 //!
 //! ```text
-//!   ShowQueue --> PeekMove --> (ShowQueue of the queue that they died in) --> EnqueueBatch at the target --> RecordMove
+//!   ShowQueue --> PeekMove --> (ShowQueue of their first queue) --> EnqueueBatch at the target --> RecordMove
 //! ```
 //!
-//! Below feature level 4 the cluster refuses `PeekMove`. `Peek` and `SettleMove` stand in then, and know nothing of jobs.
+//! Below feature level 4 the cluster refuses `PeekMove`. `Peek` and `SettleMove`, which know no jobs, stand in.
 //!
 //! # Invariants
 //! - A message is removed only after the target has stored its copy. So a round may stop anywhere, and two may overlap.
