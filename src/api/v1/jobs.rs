@@ -84,7 +84,8 @@ answers! {
         unique?: TEXT, "The unique key that it holds." => job.shown.unique;
         replaced_by?: NUMBER, "The job that has taken its place." => job.shown.replaced_by;
         moved_to?: PLACE, "Where it has moved." => job.shown.moves.as_ref().and_then(|moves| moves.to.clone());
-        message?: COURSE, "Present while it is in its queue, and for a dead letter that has moved." => job.shown.message;
+        message?: COURSE, "Present while it is in its queue, and for a dead letter that has moved."
+            => job.shown.message;
         *traceback?: TEXT, "Present if it is dead, and its last worker has left one.";
         join?: JOIN, "Present if it is a join." => job.shown.join;
         progress?: DATA, "What its worker has saved last.";

@@ -79,7 +79,8 @@ answers! {
     let messages = vec![PeekedMessage { id: 41, first_delivery_ms: Some(DATE_MS), ..PeekedMessage::default() }];
     let (message, back_off) = (PeekedMessage::default(), Some(BackOff::Fixed { ms: 500 }));
     let moving = MovingMessage { message, max_deliveries: 2, back_off, keep_ms: 60_000, unique: "digest:7".into() };
-    let moves = JobMoves { to: Some(JobPlace { queue: failed(), id: 7 }), earlier: vec![JobPlace { queue: mail(), id: 30 }] };
+    let (to, earlier) = (Some(JobPlace { queue: failed(), id: 7 }), vec![JobPlace { queue: mail(), id: 30 }]);
+    let moved = JobShown { moves: Some(Box::new(JobMoves { to, earlier })), ..JobShown::default() };
     [
         ("answer to receive", Response::Receive(ReceivedMessages { deliveries, dates, died: 2 })),
         ("answer to retime", Response::Retime(Retimed { refused })),
@@ -91,6 +92,6 @@ answers! {
         ("answer to peek, after a receive", Response::Peek(Peeked { messages, more: false })),
         ("answer to peek move", Response::PeekMove(MovePage { messages: vec![moving], stays_through: 40 })),
         ("answer to record move", Response::RecordMove(MoveRecorded { removed: 1 })),
-        ("answer to show job, after a move", Response::ShowJob(JobShown { moves: Some(Box::new(moves)), ..JobShown::default() })),
+        ("answer to show job, after a move", Response::ShowJob(moved)),
     ]
 }
