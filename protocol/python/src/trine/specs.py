@@ -83,6 +83,8 @@ SPECS: dict[type, Spec] = {
     wire.CancelMove: Spec("Log", True, (), names=(("queue", ("queue",)),)),
     wire.SettleMove: Spec("Log", True, (), names=(("queue", ("queue",)),)),
     wire.ListSources: Spec("Leader", False, (), "group"),
+    wire.PeekMove: Spec("Leader", False, (), names=(("queue", ("queue",)),)),
+    wire.RecordMove: Spec("Log", True, (), names=(("queue", ("queue",)),)),
     wire.Acquire: Spec("Log", False, (), names=(("lock", ("lock",)), ("lock", ("also", "*")))),
     wire.Release: Spec("Log", False, (), names=(("lock", ("lock",)), ("lock", ("also", "*")))),
     wire.Renew: Spec("Log", False, (), names=(("lock", ("lock",)), ("lock", ("also", "*")))),

@@ -2052,8 +2052,8 @@ class Unique(NamedTuple):
 
 
 class Join(NamedTuple):
-    """The members that a job waits for. A join that fails is dead; after a redrive it waits for the members that are
-    left.
+    """The members that a job waits for. A join that fails is dead. After a redrive it waits for its members again; if
+    one is missing for good, only RunJob starts it.
 
     members: Number of members, 0 to JOIN_MEMBERS_MAX.
     on_dead: How a dead member counts.
@@ -2161,16 +2161,39 @@ class JoinLine(NamedTuple):
     done: int
 
 
+class JobPlace(NamedTuple):
+    """A queue, and the id of a job there.
+
+    queue: The queue or partition.
+    id: The id.
+    """
+
+    queue: str
+    id: int
+
+
+class JobMoves(NamedTuple):
+    """The other ids of a job that has moved.
+
+    to: Where it has gone; nil while it is in the queue that was asked.
+    earlier: Where it was before, newest first. Its progress is the first one that these have, until it saves its own.
+    """
+
+    to: JobPlace | None
+    earlier: Sequence[JobPlace]
+
+
 class JobShown(NamedTuple):
     """Answer to ShowJob.
 
-    id: The job's id; 0 if no job holds the unique key.
+    id: The job's id, which is a new one after a move back; 0 if no job holds the unique key.
     state: Its state.
     summary: Why it is in this state, as a sentence for people to read.
-    message: The message, without body and headers; nil if it has left its queue.
+    message: The message, without body and headers; nil if it has left its queue, unless it has moved as a dead letter.
     unique: Its unique key; empty for none.
     replaced_by: The job that has replaced it; 0 for none.
     join: Its members, if it is a join.
+    moves: From feature level 4, its other ids if it has moved.
     """
 
     id: int
@@ -2180,6 +2203,7 @@ class JobShown(NamedTuple):
     unique: str
     replaced_by: int
     join: JoinLine | None
+    moves: JobMoves | None = None
 
 
 class CancelJob(NamedTuple):
@@ -3181,6 +3205,96 @@ class Sources(NamedTuple):
 
     queues: Sequence[str]
     more: bool
+
+
+class PeekMove(NamedTuple):
+    """Reads the messages that a move takes next. The leader of the queue's group sends this itself. Needs feature level
+    4.
+
+    queue: Name of the queue.
+    task: MoveTask.task, or 0 for dead messages.
+    count_max: 1 to BATCH_MAX.
+    """
+
+    queue: str
+    task: int
+    count_max: int
+
+    def answer(self, raw: object) -> MovePage:
+        """Reads the answer to this command."""
+        answer: MovePage = READERS[MovePage](raw)
+        return answer
+
+
+class MovingMessage(NamedTuple):
+    """A message with the options that move with it.
+
+    message: The message, without its history.
+    max_deliveries: As in EnqueueOptions.max_deliveries.
+    back_off: As in EnqueueOptions.back_off.
+    keep_ms: As in Submit.keep_ms.
+    unique: Its unique key; empty for none.
+    """
+
+    message: PeekedMessage
+    max_deliveries: int
+    back_off: BackOff | None
+    keep_ms: int
+    unique: str
+
+
+class MovePage(NamedTuple):
+    """Answer to PeekMove. Joins and their members do not move, and are left out.
+
+    messages: Ordered by id.
+    stays_through: In place of messages: the task's next ones belong to joins, up to this id. Otherwise 0.
+    """
+
+    messages: Sequence[MovingMessage]
+    stays_through: int
+
+
+class MovedMessage(NamedTuple):
+    """A message and its copy.
+
+    id: Its id in the queue that it leaves.
+    new_id: Its id in the other queue.
+    """
+
+    id: int
+    new_id: int
+
+
+class RecordMove(NamedTuple):
+    """Removes messages whose copies another queue has stored, and remembers where they are. The leader of the queue's
+    group sends this itself. Needs feature level 4.
+
+    queue: Name of the queue.
+    task: MoveTask.task, or 0 for dead messages.
+    to: The queue that has the copies.
+    moved: At most BATCH_MAX.
+    stays_through: The task leaves the messages up to this id where they are; 0 for none.
+    """
+
+    queue: str
+    task: int
+    to: str
+    moved: Sequence[MovedMessage]
+    stays_through: int
+
+    def answer(self, raw: object) -> MoveRecorded:
+        """Reads the answer to this command."""
+        answer: MoveRecorded = READERS[MoveRecorded](raw)
+        return answer
+
+
+class MoveRecorded(NamedTuple):
+    """Answer to RecordMove.
+
+    removed: The messages that were still in the queue.
+    """
+
+    removed: int
 
 
 class Acquire(NamedTuple):
@@ -4319,7 +4433,9 @@ READERS[Submit] = struct(Submit, READERS[Enqueue], listed(READERS[Header]), opti
 READERS[Submitted] = struct(Submitted, integer, boolean, boolean, integer)
 READERS[ShowJob] = struct(ShowJob, text, case, integer, boolean)
 READERS[JoinLine] = struct(JoinLine, integer, integer, integer, integer, integer)
-READERS[JobShown] = struct(JobShown, integer, case, text, optional(READERS[PeekedMessage]), text, integer, optional(READERS[JoinLine]))
+READERS[JobPlace] = struct(JobPlace, text, integer)
+READERS[JobMoves] = struct(JobMoves, optional(READERS[JobPlace]), listed(READERS[JobPlace]))
+READERS[JobShown] = struct(JobShown, integer, case, text, optional(READERS[PeekedMessage]), text, integer, optional(READERS[JoinLine]), optional(READERS[JobMoves]))
 READERS[CancelJob] = struct(CancelJob, text, case)
 READERS[JobCancelled] = struct(JobCancelled, integer, case)
 READERS[RunJob] = struct(RunJob, text, case)
@@ -4385,6 +4501,12 @@ READERS[SettleMove] = struct(SettleMove, text, integer, listed(integer), text, b
 READERS[MoveSettled] = struct(MoveSettled, integer)
 READERS[ListSources] = struct(ListSources, integer, text, text)
 READERS[Sources] = struct(Sources, listed(text), boolean)
+READERS[PeekMove] = struct(PeekMove, text, integer, integer)
+READERS[MovingMessage] = struct(MovingMessage, READERS[PeekedMessage], integer, optional(case), integer, text)
+READERS[MovePage] = struct(MovePage, listed(READERS[MovingMessage]), integer)
+READERS[MovedMessage] = struct(MovedMessage, integer, integer)
+READERS[RecordMove] = struct(RecordMove, text, integer, text, listed(READERS[MovedMessage]), integer)
+READERS[MoveRecorded] = struct(MoveRecorded, integer)
 READERS[Acquire] = struct(Acquire, text, text, integer, case, integer, listed(text), integer, boolean, integer, data)
 READERS[Previous] = struct(Previous, text, case, text, integer, data)
 READERS[Granted] = struct(Granted, integer, integer, integer, listed(READERS[Previous]))
@@ -4527,6 +4649,8 @@ COMMANDS: dict[type, Command] = {
     CancelMove: Command(0x0243, "CancelMove", "queue", "InSession"),
     SettleMove: Command(0x0244, "SettleMove", "queue", "InSession"),
     ListSources: Command(0x0245, "ListSources", "queue", "Freely"),
+    PeekMove: Command(0x0246, "PeekMove", "queue", "Freely"),
+    RecordMove: Command(0x0247, "RecordMove", "queue", "InSession"),
     Acquire: Command(0x0301, "Acquire", "lock", "InSession"),
     Release: Command(0x0302, "Release", "lock", "InSession"),
     Renew: Command(0x0303, "Renew", "lock", "InSession"),
