@@ -119,6 +119,11 @@ impl Payer {
         !self.administers() || self.configured_quota(table).is_some()
     }
 
+    /// Whether neither the access file nor its role changes its quota of the table.
+    pub(crate) fn has_default_quota(&self, table: Table) -> bool {
+        !self.administers() && self.configured_quota(table).is_none()
+    }
+
     /// How much of a table of this size is not reserved for others.
     pub(crate) fn reach(&self, max: u64) -> u64 {
         if self.administers() { max } else { max - max / RESERVE_PARTS }

@@ -154,6 +154,8 @@ impl State {
     /// Every error is an answer, the same on each replica: `InvalidArgument`, `TooLarge`, `QueueFull`, `QueueDraining`,
     /// `QueuePartitioned`, `Overloaded`, `NotInFlight`, `StaleReceipt`.
     pub fn apply(&mut self, at: At, command: &Command) -> Result<Answer, Error> {
+        self.note_quota();
+        self.note_reports(command);
         self.resume(at, command, Progress::new(self.first_id(at)))
     }
 
@@ -199,6 +201,7 @@ impl State {
             let attributes = self.attributes.get_mut(&id).expect("a scheduled message has attributes");
             let (clock, due_ms) = attributes.take_due().expect("a scheduled message has its time");
             self.timers.schedules(clock).remove(&(due_ms, id));
+            self.jobs.endless.remove(slot, due_ms, self.messages[id].bytes);
         }
     }
 

@@ -41,6 +41,9 @@ impl Machine {
     /// Executes the steps of a transaction other than its cache write.
     pub(crate) fn transact(&mut self, at: At, by: lock::Caller, transact: &Transact) -> Result<StepsDone, Error> {
         let Transact { if_delivery, ack, enqueue, headers: _, lock, fence, write: _ } = transact;
+        if let Some(ack) = ack {
+            self.queue.note_report(&ack.queue, ack.receipt);
+        }
         if let Some(delivery) = if_delivery
             && !bugs::has(Bug::DeliveryNotDemanded)
         {

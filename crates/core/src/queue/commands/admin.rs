@@ -66,7 +66,7 @@ impl Handle<Purge> for State {
         let spared = |id| bugs::has(Bug::PurgeSparesFlights) && queue.has(MessageState::InFlight, id);
         let wanted = |id| purge.state.is_none_or(|state| queue.has(state, id)) && !spared(id);
         let Part { ids, more, unfinished } = self.next_part(candidates, wanted, from, PURGE_MAX);
-        ids.iter().for_each(|id| self.remove_message(*id, JobState::Removed));
+        ids.iter().for_each(|id| self.take_away(*id, JobState::Removed));
         self.counts.purged += ids.len() as u64;
         self.unfinished = unfinished;
         Ok(Purged { messages: from.messages + ids.len() as u32, more })
@@ -98,7 +98,8 @@ impl State {
         let queue = &self.queues[slot];
         let count_max = if redrive.count_max == 0 { REDRIVE_MAX } else { redrive.count_max };
         let named: BTreeSet<Index> = redrive.filter.iter().flat_map(|filter| &filter.ids).copied().collect();
-        let candidates: Box<dyn Iterator<Item = Index>> = match named.is_empty() {
+        let takes_any = named.is_empty();
+        let candidates: Box<dyn Iterator<Item = Index>> = match takes_any {
             true => queue.in_state(MessageState::Dead, from.through),
             false => Box::new(named.into_iter().filter(|id| *id > from.through && queue.dead.contains(id))),
         };
@@ -108,6 +109,7 @@ impl State {
             // A job stays dead while another one holds its unique key.
             redrive.filter.as_ref().is_none_or(|filter| matches(filter, attributes))
                 && note.is_none_or(|note| self.dead_letter(id).note == note)
+                && !(takes_any && self.is_outdated(id))
                 && self.needed_key(id).is_none_or(|(key, holder)| holder.is_none() && keys.insert(key))
         };
         let Part { ids, more, unfinished } = self.next_part(candidates, wanted, from, count_max);

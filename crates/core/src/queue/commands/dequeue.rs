@@ -34,8 +34,8 @@ impl State {
         let deadline_ms = at.stamp_ms.saturating_add(u64::from(visibility_ms));
         let (packs, moves_dead) = (packs && !self.queues[slot].limits().limit_deliveries(), self.moves_dead(slot));
         let mut delivered: Vec<DeliveredMessage> = Vec::new();
-        let (mut bytes, mut died) = (0, 0);
-        while delivered.len() < dequeue.count_max.max(1) as usize && died < self.limits.budget.changes_max {
+        let (mut bytes, mut died, mut parked) = (0, 0, 0);
+        while delivered.len() < dequeue.count_max.max(1) as usize && died + parked < self.limits.budget.changes_max {
             let in_pack = delivered.last().filter(|_| packs).and_then(|last| self.next_of_key(slot, last.id));
             let next = in_pack.or_else(|| self.next_ready(slot, at.stamp_ms));
             let Some(id) = next.filter(|_| self.allowance(slot) > 0) else { break };
@@ -43,6 +43,10 @@ impl State {
                 self.leave_ready(slot, id);
                 self.bury(id, DeadReason::MaxDeliveries, String::new(), at.span_ms);
                 died += 1;
+                continue;
+            }
+            if self.park(slot, id) {
+                parked += 1;
                 continue;
             }
             bytes += self.answer_bytes(id);

@@ -30,7 +30,7 @@ pub(crate) enum New<'a> {
 impl State {
     /// Stores the only message of an entry. Returns its id, and whether it is a duplicate.
     pub(crate) fn enqueue_one(&mut self, at: At, enqueue: &Enqueue) -> Result<(Index, bool), Error> {
-        let stored = self.store_message(at, self.first_id(at), enqueue)?;
+        let stored = self.store_message(at, self.first_id(at), enqueue, None)?;
         Ok((stored.id, stored.duplicate))
     }
 
@@ -38,19 +38,20 @@ impl State {
     /// ones, batches, transactions and schedules.
     pub(crate) fn enqueue(&mut self, at: At, id: Index, new: New<'_>) -> Result<Submitted, Error> {
         let submit = match new {
-            New::Message(enqueue) => return self.store_message(at, id, enqueue),
+            New::Message(enqueue) => return self.store_message(at, id, enqueue, None),
             New::Job(submit) => submit,
         };
         let job = match self.admit_job(at, id, submit)? {
             Admission::Duplicate(first) => return Ok(self.duplicate_of(first)),
             Admission::New(job) => job,
         };
-        let stored = self.store_message(at, id, &job.enqueue)?;
+        let stored = self.store_message(at, id, &job.enqueue, job.replaces.filter(|_| !self.old_rules))?;
         Ok(if stored.duplicate { stored } else { self.register_job(id, submit, &job) })
     }
 
-    fn store_message(&mut self, at: At, id: Index, enqueue: &Enqueue) -> Result<Submitted, Error> {
-        let checked = self.check_enqueue(enqueue);
+    /// Stores a message. It may use the space of the `old` job, which it replaces.
+    fn store_message(&mut self, at: At, id: Index, enqueue: &Enqueue, old: Option<Index>) -> Result<Submitted, Error> {
+        let checked = self.check_in_place_of(enqueue, old);
         if checked.as_ref().is_err_and(|error| error.code == ErrorCode::QueueFull) {
             self.counts.refused += 1;
         }
@@ -59,6 +60,11 @@ impl State {
             return Ok(Submitted { id: first, duplicate: true, ..Submitted::default() });
         }
         let slot = self.open_queue(&enqueue.queue);
+        // Otherwise it would make room by dropping a third one. In other queues the old job goes last, so that an
+        // undeclared queue does not vanish in between.
+        if let Some(old) = old.filter(|_| self.queues[slot].policy().overflow == Overflow::DropOldest) {
+            self.replace(old, id);
+        }
         let bytes = enqueue.body.len() as u32;
         // The further messages of a batch share one budget, because they are one entry.
         let drops_max = if id == self.first_id(at) { DUE_MAX } else { DUE_MAX / BATCH_MAX as usize };
@@ -85,6 +91,10 @@ impl State {
     /// # Errors
     /// Those of the enqueue.
     pub fn check_enqueue(&self, enqueue: &Enqueue) -> Result<Option<Index>, Error> {
+        self.check_in_place_of(enqueue, None)
+    }
+
+    fn check_in_place_of(&self, enqueue: &Enqueue, old: Option<Index>) -> Result<Option<Index>, Error> {
         check_name("queue", &enqueue.queue)?;
         check_body(&enqueue.body)?;
         self.check_not_deleting(&enqueue.queue)?;
@@ -96,22 +106,33 @@ impl State {
             self.dedup.check_room(&self.ledger, usize::from(!options.dedup_id.is_empty()))?;
         }
         self.check_partition_of(&enqueue.queue, enqueue.options.as_ref().map_or("", |options| &options.key))?;
-        self.check_room_for_messages(1, enqueue.body.len())?;
+        // The job of another identity frees nothing in the sender's quota.
+        match old.filter(|old| self.sender_of(*old) == self.ledger.identity()) {
+            Some(old) => self.check_room_for_messages(0, self.growth(enqueue, old) as usize)?,
+            None => self.check_room_for_messages(1, enqueue.body.len())?,
+        }
         match self.queues.find(&enqueue.queue) {
-            Some(slot) => self.check_queue_accepts(slot, enqueue)?,
+            Some(slot) => self.check_queue_accepts(slot, enqueue, old)?,
             None => self.check_room_for_queue()?,
         }
         Ok(None)
     }
 
+    /// The bytes that a body has more than that of the job which it replaces.
+    fn growth(&self, enqueue: &Enqueue, old: Index) -> u64 {
+        (enqueue.body.len() as u64).saturating_sub(self.messages[old].bytes.into())
+    }
+
     /// Checks the queue's flow and the limits of its policy.
-    fn check_queue_accepts(&self, slot: Slot, enqueue: &Enqueue) -> Result<(), Error> {
+    fn check_queue_accepts(&self, slot: Slot, enqueue: &Enqueue, old: Option<Index>) -> Result<(), Error> {
         let queue = &self.queues[slot];
         if queue.features.is_none() {
             return Ok(());
         }
         self.find_unpartitioned(&queue.name)?;
-        self.check_room_for_rate(slot)?;
+        if old.is_none() {
+            self.check_room_for_rate(slot)?;
+        }
         let name = &queue.name;
         let policy = queue.policy();
         if queue.flow() == Flow::Draining {
@@ -122,15 +143,23 @@ impl State {
             let message = format!("queue '{name}' has {is} {what}, and its policy allows {max}");
             Err(Error::new(ErrorCode::QueueFull, message).retry_after(RETRY_AFTER_MS))
         };
-        // `DropOldest` makes room, but cannot drop messages in flight.
+        // `DropOldest` makes room, but cannot drop messages in flight, nor jobs that wait for others.
         let (messages, bytes) = match policy.overflow {
             Overflow::Reject => (queue.len(), queue.bytes),
-            Overflow::DropOldest => (queue.in_flight, queue.in_flight_bytes),
+            Overflow::DropOldest => {
+                let (messages, bytes) = self.spared(slot);
+                (queue.in_flight + messages, queue.in_flight_bytes + bytes)
+            }
         };
-        if policy.messages_max > 0 && messages >= policy.messages_max && !bugs::has(Bug::LimitNotKept) {
+        let is_full = policy.messages_max > 0 && messages >= policy.messages_max;
+        if is_full && old.is_none() && !bugs::has(Bug::LimitNotKept) {
             return full("messages", messages, policy.messages_max);
         }
-        if policy.bytes_max > 0 && bytes + enqueue.body.len() as u64 > policy.bytes_max {
+        // The bytes that `DropOldest` cannot drop do not include those of an old job that it could drop.
+        let counted = old.filter(|old| policy.overflow == Overflow::Reject || self.has_no_end(*old));
+        let more = counted.map_or(enqueue.body.len() as u64, |old| self.growth(enqueue, old));
+        let grows = old.is_none_or(|old| self.growth(enqueue, old) > 0);
+        if policy.bytes_max > 0 && grows && bytes + more > policy.bytes_max {
             return full("bytes", bytes, policy.bytes_max);
         }
         Ok(())
@@ -188,7 +217,7 @@ impl State {
 
     /// The message that has to go for so many more messages and bytes to fit; None if they do, or if no message may be
     /// dropped.
-    fn next_to_drop(&self, slot: Slot, messages: u64, bytes: u64) -> Option<Index> {
+    pub(in crate::queue) fn next_to_drop(&self, slot: Slot, messages: u64, bytes: u64) -> Option<Index> {
         let queue = &self.queues[slot];
         let policy = queue.policy();
         let over = (policy.messages_max > 0 && queue.len() + messages > policy.messages_max)
@@ -196,7 +225,7 @@ impl State {
         if !over || policy.overflow != Overflow::DropOldest {
             return None;
         }
-        let oldest = [queue.ready.first(), queue.delayed.first().copied(), queue.dead.first().copied()];
+        let oldest = [queue.ready.first(), self.delayed_to_drop(slot), queue.dead.first().copied()];
         oldest.into_iter().flatten().min()
     }
 

@@ -1,7 +1,7 @@
 //! Give back: deliveries return that no consumer has seen, because the consumer was gone or needed them no longer.
 //!
-//! The message is at its old place again, and the delivery does not count towards the maximum. Unlike after a nack
-//! there is no back-off and no entry in the history: no consumer has tried to process the message.
+//! The message is at its old place again, and the delivery counts towards neither the maximum nor the rate. Unlike after
+//! a nack there is no back-off and no entry in the history: no consumer has tried to process the message.
 //!
 //! # Caveats
 //! - In a queue with fair shares, the delivery has used the turn of its tenant.
@@ -23,6 +23,7 @@ impl Handle<GiveBack> for State {
             // Looked up each time, because the queue may vanish with its last message.
             match self.find_in_flight(&back.queue, *receipt) {
                 Ok(slot) => {
+                    self.refund_rate(slot, *receipt);
                     self.undo_delivery(slot, receipt.id);
                     self.requeue(receipt.id, at.into());
                 }

@@ -114,10 +114,13 @@ impl State {
         self.record_attempt(id, Attempt { token, consumer, end, ended_ms: span_ms });
     }
 
-    /// Lets a message back off until this log time. It holds its key meanwhile.
+    /// Lets a message back off until this log time. It holds its key meanwhile, if the key has an order.
     pub(crate) fn delay(&mut self, slot: Slot, id: Index, deadline_ms: u64) {
+        let yields = !self.old_rules && self.key_of(id).is_some();
         let queue = &mut self.queues[slot];
-        queue.deliveries.get_mut(&id).expect("it was delivered").deadline_ms = Some(deadline_ms);
+        let delivery = queue.deliveries.get_mut(&id).expect("it was delivered");
+        delivery.deadline_ms = Some(deadline_ms);
+        delivery.details.get_or_insert_default().yields = yields;
         queue.delayed.insert(id);
         self.gauges.delayed += 1;
         self.timers.deadlines.insert((deadline_ms, id));

@@ -151,7 +151,9 @@ impl State {
             return behind(features.lanes.before(attributes.priority, id));
         }
         let key = &features.keys[&attributes.key];
-        let Some(holder) = key.holders.first().or_else(|| key.ready.first()).copied() else { return behind(0) };
+        let has_order = features.holders_max(&attributes.key) == 1;
+        let holder = key.holders.iter().find(|id| has_order || !key.yielding.contains(id));
+        let Some(holder) = holder.or_else(|| key.ready.first()).copied() else { return behind(0) };
         let delivery = queue.deliveries.get(&holder);
         Cause::HeldByKey {
             key: attributes.key,

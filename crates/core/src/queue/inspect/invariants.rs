@@ -183,8 +183,10 @@ impl State {
             }
         }
         let holders = queue.deliveries.iter().filter(|(_, delivery)| delivery.deadline_ms.is_some());
-        for (id, _) in holders.filter(|(id, _)| !key_of(id).is_empty()) {
-            keys.entry(key_of(id)).or_default().holders.insert(*id);
+        for (id, delivery) in holders.filter(|(id, _)| !key_of(id).is_empty()) {
+            let of_key = keys.entry(key_of(id)).or_default();
+            of_key.holders.insert(*id);
+            of_key.yielding.extend(delivery.yields().then_some(id));
         }
         for (text, key) in &mut keys {
             key.candidate = queue.first_of_key(text).filter(|_| !self.is_closed(slot, LimitBy::Key, text));

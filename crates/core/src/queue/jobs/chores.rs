@@ -21,7 +21,7 @@ const RETRY_AFTER_MS: u32 = 100;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(in crate::queue) enum ChoreKind {
-    /// Removes messages, deduplication ids and gates.
+    /// Removes messages, deduplication ids, gates and places.
     Delete,
     /// Lets no gate wait for longer than the new rate asks.
     NewRate,
@@ -94,7 +94,7 @@ impl State {
         let (queue, kind) = key;
         let goes_on = match kind {
             ChoreKind::Delete => self.delete_part(queue),
-            ChoreKind::NewRate => self.follow_rate(queue, &mut chore.gate),
+            ChoreKind::NewRate => self.unpark_unlimited(queue) | self.follow_rate(queue, &mut chore.gate),
             ChoreKind::OldDead => self.remove_old_dead(queue, &mut chore.message),
         };
         if goes_on {
@@ -126,7 +126,10 @@ impl State {
         let gates = self.next_gates(queue, None);
         let gates_are_left = gates.len() == changes_max;
         gates.into_iter().for_each(|(key, gate)| self.set_gate(key, Gate { closed: gate.closed, ..Gate::default() }));
-        oldest(self).is_some() || ids_are_left || gates_are_left
+        let places = self.jobs.places.range((queue.to_owned(), 0)..=(queue.to_owned(), Index::MAX));
+        let places: Vec<_> = places.map(|(key, _)| key.clone()).take(changes_max).collect();
+        places.iter().for_each(|key| self.free_place(key));
+        oldest(self).is_some() || ids_are_left || gates_are_left || places.len() == changes_max
     }
 
     fn follow_rate(&mut self, queue: &str, after: &mut Option<GateKey>) -> bool {

@@ -17,6 +17,14 @@ fn cause(kind: &str, sentence: String, ends_in_ms: u64) -> FurtherCause {
     FurtherCause { kind: kind.to_owned(), sentence, ends_in_ms }
 }
 
+fn who((_, by, subject): &GateKey) -> String {
+    match by {
+        LimitBy::Queue => "the queue".to_owned(),
+        LimitBy::Key => format!("key '{subject}'"),
+        LimitBy::Tenant => format!("tenant '{subject}'"),
+    }
+}
+
 fn per(Rate { count, per_ms }: Rate) -> String {
     match per_ms {
         1_000 => format!("{count} a second"),
@@ -48,7 +56,14 @@ impl State {
             }
             causes.push(first);
         }
-        let tenants = features.flights.keys().filter(|tenant| features.lanes.has_tenant(tenant));
+        let kinds = [LimitBy::Key, LimitBy::Tenant].into_iter();
+        let parked = kinds.flat_map(|by| self.parked_in(&queue.name, by)).next();
+        causes.extend(parked.and_then(|key| self.parked_cause(key)));
+        let keys = self.jobs.taken.subjects(&queue.name, LimitBy::Key).take(GATES_LOOKED_MAX);
+        let keys = keys.filter(|key| features.keys.get(*key).is_some_and(|key| !key.ready.is_empty()));
+        causes.extend(keys.filter_map(|key| self.taken_key_cause(slot, key)).take(1));
+        let tenants = features.flights.keys().chain(self.jobs.taken.subjects(&queue.name, LimitBy::Tenant));
+        let tenants = tenants.filter(|tenant| features.lanes.has_tenant(tenant));
         causes.extend(tenants.filter_map(|tenant| self.tenant_cause(slot, tenant)).take(1));
         causes
     }
@@ -58,19 +73,25 @@ impl State {
         let mut causes = self.whole_queue_causes(now, slot);
         let fair = self.queues[slot].policy().fair;
         for by in [LimitBy::Key].into_iter().chain(fair.then_some(LimitBy::Tenant)) {
-            causes.extend(self.gate_key(slot, id, by).and_then(|key| self.closed_gate_cause(now, slot, &key)));
+            let Some(key) = self.gate_key(slot, id, by) else { continue };
+            causes.extend(self.closed_gate_cause(now, slot, &key).into_iter().chain(self.parked_cause(&key)));
         }
+        causes.extend(self.key_of(id).and_then(|key| self.taken_key_cause(slot, &key)));
         causes.extend(self.tenant_cause(slot, tenant_of(self.attributes.get(&id))));
         causes
     }
 
-    /// Why a delayed message waits, if it is a join or was put off.
+    /// Why a delayed message waits, if it is a join, follows a cancelled job or was put off.
     pub(in crate::queue) fn delay_cause(&self, slot: Slot, id: Index, due_in_ms: u64) -> Option<FurtherCause> {
         if let Some(join) = self.jobs.joins.get(&id).filter(|join| join.waits()) {
             let JoinLine { members, sent, unfinished, dead, done } = join.line;
             let (unsent, members) = (members - sent, counted(members, "member", "members"));
             let states = format!("{done} done, {unfinished} unfinished, {dead} dead, {unsent} not sent");
             return Some(cause("Join", format!("it follows the {members} of its join: {states}"), 0));
+        }
+        if let Some((_, before)) = self.place_before(slot, id).filter(|_| self.has_no_end(id)) {
+            let sentence = format!("job {before} with its unique key was cancelled or purged, and may still run");
+            return Some(cause("InFlightMax", sentence, 0));
         }
         let delivery = self.queues[slot].deliveries.get(&id).filter(|delivery| delivery.deadline_ms.is_some())?;
         let sentence =
@@ -117,30 +138,47 @@ impl State {
 
     fn whole_queue_causes(&self, now: Instants, slot: Slot) -> Vec<FurtherCause> {
         let queue = &self.queues[slot];
-        let (limits, in_flight) = (queue.limits(), queue.in_flight);
+        let (limits, in_flight) = (queue.limits(), self.running(slot));
         let deleting = self.is_deleting(&queue.name).then(|| cause("Deleting", "the queue is being deleted".into(), 0));
         let gate = self.closed_gate_cause(now, slot, &(queue.name.to_string(), LimitBy::Queue, String::new()));
         let is_at_max = limits.by == LimitBy::Queue && (1..=in_flight).contains(&limits.in_flight_max.into());
-        let sentence = format!("the queue has {in_flight} in flight, and its maximum is {}", limits.in_flight_max);
+        let (max, gone) = (limits.in_flight_max, self.gone(slot, LimitBy::Queue, ""));
+        let sentence = format!("the queue has {in_flight} in flight, and its maximum is {max}{gone}");
         deleting.into_iter().chain(gate).chain(is_at_max.then(|| cause("InFlightMax", sentence, 0))).collect()
     }
 
     fn tenant_cause(&self, slot: Slot, tenant: &str) -> Option<FurtherCause> {
         let max = self.queues[slot].limits().in_flight_max;
-        let sentence = || format!("tenant '{tenant}' has its maximum of {max} in flight");
+        let gone = self.gone(slot, LimitBy::Tenant, tenant);
+        let sentence = || format!("tenant '{tenant}' has its maximum of {max} in flight{gone}");
         self.is_tenant_at_max(slot, tenant).then(|| cause("InFlightMax", sentence(), 0))
+    }
+
+    fn taken_key_cause(&self, slot: Slot, key: &str) -> Option<FurtherCause> {
+        let sentence = || format!("key '{key}' has its maximum in flight{}", self.gone(slot, LimitBy::Key, key));
+        self.is_key_taken(slot, key).then(|| cause("InFlightMax", sentence(), 0))
+    }
+
+    /// The end of a sentence about a maximum in which places count.
+    fn gone(&self, slot: Slot, by: LimitBy, subject: &str) -> String {
+        match self.places(slot, by, subject) {
+            0 => String::new(),
+            places => format!(": {places} cancelled or purged, and maybe still running"),
+        }
+    }
+
+    fn parked_cause(&self, key: &GateKey) -> Option<FurtherCause> {
+        let refusal = self.check_room_for_gate_of(&self.jobs.parked.get(key)?.identity).err();
+        let why = refusal.map_or("older ones go first".to_owned(), |error| error.message);
+        Some(cause("Rate", format!("{} waits for free space to count its rate: {why}", who(key)), 0))
     }
 
     fn closed_gate_cause(&self, now: Instants, slot: Slot, key: &GateKey) -> Option<FurtherCause> {
         self.jobs.gates.get(key).filter(|gate| gate.closed).map(|gate| self.gate_cause(now, slot, key, gate))
     }
 
-    fn gate_cause(&self, now: Instants, slot: Slot, (_, by, subject): &GateKey, gate: &Gate) -> FurtherCause {
-        let who = match by {
-            LimitBy::Queue => "the queue".to_owned(),
-            LimitBy::Key => format!("key '{subject}'"),
-            LimitBy::Tenant => format!("tenant '{subject}'"),
-        };
+    fn gate_cause(&self, now: Instants, slot: Slot, key: &GateKey, gate: &Gate) -> FurtherCause {
+        let who = who(key);
         let in_ms = gate.opens_ms().saturating_sub(now.stamp_ms).max(1);
         let left = span(in_ms);
         let Some(rate) = self.queues[slot].limits().rate.filter(|_| gate.held_ms < gate.opens_ms()) else {

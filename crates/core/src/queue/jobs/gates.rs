@@ -8,10 +8,13 @@
 //! by one interval. A delivery that comes late, because timers and entries take time, may catch up by a *slack*. The
 //! interval is (period + slack) / count, so that no period has more than its count even after catching up. The slack is
 //! at most a twentieth of the period, which is all that a busy queue loses.
+//!
+//! A delivery that is given back moves that time back, if no later entry has passed the gate. Otherwise its interval is
+//! over and counts as idle time: one more delivery would be too many for the period that begins with the later one.
 
 use serde::{Deserialize, Serialize};
 use trine_protocol::Error;
-use trine_protocol::queue::{Held, Hold, LimitBy, Rate, Snooze, Snoozed};
+use trine_protocol::queue::{Held, Hold, LimitBy, Rate, Receipt, Snooze, Snoozed};
 
 use crate::bugs::{self, Bug};
 use crate::ids::{At, Index};
@@ -24,7 +27,7 @@ use crate::queue::{Handle, Progress};
 use crate::refusal::invalid;
 
 /// Gates of one group. At this number a hold gets `Overloaded`, and so does a message for a queue with a rate by key or
-/// tenant. Deliveries go on, so the messages that are there may still add a gate each.
+/// tenant. The messages that are there wait (`parking`). Only the gate for the rate of a whole queue always fits.
 pub const GATES_MAX: usize = 1_000_000;
 const SLACK_US_MAX: u64 = 250_000;
 
@@ -42,6 +45,9 @@ pub(super) struct Gate {
     pub(super) closed: bool,
     /// Who has asked for its first hold, or sent its first message.
     pub(super) identity: Identity,
+    /// The token of the last deliveries that have used its rate, from feature level 4.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) token: Option<u64>,
 }
 
 impl Gate {
@@ -149,8 +155,14 @@ impl State {
         } else {
             self.jobs.gates.insert(key.clone(), Gate { closed, ..gate });
         }
-        let (queue, by, subject) = &key;
-        let Some(slot) = self.queues.find(queue).filter(|_| closed != was_closed) else { return };
+        if closed != was_closed {
+            self.follow_gate(&key);
+        }
+    }
+
+    /// Lets the order of a queue follow a change of what holds back the queue, a key or a tenant.
+    pub(super) fn follow_gate(&mut self, (queue, by, subject): &GateKey) {
+        let Some(slot) = self.queues.find(queue) else { return };
         match by {
             LimitBy::Queue => self.note_refilled(slot),
             _ if self.queues[slot].features.is_none() => {}
@@ -164,16 +176,19 @@ impl State {
         self.set_gate(key.clone(), if gate.closed { gate } else { Gate::default() });
     }
 
+    /// Whether a gate is closed or parked, or places fill a key.
     pub(in crate::queue) fn is_closed(&self, slot: Slot, by: LimitBy, subject: &str) -> bool {
         let key = || (self.queues[slot].name.to_string(), by, subject.to_owned());
         self.jobs.gates.find(key).is_some_and(|gate| gate.closed)
+            || self.jobs.parked.find(key).is_some()
+            || (by == LimitBy::Key && self.is_key_taken(slot, subject))
     }
 
     /// Whether a tenant has as many messages in flight as it may.
     pub(super) fn is_tenant_at_max(&self, slot: Slot, tenant: &str) -> bool {
         let Some(features) = self.queues[slot].features.as_deref() else { return false };
         let max = if features.limits.by == LimitBy::Tenant { features.limits.in_flight_max } else { 0 };
-        max > 0 && features.flights.get(tenant).is_some_and(|flights| *flights >= max)
+        max > 0 && features.flights.get(tenant).unwrap_or(&0) + self.places(slot, LimitBy::Tenant, tenant) >= max
     }
 
     /// Whether a tenant takes its turns in the lanes.
@@ -207,7 +222,12 @@ impl State {
         let by_rate =
             limits.rate.map(spacing_us).map_or(u64::MAX, |(interval_us, slack_us)| 1 + slack_us / interval_us);
         let max = u64::from(limits.in_flight_max);
-        by_rate.min(if max == 0 { u64::MAX } else { max.saturating_sub(queue.in_flight) })
+        by_rate.min(if max == 0 { u64::MAX } else { max.saturating_sub(self.running(slot)) })
+    }
+
+    /// The jobs that count in a queue's own maximum in flight.
+    pub(super) fn running(&self, slot: Slot) -> u64 {
+        self.queues[slot].in_flight + u64::from(self.places(slot, LimitBy::Queue, ""))
     }
 
     /// Charges a new delivery to the limits of its queue.
@@ -228,9 +248,24 @@ impl State {
         };
         let (interval_us, slack_us) = spacing_us(rate);
         let slack_us = if bugs::has(Bug::RateSavedUp) { u64::from(rate.per_ms) * 1_000 } else { slack_us };
-        let gate = self.gate(&key, self.sender_of(id));
+        // The gate of a whole queue cannot wait for one sender's quota, so it does not count there.
+        let is_free = limits.by == LimitBy::Queue && !self.old_rules;
+        let gate = self.gate(&key, if is_free { Identity::default() } else { self.sender_of(id) });
+        let token = (!self.old_rules).then(|| self.queues[slot].deliveries[&id].token);
         let earliest_us = self.jobs.now.stamp_ms.saturating_mul(1_000).saturating_sub(slack_us);
-        self.set_gate(key, Gate { rate_us: gate.rate_us.max(earliest_us).saturating_add(interval_us), ..gate });
+        let rate_us = gate.rate_us.max(earliest_us).saturating_add(interval_us);
+        self.set_gate(key, Gate { rate_us, token, ..gate });
+    }
+
+    /// Returns to the rate what a delivery in flight has taken, if its entry was the last to take any.
+    pub(in crate::queue) fn refund_rate(&mut self, slot: Slot, Receipt { id, token }: Receipt) {
+        let limits = self.queues[slot].limits();
+        let Some((rate, key)) = limits.rate.and_then(|rate| Some((rate, self.gate_key(slot, id, limits.by)?))) else {
+            return;
+        };
+        if let Some(gate) = self.jobs.gates.get(&key).filter(|gate| gate.token == Some(token)).cloned() {
+            self.set_gate(key, Gate { rate_us: gate.rate_us.saturating_sub(spacing_us(rate).0), ..gate });
+        }
     }
 
     /// Counts a message in flight for its tenant, and returns the tenant if it has one.

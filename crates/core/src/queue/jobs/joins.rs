@@ -52,6 +52,9 @@ pub(super) struct JoinState {
     heard_ms: u64,
     /// Why it has to fail; empty if it does not.
     failure: String,
+    /// The time to live that begins when it is released, from feature level 4.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    ttl_ms: Option<u64>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -102,10 +105,12 @@ impl Row for JoinState {
 }
 
 impl State {
-    pub(super) fn begin_join(&mut self, id: Index, rule: Join) {
+    pub(super) fn begin_join(&mut self, id: Index, rule: Join, ttl_ms: Option<u64>) {
         let line = JoinLine { members: rule.members, ..JoinLine::default() };
         let heard_ms = self.jobs.now.stamp_ms;
-        self.jobs.joins.insert(id, JoinState { rule, phase: Phase::Waiting, line, heard_ms, failure: String::new() });
+        self.jobs
+            .joins
+            .insert(id, JoinState { rule, phase: Phase::Waiting, line, heard_ms, failure: String::new(), ttl_ms });
     }
 
     fn find_join(&self, queue: &str, id: Index) -> Result<&JoinState, Error> {
@@ -215,6 +220,7 @@ impl State {
     pub(super) fn release_join(&mut self, id: Index) {
         if self.jobs.joins.get(&id).is_some_and(JoinState::waits) {
             self.jobs.joins.update(&id, |join| join.phase = Phase::Released);
+            self.start_clocks(id, self.jobs.joins.get(&id).and_then(|join| join.ttl_ms));
             self.counts.joined += 1;
         }
     }

@@ -5,7 +5,10 @@
 //! | `submit` | unique keys, and replacing the holder of one |
 //! | `one` | shows, cancels and runs one job, and remembers how jobs have ended |
 //! | `joins` | a job that waits for others |
+//! | `endless` | a job that waits for others does not age, and is not dropped |
 //! | `gates` | rates, maximums in flight, holds, snoozes |
+//! | `parking` | keys and tenants whose gate does not fit into a quota |
+//! | `places` | a cancelled job counts in the limits until its worker has stopped |
 //! | `chores` | work on a whole queue that takes several entries: deletion, old dead messages, a new rate |
 //! | `schedules`, `calendar` | recurring messages, and their fire times |
 //! | `explain` | the sentences for these causes of waiting |
@@ -22,10 +25,13 @@
 
 mod calendar;
 pub(super) mod chores;
+mod endless;
 mod explain;
 mod gates;
 mod joins;
 mod one;
+mod parking;
+mod places;
 mod schedules;
 mod submit;
 
@@ -43,7 +49,7 @@ use super::inspect::queries::Instants;
 use super::state::State;
 use super::store::table::Slot;
 use crate::ids::Index;
-use crate::ledger::Usage;
+use crate::ledger::{Identity, Usage};
 use crate::record::{BadRecord, Change};
 
 use super::settings::profiles::StoredProfile;
@@ -54,6 +60,7 @@ pub(super) use super::store::headers::large_header_bytes;
 use super::store::timed::{Records, Row, Timed};
 pub use calendar::Calendar;
 use chores::{Chore, ChoreKind};
+use endless::Endless;
 pub use gates::GATES_MAX;
 use gates::{Gate, GateKey};
 pub(super) use joins::FOR_MEMBERS_MS;
@@ -61,6 +68,8 @@ pub use joins::JOIN_MEMBERS_PER_GROUP_MAX;
 use joins::{JoinState, MemberState};
 pub use one::ENDINGS_MAX;
 use one::Ending;
+use parking::{Parked, Sender};
+use places::{Place, PlaceKey, Taken};
 use schedules::StoredSchedule;
 pub use schedules::{Firing, SCHEDULE_BYTES_MAX, SCHEDULES_MAX, ScheduleKey};
 
@@ -74,6 +83,9 @@ pub(super) struct Jobs {
     members: Timed<(Index, u32), MemberState>,
     pub(super) limits: Timed<String, QueueLimits>,
     gates: Timed<GateKey, Gate>,
+    parked: Timed<GateKey, Parked>,
+    senders: Timed<Identity, Sender>,
+    places: Timed<PlaceKey, Place>,
     chores: Timed<(String, ChoreKind), Chore>,
     schedules: Timed<ScheduleKey, StoredSchedule>,
     pub(super) profiles: Timed<String, StoredProfile>,
@@ -82,6 +94,10 @@ pub(super) struct Jobs {
     // Derived.
     /// The holder of each unique key.
     uniques: BTreeMap<(Slot, String), Index>,
+    /// The dead jobs with a unique key that are not outdated.
+    dead_uniques: BTreeSet<(Slot, String, Index)>,
+    taken: Taken,
+    pub(super) endless: Endless,
     /// Bytes of the messages in `schedules`.
     schedule_bytes: usize,
     pub(super) profile_bytes: usize,
@@ -105,6 +121,9 @@ struct Job {
     keep_ms: u64,
     /// Its join, and its place there.
     member: Option<(Index, u32)>,
+    /// A job with its unique key and `replace` was stored while this one was dead, from feature level 4.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    outdated: bool,
 }
 
 impl Row for Job {}
@@ -118,11 +137,14 @@ macro_rules! tables {
             (b'e', $($borrow)+ $jobs.endings),
             (b'g', $($borrow)+ $jobs.gates),
             (b'h', $($borrow)+ $jobs.headers),
+            (b'i', $($borrow)+ $jobs.senders),
             (b'j', $($borrow)+ $jobs.jobs),
+            (b'k', $($borrow)+ $jobs.parked),
             (b'l', $($borrow)+ $jobs.limits),
             (b'm', $($borrow)+ $jobs.members),
             (profiles::LETTER, $($borrow)+ $jobs.profiles),
             (b's', $($borrow)+ $jobs.schedules),
+            (b't', $($borrow)+ $jobs.places),
             (b'w', $($borrow)+ $jobs.joins),
         ]
     };
@@ -148,7 +170,7 @@ impl Jobs {
     pub(super) fn next_deadline_ms(&self) -> Option<u64> {
         let due =
             [self.endings.next_due_ms(), self.joins.next_due_ms(), self.gates.next_due_ms(), self.chores.next_due_ms()];
-        due.into_iter().flatten().min()
+        due.into_iter().chain([self.places.next_due_ms(), self.senders.next_due_ms()]).flatten().min()
     }
 
     /// The limits of a queue.
@@ -221,6 +243,12 @@ impl State {
             if let Some(id) = self.jobs.joins.first_due(now_ms) {
                 self.join_is_due(id);
             }
+            if let Some(key) = self.jobs.places.first_due(now_ms) {
+                self.free_place(&key);
+            }
+        }
+        if let Some(identity) = self.jobs.senders.first_due(now_ms) {
+            self.sender_is_due(&identity);
         }
         if let Some(key) = self.jobs.chores.first_due(now_ms) {
             self.do_chore(&key);
@@ -231,6 +259,8 @@ impl State {
     pub(super) fn job_left(&mut self, id: Index, end: JobState) {
         self.jobs.ended.push((id, end));
         self.refund_headers(id);
+        self.unpark_message(id);
+        self.index_dead_job(id, false);
         let job = self.jobs.jobs.remove(&id);
         self.remember_ending(id, end, job.as_ref().map_or(0, |job| job.keep_ms));
         let Some(job) = job else { return };
@@ -249,6 +279,7 @@ impl State {
     pub(super) fn job_died(&mut self, slot: Slot, id: Index) {
         self.jobs.ended.push((id, JobState::Dead));
         self.plan_dead_chore(slot);
+        self.index_dead_job(id, true);
         let Some(Job { unique, member, .. }) = self.jobs.jobs.get(&id).cloned() else { return };
         self.jobs.uniques.remove(&(slot, unique));
         self.join_died(id);
@@ -259,6 +290,7 @@ impl State {
 
     /// Notes that a dead message lives again. Returns whether it is a join that has members to wait for.
     pub(super) fn job_revived(&mut self, slot: Slot, id: Index) -> bool {
+        self.index_dead_job(id, false);
         let Some(Job { unique, member, .. }) = self.jobs.jobs.get(&id).cloned() else { return false };
         if !unique.is_empty() {
             self.jobs.uniques.insert((slot, unique), id);
@@ -271,8 +303,9 @@ impl State {
 
     /// Derives the unique keys of at most `jobs_max` jobs with ids above `through`. Returns how many they were.
     pub(super) fn restore_jobs(&mut self, through: &mut Index, jobs_max: usize) -> Result<usize, BadRecord> {
-        let Jobs { jobs, uniques, schedules, schedule_bytes, .. } = &mut self.jobs;
+        let Jobs { jobs, uniques, dead_uniques, schedules, schedule_bytes, places, taken, .. } = &mut self.jobs;
         if *through == 0 {
+            *taken = Taken::of(places.range(..));
             *schedule_bytes = schedules.range(..).map(|(_, schedule)| schedule.bytes()).sum();
         }
         let mut count = 0;
@@ -281,6 +314,8 @@ impl State {
             let slot = self.messages.get(*id).ok_or_else(bad)?.slot;
             if !job.unique.is_empty() && !self.queues[slot].dead.contains(id) {
                 uniques.insert((slot, job.unique.clone()), *id);
+            } else if job.can_be_outdated() {
+                dead_uniques.insert((slot, job.unique.clone(), *id));
             }
             (*through, count) = (*id, count + 1);
         }
@@ -304,6 +339,9 @@ impl State {
             let stored = self.jobs.limits_of(&queue.name).unwrap_or_default();
             assert_eq!(queue.limits(), stored, "limits of {}", queue.name);
         }
+        assert_eq!(self.jobs.taken, Taken::of(self.jobs.places.range(..)), "places");
+        self.check_dead_jobs();
+        self.check_endless();
         self.check_joins();
         self.check_profiles();
     }

@@ -51,7 +51,7 @@ impl Handle<CancelJob> for State {
         match was {
             JobState::Cancelled => {}
             JobState::Waiting | JobState::Delayed | JobState::Running | JobState::Dead => {
-                self.remove_message(id, JobState::Cancelled);
+                self.take_away(id, JobState::Cancelled);
                 self.counts.cancelled += 1;
             }
             _ => return Err(no_such_job(&cancel.queue, &cancel.job, was)),

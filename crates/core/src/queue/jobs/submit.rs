@@ -7,6 +7,9 @@
 //! | is ready | duplicate | replaced, but after the latest time only if it is the last ready message |
 //! | is running, or is a join | duplicate | duplicate |
 //!
+//! A replacement needs free space only for what it has more than the holder. It also makes the dead jobs with its key
+//! *outdated*, so that no redrive lets an older edit run after it.
+//!
 //! The new job has a new id, because its id leads to its body, and so it joins the end of the queue. That is
 //! why a ready job is not replaced for ever: behind a backlog it would never reach the front.
 
@@ -19,11 +22,21 @@ use crate::bugs::{self, Bug};
 use crate::ids::{At, Index};
 use crate::queue::commands::enqueue::New;
 use crate::queue::state::State;
+use crate::queue::store::table::Slot;
 use crate::queue::{Handle, Progress};
 
 /// The default of [`Unique::latest_ms`]: so many delays, and at least so many milliseconds.
 const LATEST_DELAYS: u64 = 10;
 const LATEST_MS_MIN: u64 = 60_000;
+/// The dead jobs that one job marks as outdated.
+const OUTDATED_MAX: usize = 64;
+
+impl Job {
+    /// A member is never outdated, because its join needs it.
+    pub(super) fn can_be_outdated(&self) -> bool {
+        !self.unique.is_empty() && !self.outdated && self.member.is_none()
+    }
+}
 
 impl Handle<Submit> for State {
     fn handle(&mut self, at: At, submit: &Submit, _: Progress) -> Result<Submitted, Error> {
@@ -43,7 +56,9 @@ pub(crate) struct Admitted {
     /// Its message, with the delay that a join or a replacement gives it.
     pub(crate) enqueue: Enqueue,
     /// The holder of its unique key.
-    replaces: Option<Index>,
+    pub(crate) replaces: Option<Index>,
+    /// The time to live of a join, which begins when its members are done.
+    ttl_ms: Option<u64>,
     /// When the first job with its unique key came.
     first_ms: u64,
 }
@@ -71,20 +86,28 @@ impl State {
         }
         self.check_partition_of(&enqueue.queue, submit.partition_key().unwrap_or_default())?;
         let mut enqueue = enqueue.clone();
+        let mut ttl_ms = None;
         if join.is_some() {
-            enqueue.options.get_or_insert_default().delay_ms = FOR_MEMBERS_MS;
+            let options = enqueue.options.get_or_insert_default();
+            options.delay_ms = FOR_MEMBERS_MS;
+            if !self.old_rules && options.ttl_ms > 0 {
+                ttl_ms = Some(std::mem::take(&mut options.ttl_ms));
+            }
         } else if let Some((options, left_ms)) = enqueue.options.as_deref_mut().zip(left_ms) {
             options.delay_ms = options.delay_ms.min(left_ms);
         }
-        // Otherwise the new job would make room by dropping a third one.
+        if let Some(member) = member.as_ref().filter(|_| holder.is_none()) {
+            self.check_spares_its_join(&enqueue, member.id)?;
+        }
+        // Otherwise the new job would make room by dropping a third one. The new rules do this in `store_message`.
         let drops = |id: &Index| self.queues[self.messages[*id].slot].policy().overflow == Overflow::DropOldest;
-        if let Some(old) = holder.filter(drops)
+        if let Some(old) = holder.filter(drops).filter(|_| self.old_rules)
             && self.check_enqueue(&enqueue)?.is_none()
         {
             self.ledger.waive_quotas();
             self.replace(old, id);
         }
-        Ok(Admission::New(Admitted { enqueue, replaces: holder, first_ms }))
+        Ok(Admission::New(Admitted { enqueue, replaces: holder, ttl_ms, first_ms }))
     }
 
     /// The part of [`State::enqueue`] after a job's message is stored.
@@ -93,19 +116,26 @@ impl State {
         if let Some(old) = job.replaces.filter(|old| self.is_live(*old)) {
             self.replace(old, id);
         }
+        let slot = self.messages[id].slot;
+        if let Some(unique) = unique.as_ref().filter(|unique| unique.replace && !self.old_rules) {
+            self.outdate(slot, &unique.key);
+        }
         let unique = unique.as_ref().map(|unique| unique.key.clone()).unwrap_or_default();
         if !unique.is_empty() {
-            self.jobs.uniques.insert((self.messages[id].slot, unique.clone()), id);
+            self.jobs.uniques.insert((slot, unique.clone()), id);
         }
         if let Some(join) = join {
-            self.begin_join(id, *join);
+            self.begin_join(id, *join, job.ttl_ms);
         }
         if let Some(member) = member {
             self.add_member(member, id, &enqueue.queue);
         }
         if !unique.is_empty() || *keep_ms > 0 || join.is_some() || member.is_some() {
             let member = member.as_ref().map(|member| (member.id, member.place));
-            self.jobs.jobs.insert(id, Job { unique, first_ms: job.first_ms, keep_ms: *keep_ms, member });
+            self.jobs
+                .jobs
+                .insert(id, Job { unique, first_ms: job.first_ms, keep_ms: *keep_ms, member, outdated: false });
+            self.wait_for_place(slot, id);
         }
         Submitted { id, replaced: job.replaces.unwrap_or(0), ..Submitted::default() }
     }
@@ -130,7 +160,39 @@ impl State {
         }
     }
 
-    fn replace(&mut self, old: Index, by: Index) {
+    /// Marks the newest dead jobs with this unique key. A debounced key has one that is not marked yet.
+    fn outdate(&mut self, slot: Slot, key: &str) {
+        let dead = self.jobs.dead_uniques.range((slot, key.to_owned(), 0)..=(slot, key.to_owned(), Index::MAX));
+        for id in dead.rev().take(OUTDATED_MAX).map(|(_, _, id)| *id).collect::<Vec<_>>() {
+            self.index_dead_job(id, false);
+            self.jobs.jobs.update(&id, |job| job.outdated = true);
+        }
+    }
+
+    /// Whether a newer edit was sent while a job was dead.
+    pub(in crate::queue) fn is_outdated(&self, id: Index) -> bool {
+        self.jobs.jobs.get(&id).is_some_and(|job| job.outdated)
+    }
+
+    /// Notes that a job is dead, or is not.
+    pub(super) fn index_dead_job(&mut self, id: Index, is_dead: bool) {
+        let Some(job) = self.jobs.jobs.get(&id).filter(|job| job.can_be_outdated()) else { return };
+        let entry = (self.messages[id].slot, job.unique.clone(), id);
+        match is_dead {
+            true => self.jobs.dead_uniques.insert(entry),
+            false => self.jobs.dead_uniques.remove(&entry),
+        };
+    }
+
+    /// See [`State::check_invariants`].
+    pub(super) fn check_dead_jobs(&self) {
+        let jobs = self.jobs.jobs.range(..).filter(|(_, job)| job.can_be_outdated());
+        let dead = jobs.filter(|(id, _)| self.live_state(**id) == Some(JobState::Dead));
+        let entries = dead.map(|(id, job)| (self.messages[*id].slot, job.unique.clone(), *id));
+        assert_eq!(self.jobs.dead_uniques, entries.collect(), "dead jobs with unique keys");
+    }
+
+    pub(in crate::queue) fn replace(&mut self, old: Index, by: Index) {
         self.remove_message(old, JobState::Replaced);
         self.jobs.endings.update(&old, |ending| ending.replaced_by = by);
         self.counts.replaced += 1;

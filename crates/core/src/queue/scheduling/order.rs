@@ -8,8 +8,9 @@
 //!
 //! A key is **held** by its messages in flight and by those that back off after a nack, so later messages of the key do
 //! not overtake them. By default one message of a key is in flight at a time, which keeps the order of the key over
-//! timeouts and back-offs. Two kinds of messages do not hold their key: a scheduled message that was never delivered,
-//! which takes its place when its time comes, and a dead message, so that the following ones can go on.
+//! timeouts and back-offs. Under a higher maximum there is no order to keep, and a back-off does not count. Two kinds
+//! of messages do not hold their key: a scheduled message that was never delivered, which takes its place when its time
+//! comes, and a dead message, so that the following ones can go on.
 //!
 //! If the first messages of a pack time out while later ones are in flight, they are delivered again at once, as in
 //! SQS.
@@ -43,6 +44,19 @@ pub(crate) struct KeyMessages {
     pub(crate) holders: BTreeSet<Index>,
     /// The waiting message that is in the lanes.
     pub(crate) candidate: Option<Index>,
+    /// The holders whose back-off counts only under a maximum of 1.
+    pub(crate) yielding: BTreeSet<Index>,
+}
+
+impl KeyMessages {
+    /// The holders that count under this maximum. Above 1 there is no order that a back-off would have to keep.
+    pub(crate) fn load(&self, max: usize) -> usize {
+        self.holders.len() - if max > 1 { self.yielding.len() } else { 0 }
+    }
+
+    pub(crate) fn is_at(&self, max: usize) -> bool {
+        self.load(max) >= max
+    }
 }
 
 /// Where a message stands in the lanes.
@@ -113,6 +127,9 @@ impl State {
         }
         self.update_age_timer(slot);
         self.note_refilled(slot);
+        if self.has_places() {
+            self.wait_for_place(slot, id);
+        }
     }
 
     /// Makes a message ready at its time, or now if there is none. Its attributes say by which clock.
@@ -123,6 +140,7 @@ impl State {
                 self.timers.schedules(clock).insert((due_ms, id));
                 self.queues[slot].delayed.insert(id);
                 self.gauges.delayed += 1;
+                self.jobs.endless.add(slot, due_ms, self.messages[id].bytes);
             }
             None => self.make_ready(slot, id),
         }
@@ -147,7 +165,7 @@ impl State {
         features
             .lanes
             .next(features.by_turns_only(), features.policy.ageing_ms, waited_ms)
-            .filter(|id| !self.exceeds_new_key_max(features, *id))
+            .filter(|id| !self.exceeds_new_key_max(slot, features, *id))
     }
 
     /// Turns a plain queue into one with features.
@@ -239,7 +257,10 @@ impl State {
             return;
         }
         let Some(key) = self.key_of(id) else { return };
-        self.features(slot).keys.entry(key.clone()).or_default().holders.insert(id);
+        let yields = self.queues[slot].deliveries[&id].yields();
+        let of_key = self.features(slot).keys.entry(key.clone()).or_default();
+        of_key.holders.insert(id);
+        of_key.yielding.extend(yields.then_some(id));
         self.update_candidate(slot, &key, Pass::CatchesUp);
     }
 
@@ -250,6 +271,7 @@ impl State {
         let Some(key) = self.key_of(id) else { return };
         if let Some(of_key) = self.features(slot).keys.get_mut(&key) {
             of_key.holders.remove(&id);
+            of_key.yielding.remove(&id);
         }
         self.update_candidate(slot, &key, Pass::CatchesUp);
     }

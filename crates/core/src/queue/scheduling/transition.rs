@@ -17,7 +17,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use trine_protocol::queue::Policy;
+use trine_protocol::queue::{LimitBy, Policy};
 
 use super::order::Pass;
 use crate::ids::Index;
@@ -78,9 +78,11 @@ impl State {
     }
 
     /// Whether a message is in the lanes only because the transition has not reached its key yet.
-    pub(crate) fn exceeds_new_key_max(&self, features: &Features, id: Index) -> bool {
-        let of_key = features.transition.as_ref().and_then(|_| features.keys.get(&self.attributes.get(&id)?.key));
-        of_key.is_some_and(|of_key| of_key.holders.len() >= features.policy.key_in_flight_max.max(1) as usize)
+    pub(crate) fn exceeds_new_key_max(&self, slot: Slot, features: &Features, id: Index) -> bool {
+        let of_key =
+            features.transition.as_ref().and_then(|_| features.keys.get_key_value(&self.attributes.get(&id)?.key));
+        let max = features.policy.key_in_flight_max.max(1) as usize;
+        of_key.is_some_and(|(key, of_key)| of_key.load(max) + self.places(slot, LimitBy::Key, key) as usize >= max)
     }
 
     fn advance_transition(&mut self, slot: Slot) {
@@ -130,7 +132,7 @@ impl State {
 
     /// Moves `keys_through` as far as the budget allows.
     fn move_key_mark(&mut self, slot: Slot, goal: u32) {
-        let budget = self.budget();
+        let (budget, has_places) = (self.budget(), self.has_places());
         let Features { keys, transition: Some(transition), .. } = self.features(slot) else { return };
         if transition.old_key_max == transition.new_key_max {
             transition.new_key_max = goal;
@@ -143,8 +145,8 @@ impl State {
         let mut last = "";
         for (key, of_key) in rest.by_ref().take(budget.looks_max) {
             last = key;
-            // A key without holders is free under every limit.
-            if !of_key.holders.is_empty() {
+            // A key without holders and places is free under every limit.
+            if !of_key.holders.is_empty() || has_places {
                 affected.push(key.clone());
             }
             if affected.len() == budget.changes_max {

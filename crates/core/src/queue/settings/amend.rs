@@ -55,7 +55,8 @@ impl State {
         }
         if (before.in_flight_max, before.by) != (limits.in_flight_max, limits.by) {
             let tenants: Vec<String> = self.features(slot).flights.keys().cloned().collect();
-            tenants.iter().for_each(|tenant| self.update_turn(slot, tenant));
+            let with_places = self.tenants_with_places(&name);
+            tenants.iter().chain(&with_places).for_each(|tenant| self.update_turn(slot, tenant));
         }
         if before.rate.is_some() && (before.rate, before.by) != (limits.rate, limits.by) {
             self.begin_chore(&name, ChoreKind::NewRate);

@@ -37,13 +37,17 @@ pub(crate) struct DeliveryDetails {
     /// Present once a receive has delivered the message, from feature level 3.
     #[serde(default)]
     pub reception: Option<Box<Reception>>,
+    /// Its back-off counts for its key only while the key has an order, from feature level 4.
+    #[serde(default)]
+    pub yields: bool,
 }
 
 /// Leaves out the last fields while they have their defaults.
 impl Serialize for DeliveryDetails {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let Self { void, consumer, since_ms, snoozed, reception } = self;
+        let Self { void, consumer, since_ms, snoozed, reception, yields } = self;
         match reception {
+            _ if *yields => (void, consumer, since_ms, snoozed, reception, yields).serialize(serializer),
             Some(reception) => (void, consumer, since_ms, snoozed, reception).serialize(serializer),
             None if *snoozed => (void, consumer, since_ms, snoozed).serialize(serializer),
             None => (void, consumer, since_ms).serialize(serializer),
@@ -79,6 +83,11 @@ impl Delivery {
 
     pub(crate) fn is_in_flight(&self) -> bool {
         self.deadline_ms.is_some() && !self.is_void()
+    }
+
+    /// See [`DeliveryDetails::yields`].
+    pub(crate) fn yields(&self) -> bool {
+        self.details.as_ref().is_some_and(|details| details.yields)
     }
 
     /// The consumer's name; empty if it gave none.

@@ -72,7 +72,7 @@ pub(crate) struct Features {
 impl Features {
     /// Whether a key has as many holders as it may.
     pub(crate) fn is_key_at_max(&self, key: &str) -> bool {
-        self.keys.get(key).is_some_and(|of_key| of_key.holders.len() >= self.holders_max(key))
+        self.keys.get(key).is_some_and(|of_key| of_key.is_at(self.holders_max(key)))
     }
 
     /// Whether a message may be delivered only in a turn of its tenant, because the tenant has limits.
@@ -147,10 +147,10 @@ impl Queue {
     /// The first ready message of a key, unless it has to wait for the key's holders.
     pub(crate) fn first_of_key(&self, key: &str) -> Option<ids::Index> {
         let features = self.features.as_ref()?;
-        let KeyMessages { ready, holders, .. } = features.keys.get(key)?;
+        let of_key @ KeyMessages { ready, holders, .. } = features.keys.get(key)?;
         let first = ready.first()?;
         let has_timed_out = || self.deliveries.get(first).is_some_and(|it| it.reception().is_some() && !it.is_void());
-        (holders.len() < features.holders_max(key) || (Some(first) < holders.first() && has_timed_out()))
+        (!of_key.is_at(features.holders_max(key)) || (Some(first) < holders.first() && has_timed_out()))
             .then_some(*first)
     }
 

@@ -317,6 +317,7 @@ impl State {
             self.timers.schedules(attributes.due_clock()).insert((due_ms, id));
             queue.delayed.insert(id);
             self.gauges.delayed += 1;
+            self.jobs.endless.add(slot, due_ms, self.messages[id].bytes);
         } else if dead {
             queue.dead.insert(id);
             self.gauges.dead += 1;

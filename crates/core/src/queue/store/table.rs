@@ -92,6 +92,13 @@ impl Table {
         (bucket.live & bit_of(id) != 0).then(|| &bucket.messages[bucket.position(id)])
     }
 
+    /// Lets the age of a live message count from this log time.
+    pub(crate) fn restart_age(&mut self, id: Index, now_ms: u64) {
+        let bucket = self.buckets.get_mut(&bucket_of(id)).expect("the message is live");
+        let position = bucket.position(id);
+        bucket.messages[position].enqueued_ms = now_ms;
+    }
+
     /// The live ids of a bucket, as bits.
     pub(crate) fn live_bits(&self, bucket: u64) -> u64 {
         self.buckets.get(&bucket).map_or(0, |bucket| bucket.live)

@@ -102,10 +102,15 @@ impl<K: Ord + Clone, V: Row> Timed<K, V> {
     where
         K: Default,
     {
-        let from = (self.ledger.largest(table, self.len()), 0, K::default());
-        if let Some((_, _, key)) = self.due_by_identity.range(from..).next().cloned() {
+        if let Some(key) = self.first_of(self.ledger.largest(table, self.len()), K::default()) {
             self.remove(&key);
         }
+    }
+
+    /// The row of an identity that is due first, if rows are evicted. No key is below `lowest`.
+    pub(crate) fn first_of(&self, identity: Identity, lowest: K) -> Option<K> {
+        let first = self.due_by_identity.range((identity.clone(), 0, lowest)..).next();
+        first.filter(|(of, ..)| *of == identity).map(|(_, _, key)| key.clone())
     }
 
     /// Changes a row, if it exists.

@@ -198,7 +198,7 @@ pub(super) enum Step {
     },
     /// `moves`: those that are due.
     Moves,
-    /// `payer IDENTITY SHARE`: who sends the next commands, and its quota of the bytes of messages and of attributes.
+    /// `payer IDENTITY SHARE`: who sends the next commands, and its quota of gates and of the two kinds of bytes.
     Payer(String, u64),
     /// `usage`: how many of those bytes each identity pays for.
     Usage,

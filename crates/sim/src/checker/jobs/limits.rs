@@ -19,10 +19,12 @@ pub(super) struct Throttle {
     limits: QueueLimits,
     /// When each hold ends.
     held_ms: BTreeMap<Subject, u64>,
-    /// The deliveries under the current rate.
-    delivered_ms: BTreeMap<Subject, Vec<u64>>,
+    /// The deliveries under the current rate, each with its token.
+    delivered_ms: BTreeMap<Subject, Vec<(u64, u64)>>,
     /// When the next delivery is due at nine tenths of the rate.
     owed_us: BTreeMap<Subject, u64>,
+    /// The token of the last delivery under the current rate.
+    last_tokens: BTreeMap<Subject, u64>,
 }
 
 /// The messages of a queue that count for its maximums.
@@ -30,12 +32,13 @@ pub(super) struct Throttle {
 pub(super) struct Load<'a>(BTreeMap<(LimitBy, &'a str), u32>);
 
 impl<'a> Load<'a> {
-    pub(super) fn of(jobs: impl Iterator<Item = &'a Job>) -> Self {
+    /// `jobs` include those that have left and keep their places.
+    pub(super) fn of(jobs: impl Iterator<Item = &'a Job>, has_order: bool) -> Self {
         let mut load = BTreeMap::new();
         for job in jobs {
             let counts = |by: &LimitBy| match job.state {
-                State::Running { .. } => true,
-                State::BackingOff { .. } => *by == LimitBy::Key,
+                State::Running { .. } | State::Left(_) => true,
+                State::BackingOff { yields, .. } => *by == LimitBy::Key && (has_order || !yields),
                 _ => false,
             };
             job.subjects().filter(|(by, _)| counts(by)).for_each(|subject| *load.entry(subject).or_default() += 1);
@@ -50,7 +53,33 @@ impl Throttle {
         settings.iter().for_each(|setting| setting.apply(&mut Policy::default(), &mut self.limits));
         if (before.rate, before.by) != (self.limits.rate, self.limits.by) {
             self.delivered_ms.clear();
+            self.last_tokens.clear();
         }
+    }
+
+    /// Whether a key has one job in flight at most.
+    pub(super) fn has_order(&self) -> bool {
+        self.limits.by != LimitBy::Key || self.limits.in_flight_max <= 1
+    }
+
+    pub(super) fn has_maximum(&self) -> bool {
+        self.limits.in_flight_max > 0
+    }
+
+    /// The delivery does not count for the rate. If none came after it, the next one is owed at once.
+    pub(super) fn give_back(&mut self, job: &Job, token: u64, now_ms: u64) {
+        let Some(subject) = self.subject_of(job) else { return };
+        let delivered_ms = self.delivered_ms.entry(subject.clone()).or_default();
+        if let Some(place) = delivered_ms.iter().position(|(_, of)| *of == token) {
+            delivered_ms.remove(place);
+        }
+        if self.last_tokens.get(&subject) == Some(&token) {
+            self.owed_us.entry(subject).and_modify(|owed_us| *owed_us = (now_ms * 1_000).min(*owed_us));
+        }
+    }
+
+    fn subject_of(&self, job: &Job) -> Option<Subject> {
+        job.subjects().find(|(by, _)| *by == self.limits.by).map(|(by, name)| (by, name.to_owned()))
     }
 
     pub(super) fn hold(&mut self, subject: Subject, now_ms: u64, for_ms: u64) {
@@ -74,7 +103,7 @@ impl Throttle {
     }
 
     /// Checks a delivery, and counts it.
-    pub(super) fn deliver(&mut self, job: &Job, load: &Load<'_>, now_ms: u64) -> Check {
+    pub(super) fn deliver(&mut self, job: &Job, token: u64, load: &Load<'_>, now_ms: u64) -> Check {
         if let Some(by) = self.full(job, load) {
             return Err(format!("beyond the maximum in flight by {by:?}, with {:?}", self.limits));
         }
@@ -82,14 +111,14 @@ impl Throttle {
         if held_ms > now_ms {
             return Err(format!("in a hold until {held_ms} ms"));
         }
-        let subject = job.subjects().find(|(by, _)| *by == self.limits.by).map(|(by, name)| (by, name.to_owned()));
-        let Some((Rate { count, per_ms }, subject)) = self.limits.rate.zip(subject) else { return Ok(()) };
+        let Some((Rate { count, per_ms }, subject)) = self.limits.rate.zip(self.subject_of(job)) else { return Ok(()) };
+        self.last_tokens.insert(subject.clone(), token);
         let (now_us, per_ms) = (now_ms * 1_000, u64::from(per_ms));
         let owed_us = self.owed_us.entry(subject.clone()).or_default();
         *owed_us = (*owed_us).clamp(now_us.saturating_sub(LATE_US), now_us) + per_ms * 10_000 / (9 * u64::from(count));
         let delivered_ms = self.delivered_ms.entry(subject).or_default();
-        delivered_ms.retain(|at_ms| at_ms + per_ms > now_ms);
-        delivered_ms.push(now_ms);
+        delivered_ms.retain(|(at_ms, _)| at_ms + per_ms > now_ms);
+        delivered_ms.push((now_ms, token));
         if delivered_ms.len() > count as usize {
             return Err(format!("beyond the rate of {count} in {per_ms} ms: at {delivered_ms:?}"));
         }
@@ -98,13 +127,12 @@ impl Throttle {
 
     /// The time from which the queue owes a delivery if no entry comes, and the job. `jobs` are in the order of their
     /// ids.
-    pub(super) fn owes(&self, jobs: &[(u64, &Job)]) -> Option<(u64, u64)> {
-        let load = Load::of(jobs.iter().map(|(_, job)| *job));
+    pub(super) fn owes(&self, jobs: &[(u64, &Job)], load: &Load<'_>) -> Option<(u64, u64)> {
         let mut keys = BTreeSet::new();
         let ready = jobs.iter().filter(|(_, job)| job.state == State::Ready);
         let first = ready.filter(|(_, job)| job.key.is_empty() || keys.insert(job.key.as_str()));
         let from_ms =
             |job: &Job| Self::latest(&self.held_ms, job).max(Self::latest(&self.owed_us, job).div_ceil(1_000));
-        first.filter(|(_, job)| self.full(job, &load).is_none()).map(|(id, job)| (from_ms(job), *id)).min()
+        first.filter(|(_, job)| self.full(job, load).is_none()).map(|(id, job)| (from_ms(job), *id)).min()
     }
 }

@@ -308,7 +308,12 @@ class Job:
     async def _leave(self, kind: type[BaseException] | None, error: BaseException | None) -> None:
         if self.claim.outcome:
             return
-        self.claim.hold.leave(kind, error)
+        try:
+            self.claim.hold.leave(kind, error)
+        except Lost:
+            if self.is_cancelled:  # It keeps its place in the limits until then.
+                await give_back_all([self])
+            raise
         if isinstance(error, Snooze):
             try:
                 await self.snooze(error.delay, hold=error.hold)

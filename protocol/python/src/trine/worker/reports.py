@@ -70,6 +70,7 @@ class Reporter:
         backoff, maybe_done, begun = None, False, time.monotonic()
         while not job.claim.outcome:
             if job.is_cancelled:
+                await give_back_all([job])  # It keeps its place in the limits until then.
                 job.claim.end("cancelled")
                 return "cancelled", Verdict(State.UNFINISHED)
             try:

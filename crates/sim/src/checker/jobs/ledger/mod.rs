@@ -2,6 +2,8 @@
 //!
 //! It keeps no index and no count. It searches the jobs for the holder of a key and for the members of a join.
 
+mod places;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
@@ -12,7 +14,7 @@ use trine_protocol::queue::{
     AckWhich, Dequeue, Header, JobState, Join, LimitBy, OnCancelled, OnDead, Receipt, Submit, Submitted, WhichJob,
 };
 
-use super::limits::{Load, Throttle};
+use super::limits::Throttle;
 use super::schedules::Schedules;
 use super::witness::{Applied, Event};
 use crate::checker::{Check, Operation};
@@ -28,6 +30,7 @@ pub(super) struct Now {
     pub(super) span_ms: u64,
     /// Whether its delays count in log time.
     pub(super) by_log: bool,
+    old_rules: bool,
     /// The true time of its commit.
     true_us: u64,
 }
@@ -38,7 +41,9 @@ pub(super) enum State {
     Scheduled { until_ms: u64, by_log: bool },
     Joining,
     Running { until_ms: u64 },
-    BackingOff { until_ms: u64 },
+    BackingOff { until_ms: u64, yields: bool },
+    // It waits for the place of a job with its unique key.
+    Following(Index),
     Dead,
     Left(JobState),
 }
@@ -58,6 +63,8 @@ pub(super) struct Job {
     member_of: Option<Index>,
     join: Option<Joining>,
     pub(super) state: State,
+    /// A newer edit was sent while it was dead.
+    is_outdated: bool,
     attempts: u32,
     /// The token of the receipt that is valid.
     token: Option<u64>,
@@ -85,6 +92,8 @@ pub(super) struct Ledger {
     jobs: BTreeMap<Index, Job>,
     /// The jobs that are in a queue.
     live: BTreeSet<Index>,
+    /// The jobs that were cancelled or purged while they ran, each with the end of its delivery.
+    places: BTreeMap<Index, u64>,
     throttles: BTreeMap<String, Throttle>,
     schedules: Schedules,
     /// The answer to each `Submit`, by its body.
@@ -103,7 +112,9 @@ impl Job {
     pub(super) fn state(&self) -> JobState {
         match self.state {
             State::Ready => JobState::Waiting,
-            State::Scheduled { .. } | State::Joining | State::BackingOff { .. } => JobState::Delayed,
+            State::Scheduled { .. } | State::Joining | State::BackingOff { .. } | State::Following(_) => {
+                JobState::Delayed
+            }
             State::Running { .. } => JobState::Running,
             State::Dead => JobState::Dead,
             State::Left(end) => end,
@@ -172,12 +183,23 @@ impl Ledger {
 
     pub(super) fn apply(&mut self, true_us: u64, entry: &Entry, applied: &Applied) -> Check {
         let Entry { term, stamp_ms, span_ms, .. } = *entry;
-        let now = Now { id: applied.id, term, stamp_ms, span_ms, by_log: applied.by_log, true_us };
+        let now = Now {
+            id: applied.id,
+            term,
+            stamp_ms,
+            span_ms,
+            by_log: applied.by_log,
+            old_rules: applied.old_rules,
+            true_us,
+        };
         if std::mem::replace(&mut self.now, now).term != term {
             self.led_since_us = true_us;
             self.schedules.begin_term(now);
         }
         self.pass_time();
+        if let Event::Queue(command, _) | Event::Refused(command, _) = &applied.event {
+            self.note_reports(command);
+        }
         match &applied.event {
             Event::Queue(command, answer) => {
                 self.command(command, answer).map_err(|what| format!("{what}: {command:?}"))?
@@ -213,12 +235,13 @@ impl Ledger {
     }
 
     fn owes(&self, queue: &str) -> Option<(u64, Index)> {
-        self.throttles.get(queue)?.owes(&self.in_queue(queue).collect::<Vec<_>>())
+        self.throttles.get(queue)?.owes(&self.in_queue(queue).collect::<Vec<_>>(), &self.load(queue))
     }
 
     /// Moves a job to a state, and tells its join.
     fn set(&mut self, id: Index, state: State) {
         let true_us = self.now.true_us;
+        let state = self.place_before(id).filter(|_| state == State::Ready).map_or(state, State::Following);
         let job = self.job_mut(id);
         let was_dead = std::mem::replace(&mut job.state, state) == State::Dead;
         job.history.push((true_us, job.state()));
@@ -244,7 +267,7 @@ impl Ledger {
             let job = &self.jobs[id];
             let (until_ms, now_ms, next) = match job.state {
                 State::Running { until_ms } if job.attempts >= DELIVERIES_MAX => (until_ms, stamp_ms, State::Dead),
-                State::Running { until_ms } | State::BackingOff { until_ms } => (until_ms, stamp_ms, State::Ready),
+                State::Running { until_ms } | State::BackingOff { until_ms, .. } => (until_ms, stamp_ms, State::Ready),
                 State::Scheduled { until_ms, by_log } => {
                     (until_ms, if by_log { stamp_ms } else { span_ms }, State::Ready)
                 }
@@ -255,6 +278,7 @@ impl Ledger {
         for (id, state) in due.collect::<Vec<_>>() {
             self.set(id, state);
         }
+        self.free_places(|_, until_ms| until_ms <= stamp_ms);
         while let Some((id, state)) = self.live.iter().find_map(|id| Some((*id, self.end_of_join(&self.jobs[id])?))) {
             self.job_mut(id).join.as_mut().expect("it is a join").has_failed = state == State::Dead;
             self.set(id, state);
@@ -292,7 +316,7 @@ impl Ledger {
     /// Ends a delivery. The job comes again after this delay.
     fn put_back(&mut self, receipt: Receipt, counts: bool, delay_ms: u64, dies: bool) -> Check {
         self.check_receipt(receipt)?;
-        let until_ms = self.now.stamp_ms + delay_ms;
+        let (until_ms, yields) = (self.now.stamp_ms + delay_ms, !self.now.old_rules);
         let job = self.job_mut(receipt.id);
         expect(JobState::Running, job.state())?;
         job.token = None;
@@ -300,7 +324,7 @@ impl Ledger {
         let state = match delay_ms {
             _ if dies || job.attempts >= DELIVERIES_MAX => State::Dead,
             0 => State::Ready,
-            _ => State::BackingOff { until_ms },
+            _ => State::BackingOff { until_ms, yields },
         };
         self.set(receipt.id, state);
         Ok(())
@@ -334,8 +358,16 @@ impl Ledger {
 
     fn remove(&mut self, queue: &str, messages: u64, wanted: impl Fn(&Job) -> bool) -> Check {
         let ids = self.ids(queue, wanted);
-        ids.iter().for_each(|id| self.set(*id, State::Left(JobState::Removed)));
+        ids.iter().for_each(|id| self.take_away(*id, JobState::Removed));
         expect(messages, ids.len() as u64)
+    }
+
+    fn give_back(&mut self, queue: &str, receipt: Receipt) -> Check {
+        self.put_back(receipt, false, 0, false)?;
+        if let Some(throttle) = self.throttles.get_mut(queue).filter(|_| !self.now.old_rules) {
+            throttle.give_back(&self.jobs[&receipt.id], receipt.token, self.now.stamp_ms);
+        }
+        Ok(())
     }
 
     fn throttle(&mut self, queue: &str) -> &mut Throttle {
@@ -365,7 +397,7 @@ impl Ledger {
             (Command::GiveBack(it), Answer::GivenBack(got)) if is_judged(&it.queue) => {
                 let mut taken =
                     (0..).zip(&it.receipts).filter(|(place, _)| got.refused.iter().all(|no| no.place != *place));
-                taken.try_for_each(|(_, receipt)| self.put_back(*receipt, false, 0, false))?;
+                taken.try_for_each(|(_, receipt)| self.give_back(&it.queue, *receipt))?;
             }
             (Command::Snooze(it), Answer::Snoozed(got)) if is_judged(&it.queue) => {
                 self.put_back(it.receipt, false, it.delay_ms, false)?;
@@ -378,7 +410,7 @@ impl Ledger {
             (Command::CancelJob(it), Answer::JobCancelled(got)) if is_judged(&it.queue) => {
                 self.check_found(&it.queue, &it.job, got.id, got.was)?;
                 if got.was != JobState::Cancelled {
-                    self.set(got.id, State::Left(JobState::Cancelled));
+                    self.take_away(got.id, JobState::Cancelled);
                 }
             }
             (Command::RunJob(it), Answer::JobReadied(got)) if is_judged(&it.queue) => {
@@ -391,7 +423,7 @@ impl Ledger {
                 }
             }
             (Command::Redrive(it), Answer::Redriven(got)) if is_judged(&it.queue) => {
-                let dead = self.ids(&it.queue, |job| job.state == State::Dead);
+                let dead = self.ids(&it.queue, |job| job.state == State::Dead && !job.is_outdated);
                 expect(got.messages as usize, dead.into_iter().filter(|id| self.revive(*id)).count())?;
             }
             (Command::Purge(it), Answer::Purged(got)) if is_judged(&it.queue) => {
@@ -401,6 +433,7 @@ impl Ledger {
             }
             (Command::DeleteQueue(it), Answer::QueueDeleted(got)) if is_judged(&it.queue) => {
                 self.remove(&it.queue, got.messages, |_| true)?;
+                self.free_places(|job, _| job.queue == it.queue);
                 *self.throttle(&it.queue) = Throttle::default();
             }
             (Command::Amend(it), _) if is_judged(&it.queue) => self.throttle(&it.queue).amend(&it.settings),
@@ -422,8 +455,9 @@ impl Ledger {
                 return Err(format!("job {id} is delivered, and is {:?} in {}", job.state, job.queue));
             }
             let mut throttle = self.throttles.get(queue).cloned().unwrap_or_default();
-            let load = Load::of(self.in_queue(queue).map(|(_, job)| job));
-            throttle.deliver(job, &load, now_ms).map_err(|what| format!("job {id} is delivered {what}"))?;
+            throttle
+                .deliver(job, *token, &self.load(queue), now_ms)
+                .map_err(|what| format!("job {id} is delivered {what}"))?;
             *self.throttle(queue) = throttle;
             let job = self.job_mut(*id);
             job.attempts += 1;
@@ -482,6 +516,10 @@ impl Ledger {
         if answer.replaced > 0 {
             self.set(answer.replaced, State::Left(JobState::Replaced));
         }
+        if let Some(unique) = unique.as_ref().filter(|unique| unique.replace && !self.now.old_rules) {
+            let is_older = |job: &Job| job.unique.as_ref() == Some(&unique.key) && job.member_of.is_none();
+            self.ids(&enqueue.queue, is_older).into_iter().for_each(|id| self.job_mut(id).is_outdated = true);
+        }
         if let Some(member) = member {
             let join = self.job_mut(member.id).join.as_mut().expect("the answer was checked");
             join.places.insert(member.place, id);
@@ -507,6 +545,7 @@ impl Ledger {
             member_of: member.as_ref().map(|member| member.id),
             join: join.map(joining),
             state,
+            is_outdated: false,
             attempts: 0,
             token: None,
             tokens: Vec::new(),

@@ -1,0 +1,99 @@
+//! Jobs that are delayed without an end, because they wait for other jobs: joins, and the job after a cancelled one.
+//!
+//! No consumer could have taken such a job, so `DropOldest` spares it like a message in flight. A join does not age
+//! either, and its time to live has not begun.
+
+use std::collections::BTreeMap;
+
+use trine_protocol::queue::Enqueue;
+use trine_protocol::{Error, ErrorCode};
+
+use super::FOR_MEMBERS_MS;
+use crate::ids::Index;
+use crate::queue::commands::enqueue::RETRY_AFTER_MS;
+use crate::queue::state::State;
+use crate::queue::store::table::Slot;
+
+/// The number and the bytes of these jobs, for each queue that has any.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(in crate::queue) struct Endless(BTreeMap<Slot, (u64, u64)>);
+
+impl Endless {
+    /// Counts a message that is scheduled for this time, if the time never comes.
+    pub(in crate::queue) fn add(&mut self, slot: Slot, due_ms: u64, bytes: u32) {
+        if due_ms == FOR_MEMBERS_MS {
+            let sums = self.0.entry(slot).or_default();
+            *sums = (sums.0 + 1, sums.1 + u64::from(bytes));
+        }
+    }
+
+    pub(in crate::queue) fn remove(&mut self, slot: Slot, due_ms: u64, bytes: u32) {
+        let Some(sums) = self.0.get_mut(&slot).filter(|_| due_ms == FOR_MEMBERS_MS) else { return };
+        *sums = (sums.0 - 1, sums.1 - u64::from(bytes));
+        if sums.0 == 0 {
+            self.0.remove(&slot);
+        }
+    }
+}
+
+impl State {
+    /// Whether a message is delayed without an end.
+    pub(in crate::queue) fn has_no_end(&self, id: Index) -> bool {
+        self.attributes.get(&id).is_some_and(|attributes| attributes.due_ms == Some(FOR_MEMBERS_MS))
+    }
+
+    /// The number and the bytes of the delayed messages that `DropOldest` spares.
+    pub(in crate::queue) fn spared(&self, slot: Slot) -> (u64, u64) {
+        self.jobs.endless.0.get(&slot).filter(|_| !self.old_rules).copied().unwrap_or_default()
+    }
+
+    /// The oldest delayed message that may be dropped. Behind more joins than an entry looks at, it is the newest.
+    pub(in crate::queue) fn delayed_to_drop(&self, slot: Slot) -> Option<Index> {
+        let (delayed, looks_max) = (&self.queues[slot].delayed, self.limits.budget.changes_max);
+        match self.spared(slot).0 {
+            0 => delayed.first().copied(),
+            spared if spared == delayed.len() as u64 => None,
+            _ => {
+                let ends = delayed.iter().take(looks_max).chain(delayed.iter().rev().take(looks_max));
+                ends.copied().find(|id| !self.has_no_end(*id))
+            }
+        }
+    }
+
+    /// Refuses a member that would make room by dropping its own join or another member of it. Its sender tries again
+    /// when consumers have made room.
+    pub(super) fn check_spares_its_join(&self, enqueue: &Enqueue, join: Index) -> Result<(), Error> {
+        let slot = self.queues.find(&enqueue.queue).filter(|_| !self.old_rules);
+        let dropped = slot.and_then(|slot| self.next_to_drop(slot, 1, enqueue.body.len() as u64));
+        let join_of = |id| Some(self.jobs.jobs.get(&id)?.member?.0);
+        if dropped.is_none_or(|id| id != join && join_of(id) != Some(join)) {
+            return Ok(());
+        }
+        let why = format!("queue '{}' is full, and a member drops nothing of its own join {join}", enqueue.queue);
+        Err(Error::new(ErrorCode::QueueFull, why).retry_after(RETRY_AFTER_MS))
+    }
+
+    /// Begins the age and the time to live of a join that is about to become ready.
+    pub(super) fn start_clocks(&mut self, id: Index, ttl_ms: Option<u64>) {
+        if self.old_rules {
+            return;
+        }
+        let now = self.jobs.now;
+        self.mark_dirty(id);
+        self.messages.restart_age(id, now.stamp_ms);
+        let Some(ttl_ms) = ttl_ms else { return };
+        let attributes = self.attributes.get_mut(&id).expect("a join has attributes");
+        let expires_ms = ttl_ms.saturating_add(if attributes.by_log { now.stamp_ms } else { now.span_ms });
+        attributes.expires_ms = Some(expires_ms);
+        self.timers.expiries(attributes.by_log).insert((expires_ms, id));
+    }
+
+    /// See [`State::check_invariants`].
+    pub(super) fn check_endless(&self) {
+        let mut recount = Endless::default();
+        for id in self.attributes.keys().filter(|id| self.has_no_end(**id)) {
+            recount.add(self.messages[*id].slot, FOR_MEMBERS_MS, self.messages[*id].bytes);
+        }
+        assert_eq!(self.jobs.endless, recount, "jobs that wait for others");
+    }
+}
