@@ -143,8 +143,8 @@ macro_rules! tables {
             (b'l', $($borrow)+ $jobs.limits),
             (b'm', $($borrow)+ $jobs.members),
             (profiles::LETTER, $($borrow)+ $jobs.profiles),
+            (b'r', $($borrow)+ $jobs.places),
             (b's', $($borrow)+ $jobs.schedules),
-            (b't', $($borrow)+ $jobs.places),
             (b'w', $($borrow)+ $jobs.joins),
         ]
     };

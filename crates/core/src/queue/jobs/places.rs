@@ -89,7 +89,7 @@ impl Taken {
 impl State {
     /// Removes a message that its worker has not finished. If it is in flight under a limit, it keeps its place.
     pub(in crate::queue) fn take_away(&mut self, id: Index, end: JobState) {
-        if let Some(place) = self.place_of(id).filter(|_| !self.old_rules) {
+        if let Some(place) = self.place_to_keep(id).filter(|_| !self.old_rules) {
             if self.jobs.places.len() >= ENDINGS_MAX {
                 let largest = self.jobs.places.ledger.largest(Table::Endings, self.jobs.places.len());
                 let first = self.jobs.places.first_of(largest, PlaceKey::default());
@@ -102,7 +102,7 @@ impl State {
         self.remove_message(id, end);
     }
 
-    fn place_of(&self, id: Index) -> Option<Place> {
+    fn place_to_keep(&self, id: Index) -> Option<Place> {
         let slot = self.messages[id].slot;
         let queue = &self.queues[slot];
         let delivery = queue.deliveries.get(&id).filter(|delivery| delivery.is_in_flight())?;

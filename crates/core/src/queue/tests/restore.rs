@@ -252,8 +252,14 @@ fn a_record_that_would_break_an_invariant_is_refused() {
 #[test]
 fn the_largest_record_stays_below_64_kib() {
     let name = |number: usize| format!("{number:x<512}");
-    let details =
-        DeliveryDetails { void: true, consumer: "c".repeat(64), since_ms: u64::MAX, snoozed: true, reception: None };
+    let details = DeliveryDetails {
+        void: true,
+        consumer: "c".repeat(64),
+        since_ms: u64::MAX,
+        snoozed: true,
+        reception: None,
+        yields: true,
+    };
     let known = || Some(Box::new(details.clone()));
     let delivery = Some(Delivery { token: u64::MAX, deadline_ms: Some(u64::MAX), count: u32::MAX, details: known() });
     let digest_high = u64::MAX;

@@ -13,7 +13,7 @@ use trine_core::ids::{GroupId, Index};
 use trine_core::node::{Answer, Command, Machine, Operation, Outcome};
 use trine_core::queue::{self, Firing};
 use trine_core::raft::{Entry, Snapshot};
-use trine_core::{level, record};
+use trine_core::record;
 use trine_protocol::queue::QueueReceipt;
 use trine_protocol::{Error, ErrorCode};
 
@@ -55,10 +55,10 @@ pub(super) struct Applied {
     pub(super) id: Index,
     /// Whether its delays count in log time.
     pub(super) by_log: bool,
-    /// Whether the group was below [`level::PROGRESS`].
-    pub(super) old_rules: bool,
     /// The deliveries of all queues that have timed out with it.
     pub(super) timed_out: u64,
+    /// Whether the group is below the feature level of progress.
+    pub(super) old_rules: bool,
 }
 
 impl Applied {
@@ -105,7 +105,7 @@ impl Witness {
         let timed_out = |machine: &Machine| machine.queue().totals().counts.timed_out;
         let before = timed_out(&self.machine);
         let id = entry.index + self.machine.queue().id_skew();
-        let old_rules = self.machine.level() < level::PROGRESS;
+        let old_rules = self.machine.level() < trine_core::level::PROGRESS;
         let outcome = self.machine.apply(entry, command.as_ref());
         let by_log = matches!(command, Some(Command::OnceBeforeGap(..)));
         let event = match (command, outcome) {
