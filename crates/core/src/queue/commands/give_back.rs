@@ -1,7 +1,7 @@
 //! Give back: deliveries return that no consumer has seen, because the consumer was gone or needed them no longer.
 //!
-//! The message is at its old place again, and the delivery counts towards neither the maximum nor the rate. Unlike after
-//! a nack there is no back-off and no entry in the history: no consumer has tried to process the message.
+//! The message is at its old place again, and the delivery counts towards neither the maximum nor the rate. Unlike
+//! after a nack there is no back-off and no entry in the history: no consumer has tried to process the message.
 //!
 //! # Caveats
 //! - In a queue with fair shares, the delivery has used the turn of its tenant.

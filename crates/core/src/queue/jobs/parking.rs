@@ -95,7 +95,7 @@ impl State {
         self.jobs.gates.ledger.check_for(&self.payer_of(identity), self.gates_fill(), 1)
     }
 
-    /// Parks the key or tenant of a ready message whose delivery needs a gate that does not fit. Returns whether it did.
+    /// Parks the key or tenant of a ready message if its gate does not fit. Returns whether it did.
     pub(in crate::queue) fn park(&mut self, slot: Slot, id: Index) -> bool {
         let limits = self.queues[slot].limits();
         if self.old_rules || limits.rate.is_none() || limits.by == LimitBy::Queue {

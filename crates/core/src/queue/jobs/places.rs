@@ -1,8 +1,8 @@
 //! The place of a job that was cancelled or purged while it ran.
 //!
-//! The message is gone at once, but its worker goes on until it notices. So the job keeps its [`Place`] until the worker
-//! returns the receipt, in whichever way, or the visibility timeout ends. That command is refused as for any message
-//! that is gone, which is how a worker learns of the cancel.
+//! The message is gone at once, but its worker goes on until it notices. So the job keeps its [`Place`] until the
+//! worker returns the receipt, in whichever way, or the visibility timeout ends. That command is refused as for any
+//! message that is gone, which is how a worker learns of the cancel.
 //!
 //! - A place counts in the maximums in flight of its queue, key and tenant, and so keeps the order of its key.
 //! - The unique key is free, because a sender who cancels and sends again must not be told "duplicate". The new job is

@@ -12,7 +12,7 @@
 //!        a third field, if any message has a payer: [ [identity, its messages as bits], ... ]
 //! message  [ offset in the bucket, position of the name, digest high, digest low, bytes, enqueued_ms, delivery or nil ]
 //! delivery [ token, deadline_ms or nil, count, details ]    nil deadline: ready again after a timeout, or dead
-//! details  [ void, consumer, since_ms, snoozed, reception, yields ] left out if there are none
+//! details  [ void, consumer, since_ms, snoozed, reception, yields ]    left out if there are none
 //! ```
 //!
 //! The other records have a letter after the `q`. A bucket has a zero there, because no id is large enough for more.
