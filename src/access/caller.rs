@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde_json::json;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
-use trine_core::ledger::Payer;
+use trine_core::ledger::{Identity, Payer};
 use trine_core::node::session_id::Owner;
 use trine_protocol::cluster::RefusalsListed;
 use trine_protocol::needs::{Action, Need};
@@ -499,6 +499,12 @@ fn check_revocation(rules: &Rules, caller: &Caller) -> Result<(), Error> {
             Err(Error::new(ErrorCode::Unauthenticated, why))
         }
         _ => Ok(()),
+    }
+}
+
+impl trine_core::queue::Grants for Access {
+    fn sender(&self, identity: &Identity, queue: &str) -> Option<Payer> {
+        self.acting_for(identity.as_str(), &[Need::On(Action::QueueSend, queue)]).ok()
     }
 }
 

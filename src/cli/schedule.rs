@@ -242,7 +242,7 @@ fn line_text(line: &ScheduleLine) -> String {
 }
 
 fn line_json(line: &ScheduleLine) -> Value {
-    let ScheduleLine { schedule, queue, timing, source, paused, next_ms, runs } = line;
+    let ScheduleLine { schedule, queue, timing, source, paused, next_ms, runs, .. } = line;
     let Runs { last_ms, last_id, sent, skipped, missed, trouble } = runs;
     json!({
         "schedule": schedule, "queue": queue, "cron": timing.cron, "zone": timing.zone, "every_ms": timing.every_ms,

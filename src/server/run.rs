@@ -80,10 +80,12 @@ pub async fn run(config: ServeConfig, shutdown: CancellationToken) -> Result<(),
     let ports = Ports::bind(&config).await?;
     let [client, peer, http, sqs] = ports.addresses();
     let task_config = config.clone();
-    let started =
+    let mut started =
         tokio::task::spawn_blocking(move || start::open(&task_config)).await.expect("opening does not panic")?;
     let cluster_id = started.cluster_id;
-    let mut node = Node::start(&config, &tls, (ports, connections), started, Arc::new(access))?;
+    let access = Arc::new(access);
+    started.replicas.iter_mut().for_each(|replica| replica.set_grants(Arc::<Access>::clone(&access)));
+    let mut node = Node::start(&config, &tls, (ports, connections), started, access)?;
     tracing::info!(
         node = %config.flags.node,
         cluster = format!("{cluster_id:016x}"),

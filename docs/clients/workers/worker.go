@@ -35,6 +35,7 @@ var (
 	concurrency = number("CONCURRENCY", "4")
 	visibility  = time.Duration(number("VISIBILITY_MS", "30000")) * time.Millisecond
 	grace       = time.Duration(number("GRACE_MS", "20000")) * time.Millisecond
+	attempts    = number("MAX_DELIVERIES", "10")
 	// The node that gets the next request.
 	current atomic.Int64
 )
@@ -137,6 +138,10 @@ func handleSafely(ctx context.Context, m message) (err error) {
 			err = fmt.Errorf("panic: %v", cause)
 		}
 	}()
+	// A job that kills its worker is never reported.
+	if attempts > 0 && m.Deliveries%(10*attempts) == 0 {
+		return fmt.Errorf("it was delivered %d times", m.Deliveries)
+	}
 	return handle(ctx, m)
 }
 
@@ -155,7 +160,13 @@ func work(running context.Context, m message) {
 		if job.Err() != nil {
 			delay = 0
 		}
-		route, request["delay_ms"], request["reason"] = "nack", delay.Milliseconds(), fmt.Sprintf("%.1000s", err)
+		route, request["reason"] = "nack", fmt.Sprintf("%.1000s", err)
+		// The deliveries count on after a redrive, which grants the same number again.
+		if attempts > 0 && m.Deliveries%attempts == 0 {
+			request["reject"] = true
+		} else {
+			request["delay_ms"] = delay.Milliseconds()
+		}
 		log.Printf("message %d failed: %v", m.ID, err)
 	}
 	end()

@@ -12,6 +12,7 @@ const URLS = (env.TRINE_URLS ?? "http://127.0.0.1:8000,http://127.0.0.1:8001,htt
 const CONCURRENCY = Number(env.CONCURRENCY ?? 4);
 const VISIBILITY_MS = Number(env.VISIBILITY_MS ?? 30_000);
 const GRACE_MS = Number(env.GRACE_MS ?? 20_000);
+const MAX_DELIVERIES = Number(env.MAX_DELIVERIES ?? 10);
 const WAIT_MS = 20_000;
 const ANSWER_MS = 7_000;
 
@@ -89,13 +90,17 @@ async function work(message) {
   let route = "ack";
   let fields = { receipt };
   try {
+    // A job that kills its worker is never reported.
+    if (deliveries % (10 * MAX_DELIVERIES) === 0) throw new Error(`it was delivered ${deliveries} times`);
     await handle(message, job.signal);
   } catch (error) {
     // Without a delay, a job that always fails would come back at full speed.
     const delay_ms = job.signal.aborted ? 0 : Math.min(1_000 * 2 ** (deliveries - 1), 300_000);
     const cause = job.signal.aborted ? job.signal.reason : error;
     route = "nack";
-    fields = { receipt, delay_ms, reason: `${cause?.stack ?? cause}`.slice(0, 1_000) };
+    // The deliveries count on after a redrive, which grants the same number again.
+    const end = deliveries % MAX_DELIVERIES === 0 ? { reject: true } : { delay_ms };
+    fields = { receipt, ...end, reason: `${cause?.stack ?? cause}`.slice(0, 1_000) };
     console.error(`message ${id} failed: ${cause}`);
   }
   job.abort();

@@ -86,13 +86,24 @@ class Schedules(WithSchedules):
         self.assertEqual(job.headers, {"h": "v", "trine-schedule": name})
         await schedules.resume(name)
         self.assertEqual((await schedules.show(name)).line[2:5], ((OLD, "Asia/Jakarta", 0), "", False))
-        await schedules.put(name, self.t.queue(f"{self.tag}b").prepare(""), OLD)
+        await schedules.put(name, self.t.queue(f"{self.tag}b").prepare(""), OLD, source="another")
         with self.assertRaisesRegex(ValueError, "name one with `queue`"):
             await schedules.remove(name)
         await schedules.remove(name, queue=f"{self.tag}b")
         self.assertEqual([await schedules.remove(name) for _ in range(2)], [True, False])
         with self.assertRaises(errors.NoSuchSchedule):
             await schedules.run(name)
+
+    async def test_a_put_with_another_queue_moves_the_schedule_with_its_pause(self) -> None:
+        schedules, name, other = self.t.schedules, f"{self.tag}s", self.t.queue(f"{self.tag}b")
+        await schedules.put(name, self.queue.prepare(""), OLD)
+        await schedules.pause(name)
+        self.assertEqual([await schedules.put(name, other.prepare(""), OLD) for _ in range(2)], [True, False])
+        self.assertEqual(await self.stored(), [("s", "b", OLD, True)])
+        foreign = [line._replace(foreign=True) for line in await schedules.list(name)]
+        with mock.patch.object(type(schedules), "list", return_value=foreign):
+            await schedules.put(name, self.queue.prepare(""), OLD)
+        self.assertEqual(await self.stored(), [("s", "a", OLD, False), ("s", "b", OLD, True)])
 
     async def test_a_test_fires_a_schedule_by_hand(self) -> None:
         monday = datetime(2026, 2, 2, 7, tzinfo=timezone.utc)

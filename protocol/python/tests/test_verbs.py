@@ -366,6 +366,29 @@ class Verbs(WithWorker):
                 seen.append(job.text)
         self.assertEqual((seen, await queue.get()), (["0", "2", "1", "after"], None))
 
+    async def test_a_join_whose_members_are_not_stored_fails(self) -> None:
+        async def late(partitions: Any, messages: Any) -> None:
+            await self.queue.cancel("run 7")
+            await batches.send_many(partitions, messages)
+
+        with mock.patch.object(joins, "send_many", late), self.assertRaisesRegex(errors.NoSuchJob, "not all members are stored"):
+            await self.queue.join("after", [self.queue.prepare(1)], unique="run 7")
+
+    async def test_no_claim_of_a_body_makes_its_retries_endless(self) -> None:
+        @self.t.task(queue=self.queue.name, name="task", max_deliveries=2, back_off=0)
+        async def task() -> None:
+            raise OSError
+
+        # Only nodes tell whether a claim is true. Otherwise it is believed twice.
+        on_nodes = isinstance(self, OnNodes)
+        attempts = {0: 2, -1: 2, 2**70: 2, 3: 2 if on_nodes else 6} | ({10**9: 2} if on_nodes else {})
+        await self.queue.send_many({"task": "task", "args": [], "kwargs": {}, "sent_with_max_deliveries": claim} for claim in attempts)
+        await task.options(max_deliveries=5).send()
+        await self.outcomes(self.work(), sum(attempts.values()) + 5)
+        dead = (await self.t.call(wire.Peek(self.queue.name, "Dead", count_max=9))).messages
+        self.assertEqual([message.deliveries for message in dead], [*attempts.values(), 5])
+        self.assertEqual(dead[-1].dead and dead[-1].dead.reason, "MaxDeliveries")
+
     async def test_a_wrong_join_sends_nothing_and_says_what_would_be_right(self) -> None:
         with self.assertRaisesRegex(errors.NotColocated, f"name the members' queue '\\{self.tag[:-1]}\\}}parts'"):
             await self.queue.join("after", [self.t.queue("{other}parts").prepare(1)])

@@ -57,7 +57,7 @@ async fn named(node: &dyn Call, groups: u32, name: &str) -> Result<Vec<ScheduleL
     // An empty name would list them all.
     crate::validate::not_empty("the name of the schedule", name)?;
     let list = ListSchedules { schedule: name.to_owned(), ..ListSchedules::default() };
-    Ok(schedule_page(node, groups, &list).await?.schedules)
+    schedules(node, groups, list).await
 }
 
 /// The queue that was given, or else the one that has a schedule of this name.
@@ -76,9 +76,9 @@ async fn queue_of(node: &dyn Call, groups: u32, name: &str, queue: Option<&str>)
     }
 }
 
-/// Creates a schedule or replaces it. If another queue has a schedule of the same name and `source`, that one moves: it
-/// is removed, and its pause goes on. A schedule that the client may not see or change stays. Repeat a move that fails
-/// half-way, because both queues get messages until then.
+/// Creates a schedule or replaces it. If the client's identity has a schedule of the same name and `source` in another
+/// queue, that one moves: its pause goes on, and it is removed. A schedule that the client may not see or change stays.
+/// Repeat a move that fails half-way, because both queues get messages until then.
 ///
 /// # Errors
 /// Those of `PutSchedule`; `OutcomeUnknown` if the schedule is put and its old queue may still have it.
@@ -87,21 +87,28 @@ pub async fn put_schedule(node: &dyn Call, groups: u32, put: &PutSchedule) -> Re
         Err(error) if error.code == ErrorCode::Forbidden => Vec::new(),
         lines => lines?,
     };
-    others.retain(|line| line.queue != put.queue && line.source == put.definition.source);
+    others.retain(|line| line.queue != put.queue && line.source == put.definition.source && !line.foreign);
     let mut scheduled = Scheduled { put: ask(node, put.clone()).await?, moved_from: Vec::new() };
     for ScheduleLine { queue, paused, .. } in others {
         let change =
             |queue: &str, change| ChangeSchedule { queue: queue.into(), schedule: put.schedule.clone(), change };
-        let moved = match ask(node, change(&queue, ScheduleChange::Remove)).await {
-            Err(error) if matches!(error.code, ErrorCode::Forbidden | ErrorCode::NoSuchSchedule) => continue,
-            Ok(_) if paused => ask(node, change(&put.queue, ScheduleChange::Pause)).await,
-            removed => removed,
+        let moved = async {
+            if paused {
+                // This changes nothing, and fails unless the client may remove the schedule.
+                ask(node, change(&queue, ScheduleChange::Pause)).await?;
+                ask(node, change(&put.queue, ScheduleChange::Pause)).await?;
+            }
+            // It comes last, so that a repeated put still finds the pause.
+            ask(node, change(&queue, ScheduleChange::Remove)).await
         };
-        if let Err(error) = moved {
-            let why = format!("the schedule is put, but its move from queue '{queue}' is not complete: {error}");
-            return Err(Error::new(ErrorCode::OutcomeUnknown, why));
+        match moved.await {
+            Ok(_) => scheduled.moved_from.push(queue),
+            Err(error) if matches!(error.code, ErrorCode::Forbidden | ErrorCode::NoSuchSchedule) => {}
+            Err(error) => {
+                let why = format!("the schedule is put, but its move from queue '{queue}' is not complete: {error}");
+                return Err(Error::new(ErrorCode::OutcomeUnknown, why));
+            }
         }
-        scheduled.moved_from.push(queue);
     }
     Ok(scheduled)
 }

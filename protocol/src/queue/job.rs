@@ -187,6 +187,10 @@ pub struct JobShown {
     pub replaced_by: u64,
     /// Its members, if it is a join.
     pub join: Option<JoinLine>,
+    /// The message's own [`super::EnqueueOptions::max_deliveries`], 0 for none. Nil if it has left its queue, and below
+    /// feature level 4.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_deliveries: Option<u32>,
 }
 
 /// How far the members of a join are.

@@ -22,7 +22,8 @@ pub const SCHEDULE_KEY_PREFIX: &str = "schedule:";
 /// Creates a schedule, or replaces its definition. A pause stays. With the same `timing` the next fire time stays too, so
 /// any number of programs may put the same schedule. Needs feature level 3.
 ///
-/// Errors: `InvalidArgument` for a cron expression or a zone that the leader cannot read, or that names no fire time.
+/// Errors: `InvalidArgument` for a cron expression or a zone that the leader cannot read, that names no fire time, or
+/// that Quartz would read differently.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PutSchedule {
     /// The queue that gets the messages. Of a queue with partitions, the first one gets them.
@@ -195,6 +196,9 @@ pub struct ScheduleLine {
     pub next_ms: u64,
     /// Its past.
     pub runs: Runs,
+    /// In a list, from feature level 4: it belongs to another identity than the client's, so no put of the client moves it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub foreign: bool,
 }
 
 /// The past of a schedule.

@@ -183,3 +183,25 @@ fn a_team_finds_its_own_schedules_and_moves_no_other() {
     assert_eq!(api.ok("schedule/pause", json!({ "schedule": "b" }))["queue"], "one");
     assert_eq!(api.ask("schedule/list", &json!({ "queue_prefix": "other" })).status, 403);
 }
+
+#[test]
+fn a_schedule_stops_with_the_grant_of_its_identity_and_no_other_identity_moves_it() {
+    use sha2::Digest;
+    let file = |may: &str| {
+        let token = hex::encode(sha2::Sha256::digest("token-b"));
+        format!(
+            "[identity.anyone]\nmay = [\"queue:* *\"]\n[identity.b]\ntokens = [\"sha256:{token}\"]\nmay = [\"{may}\"]\n"
+        )
+    };
+    let api = Api::with_access(1, Some(&file("queue:* b-*")));
+    let put =
+        |queue| json!({ "schedule": "tick", "queue": queue, "every_ms": 100, "message": { "body": { "text": "m" } } });
+    assert_eq!(api.finish(api.begin("schedule/put", "authorization: Bearer token-b\r\n", &put("b-1"))).status, 200);
+    assert_eq!(api.ok("schedule/put", put("a-1"))["moved_from"], json!([]));
+    assert_eq!(api.ok("schedule/put", put("a-2"))["moved_from"], json!(["a-1"]));
+
+    std::fs::write(api.sandbox.folder().join("access.toml"), file("queue:take b-*")).unwrap();
+    let why = "'b' has put it, and may no longer send to its queue: grant queue:send, or put it as another identity";
+    api.until("schedule/show", json!({ "schedule": "tick", "queue": "b-1" }), "trouble", json!(why));
+    assert!(api.ok("queue/explain", json!({ "queue": "b-1" })).to_string().contains(why));
+}

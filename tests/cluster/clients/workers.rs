@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use trine_protocol::client::Client;
 use trine_protocol::operations::ask;
-use trine_protocol::queue::{About, AttemptEnd, Cause, Enqueue, EnqueueOptions, MessageState, Peek};
+use trine_protocol::queue::{About, AttemptEnd, Cause, MessageState, Peek};
 use trine_testkit::cluster::{Cluster, others};
 use trine_testkit::ports::QUEUE_HTTP;
 use trine_testkit::process::{self, Process};
@@ -98,10 +98,8 @@ impl Trial {
         for job in 0..JOBS {
             self.send("jobs", &format!("job{job}"), 200).await;
         }
-        let options = Some(Box::new(EnqueueOptions { max_deliveries: 2, ..EnqueueOptions::default() }));
-        let broken = Enqueue { queue: "jobs".into(), body: "no JSON".into(), options, ..Enqueue::default() };
-        self.client.call(broken).await.expect("sent");
-        let mut worker = self.worker("jobs", &[("VISIBILITY_MS", "6000")]);
+        self.client.enqueue("jobs", "no JSON").await.expect("sent");
+        let mut worker = self.worker("jobs", &[("VISIBILITY_MS", "6000"), ("MAX_DELIVERIES", "2")]);
         prints(&worker, "finished").await;
         self.cluster.node(self.leader).kill();
         let is_done = async || (self.counts("jobs").await == Some((0, 1))).then_some(());

@@ -118,6 +118,8 @@ pub struct Replica {
     writes: Writes,
     /// The connection to Redis, if that holds the cache's values.
     redis: redis::Link,
+    /// The node's access file, for the schedules. Without one, they send on the terms of their put.
+    grants: Option<std::sync::Arc<dyn crate::queue::Grants>>,
     /// When the last tick came. None if an input since then needs another.
     ticked_us: Option<u64>,
 
@@ -269,6 +271,7 @@ impl Replica {
             shortages: Shortages::default(),
             fatal: None,
             redis: redis::Link::default(),
+            grants: None,
             ticked_us: None,
         };
         replica.acquaint();

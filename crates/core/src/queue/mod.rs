@@ -101,8 +101,8 @@ pub use commands::receive::Received;
 pub use inspect::explain::Demand;
 pub use inspect::queries::{Counts, Instants, Stats, Totals};
 pub use jobs::{
-    Calendar, DueMoves, ENDINGS_MAX, Firing, GATES_MAX, JOIN_MEMBERS_PER_GROUP_MAX, JobTotals, PROFILE_BYTES_MAX,
-    SCHEDULE_BYTES_MAX, SCHEDULES_MAX, ScheduleKey, can_move,
+    Calendar, DueMoves, ENDINGS_MAX, Firing, GATES_MAX, Grants, JOIN_MEMBERS_PER_GROUP_MAX, JobTotals,
+    PROFILE_BYTES_MAX, SCHEDULE_BYTES_MAX, SCHEDULES_MAX, ScheduleKey, can_move,
 };
 pub use mover::{MoveStep, Mover};
 pub use state::State;

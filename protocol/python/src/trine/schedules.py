@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from . import wire
 from .client import Caller
 from .codec import packer
-from .errors import Forbidden, NoSuchSchedule
+from .errors import Forbidden, NoSuchSchedule, OutcomeUnknown, TrineError
 from .hold import Duration, ms
 from .jobs import Prepared, Sent
 from .jobs.job import FIRE_TIME_HEADER, SCHEDULE_HEADER
@@ -78,12 +78,17 @@ class Schedules:
         tz: str = "",
         catch_up: bool = True,
         skip_if_unfinished: bool = False,
+        source: str = "",
     ) -> bool:
-        """Creates a schedule, or replaces its definition. A pause stays. Returns whether anything has changed.
+        """Creates a schedule, replaces its definition, or moves it from another queue. A pause stays. Returns whether anything has changed.
 
         message: What `task.prepare(...)` or `queue.prepare(...)` returned. The other arguments are those of `t.cron`.
+        source: Only a schedule of this identity with the same name and source moves, so two queues can each have a `nightly`.
         """
-        return (await self._caller.call(wire.PutSchedule(*define(name, message, cron, every, tz, catch_up, skip_if_unfinished, "")))).changed
+        own = define(name, message, cron, every, tz, catch_up, skip_if_unfinished, source)
+        others = await elsewhere(self, self._caller, own)
+        changed = (await self._caller.call(wire.PutSchedule(*own))).changed
+        return any([await move(self._caller, line, own.queue) for line in others]) or changed
 
     async def list(self, name: str = "", *, queue_prefix: str = "") -> Sequence[wire.ScheduleLine]:
         """All schedules, or those with this name, or those of the queues whose names begin so; ordered by name."""
@@ -134,7 +139,7 @@ class Schedules:
         """The schedules that a `t.cron` of this program once made, and that neither this code nor a running worker has."""
         sources, found = {self._program.source(task.function) for task in self._program.tasks.values()} | {self._program.source(None)}, []
         for line in await self.list():
-            if line.source and line.source in sources and line.schedule not in self._program.crons:
+            if line.source and line.source in sources and not line.foreign and line.schedule not in self._program.crons:
                 defined = await stored(self._caller, line.queue, line.schedule)
                 found += [line] if defined and not await is_held(self._caller, defined) else []
         return found
@@ -157,6 +162,28 @@ class Schedules:
 
     async def _change(self, name: str, queue: str, change: wire.ScheduleChange) -> None:
         await self._caller.call(wire.ChangeSchedule(await self._queue_of(name, queue), name, change))
+
+
+async def elsewhere(schedules: Schedules, caller: Caller, own: Defined) -> list[wire.ScheduleLine]:
+    """The schedule as this identity had it in other queues, as far as it may look at them."""
+    with suppress(Forbidden):
+        lines = await if_offered(caller, ("", "list"), lambda: schedules.list(own.name)) if own.name else ()
+        return [line for line in lines if line.queue != own.queue and line.source == own.definition.source and not line.foreign]
+    return []
+
+
+async def move(caller: Caller, old: wire.ScheduleLine, queue: str) -> bool:
+    """Removes a schedule that is now in `queue`, in the steps of the Rust crate's `put_schedule`. One that the client may not change stays."""
+    try:
+        # The first pause changes nothing, and fails unless the client may remove the schedule. A repeated put still finds it.
+        for name in (old.queue, queue) if old.paused else ():
+            await caller.call(wire.ChangeSchedule(name, old.schedule, "Pause"))
+        await caller.call(wire.ChangeSchedule(old.queue, old.schedule, "Remove"))
+    except (Forbidden, NoSuchSchedule):
+        return False
+    except TrineError as error:
+        raise OutcomeUnknown(f"the schedule is put, but its move from queue '{old.queue}' is not complete: {error}") from error
+    return True
 
 
 async def stored(caller: Caller, queue: str, name: str) -> Defined | None:

@@ -442,6 +442,7 @@ class Queue(Twin):
         self, body: object, members: Iterable[Prepared], *, on_dead: OnDead='fail', on_cancelled: OnCancelled='fail', if_token: Held | None=None, if_delivery: Job | None=None, keep: Duration | None=None, **options: Unpack[JobOptions]
     ) -> Sent:
         """Sends the members, and a follow-up that is delivered once they have finished. With `unique`, a sender that died can call this again.
+        Raises `NoSuchJob` if the follow-up leaves its queue before all members are stored.
 
         members: What `prepare` returned, of this queue or of one with its `{tag}`.
         on_dead: A dead member makes the follow-up dead (`"fail"`), counts as finished (`"count"`), or is waited for until a redrive (`"wait"`).
@@ -725,13 +726,14 @@ class Schedules(Twin):
     """The schedules of the cluster. A schedule belongs to its queue; `queue` may be left out where only one schedule has the name."""
 
     def put(
-        self, name: str, message: Prepared, cron: str='', *, every: Duration | None=None, tz: str='', catch_up: bool=True, skip_if_unfinished: bool=False
+        self, name: str, message: Prepared, cron: str='', *, every: Duration | None=None, tz: str='', catch_up: bool=True, skip_if_unfinished: bool=False, source: str=''
     ) -> bool:
-        """Creates a schedule, or replaces its definition. A pause stays. Returns whether anything has changed.
+        """Creates a schedule, replaces its definition, or moves it from another queue. A pause stays. Returns whether anything has changed.
 
         message: What `task.prepare(...)` or `queue.prepare(...)` returned. The other arguments are those of `t.cron`.
+        source: Only a schedule of this identity with the same name and source moves, so two queues can each have a `nightly`.
         """
-        answer: bool = self._wait(self._it.put(name, message, cron, every=every, tz=tz, catch_up=catch_up, skip_if_unfinished=skip_if_unfinished))
+        answer: bool = self._wait(self._it.put(name, message, cron, every=every, tz=tz, catch_up=catch_up, skip_if_unfinished=skip_if_unfinished, source=source))
         return answer
 
     def list(self, name: str='', *, queue_prefix: str='') -> Sequence[wire.ScheduleLine]:

@@ -402,7 +402,8 @@ class GroupStatus(NamedTuple):
         or NAME.INCARNATION for a node that joined.
     learners: Names of the learners.
     change: On the leader: what a change of the group's members waits for; empty if there is no change.
-    full: Why the group refuses requests that need more space: one of its nodes is short of it. Empty if it refuses none.
+    full: Why the group refuses requests that need more space: one of its nodes is short of it. Empty if it refuses
+        none.
     """
 
     group: int
@@ -1638,7 +1639,7 @@ class ExplainQueue(NamedTuple):
 class FurtherCause(NamedTuple):
     """A cause in words. Later versions add kinds.
 
-    kind: Rate, Held, InFlightMax, Snoozed, Join, Deleting, Moving or DeadMessages.
+    kind: Rate, Held, InFlightMax, Snoozed, Join, Deleting, Moving, Schedule or DeadMessages.
     sentence: The sentence for people to read.
     ends_in_ms: Milliseconds until the cause ends; 0 if no time ends it.
     """
@@ -2170,6 +2171,8 @@ class JobShown(NamedTuple):
     unique: Its unique key; empty for none.
     replaced_by: The job that has replaced it; 0 for none.
     join: Its members, if it is a join.
+    max_deliveries: The message's own EnqueueOptions.max_deliveries, 0 for none. Nil if it has left its queue, and below
+        feature level 4.
     """
 
     id: int
@@ -2179,6 +2182,7 @@ class JobShown(NamedTuple):
     unique: str
     replaced_by: int
     join: JoinLine | None
+    max_deliveries: int | None = None
 
 
 class CancelJob(NamedTuple):
@@ -2546,6 +2550,8 @@ class ScheduleLine(NamedTuple):
     paused: Whether it is paused.
     next_ms: The next fire time; 0 if it has none.
     runs: Its past.
+    foreign: In a list, from feature level 4: it belongs to another identity than the client's, so no put of the client
+        moves it.
     """
 
     schedule: str
@@ -2555,6 +2561,7 @@ class ScheduleLine(NamedTuple):
     paused: bool
     next_ms: int
     runs: Runs
+    foreign: bool = False
 
 
 class ScheduleShown(NamedTuple):
@@ -2981,7 +2988,8 @@ class Receive(NamedTuple):
     if_queue: The condition on the queue, if any.
     visible: A visibility timeout of zero: the deliveries count, and time out at once.
     runs: Takes all ready messages of a free key in their order, and then those of the next key. Each of these
-        deliveries holds up the later messages of its key. A queue with a rate or a maximum in flight delivers no such packs.
+        deliveries holds up the later messages of its key. A queue with a rate or a maximum in flight delivers no such
+        packs.
     attempt: Names this request, in at most DEDUP_ID_BYTES_MAX bytes; empty for no name. Within DEDUP_WINDOW_MS_DEFAULT,
         a request of the same name gets the same deliveries with a new timeout, unless one of them has ended or was
         extended.
@@ -4317,7 +4325,7 @@ READERS[Submit] = struct(Submit, READERS[Enqueue], listed(READERS[Header]), opti
 READERS[Submitted] = struct(Submitted, integer, boolean, boolean, integer)
 READERS[ShowJob] = struct(ShowJob, text, case, integer, boolean)
 READERS[JoinLine] = struct(JoinLine, integer, integer, integer, integer, integer)
-READERS[JobShown] = struct(JobShown, integer, case, text, optional(READERS[PeekedMessage]), text, integer, optional(READERS[JoinLine]))
+READERS[JobShown] = struct(JobShown, integer, case, text, optional(READERS[PeekedMessage]), text, integer, optional(READERS[JoinLine]), optional(integer))
 READERS[CancelJob] = struct(CancelJob, text, case)
 READERS[JobCancelled] = struct(JobCancelled, integer, case)
 READERS[RunJob] = struct(RunJob, text, case)
@@ -4341,7 +4349,7 @@ READERS[ChangeSchedule] = struct(ChangeSchedule, text, text, case)
 READERS[ScheduleChanged] = struct(ScheduleChanged, boolean)
 READERS[ShowSchedule] = struct(ShowSchedule, text, text)
 READERS[Runs] = struct(Runs, integer, integer, integer, integer, integer, text)
-READERS[ScheduleLine] = struct(ScheduleLine, text, text, READERS[Timing], text, boolean, integer, READERS[Runs])
+READERS[ScheduleLine] = struct(ScheduleLine, text, text, READERS[Timing], text, boolean, integer, READERS[Runs], boolean)
 READERS[ScheduleShown] = struct(ScheduleShown, READERS[ScheduleLine], READERS[Schedule], listed(integer))
 READERS[ListSchedules] = struct(ListSchedules, integer, text, text, text, text)
 READERS[Schedules] = struct(Schedules, listed(READERS[ScheduleLine]), boolean)

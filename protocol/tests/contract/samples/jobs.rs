@@ -45,7 +45,7 @@ fn definition() -> Box<Schedule> {
 fn line() -> ScheduleLine {
     let runs = Runs { last_ms: 1_800_000_000_000, last_id: 41, sent: 9, skipped: 1, missed: 2, trouble: "full".into() };
     let (timing, source, next_ms) = (timing(), "shop".into(), 1_800_086_400_000);
-    ScheduleLine { schedule: nightly(), queue: mail(), timing, source, paused: false, next_ms, runs }
+    ScheduleLine { schedule: nightly(), queue: mail(), timing, source, paused: false, next_ms, runs, foreign: false }
 }
 
 fn settings() -> Vec<Setting> {
@@ -109,6 +109,7 @@ pub(super) fn requests() -> Vec<(&'static str, Request)> {
 
 answers! {
     let shown = JobShown {
+        max_deliveries: None,
         id: 41,
         state: JobState::Delayed,
         summary: "it waits".into(),

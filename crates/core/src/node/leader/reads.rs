@@ -115,7 +115,11 @@ impl Replica {
                 let key = (show.schedule.clone(), show.queue.clone());
                 queues.show_schedule(&key, self.wall_date_ms(step)).map(Response::ShowSchedule)
             }
-            Request::ListSchedules(list) => Ok(Response::ListSchedules(queues.list_schedules(list))),
+            Request::ListSchedules(list) => {
+                // An older node on the way could not read that a schedule is foreign.
+                let asker = (self.roster.level() >= level::PROGRESS).then_some(&payer);
+                Ok(Response::ListSchedules(queues.list_schedules(list, asker)))
+            }
             Request::ListSources(list) => {
                 let (queues, more) = page(queues.sources(&list.queue, &list.after), QUEUES_LISTED_MAX);
                 Ok(Response::ListSources(Sources { queues, more }))

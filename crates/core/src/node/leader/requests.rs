@@ -92,7 +92,7 @@ impl Replica {
     /// Proposes a client's command.
     fn propose(&mut self, step: &mut Step, forward: Forward, from: Option<NodeId>) {
         let Forward { id, session, sequence, acked_below, mut request, at, payer } = forward;
-        let checked = self.check_level_of_forwarded(&mut request).and_then(|()| Self::check_calendar(&request));
+        let checked = self.check_level_of_forwarded(&mut request).and_then(|()| self.check_calendar(&request));
         let checked = checked.and_then(|()| self.member.machine.queue().check_ids_left(&request));
         let number = self.number_in_log(step, (from, id), (session, sequence), &mut request);
         let sequence = number.as_ref().map_or(sequence, |number| number.unwrap_or_default());

@@ -2,14 +2,18 @@
 //!
 //! The leader goes by the date that the log knows (`dates`), so that a wall clock counts only once it can be relied on.
 //! It sends nothing while a node of the group is short of space, which the schedules then treat as an outage.
+//!
+//! Identities take turns: between two firings of one that has schedules due, each other one has at most one.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use trine_protocol::limits::SCHEDULE_LATE_MS;
 use trine_protocol::{Error, Request};
 
 use crate::ids::Now;
-use crate::queue::{Calendar, Firing, ScheduleKey};
+use crate::ledger::Identity;
+use crate::queue::{Firing, Grants, ScheduleKey};
 use crate::{level, record};
 
 use crate::node::leader::Leadership;
@@ -31,13 +35,20 @@ pub(crate) struct Firings {
     awake_ms: Option<(u64, u64)>,
     /// The last schedule that was examined since that time began; None if all were.
     examined: Option<ScheduleKey>,
+    /// The identity that had the last turn.
+    served: Identity,
 }
 
 impl Replica {
+    /// Lets schedules send under the present grants and quotas of whoever has put them.
+    pub fn set_grants(&mut self, grants: Arc<dyn Grants>) {
+        self.grants = Some(grants);
+    }
+
     /// Refuses a schedule whose fire times this node cannot tell.
-    pub(super) fn check_calendar(request: &Request) -> Result<(), Error> {
+    pub(super) fn check_calendar(&self, request: &Request) -> Result<(), Error> {
         let Request::PutSchedule(put) = request else { return Ok(()) };
-        Calendar::of(&put.definition.timing)?.check()
+        self.member.machine.queue().check_timing(put)
     }
 
     /// This node's date, whether or not it can be relied on.
@@ -78,11 +89,17 @@ impl Replica {
             return;
         }
         let queues = member.machine.queue();
-        let mut keys: Vec<&ScheduleKey> = queues.due_schedules(now_ms).take(ROUND_MAX).collect();
-        if let Some(after) = firings.examined.take_if(|_| keys.is_empty()) {
+        // Some schedules may be due at all times, so the examination has half of each round.
+        let due_max = if firings.examined.is_some() { ROUND_MAX / 2 } else { ROUND_MAX };
+        let mut keys = Vec::new();
+        for (identity, key) in queues.schedules_in_turns(now_ms, &firings.served).take(due_max) {
+            firings.served = identity.clone();
+            keys.push(key);
+        }
+        if let Some(after) = firings.examined.take() {
             let mut last = None;
             for (key, is_ahead) in queues.schedules_ahead(after, now_ms).take(EXAMINED_MAX) {
-                keys.extend(is_ahead.then_some(key));
+                keys.extend((is_ahead && !keys.contains(&key)).then_some(key));
                 last = Some(key);
                 if keys.len() == ROUND_MAX {
                     break;
@@ -90,7 +107,10 @@ impl Replica {
             }
             firings.examined = last.cloned();
         }
-        for firing in keys.into_iter().filter_map(|key| queues.plan_firing(key, now_ms, since_ms)) {
+        for mut firing in keys.into_iter().filter_map(|key| queues.plan_firing(key, now_ms, since_ms)) {
+            if let Some(grants) = &self.grants {
+                queues.authorize(&mut firing, &**grants);
+            }
             let key = firing.key.clone();
             // If the log is full, a later tick tries again.
             if member.raft.propose(step.now, record::encode(&Command::Fire(Box::new(firing))).into()).is_err() {

@@ -206,6 +206,7 @@ impl Command {
             Self::Found(roster) => roster.level(),
             Self::TokenFloor(_) => level::TOKEN_FLOOR,
             Self::Move(..) => level::MOVES,
+            Self::Fire(firing) if firing.payer.is_some() => level::PROGRESS,
             Self::Fire(_) => level::JOBS,
             Self::Buses(_) => level::CACHE_BATCHES,
             Self::PollReceive(receive) => Row::Receive.level().max(receive.effect().level),

@@ -42,6 +42,7 @@ impl State {
         let first = further.first().filter(|_| !causes.contains(&Cause::Paused)).map(|cause| cause.sentence.clone());
         let summary = first.or_else(|| causes.first().map(Cause::to_string));
         further.extend(slot.filter(|_| *about == About::Queue).into_iter().flat_map(|slot| self.remarks(slot)));
+        further.extend((*about == About::Queue).then(|| self.refused_schedule(queue)).flatten());
         ExplainedQueue { summary: summary.unwrap_or_else(|| "nothing holds it up".to_owned()), causes, further }
     }
 

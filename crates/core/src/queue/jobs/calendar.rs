@@ -49,6 +49,24 @@ fn check_steps(words: &[&str]) -> Result<(), Error> {
     Ok(())
 }
 
+/// Refuses six fields with a `?` that mean other times where they usually come from. Quartz counts weekdays from 1 for
+/// Sunday, and EventBridge begins with the minute.
+pub(super) fn check_dialect(cron: &str) -> Result<(), Error> {
+    let words = Vec::from_iter(cron.split_whitespace().filter(|word| !word.contains('=')));
+    let [second, minute, hour, day, month, weekday] = words[..] else { return Ok(()) };
+    if [second, minute, hour, month].contains(&"?") {
+        let why = "six fields are second, minute, hour, day, month and weekday, without a year, and only the day or the weekday may be '?'";
+        return Err(invalid(why.to_owned()));
+    }
+    let mut days = weekday.split(',').filter_map(|part| part.split(['#', '/']).next());
+    if day == "?" && days.any(|days| days.contains(|letter: char| letter.is_ascii_digit())) {
+        return Err(invalid(format!(
+            "the weekday '{weekday}' is ambiguous, because 1 is Sunday in Quartz and Monday here: write names such as MON-FRI, or '*' in place of '?'"
+        )));
+    }
+    Ok(())
+}
+
 impl Calendar {
     /// Reads a timing. The expression may begin with its zone as in a crontab: `CRON_TZ=Asia/Jakarta 0 7 * * MON`.
     ///

@@ -62,7 +62,7 @@ use joins::{JoinState, MemberState};
 pub use one::ENDINGS_MAX;
 use one::Ending;
 use schedules::StoredSchedule;
-pub use schedules::{Firing, SCHEDULE_BYTES_MAX, SCHEDULES_MAX, ScheduleKey};
+pub use schedules::{Firing, Grants, SCHEDULE_BYTES_MAX, SCHEDULES_MAX, ScheduleKey};
 
 /// The side tables.
 #[derive(Clone, Debug, Default)]

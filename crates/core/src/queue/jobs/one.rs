@@ -33,7 +33,7 @@ pub(super) struct Ending {
 
 impl Row for Ending {
     const TABLES: &[Table] = &[Table::Endings];
-    const IS_EVICTED: bool = true;
+    const IS_BY_IDENTITY: bool = true;
 
     fn identity(&self) -> &Identity {
         &self.identity
@@ -136,6 +136,7 @@ impl State {
             unique: self.jobs.jobs.get(&id).map(|job| job.unique.clone()).unwrap_or_default(),
             replaced_by: 0,
             join: self.jobs.joins.get(&id).map(|join| join.line),
+            max_deliveries: Some(self.attributes.get(&id).map_or(0, |attributes| attributes.max_deliveries)),
         })
     }
 

@@ -21,15 +21,16 @@ use serde::{Deserialize, Serialize};
 use trine_protocol::limits::{SCHEDULE_LATE_MS, SCHEDULES_LISTED_MAX};
 use trine_protocol::placement::{partition_name, partition_of};
 use trine_protocol::queue::{
-    CatchUp, ChangeSchedule, Header, ListSchedules, PutSchedule, Runs, Schedule, ScheduleChange, ScheduleChanged,
-    ScheduleLine, SchedulePut, ScheduleShown, Schedules, Submit,
+    CatchUp, ChangeSchedule, FurtherCause, Header, ListSchedules, PutSchedule, Runs, Schedule, ScheduleChange,
+    ScheduleChanged, ScheduleLine, SchedulePut, ScheduleShown, Schedules, Submit,
 };
 use trine_protocol::{Error, ErrorCode};
 
 use super::Calendar;
+use super::calendar::check_dialect;
 use crate::bugs::{self, Bug};
 use crate::ids::{At, Index};
-use crate::ledger::{Fill, Identity, Payer, Table};
+use crate::ledger::{Fill, Identity, Payer, Table, Terms};
 use crate::queue::commands::enqueue::New;
 use crate::queue::state::State;
 use crate::queue::store::timed::Row;
@@ -66,12 +67,13 @@ pub(super) struct StoredSchedule {
     /// When to try again after trouble.
     retry_ms: u64,
     runs: Runs,
-    /// Who has put it last, with the quotas of that time. It pays for the messages too.
+    /// Who has put it last. It pays for the messages too, under these quotas unless a [`Firing`] has others.
     payer: Payer,
 }
 
 impl Row for StoredSchedule {
     const TABLES: &[Table] = &[Table::Schedules, Table::ScheduleBytes];
+    const IS_BY_IDENTITY: bool = true;
 
     fn identity(&self) -> &Identity {
         self.payer.identity()
@@ -109,6 +111,12 @@ impl StoredSchedule {
         if is_over { now_ms } else { self.through_ms }
     }
 
+    /// A schedule of nobody is older than the access file, or the cluster's own. Its queue tells whose it is, except to
+    /// an administrator, whose grants cover all queues.
+    fn is_foreign_to(&self, asker: &Payer) -> bool {
+        self.identity() != asker.identity() && (!self.identity().is_nobody() || asker.administers())
+    }
+
     fn line(&self, (schedule, queue): &ScheduleKey) -> ScheduleLine {
         let Self { definition, paused, next_ms, runs, .. } = self;
         ScheduleLine {
@@ -119,6 +127,7 @@ impl StoredSchedule {
             paused: *paused,
             next_ms: if *paused { 0 } else { *next_ms },
             runs: runs.clone(),
+            foreign: false,
         }
     }
 }
@@ -136,6 +145,15 @@ pub struct Firing {
     missed: u64,
     /// Why this leader cannot tell the next fire time or address the message; empty if it can.
     trouble: String,
+    /// The present quotas of the schedule's identity, if they are not those of its put.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub payer: Option<Payer>,
+}
+
+/// The access file of a node. Only a leader asks it, and writes the answer into the log.
+pub trait Grants: std::fmt::Debug + Send + Sync {
+    /// The present terms of an identity that sends to this queue. None if it may not, which the audit log then has.
+    fn sender(&self, identity: &Identity, queue: &str) -> Option<Payer>;
 }
 
 impl Handle<PutSchedule> for State {
@@ -211,6 +229,27 @@ impl State {
         self.jobs.schedules.all_due(now_ms)
     }
 
+    /// The same, one of each identity in turn, beginning with the identity after this one.
+    pub fn schedules_in_turns<'a>(
+        &'a self,
+        now_ms: u64,
+        after: &Identity,
+    ) -> impl Iterator<Item = (&'a Identity, &'a ScheduleKey)> + use<'a> {
+        self.jobs.schedules.due_in_turns(now_ms, after)
+    }
+
+    /// Refuses a timing whose fire times this node cannot tell, or that is ambiguous and new to its schedule.
+    ///
+    /// # Errors
+    /// `InvalidArgument`.
+    pub fn check_timing(&self, PutSchedule { queue, schedule, definition }: &PutSchedule) -> Result<(), Error> {
+        let stored = self.jobs.schedules.get(&(schedule.clone(), queue.clone()));
+        if stored.is_none_or(|stored| stored.definition.timing != definition.timing) {
+            check_dialect(&definition.timing.cron)?;
+        }
+        Calendar::of(&definition.timing)?.check()
+    }
+
     /// The schedules after this one, each with whether its fire times or its next try are far ahead of this date.
     pub fn schedules_ahead(&self, after: ScheduleKey, now_ms: u64) -> impl Iterator<Item = (&ScheduleKey, bool)> {
         let schedules = self.jobs.schedules.range((Bound::Excluded(after), Bound::Unbounded));
@@ -242,6 +281,36 @@ impl State {
         })
     }
 
+    /// Checks the message of a firing like a request of the identity that has put its schedule.
+    pub fn authorize(&self, firing: &mut Firing, grants: &dyn Grants) {
+        let Some(StoredSchedule { payer: before, .. }) = self.jobs.schedules.get(&firing.key) else { return };
+        if firing.job.is_none() || before.is_nobody() {
+            return;
+        }
+        let identity = before.identity();
+        let Some(mut payer) = grants.sender(identity, &firing.key.1) else {
+            firing.job = None;
+            firing.trouble = format!(
+                "'{identity}' has put it, and may no longer send to its queue: grant queue:send, or put it as another identity"
+            );
+            return;
+        };
+        if payer.is_nobody() {
+            // The access file is gone, and with it all quotas.
+            payer = Terms { identity: identity.clone(), administers: true, ..Terms::default() }.into();
+        }
+        firing.payer = Some(payer).filter(|payer| payer != before && !self.old_rules);
+    }
+
+    /// The first schedule of a queue or of its first partition that cannot send, and why.
+    pub(in crate::queue) fn refused_schedule(&self, queue: &str) -> Option<FurtherCause> {
+        let ((name, _), schedule) = self.jobs.schedules.range(..).find(|((_, own), it)| {
+            !it.runs.trouble.is_empty() && (own == queue || queue.strip_suffix("#0") == Some(own))
+        })?;
+        let sentence = format!("schedule '{name}' cannot send: {}", schedule.runs.trouble);
+        Some(FurtherCause { kind: "Schedule".to_owned(), sentence, ends_in_ms: 0 })
+    }
+
     /// The queue that gets the messages of a schedule, or its first partition: only that one is sure to be in this group.
     /// A key of another partition is refused, because its order and its limit hold only within one partition.
     fn destination(&self, queue: &str, definition: &Schedule) -> Result<String, Error> {
@@ -266,7 +335,7 @@ impl State {
         let Some(schedule) = self.jobs.schedules.get(&firing.key).filter(|it| it.revision == firing.revision) else {
             return;
         };
-        self.ledger.set_payer(Some(schedule.payer.clone()));
+        self.ledger.set_payer(Some(firing.payer.as_ref().unwrap_or(&schedule.payer).clone()));
         let enqueue = |job| self.enqueue(at, self.first_id(at), New::Job(job)).map_err(|error| error.message);
         let sent = match firing.trouble.as_str() {
             "" => firing.job.as_ref().map(enqueue).transpose(),
@@ -316,13 +385,14 @@ impl State {
         Ok(ScheduleShown { line: Box::new(line), definition: Box::new(schedule.definition.clone()), upcoming_ms })
     }
 
-    /// A page of the schedules.
-    pub fn list_schedules(&self, list: &ListSchedules) -> Schedules {
+    /// A page of the schedules. Without an asker, none is foreign.
+    pub fn list_schedules(&self, list: &ListSchedules, asker: Option<&Payer>) -> Schedules {
         let after = (list.after_schedule.clone(), list.after_queue.clone()).max((list.schedule.clone(), String::new()));
         let all = self.jobs.schedules.range((Bound::Excluded(after), Bound::Unbounded));
         let named = all.take_while(|((name, _), _)| list.schedule.is_empty() || *name == list.schedule);
-        let mut lines =
-            named.filter(|((_, queue), _)| queue.starts_with(&list.queue_prefix)).map(|(key, it)| it.line(key));
+        let mut lines = named.filter(|((_, queue), _)| queue.starts_with(&list.queue_prefix)).map(|(key, it)| {
+            ScheduleLine { foreign: asker.is_some_and(|asker| it.is_foreign_to(asker)), ..it.line(key) }
+        });
         Schedules { schedules: lines.by_ref().take(SCHEDULES_LISTED_MAX).collect(), more: lines.next().is_some() }
     }
 }

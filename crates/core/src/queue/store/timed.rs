@@ -1,7 +1,7 @@
 //! A side table: a map with a record for each row, and with the rows that wait for a time in the order of that time.
 //! The table also counts the rows that each identity pays for.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::ops::RangeBounds;
 
 use serde::Serialize;
@@ -16,8 +16,8 @@ use crate::record::{self, BadRecord, Change, prefix};
 pub(crate) trait Row {
     /// The shared tables that it counts in.
     const TABLES: &[Table] = &[];
-    /// Whether a full table evicts rows: see [`Timed::evict`].
-    const IS_EVICTED: bool = false;
+    /// Whether the rows of each identity have an order of their own: see [`Timed::evict`] and [`Timed::due_in_turns`].
+    const IS_BY_IDENTITY: bool = false;
 
     /// When the row needs to be handled, if ever.
     fn due_ms(&self) -> Option<u64> {
@@ -40,7 +40,7 @@ pub(crate) trait Row {
 pub(crate) struct Timed<K, V> {
     rows: Tracked<K, V>,
     due: BTreeSet<(u64, K)>,
-    /// The same for each identity, if rows are evicted.
+    /// The same for each identity, if [`Row::IS_BY_IDENTITY`].
     due_by_identity: BTreeSet<(Identity, u64, K)>,
     pub(crate) ledger: Ledger,
 }
@@ -81,19 +81,18 @@ impl<K: Ord + Clone, V: Row> Timed<K, V> {
     }
 
     fn index(&mut self, key: &K, row: &V) {
-        self.reindex(key, None, row.due_ms());
+        self.reindex(key, Self::owner(row), None, row.due_ms());
         V::TABLES.iter().for_each(|table| self.ledger.add(*table, row.identity(), row.amount(*table)));
-        let evicted_ms = row.due_ms().filter(|_| V::IS_EVICTED);
-        self.due_by_identity.extend(evicted_ms.map(|due_ms| (row.identity().clone(), due_ms, key.clone())));
+    }
+
+    fn owner(row: &V) -> Option<Identity> {
+        V::IS_BY_IDENTITY.then(|| row.identity().clone())
     }
 
     pub(crate) fn remove(&mut self, key: &K) -> Option<V> {
         let row = self.rows.remove(key)?;
-        self.reindex(key, row.due_ms(), None);
+        self.reindex(key, Self::owner(&row), row.due_ms(), None);
         V::TABLES.iter().for_each(|table| self.ledger.remove(*table, row.identity(), row.amount(*table)));
-        if let Some(due_ms) = row.due_ms().filter(|_| V::IS_EVICTED) {
-            self.due_by_identity.remove(&(row.identity().clone(), due_ms, key.clone()));
-        }
         Some(row)
     }
 
@@ -113,12 +112,12 @@ impl<K: Ord + Clone, V: Row> Timed<K, V> {
         let row = self.rows.get_mut(key)?;
         let before = row.due_ms();
         let result = change(row);
-        let after = row.due_ms();
-        self.reindex(key, before, after);
+        let (owner, after) = (Self::owner(row), row.due_ms());
+        self.reindex(key, owner, before, after);
         Some(result)
     }
 
-    fn reindex(&mut self, key: &K, before: Option<u64>, after: Option<u64>) {
+    fn reindex(&mut self, key: &K, owner: Option<Identity>, before: Option<u64>, after: Option<u64>) {
         if before == after {
             return;
         }
@@ -126,6 +125,11 @@ impl<K: Ord + Clone, V: Row> Timed<K, V> {
             self.due.remove(&(due_ms, key.clone()));
         }
         self.due.extend(after.map(|due_ms| (due_ms, key.clone())));
+        let Some(owner) = owner else { return };
+        if let Some(due_ms) = before {
+            self.due_by_identity.remove(&(owner.clone(), due_ms, key.clone()));
+        }
+        self.due_by_identity.extend(after.map(|due_ms| (owner, due_ms, key.clone())));
     }
 
     pub(crate) fn next_due_ms(&self) -> Option<u64> {
@@ -135,6 +139,32 @@ impl<K: Ord + Clone, V: Row> Timed<K, V> {
     /// The rows that are due, earliest first.
     pub(crate) fn all_due(&self, now_ms: u64) -> impl Iterator<Item = &K> {
         self.due.iter().take_while(move |(due_ms, _)| *due_ms <= now_ms).map(|(_, key)| key)
+    }
+
+    /// The rows that are due: the earliest of each identity, beginning with the identity after this one, then the next
+    /// of each.
+    pub(crate) fn due_in_turns<'a>(
+        &'a self,
+        now_ms: u64,
+        after: &Identity,
+    ) -> impl Iterator<Item = (&'a Identity, &'a K)> + use<'a, K, V>
+    where
+        K: Default,
+    {
+        let from = |identity: &Identity, due_ms| self.due_by_identity.range((identity.clone(), due_ms, K::default())..);
+        let first = self.all_due(now_ms).next().and(self.due_by_identity.first());
+        let firsts = std::iter::successors(first, |(last, ..)| from(last, u64::MAX).find(|row| row.0 != *last));
+        let mut turns: VecDeque<_> = firsts.map(|(identity, ..)| (identity, from(identity, 0))).collect();
+        turns.rotate_left(turns.partition_point(|(identity, _)| *identity <= after));
+        std::iter::from_fn(move || {
+            loop {
+                let (identity, mut rows) = turns.pop_front()?;
+                if let Some((.., key)) = rows.next().filter(|row| row.0 == *identity && row.1 <= now_ms) {
+                    turns.push_back((identity, rows));
+                    return Some((identity, key));
+                }
+            }
+        })
     }
 
     pub(crate) fn first_due(&self, now_ms: u64) -> Option<K> {
@@ -187,7 +217,7 @@ mod tests {
 
     impl Row for Kept {
         const TABLES: &[Table] = &[Table::Endings];
-        const IS_EVICTED: bool = true;
+        const IS_BY_IDENTITY: bool = true;
 
         fn due_ms(&self) -> Option<u64> {
             Some(self.1)

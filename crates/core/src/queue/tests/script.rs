@@ -482,8 +482,9 @@ impl Runner {
             Step::Gap(before_gap) => self.state.expect_gap(before_gap),
             Step::Deliverable(queue) => output = format!("{} deliverable\n", self.state.deliverable(&queue)),
             Step::Date(ahead_ms) => self.state.set_date_ahead(ahead_ms),
-            Step::Schedules => output
-                .extend(self.state.list_schedules(&ListSchedules::default()).schedules.iter().map(job_steps::line)),
+            Step::Schedules => output.extend(
+                self.state.list_schedules(&ListSchedules::default(), None).schedules.iter().map(job_steps::line),
+            ),
             Step::State(queue, job) => {
                 output = job_steps::shown(&self.state.show_job(self.instants(), &queue, &job_steps::which(&job)?)?)
             }
@@ -519,7 +520,7 @@ impl Runner {
                 let State { date_ahead_ms, old_rules, .. } = self.state;
                 self.state = State { date_ahead_ms, old_rules, ..self.disk.restore(self.state.limits) };
             }
-            Step::OldRules(old_rules) => self.state.set_old_rules(old_rules),
+            Step::OldRules(old_rules) => self.state.set_old_rules(*old_rules),
             Step::Records => {
                 let all: String = self.state.records().iter().map(|(key, value)| record("", key, value)).collect();
                 return Ok(if all.is_empty() { "no records\n".into() } else { all });

@@ -39,7 +39,7 @@ class Claim:
         self.is_cancelled = False
         # The results of members that were read, which the acknowledgement deletes.
         self.read: Sequence[Record] = ()
-        # A worker sets them for a message that has none of its own.
+        # A worker sets them, in case the message has none of its own.
         self.limits: Limits | None = None
         self.renewed_elsewhere: Callable[[], float] | None = None
 
@@ -87,7 +87,7 @@ class Claim:
     async def has_used_up(self, attempts: int) -> bool:
         """Whether the limits of the worker allow no attempt after that many."""
         with suppress(TrineError):
-            return self.limits is not None and (await self.limits.after(self.caller, self.queue, attempts))[0]
+            return self.limits is not None and (await self.limits.after(self.caller, self.queue, self.delivery.id, attempts))[0]
         return False
 
     def end(self, outcome: str = "done") -> None:

@@ -205,7 +205,7 @@ class Job:
         """Returns the message to the queue, for another attempt after `delay`, or after the back-off of the message or the queue."""
         delay_ms, is_last = None if delay is None else ms(delay), False
         if self.claim.limits:
-            is_last, back_off_ms = await self.claim.limits.after(self.claim.caller, self.queue, self.attempt)
+            is_last, back_off_ms = await self.claim.limits.after(self.claim.caller, self.queue, self.id, self.attempt)
             reason, delay_ms = reason or "returned by its task", back_off_ms if delay is None else delay_ms
         nacked = await self.claim.caller.call(wire.Nack(self.queue, self.claim.receipt, delay_ms, cut(reason), is_last))
         self.claim.end("dead" if nacked.state == "Dead" else "returned")

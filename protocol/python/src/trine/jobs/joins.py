@@ -7,7 +7,6 @@ unique key can start over. A member has a header by which its worker keeps the r
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from contextlib import suppress
 from typing import Literal, NamedTuple, TypeAlias
 
 from .. import wire
@@ -87,9 +86,13 @@ async def send_join(partitions: Partitions, job: wire.Submit, options: JobOption
         own = own._replace(enqueue=own.enqueue._replace(if_token=job.enqueue.if_token))
         headers = {**member.outgoing.options.get("headers", {}), MEMBER_HEADER: f"{sent.id}.{place}"}
         queues.setdefault(own.enqueue.queue, []).append(Outgoing(own, {"headers": headers}))
-    with suppress(NoSuchJob):  # The follow-up has left its queue: another sender has completed it, or it was cancelled.
+    try:
         for name, members in queues.items():
             await send_many(Partitions(partitions.caller, name), members)
+    except NoSuchJob as error:
+        # Another sender with the same unique key may have sent the rest.
+        if not (job.unique and error.hint == "done"):
+            raise NoSuchJob(f"not all members are stored, because their follow-up has left its queue: {error.message}", 0, error.hint) from error
     return sent
 
 

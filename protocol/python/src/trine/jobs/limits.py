@@ -1,4 +1,4 @@
-"""Retries that a worker bounds, because the message was sent without limits: over REST, or by `Queue.send`."""
+"""Retries that a worker bounds, because the message has no limits: it was sent over REST or by `Queue.send`, or is a copy of a body."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from ..client import Caller
 from ..errors import Refused
 from ..hold import ms
 from .options import JITTER_PERCENT, Options
+from .state import show
 
 DEFAULTS: Options = {"max_deliveries": 10, "back_off": (1.0, 600.0)}
 
@@ -21,6 +22,8 @@ class Limits(NamedTuple):
     deliveries_max: int
     first_ms: int
     longest_ms: int
+    claimed: int = 0
+    """The `max_deliveries` that the body says its message has. Anybody may have written that."""
 
     @staticmethod
     def of(options: Options) -> Limits:
@@ -32,8 +35,17 @@ class Limits(NamedTuple):
         # The attempts count on after a redrive, which grants the same number again.
         return self.deliveries_max > 0 and attempt % self.deliveries_max == 0
 
-    async def after(self, caller: Caller, queue: str, attempt: int) -> tuple[bool, int | None]:
+    async def after(self, caller: Caller, queue: str, identity: int, attempt: int) -> tuple[bool, int | None]:
         """Whether a failed attempt is the last, and the wait until the next one; None leaves the wait to the cluster."""
+        if self.claimed:
+            own = None
+            with suppress(Refused):
+                own = (await show(caller, queue, {"Id": identity}, as_consumer=True)).max_deliveries
+            if own is None:
+                # An older cluster does not tell. A message that outlives its claim was redriven, or has no limit.
+                return attempt > self.claimed and attempt % self.claimed == 0, None
+            if own:
+                return False, None
         policy = wire.Policy()
         with suppress(Refused):  # This client may take messages, and not look at the queue.
             policy = (await caller.call(wire.ShowQueue(queue))).policy or policy

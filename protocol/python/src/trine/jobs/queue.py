@@ -45,8 +45,8 @@ ROUND_S = 2.0
 REFRESH_S = 10.0
 
 
-VISIBILITY: WeakKeyDictionary[Caller, dict[str, tuple[float, int]]] = WeakKeyDictionary()
-"""By queue: until when its visibility timeout is known, and what it is."""
+VISIBILITY: WeakKeyDictionary[Caller, dict[str, tuple[float, int, bool]]] = WeakKeyDictionary()
+"""By queue: until when it is known, its visibility timeout, and whether it may have a rate."""
 
 
 class Queue:
@@ -112,6 +112,7 @@ class Queue:
         **options: Unpack[JobOptions],
     ) -> Sent:
         """Sends the members, and a follow-up that is delivered once they have finished. With `unique`, a sender that died can call this again.
+        Raises `NoSuchJob` if the follow-up leaves its queue before all members are stored.
 
         members: What `prepare` returned, of this queue or of one with its `{tag}`.
         on_dead: A dead member makes the follow-up dead (`"fail"`), counts as finished (`"count"`), or is waited for until a redrive (`"wait"`).
@@ -320,17 +321,17 @@ class Taker:
         def attempt(partitions: int) -> Awaitable[list[Job]]:
             left = until - lease_time()
             if partitions == 1:
-                return self._take(self.name, count, max(0.0, min(left, WAIT_S_MAX)), visibility_ms, consumer)
+                return self.take(self.name, count, max(0.0, min(left, WAIT_S_MAX)), visibility_ms, consumer)
             return self._take_any(self._partitions.in_turn(partitions), count, left, visibility_ms, consumer)
 
         if lease_time() >= self._refreshed + REFRESH_S:
-            await self._refresh()
+            await self.refresh()
         while True:
             jobs = await self._partitions.follow(attempt)
-            if jobs or (not await self._refresh() and lease_time() >= until):
+            if jobs or (not await self.refresh() and lease_time() >= until):
                 return jobs
 
-    async def _refresh(self) -> bool:
+    async def refresh(self) -> bool:
         """Returns whether the number of partitions has changed. A queue that had none refuses the next dequeue, which is enough."""
         self._refreshed = lease_time()
         return self._partitions.count > 1 and await self._partitions.refresh()
@@ -346,22 +347,28 @@ class Taker:
 
     async def own_visibility_ms(self) -> int:
         """The visibility timeout in the policy of the queue. The renewal of a job depends on it, and a delivery does not tell it."""
+        return (await self._look())[0]
+
+    async def may_have_rate(self) -> bool:
+        return (await self._look())[1]
+
+    async def _look(self) -> tuple[int, bool]:
         known = VISIBILITY.setdefault(self._caller, {})
-        until, visibility_ms = known.get(self.name, (0.0, 0))
+        until, visibility_ms, may_have_rate = known.get(self.name, (0.0, 0, True))
         if lease_time() >= until:
-            known_s = OWN_VISIBILITY_S
             try:
-                policy = (await self._caller.call(wire.ShowQueue(self.name))).policy
+                shown = await self._caller.call(wire.ShowQueue(self.name))
+                policy, may_have_rate, known_s = shown.policy, bool(shown.limits and shown.limits.rate), OWN_VISIBILITY_S
             except Refused:
                 # This client may take messages, and not look at the queue. The node would note each further attempt.
-                policy, known_s = None, 100 * OWN_VISIBILITY_S
+                policy, may_have_rate, known_s = None, True, 100 * OWN_VISIBILITY_S
             visibility_ms = (policy.visibility_ms if policy else 0) or wire.VISIBILITY_MS_DEFAULT
             if len(known) >= QUEUES_MAX:
                 known.clear()
-            known[self.name] = (lease_time() + known_s, visibility_ms)
-        return visibility_ms
+            known[self.name] = (lease_time() + known_s, visibility_ms, may_have_rate)
+        return visibility_ms, may_have_rate
 
-    async def _take(self, queue: str, count: int, wait_s: float, visibility_ms: int, consumer: str) -> list[Job]:
+    async def take(self, queue: str, count: int, wait_s: float, visibility_ms: int, consumer: str) -> list[Job]:
         # A job's time counts from here. Only this is certainly before the node took the message: the answer may have waited anywhere, also
         # in this process. So one request waits for a small part of that time.
         taken = lease_time()
@@ -378,13 +385,13 @@ class Taker:
     async def _take_any(self, names: list[str], count: int, left: float, visibility_ms: int, consumer: str) -> list[Job]:
         """Takes from the first partition with messages; otherwise waits at all of them."""
         for name in names:
-            jobs = await self._take(name, count, 0, visibility_ms, consumer)
+            jobs = await self.take(name, count, 0, visibility_ms, consumer)
             if jobs:
                 return jobs
         if left <= 0:
             return []
         wait_s = min(left, ROUND_S)
-        taking = {asyncio.ensure_future(self._take(name, count, wait_s, visibility_ms, consumer)) for name in names}
+        taking = {asyncio.ensure_future(self.take(name, count, wait_s, visibility_ms, consumer)) for name in names}
         try:
             while taking:
                 done, _ = await asyncio.wait(taking, return_when=asyncio.FIRST_COMPLETED)

@@ -82,15 +82,16 @@ class Attempt:
             self.verdict = Verdict(State.REJECTED, f"no task: {describe(error)}")
             return
         self._about["task"], self._task = name[:TASK_BYTES_MAX], self._pool.t.tasks.get(name)
-        if type(message.get(LIMIT)) is not int:
-            self.job.claim.limits = self._task.definition.limits if self._task else DEFAULT_LIMITS
+        limits, claimed = self._task.definition.limits if self._task else DEFAULT_LIMITS, message.get(LIMIT)
+        self.job.claim.limits = Limits(*limits[:3], claimed) if type(claimed) is int and 0 < claimed < 2**32 else limits
         if self._task is None:
             # A newer worker may know it.
             self.verdict = Verdict(State.FAILED, describe(LookupError(f"no task {name!r:.200} in this worker")))
 
     @property
     def _is_last(self) -> bool:
-        return (self.job.claim.limits or Limits(self._message[LIMIT], 0, 0)).is_last(self.job.attempt)
+        limits = self.job.claim.limits or DEFAULT_LIMITS
+        return Limits(limits.claimed or limits.deliveries_max, 0, 0).is_last(self.job.attempt)
 
     @property
     def is_running(self) -> bool:

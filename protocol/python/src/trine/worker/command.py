@@ -79,10 +79,18 @@ async def _supervise(arguments: Sequence[str], asked: argparse.Namespace) -> int
         return await supervisor.run()
 
 
+def _weight(text: str) -> tuple[str, int]:
+    queue, _, weight = text.rpartition("=")
+    if not queue or not weight.isdecimal() or not int(weight):
+        raise argparse.ArgumentTypeError(f"a weight is a queue and a whole number above 0, such as mail=3, not {text!r}")
+    return queue, int(weight)
+
+
 def make_parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser("trine-worker", description="Runs the tasks of a program.")
     parser.add_argument("program", metavar="MODULE:NAME", help="what `trine.connect` returned, such as app:t")
     parser.add_argument("--queue", action="append", default=[], metavar="NAME", help="work on this queue; may be given more than once [default: all]")
+    parser.add_argument("--weight", action="append", default=[], type=_weight, metavar="NAME=N", help="a busy queue's part of the places [default: 1]")
     parser.add_argument("--concurrency", type=int, default=8, metavar="N", help="jobs at the same time in each process [default: 8]")
     parser.add_argument("--processes", type=int, default=1, metavar="N", help="worker processes; one that dies is replaced [default: 1]")
     parser.add_argument("--max-jobs", type=int, default=0, metavar="N", help="replace a process after this many jobs [default: never]")
@@ -136,7 +144,7 @@ def _work_here(parser: argparse.ArgumentParser, asked: argparse.Namespace, link:
         return 1
     settings = {name: getattr(asked, name) for name in ("concurrency", "grace", "max_jobs", "max_memory", "prune_schedules")}
     try:
-        is_busy = run(work(t, metrics=asked.metrics, supervisor=link, queues=asked.queue, **settings))
+        is_busy = run(work(t, metrics=asked.metrics, supervisor=link, queues=asked.queue, weights=dict(asked.weight), **settings))
     except Exception as error:  # noqa: BLE001 - whatever a hook raises
         is_plain = isinstance(error, (ValueError, TrineError))
         say("cannot work", logging.ERROR, None if is_plain else error, error=str(error) if is_plain else describe(error))

@@ -23,10 +23,10 @@ from contextlib import suppress
 
 from .. import wire
 from ..app import Trine
-from ..errors import Forbidden, InvalidArgument, TooLarge, TrineError
+from ..errors import InvalidArgument, TooLarge, TrineError
 from ..jobs.offers import if_offered, is_too_old
 from ..locks import Held
-from ..schedules import Defined, is_held, stored
+from ..schedules import Defined, elsewhere, is_held, move, stored
 from ..within import within
 from .logs import say
 
@@ -72,9 +72,9 @@ class Crons:
         await self._hold(own)
         current = await stored(caller, own.queue, own.name)
         is_right = current is not None and current.lock == own.lock
-        elsewhere = await self._elsewhere(own) if search or not is_right else []
+        former = await elsewhere(schedules, caller, own) if search or not is_right else []
         others = [] if is_right else [current]
-        others += [await stored(caller, line.queue, own.name) for line in elsewhere]
+        others += [await stored(caller, line.queue, own.name) for line in former]
         for other in filter(None, () if self._is_first[own.name] else others):
             if await is_held(caller, other):
                 self._say_once("other workers define a schedule differently", logging.WARNING, other.queue, own.name)
@@ -82,10 +82,8 @@ class Crons:
         if not is_right:
             await caller.call(wire.PutSchedule(*own))
             say("schedule put", schedule=own.name, queue=own.queue)
-        for line in elsewhere:
-            if line.paused:
-                await schedules.pause(own.name, queue=own.queue)
-            if await schedules.remove(own.name, queue=line.queue):
+        for line in former:
+            if await move(caller, line, own.queue):
                 say("schedule moved", logging.WARNING, schedule=own.name, queue=own.queue, former_queue=line.queue)
         self._is_first[own.name] = False
 
@@ -94,13 +92,6 @@ class Crons:
             lock = self._t.lock(own.lock, shared=True, wait=0, lease=LEASE_S)
             with suppress(TrineError):  # The schedule matters more than its lock.
                 self._locks[own.name] = await if_offered(self._t.caller, ("", "acquire"), lock.acquire)
-
-    async def _elsewhere(self, own: Defined) -> list[wire.ScheduleLine]:
-        """The schedule as this program had it in other queues."""
-        with suppress(Forbidden):
-            lines = await if_offered(self._t.caller, ("", "list"), lambda: self._schedules.list(own.name))
-            return [line for line in lines if line.queue != own.queue and line.source == own.definition.source]
-        return []
 
     async def _look_for_stale(self) -> None:
         try:

@@ -1,15 +1,20 @@
 """Takes as many jobs as the worker can start now, over all its queues.
 
-A queue that had jobs at the last look is busy. Busy queues take turns, and each reserves the places that it asks for. The others wait at
-the node without a reservation, because a reservation would keep the places from queues that have work. A job that finds no place when it
-arrives goes back at once, uncounted, and its queue is busy from then on. A busy queue takes its next jobs in the step that
-acknowledges the last ones.
+A queue that may have jobs is busy. It asks only for the places that it was dealt, in the step that acknowledges its last jobs. The busy
+queues share the places by their weights: a free place goes to one below its share, and among equals to the one whose turn it is.
+
+Any other queue waits at the node for one job of each partition. That needs no place, which queues with work would lack. A job that arrives
+is kept for the next place of its queue, and goes back uncounted if that does not come soon. A queue with a rate cannot make up for such a
+delay, so it keeps one place while it waits for its next job.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextvars
 import logging
+from collections.abc import Mapping
+from contextlib import suppress
 
 from .. import wire
 from ..clock import lease_time
@@ -17,8 +22,9 @@ from ..errors import Refused, TrineError
 from ..jobs import POLL_S, Job
 from ..jobs.job import give_back_all
 from ..jobs.partitions import Partitions
-from ..jobs.queue import Taker
+from ..jobs.queue import ROUND_S, Taker
 from ..routes import Backoff
+from ..within import within
 from .logs import say
 from .pool import Pool
 
@@ -26,59 +32,187 @@ from .pool import Pool
 GLANCE_S = 0.001
 # The part of its visibility timeout after which a job is not started any more. Later, the supervisor may have given it back.
 FRESH = 0.5
+# A job waits this long for a place. Another worker may have one.
+KEEP_S = 2.0
+# A queue with a rate keeps a place this long after a job.
+PATIENCE_S = 3.0
+
+
+class Source:
+    """One queue of the worker."""
+
+    def __init__(self, partitions: Partitions, weight: int) -> None:
+        self.name, self.partitions, self.taker, self.weight = partitions.queue, partitions, Taker(partitions), weight
+        self.is_busy = True
+        # The places that it was dealt, and those of them for which a request is under way.
+        self.places = self.asked = 0
+        # Grows with each job by the inverse of the weight. The lowest comes first.
+        self.turn = 0.0
+        self.kept: list[Job] = []
+        self.has_had_job = False
+        self.patience_s = PATIENCE_S
+        self.listeners: dict[str, asyncio.Task[None]] = {}
+        self.backoff = Backoff()
+        self.wake = asyncio.Event()
 
 
 class Intake:
-    def __init__(self, pool: Pool, queues: int) -> None:
-        self._pool, self._queues = pool, queues
-        self._busy: set[str] = set()
-        self._reserved = 0
-        self._turn = asyncio.Lock()
+    def __init__(self, pool: Pool, weights: Mapping[str, int]) -> None:
+        self._pool = pool
+        # Equal turns go by this order, in which a queue that has started a job comes last.
+        self._sources = [Source(Partitions(pool.t.caller, name), weight) for name, weight in weights.items()]
+        # The turn of the latest job. A queue that is behind it has saved nothing up.
+        self._turn = 0.0
+        # A job must not inherit the context variables of the one whose end has freed its place.
+        context = contextvars.copy_context()
+        pool.on_free_place = lambda: context.run(self._deal)
 
-    async def poll(self, name: str) -> None:
-        """Takes the jobs of one queue. Raises the error of a queue that cannot be worked on."""
+    def start(self) -> list[asyncio.Task[None]]:
+        """Starts a task for each queue. It raises the error of a queue that cannot be worked on."""
+        self._deal()
+        return [asyncio.create_task(self._poll(source)) for source in self._sources]
+
+    # Dealing the places.
+
+    @property
+    def _undealt(self) -> int:
+        return self._pool.free_places - sum(source.places for source in self._sources)
+
+    def _deal(self) -> None:
         pool = self._pool
-        taker, backoff = Taker(Partitions(pool.t.caller, name)), Backoff()
-        while True:
-            count = await self._places()
-            if self._queues == 1:
-                reserved, wait_s = 0, POLL_S
-            elif name in self._busy:
-                count = min(count, -(-pool.concurrency // len(self._busy)))
-                reserved, wait_s = count, GLANCE_S
-            else:
-                count, reserved, wait_s = 1, 0, POLL_S
-            self._reserved += reserved
-            jobs: list[Job] | None
+        busy = [source for source in self._sources if source.is_busy]
+        weights = sum(source.weight for source in busy)
+
+        def lack(source: Source) -> float:
+            return pool.concurrency * source.weight / weights - pool.running_of[source.name] - source.places
+
+        def rank(source: Source) -> tuple[bool, bool, float]:
+            return lack(source) < 1, lack(source) <= 0, max(source.turn, self._turn) + source.places / source.weight
+
+        while busy and (undealt := self._undealt) > 0:
+            first = min(busy, key=rank)
+            first.places += max(1, min(int(lack(first)), undealt))
+        for source in busy:
+            self._start(source)
+            if source.places:
+                source.wake.set()
+
+    def _start(self, source: Source) -> None:
+        count = min(source.places - source.asked, self._pool.free_places)
+        if not source.kept or count <= 0:
+            return
+        now = lease_time()
+        self._give_back(source, [job for job in source.kept if now >= _fresh_until(job)])
+        jobs, source.kept = source.kept[:count], source.kept[count:]
+        if not jobs:
+            return
+        source.places -= len(jobs)
+        source.patience_s = PATIENCE_S
+        self._turn = max(source.turn, self._turn)
+        source.turn = self._turn + len(jobs) / source.weight
+        self._sources.remove(source)
+        self._sources.append(source)
+        self._pool.start(jobs, source.name)
+
+    def _receive(self, source: Source, jobs: list[Job]) -> None:
+        """Starts the jobs that have a place, and keeps the others."""
+        source.kept += jobs
+        source.has_had_job = source.has_had_job or bool(jobs)
+        source.is_busy = True
+        self._deal()
+        source.wake.set()
+        if jobs and source.kept:
+            keep_s = min(KEEP_S, _fresh_until(jobs[0]) - lease_time())
+            asyncio.get_running_loop().call_later(keep_s, self._give_back, source, jobs)
+
+    def _give_back(self, source: Source, jobs: list[Job]) -> None:
+        if jobs := [job for job in jobs if job in source.kept]:
+            source.kept = [job for job in source.kept if job not in jobs]
+            # Below feature level 4 this costs the queue an interval of its rate. In the end, its place outlasts that.
+            source.patience_s *= 2
+            source.wake.set()
+            self._pool.t.caller.spawn(give_back_all(jobs))
+
+    # Asking the cluster.
+
+    async def _poll(self, source: Source) -> None:
+        try:
+            while True:
+                while source.kept or not (count := min(source.places, self._pool.free_places, wire.BATCH_MAX)):
+                    source.wake.clear()
+                    await source.wake.wait()
+                try:
+                    if (jobs := await self._take(source, count)) or source.kept:
+                        self._receive(source, jobs)
+                        continue
+                    keeps_place = source.has_had_job and await source.taker.may_have_rate()
+                except Refused:
+                    raise
+                except TrineError as error:
+                    self._note(source, error)
+                    keeps_place = False
+                await self._wait(source, keeps_place)
+        finally:
+            source.is_busy = False
+            for listener in source.listeners.values():
+                listener.cancel()
+            await asyncio.gather(*source.listeners.values(), return_exceptions=True)
+            self._give_back(source, source.kept)
+
+    async def _take(self, source: Source, count: int) -> list[Job]:
+        pool, source.asked = self._pool, count
+        # A wait at all partitions at once may take more jobs than it has asked for.
+        wait_s = GLANCE_S if source.partitions.count == 1 else 0
+        try:
+            return await pool.reporter.exchange(source.taker, count, pool.consumer) or await source.taker.get_many(count, wait_s, None, pool.consumer)
+        finally:
+            source.asked = 0
+
+    async def _wait(self, source: Source, keeps_place: bool) -> None:
+        """Returns once the queue is busy again."""
+        if source.kept:
+            self._deal()
+            return
+        idle_places = sum(other.places for other in self._sources if not other.is_busy)
+        source.places = min(source.places, int(keeps_place and idle_places < self._pool.concurrency // 2))
+        source.is_busy = source.has_had_job = False
+        until = lease_time() + source.patience_s
+        while not source.is_busy:
+            if (left_s := until - lease_time()) <= 0:
+                source.places = 0
+            self._deal()
+            for name in source.partitions.names(source.partitions.count):
+                if name not in source.listeners or source.listeners[name].done():
+                    source.listeners[name] = asyncio.create_task(self._listen(source, name))
+            source.wake.clear()
+            with suppress(asyncio.TimeoutError):
+                await within(source.wake.wait(), min(left_s, ROUND_S) if source.places else ROUND_S)
+            if not source.is_busy:
+                await source.taker.refresh()
+
+    async def _listen(self, source: Source, name: str) -> None:
+        """Waits for one job of a queue or partition. A worker without a free place does not ask again before the queue has its turn."""
+        jobs: list[Job] = []
+        while name in source.partitions.names(source.partitions.count):
             try:
-                jobs = await pool.reporter.exchange(taker, count, pool.consumer) if name in self._busy else []
-                jobs = jobs or await taker.get_many(count, wait_s, None, pool.consumer)
+                jobs = await source.taker.take(name, 1, POLL_S, await source.taker.own_visibility_ms(), self._pool.consumer)
             except Refused:
-                raise
+                # The queue's own request follows a change of partitions, and raises any other refusal.
+                await asyncio.sleep(source.backoff.next())
+                break
             except TrineError as error:
-                pool.metrics.add("poll_errors_total", queue=name)
-                say("cannot take jobs", logging.WARNING, queue=name, error=str(error))
-                jobs = None
-            finally:
-                self._reserved -= reserved
-                self._pool.changed.set()
-            (self._busy.add if jobs else self._busy.discard)(name)
-            if jobs is None:
-                await asyncio.sleep(backoff.next())
-            elif jobs:
-                backoff = Backoff()
-                self._start(jobs)
+                self._note(source, error)
+                await asyncio.sleep(source.backoff.next())
+                continue
+            source.backoff = Backoff()
+            if jobs or source.is_busy or not (source.places or self._undealt > 0):
+                break
+        self._receive(source, jobs)
 
-    async def _places(self) -> int:
-        async with self._turn:
-            while (free := self._pool.free_places - self._reserved) <= 0:
-                self._pool.changed.clear()
-                await self._pool.changed.wait()
-        return min(free, wire.BATCH_MAX)
+    def _note(self, source: Source, error: TrineError) -> None:
+        self._pool.metrics.add("poll_errors_total", queue=source.name)
+        say("cannot take jobs", logging.WARNING, queue=source.name, error=str(error))
 
-    def _start(self, jobs: list[Job]) -> None:
-        is_fresh = lease_time() - jobs[0].claim.taken < FRESH * jobs[0].claim.visibility_ms / 1000
-        count = max(0, self._pool.free_places - self._reserved) if is_fresh else 0
-        self._pool.start(jobs[:count])
-        if jobs[count:]:
-            self._pool.t.caller.spawn(give_back_all(jobs[count:]))
+
+def _fresh_until(job: Job) -> float:
+    return job.claim.taken + FRESH * job.claim.visibility_ms / 1000

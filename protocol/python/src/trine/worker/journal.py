@@ -54,7 +54,7 @@ class Entry(NamedTuple):
     visibility_ms: int
     task: str
     timeout_s: float | None
-    limits: tuple[int, int, int] | None
+    limits: tuple[int, int, int, int] | None
 
 
 class Record(NamedTuple):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
 
@@ -47,7 +48,9 @@ class Pool:
         self.slots: list[int] = []
         # A job is held until the cluster has its outcome. It takes a place only while it runs.
         self.held: dict[Attempt, asyncio.Task[None]] = {}
-        self._running: set[Attempt] = set()
+        self._running: dict[Attempt, str] = {}
+        self.running_of: Counter[str] = Counter()
+        """By the queue, as the worker names it."""
         self.interrupted: list[Attempt] = []
         self._batch: set[Attempt] = set()
         self._alone: Attempt | None = None
@@ -56,8 +59,8 @@ class Pool:
         self.renewing: asyncio.TimerHandle | None = None
         self.is_ending = False
         self._fewer = asyncio.Event()
-        self.changed = asyncio.Event()
-        """Set when there may be more free places."""
+        self.on_free_place: Callable[[], None] = lambda: None
+        """Called when there may be more free places."""
         self.stopping = asyncio.Event()
         self.hurrying = asyncio.Event()
 
@@ -70,15 +73,16 @@ class Pool:
         free = min(self.concurrency - len(self._running), len(self.slots))
         return min(free, self._max_jobs - self._started) if self._max_jobs else free
 
-    def start(self, jobs: list[Job]) -> None:
+    def start(self, jobs: list[Job], queue: str) -> None:
         self._batch = set()
         for job in jobs:
             attempt = Attempt(self, job, self.slots.pop())
             self.journal.enter(attempt.slot, attempt.entry)
-            self._running.add(attempt)
+            self._running[attempt] = queue
             self._batch.add(attempt)
             self.held[attempt] = asyncio.create_task(self._work(attempt))
         self.metrics.samples["jobs_running"] = len(self._running)
+        self.running_of[queue] += len(jobs)
         self._started += len(jobs)
         if jobs:
             self._renew_within(min(jobs[0].claim.visibility_ms / 20_000, 1.0))
@@ -124,7 +128,7 @@ class Pool:
 
     def release(self, attempt: Attempt) -> None:
         """The function has ended, so its place is free."""
-        self._running.remove(attempt)
+        self.running_of[self._running.pop(attempt)] -= 1
         self._batch.discard(attempt)
         self.metrics.samples["jobs_running"] = len(self._running)
         if self._alone is attempt:
@@ -141,7 +145,7 @@ class Pool:
         self._turning = None
         if self._max_memory and (used := resident_mb()) >= self._max_memory:
             self.retire(f"it has {used:.0f} MiB")
-        self.changed.set()
+        self.on_free_place()
         self.reporter.flush()
 
     def forget(self, attempt: Attempt) -> None:
@@ -151,7 +155,7 @@ class Pool:
         self.journal.mark(attempt.slot, State.FREE)
         self.slots.append(attempt.slot)
         if not self._turning:
-            self.changed.set()
+            self.on_free_place()
 
     # The end of the worker.
 

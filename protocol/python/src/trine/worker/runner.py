@@ -6,7 +6,7 @@ import asyncio
 import inspect
 import logging
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
@@ -29,16 +29,21 @@ from .pool import Pool
 
 # The time for the last reports of a worker that ends.
 REPORTS_S = 5.0
+WEIGHT_MAX = 1_000_000
 
 
 class Worker:
-    """Runs the tasks of a program until `stop`, or until it has run `max_jobs` jobs or its process has `max_memory` MiB."""
+    """Runs the tasks of a program until `stop`, or until it has run `max_jobs` jobs or its process has `max_memory` MiB.
+
+    weights: By queue, its part of the places while several queues have jobs; 1 for one that is not named.
+    """
 
     def __init__(
         self,
         t: Trine,
         *,
         queues: Sequence[str] = (),
+        weights: Mapping[str, int] | None = None,
         concurrency: int = 8,
         grace: float = 30.0,
         max_jobs: int = 0,
@@ -50,6 +55,12 @@ class Worker:
         self.queues = list(dict.fromkeys(queues)) or sorted({task.settings.queue for task in t.tasks.values()})
         if not self.queues:
             raise ValueError("there is no task, so there is no queue to work on")
+        self._weights = {**dict.fromkeys(self.queues, 1), **(weights or {})}
+        for queue, weight in self._weights.items():
+            if queue not in self.queues:
+                raise ValueError(f"'{queue}' has a weight, and is none of the worker's queues {self.queues}")
+            if not isinstance(weight, int) or not 1 <= weight <= WEIGHT_MAX:
+                raise ValueError(f"the weight of '{queue}' is {weight!r}, a whole number from 1 to {WEIGHT_MAX} is needed")
         self._t, self._grace = t, grace
         self._crons = Crons(t, self.queues, prune=prune_schedules)
         self.pool = Pool(t, concurrency, grace, max_jobs, max_memory)
@@ -136,8 +147,7 @@ class Worker:
         for record in list(self.pool.journal.records()):
             await self._try_suspect(record)
         self.pool.slots = list(range(self.pool.journal.slots))
-        intake = Intake(self.pool, len(self.queues))
-        polls = [asyncio.create_task(intake.poll(queue)) for queue in self.queues]
+        polls = Intake(self.pool, self._weights).start()
         polls.append(asyncio.create_task(self._crons.run()))
         try:
             await asyncio.gather(*polls)
@@ -160,7 +170,7 @@ class Worker:
             return
         if message:
             self.pool.slots.append(record.slot)
-            self.pool.start([job])
+            self.pool.start([job], job.queue)
             await asyncio.wait(self.pool.held.values())
         else:
             await give_back_all([job])

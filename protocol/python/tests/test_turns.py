@@ -1,0 +1,122 @@
+"""How the queues of a worker share its places. In memory and on real nodes."""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+from collections import Counter
+from typing import Any
+from unittest import mock
+
+import trine
+from trine import wire
+from trine.worker import Worker, intake
+from trine.worker.command import make_parser
+
+from .cluster import OnNodes, needs_nodes, taken, until
+from .test_verbs import HOUR, WithWorker
+
+
+class Turns(WithWorker):
+    def setUp(self) -> None:
+        self.ran: list[str] = []
+        self.gate = asyncio.Semaphore(0)
+
+    def task(self, letter: str, *, blocks: bool = True) -> Any:
+        async def task() -> None:
+            self.ran.append(letter)
+            if blocks:
+                await self.gate.acquire()
+
+        return self.t.task(queue=self.tag + letter, name=letter)(task)
+
+    async def is_taken(self) -> None:
+        while not (await self.t.call(wire.ShowQueue(self.queue.name))).line.in_flight:
+            await asyncio.sleep(0.002)
+
+    async def test_busy_queues_share_the_places_by_their_weights(self) -> None:
+        for letter in "ab":
+            await self.task(letter).send_many([()] * 20)
+        self.work(concurrency=8, weights={f"{self.tag}a": 3})
+        await until(lambda: len(self.ran) == 8)
+        self.assertEqual(Counter(self.ran), {"a": 6, "b": 2})
+
+    async def test_a_single_place_goes_round_by_the_weights(self) -> None:
+        for letter in "abc":
+            await self.task(letter, blocks=False).send_many([()] * 30)
+        self.work(concurrency=1, weights={f"{self.tag}a": 4})
+        await until(lambda: len(self.ran) >= 30)
+        self.assertEqual(Counter(self.ran[:30]), {"a": 20, "b": 5, "c": 5})
+
+    async def test_a_queue_of_short_jobs_loses_no_place_to_one_of_long_jobs(self) -> None:
+        await self.task("a", blocks=False).send_many([()] * 100)
+        await self.task("b").send_many([()] * 20)
+        self.work(concurrency=4)
+        await until(lambda: self.ran.count("a") == 100)
+        self.assertEqual(self.ran[:90].count("b"), 2)
+        await until(lambda: self.ran.count("b") == 4)
+
+    async def late_job(self, keep_s: float) -> None:
+        """Sends a job to `a` while `b` has the only place."""
+        patch = mock.patch.object(intake, "KEEP_S", keep_s)
+        patch.start()
+        self.addCleanup(patch.stop)
+        late = self.task("a")
+        await self.task("b").send_many([()] * 3)
+        self.work(concurrency=1)
+        await until(lambda: self.ran)
+        await late.send()
+        await asyncio.wait_for(self.is_taken(), 30)
+
+    async def test_a_job_that_finds_no_place_gets_the_next_one(self) -> None:
+        with mock.patch.object(intake, "give_back_all") as give_back:
+            await self.late_job(HOUR)
+            self.gate.release()
+            await until(lambda: len(self.ran) == 2)
+        self.assertEqual((self.ran, give_back.call_count), (["b", "a"], 0))
+
+    async def test_a_job_that_gets_no_place_soon_goes_to_another_worker(self) -> None:
+        await self.late_job(0.5)
+        self.assertEqual(((await taken(self.queue)).attempt, self.ran), (1, ["b"]))
+
+    async def test_a_job_inherits_nothing_from_the_one_whose_place_it_gets(self) -> None:
+        user = contextvars.ContextVar("user", default="nobody")
+
+        @self.t.task(queue=f"{self.tag}b", name="b")
+        async def first() -> None:
+            self.ran.append(user.set("ann").var.get())
+            await self.gate.acquire()
+
+        second = self.t.task(queue=self.queue.name, name="a")(lambda: self.ran.append(user.get()))
+        await first.send()
+        self.work(concurrency=1)
+        await until(lambda: self.ran)
+        await second.send()
+        await asyncio.wait_for(self.is_taken(), 30)
+        self.gate.release()
+        await until(lambda: len(self.ran) == 2)
+        self.assertEqual(self.ran, ["ann", "nobody"])
+
+    async def test_a_wrong_weight_is_told_at_once(self) -> None:
+        self.task("a")
+        with self.assertRaisesRegex(ValueError, "none of the worker's queues"):
+            Worker(self.t, weights={"typo": 2})
+        with self.assertRaisesRegex(ValueError, "a whole number from 1"):
+            Worker(self.t, weights={self.queue.name: 0})
+        self.assertEqual(make_parser().parse_args(["app:t", "--weight", "a=b=3"]).weight, [("a=b", 3)])
+
+
+@needs_nodes
+class TurnsOnNodes(OnNodes, Turns):
+    async def test_a_queue_with_a_rate_goes_on_beside_jobs_that_never_end(self) -> None:
+        for letter, partitions in (("a", 1), ("c", 3)):
+            queue: trine.Queue = self.t.queue(self.tag + letter)
+            await queue.declare(partitions=partitions, rate="10/s", limit_by="key")
+            task = self.task(letter, blocks=False)
+            for key in "xyz":
+                await task.options(key=key).send_many([()] * 5)
+        await self.task("b").send_many([()] * 20)
+        with mock.patch.object(intake, "give_back_all") as give_back, mock.patch.multiple(intake, KEEP_S=HOUR, PATIENCE_S=HOUR):
+            self.work(concurrency=4)
+            await until(lambda: self.ran.count("a") == self.ran.count("c") == 15)
+        self.assertEqual((self.ran.count("b"), give_back.call_count), (2, 0))
