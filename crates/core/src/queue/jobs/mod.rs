@@ -71,7 +71,7 @@ use one::Ending;
 use parking::{Parked, Sender};
 use places::{Place, PlaceKey, Taken};
 use schedules::StoredSchedule;
-pub use schedules::{Firing, SCHEDULE_BYTES_MAX, SCHEDULES_MAX, ScheduleKey};
+pub use schedules::{Firing, Grants, SCHEDULE_BYTES_MAX, SCHEDULES_MAX, ScheduleKey};
 
 /// The side tables.
 #[derive(Clone, Debug, Default)]

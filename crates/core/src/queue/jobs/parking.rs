@@ -33,7 +33,7 @@ pub(super) struct Parked {
 
 /// No time makes a row due: the id stands in for one, and orders the rows of an identity.
 impl Row for Parked {
-    const IS_EVICTED: bool = true;
+    const IS_BY_IDENTITY: bool = true;
 
     fn identity(&self) -> &Identity {
         &self.identity

@@ -44,7 +44,7 @@ pub(super) struct Place {
 
 impl Row for Place {
     const TABLES: &[Table] = &[Table::Endings];
-    const IS_EVICTED: bool = true;
+    const IS_BY_IDENTITY: bool = true;
 
     fn identity(&self) -> &Identity {
         &self.identity

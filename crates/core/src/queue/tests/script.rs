@@ -482,8 +482,9 @@ impl Runner {
             Step::Gap(before_gap) => self.state.expect_gap(before_gap),
             Step::Deliverable(queue) => output = format!("{} deliverable\n", self.state.deliverable(&queue)),
             Step::Date(ahead_ms) => self.state.set_date_ahead(ahead_ms),
-            Step::Schedules => output
-                .extend(self.state.list_schedules(&ListSchedules::default()).schedules.iter().map(job_steps::line)),
+            Step::Schedules => output.extend(
+                self.state.list_schedules(&ListSchedules::default(), None).schedules.iter().map(job_steps::line),
+            ),
             Step::State(queue, job) => {
                 output = job_steps::shown(&self.state.show_job(self.instants(), &queue, &job_steps::which(&job)?)?)
             }
