@@ -133,8 +133,8 @@ pub struct Durability {
 }
 
 /// Takes messages from the front of a queue and hides them from others. A message that is returned, or whose visibility
-/// timeout expires, becomes ready again at its old place. If none is ready or the queue is paused, the answer is empty:
-/// at once, or after `wait_ms`.
+/// timeout expires, becomes ready again: at its old place, or behind the others if that happens often. If none is ready
+/// or the queue is paused, the answer is empty: at once, or after `wait_ms`.
 ///
 /// Errors: `QueuePartitioned`; `Overloaded` if the maximum number of requests is waiting at the leader.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

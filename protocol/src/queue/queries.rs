@@ -215,7 +215,8 @@ pub struct ExplainedQueue {
 /// A cause in words. Later versions add kinds.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FurtherCause {
-    /// `Rate`, `Held`, `InFlightMax`, `Snoozed`, `Join`, `Deleting`, `Moving` or `DeadMessages`.
+    /// `Rate`, `Held`, `InFlightMax`, `Snoozed`, `Join`, `Deleting`, `Moving`, `DeadMessages`, `Priority`, `Turn` or
+    /// `GaveWay`.
     pub kind: String,
     /// The sentence for people to read.
     pub sentence: String,

@@ -7,6 +7,9 @@ use crate::spec::specs;
 
 /// A [`Dequeue`] with more options, which waits and may be repeated in the same way. Needs feature level 3.
 ///
+/// From level 4, a message without a key that times out goes behind the ready ones, and in a fair queue a message
+/// without a tenant waits for no later one.
+///
 /// Errors: those of [`Dequeue`] and of `if_queue`. A wait ends as soon as its condition fails.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Receive {

@@ -16,7 +16,7 @@
 //!           |       v             Dequeue: deliveries + 1, token  |
 //!   Enqueue +--> READY  ------------------------------------> IN FLIGHT --- Ack ---> removed
 //!                 ^   |  <--- visibility timeout, Nack ---------  |   ^
-//!                 |   |       at its old place in the queue       |   '- Extend
+//!                 |   |       mostly at its old place             |   '- Extend
 //!         Redrive |   | time to live or age limit exceeded        |
 //!                 |   v                                           | delivered too often, or rejected
 //!                DEAD <-------------------------------------------'
@@ -27,9 +27,9 @@
 //! * **Id.** A message's id is the log index of its entry, plus the ids that earlier batches have used beyond one each
 //!   (`batch`). So ids grow in the order of the queue and are never reused.
 //! * **Order.** A dequeue takes the ready messages with the lowest ids, up to its count and [`BATCH_BYTES_MAX`]. A
-//!   message that timed out is ready again *at its old place*, before everything that came after it. Priorities, keys
-//!   and tenants change the order (`order`, `lanes`). The messages of one key keep their order even if they are
-//!   delivered repeatedly.
+//!   message that timed out is ready again *at its old place*, before everything that came after it, but not without
+//!   end (`places`). Priorities, keys and tenants change the order (`order`, `lanes`). The messages of one key keep
+//!   their order even if they are delivered repeatedly.
 //! * **Token.** All deliveries of one `Dequeue` carry the token of its log entry
 //!   ([`At::token`](crate::ids::At::token)). Id and token are the receipt. The token grows with each delivery of a
 //!   message, so a worker can pass it on as a fencing token, like a lock holder.

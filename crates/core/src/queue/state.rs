@@ -13,7 +13,9 @@ use super::commands::admin::Progress;
 use super::inspect::queries::Counts;
 use super::jobs::Jobs;
 use super::scheduling::passes::Passes;
+use super::scheduling::places::Place;
 use super::scheduling::transition::Transition;
+use super::scheduling::turns::TurnKey;
 use super::settings::partitions::Mark;
 use super::settings::policy::StoredQueue;
 use super::store::attributes::Attributes;
@@ -49,8 +51,12 @@ pub struct State {
     pub(super) marks: Tracked<Arc<str>, Mark>,
     /// The queues whose order does not follow their policy yet.
     pub(super) transitions: Tracked<Arc<str>, Transition>,
-    /// How much of its fair share each tenant of a queue has used; see `lanes`.
+    /// How much of its fair share each tenant of a queue has used under the old rules.
     pub(super) passes: Passes,
+    /// The turns of tenants, and the clocks of their lanes.
+    pub(super) turns: Tracked<TurnKey, u64>,
+    /// The places of the messages that have given way.
+    pub(super) places: Tracked<Index, Place>,
     /// By how much ids are ahead of log indexes; see `batch`. It has no entry before the first batch.
     pub(super) skew: Tracked<(), u64>,
     pub(super) dedup: Dedup,
@@ -243,6 +249,7 @@ impl State {
         self.gauges.bytes -= u64::from(message.bytes);
         self.removed.push(id);
         self.uncount_tenant(slot, id);
+        self.places.remove(&id);
         let attributes = self.attributes.remove(&id);
         if let Some((by_log, expires_ms)) = attributes.as_ref().and_then(|it| Some((it.by_log, it.expires_ms?))) {
             self.timers.expiries(by_log).remove(&(expires_ms, id));

@@ -2,7 +2,7 @@
 
 use trine_protocol::Error;
 use trine_protocol::limits::{BATCH_MAX, CONSUMER_BYTES_MAX, VISIBILITY_MS_DEFAULT, VISIBILITY_MS_MAX};
-use trine_protocol::queue::{DeadReason, Dequeue, Flow};
+use trine_protocol::queue::{DeadReason, Dequeue, Flow, Receive};
 
 use crate::bugs::{self, Bug};
 use crate::ids::{At, Index};
@@ -13,8 +13,9 @@ use crate::queue::{DeliveredMessage, Received};
 use crate::refusal::{check_name, invalid, too_large};
 
 impl State {
-    /// Delivers messages, with `packs` all that are ready of each key.
-    pub(super) fn take_ready(&mut self, at: At, dequeue: &Dequeue, packs: bool) -> Result<Received, Error> {
+    /// Delivers messages, for a `Receive` with `runs` all that are ready of each key.
+    pub(super) fn take_ready(&mut self, at: At, dequeue: &Dequeue, of: Option<&Receive>) -> Result<Received, Error> {
+        let packs = of.is_some_and(|receive| receive.runs);
         check_name("queue", &dequeue.queue)?;
         if dequeue.visibility_ms > VISIBILITY_MS_MAX {
             return Err(out_of_range("visibility_ms", dequeue.visibility_ms, VISIBILITY_MS_MAX));
@@ -37,7 +38,7 @@ impl State {
         let (mut bytes, mut died) = (0, 0);
         while delivered.len() < dequeue.count_max.max(1) as usize && died < self.limits.budget.changes_max {
             let in_pack = delivered.last().filter(|_| packs).and_then(|last| self.next_of_key(slot, last.id));
-            let next = in_pack.or_else(|| self.next_ready(slot, at.stamp_ms));
+            let next = in_pack.or_else(|| self.next_ready(slot, at.stamp_ms, of.is_some()));
             let Some(id) = next.filter(|_| self.allowance(slot) > 0) else { break };
             if moves_dead && self.deliveries_exhausted(id) {
                 self.leave_ready(slot, id);

@@ -6,7 +6,7 @@
 //!   IN FLIGHT -- Nack, or the visibility timeout
 //!       |-- rejected, or delivered too often -------------> DEAD      with its history
 //!       |-- Nack with a delay, or a back-off -------------> DELAYED
-//!       '-- otherwise ------------------------------------> READY     at its old place
+//!       '-- otherwise ------------------------------------> READY     see `places`
 //! ```
 //!
 //! - A nack voids the receipt: the consumer said that the work is not done, so a later acknowledgement gets
@@ -61,7 +61,7 @@ impl Handle<Nack> for State {
             self.requeue(id, at.into());
             MessageState::Dead
         } else if delay_ms == 0 {
-            self.requeue(id, at.into());
+            self.requeue_tried(id, at.into());
             MessageState::Ready
         } else {
             self.delay(slot, id, at.stamp_ms.saturating_add(delay_ms.into()));

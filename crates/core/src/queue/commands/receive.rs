@@ -48,12 +48,12 @@ impl Handle<Retime> for State {
 impl State {
     /// Delivers messages. Every command that takes messages ends here; only a `Receive` has `options`, and gets dates.
     pub(crate) fn receive(&mut self, at: At, dequeue: &Dequeue, options: Option<&Receive>) -> Result<Received, Error> {
-        let Some(receive) = options else { return self.take_ready(at, dequeue, false) };
+        let Some(receive) = options else { return self.take_ready(at, dequeue, None) };
         receive.check()?;
         self.check_queue_is(&dequeue.queue, receive.if_queue)?;
         let Received { messages, died, .. } = match self.repeat_attempt(at, receive) {
             Some(messages) => Received { messages, ..Received::default() },
-            None => self.take_ready(at, dequeue, receive.runs)?,
+            None => self.take_ready(at, dequeue, options)?,
         };
         let (attempt, count) = (attempt_of(receive), messages.len() as u32);
         let mut dates = Vec::with_capacity(messages.len());

@@ -5,9 +5,12 @@
 
 use trine_protocol::limits::CAUSES_MAX;
 use trine_protocol::queue::{About, Cause, ExplainedQueue, Flow, FurtherCause, MessageState, Overflow};
+use trine_protocol::words::{counted, span};
 
 use super::queries::Instants;
 use crate::ids::Index;
+use crate::queue::scheduling::lanes::Ahead;
+use crate::queue::scheduling::order::tenant_of;
 use crate::queue::state::State;
 use crate::queue::store::delivery::Delivery;
 use crate::queue::store::queues::{Queue, STATES};
@@ -41,6 +44,7 @@ impl State {
         // A pause outlasts any limit.
         let first = further.first().filter(|_| !causes.contains(&Cause::Paused)).map(|cause| cause.sentence.clone());
         let summary = first.or_else(|| causes.first().map(Cause::to_string));
+        further.extend(slot.into_iter().flat_map(|slot| self.order_causes(now, slot, about)));
         further.extend(slot.filter(|_| *about == About::Queue).into_iter().flat_map(|slot| self.remarks(slot)));
         ExplainedQueue { summary: summary.unwrap_or_else(|| "nothing holds it up".to_owned()), causes, further }
     }
@@ -138,18 +142,63 @@ impl State {
             MessageState::Ready => {
                 // A draining queue still delivers.
                 let paused = flow_cause(queue).filter(|cause| *cause != Cause::Draining);
-                paused.into_iter().chain([self.ready_cause(now, queue, id)]).collect()
+                paused.into_iter().chain([self.ready_cause(now, slot, id)]).collect()
             }
         }
     }
 
+    /// What goes before a message. None if it is in no lane.
+    fn ahead(&self, now: Instants, slot: Slot, id: Index) -> Option<Ahead> {
+        let features = self.queues[slot].features.as_deref()?;
+        let (attributes, place) = (self.attributes.get(&id), self.place_of(id));
+        let message = (attributes.map_or(0, |it| it.priority), tenant_of(attributes), place);
+        let waited_ms = |place| self.waited_ms(place, now.stamp_ms);
+        let is_in_lane = features.lanes.contains(message.0, place);
+        is_in_lane.then(|| features.lanes.ahead(message, self.choice(features), waited_ms))
+    }
+
+    /// Why later messages go before a ready one, or before the oldest ready one of a queue.
+    fn order_causes(&self, now: Instants, slot: Slot, about: &About) -> Vec<FurtherCause> {
+        let queue = &self.queues[slot];
+        let (id, it) = match (about, queue.ready.first()) {
+            (About::Message(id), _) if queue.ready.contains(*id) => (*id, "it".to_owned()),
+            (About::Queue, Some(id)) => (id, format!("the oldest ready message, {id},")),
+            _ => return Vec::new(),
+        };
+        let Some(Ahead { of_other_lanes, of_other_tenants, in_line }) = self.ahead(now, slot, id) else {
+            return Vec::new();
+        };
+        let messages = |count| counted(count, "message", "messages");
+        let priority = match queue.policy().ageing_ms {
+            0 => "of a higher priority, and any that come: the queue has no ageing".to_owned(),
+            ms => format!("of a higher priority, and rises by one each {}", span(ms.into())),
+        };
+        let turn = match tenant_of(self.attributes.get(&id)) {
+            "" => "the messages without a tenant".to_owned(),
+            tenant => format!("tenant '{tenant}'"),
+        };
+        let gave_way = if self.place_of(id).gave_way() { in_line } else { 0 };
+        let causes = [
+            ("Priority", of_other_lanes, format!("is behind {} {priority}", messages(of_other_lanes))),
+            ("Turn", of_other_tenants, format!("needs a turn of {turn}, after about {of_other_tenants} of others")),
+            ("GaveWay", gave_way, format!("has returned from a consumer, and is behind {}", messages(gave_way))),
+        ];
+        let cause = |(kind, _, why): (&str, u64, String)| FurtherCause {
+            kind: kind.to_owned(),
+            sentence: format!("{it} {why}"),
+            ends_in_ms: 0,
+        };
+        causes.into_iter().filter(|(_, messages, _)| *messages > 0).map(cause).collect()
+    }
+
     /// The reason why a ready message waits.
-    fn ready_cause(&self, now: Instants, queue: &Queue, id: Index) -> Cause {
+    fn ready_cause(&self, now: Instants, slot: Slot, id: Index) -> Cause {
+        let queue = &self.queues[slot];
         let Some(features) = queue.features.as_deref() else { return behind(queue.ready.below(id)) };
-        let attributes = self.attributes.get(&id).cloned().unwrap_or_default();
-        if features.lanes.contains(attributes.priority, id) {
-            return behind(features.lanes.before(attributes.priority, id));
+        if let Some(ahead) = self.ahead(now, slot, id) {
+            return behind(ahead.of_other_lanes + ahead.of_other_tenants + ahead.in_line);
         }
+        let attributes = self.attributes.get(&id).cloned().unwrap_or_default();
         let key = &features.keys[&attributes.key];
         let Some(holder) = key.holders.first().or_else(|| key.ready.first()).copied() else { return behind(0) };
         let delivery = queue.deliveries.get(&holder);

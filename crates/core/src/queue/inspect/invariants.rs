@@ -116,6 +116,10 @@ impl State {
     }
 
     fn check_attributes(&self) {
+        for id in self.places.keys() {
+            let queue = self.messages.get(*id).map(|message| &self.queues[message.slot]);
+            assert!(queue.is_some_and(|queue| queue.features.is_some()), "place of message {id}");
+        }
         for id in self.attributes.keys() {
             assert!(self.messages.get(*id).is_some(), "attributes of message {id}, which is gone");
         }
@@ -138,6 +142,7 @@ impl State {
         for id in ids.chain(queue.delayed.iter().copied()).chain(queue.dead.iter().copied()) {
             assert_eq!(self.messages.get(id).map(|message| message.slot), Some(slot), "message {id} of queue {name}");
         }
+        self.check_turns(slot);
         match queue.features.as_deref() {
             Some(features) => self.check_order(slot, queue, features),
             None => self.check_plain_order(queue),
@@ -219,7 +224,8 @@ impl State {
 
     fn is_in_lane(&self, features: &Features, id: Index) -> bool {
         let attributes = self.attributes.get(&id).cloned().unwrap_or_default();
-        let with_tenant = features.lanes.is_of_tenant(attributes.priority, &attributes.tenant, id);
-        features.lanes.contains(attributes.priority, id) && with_tenant == features.is_fair_to(id)
+        let place = self.place_of(id);
+        let with_tenant = features.lanes.is_of_tenant(attributes.priority, &attributes.tenant, place);
+        features.lanes.contains(attributes.priority, place) && with_tenant == features.is_fair_to(id)
     }
 }

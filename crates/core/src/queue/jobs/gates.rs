@@ -97,7 +97,7 @@ impl Handle<Snooze> for State {
         self.undo_delivery(slot, id).snoozed = true;
         self.counts.snoozed += 1;
         if snooze.delay_ms == 0 || self.is_expired(id, at.into()) {
-            self.requeue(id, at.into());
+            self.requeue_tried(id, at.into());
         } else {
             self.delay(slot, id, at.stamp_ms.saturating_add(snooze.delay_ms));
         }
@@ -187,13 +187,10 @@ impl State {
         if has_turn != self.features(slot).lanes.sits_out(tenant) {
             return;
         }
-        let share = (self.queues[slot].name.clone(), tenant.to_owned());
-        let mut pass = self.passes.get(&share);
-        if let Some(floor) = self.features(slot).lanes.least_pass().filter(|floor| has_turn && *floor > pass) {
-            pass = floor;
-            self.passes.insert(share, pass);
+        if has_turn {
+            self.catch_up(slot, tenant);
         }
-        self.features(slot).lanes.set_turn(tenant, pass, has_turn);
+        self.features(slot).lanes.set_turn(tenant, has_turn);
         self.note_refilled(slot);
     }
 

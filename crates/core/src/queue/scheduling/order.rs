@@ -26,7 +26,7 @@ use std::sync::Arc;
 
 use trine_protocol::queue::{Flow, LimitBy, MessageState};
 
-use super::lanes::{Lanes, STRIDE};
+use super::lanes::{Choice, Lanes};
 use crate::bugs::{self, Bug};
 use crate::ids::Index;
 use crate::queue::state::State;
@@ -45,26 +45,12 @@ pub(crate) struct KeyMessages {
     pub(crate) candidate: Option<Index>,
 }
 
-/// Where a message stands in the lanes.
-struct Position<'a> {
-    priority: u8,
-    /// None unless the message has a fair share.
-    tenant: Option<&'a str>,
-}
-
-impl<'a> Position<'a> {
-    fn of(attributes: Option<&'a Attributes>, fair: bool) -> Self {
-        let (priority, tenant) = attributes.map_or((0, ""), |it| (it.priority, it.tenant.as_str()));
-        Self { priority, tenant: fair.then_some(tenant) }
-    }
-}
-
 /// Messages that name no tenant share the one without a name.
 pub(crate) fn tenant_of(attributes: Option<&Attributes>) -> &str {
     attributes.map_or("", |attributes| &attributes.tenant)
 }
 
-/// The fate of the pass of a tenant whose first message enters the lanes.
+/// The fate of the standing of a tenant whose first message enters the lanes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Pass {
     /// It catches up with the other tenants, so that a pause saves nothing up.
@@ -136,18 +122,22 @@ impl State {
         self.update_age_timer(slot);
     }
 
-    /// The message that a dequeue takes next.
-    pub(crate) fn next_ready(&self, slot: Slot, stamp_ms: u64) -> Option<Index> {
+    /// The message that a dequeue takes next, or a `Receive`.
+    pub(crate) fn next_ready(&self, slot: Slot, stamp_ms: u64, is_receive: bool) -> Option<Index> {
         let queue = &self.queues[slot];
         let Some(features) = queue.features.as_deref() else { return queue.ready.first() };
         if bugs::has(Bug::PriorityIgnored) && features.keys.is_empty() && !features.policy.fair {
             return queue.ready.first();
         }
-        let waited_ms = |id| stamp_ms.saturating_sub(self.messages[id].enqueued_ms);
-        features
-            .lanes
-            .next(features.by_turns_only(), features.policy.ageing_ms, waited_ms)
-            .filter(|id| !self.exceeds_new_key_max(features, *id))
+        let choice = Choice { nameless_by_age: is_receive && !self.old_rules, ..self.choice(features) };
+        let next = features.lanes.next(choice, |place| self.waited_ms(place, stamp_ms))?;
+        Some(next.id).filter(|id| !self.exceeds_new_key_max(features, *id))
+    }
+
+    /// How a dequeue chooses.
+    pub(crate) fn choice(&self, features: &Features) -> Choice {
+        let (by_turns_only, ageing_ms) = (features.by_turns_only(), features.policy.ageing_ms);
+        Choice { by_turns_only, ageing_ms, old_rules: self.old_rules, nameless_by_age: false }
     }
 
     /// Turns a plain queue into one with features.
@@ -160,6 +150,7 @@ impl State {
     /// Builds the lanes, keys and tenants of a queue again after a change of its policy, all at once, as feature level
     /// 1 does.
     pub(crate) fn reorder(&mut self, slot: Slot) {
+        self.forget_turns(slot);
         let mut rebuild = self.begin_rebuild(slot, Pass::CatchesUp);
         self.continue_rebuild(&mut rebuild, usize::MAX);
     }
@@ -270,64 +261,45 @@ impl State {
         if previous == next {
             return;
         }
-        if let Some(previous) = previous {
+        // A tenant that left its lane in between would lose its turn, again and again if its messages expire.
+        let (leaves_before, leaves_after) = if self.old_rules { (previous, None) } else { (None, previous) };
+        if let Some(previous) = leaves_before {
             self.remove_from_lane(slot, previous);
         }
         if let Some(next) = next {
             self.add_to_lane(slot, next, pass);
             self.note_refilled(slot);
         }
+        if let Some(previous) = leaves_after {
+            self.remove_from_lane(slot, previous);
+        }
+    }
+
+    /// The priority of a message, and its tenant if it has a fair share.
+    fn lane_of(&self, slot: Slot, id: Index) -> (u8, Option<String>) {
+        let attributes = self.attributes.get(&id);
+        let is_fair = self.queues[slot].features.as_ref().is_some_and(|features| features.is_fair_to(id));
+        (attributes.map_or(0, |it| it.priority), is_fair.then(|| tenant_of(attributes).to_owned()))
     }
 
     pub(crate) fn add_to_lane(&mut self, slot: Slot, id: Index, pass: Pass) {
-        let has_turn = self.has_turn(slot, tenant_of(self.attributes.get(&id)));
-        let queue = &mut self.queues[slot];
-        let name = Arc::clone(&queue.name);
-        let features = queue.features.as_deref_mut().expect("only a queue with features has lanes");
-        let position = Position::of(self.attributes.get(&id), features.is_fair_to(id));
-        let mut tenant_pass = 0;
-        if let Some(tenant) = position.tenant {
-            let entry = (name, tenant.to_owned());
-            tenant_pass = self.passes.get(&entry);
-            // If no tenant has a ready message, compare with all that have messages in other states: otherwise a new
-            // tenant would start ahead of them when they come back.
-            let floor = features.lanes.least_pass().unwrap_or_else(|| self.passes.highest(&entry.0));
-            let returns = pass == Pass::CatchesUp && !features.lanes.has_tenant(tenant);
-            if returns && floor > tenant_pass {
-                tenant_pass = floor;
-                self.passes.insert(entry, tenant_pass);
-            }
-        }
-        features.lanes.insert(position.priority, position.tenant.map(|tenant| (tenant, tenant_pass)), id);
-        if let Some(tenant) = position.tenant.filter(|_| !has_turn) {
-            features.lanes.set_turn(tenant, tenant_pass, false);
+        let ((priority, tenant), place) = (self.lane_of(slot, id), self.place_of(id));
+        let Some(tenant) = tenant else { return self.features(slot).lanes.insert(priority, None, place) };
+        let standing = self.features(slot).lanes.standing(priority, &tenant);
+        let standing = standing.unwrap_or_else(|| self.enter_lane(slot, priority, &tenant, pass));
+        self.features(slot).lanes.insert(priority, Some((&tenant, standing)), place);
+        if !self.has_turn(slot, &tenant) {
+            self.features(slot).lanes.set_turn(&tenant, false);
         }
     }
 
     pub(crate) fn remove_from_lane(&mut self, slot: Slot, id: Index) {
-        let queue = &mut self.queues[slot];
-        let name = Arc::clone(&queue.name);
-        let features = queue.features.as_deref_mut().expect("only a queue with features has lanes");
-        let position = Position::of(self.attributes.get(&id), features.is_fair_to(id));
-        let share = position.tenant.map(|tenant| (tenant, self.passes.get(&(name, tenant.to_owned()))));
-        features.lanes.remove(position.priority, share, id);
-    }
-
-    /// Charges a message that is about to be delivered to its tenant's fair share.
-    pub(crate) fn charge_tenant(&mut self, slot: Slot, id: Index) {
-        let queue = &mut self.queues[slot];
-        let Some(features) = queue.features.as_deref_mut().filter(|features| features.is_fair_to(id)) else { return };
-        if bugs::has(Bug::TurnsNotTaken) {
-            return;
+        let ((priority, tenant), place) = (self.lane_of(slot, id), self.place_of(id));
+        let lanes = &mut self.features(slot).lanes;
+        lanes.remove(priority, tenant.as_deref(), place);
+        if let Some(tenant) = tenant.filter(|tenant| lanes.standing(priority, tenant).is_none()) {
+            self.leave_lane(slot, priority, &tenant);
         }
-        let tenant = tenant_of(self.attributes.get(&id)).to_owned();
-        let weight = features.policy.weights.iter().find(|weight| weight.tenant == tenant);
-        let step = STRIDE / u64::from(weight.map_or(1, |weight| weight.weight.max(1)));
-        let entry = (Arc::clone(&queue.name), tenant);
-        let from = self.passes.get(&entry);
-        let to = from.saturating_add(step);
-        features.lanes.move_tenant(&entry.1, from, to);
-        self.passes.insert(entry, to);
     }
 
     /// Counts a new message of a tenant.

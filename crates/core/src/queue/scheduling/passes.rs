@@ -1,4 +1,8 @@
-//! How much of its fair share each tenant of a queue has used: its *pass*, see [`super::lanes`].
+//! How much of its fair share each tenant of a queue has used under the old rules: its *pass*.
+//!
+//! The tenant with the lowest pass is served, and its pass grows by its step. One that returns after a pause starts at
+//! the lowest pass of the others. New tenants can hold that down for ever, so the new rules have `turns` instead. They
+//! leave a pass as it is, until it goes with the last message of its tenant.
 //!
 //! # Invariants
 //! - Every entry is also in the order of the passes of its queue, so the highest one is found without a look at the
@@ -7,7 +11,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::lanes::Standing;
+use super::order::Pass;
+use crate::queue::state::State;
 use crate::queue::store::stored::pass_key;
+use crate::queue::store::table::Slot;
 use crate::queue::store::tracked::Tracked;
 use crate::record::{self, Change};
 
@@ -80,6 +88,49 @@ impl Passes {
     /// See [`Tracked::records`].
     pub(crate) fn records(&self) -> Vec<(Vec<u8>, Vec<u8>)> {
         self.entries.records(|(queue, tenant)| pass_key(queue, tenant), record::encode)
+    }
+}
+
+impl State {
+    /// The pass of a tenant that enters a lane.
+    pub(super) fn entering_pass(&mut self, slot: Slot, tenant: &str, pass: Pass) -> u64 {
+        let share = (Arc::clone(&self.queues[slot].name), tenant.to_owned());
+        if pass == Pass::CatchesUp && !self.features(slot).lanes.has_tenant(tenant) {
+            // If no tenant has a ready message, compare with all that have messages in other states: otherwise a new
+            // tenant would start ahead of them when they come back.
+            let floor = self.least_pass(slot).unwrap_or_else(|| self.passes.highest(&share.0));
+            self.lift_pass(slot, share.clone(), floor);
+        }
+        self.passes.get(&share)
+    }
+
+    /// Charges a delivery.
+    pub(super) fn raise_pass(&mut self, slot: Slot, tenant: String) {
+        let share = (Arc::clone(&self.queues[slot].name), tenant);
+        let to = self.passes.get(&share).saturating_add(self.step(slot, &share.1));
+        self.lift_pass(slot, share, to);
+    }
+
+    /// Prepares the return of a tenant that has sat out.
+    pub(super) fn catch_up_pass(&mut self, slot: Slot, tenant: &str) {
+        let floor = self.least_pass(slot).unwrap_or(0);
+        self.lift_pass(slot, (Arc::clone(&self.queues[slot].name), tenant.to_owned()), floor);
+    }
+
+    fn least_pass(&mut self, slot: Slot) -> Option<u64> {
+        let Standing::Pass(pass) = self.features(slot).lanes.least_standing()? else { return None };
+        Some(pass)
+    }
+
+    /// Raises a pass that is lower, in all lanes.
+    fn lift_pass(&mut self, slot: Slot, share: Share, to: u64) {
+        if to > self.passes.get(&share) {
+            let lanes = &mut self.features(slot).lanes;
+            for (priority, _) in lanes.standings(&share.1) {
+                lanes.set_standing(priority, &share.1, Standing::Pass(to));
+            }
+            self.passes.insert(share, to);
+        }
     }
 }
 

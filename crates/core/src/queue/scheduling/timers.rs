@@ -147,7 +147,7 @@ impl State {
         let delivery = &self.queues[slot].deliveries[&id];
         if delivery.is_void() {
             self.leave_state(slot, id);
-            self.requeue(id, now);
+            self.requeue_tried(id, now);
             return false;
         }
         let token = delivery.token;
@@ -162,7 +162,7 @@ impl State {
         if self.deliveries_exhausted(id) && !self.moves_dead(slot) {
             self.bury(id, DeadReason::MaxDeliveries, String::new(), now.span_ms);
         } else {
-            self.requeue(id, now);
+            self.requeue_tried(id, now);
         }
         true
     }

@@ -116,7 +116,8 @@ impl State {
             return;
         };
         let priority = self.attributes.get(&id).map_or(0, |attributes| attributes.priority);
-        let in_lane = self.features(slot).lanes.contains(priority, id);
+        let place = self.place_of(id);
+        let in_lane = self.features(slot).lanes.contains(priority, place);
         if in_lane {
             self.remove_from_lane(slot, id);
         }

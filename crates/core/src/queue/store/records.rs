@@ -18,6 +18,7 @@ use crate::ids::Index;
 use crate::ledger::Table;
 use crate::queue::commands::batch::ID_MAX;
 use crate::queue::scheduling::order::{Pass, Rebuild};
+use crate::queue::scheduling::places::Place;
 use crate::queue::settings::partitions::Mark;
 use crate::queue::settings::policy::StoredQueue;
 use crate::queue::state::State;
@@ -71,12 +72,14 @@ impl State {
         });
         changes.extend(changed);
         changes.extend(self.attributes.take_changes(|id| stored::message_key(Kind::Attributes, *id), record::encode));
+        changes.extend(self.places.take_changes(|id| stored::message_key(Kind::Place, *id), record::encode));
         changes.extend(self.dedup.take_changes());
         changes.extend(self.passes.take_changes());
         changes.extend(self.payers.of_queues.take_changes(|name| stored::name_key(Kind::Payer, name), record::encode));
         changes.extend(self.skew.take_changes(|()| stored::SKEW_KEY.to_vec(), record::encode));
         changes.extend(self.declarations.take_changes(|name| stored::name_key(Kind::Queue, name), record::encode));
         changes.extend(self.marks.take_changes(|name| stored::name_key(Kind::Mark, name), record::encode));
+        changes.extend(self.turns.take_changes(stored::turn_key, record::encode));
         changes.extend(self.jobs.take_changes());
         changes
     }
@@ -87,12 +90,14 @@ impl State {
         let mut records = self.transitions.records(|name| stored::transition_key(name), record::encode);
         records.extend(buckets);
         records.extend(self.attributes.records(|id| stored::message_key(Kind::Attributes, *id), record::encode));
+        records.extend(self.places.records(|id| stored::message_key(Kind::Place, *id), record::encode));
         records.extend(self.dedup.records());
         records.extend(self.passes.records());
         records.extend(self.payers.of_queues.records(|name| stored::name_key(Kind::Payer, name), record::encode));
         records.extend(self.skew.records(|()| stored::SKEW_KEY.to_vec(), record::encode));
         records.extend(self.declarations.records(|name| stored::name_key(Kind::Queue, name), record::encode));
         records.extend(self.marks.records(|name| stored::name_key(Kind::Mark, name), record::encode));
+        records.extend(self.turns.records(stored::turn_key, record::encode));
         records.extend(self.jobs.records());
         records
     }
@@ -148,6 +153,11 @@ impl State {
                     let (queue, tenant) = stored::pass_entry(key)?;
                     self.passes.restore((queue.into(), tenant), record::decode(key, value)?)
                 }
+                Kind::Turn => self.turns.restore(stored::turn_entry(key)?, record::decode(key, value)?),
+                Kind::Place => match (stored::message_id(key)?, record::decode::<Place>(key, value)?) {
+                    (id, place) if place.id == id => self.places.restore(id, place),
+                    _ => return Err(BadRecord::new(key, "the place of another message")),
+                },
                 Kind::Skew => match record::decode(key, value)? {
                     skew @ ..=ID_MAX if key == stored::SKEW_KEY => self.skew.restore((), skew),
                     _ => return Err(BadRecord::new(key, "no distance of ids from log indexes")),
@@ -255,6 +265,10 @@ impl State {
         if !finishing.declared {
             finishing.declared = true;
             finishing.with_features.extend(self.restore_declarations());
+            for id in self.places.keys() {
+                let bad = || BadRecord::new(&stored::message_key(Kind::Place, *id), "the place of no message");
+                finishing.with_features.insert(self.messages.get(*id).ok_or_else(bad)?.slot);
+            }
             self.restore_profiles();
             self.restore_headers();
         }

@@ -19,12 +19,14 @@
 //!
 //! ```text
 //! 'q' 'a'  id, u64 big-endian                                 options and history of a message
+//! 'q' 'b'  id, u64 big-endian                                 the place of a message that gave way, from feature level 4
 //! 'q' 'd'  id, u64 big-endian                                 the deduplication id of a message, and when it is forgotten
 //! 'q' 'f'  length of the name, u16 big-endian, name, tenant   the pass of a tenant in a queue with a fair share
 //! 'q' 'i'  name                                               the identity that pays for a queue, from feature level 3
 //! 'q' 'n'                                                     by how much ids are ahead of log indexes, from feature level 3
 //! 'q' 'p'  name                                               a declaration: policy and flow
 //! 'q' 'r'  name                                               the mark of a change of partitions, from feature level 3
+//! 'q' 't'  [name, priority, tenant or nil], MessagePack       the turn of a tenant or the clock of a lane, from level 4
 //! 'q' 'x'  letter of a table, its key                         see `jobs`, from feature level 3
 //! ```
 //!
@@ -42,6 +44,7 @@ use super::payers::BucketPayers;
 use super::table::{BUCKET_INDICES, Digest};
 use crate::ids::Index;
 use crate::queue::commands::batch::ID_MAX;
+use crate::queue::scheduling::turns::TurnKey;
 use crate::record::{self, BadRecord};
 
 /// Length of a bucket's key: the prefix and the number of the bucket.
@@ -58,6 +61,8 @@ pub(crate) enum Kind {
     Bucket = 0,
     /// Options and history of one message.
     Attributes = b'a',
+    /// The place of a message that gave way.
+    Place = b'b',
     /// A deduplication id.
     Dedup = b'd',
     /// The pass of a tenant.
@@ -70,6 +75,8 @@ pub(crate) enum Kind {
     Queue = b'p',
     /// The mark of a change of partitions.
     Mark = b'r',
+    /// The turn of a tenant, or the clock of a lane.
+    Turn = b't',
     /// A row of one of the side tables of jobs.
     Job = b'x',
 }
@@ -87,7 +94,7 @@ pub(crate) fn kind_of(key: &[u8]) -> Result<Kind, BadRecord> {
         _ => return Ok(Kind::Bucket),
     };
     use Kind::*;
-    let all = [Bucket, Attributes, Dedup, Pass, Payer, Skew, Queue, Mark, Job];
+    let all = [Bucket, Attributes, Place, Dedup, Pass, Payer, Skew, Queue, Mark, Turn, Job];
     let known = all.into_iter().find(|kind| kind.letter() == letter);
     known.ok_or_else(|| BadRecord { key: key.to_vec(), why: format!("no record of a queue begins with {letter}") })
 }
@@ -137,6 +144,17 @@ pub(crate) fn pass_entry(key: &[u8]) -> Result<(String, String), BadRecord> {
     let (queue, tenant) = names.split_at_checked(u16::from_be_bytes(*length).into()).ok_or_else(bad)?;
     let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).map_err(|_| bad());
     Ok((text(queue)?, text(tenant)?))
+}
+
+/// The key of a tenant's turn, or of a lane's clock.
+pub(crate) fn turn_key((queue, priority, tenant): &TurnKey) -> Vec<u8> {
+    [vec![record::prefix::QUEUE, Kind::Turn.letter()], record::encode(&(&**queue, priority, tenant))].concat()
+}
+
+/// What such a key names.
+pub(crate) fn turn_entry(key: &[u8]) -> Result<TurnKey, BadRecord> {
+    let (queue, priority, tenant): (String, _, _) = record::decode(key, &key[2..])?;
+    Ok((queue.into(), priority, tenant))
 }
 
 /// The record of a bucket.

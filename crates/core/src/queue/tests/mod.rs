@@ -8,6 +8,7 @@ mod job_steps;
 mod memory;
 mod model;
 mod mover;
+mod passed_over;
 mod profile_steps;
 mod restore;
 mod script;

@@ -1,7 +1,7 @@
 //! Compares the state machine with a naive model: a list of all messages that ever existed, scanned for each answer.
 //!
-//! The model works differently on purpose. Nothing expires in it, because the newest delivery and the time say whether
-//! a message is hidden. It keeps the bodies and compares them. It has no queues, buckets or indexes.
+//! The model works differently on purpose. The newest delivery and the time say whether a message is hidden. It keeps
+//! the bodies and compares them. It has no queues, buckets or indexes.
 
 use bytes::Bytes;
 use proptest::prelude::*;
@@ -24,6 +24,8 @@ struct Message {
     /// (token, deadline) of each delivery.
     handed: Vec<(u64, u64)>,
     gone: bool,
+    /// The id at which it stands, and how far behind that.
+    place: (Index, u64),
 }
 
 impl Message {
@@ -35,23 +37,44 @@ impl Message {
 #[derive(Default)]
 struct Model {
     messages: Vec<Message>,
+    /// The time of the last command.
+    now_ms: u64,
 }
 
 impl Model {
+    /// A message whose third or later delivery has timed out since the last command goes behind the ready ones.
+    fn give_way(&mut self, now_ms: u64) {
+        let before_ms = std::mem::replace(&mut self.now_ms, now_ms);
+        let returns = |message: &Message| (message.handed.last().map_or(0, |(_, ms)| *ms), message.id);
+        let mut order: Vec<usize> = (0..self.messages.len()).filter(|at| !self.messages[*at].gone).collect();
+        order.sort_by_key(|at| returns(&self.messages[*at]));
+        for (count, at) in order.iter().enumerate() {
+            let message = &self.messages[*at];
+            let ready = order[..count].iter().map(|at| &self.messages[*at]).filter(|it| it.queue == message.queue);
+            let gives_way = message.handed.len() >= 3 && message.hidden(before_ms) && !message.hidden(now_ms);
+            if let Some((id, behind)) = ready.map(|it| it.place.max(message.place)).max().filter(|_| gives_way) {
+                self.messages[*at].place = (id, behind + 1);
+            }
+        }
+    }
+
     fn apply(&mut self, at: At, command: &Command) -> Result<Answer, ErrorCode> {
+        self.give_way(at.stamp_ms);
         match command {
             Command::Enqueue(Enqueue { queue, body, .. }) => {
                 let queue = queue.clone();
                 let body = body.clone();
-                let message =
-                    Message { id: at.index, queue, body, enqueued_ms: at.stamp_ms, handed: vec![], gone: false };
+                let (id, enqueued_ms) = (at.index, at.stamp_ms);
+                let message = Message { id, queue, body, enqueued_ms, handed: vec![], gone: false, place: (id, 0) };
                 self.messages.push(message);
                 Ok(Answer::Enqueued { id: at.index, duplicate: false })
             }
             Command::Dequeue(Dequeue { queue, visibility_ms, count_max, .. }) => {
                 let mut handed = Vec::new();
                 let mut bytes = 0;
-                for message in &mut self.messages {
+                let mut line: Vec<&mut Message> = self.messages.iter_mut().collect();
+                line.sort_by_key(|message| message.place);
+                for message in line {
                     let wanted = message.queue == *queue && !message.gone && !message.hidden(at.stamp_ms);
                     if wanted {
                         bytes += message.body.len();

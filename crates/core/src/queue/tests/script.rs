@@ -37,7 +37,13 @@ type Outcome = Result<String, Box<dyn Error>>;
 impl Runner {
     fn new() -> Self {
         let at = At { index: 0, stamp_ms: 0, span_ms: 0, generation: 0, token_floor: 0 };
-        Self { state: State::default(), disk: Disk::default(), at, planned: None, payer: None }
+        Self {
+            state: State { old_rules: std::env::var("OLD").is_ok(), ..State::default() },
+            disk: Disk::default(),
+            at,
+            planned: None,
+            payer: None,
+        }
     }
 
     /// Applies the next log entry: its time first, then its command.
@@ -220,6 +226,8 @@ fn name_of(key: &[u8]) -> String {
             let (queue, tenant) = stored::pass_entry(key).unwrap();
             format!("pass of '{tenant}' in {queue}")
         }
+        Kind::Place => format!("place of {}", stored::message_id(key).unwrap()),
+        Kind::Turn => format!("turn {:?}", stored::turn_entry(key).unwrap()),
         Kind::Skew => "skew of ids".into(),
         Kind::Job => format!("row of table {}", char::from(key[2])),
         Kind::Payer => format!("payer of {}", stored::queue_name(key).unwrap()),
