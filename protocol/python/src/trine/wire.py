@@ -402,7 +402,8 @@ class GroupStatus(NamedTuple):
         or NAME.INCARNATION for a node that joined.
     learners: Names of the learners.
     change: On the leader: what a change of the group's members waits for; empty if there is no change.
-    full: Why the group refuses requests that need more space: one of its nodes is short of it. Empty if it refuses none.
+    full: Why the group refuses requests that need more space: one of its nodes is short of it. Empty if it refuses
+        none.
     """
 
     group: int
@@ -938,8 +939,8 @@ class Enqueued(NamedTuple):
 
 class Dequeue(NamedTuple):
     """Takes messages from the front of a queue and hides them from others. A message that is returned, or whose
-    visibility timeout expires, becomes ready again at its old place. If none is ready or the queue is paused, the
-    answer is empty: at once, or after wait_ms.
+    visibility timeout expires, becomes ready again: at its old place, or behind the others if that happens often. If
+    none is ready or the queue is paused, the answer is empty: at once, or after wait_ms.
 
     queue: Name of the queue.
     visibility_ms: How long the messages stay hidden from others: 1 to VISIBILITY_MS_MAX milliseconds of log time; 0 for
@@ -1638,7 +1639,7 @@ class ExplainQueue(NamedTuple):
 class FurtherCause(NamedTuple):
     """A cause in words. Later versions add kinds.
 
-    kind: Rate, Held, InFlightMax, Snoozed, Join, Deleting, Moving or DeadMessages.
+    kind: Rate, Held, InFlightMax, Snoozed, Join, Deleting, Moving, DeadMessages, Priority, Turn or GaveWay.
     sentence: The sentence for people to read.
     ends_in_ms: Milliseconds until the cause ends; 0 if no time ends it.
     """
@@ -2981,7 +2982,8 @@ class Receive(NamedTuple):
     if_queue: The condition on the queue, if any.
     visible: A visibility timeout of zero: the deliveries count, and time out at once.
     runs: Takes all ready messages of a free key in their order, and then those of the next key. Each of these
-        deliveries holds up the later messages of its key. A queue with a rate or a maximum in flight delivers no such packs.
+        deliveries holds up the later messages of its key. A queue with a rate or a maximum in flight delivers no such
+        packs.
     attempt: Names this request, in at most DEDUP_ID_BYTES_MAX bytes; empty for no name. Within DEDUP_WINDOW_MS_DEFAULT,
         a request of the same name gets the same deliveries with a new timeout, unless one of them has ended or was
         extended.

@@ -180,7 +180,11 @@ impl State {
         let gave_way = if self.place_of(id).gave_way() { in_line } else { 0 };
         let causes = [
             ("Priority", of_other_lanes, format!("is behind {} {priority}", messages(of_other_lanes))),
-            ("Turn", of_other_tenants, format!("needs a turn of {turn}, after about {of_other_tenants} of others")),
+            (
+                "Turn",
+                of_other_tenants,
+                format!("needs a turn of {turn}, after about {} of other tenants", messages(of_other_tenants)),
+            ),
             ("GaveWay", gave_way, format!("has returned from a consumer, and is behind {}", messages(gave_way))),
         ];
         let cause = |(kind, _, why): (&str, u64, String)| FurtherCause {

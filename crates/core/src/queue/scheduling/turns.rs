@@ -2,11 +2,12 @@
 //!
 //! Each lane has a *clock*, and each of its tenants a *turn*, which is a time on that clock. The tenant with the
 //! earliest turn is served, and of equal ones that with the older message. The clock then shows this turn. A tenant
-//! that was served, or that enters the lane, gets the turn one *step* after the clock: [`STRIDE`] divided by its weight.
+//! that was served, or that enters the lane, gets the turn one *step* after the clock: [`STRIDE`] divided by its
+//! weight.
 //!
-//! So whoever comes later with the same weight is served later, and no stream of new tenants holds the clock up. While a
-//! tenant of weight w waits for its turn, one of weight W is served at most ⌈W/w⌉ + 1 times. Lanes share nothing: what a
-//! tenant gets at one priority does not put it back at another.
+//! So whoever comes later with the same weight is served later, and no stream of new tenants holds the clock up. While
+//! a tenant of weight w waits for its turn, one of weight W is served at most ⌈W/w⌉ + 1 times. Lanes share nothing:
+//! what a tenant gets at one priority does not put it back at another.
 //!
 //! Under the old rules tenants have passes (`passes`). Those that are in a lane when the rules change go first, once.
 //!

@@ -19,14 +19,14 @@
 //!
 //! ```text
 //! 'q' 'a'  id, u64 big-endian                                 options and history of a message
-//! 'q' 'b'  id, u64 big-endian                                 the place of a message that gave way, from feature level 4
+//! 'q' 'b'  id, u64 big-endian                                 the place of a message that gave way, from level 4
 //! 'q' 'd'  id, u64 big-endian                                 the deduplication id of a message, and when it is forgotten
 //! 'q' 'f'  length of the name, u16 big-endian, name, tenant   the pass of a tenant in a queue with a fair share
 //! 'q' 'i'  name                                               the identity that pays for a queue, from feature level 3
 //! 'q' 'n'                                                     by how much ids are ahead of log indexes, from feature level 3
 //! 'q' 'p'  name                                               a declaration: policy and flow
 //! 'q' 'r'  name                                               the mark of a change of partitions, from feature level 3
-//! 'q' 't'  [name, priority, tenant or nil], MessagePack       the turn of a tenant or the clock of a lane, from level 4
+//! 'q' 't'  [name, priority, tenant or nil], MessagePack       a tenant's turn or a lane's clock, from level 4
 //! 'q' 'x'  letter of a table, its key                         see `jobs`, from feature level 3
 //! ```
 //!

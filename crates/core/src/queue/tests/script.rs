@@ -37,13 +37,7 @@ type Outcome = Result<String, Box<dyn Error>>;
 impl Runner {
     fn new() -> Self {
         let at = At { index: 0, stamp_ms: 0, span_ms: 0, generation: 0, token_floor: 0 };
-        Self {
-            state: State { old_rules: std::env::var("OLD").is_ok(), ..State::default() },
-            disk: Disk::default(),
-            at,
-            planned: None,
-            payer: None,
-        }
+        Self { state: State::default(), disk: Disk::default(), at, planned: None, payer: None }
     }
 
     /// Applies the next log entry: its time first, then its command.
