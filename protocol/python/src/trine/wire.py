@@ -939,8 +939,8 @@ class Enqueued(NamedTuple):
 
 class Dequeue(NamedTuple):
     """Takes messages from the front of a queue and hides them from others. A message that is returned, or whose
-    visibility timeout expires, becomes ready again at its old place. If none is ready or the queue is paused, the
-    answer is empty: at once, or after wait_ms.
+    visibility timeout expires, becomes ready again: at its old place, or behind the others if that happens often. If
+    none is ready or the queue is paused, the answer is empty: at once, or after wait_ms.
 
     queue: Name of the queue.
     visibility_ms: How long the messages stay hidden from others: 1 to VISIBILITY_MS_MAX milliseconds of log time; 0 for
@@ -1639,7 +1639,7 @@ class ExplainQueue(NamedTuple):
 class FurtherCause(NamedTuple):
     """A cause in words. Later versions add kinds.
 
-    kind: Rate, Held, InFlightMax, Snoozed, Join, Deleting, Moving, Schedule or DeadMessages.
+    kind: Rate, Held, InFlightMax, Snoozed, Join, Deleting, Moving, DeadMessages, Priority, Turn or GaveWay.
     sentence: The sentence for people to read.
     ends_in_ms: Milliseconds until the cause ends; 0 if no time ends it.
     """
@@ -2171,8 +2171,6 @@ class JobShown(NamedTuple):
     unique: Its unique key; empty for none.
     replaced_by: The job that has replaced it; 0 for none.
     join: Its members, if it is a join.
-    max_deliveries: The message's own EnqueueOptions.max_deliveries, 0 for none. Nil if it has left its queue, and below
-        feature level 4.
     """
 
     id: int
@@ -2182,7 +2180,6 @@ class JobShown(NamedTuple):
     unique: str
     replaced_by: int
     join: JoinLine | None
-    max_deliveries: int | None = None
 
 
 class CancelJob(NamedTuple):
@@ -2550,8 +2547,6 @@ class ScheduleLine(NamedTuple):
     paused: Whether it is paused.
     next_ms: The next fire time; 0 if it has none.
     runs: Its past.
-    foreign: In a list, from feature level 4: it belongs to another identity than the client's, so no put of the client
-        moves it.
     """
 
     schedule: str
@@ -2561,7 +2556,6 @@ class ScheduleLine(NamedTuple):
     paused: bool
     next_ms: int
     runs: Runs
-    foreign: bool = False
 
 
 class ScheduleShown(NamedTuple):
@@ -4325,7 +4319,7 @@ READERS[Submit] = struct(Submit, READERS[Enqueue], listed(READERS[Header]), opti
 READERS[Submitted] = struct(Submitted, integer, boolean, boolean, integer)
 READERS[ShowJob] = struct(ShowJob, text, case, integer, boolean)
 READERS[JoinLine] = struct(JoinLine, integer, integer, integer, integer, integer)
-READERS[JobShown] = struct(JobShown, integer, case, text, optional(READERS[PeekedMessage]), text, integer, optional(READERS[JoinLine]), optional(integer))
+READERS[JobShown] = struct(JobShown, integer, case, text, optional(READERS[PeekedMessage]), text, integer, optional(READERS[JoinLine]))
 READERS[CancelJob] = struct(CancelJob, text, case)
 READERS[JobCancelled] = struct(JobCancelled, integer, case)
 READERS[RunJob] = struct(RunJob, text, case)
@@ -4349,7 +4343,7 @@ READERS[ChangeSchedule] = struct(ChangeSchedule, text, text, case)
 READERS[ScheduleChanged] = struct(ScheduleChanged, boolean)
 READERS[ShowSchedule] = struct(ShowSchedule, text, text)
 READERS[Runs] = struct(Runs, integer, integer, integer, integer, integer, text)
-READERS[ScheduleLine] = struct(ScheduleLine, text, text, READERS[Timing], text, boolean, integer, READERS[Runs], boolean)
+READERS[ScheduleLine] = struct(ScheduleLine, text, text, READERS[Timing], text, boolean, integer, READERS[Runs])
 READERS[ScheduleShown] = struct(ScheduleShown, READERS[ScheduleLine], READERS[Schedule], listed(integer))
 READERS[ListSchedules] = struct(ListSchedules, integer, text, text, text, text)
 READERS[Schedules] = struct(Schedules, listed(READERS[ScheduleLine]), boolean)

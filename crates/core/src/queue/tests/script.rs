@@ -220,6 +220,8 @@ fn name_of(key: &[u8]) -> String {
             let (queue, tenant) = stored::pass_entry(key).unwrap();
             format!("pass of '{tenant}' in {queue}")
         }
+        Kind::Place => format!("place of {}", stored::message_id(key).unwrap()),
+        Kind::Turn => format!("turn {:?}", stored::turn_entry(key).unwrap()),
         Kind::Skew => "skew of ids".into(),
         Kind::Job => format!("row of table {}", char::from(key[2])),
         Kind::Payer => format!("payer of {}", stored::queue_name(key).unwrap()),
