@@ -299,6 +299,7 @@ specs! {
             has_spans: messages.iter().filter_map(|message| message.options.as_deref()).any(EnqueueOptions::has_spans),
             ..Effect::NONE
         },
+        level: if messages.iter().any(BatchMessage::has_moved) { 4 } else { 1 },
     }
     AckBatch { queue, receipts, atomic, if_token, in_time } {
         check: [

@@ -41,11 +41,12 @@ impl State {
         causes.truncate(CAUSES_MAX);
         let slot = self.queues.find(queue);
         let mut further = slot.map_or_else(Vec::new, |slot| self.further_causes(now, slot, about, &mut causes));
+        further.extend(self.moved_cause(queue, about));
         // A pause outlasts any limit.
         let first = further.first().filter(|_| !causes.contains(&Cause::Paused)).map(|cause| cause.sentence.clone());
         let summary = first.or_else(|| causes.first().map(Cause::to_string));
         further.extend(slot.into_iter().flat_map(|slot| self.order_causes(now, slot, about)));
-        further.extend(slot.filter(|_| *about == About::Queue).into_iter().flat_map(|slot| self.remarks(slot)));
+        further.extend(slot.into_iter().flat_map(|slot| self.remarks(slot, about)));
         further.extend((*about == About::Queue).then(|| self.refused_schedule(queue)).flatten());
         ExplainedQueue { summary: summary.unwrap_or_else(|| "nothing holds it up".to_owned()), causes, further }
     }

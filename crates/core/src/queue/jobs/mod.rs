@@ -6,6 +6,7 @@
 //! | `one` | shows, cancels and runs one job, and remembers how jobs have ended |
 //! | `joins` | a job that waits for others |
 //! | `endless` | a job that waits for others does not age, and is not dropped |
+//! | `moved` | a job that moves to another queue |
 //! | `gates` | rates, maximums in flight, holds, snoozes |
 //! | `parking` | keys and tenants whose gate does not fit into a quota |
 //! | `places` | a cancelled job counts in the limits until its worker has stopped |
@@ -29,6 +30,7 @@ mod endless;
 mod explain;
 mod gates;
 mod joins;
+mod moved;
 mod one;
 mod parking;
 mod places;
@@ -66,6 +68,7 @@ use gates::{Gate, GateKey};
 pub(super) use joins::FOR_MEMBERS_MS;
 pub use joins::JOIN_MEMBERS_PER_GROUP_MAX;
 use joins::{JoinState, MemberState};
+use moved::{Earlier, Trace};
 pub use one::ENDINGS_MAX;
 use one::Ending;
 use parking::{Parked, Sender};
@@ -90,6 +93,8 @@ pub(super) struct Jobs {
     schedules: Timed<ScheduleKey, StoredSchedule>,
     pub(super) profiles: Timed<String, StoredProfile>,
     pub(super) headers: Timed<Index, LargeHeaders>,
+    traces: Timed<Index, Trace>,
+    earlier: Timed<Index, Earlier>,
 
     // Derived.
     /// The holder of each unique key.
@@ -104,6 +109,8 @@ pub(super) struct Jobs {
     /// Each queue that gets dead messages, with each queue that they come from.
     pub(super) sources: BTreeSet<(String, String)>,
     pub(super) due_moves: Arc<DueMoves>,
+    /// The dead joins and members of each queue that has any.
+    dead_in_joins: BTreeMap<Slot, BTreeSet<Index>>,
 
     /// The times of the current entry.
     pub(super) now: Instants,
@@ -142,9 +149,11 @@ macro_rules! tables {
             (b'k', $($borrow)+ $jobs.parked),
             (b'l', $($borrow)+ $jobs.limits),
             (b'm', $($borrow)+ $jobs.members),
+            (b'o', $($borrow)+ $jobs.earlier),
             (profiles::LETTER, $($borrow)+ $jobs.profiles),
             (b'r', $($borrow)+ $jobs.places),
             (b's', $($borrow)+ $jobs.schedules),
+            (b't', $($borrow)+ $jobs.traces),
             (b'w', $($borrow)+ $jobs.joins),
         ]
     };
@@ -170,7 +179,8 @@ impl Jobs {
     pub(super) fn next_deadline_ms(&self) -> Option<u64> {
         let due =
             [self.endings.next_due_ms(), self.joins.next_due_ms(), self.gates.next_due_ms(), self.chores.next_due_ms()];
-        due.into_iter().chain([self.places.next_due_ms(), self.senders.next_due_ms()]).flatten().min()
+        let more = [self.places.next_due_ms(), self.senders.next_due_ms(), self.traces.next_due_ms()];
+        due.into_iter().chain(more).flatten().min()
     }
 
     /// The limits of a queue.
@@ -237,6 +247,9 @@ impl State {
             if let Some(id) = self.jobs.endings.first_due(now_ms) {
                 self.jobs.endings.remove(&id);
             }
+            if let Some(id) = self.jobs.traces.first_due(now_ms) {
+                self.jobs.traces.remove(&id);
+            }
             if let Some(key) = self.jobs.gates.first_due(now_ms) {
                 self.gate_is_due(&key);
             }
@@ -261,6 +274,7 @@ impl State {
         self.refund_headers(id);
         self.unpark_message(id);
         self.index_dead_job(id, false);
+        self.jobs.earlier.remove(&id);
         let job = self.jobs.jobs.remove(&id);
         self.remember_ending(id, end, job.as_ref().map_or(0, |job| job.keep_ms));
         let Some(job) = job else { return };
@@ -303,7 +317,7 @@ impl State {
 
     /// Derives the unique keys of at most `jobs_max` jobs with ids above `through`. Returns how many they were.
     pub(super) fn restore_jobs(&mut self, through: &mut Index, jobs_max: usize) -> Result<usize, BadRecord> {
-        let Jobs { jobs, uniques, dead_uniques, schedules, schedule_bytes, places, taken, .. } = &mut self.jobs;
+        let Jobs { jobs, joins, uniques, dead_uniques, dead_in_joins, schedules, schedule_bytes, places, taken, .. } = &mut self.jobs;
         if *through == 0 {
             *taken = Taken::of(places.range(..));
             *schedule_bytes = schedules.range(..).map(|(_, schedule)| schedule.bytes()).sum();
@@ -316,6 +330,9 @@ impl State {
                 uniques.insert((slot, job.unique.clone()), *id);
             } else if job.can_be_outdated() {
                 dead_uniques.insert((slot, job.unique.clone(), *id));
+            }
+            if self.queues[slot].dead.contains(id) && (job.member.is_some() || joins.get(id).is_some()) {
+                dead_in_joins.entry(slot).or_default().insert(*id);
             }
             (*through, count) = (*id, count + 1);
         }
@@ -343,6 +360,7 @@ impl State {
         self.check_dead_jobs();
         self.check_endless();
         self.check_joins();
+        self.check_moved();
         self.check_profiles();
     }
 }

@@ -301,6 +301,15 @@ impl Ledger {
         }
     }
 
+    /// Whether a job is a failed join that only `RunJob` starts.
+    fn lacks_member(&self, job: &Job) -> bool {
+        let Some(join) = job.join.as_ref().filter(|join| join.has_failed && !self.now.old_rules) else { return false };
+        let is_lost = |id: &Index| matches!(self.jobs[id].state, State::Left(end) if end != JobState::Done);
+        let has_lost =
+            if join.rule.on_dead == OnDead::Count { join.is_broken } else { join.places.values().any(is_lost) };
+        has_lost && join.rule.on_cancelled == OnCancelled::Fail
+    }
+
     fn check_receipt(&self, Receipt { id, token }: Receipt) -> Check {
         let job = self.job(id)?;
         if job.token == Some(token) {
@@ -423,7 +432,7 @@ impl Ledger {
                 }
             }
             (Command::Redrive(it), Answer::Redriven(got)) if is_judged(&it.queue) => {
-                let dead = self.ids(&it.queue, |job| job.state == State::Dead && !job.is_outdated);
+                let dead = self.ids(&it.queue, |job| job.state == State::Dead && !job.is_outdated && !self.lacks_member(job));
                 expect(got.messages as usize, dead.into_iter().filter(|id| self.revive(*id)).count())?;
             }
             (Command::Purge(it), Answer::Purged(got)) if is_judged(&it.queue) => {
