@@ -72,6 +72,8 @@ pub const HISTORY: u32 = 4;
 /// From here on, queues bound how often a message is passed over, limits count work that runs, and a job that moves
 /// stays the same job.
 pub const PROGRESS: u32 = 4;
+/// From here on, the leader asks a node before its waiting dequeue takes messages, and the entry names that dequeue.
+pub const PROBES: u32 = 4;
 /// The level after the highest. Tests and the simulator rehearse an upgrade to it.
 pub const REHEARSAL: u32 = HIGHEST + 1;
 

@@ -11,8 +11,14 @@ use crate::spec::specs;
 pub struct Receipt {
     /// [`super::Delivery::id`].
     pub id: u64,
-    /// [`super::Delivery::token`].
+    /// [`super::Delivery::token`]. From feature level 4, an acknowledgement with the highest value removes a message
+    /// that was ever delivered, whoever has it now.
     pub token: u64,
+}
+
+impl Receipt {
+    /// The token with which an acknowledgement names every delivery of its message.
+    pub const ANY_TOKEN: u64 = u64::MAX;
 }
 
 /// The state of a message.

@@ -195,7 +195,7 @@ impl Replica {
                 Outcome::Polled(result) => self.dequeue_applied(step, ticket, result.map(|mut it| Taken::of(&mut it))),
                 _ => self.dequeue_applied(step, ticket, Ok(None)),
             },
-            None => {}
+            None => self.answer_from_log(step, command, outcome),
         }
         if self.setup.group.0 == 0 && self.member.machine.roster().version > self.roster.version {
             let roster = self.member.machine.roster().clone();

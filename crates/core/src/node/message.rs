@@ -33,6 +33,8 @@ pub enum GroupMessage {
     RosterSeen(u64),
     /// To the leader of group 0: the sender is at other addresses than the list says.
     Moved(Box<Addresses>),
+    /// From the leader: there are messages for the dequeue with this [`Forward::id`], so repeat it if it still waits.
+    Probe(u64),
 }
 
 /// A forwarded request. A command with the same (session, sequence) may be sent again: it is executed once, and gets

@@ -378,6 +378,7 @@ impl Replica {
             GroupMessage::Bus(message) => self.bus(step, from, message),
             GroupMessage::Forward(forward) => self.handle_forward(step, forward, Some(from)),
             GroupMessage::Answer(answer) => self.answered(step, answer.id, answer.result),
+            GroupMessage::Probe(id) => self.probed(step, id),
             GroupMessage::OutOfOrder(stream) => self.out_of_order(step, stream),
             GroupMessage::Roster(roster) => {
                 self.receive_roster(step, roster);

@@ -247,7 +247,7 @@ impl State {
         if let Some((by_log, expires_ms)) = attributes.as_ref().and_then(|it| Some((it.by_log, it.expires_ms?))) {
             self.timers.expiries(by_log).remove(&(expires_ms, id));
         }
-        self.queues.rest_if_unused(slot, self.jobs.now.stamp_ms);
+        self.rest_if_unused(slot);
         self.close_queue_if_unused(slot);
     }
 }

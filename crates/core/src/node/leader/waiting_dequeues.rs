@@ -11,8 +11,10 @@
 //! ```
 //!
 //! A waiting dequeue has **no session**. A slot in one would keep the session's window open for as long as the dequeue
-//! waits, and the dequeue needs none: if its answer is lost, the messages are hidden until their visibility timeout, as
-//! if the consumer had died.
+//! waits. So the log keeps no answer for it, and two other rules keep messages from going to nobody: the leader
+//! *probes* the dequeue's node before it proposes, and that node can answer from its own log (`requests::polls`).
+//!
+//! The leader does not take back the deliveries of a node that falls silent, because its client may have them.
 //!
 //! # Invariants
 //! - A dequeue waits once, under its node and the node's number for it. A duplicate can only shorten the wait: this is
@@ -23,24 +25,29 @@
 //!   receives.
 //! - A node repeats its dequeues in each [`resend_us`](crate::node::Timing). One that is not repeated in time gets no
 //!   messages, because its node may be gone. If three repeats are missing, it is forgotten.
+//! - From [`level::PROBES`], the dequeue of another node is proposed only at the moment at which that node sends it.
+//!   Messages stay ready for one that was probed, until it is repeated or overdue.
 //!
 //! # Caveats
 //! - A new leader does not know how long each has waited, so their order starts again.
+//! - If a node dies between its last repeat and its answer to the client, the messages return after their timeout.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use trine_protocol::queue::Dequeue;
 use trine_protocol::{Error, Request};
 
+use crate::ids::NodeId;
 use crate::ledger::{Fill, Identity, Ledger, Payer, Table, Usage};
 use crate::marks::{Rare, mark};
 use crate::queue::{self, Demand};
-use crate::record;
+use crate::{level, record};
 
 use crate::node::apply::{Bodiless, Taken, Waiter};
 use crate::node::leader::Leadership;
 use crate::node::leader::lock_waits::ReplyTo;
 use crate::node::machine::command::Command;
+use crate::node::message::GroupMessage;
 use crate::node::requests::claim::no_messages;
 use crate::node::{Replica, Step};
 
@@ -59,6 +66,8 @@ struct WaitingDequeue {
     heard_us: u64,
     /// Its entry is in the log, but not applied yet.
     proposed: bool,
+    /// The leader has asked its node for a repeat, which has not come yet.
+    probed: bool,
 }
 
 impl WaitingDequeue {
@@ -66,10 +75,14 @@ impl WaitingDequeue {
         self.request.dequeue().expect("only dequeues wait here")
     }
 
-    fn entry(&self) -> Command {
-        match &*self.request {
-            Request::Receive(receive) => Command::PollReceive(Box::new(receive.clone())),
-            _ => Command::Poll(self.dequeue().clone()),
+    /// With the leader's name, the entry names the request.
+    fn entry(&self, leader: Option<NodeId>) -> Command {
+        let named = |leader, it| Command::PollFor(self.reply_to.0.unwrap_or(leader), self.reply_to.1, Box::new(it));
+        match (&*self.request, leader) {
+            (Request::Receive(it), Some(leader)) => named(leader, queue::Command::Receive(Box::new(it.clone()))),
+            (Request::Receive(it), None) => Command::PollReceive(Box::new(it.clone())),
+            (_, Some(leader)) => named(leader, queue::Command::Dequeue(self.dequeue().clone())),
+            (_, None) => Command::Poll(self.dequeue().clone()),
         }
     }
 
@@ -94,7 +107,7 @@ pub(crate) struct WaitingDequeues {
     by_deadline: BTreeSet<(u64, u64)>,
     /// Recently answered dequeues, and when the last duplicate of each arrived. The answer may still be in flight.
     answered: BTreeMap<ReplyTo, u64>,
-    /// Queues whose dequeues found no room in the log.
+    /// Queues that the next sweep serves again, as when their dequeues found no room in the log.
     unserved: BTreeSet<String>,
     next_ticket: u64,
     swept_us: u64,
@@ -160,9 +173,9 @@ impl WaitingDequeues {
         true
     }
 
-    /// Notes that a dequeue was resent, and returns the time of the previous send. None if the dequeue does not wait
-    /// yet.
-    fn copied(&mut self, origin: ReplyTo, now_us: u64, until_us: u64) -> Option<u64> {
+    /// Notes that a dequeue was resent, and returns whether it was probed, or not heard since `heard_us`. None if the
+    /// dequeue does not wait yet.
+    fn copied(&mut self, origin: ReplyTo, now_us: u64, until_us: u64, heard_us: u64) -> Option<bool> {
         let ticket = self.by_origin.get(&origin)?;
         let poll = self.by_ticket.get_mut(ticket).expect("what has an origin waits");
         if until_us < poll.until_us {
@@ -170,7 +183,16 @@ impl WaitingDequeues {
             self.by_deadline.insert((until_us, *ticket));
             poll.until_us = until_us;
         }
-        Some(std::mem::replace(&mut poll.heard_us, now_us))
+        let was_missed = poll.probed || !poll.is_heard(heard_us);
+        (poll.probed, poll.heard_us) = (false, now_us);
+        Some(was_missed)
+    }
+
+    /// Forgets a dequeue of this node that an entry of an earlier leader has served.
+    pub(crate) fn forget_own(&mut self, id: u64) {
+        if let Some(&ticket) = self.by_origin.get(&(None, id)).filter(|ticket| !self.by_ticket[ticket].proposed) {
+            self.remove(ticket);
+        }
     }
 
     /// Forgets the dequeues that other nodes have not repeated since this time.
@@ -185,14 +207,15 @@ impl WaitingDequeues {
     /// `heard_us`.
     fn to_propose(&self, queue: &str, messages: u64, heard_us: u64, queues: &queue::State) -> Vec<u64> {
         let Some(tickets) = self.by_queue.get(queue) else { return Vec::new() };
-        let proposed = tickets.iter().map(|ticket| &self.by_ticket[ticket]).filter(|poll| poll.proposed);
-        let mut promised: u64 = proposed.map(WaitingDequeue::promised).sum();
+        let is_served = |poll: &&WaitingDequeue| poll.proposed || (poll.probed && poll.is_heard(heard_us));
+        let served = tickets.iter().map(|ticket| &self.by_ticket[ticket]).filter(is_served);
+        let mut promised: u64 = served.map(WaitingDequeue::promised).sum();
         let mut chosen = Vec::new();
         let answers_at_once = queues.answers_at_once(queue);
         for ticket in tickets {
             let poll = &self.by_ticket[ticket];
             let needs_no_message = || matches!(&*poll.request, Request::Receive(it) if answers_at_once(it));
-            if !poll.proposed && poll.is_heard(heard_us) && (promised < messages || needs_no_message()) {
+            if !is_served(&poll) && poll.is_heard(heard_us) && (promised < messages || needs_no_message()) {
                 promised += poll.promised();
                 chosen.push(*ticket);
             }
@@ -229,9 +252,9 @@ impl Replica {
         // A wait of 1 ms is over at once.
         let until_us = since_us + u64::from(dequeue.wait_ms.saturating_sub(1)) * 1_000;
         let overdue_us = since_us.saturating_sub(self.setup.timing.copy_overdue_us());
-        if let Some(heard_us) = leadership.dequeues.copied(reply_to, since_us, until_us) {
+        if let Some(was_missed) = leadership.dequeues.copied(reply_to, since_us, until_us, overdue_us) {
             self.end_dequeues(step);
-            if reply_to.0.is_some() && heard_us < overdue_us {
+            if was_missed {
                 self.serve_dequeues(step, &dequeue.queue);
             }
             return;
@@ -244,8 +267,16 @@ impl Replica {
         }
         let queue = dequeue.queue.clone();
         let (identity, request) = (payer.identity().clone(), Box::new(request));
-        let poll =
-            WaitingDequeue { reply_to, identity, request, since_us, until_us, heard_us: since_us, proposed: false };
+        let poll = WaitingDequeue {
+            reply_to,
+            identity,
+            request,
+            since_us,
+            until_us,
+            heard_us: since_us,
+            proposed: false,
+            probed: false,
+        };
         leadership.dequeues.park(poll);
         self.serve_dequeues(step, &queue);
     }
@@ -256,10 +287,18 @@ impl Replica {
         let is_awaited = |leadership: &&mut Leadership| leadership.dequeues.by_queue.contains_key(queue);
         let Some(leadership) = member.leadership.as_mut().filter(is_awaited) else { return };
         let heard_us = step.now.mono_us.saturating_sub(self.setup.timing.copy_overdue_us());
-        let queues = member.machine.queue();
+        let (queues, probes) = (member.machine.queue(), self.roster.level() >= level::PROBES);
         for ticket in leadership.dequeues.to_propose(queue, queues.deliverable(queue), heard_us, queues) {
             let waiting = leadership.dequeues.by_ticket.get_mut(&ticket).expect("it waits");
-            let command = waiting.entry();
+            if let (Some(node), id) = waiting.reply_to
+                && probes
+                && waiting.heard_us < step.now.mono_us
+            {
+                waiting.probed = true;
+                step.send(node, GroupMessage::Probe(id));
+                continue;
+            }
+            let command = waiting.entry(probes.then_some(self.setup.node));
             // If the log is full, the next sweep tries again.
             let Ok(index) = member.raft.propose(step.now, record::encode(&command).into()) else {
                 leadership.dequeues.unserved.insert(queue.to_owned());
@@ -309,6 +348,8 @@ impl Replica {
             && now_us >= leadership.dequeues.swept_us + resend_us
         {
             leadership.dequeues.swept_us = now_us;
+            let probed = leadership.dequeues.by_ticket.values().filter(|poll| poll.probed);
+            leadership.dequeues.unserved.extend(probed.map(|poll| poll.dequeue().queue.clone()));
             leadership.dequeues.forget_silent(now_us.saturating_sub(3 * resend_us));
             leadership.dequeues.answered.retain(|_, answered_us| *answered_us + 3 * resend_us > now_us);
             let unserved = std::mem::take(&mut leadership.dequeues.unserved);
@@ -325,8 +366,11 @@ impl Replica {
         let due: Vec<u64> = due.collect();
         let ended: Vec<WaitingDequeue> =
             due.into_iter().filter_map(|ticket| leadership.dequeues.answer(ticket, step.now.mono_us)).collect();
-        for WaitingDequeue { reply_to, request, .. } in ended {
-            self.answer(step, reply_to, Ok(no_messages(&request)));
+        for poll in ended {
+            self.answer(step, poll.reply_to, Ok(no_messages(&poll.request)));
+            if poll.probed {
+                self.serve_dequeues(step, &poll.dequeue().queue);
+            }
         }
     }
 
@@ -350,6 +394,7 @@ mod tests {
             until_us: 1_000_000,
             heard_us: 0,
             proposed: false,
+            probed: false,
         }
     }
 

@@ -62,6 +62,9 @@ pub enum Command {
     Buses(Vec<cache::Command>),
     /// Like [`Command::Poll`], for a receive.
     PollReceive(Box<Receive>),
+    /// Like [`Command::Poll`] and [`Command::PollReceive`], with the client's node and that node's number for the
+    /// request.
+    PollFor(NodeId, u64, Box<queue::Command>),
 }
 
 /// See [`Command::Once`].
@@ -209,6 +212,7 @@ impl Command {
             Self::Fire(_) => level::JOBS,
             Self::Buses(_) => level::CACHE_BATCHES,
             Self::PollReceive(receive) => Row::Receive.level().max(receive.effect().level),
+            Self::PollFor(.., dequeue) => level::PROBES.max(dequeue.effect().level),
             Self::Date(_) => level::DATES,
             Self::Rehearse => level::REHEARSAL,
             Self::Once(once) => once.level(),

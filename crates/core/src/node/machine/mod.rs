@@ -178,6 +178,7 @@ impl Machine {
             }
             Command::Poll(it) => Outcome::Polled(self.queue.apply(at, &queue::Command::Dequeue(it.clone()))),
             Command::PollReceive(it) => Outcome::Polled(self.queue.apply(at, &queue::Command::Receive(it.clone()))),
+            Command::PollFor(.., dequeue) => Outcome::Polled(self.queue.apply(at, dequeue)),
             Command::Bus(command) => Outcome::Bus(self.memory.apply(at, command)),
             Command::Buses(commands) => Outcome::Buses(commands.iter().map(|it| self.memory.apply(at, it)).collect()),
             Command::Found(roster) => {

@@ -54,7 +54,7 @@ impl Replica {
             return;
         }
         let must_succeed = self.requests.must_succeed(id) && !bugs::has(Bug::UndoSentOnce);
-        let Some(sent) = self.requests.table.for_leader_mut(id) else { return };
+        let Some(sent) = self.requests.table.for_leader_mut(id) else { return self.take_back_spare(step, id, &result) };
         let own_session = sent.own_session && sent.slot.is_some();
         let sent_once = sent.sends <= 1 && !must_succeed;
         match next(result.as_ref().err(), sent.own_session, sent_once) {

@@ -19,8 +19,7 @@
 //! # Caveats
 //! - A command in the client's own session is not abandoned: the client may ask for its result through another
 //!   connection. For acquires see `leader::abandoned_acquires`.
-//! - A dequeue that waits is forgotten with its leader. If that leader had already proposed it, its messages come back
-//!   after their visibility timeout.
+//! - A dequeue that waits is forgotten with its leader. For the entries that this leader has left, see `polls`.
 
 use trine_protocol::queue::{GiveBack, Receive};
 use trine_protocol::{Error, ErrorCode, Request, Response};

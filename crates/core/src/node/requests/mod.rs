@@ -18,7 +18,7 @@
 //! | `send`, `stream`, `leader_search` | bring them to the leader, in order |
 //! | `answers` | decides between a reply and a resend |
 //! | `own_sessions`, `wait_sessions` | this node's sessions, for clients without one |
-//! | `waits` | the rules for requests that wait at the leader |
+//! | `waits`, `polls` | the rules for requests that wait at the leader |
 //! | `gone`, [`claim`] | give back the messages and locks that a disconnected client wins |
 //! | [`free_space`] | refuses growth while a node is short of disk or memory |
 
@@ -28,6 +28,7 @@ pub mod free_space;
 mod gone;
 pub(super) mod leader_search;
 mod own_sessions;
+mod polls;
 mod send;
 pub(super) mod stream;
 mod table;
@@ -63,6 +64,7 @@ pub(crate) struct ClientRequests {
     pub(crate) sessions: OwnSessions,
     /// Acquires in clients' own sessions whose connection has closed.
     pub(crate) abandoned_acquires: AbandonedAcquires,
+    resent: polls::Resent,
     /// The leader and term to which requests were last sent. Another leader does not know the waiting dequeues.
     leader: Option<(NodeId, Term)>,
     /// All requests are sent again once a leader is known, even if it is the same one.
@@ -245,6 +247,7 @@ impl Replica {
     pub(crate) fn reply(&mut self, step: &mut Step, id: u64, result: Result<Response, Error>) {
         let Some(entry) = self.requests.remove(id) else { return };
         self.requests.release_slot(&entry);
+        self.requests.resent.ended(id, &result);
         let Some(client) = entry.client else { return self.settle_own(step, entry, result) };
         self.note_grant(client, &entry, &result);
         let result = match (result, &entry.kind) {

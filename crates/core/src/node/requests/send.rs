@@ -56,6 +56,7 @@ impl Replica {
         let is_new = self.requests.leader.replace((leader, term)) != Some((leader, term));
         let interrupted = std::mem::take(&mut self.requests.interrupted);
         if is_new {
+            self.note_resent_dequeues(step);
             self.forget_abandoned_dequeues(step);
         }
         if is_new || interrupted {

@@ -20,6 +20,7 @@ use crate::record::Change;
 mod budget;
 mod gone;
 mod key_batches;
+mod polls;
 mod quotas;
 mod rest;
 mod snapshots;

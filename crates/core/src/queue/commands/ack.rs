@@ -21,7 +21,7 @@ impl Handle<Ack> for State {
         let slot = self.find_unpartitioned(&ack.queue)?;
         let id = match &ack.which {
             AckWhich::Receipt { id, token } => {
-                self.find_receipt(&ack.queue, slot, Receipt { id: *id, token: *token })?
+                self.find_acked(&ack.queue, slot, Receipt { id: *id, token: *token }, false)?
             }
             AckWhich::Body(body) => {
                 check_body(body)?;
@@ -72,7 +72,9 @@ impl State {
         receipt: Receipt,
         in_time: bool,
     ) -> Result<Index, Error> {
-        let id = self.find_receipt(queue, slot, receipt)?;
+        let was_delivered = |slot| self.queues[slot].deliveries.contains_key(&receipt.id);
+        let names_any = receipt.token == Receipt::ANY_TOKEN && !self.old_rules && slot.is_some_and(was_delivered);
+        let id = if names_any { receipt.id } else { self.find_receipt(queue, slot, receipt)? };
         let is_late = in_time && !self.queues[self.messages[id].slot].deliveries[&id].is_in_flight();
         if is_late { Err(too_late(id)) } else { Ok(id) }
     }

@@ -4,6 +4,7 @@
 //! copied for the result alone.
 
 use std::cmp::Ordering;
+use std::collections::BTreeMap;
 
 use trine_protocol::limits::QUEUES_RANKED_MAX;
 use trine_protocol::placement::partition;
@@ -116,7 +117,8 @@ impl State {
     }
 
     /// Of the wanted queues, those with the most messages, then with the most that were sent; and how many are left
-    /// out. A partitioned queue is not among them, because its partitions have all its messages.
+    /// out. The identities that pay for the queues take turns. A partitioned queue is not among them, because its
+    /// partitions have all its messages.
     pub fn busiest(
         &self,
         now: Instants,
@@ -125,15 +127,22 @@ impl State {
     ) -> (Vec<QueueLine>, usize) {
         let load = |row: &Row<'_>| (row.queue.map_or(0, Queue::len), row.traffic.sent);
         let order = |one: &Row<'_>, other: &Row<'_>| load(other).cmp(&load(one)).then_with(|| one.name.cmp(other.name));
-        let (mut first, mut total) = (First::new(count_max, order), 0);
+        let (mut by_payer, mut total) = (BTreeMap::new(), 0);
         let queues = self.queues.each().filter(|queue| queue.policy().partitions <= 1).map(Row::of);
         let rows = queues.chain(self.queues.resting.from(now, "").map(Row::resting));
         for row in rows.filter(|row| is_wanted(row.name)) {
-            first.offer(row);
+            let payer = match row.queue {
+                Some(_) => self.payers.of_queues.get(row.name),
+                None => self.queues.resting.payer(row.name),
+            };
+            let payer = payer.filter(|payer| !payer.is_nobody());
+            by_payer.entry(payer).or_insert_with(|| First::new(count_max, order)).offer(row);
             total += 1;
         }
+        let mut turns = Vec::from_iter(by_payer.into_values().flat_map(|own| own.finish().0.into_iter().enumerate()));
+        turns.sort_unstable_by(|one, other| one.0.cmp(&other.0).then_with(|| order(&one.1, &other.1)));
         let line = |row: Row<'_>| QueueLine { queue: row.name.to_owned(), ..self.figures_of(now, row) };
-        (first.finish().0.into_iter().map(line).collect(), total - count_max.min(total))
+        (turns.into_iter().take(count_max).map(|(_, row)| line(row)).collect(), total - count_max.min(total))
     }
 
     /// The line of a queue without its name.

@@ -15,7 +15,9 @@ use std::sync::Arc;
 use trine_protocol::queue::QueueTraffic;
 
 use super::queries::Instants;
+use crate::ledger::Identity;
 use crate::queue::state::State;
+use crate::queue::store::table::Slot;
 
 /// Resting queues of a group. Past it the older half is forgotten, which spares each message the upkeep of an order.
 const RESTING_MAX: usize = 10_000;
@@ -30,8 +32,10 @@ pub(crate) struct Resting {
     rests: u64,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 struct Rest {
+    /// Who paid for the queue.
+    payer: Identity,
     traffic: QueueTraffic,
     /// Log time of its last message's end.
     since_ms: u64,
@@ -46,19 +50,23 @@ impl Rest {
 }
 
 impl Resting {
-    pub(crate) fn insert(&mut self, name: Arc<str>, traffic: QueueTraffic, since_ms: u64) {
+    pub(crate) fn insert(&mut self, name: Arc<str>, payer: Identity, traffic: QueueTraffic, since_ms: u64) {
         if self.by_name.len() >= RESTING_MAX {
             let mut numbers = Vec::from_iter(self.by_name.values().map(|rest| rest.number));
             let median = *numbers.select_nth_unstable(RESTING_MAX / 2).1;
             self.by_name.retain(|_, rest| rest.number >= median);
         }
         self.rests += 1;
-        self.by_name.insert(name, Rest { traffic, since_ms, number: self.rests });
+        self.by_name.insert(name, Rest { payer, traffic, since_ms, number: self.rests });
     }
 
     /// Removes a resting queue, and returns its name and its counts.
     pub(crate) fn take(&mut self, name: &str) -> Option<(Arc<str>, QueueTraffic)> {
         self.by_name.remove_entry(name).map(|(name, rest)| (name, rest.traffic))
+    }
+
+    pub(crate) fn payer(&self, name: &str) -> Option<&Identity> {
+        self.by_name.get(name).map(|rest| &rest.payer)
     }
 
     /// The resting queues that are still shown, from this name on.
@@ -69,6 +77,16 @@ impl Resting {
 }
 
 impl State {
+    /// Keeps the counts of a queue that is about to vanish with its last message.
+    pub(crate) fn rest_if_unused(&mut self, slot: Slot) {
+        let queue = &self.queues[slot];
+        if queue.is_unused() {
+            let payer = self.payers.of_queues.get(&queue.name).cloned().unwrap_or_default();
+            let (name, traffic) = (Arc::clone(&queue.name), queue.traffic);
+            self.queues.resting.insert(name, payer, traffic, self.jobs.now.stamp_ms);
+        }
+    }
+
     /// The counts of a queue, also of one that rests.
     pub fn traffic(&self, now: Instants, queue: &str) -> Option<QueueTraffic> {
         let resting = || self.queues.resting.by_name.get(queue)?.shown(now);
@@ -90,7 +108,12 @@ mod tests {
     fn the_queues_that_came_to_rest_last_are_kept_and_shown_for_a_while() {
         let mut resting = Resting::default();
         for sent in 0..3 * RESTING_MAX as u64 {
-            resting.insert(format!("q{sent}").into(), QueueTraffic { sent, ..QueueTraffic::default() }, 7);
+            resting.insert(
+                format!("q{sent}").into(),
+                Identity::default(),
+                QueueTraffic { sent, ..QueueTraffic::default() },
+                7,
+            );
             assert!(resting.by_name.len() <= RESTING_MAX);
         }
         let shown = |stamp_ms| resting.from(Instants { stamp_ms, span_ms: 0 }, "").map(|(_, traffic)| traffic.sent);

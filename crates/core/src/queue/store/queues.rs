@@ -228,15 +228,6 @@ impl Queues {
         Some(queue.name)
     }
 
-    /// Keeps the counts of a queue that is about to vanish with its last message.
-    pub(crate) fn rest_if_unused(&mut self, slot: Slot, now_ms: u64) {
-        let queue = &self[slot];
-        if queue.is_unused() {
-            let (name, traffic) = (Arc::clone(&queue.name), queue.traffic);
-            self.resting.insert(name, traffic, now_ms);
-        }
-    }
-
     /// The name of a queue; None if the slot is free.
     pub(crate) fn name(&self, slot: Slot) -> Option<&Arc<str>> {
         self.slots[slot as usize].as_ref().map(|queue| &queue.name)

@@ -7,6 +7,7 @@ use trine_protocol::queue::{
 };
 
 use crate::ids::At;
+use crate::ledger::Payer;
 use crate::queue::{Answer, Command, Instants, State};
 
 #[derive(Default)]
@@ -129,6 +130,21 @@ fn a_ranking_keeps_to_its_names_and_the_metrics_to_the_fullest_queues() {
     let (lines, left_out) = bench.state.busiest(bench.now, &|name| name != "a!", 5);
     assert_eq!(Vec::from_iter(lines.iter().map(|line| &line.queue)), ["b", "a", "a#1", "a#x", "a#0"]);
     assert_eq!(left_out, 1);
+}
+
+#[test]
+fn identities_take_turns_for_the_metrics_also_with_queues_that_rest() {
+    let mut bench = Bench::default();
+    for (identity, queues) in [("a", "a1 a1 a1 a2 a2 a3 a3 a4 a4"), ("b", "b1"), ("c", "")] {
+        bench.state.ledger().set_payer(Some(Payer::named(identity)));
+        queues.split_whitespace().for_each(|queue| bench.send(queue));
+    }
+    bench.pass("c1");
+    bench.state.ledger().set_payer(Some(Payer::named("a")));
+    ["a5", "a5"].into_iter().for_each(|queue| bench.pass(queue));
+    let (lines, left_out) = bench.state.busiest(bench.now, &|_| true, 5);
+    assert_eq!(Vec::from_iter(lines.iter().map(|line| &line.queue)), ["a1", "b1", "c1", "a2", "a3"]);
+    assert_eq!(left_out, 2);
 }
 
 #[test]

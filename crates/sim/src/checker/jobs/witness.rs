@@ -110,6 +110,11 @@ impl Witness {
                 Some(Command::Once(once) | Command::OnceBeforeGap(once, _)),
                 Outcome::Once { result, repeated: false },
             ) => event_of(once.operation, result),
+            (Some(Command::PollFor(.., dequeue)), Outcome::Polled(result))
+                if result.is_ok() || matches!(*dequeue, queue::Command::Receive(_)) =>
+            {
+                event_of(Operation::Queue(*dequeue), result.map(Answer::Queue))
+            }
             (Some(Command::PollReceive(receive)), Outcome::Polled(result)) => {
                 event_of(Operation::Queue(queue::Command::Receive(receive)), result.map(Answer::Queue))
             }

@@ -1,0 +1,125 @@
+//! Dequeues that wait while their node or their leader dies.
+
+use trine_protocol::cluster::SessionOpened;
+use trine_protocol::queue::{Delivery, Dequeued};
+
+use super::*;
+use crate::record;
+
+fn poll() -> Dequeue {
+    Dequeue { queue: "q".into(), visibility_ms: 3_600_000, wait_ms: 30_000, ..Dequeue::default() }
+}
+
+fn deliveries(result: &Result<Response, Error>) -> &[Delivery] {
+    let Ok(Response::Dequeue(Dequeued { deliveries })) = result else { panic!("{result:?}") };
+    deliveries
+}
+
+impl Alone {
+    /// Another node sends its dequeue, and a moment passes.
+    fn poll_of_another_node(&mut self, id: u64) {
+        let (request, at, payer) = (poll().into(), Default::default(), Default::default());
+        let forward = Forward { id, session: 0, sequence: 0, acked_below: 0, request, at, payer };
+        self.replica.handle_forward(&mut Step::new(self.now), forward, Some(NodeId::numbered(2)));
+        self.wait();
+    }
+
+    fn delivered_in_all(&self) -> u64 {
+        self.replica.member.machine.queue().totals().counts.delivered
+    }
+}
+
+#[test]
+fn the_dequeues_of_a_node_that_has_just_died_take_nothing() {
+    let mut alone = Alone::new();
+    (70..73).for_each(|id| alone.poll_of_another_node(id));
+    alone.request(1, poll());
+    alone.enqueue(2, "q", "body");
+    (0..25).for_each(|_| alone.wait());
+    alone.answer_fetches();
+    assert_eq!((deliveries(&alone.replies[&RequestId(1)])[0].deliveries, alone.delivered_in_all()), (1, 1));
+}
+
+#[test]
+fn a_dequeue_keeps_its_turn_while_its_node_is_probed() {
+    let mut alone = Alone::new();
+    alone.poll_of_another_node(70);
+    alone.request(1, poll());
+    alone.enqueue(2, "q", "body");
+    assert_eq!(alone.delivered_in_all(), 0);
+    alone.poll_of_another_node(70);
+    assert_eq!((alone.delivered_in_all(), alone.replies.get(&RequestId(1))), (1, None));
+}
+
+fn requests(effects: &Effects) -> Vec<Forward> {
+    let forward = |(_, message): &(NodeId, std::sync::Arc<GroupMessage>)| match &**message {
+        GroupMessage::Forward(forward) => Some(forward.clone()),
+        _ => None,
+    };
+    effects.send.iter().filter_map(forward).collect()
+}
+
+impl Follower {
+    /// A follower with its own session and a waiting dequeue, and its number for that.
+    fn polling() -> (Self, u64) {
+        let mut follower = Self::new();
+        let open = requests(&follower.replica.handle(follower.now, Input::Tick));
+        follower.answer(open[0].id, Ok(Response::OpenSession(SessionOpened { session: 5, timeout_ms: 60_000 })));
+        let (request, deadline_us) = (poll().into(), follower.now.mono_us + 60_000_000);
+        let input = Input::Request { id: RequestId(1), session: None, deadline_us, payer: Default::default(), request };
+        let id = requests(&follower.replica.handle(follower.now, input))[0].id;
+        (follower, id)
+    }
+
+    /// The leader of term 2 commits two messages, and so many entries for the dequeue.
+    fn learn(&mut self, id: u64, polls: usize) -> Effects {
+        let enqueue = queue::Command::Enqueue(Enqueue { queue: "q".into(), body: "m".into(), ..Enqueue::default() });
+        let send = |sequence| Command::Once(Once::new(1, sequence, 0, Operation::Queue(enqueue.clone())));
+        let take = Command::PollFor(NodeId::numbered(2), id, Box::new(queue::Command::Dequeue(poll())));
+        let commands = [Command::OpenSession, send(1), send(2)].into_iter().chain(vec![take; polls]);
+        let entries = Vec::from_iter((1..).zip(commands).map(|(index, command)| {
+            let data = record::encode(&command).into();
+            raft::Entry { index, term: 1, stamp_ms: 1, span_ms: 0, data, membership: None }
+        }));
+        let commit = entries.len() as u64;
+        let body = Body::Append { prev_index: 0, prev_term: 0, entries, commit, round: 1, log_time_ms: 1 };
+        let message = GroupMessage::Raft(Message::new(2, body));
+        let mut effects = self.replica.handle(self.now, Input::Peer { from: NodeId::numbered(1), message });
+        for write in std::mem::take(&mut effects.persist) {
+            let more = self.replica.handle(self.now, Input::Persisted { sequence: write.sequence });
+            effects.reply.extend(more.reply);
+            effects.send.extend(more.send);
+        }
+        effects
+    }
+}
+
+/// The ids of the messages that a node of the first feature level gives back.
+fn given_back(effects: &Effects) -> Vec<u64> {
+    let id = |forward: Forward| if let Request::Nack(nack) = forward.request { Some(nack.receipt.id) } else { None };
+    requests(effects).into_iter().filter_map(id).collect()
+}
+
+#[test]
+fn a_node_repeats_a_probed_dequeue_at_once_if_it_has_it() {
+    let (mut follower, id) = Follower::polling();
+    assert_eq!(requests(&follower.receive(GroupMessage::Probe(id)))[0].id, id);
+    assert_eq!(requests(&follower.receive(GroupMessage::Probe(id + 1))), []);
+}
+
+#[test]
+fn a_client_gets_one_delivery_that_dead_leaders_made_and_the_other_goes_back() {
+    let (mut follower, id) = Follower::polling();
+    let effects = follower.learn(id, 2);
+    let [(RequestId(1), result)] = &effects.reply[..] else { panic!("{:?}", effects.reply) };
+    assert_eq!((deliveries(result)[0].id, given_back(&effects)), (2, vec![3]));
+    let late = follower.receive(GroupMessage::Answer(Answer { id, result: result.clone() }));
+    assert_eq!(given_back(&late), [0; 0], "the client has it");
+}
+
+#[test]
+fn what_a_dead_leader_delivered_to_a_client_that_has_gone_goes_back() {
+    let (mut follower, id) = Follower::polling();
+    follower.replica.handle(follower.now, Input::Gone { id: RequestId(1) });
+    assert_eq!(given_back(&follower.learn(id, 1)), [2]);
+}
