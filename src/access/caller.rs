@@ -86,7 +86,7 @@ impl From<Caller> for Admission {
 
 impl Caller {
     /// The name of the caller's identity.
-    fn name(&self) -> &str {
+    pub(super) fn name(&self) -> &str {
         match self {
             Self::Cluster => "the cluster",
             Self::Certified(name) | Self::Token(name, _) => name,

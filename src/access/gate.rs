@@ -27,7 +27,7 @@ use crate::mutex::Mutex;
 use super::account::{Account, Counted, Resource};
 use super::caller::{Admission, Caller};
 use super::file::Mode;
-use super::listing::is_listing;
+use super::listing::{self, is_listing};
 use super::{Access, Rules};
 
 /// A request that still waits after this time costs its node only memory, so it no longer counts as in flight.
@@ -91,6 +91,12 @@ impl Client {
         if backs_up { backup.to_vec() } else { own }
     }
 
+    /// Whether an answer may name this queue.
+    fn may_look(&self, queue: &str) -> bool {
+        self.access.rules().mode == Mode::Observe
+            || self.access.allows(&self.admission.caller, &[Need::On(Action::QueueLook, queue)])
+    }
+
     /// Takes the quotas of other identities out of a status, which needs no grant.
     fn hide_quotas(&self, status: &mut NodeStatus) {
         if !self.access.administers(&self.admission.caller) {
@@ -149,6 +155,10 @@ impl Client {
         drop(needs);
         if let Request::ListRefusals(_) = request {
             return Ok(Response::ListRefusals(self.access.refusals()));
+        }
+        if let Request::ListSources(list) = request {
+            let listed = listing::sources((gateway, &options), list, |queue| self.may_look(queue));
+            return Box::pin(listed).await.map(Response::ListSources);
         }
         if matches!(request, Request::Status(_) | Request::Survey(_)) {
             let mut response = gateway.call(request, options).await?;
@@ -256,6 +266,10 @@ impl<G: Gateway> Gateway for Gate<G> {
         Ok(Some(Self { gateway: self.gateway.clone(), client: Some(Arc::new(client)) }))
     }
 
+    fn identity(&self) -> &str {
+        self.client.as_ref().map_or("", |client| client.admission.caller.name())
+    }
+
     fn administers(&self) -> bool {
         self.client.as_ref().is_some_and(|client| client.access.administers(&client.admission.caller))
     }
@@ -337,12 +351,7 @@ impl<G: Gateway> Gateway for Gate<G> {
     }
 
     fn queue_metrics(&self, is_shown: &dyn Fn(&str) -> bool) -> String {
-        let client = self.client.as_ref().filter(|client| client.access.rules().mode == Mode::Enforce);
-        let may_look = |queue: &str| {
-            client.is_none_or(|client| {
-                client.access.allows(&client.admission.caller, &[Need::On(Action::QueueLook, queue)])
-            })
-        };
+        let may_look = |queue: &str| self.client.as_ref().is_none_or(|client| client.may_look(queue));
         self.gateway.queue_metrics(&|queue| is_shown(queue) && may_look(queue))
     }
 }

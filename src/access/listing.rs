@@ -17,7 +17,7 @@ use trine_protocol::limits::{NAME_BYTES_MAX, SCHEDULES_LISTED_MAX};
 use trine_protocol::lock::{FencePage, LockPage};
 use trine_protocol::needs::{Action, Need};
 use trine_protocol::operations::answer;
-use trine_protocol::queue::{ListSchedules, Queues, RankQueues, Schedules};
+use trine_protocol::queue::{ListSchedules, ListSources, Queues, RankQueues, Schedules, Sources};
 use trine_protocol::{Error, ErrorCode, Request, Response};
 
 use crate::gateway::{CallOptions, Gateway};
@@ -142,6 +142,22 @@ impl Visible {
         let is_ahead = |range: &&Names| after < range.first() || range.have_all(after);
         let next = self.ranges.iter().find(is_ahead)?;
         Some(just_before(next.first()).max(after.to_owned()))
+    }
+}
+
+/// The next sources of a dead-letter queue that the client may look at. The page is empty only if none follow.
+pub(super) async fn sources<G: Gateway>(
+    (gateway, options): (&G, &CallOptions),
+    mut list: ListSources,
+    may_look: impl Fn(&str) -> bool,
+) -> Result<Sources, Error> {
+    loop {
+        let mut page = answer::<ListSources>(gateway.call(list.clone().into(), options.clone()).await?)?;
+        list.after = page.queues.last().cloned().unwrap_or_default();
+        page.queues.retain(|queue| may_look(queue));
+        if !page.more || !page.queues.is_empty() {
+            return Ok(page);
+        }
     }
 }
 

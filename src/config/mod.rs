@@ -37,7 +37,7 @@ pub use file::FileArgs;
 pub(crate) use file::read_saved;
 pub use queue_metrics::QueueMetricsArgs;
 pub use secret::Secret;
-pub use sqs::{SqsArgs, SqsFiles};
+pub use sqs::{SQS_ACCOUNT_DEFAULT, SqsArgs, SqsFiles, SqsNames};
 pub use stateful_set::{Pods, StatefulSet, StatefulSetArgs};
 
 /// Default number of groups: with three nodes, each node leads one.
@@ -539,7 +539,7 @@ impl ServeConfig {
         let members = self.members.iter().flat_map(|member| [&member.client, &member.peer, &member.http]);
         let own = members.chain([&self.listen_client, &self.listen_peer]).chain(&self.listen_http);
         let own = own.chain(&self.flags.sqs.listen_sqs);
-        let of_sqs = self.flags.sqs.sqs_url.as_ref().and_then(|url| url.parse::<hyper::Uri>().ok());
+        let of_sqs = self.flags.sqs.names.sqs_url.as_ref().and_then(|url| url.parse::<hyper::Uri>().ok());
         let own = own.map(Address::host).chain(of_sqs.as_ref().and_then(hyper::Uri::host));
         own.map(str::to_ascii_lowercase).chain(self.flags.http_hosts.iter().cloned()).collect()
     }

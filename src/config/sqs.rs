@@ -4,21 +4,32 @@ use std::path::PathBuf;
 
 use super::Address;
 
+/// The account that other local servers of SQS use too.
+pub const SQS_ACCOUNT_DEFAULT: &str = "000000000000";
+
 /// The port that speaks SQS.
 #[derive(Clone, Debug, clap::Args)]
 pub struct SqsArgs {
     /// Address on which to listen for clients of Amazon SQS; by default, none.
     #[arg(long, env = "TRINE_LISTEN_SQS", value_name = "ADDR")]
     pub listen_sqs: Option<Address>,
+    /// The names that clients see.
+    #[command(flatten)]
+    pub names: SqsNames,
+    /// The files that protect the port.
+    #[command(flatten)]
+    pub files: SqsFiles,
+}
+
+/// The parts of URLs and ARNs, which `trine up` takes too.
+#[derive(Clone, Debug, clap::Args)]
+pub struct SqsNames {
     /// Start of the URLs of SQS queues, for a proxy that changes the Host; by default, the address in each request.
     #[arg(long, env = "TRINE_SQS_URL", value_name = "URL", value_parser = parse_url)]
     pub sqs_url: Option<String>,
     /// Account in the URLs and ARNs of SQS queues.
-    #[arg(long, env = "TRINE_SQS_ACCOUNT", value_name = "DIGITS", default_value = "000000000000", value_parser = parse_account)]
+    #[arg(long, env = "TRINE_SQS_ACCOUNT", value_name = "DIGITS", default_value = SQS_ACCOUNT_DEFAULT, value_parser = parse_account)]
     pub sqs_account: String,
-    /// The files that protect the port.
-    #[command(flatten)]
-    pub files: SqsFiles,
 }
 
 /// The files that protect the port, which `trine up` takes too.

@@ -2,10 +2,15 @@
 //!
 //! If all slots are taken, a new connection evicts one that has nothing to lose: one that has not authenticated, or
 //! that is idle between two requests. The victim is the oldest such connection of the address with the most slots.
+//!
+//! Behind a proxy all clients have one address, and only a request shows whose a connection is. So a connection without
+//! a slot may stay as a *guest* until its first request. It then takes a slot from the identity that has the most at
+//! its address, busy or not, unless that leaves this identity with fewer than its own.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use tokio_util::sync::CancellationToken;
 
@@ -29,14 +34,20 @@ struct Pool {
 struct Taken {
     all: usize,
     by_address: BTreeMap<IpAddr, OfAddress>,
+    /// By number, so oldest first.
+    guests: BTreeMap<u64, CancellationToken>,
+    /// Evicted connections that are still open.
+    leaving: usize,
     next: u64,
 }
 
 #[derive(Debug, Default)]
 struct OfAddress {
-    count: usize,
-    /// The slots that can be evicted, oldest first.
-    evictable: BTreeMap<u64, CancellationToken>,
+    /// The slots by number, each with the identity of its last request.
+    slots: BTreeMap<u64, (Arc<str>, CancellationToken)>,
+    by_identity: BTreeMap<Arc<str>, usize>,
+    /// The slots that have nothing to lose.
+    evictable: BTreeSet<u64>,
 }
 
 /// The slot of one connection, held until dropped. A new slot can be evicted.
@@ -46,6 +57,8 @@ pub(crate) struct Slot {
     address: IpAddr,
     number: u64,
     evicted: CancellationToken,
+    /// Changes only under the lock.
+    is_guest: AtomicBool,
 }
 
 /// Protects a slot from eviction until dropped.
@@ -76,47 +89,97 @@ impl Slots {
     /// # Errors
     /// [`Full`] if no slot is available.
     pub(crate) fn take(&self, address: IpAddr) -> Result<Slot, Full> {
-        let address = network(address);
         let mut taken = self.0.taken.lock();
-        let own = taken.by_address.get(&address).map_or(0, |of_address| of_address.count);
-        if own >= self.0.of_address_max {
-            return Err(Full::Address);
-        }
-        if taken.all >= self.0.max && !taken.evict_one(own) {
-            return Err(Full::Node);
-        }
+        taken.make_room(&self.0, network(address))?;
+        let slot = self.slot(&mut taken, address, false);
+        taken.insert(&slot, "").evictable.insert(slot.number);
+        Ok(slot)
+    }
+
+    /// Takes a slot, or else lets the connection be a guest. That may evict the oldest guest, so that silent ones keep
+    /// no other out.
+    pub(crate) fn take_or_visit(&self, address: IpAddr) -> Slot {
+        self.take(address).unwrap_or_else(|_| {
+            let mut taken = self.0.taken.lock();
+            if taken.guests.len() >= self.0.beyond_max()
+                && let Some((_, oldest)) = taken.guests.pop_first()
+            {
+                oldest.cancel();
+            }
+            let slot = self.slot(&mut taken, address, true);
+            taken.guests.insert(slot.number, slot.evicted());
+            slot
+        })
+    }
+
+    fn slot(&self, taken: &mut Taken, address: IpAddr, is_guest: bool) -> Slot {
         taken.next += 1;
-        taken.all += 1;
-        let (number, evicted) = (taken.next, CancellationToken::new());
-        let of_address = taken.by_address.entry(address).or_default();
-        of_address.count += 1;
-        of_address.evictable.insert(number, evicted.clone());
-        Ok(Slot { slots: self.clone(), address, number, evicted })
+        let (address, evicted) = (network(address), CancellationToken::new());
+        Slot { slots: self.clone(), address, number: taken.next, evicted, is_guest: is_guest.into() }
+    }
+}
+
+impl Pool {
+    /// Guests at a time, and connections that close for them. Both use the files that a node keeps for itself.
+    fn beyond_max(&self) -> usize {
+        (self.max / 16).clamp(16, 256)
     }
 }
 
 impl Taken {
-    /// Evicts a connection whose address then still has as many slots as the new connection's address, which has `own`.
-    fn evict_one(&mut self, own: usize) -> bool {
-        let candidates = self.by_address.iter_mut().filter(|(_, holder)| !holder.evictable.is_empty());
-        let with_most = candidates.max_by_key(|(_, holder)| holder.count);
-        let Some((address, holder)) = with_most.filter(|(_, holder)| holder.count > own + 1) else { return false };
-        let address = *address;
-        if let Some((_, evicted)) = holder.evictable.pop_first() {
-            evicted.cancel();
+    fn make_room(&mut self, pool: &Pool, address: IpAddr) -> Result<(), Full> {
+        let own = self.by_address.get(&address).map_or(0, |of_address| of_address.slots.len());
+        if own >= pool.of_address_max {
+            return Err(Full::Address);
         }
-        self.release(address);
-        true
+        if self.all >= pool.max { self.evict_idle(own).ok_or(Full::Node) } else { Ok(()) }
     }
 
-    fn release(&mut self, address: IpAddr) {
+    /// Evicts a connection whose address then still has as many slots as the new connection's address, which has `own`.
+    fn evict_idle(&mut self, own: usize) -> Option<()> {
+        let candidates = self.by_address.iter().filter(|(_, holder)| !holder.evictable.is_empty());
+        let with_most = candidates.max_by_key(|(_, holder)| holder.slots.len());
+        let (address, holder) = with_most.filter(|(_, holder)| holder.slots.len() > own + 1)?;
+        self.evict(*address, *holder.evictable.first()?)
+    }
+
+    /// The same among the identities at one address. An idle connection goes before a busy one.
+    fn evict_for(&mut self, pool: &Pool, address: IpAddr, identity: &str) -> Option<()> {
+        let holder = self.by_address.get(&address).filter(|_| self.leaving < pool.beyond_max())?;
+        let own = holder.by_identity.get(identity).copied().unwrap_or(0);
+        let with_most = holder.by_identity.iter().max_by_key(|(_, count)| **count);
+        let (other, _) = with_most.filter(|(_, count)| **count > own + 1)?;
+        let victim = holder.evictable.iter().chain(holder.slots.keys()).find(|it| holder.slots[it].0 == *other)?;
+        self.evict(address, *victim)
+    }
+
+    fn evict(&mut self, address: IpAddr, number: u64) -> Option<()> {
+        self.remove(address, number)?.cancel();
+        self.leaving += 1;
+        Some(())
+    }
+
+    fn insert(&mut self, slot: &Slot, identity: &str) -> &mut OfAddress {
+        self.all += 1;
+        let (holder, identity) = (self.by_address.entry(slot.address).or_default(), Arc::<str>::from(identity));
+        *holder.by_identity.entry(Arc::clone(&identity)).or_default() += 1;
+        holder.slots.insert(slot.number, (identity, slot.evicted()));
+        holder
+    }
+
+    fn remove(&mut self, address: IpAddr, number: u64) -> Option<CancellationToken> {
+        let holder = self.by_address.get_mut(&address)?;
+        let (identity, evicted) = holder.slots.remove(&number)?;
         self.all -= 1;
-        if let Some(of_address) = self.by_address.get_mut(&address) {
-            of_address.count -= 1;
-            if of_address.count == 0 {
-                self.by_address.remove(&address);
-            }
+        holder.evictable.remove(&number);
+        match holder.by_identity.get_mut(&identity) {
+            Some(count @ 2..) => *count -= 1,
+            _ => drop(holder.by_identity.remove(&identity)),
         }
+        if holder.slots.is_empty() {
+            self.by_address.remove(&address);
+        }
+        Some(evicted)
     }
 }
 
@@ -126,14 +189,45 @@ impl Slot {
         self.evicted.clone()
     }
 
-    /// Protects the slot from eviction for good.
+    pub(crate) fn address(&self) -> IpAddr {
+        self.address
+    }
+
+    pub(crate) fn is_guest(&self) -> bool {
+        self.is_guest.load(Relaxed)
+    }
+
+    /// Notes whose request the connection is busy with. A guest gets its slot now.
+    ///
+    /// # Errors
+    /// [`Full`] if it is not the turn of a guest's identity.
+    pub(crate) fn serves(&self, identity: &str) -> Result<(), Full> {
+        let (pool, address) = (&*self.slots.0, self.address);
+        let mut taken = pool.taken.lock();
+        if self.is_guest() {
+            taken.guests.get(&self.number).ok_or(Full::Node)?;
+            taken.make_room(pool, address).or_else(|full| taken.evict_for(pool, address, identity).ok_or(full))?;
+            taken.guests.remove(&self.number);
+            self.is_guest.store(false, Relaxed);
+        } else {
+            let held = taken.by_address.get(&address).and_then(|holder| holder.slots.get(&self.number));
+            if held.is_none_or(|(last, _)| **last == *identity) {
+                return Ok(());
+            }
+            taken.remove(address, self.number);
+        }
+        taken.insert(self, identity);
+        Ok(())
+    }
+
+    /// Protects the slot for good from eviction as an idle one.
     pub(crate) fn pin(&self) {
         if let Some(of_address) = self.slots.0.taken.lock().by_address.get_mut(&self.address) {
             of_address.evictable.remove(&self.number);
         }
     }
 
-    /// Protects the slot from eviction during a request.
+    /// The same during a request.
     pub(crate) fn busy(&self) -> Busy<'_> {
         self.pin();
         Busy(self)
@@ -142,10 +236,10 @@ impl Slot {
 
 impl Drop for Busy<'_> {
     fn drop(&mut self) {
-        let Slot { slots, address, number, evicted } = self.0;
+        let Slot { slots, address, number, .. } = self.0;
         let mut taken = slots.0.taken.lock();
-        if let Some(of_address) = taken.by_address.get_mut(address).filter(|_| !evicted.is_cancelled()) {
-            of_address.evictable.insert(*number, evicted.clone());
+        if let Some(holder) = taken.by_address.get_mut(address).filter(|holder| holder.slots.contains_key(number)) {
+            holder.evictable.insert(*number);
         }
     }
 }
@@ -153,12 +247,10 @@ impl Drop for Busy<'_> {
 impl Drop for Slot {
     fn drop(&mut self) {
         let mut taken = self.slots.0.taken.lock();
-        // Eviction has already lowered the count.
-        if !self.evicted.is_cancelled() {
-            if let Some(of_address) = taken.by_address.get_mut(&self.address) {
-                of_address.evictable.remove(&self.number);
-            }
-            taken.release(self.address);
+        if self.is_guest() {
+            taken.guests.remove(&self.number);
+        } else if taken.remove(self.address, self.number).is_none() {
+            taken.leaving -= 1;
         }
     }
 }
@@ -192,6 +284,34 @@ mod tests {
         assert_eq!(take("2001:db8::3").unwrap_err(), Full::Address, "they are one network");
         drop((third, fourth));
         assert!(slots.0.taken.lock().by_address.is_empty());
+    }
+
+    #[test]
+    fn identities_behind_one_address_end_with_equal_parts() {
+        for slots in [Slots::new(9, 6), Slots::new(6, 9)] {
+            let ask = |identity: &str| {
+                let slot = slots.take_or_visit("192.0.2.1".parse().unwrap());
+                slot.pin();
+                slot.serves(identity).ok().map(|()| slot)
+            };
+            let a = Vec::from_iter(std::iter::from_fn(|| ask("a")));
+            drop(a[4].busy());
+            let first = ask("b").unwrap();
+            assert!(a[4].evicted().is_cancelled(), "the idle one goes first");
+            let [b, c] = ["b", "c"].map(|identity| Vec::from_iter(std::iter::from_fn(|| ask(identity))));
+            let open = |all: &[Slot]| all.iter().filter(|slot| !slot.evicted().is_cancelled()).count();
+            assert_eq!([a.len(), open(&a), open(&b) + open(std::slice::from_ref(&first)), open(&c)], [6, 2, 2, 2]);
+            drop((a, first, b, c));
+            let taken = slots.0.taken.lock();
+            assert!(taken.all + taken.leaving == 0 && taken.by_address.is_empty() && taken.guests.is_empty());
+        }
+    }
+
+    #[test]
+    fn silent_guests_keep_no_other_out() {
+        let slots = Slots::new(0, 0);
+        let guests = Vec::from_iter((0..17).map(|_| slots.take_or_visit("192.0.2.1".parse().unwrap())));
+        assert!(guests[0].evicted().is_cancelled() && !guests[1].evicted().is_cancelled() && guests[16].is_guest());
     }
 
     #[test]

@@ -125,6 +125,10 @@ pub trait Gateway: Clone + Send + Sync + 'static {
     fn admit(&self, _shown: &Credentials<'_>) -> Result<Option<Self>, Error> {
         Ok(None)
     }
+    /// The name of the client's identity; empty if the node tells no clients apart.
+    fn identity(&self) -> &str {
+        ""
+    }
     /// Whether the client administers the cluster: a node reserves some connection slots for administrators.
     fn administers(&self) -> bool {
         false

@@ -319,7 +319,8 @@ impl Node {
         options: &http::RestOptions,
     ) {
         let Some(port) = port else { return };
-        let endpoint = sqs::Endpoint::new(config.flags.sqs.sqs_account.clone(), config.flags.sqs.sqs_url.clone());
+        let endpoint =
+            sqs::Endpoint::new(config.flags.sqs.names.sqs_account.clone(), config.flags.sqs.names.sqs_url.clone());
         let options = http::RestOptions {
             sqs: Some(Arc::new(endpoint)),
             allow_foreign_hosts: false,

@@ -46,7 +46,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use trine_protocol::tls::Tls;
 
-use crate::config::{FileArgs, MEMORY_MB_MIN, Secret, SqsFiles, parse_host, parse_origin};
+use crate::config::{FileArgs, MEMORY_MB_MIN, Secret, SqsFiles, SqsNames, parse_host, parse_origin};
 use crate::log_lines;
 
 use super::cert;
@@ -111,6 +111,9 @@ pub(crate) struct UpArgs {
     /// File that says who may do what, see docs/operate/grants.md; without one, every client may do everything.
     #[arg(long, env = "TRINE_ACCESS", value_name = "FILE")]
     pub(crate) access: Option<PathBuf>,
+    /// The names that clients of SQS see.
+    #[command(flatten)]
+    pub(crate) sqs_names: SqsNames,
     /// The files that protect the ports for SQS.
     #[command(flatten)]
     pub(crate) sqs: SqsFiles,

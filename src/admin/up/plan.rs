@@ -228,6 +228,13 @@ fn arguments(node: &Node, members: &[String], args: &UpArgs, cluster_id: u64) ->
     ] {
         path.iter().for_each(|path| flag(name, &path.to_string_lossy()));
     }
+    args.sqs_names.sqs_url.iter().for_each(|url| flag("--sqs-url", url));
+    if args.sqs_names.sqs_account != crate::config::SQS_ACCOUNT_DEFAULT
+        || std::env::var_os("TRINE_SQS_ACCOUNT").is_some()
+    {
+        // Only then: the program may have been replaced by an older one, which would refuse the flag.
+        flag("--sqs-account", &args.sqs_names.sqs_account);
+    }
     flag("--log-format", "text");
     if args.all_interfaces {
         // The announcement warns once for all nodes.

@@ -1,7 +1,6 @@
 //! Accepts and limits HTTP connections, and closes them at shutdown.
 
 use std::convert::Infallible;
-use std::net::IpAddr;
 use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -14,13 +13,12 @@ use hyper::{Request, Version};
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use trine_protocol::{Error, ErrorCode};
 
-use crate::gateway::connection_slots::{Full, Slot, Slots};
+use crate::gateway::connection_slots::{Slot, Slots};
 use crate::gateway::{Gateway, keepalive, log_limit};
 use crate::metrics::{self, Refused};
 use crate::tls::{First, PLAIN_REFUSED, Proof, Stream};
@@ -34,13 +32,10 @@ use super::{HEAD_BYTES_MAX, dispatch};
 use crate::api::sqs;
 
 /// How long an evicted or revoked connection has to finish the answer that it is sending.
-const LAST_ANSWER_MAX: Duration = Duration::from_secs(1);
+pub(super) const LAST_ANSWER_MAX: Duration = Duration::from_secs(1);
 /// Pause after a failed accept: the process is out of file descriptors, and one will be free soon.
 const ACCEPT_RETRY_MS: u64 = 100;
 const KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
-/// Connections at a time that get the answer that there are too many; further ones are just closed, because answering
-/// costs memory too.
-const REFUSALS_MAX: usize = 64;
 /// How long a client of SQS that is not let in has for its request and the answer.
 const SQS_REFUSAL_MAX: Duration = Duration::from_secs(3);
 /// Time beyond the advertised keep-alive for which an idle connection stays open, so that a request that a client sends
@@ -75,17 +70,21 @@ async fn accept<G: Gateway>(
     connections: TaskTracker,
     stop: CancellationToken,
 ) {
-    let refusals = Arc::new(Semaphore::new(REFUSALS_MAX));
     loop {
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
             () = stop.cancelled() => return,
         };
         match accepted {
-            Ok((stream, address)) => match slots.take(address.ip()) {
-                Ok(slot) => drop(connections.spawn(connection(stream, service.clone(), stop.clone(), slot))),
-                Err(full) => refuse(stream, address.ip(), full, &service, &refusals),
-            },
+            Ok((stream, address)) => {
+                let slot = slots.take_or_visit(address.ip());
+                let is_guest = slot.is_guest();
+                connections.spawn(connection(stream, service.clone(), stop.clone(), slot));
+                if is_guest {
+                    // A burst of guests must not evict those that have not run yet.
+                    tokio::task::yield_now().await;
+                }
+            }
             Err(error) => {
                 if let Some(suppressed) = log_limit::allow("HTTP accept failed") {
                     tracing::warn!(%error, suppressed, "cannot accept an HTTP connection");
@@ -94,40 +93,6 @@ async fn accept<G: Gateway>(
             }
         }
     }
-}
-
-/// Answers a connection above the limit. Does not wait if the socket's buffer cannot take the answer.
-fn refuse<G: Gateway>(
-    mut stream: TcpStream,
-    address: IpAddr,
-    full: Full,
-    service: &Arc<RestService<G>>,
-    refusals: &Arc<Semaphore>,
-) {
-    metrics::node().refuse(match full {
-        Full::Node => Refused::TooManyConnections,
-        Full::Address => Refused::TooManyFromAddress,
-    });
-    let why = reason(full);
-    if let Some(suppressed) = log_limit::allow("too many HTTP connections") {
-        tracing::warn!(%address, suppressed, "an HTTP connection was refused: {why}");
-    }
-    let Ok(permit) = Arc::clone(refusals).try_acquire_owned() else { return };
-    let service = Arc::clone(service);
-    tokio::spawn(async move {
-        if service.options().sqs.is_none() {
-            let told = async {
-                stream.write_all(refusal("503 Service Unavailable", why).as_bytes()).await?;
-                stream.shutdown().await
-            };
-            drop(tokio::time::timeout(Duration::from_secs(1), told).await);
-        } else if let Ok(Some((stream, _, _watch))) =
-            tokio::time::timeout(SQS_REFUSAL_MAX, enter(stream, &service)).await
-        {
-            refuse_sqs(stream, &service, Error::new(ErrorCode::TooManyConnections, why)).await;
-        }
-        drop(permit);
-    });
 }
 
 /// Reads one request, because its protocol and its action decide the form of a refusal.
@@ -147,24 +112,14 @@ fn http() -> http1::Builder {
     builder
 }
 
-fn reason(full: Full) -> &'static str {
-    match full {
-        Full::Node => "the node has reached its limit of HTTP connections",
-        Full::Address => "this address has reached its limit of HTTP connections",
-    }
-}
-
 /// The answer to a connection that is not let in, sent without reading its request.
 fn refusal(status: &str, why: &str) -> String {
-    let (code, retry) = match status.starts_with("503") {
-        true => (ErrorCode::TooManyConnections, "retry-after: 1\r\n"),
-        false => (ErrorCode::Unauthenticated, ""),
-    };
+    let code = ErrorCode::Unauthenticated;
     // The route is not known, and those of `v1` promise all three members.
     let body = serde_json::json!({ "detail": why, "code": code.name(), "outcome": outcome_of(code) }).to_string();
     let length = body.len();
     format!(
-        "HTTP/1.1 {status}\r\ncontent-type: application/json; charset=utf-8\r\n{retry}connection: close\r\n\
+        "HTTP/1.1 {status}\r\ncontent-type: application/json; charset=utf-8\r\nconnection: close\r\n\
          content-length: {length}\r\n\r\n{body}"
     )
 }
@@ -236,19 +191,21 @@ async fn connection<G: Gateway>(stream: TcpStream, service: Arc<RestService<G>>,
     let pass = stream.take_pass();
     let over_tls = matches!(stream, Stream::Tls(_));
     let io = TokioIo::new(WriteTimeout::new(stream, Duration::from_millis(options.write_ms_max)));
-    let arrival = Arrival { proof, at_loopback, over_tls, client: Mutex::default(), pass };
+    let arrival = Arrival { proof, at_loopback, over_tls, client: Mutex::default(), pass, slot };
     let revoked = arrival.revoked(service.gateway().changes());
     let must_close = evicted.run_until_cancelled(revoked);
     let answer = service_fn(|request: Request<Incoming>| {
         let service = service.clone();
         let arrival = &arrival;
         let watch = &watch;
-        let under_way = (watch.under_way(), slot.busy());
+        let under_way = (watch.under_way(), arrival.slot.busy());
         let stays = stays_open(&request) && !stop.is_cancelled();
         async move {
             let mut response = dispatch::answer(&service, arrival, watch, request).await;
             drop(under_way);
-            if stays && !response.headers().contains_key(CONNECTION) {
+            if arrival.slot.is_guest() {
+                response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+            } else if stays && !response.headers().contains_key(CONNECTION) {
                 let timeout = HeaderValue::from_str(&format!("timeout={}", keep_alive.as_secs()));
                 response.headers_mut().insert(KEEP_ALIVE, timeout.expect("a number is ASCII"));
                 response.headers_mut().insert(CONNECTION, HeaderValue::from_static("keep-alive"));
@@ -262,6 +219,9 @@ async fn connection<G: Gateway>(stream: TcpStream, service: Arc<RestService<G>>,
             ended = connection.as_mut() => return ended,
             () = stop.cancelled() => connection.as_mut().graceful_shutdown(),
             _ = must_close => {
+                if arrival.slot.is_guest() && evicted.is_cancelled() {
+                    return Ok(());
+                }
                 connection.as_mut().graceful_shutdown();
                 return tokio::time::timeout(LAST_ANSWER_MAX, connection).await.unwrap_or(Ok(()));
             }

@@ -17,10 +17,12 @@ use trine_core::node::claim::Won;
 use trine_protocol::needs::{Action, Need};
 use trine_protocol::{Error, ErrorCode};
 
+use crate::gateway::connection_slots::{Full as NoSlot, Slot};
 use crate::gateway::{Credentials, Gateway, log_limit};
 use crate::metrics::{self, Refused};
 use crate::tls::{Pass, Proof};
 
+use super::connection::LAST_ANSWER_MAX;
 use super::memory::Memory;
 use super::problem::{Part, Problem};
 use super::reply::{Failure, Reply};
@@ -49,9 +51,38 @@ pub(crate) struct Arrival<G> {
     pub(crate) client: Mutex<Option<G>>,
     /// The permission of the peer's certificate, if it has shown one.
     pub(crate) pass: Option<Pass>,
+    pub(crate) slot: Slot,
 }
 
 impl<G: Gateway> Arrival<G> {
+    /// Counts the connection for the client's identity.
+    ///
+    /// # Errors
+    /// `TooManyConnections` if it has no slot, and no other identity at its address has to give one up.
+    pub(crate) fn take_turn(&self, client: &G) -> Result<(), Error> {
+        self.slot.serves(client.identity()).map_err(|full| {
+            let (refused, why) = match full {
+                NoSlot::Node => (Refused::TooManyConnections, "the node has reached its limit of HTTP connections"),
+                NoSlot::Address => {
+                    (Refused::TooManyFromAddress, "this address has reached its limit of HTTP connections")
+                }
+            };
+            metrics::node().refuse(refused);
+            if let Some(suppressed) = log_limit::allow("too many HTTP connections") {
+                tracing::warn!(address = %self.slot.address(), suppressed, "an HTTP connection was refused: {why}");
+            }
+            Error::new(ErrorCode::TooManyConnections, why)
+        })
+    }
+
+    /// Waits until another identity has the connection's slot, and a request that waits for nothing has had its time.
+    pub(crate) async fn displaced(&self) -> Error {
+        self.slot.evicted().cancelled().await;
+        tokio::time::sleep(LAST_ANSWER_MAX / 2).await;
+        let why = "all HTTP connections are taken, and this identity has the most, so this one goes to another";
+        Error::new(ErrorCode::DeadlineExceeded, why)
+    }
+
     /// Waits until the peer's certificate is revoked, and returns why.
     async fn withdrawn(&self) -> Error {
         match &self.pass {
@@ -90,8 +121,12 @@ pub(crate) async fn answer<G: Gateway>(
             // Boxed, so that the future of a REST connection stays small.
             return Box::pin(sqs::answer(service, endpoint, arrival, disconnect, &head, incoming)).await;
         }
-        match admit(service, arrival, &head) {
-            Ok(admitted) => receive(admitted.as_ref().unwrap_or(service), disconnect, &head, incoming).await,
+        match admit(service, arrival, &head, is_probe) {
+            Ok(admitted) => tokio::select! {
+                biased;
+                answered = receive(admitted.as_ref().unwrap_or(service), disconnect, &head, incoming) => answered,
+                error = arrival.displaced() => (refusal(&head, error.into()), false),
+            },
             // Strangers get no memory for a body. Whoever is still sending one may miss this answer.
             Err(failure) => (refusal(&head, failure), incoming.is_end_stream()),
         }
@@ -114,17 +149,27 @@ pub(crate) async fn answer<G: Gateway>(
     response
 }
 
-/// Decides who sends the request. Returns the service for that client, or None if it is the same for all.
+/// Decides who sends the request. Returns the service for that client, or None if it is the same for all. No limit
+/// of connections refuses a probe: a balancer would take the node out because it is in use.
 fn admit<G: Gateway>(
     service: &RestService<G>,
     arrival: &Arrival<G>,
     head: &Parts,
+    is_probe: bool,
 ) -> Result<Option<RestService<G>>, Failure> {
     check_arrival(service.options(), arrival, head)?;
     let given = authorization::read(&head.headers);
     let name = given.as_ref().and_then(|given| given.name.as_deref());
     let secret = given.as_ref().map(|given| given.secret.as_slice());
-    admit_as(service, arrival, &Credentials { proof: &arrival.proof, name, secret, is_asked: false, signed: None })
+    let credentials = Credentials { proof: &arrival.proof, name, secret, is_asked: false, signed: None };
+    match admit_as(service, arrival, &credentials) {
+        Err(Failure::Node(error)) if is_probe && error.code == ErrorCode::TooManyConnections => Ok(None),
+        Ok(admitted) if !is_probe => {
+            arrival.take_turn(admitted.as_ref().unwrap_or(service).gateway())?;
+            Ok(admitted)
+        }
+        other => other,
+    }
 }
 
 /// Checks the name under which the request has reached this node.

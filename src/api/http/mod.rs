@@ -105,7 +105,8 @@ pub struct RestOptions {
     pub sqs: Option<Arc<sqs::Endpoint>>,
     /// Whether such an address has the metrics with the names of queues.
     pub public_queue_metrics: bool,
-    /// Connections at once, over all listeners; further ones get 503 and are closed.
+    /// Connections at once, over all listeners; further ones get 503, unless they are probes or it is their identity's
+    /// turn.
     pub connections_max: usize,
     /// Those of them that may come from one address. A proxy needs many; the rest is for others.
     pub connections_of_address_max: usize,

@@ -203,3 +203,27 @@ async fn a_receive_of_sqs_above_the_limit_of_connections_gets_an_empty_answer() 
     }
     shutdown.cancel();
 }
+
+#[tokio::test]
+async fn identities_take_turns_behind_one_address_and_a_probe_always_gets_through() {
+    let identity = |name: &str| format!("[identity.{name}]\ntokens = [\"{}\"]\nmay = []\n", Digest::of(name.as_bytes()));
+    let file = identity("a") + &identity("b") + "[identity.anyone]\nmay = []\nconnections_max = 1\n";
+    let options = RestOptions { connections_of_address_max: 4, body_ms_max: 600_000, ..RestOptions::default() };
+    let (address, shutdown) = start_with(&file, options).await;
+    let (a, b) = ("authorization: Bearer a\r\n", "authorization: Bearer b\r\n");
+    let mut busy = Vec::new();
+    for who in [a, a, a, ""] {
+        let mut stream = TcpStream::connect(address).await.unwrap();
+        let head = format!("POST /enqueue HTTP/1.1\r\nhost: localhost\r\nexpect: 100-continue\r\n{who}");
+        stream.write_all(format!("{head}content-length: 9\r\n\r\n").as_bytes()).await.unwrap();
+        stream.read_exact(&mut [0; "HTTP/1.1 100 Continue\r\n\r\n".len()]).await.unwrap();
+        busy.push(stream);
+    }
+    assert_eq!(ask(address, "GET", "/", a, "").await.json()["code"], "TooManyConnections");
+    assert_eq!(ask(address, "GET", "/readyz", "", "").await.status, 200);
+    assert_eq!(ask(address, "GET", "/", b, "").await.status, 200);
+    let mut bytes = Vec::new();
+    busy[0].read_to_end(&mut bytes).await.unwrap();
+    assert!(Answer::parse(&bytes).text().contains("this identity has the most"));
+    shutdown.cancel();
+}

@@ -6,7 +6,7 @@
 use std::sync::{Mutex, PoisonError};
 
 use hyper::body::{Body, Incoming};
-use hyper::header::HOST;
+use hyper::header::{CONTENT_TYPE, HOST};
 use hyper::http::request::Parts;
 use hyper::{Method, Request};
 use serde_json::{Value, json};
@@ -50,7 +50,11 @@ pub(crate) async fn answer<G: Gateway>(
     incoming: Incoming,
 ) -> (Reply, bool) {
     let mut exchange = Exchange::new(service.node(), head, &incoming);
-    let result = exchange.serve(service, endpoint, arrival, disconnect, incoming).await;
+    let result = tokio::select! {
+        biased;
+        result = exchange.serve(service, endpoint, arrival, disconnect, incoming) => result,
+        error = arrival.displaced() => Err(error.into()),
+    };
     (exchange.reply(result).await, exchange.body_was_read)
 }
 
@@ -76,10 +80,15 @@ struct Exchange<'a> {
 impl<'a> Exchange<'a> {
     fn new(node: &str, head: &'a Parts, incoming: &Incoming) -> Self {
         let target = header(head, TARGET);
+        let content_type = header(head, CONTENT_TYPE.as_str()).unwrap_or_default().to_ascii_lowercase();
+        let is_json = match target {
+            Some(_) => !content_type.starts_with("application/x-www-form-urlencoded"),
+            None => content_type.starts_with("application/x-amz-json") && head.uri.query().is_none(),
+        };
         Self {
             head,
             signature: Signature::read(head),
-            output: Output { is_json: target.is_some(), request_id: message::uuid(clock::mono_us(), node) },
+            output: Output { is_json, request_id: message::uuid(clock::mono_us(), node) },
             action: target
                 .map(|target| target.strip_prefix("AmazonSQS.").unwrap_or(target))
                 .unwrap_or_default()
@@ -127,6 +136,7 @@ impl<'a> Exchange<'a> {
         let parameters = self.parse(&body);
         let admitted = self.admit(service, arrival, &body)?;
         let service = admitted.as_ref().unwrap_or(service);
+        arrival.take_turn(service.gateway())?;
         drop(body);
         let reply = self.perform(service, endpoint, Input(&parameters?)).await?;
         Ok(dispatch::hand_over(service, disconnect, reply, memory).await?)
@@ -168,6 +178,9 @@ impl<'a> Exchange<'a> {
     }
 
     fn parse(&mut self, body: &[u8]) -> Result<Value, Fault> {
+        // curl calls every body a form. And a signature may leave the type out, so no signed JSON is read as a form.
+        let is_no_form = input::is_object(body) || (body.is_empty() && self.head.uri.query().is_none());
+        self.output.is_json |= is_no_form && self.head.headers.contains_key(TARGET);
         if self.output.is_json {
             return input::json(body);
         }

@@ -44,17 +44,23 @@ pub(super) async fn delete_many(cx: &Context<'_>, input: Input<'_>) -> Result<Va
     Ok(batch::answer(&entries, delete_all(cx, queue, &entries).await?))
 }
 
-/// A handle of a message that is gone succeeds. So does an old one, which deletes nothing; only FIFO queues refuse that.
+/// A handle of a message that is gone succeeds. An old one deletes the message of a standard queue; FIFO refuses it.
 async fn delete_all(cx: &Context<'_>, queue: &str, entries: &[Input<'_>]) -> Result<Results, Fault> {
     let checked: Vec<_> = entries.iter().map(|entry| receipt_of(cx, queue, *entry)).collect();
     let receipts: Vec<_> = checked.iter().flatten().copied().collect();
     let in_time = is_fifo(queue);
-    let results = match receipts.len() {
-        0 => Vec::new(),
+    let ack = async |receipts: Vec<Receipt>| match receipts.len() {
+        0 => Ok(Vec::new()),
         count => {
-            cx.ask(AckBatch { queue: queue.into(), receipts, in_time, ..AckBatch::default() }).await?.results(count)
+            let batch = AckBatch { queue: queue.into(), receipts, in_time, ..AckBatch::default() };
+            cx.ask(batch).await.map(|acked| acked.results(count))
         }
     };
+    let results = ack(receipts.clone()).await?;
+    // A second step, because a cluster below feature level 4 would refuse that token for the newest handle too.
+    let old = receipts.iter().zip(&results).filter(|(_, result)| !in_time && result.is_err());
+    let old = old.map(|(receipt, _)| Receipt { token: Receipt::ANY_TOKEN, ..*receipt }).collect();
+    ack(old).await?;
     if results.iter().all(Result::is_err) {
         cx.queue(queue).await?;
     }

@@ -15,22 +15,54 @@ use super::fault::{Fault, Kind};
 const VALUES_MAX: usize = 1_024;
 /// Parts of a name, as in `SendMessageBatchRequestEntry.1.MessageAttribute.1.Value.StringValue`.
 const DEPTH_MAX: usize = 6;
+/// Stands for text that is no Unicode. No message may have it, so only its own entry of a batch fails.
+const NO_CHARACTER: &str = "\u{ffff}";
 
 fn too_many() -> Fault {
     Kind::InvalidValue.of(format!("a request has at most {VALUES_MAX} values"))
 }
 
+fn trimmed(body: &[u8]) -> &[u8] {
+    body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body).trim_ascii()
+}
+
+/// Whether a body begins like a JSON object.
+pub(super) fn is_object(body: &[u8]) -> bool {
+    trimmed(body).starts_with(b"{")
+}
+
 /// Parses a body of the JSON protocol.
 pub(super) fn json(body: &[u8]) -> Result<Value, Fault> {
-    let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body).trim_ascii();
+    let body = trimmed(body);
     if count_values(body) > VALUES_MAX {
         return Err(too_many());
     }
-    match serde_json::from_slice(if body.is_empty() { b"{}" } else { body }) {
+    let parsed = serde_json::from_slice(if body.is_empty() { b"{}" } else { body });
+    match parsed.or_else(|_| serde_json::from_slice(&without_lone_surrogates(body))) {
         Ok(object @ Value::Object(_)) => Ok(object),
         Ok(_) => Err(Kind::Malformed.of("expected a JSON object")),
         Err(error) => Err(Kind::Malformed.of(format!("expected a JSON object in UTF-8: {error}"))),
     }
+}
+
+/// Writes [`NO_CHARACTER`] for each half of a surrogate pair that lacks the other.
+fn without_lone_surrogates(json: &[u8]) -> Vec<u8> {
+    let unit = |at: usize| {
+        let digits = json.get(at..at + 6)?.strip_prefix(b"\\u")?;
+        u16::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok()
+    };
+    let (mut mended, mut at) = (json.to_vec(), 0);
+    while at < json.len() {
+        at += match unit(at) {
+            Some(0xd800..0xdc00) if matches!(unit(at + 6), Some(0xdc00..0xe000)) => 12,
+            Some(0xd800..0xe000) => {
+                mended[at + 2..at + 6].copy_from_slice(b"ffff");
+                6
+            }
+            _ => 1 + usize::from(json[at] == b'\\'),
+        };
+    }
+    mended
 }
 
 fn count_values(json: &[u8]) -> usize {
@@ -58,7 +90,7 @@ pub(super) fn query(parts: [&[u8]; 2]) -> Result<Value, Fault> {
             return Err(too_many());
         }
         let mut sides = pair.splitn(2, |byte| *byte == b'=');
-        let name = decode(sides.next().unwrap_or_default())?;
+        let name = decode(sides.next().unwrap_or_default());
         let mut place = &mut root;
         for part in name.splitn(DEPTH_MAX, '.') {
             if !place.is_object() {
@@ -66,14 +98,14 @@ pub(super) fn query(parts: [&[u8]; 2]) -> Result<Value, Fault> {
             }
             place = &mut place[part];
         }
-        *place = decode(sides.next().unwrap_or_default())?.into();
+        *place = decode(sides.next().unwrap_or_default()).into();
     }
     Ok(root)
 }
 
-fn decode(text: &[u8]) -> Result<String, Fault> {
+fn decode(text: &[u8]) -> String {
     let spaced: Vec<_> = text.iter().map(|byte| if *byte == b'+' { b' ' } else { *byte }).collect();
-    String::from_utf8(percent_decode(&spaced).collect()).map_err(|_| Kind::Contents.of("a parameter is not in UTF-8"))
+    String::from_utf8(percent_decode(&spaced).collect()).unwrap_or_else(|_| NO_CHARACTER.to_owned())
 }
 
 /// A value in the tree of parameters.
@@ -144,4 +176,17 @@ impl<'a> Input<'a> {
 
 pub(super) fn missing(name: &str) -> Fault {
     Kind::Missing.of(format!("the request needs the parameter {name}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn text_that_is_no_unicode_spoils_only_its_own_value() {
+        let parsed = json(br#"{"a":["\ud800","\udc00\ud83e\udd80\uD83E","\\ud800"]}"#).unwrap();
+        assert_eq!(parsed["a"], serde_json::json!(["\u{ffff}", "\u{ffff}\u{1f980}\u{ffff}", "\\ud800"]));
+        assert_eq!(query([b"a=%ED%A0%80", b"b=c"]).unwrap(), serde_json::json!({ "a": NO_CHARACTER, "b": "c" }));
+        assert_eq!(json(br#"{"a":"\ud8"#).unwrap_err().kind, Kind::Malformed);
+    }
 }

@@ -6,7 +6,7 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde_json::Value;
 use trine_protocol::needs::Action;
-use trine_protocol::operations::ask;
+use trine_protocol::operations::{Call, ask};
 use trine_protocol::queue::{ListQueues, ListSources};
 
 use super::context::Context;
@@ -71,12 +71,13 @@ pub(super) async fn queues(cx: &Context<'_>, input: Input<'_>) -> Result<Value, 
 
 pub(super) async fn sources(cx: &Context<'_>, input: Input<'_>) -> Result<Value, Fault> {
     let (page, target) = (Page::read(input)?, cx.queue(cx.name(input, Action::QueueLook)?).await?);
-    Ok(page.answer(cx, "queueUrls", &sources_of(cx, target.name(), &page.after, page.len()).await?))
+    Ok(page.answer(cx, "queueUrls", &sources_of(cx, cx.node, target.name(), &page.after, page.len()).await?))
 }
 
 /// The first queues after a name whose dead messages move to `target`: more than `count`, if there are so many.
 pub(super) async fn sources_of(
     cx: &Context<'_>,
+    node: &dyn Call,
     target: &str,
     after: &str,
     count: usize,
@@ -85,7 +86,7 @@ pub(super) async fn sources_of(
     for group in 0..cx.groups {
         let (mut next, known) = (Some(after.to_owned()), names.len());
         while let Some(after) = next.filter(|_| names.len() <= known + count) {
-            let listed = ask(cx.unchecked, ListSources { group, queue: target.to_owned(), after }).await?;
+            let listed = ask(node, ListSources { group, queue: target.to_owned(), after }).await?;
             next = listed.queues.last().filter(|_| listed.more).cloned();
             names.extend(listed.queues.into_iter().filter(|name| is_name(name)));
         }

@@ -46,9 +46,14 @@ pub(super) async fn create(cx: &Context<'_>, input: Input<'_>) -> Result<Value, 
 async fn create_once(cx: &Context<'_>, name: &str, given: &Given, tags: &Tags<'_>) -> Result<Value, Fault> {
     if let Some(queue) = cx.declared(name).await? {
         let partitions = (queue.policy.partitions > 1).then_some("number of partitions");
-        return match partitions.or_else(|| attributes::differing(cx, &queue, given)) {
-            None => Ok(Value::Null),
-            Some(what) => Err(Kind::QueueExists.of(format!("queue '{name}' exists, and has another {what}"))),
+        let other_tags = (!tags.is_empty() && *tags != tags_of(&queue).collect()).then_some("set of tags");
+        // A queue reports a retention before it has one.
+        let retention = given.get("MessageRetentionPeriod").filter(|_| queue.policy.age_ms_max == 0);
+        let retention = retention.and_then(|seconds| seconds.parse::<u64>().ok());
+        return match (partitions.or_else(|| attributes::differing(cx, &queue, given)).or(other_tags), retention) {
+            (None, None) => Ok(Value::Null),
+            (None, Some(seconds)) => amend(cx, name, queue.unchanged(), vec![Setting::AgeMsMax(seconds * 1_000)]).await,
+            (Some(what), _) => Err(Kind::QueueExists.of(format!("queue '{name}' exists, and has another {what}"))),
         };
     }
     let mut queue = Queue::default();

@@ -36,7 +36,7 @@ fn handle_of(cx: &Context<'_>, queue: &str, task: u64) -> String {
 pub(super) async fn start(cx: &Context<'_>, input: Input<'_>) -> Result<Value, Fault> {
     let per_second = input.number("MaxNumberOfMessagesPerSecond", 1..=PER_SECOND_MAX)?.unwrap_or(0);
     let queue = named(cx, input, "SourceArn", Action::QueueManage).await?.line.queue;
-    let has_sources = !sources_of(cx, &queue, "", 0).await?.is_empty();
+    let has_sources = !sources_of(cx, cx.unchecked, &queue, "", 0).await?.is_empty();
     Kind::InvalidValue.unless(has_sources, "SourceArn has to be the dead-letter queue of another queue")?;
     let to = match input.text("DestinationArn")? {
         None | Some("") => String::new(),

@@ -118,6 +118,7 @@ impl Asked<'_> {
         }
     }
 
+    /// As on AWS, the dot is no part of a prefix: `bar.*` has `barn`.
     fn wants(&self, attribute: &str) -> bool {
         self.attribute_names.iter().any(|name| match name.strip_suffix(".*") {
             Some(prefix) => attribute.starts_with(prefix),

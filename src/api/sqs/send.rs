@@ -40,7 +40,8 @@ impl<'a> Outgoing<'a> {
     pub(super) fn read(input: Input<'a>) -> Result<Self, Fault> {
         let body = input.required("MessageBody")?;
         if let Some(character) = body.chars().find(|character| !is_allowed(*character)) {
-            let why = format!("the body has U+{:04X}, which XML 1.0 forbids: send it in base64", u32::from(character));
+            let code = u32::from(character);
+            let why = format!("the body is no Unicode, or has U+{code:04X}, which XML 1.0 forbids: send it in base64");
             return Err(Kind::Contents.of(why));
         }
         let attributes = Attribute::read(input, "MessageAttributes", "MessageAttribute")?;

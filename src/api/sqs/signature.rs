@@ -18,6 +18,7 @@ use super::exchange::{TARGET, header};
 use super::fault::{Fault, Kind};
 
 const ALGORITHM: &str = "AWS4-HMAC-SHA256";
+const TIME: &str = "%Y%m%dT%H%M%SZ";
 const IN_QUERY: &str = "X-Amz-Signature";
 /// By how much the clock of a client may differ, as on AWS.
 const SKEW_SECONDS_MAX: i64 = 15 * 60;
@@ -46,7 +47,7 @@ impl Signature {
         };
         Some(read.ok_or_else(|| {
             Kind::Incomplete
-                .of(format!("expected {ALGORITHM} with Credential, SignedHeaders, Signature and X-Amz-Date"))
+                .of(format!("expected {ALGORITHM} with Credential, SignedHeaders, Signature, and X-Amz-Date or Date"))
         }))
     }
 
@@ -56,7 +57,7 @@ impl Signature {
         Some(Self {
             credential: field("Credential=")?,
             headers: field("SignedHeaders=")?,
-            time: header(head, "x-amz-date")?.to_owned(),
+            time: header(head, "x-amz-date").map(str::to_owned).or_else(|| header(head, "date").map(time_of_date))?,
             expires: None,
             digits: field("Signature=")?,
         })
@@ -111,7 +112,7 @@ impl Signature {
     }
 
     fn check_time(&self, now_seconds: u64) -> Result<(), String> {
-        let time = DateTime::strptime("%Y%m%dT%H%M%SZ", &self.time);
+        let time = DateTime::strptime(TIME, &self.time);
         let time = time.map_err(|_| "expected an X-Amz-Date such as 20260102T030405Z")?;
         let age = now_seconds as i64 - time.duration_since(date(1970, 1, 1).into()).as_secs();
         let life = self.expires.as_ref().map_or(Some(SKEW_SECONDS_MAX), |seconds| seconds.parse().ok());
@@ -127,6 +128,12 @@ impl Signature {
             Some(_) => Ok(()),
         }
     }
+}
+
+/// The header `Date` in the form that is signed. Clients write that form, or the one of HTTP.
+fn time_of_date(date: &str) -> String {
+    let of_http = DateTime::strptime("%a, %d %b %Y %H:%M:%S GMT", date);
+    of_http.map_or_else(|_| date.to_owned(), |time| time.strftime(TIME).to_string())
 }
 
 fn mac(key: &[u8], text: &str) -> Hmac<Sha256> {
@@ -198,6 +205,19 @@ mod tests {
             {
                 assert!(check(request, secret, age).unwrap_err().contains(words), "{words}: {request}");
             }
+        }
+    }
+
+    #[test]
+    fn a_signature_may_be_dated_by_date() {
+        for date in ["20260102T030405Z", "Fri, 02 Jan 2026 03:04:05 GMT"] {
+            let fields = "Credential=K/20260102/r/sqs/aws4_request, SignedHeaders=date;host, Signature=00";
+            let request = format!("POST /\nhost: h\ndate: {date}\nauthorization: {ALGORITHM} {fields}\n\n");
+            assert_eq!(
+                Signature::read(&split(request.as_bytes()).unwrap().0).unwrap().unwrap().time,
+                "20260102T030405Z"
+            );
+            assert!(check(&request, "sesame", 901).unwrap_err().contains("expired"));
         }
     }
 

@@ -15,7 +15,7 @@ use trine_protocol::queue::{
 };
 
 use crate::terminal::client::{ClientArgs, one_of, value_or_input, with_text};
-use crate::terminal::output::is_for_people;
+use crate::terminal::output::{is_for_people, shown_body};
 use crate::terminal::{Exit, Failure, duration, human, layout, print, print_data};
 use crate::text::printable::escaped;
 
@@ -305,7 +305,7 @@ async fn result(args: &JobArgs, wait: Duration) -> Result<Exit, Failure> {
     let (queue, which) = args.named();
     let job = args.client.connect().await?.job_result(&queue, which.clone(), wait).await?;
     if args.client.json || job.result.is_some() {
-        args.client.answer_data(job.result.clone().unwrap_or_default(), &job_json(&job))?;
+        args.client.answer_data(shown_body(job.result.as_deref().unwrap_or_default()), &job_json(&job))?;
     }
     let exit = match job.shown.state {
         JobState::Done => return Ok(Exit::Done),

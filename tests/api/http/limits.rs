@@ -181,15 +181,20 @@ async fn a_connection_too_many_is_told_so_and_a_free_place_is_used_again() {
         assert_ne!(stream.read(&mut [0; 1024]).await.unwrap(), 0);
         kept.push(stream);
     }
-    let mut third = service.connect().await;
-    let answer = timeout(SOON, read(&mut third)).await.expect("no refusal");
+    // Silent connections beyond the limit keep no probe out.
+    let mut silent = Vec::new();
+    for _ in 0..40 {
+        silent.push(service.connect().await);
+    }
+    assert_eq!(service.get("/readyz").await.status, 200);
+    let answer = service.get("/").await;
     answer.detail(503);
     assert_eq!(answer.header("retry-after"), Some("1"));
     drop(kept);
     let served = async {
         loop {
             let mut stream = service.connect().await;
-            let request = b"GET /healthz HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n";
+            let request = b"GET / HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n";
             stream.write_all(request).await.unwrap();
             if read(&mut stream).await.status == 200 {
                 return;
@@ -212,14 +217,14 @@ async fn one_address_cannot_take_all_places() {
         assert_ne!(stream.read(&mut [0; 1024]).await.unwrap(), 0);
         kept.push(stream);
     }
-    let refused = timeout(SOON, read(&mut service.connect().await)).await.expect("no refusal");
+    let refused = service.get("/").await;
     refused.detail(503);
     assert!(refused.text().contains("this address"), "{}", refused.text());
     let socket = TcpSocket::new_v4().unwrap();
     socket.bind("127.0.0.2:0".parse().unwrap()).unwrap();
     let mut other = socket.connect(service.addresses[0]).await.unwrap();
-    other.write_all(request).await.unwrap();
-    assert_ne!(other.read(&mut [0; 1024]).await.unwrap(), 0, "another address finds a place");
+    other.write_all(b"GET / HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n").await.unwrap();
+    assert_eq!(read(&mut other).await.status, 200, "another address finds a place");
 }
 
 #[tokio::test]

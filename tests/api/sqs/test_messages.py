@@ -136,7 +136,7 @@ class Messages(Case):
         queue.hide(old, 0)
         self.assertEqual(queue.counts(), [1, 0, 0])
 
-    def test_a_handle_works_until_the_next_receive(self) -> None:
+    def test_a_handle_works_until_its_message_is_deleted(self) -> None:
         queue, other = standard(VisibilityTimeout="1"), standard()
         queue.send("m")
         [old] = queue.take()
@@ -145,11 +145,12 @@ class Messages(Case):
         self.assertEqual((queue.poll(), queue.counts()), ([], [0, 1, 0]))
         queue.hide(old, 0)
         [new] = queue.take(VisibilityTimeout=43_200)
-        queue.delete(old)
         with self.refused("ReceiptHandleIsInvalid"):
             other.delete(new)
         self.assertEqual(queue.counts(), [0, 1, 0])
-        queue.delete(new, new)
+        queue.delete(old)
+        self.assertEqual(queue.counts(), [0, 0, 0])
+        queue.delete(new)
         with self.refused(INVALID):
             queue.hide(new, 1)
 

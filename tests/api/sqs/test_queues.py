@@ -36,6 +36,15 @@ class Queues(Case):
             queue.create(DelaySeconds="6")
         self.assert_has(queue.attributes(), DelaySeconds="5")
 
+    def test_a_second_creation_compares_tags_and_sets_the_retention_that_it_names(self) -> None:
+        name = new_name()
+        for tags in ({"a": "1"}, {"a": "1"}, {}):
+            self.sqs.create_queue(QueueName=name, tags=tags)
+        with self.refused("QueueAlreadyExists", saying="tags"):
+            self.sqs.create_queue(QueueName=name, tags={"a": "2"})
+        self.sqs.create_queue(QueueName=name, Attributes={"MessageRetentionPeriod": "345600"})
+        self.assertEqual(CLUSTER.v1("queue/show", queue=name)["policy"]["age_ms_max"], 345_600_000)
+
     def test_names_are_checked(self) -> None:
         self.assertEqual(Queue("A-_9" * 20).create().counts(), [0, 0, 0])
         for name in ["", "a" * 81, "a b", "a/b", "a.b", "ä", "{a}", "plain.fifo"]:

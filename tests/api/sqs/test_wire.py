@@ -40,6 +40,14 @@ class Wire(Case):
         self.assertRegex(ask("GetQueueUrl", {}, QueueName="none"), f"^400 AWS.SimpleQueueService.NonExistentQueue;Sender .*{body}")
         self.assertRegex(ask("Publish", {}), "^400 InvalidAction;Sender")
 
+    def test_the_content_type_picks_the_protocol_unless_a_form_is_json(self) -> None:
+        name = standard().name
+        headers = {"X-Amz-Target": "AmazonSQS.GetQueueUrl", "Content-Type": "application/x-www-form-urlencoded;charset=utf-8"}
+        for body, answer in {f"Action=GetQueueUrl&QueueName={name}": "<QueueUrl>", json.dumps({"QueueName": name}): '"QueueUrl"'}.items():
+            with closing(Connection(CLUSTER.address(SQS, 1), timeout=PATIENCE_S)) as connection:
+                connection.request("POST", "/", body, headers)
+                self.assertIn(answer, connection.getresponse().read().decode())
+
     def test_a_closed_long_poll_takes_nothing(self) -> None:
         queue = standard()
         for node in NODES:

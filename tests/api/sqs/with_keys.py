@@ -88,20 +88,23 @@ class Keys(Case):
         self.assertEqual(bodies(received["Messages"]), [message["MessageBody"]])
 
     def test_no_move_reads_or_writes_beyond_the_grants_of_its_identity(self) -> None:
-        self.up()
-        arn = "arn:aws:sqs:us-east-1:000000000000:invoices"
+        self.up("--sqs-account 123456789012")
+        self.assertIn("/123456789012/", self.url)
+        arn, small = "arn:aws:sqs:us-east-1:123456789012:invoices", self.client(*self.small)
         attributes = {"RedrivePolicy": json.dumps({"deadLetterTargetArn": arn, "maxReceiveCount": 1})}
         with self.refused("AccessDenied", 403, "queue:take 'salaries'"):
             self.sqs.create_queue(QueueName="salaries", Attributes=attributes)
         payments = self.sqs.create_queue(QueueName="payments", Attributes=attributes)["QueueUrl"]
         self.sqs.send_message(QueueUrl=payments, MessageBody="m")
+        sources = [sqs.list_dead_letter_source_queues(QueueUrl=self.url)["queueUrls"] for sqs in (self.sqs, small)]
+        self.assertEqual(sources, [[payments], []])
 
         def has_moved() -> bool:
             self.sqs.receive_message(QueueUrl=payments, VisibilityTimeout=0)
             return "Messages" in self.sqs.receive_message(QueueUrl=self.url, VisibilityTimeout=0)
 
         until("a dead letter", has_moved)
-        self.client(*self.small).start_message_move_task(SourceArn=arn)
+        small.start_message_move_task(SourceArn=arn)
         reason = until("a failure", lambda: self.sqs.list_message_move_tasks(SourceArn=arn)["Results"][0].get("FailureReason"))
         self.assertIn("'small' may not queue:send 'payments'", reason)
 
