@@ -519,7 +519,7 @@ impl Runner {
                 let State { date_ahead_ms, old_rules, .. } = self.state;
                 self.state = State { date_ahead_ms, old_rules, ..self.disk.restore(self.state.limits) };
             }
-            Step::OldRules(old_rules) => self.state.set_old_rules(old_rules),
+            Step::OldRules(old_rules) => self.state.set_old_rules(*old_rules),
             Step::Records => {
                 let all: String = self.state.records().iter().map(|(key, value)| record("", key, value)).collect();
                 return Ok(if all.is_empty() { "no records\n".into() } else { all });

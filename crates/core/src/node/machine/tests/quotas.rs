@@ -11,7 +11,7 @@ use crate::ids::{Incarnation, NodeId};
 use crate::ledger::{Identity, Payer, Table, Terms};
 use crate::node::machine::Machine;
 use crate::node::machine::command::{Command, Once, Operation, Outcome, Sent, Stored};
-use crate::{cache, record};
+use crate::{cache, level, record};
 
 /// A client with a session of its own.
 struct Client {
