@@ -206,7 +206,8 @@ async fn a_receive_of_sqs_above_the_limit_of_connections_gets_an_empty_answer() 
 
 #[tokio::test]
 async fn identities_take_turns_behind_one_address_and_a_probe_always_gets_through() {
-    let identity = |name: &str| format!("[identity.{name}]\ntokens = [\"{}\"]\nmay = []\n", Digest::of(name.as_bytes()));
+    let identity =
+        |name: &str| format!("[identity.{name}]\ntokens = [\"{}\"]\nmay = []\n", Digest::of(name.as_bytes()));
     let file = identity("a") + &identity("b") + "[identity.anyone]\nmay = []\nconnections_max = 1\n";
     let options = RestOptions { connections_of_address_max: 4, body_ms_max: 600_000, ..RestOptions::default() };
     let (address, shutdown) = start_with(&file, options).await;

@@ -402,7 +402,8 @@ class GroupStatus(NamedTuple):
         or NAME.INCARNATION for a node that joined.
     learners: Names of the learners.
     change: On the leader: what a change of the group's members waits for; empty if there is no change.
-    full: Why the group refuses requests that need more space: one of its nodes is short of it. Empty if it refuses none.
+    full: Why the group refuses requests that need more space: one of its nodes is short of it. Empty if it refuses
+        none.
     """
 
     group: int
@@ -1046,7 +1047,8 @@ class Receipt(NamedTuple):
     """Identifies one delivery of a message.
 
     id: Delivery.id.
-    token: Delivery.token.
+    token: Delivery.token. From feature level 4, an acknowledgement with the highest value removes a message that was
+        ever delivered, whoever has it now.
     """
 
     id: int
@@ -2981,7 +2983,8 @@ class Receive(NamedTuple):
     if_queue: The condition on the queue, if any.
     visible: A visibility timeout of zero: the deliveries count, and time out at once.
     runs: Takes all ready messages of a free key in their order, and then those of the next key. Each of these
-        deliveries holds up the later messages of its key. A queue with a rate or a maximum in flight delivers no such packs.
+        deliveries holds up the later messages of its key. A queue with a rate or a maximum in flight delivers no such
+        packs.
     attempt: Names this request, in at most DEDUP_ID_BYTES_MAX bytes; empty for no name. Within DEDUP_WINDOW_MS_DEFAULT,
         a request of the same name gets the same deliveries with a new timeout, unless one of them has ended or was
         extended.
