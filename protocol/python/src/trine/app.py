@@ -78,6 +78,7 @@ class Trine:
         self.caller, self.program = caller, Program(program)
         self._near = Near(caller)
         self.tasks = self.program.tasks
+        self._schedules: Schedules | None = None
 
     @property
     def cache(self) -> Cache:
@@ -92,7 +93,8 @@ class Trine:
     @property
     def schedules(self) -> Schedules:
         """The schedules of the cluster."""
-        return Schedules(self.caller, self.program)
+        self._schedules = self._schedules or Schedules(self.caller, self.program)
+        return self._schedules
 
     def cached(self, key: str, *, ttl: Duration = 0, lease: Duration = 30.0) -> Callable[[Callable[P, R]], Cached[P, R]]:
         """Keeps the results of a function, async or not, in the cache. One caller in the cluster computes each; all read near copies.

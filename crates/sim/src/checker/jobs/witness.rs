@@ -57,6 +57,8 @@ pub(super) struct Applied {
     pub(super) by_log: bool,
     /// The deliveries of all queues that have timed out with it.
     pub(super) timed_out: u64,
+    /// Whether the group is below the feature level of progress.
+    pub(super) old_rules: bool,
 }
 
 impl Applied {
@@ -103,6 +105,7 @@ impl Witness {
         let timed_out = |machine: &Machine| machine.queue().totals().counts.timed_out;
         let before = timed_out(&self.machine);
         let id = entry.index + self.machine.queue().id_skew();
+        let old_rules = self.machine.level() < trine_core::level::PROGRESS;
         let outcome = self.machine.apply(entry, command.as_ref());
         let by_log = matches!(command, Some(Command::OnceBeforeGap(..)));
         let event = match (command, outcome) {
@@ -125,7 +128,7 @@ impl Witness {
             (Some(Command::Date(ahead_ms)), _) => Event::Date(ahead_ms),
             _ => Event::Nothing,
         };
-        Ok(Applied { event, id, by_log, timed_out: timed_out(&self.machine) - before })
+        Ok(Applied { event, id, by_log, old_rules, timed_out: timed_out(&self.machine) - before })
     }
 
     /// Checks what the last entry tells the dequeues that wait. Returns the queues at which it wakes them.
