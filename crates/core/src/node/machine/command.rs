@@ -211,7 +211,7 @@ impl Command {
             Self::Move(..) => level::MOVES,
             Self::Fire(_) => level::JOBS,
             Self::Buses(_) => level::CACHE_BATCHES,
-            Self::PollFor(.., dequeue) => level::PROBES.max(dequeue.level()),
+            Self::PollFor(.., dequeue) => level::PROBES.max(dequeue.spec().level()),
             Self::PollReceive(receive) => Row::Receive.level().max(receive.level()),
             Self::Date(_) => level::DATES,
             Self::Rehearse => level::REHEARSAL,
