@@ -1047,7 +1047,8 @@ class Receipt(NamedTuple):
     """Identifies one delivery of a message.
 
     id: Delivery.id.
-    token: Delivery.token.
+    token: Delivery.token. From feature level 4, an acknowledgement with the highest value removes a message that was
+        ever delivered, whoever has it now.
     """
 
     id: int

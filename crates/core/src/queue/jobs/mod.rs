@@ -317,7 +317,9 @@ impl State {
 
     /// Derives the unique keys of at most `jobs_max` jobs with ids above `through`. Returns how many they were.
     pub(super) fn restore_jobs(&mut self, through: &mut Index, jobs_max: usize) -> Result<usize, BadRecord> {
-        let Jobs { jobs, joins, uniques, dead_uniques, dead_in_joins, schedules, schedule_bytes, places, taken, .. } = &mut self.jobs;
+        let Jobs {
+            jobs, joins, uniques, dead_uniques, dead_in_joins, schedules, schedule_bytes, places, taken, ..
+        } = &mut self.jobs;
         if *through == 0 {
             *taken = Taken::of(places.range(..));
             *schedule_bytes = schedules.range(..).map(|(_, schedule)| schedule.bytes()).sum();

@@ -105,14 +105,19 @@ impl Witness {
         let timed_out = |machine: &Machine| machine.queue().totals().counts.timed_out;
         let before = timed_out(&self.machine);
         let id = entry.index + self.machine.queue().id_skew();
-        let old_rules = self.machine.level() < trine_core::level::PROGRESS;
         let outcome = self.machine.apply(entry, command.as_ref());
+        let old_rules = self.machine.level() < trine_core::level::PROGRESS;
         let by_log = matches!(command, Some(Command::OnceBeforeGap(..)));
         let event = match (command, outcome) {
             (
                 Some(Command::Once(once) | Command::OnceBeforeGap(once, _)),
                 Outcome::Once { result, repeated: false },
             ) => event_of(once.operation, result),
+            (Some(Command::PollFor(.., dequeue)), Outcome::Polled(result))
+                if result.is_ok() || matches!(*dequeue, queue::Command::Receive(_)) =>
+            {
+                event_of(Operation::Queue(*dequeue), result.map(Answer::Queue))
+            }
             (Some(Command::PollReceive(receive)), Outcome::Polled(result)) => {
                 event_of(Operation::Queue(queue::Command::Receive(receive)), result.map(Answer::Queue))
             }

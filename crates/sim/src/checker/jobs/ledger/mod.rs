@@ -432,7 +432,8 @@ impl Ledger {
                 }
             }
             (Command::Redrive(it), Answer::Redriven(got)) if is_judged(&it.queue) => {
-                let dead = self.ids(&it.queue, |job| job.state == State::Dead && !job.is_outdated && !self.lacks_member(job));
+                let dead =
+                    self.ids(&it.queue, |job| job.state == State::Dead && !job.is_outdated && !self.lacks_member(job));
                 expect(got.messages as usize, dead.into_iter().filter(|id| self.revive(*id)).count())?;
             }
             (Command::Purge(it), Answer::Purged(got)) if is_judged(&it.queue) => {
