@@ -188,7 +188,11 @@ pub struct JobShown {
     pub replaced_by: u64,
     /// Its members, if it is a join.
     pub join: Option<JoinLine>,
-    /// From feature level 4, its other ids if it has moved.
+    /// The message's own [`super::EnqueueOptions::max_deliveries`], 0 for none. Nil below feature level 4, and if
+    /// the job has left its queue without a move.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_deliveries: Option<u32>,
+    /// From feature level 4, its other ids if it has moved. Then `max_deliveries` is present too.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub moves: Option<Box<JobMoves>>,
 }

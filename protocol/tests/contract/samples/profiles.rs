@@ -80,7 +80,7 @@ answers! {
     let (message, back_off) = (PeekedMessage::default(), Some(BackOff::Fixed { ms: 500 }));
     let moving = MovingMessage { message, max_deliveries: 2, back_off, keep_ms: 60_000, unique: "digest:7".into() };
     let (to, earlier) = (Some(JobPlace { queue: failed(), id: 7 }), vec![JobPlace { queue: mail(), id: 30 }]);
-    let moved = JobShown { moves: Some(Box::new(JobMoves { to, earlier })), ..JobShown::default() };
+    let moved = JobShown { max_deliveries: Some(0), moves: Some(Box::new(JobMoves { to, earlier })), ..JobShown::default() };
     [
         ("answer to receive", Response::Receive(ReceivedMessages { deliveries, dates, died: 2 })),
         ("answer to retime", Response::Retime(Retimed { refused })),

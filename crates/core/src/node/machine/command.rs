@@ -62,6 +62,9 @@ pub enum Command {
     Buses(Vec<cache::Command>),
     /// Like [`Command::Poll`], for a receive.
     PollReceive(Box<Receive>),
+    /// Like [`Command::Poll`] and [`Command::PollReceive`], with the client's node and that node's number for the
+    /// request.
+    PollFor(NodeId, u64, Box<queue::Command>),
 }
 
 /// See [`Command::Once`].
@@ -206,8 +209,10 @@ impl Command {
             Self::Found(roster) => roster.level(),
             Self::TokenFloor(_) => level::TOKEN_FLOOR,
             Self::Move(..) => level::MOVES,
+            Self::Fire(firing) if firing.payer.is_some() => level::PROGRESS,
             Self::Fire(_) => level::JOBS,
             Self::Buses(_) => level::CACHE_BATCHES,
+            Self::PollFor(.., dequeue) => level::PROBES.max(dequeue.spec().level()),
             Self::PollReceive(receive) => Row::Receive.level().max(receive.level()),
             Self::Date(_) => level::DATES,
             Self::Rehearse => level::REHEARSAL,

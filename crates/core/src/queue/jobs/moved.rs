@@ -60,7 +60,7 @@ impl Row for Earlier {}
 
 impl Row for Trace {
     const TABLES: &[Table] = &[Table::Endings];
-    const IS_EVICTED: bool = true;
+    const IS_BY_IDENTITY: bool = true;
 
     fn identity(&self) -> &Identity {
         &self.identity
@@ -218,7 +218,8 @@ impl State {
         let trace = self.trace(queue, id)?;
         let moves = Some(Box::new(JobMoves { to: Some(trace.to.clone()), earlier: Vec::new() }));
         let (state, summary, message) = (trace.state(), trace.sentence(), trace.dead.clone());
-        Some(JobShown { id, state, summary, message, moves, ..JobShown::default() })
+        // Only the last fields of an answer can be left out.
+        Some(JobShown { id, state, summary, message, max_deliveries: Some(0), moves, ..JobShown::default() })
     }
 
     /// The earlier ids of a job that is in its queue.

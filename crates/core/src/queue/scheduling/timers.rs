@@ -10,6 +10,9 @@
 //!
 //! The date is span time plus what the leader told the log last ([`State::set_date_ahead`]).
 //!
+//! Age and time to live of a join begin when its members are done. The age limit looks at the ready message with the
+//! lowest id, so those behind such a join can expire late, by at most the limit.
+//!
 //! One entry handles as many timeouts as its budget allows, and at most [`DUE_MAX`] of each other kind; the leader then
 //! proposes another entry at once, which continues. A delivery stays in flight until its turn comes.
 
@@ -147,7 +150,7 @@ impl State {
         let delivery = &self.queues[slot].deliveries[&id];
         if delivery.is_void() {
             self.leave_state(slot, id);
-            self.requeue(id, now);
+            self.requeue_tried(id, now);
             return false;
         }
         let token = delivery.token;
@@ -162,7 +165,7 @@ impl State {
         if self.deliveries_exhausted(id) && !self.moves_dead(slot) {
             self.bury(id, DeadReason::MaxDeliveries, String::new(), now.span_ms);
         } else {
-            self.requeue(id, now);
+            self.requeue_tried(id, now);
         }
         true
     }

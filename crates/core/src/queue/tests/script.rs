@@ -220,6 +220,8 @@ fn name_of(key: &[u8]) -> String {
             let (queue, tenant) = stored::pass_entry(key).unwrap();
             format!("pass of '{tenant}' in {queue}")
         }
+        Kind::Place => format!("place of {}", stored::message_id(key).unwrap()),
+        Kind::Turn => format!("turn {:?}", stored::turn_entry(key).unwrap()),
         Kind::Skew => "skew of ids".into(),
         Kind::Job => format!("row of table {}", char::from(key[2])),
         Kind::Payer => format!("payer of {}", stored::queue_name(key).unwrap()),
@@ -482,8 +484,9 @@ impl Runner {
             Step::Gap(before_gap) => self.state.expect_gap(before_gap),
             Step::Deliverable(queue) => output = format!("{} deliverable\n", self.state.deliverable(&queue)),
             Step::Date(ahead_ms) => self.state.set_date_ahead(ahead_ms),
-            Step::Schedules => output
-                .extend(self.state.list_schedules(&ListSchedules::default()).schedules.iter().map(job_steps::line)),
+            Step::Schedules => output.extend(
+                self.state.list_schedules(&ListSchedules::default(), None).schedules.iter().map(job_steps::line),
+            ),
             Step::State(queue, job) => {
                 output = job_steps::shown(&self.state.show_job(self.instants(), &queue, &job_steps::which(&job)?)?)
             }

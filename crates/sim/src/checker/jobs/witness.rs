@@ -106,12 +106,18 @@ impl Witness {
         let before = timed_out(&self.machine);
         let id = entry.index + self.machine.queue().id_skew();
         let outcome = self.machine.apply(entry, command.as_ref());
+        let old_rules = self.machine.level() < trine_core::level::PROGRESS;
         let by_log = matches!(command, Some(Command::OnceBeforeGap(..)));
         let event = match (command, outcome) {
             (
                 Some(Command::Once(once) | Command::OnceBeforeGap(once, _)),
                 Outcome::Once { result, repeated: false },
             ) => event_of(once.operation, result),
+            (Some(Command::PollFor(.., dequeue)), Outcome::Polled(result))
+                if result.is_ok() || matches!(*dequeue, queue::Command::Receive(_)) =>
+            {
+                event_of(Operation::Queue(*dequeue), result.map(Answer::Queue))
+            }
             (Some(Command::PollReceive(receive)), Outcome::Polled(result)) => {
                 event_of(Operation::Queue(queue::Command::Receive(receive)), result.map(Answer::Queue))
             }
@@ -122,7 +128,6 @@ impl Witness {
             (Some(Command::Date(ahead_ms)), _) => Event::Date(ahead_ms),
             _ => Event::Nothing,
         };
-        let old_rules = self.machine.level() < trine_core::level::PROGRESS;
         Ok(Applied { event, id, by_log, old_rules, timed_out: timed_out(&self.machine) - before })
     }
 
