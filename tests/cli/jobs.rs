@@ -89,7 +89,8 @@ async fn a_command_that_leaves_a_job_as_it_is_says_so() {
     let cancel = format!("queue cancel mail {second}");
     node.ok(&cancel).await;
     assert_eq!(node.ok(&cancel).await, format!("cancelled {second}, which was cancelled already"));
-    let redriven = node.trine("queue redrive mail").await;
+    assert!(node.trine("queue redrive mail").await.errors.contains("outdated needs --id"));
+    let redriven = node.trine(&format!("queue redrive mail --id {first}")).await;
     assert_eq!((redriven.text(), redriven.errors.as_str()), ("redriven 1\n", ""));
 
     assert!(node.trine("queue hold mial --for 1h").await.errors.contains("did you mean 'mail'"));

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{BackOff, BatchMessage, Header, INSTANT_HEADER, PeekedMessage};
+use super::{BackOff, BatchMessage, Header, PeekedMessage};
 use crate::command::Request;
 use crate::spec::specs;
 
@@ -153,15 +153,13 @@ impl Request {
     /// Drops the headers that only the cluster writes. They are no error, because programs send a message on with the
     /// headers that it came with.
     pub fn drop_headers_of_cluster(&mut self) {
-        let is_own =
-            |it: &Header| !it.tells_past() && ![INSTANT_HEADER, Header::SQS_SENDER].contains(&it.name.as_str());
+        let is_own = |it: &Header| !it.tells_past() && it.name != Header::SQS_SENDER;
         let drop = |headers: &mut Vec<Header>| headers.retain(is_own);
         match self {
             Self::Submit(submit) => drop(&mut submit.headers),
             Self::Transact(transact) => drop(&mut transact.headers),
             Self::EnqueueBatch(batch) => batch.messages.iter_mut().for_each(|message| drop(&mut message.headers)),
-            // Its check refuses a fire time.
-            Self::PutSchedule(put) => put.definition.headers.retain(|it| is_own(it) || it.name == INSTANT_HEADER),
+            Self::PutSchedule(put) => drop(&mut put.definition.headers),
             _ => {}
         }
     }

@@ -222,7 +222,7 @@ async fn identities_take_turns_behind_one_address_and_a_probe_always_gets_throug
     }
     assert_eq!(ask(address, "GET", "/", a, "").await.json()["code"], "TooManyConnections");
     assert_eq!(ask(address, "GET", "/readyz", "", "").await.status, 200);
-    assert_eq!(ask(address, "GET", "/", b, "").await.status, 200);
+    assert_eq!(ask(address, "GET", "/openapi.json", b, "").await.status, 200);
     let mut bytes = Vec::new();
     busy[0].read_to_end(&mut bytes).await.unwrap();
     assert!(Answer::parse(&bytes).text().contains("this identity has the most"));

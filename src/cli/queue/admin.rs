@@ -131,7 +131,8 @@ impl RedriveArgs {
             && shown.line.dead > 0
         {
             let dead = shown.line.dead;
-            let why = "a job stays dead while another one holds its unique key, and a join that has lost a member";
+            let why = "a job stays dead while another one holds its unique key, as does a join that has lost a member. \
+                       A job that a newer edit has outdated needs --id";
             print_error(&format!("{dead} still dead: {why}"));
         }
         let more = if redriven.more { ", and there are more" } else { "" };

@@ -96,7 +96,7 @@ class Keys(Case):
             self.sqs.create_queue(QueueName="salaries", Attributes=attributes)
         payments = self.sqs.create_queue(QueueName="payments", Attributes=attributes)["QueueUrl"]
         self.sqs.send_message(QueueUrl=payments, MessageBody="m")
-        sources = [sqs.list_dead_letter_source_queues(QueueUrl=self.url)["queueUrls"] for sqs in (self.sqs, small)]
+        sources = [sqs.list_dead_letter_source_queues(QueueUrl=self.url).get("queueUrls", []) for sqs in (self.sqs, small)]
         self.assertEqual(sources, [[payments], []])
 
         def has_moved() -> bool:

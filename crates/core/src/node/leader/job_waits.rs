@@ -77,10 +77,11 @@ impl Replica {
     }
 
     fn answer_job(&mut self, step: &mut Step, reply_to: ReplyTo, mut result: Result<JobShown, Error>) {
-        if let Ok(JobShown { message: Some(message), max_deliveries, .. }) = &mut result {
+        if let Ok(JobShown { message: Some(message), max_deliveries, moves, .. }) = &mut result {
             self.date(step, message);
             // An older node on the way could not read it.
-            *max_deliveries = max_deliveries.filter(|_| self.roster.level() >= crate::level::PROGRESS);
+            *max_deliveries =
+                max_deliveries.filter(|_| moves.is_some() || self.roster.level() >= crate::level::PROGRESS);
         }
         self.answer(step, reply_to, result.map(Response::ShowJob));
     }

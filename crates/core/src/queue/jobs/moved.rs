@@ -166,6 +166,7 @@ impl State {
         }
         if !unique.is_empty() || *keep_ms > 0 {
             self.jobs.jobs.insert(id, Job { unique, first_ms: at.stamp_ms, keep_ms: *keep_ms, ..Job::default() });
+            self.wait_for_place(self.messages[id].slot, id);
         }
         let earlier = Vec::from_iter(JobPlace::earlier(&message.headers));
         for place in earlier.iter().filter(|place| place.queue == batch.queue && place.id < id) {

@@ -141,6 +141,10 @@ impl State {
             Command::Ack(Ack { queue, which: AckWhich::Receipt { id, token }, .. }) => {
                 return self.note_report(queue, Receipt { id: *id, token: *token });
             }
+            Command::Retime(retime) => {
+                let released = retime.timeouts.iter().filter(|timeout| timeout.visibility_ms == 0);
+                return released.for_each(|timeout| self.note_report(&retime.queue, timeout.receipt));
+            }
             Command::AckMany(it) => (&it.queue, &it.receipts[..]),
             Command::AckBatch(it) => (&it.queue, &it.receipts[..]),
             Command::AckAndDequeue(it) => (&it.ack.queue, &it.ack.receipts[..]),

@@ -94,6 +94,7 @@ impl MovesChecker {
     ) -> Check {
         for (name, _) in QUEUES.into_iter().filter(|(_, home)| *home == group) {
             let version = self.queues[name].version;
+            self.queue(name).old_rules = applied.old_rules;
             self.queue(name).advance(entry.index, entry.stamp_ms);
             self.judge(name, entry, applied).map_err(|what| format!("queue {name}: {what}"))?;
             let (queue, line) = (&self.queues[name], state.show(Instants::default(), name).line);

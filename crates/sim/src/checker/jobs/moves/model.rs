@@ -1,6 +1,6 @@
 //! A naive queue, which says what each receive, retime and acknowledgement has to answer.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use trine_protocol::queue::{BatchMessage, IfQueue, NewTimeout, Receipt, Receive};
 
@@ -19,6 +19,8 @@ pub(super) struct Message {
     pub(super) died: Option<u64>,
     /// Whether another queue has stored a copy.
     pub(super) is_copied: bool,
+    /// If it has given way: the id that it stands behind, and how far.
+    place: Option<(u64, u64)>,
 }
 
 impl Message {
@@ -42,6 +44,8 @@ pub(super) struct Queue {
     pub(super) dedup: BTreeMap<String, (u64, u64)>,
     /// The messages of each named receive that can be repeated.
     pub(super) attempts: BTreeMap<String, Vec<u64>>,
+    /// Whether a message that returns always keeps its place.
+    pub(super) old_rules: bool,
     /// The current entry and its log time.
     index: u64,
     now_ms: u64,
@@ -65,25 +69,48 @@ impl Queue {
     /// Begins an entry.
     pub(super) fn advance(&mut self, index: u64, now_ms: u64) {
         (self.index, self.now_ms) = (index, now_ms);
-        while let Some(id) = self.first(|message| message.until_ms.is_some_and(|until_ms| until_ms <= now_ms)) {
-            self.hide(id, 0);
-        }
+        let ends = self.messages.iter().filter_map(|(id, message)| Some((message.until_ms?, *id)));
+        let due: BTreeSet<(u64, u64)> = ends.filter(|(until_ms, _)| *until_ms <= now_ms).collect();
+        due.into_iter().for_each(|(_, id)| self.hide(id, 0));
     }
 
     fn first(&self, is: impl Fn(&Message) -> bool) -> Option<u64> {
         self.messages.iter().find(|(_, message)| is(message)).map(|(id, _)| *id)
     }
 
-    /// The oldest ready message whose key nobody holds, or that has timed out before all its holders.
     pub(super) fn next(&self) -> Option<u64> {
+        self.offered().first().map(|(_, id)| *id)
+    }
+
+    /// The places and ids of the messages that may be delivered. A key offers its oldest ready message if nobody holds
+    /// the key, or if that message has timed out before all its holders.
+    fn offered(&self) -> BTreeSet<((u64, u64), u64)> {
         let is_held = |key: &str| {
             !key.is_empty() && self.first(|message| message.until_ms.is_some() && message.key == key).is_some()
         };
         let returns = |id: u64, message: &Message| {
             message.is_received && !message.is_given_back && self.behind(0, &message.key) == Some(id)
         };
-        let mut ready = self.messages.iter().filter(|(_, message)| message.is_ready());
-        ready.find(|(id, message)| !is_held(&message.key) || returns(**id, message)).map(|(id, _)| *id)
+        let mut keys = BTreeSet::new();
+        let ready = self.messages.iter().filter(|(_, message)| message.is_ready());
+        let oldest = ready.filter(|(_, message)| message.key.is_empty() || keys.insert(message.key.clone()));
+        let free = oldest.filter(|(id, message)| !is_held(&message.key) || returns(**id, message));
+        free.map(|(id, message)| (message.place.unwrap_or((*id, 0)), *id)).collect()
+    }
+
+    /// Puts a message that has timed out behind those that may be delivered, if a receive has released it or if it
+    /// fails again and again without a maximum.
+    fn give_way(&mut self, id: u64) {
+        let is_exhausted = self.is_exhausted(id);
+        let mut message = self.messages.remove(&id).expect("it has timed out");
+        let is_released = message.is_received && message.key.is_empty() && !is_exhausted;
+        let keeps_failing = self.max_deliveries == 0 && message.deliveries >= 3;
+        if (is_released || keeps_failing) && self.first(Message::is_ready).is_some() {
+            let own = message.place.unwrap_or((id, 0));
+            let (at, behind) = self.offered().last().map_or(own, |(last, _)| own.max(*last));
+            message.place = Some((at, behind + 1));
+        }
+        self.messages.insert(id, message);
     }
 
     /// The next message of a key that is not dead.
@@ -114,13 +141,18 @@ impl Queue {
         self.change(id).until_ms = (visibility_ms > 0).then_some(self.now_ms + u64::from(visibility_ms));
         if visibility_ms == 0 && self.is_exhausted(id) && !self.moves_dead {
             self.change(id).died = Some(self.index);
+        } else if visibility_ms == 0 && !self.old_rules {
+            self.give_way(id);
         }
     }
 
     /// The receipts and counts of the deliveries. New ones get this token.
     pub(super) fn receive(&mut self, receive: &Receive, token: u64) -> Vec<(Receipt, u32)> {
         let ids = self.attempts.remove(&receive.attempt).unwrap_or_else(|| self.take(receive, token));
-        ids.iter().for_each(|id| self.hide(*id, if receive.visible { 0 } else { receive.dequeue.visibility_ms }));
+        for id in &ids {
+            self.change(*id).is_received |= receive.visible;
+            self.hide(*id, if receive.visible { 0 } else { receive.dequeue.visibility_ms });
+        }
         if !receive.visible && !receive.attempt.is_empty() && !ids.is_empty() {
             self.attempts.insert(receive.attempt.clone(), ids.clone());
         }
