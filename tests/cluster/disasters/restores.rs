@@ -89,10 +89,11 @@ fn send(sandbox: &Sandbox, queue: &str) -> String {
     element(&sqs(sandbox, "SendMessage", queue, "MessageBody=m"), "MessageId").unwrap()
 }
 
-/// The id of the queue's first message, which stays visible.
-fn first_id(sandbox: &Sandbox, queue: &str) -> String {
+/// The answer to a receive of all messages of the queue, which stay visible.
+fn all_messages(sandbox: &Sandbox, queue: &str) -> String {
     wait::until_blocking(queue, SOON, || {
-        element(&sqs(sandbox, "ReceiveMessage", queue, "VisibilityTimeout=0"), "MessageId")
+        let answer = sqs(sandbox, "ReceiveMessage", queue, "VisibilityTimeout=0&MaxNumberOfMessages=10");
+        element(&answer, "MessageId").map(|_| answer)
     })
 }
 
@@ -123,7 +124,8 @@ async fn the_ids_of_sqs_survive_a_restore_and_a_recovery() {
         let next = up(sandbox, "--nodes 1 --data-dir next").await;
         sent.push((queue, send(sandbox, queue)));
         for (queue, id) in &sent {
-            assert_eq!(first_id(sandbox, queue), *id, "{queue} after {command}");
+            let answer = all_messages(sandbox, queue);
+            assert!(answer.contains(&format!("<MessageId>{id}<")), "{id} of {queue} after {command}: {answer}");
         }
         sqs(sandbox, "ChangeMessageVisibility", "held", &format!("VisibilityTimeout=3600&ReceiptHandle={handle}"));
         stop(next);
