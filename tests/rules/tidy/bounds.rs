@@ -37,7 +37,7 @@ const BOUNDS: &[(&str, &[&str])] = &[
     ("crates/core/src/cache/line.rs", &["lines_bytes_max"]),
     ("crates/core/src/cache/memory/", &["memory_bytes_max"]),
     ("crates/core/src/lock/", &["LOCKS_MAX", "WAITERS_MAX", "FENCES_MAX", "PREVIOUS_MAX"]),
-    ("crates/core/src/node/bus/batches.rs", &["BATCHES_MAX", "BATCH_BYTES_MAX", "JOINED_MAX"]),
+    ("crates/core/src/node/bus/batches.rs", &["BATCHES_MAX", "BATCH_BYTES_MAX", "BATCHED_MAX"]),
     ("crates/core/src/node/bus/files.rs", &["READING_BYTES_MAX"]),
     ("crates/core/src/node/leader/abandoned_acquires/", &["RECENT_MAX"]),
     ("crates/core/src/node/leader/job_waits.rs", &["JOB_WAITS_MAX"]),
