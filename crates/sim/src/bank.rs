@@ -146,7 +146,7 @@ bank! {
     HandedOverAndForgotten 36 10 as_drawn "gem5's MI state: a copy is kept until the end is acknowledged";
     HandedOverAndShown 2 10 as_drawn "MESI: M is left before the snoop is answered";
     UpgradeBeforeRetract 0 10 as_drawn "MESI: an upgrade that loses against another's invalidation";
-    ShownBeforeJournal 35 10 as_drawn "write-behind caches: seen and then lost";
+    ShownBeforeJournal 283 10 as_drawn "write-behind caches: seen and then lost";
     OwnerByName 640 10 as_drawn "Trine's model of ownership: an owner that lost its disk answers for what it had";
     FillForAnyRequest 280 10 as_drawn "Redis' client-side caching: a late answer to an older read";
     ClientCopiesNotWaitedFor 1 10 copies_in_clients "Hazelcast 25304: near caches that a lost invalidation leaves stale";

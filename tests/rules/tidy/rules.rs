@@ -64,12 +64,12 @@ pub(super) const LAYERS: &[Layers] = &[
     Layers {
         folder: "src/",
         modules: &[
-            ("metrics", &[]),
+            ("text", &[]),
+            ("metrics", &["text"]),
             ("clock", &[]),
             ("mutex", &[]),
             ("config", &[]),
             ("paging", &[]),
-            ("text", &["gateway"]),
             ("log_lines", &["text"]),
             ("findings", &["gateway", "text", "paging"]),
             ("tls", &["config", "metrics", "mutex", "clock"]),

@@ -12,7 +12,7 @@ use trine_protocol::cluster::BackupBegun;
 use trine_protocol::limits::{KEYS_MAX, QUEUES_LISTED_MAX};
 use trine_protocol::lock::{Inspected, LockExplained, Observe, Observed};
 use trine_protocol::queue::{
-    About, Cause, ExplainQueue, ExplainedQueue, Peeked, PeekedMessage, QueueLine, Queues, Sources,
+    About, Cause, ExplainQueue, ExplainedQueue, ListSchedules, Peeked, PeekedMessage, QueueLine, Queues, Sources,
 };
 use trine_protocol::{Error, ErrorCode, Request, Response, requests};
 
@@ -119,11 +119,7 @@ impl Replica {
                 let key = (show.schedule.clone(), show.queue.clone());
                 queues.show_schedule(&key, self.wall_date_ms(step)).map(Response::ShowSchedule)
             }
-            Request::ListSchedules(list) => {
-                // An older node on the way could not read that a schedule is foreign.
-                let asker = (self.roster.level() >= level::PROGRESS).then_some(&payer);
-                Ok(Response::ListSchedules(queues.list_schedules(list, asker)))
-            }
+            Request::ListSchedules(list) => Ok(self.list_schedules(list, &payer)),
             Request::ListSources(list) => {
                 let (queues, more) = page(queues.sources(&list.queue, &list.after), QUEUES_LISTED_MAX);
                 Ok(Response::ListSources(Sources { queues, more }))
@@ -157,6 +153,12 @@ impl Replica {
             requests!(Queue, Lock, Log, Leader, Cache, Node, Connection) => Err(not_for_the_leader(&request)),
         };
         self.answer(step, reply_to, result);
+    }
+
+    fn list_schedules(&self, list: &ListSchedules, payer: &Payer) -> Response {
+        // An older node on the way could not read that a schedule is foreign.
+        let asker = (self.roster.level() >= level::PROGRESS).then_some(payer);
+        Response::ListSchedules(self.member.machine.queue().list_schedules(list, asker))
     }
 
     fn begin_observing(&mut self, step: &mut Step, reply_to: ReplyTo, payer: Payer, observe: &Observe) {

@@ -1,6 +1,9 @@
 //! The model of jobs: it follows the commands that have succeeded and the times of the log, and checks each answer.
 //!
 //! It keeps no index and no count. It searches the jobs for the holder of a key and for the members of a join.
+//!
+//! # Caveats
+//! - Some worlds run below feature level 4, so each entry says which rules hold.
 
 mod places;
 
