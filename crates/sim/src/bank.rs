@@ -87,7 +87,7 @@ bank! {
     WaitersKeptAcrossTerms 75 10 as_drawn "Raft, section 8: an index answered with another leader's entry";
     LeasesByWallClock 7 10 as_drawn "Redlock: leases that end when a clock jumps";
     SpansByWallClock 0 10 leaping_clocks "rabbitmq-delayed-message-exchange 167: a delay is longer by the leap of a clock";
-    OutageGuessed 13 10 leaping_outages "rabbitmq-delayed-message-exchange 167, after an outage: a delay keeps the leap";
+    OutageGuessed 82 10 leaping_outages "rabbitmq-delayed-message-exchange 167, after an outage: a delay keeps the leap";
     NewLevelWrittenEarly 1 10 two_versions "Trine 0.1.0: a replica that skips an entry of a newer version differs from then on";
     StaleReceiptTaken 1 10 busy_queues "bullmq 3183: the stalled worker and its replacement both finish";
     BatchHalfDone 5 10 batches "a batch that fails half-way and reports that nothing was done";
@@ -125,7 +125,7 @@ bank! {
     GrantNotKept 0 10 long_wait_queues "curator 727: a grant that its waiter never learns of";
     TokenNotDemanded 11 10 long_wait_queues "Kleppmann, 2016: a write of a holder that was paused past its lease";
     HomeBeforeNoOp 17 10 slow_no_ops "etcd 7331, tikv 6340: reads before the term's own entry";
-    NewHomeNotSilent 64 10 as_drawn "Gray and Cheriton, 1989: leases of a server that failed";
+    NewHomeNotSilent 76 10 as_drawn "Gray and Cheriton, 1989: leases of a server that failed";
     GrantWithoutLeaseCheck 426 10 as_drawn "tikv 964: a lease that is not checked again";
     LeaseBeforeJoin 139 10 as_drawn "Trine's model of sharing: a sharer that a new home does not know";
     BusLeaseFromAnswer 126 10 as_drawn "Gray and Cheriton, 1989: the holder counts from before it asked";

@@ -22,7 +22,7 @@ def as_sent(value: Any) -> Any:
     growing = (wire.Attributes, wire.QueueLine, wire.QueueShown, wire.ExplainedQueue, wire.HolderView, wire.WaiterView, wire.PeekedMessage)
     requests = (wire.EnqueueBatch, wire.AckBatch, wire.Amend, wire.DeleteQueue)
     if isinstance(value, (*growing, wire.JobShown, wire.ScheduleLine, *requests)) and not value[-1]:
-        value = value[: -2 if isinstance(value, (wire.QueueShown, wire.DeleteQueue)) and not value[-2] else -1]
+        value = value[: -2 if isinstance(value, (wire.QueueShown, wire.DeleteQueue, wire.JobShown)) and not value[-2] else -1]
     return tuple.__new__(type(value), map(as_sent, value)) if isinstance(value, tuple) else value
 
 
