@@ -7,8 +7,6 @@ use std::fmt::Write;
 use trine_protocol::placement::partition;
 use trine_protocol::queue::{Flow, QueueLine, QueueTraffic};
 
-use crate::text::printable::escaped_json;
-
 use super::table::{MetricKind, TABLE};
 
 /// A metric, the label that its series adds to those of the queue, and its value.
@@ -52,8 +50,6 @@ pub fn render_queues(queues: &[(u32, &QueueLine)]) -> String {
 /// A partition has the name of its queue, so that a sum by queue has all its messages.
 fn labels(group: u32, name: &str) -> String {
     let (queue, number) = partition(name).map_or((name, String::new()), |(queue, number)| (queue, number.to_string()));
-    // A terminal obeys control characters. No two names may get the same label, or the whole scrape fails.
-    let queue = escaped_json(&queue.replace("\\u", "\\u005cu")).into_owned();
     let queue = queue.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
     format!("group=\"{group}\",queue=\"{queue}\",partition=\"{number}\"")
 }
@@ -70,11 +66,5 @@ mod tests {
         let age = r#"trine_per_queue_oldest_ready_seconds{group="1",queue="a\\\"} 1\nb\\",partition="2"} 1.5"#;
         assert!(text.lines().any(|line| line == age), "{text}");
         assert_eq!(text.lines().filter(|line| !line.starts_with('#')).count(), SERIES.len());
-    }
-
-    #[test]
-    fn a_label_has_no_terminal_code_and_belongs_to_one_name() {
-        assert!(labels(0, "\u{1b}[2J").contains(r#""\\u001b[2J""#));
-        assert_ne!(labels(0, "\u{1b}"), labels(0, "\\u001b"));
     }
 }

@@ -65,7 +65,7 @@ pub(super) const LAYERS: &[Layers] = &[
         folder: "src/",
         modules: &[
             ("text", &[]),
-            ("metrics", &["text"]),
+            ("metrics", &[]),
             ("clock", &[]),
             ("mutex", &[]),
             ("config", &[]),
