@@ -14,7 +14,7 @@ use crate::limits::{
 use crate::table::{Home, Kind, Row, Unit, Value, choices, number, settings};
 use crate::validate::{self, in_range};
 
-/// The settings of a declared queue that [`Amend`] alone changes. A [`super::Declare`] leaves them as they are.
+/// The settings of a declared queue that [`super::Amend`] alone changes. A [`super::Declare`] leaves them as they are.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct QueueLimits {
     /// The highest rate of deliveries, repeated ones included; nil for none.

@@ -4,6 +4,7 @@
 //!
 //! # Caveats
 //! - Some worlds run below feature level 4, so each entry says which rules hold.
+//! - The model follows only the queues of the workload of jobs.
 
 mod places;
 
