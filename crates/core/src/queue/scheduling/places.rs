@@ -3,7 +3,7 @@
 //! A message that returns from a consumer keeps its place, so that a retry does not wait for the whole backlog. If it
 //! did so without end, one job that always fails would be all that a worker ever gets. So it goes behind the messages
 //! that are ready if
-//! - it has had [`DELIVERIES_IN_PLACE_MAX`] deliveries and has no maximum of its own or of its queue,
+//! - it has had [`DELIVERIES_IN_PLACE_MAX`] deliveries, and neither the message nor its queue sets `max_deliveries`,
 //! - it was snoozed, which no maximum counts, or
 //! - it has no key and a `Receive` has let it time out: clients of SQS release a job to get at the next one.
 //!

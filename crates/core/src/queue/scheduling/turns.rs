@@ -45,7 +45,7 @@ impl State {
         }
     }
 
-    /// Forgets the turns of a queue whose lanes are built anew.
+    /// Removes all turns of a queue. Call this before its lanes are rebuilt.
     pub(super) fn forget_turns(&mut self, slot: Slot) {
         let keys: Vec<TurnKey> = self.turns_of(slot).map(|(key, _)| key.clone()).collect();
         for key in keys {
