@@ -160,6 +160,12 @@ bugs! {
         JoinFiresBeforeAllAreSent,
         /// A write that depends on a delivery is executed although the job was cancelled.
         CancelledJobWrites,
+        /// A tenant that enters a lane goes before those that wait, so a stream of new tenants starves them.
+        NewTenantsGoFirst,
+        /// A delivery that is given back has used the rate.
+        GiveBackCostsRate,
+        /// A job that moves loses its maximum of deliveries and its back-off.
+        MoveDropsLimits,
     }
 
     /// Bugs of locks.

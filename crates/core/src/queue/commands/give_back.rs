@@ -9,6 +9,7 @@
 use trine_protocol::queue::{GiveBack, GivenBack, RefusedReceipt};
 use trine_protocol::{Error, ErrorCode};
 
+use crate::bugs::{self, Bug};
 use crate::ids::{At, Index};
 use crate::queue::state::State;
 use crate::queue::store::delivery::{BodyKey, Delivery, DeliveryDetails};
@@ -23,7 +24,9 @@ impl Handle<GiveBack> for State {
             // Looked up each time, because the queue may vanish with its last message.
             match self.find_in_flight(&back.queue, *receipt) {
                 Ok(slot) => {
-                    self.refund_rate(slot, *receipt);
+                    if !bugs::has(Bug::GiveBackCostsRate) {
+                        self.refund_rate(slot, *receipt);
+                    }
                     self.undo_delivery(slot, receipt.id);
                     self.requeue(receipt.id, at.into());
                 }

@@ -24,6 +24,7 @@ use trine_protocol::queue::{
 use trine_protocol::{Error, ErrorCode};
 
 use super::Job;
+use crate::bugs::{self, Bug};
 use crate::ids::{At, Index};
 use crate::ledger::{Identity, Table};
 use crate::queue::commands::enqueue::New;
@@ -128,7 +129,7 @@ impl State {
     }
 
     fn moving(&self, message: PeekedMessage) -> MovingMessage {
-        let attributes = self.attributes.get(&message.id);
+        let attributes = self.attributes.get(&message.id).filter(|_| !bugs::has(Bug::MoveDropsLimits));
         let (max_deliveries, back_off) = attributes.map_or((0, None), |it| (it.max_deliveries, it.back_off));
         let Job { unique, keep_ms, .. } = self.jobs.jobs.get(&message.id).cloned().unwrap_or_default();
         let message = PeekedMessage { history: Vec::new(), ..message };

@@ -104,7 +104,8 @@ impl State {
     }
 
     fn give_turn(&mut self, slot: Slot, priority: u8, tenant: &str) -> Standing {
-        let turn = self.clock(slot, priority).saturating_add(self.step(slot, tenant));
+        let jumps = bugs::has(Bug::NewTenantsGoFirst) && self.features(slot).lanes.standing(priority, tenant).is_none();
+        let turn = self.clock(slot, priority).saturating_add(if jumps { 0 } else { self.step(slot, tenant) });
         self.turns.insert(self.turn_key(slot, priority, Some(tenant)), turn);
         self.features(slot).lanes.set_standing(priority, tenant, Standing::Turn(turn));
         Standing::Turn(turn)
