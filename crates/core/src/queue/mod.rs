@@ -97,6 +97,7 @@ use command::Handle;
 pub use command::{Answer, Command};
 pub use commands::admin::Progress;
 pub use commands::batch::ID_MAX;
+pub use commands::give_back::ONLY_UNREPEATED;
 pub use commands::receive::Received;
 pub use inspect::explain::Demand;
 pub use inspect::queries::{Counts, Instants, Stats, Totals};

@@ -6,7 +6,7 @@
 //! # Caveats
 //! - In a queue with fair shares, the delivery has used the turn of its tenant.
 
-use trine_protocol::queue::{GiveBack, GivenBack, RefusedReceipt};
+use trine_protocol::queue::{GiveBack, GivenBack, Receipt, RefusedReceipt};
 use trine_protocol::{Error, ErrorCode};
 
 use crate::bugs::{self, Bug};
@@ -16,13 +16,22 @@ use crate::queue::store::delivery::{BodyKey, Delivery, DeliveryDetails};
 use crate::queue::store::table::Slot;
 use crate::queue::{Handle, Progress};
 
+/// No delivery has this receipt. A node puts it before those of a named receive whose answer has reached no client.
+/// They then stay in flight if the receive was repeated, because the other answer may have arrived.
+pub const ONLY_UNREPEATED: Receipt = Receipt { id: u64::MAX, token: u64::MAX };
+
 impl Handle<GiveBack> for State {
     fn handle(&mut self, at: At, back: &GiveBack, _: Progress) -> Result<GivenBack, Error> {
         back.check()?;
         let mut refused = Vec::new();
+        let only_unrepeated = back.receipts.first() == Some(&ONLY_UNREPEATED);
+        let may_be_seen = |delivery: &Delivery| delivery.attempt().is_none_or(|mark| !mark.unrepeated);
         for (place, receipt) in back.receipts.iter().enumerate() {
             // Looked up each time, because the queue may vanish with its last message.
             match self.find_in_flight(&back.queue, *receipt) {
+                Ok(slot) if only_unrepeated && may_be_seen(&self.queues[slot].deliveries[&receipt.id]) => {
+                    refused.push(RefusedReceipt { place: place as u32, code: ErrorCode::StaleReceipt });
+                }
                 Ok(slot) => {
                     if !bugs::has(Bug::GiveBackCostsRate) {
                         self.refund_rate(slot, *receipt);

@@ -51,14 +51,16 @@ impl State {
         let Some(receive) = options else { return self.take_ready(at, dequeue, None) };
         receive.check()?;
         self.check_queue_is(&dequeue.queue, receive.if_queue)?;
-        let Received { messages, died, .. } = match self.repeat_attempt(at, receive) {
+        let repeated = self.repeat_attempt(at, receive);
+        let unrepeated = repeated.is_none() && !self.old_rules;
+        let Received { messages, died, .. } = match repeated {
             Some(messages) => Received { messages, ..Received::default() },
             None => self.take_ready(at, dequeue, options)?,
         };
         let (attempt, count) = (attempt_of(receive), messages.len() as u32);
         let mut dates = Vec::with_capacity(messages.len());
         for (place, message) in (0..).zip(&messages) {
-            let mark = attempt.map(|attempt| AttemptMark { attempt, place, count, since_ms: at.stamp_ms });
+            let mark = attempt.map(|attempt| AttemptMark { attempt, place, count, since_ms: at.stamp_ms, unrepeated });
             dates.push(self.note_reception(at, message.id, mark));
             if receive.visible {
                 self.time_out(at, message.id);
@@ -113,7 +115,8 @@ impl State {
         let delivery = self.queues[message.slot].deliveries.get_mut(&id).expect("it was delivered");
         let details = delivery.details.get_or_insert_default();
         let reception = details.reception.get_or_insert_with(|| Box::new(Reception { sent_ms, first_ms, mark }));
-        reception.mark = reception.mark.or(mark);
+        let unrepeated = mark.is_some_and(|mark| mark.unrepeated);
+        reception.mark = reception.mark.or(mark).map(|first| AttemptMark { unrepeated, ..first });
         self.by_attempt.extend(mark.map(|mark| (message.slot, mark.attempt, id)));
         MessageDates { id, sent_ms: reception.sent_ms, first_delivery_ms: reception.first_ms }
     }

@@ -73,6 +73,9 @@ pub(crate) struct AttemptMark {
     pub count: u32,
     /// Log time of the receive.
     pub since_ms: u64,
+    /// Only one answer has had this delivery. Known from feature level 4.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unrepeated: bool,
 }
 
 impl Delivery {
