@@ -64,6 +64,9 @@ pub struct RecordMove {
     pub moved: Vec<MovedMessage>,
     /// The task leaves the messages up to this id where they are; 0 for none.
     pub stays_through: u64,
+    /// Records only that the task begins to copy messages. The queue delivers nothing until the task's next record, for
+    /// 10 s at most.
+    pub begins: bool,
 }
 
 /// A message and its copy.
@@ -110,7 +113,7 @@ impl PeekMove {
 impl RecordMove {
     /// Says that these messages of a task have moved.
     pub fn new(queue: impl Into<String>, task: u64, to: impl Into<String>, moved: Vec<MovedMessage>) -> Self {
-        Self { queue: queue.into(), task, to: to.into(), moved, stays_through: 0 }
+        Self { queue: queue.into(), task, to: to.into(), moved, ..Self::default() }
     }
 }
 
@@ -172,7 +175,7 @@ specs! {
         place: Names,
         effect: Effect::NONE,
     }
-    RecordMove { queue, task, to, moved, stays_through } {
+    RecordMove { queue, task, to, moved, stays_through, begins } {
         check: [
             name("queue", queue),
             at_most("to", to.len(), NAME_BYTES_MAX),

@@ -4,7 +4,9 @@
 //!   ShowQueue --> PeekMove --> (ShowQueue of their first queue) --> EnqueueBatch at the target --> RecordMove
 //! ```
 //!
-//! Below feature level 4 the cluster refuses `PeekMove`. `Peek` and `SettleMove`, which know no jobs, stand in.
+//! A task copies ready messages. So before it peeks, a `RecordMove` holds the queue's deliveries until the round's end.
+//!
+//! Below feature level 4 the cluster refuses both commands. `Peek` and `SettleMove`, which know no jobs, stand in.
 //!
 //! # Invariants
 //! - A message is removed only after the target has stored its copy. So a round may stop anywhere, and two may overlap.
@@ -14,10 +16,11 @@
 
 use trine_protocol::error::Outcome;
 use trine_protocol::limits::{BATCH_MAX, ENQUEUE_BATCH_BYTES_MAX, HEADERS_MAX, REASON_BYTES_MAX};
+use trine_protocol::placement::{partition, partition_name, partition_of};
 use trine_protocol::queue::{
     BatchJob, BatchMessage, EARLIER_MAX, EnqueueBatch, EnqueueOptions, Header, IfQueue, JobPlace, MOVED_DEDUP_PREFIX,
-    MessageState, MovePage, MoveState, MovedMessage, MovingMessage, Peek, PeekMove, PeekedMessage, Profile, RecordMove,
-    SettleMove, ShowQueue, Unique,
+    MessageState, MovePage, MoveState, MovedMessage, MovingMessage, Peek, PeekMove, PeekedMessage, Profile, QueueShown,
+    RecordMove, SettleMove, ShowQueue, Unique,
 };
 use trine_protocol::{Error, ErrorCode, Request, Response};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
@@ -26,6 +29,8 @@ use crate::bugs::{self, Bug};
 use crate::record;
 use crate::refusal::invalid;
 
+/// [`MOVED_DEDUP_PREFIX`] below feature level 4.
+pub(super) const OLD_DEDUP_PREFIX: &str = "moved:";
 /// The pause after a round that has moved nothing.
 const RETRY_MS: u64 = 500;
 /// That pause doubles up to so much for each move that is due in the group, and at most to a minute. So a few moves
@@ -63,13 +68,17 @@ pub struct Mover {
     queue: String,
     source: Source,
     to: String,
+    /// The queue of the partition that the messages go back to, until it was asked.
+    whole: Option<String>,
     per_second: u32,
     /// The trouble on record.
     trouble: String,
     /// The messages of this round by their ids, as they go to the target.
     copies: Vec<(u64, BatchMessage)>,
-    /// Whether the current request stores the copies.
+    /// Whether the current request goes to the target.
     sends: bool,
+    /// Whether the round has held the queue's deliveries.
+    holds: bool,
     /// Whether the cluster is below feature level 4.
     is_old: bool,
     /// The request that stands in for the current one there.
@@ -96,11 +105,16 @@ impl Mover {
     /// Takes the result of the last request, at this date.
     pub fn next(&mut self, result: Result<Response, Error>, date_ms: u64) -> MoveStep {
         let was_send = std::mem::take(&mut self.sends);
-        if let Some(peek) = self.old_peek.take()
-            && result.as_ref().is_err_and(|error| error.code == ErrorCode::InvalidArgument)
-        {
-            self.is_old = true;
-            return ask(peek);
+        match (self.old_peek.take(), &result) {
+            (Some(peek), Err(error)) if error.code == ErrorCode::InvalidArgument => {
+                self.is_old = true;
+                return ask(peek);
+            }
+            (Some(peek), Ok(Response::RecordMove(_))) => {
+                self.holds = true;
+                return ask(PeekMove::new(&self.queue, self.task(), peek.count_max));
+            }
+            _ => {}
         }
         match result {
             Ok(Response::ShowQueue(shown)) if self.copies.is_empty() => self.look(*shown.profile.unwrap_or_default()),
@@ -110,17 +124,7 @@ impl Mover {
                 let plain = |message| MovingMessage { message, ..MovingMessage::default() };
                 self.choose(peeked.messages.into_iter().map(plain).collect(), date_ms)
             }
-            // The target has to confirm the header: its name may be another queue's by now, and before version 0.3.0
-            // any sender could write it.
-            Ok(Response::ShowQueue(shown)) => {
-                match shown.profile.is_some_and(|profile| profile.dead_to == self.queue) {
-                    true => self.send(),
-                    false => {
-                        let why = format!("'{}' sends no dead messages here any more: name a target", self.to);
-                        self.report(&invalid(why))
-                    }
-                }
-            }
+            Ok(Response::ShowQueue(shown)) => self.confirm(shown),
             Ok(Response::EnqueueBatch(stored)) => match stored.refused.first() {
                 None if self.is_old => self.settle(String::new(), false),
                 None => {
@@ -167,7 +171,12 @@ impl Mover {
             per_second => (per_second / ROUNDS_PER_SECOND).clamp(1, BATCH_MAX),
         };
         self.old_peek = Some(Peek { queue: self.queue.clone(), state, after: 0, count_max });
-        ask(PeekMove::new(&self.queue, self.task(), count_max))
+        if self.source == Source::DeadLetters {
+            return ask(PeekMove::new(&self.queue, 0, count_max));
+        }
+        let mut record = RecordMove::new(&self.queue, self.task(), "", Vec::new());
+        record.begins = true;
+        ask(record)
     }
 
     /// Copies the first message, and as many others for the same target as fit one batch.
@@ -189,7 +198,7 @@ impl Mover {
                 let why = format!("message {} has died in no other queue: name a target", first.id);
                 return self.report(&invalid(why));
             };
-            self.to = source.to_owned();
+            (self.to, self.whole) = (source.to_owned(), partition(source).map(|(whole, _)| whole.to_owned()));
             messages.retain(|moving| died_in(&moving.message) == Some(&self.to));
         }
         let mut bytes = 0;
@@ -204,15 +213,15 @@ impl Mover {
             }
             self.copies.push((id, copy));
         }
-        if goes_back { ask(ShowQueue { queue: self.to.clone() }) } else { self.send() }
+        if goes_back { self.ask_target(self.to.clone()) } else { self.send() }
     }
 
     /// The same job at the target. A dead letter does not hold its unique key, and takes it again with a task.
     fn copy(&self, moving: MovingMessage, date_ms: u64) -> BatchMessage {
         let MovingMessage { message, max_deliveries, back_off, keep_ms, unique } = moving;
+        let mut past = vec![(Header::EARLIER, self.earlier(&message, !unique.is_empty()))];
         let of_dead = || Header::find(&message.attributes.headers, Header::UNIQUE).map(str::to_owned);
         let unique = Some(unique).filter(|key| !key.is_empty()).or_else(of_dead).filter(|_| !self.is_old);
-        let mut past = vec![(Header::EARLIER, self.earlier(&message))];
         let unique = match self.source {
             Source::DeadLetters => {
                 past.splice(..0, [(Header::DIED_IN, Some(self.queue.clone())), (Header::UNIQUE, unique)]);
@@ -224,7 +233,7 @@ impl Mover {
         let PeekedMessage { id, body, token, attributes, .. } = message;
         // The token and the body tell messages apart whose ids repeat after a restore.
         let hash = xxh3_128(&record::encode(&(&self.queue, id, token, xxh3_64(&body))));
-        let dedup_id = format!("{}{hash:x}", if self.is_old { "moved:" } else { MOVED_DEDUP_PREFIX });
+        let dedup_id = format!("{}{hash:x}", if self.is_old { OLD_DEDUP_PREFIX } else { MOVED_DEDUP_PREFIX });
         let (priority, key, tenant) = (attributes.priority, attributes.key, attributes.tenant);
         let options =
             EnqueueOptions { priority, key, tenant, dedup_id, max_deliveries, back_off, ..Default::default() };
@@ -241,9 +250,9 @@ impl Mover {
     }
 
     /// The ids under which a message may have progress or a sender who asks for it. A stay in a queue in which it was
-    /// neither delivered nor has died adds none.
-    fn earlier(&self, message: &PeekedMessage) -> Option<String> {
-        let counts = (message.token > 0 || message.dead.is_some()) && !self.queue.contains('\n');
+    /// neither delivered, nor has died, nor held a unique key adds none.
+    fn earlier(&self, message: &PeekedMessage, is_unique: bool) -> Option<String> {
+        let counts = (message.token > 0 || message.dead.is_some() || is_unique) && !self.queue.contains('\n');
         let here = counts.then(|| JobPlace { queue: self.queue.clone(), id: message.id });
         let places = here.into_iter().chain(JobPlace::earlier(&message.attributes.headers)).take(EARLIER_MAX);
         let lines = Vec::from_iter(places.map(|JobPlace { queue, id }| format!("{id}@{queue}")));
@@ -267,6 +276,40 @@ impl Mover {
         ]
     }
 
+    /// The queue in which messages have died has to confirm that: its name may be another queue's by now, and before
+    /// version 0.3.0 any sender could write the header.
+    fn confirm(&mut self, shown: QueueShown) -> MoveStep {
+        match shown.policy.map(|policy| policy.partitions) {
+            Some(count @ 2..) => self.choose_partition(count),
+            None if self.whole.is_some() => self.ask_whole(),
+            _ if shown.profile.is_some_and(|profile| profile.dead_to == self.queue) => self.send(),
+            _ => self.report(&invalid(format!("'{}' sends no dead messages here any more: name a target", self.to))),
+        }
+    }
+
+    /// The partitions have changed since the messages died.
+    fn ask_whole(&mut self) -> MoveStep {
+        let whole = self.whole.take().unwrap_or_default();
+        self.ask_target(whole)
+    }
+
+    /// Keeps the copies that belong to the partition of the first one.
+    fn choose_partition(&mut self, count: u32) -> MoveStep {
+        let batch = EnqueueBatch::new(&self.to, []);
+        let number_of = |copy: &BatchMessage| {
+            let job = batch.single(copy.clone());
+            job.partition_key().filter(|key| !key.is_empty()).map_or(0, |key| partition_of(key, count))
+        };
+        let number = number_of(&self.copies[0].1);
+        self.copies.retain(|(_, copy)| number_of(copy) == number);
+        self.ask_target(partition_name(&self.to, number))
+    }
+
+    fn ask_target(&mut self, queue: String) -> MoveStep {
+        (self.to, self.sends) = (queue.clone(), true);
+        ask(ShowQueue { queue })
+    }
+
     fn send(&mut self) -> MoveStep {
         self.sends = true;
         let batch = EnqueueBatch::new(&self.to, self.copies.iter().map(|(_, copy)| copy.clone()));
@@ -282,6 +325,7 @@ impl Mover {
                 self.send()
             }
             ErrorCode::UniqueHeld => self.skip(self.copies[0].0),
+            ErrorCode::QueuePartitioned if self.whole.is_some() => self.ask_whole(),
             _ => self.report(error),
         }
     }
@@ -302,7 +346,7 @@ impl Mover {
         while trouble.len() > REASON_BYTES_MAX {
             trouble.pop();
         }
-        if ends || trouble != self.trouble { self.settle(trouble, ends) } else { MoveStep::Retry }
+        if ends || self.holds || trouble != self.trouble { self.settle(trouble, ends) } else { MoveStep::Retry }
     }
 
     fn settle(&self, trouble: String, ends: bool) -> MoveStep {

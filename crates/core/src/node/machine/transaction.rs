@@ -68,7 +68,7 @@ impl Machine {
         }
         // If the acknowledgement removes the queue, the enqueue creates that queue again.
         self.queue.ledger().waive_quotas();
-        let acked = ack.as_ref().map(|ack| self.queue.acknowledge(ack.receipt.id));
+        let acked = ack.as_ref().map(|ack| self.queue.acknowledge(ack.receipt));
         let enqueued = enqueue.as_deref().map(|enqueue| self.queue.enqueue_one(at, enqueue).expect("it was checked"));
         Ok(StepsDone { acked, enqueued, fenced })
     }

@@ -19,16 +19,17 @@ impl Handle<Ack> for State {
     fn handle(&mut self, _: At, ack: &Ack, _: Progress) -> Result<Acked, Error> {
         check_name("queue", &ack.queue)?;
         let slot = self.find_unpartitioned(&ack.queue)?;
-        let id = match &ack.which {
+        let receipt = match &ack.which {
             AckWhich::Receipt { id, token } => {
-                self.find_acked(&ack.queue, slot, Receipt { id: *id, token: *token }, false)?
+                let receipt = Receipt { id: *id, token: *token };
+                self.find_acked(&ack.queue, slot, receipt, false).map(|_| receipt)?
             }
             AckWhich::Body(body) => {
                 check_body(body)?;
                 self.find_body(slot, body)?
             }
         };
-        Ok(Acked { id: self.acknowledge(id) })
+        Ok(Acked { id: self.acknowledge(receipt) })
     }
 }
 
@@ -42,8 +43,12 @@ impl Handle<AckMany> for State {
 
 impl State {
     /// Removes a message whose receipt or body was checked.
-    pub(crate) fn acknowledge(&mut self, id: Index) -> Index {
-        self.remove_message(id, JobState::Done);
+    pub(crate) fn acknowledge(&mut self, Receipt { id, token }: Receipt) -> Index {
+        match token {
+            // Another worker may have the newest delivery.
+            Receipt::ANY_TOKEN => self.take_away(id, JobState::Done),
+            _ => self.remove_message(id, JobState::Done),
+        }
         self.counts.acknowledged += 1;
         id
     }
@@ -60,7 +65,7 @@ impl State {
             // The queue may vanish with its last message.
             let slot = slot.clone().map(|slot| slot.filter(|slot| self.queues.name(*slot).is_some()));
             let id = slot.and_then(|slot| self.find_acked(queue, slot, *receipt, in_time));
-            Some((place, id.map(|id| self.acknowledge(id)).err()?))
+            Some((place, id.map(|_| self.acknowledge(*receipt)).err()?))
         })
     }
 
@@ -144,9 +149,9 @@ impl State {
     }
 
     /// The message that an acknowledgement by body removes.
-    fn find_body(&self, slot: Option<Slot>, body: &[u8]) -> Result<Index, Error> {
+    fn find_body(&self, slot: Option<Slot>, body: &[u8]) -> Result<Receipt, Error> {
         let unknown = || Error::new(ErrorCode::NotInFlight, "no message with this body is being processed");
         let (first, last) = BodyKey::bounds(slot.ok_or_else(unknown)?, body);
-        self.by_body.range(first..=last).next().map(|key| key.id).ok_or_else(unknown)
+        self.by_body.range(first..=last).next().map(|key| Receipt { id: key.id, token: key.token }).ok_or_else(unknown)
     }
 }

@@ -119,7 +119,7 @@ impl State {
                 0 => 0,
                 per_second => position * 1_000 / u64::from(per_second),
             };
-            self.revive(slot, *id, (wait_ms > 0).then(|| self.span_now_ms(at).saturating_add(wait_ms)));
+            self.revive(at, slot, *id, wait_ms);
         }
         self.counts.redriven += ids.len() as u64;
         self.unfinished = unfinished;
@@ -159,11 +159,16 @@ impl State {
         Part { ids, more: false, unfinished: None }
     }
 
-    /// Makes a dead message ready, now or at a time by the clock of [`State::span_now_ms`].
-    pub(crate) fn revive(&mut self, slot: Slot, id: Index, due_ms: Option<u64>) {
+    /// Makes a dead message ready, now or after a wait.
+    pub(crate) fn revive(&mut self, at: At, slot: Slot, id: Index, wait_ms: u64) {
+        let due_ms = (wait_ms > 0).then(|| self.span_now_ms(at).saturating_add(wait_ms));
         let due_ms = if self.job_revived(slot, id) { Some(FOR_MEMBERS_MS) } else { due_ms };
         self.mark_dirty(id);
         self.leave_state(slot, id);
+        // An old message would expire again at once.
+        if !self.old_rules && self.queues[slot].policy().age_ms_max > 0 {
+            self.messages.restart_age(id, at.stamp_ms + wait_ms);
+        }
         self.forget_body(slot, id);
         let delivery = self.queues[slot].deliveries.get_mut(&id);
         let deliveries = delivery.as_ref().map_or(0, |delivery| delivery.count);

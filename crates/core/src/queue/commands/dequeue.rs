@@ -62,8 +62,8 @@ impl State {
     /// The first ready message with the key of this one, unless a holder of the key is between the two.
     fn next_of_key(&self, slot: Slot, id: Index) -> Option<Index> {
         let of_key = self.queues[slot].features.as_ref()?.keys.get(&self.attributes.get(&id)?.key)?;
-        let next = if bugs::has(Bug::PackOutOfOrder) { of_key.ready.last() } else { of_key.ready.first() }?;
-        of_key.holders.range(id + 1..).next().is_none_or(|holder| next < holder).then_some(*next)
+        let next = if bugs::has(Bug::PackOutOfOrder) { of_key.ready.last()?.id } else { of_key.ready.oldest()? };
+        of_key.holders.range(id + 1..).next().is_none_or(|holder| next < *holder).then_some(next)
     }
 
     /// The visibility timeout for a request: its own, else that of the queue's policy, else the default.

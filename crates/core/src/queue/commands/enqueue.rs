@@ -3,12 +3,13 @@
 use std::sync::Arc;
 
 use trine_protocol::limits::{BATCH_MAX, DEDUP_WINDOW_MS_DEFAULT, VALUE_BYTES_MAX};
-use trine_protocol::queue::{Enqueue, EnqueueOptions, Flow, JobState, Overflow, Submit, Submitted};
+use trine_protocol::queue::{Enqueue, EnqueueOptions, Flow, JobState, MOVED_DEDUP_PREFIX, Overflow, Submit, Submitted};
 use trine_protocol::{Error, ErrorCode};
 
 use crate::bugs::{self, Bug};
 use crate::ids::{At, Index};
 use crate::queue::jobs::Admission;
+use crate::queue::mover::OLD_DEDUP_PREFIX;
 use crate::queue::scheduling::timers::DUE_MAX;
 use crate::queue::state::State;
 use crate::queue::store::attributes::Attributes;
@@ -30,7 +31,7 @@ pub(crate) enum New<'a> {
 impl State {
     /// Stores the only message of an entry. Returns its id, and whether it is a duplicate.
     pub(crate) fn enqueue_one(&mut self, at: At, enqueue: &Enqueue) -> Result<(Index, bool), Error> {
-        let stored = self.store_message(at, self.first_id(at), enqueue, None)?;
+        let stored = self.enqueue(at, self.first_id(at), New::Message(enqueue))?;
         Ok((stored.id, stored.duplicate))
     }
 
@@ -100,7 +101,7 @@ impl State {
         self.check_not_deleting(&enqueue.queue)?;
         if let Some(options) = enqueue.options.as_deref() {
             enqueue.check()?;
-            if let Some(first) = self.dedup.find(&enqueue.queue, &options.dedup_id) {
+            if let Some(first) = self.first_with_id(&enqueue.queue, &options.dedup_id) {
                 return Ok(Some(first));
             }
             self.dedup.check_room(&self.ledger, usize::from(!options.dedup_id.is_empty()))?;
@@ -116,6 +117,17 @@ impl State {
             None => self.check_room_for_queue()?,
         }
         Ok(None)
+    }
+
+    /// The message with this deduplication id. A move that is under way when the level rises repeats a copy under the
+    /// other level's id.
+    fn first_with_id(&self, queue: &str, id: &str) -> Option<Index> {
+        let twin =
+            |from, to| self.dedup.find(queue, &format!("{to}{}", id.strip_prefix(from).filter(|_| !self.old_rules)?));
+        let first = self.dedup.find(queue, id);
+        first
+            .or_else(|| twin(MOVED_DEDUP_PREFIX, OLD_DEDUP_PREFIX))
+            .or_else(|| twin(OLD_DEDUP_PREFIX, MOVED_DEDUP_PREFIX))
     }
 
     /// The bytes that a body has more than that of the job which it replaces.
@@ -135,6 +147,7 @@ impl State {
         }
         let name = &queue.name;
         let policy = queue.policy();
+        self.check_message_makes_sense(enqueue, policy)?;
         if queue.flow() == Flow::Draining {
             let message = format!("queue '{name}' is being drained, and takes nothing in");
             return Err(Error::new(ErrorCode::QueueDraining, message).retry_after(RETRY_AFTER_MS));
@@ -219,10 +232,7 @@ impl State {
     /// dropped.
     pub(in crate::queue) fn next_to_drop(&self, slot: Slot, messages: u64, bytes: u64) -> Option<Index> {
         let queue = &self.queues[slot];
-        let policy = queue.policy();
-        let over = (policy.messages_max > 0 && queue.len() + messages > policy.messages_max)
-            || (policy.bytes_max > 0 && queue.bytes + bytes > policy.bytes_max);
-        if !over || policy.overflow != Overflow::DropOldest {
+        if !queue.overflows(queue.len() + messages, queue.bytes + bytes) {
             return None;
         }
         let oldest = [queue.ready.first(), self.delayed_to_drop(slot), queue.dead.first().copied()];

@@ -208,7 +208,7 @@ impl State {
         let key = &features.keys[&attributes.key];
         let has_order = features.holders_max(&attributes.key) == 1;
         let holder = key.holders.iter().find(|id| has_order || !key.yielding.contains(id));
-        let Some(holder) = holder.or_else(|| key.ready.first()).copied() else { return behind(0) };
+        let Some(holder) = holder.copied().or(key.candidate).or(key.ready.oldest()) else { return behind(0) };
         let delivery = queue.deliveries.get(&holder);
         Cause::HeldByKey {
             key: attributes.key,

@@ -184,7 +184,7 @@ impl State {
                 assert!(self.is_in_lane(features, id), "message {id} of queue {name} is in no lane");
                 in_lanes += 1;
             } else {
-                keys.entry(key).or_default().ready.insert(id);
+                keys.entry(key).or_default().ready.insert(self.place_of(id));
             }
         }
         let holders = queue.deliveries.iter().filter(|(_, delivery)| delivery.deadline_ms.is_some());

@@ -16,8 +16,8 @@ use crate::queue::{Handle, Progress};
 
 /// Bounds of the time between two looks at the dead messages of a queue. A look needs no index of them by age.
 const DEAD_PAUSE_MS: (u64, u64) = (250, 3_600_000);
-/// When a client should retry at a queue that is being deleted.
-const RETRY_AFTER_MS: u32 = 100;
+/// When a client should retry at a queue that is being deleted, or held by a move.
+pub(super) const RETRY_AFTER_MS: u32 = 100;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(in crate::queue) enum ChoreKind {

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use trine_protocol::queue::Enqueue;
+use trine_protocol::queue::{Enqueue, MessageState};
 use trine_protocol::{Error, ErrorCode};
 
 use super::FOR_MEMBERS_MS;
@@ -64,13 +64,34 @@ impl State {
     /// when consumers have made room.
     pub(super) fn check_spares_its_join(&self, enqueue: &Enqueue, join: Index) -> Result<(), Error> {
         let slot = self.queues.find(&enqueue.queue).filter(|_| !self.old_rules);
-        let dropped = slot.and_then(|slot| self.next_to_drop(slot, 1, enqueue.body.len() as u64));
-        let join_of = |id| Some(self.jobs.jobs.get(&id)?.member?.0);
-        if dropped.is_none_or(|id| id != join && join_of(id) != Some(join)) {
+        if !slot.is_some_and(|slot| self.may_drop_of_join(slot, enqueue.body.len() as u64, join)) {
             return Ok(());
         }
         let why = format!("queue '{}' is full, and a member drops nothing of its own join {join}", enqueue.queue);
         Err(Error::new(ErrorCode::QueueFull, why).retry_after(RETRY_AFTER_MS))
+    }
+
+    /// Whether the room for one more body costs a part of this join, or more messages than an entry looks at.
+    fn may_drop_of_join(&self, slot: Slot, bytes: u64, join: Index) -> bool {
+        let (queue, looks_max) = (&self.queues[slot], self.limits.budget.looks_max);
+        let (mut messages, mut bytes) = (queue.len() + 1, queue.bytes + bytes);
+        if !queue.overflows(messages, bytes) {
+            return false;
+        }
+        let of_state = |state| queue.in_state(state, 0).take(looks_max).filter(|id| !self.has_no_end(*id)).peekable();
+        let mut lines = [MessageState::Ready, MessageState::Delayed, MessageState::Dead].map(of_state);
+        for _ in 0..looks_max {
+            let oldest = lines.iter_mut().filter_map(|line| Some((*line.peek()?, line))).min_by_key(|(id, _)| *id);
+            let Some(id) = oldest.and_then(|(_, line)| line.next()) else { break };
+            if id == join || self.jobs.jobs.get(&id).and_then(|job| job.member).is_some_and(|(of, _)| of == join) {
+                break;
+            }
+            (messages, bytes) = (messages - 1, bytes - u64::from(self.messages[id].bytes));
+            if !queue.overflows(messages, bytes) {
+                return false;
+            }
+        }
+        true
     }
 
     /// Begins the age and the time to live of a join that is about to become ready.

@@ -117,8 +117,9 @@ impl State {
 
     fn dead_remarks(&self, slot: Slot, id: Index) -> Vec<FurtherCause> {
         let lack = "a member has left undone, so redrive leaves the join dead: run starts it without that result";
-        let moving = match self.is_in_join(id) {
-            true => self.moves_dead(slot).then(|| cause("Moving", "it belongs to a join, and stays here".into(), 0)),
+        let why = if self.is_in_join(id) { "it belongs to a join" } else { "it has gone round in dead-letter queues" };
+        let moving = match self.dies_in_place(id) {
+            true => self.moves_dead(slot).then(|| cause("Moving", format!("{why}, and stays here"), 0)),
             false => self.dead_letters_cause(slot),
         };
         self.lacks_member(id).then(|| cause("Join", lack.into(), 0)).into_iter().chain(moving).collect()
@@ -154,10 +155,14 @@ impl State {
     fn move_causes(&self, slot: Slot) -> Vec<FurtherCause> {
         let queue = &self.queues[slot];
         let Some(profile) = self.profile(&queue.name) else { return Vec::new() };
-        let staying = Some(self.count_dead_in_joins(slot) as u64).filter(|count| *count > 0 && self.moves_dead(slot));
+        let staying = Some(self.count_staying_dead(slot) as u64).filter(|count| *count > 0 && self.moves_dead(slot));
         let staying = staying.map(|count| {
             let stay = counted(count, "dead message stays", "dead messages stay");
-            cause("Moving", format!("{stay} here, because joins and their members do not move"), 0)
+            cause(
+                "Moving",
+                format!("{stay} here, because joins, their members and jobs that go round in a circle do not move"),
+                0,
+            )
         });
         let task = profile.moves.first().and_then(|MoveTask { task, moved, messages, state, trouble, .. }| {
             let taken = format!("move {task} has taken {moved} of {}", counted(*messages, "message", "messages"));
@@ -180,7 +185,14 @@ impl State {
         let is_at_max = limits.by == LimitBy::Queue && (1..=in_flight).contains(&limits.in_flight_max.into());
         let (max, gone) = (limits.in_flight_max, self.gone(slot, LimitBy::Queue, ""));
         let sentence = format!("the queue has {in_flight} in flight, and its maximum is {max}{gone}");
-        deleting.into_iter().chain(gate).chain(is_at_max.then(|| cause("InFlightMax", sentence, 0))).collect()
+        let moving =
+            self.is_held_by_move(slot).then(|| cause("Moving", "a move is copying its next messages".into(), 0));
+        deleting
+            .into_iter()
+            .chain(moving)
+            .chain(gate)
+            .chain(is_at_max.then(|| cause("InFlightMax", sentence, 0)))
+            .collect()
     }
 
     fn tenant_cause(&self, slot: Slot, tenant: &str) -> Option<FurtherCause> {

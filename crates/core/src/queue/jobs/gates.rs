@@ -14,7 +14,7 @@
 
 use serde::{Deserialize, Serialize};
 use trine_protocol::Error;
-use trine_protocol::queue::{Held, Hold, LimitBy, Rate, Receipt, Snooze, Snoozed};
+use trine_protocol::queue::{Held, Hold, LimitBy, Profile, Rate, Receipt, Snooze, Snoozed};
 
 use crate::bugs::{self, Bug};
 use crate::ids::{At, Index};
@@ -30,6 +30,10 @@ use crate::refusal::invalid;
 /// tenant. The messages that are there wait (`parking`). Only the gate for the rate of a whole queue always fits.
 pub const GATES_MAX: usize = 1_000_000;
 const SLACK_US_MAX: u64 = 250_000;
+/// The subject of the gate by which a move holds its queue. No client can name it.
+const MOVE: &str = "move";
+/// That hold outlasts a failover, after which the next leader repeats the round.
+const MOVE_HOLD_MS: u64 = 10_000;
 
 /// The queue, and the key or tenant; empty for the queue's own gate.
 pub(super) type GateKey = (String, LimitBy, String);
@@ -128,6 +132,20 @@ impl State {
         Ok(held_ms)
     }
 
+    /// Stops the deliveries of a queue while a round of its running task copies messages, or ends that. A message that a
+    /// consumer took meanwhile would run twice.
+    pub(in crate::queue) fn hold_for_move(&mut self, queue: &str, task: u64, holds: bool) {
+        if self.profile(queue).and_then(Profile::running).map_or(!holds, |running| running.task == task) {
+            let key = (queue.to_owned(), LimitBy::Queue, MOVE.to_owned());
+            let held_ms = if holds { self.jobs.now.stamp_ms + MOVE_HOLD_MS } else { 0 };
+            self.set_gate(key.clone(), Gate { held_ms, ..self.gate(&key, Identity::default()) });
+        }
+    }
+
+    pub(in crate::queue) fn is_held_by_move(&self, slot: Slot) -> bool {
+        self.is_closed(slot, LimitBy::Queue, MOVE)
+    }
+
     /// The gate of the messages that [`Snooze::hold`] holds together with this one.
     fn peers_of(&self, slot: Slot, id: Index) -> GateKey {
         let queue = &self.queues[slot];
@@ -212,7 +230,7 @@ impl State {
     /// How many deliveries the limits of the whole queue allow now. Under a rate, more than 1 is an estimate.
     pub(in crate::queue) fn allowance(&self, slot: Slot) -> u64 {
         let queue = &self.queues[slot];
-        if self.is_closed(slot, LimitBy::Queue, "") || self.is_deleting(&queue.name) {
+        if self.is_closed(slot, LimitBy::Queue, "") || self.is_held_by_move(slot) || self.is_deleting(&queue.name) {
             return 0;
         }
         let Some(limits) = Some(queue.limits()).filter(|limits| limits.by == LimitBy::Queue) else { return u64::MAX };

@@ -68,7 +68,7 @@ use gates::{Gate, GateKey};
 pub(super) use joins::FOR_MEMBERS_MS;
 pub use joins::JOIN_MEMBERS_PER_GROUP_MAX;
 use joins::{JoinState, MemberState};
-use moved::{Earlier, Trace};
+use moved::{Earlier, MovedKey, Trace};
 pub use one::ENDINGS_MAX;
 use one::Ending;
 use parking::{Parked, Sender};
@@ -95,6 +95,8 @@ pub(super) struct Jobs {
     pub(super) headers: Timed<Index, LargeHeaders>,
     traces: Timed<Index, Trace>,
     earlier: Timed<Index, Earlier>,
+    /// By queue and unique key.
+    moved_keys: Timed<(String, String), MovedKey>,
 
     // Derived.
     /// The holder of each unique key.
@@ -109,8 +111,8 @@ pub(super) struct Jobs {
     /// Each queue that gets dead messages, with each queue that they come from.
     pub(super) sources: BTreeSet<(String, String)>,
     pub(super) due_moves: Arc<DueMoves>,
-    /// The dead joins and members of each queue that has any.
-    dead_in_joins: BTreeMap<Slot, BTreeSet<Index>>,
+    /// The dead messages that do not move, for each queue that has any.
+    staying_dead: BTreeMap<Slot, BTreeSet<Index>>,
 
     /// The times of the current entry.
     pub(super) now: Instants,
@@ -128,10 +130,43 @@ struct Job {
     keep_ms: u64,
     /// Its join, and its place there.
     member: Option<(Index, u32)>,
-    /// A job with its unique key and `replace` was stored while this one was dead, from feature level 4.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    outdated: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    stays: Option<Stays>,
 }
+
+/// Why a dead job stays where it is, from feature level 4.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+enum Stays {
+    /// A job with its unique key and `replace` was stored while this one was dead, so no redrive of all takes it.
+    Outdated,
+    /// It has gone round in dead-letter queues, and moves no further. A dead letter has no unique key.
+    InCircle,
+}
+
+impl Job {
+    fn dies_in_place(&self, is_join: bool) -> bool {
+        is_join || self.member.is_some() || self.stays == Some(Stays::InCircle)
+    }
+}
+
+/// Rows that last `until_ms`. In a full table, the `identity` with the most rows loses one.
+macro_rules! lasting {
+    ($($row:ty),*) => {$(
+        impl crate::queue::store::timed::Row for $row {
+            const TABLES: &[Table] = &[Table::Endings];
+            const IS_BY_IDENTITY: bool = true;
+
+            fn identity(&self) -> &Identity {
+                &self.identity
+            }
+
+            fn due_ms(&self) -> Option<u64> {
+                Some(self.until_ms)
+            }
+        }
+    )*};
+}
+use lasting;
 
 impl Row for Job {}
 impl Row for QueueLimits {}
@@ -154,6 +189,7 @@ macro_rules! tables {
             (b'r', $($borrow)+ $jobs.places),
             (b's', $($borrow)+ $jobs.schedules),
             (b't', $($borrow)+ $jobs.traces),
+            (b'u', $($borrow)+ $jobs.moved_keys),
             (b'w', $($borrow)+ $jobs.joins),
         ]
     };
@@ -179,7 +215,12 @@ impl Jobs {
     pub(super) fn next_deadline_ms(&self) -> Option<u64> {
         let due =
             [self.endings.next_due_ms(), self.joins.next_due_ms(), self.gates.next_due_ms(), self.chores.next_due_ms()];
-        let more = [self.places.next_due_ms(), self.senders.next_due_ms(), self.traces.next_due_ms()];
+        let more = [
+            self.places.next_due_ms(),
+            self.senders.next_due_ms(),
+            self.traces.next_due_ms(),
+            self.moved_keys.next_due_ms(),
+        ];
         due.into_iter().chain(more).flatten().min()
     }
 
@@ -250,6 +291,9 @@ impl State {
             if let Some(id) = self.jobs.traces.first_due(now_ms) {
                 self.jobs.traces.remove(&id);
             }
+            if let Some(key) = self.jobs.moved_keys.first_due(now_ms) {
+                self.jobs.moved_keys.remove(&key);
+            }
             if let Some(key) = self.jobs.gates.first_due(now_ms) {
                 self.gate_is_due(&key);
             }
@@ -317,9 +361,8 @@ impl State {
 
     /// Derives the unique keys of at most `jobs_max` jobs with ids above `through`. Returns how many they were.
     pub(super) fn restore_jobs(&mut self, through: &mut Index, jobs_max: usize) -> Result<usize, BadRecord> {
-        let Jobs {
-            jobs, joins, uniques, dead_uniques, dead_in_joins, schedules, schedule_bytes, places, taken, ..
-        } = &mut self.jobs;
+        let Jobs { jobs, joins, uniques, dead_uniques, staying_dead, schedules, schedule_bytes, places, taken, .. } =
+            &mut self.jobs;
         if *through == 0 {
             *taken = Taken::of(places.range(..));
             *schedule_bytes = schedules.range(..).map(|(_, schedule)| schedule.bytes()).sum();
@@ -333,8 +376,8 @@ impl State {
             } else if job.can_be_outdated() {
                 dead_uniques.insert((slot, job.unique.clone(), *id));
             }
-            if self.queues[slot].dead.contains(id) && (job.member.is_some() || joins.get(id).is_some()) {
-                dead_in_joins.entry(slot).or_default().insert(*id);
+            if self.queues[slot].dead.contains(id) && job.dies_in_place(joins.get(id).is_some()) {
+                staying_dead.entry(slot).or_default().insert(*id);
             }
             (*through, count) = (*id, count + 1);
         }

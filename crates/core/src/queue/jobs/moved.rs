@@ -17,13 +17,13 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 use trine_protocol::queue::{
-    About, BatchMessage, Cause, EnqueueBatch, FurtherCause, JobMoves, JobPlace, JobShown, JobState, MessageState,
-    MovePage, MoveRecorded, MovedMessage, MovingMessage, PeekMove, PeekedMessage, RecordMove, SettleMove, Submit,
-    Submitted,
+    About, BatchMessage, Cause, EnqueueBatch, FurtherCause, Header, JobMoves, JobPlace, JobShown, JobState,
+    MessageState, MovePage, MoveRecorded, MovedMessage, MovingMessage, PeekMove, PeekedMessage, RecordMove, SettleMove,
+    Submit, Submitted,
 };
 use trine_protocol::{Error, ErrorCode};
 
-use super::Job;
+use super::{Job, Stays};
 use crate::bugs::{self, Bug};
 use crate::ids::{At, Index};
 use crate::ledger::{Identity, Table};
@@ -39,6 +39,9 @@ use crate::queue::{Handle, Progress};
 const TRACES_MAX: usize = 250_000;
 /// A trace lasts for a week, like the progress of a job, unless the job asks for longer.
 const TRACE_MS_MIN: u64 = 604_800_000;
+/// A dead letter with so many deliveries moves no further if it comes to a queue in which it has been. Queues that are
+/// each other's `dead_to` are a known way to retry later, and no group can see the whole circle when it is declared.
+const CIRCLE_DELIVERIES_MAX: u32 = 100;
 
 /// Where a job has gone.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,18 +62,16 @@ pub(super) struct Earlier(Vec<JobPlace>);
 
 impl Row for Earlier {}
 
-impl Row for Trace {
-    const TABLES: &[Table] = &[Table::Endings];
-    const IS_BY_IDENTITY: bool = true;
-
-    fn identity(&self) -> &Identity {
-        &self.identity
-    }
-
-    fn due_ms(&self) -> Option<u64> {
-        Some(self.until_ms)
-    }
+/// A unique key of a queue whose jobs have moved away. It lasts as long as their traces.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct MovedKey {
+    /// Its jobs with lower ids are outdated.
+    pub(super) newest_edit: Index,
+    until_ms: u64,
+    identity: Identity,
 }
+
+super::lasting!(Trace, MovedKey);
 
 impl Trace {
     fn sentence(&self) -> String {
@@ -90,7 +91,11 @@ impl Trace {
 impl Handle<RecordMove> for State {
     fn handle(&mut self, at: At, record: &RecordMove, from: Progress) -> Result<MoveRecorded, Error> {
         record.check()?;
-        let RecordMove { queue, task, to, moved, stays_through, .. } = record;
+        let RecordMove { queue, task, to, moved, stays_through, begins, .. } = record;
+        if *begins {
+            self.hold_for_move(queue, *task, true);
+            return Ok(MoveRecorded::default());
+        }
         let slot = self.queues.find(queue);
         for MovedMessage { id, new_id } in moved {
             if let Some(slot) = slot.filter(|slot| self.messages.get(*id).is_some_and(|it| it.slot == *slot)) {
@@ -114,7 +119,7 @@ impl State {
         let Some(slot) = self.find_unpartitioned(&peek.queue)? else { return Ok(MovePage::default()) };
         let (queue, none) = (&self.queues[slot], BTreeSet::new());
         let messages = if peek.task == 0 {
-            let leaving = queue.dead.difference(self.jobs.dead_in_joins.get(&slot).unwrap_or(&none));
+            let leaving = queue.dead.difference(self.jobs.staying_dead.get(&slot).unwrap_or(&none));
             self.page(now, slot, MessageState::Dead, leaving.copied(), peek.count_max).0
         } else {
             let skipped = self.skipped_in_move(&peek.queue);
@@ -152,10 +157,17 @@ impl State {
         let job = batch.single(message.clone());
         let Submit { enqueue, unique, keep_ms, .. } = &job;
         let unique = unique.as_ref().map(|unique| unique.key.clone()).unwrap_or_default();
+        let earlier = Vec::from_iter(JobPlace::earlier(&message.headers));
+        let last_here = earlier.iter().find(|place| place.queue == batch.queue && place.id < id).map(|place| place.id);
         if !unique.is_empty() && self.check_enqueue(enqueue)?.is_none() {
             self.check_partition_of(&batch.queue, job.partition_key().unwrap_or_default())?;
             if let Some(holder) = self.unique_holder(&batch.queue, &unique) {
                 return Err(Error::new(ErrorCode::UniqueHeld, format!("job {holder} holds the unique key '{unique}'")));
+            }
+            let newest_edit =
+                self.jobs.moved_keys.get(&(batch.queue.clone(), unique.clone())).map_or(0, |it| it.newest_edit);
+            if last_here.is_some_and(|old| old < newest_edit || self.is_outdated(old)) {
+                return Err(Error::new(ErrorCode::UniqueHeld, format!("a newer job has replaced '{unique}'")));
             }
         }
         let stored = self.enqueue(at, id, New::Message(enqueue))?;
@@ -165,11 +177,12 @@ impl State {
         if !unique.is_empty() {
             self.jobs.uniques.insert((self.messages[id].slot, unique.clone()), id);
         }
-        if !unique.is_empty() || *keep_ms > 0 {
-            self.jobs.jobs.insert(id, Job { unique, first_ms: at.stamp_ms, keep_ms: *keep_ms, ..Job::default() });
+        let deliveries = Header::find(&message.headers, Header::DELIVERIES).and_then(|count| count.parse().ok());
+        let stays = (last_here.is_some() && deliveries >= Some(CIRCLE_DELIVERIES_MAX)).then_some(Stays::InCircle);
+        if !unique.is_empty() || *keep_ms > 0 || stays.is_some() {
+            self.jobs.jobs.insert(id, Job { unique, first_ms: at.stamp_ms, keep_ms: *keep_ms, member: None, stays });
             self.wait_for_place(self.messages[id].slot, id);
         }
-        let earlier = Vec::from_iter(JobPlace::earlier(&message.headers));
         for place in earlier.iter().filter(|place| place.queue == batch.queue && place.id < id) {
             if self.trace(&place.queue, place.id).is_some() {
                 let to = JobPlace { queue: batch.queue.clone(), id };
@@ -194,6 +207,16 @@ impl State {
             self.jobs.traces.evict(Table::Endings);
         }
         let (queue, until_ms) = (self.queues[slot].name.to_string(), at.stamp_ms + keep_ms.max(TRACE_MS_MIN));
+        if let Some((unique, _)) = self.needed_key(id) {
+            let key = (queue.clone(), unique.to_owned());
+            let before = self.jobs.moved_keys.remove(&key).unwrap_or_default();
+            if self.jobs.moved_keys.len() >= TRACES_MAX {
+                self.jobs.moved_keys.evict(Table::Endings);
+            }
+            let newest_edit = before.newest_edit.max(if self.is_outdated(id) { id + 1 } else { 0 });
+            let until_ms = until_ms.max(before.until_ms);
+            self.jobs.moved_keys.insert(key, MovedKey { newest_edit, until_ms, identity: self.sender_of(id) });
+        }
         self.jobs.traces.insert(id, Trace { queue, to, dead, until_ms, identity: self.sender_of(id) });
     }
 
@@ -240,23 +263,28 @@ impl State {
         self.jobs.jobs.get(&id).is_some_and(|job| job.member.is_some() || self.jobs.joins.get(&id).is_some())
     }
 
-    /// The dead messages of a queue that are joins or members.
-    pub(super) fn count_dead_in_joins(&self, slot: Slot) -> usize {
-        self.jobs.dead_in_joins.get(&slot).map_or(0, BTreeSet::len)
+    /// Whether a message stays in its queue when it dies.
+    pub(super) fn dies_in_place(&self, id: Index) -> bool {
+        self.jobs.jobs.get(&id).is_some_and(|job| job.dies_in_place(self.jobs.joins.get(&id).is_some()))
+    }
+
+    /// The dead messages of a queue that do not move.
+    pub(super) fn count_staying_dead(&self, slot: Slot) -> usize {
+        self.jobs.staying_dead.get(&slot).map_or(0, BTreeSet::len)
     }
 
     /// The dead messages that would move if their queue had a target.
     pub(in crate::queue) fn count_dead_letters(&self, slot: Slot) -> usize {
-        self.queues[slot].dead.len() - self.count_dead_in_joins(slot)
+        self.queues[slot].dead.len() - self.count_staying_dead(slot)
     }
 
     /// Notes that a message has become dead, or is dead no longer.
     pub(in crate::queue) fn note_dead(&mut self, slot: Slot, id: Index, is_dead: bool) {
-        if is_dead && self.is_in_join(id) {
-            self.jobs.dead_in_joins.entry(slot).or_default().insert(id);
-        } else if !is_dead && self.jobs.dead_in_joins.get_mut(&slot).is_some_and(|ids| ids.remove(&id)) {
-            if self.count_dead_in_joins(slot) == 0 {
-                self.jobs.dead_in_joins.remove(&slot);
+        if is_dead && self.dies_in_place(id) {
+            self.jobs.staying_dead.entry(slot).or_default().insert(id);
+        } else if !is_dead && self.jobs.staying_dead.get_mut(&slot).is_some_and(|ids| ids.remove(&id)) {
+            if self.count_staying_dead(slot) == 0 {
+                self.jobs.staying_dead.remove(&slot);
             }
         } else if self.count_dead_letters(slot) == usize::from(is_dead) {
             self.update_due_moves(slot);
@@ -268,10 +296,10 @@ impl State {
         assert!(self.jobs.earlier.range(..).all(|(id, _)| self.is_live(*id)), "earlier ids of no message");
         assert!(self.jobs.traces.range(..).all(|(id, _)| !self.is_live(*id)), "a trace of a message that is there");
         let of_queue = |(slot, dead): (Slot, &BTreeSet<Index>)| {
-            let ids = BTreeSet::from_iter(dead.iter().copied().filter(|id| self.is_in_join(*id)));
+            let ids = BTreeSet::from_iter(dead.iter().copied().filter(|id| self.dies_in_place(*id)));
             (!ids.is_empty()).then_some((slot, ids))
         };
         let recounted = self.queues.iter().map(|(slot, queue)| (slot, &queue.dead)).filter_map(of_queue);
-        assert_eq!(self.jobs.dead_in_joins, recounted.collect(), "dead joins and members");
+        assert_eq!(self.jobs.staying_dead, recounted.collect(), "dead messages that stay");
     }
 }

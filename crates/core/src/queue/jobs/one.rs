@@ -8,12 +8,12 @@ use trine_protocol::limits::ENDING_MS_DEFAULT;
 use trine_protocol::queue::{About, CancelJob, JobCancelled, JobReadied, JobShown, JobState, RunJob, WhichJob};
 use trine_protocol::{Error, ErrorCode};
 
+use super::chores::RETRY_AFTER_MS;
 use crate::ids::{At, Index};
 use crate::ledger::{Identity, Table};
 use crate::queue::inspect::queries::Instants;
 use crate::queue::state::State;
 use crate::queue::store::queues::STATES;
-use crate::queue::store::timed::Row;
 use crate::queue::{Demand, Handle, Progress};
 
 /// Endings of one group. One more evicts the one that expires first, of the identity that has the most.
@@ -31,18 +31,7 @@ pub(super) struct Ending {
     identity: Identity,
 }
 
-impl Row for Ending {
-    const TABLES: &[Table] = &[Table::Endings];
-    const IS_BY_IDENTITY: bool = true;
-
-    fn identity(&self) -> &Identity {
-        &self.identity
-    }
-
-    fn due_ms(&self) -> Option<u64> {
-        Some(self.until_ms)
-    }
-}
+super::lasting!(Ending);
 
 impl Handle<CancelJob> for State {
     fn handle(&mut self, _: At, cancel: &CancelJob, _: Progress) -> Result<JobCancelled, Error> {
@@ -50,6 +39,10 @@ impl Handle<CancelJob> for State {
         let (id, was) = self.find_job(&cancel.queue, &cancel.job)?;
         match was {
             JobState::Cancelled => {}
+            JobState::Waiting if self.is_held_by_move(self.messages[id].slot) => {
+                let why = format!("a move may be copying job {id} to another queue: try again");
+                return Err(Error::new(ErrorCode::Overloaded, why).retry_after(RETRY_AFTER_MS));
+            }
             JobState::Waiting | JobState::Delayed | JobState::Running | JobState::Dead => {
                 self.take_away(id, JobState::Cancelled);
                 self.counts.cancelled += 1;
@@ -61,7 +54,7 @@ impl Handle<CancelJob> for State {
 }
 
 impl Handle<RunJob> for State {
-    fn handle(&mut self, _: At, run: &RunJob, _: Progress) -> Result<JobReadied, Error> {
+    fn handle(&mut self, at: At, run: &RunJob, _: Progress) -> Result<JobReadied, Error> {
         run.check()?;
         let (id, was) = self.find_job(&run.queue, &run.job)?;
         match was {
@@ -72,7 +65,7 @@ impl Handle<RunJob> for State {
                     let why = format!("job {holder} holds the unique key '{key}': wait for its end, or cancel it");
                     return Err(Error::new(ErrorCode::UniqueHeld, why).with_hint(holder.to_string()));
                 }
-                self.revive(self.messages[id].slot, id, None);
+                self.revive(at, self.messages[id].slot, id, 0);
                 self.counts.redriven += 1;
             }
             _ => return Err(no_such_job(&run.queue, &run.job, was)),

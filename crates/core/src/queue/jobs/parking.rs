@@ -5,7 +5,7 @@
 //! identity return, oldest first, as it gets free space.
 //!
 //! A dequeue does not carry the quotas of the sender. So the group keeps them from that identity's last command, unless
-//! they are the default.
+//! they are the default, for as long as the identity has messages.
 //!
 //! # Invariants
 //! - Each parked row goes with the message that it names, so the messages bound them.
@@ -23,6 +23,8 @@ use crate::queue::store::timed::Row;
 
 /// The time until the next look at an identity that has free space for more than one entry wakes.
 const HURRY_MS: u64 = 100;
+/// The time between two looks at whether an identity without parked rows still has messages.
+const DAY_MS: u64 = 86_400_000;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Parked {
@@ -49,7 +51,7 @@ impl Row for Parked {
 pub(super) struct Sender {
     /// None for the default quota.
     payer: Option<Payer>,
-    /// Log time of the next look at its parked rows.
+    /// Log time of the next look at it.
     look_ms: Option<u64>,
 }
 
@@ -82,6 +84,7 @@ impl State {
         let mut sender = self.jobs.senders.remove(identity).unwrap_or_default();
         change(&mut sender);
         if sender != Sender::default() {
+            sender.look_ms.get_or_insert(self.jobs.now.stamp_ms + DAY_MS);
             self.jobs.senders.insert(identity.clone(), sender);
         }
     }
@@ -107,7 +110,7 @@ impl State {
             return false;
         }
         let look_ms = self.next_second_ms();
-        self.change_sender(&identity, |sender| sender.look_ms = sender.look_ms.or(Some(look_ms)));
+        self.change_sender(&identity, |sender| sender.look_ms = Some(sender.look_ms.unwrap_or(look_ms).min(look_ms)));
         self.jobs.parked.insert(key.clone(), Parked { id, identity });
         self.follow_gate(&key);
         // The leader has counted on this message.
@@ -138,7 +141,10 @@ impl State {
         }
         let look_ms = if free >= budget { self.jobs.now.stamp_ms + HURRY_MS } else { self.next_second_ms() };
         let look_ms = first(self).map(|_| look_ms);
-        self.change_sender(identity, |sender| sender.look_ms = look_ms);
+        let has_messages = self.ledger.of(Table::Messages, identity) > 0;
+        self.change_sender(identity, |sender| {
+            *sender = Sender { payer: sender.payer.take().filter(|_| has_messages), look_ms }
+        });
     }
 
     /// Removes the row of a message that is about to leave its queue.

@@ -1,4 +1,4 @@
-//! The place of a job that was cancelled or purged while it ran.
+//! The place of a job that was cancelled, purged, or deleted by an old handle while it ran.
 //!
 //! The message is gone at once, but its worker goes on until it notices. So the job keeps its [`Place`] until the
 //! worker returns the receipt, in whichever way, or the visibility timeout ends. That command is refused as for any
@@ -21,7 +21,6 @@ use crate::ledger::{Identity, Table};
 use crate::queue::Command;
 use crate::queue::state::State;
 use crate::queue::store::table::Slot;
-use crate::queue::store::timed::Row;
 
 /// The queue and the id of the job.
 pub(super) type PlaceKey = (String, Index);
@@ -42,18 +41,7 @@ pub(super) struct Place {
     identity: Identity,
 }
 
-impl Row for Place {
-    const TABLES: &[Table] = &[Table::Endings];
-    const IS_BY_IDENTITY: bool = true;
-
-    fn identity(&self) -> &Identity {
-        &self.identity
-    }
-
-    fn due_ms(&self) -> Option<u64> {
-        Some(self.until_ms)
-    }
-}
+super::lasting!(Place);
 
 /// The indexes of the places.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

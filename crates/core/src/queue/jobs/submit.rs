@@ -8,7 +8,7 @@
 //! | is running, or is a join | duplicate | duplicate |
 //!
 //! A replacement needs free space only for what it has more than the holder. It also makes the dead jobs with its key
-//! *outdated*, so that no redrive lets an older edit run after it.
+//! *outdated*, and those that have moved away, so that no redrive and no move lets an older edit run after it.
 //!
 //! The new job has a new id, because its id leads to its body, and so it joins the end of the queue. That is
 //! why a ready job is not replaced for ever: behind a backlog it would never reach the front.
@@ -16,8 +16,8 @@
 use trine_protocol::Error;
 use trine_protocol::queue::{Enqueue, JobState, Overflow, Submit, Submitted, Unique};
 
-use super::Job;
 use super::joins::FOR_MEMBERS_MS;
+use super::{Job, Stays};
 use crate::bugs::{self, Bug};
 use crate::ids::{At, Index};
 use crate::queue::commands::enqueue::New;
@@ -34,7 +34,7 @@ const OUTDATED_MAX: usize = 64;
 impl Job {
     /// A member is never outdated, because its join needs it.
     pub(super) fn can_be_outdated(&self) -> bool {
-        !self.unique.is_empty() && !self.outdated && self.member.is_none()
+        !self.unique.is_empty() && self.stays.is_none() && self.member.is_none()
     }
 }
 
@@ -96,7 +96,7 @@ impl State {
         } else if let Some((options, left_ms)) = enqueue.options.as_deref_mut().zip(left_ms) {
             options.delay_ms = options.delay_ms.min(left_ms);
         }
-        if let Some(member) = member.as_ref().filter(|_| holder.is_none()) {
+        if let Some(member) = member {
             self.check_spares_its_join(&enqueue, member.id)?;
         }
         // Otherwise the new job would make room by dropping a third one. The new rules do this in `store_message`.
@@ -119,6 +119,7 @@ impl State {
         let slot = self.messages[id].slot;
         if let Some(unique) = unique.as_ref().filter(|unique| unique.replace && !self.old_rules) {
             self.outdate(slot, &unique.key);
+            self.jobs.moved_keys.update(&(enqueue.queue.clone(), unique.key.clone()), |key| key.newest_edit = id);
         }
         let unique = unique.as_ref().map(|unique| unique.key.clone()).unwrap_or_default();
         if !unique.is_empty() {
@@ -132,9 +133,7 @@ impl State {
         }
         if !unique.is_empty() || *keep_ms > 0 || join.is_some() || member.is_some() {
             let member = member.as_ref().map(|member| (member.id, member.place));
-            self.jobs
-                .jobs
-                .insert(id, Job { unique, first_ms: job.first_ms, keep_ms: *keep_ms, member, outdated: false });
+            self.jobs.jobs.insert(id, Job { unique, first_ms: job.first_ms, keep_ms: *keep_ms, member, stays: None });
             self.wait_for_place(slot, id);
         }
         Submitted { id, replaced: job.replaces.unwrap_or(0), ..Submitted::default() }
@@ -165,13 +164,13 @@ impl State {
         let dead = self.jobs.dead_uniques.range((slot, key.to_owned(), 0)..=(slot, key.to_owned(), Index::MAX));
         for id in dead.rev().take(OUTDATED_MAX).map(|(_, _, id)| *id).collect::<Vec<_>>() {
             self.index_dead_job(id, false);
-            self.jobs.jobs.update(&id, |job| job.outdated = true);
+            self.jobs.jobs.update(&id, |job| job.stays = Some(Stays::Outdated));
         }
     }
 
     /// Whether a newer edit was sent while a job was dead.
     pub(in crate::queue) fn is_outdated(&self, id: Index) -> bool {
-        self.jobs.jobs.get(&id).is_some_and(|job| job.outdated)
+        self.jobs.jobs.get(&id).is_some_and(|job| job.stays == Some(Stays::Outdated))
     }
 
     /// Notes that a job is dead, or is not.

@@ -28,6 +28,7 @@ use std::sync::Arc;
 use trine_protocol::queue::{Flow, LimitBy, MessageState};
 
 use super::lanes::{Choice, Lanes};
+use super::places::{KeyLine, Place};
 use crate::bugs::{self, Bug};
 use crate::ids::Index;
 use crate::queue::state::State;
@@ -39,7 +40,7 @@ use crate::queue::store::table::Slot;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct KeyMessages {
     /// Ready messages.
-    pub(crate) ready: BTreeSet<Index>,
+    pub(crate) ready: KeyLine,
     /// Messages in flight or backing off.
     pub(crate) holders: BTreeSet<Index>,
     /// The waiting message that is in the lanes.
@@ -181,7 +182,10 @@ impl State {
         features.tenants.clear();
         features.flights.clear();
         let fair = features.policy.fair || features.transition.is_some();
-        let ready: Vec<Index> = queue.ready.iter().collect();
+        let mut ready: Vec<Index> = queue.ready.iter().collect();
+        // The candidate of a key comes first. One that left the lanes again would take the turn of its tenant along.
+        let has_no_order = |id: &Index| self.attributes.get(id).is_some_and(|it| features.holders_max(&it.key) > 1);
+        ready.sort_by_key(|id| self.places.get(id).copied().filter(|_| has_no_order(id)).unwrap_or(Place::of(*id)));
         let mut steps: Vec<Step> = Vec::new();
         if fair {
             let delivered = queue.deliveries.keys();
@@ -220,7 +224,8 @@ impl State {
     fn offer(&mut self, slot: Slot, id: Index, pass: Pass) {
         match self.key_of(id) {
             Some(key) if !bugs::has(Bug::KeyOrderIgnored) => {
-                self.features(slot).keys.entry(key.clone()).or_default().ready.insert(id);
+                let place = self.place_of(id);
+                self.features(slot).keys.entry(key.clone()).or_default().ready.insert(place);
                 self.update_candidate(slot, &key, pass);
             }
             _ => self.add_to_lane(slot, id, pass),
@@ -235,7 +240,7 @@ impl State {
         match self.key_of(id) {
             Some(key) if !bugs::has(Bug::KeyOrderIgnored) => {
                 let of_key = self.features(slot).keys.get_mut(&key).expect("a ready message is known to its key");
-                of_key.ready.remove(&id);
+                of_key.ready.remove(id);
                 self.update_candidate(slot, &key, Pass::CatchesUp);
             }
             _ => self.remove_from_lane(slot, id),

@@ -7,12 +7,12 @@
 //! - it was snoozed, which no maximum counts, or
 //! - it has no key and a `Receive` has let it time out: clients of SQS release a job to get at the next one.
 //!
-//! A key still offers its messages in the order of their ids, so its later ones wait for the one that gave way.
+//! A key with an order still offers its messages by their ids, so its later ones wait for the one that gave way.
 //!
 //! # Invariants
 //! - The place of a message changes only while it is not ready.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -90,6 +90,60 @@ impl Line {
     }
 }
 
+/// The ready messages of one key, by id and by place. A [`Line`] would be too large for the many keys with one message.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct KeyLine {
+    in_place: BTreeSet<Index>,
+    /// None while no message has given way.
+    gave_way: Option<Box<GaveWay>>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct GaveWay {
+    by_id: BTreeMap<Index, Place>,
+    places: BTreeSet<Place>,
+}
+
+impl KeyLine {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.in_place.is_empty() && self.gave_way.is_none()
+    }
+
+    pub(crate) fn oldest(&self) -> Option<Index> {
+        self.gave_way.iter().flat_map(|it| it.by_id.keys().next()).chain(self.in_place.first()).min().copied()
+    }
+
+    pub(crate) fn first(&self) -> Option<Place> {
+        let gave_way = self.gave_way.iter().flat_map(|it| it.places.first().copied());
+        gave_way.chain(self.in_place.first().copied().map(Place::of)).min()
+    }
+
+    pub(crate) fn last(&self) -> Option<Place> {
+        let gave_way = self.gave_way.as_ref().and_then(|it| it.places.last().copied());
+        gave_way.max(self.in_place.last().copied().map(Place::of))
+    }
+
+    pub(crate) fn insert(&mut self, place: Place) {
+        if place.gave_way() {
+            let gave_way = self.gave_way.get_or_insert_default();
+            gave_way.by_id.insert(place.id, place);
+            gave_way.places.insert(place);
+        } else {
+            self.in_place.insert(place.id);
+        }
+    }
+
+    pub(crate) fn remove(&mut self, id: Index) {
+        self.in_place.remove(&id);
+        if let Some(gave_way) = &mut self.gave_way
+            && let Some(place) = gave_way.by_id.remove(&id)
+        {
+            gave_way.places.remove(&place);
+            self.gave_way.take_if(|gave_way| gave_way.places.is_empty());
+        }
+    }
+}
+
 impl State {
     pub(crate) fn place_of(&self, id: Index) -> Place {
         self.places.get(&id).copied().unwrap_or(Place::of(id))
@@ -104,8 +158,12 @@ impl State {
     pub(crate) fn requeue_tried(&mut self, id: Index, now: Instants) {
         let slot = self.messages[id].slot;
         if !self.old_rules && self.queues[slot].ready.len() > 0 && self.gives_way(id) {
-            let own = self.place_of(id);
-            let last = self.enable_features(slot).lanes.last().map_or(own, |last| last.max(own));
+            let (own, key) = (self.place_of(id), self.key_of(id));
+            // The lanes lack the messages that wait for their keys.
+            let newest = self.queues[slot].ready.before(Index::MAX).map(Place::of);
+            let features = self.enable_features(slot);
+            let of_key = key.and_then(|key| features.keys.get(&key)?.ready.last());
+            let last = [newest, of_key, features.lanes.last()].into_iter().flatten().fold(own, Place::max);
             self.places.insert(id, Place { at: last.at, behind: last.behind + 1, id, since_ms: now.stamp_ms });
         }
         self.requeue(id, now);

@@ -10,8 +10,8 @@
 //!
 //! The date is span time plus what the leader told the log last ([`State::set_date_ahead`]).
 //!
-//! Age and time to live of a join begin when its members are done. The age limit looks at the ready message with the
-//! lowest id, so those behind such a join can expire late, by at most the limit.
+//! Age and time to live of a join begin when its members are done, and a redrive starts the age again. The age limit
+//! looks at the ready message with the lowest id, so those behind such a message can expire late, by at most the limit.
 //!
 //! One entry handles as many timeouts as its budget allows, and at most [`DUE_MAX`] of each other kind; the leader then
 //! proposes another entry at once, which continues. A delivery stays in flight until its turn comes.

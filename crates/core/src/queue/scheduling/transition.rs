@@ -146,8 +146,9 @@ impl State {
         let mut last = "";
         for (key, of_key) in rest.by_ref().take(budget.looks_max) {
             last = key;
-            // A key without holders and places is free under every limit.
-            if !of_key.holders.is_empty() || has_places {
+            // Any other key offers the same message under every limit.
+            let is_by_age = of_key.ready.first().map(|place| place.id) == of_key.ready.oldest();
+            if !of_key.holders.is_empty() || has_places || !is_by_age {
                 affected.push(key.clone());
             }
             if affected.len() == budget.changes_max {

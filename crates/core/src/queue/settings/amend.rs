@@ -32,6 +32,7 @@ impl Handle<Amend> for State {
             }
         }
         limits.check(&policy)?;
+        self.check_policy_makes_sense(name, &policy)?;
         let profile = self.amended_profile(at, amend)?;
         let slot = self.open_queue(name);
         self.set_limits(slot, limits);

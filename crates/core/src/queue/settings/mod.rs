@@ -6,8 +6,10 @@
 //! | `amend` | changes single settings |
 //! | `profiles` | attributes of a queue, conditions on their version, and its moves |
 //! | `partitions` | changes the number of partitions |
+//! | `senseless` | refuses settings and options that make no sense together |
 
 pub(super) mod amend;
 pub(super) mod partitions;
 pub(super) mod policy;
 pub(super) mod profiles;
+mod senseless;

@@ -70,6 +70,7 @@ impl State {
             return Err(invalid(message));
         }
         slot.map_or(Ok(()), |slot| self.queues[slot].limits().check(&declare.policy))?;
+        self.check_policy_makes_sense(&declare.queue, &declare.policy)?;
         self.check_partitions(&declare.queue, declare.policy.partitions)?;
         // Clients declare the partitions of a queue with 0, and before the queue itself accepts the number.
         if declare.policy.partitions > 0 {

@@ -31,7 +31,8 @@ pub const PROFILE_BYTES_MAX: usize = 128 * 1024 * 1024;
 const ATTRIBUTE_BYTES: usize = 64;
 const MOVE_BYTES: usize = 1_024;
 /// The trouble of a task that has skipped messages.
-const SOME_STAY: &str = "some jobs stay: they belong to joins, or other jobs hold their unique keys at the target";
+const SOME_STAY: &str =
+    "some jobs stay: they belong to joins, or jobs at the target hold their unique keys or have replaced them";
 /// The letter of the table in the keys of its records.
 pub(crate) const LETTER: u8 = b'p';
 
@@ -128,10 +129,11 @@ impl Handle<SettleMove> for State {
     fn handle(&mut self, _: At, settle: &SettleMove, _: Progress) -> Result<MoveSettled, Error> {
         settle.check()?;
         let SettleMove { queue, task, ids, trouble, ends } = settle;
+        self.hold_for_move(queue, *task, false);
         let mut removed = 0;
         for id in ids {
             if self.messages.get(*id).is_some_and(|message| *self.queues[message.slot].name == **queue) {
-                self.remove_message(*id, JobState::Removed);
+                self.take_away(*id, JobState::Removed);
                 removed += 1;
             }
         }

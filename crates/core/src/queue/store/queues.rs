@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, Index, IndexMut};
 use std::sync::{Arc, LazyLock};
 
-use trine_protocol::queue::{Flow, LimitBy, MessageState, Policy, QueueLimits, QueueTraffic};
+use trine_protocol::queue::{Flow, LimitBy, MessageState, Overflow, Policy, QueueLimits, QueueTraffic};
 
 use super::delivery::Delivery;
 use super::table::{Bitmap, Slot};
@@ -15,6 +15,7 @@ use crate::ids;
 use crate::queue::inspect::traffic::Resting;
 use crate::queue::scheduling::lanes::Lanes;
 use crate::queue::scheduling::order::KeyMessages;
+use crate::queue::scheduling::places::Place;
 use crate::queue::scheduling::transition::Transition;
 
 /// All message states.
@@ -148,10 +149,18 @@ impl Queue {
     pub(crate) fn first_of_key(&self, key: &str) -> Option<ids::Index> {
         let features = self.features.as_ref()?;
         let of_key @ KeyMessages { ready, holders, .. } = features.keys.get(key)?;
-        let first = ready.first()?;
-        let has_timed_out = || self.deliveries.get(first).is_some_and(|it| it.reception().is_some() && !it.is_void());
-        (!of_key.is_at(features.holders_max(key)) || (Some(first) < holders.first() && has_timed_out()))
-            .then_some(*first)
+        let max = features.holders_max(key);
+        let first = if max > 1 { ready.first()? } else { Place::of(ready.oldest()?) };
+        let has_timed_out =
+            || self.deliveries.get(&first.id).is_some_and(|it| it.reception().is_some() && !it.is_void());
+        let leads_a_pack = || !first.gave_way() && Some(&first.id) < holders.first() && has_timed_out();
+        (!of_key.is_at(max) || leads_a_pack()).then_some(first.id)
+    }
+
+    /// Whether `DropOldest` drops a message of so many, with so many bytes.
+    pub(crate) fn overflows(&self, messages: u64, bytes: u64) -> bool {
+        let Policy { overflow, messages_max, bytes_max, .. } = self.policy();
+        *overflow == Overflow::DropOldest && ((1..messages).contains(messages_max) || (1..bytes).contains(bytes_max))
     }
 
     pub(crate) fn policy(&self) -> &Policy {

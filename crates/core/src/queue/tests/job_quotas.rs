@@ -185,3 +185,14 @@ fn an_expression_that_means_other_days_in_quartz_is_refused_unless_it_is_stored(
     let upcoming_ms = group.state.show_schedule(&("s".into(), "q".into()), 1).unwrap().upcoming_ms;
     assert_eq!(Vec::from_iter(upcoming_ms.iter().map(|ms| ms / 86_400_000)), [0, 1, 2, 5, 6]);
 }
+
+#[test]
+fn a_group_keeps_the_quota_of_an_identity_only_while_it_has_messages() {
+    let mut group = Group::default();
+    group.by("a", Table::Gates, Command::Submit(job())).unwrap();
+    let at = group.next(100_000_000);
+    group.state.apply(at, &Command::Purge(Purge { queue: "q".into(), state: None })).unwrap();
+    assert!(group.state.has_jobs());
+    group.next(200_000_000);
+    assert!(!group.state.has_jobs());
+}

@@ -2,12 +2,14 @@
 
 mod disk;
 mod figures;
+mod group;
 mod job_quotas;
 mod job_steps;
 #[cfg(target_os = "linux")]
 mod memory;
 mod model;
 mod mover;
+mod pairs;
 mod passed_over;
 mod profile_steps;
 mod restore;

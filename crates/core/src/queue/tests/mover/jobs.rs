@@ -138,7 +138,7 @@ fn a_repeated_round_does_not_take_its_own_copy_for_another_holder() {
     let mut group = Group::with(&["q", "to"]);
     group.submit("q", "a", unique("k"));
     let task = group.start("q", "to", 0);
-    group.steps(Mover::begin("q", task), 3);
+    group.steps(Mover::begin("q", task), 4);
     assert_eq!(group.letters(["q", "to"]), ["a", "a"]);
     group.run();
     assert_eq!((group.letters(["q", "to"]), group.task("q").state), (["".into(), "a".into()], MoveState::Completed));
@@ -187,4 +187,87 @@ fn only_many_moves_in_trouble_back_off() {
     assert_eq!([1, 2, 99].map(|retries| Mover::retry_ms(retries, 3)), [500; 3]);
     assert_eq!([1, 2, 3, 99].map(|retries| Mover::retry_ms(retries, 1_000)), [500, 1_000, 2_000, 20_000]);
     assert_eq!(Mover::retry_ms(u32::MAX, 100_000), 60_000);
+}
+
+#[test]
+fn an_edit_that_a_newer_one_has_replaced_does_not_come_back() {
+    let edit =
+        || BatchJob { unique: Some(Unique { key: "k".into(), replace: true, latest_ms: 0 }), ..BatchJob::default() };
+    for moves_at_once in [true, false] {
+        let mut group = with_dead_letters();
+        for letter in ["a", "b"] {
+            group.submit("q", letter, edit());
+            group.nack("q", true);
+            if moves_at_once {
+                group.run();
+            }
+        }
+        group.run();
+        group.move_on("dead", "");
+        assert_eq!(group.letters(["q", "dead"]), ["b", "a"]);
+    }
+}
+
+#[test]
+fn a_job_that_comes_back_waits_for_the_worker_of_a_cancelled_one() {
+    let mut group = with_dead_letters();
+    let first = group.submit("q", "a", unique("k"));
+    group.nack("q", true);
+    group.run();
+    group.submit("q", "b", unique("k"));
+    let receipt = group.take("q");
+    group.call(CancelJob { queue: "q".into(), job: "k".into() }).unwrap();
+    group.move_on("dead", "");
+    assert_eq!(group.job("q", first).state, JobState::Delayed);
+    group.call(GiveBack { queue: "q".into(), receipts: vec![receipt] }).unwrap();
+    assert_eq!(group.job("q", first).state, JobState::Waiting);
+}
+
+#[test]
+fn a_circle_of_dead_letter_queues_ends() {
+    let mut group = with_dead_letters();
+    group.call(Amend::new("dead", vec![Setting::DeadTo("q".into())])).unwrap();
+    group.send("q", "a");
+    for queue in ["q", "dead"].into_iter().cycle().take(101) {
+        group.nack(queue, true);
+        group.run();
+    }
+    assert_eq!((group.letters(["q", "dead"]), group.state.due_moves().len()), (["a".into(), "".into()], 0));
+    assert!(group.explained("q", About::Message(group.messages("q")[0].id)).contains("gone round"));
+}
+
+#[test]
+fn a_round_that_is_repeated_at_the_next_level_doubles_nothing() {
+    for steps in [3, 4] {
+        let mut group = Group { is_old: true, ..three_dead() };
+        let old = group.steps(Mover::begin("q", 0), steps);
+        group.is_old = false;
+        group.run();
+        group.finish(old);
+        assert_eq!(group.letters(["q", "dead"]), ["", "abc"]);
+    }
+}
+
+#[test]
+fn a_round_holds_its_queue_until_it_ends_or_is_given_up() {
+    let mut group = Group::with(&["q"]);
+    group.declare("small", Policy { messages_max: 1, ..Policy::default() });
+    group.send("q", "abc");
+    let task = group.start("q", "small", 0);
+    group.run();
+    assert_eq!(group.state.deliverable("q"), 2, "a full target holds nothing up");
+    group.steps(Mover::begin("q", task), 2);
+    assert!(group.state.deliverable("q") == 0 && group.explained("q", About::Queue).contains("a move is copying"));
+    group.now_ms = 10_000;
+    group.next_entry();
+    assert_eq!(group.state.deliverable("q"), 2);
+}
+
+#[test]
+fn a_task_fails_at_a_body_that_its_target_can_never_hold() {
+    let mut group = Group::with(&["q"]);
+    group.declare("small", Policy { bytes_max: 3, ..Policy::default() });
+    group.submit("q", "large", BatchJob::default());
+    group.move_on("q", "small");
+    assert_eq!((group.task("q").state, group.letters(["q"])), (MoveState::Failed, ["l".into()]));
 }

@@ -2,27 +2,13 @@
 
 mod jobs;
 
-use std::collections::BTreeMap;
-
 use trine_protocol::limits::{ENQUEUE_BATCH_BYTES_MAX, HEADERS_MAX, NAME_BYTES_MAX, VALUE_BYTES_MAX};
+use trine_protocol::placement::{partition_name, partition_of};
 use trine_protocol::queue::*;
-use trine_protocol::{Error, ErrorCode, Request, Response};
+use trine_protocol::{Error, ErrorCode, Response};
 
-use super::disk::Disk;
-use crate::ids::At;
-use crate::queue::{Command, Instants, MoveStep, Mover, State};
-
-const DATE_MS: u64 = 7_000;
-
-#[derive(Default)]
-struct Group {
-    state: State,
-    disk: Disk,
-    index: u64,
-    contents: BTreeMap<u64, BatchMessage>,
-    /// Whether it is below feature level 4.
-    is_old: bool,
-}
+use super::group::{DATE_MS, Group};
+use crate::queue::{Instants, MoveStep, Mover};
 
 impl Group {
     fn with(queues: &[&str]) -> Self {
@@ -31,53 +17,8 @@ impl Group {
         group
     }
 
-    fn call(&mut self, request: impl Into<Request>) -> Result<Response, Error> {
-        self.state.check_invariants();
-        self.disk.checkpoint(&mut self.state);
-        self.state = self.disk.restore(self.state.limits);
-        self.state.set_old_rules(self.is_old);
-        let command = match request.into() {
-            request if self.is_old && request.level() > 3 => return Err(Error::new(ErrorCode::InvalidArgument, "")),
-            Request::PeekMove(peek) => {
-                let mut page = self.state.peek_move(Instants::default(), &peek)?;
-                page.messages.iter_mut().for_each(|moving| self.fill(&mut moving.message));
-                return Ok(Response::PeekMove(page));
-            }
-            Request::ShowQueue(show) => {
-                return Ok(Response::ShowQueue(self.state.show(Instants::default(), &show.queue)));
-            }
-            Request::Peek(peek) => return self.peek(&peek).map(Response::Peek),
-            other => Command::of(other).unwrap(),
-        };
-        let at = self.next_entry();
-        let answer = self.state.apply(at, &command);
-        if let Command::EnqueueBatch(batch) = command {
-            self.contents.extend((self.state.first_id(at)..).zip(batch.messages.clone()));
-            self.state.use_ids(&batch);
-        }
-        Ok(answer?.into_response().unwrap())
-    }
-
-    fn next_entry(&mut self) -> At {
-        self.index += 1;
-        self.state.expire(0, DATE_MS);
-        At { index: self.index, stamp_ms: 0, span_ms: DATE_MS, generation: 0, token_floor: 0 }
-    }
-
-    fn peek(&self, peek: &Peek) -> Result<Peeked, Error> {
-        let (mut messages, more) = self.state.peek(Instants::default(), peek)?;
-        messages.iter_mut().for_each(|message| self.fill(message));
-        Ok(Peeked { messages, more })
-    }
-
-    fn fill(&self, message: &mut PeekedMessage) {
-        let BatchMessage { body, headers, .. } = self.contents[&message.id].clone();
-        (message.body, message.attributes.headers) = (body, headers);
-    }
-
     fn messages(&self, queue: &str) -> Vec<PeekedMessage> {
-        let page = |state| self.peek(&Peek { queue: queue.into(), state, after: 0, count_max: 99 }).unwrap().messages;
-        [MessageState::Dead, MessageState::Ready].map(page).concat()
+        [MessageState::Dead, MessageState::Ready].map(|state| self.in_state(queue, state)).concat()
     }
 
     /// The first letter of each body in these queues.
@@ -125,7 +66,7 @@ impl Group {
 
     /// Returns the pause after the round.
     fn finish(&mut self, round: (Mover, MoveStep)) -> u64 {
-        match self.steps(round, 9).1 {
+        match self.steps(round, 12).1 {
             MoveStep::Pause(ms) => ms,
             MoveStep::Retry => Mover::retry_ms(1, 1),
             MoveStep::Ask(_) => panic!("the round does not end"),
@@ -258,7 +199,7 @@ fn a_task_keeps_its_rate_and_leaves_later_messages() {
 
 #[test]
 fn a_cancelled_task_ends_after_the_messages_on_their_way() {
-    for (steps, letters) in [(0, ["abc", ""]), (1, ["bc", "a"]), (3, ["bc", "a"])] {
+    for (steps, letters) in [(0, ["abc", ""]), (1, ["bc", "a"]), (4, ["bc", "a"])] {
         let mut group = Group::with(&["q", "to"]);
         group.send("q", "abc");
         let task = group.start("q", "to", 1);
@@ -320,5 +261,29 @@ fn messages_at_the_limits_move_without_their_past() {
         group.kill("q", "dead");
         assert_eq!(group.run(), [0, 0], "a batch holds one of them");
         assert!(group.messages("dead")[0].attributes.headers == headers && group.state.len() == 2);
+    }
+}
+
+#[test]
+fn dead_letters_go_back_after_the_partitions_have_changed() {
+    for (died_in, partitions) in [("q", 2), ("q#2", 2), ("q#1", 1)] {
+        let mut group = Group::with(&["dead"]);
+        let keyed = |key: &str| {
+            let options = Some(Box::new(EnqueueOptions { key: key.into(), ..EnqueueOptions::default() }));
+            BatchMessage { options, ..BatchMessage::new(key.to_owned()) }
+        };
+        let keys = ["a", "b", "c", "d", "e"];
+        group.call(EnqueueBatch::new(died_in, keys.map(keyed))).unwrap();
+        group.kill(died_in, "dead");
+        group.run();
+        group.call(Undeclare { queue: died_in.into() }).unwrap();
+        group.declare("q", Policy { partitions, ..Policy::default() });
+        let home =
+            |key| if partitions == 1 { "q".to_owned() } else { partition_name("q", partition_of(key, partitions)) };
+        keys.into_iter().for_each(|key| group.kill(&home(key), "dead"));
+        group.start("dead", "", 0);
+        group.run();
+        assert!(keys.into_iter().all(|key| group.letters([&home(key)])[0].contains(key)), "from {died_in}");
+        assert_eq!(group.state.len(), keys.len());
     }
 }
