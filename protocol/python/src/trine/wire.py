@@ -3281,6 +3281,8 @@ class RecordMove(NamedTuple):
     to: The queue that has the copies.
     moved: At most BATCH_MAX.
     stays_through: The task leaves the messages up to this id where they are; 0 for none.
+    begins: Records only that the task begins to copy messages. The queue delivers nothing until the task's next record,
+        for 10 s at most.
     """
 
     queue: str
@@ -3288,6 +3290,7 @@ class RecordMove(NamedTuple):
     to: str
     moved: Sequence[MovedMessage]
     stays_through: int
+    begins: bool
 
     def answer(self, raw: object) -> MoveRecorded:
         """Reads the answer to this command."""
@@ -4512,7 +4515,7 @@ READERS[PeekMove] = struct(PeekMove, text, integer, integer)
 READERS[MovingMessage] = struct(MovingMessage, READERS[PeekedMessage], integer, optional(case), integer, text)
 READERS[MovePage] = struct(MovePage, listed(READERS[MovingMessage]), integer)
 READERS[MovedMessage] = struct(MovedMessage, integer, integer)
-READERS[RecordMove] = struct(RecordMove, text, integer, text, listed(READERS[MovedMessage]), integer)
+READERS[RecordMove] = struct(RecordMove, text, integer, text, listed(READERS[MovedMessage]), integer, boolean)
 READERS[MoveRecorded] = struct(MoveRecorded, integer)
 READERS[Acquire] = struct(Acquire, text, text, integer, case, integer, listed(text), integer, boolean, integer, data)
 READERS[Previous] = struct(Previous, text, case, text, integer, data)

@@ -106,7 +106,7 @@ SHAPES: dict[str, Any] = {
     "Rate": {"fields": {"count": "u32", "per_ms": "u32"}},
     "Receipt": {"fields": {"id": "u64", "token": "u64"}},
     "Receive": {"fields": {"dequeue": "Dequeue", "if_queue": {"optional": "IfQueue"}, "visible": "bool", "runs": "bool", "attempt": "text"}},
-    "RecordMove": {"fields": {"queue": "text", "task": "u64", "to": "text", "moved": {"list": "MovedMessage"}, "stays_through": "u64"}},
+    "RecordMove": {"fields": {"queue": "text", "task": "u64", "to": "text", "moved": {"list": "MovedMessage"}, "stays_through": "u64", "begins": "bool"}},
     "Redrive": {"fields": {"queue": "text", "filter": {"optional": "RedriveFilter"}, "count_max": "u32", "per_second": "u32"}},
     "RedriveFilter": {"fields": {"reason": {"optional": "DeadReason"}, "key": "text", "tenant": "text", "ids": {"list": "u64"}}},
     "RedriveNoted": {"fields": {"redrive": "Redrive", "note": "text"}},

@@ -27,8 +27,9 @@ pub(super) struct Job {
     pub due_ms: u64,
     pub backs_off: bool,
     pub expires_ms: Option<u64>,
-    /// The start of its age, or its death.
+    /// The start of its age.
     pub since_ms: u64,
+    pub died_ms: u64,
     /// A join whose members have not finished.
     pub waits: bool,
     /// An operator has run it.
@@ -255,7 +256,7 @@ impl Model {
             && job.state != Some(InFlight)
             && self.overflows.is_some_and(|join| !is_spared(join));
         let dead_ms_max = self.limits.dead_ms_max;
-        let is_long_dead = job.state == Some(Dead) && dead_ms_max > 0 && job.since_ms + dead_ms_max <= self.now_ms;
+        let is_long_dead = job.state == Some(Dead) && dead_ms_max > 0 && job.died_ms + dead_ms_max <= self.now_ms;
         promise(is_dropped || is_long_dead || self.expires(job, Expired::Drop), "no job is lost")?;
         self.jobs[number].end = Some(JobState::Removed);
         Ok(())
@@ -265,7 +266,10 @@ impl Model {
         let (now_ms, job) = (self.now_ms, &mut self.jobs[number]);
         if job.id != id || (job.state == Some(Dead) && state != Dead) {
             promise(!job.is_outdated, "an old edit does not follow a newer one")?;
-            (job.id, job.attempts, job.due_ms, job.since_ms) = (id, 0, now_ms, now_ms);
+            if job.id != id || self.policy.age_ms_max > 0 {
+                job.since_ms = now_ms;
+            }
+            (job.id, job.attempts, job.due_ms) = (id, 0, now_ms);
             (job.expires_ms, job.is_rejected) = (None, false);
             self.forgive_passes(number);
         }
@@ -278,7 +282,7 @@ impl Model {
                 let is_spent = self.attempts_max(job).is_some_and(|max| job.attempts >= max);
                 let has_failed = job.waits && !job.parts.join.is_some_and(is_complete);
                 let has_reason = job.is_rejected || is_spent || has_failed || self.expires(job, Expired::Bury);
-                self.jobs[number].since_ms = now_ms;
+                self.jobs[number].died_ms = now_ms;
                 promise(has_reason, "no job dies without a reason")
             }
             Ready if job.waits => {
