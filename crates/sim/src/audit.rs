@@ -1,15 +1,15 @@
 //! The audit at the end of a run: everything is healed, and everything promised must be there.
 //!
 //! Every node reads every key. Every queue is drained until all messages that must be in it have appeared. Every lock
-//! can be acquired again. Each task repeats its question until it gets the answer. It has to get it in
-//! time: that is the check of liveness.
+//! can be acquired again, and every move ends. Each task repeats its question until it gets the answer. It has to get
+//! it in time: that is the check of liveness.
 
 use std::collections::BTreeMap;
 
-use trine_protocol::Response;
 use trine_protocol::cache::{Get, LineState};
 use trine_protocol::lock::{Acquire, Release};
 use trine_protocol::queue::{AckMany, Delivery, Dequeue, Flow, Receipt, Redrive, SetFlow};
+use trine_protocol::{Request, Response};
 
 use super::checker::{Operation, Services, Verdict};
 use super::network::NodeIndex;
@@ -32,6 +32,8 @@ enum Question {
     Drain { queue: String },
     /// Takes once from a queue that schedules may keep filling. Its checker judges the answer.
     Sample { queue: String },
+    /// Opens closed partitions, and runs rounds until no move is due.
+    EndMoves,
     /// Opens a queue that may be paused, then revives its dead messages.
     Open { queue: String },
     /// Revives dead messages, then drains the queue.
@@ -103,7 +105,10 @@ impl Audit {
             group,
             questions: vec![Question::Sample { queue: queue.to_owned() }],
         });
-        let tasks = reads.chain(drains).chain(shared).chain(probes).chain(samples).chain(moved).collect();
+        let errands =
+            swarm.progress.then(|| Task { place: up[0], group: GroupId(0), questions: vec![Question::EndMoves] });
+        let tasks =
+            reads.chain(drains).chain(shared).chain(probes).chain(samples).chain(moved).chain(errands).collect();
         Self { tasks, begun_us, ends: BTreeMap::new() }
     }
 
@@ -127,14 +132,25 @@ impl Audit {
         self.tasks[task].place
     }
 
-    /// The next request of a task.
-    pub(crate) fn next(&self, task: usize) -> Option<PlannedRequest> {
-        let Task { group, questions, .. } = &self.tasks[task];
+    /// The next request of a task. `errand` knows that of the moves.
+    pub(crate) fn next(
+        &mut self,
+        task: usize,
+        errand: impl FnOnce() -> Option<(GroupId, Request)>,
+    ) -> Option<PlannedRequest> {
+        let Task { group, questions, .. } = &mut self.tasks[task];
         let client = format!("audit-{task}");
         let request = match questions.last()?.clone() {
             Question::Read { key } | Question::Cache { key } => Get { key }.into(),
             Question::Drain { queue } | Question::Sample { queue } => {
                 Dequeue { queue, visibility_ms: DRAIN_VISIBILITY_MS, count_max: 64, ..Dequeue::default() }.into()
+            }
+            Question::EndMoves => {
+                let Some((group, request)) = errand() else {
+                    questions.pop();
+                    return None;
+                };
+                return Some(PlannedRequest { group, request, session: None });
             }
             Question::Open { queue } => SetFlow { queue, flow: Flow::Open }.into(),
             Question::Revive { queue } => Redrive { queue, ..Redrive::default() }.into(),
@@ -189,6 +205,7 @@ impl Audit {
                 };
                 questions.extend((!missing.is_empty()).then_some(again));
             }
+            (Some(Question::EndMoves), _) => questions.push(Question::EndMoves),
             (Some(Question::Open { queue }), Response::SetFlow(_)) => questions.push(Question::Revive { queue }),
             (Some(Question::Revive { queue }), Response::Redrive(_)) => questions.push(Question::Drain { queue }),
             (Some(Question::Take { lock }), Response::Acquire(granted)) => {

@@ -113,11 +113,14 @@ bank! {
     LimitNotKept 2 10 managed_queues "nats-server 2314: a limit that refuses nothing";
     PurgeSparesFlights 3 10 managed_queues "RabbitMQ's queue.purge: unacknowledged messages stay";
     FireTimesRepeatedAfterSetBack 0 10 jobs_and_clocks "cron daemons before Vixie's: a job runs twice when the clock is set back";
-    UniqueKeyFreedAtDelivery 3 10 jobs "a lock that is released when its job starts, and not when it ends";
-    RateSavedUp 0 10 steady_jobs "a token bucket that is full after a pause lets twice the rate through";
+    UniqueKeyFreedAtDelivery 2 10 jobs "a lock that is released when its job starts, and not when it ends";
+    RateSavedUp 1 10 steady_jobs "a token bucket that is full after a pause lets twice the rate through";
     RateOpensLate 0 10 steady_jobs "a limiter that is polled once a second";
     JoinFiresBeforeAllAreSent 0 10 steady_jobs "a batch whose first jobs finish before its last ones are added";
-    CancelledJobWrites 0 10 jobs "Celery's revoke: a task that has started runs to its end";
+    CancelledJobWrites 8 10 jobs "Celery's revoke: a task that has started runs to its end";
+    NewTenantsGoFirst 0 10 steady_progress "Trine itself: tenants that appear once pass an old message until it expires";
+    GiveBackCostsRate 0 10 steady_progress "Trine itself: a busy worker runs no job of a queue with a rate";
+    MoveDropsLimits 0 10 progress "Trine itself: a task that returns from a dead-letter queue retries without end";
     LapsedWaiterGranted 4 10 long_wait_queues "etcd 9921, 11456: a lock granted on a lease that expired during the wait";
     QueueJumped 2 10 long_wait_queues "Hazelcast: no fairness (its own documentation)";
     DeadlocksNotSearched 2 10 long_wait_queues "no lock service detects it: two clients that wait for each other";
@@ -287,6 +290,20 @@ fn steady_jobs(swarm: &mut Swarm) {
     jobs(swarm);
     swarm.requests_per_client = 1;
     swarm.widen_replication();
+}
+
+/// Busy clients use the queues whose progress is checked, and hang up now and then.
+fn progress(swarm: &mut Swarm) {
+    (swarm.progress, swarm.batches, swarm.think_us_max) = (true, true, 50_000);
+    swarm.clients = swarm.clients.max(5);
+    swarm.hazards.hang_up_per_mille = 30;
+}
+
+/// As [`progress`] without any fault, so that many jobs run.
+fn steady_progress(swarm: &mut Swarm) {
+    steady_jobs(swarm);
+    progress(swarm);
+    (swarm.jobs, swarm.groups) = (false, 2);
 }
 
 /// Wall clocks that are an hour ahead again and again, and no other fault.

@@ -143,11 +143,11 @@ impl Cluster {
     pub(crate) fn wake(&mut self, client: usize) {
         let now_us = self.schedule.now_us();
         let mut planned = match client.checked_sub(self.workload.clients()) {
-            None if self.phase == Phase::Faulty => {
-                self.next_shared_request().unwrap_or_else(|| self.workload.next(&mut self.random, now_us, client))
-            }
+            None if self.phase == Phase::Faulty => self.next_shared_request().unwrap_or_else(|| {
+                self.workload.next(&mut self.random, now_us, client, self.services.jobs.progress.as_ref())
+            }),
             None => return,
-            Some(task) => match self.audit.as_ref().and_then(|audit| audit.next(task)) {
+            Some(task) => match self.next_question(task) {
                 Some(planned) => planned,
                 None => return,
             },

@@ -202,7 +202,7 @@ impl Cluster {
         nodes[swarm.nodes..].iter_mut().for_each(|spare| spare.absent = true);
         Self {
             network: Network::new(places, swarm.network.clone()),
-            workload: Workload::new(&swarm),
+            workload: Workload::new(&swarm, &mut random),
             load: LoadChecker::new(swarm.sessions),
             services: Services::new(&swarm),
             options: Options { faulty_us: options.faulty_us + swarm.long_fault_us(), ..options.clone() },

@@ -38,9 +38,12 @@
 //!   write.
 //! - In one seed of two, clients write keys in batches. In half of these, evictable values fill a small main memory.
 //! - In one seed of three, clients use jobs: unique keys, joins whose senders die half-way, cancels with
-//!   late writes, waits for a job, snoozes, holds, rates and maximums, deletions, and schedules with pauses.
+//!   late writes, waits for a job, snoozes, give-backs, holds, rates and maximums, deletions, and schedules with
+//!   pauses.
+//! - One seed in six has tenants that appear once, give-backs under rates, partitions whose number changes, and
+//!   dead-letter queues with moves back (`workload::progress`).
 //!
-//! Only the worlds of the bank have receives, conditions on queues, and moves between groups (`workload::moves`).
+//! Only the worlds of the bank have receives, and moves between queues that are full or deleted (`workload::moves`).
 //!
 //! It also draws [`Hazards`], the faults around the replicas:
 //!
@@ -75,6 +78,8 @@
 //!   and one holder of a unique key. No rate is exceeded, and none is under-used by more than a tenth while a consumer
 //!   asks. A join fires once, when its members have finished. Nothing of a cancelled job is written.
 //! - For moves, likewise: a message leaves its queue only after another has stored its copy, and keys keep their order.
+//! - For progress, likewise: no job is passed over beyond the documented bound, a give-back costs no rate, a job that
+//!   moves stays the same job, no partition strands a message, and every move ends after the faults.
 //! - For load: no step is busy with the state for an election timeout, no command is proposed while it is under way,
 //!   and no wait holds back the results of short commands.
 //! - At the end: every node reads what Redis has, a new key can be cached, and, in seeds without faults, no lock is
@@ -100,7 +105,7 @@
 //! # What it cannot see
 //! - The code around the replicas: sockets, threads, HTTP, the command line, the files of backups, and requests that
 //!   span groups. Tests with real processes cover it.
-//! - The client, apart from the state of its near cache: its windows, subscriptions, partitioned queues and clock.
+//! - The client, apart from the state of its near cache: its windows, subscriptions, choice of partitions and clock.
 //!   There are no futures here; `tests/cluster/clients/dropped.rs` of the server drops the real ones at each await.
 //! - The libraries for Redis and sled, and our code that calls them. `DroppedNoticeSwallowed` and
 //!   `CheckpointErrorSwallowed` are planted in their models: they show that the checks notice a swallowed error, not
@@ -181,8 +186,8 @@ pub struct Report {
     pub delivered: BTreeMap<&'static str, u64>,
     /// Rare branches that ran, and how often.
     pub marks: BTreeMap<&'static str, u64>,
-    /// How often each rule of receives and moves was put to the test, if the run has them.
-    pub moves: BTreeMap<&'static str, u64>,
+    /// How often each rule of receives, moves and progress was put to the test, if the run has them.
+    pub rules: BTreeMap<&'static str, u64>,
     /// Virtual time that passed, in microseconds.
     pub virtual_us: u64,
     /// The first broken promise or invariant, if any.
@@ -219,7 +224,7 @@ pub fn run(seed: u64, options: &Options) -> Report {
         events: step,
         elections: cluster.consensus.elections(),
         marks,
-        moves: cluster.services.jobs.moves.take().unwrap_or_default().reached,
+        rules: cluster.services.jobs.reached(),
         virtual_us: cluster.now_us(),
         violation: checked.err().map(|what| Violation { step, what }),
         trace_hash: cluster.trace.hash(),

@@ -6,7 +6,7 @@ use super::checker::{Check, Operation, Verdict};
 use super::cluster::{Cluster, Event, Phase, debug_short};
 use super::network::NodeIndex;
 use super::node::leader;
-use super::workload::jobs;
+use super::workload::{PlannedRequest, jobs};
 use trine_core::ids::GroupId;
 use trine_core::node::Timing;
 use trine_protocol::ErrorCode;
@@ -76,12 +76,20 @@ impl Cluster {
         self.audit = Some(audit);
     }
 
+    /// The next request of an audit task.
+    pub(crate) fn next_question(&mut self, task: usize) -> Option<PlannedRequest> {
+        let (now_us, client) = (self.now_us(), self.workload.clients() + task);
+        let errand = || self.workload.team.as_mut()?.finish(now_us, client, self.services.jobs.progress.as_ref()?);
+        self.audit.as_mut()?.next(task, errand)
+    }
+
     /// An audit task has an answer.
     pub(crate) fn audited(&mut self, client: usize, operation: &Operation, verdict: &Verdict) -> Check {
         let in_vain = *verdict == Verdict::NotExecuted(ErrorCode::OwnerAway) && self.owner_is_lost(operation);
         // A write or a notice may still be on its way, so the question is asked again.
         let verdict = if self.differs_from_redis(operation, verdict)? { &Verdict::Unknown } else { verdict };
         let now_us = self.now_us();
+        self.workload.team.iter_mut().for_each(|team| team.ended(operation, verdict));
         let audit = self.audit.as_mut().expect("only an audit asks as one");
         audit.ended(now_us, client - self.workload.clients(), operation, verdict, in_vain, &self.services);
         let delay_us = self.random.between(1_000, QUESTION_US_MAX);

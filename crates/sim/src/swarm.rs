@@ -108,6 +108,9 @@ pub struct Swarm {
     /// Whether clients use receives and conditions, and move messages. Needs batches and two groups. No seed draws
     /// this.
     pub moves: bool,
+    /// Whether clients use fair queues, rates, partitions and dead-letter queues whose progress is checked. Needs
+    /// batches.
+    pub progress: bool,
     /// Whether clients write keys in batches.
     pub key_batches: bool,
     /// Whether clients write more evictable values than main memory holds. Needs batches of keys, and no Redis.
@@ -241,7 +244,9 @@ impl Swarm {
         self.key_batches = drawn(KEY_BATCHES_STREAM) % 2 == 0;
         self.full_memory = drawn(KEY_BATCHES_STREAM) % 4 == 0 && self.redis.is_none();
         self.jobs = drawn(JOBS_STREAM) % 3 == 0;
-        if self.jobs {
+        self.progress = drawn(JOBS_STREAM) % 6 == 1;
+        self.batches |= self.progress;
+        if self.jobs || self.progress {
             // Only a busy queue reaches its rate.
             self.clients = self.clients.max(4);
             self.think_us_max = self.think_us_max.min(100_000);

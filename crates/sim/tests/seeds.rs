@@ -220,15 +220,25 @@ fn a_node_that_goes_back_while_the_level_rises_stops_and_the_cluster_recovers() 
 
 #[test]
 fn receives_and_moves_keep_every_promise() {
+    check_worlds(&[(Bug::RemovedWithoutCopy, 24), (Bug::PackOutOfOrder, 3)], 8);
+}
+
+#[test]
+fn every_job_gets_its_turn_and_every_move_ends() {
+    check_worlds(&[(Bug::MoveDropsLimits, 12), (Bug::NewTenantsGoFirst, 8)], 8);
+}
+
+/// Runs so many seeds in the world of each bug, without the bug. They have to put so many rules to the test.
+fn check_worlds(worlds: &[(Bug, u64)], rules: usize) {
     let mut reached: BTreeMap<&str, u64> = BTreeMap::new();
-    for (bug, seeds) in [(Bug::RemovedWithoutCopy, 24), (Bug::PackOutOfOrder, 3)] {
+    for &(bug, seeds) in worlds {
         let world = BANK.iter().find(|case| case.bug == bug).expect("it is in the bank");
         for seed in 0..seeds {
             let report = trine_sim::run(seed, &world.options());
             assert_eq!(report.violation, None, "replay: trine-sim --world-of {} --seed {seed} --trace", world.name);
-            report.moves.into_iter().for_each(|(rule, count)| *reached.entry(rule).or_default() += count);
+            report.rules.into_iter().for_each(|(rule, count)| *reached.entry(rule).or_default() += count);
         }
     }
     println!("{reached:?}");
-    assert_eq!(reached.values().filter(|count| **count >= 5).count(), 8, "a rule is hardly tested: {reached:?}");
+    assert_eq!(reached.values().filter(|count| **count >= 5).count(), rules, "a rule is hardly tested: {reached:?}");
 }

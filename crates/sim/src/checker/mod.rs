@@ -25,7 +25,7 @@ mod received;
 mod transactions;
 pub(crate) mod work_queue;
 
-use trine_protocol::{ErrorCode, Request, Response};
+use trine_protocol::{Error, ErrorCode, Request, Response};
 
 use trine_core::ids::GroupId;
 use trine_core::node::{Command, Once, Operation as Entered, TOKEN_FLOOR_BITS};
@@ -35,7 +35,7 @@ use trine_protocol::lock::{Granted, Released};
 use trine_protocol::queue::{HandOff, LockStep};
 
 use crate::swarm::Swarm;
-use crate::workload::moves;
+use crate::workload::{moves, progress};
 use received::Fate;
 
 /// The result of a check; an error says what is wrong.
@@ -69,6 +69,17 @@ pub(crate) enum Verdict {
     NotExecuted(ErrorCode),
     /// It may have been executed, or may still be at any time.
     Unknown,
+}
+
+impl Verdict {
+    /// The result that a caller would have.
+    pub(crate) fn result(&self) -> Result<Response, Error> {
+        match self {
+            Self::Answered(response) => Ok(response.clone()),
+            Self::NotExecuted(code) => Err(Error::new(*code, "")),
+            Self::Unknown => Err(Error::new(ErrorCode::OutcomeUnknown, "")),
+        }
+    }
 }
 
 /// How much faster than true time the log's time may run, and how much slower a client's clock, in parts per million.
@@ -142,7 +153,11 @@ impl Services {
 
     /// A client sends an operation for the first time.
     pub(crate) fn sent(&mut self, operation: &Operation) {
-        if jobs::queue_of(&operation.request).is_some() || moves::queue_of(&operation.request).is_some() {
+        let request = &operation.request;
+        if let Request::GiveBack(back) = request {
+            back.receipts.iter().for_each(|receipt| self.deliveries.renounce(operation.group, *receipt));
+        }
+        if jobs::queue_of(request).is_some() || moves::queue_of(request).is_some() || progress::is_named(request) {
             return;
         }
         if let Some(parts) = batches::parts(operation, &Verdict::Unknown) {
@@ -181,6 +196,10 @@ impl Services {
                 got.deliveries.iter().try_for_each(|one| self.deliveries.note(group, one.receipt(), Fate::Received))?;
             }
             return checker.answered(now_us, operation, queue, response);
+        }
+        if let Some(checker) = self.jobs.progress.as_ref().filter(|_| progress::is_named(&operation.request)) {
+            let Verdict::Answered(response) = verdict else { return Ok(()) };
+            return checker.answered(&operation.request, response);
         }
         if let Some(parts) = batches::parts(operation, verdict) {
             batches::check_whole(operation, &parts)?;

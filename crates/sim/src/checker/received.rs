@@ -19,6 +19,11 @@ pub(super) enum Fate {
 pub(super) struct Deliveries(BTreeMap<(GroupId, u64, u64), Fate>);
 
 impl Deliveries {
+    /// A client gives back what it has received, which the log does not tell from what a node gives back.
+    pub(super) fn renounce(&mut self, group: GroupId, Receipt { id, token }: Receipt) {
+        self.0.remove(&(group, id, token));
+    }
+
     pub(super) fn note(&mut self, group: GroupId, Receipt { id, token }: Receipt, fate: Fate) -> Check {
         match self.0.insert((group, id, token), fate) {
             Some(other) if other != fate => {

@@ -10,7 +10,7 @@ use trine_core::random::Random;
 use trine_protocol::cache::Put;
 use trine_protocol::queue::{
     About, Ack, AckWhich, Amend, CacheWrite, CancelJob, CatchUp, ChangeSchedule, DeleteQueue, Delivery, Dequeue,
-    Enqueue, EnqueueOptions, Expired, ExplainQueue, Flow, Header, Hold, Join, LimitBy, ListMembers, Member,
+    Enqueue, EnqueueOptions, Expired, ExplainQueue, Flow, GiveBack, Header, Hold, Join, LimitBy, ListMembers, Member,
     MessageState, Nack, OnCancelled, OnDead, Overflow, Purge, PutSchedule, QueueReceipt, Rate, Redrive, RunJob,
     Schedule, ScheduleChange, SetFlow, Setting, ShowJob, ShowSchedule, Snooze, Submit, Timing, Transact, Undeclare,
     Unique, WhichJob,
@@ -238,7 +238,8 @@ impl Workload {
         let (receipt, delay_ms) = (delivery.receipt(), sometimes(random, 600, 20, 800));
         let if_delivery = Some(QueueReceipt { queue: queue.clone(), receipt });
         let request = match drawn {
-            0..44 => Ack { queue, which: AckWhich::Receipt { id, token }, if_token: None }.into(),
+            0..8 => GiveBack { queue, receipts: vec![receipt] }.into(),
+            8..44 => Ack { queue, which: AckWhich::Receipt { id, token }, if_token: None }.into(),
             44..58 => {
                 let (delay_ms, reject) = (Some(delay_ms as u32), random.chance(300));
                 Nack { queue, receipt, delay_ms, reject, ..Nack::default() }.into()

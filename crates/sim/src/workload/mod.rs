@@ -5,7 +5,7 @@
 //! hot keys.
 //!
 //! This file has the plain queues and the cache. The submodules have locks, holders, work queues, managed queues,
-//! batches, moves and jobs.
+//! batches, moves, jobs and their progress.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,7 +22,9 @@ pub(crate) mod keys;
 mod lock;
 pub(crate) mod managed;
 pub(crate) mod moves;
+pub(crate) mod progress;
 
+use super::checker::jobs::ProgressChecker;
 use super::checker::{Operation, Verdict};
 use super::long_faults::HOLDERS;
 use super::network::NodeIndex;
@@ -65,6 +67,8 @@ pub(crate) struct Workload {
     jobs: Option<jobs::Known>,
     /// The same for moves.
     moves: Option<moves::Known>,
+    /// The users of the queues whose progress is checked, if the seed has any.
+    pub(crate) team: Option<progress::Team>,
     /// The clients from this number on are holders.
     first_holder: usize,
     /// How many acquires they have sent.
@@ -105,6 +109,31 @@ pub(crate) fn name(kind: char, group: GroupId, number: u64) -> String {
     format!("{kind}{}-{number}", group.0)
 }
 
+/// The queue of a request that the workloads of moves and of progress may send.
+fn queue_of(request: &Request) -> Option<&str> {
+    Some(match request {
+        Request::EnqueueBatch(it) => &it.queue,
+        Request::AckBatch(it) => &it.queue,
+        Request::Retime(it) => &it.queue,
+        Request::Amend(it) => &it.queue,
+        Request::DeleteQueue(it) => &it.queue,
+        Request::StartMove(it) => &it.queue,
+        Request::CancelMove(it) => &it.queue,
+        Request::SettleMove(it) => &it.queue,
+        Request::ShowQueue(it) => &it.queue,
+        Request::Peek(it) => &it.queue,
+        Request::PeekMove(it) => &it.queue,
+        Request::RecordMove(it) => &it.queue,
+        Request::Ack(it) => &it.queue,
+        Request::Nack(it) => &it.queue,
+        Request::Snooze(it) => &it.queue,
+        Request::GiveBack(it) => &it.queue,
+        Request::Declare(it) => &it.queue,
+        Request::Repartition(it) => &it.queue,
+        other => &other.dequeue()?.queue,
+    })
+}
+
 fn one_of(random: &mut Random, names: &[&str]) -> String {
     (*random.pick(names)).to_owned()
 }
@@ -115,7 +144,7 @@ pub(crate) fn sometimes(random: &mut Random, per_mille: u64, low: u64, high: u64
 }
 
 impl Workload {
-    pub(crate) fn new(swarm: &Swarm) -> Self {
+    pub(crate) fn new(swarm: &Swarm, random: &mut Random) -> Self {
         let client = |number: usize| Client {
             place: number % swarm.nodes,
             sessions: swarm.sessions.then(BTreeMap::new),
@@ -128,6 +157,7 @@ impl Workload {
             managed: swarm.managed.then(managed::Known::default),
             jobs: swarm.jobs.then(jobs::Known::default),
             moves: swarm.moves.then(moves::Known::default),
+            team: swarm.progress.then(|| progress::Team::new(random, swarm.groups)),
             first_holder: swarm.clients - swarm.hazards.long_fault.map_or(0, |_| HOLDERS),
             holds: 0,
         }
@@ -148,7 +178,13 @@ impl Workload {
     }
 
     /// Draws the client's next request.
-    pub(crate) fn next(&mut self, random: &mut Random, now_us: u64, client: usize) -> PlannedRequest {
+    pub(crate) fn next(
+        &mut self,
+        random: &mut Random,
+        now_us: u64,
+        client: usize,
+        seen: Option<&ProgressChecker>,
+    ) -> PlannedRequest {
         let group = GroupId(random.below(u64::from(self.swarm.groups)) as u32);
         if client >= self.first_holder {
             return self.next_holder_request(random, client, group);
@@ -159,6 +195,10 @@ impl Workload {
             let timeout_ms = if random.chance(500) { 0 } else { random.between(3_000, 20_000) as u32 };
             let request = OpenSession { group: group.0, timeout_ms }.into();
             return PlannedRequest { group, request, session: None };
+        }
+        if let Some((team, seen)) = self.team.as_mut().zip(seen).filter(|_| random.chance(960)) {
+            let (group, request) = team.next(random, now_us, client, seen);
+            return PlannedRequest { group, session: self.session(client, group, &request), request };
         }
         let [queue, lock, cache] = self.swarm.weights;
         let drawn = random.below(queue + lock + cache);
@@ -293,6 +333,9 @@ impl Workload {
                     sessions.remove(&operation.group);
                 }
             }
+        }
+        if let Some(team) = self.team.as_mut().filter(|_| progress::is_named(&operation.request)) {
+            return team.ended(operation, verdict);
         }
         self.moves.iter_mut().for_each(|known| known.ended(operation, verdict));
         let Verdict::Answered(response) = verdict else { return };

@@ -13,7 +13,7 @@ use trine_protocol::queue::{
     AckBatch, Amend, BatchMessage, CancelMove, DeleteQueue, Delivery, Dequeue, EnqueueBatch, EnqueueOptions, Header,
     IfQueue, NewTimeout, PeekedMessage, Receipt, Receive, Retime, Setting, ShowQueue, StartMove,
 };
-use trine_protocol::{Error, ErrorCode, Request, Response};
+use trine_protocol::{Request, Response};
 
 use super::{Drawn, Workload, forget_oldest, one_of, sometimes};
 use crate::checker::{Operation, Verdict};
@@ -51,33 +51,15 @@ struct Round {
 
 /// The queue of a request and its group, if it is one of these.
 pub(crate) fn queue_of(request: &Request) -> Option<(&'static str, GroupId)> {
-    let queue = match request {
-        Request::EnqueueBatch(it) => &it.queue,
-        Request::AckBatch(it) => &it.queue,
-        Request::Retime(it) => &it.queue,
-        Request::Amend(it) => &it.queue,
-        Request::DeleteQueue(it) => &it.queue,
-        Request::StartMove(it) => &it.queue,
-        Request::CancelMove(it) => &it.queue,
-        Request::SettleMove(it) => &it.queue,
-        Request::ShowQueue(it) => &it.queue,
-        Request::Peek(it) => &it.queue,
-        Request::PeekMove(it) => &it.queue,
-        Request::RecordMove(it) => &it.queue,
-        other => &other.dequeue()?.queue,
-    };
-    QUEUES.into_iter().find(|(name, _)| name == queue)
+    let queue = super::queue_of(request)?;
+    QUEUES.into_iter().find(|(name, _)| *name == queue)
 }
 
 impl Known {
     /// Learns from a verdict.
     pub(super) fn ended(&mut self, operation: &Operation, verdict: &Verdict) {
         let Some((name, _)) = queue_of(&operation.request) else { return };
-        let mut result = match verdict {
-            Verdict::Answered(response) => Ok(response.clone()),
-            Verdict::NotExecuted(code) => Err(Error::new(*code, "")),
-            Verdict::Unknown => Err(Error::new(ErrorCode::OutcomeUnknown, "")),
-        };
+        let mut result = verdict.result();
         let queue = self.queues.entry(name.to_owned()).or_default();
         let mark = |message: &mut PeekedMessage| {
             message.attributes.headers.retain(|header| header.name != ORIGIN);

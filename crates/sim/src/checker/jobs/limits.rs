@@ -2,13 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use trine_protocol::queue::{LimitBy, Policy, QueueLimits, Rate, Setting};
+use trine_protocol::queue::{LimitBy, Policy, QueueLimits, Setting};
 
 use super::ledger::{Job, State};
+use super::pace::Pace;
 use crate::checker::Check;
-
-/// A consumer that is this late, as after two looks of the leader at its timers, loses nothing of the rate.
-const LATE_US: u64 = 40_000;
 
 /// The queue, a key or a tenant.
 type Subject = (LimitBy, String);
@@ -19,12 +17,7 @@ pub(super) struct Throttle {
     limits: QueueLimits,
     /// When each hold ends.
     held_ms: BTreeMap<Subject, u64>,
-    /// The deliveries under the current rate, each with its token.
-    delivered_ms: BTreeMap<Subject, Vec<(u64, u64)>>,
-    /// When the next delivery is due at nine tenths of the rate.
-    owed_us: BTreeMap<Subject, u64>,
-    /// The token of the last delivery under the current rate.
-    last_tokens: BTreeMap<Subject, u64>,
+    paces: BTreeMap<Subject, Pace>,
 }
 
 /// The messages of a queue that count for its maximums.
@@ -52,8 +45,7 @@ impl Throttle {
         let before = self.limits;
         settings.iter().for_each(|setting| setting.apply(&mut Policy::default(), &mut self.limits));
         if (before.rate, before.by) != (self.limits.rate, self.limits.by) {
-            self.delivered_ms.clear();
-            self.last_tokens.clear();
+            self.paces.values_mut().for_each(Pace::change_rate);
         }
     }
 
@@ -66,15 +58,9 @@ impl Throttle {
         self.limits.in_flight_max > 0
     }
 
-    /// The delivery does not count for the rate. If none came after it, the next one is owed at once.
     pub(super) fn give_back(&mut self, job: &Job, token: u64, now_ms: u64) {
-        let Some(subject) = self.subject_of(job) else { return };
-        let delivered_ms = self.delivered_ms.entry(subject.clone()).or_default();
-        if let Some(place) = delivered_ms.iter().position(|(_, of)| *of == token) {
-            delivered_ms.remove(place);
-        }
-        if self.last_tokens.get(&subject) == Some(&token) {
-            self.owed_us.entry(subject).and_modify(|owed_us| *owed_us = (now_ms * 1_000).min(*owed_us));
+        if let Some(pace) = self.subject_of(job).and_then(|subject| self.paces.get_mut(&subject)) {
+            pace.give_back(token, now_ms);
         }
     }
 
@@ -98,8 +84,8 @@ impl Throttle {
     }
 
     /// The latest of a job's times in this table.
-    fn latest(times: &BTreeMap<Subject, u64>, job: &Job) -> u64 {
-        job.subjects().filter_map(|(by, name)| times.get(&(by, name.to_owned()))).max().copied().unwrap_or(0)
+    fn latest<T>(times: &BTreeMap<Subject, T>, job: &Job, ms: fn(&T) -> u64) -> u64 {
+        job.subjects().filter_map(|(by, name)| times.get(&(by, name.to_owned()))).map(ms).max().unwrap_or(0)
     }
 
     /// Checks a delivery, and counts it.
@@ -107,22 +93,12 @@ impl Throttle {
         if let Some(by) = self.full(job, load) {
             return Err(format!("beyond the maximum in flight by {by:?}, with {:?}", self.limits));
         }
-        let held_ms = Self::latest(&self.held_ms, job);
+        let held_ms = Self::latest(&self.held_ms, job, |ms| *ms);
         if held_ms > now_ms {
             return Err(format!("in a hold until {held_ms} ms"));
         }
-        let Some((Rate { count, per_ms }, subject)) = self.limits.rate.zip(self.subject_of(job)) else { return Ok(()) };
-        self.last_tokens.insert(subject.clone(), token);
-        let (now_us, per_ms) = (now_ms * 1_000, u64::from(per_ms));
-        let owed_us = self.owed_us.entry(subject.clone()).or_default();
-        *owed_us = (*owed_us).clamp(now_us.saturating_sub(LATE_US), now_us) + per_ms * 10_000 / (9 * u64::from(count));
-        let delivered_ms = self.delivered_ms.entry(subject).or_default();
-        delivered_ms.retain(|(at_ms, _)| at_ms + per_ms > now_ms);
-        delivered_ms.push((now_ms, token));
-        if delivered_ms.len() > count as usize {
-            return Err(format!("beyond the rate of {count} in {per_ms} ms: at {delivered_ms:?}"));
-        }
-        Ok(())
+        let Some((rate, subject)) = self.limits.rate.zip(self.subject_of(job)) else { return Ok(()) };
+        self.paces.entry(subject).or_default().deliver(rate, token, now_ms)
     }
 
     /// The time from which the queue owes a delivery if no entry comes, and the job. `jobs` are in the order of their
@@ -132,7 +108,7 @@ impl Throttle {
         let ready = jobs.iter().filter(|(_, job)| job.state == State::Ready);
         let first = ready.filter(|(_, job)| job.key.is_empty() || keys.insert(job.key.as_str()));
         let from_ms =
-            |job: &Job| Self::latest(&self.held_ms, job).max(Self::latest(&self.owed_us, job).div_ceil(1_000));
+            |job: &Job| Self::latest(&self.held_ms, job, |ms| *ms).max(Self::latest(&self.paces, job, Pace::owed_ms));
         first.filter(|(_, job)| self.full(job, load).is_none()).map(|(id, job)| (from_ms(job), *id)).min()
     }
 }

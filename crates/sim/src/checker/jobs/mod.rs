@@ -11,7 +11,8 @@
 //! - Nothing is accepted under the receipt of a cancelled job.
 //! - In a world without faults, a client that waits for a message or for the end of a job is served in time.
 //!
-//! `moves` judges receives, conditions and moves between queues by the same witness.
+//! `moves` judges receives, conditions and moves between queues by the same witness, and `progress` that
+//! each job gets its turn.
 //!
 //! # Caveats
 //! - The model has no budget. If an entry comes near its budget, the model gives that group up.
@@ -20,14 +21,17 @@
 mod ledger;
 mod limits;
 mod moves;
+mod pace;
+mod progress;
 mod schedules;
 mod witness;
 
 use std::collections::BTreeMap;
+use std::fmt::Debug;
 
 use trine_core::ids::{GroupId, Index, Term};
 use trine_core::raft::{Entry, Snapshot};
-use trine_protocol::queue::{JobState, ShowJob, WhichJob};
+use trine_protocol::queue::{BatchMessage, EnqueueBatch, EnqueuedBatch, JobState, ShowJob, WhichJob};
 use trine_protocol::{Request, Response};
 
 use super::raft::RaftChecker;
@@ -35,8 +39,10 @@ use super::{Check, Operation, Verdict, lasts_us};
 use crate::swarm::Swarm;
 use crate::workload::jobs::{self, is_judged};
 use crate::workload::moves::QUEUES;
+use crate::workload::progress::homes;
 use ledger::Ledger;
 use moves::MovesChecker;
+pub(crate) use progress::ProgressChecker;
 use witness::Witness;
 
 /// The groups that have such queues.
@@ -44,6 +50,17 @@ use witness::Witness;
 pub(crate) struct JobsChecker {
     groups: BTreeMap<GroupId, Group>,
     pub(crate) moves: Option<MovesChecker>,
+    pub(crate) progress: Option<ProgressChecker>,
+}
+
+/// How often each rule was put to the test.
+#[derive(Debug, Default)]
+struct Reached(BTreeMap<&'static str, u64>);
+
+impl Reached {
+    fn note(&mut self, rule: &'static str, is_reached: bool) {
+        *self.0.entry(rule).or_default() += u64::from(is_reached);
+    }
 }
 
 #[derive(Debug)]
@@ -55,6 +72,16 @@ struct Group {
     ledger: Option<Ledger>,
 }
 
+fn same<T: PartialEq + Debug>(what: &str, is: T, right: T) -> Check {
+    if is == right { Ok(()) } else { Err(format!("{what}: {is:?}, and not {right:?}")) }
+}
+
+/// The messages of a batch that are neither refused nor duplicates, with their ids.
+fn newly_stored<'a>(batch: &'a EnqueueBatch, got: &EnqueuedBatch) -> impl Iterator<Item = (u64, &'a BatchMessage)> {
+    let results = batch.messages.iter().zip(got.results(batch.messages.len()));
+    results.filter_map(|(sent, got)| Some((got.ok().filter(|got| !got.duplicate)?.id, sent)))
+}
+
 /// The queue of a request, if it is a job queue.
 pub(crate) fn queue_of(request: &Request) -> Option<&str> {
     let queue = match request {
@@ -62,6 +89,7 @@ pub(crate) fn queue_of(request: &Request) -> Option<&str> {
         Request::Dequeue(it) => &it.queue,
         Request::Ack(it) => &it.queue,
         Request::Nack(it) => &it.queue,
+        Request::GiveBack(it) => &it.queue,
         Request::Redrive(it) => &it.queue,
         Request::ShowJob(it) => &it.queue,
         Request::CancelJob(it) => &it.queue,
@@ -80,13 +108,23 @@ fn patience_us(swarm: &Swarm) -> Option<u64> {
 
 impl JobsChecker {
     pub(crate) fn new(swarm: &Swarm) -> Self {
+        let homes = if swarm.progress { homes(swarm.groups) } else { BTreeMap::new() };
         let group = |group| {
+            let own = homes.iter().filter(|(_, home)| **home == group).map(|(queue, _)| (*queue).to_owned());
+            let witness = Witness::new(group, jobs::queues(group).chain(own));
             let ledger = swarm.jobs.then(|| Ledger::new(patience_us(swarm)));
-            (group, Group { written: BTreeMap::new(), witness: Witness::new(group), ledger })
+            (group, Group { written: BTreeMap::new(), witness, ledger })
         };
         let of_moves = QUEUES.into_iter().filter(|_| swarm.moves).map(|(_, group)| group);
         let moves = swarm.moves.then(|| MovesChecker::new(patience_us(swarm)));
-        Self { groups: jobs::groups(swarm).chain(of_moves).map(group).collect(), moves }
+        let groups = jobs::groups(swarm).chain(of_moves).chain(homes.values().copied()).map(group).collect();
+        Self { groups, moves, progress: swarm.progress.then(|| ProgressChecker::new(homes)) }
+    }
+
+    /// How often each rule of moves and of progress was put to the test.
+    pub(crate) fn reached(&self) -> BTreeMap<&'static str, u64> {
+        let all = self.moves.iter().map(|it| &it.reached).chain(self.progress.iter().map(|it| &it.reached));
+        all.flat_map(|reached| reached.0.clone()).collect()
     }
 
     /// A node writes entries.
@@ -104,7 +142,7 @@ impl JobsChecker {
             let Some(term) = consensus.committed_term(id, index) else { return Ok(()) };
             let entry = group.written.remove(&(index, term));
             let entry = entry.ok_or_else(|| format!("{id}: entry {index} is committed, and no node has written it"))?;
-            group.apply(now_us, id, &entry, self.moves.as_mut())?;
+            group.apply(now_us, id, &entry, self.moves.as_mut(), self.progress.as_mut())?;
             group.witness.compare(consensus)?;
         }
     }
@@ -116,7 +154,7 @@ impl JobsChecker {
         entries
             .iter()
             .filter(|entry| entry.index > through)
-            .try_for_each(|entry| group.apply(now_us, id, entry, self.moves.as_mut()))
+            .try_for_each(|entry| group.apply(now_us, id, entry, self.moves.as_mut(), self.progress.as_mut()))
     }
 
     /// A group begins again with this state. The model goes on: a restore keeps every job, limit and schedule.
@@ -136,12 +174,22 @@ impl JobsChecker {
 }
 
 impl Group {
-    fn apply(&mut self, now_us: u64, id: GroupId, entry: &Entry, moves: Option<&mut MovesChecker>) -> Check {
+    fn apply(
+        &mut self,
+        now_us: u64,
+        id: GroupId,
+        entry: &Entry,
+        moves: Option<&mut MovesChecker>,
+        progress: Option<&mut ProgressChecker>,
+    ) -> Check {
         let at = |what| format!("{id}, entry {} at {} ms: {what}", entry.index, entry.stamp_ms);
         let applied = self.witness.apply(entry).map_err(at)?;
         self.ledger.take_if(|_| applied.is_near_budget());
         self.ledger.as_mut().map_or(Ok(()), |ledger| ledger.apply(now_us, entry, &applied)).map_err(at)?;
         let woken = self.witness.check(&applied).map_err(at)?;
+        progress
+            .map_or(Ok(()), |it| it.apply(id, entry.stamp_ms, &applied.event, self.witness.queues()))
+            .map_err(at)?;
         moves
             .map_or(Ok(()), |moves| moves.apply(now_us, (id, entry), &applied, self.witness.queues(), &woken))
             .map_err(at)

@@ -21,7 +21,6 @@ use crate::checker::Check;
 use crate::checker::raft::{COMPARED_EVERY, RaftChecker, hash_of};
 use crate::cluster::GENERATION;
 use crate::network::NodeIndex;
-use crate::workload::jobs;
 
 /// Entries between two restores; a multiple of [`COMPARED_EVERY`].
 const RESTORED_EVERY: Index = 4 * COMPARED_EVERY;
@@ -83,12 +82,8 @@ pub(super) struct Witness {
 }
 
 impl Witness {
-    pub(super) fn new(group: GroupId) -> Self {
-        Self {
-            group,
-            machine: Machine::new(GENERATION),
-            counted: jobs::queues(group).map(|queue| (queue, 0)).collect(),
-        }
+    pub(super) fn new(group: GroupId, queues: impl Iterator<Item = String>) -> Self {
+        Self { group, machine: Machine::new(GENERATION), counted: queues.map(|queue| (queue, 0)).collect() }
     }
 
     /// The last entry that it has applied.

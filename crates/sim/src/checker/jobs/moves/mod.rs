@@ -7,12 +7,11 @@
 //! - Clients see what the log says. Waiting receives are woken, and in a world without faults served in time.
 //!
 //! # Caveats
-//! - Movers stop with the faults, so nothing here demands that a move ends.
+//! - Movers stop with the faults, so only `progress` demands that a move ends.
 
 mod model;
 
 use std::collections::BTreeMap;
-use std::fmt::Debug;
 use std::sync::Arc;
 
 use trine_core::ids::GroupId;
@@ -25,6 +24,7 @@ use trine_protocol::queue::{
 use trine_protocol::{Error, ErrorCode, Request, Response};
 
 use super::witness::{Applied, Event};
+use super::{Reached, newly_stored, same};
 use crate::checker::{Check, Operation};
 use crate::workload::moves::{ORIGIN, QUEUES};
 use model::{Message, Queue};
@@ -41,12 +41,7 @@ pub(crate) struct MovesChecker {
     /// When a queue got its version, or lost it.
     changed_us: BTreeMap<Name, u64>,
     patience_us: Option<u64>,
-    /// How often each rule was put to the test.
-    pub(crate) reached: BTreeMap<&'static str, u64>,
-}
-
-fn same<T: PartialEq + Debug>(what: &str, is: T, right: T) -> Check {
-    if is == right { Ok(()) } else { Err(format!("{what}: {is:?}, and not {right:?}")) }
+    pub(super) reached: Reached,
 }
 
 fn accepted(results: &[Result<(), Error>]) -> Vec<bool> {
@@ -77,10 +72,6 @@ impl MovesChecker {
 
     fn queue(&mut self, name: Name) -> &mut Queue {
         self.queues.entry(name).or_default()
-    }
-
-    fn reach(&mut self, rule: &'static str, is_reached: bool) {
-        *self.reached.entry(rule).or_default() += u64::from(is_reached);
     }
 
     /// Judges an entry, the state after it, and the queues whose waiting receives it wakes.
@@ -118,7 +109,7 @@ impl MovesChecker {
             _ => return Ok(()),
         };
         let Some((_, condition)) = subject(command).filter(|(queue, _)| *queue == name) else { return Ok(()) };
-        self.reach("failed condition", answer.is_none());
+        self.reached.note("failed condition", answer.is_none());
         let queue = self.queue(name);
         same("executed under its condition", (condition, answer.is_some()), (condition, queue.meets(condition)))?;
         let Some(answer) = answer else { return Ok(()) };
@@ -165,8 +156,8 @@ impl MovesChecker {
     }
 
     fn received(&mut self, name: Name, receive: &Receive, messages: &[DeliveredMessage]) -> Check {
-        self.reach("repeated attempt", self.queues[name].attempts.contains_key(&receive.attempt));
-        self.reach(
+        self.reached.note("repeated attempt", self.queues[name].attempts.contains_key(&receive.attempt));
+        self.reached.note(
             "pack",
             messages.windows(2).any(|pair| pair[0].attributes.is_some() && pair[0].attributes == pair[1].attributes),
         );
@@ -177,7 +168,7 @@ impl MovesChecker {
 
     fn enqueued(&mut self, name: Name, span_ms: u64, message: &BatchMessage, got: Submitted) -> Check {
         let origin = Header::find(&message.headers, ORIGIN);
-        self.reach("repeated copy", origin.is_some() && got.duplicate);
+        self.reached.note("repeated copy", origin.is_some() && got.duplicate);
         let queue = self.queue(name);
         let dedup_id = message.options.as_ref().map(|options| &options.dedup_id).filter(|id| !id.is_empty());
         // An id that came right after an outage lasts for longer in span time.
@@ -218,12 +209,12 @@ impl MovesChecker {
     }
 
     fn settled(&mut self, name: Name, settle: &SettleMove) -> Check {
-        self.reach("target that refuses", !settle.trouble.is_empty());
+        self.reached.note("target that refuses", !settle.trouble.is_empty());
         for id in &settle.ids {
             let is_copied = self.queues[name].messages.get(id).map(|message| message.is_copied);
-            self.reach("late round", is_copied.is_none());
-            self.reach("dead message moved", is_copied.is_some() && settle.task == 0);
-            self.reach("message moved by a task", is_copied.is_some() && settle.task > 0);
+            self.reached.note("late round", is_copied.is_none());
+            self.reached.note("dead message moved", is_copied.is_some() && settle.task == 0);
+            self.reached.note("message moved by a task", is_copied.is_some() && settle.task > 0);
             match is_copied {
                 Some(true) => self.queue(name).remove(*id),
                 Some(false) => return Err(format!("message {id} is removed, and no queue has stored its copy")),
@@ -236,11 +227,8 @@ impl MovesChecker {
     /// A client has an answer about this queue.
     pub(crate) fn answered(&self, now_us: u64, operation: &Operation, name: Name, response: &Response) -> Check {
         match (&operation.request, response) {
-            (Request::EnqueueBatch(batch), Response::EnqueueBatch(got)) => {
-                let results = batch.messages.iter().zip(got.results(batch.messages.len()));
-                let mut new = results.filter_map(|(sent, got)| Some((sent, got.ok().filter(|got| !got.duplicate)?.id)));
-                new.try_for_each(|(sent, id)| same("a confirmed message", self.stored.get(&(name, id)), Some(sent)))
-            }
+            (Request::EnqueueBatch(batch), Response::EnqueueBatch(got)) => newly_stored(batch, got)
+                .try_for_each(|(id, sent)| same("a confirmed message", self.stored.get(&(name, id)), Some(sent))),
             (Request::Receive(receive), Response::Receive(got)) if got.deliveries.is_empty() => {
                 let is_met = self.queues[name].meets(receive.if_queue);
                 let due_us = if is_met { self.servable_us.get(name) } else { self.changed_us.get(name) };
