@@ -225,7 +225,7 @@ fn receives_and_moves_keep_every_promise() {
 
 #[test]
 fn every_job_gets_its_turn_and_every_move_ends() {
-    check_worlds(&[(Bug::MoveDropsLimits, 12), (Bug::NewTenantsGoFirst, 8)], 8);
+    check_worlds(&[(Bug::MoveDropsLimits, 12), (Bug::NewTenantsGoFirst, 10)], 8);
 }
 
 /// Runs so many seeds in the world of each bug, without the bug. They have to put so many rules to the test.

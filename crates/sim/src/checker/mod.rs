@@ -190,11 +190,8 @@ impl Services {
         {
             return Err(format!("{:?} was answered by {response:?}", operation.request));
         }
-        if let Some((checker, (queue, group))) = self.jobs.moves.as_ref().zip(moves::queue_of(&operation.request)) {
+        if let Some((checker, (queue, _))) = self.jobs.moves.as_mut().zip(moves::queue_of(&operation.request)) {
             let Verdict::Answered(response) = verdict else { return Ok(()) };
-            if let Response::Receive(got) = response {
-                got.deliveries.iter().try_for_each(|one| self.deliveries.note(group, one.receipt(), Fate::Received))?;
-            }
             return checker.answered(now_us, operation, queue, response);
         }
         if let Some(checker) = self.jobs.progress.as_ref().filter(|_| progress::is_named(&operation.request)) {

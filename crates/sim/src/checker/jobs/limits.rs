@@ -106,9 +106,14 @@ impl Throttle {
     pub(super) fn owes(&self, jobs: &[(u64, &Job)], load: &Load<'_>) -> Option<(u64, u64)> {
         let mut keys = BTreeSet::new();
         let ready = jobs.iter().filter(|(_, job)| job.state == State::Ready);
-        let first = ready.filter(|(_, job)| job.key.is_empty() || keys.insert(job.key.as_str()));
+        let first = ready.clone().filter(|(_, job)| job.key.is_empty() || keys.insert(job.key.as_str()));
         let from_ms =
             |job: &Job| Self::latest(&self.held_ms, job, |ms| *ms).max(Self::latest(&self.paces, job, Pace::owed_ms));
-        first.filter(|(_, job)| self.full(job, load).is_none()).map(|(id, job)| (from_ms(job), *id)).min()
+        // A key without an order may offer any of its jobs, since some have given way.
+        let latest_ms = |job: &Job| match self.has_order() || job.key.is_empty() {
+            true => from_ms(job),
+            false => ready.clone().filter(|(_, it)| it.key == job.key).map(|(_, it)| from_ms(it)).fold(0, u64::max),
+        };
+        first.filter(|(_, job)| self.full(job, load).is_none()).map(|(id, job)| (latest_ms(job), *id)).min()
     }
 }

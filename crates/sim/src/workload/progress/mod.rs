@@ -27,10 +27,10 @@ use crate::checker::jobs::ProgressChecker;
 use crate::checker::{Operation, Verdict};
 use errands::{Errand, Shape};
 
-pub(crate) const TASKS: &str = "tasks";
-pub(crate) const TASKS_DEAD: &str = "tasks-dead";
+const TASKS: &str = "tasks";
+const TASKS_DEAD: &str = "tasks-dead";
 pub(crate) const SPLIT: &str = "split";
-const SPLIT_DEAD: &str = "split-dead";
+pub(crate) const SPLIT_DEAD: &str = "split-dead";
 pub(crate) const PARTITIONS: [&str; 3] = ["split#0", "split#1", "split#2"];
 const QUEUES: [&str; 7] = [TASKS, TASKS_DEAD, SPLIT, SPLIT_DEAD, PARTITIONS[0], PARTITIONS[1], PARTITIONS[2]];
 /// Senders stop at so many messages in a queue, which keeps it far below the budget of an entry.
@@ -89,7 +89,7 @@ impl Team {
     /// The audit's next request: it repairs the partitions, and runs each move to its end. None if nothing is left.
     pub(crate) fn finish(&mut self, now_us: u64, client: usize, seen: &ProgressChecker) -> Option<Drawn> {
         if self.errands.is_empty() {
-            self.errands.push(match seen.has_closed_partition() {
+            self.errands.push(match seen.is_unsettled() {
                 true => Errand::repartition(&self.shapes[1], seen.partitions(), seen),
                 false => seen.due_moves().next().map(|(queue, task)| Errand::round(queue, task))?,
             });
@@ -117,7 +117,7 @@ impl Team {
         if !random.chance(*[1_000, 200, 50].get(self.errands.len()).unwrap_or(&0)) {
             return;
         }
-        let is_unusable = seen.partitions() < 2 || seen.has_closed_partition();
+        let is_unusable = seen.partitions() < 2 || seen.is_unsettled();
         let is_empty = is_ebb(now_us) && PARTITIONS.iter().all(|queue| seen.backlog(queue) == 0);
         let due: Vec<_> = seen.due_moves().collect();
         if !seen.moves_dead(TASKS) {

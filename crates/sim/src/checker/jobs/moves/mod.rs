@@ -2,6 +2,7 @@
 //!
 //! - A message stays until it is acknowledged, its queue is deleted, or another queue has stored its copy.
 //! - A delivery holds up the later messages of its key, which keeps its order in moves too.
+//! - A queue delivers nothing while a round of its task copies messages.
 //! - A command is refused for its condition if and only if that fails.
 //! - A message is a duplicate if and only if its queue has seen its id since the last deletion.
 //! - Clients see what the log says. Waiting receives are woken, and in a world without faults served in time.
@@ -25,6 +26,7 @@ use trine_protocol::{Error, ErrorCode, Request, Response};
 
 use super::witness::{Applied, Event};
 use super::{Reached, newly_stored, same};
+use crate::checker::received::{Deliveries, Fate};
 use crate::checker::{Check, Operation};
 use crate::workload::moves::{ORIGIN, QUEUES};
 use model::{Message, Queue};
@@ -41,6 +43,7 @@ pub(crate) struct MovesChecker {
     /// When a queue got its version, or lost it.
     changed_us: BTreeMap<Name, u64>,
     patience_us: Option<u64>,
+    deliveries: Deliveries,
     pub(super) reached: Reached,
 }
 
@@ -87,8 +90,10 @@ impl MovesChecker {
             let version = self.queues[name].version;
             self.queue(name).old_rules = applied.old_rules;
             self.queue(name).advance(entry.index, entry.stamp_ms);
-            self.judge(name, entry, applied).map_err(|what| format!("queue {name}: {what}"))?;
-            let (queue, line) = (&self.queues[name], state.show(Instants::default(), name).line);
+            self.judge((name, group), entry, applied).map_err(|what| format!("queue {name}: {what}"))?;
+            let shown = state.show(Instants::default(), name);
+            self.queue(name).task = shown.profile.and_then(|profile| profile.running().map(|running| running.task));
+            let (queue, line) = (&self.queues[name], shown.line);
             same("ready, in flight and dead", (name, [line.ready, line.in_flight, line.dead]), (name, queue.counts()))?;
             let (is_servable, has_changed) = (queue.next().is_some(), queue.version != version);
             same("the leader counts a message", state.deliverable(name) > 0, is_servable)?;
@@ -102,7 +107,7 @@ impl MovesChecker {
         Ok(())
     }
 
-    fn judge(&mut self, name: Name, entry: &Entry, applied: &Applied) -> Check {
+    fn judge(&mut self, (name, group): (Name, GroupId), entry: &Entry, applied: &Applied) -> Check {
         let (command, answer) = match &applied.event {
             Event::Queue(command, answer) => (&**command, Some(answer)),
             Event::Refused(command, ErrorCode::NoSuchQueue | ErrorCode::VersionMismatch) => (&**command, None),
@@ -120,7 +125,7 @@ impl MovesChecker {
             }
             (Command::DeleteQueue(delete), _) => {
                 queue.version.take_if(|_| !delete.keeps_declaration);
-                (queue.messages, queue.dedup, queue.attempts) = Default::default();
+                (queue.messages, queue.dedup, queue.attempts, queue.departed, queue.held_ms) = Default::default();
             }
             (Command::EnqueueBatch(batch), Answer::EnqueuedBatch(got)) => {
                 for (message, result) in batch.messages.iter().zip(got.results(batch.messages.len())) {
@@ -144,7 +149,12 @@ impl MovesChecker {
                 let right: Vec<bool> = retime.timeouts.iter().map(|timeout| queue.retime(*timeout)).collect();
                 same("retimed", accepted(&got.results(right.len())), right)?;
             }
-            (Command::GiveBack(back), _) => back.receipts.iter().for_each(|receipt| queue.give_back(*receipt)),
+            (Command::GiveBack(back), _) => {
+                let taken: Vec<_> =
+                    back.receipts.iter().filter(|receipt| queue.give_back(&back.receipts, **receipt)).collect();
+                taken.into_iter().try_for_each(|receipt| self.deliveries.note(group, *receipt, Fate::GivenBack))?;
+            }
+            (Command::RecordMove(record), _) if record.begins => queue.hold(record.task, true),
             (Command::SettleMove(settle), _) => self.settled(name, settle)?,
             (Command::RecordMove(record), _) => {
                 let ids = record.moved.iter().map(|moved| moved.id).collect();
@@ -210,13 +220,14 @@ impl MovesChecker {
 
     fn settled(&mut self, name: Name, settle: &SettleMove) -> Check {
         self.reached.note("target that refuses", !settle.trouble.is_empty());
+        self.queue(name).hold(settle.task, false);
         for id in &settle.ids {
             let is_copied = self.queues[name].messages.get(id).map(|message| message.is_copied);
             self.reached.note("late round", is_copied.is_none());
             self.reached.note("dead message moved", is_copied.is_some() && settle.task == 0);
             self.reached.note("message moved by a task", is_copied.is_some() && settle.task > 0);
             match is_copied {
-                Some(true) => self.queue(name).remove(*id),
+                Some(true) => self.queue(name).depart(*id),
                 Some(false) => return Err(format!("message {id} is removed, and no queue has stored its copy")),
                 None => {}
             }
@@ -225,7 +236,7 @@ impl MovesChecker {
     }
 
     /// A client has an answer about this queue.
-    pub(crate) fn answered(&self, now_us: u64, operation: &Operation, name: Name, response: &Response) -> Check {
+    pub(crate) fn answered(&mut self, now_us: u64, operation: &Operation, name: Name, response: &Response) -> Check {
         match (&operation.request, response) {
             (Request::EnqueueBatch(batch), Response::EnqueueBatch(got)) => newly_stored(batch, got)
                 .try_for_each(|(id, sent)| same("a confirmed message", self.stored.get(&(name, id)), Some(sent))),
@@ -238,7 +249,12 @@ impl MovesChecker {
                     false => Ok(()),
                 }
             }
-            (_, Response::Receive(got)) => self.check_contents(name, &got.deliveries),
+            (_, Response::Receive(got)) => {
+                for one in &got.deliveries {
+                    self.deliveries.note(operation.group, one.receipt(), Fate::Received)?;
+                }
+                self.check_contents(name, &got.deliveries)
+            }
             (_, Response::Dequeue(got)) => self.check_contents(name, &got.deliveries),
             _ => Ok(()),
         }

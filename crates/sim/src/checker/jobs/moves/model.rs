@@ -2,7 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use trine_core::queue::ONLY_UNREPEATED;
 use trine_protocol::queue::{BatchMessage, IfQueue, NewTimeout, Receipt, Receive};
+
+/// The longest time for which a round of a task stops the deliveries of its queue.
+const HOLD_MS: u64 = 10_000;
 
 #[derive(Debug, Default)]
 pub(super) struct Message {
@@ -11,6 +15,8 @@ pub(super) struct Message {
     pub(super) token: u64,
     deliveries: u32,
     is_given_back: bool,
+    /// Whether a second answer has had its newest delivery.
+    is_repeated: bool,
     /// Whether one of its deliveries that count was by a receive.
     pub(super) is_received: bool,
     /// The log time at which its flight ends.
@@ -46,6 +52,12 @@ pub(super) struct Queue {
     pub(super) attempts: BTreeMap<String, Vec<u64>>,
     /// Whether a message that returns always keeps its place.
     pub(super) old_rules: bool,
+    /// The task that runs.
+    pub(super) task: Option<u64>,
+    /// The log time until which a round of it stops the deliveries.
+    pub(super) held_ms: u64,
+    /// The messages that have moved away in flight. Each holds its key until its delivery ends.
+    pub(super) departed: BTreeMap<u64, Message>,
     /// The current entry and its log time.
     index: u64,
     now_ms: u64,
@@ -72,6 +84,27 @@ impl Queue {
         let ends = self.messages.iter().filter_map(|(id, message)| Some((message.until_ms?, *id)));
         let due: BTreeSet<(u64, u64)> = ends.filter(|(until_ms, _)| *until_ms <= now_ms).collect();
         due.into_iter().for_each(|(_, id)| self.hide(id, 0));
+        self.departed.retain(|_, message| message.until_ms > Some(now_ms));
+    }
+
+    /// A round of this task begins or ends.
+    pub(super) fn hold(&mut self, task: u64, begins: bool) {
+        if self.task == Some(task) {
+            self.held_ms = if begins { self.now_ms + HOLD_MS } else { 0 };
+        }
+    }
+
+    /// Removes a message that has moved.
+    pub(super) fn depart(&mut self, id: u64) {
+        let message = self.remove(id);
+        if message.until_ms.is_some() && !message.key.is_empty() && !self.old_rules {
+            self.departed.insert(id, message);
+        }
+    }
+
+    /// A worker has stopped.
+    fn report(&mut self, receipt: Receipt) {
+        self.departed.retain(|&id, message| receipt != Receipt { id, token: message.token });
     }
 
     fn first(&self, is: impl Fn(&Message) -> bool) -> Option<u64> {
@@ -79,7 +112,7 @@ impl Queue {
     }
 
     pub(super) fn next(&self) -> Option<u64> {
-        self.offered().first().map(|(_, id)| *id)
+        self.offered().first().map(|(_, id)| *id).filter(|_| self.held_ms <= self.now_ms)
     }
 
     /// The places and ids of the messages that may be delivered. A key offers its oldest ready message if nobody holds
@@ -95,10 +128,11 @@ impl Queue {
         let ready = self.messages.iter().filter(|(_, message)| message.is_ready());
         let oldest = ready.filter(|(_, message)| message.key.is_empty() || keys.insert(message.key.clone()));
         let free = oldest.filter(|(id, message)| !is_held(&message.key) || returns(**id, message));
+        let free = free.filter(|(_, message)| self.departed.values().all(|gone| gone.key != message.key));
         free.map(|(id, message)| (message.place.unwrap_or((*id, 0)), *id)).collect()
     }
 
-    /// Puts a message that has timed out behind those that may be delivered, if a receive has released it or if it
+    /// Puts a message that has timed out behind those that are ready, if a receive has released it or if it
     /// fails again and again without a maximum.
     fn give_way(&mut self, id: u64) {
         let is_exhausted = self.is_exhausted(id);
@@ -107,7 +141,9 @@ impl Queue {
         let keeps_failing = self.max_deliveries == 0 && message.deliveries >= 3;
         if (is_released || keeps_failing) && self.first(Message::is_ready).is_some() {
             let own = message.place.unwrap_or((id, 0));
-            let (at, behind) = self.offered().last().map_or(own, |(last, _)| own.max(*last));
+            let ready = self.messages.iter().filter(|(_, other)| other.is_ready());
+            let places = ready.map(|(id, other)| other.place.filter(|_| other.key == message.key).unwrap_or((*id, 0)));
+            let (at, behind) = places.chain(self.offered().last().map(|(last, _)| *last)).fold(own, Ord::max);
             message.place = Some((at, behind + 1));
         }
         self.messages.insert(id, message);
@@ -127,9 +163,9 @@ impl Queue {
         self.messages.get_mut(&id).expect("only a live message changes")
     }
 
-    pub(super) fn remove(&mut self, id: u64) {
+    fn remove(&mut self, id: u64) -> Message {
         self.change(id);
-        self.messages.remove(&id);
+        self.messages.remove(&id).expect("it has just changed")
     }
 
     fn is_exhausted(&self, id: u64) -> bool {
@@ -148,8 +184,10 @@ impl Queue {
 
     /// The receipts and counts of the deliveries. New ones get this token.
     pub(super) fn receive(&mut self, receive: &Receive, token: u64) -> Vec<(Receipt, u32)> {
+        let is_repeated = self.attempts.contains_key(&receive.attempt);
         let ids = self.attempts.remove(&receive.attempt).unwrap_or_else(|| self.take(receive, token));
         for id in &ids {
+            self.change(*id).is_repeated = is_repeated;
             self.change(*id).is_received |= receive.visible;
             self.hide(*id, if receive.visible { 0 } else { receive.dequeue.visibility_ms });
         }
@@ -186,6 +224,7 @@ impl Queue {
 
     /// Returns whether the receipt is accepted.
     pub(super) fn ack(&mut self, receipt: Receipt, in_time: bool) -> bool {
+        self.report(receipt);
         let is_accepted = self.delivered(receipt).is_some_and(|message| !in_time || message.until_ms.is_some());
         if is_accepted {
             self.remove(receipt.id);
@@ -195,6 +234,9 @@ impl Queue {
 
     /// Returns whether the receipt is accepted.
     pub(super) fn retime(&mut self, NewTimeout { receipt, visibility_ms }: NewTimeout) -> bool {
+        if visibility_ms == 0 {
+            self.report(receipt);
+        }
         let Some(message) = self.delivered(receipt) else { return false };
         let changes = message.until_ms.is_some() || (visibility_ms > 0 && message.is_ready() && message.key.is_empty());
         if changes {
@@ -203,11 +245,17 @@ impl Queue {
         changes || visibility_ms == 0
     }
 
-    pub(super) fn give_back(&mut self, receipt: Receipt) {
-        if self.delivered(receipt).is_some_and(|message| message.until_ms.is_some()) {
+    /// Returns whether this one of the receipts is accepted.
+    pub(super) fn give_back(&mut self, receipts: &[Receipt], receipt: Receipt) -> bool {
+        self.report(receipt);
+        let is_unseen = |message: &Message| receipts[0] != ONLY_UNREPEATED || !(message.is_repeated || self.old_rules);
+        let is_accepted =
+            self.delivered(receipt).is_some_and(|message| message.until_ms.is_some() && is_unseen(message));
+        if is_accepted {
             let message = self.change(receipt.id);
             (message.until_ms, message.deliveries, message.is_given_back) = (None, message.deliveries - 1, true);
             message.is_received &= message.deliveries > 0;
         }
+        is_accepted
     }
 }

@@ -203,7 +203,7 @@ impl Line {
                 wait.passes.push(receipt);
                 let passes = wait.passes.iter().filter(|pass| pass.id == receipt.id).count() as u32;
                 let max = job.deliveries_max(&self.policy).unwrap_or(PASSES_MAX);
-                reached.note("job passes three times", passes == PASSES_MAX);
+                reached.note("job passes again", passes > 1);
                 (passes, if receipt.id > wait.newest { 0 } else { max })
             };
             if count > max {

@@ -13,7 +13,7 @@
 
 mod line;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use bytes::Bytes;
@@ -22,14 +22,14 @@ use trine_core::queue::{Answer, Command, DeliveredMessage, Instants, State};
 use trine_protocol::placement::{partition, partition_of};
 use trine_protocol::queue::{
     BatchMessage, Dequeue, Enqueue, EnqueueOptions, Header, JobPlace, JobShown, JobState, MoveState, MovedMessage,
-    Receipt, WhichJob,
+    Policy, Receipt, WhichJob,
 };
-use trine_protocol::{Request, Response};
+use trine_protocol::{ErrorCode, Request, Response};
 
 use super::witness::Event;
 use super::{Reached, newly_stored, same};
 use crate::checker::Check;
-use crate::workload::progress::{PARTITIONS, SPLIT, TASKS_DEAD};
+use crate::workload::progress::{PARTITIONS, SPLIT, SPLIT_DEAD};
 use line::{Job, Line, Sent, Stage};
 
 type Name = &'static str;
@@ -44,8 +44,10 @@ pub(crate) struct ProgressChecker {
     stored: BTreeMap<(String, u64), Bytes>,
     /// The move that is due at a queue: its task, or 0 for dead letters.
     due: BTreeMap<Name, u64>,
-    /// The partitions that refuse messages.
-    closed: BTreeSet<Name>,
+    /// The queues that refuse messages, and how.
+    refusals: BTreeMap<Name, ErrorCode>,
+    /// Whether the partitions were declared while their current move ran.
+    is_move_disturbed: bool,
     pub(super) reached: Reached,
 }
 
@@ -71,8 +73,18 @@ impl ProgressChecker {
         self.lines[SPLIT].policy.partitions
     }
 
-    pub(crate) fn has_closed_partition(&self) -> bool {
-        PARTITIONS[..self.partitions() as usize].iter().any(|name| self.closed.contains(name))
+    /// Whether a change of the partitions is under way or was interrupted, so that the queue has to be declared again.
+    pub(crate) fn is_unsettled(&self) -> bool {
+        (0..).zip(PARTITIONS).any(|(number, name)| match self.refusals.get(name) {
+            Some(ErrorCode::QueueDraining) => true,
+            refusal => number < self.partitions() && (refusal.is_some() || !self.moves_dead(name)),
+        })
+    }
+
+    /// Whether a declaration can be the reason that a move back to the partitions has failed.
+    fn excuses_move(&self) -> bool {
+        let is_half_declared = |name: &Name| self.lines[name].policy != Policy::default() && !self.moves_dead(name);
+        self.is_move_disturbed || self.is_unsettled() || PARTITIONS.iter().any(is_half_declared)
     }
 
     pub(crate) fn due_moves(&self) -> impl Iterator<Item = (Name, u64)> {
@@ -134,9 +146,10 @@ impl ProgressChecker {
         let before = self.partitions();
         self.line(name).configure(state.show(Instants::default(), name));
         match state.check_enqueue(&Enqueue { queue: name.into(), ..Enqueue::default() }) {
-            Ok(_) => self.closed.remove(name),
-            Err(_) => self.closed.insert(name),
+            Ok(_) => self.refusals.remove(name),
+            Err(error) => self.refusals.insert(name, error.code),
         };
+        self.is_move_disturbed |= name == SPLIT || PARTITIONS.contains(&name);
         let changes = before > 0 && before != self.partitions();
         self.reached.note("change of partitions", changes);
         let in_use = PARTITIONS.into_iter().find(|partition| changes && self.backlog(partition) > 0);
@@ -158,12 +171,12 @@ impl ProgressChecker {
             false => job.unique.map(|unique| unique.key),
         };
         let sent = Rc::new(Sent { body: body.clone(), options, keep_ms: job.keep_ms, unique });
-        let (first, home, first_id) = &*self.sent.entry(body.clone()).or_insert_with(|| (Rc::clone(&sent), name, id));
+        let (first, home, _) = &*self.sent.entry(body.clone()).or_insert_with(|| (Rc::clone(&sent), name, id));
         same("a job that has moved", &sent, first)?;
         if !is_dead_letter {
             let whole = |name: Name| partition(name).map_or(name, |(queue, _)| queue);
             same("the queue to which it returns", whole(name), whole(home))?;
-            self.reached.note("job back in a partition", *first_id != id && whole(name) != name);
+            self.reached.note("job back in another partition", name != *home);
         }
         self.stored.insert((name.to_owned(), id), body);
         self.line(name).store(id, sent);
@@ -197,8 +210,10 @@ impl ProgressChecker {
     fn follow_moves(&mut self, name: Name, has_dead: bool, state: &State) -> Check {
         let due = state.due_moves().keys().find(|(queue, _)| **queue == *name).map(|(_, task)| *task);
         same("dead letters are due to move", due == Some(0), has_dead && self.moves_dead(name))?;
-        let ended = self.due.remove(name).filter(|task| *task > 0 && due != Some(*task));
+        let was_due = self.due.remove(name);
+        let ended = was_due.filter(|task| *task > 0 && due != Some(*task));
         self.due.extend(due.map(|task| (name, task)));
+        self.is_move_disturbed &= name != SPLIT_DEAD || was_due.is_some();
         let Some(task) = ended else { return Ok(()) };
         let moves = state.show(Instants::default(), name).profile.unwrap_or_default().moves;
         let end = moves.iter().find(|it| it.task == task).ok_or("a move has vanished")?;
@@ -206,7 +221,7 @@ impl ProgressChecker {
         self.reached.note("move that leaves jobs", end.state == MoveState::Failed);
         let may_stay = |job: &Job| match end.state {
             MoveState::Cancelled => true,
-            MoveState::Failed => job.sent.unique.is_some() || name != TASKS_DEAD,
+            MoveState::Failed => job.sent.unique.is_some() || (name == SPLIT_DEAD && self.excuses_move()),
             _ => false,
         };
         let left = self.lines[name].jobs.range(..task).find(|(_, job)| !may_stay(job));
