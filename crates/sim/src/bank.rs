@@ -97,7 +97,7 @@ bank! {
     KeyTakenBackLate 0 10 steady_moves "a heartbeat after the timeout gives a group two consumers";
     ChangedAttemptRepeated 0 10 steady_moves "SQS repeats an attempt only while none of its messages has changed";
     RemovedWithoutCopy 2 10 moves "dead letters that are sent without a confirmation";
-    DedupOutlivesDeletion 0 10 moves "a queue that is made again confirms a message and drops it";
+    DedupOutlivesDeletion 2 10 moves "a queue that is made again confirms a message and drops it";
     DeliveredEarly 0 10 busy_queues "pulsar 22716: delays that are lost with the broker";
     KeyOrderIgnored 1 10 busy_queues "nats-server 2043: no order per key";
     DeliveriesNotCounted 1 30 busy_queues "nats-server 7817: messages delivered more often than allowed";
@@ -118,7 +118,7 @@ bank! {
     RateOpensLate 0 10 steady_jobs "a limiter that is polled once a second";
     JoinFiresBeforeAllAreSent 0 10 steady_jobs "a batch whose first jobs finish before its last ones are added";
     CancelledJobWrites 8 10 jobs "Celery's revoke: a task that has started runs to its end";
-    NewTenantsGoFirst 0 10 steady_progress "Trine itself: tenants that appear once pass an old message until it expires";
+    NewTenantsGoFirst 0 10 steady_progress "Trine itself: tenants that appear once starve an old message";
     GiveBackCostsRate 0 10 steady_progress "Trine itself: a busy worker runs no job of a queue with a rate";
     MoveDropsLimits 0 10 progress "Trine itself: a task that returns from a dead-letter queue retries without end";
     LapsedWaiterGranted 4 10 long_wait_queues "etcd 9921, 11456: a lock granted on a lease that expired during the wait";

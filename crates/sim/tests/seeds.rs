@@ -225,20 +225,26 @@ fn receives_and_moves_keep_every_promise() {
 
 #[test]
 fn every_job_gets_its_turn_and_every_move_ends() {
-    check_worlds(&[(Bug::MoveDropsLimits, 12), (Bug::NewTenantsGoFirst, 10)], 8);
+    check_worlds(&[(Bug::MoveDropsLimits, 6), (Bug::NewTenantsGoFirst, 4)], 8);
 }
 
-/// Runs so many seeds in the world of each bug, without the bug. They have to put so many rules to the test.
+/// Runs so many seeds in the world of each bug, without the bug, and again with the next seeds until so many rules
+/// were put to the test.
 fn check_worlds(worlds: &[(Bug, u64)], rules: usize) {
     let mut reached: BTreeMap<&str, u64> = BTreeMap::new();
-    for &(bug, seeds) in worlds {
-        let world = BANK.iter().find(|case| case.bug == bug).expect("it is in the bank");
-        for seed in 0..seeds {
-            let report = trine_sim::run(seed, &world.options());
-            assert_eq!(report.violation, None, "replay: trine-sim --world-of {} --seed {seed} --trace", world.name);
-            report.rules.into_iter().for_each(|(rule, count)| *reached.entry(rule).or_default() += count);
+    for round in 0..10 {
+        for &(bug, seeds) in worlds {
+            let world = BANK.iter().find(|case| case.bug == bug).expect("it is in the bank");
+            for seed in round * seeds..(round + 1) * seeds {
+                let report = trine_sim::run(seed, &world.options());
+                assert_eq!(report.violation, None, "replay: trine-sim --world-of {} --seed {seed} --trace", world.name);
+                report.rules.into_iter().for_each(|(rule, count)| *reached.entry(rule).or_default() += count);
+            }
+        }
+        println!("{reached:?}");
+        if reached.values().filter(|count| **count >= 5).count() == rules {
+            return;
         }
     }
-    println!("{reached:?}");
-    assert_eq!(reached.values().filter(|count| **count >= 5).count(), rules, "a rule is hardly tested: {reached:?}");
+    panic!("a rule is hardly tested: {reached:?}");
 }

@@ -1,4 +1,4 @@
-//! Jobs that must get their turn: tenants that appear once, rates, give-backs, partitions, and dead letters that return.
+//! Jobs that must get their turn: tenants that appear once, rates, give-backs, partitions, and moves back.
 //!
 //! ```text
 //!   tasks            <-- dies, moves back -->  tasks-dead
@@ -150,10 +150,13 @@ impl Team {
                 let jobs: Vec<_> = (0..count).map(|_| self.job(random, queue, &key)).collect();
                 EnqueueBatch { if_queue: Some(IfQueue::Declared), ..EnqueueBatch::new(queue, jobs) }.into()
             }
-            40..48 if seen.backlog(dead) > 0 => match seen.due_moves().find(|(queue, _)| *queue == dead) {
-                Some((_, task)) if random.chance(200) => CancelMove { queue: dead.into(), task }.into(),
-                _ => StartMove { queue: dead.into(), to: String::new(), per_second: *random.pick(&[0, 30]) }.into(),
-            },
+            // Dead letters gather, so that the partitions may change before they return.
+            40..48 if seen.backlog(dead) as u64 > random.below(3) + random.below(3) => {
+                match seen.due_moves().find(|(queue, _)| *queue == dead) {
+                    Some((_, task)) if random.chance(200) => CancelMove { queue: dead.into(), task }.into(),
+                    _ => StartMove { queue: dead.into(), to: String::new(), per_second: *random.pick(&[0, 30]) }.into(),
+                }
+            }
             _ => {
                 let (visibility_ms, count_max) = (random.between(50, 800) as u32, random.between(1, 3) as u32);
                 let in_use = [queue].into_iter().chain(PARTITIONS).chain([TASKS]).find(|queue| seen.backlog(queue) > 0);
