@@ -2,17 +2,17 @@
 //!
 //! - A message stays until it is acknowledged, its queue is deleted, or another queue has stored its copy.
 //! - A delivery holds up the later messages of its key, which keeps its order in moves too.
+//! - A queue delivers nothing while a round of its task copies messages.
 //! - A command is refused for its condition if and only if that fails.
 //! - A message is a duplicate if and only if its queue has seen its id since the last deletion.
 //! - Clients see what the log says. Waiting receives are woken, and in a world without faults served in time.
 //!
 //! # Caveats
-//! - Movers stop with the faults, so nothing here demands that a move ends.
+//! - Movers stop with the faults, so only `progress` demands that a move ends.
 
 mod model;
 
 use std::collections::BTreeMap;
-use std::fmt::Debug;
 use std::sync::Arc;
 
 use trine_core::ids::GroupId;
@@ -25,6 +25,8 @@ use trine_protocol::queue::{
 use trine_protocol::{Error, ErrorCode, Request, Response};
 
 use super::witness::{Applied, Event};
+use super::{Reached, newly_stored, same};
+use crate::checker::received::{Deliveries, Fate};
 use crate::checker::{Check, Operation};
 use crate::workload::moves::{ORIGIN, QUEUES};
 use model::{Message, Queue};
@@ -41,12 +43,8 @@ pub(crate) struct MovesChecker {
     /// When a queue got its version, or lost it.
     changed_us: BTreeMap<Name, u64>,
     patience_us: Option<u64>,
-    /// How often each rule was put to the test.
-    pub(crate) reached: BTreeMap<&'static str, u64>,
-}
-
-fn same<T: PartialEq + Debug>(what: &str, is: T, right: T) -> Check {
-    if is == right { Ok(()) } else { Err(format!("{what}: {is:?}, and not {right:?}")) }
+    deliveries: Deliveries,
+    pub(super) reached: Reached,
 }
 
 fn accepted(results: &[Result<(), Error>]) -> Vec<bool> {
@@ -79,10 +77,6 @@ impl MovesChecker {
         self.queues.entry(name).or_default()
     }
 
-    fn reach(&mut self, rule: &'static str, is_reached: bool) {
-        *self.reached.entry(rule).or_default() += u64::from(is_reached);
-    }
-
     /// Judges an entry, the state after it, and the queues whose waiting receives it wakes.
     pub(super) fn apply(
         &mut self,
@@ -96,8 +90,10 @@ impl MovesChecker {
             let version = self.queues[name].version;
             self.queue(name).old_rules = applied.old_rules;
             self.queue(name).advance(entry.index, entry.stamp_ms);
-            self.judge(name, entry, applied).map_err(|what| format!("queue {name}: {what}"))?;
-            let (queue, line) = (&self.queues[name], state.show(Instants::default(), name).line);
+            self.judge((name, group), entry, applied).map_err(|what| format!("queue {name}: {what}"))?;
+            let shown = state.show(Instants::default(), name);
+            self.queue(name).task = shown.profile.and_then(|profile| profile.running().map(|running| running.task));
+            let (queue, line) = (&self.queues[name], shown.line);
             same("ready, in flight and dead", (name, [line.ready, line.in_flight, line.dead]), (name, queue.counts()))?;
             let (is_servable, has_changed) = (queue.next().is_some(), queue.version != version);
             same("the leader counts a message", state.deliverable(name) > 0, is_servable)?;
@@ -111,14 +107,14 @@ impl MovesChecker {
         Ok(())
     }
 
-    fn judge(&mut self, name: Name, entry: &Entry, applied: &Applied) -> Check {
+    fn judge(&mut self, (name, group): (Name, GroupId), entry: &Entry, applied: &Applied) -> Check {
         let (command, answer) = match &applied.event {
             Event::Queue(command, answer) => (&**command, Some(answer)),
             Event::Refused(command, ErrorCode::NoSuchQueue | ErrorCode::VersionMismatch) => (&**command, None),
             _ => return Ok(()),
         };
         let Some((_, condition)) = subject(command).filter(|(queue, _)| *queue == name) else { return Ok(()) };
-        self.reach("failed condition", answer.is_none());
+        self.reached.note("failed condition", answer.is_none());
         let queue = self.queue(name);
         same("executed under its condition", (condition, answer.is_some()), (condition, queue.meets(condition)))?;
         let Some(answer) = answer else { return Ok(()) };
@@ -129,7 +125,7 @@ impl MovesChecker {
             }
             (Command::DeleteQueue(delete), _) => {
                 queue.version.take_if(|_| !delete.keeps_declaration);
-                (queue.messages, queue.dedup, queue.attempts) = Default::default();
+                (queue.messages, queue.dedup, queue.attempts, queue.departed, queue.held_ms) = Default::default();
             }
             (Command::EnqueueBatch(batch), Answer::EnqueuedBatch(got)) => {
                 for (message, result) in batch.messages.iter().zip(got.results(batch.messages.len())) {
@@ -153,7 +149,12 @@ impl MovesChecker {
                 let right: Vec<bool> = retime.timeouts.iter().map(|timeout| queue.retime(*timeout)).collect();
                 same("retimed", accepted(&got.results(right.len())), right)?;
             }
-            (Command::GiveBack(back), _) => back.receipts.iter().for_each(|receipt| queue.give_back(*receipt)),
+            (Command::GiveBack(back), _) => {
+                let taken: Vec<_> =
+                    back.receipts.iter().filter(|receipt| queue.give_back(&back.receipts, **receipt)).collect();
+                taken.into_iter().try_for_each(|receipt| self.deliveries.note(group, *receipt, Fate::GivenBack))?;
+            }
+            (Command::RecordMove(record), _) if record.begins => queue.hold(record.task, true),
             (Command::SettleMove(settle), _) => self.settled(name, settle)?,
             (Command::RecordMove(record), _) => {
                 let ids = record.moved.iter().map(|moved| moved.id).collect();
@@ -165,8 +166,8 @@ impl MovesChecker {
     }
 
     fn received(&mut self, name: Name, receive: &Receive, messages: &[DeliveredMessage]) -> Check {
-        self.reach("repeated attempt", self.queues[name].attempts.contains_key(&receive.attempt));
-        self.reach(
+        self.reached.note("repeated attempt", self.queues[name].attempts.contains_key(&receive.attempt));
+        self.reached.note(
             "pack",
             messages.windows(2).any(|pair| pair[0].attributes.is_some() && pair[0].attributes == pair[1].attributes),
         );
@@ -177,7 +178,7 @@ impl MovesChecker {
 
     fn enqueued(&mut self, name: Name, span_ms: u64, message: &BatchMessage, got: Submitted) -> Check {
         let origin = Header::find(&message.headers, ORIGIN);
-        self.reach("repeated copy", origin.is_some() && got.duplicate);
+        self.reached.note("repeated copy", origin.is_some() && got.duplicate);
         let queue = self.queue(name);
         let dedup_id = message.options.as_ref().map(|options| &options.dedup_id).filter(|id| !id.is_empty());
         // An id that came right after an outage lasts for longer in span time.
@@ -218,14 +219,15 @@ impl MovesChecker {
     }
 
     fn settled(&mut self, name: Name, settle: &SettleMove) -> Check {
-        self.reach("target that refuses", !settle.trouble.is_empty());
+        self.reached.note("target that refuses", !settle.trouble.is_empty());
+        self.queue(name).hold(settle.task, false);
         for id in &settle.ids {
             let is_copied = self.queues[name].messages.get(id).map(|message| message.is_copied);
-            self.reach("late round", is_copied.is_none());
-            self.reach("dead message moved", is_copied.is_some() && settle.task == 0);
-            self.reach("message moved by a task", is_copied.is_some() && settle.task > 0);
+            self.reached.note("late round", is_copied.is_none());
+            self.reached.note("dead message moved", is_copied.is_some() && settle.task == 0);
+            self.reached.note("message moved by a task", is_copied.is_some() && settle.task > 0);
             match is_copied {
-                Some(true) => self.queue(name).remove(*id),
+                Some(true) => self.queue(name).depart(*id),
                 Some(false) => return Err(format!("message {id} is removed, and no queue has stored its copy")),
                 None => {}
             }
@@ -234,13 +236,10 @@ impl MovesChecker {
     }
 
     /// A client has an answer about this queue.
-    pub(crate) fn answered(&self, now_us: u64, operation: &Operation, name: Name, response: &Response) -> Check {
+    pub(crate) fn answered(&mut self, now_us: u64, operation: &Operation, name: Name, response: &Response) -> Check {
         match (&operation.request, response) {
-            (Request::EnqueueBatch(batch), Response::EnqueueBatch(got)) => {
-                let results = batch.messages.iter().zip(got.results(batch.messages.len()));
-                let mut new = results.filter_map(|(sent, got)| Some((sent, got.ok().filter(|got| !got.duplicate)?.id)));
-                new.try_for_each(|(sent, id)| same("a confirmed message", self.stored.get(&(name, id)), Some(sent)))
-            }
+            (Request::EnqueueBatch(batch), Response::EnqueueBatch(got)) => newly_stored(batch, got)
+                .try_for_each(|(id, sent)| same("a confirmed message", self.stored.get(&(name, id)), Some(sent))),
             (Request::Receive(receive), Response::Receive(got)) if got.deliveries.is_empty() => {
                 let is_met = self.queues[name].meets(receive.if_queue);
                 let due_us = if is_met { self.servable_us.get(name) } else { self.changed_us.get(name) };
@@ -250,7 +249,12 @@ impl MovesChecker {
                     false => Ok(()),
                 }
             }
-            (_, Response::Receive(got)) => self.check_contents(name, &got.deliveries),
+            (_, Response::Receive(got)) => {
+                for one in &got.deliveries {
+                    self.deliveries.note(operation.group, one.receipt(), Fate::Received)?;
+                }
+                self.check_contents(name, &got.deliveries)
+            }
             (_, Response::Dequeue(got)) => self.check_contents(name, &got.deliveries),
             _ => Ok(()),
         }
