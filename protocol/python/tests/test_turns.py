@@ -108,6 +108,24 @@ class Turns(WithWorker):
 
 @needs_nodes
 class TurnsOnNodes(OnNodes, Turns):
+    async def test_a_queue_with_a_rate_keeps_the_only_place_as_long_as_the_job_before_it(self) -> None:
+        now = [0.0]
+
+        def lasting(letter: str, seconds: float) -> Any:
+            async def task() -> None:
+                self.ran.append(letter)
+                now[0] += seconds
+
+            return self.t.task(queue=self.tag + letter, name=letter)(task)
+
+        await self.queue.declare(rate="1/s", limit_by="key")
+        await lasting("a", 0.25).send_many([()] * 20)
+        await lasting("b", 0.75).send_many([()] * 20)
+        with mock.patch.object(intake, "lease_time", lambda: now[0]):
+            self.work(concurrency=1)
+            await until(lambda: len(self.ran) >= 12)
+        self.assertIn("baaabaaab", "".join(self.ran))
+
     async def test_a_queue_with_a_rate_goes_on_beside_jobs_that_never_end(self) -> None:
         for letter, partitions in (("a", 1), ("c", 3)):
             queue: trine.Queue = self.t.queue(self.tag + letter)

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::time::Duration;
 
+use sha2::{Digest, Sha256};
 use trine_testkit::cluster::Cluster;
 use trine_testkit::ports::{CLIENT, QUEUE_HTTP};
 use trine_testkit::sandbox::Sandbox;
@@ -125,4 +126,28 @@ async fn the_python_package_works_in_its_frameworks() {
     let cluster = Cluster::start_in(Sandbox::busy(TRINE), &[]).await;
     let tests = ["discover", "-t", ".", "-s", "tests", "-p", "with_*.py"];
     test_package(&python, &cluster.sandbox.endpoints(&[1, 2, 3]), None, &tests);
+}
+
+#[test]
+#[ignore = "needs Python with msgpack"]
+fn a_python_worker_puts_the_schedule_of_a_removed_identity_again() {
+    let (python, sandbox) = (python::with(&["msgpack"]), Sandbox::busy(TRINE));
+    let path = sandbox.folder().join("access.toml");
+    let allow = |identities: &[&str]| {
+        let row = |name: &&str| {
+            let digest = hex::encode(Sha256::digest(name));
+            format!(
+                "[identity.{name}]\ntokens = [\"sha256:{digest}\"]\nmay = [\"queue:* *\", \"lock:* *\", \"cache:* *\"]\n"
+            )
+        };
+        let next = path.with_extension("next");
+        std::fs::write(&next, Vec::from_iter(identities.iter().map(row)).concat()).expect("the next access file");
+        std::fs::rename(next, &path).expect("the access file");
+    };
+    allow(&["old", "new"]);
+    let up = sandbox.up(&["--nodes", "1", "--access", path.to_str().expect("UTF-8")]);
+    wait::until_blocking("the node", READY_WITHIN, || up.printed().contains("Ctrl-C").then_some(()));
+    test_package(&python, &sandbox.endpoints(&[1]), None, &["tests.revoked.Before"]);
+    allow(&["new"]);
+    test_package(&python, &sandbox.endpoints(&[1]), None, &["tests.revoked.After"]);
 }

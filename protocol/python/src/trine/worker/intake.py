@@ -5,7 +5,8 @@ queues share the places by their weights: a free place goes to one below its sha
 
 Any other queue waits at the node for one job of each partition. That needs no place, which queues with work would lack. A job that arrives
 is kept for the next place of its queue, and goes back uncounted if that does not come soon. A queue with a rate cannot make up for such a
-delay, so it keeps one place while it waits for its next job.
+delay, so it keeps one place while it waits for its next job. If it has to take turns, its turn is a time and not a job: it may start jobs
+for as long as the turn before has taken. So it runs all that the rate allows, and waits at the node again, before a long job gets the place.
 """
 
 from __future__ import annotations
@@ -36,6 +37,8 @@ FRESH = 0.5
 KEEP_S = 2.0
 # A queue with a rate keeps a place this long after a job.
 PATIENCE_S = 3.0
+# The longest turn of a queue with a rate.
+TURN_S = 1.0
 
 
 class Source:
@@ -49,7 +52,7 @@ class Source:
         # Grows with each job by the inverse of the weight. The lowest comes first.
         self.turn = 0.0
         self.kept: list[Job] = []
-        self.has_had_job = False
+        self.has_had_job = self.may_have_rate = False
         self.patience_s = PATIENCE_S
         self.listeners: dict[str, asyncio.Task[None]] = {}
         self.backoff = Backoff()
@@ -63,6 +66,8 @@ class Intake:
         self._sources = [Source(Partitions(pool.t.caller, name), weight) for name, weight in weights.items()]
         # The turn of the latest job. A queue that is behind it has saved nothing up.
         self._turn = 0.0
+        # When the last queue in that order began its turn, and until when it keeps it.
+        self._turn_began = self._turn_ends = lease_time()
         # A job must not inherit the context variables of the one whose end has freed its place.
         context = contextvars.copy_context()
         pool.on_free_place = lambda: context.run(self._deal)
@@ -86,8 +91,9 @@ class Intake:
         def lack(source: Source) -> float:
             return pool.concurrency * source.weight / weights - pool.running_of[source.name] - source.places
 
-        def rank(source: Source) -> tuple[bool, bool, float]:
-            return lack(source) < 1, lack(source) <= 0, max(source.turn, self._turn) + source.places / source.weight
+        def rank(source: Source) -> tuple[bool, bool, bool, float]:
+            keeps_turn = source is self._sources[-1] and lease_time() < self._turn_ends
+            return lack(source) < 1, lack(source) <= 0, not keeps_turn, max(source.turn, self._turn) + source.places / source.weight
 
         while busy and (undealt := self._undealt) > 0:
             first = min(busy, key=rank)
@@ -110,6 +116,9 @@ class Intake:
         source.patience_s = PATIENCE_S
         self._turn = max(source.turn, self._turn)
         source.turn = self._turn + len(jobs) / source.weight
+        if source is not (last := self._sources[-1]):
+            turn_s = min((now - self._turn_began) * source.weight / last.weight, TURN_S) if source.may_have_rate else 0
+            self._turn_began, self._turn_ends = now, now + turn_s
         self._sources.remove(source)
         self._sources.append(source)
         self._pool.start(jobs, source.name)
@@ -145,7 +154,7 @@ class Intake:
                     if (jobs := await self._take(source, count)) or source.kept:
                         self._receive(source, jobs)
                         continue
-                    keeps_place = source.has_had_job and await source.taker.may_have_rate()
+                    keeps_place = source.has_had_job and source.may_have_rate
                 except Refused:
                     raise
                 except TrineError as error:
@@ -164,6 +173,10 @@ class Intake:
         # A wait at all partitions at once may take more jobs than it has asked for.
         wait_s = GLANCE_S if source.partitions.count == 1 else 0
         try:
+            source.may_have_rate = await source.taker.may_have_rate()
+            if source.may_have_rate and source.partitions.count > 1:
+                # The next job of a key is not ready before that, and the queue would lose its turn.
+                await pool.reporter.acknowledge_now(source.partitions.names(source.partitions.count))
             return await pool.reporter.exchange(source.taker, count, pool.consumer) or await source.taker.get_many(count, wait_s, None, pool.consumer)
         finally:
             source.asked = 0

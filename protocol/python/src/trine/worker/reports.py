@@ -139,10 +139,17 @@ class Reporter:
             asyncio.get_running_loop().call_soon(self._send_batches)
 
     def _send_batches(self) -> None:
-        batches, self._batches = self._batches, {}
-        for queue, batch in batches.items():
-            for start in range(0, len(batch), wire.BATCH_MAX):
-                self._start(batch[start : start + wire.BATCH_MAX], partial(self._only_acknowledge, queue))
+        for queue in list(self._batches):
+            self._send_for(queue)
+
+    def _send_for(self, queue: str) -> list[asyncio.Task[list[Job]]]:
+        batch, send = self._batches.pop(queue, []), partial(self._only_acknowledge, queue)
+        return [self._start(batch[start : start + wire.BATCH_MAX], send) for start in range(0, len(batch), wire.BATCH_MAX)]
+
+    async def acknowledge_now(self, queues: list[str]) -> None:
+        """Sends the acknowledgements that wait for these queues, and waits for their answers."""
+        if sending := [task for queue in queues for task in self._send_for(queue)]:
+            await asyncio.wait(sending)
 
     async def _only_acknowledge(self, queue: str, receipts: list[wire.Receipt]) -> Exchanged:
         return (await acknowledge(self._caller, wire.AckBatch(queue, receipts)))[0], []
