@@ -49,9 +49,13 @@ impl Answers {
         }
     }
 
-    /// The winnings that miss the client because the connection closes. A failed stream loses the write buffer too.
-    pub(super) fn undelivered(self, has_failed: bool) -> impl Iterator<Item = Won> {
-        let buffered = self.unsent.into_iter().filter(move |_| has_failed).map(|(_, won)| won);
-        self.waiting.into_iter().filter_map(|(_, won)| won).chain(buffered)
+    /// Takes the winnings of the answers that still wait for free space.
+    pub(super) fn unbuffered(&mut self) -> impl Iterator<Item = Won> {
+        std::iter::from_fn(|| self.next()).filter_map(|(_, won)| won)
+    }
+
+    /// Takes the winnings of the answers whose end has not left the write buffer.
+    pub(super) fn unsent(&mut self) -> impl Iterator<Item = Won> {
+        self.unsent.drain(..).map(|(_, won)| won)
     }
 }

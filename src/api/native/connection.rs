@@ -300,8 +300,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 
     /// Sends a last frame and closes. Closing a socket with unread bytes resets the connection, and the other side
     /// might then never see the frame. So incoming bytes are read and discarded for a moment.
-    pub async fn close_with(mut self, last: &Frame) {
+    ///
+    /// Returns how many bytes have left the write buffer meanwhile.
+    pub async fn close_with(mut self, last: &Frame) -> usize {
         let _ = self.put_frame(last);
+        let waiting_bytes = self.waiting_bytes();
         let farewell = async {
             self.flush().await?;
             self.stream.shutdown().await?;
@@ -319,5 +322,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         };
         // The connection closes whether or not the other side reads the frame.
         let _ = tokio::time::timeout(LINGER, farewell).await;
+        waiting_bytes.saturating_sub(self.waiting_bytes())
     }
 }

@@ -163,9 +163,18 @@ impl Permits {
 
     /// Takes a permit for a connection from this address.
     pub(super) fn take(&self, address: IpAddr) -> Result<Permit, Full> {
-        let slot = self.slots.take(address)?;
+        self.slots.take(address).map(|slot| self.permit(slot))
+    }
+
+    /// Takes a permit, if need be from the identity that has the most at this address.
+    pub(super) fn take_turn(&self, address: IpAddr, identity: &str) -> Result<Permit, Full> {
+        let slot = self.slots.take_or_visit(address);
+        slot.serves(identity).map(|()| self.permit(slot))
+    }
+
+    fn permit(&self, slot: Slot) -> Permit {
         self.gauge.increment(1.0);
-        Ok(Permit { slot, gauge: self.gauge.clone() })
+        Permit { slot, gauge: self.gauge.clone() }
     }
 }
 

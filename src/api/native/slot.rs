@@ -1,8 +1,9 @@
-//! The slot of a connection, which can be evicted until the other side authenticates.
+//! The slot of a connection, which can be evicted until the other side authenticates, and later for another identity.
 //!
 //! ```text
 //!   accepted --> handshake slot, or evictable permit --> handshake --> confirm --+--> a permit
 //!                                                                                +--> a slot for administrators
+//!                                                                                +--> another identity's permit
 //!                                                                                +--> TooManyConnections
 //! ```
 
@@ -48,7 +49,7 @@ impl ConnectionSlot {
             true => for_handshake()?,
             false => match permits.take(address) {
                 Ok(permit) => Held::Permit(permit),
-                // The client may be an administrator.
+                // The client may be an administrator, or have its turn.
                 Err(_) if permits.reserved().is_some() => for_handshake()?,
                 Err(full) => return Err(full),
             },
@@ -56,7 +57,7 @@ impl ConnectionSlot {
         Ok(Self { permits: permits.clone(), address, held })
     }
 
-    /// Cancelled if the slot is evicted before it is confirmed: the connection must close.
+    /// Cancelled if the slot is evicted: the connection must close. A confirmed slot may have another token.
     pub(super) fn evicted(&self) -> CancellationToken {
         match &self.held {
             Held::Handshake(slot) => slot.evicted(),
@@ -65,20 +66,24 @@ impl ConnectionSlot {
         }
     }
 
-    /// Takes a permanent slot, once the other side has authenticated.
+    /// Takes a slot for this identity, once the other side has authenticated.
     ///
     /// # Errors
     /// `TooManyConnections` if no slot is available.
-    pub(super) fn confirm(&mut self, administers: bool) -> Result<(), Error> {
+    pub(super) fn confirm(&mut self, identity: &str, administers: bool) -> Result<(), Error> {
         if let Held::Handshake(_) = &self.held {
             let reserved = || self.permits.reserved().filter(|_| administers)?.clone().try_acquire_owned().ok();
             self.held = match self.permits.take(self.address) {
                 Ok(permit) => Held::Permit(permit),
-                Err(full) => Held::Reserved(reserved().ok_or_else(|| too_many(full))?),
+                Err(_) => match reserved() {
+                    Some(reserved) => Held::Reserved(reserved),
+                    None => Held::Permit(self.permits.take_turn(self.address, identity).map_err(too_many)?),
+                },
             };
         }
         if let Held::Permit(permit) = &self.held {
             permit.slot().pin();
+            permit.slot().serves(identity).map_err(too_many)?;
         }
         Ok(())
     }
@@ -107,14 +112,14 @@ mod tests {
     fn administrators_find_a_slot_when_all_others_are_taken() {
         let permits = Permits::new(18, ::metrics::Gauge::noop()).reserving_some();
         let mut all: Vec<ConnectionSlot> = (0..2).map(|_| slots(&permits).unwrap()).collect();
-        all.iter_mut().for_each(|slot| slot.confirm(false).unwrap());
+        all.iter_mut().for_each(|slot| slot.confirm("", false).unwrap());
         let mut another = slots(&permits).unwrap();
-        assert_eq!(another.confirm(false).unwrap_err().code, ErrorCode::TooManyConnections);
+        assert_eq!(another.confirm("", false).unwrap_err().code, ErrorCode::TooManyConnections);
         let mut administrators: Vec<ConnectionSlot> = (0..16).map(|_| slots(&permits).unwrap()).collect();
-        administrators.iter_mut().for_each(|slot| slot.confirm(true).unwrap());
-        assert!(slots(&permits).unwrap().confirm(true).is_err(), "they are 16");
+        administrators.iter_mut().for_each(|slot| slot.confirm("", true).unwrap());
+        assert!(slots(&permits).unwrap().confirm("", true).is_err(), "they are 16");
         all.pop();
-        assert_eq!(another.confirm(false), Ok(()), "a closed connection makes room");
+        assert_eq!(another.confirm("", false), Ok(()), "a closed connection makes room");
     }
 
     #[test]
@@ -123,8 +128,8 @@ mod tests {
         let silent: Vec<ConnectionSlot> = (0..32).map(|_| slots(&permits).unwrap()).collect();
         assert_eq!(slots(&permits).map(drop), Err(Full::Address));
         let mut node = ConnectionSlot::take(&permits, "192.0.2.1".parse().unwrap()).unwrap();
-        assert_eq!(node.confirm(false), Ok(()));
+        assert_eq!(node.confirm("", false), Ok(()));
         drop(silent);
-        assert!(slots(&permits).unwrap().confirm(false).is_err(), "the node has the only one");
+        assert!(slots(&permits).unwrap().confirm("", false).is_err(), "the node has the only one");
     }
 }

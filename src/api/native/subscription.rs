@@ -29,7 +29,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::{self, FuturesUnordered};
 use tokio_util::sync::CancellationToken;
-use trine_core::node::claim::Claim;
+use trine_core::node::claim::{Claim, Won};
 use trine_protocol::error::Outcome;
 use trine_protocol::limits::{BATCH_MAX, CREDIT_MAX, SUBSCRIPTIONS_MAX};
 use trine_protocol::needs::{Action, Need};
@@ -63,6 +63,11 @@ pub(super) struct Polled {
 }
 
 impl Polled {
+    /// Its deliveries, if it has any.
+    pub(super) fn won(&self) -> Option<Won> {
+        (Claim::Messages { queue: self.queue.clone() }).won(self.result.as_ref().ok()?)
+    }
+
     /// The approximate bytes of the dequeued messages.
     pub(super) fn bytes(&self) -> usize {
         let Ok(Response::Dequeue(dequeued)) = &self.result else { return 0 };
@@ -286,9 +291,7 @@ impl<G: Gateway> Subscriptions<G> {
 
     /// Returns deliveries that can no longer reach the client, before it has seen them.
     pub(super) fn give_back(&self, polled: Polled) {
-        let Polled { queue, result, .. } = polled;
-        let claim = Claim::Messages { queue };
-        if let Some(won) = result.ok().and_then(|response| claim.won(&response)) {
+        if let Some(won) = polled.won() {
             self.gateway.take_back(won);
         }
     }

@@ -14,9 +14,10 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use trine::api::native::{Connection, NodeIdentity, Permits, listener, session};
 use trine::gateway::request_memory::RequestMemory;
-use trine::gateway::{CallOptions, Gateway, Pushes};
+use trine::gateway::{CallOptions, Credentials, Gateway, Pushes};
 use trine::tls::Door;
 use trine_core::ids::{Incarnation, NodeId};
+use trine_core::node::claim::Won;
 use trine_protocol::cache::{Got, LineState, Source, Version};
 use trine_protocol::cluster::NodeStatus;
 use trine_protocol::command::RequestHeader;
@@ -39,11 +40,20 @@ pub(crate) struct Held {
     seen: watch::Sender<Vec<String>>,
     /// From so many requests in flight on, a client has its share.
     pub(crate) share: Arc<AtomicUsize>,
+    /// The identity of the clients that connect from now on.
+    pub(crate) identity: Arc<Mutex<&'static str>>,
+    pub(crate) taken_back: watch::Sender<Vec<Won>>,
 }
 
 impl Held {
-    fn new() -> Self {
-        Self { waiting: Arc::default(), seen: watch::channel(Vec::new()).0, share: Arc::new(usize::MAX.into()) }
+    pub(crate) fn new() -> Self {
+        Self {
+            waiting: Arc::default(),
+            seen: watch::channel(Vec::new()).0,
+            share: Arc::new(usize::MAX.into()),
+            identity: Arc::default(),
+            taken_back: watch::Sender::default(),
+        }
     }
 
     /// Waits until so many requests have arrived, and returns their names.
@@ -98,6 +108,18 @@ impl Gateway for Held {
             released.await.map_err(|_| Error::new(ErrorCode::Internal, "the test is over"))?;
         }
         Ok(answer)
+    }
+
+    fn admit(&self, _: &Credentials<'_>) -> Result<Option<Self>, Error> {
+        Ok(Some(self.clone()))
+    }
+
+    fn identity(&self) -> &str {
+        *self.identity.lock().unwrap()
+    }
+
+    fn take_back(&self, won: Won) {
+        self.taken_back.send_modify(|all| all.push(won));
     }
 
     fn has_its_share(&self) -> bool {
@@ -160,7 +182,7 @@ impl Bench {
         Self::start_from("", Permits::new(1_000, metrics::Gauge::noop()).behind(door)).await
     }
 
-    async fn start_from(credentials: &'static str, permits: Permits) -> Self {
+    pub(crate) async fn start_from(credentials: &'static str, permits: Permits) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let gateway = Held::new();

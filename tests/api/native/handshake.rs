@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use trine::api::native::Permits;
 use trine_protocol::ErrorCode;
 use trine_protocol::cache::Get;
 use trine_protocol::frame::{Frame, Kind};
@@ -139,6 +140,29 @@ async fn one_connection_too_many_is_turned_away_and_a_closed_one_makes_room() {
         match bench.connect().await.greet(&hello()).await {
             Ok(_) => break,
             Err(error) => assert_eq!(error.code, ErrorCode::TooManyConnections),
+        }
+    }
+}
+
+#[tokio::test]
+async fn identities_behind_one_address_take_turns_for_its_connections() {
+    let permits = || Permits::new(100, metrics::Gauge::noop()).of_address(4).reserving_some();
+    for permits in [permits(), permits().after_authentication()] {
+        let bench = Bench::start_from("", permits).await;
+        let mut clients = Vec::new();
+        for (identity, count) in [("a", 4), ("b", 2), ("a", 0)] {
+            *bench.gateway.identity.lock().unwrap() = identity;
+            for _ in 0..count {
+                clients.push(bench.client().await);
+            }
+            assert_eq!(bench.connect().await.greet(&hello()).await.unwrap_err().code, ErrorCode::TooManyConnections);
+        }
+        for client in &mut clients[..2] {
+            assert_eq!(client.last_words().await.code, ErrorCode::TooManyConnections);
+        }
+        for client in &mut clients[2..] {
+            client.send(&Frame::ping(1)).await;
+            assert_eq!(client.receive().await.map(|frame| frame.kind), Some(Kind::Pong));
         }
     }
 }

@@ -6,3 +6,4 @@ mod handshake;
 mod peers;
 mod session;
 mod tls;
+mod unsent;

@@ -119,7 +119,7 @@ pub async fn serve<H, S>(
         handler.admit(node, incarnation, introduction_of_sender(frame)?).await?;
         handler.check_build(node, Build::of_sender(frame)?)?;
         handler.meet(node, incarnation, Life::of_sender(frame)?).await?;
-        slot.as_mut().map_or(Ok(()), |slot| slot.confirm(false))?;
+        slot.as_mut().map_or(Ok(()), |slot| slot.confirm("", false))?;
         Ok(identity.build.clone().welcome_with_introduction(welcome, handler.lives(), handler.introduce(node)))
     };
     let stranger = |hello: &Hello, frame: &Frame| {

@@ -125,8 +125,10 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> ClientTask<G, S> {
     }
 
     fn push(&mut self, polled: Polled) {
+        let won = polled.won();
         if let Some(pushed) = self.subscriptions.finish_poll(polled) {
             self.put(&Push::from(pushed).to_frame());
+            won.into_iter().for_each(|won| self.answers.buffered(self.connection.waiting_bytes(), won));
         }
     }
 

@@ -28,12 +28,12 @@
 //! - While others use the node too, a client whose identity has reached its fair share is read again once one of its
 //!   requests is answered.
 //! - An invalid frame closes the connection with one goodbye, and so does a frame that arrives slower than
-//!   [`FRAME_BYTES_PER_SECOND_MIN`] after its first seconds. An invalid body only fails its request.
+//!   [`super::limits::FRAME_BYTES_PER_SECOND_MIN`] after its first seconds. An invalid body only fails its request.
 //! - When the client closes its sending half, its waits are cancelled: most likely it is gone, and anything granted to
 //!   it would be lost to others. Winnings that did not leave this process go back (see [`Gateway::take_back`]).
 //! - The client's rights to fill keys are returned when the connection closes.
-//! - Pushed deliveries return to their queue when the connection closes, unless either side timed out. The client may
-//!   then still work on them, and keeps them for their visibility timeout.
+//! - Pushed deliveries return to their queue when the connection closes, unless either side timed out or the slot was
+//!   evicted. The client may then still work on them, and keeps them for their visibility timeout.
 //! - A change of the access rules ends the subscriptions and the rights to fill that are no longer granted. It closes the
 //!   connection, with a goodbye, if the client's credentials are revoked or a grant for its copies is: a copy does not
 //!   outlive its connection.
@@ -42,6 +42,7 @@
 //! - If a client closes its sending half, its requests in flight that do not wait are still executed and answered.
 
 mod answering;
+mod end;
 mod fills;
 
 use std::future::poll_fn;
@@ -67,20 +68,21 @@ use trine_protocol::queue::Receipt;
 use trine_protocol::{Error, ErrorCode, Push, Request, Response};
 
 use crate::clock;
-use crate::gateway::{CallOptions, Credentials, Gateway, Pushes, check_sizes, log_limit};
+use crate::gateway::{CallOptions, Credentials, Gateway, Pushes, check_sizes};
 use crate::metrics::{self, Refused};
 use crate::tls::withdrawal;
 
 use super::answers::Answers;
 use super::handshake::perform_handshake;
 use super::limits::{
-    FRAME_BYTES_PER_SECOND_MIN, FRAME_SECONDS_FREE, IDLE_MAX, IN_FLIGHT_BYTES_MAX, ITEM_BYTES, LOOK_AT_IDLE_EVERY,
-    LOOK_EVERY, PING_AFTER, REQUEST_BYTES, WRITE_BUFFER_BYTES_MAX, WRITE_DEADLINE, is_late,
+    IDLE_MAX, IN_FLIGHT_BYTES_MAX, ITEM_BYTES, LOOK_AT_IDLE_EVERY, LOOK_EVERY, PING_AFTER, REQUEST_BYTES,
+    WRITE_BUFFER_BYTES_MAX, WRITE_DEADLINE, is_late,
 };
 use super::listener::until_evicted;
 use super::subscription::Subscriptions;
 use super::{Connection, ConnectionSlot, NodeIdentity, Progress};
 
+use end::End;
 use fills::Fills;
 
 /// First and longest pause before a client is read again that has too many requests in flight.
@@ -111,7 +113,10 @@ pub async fn serve<G, S>(
             Credentials { proof: &proof, name: None, secret: Some(&hello.credentials), is_asked: true, signed: None };
         let client = gateway.admit(&shown)?;
         if let Some(slot) = &mut slot {
-            slot.confirm(client.as_ref().is_some_and(Gateway::administers))?;
+            slot.confirm(
+                client.as_ref().map_or("", Gateway::identity),
+                client.as_ref().is_some_and(Gateway::administers),
+            )?;
         }
         drop(admitted.set(client));
         Ok(welcome.to_frame())
@@ -125,41 +130,10 @@ pub async fn serve<G, S>(
         connection.belongs_to(memory);
     }
     let mut task = ClientTask::new(connection, gateway);
-    let end = task.run(&close, changes).await;
+    let evicted = slot.as_ref().map(ConnectionSlot::evicted).unwrap_or_default();
+    let end = evicted.run_until_cancelled(task.run(&close, changes)).await.unwrap_or(End::Evicted);
     tracing::debug!(client = hello.name, ?end, "client gone");
     task.finish(end).await;
-}
-
-/// Why a connection closes.
-#[derive(Debug)]
-enum End {
-    /// The client closed it, or said goodbye.
-    Client,
-    /// The stream failed.
-    Failed(io::Error),
-    /// The client sent a malformed frame, or one that only nodes may send.
-    Bad(Error),
-    /// The client's credentials are revoked, or a grant for its copies.
-    Revoked(Error),
-    /// The client does not read, or is silent.
-    Unresponsive,
-    /// A frame comes too slowly.
-    TooSlow,
-    /// The node is shutting down.
-    ShuttingDown,
-}
-
-impl End {
-    /// Whether the node has concluded from a timeout alone that the client is gone.
-    fn is_by_silence(&self) -> bool {
-        use io::ErrorKind::{HostUnreachable, NetworkUnreachable, TimedOut};
-        match self {
-            Self::Unresponsive | Self::TooSlow => true,
-            // TCP keepalive has failed.
-            Self::Failed(error) => matches!(error.kind(), TimedOut | HostUnreachable | NetworkUnreachable),
-            Self::Client | Self::Bad(_) | Self::Revoked(_) | Self::ShuttingDown => false,
-        }
-    }
 }
 
 struct Completion {
@@ -581,43 +555,22 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> ClientTask<G, S> {
         is_late(self.frame_seconds, bytes)
     }
 
-    async fn finish(self, end: End) {
+    async fn finish(mut self, end: End) {
+        if matches!(end, End::Failed(_)) {
+            // Before the subscriptions end, which would count an attempt for each.
+            self.answers.unsent().for_each(|won| self.gateway.take_back(won));
+        }
         let is_revoked = matches!(end, End::Revoked(_));
-        self.subscriptions.end(!is_revoked && (self.is_doubted || end.is_by_silence()));
+        self.subscriptions.end(!is_revoked && (self.is_doubted || end.leaves_client_working()));
         drop(self.in_flight);
-        // Unless the stream has failed, the buffer is still written.
-        let has_failed = matches!(end, End::Failed(_));
-        self.answers.undelivered(has_failed).chain(self.fills.unused()).for_each(|won| self.gateway.take_back(won));
+        self.answers.unbuffered().chain(self.fills.unused()).for_each(|won| self.gateway.take_back(won));
         // The identity's place is free before the goodbye, which may take a moment.
+        let node = self.gateway.unchecked();
         drop(self.gateway);
-        let error = match end {
-            End::Revoked(error) => error,
-            End::Client => return,
-            End::Failed(error) => {
-                tracing::debug!(%error, "a client's connection failed");
-                return;
-            }
-            End::Bad(error) => {
-                metrics::node().refuse(Refused::BadFrame);
-                if let Some(suppressed) = log_limit::allow("bad frame") {
-                    tracing::warn!(%error, suppressed, "a client's connection was closed");
-                }
-                error
-            }
-            End::Unresponsive => {
-                metrics::node().refuse(Refused::Unresponsive);
-                Error::new(ErrorCode::BadFrame, "the connection was silent, or took no answers, for too long")
-            }
-            End::TooSlow => {
-                metrics::node().refuse(Refused::TooSlow);
-                let what = format!(
-                    "a frame arrives too slowly: after {FRAME_SECONDS_FREE} s it must have {FRAME_BYTES_PER_SECOND_MIN} bytes per second"
-                );
-                Error::new(ErrorCode::BadFrame, what)
-            }
-            End::ShuttingDown => Error::new(ErrorCode::ShuttingDown, "the node is shutting down"),
-        };
-        self.connection.close_with(&Frame::goodbye(&error)).await;
+        if let Some(error) = end.goodbye() {
+            self.answers.sent(self.connection.close_with(&Frame::goodbye(&error)).await);
+        }
+        self.answers.unsent().for_each(|won| node.take_back(won));
     }
 }
 
