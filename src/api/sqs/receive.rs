@@ -62,10 +62,11 @@ pub(super) async fn receive(cx: &Context<'_>, input: Input<'_>) -> Result<Value,
         // On AWS they are there when this receive returns. If they cannot move now, `explain` says why.
         drop(tokio::time::timeout(MOVED_WITHIN, dead_have_moved(cx, queue)).await);
     }
-    // The repeat of a named receive gets the same deliveries, so those stay in flight.
-    if !deliveries.is_empty() && asked.attempt.is_empty() {
-        let receipts = deliveries.iter().map(Delivery::receipt).collect();
-        *cx.won.lock().unwrap_or_else(PoisonError::into_inner) = Some(Won::Messages { queue: queue.into(), receipts });
+    if !deliveries.is_empty() {
+        let (queue, receipts) = (queue.to_owned(), deliveries.iter().map(Delivery::receipt).collect());
+        let won =
+            if asked.attempt.is_empty() { Won::Messages { queue, receipts } } else { Won::Named { queue, receipts } };
+        *cx.won.lock().unwrap_or_else(PoisonError::into_inner) = Some(won);
     }
     let dates_of = |id: u64| dates.iter().find(|dates| dates.id == id).copied().unwrap_or_default();
     // As on AWS, the groups that return follow those that are new.

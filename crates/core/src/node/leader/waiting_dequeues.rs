@@ -12,7 +12,7 @@
 //!
 //! A waiting dequeue has **no session**. A slot in one would keep the session's window open for as long as the dequeue
 //! waits. So the log keeps no answer for it, and two other rules keep messages from going to nobody: the leader
-//! *probes* the dequeue's node before it proposes, and that node can answer from its own log (`requests::polls`).
+//! *probes* the dequeue's node before it proposes, and the replicas make up for a lost answer (`requests::polls`).
 //!
 //! The leader does not take back the deliveries of a node that falls silent, because its client may have them.
 //!
@@ -21,8 +21,9 @@
 //!   how a node ends the wait of a client that is gone.
 //! - The dequeues at one queue are served in the order in which they arrived.
 //! - A deposed leader forgets them all. Their nodes send them to the new leader.
-//! - A duplicate that arrives after the answer is dropped: as a new dequeue it would take messages that no client
-//!   receives.
+//! - A new leader proposes none before it has applied the entries of earlier leaders, which may have served them.
+//! - A duplicate that arrives just after the answer is dropped: as a new dequeue it would take messages that no client
+//!   receives. A later one gets the same deliveries again.
 //! - A node repeats its dequeues in each [`resend_us`](crate::node::Timing). One that is not repeated in time gets no
 //!   messages, because its node may be gone. If three repeats are missing, it is forgotten.
 //! - From [`level::PROBES`], the dequeue of another node is proposed only at the moment at which that node sends it.
@@ -109,6 +110,8 @@ pub(crate) struct WaitingDequeues {
     answered: BTreeMap<ReplyTo, u64>,
     /// Queues that the next sweep serves again, as when their dequeues found no room in the log.
     unserved: BTreeSet<String>,
+    /// The entries of earlier leaders are applied.
+    is_current: bool,
     next_ticket: u64,
     swept_us: u64,
     ledger: Ledger,
@@ -188,9 +191,10 @@ impl WaitingDequeues {
         Some(was_missed)
     }
 
-    /// Forgets a dequeue of this node that an entry of an earlier leader has served.
-    pub(crate) fn forget_own(&mut self, id: u64) {
-        if let Some(&ticket) = self.by_origin.get(&(None, id)).filter(|ticket| !self.by_ticket[ticket].proposed) {
+    /// Forgets a dequeue that an earlier entry has served.
+    pub(crate) fn forget_served(&mut self, origin: ReplyTo, now_us: u64) {
+        self.answered.insert(origin, now_us);
+        if let Some(&ticket) = self.by_origin.get(&origin).filter(|ticket| !self.by_ticket[ticket].proposed) {
             self.remove(ticket);
         }
     }
@@ -262,6 +266,9 @@ impl Replica {
         if leadership.dequeues.is_late(reply_to, since_us) {
             return mark(Rare::LateDequeue);
         }
+        if let Some(taken) = self.requests.polls.served(reply_to, self.member.machine.queue()) {
+            return self.answer_served(step, reply_to, taken);
+        }
         if let Err(error) = leadership.dequeues.ledger.check_for(payer, leadership.dequeues.fill(), 1) {
             return self.answer(step, reply_to, Err(error));
         }
@@ -284,7 +291,7 @@ impl Replica {
     /// Proposes the dequeues that wait at a queue, as many as there are messages for.
     fn serve_dequeues(&mut self, step: &mut Step, queue: &str) {
         let member = &mut self.member;
-        let is_awaited = |leadership: &&mut Leadership| leadership.dequeues.by_queue.contains_key(queue);
+        let is_awaited = |it: &&mut Leadership| it.dequeues.is_current && it.dequeues.by_queue.contains_key(queue);
         let Some(leadership) = member.leadership.as_mut().filter(is_awaited) else { return };
         let heard_us = step.now.mono_us.saturating_sub(self.setup.timing.copy_overdue_us());
         let (queues, probes) = (member.machine.queue(), self.roster.level() >= level::PROBES);
@@ -311,6 +318,14 @@ impl Replica {
 
     /// Serves the dequeues that wait for messages which the last entries made ready.
     pub(crate) fn wake_dequeues(&mut self, step: &mut Step) {
+        if let Some(leadership) = self.member.leadership.as_mut().filter(|it| !it.dequeues.is_current)
+            && self.member.machine.applied().term == self.member.raft.term()
+        {
+            leadership.dequeues.is_current = true;
+            for queue in Vec::from_iter(leadership.dequeues.by_queue.keys().cloned()) {
+                self.serve_dequeues(step, &queue);
+            }
+        }
         let waits = self.member.leadership.as_ref().is_some_and(|leadership| leadership.dequeues.len() > 0);
         for queue in self.member.machine.take_refilled_queues(waits) {
             self.serve_dequeues(step, &queue);
@@ -330,7 +345,10 @@ impl Replica {
         }
         let Some(poll) = leadership.dequeues.answer(ticket, step.now.mono_us) else { return };
         match result {
-            Ok(Some(taken)) => self.add_bodies(step, poll.reply_to, Bodiless::Taken(taken), &BTreeMap::new()),
+            Ok(Some(taken)) => {
+                self.requests.polls.serve(poll.reply_to, &poll.dequeue().queue, &taken, step.now.mono_us);
+                self.add_bodies(step, poll.reply_to, Bodiless::Taken(taken), &BTreeMap::new());
+            }
             other => self.answer(step, poll.reply_to, other.map(|_| no_messages(&poll.request))),
         }
         // A pack has taken more than the one message of its key that was counted as deliverable.
@@ -360,7 +378,7 @@ impl Replica {
 
     /// Answers the dequeues whose wait has expired, except for those that will be answered when their entry is applied.
     fn end_dequeues(&mut self, step: &mut Step) {
-        let Some(leadership) = &mut self.member.leadership else { return };
+        let Some(leadership) = self.member.leadership.as_mut().filter(|it| it.dequeues.is_current) else { return };
         let due = leadership.dequeues.by_deadline.iter().take_while(|(until_us, _)| *until_us <= step.now.mono_us);
         let due = due.map(|(_, ticket)| *ticket).filter(|ticket| !leadership.dequeues.by_ticket[ticket].proposed);
         let due: Vec<u64> = due.collect();

@@ -15,6 +15,8 @@ use crate::node::effect::SessionRef;
 pub enum Claim {
     /// Messages of this queue.
     Messages { queue: String },
+    /// The same for a named receive, whose client may have these very deliveries from a repeat.
+    Named { queue: String },
     /// Locks.
     Locks { lock: String, also: Vec<String>, client: String },
     /// The right to fill this key.
@@ -30,8 +32,7 @@ impl Claim {
         use Request::*;
         Some(match request {
             Dequeue(_) | Receive(_) if request.wait_ms() == 0 && session.is_some() => return None,
-            // The client of a named receive may have these very deliveries from a repeat.
-            Receive(receive) if !receive.attempt.is_empty() => return None,
+            Receive(receive) if !receive.attempt.is_empty() => Self::Named { queue: receive.dequeue.queue.clone() },
             Dequeue(_) | Receive(_) => Self::Messages { queue: request.dequeue()?.queue.clone() },
             AckAndDequeue(_) if session.is_some() => return None,
             AckAndDequeue(step) => Self::Messages { queue: step.dequeue.queue.clone() },
@@ -61,6 +62,9 @@ impl Claim {
             ) if !deliveries.is_empty() => {
                 Won::Messages { queue, receipts: deliveries.iter().map(Delivery::receipt).collect() }
             }
+            (Self::Named { queue }, Response::Receive(received)) if !received.deliveries.is_empty() => {
+                Won::Named { queue, receipts: received.deliveries.iter().map(Delivery::receipt).collect() }
+            }
             (Self::Locks { lock, also, client }, Response::Acquire(granted)) => {
                 Won::Locks(Release { lock, client, token: granted.token, also, ..Release::default() })
             }
@@ -77,6 +81,8 @@ impl Claim {
 pub enum Won {
     /// These deliveries of messages.
     Messages { queue: String, receipts: Vec<Receipt> },
+    /// The same for a named receive. They go back only if it was not repeated.
+    Named { queue: String, receipts: Vec<Receipt> },
     /// Locks, with the command that releases them.
     Locks(Release),
     /// The right to fill this key.
@@ -87,7 +93,7 @@ impl Won {
     /// The group of the resource.
     pub fn group(&self, ring: &Ring) -> u32 {
         match self {
-            Self::Messages { queue, .. } => ring.group_of_queue(queue),
+            Self::Messages { queue, .. } | Self::Named { queue, .. } => ring.group_of_queue(queue),
             Self::Locks(release) => ring.group_of_lock(&release.lock),
             Self::Fill { key, .. } => ring.group_of_key(key),
         }

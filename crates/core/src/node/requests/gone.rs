@@ -19,8 +19,9 @@
 //! # Caveats
 //! - A command in the client's own session is not abandoned: the client may ask for its result through another
 //!   connection. For acquires see `leader::abandoned_acquires`.
-//! - A dequeue that waits is forgotten with its leader. For the entries that this leader has left, see `polls`.
+//! - Below [`level::PROBES`], a dequeue that waits is forgotten with its leader.
 
+use trine_protocol::limits::BATCH_MAX;
 use trine_protocol::queue::{GiveBack, Receive};
 use trine_protocol::{Error, ErrorCode, Request, Response};
 
@@ -30,6 +31,7 @@ use crate::node::effect::RequestId;
 use crate::node::leader::abandoned_acquires::Acquired;
 use crate::node::requests::claim::{self, Claim, Won};
 use crate::node::{Replica, Step};
+use crate::queue::ONLY_UNREPEATED;
 
 use super::own_sessions::SessionSlot;
 use super::table::{Entry, Kind, LeaderRequest};
@@ -50,6 +52,21 @@ impl ClientRequests {
     /// Whether a request has a client, and has to stay if the client is gone.
     pub(super) fn outlives_client(&self, id: u64) -> bool {
         self.table.has_client(id) && self.table.for_leader(id).is_some_and(|sent| sent.sends > 0 && wins_once(sent))
+    }
+
+    /// Keeps a request without a client that may leave messages hidden, until it has had a leader for [`UNDO_US`].
+    /// Returns whether its deadline has moved.
+    pub(super) fn outlasts_outage(&mut self, id: u64, now_us: u64) -> bool {
+        let Some(until_us) = self.leaderless_us.map(|at_us| at_us + UNDO_US).filter(|it| *it > now_us) else {
+            return false;
+        };
+        let hides =
+            |it: &Request| it.dequeue().is_some() || matches!(it, Request::AckAndDequeue(_) | Request::GiveBack(_));
+        let stays = !self.table.has_client(id) && self.table.for_leader(id).is_some_and(|sent| hides(&sent.request));
+        if stays {
+            self.table.set_deadline(id, until_us);
+        }
+        stays
     }
 
     fn is_abandoned(&self, id: u64) -> bool {
@@ -133,16 +150,21 @@ impl Replica {
             self.end_wait(step, id);
             return true;
         }
+        let next_leader_knows = error.code == ErrorCode::NotLeader && self.roster.level() >= level::PROBES;
         // There is no duplicate that could win something.
-        let settled = sent.sends <= 1 || error.is_stored() || waits::dequeue_wait_ms(&sent.request) > 0;
+        let settled =
+            sent.sends <= 1 || error.is_stored() || (waits::dequeue_wait_ms(&sent.request) > 0 && !next_leader_knows);
         if settled {
             self.reply(step, id, Err(error.clone()));
         }
         settled
     }
 
-    /// Forgets the abandoned dequeues: a new leader does not know that they wait.
+    /// Forgets the abandoned dequeues, unless a new leader can tell what they have won.
     pub(super) fn forget_abandoned_dequeues(&mut self, step: &mut Step) {
+        if self.roster.level() >= level::PROBES {
+            return;
+        }
         for id in self.requests.table.chosen(|sent| waits::dequeue_wait_ms(&sent.request) > 0) {
             if self.requests.is_abandoned(id) {
                 self.reply(step, id, Err(Error::new(ErrorCode::NoLeader, "the leader has changed")));
@@ -162,6 +184,13 @@ impl Replica {
                     self.ask_for_itself(step, claim::nack(&queue, receipt));
                 }
             }
+            Won::Named { queue, receipts } if self.roster.level() >= level::PROGRESS => {
+                for receipts in receipts.chunks(BATCH_MAX as usize - 1) {
+                    let receipts = [&[ONLY_UNREPEATED], receipts].concat();
+                    self.ask_for_itself(step, GiveBack { queue: queue.clone(), receipts }.into());
+                }
+            }
+            Won::Named { .. } => {}
             Won::Locks(release) => self.ask_for_itself(step, release.into()),
             Won::Fill { key, token } => self.with_agent(step, |agent, turn| agent.return_fill(turn, &key, token)),
         }

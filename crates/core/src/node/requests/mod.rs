@@ -64,7 +64,9 @@ pub(crate) struct ClientRequests {
     pub(crate) sessions: OwnSessions,
     /// Acquires in clients' own sessions whose connection has closed.
     pub(crate) abandoned_acquires: AbandonedAcquires,
-    resent: polls::Resent,
+    pub(crate) polls: polls::Polls,
+    /// The last tick at which no leader was known.
+    leaderless_us: Option<u64>,
     /// The leader and term to which requests were last sent. Another leader does not know the waiting dequeues.
     leader: Option<(NodeId, Term)>,
     /// All requests are sent again once a leader is known, even if it is the same one.
@@ -247,7 +249,7 @@ impl Replica {
     pub(crate) fn reply(&mut self, step: &mut Step, id: u64, result: Result<Response, Error>) {
         let Some(entry) = self.requests.remove(id) else { return };
         self.requests.release_slot(&entry);
-        self.requests.resent.ended(id, &result);
+        self.requests.polls.ended(id, &entry, &result, step.now.mono_us);
         let Some(client) = entry.client else { return self.settle_own(step, entry, result) };
         self.note_grant(client, &entry, &result);
         let result = match (result, &entry.kind) {
@@ -266,6 +268,9 @@ impl Replica {
 
     /// Answers a request whose deadline has passed.
     fn time_out(&mut self, step: &mut Step, id: u64) {
+        if self.requests.outlasts_outage(id, step.now.mono_us) {
+            return;
+        }
         if self.requests.outlives_client(id) {
             return self.abandon(step, id, Err(deadline_exceeded()));
         }
@@ -280,6 +285,7 @@ impl Replica {
             Kind::Leader(sent) => self.time_out_at_leader(step, sent, entry.client.is_some()),
         };
         self.requests.release_slot(&entry);
+        self.requests.polls.ended(id, &entry, &result, step.now.mono_us);
         if let Some(client) = entry.client {
             step.effects.reply.push((client, result));
         }

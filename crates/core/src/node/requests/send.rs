@@ -56,7 +56,6 @@ impl Replica {
         let is_new = self.requests.leader.replace((leader, term)) != Some((leader, term));
         let interrupted = std::mem::take(&mut self.requests.interrupted);
         if is_new {
-            self.note_resent_dequeues(step);
             self.forget_abandoned_dequeues(step);
         }
         if is_new || interrupted {
@@ -90,6 +89,10 @@ impl Replica {
     /// Times out the requests whose deadline has passed, and sends those that are due.
     pub(crate) fn tick_requests(&mut self, step: &mut Step) {
         let now_us = step.now.mono_us;
+        if self.leader().is_none() {
+            self.requests.leaderless_us = Some(now_us);
+        }
+        self.sweep_polls(now_us);
         while let Some(id) = self.requests.table.overdue(now_us) {
             self.time_out(step, id);
         }

@@ -188,13 +188,17 @@ impl Table {
 
     /// Takes the client off a request, which then stays until this time at the latest.
     pub(super) fn abandon(&mut self, id: u64, deadline_us: u64) -> Option<RequestId> {
-        let entry = self.entries.get_mut(&id)?;
-        let client = entry.client.take()?;
-        let before_us = std::mem::replace(&mut entry.deadline_us, deadline_us);
+        let client = self.entries.get_mut(&id)?.client.take()?;
         self.by_client.remove(&client);
-        self.by_deadline.remove(&(before_us, id));
-        self.by_deadline.insert((deadline_us, id));
+        self.set_deadline(id, deadline_us);
         Some(client)
+    }
+
+    pub(super) fn set_deadline(&mut self, id: u64, deadline_us: u64) {
+        if let Some(entry) = self.entries.get_mut(&id) {
+            self.by_deadline.remove(&(std::mem::replace(&mut entry.deadline_us, deadline_us), id));
+            self.by_deadline.insert((deadline_us, id));
+        }
     }
 
     /// Whether a client waits for the answer to this request.

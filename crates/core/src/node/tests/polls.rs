@@ -1,10 +1,12 @@
 //! Dequeues that wait while their node or their leader dies.
 
 use trine_protocol::cluster::SessionOpened;
-use trine_protocol::queue::{Delivery, Dequeued};
+use trine_protocol::queue::{Delivery, Dequeued, Receive};
 
 use super::*;
-use crate::record;
+use crate::node::membership::roster::Raised;
+use crate::node::requests::claim::Claim;
+use crate::{level, record};
 
 fn poll() -> Dequeue {
     Dequeue { queue: "q".into(), visibility_ms: 3_600_000, wait_ms: 30_000, ..Dequeue::default() }
@@ -15,13 +17,27 @@ fn deliveries(result: &Result<Response, Error>) -> &[Delivery] {
     deliveries
 }
 
+fn forwarded(id: u64) -> Forward {
+    let (request, at, payer) = (poll().into(), Default::default(), Default::default());
+    Forward { id, session: 0, sequence: 0, acked_below: 0, request, at, payer }
+}
+
+/// The ids of the messages that other nodes get.
+fn answered(effects: &Effects) -> Vec<u64> {
+    let answers = effects.send.iter().flat_map(|(_, message)| match &**message {
+        GroupMessage::Answer(answer) => deliveries(&answer.result),
+        _ => &[],
+    });
+    answers.map(|delivery| delivery.id).collect()
+}
+
 impl Alone {
-    /// Another node sends its dequeue, and a moment passes.
-    fn poll_of_another_node(&mut self, id: u64) {
-        let (request, at, payer) = (poll().into(), Default::default(), Default::default());
-        let forward = Forward { id, session: 0, sequence: 0, acked_below: 0, request, at, payer };
-        self.replica.handle_forward(&mut Step::new(self.now), forward, Some(NodeId::numbered(2)));
+    /// Another node sends its dequeue, and a moment passes. Returns the messages that it gets at once.
+    fn poll_of_another_node(&mut self, id: u64) -> Vec<u64> {
+        let mut step = Step::new(self.now);
+        self.replica.handle_forward(&mut step, forwarded(id), Some(NodeId::numbered(2)));
         self.wait();
+        answered(&step.effects)
     }
 
     fn delivered_in_all(&self) -> u64 {
@@ -32,7 +48,7 @@ impl Alone {
 #[test]
 fn the_dequeues_of_a_node_that_has_just_died_take_nothing() {
     let mut alone = Alone::new();
-    (70..73).for_each(|id| alone.poll_of_another_node(id));
+    (70..73).for_each(|id| drop(alone.poll_of_another_node(id)));
     alone.request(1, poll());
     alone.enqueue(2, "q", "body");
     (0..25).for_each(|_| alone.wait());
@@ -73,17 +89,25 @@ impl Follower {
 
     /// The leader of term 2 commits two messages, and so many entries for the dequeue.
     fn learn(&mut self, id: u64, polls: usize) -> Effects {
+        self.append((2, id), polls, 3 + polls as u64)
+    }
+
+    /// The same for a dequeue of any node, committed up to this index.
+    fn append(&mut self, (node, id): (usize, u64), polls: usize, commit: u64) -> Effects {
         let enqueue = queue::Command::Enqueue(Enqueue { queue: "q".into(), body: "m".into(), ..Enqueue::default() });
         let send = |sequence| Command::Once(Once::new(1, sequence, 0, Operation::Queue(enqueue.clone())));
-        let take = Command::PollFor(NodeId::numbered(2), id, Box::new(queue::Command::Dequeue(poll())));
+        let take = Command::PollFor(NodeId::numbered(node), id, Box::new(queue::Command::Dequeue(poll())));
         let commands = [Command::OpenSession, send(1), send(2)].into_iter().chain(vec![take; polls]);
         let entries = Vec::from_iter((1..).zip(commands).map(|(index, command)| {
             let data = record::encode(&command).into();
             raft::Entry { index, term: 1, stamp_ms: 1, span_ms: 0, data, membership: None }
         }));
-        let commit = entries.len() as u64;
         let body = Body::Append { prev_index: 0, prev_term: 0, entries, commit, round: 1, log_time_ms: 1 };
-        let message = GroupMessage::Raft(Message::new(2, body));
+        self.settle(GroupMessage::Raft(Message::new(2, body)))
+    }
+
+    /// Receives a message, and returns its effects with those that wait for the disk.
+    fn settle(&mut self, message: GroupMessage) -> Effects {
         let mut effects = self.replica.handle(self.now, Input::Peer { from: NodeId::numbered(1), message });
         for write in std::mem::take(&mut effects.persist) {
             let more = self.replica.handle(self.now, Input::Persisted { sequence: write.sequence });
@@ -122,4 +146,76 @@ fn what_a_dead_leader_delivered_to_a_client_that_has_gone_goes_back() {
     let (mut follower, id) = Follower::polling();
     follower.replica.handle(follower.now, Input::Gone { id: RequestId(1) });
     assert_eq!(given_back(&follower.learn(id, 1)), [2]);
+}
+
+#[test]
+fn what_a_dead_leader_delivered_goes_back_after_a_long_outage() {
+    let (mut follower, id) = Follower::polling();
+    follower.replica.handle(follower.now, Input::Gone { id: RequestId(1) });
+    (0..50).for_each(|_| drop(follower.wait(1_000_000)));
+    assert_eq!(given_back(&follower.learn(id, 1)), [2]);
+}
+
+#[test]
+fn a_node_asks_the_next_leader_what_its_gone_client_has_won() {
+    let (mut follower, id) = Follower::polling();
+    follower.replica.roster.raised = Raised::to(level::PROBES);
+    follower.replica.handle(follower.now, Input::Gone { id: RequestId(1) });
+    follower.answer(id, Err(Error::new(ErrorCode::NotLeader, "")));
+    (0..50).for_each(|_| drop(follower.wait(1_000_000)));
+    assert!(requests(&follower.settle(heartbeat(2, 1))).iter().any(|forward| forward.id == id));
+}
+
+#[test]
+fn a_second_answer_of_the_same_leader_goes_back() {
+    let (mut follower, id) = Follower::polling();
+    follower.receive(GroupMessage::Probe(id));
+    let answer =
+        |deliveries| GroupMessage::Answer(Answer { id, result: Ok(Response::Dequeue(Dequeued { deliveries })) });
+    follower.receive(answer(Vec::new()));
+    assert_eq!(given_back(&follower.receive(answer(vec![Delivery { id: 7, token: 8, ..Delivery::default() }]))), [7]);
+}
+
+#[test]
+fn a_node_whose_answer_was_lost_gets_the_same_message_again() {
+    let mut alone = Alone::new();
+    alone.replica.setup.timing.checkpoint_entries = 1_000;
+    (1..=2).for_each(|id| alone.enqueue(id, "q", "body"));
+    let again = (0..60).map(|_| alone.poll_of_another_node(70)).find(|ids| !ids.is_empty());
+    assert_eq!((again.map(|ids| ids.len()), alone.delivered_in_all()), (Some(1), 1));
+}
+
+#[test]
+fn a_new_leader_answers_with_what_the_dead_one_delivered() {
+    for commit in [3, 4] {
+        let mut next = Follower::new();
+        next.replica.roster.raised = Raised::to(level::PROBES);
+        next.append((1, 70), 1, commit);
+        (0..100).for_each(|_| drop(next.wait(50_000)));
+        for body in [Body::PreVoteReply { granted: true }, Body::VoteReply { granted: true }] {
+            next.settle(GroupMessage::Raft(Message::new(3, body)));
+        }
+        assert!(next.replica.leads());
+        let mut ids = answered(&next.settle(GroupMessage::Forward(forwarded(70))));
+        let index = next.replica.member.raft.last_index();
+        ids.extend(answered(&next.settle(GroupMessage::Raft(Message::new(3, Body::Appended { index, round: 0 })))));
+        assert_eq!((ids, next.replica.member.machine.queue().totals().counts.delivered), (vec![2], 1));
+    }
+}
+
+#[test]
+fn a_named_receive_that_reached_nobody_goes_back_unless_it_was_repeated() {
+    for (receives, expected) in [(1, vec![1]), (2, Vec::new())] {
+        let mut alone = Alone::new();
+        alone.enqueue(9, "q", "body");
+        let named = Request::from(Receive { dequeue: poll(), attempt: "one".into(), ..Receive::default() });
+        (1..=receives).for_each(|id| alone.request(id, named.clone()));
+        alone.answer_fetches();
+        let won = Claim::of(&named, None).and_then(|claim| claim.won(alone.replies[&RequestId(1)].as_ref().ok()?));
+        alone.handle(Input::Undelivered(won.expect("it has the message")));
+        alone.request(3, Dequeue { wait_ms: 0, ..poll() });
+        alone.answer_fetches();
+        let attempts = deliveries(&alone.replies[&RequestId(3)]).iter().map(|delivery| delivery.deliveries);
+        assert_eq!(Vec::from_iter(attempts), expected);
+    }
 }
