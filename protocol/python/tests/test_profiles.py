@@ -108,6 +108,21 @@ class Profiles(OnNodes, LargeHeaders):
         await job.ack(result="printed")
         self.assertEqual(await self.queue.result(sent), "printed")
 
+    async def test_the_first_id_finds_a_job_that_has_come_back_to_other_partitions(self) -> None:
+        failed = self.t.queue(f"{self.tag}failed")
+        await failed.declare()
+        await self.queue.amend(dead_to=failed.name)
+        sent = await self.queue.send("m")
+        await (await taken(self.queue)).reject("broken")
+        while not (await self.queue.state(sent)).moved_to:
+            await asyncio.sleep(0.01)
+        await self.queue.declare(partitions=2)
+        await self.t.call(wire.StartMove(failed.name))
+        await (await taken(self.queue)).ack(result="printed")
+        while await failed.size():
+            await asyncio.sleep(0.01)
+        self.assertEqual(((await self.queue.state(sent)).state, await self.queue.result(sent)), ("Done", "printed"))
+
     async def test_a_run_is_received_from_a_declared_queue_and_retimed(self) -> None:
         receive = wire.Receive(wire.Dequeue(self.queue.name, 600_000, 10, wait_ms=20_000), "Declared", runs=True)
         with self.assertRaises(errors.NoSuchQueue):

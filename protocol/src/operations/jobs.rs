@@ -14,10 +14,11 @@ use crate::cache::{Get, Got, MultiGet, Put};
 use crate::command::{Request, Rpc};
 use crate::error::{Error, ErrorCode};
 use crate::limits::{BATCH_MAX, JOIN_MEMBERS_MAX, MULTI_MAX, WAIT_MS_MAX};
-use crate::placement::{Ring, partition_name, partition_of};
+use crate::placement::{Ring, partition, partition_name, partition_of};
 use crate::queue::{
-    CacheWrite, CancelJob, EnqueueBatch, Held, Hold, JobCancelled, JobPlace, JobReadied, JobShown, JobState, Join,
-    LimitBy, ListMembers, Member, MemberLine, QueueReceipt, RunJob, ShowJob, Submit, Transact, WhichJob,
+    CacheWrite, CancelJob, EARLIER_MAX, EnqueueBatch, Held, Hold, JobCancelled, JobPlace, JobReadied, JobShown,
+    JobState, Join, LimitBy, ListMembers, Member, MemberLine, QueueReceipt, RunJob, ShowJob, Submit, Transact,
+    WhichJob,
 };
 
 /// The content type of a record with progress.
@@ -130,7 +131,31 @@ impl Job {
             }
             found => found?,
         };
-        Ok(Self { queue, partition, shown: answer, progress: None, result: None })
+        let mut job = Self { queue, partition, shown: answer, progress: None, result: None };
+        job.follow_moves(node).await;
+        Ok(job)
+    }
+
+    /// A group knows only where a job has gone from there. This asks the next queues, as far as they answer.
+    async fn follow_moves(&mut self, node: &dyn Call) {
+        let whole = |queue: &str| partition(queue).map_or(queue, |(whole, _)| whole).to_owned();
+        for _ in 0..EARLIER_MAX {
+            let Some(JobPlace { queue, id }) = self.shown.moves.as_ref().and_then(|moves| moves.to.clone()) else {
+                return;
+            };
+            let show = ShowJob { queue: queue.clone(), job: id.into(), wait_ms: 0, as_consumer: false };
+            let Ok(there) = ask(node, show).await else { return };
+            if whole(&queue) == whole(&self.queue) {
+                // It has come back, after a change of partitions.
+                (self.partition, self.queue, self.shown) = (partition(&queue).map(|(_, number)| number), queue, there);
+                continue;
+            }
+            if there.state >= JobState::Dead {
+                self.shown.summary += &format!("; there {}", there.summary);
+            }
+            let Some(moves) = there.moves.filter(|moves| moves.to.is_some()) else { return };
+            self.shown.moves = Some(moves);
+        }
     }
 
     async fn read_record(&mut self, node: &dyn Call, ring: &Ring) -> Result<(), Error> {

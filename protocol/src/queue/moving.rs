@@ -62,7 +62,7 @@ pub struct RecordMove {
     pub to: String,
     /// At most [`crate::limits::BATCH_MAX`].
     pub moved: Vec<MovedMessage>,
-    /// The task leaves the messages up to this id where they are; 0 for none.
+    /// The task leaves the messages up to this id where they are, or this one dead message stays; 0 for none.
     pub stays_through: u64,
     /// Records only that the task begins to copy messages. The queue delivers nothing until the task's next record, for
     /// 10 s at most.
@@ -141,12 +141,14 @@ impl Header {
     pub const EARLIER: &str = "trine:earlier";
     /// The unique key of a dead letter, which takes it again when it moves on.
     pub const UNIQUE: &str = "trine:unique";
+    /// How often a dead letter has moved in a row, from the second time on.
+    pub const DEATHS: &str = "trine:deaths";
     /// The identity that has sent a message over SQS.
     pub const SQS_SENDER: &str = "sqs:sender";
 
     /// Whether a move writes this header.
     pub fn tells_past(&self) -> bool {
-        let of_death = [Self::DIED_IN, Self::DIED_OF, Self::DELIVERIES, Self::FIRST_DELIVERY_MS];
+        let of_death = [Self::DIED_IN, Self::DIED_OF, Self::DEATHS, Self::DELIVERIES, Self::FIRST_DELIVERY_MS];
         let of_job = [Self::FIRST_ID, Self::SENT_MS, Self::EARLIER, Self::UNIQUE];
         of_death.into_iter().chain(of_job).any(|name| name == self.name)
     }

@@ -5,13 +5,13 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use trine_protocol::ErrorCode;
 use trine_protocol::client::{Client, SubscriptionConfig};
 use trine_protocol::operations::{self, Sent};
 use trine_protocol::queue::{
-    CANCELLED, Delivery, Dequeue, Enqueue, EnqueueOptions, INSTANT_HEADER, JobState, Join, Member, Rate, Schedule,
-    ScheduleChange, Setting, Submit, Timing, Unique,
+    Amend, CANCELLED, Delivery, Dequeue, Enqueue, EnqueueOptions, INSTANT_HEADER, JobState, Join, Member, Rate,
+    Schedule, ScheduleChange, Setting, Submit, Timing, Unique,
 };
+use trine_protocol::{ErrorCode, Response};
 use trine_testkit::clients::drain;
 use trine_testkit::cluster::{Cluster, others};
 use trine_testkit::wait;
@@ -220,4 +220,24 @@ async fn a_schedule_sends_each_instant_once_if_the_leader_dies_at_one() {
     // On a busy machine, a takeover may take long enough to count as an outage.
     let all = (instants[instants.len() - 1] - instants[0]) / EVERY_MS + 1;
     assert_eq!((instants.len() as u64, all), (runs.sent, runs.sent + runs.missed), "{instants:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_first_id_of_a_job_follows_it_through_dead_letter_queues() {
+    let Doomed { cluster: _cluster, client, .. } = Doomed::start().await;
+    for (queue, to) in [("third", ""), ("second", "third"), ("first", "second")] {
+        client.call(Amend::new(queue, vec![Setting::DeadTo(to.into())])).await.unwrap();
+    }
+    let Ok(Response::Submit(sent)) = client.call(job("first", "a")).await else { panic!("not sent") };
+    for queue in ["first", "second", "third"] {
+        let dequeue = Dequeue { queue: queue.into(), wait_ms: 20_000, ..Dequeue::default() };
+        let Ok(Response::Dequeue(taken)) = client.call(dequeue).await else { panic!("not taken") };
+        client.reject(queue, &taken.deliveries[0], format!("fails in {queue}")).await.unwrap();
+    }
+    let shown = wait::until("both moves to be recorded", wait::PATIENCE, async || {
+        let shown = operations::show_job(&client, client.ring(), "first", &sent.id.into()).await.unwrap().shown;
+        shown.summary.contains("fails in third").then_some(shown)
+    })
+    .await;
+    assert_eq!((shown.state, shown.moves.unwrap().to.unwrap().queue), (JobState::Dead, "third".into()));
 }

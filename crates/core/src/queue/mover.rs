@@ -12,7 +12,7 @@
 //! - A message is removed only after the target has stored its copy. So a round may stop anywhere, and two may overlap.
 //! - Copies have a deduplication id, so the next round stores no second one within the target's window.
 //! - The copies for one target are stored in the order of their ids: all of a round, or none.
-//! - A job whose unique key is held at the target stays where it is, and holds up no other.
+//! - A job that has no target, is too large for it, or whose unique key is held there stays where it is, and holds up no other.
 
 use trine_protocol::error::Outcome;
 use trine_protocol::limits::{BATCH_MAX, ENQUEUE_BATCH_BYTES_MAX, HEADERS_MAX, REASON_BYTES_MAX};
@@ -70,6 +70,8 @@ pub struct Mover {
     to: String,
     /// The queue of the partition that the messages go back to, until it was asked.
     whole: Option<String>,
+    /// The first messages up to this id go back to the same queue.
+    alike_through: u64,
     per_second: u32,
     /// The trouble on record.
     trouble: String,
@@ -79,6 +81,9 @@ pub struct Mover {
     sends: bool,
     /// Whether the round has held the queue's deliveries.
     holds: bool,
+    /// The target that a task in trouble names, until its group has answered. The hold begins only then, or the source
+    /// would stand still for as long as that group is down.
+    rehearsed: Option<String>,
     /// Whether the cluster is below feature level 4.
     is_old: bool,
     /// The request that stands in for the current one there.
@@ -107,7 +112,7 @@ impl Mover {
         let was_send = std::mem::take(&mut self.sends);
         match (self.old_peek.take(), &result) {
             (Some(peek), Err(error)) if error.code == ErrorCode::InvalidArgument => {
-                self.is_old = true;
+                (self.is_old, self.rehearsed) = (true, None);
                 return ask(peek);
             }
             (Some(peek), Ok(Response::RecordMove(_))) => {
@@ -124,7 +129,13 @@ impl Mover {
                 let plain = |message| MovingMessage { message, ..MovingMessage::default() };
                 self.choose(peeked.messages.into_iter().map(plain).collect(), date_ms)
             }
-            Ok(Response::ShowQueue(shown)) => self.confirm(shown),
+            Ok(Response::ShowQueue(shown)) => match self.rehearsed.take() {
+                Some(to) => {
+                    (self.to, self.copies) = (to, Vec::new());
+                    self.peek(MessageState::Ready, 1)
+                }
+                None => self.confirm(shown),
+            },
             Ok(Response::EnqueueBatch(stored)) => match stored.refused.first() {
                 None if self.is_old => self.settle(String::new(), false),
                 None => {
@@ -141,6 +152,8 @@ impl Mover {
                 per_second => MoveStep::Pause((self.copies.len() as u64 * 1_000).div_ceil(per_second.into())),
             },
             Err(error) if was_send => self.refused(&error),
+            // The peek has failed. The report ends the hold.
+            Err(error) if self.holds && self.copies.is_empty() => self.report(&error),
             // The source has got partitions, so its task would never end.
             Err(error) if error.code == ErrorCode::QueuePartitioned => self.report(&error),
             _ => MoveStep::Retry,
@@ -170,9 +183,14 @@ impl Mover {
             0 => BATCH_MAX,
             per_second => (per_second / ROUNDS_PER_SECOND).clamp(1, BATCH_MAX),
         };
+        self.rehearsed = (state == MessageState::Ready && !self.trouble.is_empty()).then(|| self.to.clone());
+        self.peek(state, count_max)
+    }
+
+    fn peek(&mut self, state: MessageState, count_max: u32) -> MoveStep {
         self.old_peek = Some(Peek { queue: self.queue.clone(), state, after: 0, count_max });
-        if self.source == Source::DeadLetters {
-            return ask(PeekMove::new(&self.queue, 0, count_max));
+        if self.source == Source::DeadLetters || self.rehearsed.is_some() {
+            return ask(PeekMove::new(&self.queue, self.task(), count_max));
         }
         let mut record = RecordMove::new(&self.queue, self.task(), "", Vec::new());
         record.begins = true;
@@ -193,13 +211,12 @@ impl Mover {
         };
         let goes_back = self.to.is_empty();
         if goes_back {
-            let Some(source) = died_in(first).filter(|name| ShowQueue { queue: (*name).to_owned() }.check().is_ok())
-            else {
-                let why = format!("message {} has died in no other queue: name a target", first.id);
-                return self.report(&invalid(why));
-            };
-            (self.to, self.whole) = (source.to_owned(), partition(source).map(|(whole, _)| whole.to_owned()));
-            messages.retain(|moving| died_in(&moving.message) == Some(&self.to));
+            let source = died_in(first, &self.queue);
+            let is_alike = |moving: &MovingMessage| died_in(&moving.message, &self.queue) == source;
+            self.alike_through = messages.iter().take_while(|it| is_alike(it)).last().map_or(0, |it| it.message.id);
+            messages.retain(is_alike);
+            let Some(source) = source else { return self.leave_homeless() };
+            (self.whole, self.to) = (partition(&source).map(|(whole, _)| whole.to_owned()), source);
         }
         let mut bytes = 0;
         for moving in messages {
@@ -213,7 +230,7 @@ impl Mover {
             }
             self.copies.push((id, copy));
         }
-        if goes_back { self.ask_target(self.to.clone()) } else { self.send() }
+        if goes_back || self.rehearsed.is_some() { self.ask_target(self.to.clone()) } else { self.send() }
     }
 
     /// The same job at the target. A dead letter does not hold its unique key, and takes it again with a task.
@@ -260,14 +277,17 @@ impl Mover {
     }
 
     /// The headers that tell how a dead letter has fared.
-    fn death(&self, message: &PeekedMessage, date_ms: u64) -> [(&'static str, Option<String>); 5] {
+    fn death(&self, message: &PeekedMessage, date_ms: u64) -> [(&'static str, Option<String>); 6] {
         let PeekedMessage { id, age_ms, deliveries, attributes, dead, first_delivery_ms, .. } = message;
         let old = |name| Header::find(&attributes.headers, name).map(str::to_owned);
-        let earlier: u32 = old(Header::DELIVERIES).and_then(|count| count.parse().ok()).unwrap_or(0);
+        let count = |name| old(name).and_then(|count| count.parse::<u32>().ok());
+        let earlier = count(Header::DELIVERIES).unwrap_or(0);
+        let deaths = old(Header::DIED_IN).filter(|_| !self.is_old).map(|_| count(Header::DEATHS).unwrap_or(1));
         let first_delivery_ms = first_delivery_ms.map(|ms| ms.to_string());
         let died_of =
             dead.clone().map(|dead| if dead.note.is_empty() { format!("{:?}", dead.reason) } else { dead.note });
         [
+            (Header::DEATHS, deaths.map(|deaths| deaths.saturating_add(1).to_string())),
             (Header::FIRST_ID, old(Header::FIRST_ID).or_else(|| Some(format!("{id}@{}", self.queue)))),
             (Header::SENT_MS, old(Header::SENT_MS).or_else(|| Some(date_ms.saturating_sub(*age_ms).to_string()))),
             (Header::DELIVERIES, Some(earlier.saturating_add(*deliveries).to_string())),
@@ -283,7 +303,14 @@ impl Mover {
             Some(count @ 2..) => self.choose_partition(count),
             None if self.whole.is_some() => self.ask_whole(),
             _ if shown.profile.is_some_and(|profile| profile.dead_to == self.queue) => self.send(),
-            _ => self.report(&invalid(format!("'{}' sends no dead messages here any more: name a target", self.to))),
+            _ => self.leave_homeless(),
+        }
+    }
+
+    fn leave_homeless(&mut self) -> MoveStep {
+        match self.is_old {
+            true => self.report(&invalid("the next message comes from no queue with this dead_to: name a target")),
+            false => self.skip(self.alike_through),
         }
     }
 
@@ -324,13 +351,13 @@ impl Mover {
                 self.copies.truncate(1);
                 self.send()
             }
-            ErrorCode::UniqueHeld => self.skip(self.copies[0].0),
+            ErrorCode::UniqueHeld | ErrorCode::TooLarge if !self.is_old => self.skip(self.copies[0].0),
             ErrorCode::QueuePartitioned if self.whole.is_some() => self.ask_whole(),
             _ => self.report(error),
         }
     }
 
-    /// Lets the task go on behind this message.
+    /// Lets the move go on behind this message.
     fn skip(&mut self, through: u64) -> MoveStep {
         self.copies.clear();
         let mut record = RecordMove::new(&self.queue, self.task(), "", Vec::new());
@@ -346,7 +373,11 @@ impl Mover {
         while trouble.len() > REASON_BYTES_MAX {
             trouble.pop();
         }
-        if ends || self.holds || trouble != self.trouble { self.settle(trouble, ends) } else { MoveStep::Retry }
+        if std::mem::take(&mut self.holds) || ends || trouble != self.trouble {
+            self.settle(trouble, ends)
+        } else {
+            MoveStep::Retry
+        }
     }
 
     fn settle(&self, trouble: String, ends: bool) -> MoveStep {
@@ -366,6 +397,10 @@ fn is_unique(copy: &BatchMessage) -> bool {
     copy.job.as_ref().is_some_and(|job| job.unique.is_some())
 }
 
-fn died_in(message: &PeekedMessage) -> Option<&str> {
-    Header::find(&message.attributes.headers, Header::DIED_IN)
+/// The queue from which a message has come here. One that is on its way back along a chain has only its earlier ids.
+fn died_in(message: &PeekedMessage, here: &str) -> Option<String> {
+    let headers = &message.attributes.headers;
+    let earlier = || JobPlace::earlier(headers).map(|it| it.queue).skip_while(|it| it != here).find(|it| it != here);
+    let queue = Header::find(headers, Header::DIED_IN).map(str::to_owned).or_else(earlier);
+    queue.filter(|queue| ShowQueue { queue: queue.clone() }.check().is_ok())
 }

@@ -43,6 +43,7 @@ impl Handle<EnqueueBatch> for State {
         batch.check()?;
         self.check_queue_is(&batch.queue, batch.if_queue)?;
         batch.if_delivery.as_ref().map_or(Ok(()), |delivery| self.check_delivery(delivery))?;
+        self.check_task_drops_nothing(batch)?;
         let mut enqueue = Enqueue { queue: batch.queue.clone(), ..Enqueue::default() };
         if batch.atomic {
             if let Err(error) = self.check_whole_batch(batch, &mut enqueue) {
@@ -86,7 +87,7 @@ impl Handle<EnqueueBatch> for State {
     }
 }
 
-fn dedup_id_of(message: &BatchMessage) -> &str {
+pub(crate) fn dedup_id_of(message: &BatchMessage) -> &str {
     message.options.as_ref().map_or("", |options| &options.dedup_id)
 }
 

@@ -121,7 +121,7 @@ impl State {
 
     /// The message with this deduplication id. A move that is under way when the level rises repeats a copy under the
     /// other level's id.
-    fn first_with_id(&self, queue: &str, id: &str) -> Option<Index> {
+    pub(crate) fn first_with_id(&self, queue: &str, id: &str) -> Option<Index> {
         let twin =
             |from, to| self.dedup.find(queue, &format!("{to}{}", id.strip_prefix(from).filter(|_| !self.old_rules)?));
         let first = self.dedup.find(queue, id);

@@ -24,7 +24,7 @@ impl Handle<GiveBack> for State {
     fn handle(&mut self, at: At, back: &GiveBack, _: Progress) -> Result<GivenBack, Error> {
         back.check()?;
         let mut refused = Vec::new();
-        let only_unrepeated = back.receipts.first() == Some(&ONLY_UNREPEATED);
+        let only_unrepeated = back.receipts.first() == Some(&ONLY_UNREPEATED) && !self.old_rules;
         let may_be_seen = |delivery: &Delivery| delivery.attempt().is_none_or(|mark| !mark.unrepeated);
         for (place, receipt) in back.receipts.iter().enumerate() {
             // Looked up each time, because the queue may vanish with its last message.

@@ -148,7 +148,7 @@ impl State {
         } else if visibility_ms > 0 {
             // Another consumer may hold the key by now, or have the room under a limit.
             let has_key = self.key_of(id).is_some() && !bugs::has(Bug::KeyTakenBackLate);
-            if has_key || !queue.ready.contains(id) || queue.limits().limit_deliveries() {
+            if has_key || !queue.ready.contains(id) || queue.limits().limit_deliveries() || self.is_held_by_move(slot) {
                 return Err(too_late(id));
             }
             let delivery = delivery.clone();

@@ -85,6 +85,9 @@ impl State {
         }
         causes.extend(self.key_of(id).and_then(|key| self.taken_key_cause(slot, &key)));
         causes.extend(self.tenant_cause(slot, tenant_of(self.attributes.get(&id))));
+        if self.moves_dead(slot) && self.deliveries_exhausted(id) {
+            causes.push(cause("Moving", "it has no delivery left, and dies when a consumer reaches it".into(), 0));
+        }
         causes
     }
 
@@ -117,7 +120,11 @@ impl State {
 
     fn dead_remarks(&self, slot: Slot, id: Index) -> Vec<FurtherCause> {
         let lack = "a member has left undone, so redrive leaves the join dead: run starts it without that result";
-        let why = if self.is_in_join(id) { "it belongs to a join" } else { "it has gone round in dead-letter queues" };
+        let why = if self.is_in_join(id) {
+            "it belongs to a join"
+        } else {
+            "it has gone round in dead-letter queues or is too large for the next one"
+        };
         let moving = match self.dies_in_place(id) {
             true => self.moves_dead(slot).then(|| cause("Moving", format!("{why}, and stays here"), 0)),
             false => self.dead_letters_cause(slot),
@@ -134,6 +141,14 @@ impl State {
             remarks.push(cause(
                 "Join",
                 counted(joins as u64, "delayed message is a join", "delayed messages are joins"),
+                0,
+            ));
+        }
+        if let followers @ 1.. = self.spared(slot).0.saturating_sub(joins as u64) {
+            let wait = counted(followers, "delayed job waits", "delayed jobs wait");
+            remarks.push(cause(
+                "InFlightMax",
+                format!("{wait} for a cancelled one with the same unique key to stop"),
                 0,
             ));
         }
@@ -158,11 +173,7 @@ impl State {
         let staying = Some(self.count_staying_dead(slot) as u64).filter(|count| *count > 0 && self.moves_dead(slot));
         let staying = staying.map(|count| {
             let stay = counted(count, "dead message stays", "dead messages stay");
-            cause(
-                "Moving",
-                format!("{stay} here, because joins, their members and jobs that go round in a circle do not move"),
-                0,
-            )
+            cause("Moving", format!("{stay} here: explain one of them to see why"), 0)
         });
         let task = profile.moves.first().and_then(|MoveTask { task, moved, messages, state, trouble, .. }| {
             let taken = format!("move {task} has taken {moved} of {}", counted(*messages, "message", "messages"));

@@ -6,7 +6,7 @@
 //! | `one` | shows, cancels and runs one job, and remembers how jobs have ended |
 //! | `joins` | a job that waits for others |
 //! | `endless` | a job that waits for others does not age, and is not dropped |
-//! | `moved` | a job that moves to another queue |
+//! | `moved`, `arrivals` | a job that leaves for another queue, and its copy there |
 //! | `gates` | rates, maximums in flight, holds, snoozes |
 //! | `parking` | keys and tenants whose gate does not fit into a quota |
 //! | `places` | a cancelled job counts in the limits until its worker has stopped |
@@ -24,6 +24,7 @@
 //! - An entry handles at most a budget of the due rows of each table. Rows store whether they were handled, so a
 //!   restored replica goes on like the others.
 
+mod arrivals;
 mod calendar;
 pub(super) mod chores;
 mod endless;
@@ -130,22 +131,28 @@ struct Job {
     keep_ms: u64,
     /// Its join, and its place there.
     member: Option<(Index, u32)>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    stays: Option<Stays>,
+    #[serde(default, skip_serializing_if = "Stays::is_default")]
+    stays: Stays,
 }
 
 /// Why a dead job stays where it is, from feature level 4.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-enum Stays {
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Stays {
     /// A job with its unique key and `replace` was stored while this one was dead, so no redrive of all takes it.
-    Outdated,
-    /// It has gone round in dead-letter queues, and moves no further. A dead letter has no unique key.
-    InCircle,
+    outdated: bool,
+    /// It has gone round in dead-letter queues, or is too large for the next one. A redrive ends that.
+    cannot_move: bool,
+}
+
+impl Stays {
+    fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
 }
 
 impl Job {
     fn dies_in_place(&self, is_join: bool) -> bool {
-        is_join || self.member.is_some() || self.stays == Some(Stays::InCircle)
+        is_join || self.member.is_some() || self.stays.cannot_move
     }
 }
 
@@ -349,7 +356,10 @@ impl State {
     /// Notes that a dead message lives again. Returns whether it is a join that has members to wait for.
     pub(super) fn job_revived(&mut self, slot: Slot, id: Index) -> bool {
         self.index_dead_job(id, false);
-        let Some(Job { unique, member, .. }) = self.jobs.jobs.get(&id).cloned() else { return false };
+        let Some(Job { unique, member, stays, .. }) = self.jobs.jobs.get(&id).cloned() else { return false };
+        if stays.cannot_move {
+            self.jobs.jobs.update(&id, |job| job.stays.cannot_move = false);
+        }
         if !unique.is_empty() {
             self.jobs.uniques.insert((slot, unique), id);
         }

@@ -1,4 +1,4 @@
-//! A job that moves stays the same job: what it takes along, how it arrives, and the trace that it leaves.
+//! A job that moves stays the same job: what it takes along, and the trace that it leaves.
 //!
 //! ```text
 //!   mail: 41 --- dies ---> failed: 7 --- moves back ---> mail: 90
@@ -17,17 +17,16 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 use trine_protocol::queue::{
-    About, BatchMessage, Cause, EnqueueBatch, FurtherCause, Header, JobMoves, JobPlace, JobShown, JobState,
-    MessageState, MovePage, MoveRecorded, MovedMessage, MovingMessage, PeekMove, PeekedMessage, RecordMove, SettleMove,
-    Submit, Submitted,
+    About, Cause, FurtherCause, JobMoves, JobPlace, JobShown, JobState, MessageState, MovePage, MoveRecorded,
+    MovedMessage, MovingMessage, PeekMove, PeekedMessage, RecordMove, SettleMove,
 };
 use trine_protocol::{Error, ErrorCode};
 
-use super::{Job, Stays};
+use super::Job;
+use super::chores::RETRY_AFTER_MS;
 use crate::bugs::{self, Bug};
 use crate::ids::{At, Index};
 use crate::ledger::{Identity, Table};
-use crate::queue::commands::enqueue::New;
 use crate::queue::inspect::queries::Instants;
 use crate::queue::state::State;
 use crate::queue::store::table::Slot;
@@ -39,9 +38,6 @@ use crate::queue::{Handle, Progress};
 const TRACES_MAX: usize = 250_000;
 /// A trace lasts for a week, like the progress of a job, unless the job asks for longer.
 const TRACE_MS_MIN: u64 = 604_800_000;
-/// A dead letter with so many deliveries moves no further if it comes to a queue in which it has been. Queues that are
-/// each other's `dead_to` are a known way to retry later, and no group can see the whole circle when it is declared.
-const CIRCLE_DELIVERIES_MAX: u32 = 100;
 
 /// Where a job has gone.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -102,6 +98,9 @@ impl Handle<RecordMove> for State {
                 self.leave_trace(at, slot, *id, JobPlace { queue: to.clone(), id: *new_id });
             }
         }
+        if let Some(slot) = slot.filter(|slot| *task == 0 && self.queues[*slot].dead.contains(stays_through)) {
+            self.keep_dead_letter(slot, *stays_through);
+        }
         self.skip_in_move(queue, *task, *stays_through);
         let ids = moved.iter().map(|message| message.id).collect();
         let settle = SettleMove { queue: queue.clone(), task: *task, ids, ..SettleMove::default() };
@@ -141,58 +140,25 @@ impl State {
         MovingMessage { message, max_deliveries, back_off, keep_ms, unique }
     }
 
-    /// Whether a message of a batch takes the way of [`State::arrive`].
-    pub(in crate::queue) fn is_arrival(&self, message: &BatchMessage) -> bool {
-        !self.old_rules && message.has_moved()
-    }
-
-    /// Stores the copy of a message that moves. It is a duplicate only of itself, because its original is then removed.
-    pub(in crate::queue) fn arrive(
-        &mut self,
-        at: At,
-        id: Index,
-        batch: &EnqueueBatch,
-        message: &BatchMessage,
-    ) -> Result<Submitted, Error> {
-        let job = batch.single(message.clone());
-        let Submit { enqueue, unique, keep_ms, .. } = &job;
-        let unique = unique.as_ref().map(|unique| unique.key.clone()).unwrap_or_default();
-        let earlier = Vec::from_iter(JobPlace::earlier(&message.headers));
-        let last_here = earlier.iter().find(|place| place.queue == batch.queue && place.id < id).map(|place| place.id);
-        if !unique.is_empty() && self.check_enqueue(enqueue)?.is_none() {
-            self.check_partition_of(&batch.queue, job.partition_key().unwrap_or_default())?;
-            if let Some(holder) = self.unique_holder(&batch.queue, &unique) {
-                return Err(Error::new(ErrorCode::UniqueHeld, format!("job {holder} holds the unique key '{unique}'")));
-            }
-            let newest_edit =
-                self.jobs.moved_keys.get(&(batch.queue.clone(), unique.clone())).map_or(0, |it| it.newest_edit);
-            if last_here.is_some_and(|old| old < newest_edit || self.is_outdated(old)) {
-                return Err(Error::new(ErrorCode::UniqueHeld, format!("a newer job has replaced '{unique}'")));
-            }
-        }
-        let stored = self.enqueue(at, id, New::Message(enqueue))?;
-        if stored.duplicate {
-            return Ok(stored);
-        }
-        if !unique.is_empty() {
-            self.jobs.uniques.insert((self.messages[id].slot, unique.clone()), id);
-        }
-        let deliveries = Header::find(&message.headers, Header::DELIVERIES).and_then(|count| count.parse().ok());
-        let stays = (last_here.is_some() && deliveries >= Some(CIRCLE_DELIVERIES_MAX)).then_some(Stays::InCircle);
-        if !unique.is_empty() || *keep_ms > 0 || stays.is_some() {
-            self.jobs.jobs.insert(id, Job { unique, first_ms: at.stamp_ms, keep_ms: *keep_ms, member: None, stays });
-            self.wait_for_place(self.messages[id].slot, id);
-        }
-        for place in earlier.iter().filter(|place| place.queue == batch.queue && place.id < id) {
-            if self.trace(&place.queue, place.id).is_some() {
-                let to = JobPlace { queue: batch.queue.clone(), id };
+    /// Lets the earlier ids of a job that has arrived lead to it.
+    pub(super) fn note_earlier(&mut self, queue: &str, id: Index, earlier: Vec<JobPlace>) {
+        for place in earlier.iter().filter(|place| place.queue == queue && place.id < id) {
+            if self.trace(queue, place.id).is_some() {
+                let to = JobPlace { queue: queue.to_owned(), id };
                 self.jobs.traces.update(&place.id, |trace| (trace.to, trace.dead) = (to, None));
             }
         }
         if !earlier.is_empty() {
             self.jobs.earlier.insert(id, Earlier(earlier));
         }
-        Ok(stored)
+    }
+
+    /// Lets the other dead messages of a queue move without this one.
+    fn keep_dead_letter(&mut self, slot: Slot, id: Index) {
+        let mut job = self.jobs.jobs.get(&id).cloned().unwrap_or_default();
+        job.stays.cannot_move = true;
+        self.jobs.jobs.insert(id, job);
+        self.note_dead(slot, id, true);
     }
 
     /// Remembers where a message goes that is still in its queue.
@@ -228,6 +194,18 @@ impl State {
     pub(super) fn latest_id(&self, queue: &str, id: Index) -> Index {
         let next = |id: &Index| self.trace(queue, *id).filter(|trace| trace.to.queue == queue).map(|trace| trace.to.id);
         std::iter::successors(Some(id), next).take(self.limits.budget.looks_max).last().unwrap_or(id)
+    }
+
+    /// Refuses to cancel or replace a job whose copy may be on its way, because that copy would run.
+    pub(super) fn check_not_moving(&self, id: Index) -> Result<(), Error> {
+        let slot = self.messages[id].slot;
+        let queue = &self.queues[slot];
+        let task = || self.profile(&queue.name).and_then(|profile| profile.running()).map_or(0, |running| running.task);
+        if self.is_held_by_move(slot) && queue.ready.contains(id) && id < task() {
+            let why = format!("a move may be copying job {id} to another queue: try again");
+            return Err(Error::new(ErrorCode::Overloaded, why).retry_after(RETRY_AFTER_MS));
+        }
+        Ok(())
     }
 
     /// Refuses a command on a job that is in another queue now.

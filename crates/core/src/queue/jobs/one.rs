@@ -8,7 +8,6 @@ use trine_protocol::limits::ENDING_MS_DEFAULT;
 use trine_protocol::queue::{About, CancelJob, JobCancelled, JobReadied, JobShown, JobState, RunJob, WhichJob};
 use trine_protocol::{Error, ErrorCode};
 
-use super::chores::RETRY_AFTER_MS;
 use crate::ids::{At, Index};
 use crate::ledger::{Identity, Table};
 use crate::queue::inspect::queries::Instants;
@@ -39,11 +38,8 @@ impl Handle<CancelJob> for State {
         let (id, was) = self.find_job(&cancel.queue, &cancel.job)?;
         match was {
             JobState::Cancelled => {}
-            JobState::Waiting if self.is_held_by_move(self.messages[id].slot) => {
-                let why = format!("a move may be copying job {id} to another queue: try again");
-                return Err(Error::new(ErrorCode::Overloaded, why).retry_after(RETRY_AFTER_MS));
-            }
             JobState::Waiting | JobState::Delayed | JobState::Running | JobState::Dead => {
+                self.check_not_moving(id)?;
                 self.take_away(id, JobState::Cancelled);
                 self.counts.cancelled += 1;
             }

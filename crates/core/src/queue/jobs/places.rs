@@ -18,9 +18,9 @@ use super::gates::GateKey;
 use super::{ENDINGS_MAX, FOR_MEMBERS_MS};
 use crate::ids::Index;
 use crate::ledger::{Identity, Table};
-use crate::queue::Command;
 use crate::queue::state::State;
 use crate::queue::store::table::Slot;
+use crate::queue::{Command, ONLY_UNREPEATED};
 
 /// The queue and the id of the job.
 pub(super) type PlaceKey = (String, Index);
@@ -136,6 +136,8 @@ impl State {
             Command::AckMany(it) => (&it.queue, &it.receipts[..]),
             Command::AckBatch(it) => (&it.queue, &it.receipts[..]),
             Command::AckAndDequeue(it) => (&it.ack.queue, &it.ack.receipts[..]),
+            // A worker may have got the same delivery in another answer.
+            Command::GiveBack(it) if it.receipts.first() == Some(&ONLY_UNREPEATED) => return,
             Command::GiveBack(it) => (&it.queue, &it.receipts[..]),
             Command::Nack(it) => (&it.queue, one(&it.receipt)),
             Command::Snooze(it) => (&it.queue, one(&it.receipt)),

@@ -167,6 +167,10 @@ impl Handle<PutSchedule> for State {
         if before.is_some_and(|before| !changed && before.payer == *payer) {
             return Ok(SchedulePut { made, changed });
         }
+        if let Some(slot) = self.queues.find(&put.queue).filter(|_| changed) {
+            let job = put.definition.job(&put.queue, &put.schedule, None);
+            self.check_message_makes_sense(&job.enqueue, self.queues[slot].policy())?;
+        }
         let before = before.cloned().unwrap_or_default();
         let is_retimed = before.definition.timing != put.definition.timing;
         let definition = (*put.definition).clone();
@@ -336,6 +340,7 @@ impl State {
             return;
         };
         self.ledger.set_payer(Some(firing.payer.as_ref().unwrap_or(&schedule.payer).clone()));
+        self.note_quota();
         let enqueue = |job| self.enqueue(at, self.first_id(at), New::Job(job)).map_err(|error| error.message);
         let sent = match firing.trouble.as_str() {
             "" => firing.job.as_ref().map(enqueue).transpose(),

@@ -34,7 +34,7 @@ const OUTDATED_MAX: usize = 64;
 impl Job {
     /// A member is never outdated, because its join needs it.
     pub(super) fn can_be_outdated(&self) -> bool {
-        !self.unique.is_empty() && self.stays.is_none() && self.member.is_none()
+        !self.unique.is_empty() && !self.stays.outdated && self.member.is_none()
     }
 }
 
@@ -84,6 +84,7 @@ impl State {
         if let Some(holder) = holder.filter(|id| !left_ms.is_some_and(|left_ms| self.may_replace(*id, left_ms))) {
             return Ok(Admission::Duplicate(holder));
         }
+        holder.map_or(Ok(()), |holder| self.check_not_moving(holder))?;
         self.check_partition_of(&enqueue.queue, submit.partition_key().unwrap_or_default())?;
         let mut enqueue = enqueue.clone();
         let mut ttl_ms = None;
@@ -133,7 +134,9 @@ impl State {
         }
         if !unique.is_empty() || *keep_ms > 0 || join.is_some() || member.is_some() {
             let member = member.as_ref().map(|member| (member.id, member.place));
-            self.jobs.jobs.insert(id, Job { unique, first_ms: job.first_ms, keep_ms: *keep_ms, member, stays: None });
+            self.jobs
+                .jobs
+                .insert(id, Job { unique, first_ms: job.first_ms, keep_ms: *keep_ms, member, stays: Stays::default() });
             self.wait_for_place(slot, id);
         }
         Submitted { id, replaced: job.replaces.unwrap_or(0), ..Submitted::default() }
@@ -164,13 +167,13 @@ impl State {
         let dead = self.jobs.dead_uniques.range((slot, key.to_owned(), 0)..=(slot, key.to_owned(), Index::MAX));
         for id in dead.rev().take(OUTDATED_MAX).map(|(_, _, id)| *id).collect::<Vec<_>>() {
             self.index_dead_job(id, false);
-            self.jobs.jobs.update(&id, |job| job.stays = Some(Stays::Outdated));
+            self.jobs.jobs.update(&id, |job| job.stays.outdated = true);
         }
     }
 
     /// Whether a newer edit was sent while a job was dead.
     pub(in crate::queue) fn is_outdated(&self, id: Index) -> bool {
-        self.jobs.jobs.get(&id).is_some_and(|job| job.stays == Some(Stays::Outdated))
+        self.jobs.jobs.get(&id).is_some_and(|job| job.stays.outdated)
     }
 
     /// Notes that a job is dead, or is not.

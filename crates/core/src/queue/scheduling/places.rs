@@ -5,7 +5,8 @@
 //! that are ready if
 //! - it has had [`DELIVERIES_IN_PLACE_MAX`] deliveries, and neither the message nor its queue sets `max_deliveries`,
 //! - it was snoozed, which no maximum counts, or
-//! - it has no key and a `Receive` has let it time out: clients of SQS release a job to get at the next one.
+//! - it has no key and a `Receive` has released it, or let a second delivery time out: clients of SQS release a job to
+//!   get at the next one.
 //!
 //! A key with an order still offers its messages by their ids, so its later ones wait for the one that gave way.
 //!

@@ -153,6 +153,8 @@ impl State {
             self.requeue_tried(id, now);
             return false;
         }
+        // As on AWS, a first delivery that runs out of time keeps its place, unlike one that is released.
+        let keeps_place = delivery.count == 1 && delivery.deadline_ms.is_some_and(|due_ms| due_ms <= now.stamp_ms);
         let token = delivery.token;
         let consumer = delivery.consumer().to_owned();
         let in_flight = BodyKey::new(id, &message, delivery);
@@ -164,6 +166,8 @@ impl State {
         // A late acknowledgement could not follow a message to another queue, so that one dies as late as it can.
         if self.deliveries_exhausted(id) && !self.moves_dead(slot) {
             self.bury(id, DeadReason::MaxDeliveries, String::new(), now.span_ms);
+        } else if keeps_place {
+            self.requeue(id, now);
         } else {
             self.requeue_tried(id, now);
         }

@@ -31,8 +31,8 @@ pub const PROFILE_BYTES_MAX: usize = 128 * 1024 * 1024;
 const ATTRIBUTE_BYTES: usize = 64;
 const MOVE_BYTES: usize = 1_024;
 /// The trouble of a task that has skipped messages.
-const SOME_STAY: &str =
-    "some jobs stay: they belong to joins, or jobs at the target hold their unique keys or have replaced them";
+const SOME_STAY: &str = "some jobs stay: they belong to joins, are too large for the target, or their unique keys are held \
+    or replaced there; for those that come from no queue with this dead_to, name a target";
 /// The letter of the table in the keys of its records.
 pub(crate) const LETTER: u8 = b'p';
 

@@ -15,6 +15,7 @@ from ..client import Caller
 from ..connection import Request
 from ..errors import Forbidden, NoSuchJob, QueuePartitioned, Refused, StillWaiting, TrineError
 from ..hold import Duration, ms
+from ..placement import partition
 from ..routes import Backoff
 from ..within import within
 from .offers import REFUSALS, if_offered
@@ -30,6 +31,7 @@ Which: TypeAlias = wire.Enqueued | int | str
 CANCELLED = "cancelled"
 # One request waits this long for the end of a job. The leader keeps it that long also if nobody wants the answer any more.
 SLICE_S = 20.0
+MOVES_FOLLOWED_MAX = 8
 UNFINISHED = ("Waiting", "Delayed", "Running")
 
 
@@ -148,7 +150,24 @@ class One:
         return await partitions.follow(attempt)
 
     async def _show(self) -> tuple[str, wire.JobShown]:
-        return await self._find(lambda queue, which: show(self._caller, queue, which), lambda shown: shown.id)
+        return await self._follow(*await self._find(lambda queue, which: show(self._caller, queue, which), lambda shown: shown.id))
+
+    async def _follow(self, queue: str, shown: wire.JobShown) -> tuple[str, wire.JobShown]:
+        """A group knows only where a job has gone from there. This asks the next queues, as far as they answer."""
+        with suppress(TrineError):
+            for _ in range(MOVES_FOLLOWED_MAX):
+                if not (to := shown.moves.to if shown.moves else None):
+                    break
+                there = await show(self._caller, to.queue, {"Id": to.id})
+                if partition(to.queue)[0] == partition(queue)[0]:  # It has come back, after a change of partitions.
+                    queue, shown = to.queue, there
+                    continue
+                if there.state not in UNFINISHED:
+                    shown = shown._replace(summary=f"{shown.summary}; there {there.summary}")
+                if not (there.moves and there.moves.to):
+                    break
+                shown = shown._replace(moves=there.moves)
+        return queue, shown
 
     async def _record(self) -> Record:
         if isinstance(self._which, int):
@@ -204,10 +223,13 @@ class One:
             shown = await await_end(self._caller, record.queue, record.identity, until)
         except (*REFUSALS, QueuePartitioned):
             return await record.poll(until)
-        # A job that has moved back has another id.
-        if (value := await Record(self._caller, record.queue, shown.id).read(RESULT)) is not None:
+        # A job that has moved back has another id, and maybe another partition.
+        queue, shown = await self._follow(record.queue, shown)
+        if queue != record.queue:
+            shown = await await_end(self._caller, queue, shown.id, until)
+        if (value := await Record(self._caller, queue, shown.id).read(RESULT)) is not None:
             return json.loads(value)
-        raise _no_result(record.queue, shown)
+        raise _no_result(queue, shown)
 
 
 def ambiguous(queue: str) -> ValueError:

@@ -256,7 +256,9 @@ fn a_round_holds_its_queue_until_it_ends_or_is_given_up() {
     let task = group.start("q", "small", 0);
     group.run();
     assert_eq!(group.state.deliverable("q"), 2, "a full target holds nothing up");
-    group.steps(Mover::begin("q", task), 2);
+    let round = group.steps(Mover::begin("q", task), 3);
+    assert_eq!(group.state.deliverable("q"), 2, "nor does one that has not answered yet");
+    group.steps(round, 1);
     assert!(group.state.deliverable("q") == 0 && group.explained("q", About::Queue).contains("a move is copying"));
     group.now_ms = 10_000;
     group.next_entry();
@@ -264,10 +266,62 @@ fn a_round_holds_its_queue_until_it_ends_or_is_given_up() {
 }
 
 #[test]
-fn a_task_fails_at_a_body_that_its_target_can_never_hold() {
-    let mut group = Group::with(&["q"]);
-    group.declare("small", Policy { bytes_max: 3, ..Policy::default() });
-    group.submit("q", "large", BatchJob::default());
-    group.move_on("q", "small");
-    assert_eq!((group.task("q").state, group.letters(["q"])), (MoveState::Failed, ["l".into()]));
+fn a_body_that_the_target_can_never_hold_stays_and_holds_up_no_other() {
+    for overflow in [Overflow::Reject, Overflow::DropOldest] {
+        let mut group = Group::with(&["q"]);
+        group.declare("small", Policy { bytes_max: 3, overflow, ..Policy::default() });
+        group.submit("q", "large", BatchJob::default());
+        group.send("q", "a");
+        group.move_on("q", "small");
+        assert_eq!(group.task("q").state, MoveState::Failed);
+        group.send("q", "b");
+        group.kill("q", "small");
+        group.run();
+        assert_eq!(group.letters(["q", "small"]), ["l", "ab"]);
+        assert!(group.state.due_moves().is_empty());
+    }
+}
+
+#[test]
+fn a_job_that_goes_round_takes_its_unique_key_again_or_stays_dead() {
+    for is_held in [false, true] {
+        let mut group = with_dead_letters();
+        group.call(Amend::new("dead", vec![Setting::DeadTo("q".into())])).unwrap();
+        let first = group.submit("q", "a", unique("k"));
+        group.nack("q", true);
+        group.run();
+        let other = is_held.then(|| group.submit("q", "b", unique("k")));
+        group.nack("dead", true);
+        assert_eq!(group.run(), [0]);
+        let back = group.job("q", first);
+        assert_eq!(back.state, if is_held { JobState::Dead } else { JobState::Waiting });
+        assert_eq!(group.job("q", "k").id, other.unwrap_or(back.id));
+    }
+}
+
+#[test]
+fn a_job_goes_back_along_a_chain_and_past_one_without_a_home() {
+    let mut group = Group::with(&["second", "third"]);
+    group.send("third", "xy");
+    group.send("first", "a");
+    for (from, to) in [("first", "second"), ("second", "third")] {
+        group.kill(from, to);
+        group.run();
+    }
+    group.move_on("third", "");
+    group.move_on("second", "");
+    assert_eq!(group.letters(["first", "second", "third"]), ["a", "", "xy"]);
+}
+
+#[test]
+fn a_job_whose_copy_is_on_its_way_is_not_replaced() {
+    let mut group = Group::with(&["q", "to"]);
+    group.submit("q", "a", unique("k"));
+    let task = group.start("q", "to", 0);
+    let round = group.steps(Mover::begin("q", task), 3);
+    let unique = Some(Unique { key: "k".into(), replace: true, latest_ms: 0 });
+    let edit = Submit { unique, ..Submit::new(Enqueue { queue: "q".into(), ..Enqueue::default() }) };
+    assert_eq!(group.call(edit.clone()).unwrap_err().code, ErrorCode::Overloaded);
+    group.finish(round);
+    assert!(matches!(group.call(edit), Ok(Response::Submit(Submitted { replaced: 0, .. }))));
 }

@@ -107,6 +107,7 @@ fn a_dead_message_keeps_its_past_over_two_moves_and_a_task_leaves_only_its_ids()
         ("own", "1"),
         (Header::DIED_IN, "second"),
         (Header::EARLIER, "7@second\n3@first"),
+        (Header::DEATHS, "2"),
         (Header::FIRST_ID, "3@first"),
         (Header::SENT_MS, "7000"),
         (Header::DELIVERIES, "2"),
@@ -261,6 +262,8 @@ fn messages_at_the_limits_move_without_their_past() {
         group.kill("q", "dead");
         assert_eq!(group.run(), [0, 0], "a batch holds one of them");
         assert!(group.messages("dead")[0].attributes.headers == headers && group.state.len() == 2);
+        group.kill("dead", "q");
+        assert!(group.state.due_moves().is_empty(), "nothing would end this circle");
     }
 }
 

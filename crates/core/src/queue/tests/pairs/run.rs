@@ -248,11 +248,6 @@ impl<'a> Run<'a> {
             let (mut mover, mut step) = Mover::begin(&queue, task);
             self.model.is_moving = task > 0 && *queue == *QUEUE;
             while let MoveStep::Ask(request) = step {
-                if let Request::EnqueueBatch(batch) = &*request {
-                    let bytes = batch.messages.iter().map(|message| message.body.len()).sum();
-                    let overflows = batch.queue == QUEUE && !self.model.fits(batch.messages.len(), bytes);
-                    self.model.overflows = overflows.then_some(None);
-                }
                 step = mover.next(self.ask(*request), self.group.now().span_ms);
                 // A job that has come back is in both queues until the next request.
                 if *queue == *QUEUE {

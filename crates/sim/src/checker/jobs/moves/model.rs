@@ -174,10 +174,12 @@ impl Queue {
 
     /// Keeps a message in flight for so long. With 0 it times out.
     fn hide(&mut self, id: u64, visibility_ms: u32) {
+        let Message { deliveries, until_ms, .. } = self.messages[&id];
+        let keeps_place = deliveries == 1 && until_ms.is_some_and(|until_ms| until_ms <= self.now_ms);
         self.change(id).until_ms = (visibility_ms > 0).then_some(self.now_ms + u64::from(visibility_ms));
         if visibility_ms == 0 && self.is_exhausted(id) && !self.moves_dead {
             self.change(id).died = Some(self.index);
-        } else if visibility_ms == 0 && !self.old_rules {
+        } else if visibility_ms == 0 && !self.old_rules && !keeps_place {
             self.give_way(id);
         }
     }
