@@ -106,7 +106,10 @@ mod tests {
 
     fn put(key: &str, number: u64) -> LineChange {
         let value = Versioned::new(Version::default(), Some("v".into()));
-        LineChange::Put(key.into(), Line { state: LineState::S, value, tag: tag(number), visits: Visits::default() })
+        LineChange::Put(
+            key.into(),
+            Line { state: LineState::S, value, tag: tag(number), until_us: u64::MAX, visits: Visits::default() },
+        )
     }
 
     #[test]

@@ -222,6 +222,10 @@ bugs! {
         UnevictableValueEvicted,
         /// A late report of an eviction makes the home forget the copy that the node has read since.
         LateReportCounts,
+        /// The removal of an expired value waits behind the requests of its key, which still see the value.
+        ExpiryWaitsItsTurn,
+        /// A node serves an expired value until the home invalidates its line.
+        LineOutlivesValue,
         /// The leases of one home have no numbers, so a grant under one also counts under the next.
         LeasesNotNumbered,
         /// A registration counts at any home, even if it was meant for the previous one.

@@ -74,6 +74,8 @@ pub const HISTORY: u32 = 4;
 pub const PROGRESS: u32 = 4;
 /// From here on, the leader asks a node before its waiting dequeue takes messages, and the entry names that dequeue.
 pub const PROBES: u32 = 4;
+/// From here on, a key's time to live counts outages, and a fill says how long its value lasts.
+pub const EXACT_EXPIRY: u32 = 4;
 /// The level after the highest. Tests and the simulator rehearse an upgrade to it.
 pub const REHEARSAL: u32 = HIGHEST + 1;
 

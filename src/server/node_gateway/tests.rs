@@ -81,7 +81,7 @@ impl Bench {
         let group = GroupId(self.ring.group_of_key(key));
         let tag = LeaseTag { term: 1, number: 1 };
         let value = Versioned::new(Version { epoch: 4, count: 2 }, Some("held".into()));
-        let line = Line { state: LineState::M, value, tag, visits: Visits::default() };
+        let line = Line { state: LineState::M, value, tag, until_us: u64::MAX, visits: Visits::default() };
         self.lines.apply(group, vec![LineChange::Lease(tag, until_us), LineChange::Put(key.into(), line)]);
     }
 

@@ -132,7 +132,10 @@ fn start(script: impl FnOnce(&Arc<ReplyTable>, &Arc<SharedLines>) -> Vec<Effects
 
 fn line(key: &str) -> LineChange {
     let value = Versioned::new(Version::default(), None);
-    LineChange::Put(key.into(), Line { state: LineState::S, value, tag: tag(), visits: Visits::default() })
+    LineChange::Put(
+        key.into(),
+        Line { state: LineState::S, value, tag: tag(), until_us: u64::MAX, visits: Visits::default() },
+    )
 }
 
 fn tag() -> LeaseTag {

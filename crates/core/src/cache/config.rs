@@ -64,6 +64,11 @@ impl Config {
         self.evictable.iter().any(|prefix| key.starts_with(prefix.as_str()))
     }
 
+    /// How long a node may serve a value with so much time left. The home's clocks count whole milliseconds.
+    pub(super) fn line_life_us(&self, left_ms: u64) -> u64 {
+        left_ms.saturating_sub(1).saturating_mul(1_000_u64.saturating_sub(self.drift_ppm.div_ceil(1_000)))
+    }
+
     /// The length of a lease for its holder, who counts from before it sent the request.
     pub fn holder_lease_us(&self) -> u64 {
         self.lease_us - self.lease_us * self.drift_ppm / 1_000_000

@@ -21,6 +21,8 @@ pub struct Line {
     pub value: Versioned,
     /// The lease that the line depends on: it is not served under another one.
     pub tag: LeaseTag,
+    /// The value may have expired from this instant of the node's monotonic clock on.
+    pub until_us: u64,
     /// The count of its hits, for eviction.
     pub visits: Visits,
 }
@@ -28,7 +30,7 @@ pub struct Line {
 impl Line {
     /// A copy without the shared counter, which would cost every hit two atomic operations.
     fn seen(&self) -> Self {
-        Self { state: self.state, value: self.value.clone(), tag: self.tag, visits: Visits::default() }
+        Self { value: self.value.clone(), visits: Visits::default(), ..*self }
     }
 }
 
@@ -81,7 +83,7 @@ impl ByState {
 pub struct Found {
     /// The line as it was then.
     pub line: Line,
-    /// The lease's expiry, in microseconds of the node's monotonic clock.
+    /// The expiry of the lease or the value, in microseconds of the node's monotonic clock.
     pub until_us: u64,
 }
 
@@ -139,7 +141,7 @@ impl Lines {
     fn current(&self, key: &str) -> Option<(&Line, u64)> {
         let line: &Line = self.lines.get(key)?;
         let (tag, until_us) = self.lease?;
-        (line.tag == tag).then_some((line, until_us))
+        (line.tag == tag).then_some((line, until_us.min(line.until_us)))
     }
 
     /// How many lines there are.

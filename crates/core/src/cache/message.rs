@@ -41,7 +41,7 @@ pub struct Versioned {
     /// The content type that its writer gave; empty for none.
     #[serde(default)]
     pub content_type: String,
-    /// When it expires, in log time; 0 for never. A key that expires has no owner.
+    /// When it expires, by the [`Clocks`](super::Clocks); 0 for never. A key that expires has no owner.
     #[serde(default)]
     pub expires_ms: u64,
 }
@@ -146,7 +146,17 @@ pub enum ToNode {
     /// That lease has expired for the home: register again.
     Lapsed { tag: LeaseTag },
     /// Answers `BusRd`. In state I the value may be used once and not be kept.
-    Filled { request: u64, key: String, tag: LeaseTag, state: LineState, value: Versioned, writer: Option<NodeId> },
+    Filled {
+        request: u64,
+        key: String,
+        tag: LeaseTag,
+        state: LineState,
+        value: Versioned,
+        writer: Option<NodeId>,
+        /// The time that the value has left to live, if it expires. From feature level 4.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        left_ms: Option<u64>,
+    },
     /// Answers `BusRdX`: the write is done, and its version is (`epoch`, 0). `sum`: the result of an addition. `owns`:
     /// the node owns the line under `tag`; otherwise it was a write-through, or another write has followed already.
     Owned {

@@ -87,6 +87,8 @@
 //! | a batch enters the log when its copies are gone | `BatchBeforeCopiesAreGone` | one of its keys is read new, and another one old | `Batched` |
 //! | an atomic batch is checked before it writes | `AtomicBatchHalfWritten` | a value is read whose batch was refused | `Batched` |
 //! | only evictable values are evicted | `UnevictableValueEvicted` | a result or a counter is lost | `Full` |
+//! | an expired value goes before its key's next request | `ExpiryWaitsItsTurn` | a counter that always has a write under way never expires | the simulator's bank |
+//! | a line ends with its value | `LineOutlivesValue` | a node serves an expired value until the home has invalidated it | the simulator's bank |
 //! | a report counts for older copies only | `LateReportCounts` | a write does not wait for the copy that the node has read since | `Reported` |
 //!
 //! Two rules are in the log's own state machine and have no such bug, because every replica must apply the same: an
@@ -109,6 +111,7 @@
 
 mod agent;
 mod client_copies;
+mod clocks;
 mod config;
 mod eviction;
 mod home;
@@ -121,6 +124,7 @@ mod steps;
 
 pub use agent::{Agent, AgentOut, AgentTurn, CacheOperation, Counts, Stats};
 pub use client_copies::{ClientCopies, ClientCopiesOut};
+pub use clocks::Clocks;
 pub use config::{Config, LINE_OVERHEAD_BYTES};
 pub use eviction::Visits;
 pub use home::{

@@ -86,7 +86,7 @@ pub enum Expires {
     Never,
     /// So many milliseconds after its write is in the log.
     In(u64),
-    /// At this instant of log time.
+    /// At this instant of the [`Clocks`](super::Clocks).
     At(u64),
 }
 

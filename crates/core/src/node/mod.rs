@@ -59,7 +59,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use crate::bugs::{self, Bug};
-use crate::cache::{Agent, ClientCopies, LeaderView};
+use crate::cache::{Agent, ClientCopies, Clocks, LeaderView};
 use crate::ids::{Index, NodeId, Now};
 use crate::level;
 use crate::raft::{self, InitialState, PieceWanted, Raft};
@@ -413,18 +413,23 @@ impl Replica {
         raft.membership().contains(raft.replica()) || self.leads()
     }
 
+    /// The time by which the cache's values expire. Only a leader knows it.
+    pub fn clocks(&self, now: Now) -> Clocks {
+        let raft = &self.member.raft;
+        Clocks { log_ms: raft.log_time_ms(now), span_ms: raft.span_time_ms(now), uncounted_ms: raft.uncounted_ms(now) }
+    }
+
     /// This node's leadership as the home needs to know it.
     fn leader_view(&self, now: Now) -> LeaderView {
         let member = &self.member;
         // A leader's term begins with a no-op: once the no-op is applied, so are all entries of earlier terms.
         let settled = bugs::has(Bug::HomeBeforeNoOp) || member.machine.applied().term == member.raft.term();
         let now_us = now.mono_us;
-        let log_ms = member.raft.log_time_ms(now);
         LeaderView {
             now_us,
             leader_until_us: member.raft.lease_until_us(),
             settled,
-            log_ms,
+            clocks: self.clocks(now),
             redis: self.redis_status(),
         }
     }

@@ -57,7 +57,10 @@ mod tests {
         let value = Versioned::new(Version { epoch, count: 0 }, None);
         let mut lines = Lines::default();
         lines.apply(LineChange::Lease(tag, until_us));
-        lines.apply(LineChange::Put("k".into(), Line { state, value, tag, visits: Visits::default() }));
+        lines.apply(LineChange::Put(
+            "k".into(),
+            Line { state, value, tag, until_us: u64::MAX, visits: Visits::default() },
+        ));
         lines
     }
 

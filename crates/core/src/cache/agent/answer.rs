@@ -25,6 +25,7 @@ struct Fill {
     state: LineState,
     value: Versioned,
     writer: Option<NodeId>,
+    left_ms: Option<u64>,
 }
 
 /// The fields of a [`ToNode::Owned`].
@@ -69,8 +70,8 @@ impl Agent {
             ToNode::Registered { tag, round } => self.registered(turn, tag, round),
             ToNode::Renewed { tag, round } => self.renewed(turn, tag, round),
             ToNode::Lapsed { tag } => self.lapsed_at_home(turn, tag),
-            ToNode::Filled { request, key, tag, state, value, writer } => {
-                self.filled(turn, Fill { request, key, tag, state, value, writer });
+            ToNode::Filled { request, key, tag, state, value, writer, left_ms } => {
+                self.filled(turn, Fill { request, key, tag, state, value, writer, left_ms });
             }
             ToNode::Owned { write, key, tag, epoch, owns, sum, steps } => {
                 self.granted(turn, &Grant { write, key, tag, epoch, owns, sum, steps });
@@ -105,9 +106,17 @@ impl Agent {
         if poisoned {
             mark(Rare::FillPoisoned);
         }
-        let kept = if poisoned { LineState::I } else { fill.state };
-        // A copy that is kept will be invalidated before the key changes, so every operation that waits may use it.
-        let usable = if kept == LineState::I { reading.usable } else { usize::MAX };
+        let left_ms = fill.left_ms.filter(|_| !bugs::has(Bug::LineOutlivesValue));
+        let until_us = left_ms.map_or(u64::MAX, |ms| reading.asked_us.saturating_add(self.config.line_life_us(ms)));
+        let is_over = turn.now_us >= until_us;
+        let kept = if poisoned || is_over { LineState::I } else { fill.state };
+        let usable = match kept {
+            // The operations that came until the invalidation may have come after the expiry.
+            LineState::I if is_over && reading.poisoned_through > 0 => reading.usable.min(1),
+            LineState::I => reading.usable,
+            // A copy that is kept will be invalidated before the key changes, so every operation that waits may use it.
+            _ => usize::MAX,
+        };
         for _ in 0..usable {
             let Some(slot) = self.slots.get_mut(key) else { break };
             if slot.waiting.front().is_none_or(|(_, operation)| !operation.reads()) {
@@ -122,7 +131,7 @@ impl Agent {
             }
         }
         if kept != LineState::I {
-            self.keep_copy(turn, key, Clean { state: kept, value: fill.value, writer: fill.writer });
+            self.keep_copy(turn, key, Clean { state: kept, value: fill.value, writer: fill.writer, until_us });
         }
         self.serve_waiting(turn, key);
     }
@@ -240,7 +249,7 @@ impl Agent {
         let may_keep = ended.state != LineState::I && self.lease.tag() == Some(ended.tag) && !leaving.poisoned;
         if may_keep && is_newest {
             let writer = Some(self.node);
-            self.keep_copy(turn, key, Clean { state: ended.state, value: leaving.value, writer });
+            self.keep_copy(turn, key, Clean { state: ended.state, value: leaving.value, writer, until_us: u64::MAX });
         } else {
             self.set(key, State::Invalid);
         }
@@ -266,7 +275,8 @@ impl Agent {
 mod tests {
     use super::super::testing::Scene;
     use super::*;
-    use crate::cache::{AgentOut, Config, Mutation, ToHome};
+    use crate::cache::{AgentOut, Config, LineChange, Mutation, ToHome};
+    use trine_protocol::cache::OnlyIf;
 
     fn is_refused(scene: &mut Scene, (request, write): (u64, WriteId), code: ErrorCode) -> AgentOut {
         let error = Error::new(code, "");
@@ -306,6 +316,25 @@ mod tests {
         let owned = ToNode::Owned { write, key: "k".into(), tag, epoch: 9, owns: true, sum: None, steps: None };
         let out = scene.act(|agent, turn| agent.handle(turn, owned));
         assert!(matches!(&out.reply[..], [(7, Ok(trine_protocol::Response::Put(_)))]), "{:?}", out.reply);
+    }
+
+    #[test]
+    fn a_line_ends_with_its_value_however_late_the_fill_or_the_invalidation_is() {
+        for (delay_us, is_kept) in [(50_000, true), (100_000, false)] {
+            let mut scene = Scene::new(Config::default());
+            let expiry_us = scene.now_us + 100_000;
+            let mut filled = scene.miss("k", Versioned::new(Version::default(), Some("v".into())));
+            if let ToNode::Filled { left_ms, .. } = &mut filled {
+                *left_ms = Some(100);
+            }
+            scene.now_us += delay_us;
+            let out = scene.act(|agent, turn| agent.handle(turn, filled));
+            assert_eq!((out.reply.len(), out.publish.len()), (1, usize::from(is_kept)));
+            assert!(out.publish.iter().all(|put| matches!(put, LineChange::Put(_, line) if line.until_us < expiry_us)));
+            scene.now_us = expiry_us;
+            let if_absent = CacheOperation::Write(Mutation { only_if: OnlyIf::Absent, ..Mutation::put("w".into()) });
+            assert_eq!(writes(&scene.act(|agent, turn| agent.operation(turn, 7, "k", if_absent))).len(), 1);
+        }
     }
 
     #[test]

@@ -121,7 +121,7 @@ mod tests {
         let Some(ToHome::BusRd { request, .. }) = out.to_home.first() else { panic!("{out:?}") };
         let value = Versioned::new(COPY, value.map(Into::into));
         let (key, state, writer) = ("k".into(), LineState::S, None);
-        let filled = ToNode::Filled { request: *request, key, tag: TAG, state, value, writer };
+        let filled = ToNode::Filled { request: *request, key, tag: TAG, state, value, writer, left_ms: None };
         scene.act(|agent, turn| agent.handle(turn, filled));
         let mut out = scene.act(|agent, turn| agent.tick(turn));
         for _ in 0..4 {

@@ -164,7 +164,7 @@ mod tests {
         let Some(request) = read else { return asked(&out) };
         let state = trine_protocol::cache::LineState::S;
         let value = crate::cache::Versioned::new(Default::default(), None);
-        let filled = ToNode::Filled { request, key: "k".into(), tag: TAG, state, value, writer: None };
+        let filled = ToNode::Filled { request, key: "k".into(), tag: TAG, state, value, writer: None, left_ms: None };
         asked(&scene.act(|agent, turn| agent.handle(turn, filled)))
     }
 

@@ -353,7 +353,8 @@ mod tests {
         assert_eq!(reads.len(), 3);
         let value = crate::cache::Versioned::new(Default::default(), Some("v".into()));
         let state = trine_protocol::cache::LineState::S;
-        let filled = ToNode::Filled { request: reads[0], key: "k".into(), tag, state, value, writer: None };
+        let filled =
+            ToNode::Filled { request: reads[0], key: "k".into(), tag, state, value, writer: None, left_ms: None };
         let out = scene.act(|agent, turn| agent.handle(turn, filled));
         assert!(matches!(&out.reply[..], [(7, Ok(_))]), "{out:?}");
         assert!(matches!(&out.publish[..], [LineChange::Put(..)]), "the copy is kept: {out:?}");

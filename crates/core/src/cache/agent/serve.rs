@@ -69,15 +69,17 @@ impl Agent {
         self.serve_waiting(turn, &key);
     }
 
-    /// Whether the line is here in that version, and nothing in progress would change it.
-    pub fn is_stable(&self, key: &str, version: Version) -> bool {
-        let Some(slot) = self.slots.get(key) else { return false };
-        let here = match &slot.state {
-            State::Clean(clean) => clean.value.version == version,
-            State::Owned(owned) => owned.value.version == version && owned.unflushed.is_empty() && !owned.leaving,
-            State::Invalid | State::Reading(_) | State::Writing(_) | State::Leaving(_) => false,
+    /// When the value may expire, if the line is here in that version and nothing in progress would change it.
+    pub fn stable_until_us(&self, key: &str, version: Version) -> Option<u64> {
+        let slot = self.slots.get(key)?;
+        let until_us = match &slot.state {
+            State::Clean(clean) if clean.value.version == version => clean.until_us,
+            State::Owned(owned) if owned.value.version == version && owned.unflushed.is_empty() && !owned.leaving => {
+                u64::MAX
+            }
+            _ => return None,
         };
-        here && slot.waiting.iter().all(|(_, operation)| !matches!(operation, CacheOperation::Write(_)))
+        slot.waiting.iter().all(|(_, operation)| operation.reads()).then_some(until_us)
     }
 
     /// The journal is on disk up to this ticket. Its writes become visible, if the lease, checked again now, is valid.
@@ -146,6 +148,11 @@ impl Agent {
                     false
                 }
             },
+            Some(State::Clean(clean)) if turn.now_us >= clean.until_us => {
+                turn.out.retract(key);
+                self.set(key, State::Invalid);
+                self.serve(turn, key, caller, operation)
+            }
             Some(State::Clean(_)) => self.serve_clean(turn, key, caller, operation),
             Some(State::Owned(_)) => self.serve_owned(turn, key, caller, operation),
             Some(State::Reading(_) | State::Writing(_) | State::Leaving(_)) | None => false,
@@ -221,7 +228,8 @@ impl Agent {
         self.flushing.push_back((ticket, key.to_owned()));
         if bugs::has(Bug::ShownBeforeJournal) {
             let tag = self.lease.tag().unwrap_or_default();
-            let line = Line { state: LineState::M, value: value.clone(), tag, visits: Visits::default() };
+            let line =
+                Line { state: LineState::M, value: value.clone(), tag, until_us: u64::MAX, visits: Visits::default() };
             turn.out.publish(key.into(), line);
         }
         turn.out.journal.push(JournalRecord::Written { key: key.to_owned(), dirty: value });
@@ -276,7 +284,13 @@ impl Agent {
         let Some(slot) = self.slots.get(key) else { return };
         let reading = match &slot.state {
             State::Reading(reading) => Reading { request, ..reading.clone() },
-            _ => Reading { first_request: request, request, usable: slot.waiting.len(), poisoned_through: 0 },
+            _ => Reading {
+                asked_us: turn.now_us,
+                first_request: request,
+                request,
+                usable: slot.waiting.len(),
+                poisoned_through: 0,
+            },
         };
         self.set(key, State::Reading(reading));
         turn.out.to_home.push(ToHome::BusRd { request, key: key.to_owned(), tag });
@@ -372,13 +386,13 @@ impl Agent {
     /// Shows readers the line as it is now.
     pub(super) fn publish(&mut self, turn: &mut AgentTurn<'_>, key: &str) {
         let (Some(tag), Some((key, slot))) = (self.lease.tag(), self.slots.get_key_value(key)) else { return };
-        let (state, value) = match &slot.state {
-            State::Owned(owned) => (LineState::M, owned.value.clone()),
-            State::Clean(clean) => (clean.state, clean.value.clone()),
+        let (state, value, until_us) = match &slot.state {
+            State::Owned(owned) => (LineState::M, owned.value.clone(), u64::MAX),
+            State::Clean(clean) => (clean.state, clean.value.clone(), clean.until_us),
             _ => return,
         };
         let visits = slot.place.map(|place| self.order.visits(place).clone()).unwrap_or_default();
-        turn.out.publish(Arc::clone(key), Line { state, value, tag, visits });
+        turn.out.publish(Arc::clone(key), Line { state, value, tag, until_us, visits });
     }
 
     /// The answer to the write-back of a line that is clean here.

@@ -79,12 +79,16 @@ pub(super) struct Clean {
     pub(super) state: LineState,
     pub(super) value: Versioned,
     pub(super) writer: Option<NodeId>,
+    /// The value may have expired from this instant on.
+    pub(super) until_us: u64,
 }
 
 /// A node repeats the request until it is answered, and the answer to any duplicate counts: the next one may leave
 /// before a slow answer arrives.
-#[derive(Clone, Debug, Hash)]
+#[derive(Clone, Debug)]
 pub(super) struct Reading {
+    /// When the request was sent first. The time that the value has left counts from then.
+    pub(super) asked_us: u64,
     /// The number under which the request was sent first.
     pub(super) first_request: u64,
     /// The number of its newest duplicate.
@@ -94,6 +98,14 @@ pub(super) struct Reading {
     pub(super) usable: usize,
     /// An invalidation has overtaken the fills of the copies up to this one. They may be used once and not be kept.
     pub(super) poisoned_through: u64,
+}
+
+/// Leaves out the time, because no value of the model expires.
+impl Hash for Reading {
+    fn hash<H: Hasher>(&self, hasher: &mut H) {
+        let Self { asked_us: _, first_request, request, usable, poisoned_through } = self;
+        (first_request, request, usable, poisoned_through).hash(hasher);
+    }
 }
 
 impl Reading {

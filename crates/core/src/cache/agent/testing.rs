@@ -40,7 +40,15 @@ impl Scene {
     pub(super) fn miss(&mut self, key: &str, value: Versioned) -> ToNode {
         let asked = self.act(|agent, turn| agent.operation(turn, 1, key, CacheOperation::Get));
         let [ToHome::BusRd { request, .. }] = asked.to_home[..] else { panic!("{asked:?}") };
-        ToNode::Filled { request, key: key.to_owned(), tag: TAG, state: LineState::S, value, writer: None }
+        ToNode::Filled {
+            request,
+            key: key.to_owned(),
+            tag: TAG,
+            state: LineState::S,
+            value,
+            writer: None,
+            left_ms: None,
+        }
     }
 }
 

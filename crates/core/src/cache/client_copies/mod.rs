@@ -27,11 +27,14 @@
 //!   of them before it may keep more.
 //! - While a client has an unanswered notice, its lease is not prolonged: a client that does not answer delays a write
 //!   by one lease at most.
+//! - No lease outlasts the value of one of its copies. The client is told to drop such a copy one lease earlier.
 //!
 //! # Caveats
 //! - A client that vanishes delays the next write of a key that it had a copy of by up to [`COPY_LEASE_MS`].
 //! - When a line that was evicted is read again, its clients' copies go first.
 //! - After a restart the cache waits for one lease of copies before it serves, whether there were any copies or not.
+
+mod by_key;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
@@ -44,11 +47,14 @@ use crate::ids::GroupId;
 
 use super::agent::CacheOperation;
 use super::message::ToHome;
+use by_key::HoldersByKey;
 
 /// Messages that may be held. One more is dropped, as the bus allows, and its sender repeats it.
 const HELD_MAX: usize = 4_096;
 /// The shortest lease worth a copy.
 const LEASE_US_MIN: u64 = 20_000;
+/// A value has no copies for so long before it expires: one lease.
+const EXPIRY_LEAD_US: u64 = COPY_LEASE_MS as u64 * 1_000;
 
 /// Copies that a client with too many of them is asked to drop at once.
 const RECALLED: usize = 256;
@@ -103,8 +109,7 @@ pub struct ClientCopies {
     group: GroupId,
     drift_ppm: u64,
     holders: BTreeMap<u64, Holder>,
-    /// The clients with a copy of each key.
-    holders_by_key: BTreeMap<String, BTreeSet<u64>>,
+    holders_by_key: HoldersByKey,
     /// Messages to the home that wait for copies to go.
     held: VecDeque<ToHome>,
     /// Writes that wait for a key's copies to go.
@@ -162,18 +167,19 @@ impl ClientCopies {
     }
 
     /// Grants a copy of a stable line to a client that has read it. `bus_lease_us` is how long the node's bus lease
-    /// still lasts.
+    /// still lasts, and `until_us` when the value may expire.
     pub fn grant(
         &mut self,
         now_us: u64,
         client: u64,
         key: &str,
+        until_us: u64,
         bus_lease_us: u64,
         out: &mut ClientCopiesOut,
     ) -> Option<CopyLease> {
         self.expire(now_us);
         let closing = self.held.iter().any(|message| matches!(gate(message), Gate::All));
-        if closing || self.waiting.contains_key(key) {
+        if closing || self.waiting.contains_key(key) || until_us <= now_us + EXPIRY_LEAD_US {
             return None;
         }
         if !self.holders.contains_key(&client) {
@@ -196,7 +202,7 @@ impl ClientCopies {
             return None;
         }
         holder.keys.insert(key.to_owned());
-        self.holders_by_key.entry(key.to_owned()).or_default().insert(client);
+        self.holders_by_key.insert(key, client, until_us);
         Some(lease)
     }
 
@@ -222,7 +228,7 @@ impl ClientCopies {
         let lease_us = self.lease_us(bus_lease_us);
         let holder = self.holders.get_mut(&client)?;
         if let (true, Some(lease_us)) = (holder.notices.is_empty(), lease_us) {
-            holder.until_us = holder.until_us.max(now_us + lease_us);
+            holder.until_us = holder.until_us.max(self.holders_by_key.next_expiry_us().min(now_us + lease_us));
         }
         let left_us = holder.until_us.saturating_sub(now_us);
         let lease_ms = left_us.saturating_sub(left_us * self.drift_ppm / 1_000_000) / 1_000;
@@ -238,7 +244,7 @@ impl ClientCopies {
         } else {
             for key in keys {
                 holder.keys.remove(&key);
-                remove_holder(&mut self.holders_by_key, &key, client);
+                self.holders_by_key.remove(&key, client);
             }
         }
         self.tend(now_us, out);
@@ -311,12 +317,16 @@ impl ClientCopies {
 
     /// Whether nothing waits for [`Self::tend`], and no lease ends until this instant.
     pub fn rests(&self, until_us: u64) -> bool {
-        self.held.is_empty() && self.waiting.is_empty() && (self.holders.is_empty() || self.next_expiry_us > until_us)
+        self.held.is_empty()
+            && self.waiting.is_empty()
+            && (self.holders.is_empty() || self.next_expiry_us > until_us)
+            && self.holders_by_key.next_expiry_us() > until_us + EXPIRY_LEAD_US
     }
 
     /// Sends the messages and starts the writes that waited for copies which are gone now.
     pub fn tend(&mut self, now_us: u64, out: &mut ClientCopiesOut) {
         self.expire(now_us);
+        self.recall_expiring(now_us, out);
         for message in std::mem::take(&mut self.held) {
             if self.is_open(now_us, &message) {
                 out.to_home.push(message);
@@ -350,13 +360,13 @@ impl ClientCopies {
     fn remove(&mut self, client: u64) {
         let Some(holder) = self.holders.remove(&client) else { return };
         for key in holder.keys {
-            remove_holder(&mut self.holders_by_key, &key, client);
+            self.holders_by_key.remove(&key, client);
         }
     }
 
     /// Tells the clients that have a copy of a key to drop it.
     fn notify(&mut self, key: &str, out: &mut ClientCopiesOut) {
-        for client in self.holders_by_key.get(key).into_iter().flatten() {
+        for client in self.holders_by_key.clients(key) {
             let Some(holder) = self.holders.get_mut(client) else { continue };
             if !holder.must_drop(key) {
                 out.notify.push((*client, holder.notify(self.group, &mut self.last_notice, vec![key.to_owned()])));
@@ -375,21 +385,22 @@ impl ClientCopies {
         out.notify.push((client, holder.notify(self.group, &mut self.last_notice, keys)));
     }
 
+    /// Tells the clients to drop the copies whose values expire within a lease.
+    fn recall_expiring(&mut self, now_us: u64, out: &mut ClientCopiesOut) {
+        for (client, keys) in self.holders_by_key.take_expiring(now_us + EXPIRY_LEAD_US) {
+            let Some(holder) = self.holders.get_mut(&client) else { continue };
+            for keys in keys.chunks(RECALLED) {
+                out.notify.push((client, holder.notify(self.group, &mut self.last_notice, keys.to_vec())));
+            }
+        }
+    }
+
     /// Tells all clients to drop all copies.
     fn notify_all(&mut self, out: &mut ClientCopiesOut) {
         for (client, holder) in &mut self.holders {
             if !holder.must_drop_all() {
                 out.notify.push((*client, holder.notify(self.group, &mut self.last_notice, Vec::new())));
             }
-        }
-    }
-}
-
-fn remove_holder(holders_by_key: &mut BTreeMap<String, BTreeSet<u64>>, key: &str, client: u64) {
-    if let Some(clients) = holders_by_key.get_mut(key) {
-        clients.remove(&client);
-        if clients.is_empty() {
-            holders_by_key.remove(key);
         }
     }
 }

@@ -28,7 +28,7 @@ impl Scene {
     }
 
     fn grant(&mut self, client: u64, key: &str) -> Option<CopyLease> {
-        self.copies.grant(self.now_us, client, key, LONG_US, &mut self.out)
+        self.copies.grant(self.now_us, client, key, u64::MAX, LONG_US, &mut self.out)
     }
 
     fn pass(&mut self, message: ToHome) -> bool {
@@ -110,9 +110,9 @@ fn a_lease_begins_anew_under_its_number_and_ends_with_the_bus_lease() {
     assert_eq!(scene.copies.renew(scene.now_us, 7, lease.number + 1, LONG_US), None, "another number");
     let kept = scene.copies.renew(scene.now_us, 7, lease.number, LONG_US).expect("it holds");
     assert_eq!((kept.number, kept.lease_ms), (lease.number, 396));
-    let short = scene.copies.grant(scene.now_us, 8, "k", 100_000, &mut scene.out).expect("a copy");
+    let short = scene.copies.grant(scene.now_us, 8, "k", u64::MAX, 100_000, &mut scene.out).expect("a copy");
     assert_eq!(short.lease_ms, 99);
-    assert_eq!(scene.copies.grant(scene.now_us, 9, "k", 10_000, &mut scene.out), None, "not worth it");
+    assert_eq!(scene.copies.grant(scene.now_us, 9, "k", u64::MAX, 10_000, &mut scene.out), None, "not worth it");
     assert_eq!(scene.copies.clients(), 2);
 }
 
@@ -122,7 +122,7 @@ fn without_the_rule_a_copy_outlives_the_bus_lease() {
     let bus_lease_us = 100_000;
     let given = bugs::with(Bug::CopyOutlivesBusLease, || {
         let mut copies: ClientCopies = ClientCopies::new(GroupId(0), 10_000, 1_000, false);
-        copies.grant(1_000, 7, "k", bus_lease_us, &mut ClientCopiesOut::default())
+        copies.grant(1_000, 7, "k", u64::MAX, bus_lease_us, &mut ClientCopiesOut::default())
     });
     assert!(given.is_some_and(|lease| u64::from(lease.lease_ms) * 1_000 > bus_lease_us), "{given:?}");
 }
@@ -254,4 +254,27 @@ fn a_report_leaves_out_the_keys_of_which_clients_may_have_copies() {
     assert_eq!(scene.told(), [], "the client keeps its copy");
     scene.copies = ClientCopies::new(GroupId(3), 10_000, scene.now_us, true);
     assert_eq!(reported(&mut scene), [""; 0], "an earlier process may have granted any");
+}
+
+#[test]
+fn no_lease_outlasts_the_value_of_a_copy() {
+    for answers in [true, false] {
+        let mut scene = Scene::new();
+        let until_us = scene.now_us + LEASE_US * 3 / 2;
+        let grant = |scene: &mut Scene| scene.copies.grant(scene.now_us, 7, "k", until_us, LONG_US, &mut scene.out);
+        let lease = grant(&mut scene).expect("a copy");
+        let renewed_until_us = |scene: &mut Scene| {
+            let renewed = scene.copies.renew(scene.now_us, 7, lease.number, LONG_US).expect("it is in time");
+            scene.now_us + u64::from(renewed.lease_ms) * 1_000
+        };
+        scene.now_us += LEASE_US * 3 / 4;
+        assert!(renewed_until_us(&mut scene) <= until_us, "also before a tick has told the client");
+        scene.pass_time(0);
+        assert_eq!(scene.told(), [(7, 1, vec!["k".to_owned()])]);
+        if answers {
+            scene.drop_copies(7, 1);
+        }
+        assert_eq!(renewed_until_us(&mut scene) > until_us, answers);
+        assert_eq!(grant(&mut scene), None);
+    }
 }

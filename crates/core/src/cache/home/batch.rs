@@ -20,7 +20,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use trine_protocol::cache::{KeyWrite, WriteKeys};
+use trine_protocol::cache::{KeyWrite, OnlyIf, WriteKeys};
 
 use crate::bugs::{self, Bug};
 use crate::cache::memory::{Batch, BatchDone, size_of};
@@ -31,7 +31,7 @@ use crate::marks::{Rare, mark};
 
 use super::directory::{BusRequest, Phase, RequestKind, Transaction};
 use super::evict::Fits;
-use super::{Home, HomeTurn};
+use super::{Home, HomeTurn, expiry};
 
 /// The batches of a home.
 #[derive(Clone, Debug, Default, Hash)]
@@ -141,6 +141,7 @@ impl Home {
         let identity = payer.identity().clone();
         let sum = self.batches.reserved_by(&identity).plus(reserved);
         self.batches.set_reserved(identity.clone(), sum);
+        let has_conditions = batch.request.writes.iter().any(|write| write.only_if() != OnlyIf::Anything);
         // Until the end of this function, one more key than there are is missing.
         let placed = Placed { keys: Vec::new(), missing: keys.len() + 1, identity, reserved, batch: Some(batch) };
         self.batches.placed.insert(id, placed);
@@ -148,7 +149,8 @@ impl Home {
         // No message names this transaction, so it takes an id that none has.
         let hold = Arc::new(Transaction { id: u64::MAX, request, phase: Phase::Held, sent_us: turn.now_us() });
         for key in &keys {
-            if turn.memory.owner(key).is_some() || !self.directory.hold(key, &hold) {
+            let has_expired = has_conditions && expiry::meets_expired(turn, key, &hold.request);
+            if has_expired || turn.memory.owner(key).is_some() || !self.directory.hold(key, &hold) {
                 mark(Rare::BatchMeetsLine);
                 self.directory.entry(key).waiting.push_back(hold.request.clone());
                 self.advance(turn, key);

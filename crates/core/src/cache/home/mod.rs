@@ -67,6 +67,7 @@ use trine_protocol::Error;
 use crate::bugs::{self, Bug};
 use crate::ids::{Incarnation, NodeId, Term};
 
+use super::clocks::Clocks;
 use super::config::Config;
 use super::memory::{Applied, Batch, Command, Memory, Own};
 use super::message::{ToHome, ToNode, WriteId};
@@ -87,8 +88,8 @@ pub struct LeaderView {
     pub leader_until_us: Option<u64>,
     /// Whether it has applied the no-op of its own term, and with it all entries of earlier terms.
     pub settled: bool,
-    /// Log time.
-    pub log_ms: u64,
+    /// The time by which values expire.
+    pub clocks: Clocks,
     /// Whether values are in Redis, and whether it can be reached.
     pub redis: RedisStatus,
 }
@@ -277,11 +278,11 @@ impl Home {
 
     /// Whether no tick until this instant has work.
     pub fn rests(&self, leader: LeaderView, memory: &Memory, until_us: u64) -> bool {
-        let until_ms = leader.log_ms + until_us.saturating_sub(leader.now_us).div_ceil(1_000);
+        let until = leader.clocks.after(until_us.saturating_sub(leader.now_us).div_ceil(1_000));
         leader.redis == RedisStatus::None
             && self.busy.is_empty()
             && self.fill_deadlines.first().is_none_or(|(due_us, _)| *due_us > until_us)
-            && memory.expired(until_ms).next().is_none()
+            && memory.expired(until).next().is_none()
             && self.batches.rests()
             && self.eviction.rests()
     }

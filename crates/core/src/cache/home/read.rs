@@ -31,8 +31,9 @@ impl Home {
                 None => entry.copied = Some(new),
             }
         }
+        let left_ms = turn.leader.clocks.with_outage().left_ms(value.expires_ms);
         let BusRequest { node, number, tag, .. } = *request;
-        turn.send(node, ToNode::Filled { request: number, key: key.to_owned(), tag, state, value, writer });
+        turn.send(node, ToNode::Filled { request: number, key: key.to_owned(), tag, state, value, writer, left_ms });
     }
 
     /// Notes a copy, and returns the state in which the node may keep it. A node that was told that it has the only

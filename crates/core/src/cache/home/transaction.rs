@@ -22,7 +22,7 @@ use crate::marks::{Rare, mark};
 
 use super::directory::{BusRequest, Done, EndingOwnership, Phase, RequestKind, Sharer, Transaction};
 use super::write::was_refused;
-use super::{Committed, Home, HomeTurn, Proposal, fill_rights};
+use super::{Committed, Home, HomeTurn, Proposal, expiry, fill_rights};
 
 /// The outcome of a transaction's command in the log.
 enum Verdict {
@@ -141,6 +141,9 @@ impl Home {
                     self.busy.insert(key.to_owned());
                 }
                 return;
+            }
+            if entry.waiting.front().is_some_and(|next| expiry::meets_expired(turn, key, next)) {
+                return self.remove_first(turn, key);
             }
             let Some(request) = entry.waiting.pop_front() else {
                 self.directory.settle(key, turn.memory.is_backed_by_redis());
@@ -317,6 +320,8 @@ impl Home {
             match entry.abort() {
                 // The next tick tries again.
                 Some(hold @ BusRequest { kind: RequestKind::Hold(_), .. }) => entry.waiting.push_front(hold),
+                // The next request would begin the same removal at once.
+                Some(BusRequest { kind: RequestKind::Expire { .. }, .. }) if !entry.waiting.is_empty() => {}
                 _ => self.advance(turn, &proposal.key),
             }
         }

@@ -44,10 +44,7 @@ impl Home {
             sharers: sharers.map(|(node, _)| node.to_string()).collect(),
             busy: transaction.map(Transaction::explain).unwrap_or_default(),
             waiting: count(entry.map_or(0, |entry| entry.waiting.len())),
-            expires_in_ms: match stored.expires_ms {
-                0 => 0,
-                expires_ms => expires_ms.saturating_sub(leader.log_ms).max(1),
-            },
+            expires_in_ms: leader.clocks.with_outage().left_ms(stored.expires_ms).map_or(0, |left_ms| left_ms.max(1)),
             filling: count(fill_right.map_or(0, |right| right.requests())),
         }
     }

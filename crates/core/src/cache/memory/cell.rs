@@ -74,6 +74,8 @@ pub struct Summary {
     pub evictable: bool,
     /// False for a deleted key that has an owner, or whose deletion Redis lacks.
     pub has_value: bool,
+    /// See [`Versioned::expires_ms`].
+    pub expires_ms: u64,
 }
 
 impl Cell {

@@ -45,6 +45,7 @@ pub use redis::{Lacking, REDIS_KEY};
 use slabs::Slabs;
 use table::{Cells, Entry};
 
+use super::clocks::{Clocks, SPAN_BASE_MS};
 use super::message::{Versioned, WriteId};
 use super::mutation::Expires;
 use super::steps::{Steps, StepsDone};
@@ -247,6 +248,8 @@ pub struct Memory {
     applied: Index,
     /// The values that expire, by time, without those that Redis has.
     expiring: BTreeSet<(u64, String)>,
+    /// Whether a time to live in the current entry counts in span time.
+    counts_outages: bool,
     slabs: Slabs,
     files: Files,
     changed_members: BTreeSet<NodeId>,
@@ -296,6 +299,16 @@ impl Memory {
         self.applied = index;
     }
 
+    /// Says whether a time to live in the current entry counts in span time.
+    pub fn set_counts_outages(&mut self, counts: bool) {
+        self.counts_outages = counts;
+    }
+
+    fn expiry(&self, at: At, ttl_ms: u64) -> u64 {
+        let now_ms = if self.counts_outages { SPAN_BASE_MS.saturating_add(at.span_ms) } else { at.stamp_ms };
+        now_ms.saturating_add(ttl_ms)
+    }
+
     /// Whether the key's ownership has changed since the write was proposed.
     pub fn is_void(&self, own: &Own) -> bool {
         self.owner(&own.key).map(|owner| owner.epoch) != own.replaces
@@ -311,7 +324,7 @@ impl Memory {
         }
         let expires_ms = match own.expires {
             Expires::Never => 0,
-            Expires::In(ttl_ms) => at.stamp_ms.saturating_add(ttl_ms),
+            Expires::In(ttl_ms) => self.expiry(at, ttl_ms),
             Expires::At(expires_ms) => expires_ms,
         };
         let owns = !own.through && expires_ms == 0;
@@ -434,19 +447,26 @@ impl Memory {
         old.map(|(old, _)| old)
     }
 
-    /// The keys that have expired at this instant of log time, the longest overdue first, without those that Redis has.
-    pub fn expired(&self, log_ms: u64) -> impl Iterator<Item = &String> {
+    /// The keys that have expired, without those that Redis has.
+    pub fn expired(&self, now: Clocks) -> impl Iterator<Item = &String> {
         // A group that was restored without its Redis has such keys, too, and nothing else removes them.
-        let formerly_in_redis = (!self.is_backed_by_redis()).then(|| self.expired_in_redis(log_ms));
-        overdue(&self.expiring, log_ms).chain(formerly_in_redis.into_iter().flatten())
+        let formerly_in_redis = (!self.is_backed_by_redis()).then(|| self.expired_in_redis(now));
+        now.overdue(&self.expiring).chain(formerly_in_redis.into_iter().flatten())
+    }
+
+    /// Whether a key still has a value that has expired.
+    pub fn has_expired(&self, key: &str, now: Clocks) -> bool {
+        // Most of the time no key has, and that is quicker to see.
+        self.expired(now).chain(self.expired_in_redis(now)).next().is_some()
+            && self.summary(key).is_some_and(|cell| now.is_past(cell.expires_ms))
     }
 
     /// The keys that begin with `prefix` and come after `after`, in order. Includes deleted keys that have an owner.
-    pub fn keys<'a>(&'a self, prefix: &'a str, after: &'a str) -> impl Iterator<Item = &'a str> {
+    pub fn keys<'a>(&'a self, prefix: &'a str, after: &'a str) -> impl Iterator<Item = (&'a str, Summary)> {
         // A group that was restored without its Redis keeps the deletions that Redis lacks.
         let is_listed = |key, cell: &Summary| cell.has_value || self.owner(key).is_some() || self.is_backed_by_redis();
         let cells = self.walk(after.max(prefix)).take_while(move |(key, _)| key.starts_with(prefix));
-        cells.filter(move |(key, cell)| (after.is_empty() || *key > after) && is_listed(*key, cell)).map(|(key, _)| key)
+        cells.filter(move |(key, cell)| (after.is_empty() || *key > after) && is_listed(*key, cell))
     }
 
     /// The cells from this key on, in order. No value is copied.
@@ -562,10 +582,6 @@ impl Memory {
         }
         Ok(())
     }
-}
-
-fn overdue(expiring: &BTreeSet<(u64, String)>, log_ms: u64) -> impl Iterator<Item = &String> {
-    expiring.iter().take_while(move |(expires_ms, _)| *expires_ms <= log_ms).map(|(_, key)| key)
 }
 
 fn member_key(node: NodeId) -> Vec<u8> {

@@ -198,7 +198,13 @@ impl<'a> Parts<'a> {
 
     pub(super) fn summary(&self) -> Summary {
         let evictable = self.flags & EVICTABLE != 0;
-        Summary { version: self.version, size: self.size(), evictable, has_value: self.has_value() }
+        Summary {
+            version: self.version,
+            size: self.size(),
+            evictable,
+            has_value: self.has_value(),
+            expires_ms: self.expires_ms,
+        }
     }
 }
 

@@ -16,7 +16,7 @@ use crate::bugs::{self, Bug};
 use crate::record::{self, Change, prefix};
 
 use super::packed::{Packed, Parts};
-use super::{Applied, Cell, Memory, Remove, overdue};
+use super::{Applied, Cell, Clocks, Memory, Remove};
 
 /// The record that says that the group uses Redis. It sorts between the generation and the members of the bus.
 pub const REDIS_KEY: &[u8] = &[prefix::META, b'm', b'a', b'i', b'n'];
@@ -108,9 +108,9 @@ impl Memory {
         !self.redis.enabled || self.cells.get(key).is_some_and(is_newer)
     }
 
-    /// The keys whose value has expired at this instant of log time and is in Redis, the longest overdue first.
-    pub fn expired_in_redis(&self, log_ms: u64) -> impl Iterator<Item = &String> {
-        overdue(&self.redis.expiring, log_ms)
+    /// The keys whose value has expired and is in Redis.
+    pub fn expired_in_redis(&self, now: Clocks) -> impl Iterator<Item = &String> {
+        now.overdue(&self.redis.expiring)
     }
 
     pub(super) fn use_redis(&mut self) -> Applied {
@@ -196,15 +196,18 @@ mod tests {
         assert_eq!(lacking(&memory), [vec!["early"], vec![]]);
         // Of a value that expires, only the reminder stays here. Redis is told of its end.
         apply(&mut memory, 9, &through("t", Some("v"), Expires::In(50)));
-        assert!(memory.is_authoritative("t") && memory.expired(150).eq(["t"]));
+        assert!(memory.is_authoritative("t") && memory.expired(Clocks::default().after(150)).eq(["t"]));
         assert_eq!(apply(&mut memory, 10, &flushed("t", 9)), Applied::Noted);
         assert_eq!((lacking(&memory), memory.is_authoritative("t")), ([vec!["early"], vec![]], false));
-        assert!(memory.expired(150).next().is_none() && memory.expired_in_redis(149).next().is_none());
-        assert!(memory.expired_in_redis(150).eq(["t"]));
+        assert!(
+            memory.expired(Clocks::default().after(150)).next().is_none()
+                && memory.expired_in_redis(Clocks::default().after(149)).next().is_none()
+        );
+        assert!(memory.expired_in_redis(Clocks::default().after(150)).eq(["t"]));
         let remove = Command::Remove(Remove { key: "t".into(), version: Version { epoch: 9, count: 0 } });
         assert_eq!(apply(&mut memory, 11, &remove), Applied::Removed);
         assert_eq!((lacking(&memory), memory.is_authoritative("t")), ([vec!["early"], vec!["t"]], true));
-        assert_eq!(memory.expired_in_redis(150).next(), None);
+        assert_eq!(memory.expired_in_redis(Clocks::default().after(150)).next(), None);
         assert_eq!(apply(&mut memory, 12, &flushed("t", 11)), Applied::Noted);
         assert_eq!((memory.is_authoritative("t"), memory.bytes()), (false, 6));
     }

@@ -118,7 +118,7 @@ impl Bus {
             now_us: self.now_us,
             leader_until_us: Some(self.leader_until_us),
             settled: true,
-            log_ms: 0,
+            clocks: Default::default(),
             redis: crate::cache::RedisStatus::None,
         }
     }
@@ -411,7 +411,7 @@ fn what_was_refused_is_not_done_by_a_late_copy() {
         now_us: 5_000_000,
         leader_until_us: Some(9_000_000),
         settled: true,
-        log_ms: 0,
+        clocks: Default::default(),
         redis: crate::cache::RedisStatus::None,
     };
     let mut says = |number: usize, message: ToHome| {

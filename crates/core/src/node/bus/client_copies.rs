@@ -48,11 +48,11 @@ impl Replica {
     /// Answers a read of a client that wants to keep a copy.
     pub(crate) fn got_copy(&mut self, step: &mut Step, client: u64, key: &str, got: Got) -> Response {
         let now_us = step.now.mono_us;
-        let kept = got.state != LineState::I && self.agent.is_stable(key, got.version);
+        let stable_until_us = self.agent.stable_until_us(key, got.version).filter(|_| got.state != LineState::I);
         let left_us = self.agent.lease_left_us(now_us);
-        let grant =
-            |copies: &mut ClientCopies, _, out: &mut ClientCopiesOut| copies.grant(now_us, client, key, left_us, out);
-        let lease = if kept { self.with_copies(step, grant) } else { None };
+        let lease = stable_until_us.and_then(|until_us| {
+            self.with_copies(step, |copies, _, out| copies.grant(now_us, client, key, until_us, left_us, out))
+        });
         Response::GetCopy(CopyGot { got, lease })
     }
 

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use crate::cache::{Filed, HomeOut, Memory, RedisAnswer, RedisCall, StoreRefusal, ToNode, Versioned};
 use crate::ids::{NodeId, Term};
 use crate::marks::{Rare, mark};
-use crate::record;
+use crate::{level, record};
 
 use crate::node::apply::FetchFor;
 use crate::node::bus::redis::MainMemory;
@@ -55,7 +55,10 @@ fn filed(memory: &Memory, key: &str, value: &Versioned) -> Option<Filed> {
 impl Replica {
     /// Hands out the home's messages to nodes and to Redis, each as soon as it has its value.
     pub(crate) fn send_for_home(&mut self, step: &mut Step, out: HomeOut) {
-        for (node, message) in out.to_node {
+        for (node, mut message) in out.to_node {
+            if let ToNode::Filled { left_ms, .. } = &mut message {
+                left_ms.take_if(|_| self.roster.level() < level::EXACT_EXPIRY);
+            }
             let filed = match &message {
                 ToNode::Filled { key, value, .. } => filed(self.member.machine.memory(), key, value),
                 _ => None,

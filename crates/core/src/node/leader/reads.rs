@@ -7,9 +7,8 @@
 
 use std::collections::BTreeMap;
 
-use trine_protocol::cache::Keys;
 use trine_protocol::cluster::BackupBegun;
-use trine_protocol::limits::{KEYS_MAX, QUEUES_LISTED_MAX};
+use trine_protocol::limits::QUEUES_LISTED_MAX;
 use trine_protocol::lock::{Inspected, LockExplained, Observe, Observed};
 use trine_protocol::queue::{
     About, Cause, ExplainQueue, ExplainedQueue, ListSchedules, Peeked, PeekedMessage, QueueLine, Queues, Sources,
@@ -147,8 +146,7 @@ impl Replica {
             Request::ListFences(list) => Ok(Response::ListFences(locks.list_fences(list, now.stamp_ms))),
             Request::Observe(observe) => return self.begin_observing(step, reply_to, payer, observe),
             Request::ListKeys(list) => {
-                let (keys, more) = page(machine.memory().keys(&list.prefix, &list.after).map(str::to_owned), KEYS_MAX);
-                Ok(Response::ListKeys(Keys { keys, more }))
+                machine.memory().list(&list.prefix, &list.after, self.clocks(step.now)).map(Response::ListKeys)
             }
             requests!(Queue, Lock, Log, Leader, Cache, Node, Connection) => Err(not_for_the_leader(&request)),
         };

@@ -407,9 +407,15 @@ impl Operation {
             Self::HandOff(hand_off) => hand_off.effect(),
             Self::Transact(transact) => transact.effect(),
             Self::Own(own) => {
-                Effect { if_token: own.if_token.as_ref(), ..self.transact().map_or(Effect::NONE, Spec::effect) }
+                let steps = self.transact().map_or(Effect::NONE, Spec::effect);
+                let has_spans = steps.has_spans || matches!(own.expires, cache::Expires::In(_));
+                Effect { if_token: own.if_token.as_ref(), has_spans, ..steps }
             }
-            Self::KeepAlive | Self::Reshape(_) | Self::Write(_) => Effect::NONE,
+            Self::Write(batch) => {
+                let has_spans = batch.request.writes.iter().any(|write| write.put().is_some_and(|put| put.ttl_ms > 0));
+                Effect { has_spans, ..Effect::NONE }
+            }
+            Self::KeepAlive | Self::Reshape(_) => Effect::NONE,
         }
     }
 }

@@ -151,14 +151,11 @@ impl Machine {
         let stamp_ms = if bugs::has(Bug::LeasesByWallClock) { span_ms } else { stamp_ms };
         let at = At { index, stamp_ms, span_ms, generation: self.generation, token_floor: self.token_floor };
         self.memory.begin_entry(index, command.is_some_and(|command| command.level() >= level::PACKED_CELLS));
-        if let Some(Command::Once(once) | Command::OnceBeforeGap(once, _)) = command
-            && let Some(sent) = once.sent.as_ref().filter(|sent| sent.level > self.announced_level)
-        {
-            self.announced_level = sent.level;
-            self.changed.insert(LEVEL_KEY);
-        }
+        self.note_level(command);
         self.expire(at);
         let Some(command) = command else { return Outcome::Nothing };
+        let awaits_gap = matches!(command, Command::OnceBeforeGap(..));
+        self.memory.set_counts_outages(self.level() >= level::EXACT_EXPIRY && !awaits_gap);
         match command {
             Command::Tick => Outcome::Nothing,
             Command::OpenSession => Outcome::Session(self.sessions.open(at, at.index, 0, false)),
@@ -218,6 +215,16 @@ impl Machine {
                 self.count_rehearsal();
                 Outcome::Nothing
             }
+        }
+    }
+
+    /// Keeps the feature level that a command announces.
+    fn note_level(&mut self, command: Option<&Command>) {
+        if let Some(Command::Once(once) | Command::OnceBeforeGap(once, _)) = command
+            && let Some(sent) = once.sent.as_ref().filter(|sent| sent.level > self.announced_level)
+        {
+            self.announced_level = sent.level;
+            self.changed.insert(LEVEL_KEY);
         }
     }
 

@@ -173,13 +173,14 @@ impl Home {
     pub(super) fn expired_in_redis(&mut self, turn: &mut HomeTurn<'_>, key: &str, ticket: u64, done: bool) {
         let Some(entry) = self.directory.get_mut(key) else { return };
         let Some(Transaction { mut request, .. }) = entry.take_redis_transaction(Some(ticket)) else { return };
+        // After a failure, the next tick tries again.
         if let RequestKind::Expire { left_redis, .. } = &mut request.kind
             && done
         {
             *left_redis = true;
             self.start(turn, key, request);
+            self.advance(turn, key);
         }
-        self.advance(turn, key);
     }
 
     /// The log has removed an expired value. If Redis does not have it either, that need not be told.

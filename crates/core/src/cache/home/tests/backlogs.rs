@@ -28,7 +28,7 @@ fn full(ttl_ms: u64) -> Scene {
 
 /// Ticks once, and commits the proposals of each step together. Returns the numbers of commits and of batches.
 fn work_off(scene: &mut Scene) -> (usize, usize) {
-    let leader = LeaderView { log_ms: 10, ..scene.leader() };
+    let leader = LeaderView { clocks: Clocks::default().after(10), ..scene.leader() };
     let mut out = scene.act(leader, Home::tick);
     let (mut commits, mut batches) = (0, 0);
     while !out.propose.is_empty() {

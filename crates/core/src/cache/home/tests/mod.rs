@@ -1,6 +1,7 @@
 //! A home's answers about leases, step by step.
 
 mod backlogs;
+mod expiry;
 mod operations;
 mod recall;
 mod redis;
@@ -21,17 +22,24 @@ struct Scene {
     now_us: u64,
     index: Index,
     redis: RedisStatus,
+    clocks: Clocks,
 }
 
 impl Scene {
     fn new() -> Self {
         let now_us = 10_000_000;
         let home = Home::new(NodeId::numbered(0), 1, Config::default(), now_us);
-        Self { home, memory: Memory::default(), now_us, index: 0, redis: RedisStatus::None }
+        Self { home, memory: Memory::default(), now_us, index: 0, redis: RedisStatus::None, clocks: Clocks::default() }
     }
 
     fn leader(&self) -> LeaderView {
-        LeaderView { now_us: self.now_us, leader_until_us: Some(u64::MAX), settled: true, log_ms: 0, redis: self.redis }
+        LeaderView {
+            now_us: self.now_us,
+            leader_until_us: Some(u64::MAX),
+            settled: true,
+            clocks: self.clocks,
+            redis: self.redis,
+        }
     }
 
     /// One step of the home, with that view of its leadership.
@@ -73,7 +81,7 @@ impl Scene {
 
     /// Time passes, in the log to that instant.
     fn ticks(&mut self, log_ms: u64) -> (Vec<ToNode>, Vec<Proposal>) {
-        let out = self.act(LeaderView { log_ms, ..self.leader() }, Home::tick);
+        let out = self.act(LeaderView { clocks: Clocks::default().after(log_ms), ..self.leader() }, Home::tick);
         (out.to_node.into_iter().map(|(_, message)| message).collect(), out.propose)
     }
 

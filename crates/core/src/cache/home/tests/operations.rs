@@ -6,18 +6,18 @@ use crate::cache::mutation::MutationKind;
 use trine_protocol::cache::OnlyIf;
 
 /// A scene in which node 1 has a lease.
-fn scene() -> (Scene, LeaseTag) {
+pub(super) fn scene() -> (Scene, LeaseTag) {
     let mut scene = Scene::new();
     let tag = scene.registers(1).expect("a lease");
     (scene, tag)
 }
 
-fn write(tag: LeaseTag, request: u64, sequence: u64, mutation: Mutation, again: bool) -> ToHome {
+pub(super) fn write(tag: LeaseTag, request: u64, sequence: u64, mutation: Mutation, again: bool) -> ToHome {
     let (write, held) = (WriteId { session: 1, sequence }, LineState::I);
     ToHome::BusRdX { request, write, acked_below: 0, key: "k".into(), mutation, held, tag, again }
 }
 
-fn absent(value: &'static str) -> Mutation {
+pub(super) fn absent(value: &'static str) -> Mutation {
     Mutation { only_if: OnlyIf::Absent, through: true, ..Mutation::put(value.into()) }
 }
 
@@ -29,7 +29,7 @@ fn version_read(said: &[ToNode]) -> Version {
 }
 
 /// The answer to a write.
-fn told(said: &[ToNode]) -> Result<(Index, Option<i64>), ErrorCode> {
+pub(super) fn told(said: &[ToNode]) -> Result<(Index, Option<i64>), ErrorCode> {
     said.iter()
         .find_map(|message| match message {
             ToNode::Owned { epoch, sum, .. } => Some(Ok((*epoch, *sum))),
@@ -205,12 +205,12 @@ fn a_key_that_was_written_anew_does_not_go() {
     assert_eq!(scene.memory.stored("k").value, Some("other".into()), "the version was another");
 }
 
-fn wants(scene: &mut Scene, request: u64, tag: LeaseTag) -> Option<FillAnswer> {
+pub(super) fn wants(scene: &mut Scene, request: u64, tag: LeaseTag) -> Option<FillAnswer> {
     let said = scene.says(ToHome::FillLease { request, key: "k".into(), lease_ms: 100, tag }, true).0;
     answer_of(&said, request)
 }
 
-fn answer_of(said: &[ToNode], of: u64) -> Option<FillAnswer> {
+pub(super) fn answer_of(said: &[ToNode], of: u64) -> Option<FillAnswer> {
     said.iter().find_map(|message| match message {
         ToNode::FillAnswered { request, answer, .. } if *request == of => Some(answer.clone()),
         _ => None,

@@ -150,7 +150,7 @@ fn a_value_that_expires_may_be_replaced_from_outside_and_only_our_own_is_deleted
     scene.now_us += Config::default().home_lease_us();
     ticks(&mut scene);
 
-    let out = scene.act(LeaderView { log_ms: 50, ..scene.leader() }, Home::tick);
+    let out = scene.act(LeaderView { clocks: Clocks::default().after(50), ..scene.leader() }, Home::tick);
     let [RedisCall::Expire { ticket, version: expired, .. }] = out.redis[..] else { panic!("{:?}", out.redis) };
     assert_eq!(expired, version, "Redis looks whether it still has this one");
     let out = answers(&mut scene, RedisAnswer::Expired { ticket, key: "k".into(), result: Ok(()) });
@@ -211,7 +211,7 @@ fn what_redis_had_expires_in_a_group_without_it() {
     (scene.memory, scene.redis) = (restored, RedisStatus::None);
     scene.now_us += Config::default().home_lease_us();
     ticks(&mut scene);
-    let out = scene.act(LeaderView { log_ms: 50, ..scene.leader() }, Home::tick);
+    let out = scene.act(LeaderView { clocks: Clocks::default().after(50), ..scene.leader() }, Home::tick);
     assert!(matches!(&out.propose[..], [Proposal { command: Command::Remove(_), .. }]), "{:?}", out.propose);
 }
 

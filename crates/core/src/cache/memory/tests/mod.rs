@@ -127,7 +127,13 @@ fn each_field_of_a_cell_survives_the_table_and_the_record() {
         let packed = Packed::new(&key, &cell);
         assert_eq!((packed.key(), packed.cell(None), packed.is_gone()), (key.as_str(), cell.clone(), false));
         let size = key.len() + cell.bytes();
-        let summary = Summary { version: cell.stored.version, size, evictable: has(6), has_value: has(0) };
+        let summary = Summary {
+            version: cell.stored.version,
+            size,
+            evictable: has(6),
+            has_value: has(0),
+            expires_ms: cell.stored.expires_ms,
+        };
         assert_eq!(packed.parts().summary(), summary);
         assert_eq!(record::decode::<Cell>(b"", &record::encode(&cell)), Ok(cell));
     }
@@ -141,7 +147,7 @@ fn a_walk_begins_at_a_key_and_goes_on_in_order() {
     }
     let walked = kept.memory.walk("ab").map(|(key, cell)| (key, cell.version.epoch, cell.size));
     assert_eq!(walked.collect::<Vec<_>>(), [("ab", 2, 7), ("b", 1, 6), ("bb", 5, 2), ("c", 3, 6)]);
-    assert_eq!(kept.memory.keys("b", "b").collect::<Vec<_>>(), ["bb"]);
+    assert_eq!(kept.memory.keys("b", "b").map(|(key, _)| key).collect::<Vec<_>>(), ["bb"]);
 }
 
 #[test]

@@ -128,7 +128,7 @@ impl World {
             now_us,
             leader_until_us: Some(*leader_until_us),
             settled,
-            log_ms: 0,
+            clocks: Default::default(),
             redis: RedisStatus::None,
         };
         let mut out = HomeOut::default();

@@ -260,7 +260,7 @@ impl Cluster {
             now_us,
             leader_until_us: office.leads.then_some(u64::MAX),
             settled: office.settled,
-            log_ms: 0,
+            clocks: Default::default(),
             redis: RedisStatus::None,
         };
         let mut out = HomeOut::default();

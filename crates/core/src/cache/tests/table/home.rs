@@ -86,8 +86,13 @@ impl Bench {
 
     pub(super) fn act(&mut self, act: impl FnOnce(&mut Home, &mut HomeTurn<'_>)) -> HomeOut {
         let leader_until_us = self.leads.then_some(u64::MAX);
-        let leader =
-            LeaderView { now_us: self.now_us, leader_until_us, settled: true, log_ms: 0, redis: RedisStatus::None };
+        let leader = LeaderView {
+            now_us: self.now_us,
+            leader_until_us,
+            settled: true,
+            clocks: Default::default(),
+            redis: RedisStatus::None,
+        };
         let mut out = HomeOut::default();
         act(&mut self.home, &mut HomeTurn { leader, memory: &self.memory, out: &mut out });
         for (node, message) in &out.to_node {

@@ -120,7 +120,15 @@ impl Bench {
 
     pub(super) fn filled(&mut self, request: u64, state: LineState, tag: LeaseTag) -> AgentOut {
         let writer = Some(NodeId::numbered(2));
-        self.hears(ToNode::Filled { request, key: KEY.into(), tag, state, value: versioned(5, 0, "a"), writer })
+        self.hears(ToNode::Filled {
+            request,
+            key: KEY.into(),
+            tag,
+            state,
+            value: versioned(5, 0, "a"),
+            writer,
+            left_ms: None,
+        })
     }
 
     pub(super) fn owned(&mut self, write: WriteId, tag: LeaseTag, owns: bool) -> AgentOut {

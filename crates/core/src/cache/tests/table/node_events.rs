@@ -116,5 +116,13 @@ fn evicted(b: &mut Bench) -> AgentOut {
     let before = b.request;
     b.act(|agent, turn| agent.operation(turn, 90, "z", CacheOperation::Get));
     let (request, key) = (std::mem::replace(&mut b.request, before), "z".to_owned());
-    b.hears(ToNode::Filled { request, key, tag: TAG, state: LineState::S, value: versioned(3, 0, "z"), writer: None })
+    b.hears(ToNode::Filled {
+        request,
+        key,
+        tag: TAG,
+        state: LineState::S,
+        value: versioned(3, 0, "z"),
+        writer: None,
+        left_ms: None,
+    })
 }

@@ -291,3 +291,22 @@ fn writes_that_require_a_grant_succeed_only_while_it_holds() {
     let none = Dequeue { queue: "other".into(), ..Dequeue::default() };
     bench.once((session, 3), 1, Operation::Queue(queue::Command::Dequeue(none))).unwrap();
 }
+
+#[test]
+fn a_time_to_live_counts_outages_from_level_4_but_not_one_that_came_before_its_write() {
+    for (level, awaits_gap, counts) in [(3, false, false), (4, false, true), (4, true, false)] {
+        let mut bench = Bench::new();
+        let write = cache::WriteId { session: bench.session(0), sequence: 1 };
+        let own = cache::Own::refusal("k".into(), crate::ids::NodeId::numbered(1), crate::ids::Incarnation(1), write);
+        let own = cache::Own { value: Some("v".into()), expires: cache::Expires::In(500), refused: false, ..own };
+        let sent = Some(command::Sent { level, ..Default::default() });
+        let once = Once { sent, ..Once::new(write.session, 1, 1, Operation::Own(own)) };
+        assert!(once.operation.effect().has_spans);
+        bench.entry(&if awaits_gap { Command::OnceBeforeGap(once, 0) } else { Command::Once(once) });
+        let has_expired = |(ms, outage_ms): (u64, u64)| {
+            let now = cache::Clocks { log_ms: bench.stamp_ms + ms, span_ms: ms + outage_ms, uncounted_ms: 0 };
+            bench.machine.memory().has_expired("k", now)
+        };
+        assert_eq!([(499, 0), (500, 0), (0, 500)].map(has_expired), [false, true, counts]);
+    }
+}

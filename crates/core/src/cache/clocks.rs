@@ -1,0 +1,56 @@
+//! The clocks by which values expire.
+//!
+//! A value's expiry is one number. From [`SPAN_BASE_MS`] on it is an instant of span time, which counts the outages of
+//! all replicas. A lower one is an instant of log time: the value was written below feature level 4, or before its
+//! leader knew the length of the last outage.
+
+use std::collections::BTreeSet;
+
+/// Log time and the longest time to live stay far below this: 8,900 years.
+pub(super) const SPAN_BASE_MS: u64 = 1 << 48;
+
+/// An instant at the leader.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Clocks {
+    /// Log time.
+    pub log_ms: u64,
+    /// Span time.
+    pub span_ms: u64,
+    /// The outage that span time is about to count, by a wall clock that may still leap.
+    pub uncounted_ms: u64,
+}
+
+impl Clocks {
+    /// The instant so much later.
+    pub(super) fn after(self, ms: u64) -> Self {
+        Self { log_ms: self.log_ms + ms, span_ms: self.span_ms.saturating_add(ms), ..self }
+    }
+
+    /// The same instant if the wall clock is right.
+    pub(super) fn with_outage(self) -> Self {
+        Self { span_ms: self.span_ms.saturating_add(self.uncounted_ms), uncounted_ms: 0, ..self }
+    }
+
+    /// The time until an expiry; None for a value that never expires.
+    pub(super) fn left_ms(self, expires_ms: u64) -> Option<u64> {
+        match expires_ms {
+            0 => None,
+            1..SPAN_BASE_MS => Some(expires_ms.saturating_sub(self.log_ms)),
+            _ => Some((expires_ms - SPAN_BASE_MS).saturating_sub(self.span_ms)),
+        }
+    }
+
+    /// Whether a value with this expiry has expired.
+    pub fn is_past(self, expires_ms: u64) -> bool {
+        self.left_ms(expires_ms) == Some(0)
+    }
+
+    /// The keys among these that have expired.
+    pub(super) fn overdue(self, expiring: &BTreeSet<(u64, String)>) -> impl Iterator<Item = &String> {
+        let base = (SPAN_BASE_MS, String::new());
+        let by_clock = [expiring.range(..&base), expiring.range(&base..)].into_iter();
+        by_clock
+            .flat_map(move |keys| keys.take_while(move |(expires_ms, _)| self.is_past(*expires_ms)))
+            .map(|(_, key)| key)
+    }
+}
