@@ -13,6 +13,8 @@ use trine_protocol::limits::{KEY_BYTES_MAX, NAME_BYTES_MAX};
 use trine_protocol::needs::{Action, Need};
 use trine_protocol::placement::partition;
 
+use crate::config::prefix;
+
 /// One grant of an identity.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Grant {
@@ -29,11 +31,9 @@ pub(super) enum Names {
 
 impl Names {
     fn parse(service: &str, text: &str) -> Result<Self, String> {
-        let name = text.strip_suffix('*').unwrap_or(text);
+        let name = prefix::start(text);
         let bytes_max = if service == "cache" { KEY_BYTES_MAX } else { NAME_BYTES_MAX };
-        if name.contains('*') {
-            return Err(format!("'{text}' has a `*` before its end, where it has no meaning"));
-        }
+        prefix::pattern(text)?;
         if text.trim() != text || text.is_empty() {
             return Err(format!("'{text}' begins or ends with a space, or is empty"));
         }

@@ -49,7 +49,7 @@ pub(super) enum CacheCommand {
     /// Lists the keys.
     Ls {
         /// List only keys that begin with this.
-        #[arg(default_value = "")]
+        #[arg(default_value = "", value_parser = crate::config::prefix::argument)]
         prefix: String,
         #[command(flatten)]
         client: ClientArgs,
@@ -72,6 +72,7 @@ pub(super) enum CacheCommand {
     },
     /// Deletes all keys that begin with a prefix.
     DeletePrefix {
+        #[arg(value_parser = crate::config::prefix::argument)]
         prefix: String,
         #[command(flatten)]
         client: ClientArgs,

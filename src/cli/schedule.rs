@@ -29,7 +29,7 @@ pub(super) enum ScheduleCommand {
     /// Lists the schedules, each with its next and its last fire time.
     Ls {
         /// List only those of the queues whose names begin with this.
-        #[arg(long, value_name = "PREFIX", default_value = "")]
+        #[arg(long, value_name = "PREFIX", default_value = "", value_parser = crate::config::prefix::argument)]
         queue: String,
         #[command(flatten)]
         client: ClientArgs,

@@ -28,6 +28,7 @@ use trine_protocol::limits::{CREDENTIALS_BYTES_MAX, GROUPS_MAX};
 use trine_protocol::saved;
 
 mod file;
+pub(crate) mod prefix;
 mod queue_metrics;
 mod secret;
 mod sqs;
@@ -144,11 +145,11 @@ pub struct ServeArgs {
     pub main_memory_ca: Option<PathBuf>,
     /// Write cache keys with this prefix to a majority of nodes before acknowledging them, not only to the disk of this
     /// node; may be repeated.
-    #[arg(long, env = "TRINE_WRITE_THROUGH", value_name = "PREFIX", value_delimiter = ' ')]
+    #[arg(long, env = "TRINE_WRITE_THROUGH", value_name = "PREFIX", value_parser = prefix::pattern)]
     pub write_through: Vec<String>,
     /// Cache keys with this prefix may be evicted when main memory is full, whatever their writers said; may be
     /// repeated. Give all nodes the same prefixes.
-    #[arg(long, env = "TRINE_EVICTABLE", value_name = "PREFIX", value_delimiter = ' ', value_parser = crate::config::prefix)]
+    #[arg(long, env = "TRINE_EVICTABLE", value_name = "PREFIX", value_parser = prefix::evictable)]
     pub evictable: Vec<String>,
     /// MiB of cache keys and values in each group. Beyond it, evictable values are evicted, or writes are refused. The
     /// same on every node.
@@ -572,14 +573,6 @@ pub fn roster_of(members: &[Member], replicas: u32) -> Roster {
     };
     let nodes = members.iter().map(|member| (member.name, listed(member))).collect();
     Roster { version: 0, replicas, nodes, ..Roster::default() }
-}
-
-/// Reads a prefix of `--evictable`. A variable that is empty or has two spaces in a row must not select every key.
-pub(crate) fn prefix(text: &str) -> Result<String, String> {
-    match text {
-        "" => Err("the prefix is empty: write '*' if every key may be evicted".to_owned()),
-        text => Ok(text.to_owned()),
-    }
 }
 
 #[cfg(test)]

@@ -2,6 +2,8 @@
 
 use trine_protocol::placement::partition;
 
+use super::prefix;
+
 /// Twelve series each, so the three groups of a default cluster have 7,200 at most.
 const QUEUES_DEFAULT: u32 = 200;
 /// A leader copies these queues once a second, and a scrape has a kilobyte for each.
@@ -14,10 +16,9 @@ pub struct QueueMetricsArgs {
     #[arg(
         long = "queue-metrics",
         env = "TRINE_QUEUE_METRICS",
-        value_delimiter = ' ',
         value_name = "NAME",
         default_value = "*",
-        value_parser = parse_pattern
+        value_parser = prefix::pattern
     )]
     pub queue_patterns: Vec<String>,
     /// Most such queues in each group, up to 10,000; those with the most messages come first.
@@ -44,23 +45,16 @@ impl QueueMetricsArgs {
     }
 }
 
-fn parse_pattern(text: &str) -> Result<String, String> {
-    if text.strip_suffix('*').unwrap_or(text).contains('*') {
-        return Err(format!("'{text}' has a `*` before its end: expected a name, or a start such as 'mail*'"));
-    }
-    Ok(text.to_owned())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn a_pattern_is_a_name_with_its_partitions_or_a_start() {
-        let queue_patterns = ["mail", "job/*"].map(|text| parse_pattern(text).unwrap()).to_vec();
+        let queue_patterns = ["mail", "job/*"].map(|text| prefix::pattern(text).unwrap()).to_vec();
         let args = QueueMetricsArgs { queue_patterns, ..QueueMetricsArgs::default() };
         let names = ["mail", "mail#2", "mails", "mail#x", "job/", "job/a", "job"];
         assert_eq!(Vec::from_iter(names.into_iter().filter(|it| args.has(it))), ["mail", "mail#2", "job/", "job/a"]);
-        assert!(parse_pattern("*mail").unwrap_err().contains("before its end"));
+        assert!(prefix::pattern("*mail").unwrap_err().contains("before its end"));
     }
 }

@@ -15,7 +15,7 @@ use trine_storage::{Recovered, StateDisk, read_records, redis};
 
 use crate::api::native::Outbox;
 use crate::clock;
-use crate::config::{QueueMetricsArgs, ServeConfig, TimingArgs};
+use crate::config::{QueueMetricsArgs, ServeConfig, TimingArgs, prefix};
 
 use super::budget::Budget;
 use super::disk::NodeDisk;
@@ -139,13 +139,18 @@ fn timing(config: &ServeConfig) -> Timing {
         // Kubernetes replaces lost volumes without asking anybody, so an absent founder may have the only data.
         timing.gather_us = u64::MAX / 2;
     }
-    timing.cache.through.clone_from(&config.flags.write_through);
-    // As in a grant, a prefix may end with a star.
-    timing.cache.evictable =
-        config.flags.evictable.iter().map(|prefix| prefix.strip_suffix('*').unwrap_or(prefix).to_owned()).collect();
+    timing.cache.through = prefixes("--write-through", &config.flags.write_through);
+    timing.cache.evictable = prefixes("--evictable", &config.flags.evictable);
     timing.cache.memory_bytes_max = (config.flags.cache_mb as usize).saturating_mul(1024 * 1024);
     Budget::of(config).divide(&mut timing);
     timing
+}
+
+fn prefixes(flag: &str, items: &[String]) -> Vec<String> {
+    for item in items.iter().filter(|item| item.contains(' ')) {
+        tracing::warn!("{flag} '{item}' is one prefix with a space in it: for several, give each an item of its own");
+    }
+    items.iter().map(|item| prefix::start(item).to_owned()).collect()
 }
 
 /// Replaces the default times that the arguments set.

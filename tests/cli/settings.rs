@@ -12,6 +12,27 @@ use crate::TRINE;
 const WITHIN: Duration = Duration::from_secs(60);
 
 #[test]
+fn one_item_is_one_prefix_and_only_a_variable_has_spaces_between_items() {
+    let folder = tempfile::tempdir().unwrap();
+    for key in ["evictable", "write-through", "queue-metrics"] {
+        let text = format!("node = 'a'\nmember = 'a,h:1,h:2,h:3'\ndata-dir = 'data'\n{key} = ['page cache/*']");
+        std::fs::write(folder.path().join("a.toml"), text).unwrap();
+        let values = |variable: &str, flag: Option<&str>| {
+            let mut check = command(TRINE);
+            check.current_dir(&folder).env(format!("TRINE_{}", key.to_uppercase().replace('-', "_")), variable);
+            check.args(["config", "check", "a.toml", "--json", "--"]).args(flag.map(|it| format!("--{key}={it}")));
+            let output = check.output().unwrap();
+            let mut rows = serde_json::Deserializer::from_slice(&output.stdout).into_iter::<Value>().flatten();
+            rows.find(|row| row["key"] == key).map(|row| row["values"].clone())
+        };
+        assert_eq!(values("", None), Some(json!(["page cache/*"])), "{key}");
+        assert_eq!(values(" a*  b\n", None), Some(json!(["a*", "b"])), "{key}");
+        assert_eq!(values("a* b", Some("c d")), Some(json!(["c d"])), "{key}");
+        assert_eq!(values("", Some("a:*:b")), None, "{key}");
+    }
+}
+
+#[test]
 fn a_flag_beats_a_variable_which_beats_the_file() {
     let folder = tempfile::tempdir().unwrap();
     let text = "node = 'a'\nmember = 'a,h:1,h:2,h:3'\ndata-dir = 'data'\ngroups = 4\nreplicas = 4\ninsecure = true\ncredentials = 'hunter2'";

@@ -12,7 +12,7 @@ use crate::server;
 use crate::terminal::{Exit, Failure, layout, print, print_error, print_prose};
 
 use super::file::SettingsFile;
-use super::{added, commands, overrider, settings};
+use super::{added, commands, listed, overrider, settings};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ConfigCommand {
@@ -62,7 +62,8 @@ impl ConfigCommand {
         let file = SettingsFile::read(&file).map_err(Failure::usage)?;
         let named = commands().into_iter().find(|known| Some(known.get_name()) == command.as_deref());
         let command = named.unwrap_or_else(|| command_of(&file, &flags));
-        let words = [flags.clone(), added(&command, &flags, &file).map_err(Failure::usage)?].concat();
+        let words =
+            [flags.clone(), listed(&command, &flags), added(&command, &flags, &file).map_err(Failure::usage)?].concat();
         let refused = |error: clap::Error| {
             let text = error.to_string();
             let why = text.trim_start_matches("error:").split("\n\n").next().unwrap_or_default().split_whitespace();

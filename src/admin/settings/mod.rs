@@ -19,7 +19,7 @@ use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use clap::{Arg, Args, Command};
+use clap::{Arg, ArgAction, Args, Command};
 
 use crate::config::ServeArgs;
 
@@ -118,14 +118,26 @@ fn added(command: &Command, words: &[OsString], file: &SettingsFile) -> Result<V
     Ok(added)
 }
 
-/// The arguments of this process with those of its settings file, if it has one.
+/// A flag for each item in the variables of lists whose items may have spaces. clap would split a flag like its variable.
+fn listed(command: &Command, words: &[OsString]) -> Vec<OsString> {
+    let is_whole = |it: &&Arg| matches!(it.get_action(), ArgAction::Append) && it.get_value_delimiter().is_none();
+    let flags = settings(command).filter(is_whole).filter_map(|argument| {
+        let long = argument.get_long().filter(|long| flag(words, long).is_none())?;
+        let items = variable(argument.get_env()?)?.into_string().ok()?;
+        Some(Vec::from_iter(items.split_ascii_whitespace().map(|item| OsString::from(format!("--{long}={item}")))))
+    });
+    flags.flatten().collect()
+}
+
+/// The arguments of this process with those of its settings file, and of the variables that clap does not split.
 pub(crate) fn with_file(mut words: Vec<OsString>) -> Result<Vec<OsString>, String> {
-    let path = flag(&words, "config").map(OsStr::to_owned).or_else(|| variable("TRINE_CONFIG".as_ref()));
     let only_asks = words.iter().any(|word| ["--help", "-h", "--version", "-V"].iter().any(|flag| word == flag));
-    let Some(path) = path.filter(|path| !path.is_empty() && !only_asks) else { return Ok(words) };
     let name = words.get(1).filter(|word| !word.as_bytes().starts_with(b"-")).map_or("up".as_ref(), |word| &**word);
-    if let Some(command) = commands().iter().find(|command| name == command.get_name()) {
-        words.extend(added(command, &words, &SettingsFile::read(Path::new(&path))?)?);
+    let Some(command) = commands().into_iter().find(|it| name == it.get_name() && !only_asks) else { return Ok(words) };
+    let path = flag(&words, "config").map(OsStr::to_owned).or_else(|| variable("TRINE_CONFIG".as_ref()));
+    if let Some(path) = path.filter(|path| !path.is_empty()) {
+        words.extend(added(&command, &words, &SettingsFile::read(Path::new(&path))?)?);
     }
+    words.extend(listed(&command, &words));
     Ok(words)
 }

@@ -127,11 +127,11 @@ pub(crate) struct UpArgs {
     #[arg(long, env = "TRINE_MAIN_MEMORY_FILE", value_name = "FILE", group = "redis")]
     pub(crate) main_memory_file: Option<PathBuf>,
     /// Write cache keys with this prefix to a majority of nodes before acknowledging them; may be repeated.
-    #[arg(long, value_name = "PREFIX")]
+    #[arg(long, value_name = "PREFIX", value_parser = crate::config::prefix::pattern)]
     pub(crate) write_through: Vec<String>,
     /// Cache keys with this prefix may be evicted when main memory is full, whatever their writers said; may be
     /// repeated.
-    #[arg(long, value_name = "PREFIX", value_parser = crate::config::prefix)]
+    #[arg(long, value_name = "PREFIX", value_parser = crate::config::prefix::evictable)]
     pub(crate) evictable: Vec<String>,
     /// MiB of cache keys and values in each group. Beyond it, evictable values are evicted, or writes are refused.
     #[arg(long, env = "TRINE_CACHE_MB", value_name = "MIB", default_value_t = 1024, value_parser = clap::value_parser!(u32).range(1..))]

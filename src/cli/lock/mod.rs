@@ -60,7 +60,7 @@ pub(super) enum LockCommand {
     /// Lists the locks that are held or waited for.
     Ls {
         /// List only locks whose names begin with this.
-        #[arg(default_value = "")]
+        #[arg(default_value = "", value_parser = crate::config::prefix::argument)]
         prefix: String,
         #[command(flatten)]
         client: ClientArgs,
@@ -102,7 +102,7 @@ pub(super) enum LockCommand {
     /// Lists the fences, each with its highest token.
     Fences {
         /// List only resources whose names begin with this.
-        #[arg(default_value = "")]
+        #[arg(default_value = "", value_parser = crate::config::prefix::argument)]
         prefix: String,
         #[command(flatten)]
         client: ClientArgs,
@@ -116,7 +116,7 @@ pub(super) enum LockCommand {
         #[arg(long, default_value_t = 0, hide_default_value = true)]
         token: u64,
         /// Remove the fences of all resources whose names begin with this.
-        #[arg(long, conflicts_with_all = ["resource", "token"])]
+        #[arg(long, conflicts_with_all = ["resource", "token"], value_parser = crate::config::prefix::argument)]
         prefix: Option<String>,
         #[command(flatten)]
         client: ClientArgs,

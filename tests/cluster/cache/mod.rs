@@ -23,5 +23,6 @@ mod memory;
 mod near;
 mod operations;
 mod owner;
+mod prefixes;
 mod redis;
 mod redis_faults;

@@ -1,0 +1,31 @@
+//! The one rule for a prefix that a person writes: a trailing star stands for any ending.
+
+use std::convert::Infallible;
+
+/// The text without its trailing star.
+pub(crate) fn start(text: &str) -> &str {
+    text.strip_suffix('*').unwrap_or(text)
+}
+
+/// Checks a name or prefix in a setting or a grant. Nobody would notice there that it matches nothing.
+pub(crate) fn pattern(text: &str) -> Result<String, String> {
+    if start(text).contains('*') {
+        return Err(format!(
+            "'{text}' has a `*` before its end, where it has no meaning: write a start such as 'mail*'"
+        ));
+    }
+    Ok(text.to_owned())
+}
+
+/// The same for `--evictable`. A gap in a template must not select every key.
+pub(crate) fn evictable(text: &str) -> Result<String, String> {
+    match text {
+        "" => Err("the prefix is empty: write '*' if every key may be evicted".to_owned()),
+        text => pattern(text),
+    }
+}
+
+/// Reads the prefix of a command that lists or removes. Any other star is part of the name.
+pub(crate) fn argument(text: &str) -> Result<String, Infallible> {
+    Ok(start(text).to_owned())
+}
