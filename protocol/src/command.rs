@@ -394,6 +394,7 @@ commands! {
         0x030b Observe: lock -> Observed, Freely, level 1;
         0x030f ListFences: lock -> FencePage, Freely, level 3;
         0x040a ListKeys: cache -> Keys, Freely, level 1;
+        0x0413 EndFills: cache -> Keys, Freely, level 4;
     }
     // Done by the leader at once.
     Leader by Leader {

@@ -76,6 +76,8 @@ pub const PROGRESS: u32 = 4;
 pub const PROBES: u32 = 4;
 /// From here on, a key's time to live counts outages, and a fill says how long its value lasts.
 pub const EXACT_EXPIRY: u32 = 4;
+/// From here on, the deletion of a prefix ends the fills under way.
+pub const ENDS_FILLS: u32 = Command::EndFills.level();
 /// The level after the highest. Tests and the simulator rehearse an upgrade to it.
 pub const REHEARSAL: u32 = HIGHEST + 1;
 

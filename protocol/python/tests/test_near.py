@@ -111,6 +111,8 @@ class Rules(unittest.TestCase):
 
 
 class Frames(unittest.IsolatedAsyncioTestCase):
+    deletions: list[int | str]
+
     async def asyncSetUp(self) -> None:
         self.node = await Node(self.answer).start()
         self.addAsyncCleanup(self.node.stop)
@@ -125,6 +127,10 @@ class Frames(unittest.IsolatedAsyncioTestCase):
                 return copy(lease_ms=60_000)
             case wire.KeepCopies():
                 return wire.CopiesKept(copy(lease_ms=60_000).lease)
+            case wire.DeletePrefix():
+                if isinstance(count := self.deletions.pop(0), str):
+                    raise errors.DeadlineExceeded("there are more", 0, count)
+                return wire.DeletedPrefix(count)
             case wire.DropCopies():
                 return wire.CopiesDropped()
         return GOT
@@ -144,6 +150,12 @@ class Frames(unittest.IsolatedAsyncioTestCase):
         await until(lambda: self.node.of(wire.Get))
         self.assertEqual([asked.message.key for asked in self.node.of(wire.Get)], ["a"])
         self.assertEqual(self.t.near.stats[:3], (1, 1, 1))
+
+    async def test_the_deletion_of_a_prefix_goes_on_while_it_gets_further(self) -> None:
+        self.deletions = ["7", "5", 1, "4", "0"]
+        self.assertEqual(await self.t.cache.delete_prefix("a"), 13)
+        with self.assertRaisesRegex(errors.DeadlineExceeded, "after 4 deleted keys"):
+            await self.t.cache.delete_prefix("a")
 
     async def test_copies_end_with_their_connection(self) -> None:
         await self.t.near.get("a")

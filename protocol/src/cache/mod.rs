@@ -288,13 +288,26 @@ pub struct Keys {
 }
 
 /// Deletes all keys with a prefix in all groups, each as if by its own write-through [`Delete`], also if its owner is
-/// away. A key written in the meantime may remain.
+/// away. A key written in the meantime may remain. From feature level 4, the rights to fill such keys end too.
 ///
-/// Errors: those of [`Delete`]. If one deletion fails, the others are done all the same.
+/// Errors: those of [`Delete`]. If one deletion fails, the others are done all the same. `DeadlineExceeded` has the
+/// number of deleted keys as its hint: the same request then goes on with the rest.
 #[derive(Clone, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct DeletePrefix {
     /// 1 to [`crate::limits::KEY_BYTES_MAX`] bytes.
     pub prefix: String,
+}
+
+/// A step of [`DeletePrefix`], which the node takes by itself. Lists the keys of one group that are to be deleted:
+/// those of [`ListKeys`], and those with a change under way. The first page ends all rights to fill with the prefix.
+#[derive(Clone, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct EndFills {
+    /// The group, 0 to groups - 1.
+    pub group: u32,
+    /// [`DeletePrefix::prefix`].
+    pub prefix: String,
+    /// [`ListKeys::after`].
+    pub after: String,
 }
 
 /// Answer to [`DeletePrefix`].
@@ -500,6 +513,12 @@ specs! {
     ListKeys { group, prefix, after } {
         check: [at_most("prefix", prefix.len(), KEY_BYTES_MAX), at_most("after", after.len(), KEY_BYTES_MAX)],
         needs: [OnAll(CacheLook, prefix)],
+        place: Group(*group),
+        effect: Effect::NONE,
+    }
+    EndFills { group, prefix, after } {
+        check: [at_most("prefix", prefix.len(), KEY_BYTES_MAX), at_most("after", after.len(), KEY_BYTES_MAX)],
+        needs: [OnAll(Action::CacheWrite, prefix), OnAll(CacheLook, prefix)],
         place: Group(*group),
         effect: Effect::NONE,
     }

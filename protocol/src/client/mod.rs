@@ -62,9 +62,9 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::cache::{
-    Add, AddExpiring, Added, Delete, DeletePrefix, DeletedPrefix, Evacuate, Evacuated, Explain, Explained, Filling,
-    Get, GetOrFill, Got, KeyWrite, Keys, KeysWritten, ListKeys, MultiGet, MultiGot, MultiPut, MultiWritten, OnlyIf,
-    Put, WriteBack, WriteKeys, Written, WrittenBack,
+    Add, AddExpiring, Added, Delete, Evacuate, Evacuated, Explain, Explained, Filling, Get, GetOrFill, Got, KeyWrite,
+    Keys, KeysWritten, ListKeys, MultiGet, MultiGot, MultiPut, MultiWritten, OnlyIf, Put, WriteBack, WriteKeys,
+    Written, WrittenBack,
 };
 use crate::cluster::{NodeStatus, Status, Transfer, Transferring};
 use crate::command::{Request, Response, Rpc};
@@ -314,10 +314,6 @@ answers! {
     list_keys(group: u32, prefix: impl Into<String>, after: impl Into<String>) -> Keys {
         ListKeys { group, prefix: prefix.into(), after: after.into() }
     }
-    /// Deletes all keys with a prefix.
-    delete_prefix(prefix: impl Into<String>) -> DeletedPrefix {
-        DeletePrefix { prefix: prefix.into() }
-    }
     /// Asks the chosen node for all it knows about a key.
     explain(key: impl Into<String>) -> Explained {
         Explain { key: key.into() }
@@ -337,6 +333,7 @@ answers! {
 }
 
 // These use the macro `answers`, which must be defined before them.
+mod cache;
 mod jobs;
 mod queues;
 

@@ -57,6 +57,7 @@ use writes::{Writes, keys_written};
 
 mod all_nodes;
 mod declare;
+mod delete_prefix;
 mod multi;
 mod writes;
 

@@ -364,3 +364,30 @@ async fn a_key_that_cannot_be_deleted_stops_no_other_one() {
         assert_eq!(deleted.get(), 2, "the other groups' keys are gone all the same");
     }
 }
+
+#[tokio::test]
+async fn a_deletion_that_runs_out_of_time_says_how_far_it_got() {
+    let bench = bench_at(level::ENDS_FILLS);
+    let mut call =
+        std::pin::pin!(bench.gateway.call(DeletePrefix { prefix: "p:".into() }.into(), CallOptions::default()));
+    let error = loop {
+        if let Some(result) = call.as_mut().now_or_never() {
+            break result.unwrap_err();
+        }
+        for input in (0..GROUPS).flat_map(|group| bench.inputs(group)) {
+            let Input::Request { id, request, .. } = input else { panic!("{input:?}") };
+            let outcome = match request {
+                Request::EndFills(end) if end.group == 0 => Err(Error::new(ErrorCode::NoLeader, "")),
+                Request::EndFills(end) if !end.after.is_empty() => Err(Error::new(ErrorCode::DeadlineExceeded, "")),
+                Request::EndFills(end) => Ok(Response::EndFills(Keys { keys: vec![key_in(end.group)], more: true })),
+                _ => {
+                    Ok(Response::WriteKeys(KeysWritten { results: vec![Ok(Written { version: Version::default() })] }))
+                }
+            };
+            bench.replies.answer(id, outcome);
+        }
+        tokio::task::yield_now().await;
+    };
+    assert_eq!((error.code, error.hint.as_str()), (ErrorCode::DeadlineExceeded, "2"));
+    assert!(error.message.starts_with("2 keys are deleted"), "{error}");
+}

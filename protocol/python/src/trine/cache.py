@@ -128,8 +128,17 @@ class Cache:
         await (write_all if atomic else write_each)(self._caller, [wire.Delete(key, through=True) for key in dict.fromkeys(keys)])
 
     async def delete_prefix(self, prefix: str) -> int:
-        """Deletes all keys that begin so. Returns their number."""
-        return (await self._caller.call(wire.DeletePrefix(prefix))).deleted
+        """Deletes all keys that begin so, and ends their fills. Returns their number. Goes on while each request deletes some."""
+        before = 0
+        while True:
+            try:
+                return before + (await self._caller.call(wire.DeletePrefix(prefix))).deleted
+            except TrineError as error:
+                if not (isinstance(error, DeadlineExceeded) and error.hint.isdecimal() and int(error.hint)):
+                    if before:
+                        error.message = f"after {before} deleted keys: {error.message}"
+                    raise
+                before += int(error.hint)
 
     async def keys(self, prefix: str = "") -> AsyncIterator[str]:
         """The keys that begin so, ordered within each group of the cluster."""

@@ -6,9 +6,10 @@ use tokio_util::codec::Decoder;
 use trine_protocol::build::Build;
 use trine_protocol::cache::{
     Add, AddExpiring, Added, AllWrittenBack, CopiesDropped, CopiesGone, CopiesKept, CopyGot, CopyLease, Delete,
-    DeletePrefix, DeletedPrefix, DropCopies, Evacuate, Evacuated, Explain, Explained, Filling, Get, GetCopy, GetOrFill,
-    Got, HomeView, KeepCopies, KeyWrite, Keys, KeysWritten, LineState, ListKeys, MultiGet, MultiGot, MultiPut,
-    MultiWritten, OnlyIf, Put, Source, Transition, Version, WriteBack, WriteBackAll, WriteKeys, Written, WrittenBack,
+    DeletePrefix, DeletedPrefix, DropCopies, EndFills, Evacuate, Evacuated, Explain, Explained, Filling, Get, GetCopy,
+    GetOrFill, Got, HomeView, KeepCopies, KeyWrite, Keys, KeysWritten, LineState, ListKeys, MultiGet, MultiGot,
+    MultiPut, MultiWritten, OnlyIf, Put, Source, Transition, Version, WriteBack, WriteBackAll, WriteKeys, Written,
+    WrittenBack,
 };
 use trine_protocol::cluster::{
     Backup, BackupBegun, BackupNoted, BackupPart, BackupRead, BackupReplica, BackupStands, Examine, Examined,
@@ -262,6 +263,7 @@ fn requests() -> Vec<(String, RequestHeader, Request)> {
         ),
         ("multi-put", cache, MultiPut { puts: vec![put.clone(), Put { key: text("b"), ..put }] }.into()),
         ("list keys", cache, ListKeys { group: 2, prefix: text("user:"), after: text("user:123") }.into()),
+        ("end fills", cache, EndFills { group: 2, prefix: text("user:"), after: text("user:123") }.into()),
         ("delete prefix", cache, DeletePrefix { prefix: text("user:") }.into()),
         ("explain", cache, Explain { key: text("user:123") }.into()),
         ("evacuate", cache, Evacuate { group: 2, node: text("node2") }.into()),
@@ -416,6 +418,7 @@ answers! {
         ("answer to keep copies", Response::KeepCopies(CopiesKept { lease: Some(lease) })),
         ("answer to keep copies: over", Response::KeepCopies(CopiesKept { lease: None })),
         ("answer to drop copies", Response::DropCopies(CopiesDropped {})),
+("answer to end fills", Response::EndFills(Keys { keys: vec!["a".into()], more: false })),
         ("answer to delete prefix", Response::DeletePrefix(DeletedPrefix { deleted: 2 })),
         ("answer to get, no such key", Response::Get(missing)),
         ("answer to put", Response::Put(Written { version })),

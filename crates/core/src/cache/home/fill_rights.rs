@@ -4,8 +4,10 @@
 //! older home's right is refused. Any write of the key ends the right, and the clients that wait are told to read
 //! again.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
+use trine_protocol::cache::{EndFills, Keys};
+use trine_protocol::limits::KEYS_MAX;
 use trine_protocol::{Error, ErrorCode};
 
 use crate::cache::message::{FillAnswer, ToNode};
@@ -119,6 +121,30 @@ impl Home {
         for request in right.waiting {
             request.answer(turn, key, FillAnswer::Written);
         }
+    }
+
+    /// Ends the rights to fill under a prefix, and lists a page of the keys to delete. A busy key is among them: its fill
+    /// may be on its way into the log, or its value gone and a copy left. The deletion waits behind either.
+    ///
+    /// # Errors
+    /// `NotReady` while nodes may serve copies from the home before.
+    pub fn end_fills(&mut self, turn: &mut HomeTurn<'_>, request: &EndFills) -> Result<Keys, Error> {
+        let EndFills { prefix, after, .. } = request;
+        if !self.is_active(turn.memory, turn.leader) {
+            return Err(Error::new(ErrorCode::NotReady, "the group's cache has a new home").retry_after(100));
+        }
+        if after.is_empty() {
+            let filled = self.fill_deadlines.iter().map(|(_, key)| key).filter(|key| key.starts_with(prefix));
+            for key in Vec::from_iter(filled.cloned()) {
+                self.end_fill_right(turn, &key);
+                self.advance(turn, &key);
+            }
+        }
+        let busy = self.busy.range::<String, _>(after.max(prefix)..).take_while(|key| key.starts_with(prefix));
+        let busy = busy.filter(|key| *key > after).map(String::as_str).take(KEYS_MAX + 1);
+        let stored = turn.memory.keys(prefix, after).map(|(key, _)| key).take(KEYS_MAX + 1);
+        let all: BTreeSet<&str> = stored.chain(busy).collect();
+        Ok(Keys { more: all.len() > KEYS_MAX, keys: all.into_iter().take(KEYS_MAX).map(str::to_owned).collect() })
     }
 
     /// The holder does not use its right: the next request gets it.

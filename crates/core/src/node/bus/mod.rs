@@ -15,7 +15,7 @@ pub(super) mod client_copies;
 pub(super) mod files;
 pub mod redis;
 
-use trine_protocol::cache::{Add, AddExpiring, Delete, Evacuated, Explained, Put};
+use trine_protocol::cache::{Add, AddExpiring, Delete, EndFills, Evacuated, Explained, ListKeys, Put};
 use trine_protocol::queue::CacheWrite;
 use trine_protocol::{Error, ErrorCode, Request, Response, requests};
 
@@ -35,7 +35,7 @@ use crate::node::message::GroupMessage;
 use crate::node::{Replica, Step};
 
 impl Replica {
-    /// Slabs the agent, and collects its effects.
+    /// Runs the agent, and collects its effects.
     pub(crate) fn with_agent(&mut self, step: &mut Step, act: impl FnOnce(&mut Agent, &mut AgentTurn<'_>)) {
         let mut out = AgentOut::default();
         let sequences = &mut self.requests.sessions.commands;
@@ -60,7 +60,7 @@ impl Replica {
         }
     }
 
-    /// Slabs the home if this node has it, and collects its effects.
+    /// Runs the home if this node has it, and collects its effects.
     pub(crate) fn with_home(&mut self, step: &mut Step, act: impl FnOnce(&mut Home, &mut HomeTurn<'_>)) {
         let leader = self.leader_view(step.now);
         let member = &mut self.member;
@@ -85,6 +85,16 @@ impl Replica {
         let mut result = Err(self.not_leader());
         self.with_home(step, |home, turn| result = home.evacuate(turn, node));
         result.map(|keys| Response::Evacuate(Evacuated { keys }))
+    }
+
+    pub(crate) fn list_keys(&self, step: &Step, list: &ListKeys) -> Result<Response, Error> {
+        self.member.machine.memory().list(&list.prefix, &list.after, self.clocks(step.now)).map(Response::ListKeys)
+    }
+
+    pub(crate) fn end_fills(&mut self, step: &mut Step, request: &EndFills) -> Result<Response, Error> {
+        let mut result = Err(self.not_leader());
+        self.with_home(step, |home, turn| result = home.end_fills(turn, request));
+        result.map(Response::EndFills)
     }
 
     /// Handles a bus message from another node.
@@ -181,7 +191,7 @@ impl Replica {
         }
         while let Some(proposal) = step.propose.pop_front() {
             let Some(proposal) = self.add_to_batch(step, proposal) else { continue };
-            // A write that takes ownership slabs in its writer's session, so that it is executed once.
+            // A write that takes ownership runs in its writer's session, so that it is executed once.
             let command = match (&proposal.command, proposal.write) {
                 (cache::Command::Own(own), Some((write, acked_below))) => {
                     let once = Once::new(write.session, write.sequence, acked_below, Operation::Own(own.clone()));

@@ -145,9 +145,8 @@ impl Replica {
             }
             Request::ListFences(list) => Ok(Response::ListFences(locks.list_fences(list, now.stamp_ms))),
             Request::Observe(observe) => return self.begin_observing(step, reply_to, payer, observe),
-            Request::ListKeys(list) => {
-                machine.memory().list(&list.prefix, &list.after, self.clocks(step.now)).map(Response::ListKeys)
-            }
+            Request::EndFills(end) => self.end_fills(step, end),
+            Request::ListKeys(list) => self.list_keys(step, list),
             requests!(Queue, Lock, Log, Leader, Cache, Node, Connection) => Err(not_for_the_leader(&request)),
         };
         self.answer(step, reply_to, result);

@@ -165,7 +165,8 @@ class Keys:
         return wire.Keys(found[: wire.KEYS_MAX], len(found) > wire.KEYS_MAX)
 
     def DeletePrefix(self, request: wire.DeletePrefix) -> wire.DeletedPrefix:
-        found = [key for key in self._values if key.startswith(request.prefix)]
+        self._fills = {key: fill for key, fill in self._fills.items() if not key.startswith(request.prefix)}
+        found = [key for key in list(self._values) if key.startswith(request.prefix) and self._value(key)]
         for key in found:
             self.Delete(wire.Delete(key))
         return wire.DeletedPrefix(len(found))

@@ -294,3 +294,22 @@ fn as_many_wait_to_fill_a_key_as_there_is_room_for() {
         "{one_more:?}"
     );
 }
+
+#[test]
+fn the_deletion_of_a_prefix_ends_a_right_to_fill_or_follows_its_write() {
+    for (prefix, is_written) in [("k", false), ("k", true), ("other", false)] {
+        let (mut scene, tag) = scene();
+        let Some(FillAnswer::Yours { token }) = wants(&mut scene, 11, tag) else { panic!("it is free") };
+        let fill = write(tag, 20, 1, Mutation { fill: token, ..Mutation::put("v".into()) }, false);
+        if is_written {
+            scene.says(fill.clone(), false);
+        }
+        let end = trine_protocol::cache::EndFills { prefix: prefix.into(), ..Default::default() };
+        scene.act(scene.leader(), |home, turn| {
+            assert_eq!(home.end_fills(turn, &end).unwrap().keys == ["k"], is_written)
+        });
+        if !is_written {
+            assert_eq!(told(&scene.says(fill, true).0).err(), (prefix == "k").then_some(ErrorCode::StaleFill));
+        }
+    }
+}

@@ -1,0 +1,28 @@
+//! The operations on the cache that take several requests.
+
+use crate::cache::{DeletePrefix, DeletedPrefix};
+use crate::error::{Error, ErrorCode};
+
+use super::Client;
+
+impl Client {
+    /// Deletes all keys with a prefix, and ends the rights to fill them. Goes on beyond the deadline for as long as each
+    /// request deletes some.
+    ///
+    /// # Errors
+    /// Those of the command in `README.md` and those of [`Client::call`]. The message says how many keys are deleted.
+    pub async fn delete_prefix(&self, prefix: impl Into<String>) -> Result<DeletedPrefix, Error> {
+        let (request, mut before) = (DeletePrefix { prefix: prefix.into() }, 0_u64);
+        loop {
+            let error = match self.ask(request.clone()).await {
+                Ok(DeletedPrefix { deleted }) => return Ok(DeletedPrefix { deleted: before.saturating_add(deleted) }),
+                Err(error) => error,
+            };
+            match (error.code, error.hint.parse::<u64>()) {
+                (ErrorCode::DeadlineExceeded, Ok(deleted @ 1..)) => before = before.saturating_add(deleted),
+                _ if before == 0 => return Err(error),
+                _ => return Err(Error { message: format!("after {before} deleted keys: {}", error.message), ..error }),
+            }
+        }
+    }
+}
