@@ -64,8 +64,7 @@ groups:
           summary: "{{ $labels.node }} is short of space: {{ $labels.resource }}"
           description: "The groups of this node refuse messages, cache writes and declarations. They still take everything that frees space."
       - alert: TrineNearALimit
-        # A cache that evicts is meant to be full, but eviction keeps it below 31/32.
-        expr: 'max by (table, identity) (trine_limit_used_ratio unless (trine_limit_used_ratio{table="cache_bytes"} <= 0.97 and on () max(trine_cache_evicted_values_total) > 0)) > 0.8'
+        expr: 'max by (table, identity) (trine_limit_used_ratio) > 0.8'
         for: 5m
         labels: { severity: warning }
         annotations:
@@ -407,8 +406,8 @@ groups:
           summary: "{{ $labels.node }} evicts more than 100 lines a second"
           description: "The lines that are read do not fit into 64 MiB for each group: hits become misses."
       - alert: TrineCacheMemoryFull
-        # Eviction keeps a main memory below 31/32.
-        expr: 'max by (group) (trine_cache_memory_bytes / trine_cache_memory_max_bytes) > 0.97'
+        # A node before 0.3.0 does not say how much is evictable.
+        expr: 'max by (group) ((trine_cache_memory_bytes - trine_cache_evictable_bytes or trine_cache_memory_bytes) / trine_cache_memory_max_bytes) > 0.97'
         for: 5m
         labels: { severity: critical }
         annotations:

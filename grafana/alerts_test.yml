@@ -174,12 +174,8 @@ tests:
     input_series:
       - series: 'trine_limit_used_ratio{node="node1",table="fences",identity="billing"}'
         values: "0.81x80"
-      - series: 'trine_limit_used_ratio{node="node1",table="cache_bytes"}'
-        values: "0.95x80"
       - series: 'trine_limit_used_ratio{node="node1",table="cache_bytes",identity="jobs"}'
         values: "0.98x80"
-      - series: 'trine_cache_evicted_values_total{node="node2",group="0"}'
-        values: "7x80"
     alert_rule_test:
       - eval_time: 20m
         alertname: TrineNearALimit
@@ -1512,7 +1508,9 @@ tests:
     interval: 15s
     input_series:
       - series: 'trine_cache_memory_bytes{node="node1",group="0"}'
-        values: "969x80"
+        values: "999x80"
+      - series: 'trine_cache_evictable_bytes{node="node1",group="0"}'
+        values: "30x80"
       - series: 'trine_cache_memory_max_bytes{node="node1",group="0"}'
         values: "1000x80"
     alert_rule_test:

@@ -417,6 +417,7 @@ commands! {
         0x040f KeepCopies: cache -> CopiesKept, Freely, level 1;
         0x0410 DropCopies: cache -> CopiesDropped, Freely, level 1;
         0x0411 AddExpiring: cache -> Added, Never, level 3;
+        0x0414 ReportCopies: cache -> CopiesReported, Freely, level 4;
     }
     Node by Node {
         0x0101 Status: cluster -> NodeStatus, Freely, level 1;

@@ -26,7 +26,7 @@ pub(crate) async fn run(mut args: ServeArgs) -> Result<Exit, Failure> {
         .map_err(Failure::usage)?;
     keep_from_others();
     let filter = log::start(&args)?;
-    let FileArgs { config: file, log_from, overridden } = args.file.clone();
+    let FileArgs { config: file, log_from, cache_mb_from, overridden } = args.file.clone();
     overridden.iter().for_each(|line| tracing::warn!("{line}"));
     let filter = log_from.is_some().then_some(filter);
     let until_stdin_closes = args.until_stdin_closes;
@@ -34,8 +34,9 @@ pub(crate) async fn run(mut args: ServeArgs) -> Result<Exit, Failure> {
     let mut config = ServeConfig::new(args).map_err(|error| Failure::failed(error.to_string()))?;
     let if_damaged = damage::advice(&config);
     config.if_damaged.clone_from(&if_damaged);
-    if let Some(path) = log_from.or(file.map(PathBuf::from).filter(|path| path.is_file())) {
-        tokio::spawn(super::settings::follow(path, filter, config.refuses_file.clone()));
+    let cache_mb = cache_mb_from.is_some().then(|| config.cache_mb.clone());
+    if let Some(path) = log_from.or(cache_mb_from).or(file.map(PathBuf::from).filter(|path| path.is_file())) {
+        tokio::spawn(super::settings::follow(path, filter, cache_mb, config.refuses_file.clone()));
     }
     let has_keys = config.flags.tls_dir.is_some() || config.flags.sqs.files != SqsFiles::default();
     if has_keys || config.main_memory.is_some() || config.credentials != Secret::default() {

@@ -17,6 +17,9 @@ pub struct FileArgs {
     /// The settings file whose `log` a running node follows.
     #[arg(long, env = "TRINE_LOG_FROM", hide = true)]
     pub log_from: Option<PathBuf>,
+    /// The same for `cache-mb`.
+    #[arg(long, env = "TRINE_CACHE_MB_FROM", hide = true)]
+    pub cache_mb_from: Option<PathBuf>,
     /// A sentence for each key of the file that is overridden.
     #[arg(long, hide = true)]
     pub overridden: Vec<String>,

@@ -18,7 +18,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::str::FromStr;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU32};
 
 use trine_core::ids::NodeId;
 use trine_core::node::Roster;
@@ -48,6 +48,8 @@ pub const REPLICAS_DEFAULT: u32 = 3;
 /// Default memory for the caches and buffers of a node, in MiB. `trine` takes less where the machine or the container
 /// has little.
 pub const MEMORY_MB_DEFAULT: u32 = 1024;
+/// Default of `--cache-mb`. Evictable values take less where a node has less room.
+pub const CACHE_MB_DEFAULT: u32 = 1024;
 /// Smallest value of `--memory-mb`: with less, a node would wait for its disk all the time.
 pub const MEMORY_MB_MIN: u32 = 64;
 /// Most members of a cluster. Every node connects to every other one and takes part in the bus of every group, so the
@@ -152,8 +154,8 @@ pub struct ServeArgs {
     #[arg(long, env = "TRINE_EVICTABLE", value_name = "PREFIX", value_parser = prefix::evictable)]
     pub evictable: Vec<String>,
     /// MiB of cache keys and values in each group. Beyond it, evictable values are evicted, or writes are refused. The
-    /// same on every node.
-    #[arg(long, env = "TRINE_CACHE_MB", value_name = "MIB", default_value_t = 1024, value_parser = clap::value_parser!(u32).range(1..))]
+    /// same on every node. Evictable values also give way before a node runs out of memory or disk.
+    #[arg(long, env = "TRINE_CACHE_MB", value_name = "MIB", default_value_t = CACHE_MB_DEFAULT, value_parser = clap::value_parser!(u32).range(1..))]
     pub cache_mb: u32,
     /// MiB of memory for caches and buffers; None for as much as fits.
     #[arg(
@@ -408,6 +410,8 @@ pub struct ServeConfig {
     pub has_empty_secret: bool,
     /// Whether the settings file has a mistake now, so that the node would not start again.
     pub refuses_file: Arc<AtomicBool>,
+    /// `--cache-mb`, which follows the settings file.
+    pub cache_mb: Arc<AtomicU32>,
     /// The advice with which the node ends if its data is damaged.
     pub if_damaged: String,
     /// Whether connections between nodes use TLS.
@@ -455,6 +459,7 @@ impl ServeConfig {
             has_empty_secret: credentials == Some(Secret::default()),
             if_damaged: String::new(),
             refuses_file: Arc::default(),
+            cache_mb: Arc::new(args.cache_mb.into()),
             credentials: credentials.unwrap_or_default(),
             tls_peer: args.tls_peer.unwrap_or(tls_default),
             tls_client: args.tls_client.unwrap_or(tls_default),

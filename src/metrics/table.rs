@@ -88,7 +88,7 @@ table! {
     "trine_disk_free_bytes" Gauge "bytes" [] "Free bytes, for this process, on the file system of the data directory.";
     "trine_disk_size_bytes" Gauge "bytes" [] "Size of the file system of the data directory.";
     "trine_room_short" Gauge "boolean" ["resource"] "1 if the node has too little free space to accept what grows, by resource: disk, memory.";
-    "trine_limit_used_ratio" Gauge "ratio" ["table", "identity"] "How full an identity's quota of a table is in its fullest group, once it was half full; with an empty identity, the table itself.";
+    "trine_limit_used_ratio" Gauge "ratio" ["table", "identity"] "How full an identity's quota of a table is in its fullest group, once it was half full; with an empty identity, the table itself. Evictable values of the cache do not count.";
     "trine_disk_wait_seconds" Gauge "seconds" ["work"] "How long the oldest unfinished disk work has waited, by work: log, state, files (the small ones in the data directory).";
     "trine_log_lines_dropped_total" Counter "lines" [] "Log lines that were dropped because standard error did not take them.";
     // Between nodes.
@@ -198,6 +198,8 @@ table! {
     "trine_cache_bytes" Gauge "bytes" ["group"] "Bytes of keys and values in this node's cache.";
     "trine_cache_memory_bytes" Gauge "bytes" ["group"] "Bytes of keys and values in the group's main memory, as this node has applied it.";
     "trine_cache_memory_resident_bytes" Gauge "bytes" ["group"] "Bytes of the node's memory that the group's main memory takes, with its bookkeeping and without the large values in files.";
+    "trine_cache_evictable_bytes" Gauge "bytes" ["group"] "Bytes of keys and values in the group's main memory that may be evicted.";
+    "trine_cache_room_bytes" Gauge "bytes" ["group"] "Evictable bytes that fit into this node's memory and disk; at the leader, into those of every replica.";
     "trine_cache_memory_max_bytes" Gauge "bytes" ["group"] "Bytes of keys and values that the group's main memory may hold: `--cache-mb`.";
     "trine_cache_evicted_values_total" Counter "values" ["group"] "Marked values that this node, as the group's leader, has evicted from a full main memory.";
     "trine_cache_client_copies" Gauge "copies" ["group"] "Copies of this node's lines that its clients may read without a request.";

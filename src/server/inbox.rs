@@ -6,7 +6,7 @@
 //! | `StateRead` | one per checkpoint that asks for a snapshot | cannot happen |
 //! | `PieceworkDone` | one per effect that asks for it | cannot happen |
 //! | `Roster` | one: the newest | replaced |
-//! | `Objection`, `Shortages`, `LinesBytesMax` | one each: the newest | replaced |
+//! | `Objection`, `Shortages`, `LinesBytesMax`, `CacheBounds` | one each: the newest | replaced |
 //! | `PeerBuild` | one per node: the newest | replaced |
 //! | `Fetched` | one per ticket that the replica issued | cannot happen |
 //! | `MainMemory` | one per call of the home, and the pushes that the connection to Redis holds | cannot happen |
@@ -52,6 +52,7 @@ struct Inputs {
     objection: Option<bool>,
     shortages: Option<Input>,
     lines_bytes_max: Option<Input>,
+    cache_bounds: Option<Input>,
     main_memory: Vec<Input>,
     drain: Option<Input>,
     peers: VecDeque<(NodeId, GroupMessage, usize)>,
@@ -95,6 +96,7 @@ impl Inbox {
             Input::Objection { lasts } => inputs.objection = inputs.objection.max(Some(lasts)),
             Input::Shortages(_) => inputs.shortages = Some(input),
             Input::LinesBytesMax(_) => inputs.lines_bytes_max = Some(input),
+            Input::CacheBounds { .. } => inputs.cache_bounds = Some(input),
             Input::MainMemory { .. } => inputs.main_memory.push(input),
             Input::Drain => inputs.drain = Some(input),
             Input::Gone { .. } | Input::Undelivered(_) => inputs.clients.push_back(input),
@@ -150,6 +152,7 @@ impl Inbox {
         taken.extend(inputs.objection.take().map(|lasts| Input::Objection { lasts }));
         taken.extend(inputs.shortages.take());
         taken.extend(inputs.lines_bytes_max.take());
+        taken.extend(inputs.cache_bounds.take());
         taken.append(&mut inputs.main_memory);
         taken.extend(inputs.drain.take());
         for _ in 0..inputs_max.div_ceil(2).min(inputs.peers.len().max(inputs.clients.len())) {

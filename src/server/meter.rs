@@ -54,6 +54,8 @@ pub(super) struct Sample {
     cache: cache::Stats,
     cache_memory_bytes: usize,
     cache_memory_resident_bytes: usize,
+    cache_evictable_bytes: u64,
+    cache_room_bytes: u64,
     /// Begins at 0 with each term.
     evicted_values: u64,
     /// Copies that clients hold, and notices to clients to drop copies.
@@ -84,6 +86,8 @@ impl Sample {
             sample.locks = machine.lock().stats();
             sample.lock_counts = machine.lock().counts();
             sample.cache_memory_bytes = machine.memory().bytes();
+            sample.cache_evictable_bytes = machine.memory().yielding_bytes(&Default::default());
+            sample.cache_room_bytes = replica.room_bytes().unwrap_or_default();
             sample.cache_memory_resident_bytes = machine.memory().footprint();
             // Before the first entry of its term, a leader has the counts that the last one has reported.
             let leads = |raft: &raft::Raft| raft.role() == raft::Role::Leader && raft.term() == machine.applied().term;
@@ -135,6 +139,8 @@ const GAUGES: &[Series<f64>] = &[
     ("trine_lock_fences", &[], |sample| sample.locks.fences as f64),
     ("trine_cache_bytes", &[], |sample| sample.cache.bytes as f64),
     ("trine_cache_memory_bytes", &[], |sample| sample.cache_memory_bytes as f64),
+    ("trine_cache_evictable_bytes", &[], |sample| sample.cache_evictable_bytes as f64),
+    ("trine_cache_room_bytes", &[], |sample| sample.cache_room_bytes as f64),
     ("trine_cache_memory_resident_bytes", &[], |sample| sample.cache_memory_resident_bytes as f64),
     ("trine_cache_dirty_lines", &[], |sample| sample.cache.dirty_lines as f64),
     ("trine_cache_dirty_bytes", &[], |sample| sample.cache.dirty_bytes as f64),

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use trine_testkit::ports::LOCK_HTTP;
 use trine_testkit::process::{Process, command};
 use trine_testkit::sandbox::Sandbox;
-use trine_testkit::wait;
+use trine_testkit::{http, wait};
 
 use crate::TRINE;
 
@@ -98,8 +99,13 @@ async fn a_running_node_follows_the_log_filter_of_its_file() {
         save("lgo = 'info'");
         assert!(!logged("line 2: `lgo` is no setting").await.contains("INFO"));
         assert!(doctor_objects());
-        save("log = 'info'\ncache-mb = 5");
-        logged("`cache-mb` has changed").await;
+        save("log = 'info'\ncache-mb = 5\nmemory-mb = 99");
+        logged("`memory-mb` has changed").await;
+        wait::until("the new bound in each of three groups", WITHIN, async || {
+            let page = http::get(sandbox.address(LOCK_HTTP, 1), "/metrics").ok()?;
+            (http::metric(page.text(), "trine_cache_memory_max_bytes", "") == f64::from(15 << 20)).then_some(())
+        })
+        .await;
         assert!(!doctor_objects());
     }
 }

@@ -78,6 +78,8 @@ pub const PROBES: u32 = 4;
 pub const EXACT_EXPIRY: u32 = 4;
 /// From here on, the deletion of a prefix ends the fills under way.
 pub const ENDS_FILLS: u32 = Command::EndFills.level();
+/// From here on, the leader evicts for the room of every replica, and its followers know which keys are read.
+pub const SHARED_EVICTION: u32 = 4;
 /// The level after the highest. Tests and the simulator rehearse an upgrade to it.
 pub const REHEARSAL: u32 = HIGHEST + 1;
 

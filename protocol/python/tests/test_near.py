@@ -90,10 +90,10 @@ class Rules(unittest.TestCase):
         keys = [str(number) for number in range(REPORTS_MAX + 1)]
         for key in [*keys, "unused"]:
             self.kept.finish(self.kept.ask(key), copy(lease_ms=60_000))
-        for passed, reported in ((0, []), (REPORT_S, keys[:-1]), (0, keys[-1:]), (0, []), (REPORT_S, keys[:-1])):
+        for passed, reported in ((0, keys[:-1]), (0, keys[-1:]), (0, []), (REPORT_S, keys[:-1])):
             self.now += passed
             self.assertTrue(all(map(self.kept.read, keys * 2)))
-            self.assertEqual(self.kept.to_report(), reported)
+            self.assertEqual(self.kept.to_report().get(0, []), reported)
 
     @unittest.skipUnless(hasattr(os, "fork"), "no fork here")
     def test_a_forked_process_has_no_copies(self) -> None:
@@ -131,6 +131,10 @@ class Frames(unittest.IsolatedAsyncioTestCase):
                 if isinstance(count := self.deletions.pop(0), str):
                     raise errors.DeadlineExceeded("there are more", 0, count)
                 return wire.DeletedPrefix(count)
+            case wire.ReportCopies(keys=["old"]):
+                raise errors.UnknownCommand("this node is older")
+            case wire.ReportCopies():
+                return wire.CopiesReported()
             case wire.DropCopies():
                 return wire.CopiesDropped()
         return GOT
@@ -145,11 +149,12 @@ class Frames(unittest.IsolatedAsyncioTestCase):
         self.assertEqual(self.t.near.stats.copies, 0)
 
     async def test_the_node_hears_that_a_copy_is_in_use(self) -> None:
-        with patch("trine.near.kept.REPORT_S", 0):
-            self.assertEqual([await self.t.near.get("a"), await self.t.near.get("a")], [b"v", b"v"])
+        self.assertEqual([await self.t.near.get("a"), await self.t.near.get("a")], [b"v", b"v"])
+        await until(lambda: self.node.of(wire.ReportCopies))
+        self.assertEqual(self.node.of(wire.ReportCopies)[0].message.keys, ["a"])
+        self.assertEqual([await self.t.near.get("old"), await self.t.near.get("old")], [b"v", b"v"])
         await until(lambda: self.node.of(wire.Get))
-        self.assertEqual([asked.message.key for asked in self.node.of(wire.Get)], ["a"])
-        self.assertEqual(self.t.near.stats[:3], (1, 1, 1))
+        self.assertEqual([asked.message.key for asked in self.node.of(wire.Get)], ["old"])
 
     async def test_the_deletion_of_a_prefix_goes_on_while_it_gets_further(self) -> None:
         self.deletions = ["7", "5", 1, "4", "0"]

@@ -74,6 +74,22 @@ pub struct DropCopies {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopiesDropped {}
 
+/// Names copies that the client has read, so that a full cache keeps their values. The node ignores a key of which the
+/// client has no copy.
+#[derive(Clone, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct ReportCopies {
+    /// [`CopyLease::group`].
+    pub group: u32,
+    /// [`GetCopy::copies`].
+    pub copies: u64,
+    /// 1 to [`crate::limits::MULTI_MAX`] keys.
+    pub keys: Vec<String>,
+}
+
+/// Answer to [`ReportCopies`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CopiesReported {}
+
 /// Invalidates copies: the client drops them, does not keep copies of these keys that are still on their way, and
 /// answers with [`DropCopies`]. It may arrive before the copy. If it is lost, the writer waits until the lease expires.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -96,6 +112,16 @@ specs! {
     // These two are about copies that the client has already.
     KeepCopies { group, copies, number } {
         check: [validate::copies(*copies)],
+        needs: [Somewhere(CacheCopy)],
+        place: Group(*group),
+        effect: Effect::NONE,
+    }
+    ReportCopies { group, copies, keys } {
+        check: [
+            validate::copies(*copies),
+            count("keys", keys, 1, crate::limits::MULTI_MAX),
+            keys.iter().try_for_each(|key| validate::key(key))
+        ],
         needs: [Somewhere(CacheCopy)],
         place: Group(*group),
         effect: Effect::NONE,

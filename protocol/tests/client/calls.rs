@@ -374,3 +374,19 @@ async fn what_is_out_of_range_is_not_sent() {
     assert_eq!(client.get("").await.unwrap_err().code, ErrorCode::InvalidArgument);
     assert!(server.is_idle());
 }
+
+#[tokio::test]
+async fn the_deletion_of_a_prefix_goes_on_while_it_gets_further() {
+    let mut server = Server::start(Manner::default()).await;
+    let client = Client::connect(config(&[&server])).await.unwrap();
+    let unfinished = |deleted: &str| Error::new(ErrorCode::DeadlineExceeded, "there are more").with_hint(deleted);
+    let calls = async { (client.delete_prefix("a").await, client.delete_prefix("a").await) };
+    let ((done, stuck), ()) = tokio::join!(calls, async {
+        server.next().await.error(unfinished("7"));
+        server.next().await.answer(Response::DeletePrefix(trine_protocol::cache::DeletedPrefix { deleted: 1 }));
+        server.next().await.error(unfinished("4"));
+        server.next().await.error(unfinished("0"));
+    });
+    assert_eq!(done.unwrap().deleted, 8);
+    assert!(stuck.unwrap_err().message.starts_with("after 4 deleted keys"));
+}

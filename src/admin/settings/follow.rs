@@ -1,22 +1,31 @@
-//! Follows the settings file of a running node: `log` takes effect at once, the other keys at the next start.
+//! Follows the settings file of a running node: `log` and `cache-mb` take effect at once, the other keys at the next start.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use crate::admin::log::LogFilter;
+use crate::config::CACHE_MB_DEFAULT;
 
 use super::file::SettingsFile;
 
 /// A look by path also follows a file that an editor or the kubelet has replaced.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
 
+/// The keys that need no restart.
+pub(super) const FOLLOWED: [&str; 2] = ["log", "cache-mb"];
+
 type Values = BTreeMap<String, Vec<String>>;
 
-/// Runs for ever. There is no filter to change if a flag or a variable sets it.
-pub(crate) async fn follow(path: PathBuf, mut filter: Option<LogFilter>, is_refused: Arc<AtomicBool>) {
+/// Runs for ever. There is no filter and no bound to change if a flag or a variable sets it.
+pub(crate) async fn follow(
+    path: PathBuf,
+    mut filter: Option<LogFilter>,
+    cache_mb: Option<Arc<AtomicU32>>,
+    is_refused: Arc<AtomicBool>,
+) {
     let (mut last, mut last_good) = (None, None::<Values>);
     loop {
         let path = path.clone();
@@ -30,9 +39,19 @@ pub(crate) async fn follow(path: PathBuf, mut filter: Option<LogFilter>, is_refu
                 if let Some(filter) = &mut filter {
                     filter.change(values.get("log").and_then(|values| values.first()).map_or("info", String::as_str));
                 }
+                let mb = values
+                    .get("cache-mb")
+                    .and_then(|values| values.first()?.trim().parse().ok())
+                    .unwrap_or(CACHE_MB_DEFAULT);
+                if cache_mb.as_ref().is_some_and(|known| known.swap(mb, Ordering::Relaxed) != mb) {
+                    tracing::info!("`cache-mb` is {mb} from now on");
+                }
                 if let Some(before) = last_good.replace(values.clone()) {
                     let keys: BTreeSet<_> = before.keys().chain(values.keys()).collect();
-                    for key in keys.into_iter().filter(|key| *key != "log" && before.get(*key) != values.get(*key)) {
+                    for key in keys
+                        .into_iter()
+                        .filter(|key| !FOLLOWED.contains(&key.as_str()) && before.get(*key) != values.get(*key))
+                    {
                         tracing::info!("`{key}` has changed in the settings file, and counts from the next start");
                     }
                 }

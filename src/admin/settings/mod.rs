@@ -112,8 +112,8 @@ fn added(command: &Command, words: &[OsString], file: &SettingsFile) -> Result<V
         }
     }
     // A pipe cannot be read twice.
-    if overrider(command, words, "log").is_none() && file.path.is_file() {
-        added.push([OsStr::new("--log-from="), file.path.as_os_str()].into_iter().collect());
+    for key in follow::FOLLOWED.iter().filter(|key| overrider(command, words, key).is_none() && file.path.is_file()) {
+        added.push([format!("--{key}-from=").as_ref(), file.path.as_os_str()].into_iter().collect());
     }
     Ok(added)
 }

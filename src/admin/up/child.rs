@@ -101,6 +101,7 @@ impl Supervised {
         // Not a flag: the program may have been replaced by an older one, which would refuse that.
         command.envs(self.node.sqs.map(|address| ("TRINE_LISTEN_SQS", address.to_string())));
         command.env_remove("TRINE_CONFIG").envs(self.node.log_from.iter().map(|path| ("TRINE_LOG_FROM", path)));
+        command.envs(self.node.cache_mb_from.iter().map(|path| ("TRINE_CACHE_MB_FROM", path)));
         for variable in ["TRINE_TLS_DIR", "TRINE_TLS_PEER", "TRINE_TLS_CLIENT", "TRINE_TLS_HTTP"] {
             command.env_remove(variable);
         }

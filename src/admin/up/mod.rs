@@ -134,7 +134,7 @@ pub(crate) struct UpArgs {
     #[arg(long, value_name = "PREFIX", value_parser = crate::config::prefix::evictable)]
     pub(crate) evictable: Vec<String>,
     /// MiB of cache keys and values in each group. Beyond it, evictable values are evicted, or writes are refused.
-    #[arg(long, env = "TRINE_CACHE_MB", value_name = "MIB", default_value_t = 1024, value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, env = "TRINE_CACHE_MB", value_name = "MIB", default_value_t = crate::config::CACHE_MB_DEFAULT, value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) cache_mb: u32,
     /// MiB of memory for the caches and buffers of each node; None for as much as fits.
     #[arg(

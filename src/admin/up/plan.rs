@@ -72,6 +72,8 @@ pub(super) struct Node {
     pub(super) main_memory: Option<Secret>,
     /// The settings file whose log filter the node follows.
     pub(super) log_from: Option<PathBuf>,
+    /// The same for the bound of the cache.
+    pub(super) cache_mb_from: Option<PathBuf>,
 }
 
 impl Node {
@@ -95,6 +97,7 @@ impl Node {
             arguments: Vec::new(),
             main_memory,
             log_from: args.file.log_from.clone(),
+            cache_mb_from: args.file.cache_mb_from.clone(),
         }
     }
 

@@ -9,6 +9,7 @@
 //!
 //! Free space is short below a reserve ([`Budget::disk_reserve`], `--memory-reserve`), and until a quarter more than
 //! the reserve is free. Before memory is short, cache lines are evicted, see [`relief`].
+//! Before either is short, evictable values are, see [`room`].
 //!
 //! # Invariants
 //! - A node is measured before it takes its first request.
@@ -20,15 +21,18 @@
 
 mod memory;
 mod relief;
+mod room;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
+use trine_core::cache::Room;
 use trine_core::ids::NodeId;
 use trine_core::node::effect::Input;
 use trine_core::node::free_space::{Shortage, Shortages};
@@ -84,6 +88,12 @@ pub(super) struct Gauge {
     /// Bytes that the cache's lines of each group may take after the last measurement; None if the limit is not
     /// reduced.
     lines_bytes_max: Option<u64>,
+    groups: u32,
+    cache_mb: Arc<AtomicU32>,
+    /// The room for evictable values after the last measurement.
+    room: Room,
+    /// The bounds of the cache that the replicas know.
+    told: Option<(u32, Room)>,
     disk_is_short: bool,
     memory_is_short: bool,
 }
@@ -98,6 +108,10 @@ impl Gauge {
             memory: MemoryReader::new(config.flags.memory_reserve_mb),
             relief: Relief::new(budget.lines_bytes_max(), config.flags.groups),
             lines_bytes_max: None,
+            groups: config.flags.groups,
+            cache_mb: Arc::clone(&config.cache_mb),
+            room: room::of(&[], None, config.flags.groups),
+            told: None,
             disk_is_short: false,
             memory_is_short: false,
         }
@@ -105,8 +119,10 @@ impl Gauge {
 
     /// The current shortage: a dire one first, then the disk. Blocks.
     fn measure(&mut self) -> Option<Shortage> {
-        let disk = disk(&self.data_dir, self.disk_reserve).and_then(|disk| disk.shortage(self.disk_is_short));
+        let disk = disk(&self.data_dir, self.disk_reserve);
         let memory = self.memory.measure();
+        self.room = room::of(&memory, disk.as_ref(), self.groups);
+        let disk = disk.and_then(|disk| disk.shortage(self.disk_is_short));
         self.lines_bytes_max = self.relief.note(&memory);
         let memory = worst(memory.into_iter().filter_map(|memory| memory.shortage(self.memory_is_short)));
         self.disk_is_short = disk.is_some();
@@ -188,9 +204,14 @@ impl FreeSpace {
         }
     }
 
-    /// Sends the replicas the limit of their cache's lines, if it is reduced.
-    fn limit_lines(&self, bytes_max: Option<u64>) {
-        if let Some(bytes_max) = bytes_max {
+    /// Sends the replicas the limit of their cache's lines, if it is reduced, and the bounds of main memory, if they are new.
+    fn limit_cache(&self, gauge: &mut Gauge) {
+        let bounds @ (cache_mb, room) = (gauge.cache_mb.load(Ordering::Relaxed), gauge.room);
+        if gauge.told.replace(bounds) != Some(bounds) {
+            let bytes_max = (cache_mb as usize).saturating_mul(1024 * 1024);
+            self.inboxes.iter().for_each(|inbox| inbox.put(Input::CacheBounds { bytes_max, room }));
+        }
+        if let Some(bytes_max) = gauge.lines_bytes_max {
             let bytes_max = usize::try_from(bytes_max).unwrap_or(usize::MAX);
             self.inboxes.iter().for_each(|inbox| inbox.put(Input::LinesBytesMax(bytes_max)));
         }
@@ -212,7 +233,7 @@ fn shortages(known: &BTreeMap<NodeId, Report>) -> Shortages {
 pub(super) fn begin(space: &FreeSpace, gauge: &mut Gauge) {
     let shortage = gauge.measure();
     report(false, shortage.as_ref());
-    space.limit_lines(gauge.lines_bytes_max);
+    space.limit_cache(gauge);
     space.measured(shortage);
 }
 
@@ -237,7 +258,7 @@ pub(super) async fn watch(space: Arc<FreeSpace>, mut gauge: Gauge, close: Cancel
         // This fails only if the runtime shuts down.
         let Ok((same, shortage)) = measuring.await else { return };
         gauge = same;
-        space.limit_lines(gauge.lines_bytes_max);
+        space.limit_cache(&mut gauge);
         let is_short = shortage.is_some();
         measurements = measurements.wrapping_add(1);
         let is_dire = shortage.as_ref().is_some_and(Shortage::is_dire);

@@ -1,4 +1,4 @@
-//! Evicts cache lines while memory runs low. Nothing else can be evicted: messages, locks and main memory have to stay.
+//! Evicts cache lines while memory runs low.
 //!
 //! The lines of all groups together may take no more than is free beside the reserve. So they are evicted before a
 //! request is refused for lack of memory. Their limit is halved and doubled, one step at a time, because memory becomes

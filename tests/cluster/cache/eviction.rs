@@ -1,4 +1,4 @@
-//! A full main memory evicts marked values, least used first, and nothing else. All keys have one tag, so they share the
+//! A full main memory evicts marked values, least read first, and nothing else. All keys have one tag, so they share the
 //! 1 MiB of one group.
 
 use std::ops::Range;
@@ -73,10 +73,7 @@ async fn a_cache_takes_ten_times_its_size_and_keeps_what_is_unmarked_or_in_use()
     ask(client, Transact { ack: Some(QueueReceipt { queue: "{e}jobs".into(), receipt }), ..result }).await.unwrap();
     write(client, "hot", 0..1, true).await.unwrap();
     write(client, "cold", 0..1, true).await.unwrap();
-    assert!(clients[1].get("{e}cold0").await.unwrap().value.is_some());
 
-    let group = client.ring().group_of_key("{e}");
-    let term = sandbox.group(1, group).await.unwrap().term;
     let mut is_hot_there = true;
     for round in 0..53 {
         write(client, "page", round * 200..(round + 1) * 200, true).await.unwrap();
@@ -91,9 +88,8 @@ async fn a_cache_takes_ten_times_its_size_and_keeps_what_is_unmarked_or_in_use()
         })
         .await;
     }
-    // A new home knows of no reads.
-    assert!(is_hot_there || sandbox.group(1, group).await.unwrap().term > term);
-    assert_eq!(clients[1].get("{e}cold0").await.unwrap().value, None, "its copy goes with it");
+    assert!(is_hot_there);
+    assert_eq!(clients[1].get("{e}cold0").await.unwrap().value, None);
     assert_eq!(count(client, "kept").await, 52);
     assert_eq!(client.get("{e}counter").await.unwrap().value.unwrap(), "7");
     assert_eq!(client.get("{e}result").await.unwrap().value.unwrap(), "42");
@@ -163,6 +159,9 @@ async fn plain_writes_of_keys_with_a_marked_prefix_evict_each_other() {
     assert_eq!(count(&clients[0], "kept").await, 300);
     assert!(count(&clients[0], "page-large").await < 24);
     assert_eq!(clients[1].get("{e}page0").await.unwrap().value, None);
+    let is_measured = async || (metric(&cluster.sandbox, "trine_cache_evictable_bytes", "") > 1.7 * MIB).then_some(());
+    wait::until("a full cache in the metrics", wait::PATIENCE, is_measured).await;
+    assert_eq!(cluster.sandbox.status(1).await.unwrap().near_limits, []);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -59,11 +59,6 @@ impl Default for Config {
 }
 
 impl Config {
-    /// Whether an operator has declared the key's values ones that may be evicted.
-    pub fn is_evictable(&self, key: &str) -> bool {
-        self.evictable.iter().any(|prefix| key.starts_with(prefix.as_str()))
-    }
-
     /// How long a node may serve a value with so much time left. The home's clocks count whole milliseconds.
     pub(super) fn line_life_us(&self, left_ms: u64) -> u64 {
         left_ms.saturating_sub(1).saturating_mul(1_000_u64.saturating_sub(self.drift_ppm.div_ceil(1_000)))

@@ -10,6 +10,7 @@
 //! - [`Memory`] is the replicated part: values, owners, and the nodes on the bus;
 //! - [`Lines`] is the table that readers search, and [`JournalRecord`] what a local write puts on disk first;
 //! - [`ClientCopies`] keeps track of copies that clients hold in their own processes;
+//! - [`Uses`] counts the reads of keys, by which a full main memory evicts;
 //! - `eviction` chooses the line that makes room for others: S3-FIFO, to which a hit is one count in [`Visits`].
 //!
 //! # What is in the log, and what is not
@@ -121,6 +122,7 @@ mod memory;
 mod message;
 mod mutation;
 mod steps;
+mod uses;
 
 pub use agent::{Agent, AgentOut, AgentTurn, CacheOperation, Counts, Stats};
 pub use client_copies::{ClientCopies, ClientCopiesOut};
@@ -128,18 +130,19 @@ pub use clocks::Clocks;
 pub use config::{Config, LINE_OVERHEAD_BYTES};
 pub use eviction::Visits;
 pub use home::{
-    Committed, Fetched, Home, HomeOut, HomeTurn, LeaderView, Proposal, RedisAnswer, RedisCall, RedisStatus,
+    Committed, Fetched, Home, HomeOut, HomeTurn, LeaderView, Proposal, RedisAnswer, RedisCall, RedisStatus, Room,
     StoreRefusal,
 };
 pub use journal::JournalRecord;
 pub use line::{ByState, Found, Line, LineChange, Lines};
 pub use memory::{
-    Applied, Batch, BatchDone, Cell, Command, FILED_BYTES_MIN, Filed, Lacking, MEMBER_PREFIX, Memory, Own, Owner,
-    REDIS_KEY, Summary, WriteBack, WriteDone,
+    Applied, Batch, BatchDone, Cell, Command, Evictable, FILED_BYTES_MIN, Filed, Lacking, MEMBER_PREFIX, Memory, Own,
+    Owner, REDIS_KEY, Summary, WriteBack, WriteDone,
 };
 pub use message::{BusMessage, LeaseTag, OwnerMark, Snooped, ToHome, ToNode, Versioned, WriteId};
 pub use mutation::{Expires, Mutation, MutationKind};
 pub use steps::{Steps, StepsDone};
+pub use uses::{Uses, UsesNews};
 
 #[cfg(test)]
 mod tests;

@@ -68,6 +68,8 @@ pub enum Input {
     Shortages(Shortages),
     /// The new limit for the cache's lines on this node, in bytes. Repeated while the limit is reduced.
     LinesBytesMax(usize),
+    /// The bytes of keys and values that the cache's main memory may hold from now on, and this node's room for them.
+    CacheBounds { bytes_max: usize, room: crate::cache::Room },
     /// The result of a [`MainMemory`] effect of this term.
     MainMemory { term: Term, event: MainMemoryEvent },
     /// The machine was suspended, and its clocks with it: no lease of this node may be relied on.

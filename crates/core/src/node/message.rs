@@ -5,7 +5,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use trine_protocol::{Error, Request, Response};
 
-use crate::cache::BusMessage;
+use crate::cache::{BusMessage, Room, UsesNews};
 use crate::ids::GroupId;
 use crate::ledger::Payer;
 use crate::raft;
@@ -35,6 +35,10 @@ pub enum GroupMessage {
     Moved(Box<Addresses>),
     /// From the leader: there are messages for the dequeue with this [`Forward::id`], so repeat it if it still waits.
     Probe(u64),
+    /// To the leader: what the cache's evictable values may take on the sender.
+    Room(Room),
+    /// From the leader: how often keys of the cache are read.
+    Uses(UsesNews),
 }
 
 /// A forwarded request. A command with the same (session, sequence) may be sent again: it is executed once, and gets

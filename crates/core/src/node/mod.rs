@@ -59,7 +59,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use crate::bugs::{self, Bug};
-use crate::cache::{Agent, ClientCopies, Clocks, LeaderView};
+use crate::cache::{Agent, ClientCopies, Clocks, LeaderView, Uses};
 use crate::ids::{Index, NodeId, Now};
 use crate::level;
 use crate::raft::{self, InitialState, PieceWanted, Raft};
@@ -110,6 +110,8 @@ pub struct Replica {
     agent: Agent,
     /// Which of these lines clients have copies of.
     copies: ClientCopies,
+    /// How often the cache's keys are read, as this leader or the last one has counted.
+    uses: Uses,
     /// Unanswered requests, and this node's own sessions, in which it sends them.
     requests: ClientRequests,
     /// Finds the leader as long as this node has no log of the group.
@@ -134,6 +136,8 @@ pub struct Replica {
     gathering: Gathering,
     /// The nodes that are short of space.
     shortages: Shortages,
+    /// What the cache's evictable values may take on the replicas.
+    rooms: bus::eviction::Rooms,
 
     // Shutdown.
     /// When the node began to drain.
@@ -187,7 +191,8 @@ impl LogState {
         now: Now,
     ) -> Result<Self, BadRecord> {
         let records = recovered.state.drain(..).chain(more);
-        let machine = Machine::restore(setup.generation, recovered.applied.clone(), records)?;
+        let mut machine = Machine::restore(setup.generation, recovered.applied.clone(), records)?;
+        machine.memory.set_evictable(&setup.timing.cache.evictable);
         if let Err(why) = level::check(&setup.build, machine.level(), machine.roster().version_needed()) {
             return Err(BadRecord { key: Vec::new(), why });
         }
@@ -269,6 +274,8 @@ impl Replica {
             builds: Builds::default(),
             gathering: Gathering::default(),
             shortages: Shortages::default(),
+            uses: Uses::default(),
+            rooms: Default::default(),
             fatal: None,
             redis: redis::Link::default(),
             grants: None,
@@ -329,6 +336,7 @@ impl Replica {
             Input::LinesBytesMax(bytes_max) => {
                 self.with_agent(step, |agent, turn| agent.limit_lines(turn, bytes_max));
             }
+            Input::CacheBounds { bytes_max, room } => self.set_cache_bounds(bytes_max, room),
             Input::MainMemory { term, event } => self.main_memory(step, term, event),
             Input::Paused if bugs::has(Bug::MachinePauseIgnored) => {}
             Input::Paused => self.doubt_leases(step),
@@ -382,6 +390,8 @@ impl Replica {
             GroupMessage::Forward(forward) => self.handle_forward(step, forward, Some(from)),
             GroupMessage::Answer(answer) => self.answered(step, answer.id, answer.result),
             GroupMessage::Probe(id) => self.probed(step, id),
+            GroupMessage::Room(room) => self.hear_room(step, from, room),
+            GroupMessage::Uses(news) => self.hear_uses(&news),
             GroupMessage::OutOfOrder(stream) => self.out_of_order(step, stream),
             GroupMessage::Roster(roster) => {
                 self.receive_roster(step, roster);

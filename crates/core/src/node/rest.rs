@@ -6,7 +6,7 @@
 //!
 //! # Invariants
 //! - A replica rests for less than one heartbeat interval, so a deadline that is missing here is that late at most.
-//! - A tick follows every input but the messages of raft and of the bus, whose work shows in the state.
+//! - A tick follows every input but the messages of raft and of the cache, whose work shows in the state.
 //!
 //! # Caveats
 //! - Upkeep that nobody waits for takes the next heartbeat: keepalives, audits, sweeps, repeated lists of nodes.
@@ -46,6 +46,7 @@ impl Replica {
         match input {
             Input::Tick => self.ticked_us = Some(now.mono_us),
             Input::Peer { message: GroupMessage::Raft(_) | GroupMessage::Bus(_), .. } => {}
+            Input::Peer { message: GroupMessage::Room(_) | GroupMessage::Uses(_), .. } => {}
             _ => self.ticked_us = None,
         }
     }

@@ -118,4 +118,6 @@ SPECS: dict[type, Spec] = {
     wire.DropCopies: Spec("Cache", False, (), "group"),
     wire.AddExpiring: Spec("Cache", True, (), names=(("key", ("key",)), ("lock", ("if_token", "lock")))),
     wire.WriteKeys: Spec("Log", True, (), names=(("key", ("writes", "*", "Put", "key")), ("lock", ("writes", "*", "Put", "if_token", "lock")), ("key", ("writes", "*", "Delete", "key")), ("lock", ("writes", "*", "Delete", "if_token", "lock")))),
+    wire.EndFills: Spec("Leader", False, (), "group"),
+    wire.ReportCopies: Spec("Cache", False, (), "group"),
 }

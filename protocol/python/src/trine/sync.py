@@ -98,7 +98,7 @@ class Cache(Twin):
         self._wait(self._it.delete_many(keys, atomic=atomic))
 
     def delete_prefix(self, prefix: str) -> int:
-        """Deletes all keys that begin so. Returns their number."""
+        """Deletes all keys that begin so, and ends their fills. Returns their number. Goes on while each request deletes some."""
         answer: int = self._wait(self._it.delete_prefix(prefix))
         return answer
 

@@ -4019,7 +4019,7 @@ class Keys(NamedTuple):
 
 class DeletePrefix(NamedTuple):
     """Deletes all keys with a prefix in all groups, each as if by its own write-through Delete, also if its owner is
-    away. A key written in the meantime may remain.
+    away. A key written in the meantime may remain. From feature level 4, the rights to fill such keys end too.
 
     prefix: 1 to KEY_BYTES_MAX bytes.
     """
@@ -4289,6 +4289,48 @@ class KeysWritten(NamedTuple):
     """
 
     results: Sequence[Mapping[str, Any]]
+
+
+class EndFills(NamedTuple):
+    """A step of DeletePrefix, which the node takes by itself. Lists the keys of one group that are to be deleted: those
+    of ListKeys, and those with a change under way. The first page ends all rights to fill with the prefix.
+
+    group: The group, 0 to groups - 1.
+    prefix: DeletePrefix.prefix.
+    after: ListKeys.after.
+    """
+
+    group: int
+    prefix: str
+    after: str
+
+    def answer(self, raw: object) -> Keys:
+        """Reads the answer to this command."""
+        answer: Keys = READERS[Keys](raw)
+        return answer
+
+
+class ReportCopies(NamedTuple):
+    """Names copies that the client has read, so that a full cache keeps their values. The node ignores a key of which
+    the client has no copy.
+
+    group: CopyLease.group.
+    copies: GetCopy.copies.
+    keys: 1 to MULTI_MAX keys.
+    """
+
+    group: int
+    copies: int
+    keys: Sequence[str]
+
+    def answer(self, raw: object) -> CopiesReported:
+        """Reads the answer to this command."""
+        answer: CopiesReported = READERS[CopiesReported](raw)
+        return answer
+
+
+class CopiesReported(NamedTuple):
+    """Answer to ReportCopies."""
 
 
 class Pushed(NamedTuple):
@@ -4580,6 +4622,9 @@ READERS[CopiesDropped] = struct(CopiesDropped)
 READERS[AddExpiring] = struct(AddExpiring, text, integer, integer, optional(READERS[IfToken]))
 READERS[WriteKeys] = struct(WriteKeys, listed(case), boolean, boolean)
 READERS[KeysWritten] = struct(KeysWritten, listed(result(READERS[Written], READERS[Error])))
+READERS[EndFills] = struct(EndFills, integer, text, text)
+READERS[ReportCopies] = struct(ReportCopies, integer, integer, listed(text))
+READERS[CopiesReported] = struct(CopiesReported)
 READERS[Pushed] = struct(Pushed, integer, listed(READERS[Delivery]), optional(READERS[Error]))
 READERS[CopiesGone] = struct(CopiesGone, integer, integer, listed(text))
 
@@ -4691,4 +4736,6 @@ COMMANDS: dict[type, Command] = {
     DropCopies: Command(0x0410, "DropCopies", "cache", "Freely"),
     AddExpiring: Command(0x0411, "AddExpiring", "cache", "Never"),
     WriteKeys: Command(0x0412, "WriteKeys", "cache", "Never"),
+    EndFills: Command(0x0413, "EndFills", "cache", "Freely"),
+    ReportCopies: Command(0x0414, "ReportCopies", "cache", "Freely"),
 }

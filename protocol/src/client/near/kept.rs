@@ -11,9 +11,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use lru::LruCache;
 
 use crate::cache::{CopiesGone, CopyGot, CopyLease, Got, Version};
+use crate::limits::MULTI_MAX;
 
 /// Overhead of a copy beyond its key and value, in bytes.
 const COPY_BYTES: usize = 200;
+/// A copy in use is reported to the node so often.
+const REPORT_US: u64 = 5_000_000;
 
 /// A read in progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -37,6 +40,8 @@ struct Copy {
     group: u32,
     number: u64,
     got: Got,
+    /// A read from this instant on is reported.
+    report_us: u64,
     bytes: usize,
 }
 
@@ -55,6 +60,7 @@ pub struct Kept {
     copies: LruCache<String, Copy>,
     fetching: BTreeMap<Ticket, Fetching>,
     last_ticket: u64,
+    to_report: BTreeMap<u32, Vec<String>>,
 }
 
 impl Kept {
@@ -67,13 +73,14 @@ impl Kept {
             copies: LruCache::unbounded(),
             fetching: BTreeMap::new(),
             last_ticket: 0,
+            to_report: BTreeMap::new(),
         }
     }
 
     /// Returns the copy of a key if it is valid. The clock, in microseconds, is read after the lookup: if the process is suspended in
     /// between, the copy must not outlive its lease.
     pub fn read(&mut self, key: &str, now_us: impl FnOnce() -> u64) -> Option<Got> {
-        let copy = self.copies.get(key)?;
+        let copy = self.copies.get_mut(key)?;
         let group = copy.group;
         let number = copy.number;
         let lease = self.leases.get_mut(&group).filter(|lease| lease.number == number);
@@ -83,8 +90,23 @@ impl Kept {
         };
         lease.used = true;
         let got = copy.got.clone();
-        let until_us = lease.until_us;
-        (now_us() < until_us).then_some(got)
+        let now_us = now_us();
+        if now_us >= lease.until_us {
+            return None;
+        }
+        if now_us >= copy.report_us {
+            let keys = self.to_report.entry(group).or_default();
+            if keys.len() < MULTI_MAX {
+                keys.push(key.to_owned());
+                copy.report_us = now_us + REPORT_US;
+            }
+        }
+        Some(got)
+    }
+
+    /// Takes the keys in use that the node has not heard of lately, by group.
+    pub(super) fn take_reports(&mut self) -> BTreeMap<u32, Vec<String>> {
+        std::mem::take(&mut self.to_report)
     }
 
     /// Returns the version of a copy and when its lease expires. Unlike a read, this changes nothing.
@@ -120,7 +142,7 @@ impl Kept {
             return;
         }
         self.bytes += bytes;
-        let copy = Copy { group: lease.group, number: lease.number, got: answer.got.clone(), bytes };
+        let copy = Copy { group: lease.group, number: lease.number, got: answer.got.clone(), report_us: 0, bytes };
         self.copies.put(fetching.key, copy);
         while self.bytes > self.bytes_max
             && let Some((_, copy)) = self.copies.pop_lru()
@@ -222,6 +244,16 @@ mod tests {
     fn read(kept: &mut Kept, key: &str, now_us: u64) -> Option<String> {
         let got = kept.read(key, || now_us)?;
         got.value.map(|value| String::from_utf8_lossy(&value).into_owned())
+    }
+
+    #[test]
+    fn a_copy_in_use_is_reported_at_once_and_then_once_in_a_while() {
+        let mut kept = Kept::new(1_000_000);
+        ["k", "unused"].into_iter().for_each(|key| fetch(&mut kept, key, "v", 1, REPORT_US));
+        for (now_us, is_reported) in [(0, true), (REPORT_US - 1, false), (REPORT_US, true)] {
+            assert!(read(&mut kept, "k", now_us).is_some());
+            assert_eq!(kept.take_reports().remove(&0), is_reported.then(|| vec!["k".to_owned()]));
+        }
     }
 
     #[test]

@@ -33,7 +33,7 @@ use std::time::Duration;
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::{Instant, sleep};
 
-use crate::cache::{CopiesGone, DropCopies, GetCopy, Got, KeepCopies};
+use crate::cache::{CopiesGone, DropCopies, GetCopy, Got, KeepCopies, ReportCopies};
 use crate::client::mutex::Mutex;
 use crate::command::{RequestHeader, Response};
 use crate::error::Error;
@@ -49,6 +49,8 @@ pub use kept::{Kept, Ticket};
 
 /// Interval between renewals of the leases in use. A lease survives the loss of one; after two in a row the next reads go to the node.
 const KEEP_EVERY: Duration = Duration::from_millis(COPY_LEASE_MS as u64 / 3);
+/// The pause after a report that has failed: a cluster below feature level 4 refuses them.
+const REPORT_PAUSE: Duration = Duration::from_secs(10);
 
 /// Statistics of a near cache.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -246,6 +248,7 @@ impl Inner {
             }
         });
         tokio::spawn(keep(Arc::downgrade(self), Arc::downgrade(&link)));
+        tokio::spawn(report(Arc::downgrade(&link)));
         *self.current.lock() = Some(link.clone());
         Some(link)
     }
@@ -289,6 +292,22 @@ async fn keep(inner: Weak<Inner>, link: Weak<Link>) {
                 link.connection.call(RequestHeader::default(), &request, until).await
             {
                 link.kept.lock().kept(group, number, sent_us, kept.lease);
+            }
+        }
+    }
+}
+
+/// Tells the node which copies are read, until the connection is gone. No renewal waits for this.
+async fn report(link: Weak<Link>) {
+    let mut pause = KEEP_EVERY;
+    loop {
+        sleep(std::mem::replace(&mut pause, KEEP_EVERY)).await;
+        let Some(link) = link.upgrade().filter(|link| link.connection.is_open()) else { return };
+        let reports = link.kept.lock().take_reports();
+        for (group, keys) in reports {
+            let request = ReportCopies { group, copies: link.copies, keys }.into();
+            if link.connection.call(RequestHeader::default(), &request, clock::now() + 8 * KEEP_EVERY).await.is_err() {
+                pause = REPORT_PAUSE;
             }
         }
     }

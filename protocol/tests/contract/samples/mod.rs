@@ -5,11 +5,11 @@ use bytes::{Bytes, BytesMut};
 use tokio_util::codec::Decoder;
 use trine_protocol::build::Build;
 use trine_protocol::cache::{
-    Add, AddExpiring, Added, AllWrittenBack, CopiesDropped, CopiesGone, CopiesKept, CopyGot, CopyLease, Delete,
-    DeletePrefix, DeletedPrefix, DropCopies, EndFills, Evacuate, Evacuated, Explain, Explained, Filling, Get, GetCopy,
-    GetOrFill, Got, HomeView, KeepCopies, KeyWrite, Keys, KeysWritten, LineState, ListKeys, MultiGet, MultiGot,
-    MultiPut, MultiWritten, OnlyIf, Put, Source, Transition, Version, WriteBack, WriteBackAll, WriteKeys, Written,
-    WrittenBack,
+    Add, AddExpiring, Added, AllWrittenBack, CopiesDropped, CopiesGone, CopiesKept, CopiesReported, CopyGot, CopyLease,
+    Delete, DeletePrefix, DeletedPrefix, DropCopies, EndFills, Evacuate, Evacuated, Explain, Explained, Filling, Get,
+    GetCopy, GetOrFill, Got, HomeView, KeepCopies, KeyWrite, Keys, KeysWritten, LineState, ListKeys, MultiGet,
+    MultiGot, MultiPut, MultiWritten, OnlyIf, Put, ReportCopies, Source, Transition, Version, WriteBack, WriteBackAll,
+    WriteKeys, Written, WrittenBack,
 };
 use trine_protocol::cluster::{
     Backup, BackupBegun, BackupNoted, BackupPart, BackupRead, BackupReplica, BackupStands, Examine, Examined,
@@ -269,6 +269,7 @@ fn requests() -> Vec<(String, RequestHeader, Request)> {
         ("evacuate", cache, Evacuate { group: 2, node: text("node2") }.into()),
         ("get copy", cache, GetCopy { key: text("user:123"), copies: 0x1122_3344 }.into()),
         ("keep copies", cache, KeepCopies { group: 2, copies: 0x1122_3344, number: 41 }.into()),
+        ("report copies", cache, ReportCopies { group: 2, copies: 0x1122_3344, keys: vec![text("a")] }.into()),
         ("drop copies", cache, DropCopies { group: 2, copies: 0x1122_3344, notice: 17 }.into()),
         ("write back", cache, WriteBack { key: text("user:123") }.into()),
         ("write back all", cache, WriteBackAll { group: 2 }.into()),
@@ -417,6 +418,7 @@ answers! {
         ("answer to get copy: not to be kept", Response::GetCopy(CopyGot { got, lease: None })),
         ("answer to keep copies", Response::KeepCopies(CopiesKept { lease: Some(lease) })),
         ("answer to keep copies: over", Response::KeepCopies(CopiesKept { lease: None })),
+("answer to report copies", Response::ReportCopies(CopiesReported {})),
         ("answer to drop copies", Response::DropCopies(CopiesDropped {})),
 ("answer to end fills", Response::EndFills(Keys { keys: vec!["a".into()], more: false })),
         ("answer to delete prefix", Response::DeletePrefix(DeletedPrefix { deleted: 2 })),

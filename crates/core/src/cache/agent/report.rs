@@ -26,6 +26,13 @@ impl Agent {
         self.report.is_read = are_read;
     }
 
+    /// Reports reads that no line has seen.
+    pub fn report_reads(&mut self, turn: &mut AgentTurn<'_>, keys: &[&String]) {
+        let Some(tag) = self.valid_tag(turn.now_us).filter(|_| self.report.is_read && !keys.is_empty()) else { return };
+        let (request, used) = (self.next_request(), keys.iter().map(|key| fingerprint(key)).collect());
+        turn.out.to_home.push(ToHome::Report { request, tag, evicted: Vec::new(), used });
+    }
+
     pub(super) fn note_evicted(&mut self, turn: &mut AgentTurn<'_>, key: String) {
         if self.report.is_read {
             self.report.evicted.push(key);

@@ -161,6 +161,11 @@ impl ClientCopies {
         self.holders.len()
     }
 
+    /// Whether a client may have a copy of a key.
+    pub fn has(&self, client: u64, key: &str) -> bool {
+        self.holders.get(&client).is_some_and(|holder| holder.keys.contains(key))
+    }
+
     /// Notices sent so far.
     pub fn notices(&self) -> u64 {
         self.last_notice

@@ -118,7 +118,9 @@ impl Home {
             let most = batch.request.writes.iter().map(size_of).sum();
             let has_plenty = self.has_plenty_of_space(turn.memory, &payer, most);
             let more = if has_plenty { most } else { batch.request.writes.iter().map(growth).sum() };
-            match self.ask_for_space(turn, &payer, more) {
+            let has_prefix = |write: &KeyWrite| turn.memory.evictable().has_prefix_of(write.key());
+            let is_evictable = batch.request.evictable || batch.request.writes.iter().any(has_prefix);
+            match self.ask_for_space(turn, &payer, more, is_evictable) {
                 Fits::Now => self.place(turn, id, Batch { bytes_max: None, ..batch }, &payer),
                 Fits::Never => self.place(turn, id, batch, &payer),
                 Fits::AfterEviction => {
@@ -134,7 +136,7 @@ impl Home {
         // The whole values count, because those that they replace may be gone by then.
         let reserve = |write: &KeyWrite| {
             let bytes = size_of(write) as u64;
-            let is_evictable = batch.request.evictable || self.config.is_evictable(write.key());
+            let is_evictable = batch.request.evictable || turn.memory.evictable().has_prefix_of(write.key());
             Reserved { bytes, evictable_bytes: if is_evictable { bytes } else { 0 } }
         };
         let reserved = batch.request.writes.iter().map(reserve).fold(Reserved::default(), Reserved::plus);
@@ -194,10 +196,6 @@ impl Home {
         left.bytes -= placed.reserved.bytes;
         left.evictable_bytes -= placed.reserved.evictable_bytes;
         self.batches.set_reserved(placed.identity, left);
-        if placed.reserved.evictable_bytes > 0 {
-            // Before any key is free: a write that waits behind the batch asks what can be evicted.
-            placed.keys.iter().for_each(|key| self.note_written(turn.memory, key));
-        }
         for (place, key) in placed.keys.iter().enumerate() {
             if self.directory.release(key) {
                 continue;

@@ -1,78 +1,67 @@
-//! Frees space in main memory by removing evictable values, least used first.
+//! Frees space in main memory by removing evictable values. `space` says how much has to go, and `hand` what.
 //!
-//! A value is *evictable* if its writer said so, or if its key has one of the prefixes in the home's settings. The home
-//! chooses the victims, and each goes like an expired value: by an entry that names its version, and with all its copies.
-//!
-//! Eviction begins when a write would leave less than 1/32 of the space free, and goes on until 1/16 is. So writes
-//! rarely wait for it. A hand goes round the keys in their order. Each round samples when the evictable values were
-//! used last, and the next round evicts those that are among the least used eighth.
+//! A value is *evictable* if its writer said so, or if its key has one of the prefixes in the home's settings. Each
+//! victim goes like an expired value: by an entry that names its version, and with all its copies. Eviction begins
+//! before a bound is reached, so writes rarely wait for it.
 //!
 //! # Invariants
 //! - Only evictable values are evicted, and none that was written since the hand saw it.
 //! - An identity with a quota evicts its own values, and those of others only while they use space within its quota.
-//! - A write waits only while the evictable values could free enough space for it. Otherwise it is refused, and they
+//! - A write waits only while evictable or expired values could free space for it. Otherwise it is refused, and they
 //!   stay.
+//! - Far above a bound, a write waits only until twice its own size is evicted.
 //! - A victim that has an owner is taken back from it first: an owner may never give it back by itself.
 //! - One step looks at a bounded number of keys.
 //!
 //! # Caveats
-//! - A new home knows of no use but the last write, until the nodes have read again.
-//! - A write that waits does not wait for a whole round of samples, so its victims may not be the least used of all.
 //! - With Redis as main memory nothing is evicted here: the values leave for Redis.
 
 use std::collections::BTreeMap;
 #[cfg(test)]
 use std::hash::{Hash, Hasher};
 
-use trine_protocol::cache::Version;
-
-use crate::bugs::{self, Bug};
-use crate::cache::Config;
 use crate::cache::memory::{Memory, Summary};
-use crate::ids::Index;
-use crate::ledger::{Fill, Identity, Payer, Table};
+use crate::cache::message::fingerprint;
+use crate::ledger::Payer;
 use crate::marks::{Rare, mark};
 
-use super::batch::Reserved;
 use super::directory::{BusRequest, RequestKind};
-use super::uses::Uses;
+use super::hand::{Hand, Rank};
+use super::space::{Scope, Space};
 use super::{Home, HomeTurn};
 
 /// Keys that the hand passes in one step, and at a tick.
-const LOOKS_MAX: usize = 4_096;
+const LOOKS_MAX: usize = 8_192;
 const LOOKS_AT_TICK_MAX: usize = 32_768;
+/// If a victim would take more looks than this, a round evicts a larger part.
+const LOOKS_PER_VICTIM: u64 = 128;
 /// Values whose removal is under way.
 const VICTIMS_MAX: usize = 512;
-/// Samples of one round: beyond it, every second one is dropped.
-const SAMPLES_MAX: usize = 2_048;
-/// Eviction begins when less than this part of the space is free, and ends when twice as much is.
-const FREE_PART: u64 = 32;
-/// A round evicts from this part of the evictable values.
-const LEAST_USED_PART: usize = 8;
 
 /// The state of eviction at a home.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Eviction {
-    sweeps: BTreeMap<Scope, Sweep>,
-    under_way: Vec<(String, Version)>,
-    pub(super) uses: Uses,
+    /// The evictable bytes that fit on every replica, if that is known.
+    pub(super) room_bytes: Option<u64>,
+    wants: BTreeMap<Scope, Want>,
+    hands: BTreeMap<Scope, Hand>,
+    under_way: Vec<(Scope, String, Summary)>,
     /// Values that this home has evicted.
     evicted: u64,
 }
 
-/// Leaves out the uses, which decide only which evictable value goes first.
 #[cfg(test)]
 impl Hash for Eviction {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
-        let Self { sweeps, under_way, uses: _, evicted: _ } = self;
-        (sweeps, under_way).hash(hasher);
+        let Self { room_bytes, wants, hands, under_way, evicted: _ } = self;
+        (room_bytes, wants, hands, under_way).hash(hasher);
     }
 }
 
 /// Whether main memory has space for a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fits {
-    /// It fits, also when all placed batches are applied.
+    /// It fits, also when all placed batches are applied, or it takes the place of evicted values.
     Now,
     /// Eviction is about to free the space.
     AfterEviction,
@@ -80,102 +69,19 @@ pub(super) enum Fits {
     Never,
 }
 
-/// Whose values may go.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-enum Scope {
-    All,
-    Own(Identity),
-    /// Everybody's, for an identity whose quota is limited by what the others use.
-    AllFor(Identity),
-}
-
-/// The hand of one scope.
+/// The reason for which a hand moves.
 #[derive(Clone, Debug, Default, Hash)]
-struct Sweep {
-    /// Who needs space, and the bytes of the largest write that waits for it.
-    wanted: Option<(Payer, u64)>,
-    /// The next key.
-    hand: String,
-    /// A value goes if its last use is not after this. None in a round that only samples.
-    cutoff: Option<Index>,
-    samples: Vec<Index>,
-    /// One value in 2 to this power is a sample.
-    thinned: u32,
-    /// The evictable values that this round has left.
-    spared: u64,
-    /// Bytes of the evictable values that this round has met, or that were written behind its hand.
-    met_bytes: u64,
-    /// The most bytes that can be evicted. None until they are counted.
-    evictable_bytes_max: Option<u64>,
-}
-
-/// How much a payer has, and may have.
-struct Space {
-    scope: Scope,
-    own: u64,
-    limit: u64,
-    /// The limit in an empty main memory.
-    limit_max: u64,
-    /// The bytes of the placed batches that count against the limit.
-    reserved: Reserved,
-    /// The bytes of others that have to go before the limit rises above 0.
-    crowding: u64,
-}
-
-impl Space {
-    /// The bytes that have to go, so that so many parts are free after the placed batches and a write.
-    fn excess(&self, more: u64, free_parts: u64) -> u64 {
-        (self.own + self.reserved.bytes + more).saturating_sub(self.limit - self.limit / FREE_PART * free_parts)
-    }
-
-    /// The bytes that have to go even if the placed batches add nothing. At least one, or nothing can be evicted.
-    fn least_to_evict(&self, more: u64) -> u64 {
-        (self.crowding + self.own + more).saturating_sub(self.limit).max(1)
-    }
-}
-
-impl Scope {
-    fn has(&self, memory: &Memory, config: &Config, key: &str, cell: &Summary) -> bool {
-        let is_evictable = cell.evictable || config.is_evictable(key) || bugs::has(Bug::UnevictableValueEvicted);
-        if !is_evictable || !cell.has_value {
-            return false;
-        }
-        match self {
-            Self::All | Self::AllFor(_) => true,
-            Self::Own(own) => memory.identity(key) == *own,
-        }
-    }
-}
-
-impl Sweep {
-    fn spare(&mut self, last_use: Index) {
-        if self.spared.trailing_zeros() >= self.thinned {
-            self.samples.push(last_use);
-        }
-        self.spared += 1;
-        if self.samples.len() > SAMPLES_MAX {
-            self.samples = self.samples.iter().copied().step_by(2).collect();
-            self.thinned += 1;
-        }
-    }
-
-    /// The last use of the least used part of the samples.
-    fn least_used(&mut self) -> Option<Index> {
-        self.samples.sort_unstable();
-        self.samples.get(self.samples.len() / LEAST_USED_PART).copied()
-    }
-
-    /// Begins the next round, if the evictable values have as many bytes as must go.
-    fn end_round(&mut self, least_to_evict: u64) {
-        let cutoff = self.least_used();
-        let wanted = self.wanted.take().filter(|_| self.met_bytes >= least_to_evict);
-        *self = Self { wanted, cutoff, evictable_bytes_max: Some(self.met_bytes), ..Self::default() };
-    }
+struct Want {
+    payer: Payer,
+    /// Bytes of the largest write that waits.
+    waiting: u64,
+    /// Half of the evicted bytes, less what was written since.
+    credit: u64,
 }
 
 impl Eviction {
     pub(super) fn rests(&self) -> bool {
-        self.under_way.is_empty() && self.sweeps.values().all(|sweep| sweep.wanted.is_none())
+        self.under_way.is_empty() && self.wants.is_empty()
     }
 }
 
@@ -185,174 +91,175 @@ impl Home {
         self.eviction.evicted
     }
 
-    /// A value was written that may be evictable.
-    pub(super) fn note_written(&mut self, memory: &Memory, key: &str) {
-        for (scope, sweep) in &mut self.eviction.sweeps {
-            if let Some(cell) = memory.summary(key).filter(|cell| scope.has(memory, &self.config, key, cell)) {
-                sweep.evictable_bytes_max = sweep.evictable_bytes_max.map(|bytes| bytes + cell.size as u64);
-                sweep.met_bytes += if key < sweep.hand.as_str() { cell.size as u64 } else { 0 };
-            }
-        }
-    }
-
-    /// An owner is back, or its ownerships have ended: evictable values that were out of reach count again.
-    pub(super) fn count_evictable_again(&mut self) {
-        // Only a prefix can make a value with an owner evictable.
-        if !self.config.evictable.is_empty() {
-            for sweep in self.eviction.sweeps.values_mut() {
-                *sweep = Sweep { wanted: sweep.wanted.take(), ..Sweep::default() };
-            }
-        }
-    }
-
-    /// If other identities limit this quota, adds `spare_parts`/32 of the capacity to their usage. Otherwise their next
-    /// write would take the space that eviction has freed.
-    fn space(&self, memory: &Memory, payer: &Payer, spare_parts: u64) -> Space {
-        let fill = Table::CacheBytes.at(memory.bytes(), self.config.memory_bytes_max);
-        let all = self.batches.reserved();
-        if !payer.is_limited_in(Table::CacheBytes) {
-            let Fill { used: own, max: limit, .. } = fill;
-            return Space { scope: Scope::All, own, limit, limit_max: limit, reserved: all, crowding: 0 };
-        }
-        let identity = payer.identity().clone();
-        let (own, reserved) = (memory.ledger.of(Table::CacheBytes, &identity), self.batches.reserved_by(&identity));
-        let fill = Fill { used: fill.used + all.bytes - reserved.bytes, ..fill };
-        let limit_max = payer.quota(0, Fill { used: 0, ..fill });
-        if payer.quota(own, fill) == limit_max {
-            return Space { scope: Scope::Own(identity), own, limit: limit_max, limit_max, reserved, crowding: 0 };
-        }
-        let spare = fill.max / FREE_PART * spare_parts;
-        let limit = payer.quota(own, Fill { used: fill.used + spare, ..fill });
-        let crowding = (memory.bytes() as u64 + spare).saturating_sub(own + payer.reach(fill.max));
-        Space { scope: Scope::AllFor(identity), own, limit, limit_max, reserved, crowding }
-    }
-
-    /// Whether a value is evictable, in the scope, and not with an owner that is away.
-    fn may_evict(&self, turn: &HomeTurn<'_>, scope: &Scope, key: &str, cell: &Summary) -> bool {
-        scope.has(turn.memory, &self.config, key, cell)
-            && turn.memory.owner(key).is_none_or(|owner| self.leases.is_present(owner, turn.now_us()))
-    }
-
     /// Whether so many more bytes neither begin an eviction nor meet one.
     pub(super) fn has_plenty_of_space(&self, memory: &Memory, payer: &Payer, more: usize) -> bool {
-        self.eviction.rests() && self.space(memory, payer, 0).excess(more as u64, 1) == 0
+        let is_ample = |space: Space| space.excess(more as u64, 1) == 0;
+        self.eviction.rests() && is_ample(self.space(memory, payer, 0)) && is_ample(self.room(memory))
     }
 
     /// Whether a write that adds so many bytes has space. Lets eviction begin if little would be left.
-    pub(super) fn ask_for_space(&mut self, turn: &HomeTurn<'_>, payer: &Payer, more: usize) -> Fits {
-        let (memory, more) = (turn.memory, more as u64);
-        let space = self.space(memory, payer, 0);
-        let has_space = space.excess(more, 0) == 0;
-        // A write that has its space counts among the reserved or the stored bytes from now on.
-        if has_space
-            && let Some((_, waiting)) =
-                self.eviction.sweeps.get_mut(&space.scope).and_then(|sweep| sweep.wanted.as_mut())
-            && *waiting == more
-        {
-            *waiting = 0;
-        }
-        if more == 0 || space.excess(more, 1) == 0 {
+    pub(super) fn ask_for_space(
+        &mut self,
+        turn: &HomeTurn<'_>,
+        payer: &Payer,
+        more: usize,
+        is_evictable: bool,
+    ) -> Fits {
+        let more = more as u64;
+        if more == 0 {
             return Fits::Now;
         }
-        let mut is_coming = false;
-        if more <= space.limit_max && !memory.is_backed_by_redis() {
-            let mut sweep = self.eviction.sweeps.remove(&space.scope).unwrap_or_default();
-            // A small memory without evictable values refuses at once.
-            if sweep.evictable_bytes_max.is_none() && memory.count() <= LOOKS_MAX {
-                let evictable = memory.walk("").filter(|(key, cell)| self.may_evict(turn, &space.scope, key, cell));
-                sweep.evictable_bytes_max = Some(evictable.map(|(_, cell)| cell.size as u64).sum());
-            }
-            let least = space.least_to_evict(more);
-            is_coming = sweep.evictable_bytes_max.is_none_or(|bytes| bytes + space.reserved.evictable_bytes >= least);
-            if is_coming {
-                let before = sweep.wanted.as_ref().map_or(0, |(_, bytes)| *bytes);
-                sweep.wanted = Some((payer.clone(), if has_space { before } else { before.max(more) }));
-            }
-            self.eviction.sweeps.insert(space.scope.clone(), sweep);
+        let fits = self.ask(turn, &self.space(turn.memory, payer, 0), payer, more);
+        if fits == Fits::Now
+            && is_evictable
+            && self.ask(turn, &self.room(turn.memory), payer, more) == Fits::AfterEviction
+        {
+            return Fits::AfterEviction;
         }
+        if fits != Fits::AfterEviction {
+            self.eviction.wants.values_mut().for_each(|want| want.credit = want.credit.saturating_sub(more));
+        }
+        fits
+    }
+
+    /// The same for one bound.
+    fn ask(&mut self, turn: &HomeTurn<'_>, space: &Space, payer: &Payer, more: u64) -> Fits {
+        let (memory, scope) = (turn.memory, &space.scope);
+        let may_fit = more <= space.limit_max && !memory.is_backed_by_redis();
+        let least = space.least_to_evict(more).saturating_sub(space.reserved.evictable_bytes);
+        let evicts = may_fit && space.excess(more, 1) > 0 && self.can_evict(turn, scope, least);
+        if evicts {
+            self.eviction.wants.entry(scope.clone()).or_default().payer = payer.clone();
+        }
+        let mut has_space = space.excess(more, 0) == 0;
+        if let Some(want) = self.eviction.wants.get_mut(scope) {
+            has_space |= evicts && want.credit >= more && space.may_replace(more);
+            match has_space {
+                // The write counts among the reserved or the stored bytes from now on.
+                true if want.waiting == more => want.waiting = 0,
+                false if evicts => want.waiting = want.waiting.max(more),
+                _ => {}
+            }
+        }
+        let expires = || memory.expired(turn.leader.clocks).take(VICTIMS_MAX).any(|key| scope.covers(memory, key));
         match has_space {
             true => Fits::Now,
-            false if is_coming => Fits::AfterEviction,
+            false if evicts || (may_fit && expires()) => Fits::AfterEviction,
             false => Fits::Never,
         }
     }
 
-    /// Moves the hands of those that need space, and begins to remove their victims.
-    pub(super) fn tend_eviction(&mut self, turn: &mut HomeTurn<'_>, at_tick: bool) {
-        let Eviction { sweeps, under_way, evicted, .. } = &mut self.eviction;
-        while let Some((key, version)) = under_way.last() {
-            let is_gone = turn.memory.version(key) != *version;
-            if !is_gone && self.busy.contains(key) {
-                return;
-            }
-            *evicted += u64::from(is_gone);
-            under_way.pop();
-        }
-        let wanting = sweeps.iter().filter(|(_, sweep)| sweep.wanted.is_some());
-        let scopes: Vec<Scope> = wanting.map(|(scope, _)| scope.clone()).collect();
-        if scopes.is_empty() || !self.is_serving(turn) {
-            return;
-        }
-        let looks = if at_tick { LOOKS_AT_TICK_MAX } else { LOOKS_MAX }.div_ceil(scopes.len());
-        for scope in scopes {
-            let mut sweep = self.eviction.sweeps.remove(&scope).unwrap_or_default();
-            let victims = self.sweep(turn, &scope, &mut sweep, looks);
-            self.eviction.sweeps.insert(scope, sweep);
-            for (key, version) in victims {
-                let kind = if turn.memory.owner(&key).is_some() {
-                    RequestKind::Recall
-                } else {
-                    mark(Rare::ValueEvicted);
-                    self.eviction.under_way.push((key.clone(), version));
-                    RequestKind::Expire { version, left_redis: false }
-                };
-                self.directory.entry(&key).waiting.push_back(BusRequest::of_home(self.node, kind));
-                self.advance(turn, &key);
+    /// Whether so many bytes are evictable, and not with an owner that is away.
+    fn can_evict(&self, turn: &HomeTurn<'_>, scope: &Scope, bytes: u64) -> bool {
+        let memory = turn.memory;
+        let Some(spare) = scope.evictable_bytes(memory).checked_sub(bytes) else { return false };
+        let away = memory.owners().filter(|(_, owner)| !self.leases.is_present(owner, turn.now_us()));
+        let away = away.filter_map(|(key, _)| memory.summary(key).filter(|cell| scope.may_evict(memory, key, cell)));
+        memory.evictable().owned_bytes <= spare || away.map(|cell| cell.size as u64).sum::<u64>() <= spare
+    }
+
+    /// Lets eviction begin without a write, if a bound has fallen or owners have let their values grow.
+    pub(super) fn keep_bounds(&mut self, turn: &HomeTurn<'_>) {
+        for space in [self.space(turn.memory, Payer::NOBODY, 0), self.room(turn.memory)] {
+            if space.excess(0, 0) > space.reserved.bytes {
+                self.ask(turn, &space, Payer::NOBODY, 0);
             }
         }
     }
 
-    /// Moves a hand until it has enough victims. Stops at the end of a round that has some, so that none is chosen twice.
-    fn sweep(&self, turn: &HomeTurn<'_>, scope: &Scope, sweep: &mut Sweep, mut looks: usize) -> Vec<(String, Version)> {
-        let memory = turn.memory;
-        let Some((payer, more)) = sweep.wanted.clone() else { return Vec::new() };
-        let (space, goal) = (self.space(memory, &payer, 0), self.space(memory, &payer, 1));
-        let mut excess = goal.crowding + goal.excess(more, 2);
-        if space.scope != *scope || excess == 0 {
-            sweep.wanted = None;
-            return Vec::new();
-        }
-        if sweep.cutoff.is_none() && sweep.spared >= SAMPLES_MAX as u64 && space.excess(more, 0) > 0 {
-            sweep.cutoff = sweep.least_used();
-        }
-        let mut victims = Vec::new();
-        // The first round may only sample.
-        for _ in 0..2 {
-            if sweep.wanted.is_none() || !victims.is_empty() {
-                break;
+    /// Counts the victims that are gone. Returns whether none is under way.
+    pub(super) fn count_evicted(&mut self, memory: &Memory) -> bool {
+        let Eviction { wants, under_way, evicted, .. } = &mut self.eviction;
+        while let Some((scope, key, cell)) = under_way.last() {
+            if memory.version(key) != cell.version {
+                *evicted += 1;
+                if let Some(want) = wants.get_mut(scope).filter(|_| memory.summary(key).is_none()) {
+                    want.credit += cell.size as u64 / 2;
+                }
+            } else if self.busy.contains(key) {
+                return false;
             }
-            for (key, cell) in memory.walk(&std::mem::take(&mut sweep.hand)) {
+            under_way.pop();
+        }
+        true
+    }
+
+    /// Moves the hands of those that need space, and begins to remove their victims.
+    pub(super) fn tend_eviction(&mut self, turn: &mut HomeTurn<'_>, at_tick: bool) {
+        if !self.count_evicted(turn.memory) || self.eviction.wants.is_empty() || !self.is_serving(turn) {
+            return;
+        }
+        let looks = if at_tick { LOOKS_AT_TICK_MAX } else { LOOKS_MAX }.div_ceil(self.eviction.wants.len());
+        for (scope, want) in self.eviction.wants.clone() {
+            let space = |spare_parts| match scope {
+                Scope::Room => self.room(turn.memory),
+                _ => self.space(turn.memory, &want.payer, spare_parts),
+            };
+            let (space, goal) = (space(0), space(1));
+            let excess = goal.crowding + goal.excess(want.waiting, 2);
+            if space.scope != scope || excess == 0 || !self.can_evict(turn, &scope, space.least_to_evict(want.waiting))
+            {
+                self.eviction.wants.remove(&scope);
+                continue;
+            }
+            let mut hand = self.eviction.hands.remove(&scope).unwrap_or_default();
+            if want.waiting > 0 {
+                hand.hurry();
+            }
+            for (key, cell) in self.sweep(turn, &scope, &mut hand, excess, looks) {
+                let kind = if turn.memory.owner(&key).is_some() {
+                    RequestKind::Recall
+                } else {
+                    mark(Rare::ValueEvicted);
+                    self.eviction.under_way.push((scope.clone(), key.clone(), cell));
+                    RequestKind::Expire { version: cell.version, left_redis: false }
+                };
+                self.directory.entry(&key).waiting.push_back(BusRequest::of_home(self.node, kind));
+                self.advance(turn, &key);
+            }
+            self.eviction.hands.insert(scope, hand);
+        }
+    }
+
+    /// Moves a hand until it has enough victims. Stops at the end of a round that has some, so that none is chosen twice.
+    fn sweep(
+        &self,
+        turn: &HomeTurn<'_>,
+        scope: &Scope,
+        hand: &mut Hand,
+        mut excess: u64,
+        mut looks: usize,
+    ) -> Vec<(String, Summary)> {
+        let (memory, mut victims) = (turn.memory, Vec::new());
+        // The rest of a round, one that only samples, and one that evicts.
+        for _ in 0..3 {
+            for (key, cell) in memory.walk(&std::mem::take(&mut hand.key)) {
                 if looks == 0 || excess == 0 || victims.len() == VICTIMS_MAX {
-                    key.clone_into(&mut sweep.hand);
+                    key.clone_into(&mut hand.key);
                     return victims;
                 }
                 looks -= 1;
-                if !self.may_evict(turn, scope, key, &cell) {
+                if !scope.may_evict(memory, key, &cell) {
                     continue;
                 }
-                sweep.met_bytes += cell.size as u64;
-                let last_use = cell.version.epoch.max(self.eviction.uses.last(key));
-                if sweep.cutoff.is_some_and(|cutoff| last_use <= cutoff)
-                    && !self.busy.contains(key)
-                    && !self.directory.is_held(key)
-                {
+                hand.met_bytes += cell.size as u64;
+                if memory.owner(key).is_some_and(|owner| !self.leases.is_present(owner, turn.now_us())) {
+                    continue;
+                }
+                let rank = Rank { reads: turn.uses.count(fingerprint(key)), written: cell.version.epoch };
+                if hand.takes(rank) && !self.busy.contains(key) && !self.directory.is_held(key) {
                     excess = excess.saturating_sub(cell.size as u64);
-                    victims.push((key.to_owned(), cell.version));
+                    victims.push((key.to_owned(), cell));
                 } else {
-                    sweep.spare(last_use);
+                    hand.spare(rank);
                 }
             }
-            sweep.end_round(space.least_to_evict(more));
+            let bytes = scope.evictable_bytes(memory);
+            let part_for_looks = LOOKS_PER_VICTIM * memory.evictable().count / memory.count().max(1) as u64;
+            hand.end_round(bytes, part_for_looks.min(2 * bytes / excess.max(1)));
+            if !victims.is_empty() {
+                break;
+            }
         }
         victims
     }

@@ -124,9 +124,7 @@ impl Home {
             newest_refused: repeated.map_or(0, |lease| lease.newest_refused),
         };
         self.leases.by_node.insert(from, lease);
-        if turn.memory.owned_by(from, incarnation).next().is_some() {
-            self.count_evictable_again();
-        }
+        turn.uses.tell_all();
         let tag = LeaseTag { term: self.term, number };
         turn.send(from, ToNode::Registered { tag, round });
     }

@@ -45,18 +45,19 @@ mod directory;
 mod evict;
 mod expiry;
 mod fill_rights;
+mod hand;
 mod leases;
 mod owner;
 mod read;
 mod recall;
 mod redis;
 mod sharers;
+mod space;
 #[cfg(test)]
 mod testing;
 #[cfg(test)]
 mod tests;
 mod transaction;
-mod uses;
 mod view;
 mod write;
 
@@ -71,6 +72,7 @@ use super::clocks::Clocks;
 use super::config::Config;
 use super::memory::{Applied, Batch, Command, Memory, Own};
 use super::message::{ToHome, ToNode, WriteId};
+use super::uses::Uses;
 
 use directory::{BusRequest, RequestKind, Sharer};
 use leases::Leases;
@@ -78,6 +80,7 @@ use owner::SnoopAnswer;
 use redis::RedisTraffic;
 pub use redis::{Fetched, RedisAnswer, RedisCall, RedisStatus, StoreRefusal};
 use sharers::Directory;
+pub use space::Room;
 
 /// This node's position as the group's leader, at the instant of the step.
 #[derive(Clone, Copy, Debug)]
@@ -107,6 +110,8 @@ pub struct HomeTurn<'a> {
     pub leader: LeaderView,
     /// The group's main memory, as far as this node has applied the log.
     pub memory: &'a Memory,
+    /// How often its keys are read.
+    pub uses: &'a mut Uses,
     /// The effects of the step.
     pub out: &'a mut HomeOut,
 }
@@ -114,6 +119,13 @@ pub struct HomeTurn<'a> {
 impl HomeTurn<'_> {
     fn now_us(&self) -> u64 {
         self.leader.now_us
+    }
+
+    /// Counts a read. A main memory without evictable values needs no counts.
+    fn note_use(&mut self, fingerprint: u64, found: bool) {
+        if self.memory.evictable().count > 0 {
+            self.uses.note(fingerprint, found, self.memory.count());
+        }
     }
 
     fn send(&mut self, node: NodeId, message: ToNode) {
@@ -296,6 +308,7 @@ impl Home {
             self.repeat(turn, &key);
             self.advance(turn, &key);
         }
+        self.keep_bounds(turn);
         self.tend_eviction(turn, true);
         self.place_batches(turn);
     }

@@ -21,7 +21,7 @@ impl Home {
         if !self.holds_lease(request.node, request.tag, turn.now_us()) {
             return turn.send(request.node, ToNode::Lapsed { tag: request.tag });
         }
-        self.eviction.uses.note(fingerprint(key), turn.memory.applied(), turn.memory.count());
+        turn.note_use(fingerprint(key), value.value.is_some());
         let copy = Sharer { lease: request.tag.number, request: request.number };
         let state = self.share(turn, key, request.node, copy);
         if let Some(entry) = self.directory.get_mut(key) {

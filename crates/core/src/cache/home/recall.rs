@@ -51,7 +51,7 @@ impl Home {
             return;
         }
         for fingerprint in used {
-            self.eviction.uses.note(*fingerprint, turn.memory.applied(), turn.memory.count());
+            turn.note_use(*fingerprint, false);
         }
         for key in evicted {
             let entry = self.directory.entry(key);

@@ -248,9 +248,6 @@ impl Home {
             if self.finish_standalone(&proposal.command) {
                 continue;
             }
-            if !matches!(proposal.command, Command::Remove(_)) && self.config.is_evictable(&proposal.key) {
-                self.note_written(turn.memory, &proposal.key);
-            }
             removed += usize::from(matches!(committed, Committed::Applied(Applied::Removed)));
             self.take_result(turn, proposal, committed);
             has_changed_keys = true;
@@ -266,6 +263,7 @@ impl Home {
         if turn.memory.is_backed_by_redis() {
             self.store_unflushed(turn);
         }
+        self.count_evicted(turn.memory);
         self.place_batches(turn);
         self.tend_eviction(turn, false);
     }
@@ -331,10 +329,7 @@ impl Home {
     fn finish_standalone(&mut self, command: &Command) -> bool {
         match command {
             Command::Join { node, .. } => drop(self.joining.remove(node)),
-            Command::Release { node, .. } => {
-                self.releasing.remove(node);
-                self.count_evictable_again();
-            }
+            Command::Release { node, .. } => drop(self.releasing.remove(node)),
             Command::Leave { node, .. } => drop(self.leaving.remove(node)),
             Command::UseRedis => self.redis.declaring = false,
             Command::Flushed(flushed) => self.flushed(&flushed.key),

@@ -128,7 +128,8 @@ impl Home {
         let RequestKind::Write { write, acked_below, mutation, .. } = &request.kind else { return };
         let payer = &mutation.payer;
         let growth = turn.memory.growth(key, new.value.as_ref().map_or(0, |_| key.len() + new.bytes()), payer);
-        if self.ask_for_space(turn, payer, growth.more) == Fits::AfterEviction {
+        let fits = self.ask_for_space(turn, payer, growth.more, turn.memory.evictable().has_prefix_of(key));
+        if fits == Fits::AfterEviction {
             // Its node sends it again.
             return;
         }
@@ -138,6 +139,7 @@ impl Home {
             Ok(fill) => {
                 payer.is_limited_in(Table::CacheBytes) && own + growth.more as u64 > payer.quota(own, fill) / 5 * 4
             }
+            Err(_) if fits == Fits::Now => true,
             Err(error) if error.code == ErrorCode::Overloaded => return self.refuse(turn, key, &request, error),
             Err(error) => return self.refuse_write(turn, key, request, error),
         };

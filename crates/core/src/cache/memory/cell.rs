@@ -64,7 +64,7 @@ pub struct Filed {
 }
 
 /// The facts about a cell that need no copy of its value.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Summary {
     /// The version of the value, or of its deletion.
     pub version: Version,

@@ -11,10 +11,12 @@
 //! | `cell`, `packed`, `table` | a key's cell: as a value, in one allocation, and among the others |
 //! | `slabs` | the cells on disk |
 //! | `files` | large values, which are on disk only |
+//! | `evictable` | how much may be evicted |
 //! | `redis` | what Redis lacks |
 
 mod batch;
 mod cell;
+mod evictable;
 mod files;
 mod packed;
 mod redis;
@@ -37,6 +39,7 @@ use crate::record::{self, BadRecord, Change, prefix};
 pub(super) use batch::size_of;
 pub use batch::{Batch, BatchDone};
 pub use cell::{Cell, Filed, Owner, Summary};
+pub use evictable::Evictable;
 pub use files::FILED_BYTES_MIN;
 use files::{Files, PACKED_KEY};
 use packed::Packed;
@@ -250,6 +253,7 @@ pub struct Memory {
     expiring: BTreeSet<(u64, String)>,
     /// Whether a time to live in the current entry counts in span time.
     counts_outages: bool,
+    evictable: Evictable,
     slabs: Slabs,
     files: Files,
     changed_members: BTreeSet<NodeId>,
@@ -424,7 +428,9 @@ impl Memory {
         let old = self.cells.set(key, (new.clone(), owner));
         if let Some((packed, owner)) = &old {
             let old = packed.parts();
-            self.footprint -= table::footprint(key, packed, old.expires_ms > 0, owner.is_some());
+            let footprint = table::footprint(key, packed, old.expires_ms > 0, owner.is_some());
+            self.footprint -= footprint;
+            self.evictable.removed(key, &old, footprint, owner.is_some());
             self.files.removed(key);
             self.bytes -= old.size();
             self.ledger.remove(Table::CacheBytes, &old.identity(), old.size());
@@ -435,7 +441,9 @@ impl Memory {
         }
         if !new.is_gone() {
             let (packed, new) = (&new, new.parts());
-            self.footprint += table::footprint(key, packed, new.expires_ms > 0, owner.is_some());
+            let footprint = table::footprint(key, packed, new.expires_ms > 0, owner.is_some());
+            self.footprint += footprint;
+            self.evictable.inserted(key, &new, footprint, owner.is_some());
             self.files.inserted(key, &new);
             self.bytes += new.size();
             self.ledger.add(Table::CacheBytes, &new.identity(), new.size());

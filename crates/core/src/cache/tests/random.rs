@@ -164,7 +164,10 @@ impl Bus {
     fn home(&mut self, act: impl FnOnce(&mut Home, &mut HomeTurn<'_>)) {
         let leader = self.leader();
         let mut out = HomeOut::default();
-        act(&mut self.home, &mut HomeTurn { leader, memory: &self.memory, out: &mut out });
+        act(
+            &mut self.home,
+            &mut HomeTurn { leader, uses: &mut Default::default(), memory: &self.memory, out: &mut out },
+        );
         for (node, message) in out.to_node {
             for _ in 0..self.copies() {
                 let at = self.after(1_000);
@@ -416,7 +419,11 @@ fn what_was_refused_is_not_done_by_a_late_copy() {
     };
     let mut says = |number: usize, message: ToHome| {
         let (mut out, mut failed) = (HomeOut::default(), Vec::new());
-        home.handle(&mut HomeTurn { leader, memory: &memory, out: &mut out }, NodeId::numbered(number), message);
+        home.handle(
+            &mut HomeTurn { leader, uses: &mut Default::default(), memory: &memory, out: &mut out },
+            NodeId::numbered(number),
+            message,
+        );
         let mut proposed = 0;
         while let Some(proposal) = out.propose.pop() {
             index += 1;
@@ -425,7 +432,7 @@ fn what_was_refused_is_not_done_by_a_late_copy() {
             let applied = memory.apply(at, &proposal.command);
             // Ownerships are not committed, so that other requests wait behind them.
             if proposal.write.is_none() {
-                let turn = &mut HomeTurn { leader, memory: &memory, out: &mut out };
+                let turn = &mut HomeTurn { leader, uses: &mut Default::default(), memory: &memory, out: &mut out };
                 home.committed(turn, &proposal, Committed::Applied(applied));
             }
             proposed += 1;

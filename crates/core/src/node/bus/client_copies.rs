@@ -1,7 +1,9 @@
 //! Copies of cache lines that clients keep: passed between the agent, which does not know about them, and its callers.
 
 use trine_protocol::Response;
-use trine_protocol::cache::{CopiesDropped, CopiesKept, CopyGot, DropCopies, Got, KeepCopies, LineState};
+use trine_protocol::cache::{
+    CopiesDropped, CopiesKept, CopiesReported, CopyGot, DropCopies, Got, KeepCopies, LineState, ReportCopies,
+};
 
 use crate::cache::{CacheOperation, ClientCopies, ClientCopiesOut, ToHome};
 
@@ -43,6 +45,13 @@ impl Replica {
     pub(crate) fn drop_copies(&mut self, step: &mut Step, drop: &DropCopies) -> Response {
         self.with_copies(step, |copies, now_us, out| copies.dropped(now_us, drop.copies, drop.notice, out));
         Response::DropCopies(CopiesDropped {})
+    }
+
+    /// Tells the home that a client has read some of its copies.
+    pub(crate) fn report_copies(&mut self, step: &mut Step, report: &ReportCopies) -> Response {
+        let keys = Vec::from_iter(report.keys.iter().filter(|key| self.copies.has(report.copies, key)));
+        self.with_agent(step, |agent, turn| agent.report_reads(turn, &keys));
+        Response::ReportCopies(CopiesReported {})
     }
 
     /// Answers a read of a client that wants to keep a copy.

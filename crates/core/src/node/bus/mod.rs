@@ -7,11 +7,13 @@
 //! | --- | --- |
 //! | `batches` | entries that many keys share |
 //! | `client_copies` | the copies of lines that this node's clients keep |
+//! | `eviction` | the room on the replicas, and the counts of reads |
 //! | `files` | reads large values, and slabs of cells, from the state store |
 //! | [`redis`] | the leader's connection to Redis, if the cache's values are there |
 
 pub(super) mod batches;
 pub(super) mod client_copies;
+pub(super) mod eviction;
 pub(super) mod files;
 pub mod redis;
 
@@ -66,7 +68,10 @@ impl Replica {
         let member = &mut self.member;
         let Some(leadership) = &mut member.leadership else { return };
         let mut out = HomeOut::default();
-        act(&mut leadership.home, &mut HomeTurn { leader, memory: member.machine.memory(), out: &mut out });
+        act(
+            &mut leadership.home,
+            &mut HomeTurn { leader, uses: &mut self.uses, memory: member.machine.memory(), out: &mut out },
+        );
         step.propose.extend(std::mem::take(&mut out.propose));
         step.batches.extend(std::mem::take(&mut out.batches));
         self.send_for_home(step, out);
@@ -159,6 +164,7 @@ impl Replica {
         self.with_agent(step, |agent, turn| agent.tick(turn));
         let heartbeat_us = self.heartbeat_after_us(step.now.mono_us);
         self.with_agent(step, |agent, turn| agent.renew_if_due(turn, heartbeat_us));
+        self.tick_eviction(step);
         self.with_home(step, |home, turn| home.tick(turn));
     }
 
@@ -238,7 +244,11 @@ pub(crate) fn operation_of(request: &Request, payer: Payer) -> Option<(String, c
         }
         Request::WriteBack(write_back) => (&write_back.key, cache::CacheOperation::WriteBack),
         // `ask_cache` answers these, and the node splits the others by group.
-        Request::KeepCopies(_) | Request::DropCopies(_) | Request::Explain(_) | Request::WriteBackAll(_) => {
+        Request::KeepCopies(_)
+        | Request::DropCopies(_)
+        | Request::ReportCopies(_)
+        | Request::Explain(_)
+        | Request::WriteBackAll(_) => {
             return None;
         }
         Request::MultiGet(_) | Request::MultiPut(_) | Request::DeletePrefix(_) => return None,

@@ -29,7 +29,7 @@ use trine_protocol::{Error, ErrorCode};
 
 use crate::bugs::{self, Bug};
 use crate::ids::{At, Index};
-use crate::ledger::{Payer, Table, Usage};
+use crate::ledger::{Payer, Usage};
 use crate::raft::{Entry, SnapshotMeta};
 use crate::record::{self, BadRecord, Change, prefix};
 use crate::refusal::invalid;
@@ -289,7 +289,7 @@ impl Machine {
 
     /// How full the tables are, and with whose things. The cache's main memory may hold so many bytes.
     pub fn usage(&self, memory_bytes_max: usize) -> impl Iterator<Item = Usage> {
-        let memory = self.memory.ledger.usage(Table::CacheBytes.at(self.memory.bytes(), memory_bytes_max));
+        let memory = self.memory.usage(memory_bytes_max);
         self.queue.usage().chain(self.lock.usage()).chain(self.sessions.usage()).chain(memory)
     }
 

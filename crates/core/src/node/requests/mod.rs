@@ -181,6 +181,7 @@ impl Replica {
         self.check_level_of(&mut request)?;
         let answer = match &request {
             Request::KeepCopies(keep) => self.keep_copies(step, keep),
+            Request::ReportCopies(report) => self.report_copies(step, report),
             Request::DropCopies(drop) => self.drop_copies(step, drop),
             Request::Explain(explain) => Response::Explain(self.explain(step, &explain.key)),
             Request::WriteBackAll(_) => {

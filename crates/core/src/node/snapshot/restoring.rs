@@ -34,7 +34,7 @@ use crate::node::effect::Piecework;
 use crate::node::machine::Machine;
 use crate::node::snapshot::batches::Batches;
 use crate::node::snapshot::checkpoint::Checkpoints;
-use crate::node::{Records, Replica, Step};
+use crate::node::{Records, Replica, Setup, Step};
 
 /// The location of a snapshot's records.
 #[derive(Debug)]
@@ -85,12 +85,13 @@ pub(crate) struct Restoring {
 }
 
 impl Restoring {
-    fn new(generation: u16, snapshot: &Snapshot) -> Result<Self, BadRecord> {
+    fn new(setup: &Setup, snapshot: &Snapshot) -> Result<Self, BadRecord> {
         let records = match snapshot.staged {
             true => Source::Staged(Loading::default()),
             false => Source::Whole(Decoder::new(snapshot.data.clone())?),
         };
-        let machine = Machine::unrestored(generation, snapshot.meta.clone());
+        let mut machine = Machine::unrestored(setup.generation, snapshot.meta.clone());
+        machine.memory.set_evictable(&setup.timing.cache.evictable);
         Ok(Self { records, machine, finishing: queue::Finishing::default(), held: Vec::new() })
     }
 
@@ -156,7 +157,7 @@ impl Replica {
     /// Begins to replace this replica's state with the leader's snapshot. A small one is restored at once.
     pub(crate) fn begin_restore(&mut self, step: &mut Step, snapshot: &Snapshot) {
         let member = &mut self.member;
-        match Restoring::new(self.setup.generation, snapshot) {
+        match Restoring::new(&self.setup, snapshot) {
             Ok(restoring) => member.restoring = Some(restoring),
             Err(error) => return self.cannot_restore(&error),
         }

@@ -3,7 +3,7 @@
 use trine_protocol::cache::{KeyWrite, Put, WriteKeys};
 
 use super::*;
-use crate::cache::Memory;
+use crate::cache::{Memory, Room};
 use crate::ledger::{Identity, Payer, Table, Terms};
 use crate::node::message::Position;
 
@@ -177,5 +177,36 @@ fn a_late_duplicate_of_a_batch_that_came_before_its_level_is_not_executed() {
         assert!(!is_proposed(&mut alone, 7));
         alone.replica.roster.raised = raised;
         assert!(!is_proposed(&mut alone, 7) && is_proposed(&mut alone, 8));
+    }
+}
+
+#[test]
+fn evictable_values_use_the_little_that_others_leave_and_bring_no_limit_nearer() {
+    let mut alone = with_room(100_000);
+    assert_eq!(alone.writes(Payer::NOBODY, batch('u', 0, 96, 992)), []);
+    for first in 0..200 {
+        assert_eq!(alone.writes(Payer::NOBODY, evictable(batch('m', first, 1, 32))), []);
+    }
+    assert!(alone.memory().evictable().bytes > 3_600, "{:?}", alone.memory().evictable());
+    assert_eq!(alone.memory().usage(100_000).next().map(|usage| usage.own), Some(96_000));
+}
+
+#[test]
+fn evictable_values_give_way_to_each_bound_without_a_write_and_the_room_refuses_nothing() {
+    let ample = Room { memory_bytes: u64::MAX, disk_bytes: u64::MAX };
+    let of_peer = |room| Input::Peer { from: NodeId::numbered(1), message: GroupMessage::Room(room) };
+    for (input, values) in [
+        (Input::CacheBounds { bytes_max: 2_000, room: ample }, 90..=100),
+        (Input::CacheBounds { bytes_max: 1 << 20, room: Room { memory_bytes: 10_000, ..ample } }, 90..=120),
+        (of_peer(Room { disk_bytes: 5_200, ..ample }), 90..=100),
+    ] {
+        let mut alone = Alone::new();
+        assert_eq!(alone.writes(Payer::NOBODY, evictable(batch('m', 0, 250, 12))), []);
+        let is_room = !matches!(input, Input::CacheBounds { bytes_max: 2_000, .. });
+        alone.handle(input);
+        (0..3).for_each(|_| alone.wait());
+        assert!(values.contains(&alone.memory().count()), "{} values", alone.memory().count());
+        assert_eq!(alone.writes(Payer::NOBODY, batch('u', 0, 1, 20_000)).is_empty(), is_room);
+        assert_eq!(alone.writes(Payer::NOBODY, evictable(batch('n', 0, 1, 20_000))).is_empty(), is_room);
     }
 }

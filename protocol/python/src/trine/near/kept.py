@@ -21,10 +21,10 @@ from ..clock import certain_until, lease_time
 
 # The memory that Python needs for a copy beyond its key and value.
 COPY_BYTES = 500
-# A full cache evicts what no node has served for longest, which would be the very keys that are read most from copies. So the node is
-# asked again for a key in use after this time, and for at most this many keys with each renewal.
+# The node does not see the reads of a copy, and a full cache evicts what seems unread. So a copy is reported at its first read, and
+# again after this time. One renewal takes at most so many keys along.
 REPORT_S = 5.0
-REPORTS_MAX = 16
+REPORTS_MAX = wire.MULTI_MAX
 
 
 @dataclass(slots=True)
@@ -42,7 +42,8 @@ class Copy:
     got: wire.Got
     lease: Lease
     size: int
-    report_at: float
+    group: int
+    report_at: float = 0.0
     is_used: bool = False
 
 
@@ -63,7 +64,7 @@ class Kept:
         self.copies: OrderedDict[str, Copy] = OrderedDict()
         self._leases: dict[int, Lease] = {}
         self._to_store: set[Fetch] = set()
-        self._to_report: deque[str] = deque()
+        self._to_report: deque[tuple[int, str]] = deque()
         _ALL.add(self)
 
     def read(self, key: str) -> wire.Got | None:
@@ -77,7 +78,7 @@ class Kept:
             return None
         if now >= copy.report_at and len(self._to_report) < REPORTS_MAX:
             copy.report_at = now + REPORT_S
-            self._to_report.append(key)
+            self._to_report.append((copy.group, key))
         return copy.got
 
     def ask(self, key: str) -> Fetch:
@@ -100,7 +101,7 @@ class Kept:
         if lease.number == given.number:
             lease.prolong(fetch.sent, given)
             size = len(fetch.key) + len(answer.got.value or b"") + COPY_BYTES
-            self._store(fetch.key, Copy(answer.got, lease, size, fetch.sent + REPORT_S))
+            self._store(fetch.key, Copy(answer.got, lease, size, given.group))
 
     def _store(self, key: str, copy: Copy) -> None:
         self._remove(key)
@@ -124,9 +125,13 @@ class Kept:
             lease.is_used = False
         return used
 
-    def to_report(self) -> list[str]:
-        """The keys in use that the node has not been asked for lately."""
-        return [self._to_report.popleft() for _ in range(len(self._to_report))]
+    def to_report(self) -> dict[int, list[str]]:
+        """The keys in use that the node has not heard of lately, by group."""
+        by_group: dict[int, list[str]] = {}
+        for _ in range(min(len(self._to_report), REPORTS_MAX)):
+            group, key = self._to_report.popleft()
+            by_group.setdefault(group, []).append(key)
+        return by_group
 
     def renewed(self, group: int, lease: Lease, sent: float, given: wire.CopyLease | None) -> None:
         """An answer prolongs only the lease that it was asked for: a notice may have ended that meanwhile."""

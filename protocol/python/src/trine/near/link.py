@@ -12,7 +12,7 @@ from .. import wire
 from ..clock import lease_time
 from ..codec import unpack
 from ..connection import Connection, Failure
-from ..errors import Forbidden, TrineError
+from ..errors import DeadlineExceeded, Forbidden, TrineError
 from ..routes import Backoff
 from .kept import Kept, Lease
 
@@ -20,6 +20,9 @@ from .kept import Kept, Lease
 RENEW_S = wire.COPY_LEASE_MS / 3000
 # The node notes each refusal, so the client remembers this many keys that it may not copy.
 FORBIDDEN_MAX = 4096
+# A cluster below feature level 4 refuses reports. For so long, the client reads so many keys of each report instead.
+REFUSED_S = 60.0
+READS_MAX = 16
 
 
 class Link:
@@ -29,6 +32,7 @@ class Link:
         self.connection, self.kept = connection, Kept(bytes_max)
         self._identity = secrets.randbits(64) | 1
         self._forbidden: set[str] = set()
+        self._reports_at = 0.0
         self._keeping = asyncio.get_running_loop().create_task(self._keep())
         connection.on_push, connection.on_end = self._pushed, self._ended
 
@@ -62,9 +66,21 @@ class Link:
     async def _keep(self) -> None:
         while not self.connection.lost:
             renewals = [self._renew(group, lease) for group, lease in self.kept.to_renew()]
-            await asyncio.gather(asyncio.sleep(RENEW_S), *renewals, *map(self._report, self.kept.to_report()))
+            reports = [self._report(group, keys) for group, keys in self.kept.to_report().items()]
+            await asyncio.gather(asyncio.sleep(RENEW_S), *renewals, *reports)
 
-    async def _report(self, key: str) -> None:
+    async def _report(self, group: int, keys: list[str]) -> None:
+        if time.monotonic() >= self._reports_at:
+            try:
+                await self.connection.request(wire.RequestHeader(), wire.ReportCopies(group, self._identity, keys), RENEW_S)
+                return
+            except Failure as failure:
+                if isinstance(failure.error, DeadlineExceeded):
+                    return
+                self._reports_at = time.monotonic() + REFUSED_S
+        await asyncio.gather(*map(self._read, secrets.SystemRandom().sample(keys, min(len(keys), READS_MAX))))
+
+    async def _read(self, key: str) -> None:
         with suppress(Failure):
             await self.connection.request(wire.RequestHeader(), wire.Get(key), RENEW_S)
 

@@ -60,3 +60,19 @@ fn an_identity_gets_a_share_of_a_memory_that_is_full_of_the_marked_values_of_ano
     let percent = 100 * scene.memory.count() / KEYS;
     assert_eq!(percent, 86, "the reserve and a spare part are free");
 }
+
+#[test]
+fn far_above_a_bound_a_write_waits_only_for_its_own_space() {
+    for is_room in [false, true] {
+        let mut scene = full(0);
+        let (all, tenth) = (scene.memory.bytes(), scene.memory.bytes() / 10);
+        scene.home.set_bounds(if is_room { 2 * all } else { tenth }, is_room.then_some(tenth as u64));
+        let (id, request, leader) = (WriteId { session: 1, sequence: 1 }, evictable(KEYS..KEYS + 9, 0), scene.leader());
+        let out = scene.act(leader, |home, turn| home.take_batch(turn, id, home.node, Payer::default(), request));
+        assert!(out.batches.is_empty(), "it waits for room");
+        let out = scene.act(leader, Home::tick);
+        let results: Vec<_> = out.propose.iter().map(|it| (it, Committed::Applied(scene.apply(it)))).collect();
+        let out = scene.act(leader, |home, turn| home.all_committed(turn, results));
+        assert!(out.batches.len() == 1 && scene.memory.bytes() > 9 * tenth);
+    }
+}

@@ -5,6 +5,7 @@ mod expiry;
 mod operations;
 mod recall;
 mod redis;
+mod traces;
 
 use trine_protocol::ErrorCode;
 use trine_protocol::cache::{LineState, Version};
@@ -19,6 +20,7 @@ const LIFE: Incarnation = Incarnation(2);
 struct Scene {
     home: Home,
     memory: Memory,
+    uses: Uses,
     now_us: u64,
     index: Index,
     redis: RedisStatus,
@@ -29,7 +31,15 @@ impl Scene {
     fn new() -> Self {
         let now_us = 10_000_000;
         let home = Home::new(NodeId::numbered(0), 1, Config::default(), now_us);
-        Self { home, memory: Memory::default(), now_us, index: 0, redis: RedisStatus::None, clocks: Clocks::default() }
+        Self {
+            home,
+            memory: Memory::default(),
+            uses: Uses::default(),
+            now_us,
+            index: 0,
+            redis: RedisStatus::None,
+            clocks: Clocks::default(),
+        }
     }
 
     fn leader(&self) -> LeaderView {
@@ -45,7 +55,7 @@ impl Scene {
     /// One step of the home, with that view of its leadership.
     fn act(&mut self, leader: LeaderView, act: impl FnOnce(&mut Home, &mut HomeTurn<'_>)) -> HomeOut {
         let mut out = HomeOut::default();
-        act(&mut self.home, &mut HomeTurn { leader, memory: &self.memory, out: &mut out });
+        act(&mut self.home, &mut HomeTurn { leader, uses: &mut self.uses, memory: &self.memory, out: &mut out });
         out
     }
 

@@ -82,12 +82,14 @@ found! {
 /// missing.
 #[test]
 fn every_bug_of_the_cache_is_found_and_told_of() {
-    // These need Redis, clients with copies, or conditional writes, which only the simulator has.
+    // These need Redis, clients with copies, expiry, or conditional writes, which only the simulator has.
     let others = [
         Bug::ClientCopiesNotWaitedFor,
         Bug::CopiesOfAnEarlierLife,
         Bug::CopyOutlivesBusLease,
         Bug::RedisNotFenced,
+        Bug::ExpiryWaitsItsTurn,
+        Bug::LineOutlivesValue,
         Bug::FirstRefusalCounts,
     ];
     let mut names: Vec<String> =

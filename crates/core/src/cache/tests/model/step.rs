@@ -132,7 +132,10 @@ impl World {
             redis: RedisStatus::None,
         };
         let mut out = HomeOut::default();
-        act(home.as_mut().expect("looked at above"), &mut HomeTurn { leader, memory: &machine.memory, out: &mut out });
+        act(
+            home.as_mut().expect("looked at above"),
+            &mut HomeTurn { leader, uses: &mut Default::default(), memory: &machine.memory, out: &mut out },
+        );
         for (node, message) in &out.to_node {
             if matches!(message, ToNode::Registered { .. } | ToNode::Renewed { .. }) {
                 ends_us.insert(*node, now_us + LEASE_US);

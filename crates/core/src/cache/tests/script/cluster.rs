@@ -99,6 +99,7 @@ pub(super) struct Cluster {
     /// The newest term.
     term: Term,
     pub(super) memory: Memory,
+    uses: crate::cache::Uses,
     index: Index,
     /// Proposals that are not in the log yet.
     pub(super) proposed: Vec<(Term, Proposed)>,
@@ -119,6 +120,8 @@ pub(super) struct Cluster {
 impl Cluster {
     /// Starts nodes that know no home yet.
     pub(super) fn new(nodes: usize, config: Config, reports: bool) -> Self {
+        let mut memory = Memory::default();
+        memory.set_evictable(&config.evictable);
         let mut cluster = Self {
             config,
             reports,
@@ -127,7 +130,8 @@ impl Cluster {
             members: BTreeMap::new(),
             homes: BTreeMap::new(),
             term: 0,
-            memory: Memory::default(),
+            memory,
+            uses: Default::default(),
             index: 0,
             proposed: Vec::new(),
             done: BTreeMap::new(),
@@ -264,7 +268,8 @@ impl Cluster {
             redis: RedisStatus::None,
         };
         let mut out = HomeOut::default();
-        let result = act(&mut office.home, &mut HomeTurn { leader, memory: &self.memory, out: &mut out });
+        let result =
+            act(&mut office.home, &mut HomeTurn { leader, uses: &mut self.uses, memory: &self.memory, out: &mut out });
         for (node, message) in out.to_node {
             let number = (1..).find(|number| NodeId::numbered(*number) == node).expect("a node of ours");
             self.send(format!("h{term}"), format!("n{number}"), Message::ToNode(number, message));

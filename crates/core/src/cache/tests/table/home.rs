@@ -94,7 +94,10 @@ impl Bench {
             redis: RedisStatus::None,
         };
         let mut out = HomeOut::default();
-        act(&mut self.home, &mut HomeTurn { leader, memory: &self.memory, out: &mut out });
+        act(
+            &mut self.home,
+            &mut HomeTurn { leader, uses: &mut Default::default(), memory: &self.memory, out: &mut out },
+        );
         for (node, message) in &out.to_node {
             use crate::cache::ToNode::{Registered, SnoopInv, SnoopRd};
             match message {

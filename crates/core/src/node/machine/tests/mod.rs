@@ -299,7 +299,7 @@ fn a_time_to_live_counts_outages_from_level_4_but_not_one_that_came_before_its_w
         let write = cache::WriteId { session: bench.session(0), sequence: 1 };
         let own = cache::Own::refusal("k".into(), crate::ids::NodeId::numbered(1), crate::ids::Incarnation(1), write);
         let own = cache::Own { value: Some("v".into()), expires: cache::Expires::In(500), refused: false, ..own };
-        let sent = Some(command::Sent { level, ..Default::default() });
+        let sent = Some(crate::node::Sent { level, ..Default::default() });
         let once = Once { sent, ..Once::new(write.session, 1, 1, Operation::Own(own)) };
         assert!(once.operation.effect().has_spans);
         bench.entry(&if awaits_gap { Command::OnceBeforeGap(once, 0) } else { Command::Once(once) });
