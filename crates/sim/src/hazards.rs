@@ -58,6 +58,8 @@ pub struct Hazards {
     /// From when Redis refuses values. It has free space again once everything has healed and all deletions have
     /// reached it.
     pub redis_full_us: Option<u64>,
+    /// Whether the clients share a counter that expires.
+    pub windows: bool,
     /// A pause or a cut that outlasts the time constants.
     pub long_fault: Option<LongFault>,
 }
@@ -79,6 +81,7 @@ impl Swarm {
             reboots: random.chance(500),
             sole_voters: self.process.churn.is_some() && random.chance(400),
             probes_directory: true,
+            windows: Random::new(!seed ^ CHOICE_STREAM).chance(200),
             ..Hazards::default()
         };
         if self.hazards.sole_voters && random.chance(500) {

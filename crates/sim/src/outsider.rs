@@ -54,11 +54,12 @@ impl Outsider {
 }
 
 impl Cluster {
-    /// Now and then, a client's request for the key that is shared at the moment.
+    /// Now and then, a client's request for the key that is shared at the moment, or for the rate limiter.
     pub(crate) fn next_shared_request(&mut self) -> Option<PlannedRequest> {
+        self.maybe_change_room();
         let keys = self.swarm.hazards.outside_keys;
         if keys == 0 || !self.hazard_random.chance(400) {
-            return None;
+            return self.next_window_request();
         }
         let key = name(KIND, GROUP, keys * self.now_us() / self.options.faulty_us);
         self.maybe_write_outside(&key);

@@ -8,6 +8,7 @@ use trine_core::node::{Replica, Timing};
 use trine_core::raft::{Raft, Role};
 
 use super::checker::Check;
+use super::checker::cache::windows;
 use super::checker::raft::NewLeader;
 use super::cluster::{Cluster, Event, Phase, Repair};
 use super::hazards;
@@ -69,6 +70,9 @@ impl Cluster {
         self.load.stepped(group, replica, &effects)?;
         let begins_a_change = !was_changing && replica.raft().is_some_and(Raft::change_in_progress);
         replica.agent().check_stats();
+        if self.swarm.hazards.windows && group == windows::GROUP {
+            self.services.cache.windows.observe(replica, now);
+        }
         if let Some(machine) = replica.machine().filter(|machine| machine.applied().index != applied) {
             machine.check_invariants();
             if super::node::leader(replica).is_some() {

@@ -1,4 +1,4 @@
-//! Batches of cache writes, and the keys that fill a small main memory.
+//! Batches of cache writes, the keys that fill a small main memory, and a rate limiter.
 //!
 //! A write that was drawn for one key grows into a batch, so batches meet every option that single writes meet.
 //!
@@ -7,10 +7,14 @@
 
 use bytes::Bytes;
 use trine_protocol::Request;
-use trine_protocol::cache::{Delete, Get, KeyWrite, OnlyIf, Put, WriteKeys};
+use trine_protocol::cache::{AddExpiring, Delete, Get, KeyWrite, OnlyIf, Put, WriteKeys};
 
-use super::{Drawn, Workload, name};
+use super::{Drawn, PlannedRequest, Workload, name};
+use crate::checker::cache::windows;
+use crate::cluster::{Cluster, Event};
+use trine_core::cache::Room;
 use trine_core::ids::GroupId;
+use trine_core::node::effect::Input;
 use trine_core::random::Random;
 
 /// The kind of the keys that the operator has made evictable, and how many each group has.
@@ -84,6 +88,36 @@ impl Workload {
             return KeyWrite::Delete(Delete { key, only_if, ..Delete::default() });
         }
         KeyWrite::Put(Put { key, value: self.value(random), only_if, ..Put::default() })
+    }
+}
+
+impl Cluster {
+    /// In a seed with a rate limiter, half of the requests. Seconds with many additions alternate with those in which
+    /// copies last.
+    pub(crate) fn next_window_request(&mut self) -> Option<PlannedRequest> {
+        if !self.swarm.hazards.windows || !self.hazard_random.chance(500) {
+            return None;
+        }
+        let (key, is_busy) = (windows::KEY.to_owned(), (self.now_us() / 2_000_000).is_multiple_of(2));
+        let request = match self.hazard_random.chance(if is_busy { 900 } else { 30 }) {
+            true => {
+                AddExpiring { key, by: 1, ttl_ms: *self.hazard_random.pick(&[5, 50, 200, 700]), if_token: None }.into()
+            }
+            false => Get { key }.into(),
+        };
+        Some(PlannedRequest { group: windows::GROUP, request, session: None })
+    }
+
+    /// In a seed with a full memory, a node's room for evictable values changes now and then.
+    pub(crate) fn maybe_change_room(&mut self) {
+        let random = &mut self.hazard_random;
+        if self.swarm.full_memory && random.chance(10) {
+            let place = random.below(self.swarm.nodes as u64) as usize;
+            let group = GroupId(random.below(self.swarm.groups.into()) as u32);
+            let room = Room { memory_bytes: u64::MAX, disk_bytes: random.below(4 * MEMORY_BYTES as u64) };
+            let input = Input::CacheBounds { bytes_max: MEMORY_BYTES, room };
+            self.schedule.after(0, Event::Input { place, boot: self.nodes[place].boots, group, input });
+        }
     }
 }
 

@@ -25,12 +25,14 @@ use demands::Demands;
 
 mod counter;
 mod demands;
+pub(crate) mod windows;
 
 /// Every key of the cluster, as its clients saw it.
 #[derive(Debug, Default)]
 pub(crate) struct CacheChecker {
     keys: BTreeMap<(GroupId, String), Key>,
     counters: BTreeMap<(GroupId, String), Counter>,
+    pub(crate) windows: windows::Windows,
     /// Keys whose floor has risen since the last call of [`CacheChecker::take_risen`].
     risen: Vec<(GroupId, String)>,
     /// The keys of each atomic batch, by each of its values that nobody has read yet.
@@ -67,6 +69,9 @@ impl CacheChecker {
     /// A client sends an operation.
     pub(crate) fn sent(&mut self, operation: &Operation) {
         let Some(name) = key_name(&operation.request) else { return };
+        if name == windows::KEY {
+            return self.windows.sent(operation);
+        }
         if is_counter(name) {
             let adds = matches!(operation.request, Request::Add(_));
             let counter = self.counters.entry((operation.group, name.clone())).or_default();
@@ -100,6 +105,9 @@ impl CacheChecker {
     /// A client has the verdict of an operation.
     pub(crate) fn ended(&mut self, operation: &Operation, verdict: &Verdict) -> Check {
         let Some(name) = key_name(&operation.request) else { return Ok(()) };
+        if name == windows::KEY {
+            return self.windows.ended(operation, verdict);
+        }
         let id = (operation.group, name.clone());
         if is_counter(name) {
             let checked = self.counters.entry(id).or_default().ended(operation, verdict);
@@ -131,7 +139,7 @@ impl CacheChecker {
 
     /// A node's cache lines show a value. It counts as seen even if no client has read it.
     pub(crate) fn shown(&mut self, group: GroupId, name: &str, version: Version, value: Option<&Bytes>) -> Check {
-        if is_counter(name) || name.starts_with(outsider::KIND) {
+        if is_counter(name) || name == windows::KEY || name.starts_with(outsider::KIND) {
             return Ok(());
         }
         let key = self.keys.entry((group, name.to_string())).or_default();
@@ -157,6 +165,7 @@ fn key_name(request: &Request) -> Option<&String> {
         Request::Put(put) => Some(&put.key),
         Request::Delete(delete) => Some(&delete.key),
         Request::Add(add) => Some(&add.key),
+        Request::AddExpiring(add) => Some(&add.key),
         Request::GetOrFill(get) => Some(&get.key),
         _ => None,
     };
