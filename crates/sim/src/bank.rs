@@ -145,6 +145,8 @@ bank! {
     AtomicBatchHalfWritten 0 10 key_batches "Redis' transactions: a command that fails undoes none before it";
     UnevictableValueEvicted 0 10 full_memory "Redis' allkeys-lru: a cache that shares its server evicts locks and results";
     LateReportCounts 56 10 late_reports "directory protocols: a notice of an eviction that the next read overtakes";
+    ExpiryWaitsItsTurn 0 10 rate_limiter "Trine 0.2.0: a counter that always has a write under way never expires";
+    LineOutlivesValue 0 10 rate_limiter "Trine 0.2.0: an expired value is read until its removal arrives";
     OwnershipWithoutValue 1 10 as_drawn "Trine's model of ownership: the right to write moves without the value";
     HandedOverAndForgotten 36 10 as_drawn "gem5's MI state: a copy is kept until the end is acknowledged";
     HandedOverAndShown 2 10 as_drawn "MESI: M is left before the snoop is answered";
@@ -257,6 +259,13 @@ fn full_memory(swarm: &mut Swarm) {
     key_batches(swarm);
     swarm.redis = None;
     swarm.full_memory = true;
+}
+
+/// Busy clients add to a counter that expires.
+fn rate_limiter(swarm: &mut Swarm) {
+    steady(swarm);
+    key_batches(swarm);
+    swarm.hazards.windows = true;
 }
 
 /// Nodes with room for one line, whose messages overtake each other.
