@@ -3,13 +3,35 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use trine_testkit::ports::LOCK_HTTP;
 use trine_testkit::process::{Process, command};
 use trine_testkit::sandbox::Sandbox;
-use trine_testkit::wait;
+use trine_testkit::{http, wait};
 
 use crate::TRINE;
 
 const WITHIN: Duration = Duration::from_secs(60);
+
+#[test]
+fn one_item_is_one_prefix_and_only_a_variable_has_spaces_between_items() {
+    let folder = tempfile::tempdir().unwrap();
+    for key in ["evictable", "write-through", "queue-metrics"] {
+        let text = format!("node = 'a'\nmember = 'a,h:1,h:2,h:3'\ndata-dir = 'data'\n{key} = ['page cache/*']");
+        std::fs::write(folder.path().join("a.toml"), text).unwrap();
+        let values = |variable: &str, flag: Option<&str>| {
+            let mut check = command(TRINE);
+            check.current_dir(&folder).env(format!("TRINE_{}", key.to_uppercase().replace('-', "_")), variable);
+            check.args(["config", "check", "a.toml", "--json", "--"]).args(flag.map(|it| format!("--{key}={it}")));
+            let output = check.output().unwrap();
+            let mut rows = serde_json::Deserializer::from_slice(&output.stdout).into_iter::<Value>().flatten();
+            rows.find(|row| row["key"] == key).map(|row| row["values"].clone())
+        };
+        assert_eq!(values("", None), Some(json!(["page cache/*"])), "{key}");
+        assert_eq!(values(" a*  b\n", None), Some(json!(["a*", "b"])), "{key}");
+        assert_eq!(values("a* b", Some("c d")), Some(json!(["c d"])), "{key}");
+        assert_eq!(values("", Some("a:*:b")), None, "{key}");
+    }
+}
 
 #[test]
 fn a_flag_beats_a_variable_which_beats_the_file() {
@@ -77,8 +99,13 @@ async fn a_running_node_follows_the_log_filter_of_its_file() {
         save("lgo = 'info'");
         assert!(!logged("line 2: `lgo` is no setting").await.contains("INFO"));
         assert!(doctor_objects());
-        save("log = 'info'\ncache-mb = 5");
-        logged("`cache-mb` has changed").await;
+        save("log = 'info'\ncache-mb = 5\nmemory-mb = 99");
+        logged("`memory-mb` has changed").await;
+        wait::until("the new bound in each of three groups", WITHIN, async || {
+            let page = http::get(sandbox.address(LOCK_HTTP, 1), "/metrics").ok()?;
+            (http::metric(page.text(), "trine_cache_memory_max_bytes", "") == f64::from(15 << 20)).then_some(())
+        })
+        .await;
         assert!(!doctor_objects());
     }
 }

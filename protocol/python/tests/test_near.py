@@ -90,10 +90,10 @@ class Rules(unittest.TestCase):
         keys = [str(number) for number in range(REPORTS_MAX + 1)]
         for key in [*keys, "unused"]:
             self.kept.finish(self.kept.ask(key), copy(lease_ms=60_000))
-        for passed, reported in ((0, []), (REPORT_S, keys[:-1]), (0, keys[-1:]), (0, []), (REPORT_S, keys[:-1])):
+        for passed, reported in ((0, keys[:-1]), (0, keys[-1:]), (0, []), (REPORT_S, keys[:-1])):
             self.now += passed
             self.assertTrue(all(map(self.kept.read, keys * 2)))
-            self.assertEqual(self.kept.to_report(), reported)
+            self.assertEqual(self.kept.to_report().get(0, []), reported)
 
     @unittest.skipUnless(hasattr(os, "fork"), "no fork here")
     def test_a_forked_process_has_no_copies(self) -> None:
@@ -111,6 +111,8 @@ class Rules(unittest.TestCase):
 
 
 class Frames(unittest.IsolatedAsyncioTestCase):
+    deletions: list[int | str]
+
     async def asyncSetUp(self) -> None:
         self.node = await Node(self.answer).start()
         self.addAsyncCleanup(self.node.stop)
@@ -125,6 +127,14 @@ class Frames(unittest.IsolatedAsyncioTestCase):
                 return copy(lease_ms=60_000)
             case wire.KeepCopies():
                 return wire.CopiesKept(copy(lease_ms=60_000).lease)
+            case wire.DeletePrefix():
+                if isinstance(count := self.deletions.pop(0), str):
+                    raise errors.DeadlineExceeded("there are more", 0, count)
+                return wire.DeletedPrefix(count)
+            case wire.ReportCopies(keys=["old"]):
+                raise errors.UnknownCommand("this node is older")
+            case wire.ReportCopies():
+                return wire.CopiesReported()
             case wire.DropCopies():
                 return wire.CopiesDropped()
         return GOT
@@ -139,11 +149,18 @@ class Frames(unittest.IsolatedAsyncioTestCase):
         self.assertEqual(self.t.near.stats.copies, 0)
 
     async def test_the_node_hears_that_a_copy_is_in_use(self) -> None:
-        with patch("trine.near.kept.REPORT_S", 0):
-            self.assertEqual([await self.t.near.get("a"), await self.t.near.get("a")], [b"v", b"v"])
+        self.assertEqual([await self.t.near.get("a"), await self.t.near.get("a")], [b"v", b"v"])
+        await until(lambda: self.node.of(wire.ReportCopies))
+        self.assertEqual(self.node.of(wire.ReportCopies)[0].message.keys, ("a",))
+        self.assertEqual([await self.t.near.get("old"), await self.t.near.get("old")], [b"v", b"v"])
         await until(lambda: self.node.of(wire.Get))
-        self.assertEqual([asked.message.key for asked in self.node.of(wire.Get)], ["a"])
-        self.assertEqual(self.t.near.stats[:3], (1, 1, 1))
+        self.assertEqual([asked.message.key for asked in self.node.of(wire.Get)], ["old"])
+
+    async def test_the_deletion_of_a_prefix_goes_on_while_it_gets_further(self) -> None:
+        self.deletions = ["7", "5", 1, "4", "0"]
+        self.assertEqual(await self.t.cache.delete_prefix("a"), 13)
+        with self.assertRaisesRegex(errors.DeadlineExceeded, "after 4 deleted keys"):
+            await self.t.cache.delete_prefix("a")
 
     async def test_copies_end_with_their_connection(self) -> None:
         await self.t.near.get("a")

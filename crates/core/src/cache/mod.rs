@@ -10,6 +10,7 @@
 //! - [`Memory`] is the replicated part: values, owners, and the nodes on the bus;
 //! - [`Lines`] is the table that readers search, and [`JournalRecord`] what a local write puts on disk first;
 //! - [`ClientCopies`] keeps track of copies that clients hold in their own processes;
+//! - [`Uses`] counts the reads of keys, by which a full main memory evicts;
 //! - `eviction` chooses the line that makes room for others: S3-FIFO, to which a hit is one count in [`Visits`].
 //!
 //! # What is in the log, and what is not
@@ -87,6 +88,8 @@
 //! | a batch enters the log when its copies are gone | `BatchBeforeCopiesAreGone` | one of its keys is read new, and another one old | `Batched` |
 //! | an atomic batch is checked before it writes | `AtomicBatchHalfWritten` | a value is read whose batch was refused | `Batched` |
 //! | only evictable values are evicted | `UnevictableValueEvicted` | a result or a counter is lost | `Full` |
+//! | an expired value goes before its key's next request | `ExpiryWaitsItsTurn` | a counter that always has a write under way never expires | the simulator's bank |
+//! | a line ends with its value | `LineOutlivesValue` | a node serves an expired value until the home has invalidated it | the simulator's bank |
 //! | a report counts for older copies only | `LateReportCounts` | a write does not wait for the copy that the node has read since | `Reported` |
 //!
 //! Two rules are in the log's own state machine and have no such bug, because every replica must apply the same: an
@@ -109,6 +112,7 @@
 
 mod agent;
 mod client_copies;
+mod clocks;
 mod config;
 mod eviction;
 mod home;
@@ -118,24 +122,27 @@ mod memory;
 mod message;
 mod mutation;
 mod steps;
+mod uses;
 
 pub use agent::{Agent, AgentOut, AgentTurn, CacheOperation, Counts, Stats};
 pub use client_copies::{ClientCopies, ClientCopiesOut};
+pub use clocks::Clocks;
 pub use config::{Config, LINE_OVERHEAD_BYTES};
 pub use eviction::Visits;
 pub use home::{
-    Committed, Fetched, Home, HomeOut, HomeTurn, LeaderView, Proposal, RedisAnswer, RedisCall, RedisStatus,
+    Committed, Fetched, Home, HomeOut, HomeTurn, LeaderView, Proposal, RedisAnswer, RedisCall, RedisStatus, Room,
     StoreRefusal,
 };
 pub use journal::JournalRecord;
 pub use line::{ByState, Found, Line, LineChange, Lines};
 pub use memory::{
-    Applied, Batch, BatchDone, Cell, Command, FILED_BYTES_MIN, Filed, Lacking, MEMBER_PREFIX, Memory, Own, Owner,
-    REDIS_KEY, Summary, WriteBack, WriteDone,
+    Applied, Batch, BatchDone, Cell, Command, Evictable, FILED_BYTES_MIN, Filed, Lacking, MEMBER_PREFIX, Memory, Own,
+    Owner, REDIS_KEY, Summary, WriteBack, WriteDone,
 };
 pub use message::{BusMessage, LeaseTag, OwnerMark, Snooped, ToHome, ToNode, Versioned, WriteId};
 pub use mutation::{Expires, Mutation, MutationKind};
 pub use steps::{Steps, StepsDone};
+pub use uses::{Uses, UsesNews};
 
 #[cfg(test)]
 mod tests;

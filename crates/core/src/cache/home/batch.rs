@@ -20,7 +20,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use trine_protocol::cache::{KeyWrite, WriteKeys};
+use trine_protocol::cache::{KeyWrite, OnlyIf, WriteKeys};
 
 use crate::bugs::{self, Bug};
 use crate::cache::memory::{Batch, BatchDone, size_of};
@@ -31,7 +31,7 @@ use crate::marks::{Rare, mark};
 
 use super::directory::{BusRequest, Phase, RequestKind, Transaction};
 use super::evict::Fits;
-use super::{Home, HomeTurn};
+use super::{Home, HomeTurn, expiry};
 
 /// The batches of a home.
 #[derive(Clone, Debug, Default, Hash)]
@@ -118,7 +118,9 @@ impl Home {
             let most = batch.request.writes.iter().map(size_of).sum();
             let has_plenty = self.has_plenty_of_space(turn.memory, &payer, most);
             let more = if has_plenty { most } else { batch.request.writes.iter().map(growth).sum() };
-            match self.ask_for_space(turn, &payer, more) {
+            let has_prefix = |write: &KeyWrite| turn.memory.evictable().has_prefix_of(write.key());
+            let is_evictable = batch.request.evictable || batch.request.writes.iter().any(has_prefix);
+            match self.ask_for_space(turn, &payer, more, is_evictable) {
                 Fits::Now => self.place(turn, id, Batch { bytes_max: None, ..batch }, &payer),
                 Fits::Never => self.place(turn, id, batch, &payer),
                 Fits::AfterEviction => {
@@ -134,13 +136,14 @@ impl Home {
         // The whole values count, because those that they replace may be gone by then.
         let reserve = |write: &KeyWrite| {
             let bytes = size_of(write) as u64;
-            let is_evictable = batch.request.evictable || self.config.is_evictable(write.key());
+            let is_evictable = batch.request.evictable || turn.memory.evictable().has_prefix_of(write.key());
             Reserved { bytes, evictable_bytes: if is_evictable { bytes } else { 0 } }
         };
         let reserved = batch.request.writes.iter().map(reserve).fold(Reserved::default(), Reserved::plus);
         let identity = payer.identity().clone();
         let sum = self.batches.reserved_by(&identity).plus(reserved);
         self.batches.set_reserved(identity.clone(), sum);
+        let has_conditions = batch.request.writes.iter().any(|write| write.only_if() != OnlyIf::Anything);
         // Until the end of this function, one more key than there are is missing.
         let placed = Placed { keys: Vec::new(), missing: keys.len() + 1, identity, reserved, batch: Some(batch) };
         self.batches.placed.insert(id, placed);
@@ -148,7 +151,8 @@ impl Home {
         // No message names this transaction, so it takes an id that none has.
         let hold = Arc::new(Transaction { id: u64::MAX, request, phase: Phase::Held, sent_us: turn.now_us() });
         for key in &keys {
-            if turn.memory.owner(key).is_some() || !self.directory.hold(key, &hold) {
+            let has_expired = has_conditions && expiry::meets_expired(turn, key, &hold.request);
+            if has_expired || turn.memory.owner(key).is_some() || !self.directory.hold(key, &hold) {
                 mark(Rare::BatchMeetsLine);
                 self.directory.entry(key).waiting.push_back(hold.request.clone());
                 self.advance(turn, key);
@@ -192,10 +196,6 @@ impl Home {
         left.bytes -= placed.reserved.bytes;
         left.evictable_bytes -= placed.reserved.evictable_bytes;
         self.batches.set_reserved(placed.identity, left);
-        if placed.reserved.evictable_bytes > 0 {
-            // Before any key is free: a write that waits behind the batch asks what can be evicted.
-            placed.keys.iter().for_each(|key| self.note_written(turn.memory, key));
-        }
         for (place, key) in placed.keys.iter().enumerate() {
             if self.directory.release(key) {
                 continue;

@@ -45,18 +45,19 @@ mod directory;
 mod evict;
 mod expiry;
 mod fill_rights;
+mod hand;
 mod leases;
 mod owner;
 mod read;
 mod recall;
 mod redis;
 mod sharers;
+mod space;
 #[cfg(test)]
 mod testing;
 #[cfg(test)]
 mod tests;
 mod transaction;
-mod uses;
 mod view;
 mod write;
 
@@ -67,9 +68,11 @@ use trine_protocol::Error;
 use crate::bugs::{self, Bug};
 use crate::ids::{Incarnation, NodeId, Term};
 
+use super::clocks::Clocks;
 use super::config::Config;
 use super::memory::{Applied, Batch, Command, Memory, Own};
 use super::message::{ToHome, ToNode, WriteId};
+use super::uses::Uses;
 
 use directory::{BusRequest, RequestKind, Sharer};
 use leases::Leases;
@@ -77,6 +80,7 @@ use owner::SnoopAnswer;
 use redis::RedisTraffic;
 pub use redis::{Fetched, RedisAnswer, RedisCall, RedisStatus, StoreRefusal};
 use sharers::Directory;
+pub use space::Room;
 
 /// This node's position as the group's leader, at the instant of the step.
 #[derive(Clone, Copy, Debug)]
@@ -87,8 +91,8 @@ pub struct LeaderView {
     pub leader_until_us: Option<u64>,
     /// Whether it has applied the no-op of its own term, and with it all entries of earlier terms.
     pub settled: bool,
-    /// Log time.
-    pub log_ms: u64,
+    /// The time by which values expire.
+    pub clocks: Clocks,
     /// Whether values are in Redis, and whether it can be reached.
     pub redis: RedisStatus,
 }
@@ -106,6 +110,8 @@ pub struct HomeTurn<'a> {
     pub leader: LeaderView,
     /// The group's main memory, as far as this node has applied the log.
     pub memory: &'a Memory,
+    /// How often its keys are read.
+    pub uses: &'a mut Uses,
     /// The effects of the step.
     pub out: &'a mut HomeOut,
 }
@@ -113,6 +119,13 @@ pub struct HomeTurn<'a> {
 impl HomeTurn<'_> {
     fn now_us(&self) -> u64 {
         self.leader.now_us
+    }
+
+    /// Counts a read. A main memory without evictable values needs no counts.
+    fn note_use(&mut self, fingerprint: u64, found: bool) {
+        if self.memory.evictable().count > 0 {
+            self.uses.note(fingerprint, found, self.memory.count());
+        }
     }
 
     fn send(&mut self, node: NodeId, message: ToNode) {
@@ -277,11 +290,11 @@ impl Home {
 
     /// Whether no tick until this instant has work.
     pub fn rests(&self, leader: LeaderView, memory: &Memory, until_us: u64) -> bool {
-        let until_ms = leader.log_ms + until_us.saturating_sub(leader.now_us).div_ceil(1_000);
+        let until = leader.clocks.after(until_us.saturating_sub(leader.now_us).div_ceil(1_000));
         leader.redis == RedisStatus::None
             && self.busy.is_empty()
             && self.fill_deadlines.first().is_none_or(|(due_us, _)| *due_us > until_us)
-            && memory.expired(until_ms).next().is_none()
+            && memory.expired(until).next().is_none()
             && self.batches.rests()
             && self.eviction.rests()
     }
@@ -295,6 +308,7 @@ impl Home {
             self.repeat(turn, &key);
             self.advance(turn, &key);
         }
+        self.keep_bounds(turn);
         self.tend_eviction(turn, true);
         self.place_batches(turn);
     }

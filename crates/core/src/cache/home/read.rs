@@ -21,7 +21,7 @@ impl Home {
         if !self.holds_lease(request.node, request.tag, turn.now_us()) {
             return turn.send(request.node, ToNode::Lapsed { tag: request.tag });
         }
-        self.eviction.uses.note(fingerprint(key), turn.memory.applied(), turn.memory.count());
+        turn.note_use(fingerprint(key), value.value.is_some());
         let copy = Sharer { lease: request.tag.number, request: request.number };
         let state = self.share(turn, key, request.node, copy);
         if let Some(entry) = self.directory.get_mut(key) {
@@ -31,8 +31,9 @@ impl Home {
                 None => entry.copied = Some(new),
             }
         }
+        let left_ms = turn.leader.clocks.with_outage().left_ms(value.expires_ms);
         let BusRequest { node, number, tag, .. } = *request;
-        turn.send(node, ToNode::Filled { request: number, key: key.to_owned(), tag, state, value, writer });
+        turn.send(node, ToNode::Filled { request: number, key: key.to_owned(), tag, state, value, writer, left_ms });
     }
 
     /// Notes a copy, and returns the state in which the node may keep it. A node that was told that it has the only

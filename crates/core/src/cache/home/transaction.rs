@@ -22,7 +22,7 @@ use crate::marks::{Rare, mark};
 
 use super::directory::{BusRequest, Done, EndingOwnership, Phase, RequestKind, Sharer, Transaction};
 use super::write::was_refused;
-use super::{Committed, Home, HomeTurn, Proposal, fill_rights};
+use super::{Committed, Home, HomeTurn, Proposal, expiry, fill_rights};
 
 /// The outcome of a transaction's command in the log.
 enum Verdict {
@@ -142,6 +142,9 @@ impl Home {
                 }
                 return;
             }
+            if entry.waiting.front().is_some_and(|next| expiry::meets_expired(turn, key, next)) {
+                return self.remove_first(turn, key);
+            }
             let Some(request) = entry.waiting.pop_front() else {
                 self.directory.settle(key, turn.memory.is_backed_by_redis());
                 self.busy.remove(key);
@@ -245,9 +248,6 @@ impl Home {
             if self.finish_standalone(&proposal.command) {
                 continue;
             }
-            if !matches!(proposal.command, Command::Remove(_)) && self.config.is_evictable(&proposal.key) {
-                self.note_written(turn.memory, &proposal.key);
-            }
             removed += usize::from(matches!(committed, Committed::Applied(Applied::Removed)));
             self.take_result(turn, proposal, committed);
             has_changed_keys = true;
@@ -263,6 +263,7 @@ impl Home {
         if turn.memory.is_backed_by_redis() {
             self.store_unflushed(turn);
         }
+        self.count_evicted(turn.memory);
         self.place_batches(turn);
         self.tend_eviction(turn, false);
     }
@@ -317,6 +318,8 @@ impl Home {
             match entry.abort() {
                 // The next tick tries again.
                 Some(hold @ BusRequest { kind: RequestKind::Hold(_), .. }) => entry.waiting.push_front(hold),
+                // The next request would begin the same removal at once.
+                Some(BusRequest { kind: RequestKind::Expire { .. }, .. }) if !entry.waiting.is_empty() => {}
                 _ => self.advance(turn, &proposal.key),
             }
         }
@@ -326,10 +329,7 @@ impl Home {
     fn finish_standalone(&mut self, command: &Command) -> bool {
         match command {
             Command::Join { node, .. } => drop(self.joining.remove(node)),
-            Command::Release { node, .. } => {
-                self.releasing.remove(node);
-                self.count_evictable_again();
-            }
+            Command::Release { node, .. } => drop(self.releasing.remove(node)),
             Command::Leave { node, .. } => drop(self.leaving.remove(node)),
             Command::UseRedis => self.redis.declaring = false,
             Command::Flushed(flushed) => self.flushed(&flushed.key),

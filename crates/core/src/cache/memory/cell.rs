@@ -64,7 +64,7 @@ pub struct Filed {
 }
 
 /// The facts about a cell that need no copy of its value.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Summary {
     /// The version of the value, or of its deletion.
     pub version: Version,
@@ -74,6 +74,8 @@ pub struct Summary {
     pub evictable: bool,
     /// False for a deleted key that has an owner, or whose deletion Redis lacks.
     pub has_value: bool,
+    /// See [`Versioned::expires_ms`].
+    pub expires_ms: u64,
 }
 
 impl Cell {

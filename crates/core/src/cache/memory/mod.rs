@@ -11,10 +11,12 @@
 //! | `cell`, `packed`, `table` | a key's cell: as a value, in one allocation, and among the others |
 //! | `slabs` | the cells on disk |
 //! | `files` | large values, which are on disk only |
+//! | `evictable` | how much may be evicted |
 //! | `redis` | what Redis lacks |
 
 mod batch;
 mod cell;
+mod evictable;
 mod files;
 mod packed;
 mod redis;
@@ -37,6 +39,7 @@ use crate::record::{self, BadRecord, Change, prefix};
 pub(super) use batch::size_of;
 pub use batch::{Batch, BatchDone};
 pub use cell::{Cell, Filed, Owner, Summary};
+pub use evictable::Evictable;
 pub use files::FILED_BYTES_MIN;
 use files::{Files, PACKED_KEY};
 use packed::Packed;
@@ -45,6 +48,7 @@ pub use redis::{Lacking, REDIS_KEY};
 use slabs::Slabs;
 use table::{Cells, Entry};
 
+use super::clocks::{Clocks, SPAN_BASE_MS};
 use super::message::{Versioned, WriteId};
 use super::mutation::Expires;
 use super::steps::{Steps, StepsDone};
@@ -247,6 +251,9 @@ pub struct Memory {
     applied: Index,
     /// The values that expire, by time, without those that Redis has.
     expiring: BTreeSet<(u64, String)>,
+    /// Whether a time to live in the current entry counts in span time.
+    counts_outages: bool,
+    evictable: Evictable,
     slabs: Slabs,
     files: Files,
     changed_members: BTreeSet<NodeId>,
@@ -296,6 +303,16 @@ impl Memory {
         self.applied = index;
     }
 
+    /// Says whether a time to live in the current entry counts in span time.
+    pub fn set_counts_outages(&mut self, counts: bool) {
+        self.counts_outages = counts;
+    }
+
+    fn expiry(&self, at: At, ttl_ms: u64) -> u64 {
+        let now_ms = if self.counts_outages { SPAN_BASE_MS.saturating_add(at.span_ms) } else { at.stamp_ms };
+        now_ms.saturating_add(ttl_ms)
+    }
+
     /// Whether the key's ownership has changed since the write was proposed.
     pub fn is_void(&self, own: &Own) -> bool {
         self.owner(&own.key).map(|owner| owner.epoch) != own.replaces
@@ -311,7 +328,7 @@ impl Memory {
         }
         let expires_ms = match own.expires {
             Expires::Never => 0,
-            Expires::In(ttl_ms) => at.stamp_ms.saturating_add(ttl_ms),
+            Expires::In(ttl_ms) => self.expiry(at, ttl_ms),
             Expires::At(expires_ms) => expires_ms,
         };
         let owns = !own.through && expires_ms == 0;
@@ -411,7 +428,9 @@ impl Memory {
         let old = self.cells.set(key, (new.clone(), owner));
         if let Some((packed, owner)) = &old {
             let old = packed.parts();
-            self.footprint -= table::footprint(key, packed, old.expires_ms > 0, owner.is_some());
+            let footprint = table::footprint(key, packed, old.expires_ms > 0, owner.is_some());
+            self.footprint -= footprint;
+            self.evictable.removed(key, &old, footprint, owner.is_some());
             self.files.removed(key);
             self.bytes -= old.size();
             self.ledger.remove(Table::CacheBytes, &old.identity(), old.size());
@@ -422,7 +441,9 @@ impl Memory {
         }
         if !new.is_gone() {
             let (packed, new) = (&new, new.parts());
-            self.footprint += table::footprint(key, packed, new.expires_ms > 0, owner.is_some());
+            let footprint = table::footprint(key, packed, new.expires_ms > 0, owner.is_some());
+            self.footprint += footprint;
+            self.evictable.inserted(key, &new, footprint, owner.is_some());
             self.files.inserted(key, &new);
             self.bytes += new.size();
             self.ledger.add(Table::CacheBytes, &new.identity(), new.size());
@@ -434,19 +455,26 @@ impl Memory {
         old.map(|(old, _)| old)
     }
 
-    /// The keys that have expired at this instant of log time, the longest overdue first, without those that Redis has.
-    pub fn expired(&self, log_ms: u64) -> impl Iterator<Item = &String> {
+    /// The keys that have expired, without those that Redis has.
+    pub fn expired(&self, now: Clocks) -> impl Iterator<Item = &String> {
         // A group that was restored without its Redis has such keys, too, and nothing else removes them.
-        let formerly_in_redis = (!self.is_backed_by_redis()).then(|| self.expired_in_redis(log_ms));
-        overdue(&self.expiring, log_ms).chain(formerly_in_redis.into_iter().flatten())
+        let formerly_in_redis = (!self.is_backed_by_redis()).then(|| self.expired_in_redis(now));
+        now.overdue(&self.expiring).chain(formerly_in_redis.into_iter().flatten())
+    }
+
+    /// Whether a key still has a value that has expired.
+    pub fn has_expired(&self, key: &str, now: Clocks) -> bool {
+        // Most of the time no key has, and that is quicker to see.
+        self.expired(now).chain(self.expired_in_redis(now)).next().is_some()
+            && self.summary(key).is_some_and(|cell| now.is_past(cell.expires_ms))
     }
 
     /// The keys that begin with `prefix` and come after `after`, in order. Includes deleted keys that have an owner.
-    pub fn keys<'a>(&'a self, prefix: &'a str, after: &'a str) -> impl Iterator<Item = &'a str> {
+    pub fn keys<'a>(&'a self, prefix: &'a str, after: &'a str) -> impl Iterator<Item = (&'a str, Summary)> {
         // A group that was restored without its Redis keeps the deletions that Redis lacks.
         let is_listed = |key, cell: &Summary| cell.has_value || self.owner(key).is_some() || self.is_backed_by_redis();
         let cells = self.walk(after.max(prefix)).take_while(move |(key, _)| key.starts_with(prefix));
-        cells.filter(move |(key, cell)| (after.is_empty() || *key > after) && is_listed(*key, cell)).map(|(key, _)| key)
+        cells.filter(move |(key, cell)| (after.is_empty() || *key > after) && is_listed(*key, cell))
     }
 
     /// The cells from this key on, in order. No value is copied.
@@ -562,10 +590,6 @@ impl Memory {
         }
         Ok(())
     }
-}
-
-fn overdue(expiring: &BTreeSet<(u64, String)>, log_ms: u64) -> impl Iterator<Item = &String> {
-    expiring.iter().take_while(move |(expires_ms, _)| *expires_ms <= log_ms).map(|(_, key)| key)
 }
 
 fn member_key(node: NodeId) -> Vec<u8> {

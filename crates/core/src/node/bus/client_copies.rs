@@ -1,7 +1,9 @@
 //! Copies of cache lines that clients keep: passed between the agent, which does not know about them, and its callers.
 
 use trine_protocol::Response;
-use trine_protocol::cache::{CopiesDropped, CopiesKept, CopyGot, DropCopies, Got, KeepCopies, LineState};
+use trine_protocol::cache::{
+    CopiesDropped, CopiesKept, CopiesReported, CopyGot, DropCopies, Got, KeepCopies, LineState, ReportCopies,
+};
 
 use crate::cache::{CacheOperation, ClientCopies, ClientCopiesOut, ToHome};
 
@@ -45,14 +47,21 @@ impl Replica {
         Response::DropCopies(CopiesDropped {})
     }
 
+    /// Tells the home that a client has read some of its copies.
+    pub(crate) fn report_copies(&mut self, step: &mut Step, report: &ReportCopies) -> Response {
+        let keys = Vec::from_iter(report.keys.iter().filter(|key| self.copies.has(report.copies, key)));
+        self.with_agent(step, |agent, turn| agent.report_reads(turn, &keys));
+        Response::ReportCopies(CopiesReported {})
+    }
+
     /// Answers a read of a client that wants to keep a copy.
     pub(crate) fn got_copy(&mut self, step: &mut Step, client: u64, key: &str, got: Got) -> Response {
         let now_us = step.now.mono_us;
-        let kept = got.state != LineState::I && self.agent.is_stable(key, got.version);
+        let stable_until_us = self.agent.stable_until_us(key, got.version).filter(|_| got.state != LineState::I);
         let left_us = self.agent.lease_left_us(now_us);
-        let grant =
-            |copies: &mut ClientCopies, _, out: &mut ClientCopiesOut| copies.grant(now_us, client, key, left_us, out);
-        let lease = if kept { self.with_copies(step, grant) } else { None };
+        let lease = stable_until_us.and_then(|until_us| {
+            self.with_copies(step, |copies, _, out| copies.grant(now_us, client, key, until_us, left_us, out))
+        });
         Response::GetCopy(CopyGot { got, lease })
     }
 

@@ -7,15 +7,17 @@
 //! | --- | --- |
 //! | `batches` | entries that many keys share |
 //! | `client_copies` | the copies of lines that this node's clients keep |
+//! | `eviction` | the room on the replicas, and the counts of reads |
 //! | `files` | reads large values, and slabs of cells, from the state store |
 //! | [`redis`] | the leader's connection to Redis, if the cache's values are there |
 
 pub(super) mod batches;
 pub(super) mod client_copies;
+pub(super) mod eviction;
 pub(super) mod files;
 pub mod redis;
 
-use trine_protocol::cache::{Add, AddExpiring, Delete, Evacuated, Explained, Put};
+use trine_protocol::cache::{Add, AddExpiring, Delete, EndFills, Evacuated, Explained, ListKeys, Put};
 use trine_protocol::queue::CacheWrite;
 use trine_protocol::{Error, ErrorCode, Request, Response, requests};
 
@@ -35,7 +37,7 @@ use crate::node::message::GroupMessage;
 use crate::node::{Replica, Step};
 
 impl Replica {
-    /// Slabs the agent, and collects its effects.
+    /// Runs the agent, and collects its effects.
     pub(crate) fn with_agent(&mut self, step: &mut Step, act: impl FnOnce(&mut Agent, &mut AgentTurn<'_>)) {
         let mut out = AgentOut::default();
         let sequences = &mut self.requests.sessions.commands;
@@ -60,13 +62,16 @@ impl Replica {
         }
     }
 
-    /// Slabs the home if this node has it, and collects its effects.
+    /// Runs the home if this node has it, and collects its effects.
     pub(crate) fn with_home(&mut self, step: &mut Step, act: impl FnOnce(&mut Home, &mut HomeTurn<'_>)) {
         let leader = self.leader_view(step.now);
         let member = &mut self.member;
         let Some(leadership) = &mut member.leadership else { return };
         let mut out = HomeOut::default();
-        act(&mut leadership.home, &mut HomeTurn { leader, memory: member.machine.memory(), out: &mut out });
+        act(
+            &mut leadership.home,
+            &mut HomeTurn { leader, uses: &mut self.uses, memory: member.machine.memory(), out: &mut out },
+        );
         step.propose.extend(std::mem::take(&mut out.propose));
         step.batches.extend(std::mem::take(&mut out.batches));
         self.send_for_home(step, out);
@@ -85,6 +90,16 @@ impl Replica {
         let mut result = Err(self.not_leader());
         self.with_home(step, |home, turn| result = home.evacuate(turn, node));
         result.map(|keys| Response::Evacuate(Evacuated { keys }))
+    }
+
+    pub(crate) fn list_keys(&self, step: &Step, list: &ListKeys) -> Result<Response, Error> {
+        self.member.machine.memory().list(&list.prefix, &list.after, self.clocks(step.now)).map(Response::ListKeys)
+    }
+
+    pub(crate) fn end_fills(&mut self, step: &mut Step, request: &EndFills) -> Result<Response, Error> {
+        let mut result = Err(self.not_leader());
+        self.with_home(step, |home, turn| result = home.end_fills(turn, request));
+        result.map(Response::EndFills)
     }
 
     /// Handles a bus message from another node.
@@ -149,6 +164,7 @@ impl Replica {
         self.with_agent(step, |agent, turn| agent.tick(turn));
         let heartbeat_us = self.heartbeat_after_us(step.now.mono_us);
         self.with_agent(step, |agent, turn| agent.renew_if_due(turn, heartbeat_us));
+        self.tick_eviction(step);
         self.with_home(step, |home, turn| home.tick(turn));
     }
 
@@ -181,7 +197,7 @@ impl Replica {
         }
         while let Some(proposal) = step.propose.pop_front() {
             let Some(proposal) = self.add_to_batch(step, proposal) else { continue };
-            // A write that takes ownership slabs in its writer's session, so that it is executed once.
+            // A write that takes ownership runs in its writer's session, so that it is executed once.
             let command = match (&proposal.command, proposal.write) {
                 (cache::Command::Own(own), Some((write, acked_below))) => {
                     let once = Once::new(write.session, write.sequence, acked_below, Operation::Own(own.clone()));
@@ -228,7 +244,11 @@ pub(crate) fn operation_of(request: &Request, payer: Payer) -> Option<(String, c
         }
         Request::WriteBack(write_back) => (&write_back.key, cache::CacheOperation::WriteBack),
         // `ask_cache` answers these, and the node splits the others by group.
-        Request::KeepCopies(_) | Request::DropCopies(_) | Request::Explain(_) | Request::WriteBackAll(_) => {
+        Request::KeepCopies(_)
+        | Request::DropCopies(_)
+        | Request::ReportCopies(_)
+        | Request::Explain(_)
+        | Request::WriteBackAll(_) => {
             return None;
         }
         Request::MultiGet(_) | Request::MultiPut(_) | Request::DeletePrefix(_) => return None,

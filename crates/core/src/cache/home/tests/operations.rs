@@ -6,18 +6,18 @@ use crate::cache::mutation::MutationKind;
 use trine_protocol::cache::OnlyIf;
 
 /// A scene in which node 1 has a lease.
-fn scene() -> (Scene, LeaseTag) {
+pub(super) fn scene() -> (Scene, LeaseTag) {
     let mut scene = Scene::new();
     let tag = scene.registers(1).expect("a lease");
     (scene, tag)
 }
 
-fn write(tag: LeaseTag, request: u64, sequence: u64, mutation: Mutation, again: bool) -> ToHome {
+pub(super) fn write(tag: LeaseTag, request: u64, sequence: u64, mutation: Mutation, again: bool) -> ToHome {
     let (write, held) = (WriteId { session: 1, sequence }, LineState::I);
     ToHome::BusRdX { request, write, acked_below: 0, key: "k".into(), mutation, held, tag, again }
 }
 
-fn absent(value: &'static str) -> Mutation {
+pub(super) fn absent(value: &'static str) -> Mutation {
     Mutation { only_if: OnlyIf::Absent, through: true, ..Mutation::put(value.into()) }
 }
 
@@ -29,7 +29,7 @@ fn version_read(said: &[ToNode]) -> Version {
 }
 
 /// The answer to a write.
-fn told(said: &[ToNode]) -> Result<(Index, Option<i64>), ErrorCode> {
+pub(super) fn told(said: &[ToNode]) -> Result<(Index, Option<i64>), ErrorCode> {
     said.iter()
         .find_map(|message| match message {
             ToNode::Owned { epoch, sum, .. } => Some(Ok((*epoch, *sum))),
@@ -205,12 +205,12 @@ fn a_key_that_was_written_anew_does_not_go() {
     assert_eq!(scene.memory.stored("k").value, Some("other".into()), "the version was another");
 }
 
-fn wants(scene: &mut Scene, request: u64, tag: LeaseTag) -> Option<FillAnswer> {
+pub(super) fn wants(scene: &mut Scene, request: u64, tag: LeaseTag) -> Option<FillAnswer> {
     let said = scene.says(ToHome::FillLease { request, key: "k".into(), lease_ms: 100, tag }, true).0;
     answer_of(&said, request)
 }
 
-fn answer_of(said: &[ToNode], of: u64) -> Option<FillAnswer> {
+pub(super) fn answer_of(said: &[ToNode], of: u64) -> Option<FillAnswer> {
     said.iter().find_map(|message| match message {
         ToNode::FillAnswered { request, answer, .. } if *request == of => Some(answer.clone()),
         _ => None,
@@ -293,4 +293,23 @@ fn as_many_wait_to_fill_a_key_as_there_is_room_for() {
         matches!(&one_more, Some(FillAnswer::Refused(error)) if error.code == ErrorCode::Overloaded),
         "{one_more:?}"
     );
+}
+
+#[test]
+fn the_deletion_of_a_prefix_ends_a_right_to_fill_or_follows_its_write() {
+    for (prefix, is_written) in [("k", false), ("k", true), ("other", false)] {
+        let (mut scene, tag) = scene();
+        let Some(FillAnswer::Yours { token }) = wants(&mut scene, 11, tag) else { panic!("it is free") };
+        let fill = write(tag, 20, 1, Mutation { fill: token, ..Mutation::put("v".into()) }, false);
+        if is_written {
+            scene.says(fill.clone(), false);
+        }
+        let end = trine_protocol::cache::EndFills { prefix: prefix.into(), ..Default::default() };
+        scene.act(scene.leader(), |home, turn| {
+            assert_eq!(home.end_fills(turn, &end).unwrap().keys == ["k"], is_written)
+        });
+        if !is_written {
+            assert_eq!(told(&scene.says(fill, true).0).err(), (prefix == "k").then_some(ErrorCode::StaleFill));
+        }
+    }
 }
