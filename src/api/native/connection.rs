@@ -70,6 +70,8 @@ pub struct Connection<S> {
     slot: Option<ConnectionSlot>,
     /// Whether the stream holds bytes that its socket has not taken yet. Only TLS does.
     unflushed: bool,
+    /// The error that the next poll reports.
+    failure: Option<io::Error>,
 }
 
 /// The size of the share of a connection that keeps so many bytes.
@@ -92,6 +94,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             proof: Proof::Nothing,
             slot: None,
             unflushed: false,
+            failure: None,
         }
     }
 
@@ -230,15 +233,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 
     /// [`Connection::progress`], for a caller that orders it with other work.
     pub(super) fn poll_progress(&mut self, read: bool, context: &mut Context<'_>) -> Poll<io::Result<Progress>> {
+        if let Some(error) = self.failure.take() {
+            return Poll::Ready(Err(error));
+        }
         let mut progress = Progress::default();
         while !self.outgoing.is_empty() {
             match Pin::new(&mut self.stream).poll_write(context, &self.outgoing[self.sent..]) {
-                Poll::Ready(Ok(0)) => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+                Poll::Ready(Ok(0)) => return self.fail_after(progress, io::ErrorKind::WriteZero.into()),
                 Poll::Ready(Ok(bytes)) => {
                     progress.written += bytes;
                     self.note_sent(bytes);
                 }
-                Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
+                Poll::Ready(Err(error)) => return self.fail_after(progress, error),
                 Poll::Pending => break,
             }
         }
@@ -249,7 +255,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         if self.outgoing.is_empty() {
             match Pin::new(&mut self.stream).poll_flush(context) {
                 Poll::Ready(Ok(())) => self.unflushed = false,
-                Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
+                Poll::Ready(Err(error)) => return self.fail_after(progress, error),
                 Poll::Pending => self.unflushed = true,
             }
         }
@@ -258,7 +264,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             match poll_read_buf(Pin::new(&mut self.stream), context, &mut self.incoming) {
                 Poll::Ready(Ok(0)) => progress.ended = true,
                 Poll::Ready(Ok(bytes)) => progress.read = bytes,
-                Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
+                Poll::Ready(Err(error)) => return self.fail_after(progress, error),
                 Poll::Pending => {}
             }
         }
@@ -266,6 +272,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             true => Poll::Pending,
             false => Poll::Ready(Ok(progress)),
         }
+    }
+
+    /// Reports written bytes before the error, because the deliveries in bytes that count as unsent are given back.
+    fn fail_after(&mut self, progress: Progress, error: io::Error) -> Poll<io::Result<Progress>> {
+        if progress.written == 0 {
+            return Poll::Ready(Err(error));
+        }
+        self.failure = Some(error);
+        Poll::Ready(Ok(progress))
     }
 
     /// Reads until a frame is complete. Returns None if the stream ends before a frame begins.
@@ -323,5 +338,19 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         // The connection closes whether or not the other side reads the frame.
         let _ = tokio::time::timeout(LINGER, farewell).await;
         waiting_bytes.saturating_sub(self.waiting_bytes())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn bytes_that_left_before_an_error_are_reported() {
+        let room = io::Cursor::new(Box::<[u8]>::from([0; 3]));
+        let mut connection = Connection::new(tokio::io::join(tokio::io::empty(), room));
+        connection.outgoing.extend([1; 8]);
+        assert_eq!(connection.progress(false).await.unwrap().written, 3);
+        assert_eq!(connection.progress(false).await.unwrap_err().kind(), io::ErrorKind::WriteZero);
     }
 }

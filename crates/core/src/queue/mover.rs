@@ -29,8 +29,10 @@ use crate::bugs::{self, Bug};
 use crate::record;
 use crate::refusal::invalid;
 
-/// [`MOVED_DEDUP_PREFIX`] below feature level 4.
-pub(super) const OLD_DEDUP_PREFIX: &str = "moved:";
+/// Tells the target that a copy is of a task. A header could not, because a message may have no room for one.
+pub(super) const TASK_PREFIX: &str = "trine:moved:task:";
+/// Stands for that and for [`MOVED_DEDUP_PREFIX`] below feature level 4.
+const OLD_PREFIX: &str = "moved:";
 /// The pause after a round that has moved nothing.
 const RETRY_MS: u64 = 500;
 /// That pause doubles up to so much for each move that is due in the group, and at most to a minute. So a few moves
@@ -250,7 +252,11 @@ impl Mover {
         let PeekedMessage { id, body, token, attributes, .. } = message;
         // The token and the body tell messages apart whose ids repeat after a restore.
         let hash = xxh3_128(&record::encode(&(&self.queue, id, token, xxh3_64(&body))));
-        let dedup_id = format!("{}{hash:x}", if self.is_old { OLD_DEDUP_PREFIX } else { MOVED_DEDUP_PREFIX });
+        let dedup_id = match self.source {
+            _ if self.is_old => format!("{OLD_PREFIX}{hash:x}"),
+            Source::DeadLetters => format!("{MOVED_DEDUP_PREFIX}{hash:x}"),
+            Source::Task { .. } => format!("{TASK_PREFIX}{hash:x}"),
+        };
         let (priority, key, tenant) = (attributes.priority, attributes.key, attributes.tenant);
         let options =
             EnqueueOptions { priority, key, tenant, dedup_id, max_deliveries, back_off, ..Default::default() };
@@ -391,6 +397,14 @@ impl Mover {
             Source::Task { before_id } => before_id,
         }
     }
+}
+
+/// All deduplication ids that the copy with this one can have. A move that is under way when the level rises repeats a
+/// copy under another prefix.
+pub(super) fn ids_of_copy(id: &str) -> impl Iterator<Item = String> {
+    let prefixes = [TASK_PREFIX, MOVED_DEDUP_PREFIX, OLD_PREFIX];
+    let hash = prefixes.into_iter().find_map(|prefix| id.strip_prefix(prefix));
+    hash.into_iter().flat_map(move |hash| prefixes.map(|prefix| format!("{prefix}{hash}")))
 }
 
 fn is_unique(copy: &BatchMessage) -> bool {

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use trine_protocol::limits::{BATCH_MAX, DEDUP_WINDOW_MS_DEFAULT, VALUE_BYTES_MAX};
-use trine_protocol::queue::{Enqueue, EnqueueOptions, Flow, JobState, MOVED_DEDUP_PREFIX, Overflow, Submit, Submitted};
+use trine_protocol::queue::{Enqueue, EnqueueOptions, Flow, JobState, Overflow, Submit, Submitted};
 use trine_protocol::{Error, ErrorCode};
 
 use crate::bugs::{self, Bug};
 use crate::ids::{At, Index};
 use crate::queue::jobs::Admission;
-use crate::queue::mover::OLD_DEDUP_PREFIX;
+use crate::queue::mover::ids_of_copy;
 use crate::queue::scheduling::timers::DUE_MAX;
 use crate::queue::state::State;
 use crate::queue::store::attributes::Attributes;
@@ -119,15 +119,10 @@ impl State {
         Ok(None)
     }
 
-    /// The message with this deduplication id. A move that is under way when the level rises repeats a copy under the
-    /// other level's id.
+    /// The message with this deduplication id.
     pub(crate) fn first_with_id(&self, queue: &str, id: &str) -> Option<Index> {
-        let twin =
-            |from, to| self.dedup.find(queue, &format!("{to}{}", id.strip_prefix(from).filter(|_| !self.old_rules)?));
-        let first = self.dedup.find(queue, id);
-        first
-            .or_else(|| twin(MOVED_DEDUP_PREFIX, OLD_DEDUP_PREFIX))
-            .or_else(|| twin(OLD_DEDUP_PREFIX, MOVED_DEDUP_PREFIX))
+        let of_copy = || ids_of_copy(id).filter(|_| !self.old_rules).find_map(|id| self.dedup.find(queue, &id));
+        self.dedup.find(queue, id).or_else(of_copy)
     }
 
     /// The bytes that a body has more than that of the job which it replaces.

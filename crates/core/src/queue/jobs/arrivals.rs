@@ -17,10 +17,15 @@ use super::{Job, Stays};
 use crate::ids::{At, Index};
 use crate::queue::commands::batch::dedup_id_of;
 use crate::queue::commands::enqueue::{New, RETRY_AFTER_MS};
+use crate::queue::mover::TASK_PREFIX;
 use crate::queue::state::State;
 
 /// A dead letter that has moved so often in a row stays where it dies next.
 const DEATHS_MAX: u32 = 100;
+
+fn is_of_task(message: &BatchMessage) -> bool {
+    dedup_id_of(message).starts_with(TASK_PREFIX)
+}
 
 /// Nothing would count the moves of such a message.
 fn lacks_room_for_past(message: &BatchMessage) -> bool {
@@ -36,9 +41,8 @@ impl State {
     /// A task waits for a full target also under `DropOldest`, where it would drop its own messages. Dead letters do
     /// drop older ones, which is how a dead-letter queue is bounded.
     pub(in crate::queue) fn check_task_drops_nothing(&self, batch: &EnqueueBatch) -> Result<(), Error> {
-        let is_of_task =
-            |it: &BatchMessage| self.is_arrival(it) && Header::find(&it.headers, Header::DIED_IN).is_none();
-        let slot = batch.messages.first().filter(|it| is_of_task(it)).and_then(|_| self.queues.find(&batch.queue));
+        let first = batch.messages.first().filter(|it| self.is_arrival(it) && is_of_task(it));
+        let slot = first.and_then(|_| self.queues.find(&batch.queue));
         let Some(queue) = slot.map(|slot| &self.queues[slot]) else { return Ok(()) };
         let new = batch.messages.iter().filter(|it| self.first_with_id(&batch.queue, dedup_id_of(it)).is_none());
         let (count, bytes) = new.fold((0, 0), |(count, bytes), it| (count + 1, bytes + it.body.len() as u64));
@@ -66,22 +70,25 @@ impl State {
         let unique = of_task.as_ref().map(|it| it.key.as_str()).or(header(Header::UNIQUE).filter(|_| is_home));
         let earlier = Vec::from_iter(JobPlace::earlier(&message.headers));
         let outdated = unique.is_some_and(|key| self.was_outdated(queue, key, &earlier));
-        let obstacle = unique.and_then(|key| match self.unique_holder(queue, key) {
+        let obstacle = |state: &Self| match state.unique_holder(queue, unique?) {
             Some(holder) => Some(format!("job {holder} holds its unique key")),
             None => outdated.then(|| "a newer job with its unique key has replaced it".to_owned()),
-        });
+        };
         if of_task.is_some() && self.check_enqueue(enqueue)?.is_none() {
             self.check_partition_of(queue, job.partition_key().unwrap_or_default())?;
-            if let Some(why) = &obstacle {
-                return Err(Error::new(ErrorCode::UniqueHeld, why.clone()));
+            if let Some(why) = obstacle(self) {
+                return Err(Error::new(ErrorCode::UniqueHeld, why));
             }
         }
         let stored = self.enqueue(at, id, New::Message(enqueue))?;
         if stored.duplicate {
             return Ok(stored);
         }
+        // Only now, because `DropOldest` may have dropped the holder.
+        let obstacle = obstacle(self);
         let (slot, deaths) = (self.messages[id].slot, header(Header::DEATHS).and_then(|count| count.parse().ok()));
-        let is_spent = deaths.map_or_else(|| lacks_room_for_past(message), |deaths: u32| deaths >= DEATHS_MAX);
+        let is_spent = deaths
+            .map_or_else(|| !is_of_task(message) && lacks_room_for_past(message), |deaths: u32| deaths >= DEATHS_MAX);
         let stays = Stays { outdated, cannot_move: obstacle.is_some() || is_spent };
         if unique.is_some() || *keep_ms > 0 || stays.cannot_move {
             self.jobs.jobs.insert(id, Job { first_ms: at.stamp_ms, keep_ms: *keep_ms, stays, ..Job::default() });
