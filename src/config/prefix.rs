@@ -10,9 +10,7 @@ pub(crate) fn start(text: &str) -> &str {
 /// Checks a name or prefix in a setting or a grant. Nobody would notice there that it matches nothing.
 pub(crate) fn pattern(text: &str) -> Result<String, String> {
     if start(text).contains('*') {
-        return Err(format!(
-            "'{text}' has a `*` before its end, where it has no meaning: write a start such as 'mail*'"
-        ));
+        return Err(format!("'{text}' has a `*` before its end, where it has no meaning"));
     }
     Ok(text.to_owned())
 }

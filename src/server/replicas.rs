@@ -140,6 +140,10 @@ fn timing(config: &ServeConfig) -> Timing {
         timing.gather_us = u64::MAX / 2;
     }
     timing.cache.through = prefixes("--write-through", &config.flags.write_through);
+    // Before 0.3.0 each word was a prefix, and an upgrade must not take the protection of its keys away.
+    let words =
+        config.flags.write_through.iter().filter(|item| item.contains(' ')).flat_map(|item| item.split_whitespace());
+    timing.cache.through.extend(words.map(|word| prefix::start(word).to_owned()));
     timing.cache.evictable = prefixes("--evictable", &config.flags.evictable);
     timing.cache.memory_bytes_max = (config.flags.cache_mb as usize).saturating_mul(1024 * 1024);
     Budget::of(config).divide(&mut timing);

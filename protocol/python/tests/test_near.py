@@ -161,6 +161,9 @@ class Frames(unittest.IsolatedAsyncioTestCase):
         self.assertEqual(await self.t.cache.delete_prefix("a"), 13)
         with self.assertRaisesRegex(errors.DeadlineExceeded, "after 4 deleted keys"):
             await self.t.cache.delete_prefix("a")
+        self.deletions = ["1"] * 200
+        with self.assertRaisesRegex(errors.DeadlineExceeded, "after 199 deleted keys"):
+            await self.t.cache.delete_prefix("a")
 
     async def test_copies_end_with_their_connection(self) -> None:
         await self.t.near.get("a")

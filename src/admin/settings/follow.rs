@@ -39,13 +39,6 @@ pub(crate) async fn follow(
                 if let Some(filter) = &mut filter {
                     filter.change(values.get("log").and_then(|values| values.first()).map_or("info", String::as_str));
                 }
-                let mb = values
-                    .get("cache-mb")
-                    .and_then(|values| values.first()?.trim().parse().ok())
-                    .unwrap_or(CACHE_MB_DEFAULT);
-                if cache_mb.as_ref().is_some_and(|known| known.swap(mb, Ordering::Relaxed) != mb) {
-                    tracing::info!("`cache-mb` is {mb} from now on");
-                }
                 if let Some(before) = last_good.replace(values.clone()) {
                     let keys: BTreeSet<_> = before.keys().chain(values.keys()).collect();
                     for key in keys
@@ -55,6 +48,18 @@ pub(crate) async fn follow(
                         tracing::info!("`{key}` has changed in the settings file, and counts from the next start");
                     }
                 }
+            }
+        }
+        // A file that is half written must evict nothing, so the bound waits for a second look.
+        if let (Ok(values), Some(known)) = (&now, &cache_mb)
+            && last.as_ref() == Some(&now)
+        {
+            let mb = values
+                .get("cache-mb")
+                .and_then(|values| values.first()?.trim().parse().ok())
+                .unwrap_or(CACHE_MB_DEFAULT);
+            if known.swap(mb, Ordering::Relaxed) != mb {
+                tracing::info!("`cache-mb` is {mb} from now on");
             }
         }
         last = Some(now);

@@ -15,7 +15,7 @@ fn a_file_is_read_as_people_write_and_save_it() {
     let text = "# café\nNode = ' a '\ndata_dir = 'data'\ncluster-id = 1234e5\ncache-mb = 2_048\ninsecure = 'Yes'\njoin = 0\n\
                 members = ['a,h:1,h:2,h:3', 'b,h:4,h:5,h:6']\nevictable = 'x/'\naccess = '/a b'";
     let flags = "--node=a --data-dir=FOLDER/data --cluster-id=1234e5 --cache-mb=2048 --insecure \
-                 --member=a,h:1,h:2,h:3 --member=b,h:4,h:5,h:6 --evictable=x/ --access=/a b";
+                 --member=a,h:1,h:2,h:3 --member=b,h:4,h:5,h:6 --evictable=x/ --access=/a b --cache-mb-from=FOLDER/trine.toml";
     let marked = format!("\u{feff}{}", text.replace('\n', "\r\n"));
     let utf16 = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
     let latin = text.chars().map(|letter| letter as u8).collect();
@@ -30,7 +30,7 @@ fn a_flag_replaces_a_whole_list_and_both_forms_of_a_secret() {
     let flags = ["--evictable", "c", "--credentials-file=f", "--queue-metrics-max", "1"];
     let added = "--overridden=FOLDER/trine.toml, line 1: `evictable` is overridden by --evictable \
                  --overridden=FOLDER/trine.toml, line 2: `credentials` is overridden by --credentials-file \
-                 --queue-metrics=q";
+                 --queue-metrics=q --cache-mb-from=FOLDER/trine.toml";
     assert_eq!(read(text, &flags).unwrap(), added);
 }
 

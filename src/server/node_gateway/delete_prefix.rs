@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //! - A key or a group that fails stops no other one.
-//! - No page begins in the last third of the deadline, so that the client hears how far the deletion got.
+//! - No page begins in the last tenth of the deadline, so that the client hears how far the deletion got.
 
 use std::time::Duration;
 
@@ -85,7 +85,7 @@ impl Deletion<'_> {
     }
 
     fn check_time(&self) -> Result<(), Error> {
-        if self.rest().deadline > self.options.deadline / 3 { Ok(()) } else { Err(out_of_time()) }
+        if self.rest().deadline > self.options.deadline / 10 { Ok(()) } else { Err(out_of_time()) }
     }
 
     async fn in_group(&self, group: u32) -> Result<(), Error> {

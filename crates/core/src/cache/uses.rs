@@ -6,24 +6,24 @@
 //!
 //! # Invariants
 //! - No call does work in proportion to the table.
-//! - A full bucket forgets its lowest count.
+//! - A full bucket forgets its lowest count, but no key that was read for one that was not.
 //!
 //! # Caveats
 //! - No count is on disk: if all replicas restart at once, the age of the values decides until they are read again.
 
 use serde::{Deserialize, Serialize};
 
-/// A bucket is one line of a processor's cache.
-const SLOTS: usize = 16;
+/// A bucket that is not split yet has twice the keys, and smaller ones would overflow.
+const SLOTS: usize = 32;
 /// The other slots are for keys that have no value now.
-const KEYS_PER_BUCKET: usize = 5;
+const KEYS_PER_BUCKET: usize = 10;
 /// What a key of main memory costs here.
 pub(super) const BYTES_PER_KEY: u64 = size_of::<[Slot; SLOTS]>().div_ceil(KEYS_PER_BUCKET) as u64;
 /// The bits of a fingerprint that its bucket always tells.
 const LOW_BITS: u32 = 8;
 const BUCKETS_MIN: usize = 1 << LOW_BITS;
 /// 512 MiB, for 42 million keys. Beyond it, only the most read keys have a count.
-const BUCKETS_MAX: usize = 1 << 23;
+const BUCKETS_MAX: usize = 1 << 22;
 /// A count is halved once in so many reads for each key of main memory.
 const READS_PER_HALVING: usize = 8;
 /// The counts in one message to the followers, and the buckets that are searched for them.
@@ -164,6 +164,9 @@ impl Uses {
             (0..SLOTS).map(|at| (at + (fingerprint >> 31) as usize % SLOTS) % SLOTS).min_by_key(|at| slots[*at].count())
         };
         let at = slots.iter().position(|slot| slot.is_of(fingerprint)).or_else(lowest).unwrap_or_default();
+        if count <= UNREAD && slots[at].count() > UNREAD && !slots[at].is_of(fingerprint) {
+            return;
+        }
         slots[at] = Slot::new(fingerprint, count, is_news);
         if is_news {
             self.untold = self.buckets.len();
@@ -228,7 +231,7 @@ mod tests {
         (0..1_000).for_each(|_| leader.note(key(2), true, 0));
         tell(&mut leader, &mut follower);
         assert!(leader.buckets.len() == 2 * BUCKETS_MIN && follower.count(key(1)) >= COUNT_MAX / 2);
-        (0..90_000).for_each(|_| leader.note(key(2), true, 0));
+        (0..170_000).for_each(|_| leader.note(key(2), true, 0));
         tell(&mut leader, &mut follower);
         assert_eq!([1, 2].map(|number| follower.count(key(number))), [UNREAD, leader.count(key(2))]);
     }

@@ -129,12 +129,13 @@ class Cache:
 
     async def delete_prefix(self, prefix: str) -> int:
         """Deletes all keys that begin so, and ends their fills. Returns their number. Goes on while each request deletes some."""
-        before = 0
+        before, requests_left = 0, 200  # Writers may bring new keys as fast as they go.
         while True:
+            requests_left -= 1
             try:
                 return before + (await self._caller.call(wire.DeletePrefix(prefix))).deleted
             except TrineError as error:
-                if not (isinstance(error, DeadlineExceeded) and error.hint.isdecimal() and int(error.hint)):
+                if not (requests_left and isinstance(error, DeadlineExceeded) and error.hint.isdecimal() and int(error.hint)):
                     if before:
                         error.message = f"after {before} deleted keys: {error.message}"
                     raise

@@ -93,6 +93,10 @@ impl Space {
 
     /// The bytes that have to go even if the placed batches add nothing. At least one, or nothing can be evicted.
     pub(super) fn least_to_evict(&self, more: u64) -> u64 {
+        // Where no write can be refused, every byte helps.
+        if self.scope == Scope::Room || (self.scope == Scope::All && more == 0) {
+            return 1;
+        }
         (self.crowding + self.own + more).saturating_sub(self.limit).max(1)
     }
 

@@ -15,7 +15,7 @@ use crate::ids::{At, Index, NodeId};
 use crate::ledger::{Fill, Payer, Table};
 use crate::record;
 
-use super::{Cell, Memory};
+use super::{Cell, Clocks, Memory};
 
 /// The writes of one group. No key is among them twice.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -128,7 +128,7 @@ impl Memory {
                 let what = "the right to fill the key is over: it has expired, or somebody wrote the key";
                 return Err(Error::new(ErrorCode::StaleFill, what));
             }
-            memory.check_condition(write)?;
+            memory.check_condition(at, write)?;
             write.if_token().map_or(Ok(()), &check_token)?;
             let own = match bytes_max {
                 None if is_sole_payer => Growth { more: size_of(write), taken: 0 },
@@ -168,7 +168,7 @@ impl Memory {
         Ok(BatchDone { epoch: at.index, writes: writes.len() as u16, failed })
     }
 
-    fn check_condition(&self, write: &KeyWrite) -> Result<(), Error> {
+    fn check_condition(&self, at: At, write: &KeyWrite) -> Result<(), Error> {
         if write.only_if() == OnlyIf::Anything {
             return Ok(());
         }
@@ -180,7 +180,13 @@ impl Memory {
             let what = format!("{} has the newest value of the key and is away", owner.node);
             return Err(Error::new(ErrorCode::OwnerAway, what).with_hint(owner.node.as_str()).retry_after(1_000));
         }
-        let version = self.summary(write.key()).filter(|cell| cell.has_value).map(|cell| cell.version);
+        // The value may have expired while the batch waited for its other keys.
+        let now = Clocks { log_ms: at.stamp_ms, span_ms: at.span_ms, uncounted_ms: 0 };
+        let has_expired = |expires_ms| self.counts_outages && now.is_past(expires_ms);
+        let version = self
+            .summary(write.key())
+            .filter(|cell| cell.has_value && !has_expired(cell.expires_ms))
+            .map(|cell| cell.version);
         check_condition(write.only_if(), &"the key", version)
     }
 

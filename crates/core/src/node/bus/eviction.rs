@@ -32,7 +32,10 @@ impl Replica {
     }
 
     pub(crate) fn hear_room(&mut self, step: &Step, from: NodeId, room: Room) {
-        self.rooms.others.insert(from, (room, step.now.mono_us + 5 * REPEAT_US));
+        let membership = self.member.raft.membership();
+        if membership.all_voters().into_iter().chain(membership.learners.iter().copied()).any(|it| it.node == from) {
+            self.rooms.others.insert(from, (room, step.now.mono_us + 5 * REPEAT_US));
+        }
     }
 
     pub(crate) fn hear_uses(&mut self, news: &UsesNews) {

@@ -93,7 +93,9 @@ impl Replica {
     }
 
     pub(crate) fn list_keys(&self, step: &Step, list: &ListKeys) -> Result<Response, Error> {
-        self.member.machine.memory().list(&list.prefix, &list.after, self.clocks(step.now)).map(Response::ListKeys)
+        // Below that level, copies outlast the expiry, and the deletion of a prefix has to find their keys.
+        let now = if self.roster.level() >= level::EXACT_EXPIRY { self.clocks(step.now) } else { Default::default() };
+        self.member.machine.memory().list(&list.prefix, &list.after, now).map(Response::ListKeys)
     }
 
     pub(crate) fn end_fills(&mut self, step: &mut Step, request: &EndFills) -> Result<Response, Error> {

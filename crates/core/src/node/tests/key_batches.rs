@@ -210,3 +210,13 @@ fn evictable_values_give_way_to_each_bound_without_a_write_and_the_room_refuses_
         assert_eq!(alone.writes(Payer::NOBODY, evictable(batch('n', 0, 1, 20_000))).is_empty(), is_room);
     }
 }
+
+#[test]
+fn a_bound_that_eviction_cannot_reach_still_takes_the_evictable_values() {
+    let mut alone = Alone::new();
+    assert_eq!(alone.writes(Payer::NOBODY, batch('u', 0, 9, 12)), []);
+    assert_eq!(alone.writes(Payer::NOBODY, evictable(batch('m', 0, 9, 12))), []);
+    alone.handle(Input::CacheBounds { bytes_max: 100, room: Room { memory_bytes: u64::MAX, disk_bytes: u64::MAX } });
+    (0..3).for_each(|_| alone.wait());
+    assert_eq!((alone.memory().count(), alone.memory().evictable().count), (9, 0));
+}

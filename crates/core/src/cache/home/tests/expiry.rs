@@ -83,3 +83,14 @@ fn a_read_waits_until_it_is_known_whether_an_outage_has_ended_the_value() {
         assert!(matches!(&said[..], [ToNode::Filled { value, .. }] if value.value.is_some() == lives), "{said:?}");
     }
 }
+
+#[test]
+fn a_batch_does_not_renew_a_value_that_expired_while_its_key_was_held() {
+    for (span_ms, is_written) in [(499, true), (500, false)] {
+        let put = Put { key: "k".into(), only_if: OnlyIf::Present, ..Put::default() };
+        let request = WriteKeys { writes: vec![KeyWrite::Put(put)], ..WriteKeys::default() };
+        let batch = Batch { request, writer: NodeId::numbered(1), bytes_max: None, stale_fills: Vec::new() };
+        let at = At { index: 9, stamp_ms: 0, span_ms, generation: 0, token_floor: 0 };
+        assert_eq!(counter_after(0).0.memory.write_batch(at, &batch, |_| Ok(())).unwrap().has_written(0), is_written);
+    }
+}
