@@ -147,7 +147,7 @@ pub struct ServeArgs {
     pub main_memory_ca: Option<PathBuf>,
     /// Write cache keys with this prefix to a majority of nodes before acknowledging them, not only to the disk of this
     /// node; may be repeated.
-    #[arg(long, env = "TRINE_WRITE_THROUGH", value_name = "PREFIX", value_parser = prefix::pattern)]
+    #[arg(long, env = "TRINE_WRITE_THROUGH", value_name = "PREFIX")]
     pub write_through: Vec<String>,
     /// Cache keys with this prefix may be evicted when main memory is full, whatever their writers said; may be
     /// repeated. Give all nodes the same prefixes.

@@ -7,7 +7,7 @@ pub(crate) fn start(text: &str) -> &str {
     text.strip_suffix('*').unwrap_or(text)
 }
 
-/// Checks a name or prefix in a setting or a grant. Nobody would notice there that it matches nothing.
+/// Checks a name or prefix in a grant or in `--queue-metrics`. Nobody would notice there that it matches nothing.
 pub(crate) fn pattern(text: &str) -> Result<String, String> {
     if start(text).contains('*') {
         return Err(format!("'{text}' has a `*` before its end, where it has no meaning"));
@@ -15,11 +15,11 @@ pub(crate) fn pattern(text: &str) -> Result<String, String> {
     Ok(text.to_owned())
 }
 
-/// The same for `--evictable`. A gap in a template must not select every key.
+/// Checks a prefix of `--evictable`. A gap in a template must not select every key.
 pub(crate) fn evictable(text: &str) -> Result<String, String> {
     match text {
         "" => Err("the prefix is empty: write '*' if every key may be evicted".to_owned()),
-        text => pattern(text),
+        text => Ok(text.to_owned()),
     }
 }
 

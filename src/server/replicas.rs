@@ -154,6 +154,10 @@ fn prefixes(flag: &str, items: &[String]) -> Vec<String> {
     for item in items.iter().filter(|item| item.contains(' ')) {
         tracing::warn!("{flag} '{item}' is one prefix with a space in it: for several, give each an item of its own");
     }
+    // No error, because released versions start with such a prefix.
+    for item in items.iter().filter(|item| prefix::pattern(item).is_err()) {
+        tracing::warn!("{flag} '{item}' has a `*` before its end, which matches only a `*` in a key");
+    }
     items.iter().map(|item| prefix::start(item).to_owned()).collect()
 }
 

@@ -127,7 +127,7 @@ pub(crate) struct UpArgs {
     #[arg(long, env = "TRINE_MAIN_MEMORY_FILE", value_name = "FILE", group = "redis")]
     pub(crate) main_memory_file: Option<PathBuf>,
     /// Write cache keys with this prefix to a majority of nodes before acknowledging them; may be repeated.
-    #[arg(long, value_name = "PREFIX", value_parser = crate::config::prefix::pattern)]
+    #[arg(long, value_name = "PREFIX")]
     pub(crate) write_through: Vec<String>,
     /// Cache keys with this prefix may be evicted when main memory is full, whatever their writers said; may be
     /// repeated.

@@ -3280,7 +3280,8 @@ class RecordMove(NamedTuple):
     task: MoveTask.task, or 0 for dead messages.
     to: The queue that has the copies.
     moved: At most BATCH_MAX.
-    stays_through: The task leaves the messages up to this id where they are; 0 for none.
+    stays_through: The task leaves the messages up to this id where they are, or this one dead message stays; 0 for
+        none.
     begins: Records only that the task begins to copy messages. The queue delivers nothing until the task's next record,
         for 10 s at most.
     """

@@ -339,7 +339,7 @@ impl ClientCopies {
                 self.held.push_back(message);
             }
         }
-        let has_no_copies = |key: &&String| !self.holders_by_key.contains_key(*key);
+        let has_no_copies = |key: &&String| !self.holders_by_key.contains_key(key);
         let ready: Vec<String> = self.waiting.keys().filter(has_no_copies).cloned().collect();
         for key in ready {
             for (caller, operation) in self.waiting.remove(&key).unwrap_or_default() {

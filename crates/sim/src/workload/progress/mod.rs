@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   tasks            <-- dies, moves back -->  tasks-dead
-//!   split#0, #1, #2  <-- dies, moves back -->  split-dead
+//!   split, in parts  <-- dies, moves back -->  split-dead
 //! ```
 //!
 //! The real ring places these queues. Clients also run the `errands` that a server runs itself. They ask the
