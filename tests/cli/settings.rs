@@ -29,7 +29,7 @@ fn one_item_is_one_prefix_and_only_a_variable_has_spaces_between_items() {
         assert_eq!(values("", None), Some(json!(["page cache/*"])), "{key}");
         assert_eq!(values(" a*  b\n", None), Some(json!(["a*", "b"])), "{key}");
         assert_eq!(values("a* b", Some("c d")), Some(json!(["c d"])), "{key}");
-        assert_eq!(values("", Some("a:*:b")), None, "{key}");
+        assert_eq!(values("", Some("a:*:b")).is_none(), key == "queue-metrics", "{key} takes what 0.2.0 takes");
     }
 }
 

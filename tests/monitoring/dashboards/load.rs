@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use tokio::io::AsyncWriteExt;
 use trine_protocol::Error;
+use trine_protocol::cache::{KeyWrite, Put, WriteKeys};
 use trine_protocol::client::{Client, SubscriptionConfig};
 use trine_protocol::queue::{
     Enqueue, EnqueueOptions, MessageState, Rate, Redrive, Schedule, Setting, Submit, Timing, Unique,
@@ -168,6 +169,8 @@ async fn lock_round(client: &Client, round: u64) -> Result<(), Error> {
 
 /// Lines in each state: shared, invalidated, and dirty.
 async fn cache_round(nodes: [&Client; 3], round: u64) -> Result<(), Error> {
+    let writes = vec![KeyWrite::Put(Put { key: "page".into(), value: "value".into(), ..Put::default() })];
+    nodes[0].call(WriteKeys { writes, atomic: false, evictable: true }).await?;
     for (number, name) in names("key").into_iter().enumerate() {
         let writer = nodes[number % 3];
         let reader = nodes[(number + 1) % 3];

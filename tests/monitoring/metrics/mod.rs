@@ -9,6 +9,7 @@ use std::time::Duration;
 use rustix::process::Signal;
 use trine::metrics::{Metric, MetricKind, TABLE};
 use trine_protocol::ErrorCode;
+use trine_protocol::cache::{KeyWrite, Put, WriteKeys};
 use trine_protocol::client::{Client, Subscription, SubscriptionConfig};
 use trine_protocol::queue::{EnqueueOptions, MessageState, Overflow, Policy, Redrive};
 use trine_testkit::ports::LOCK_HTTP;
@@ -84,6 +85,8 @@ fn scrape(sandbox: &Sandbox) -> BTreeMap<String, f64> {
 
 /// Uses locks, keys and queues in every way that leaves a trace in a metric.
 async fn work(client: &Client, other_node: &Client) {
+    let writes = vec![KeyWrite::Put(Put { key: "page".into(), value: "value".into(), ..Put::default() })];
+    client.call(WriteKeys { writes, atomic: false, evictable: true }).await.unwrap();
     for key in ["a", "b", "c", "d", "e", "f"] {
         client.put(key, "value").await.unwrap();
         client.get(key).await.unwrap();

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Any, TypeAlias
@@ -85,8 +86,22 @@ def amended(policy: wire.Policy, limits: wire.QueueLimits, settings: Iterable[An
     return policy, limits
 
 
+def wait_after(back_off: wire.BackOff, failures: int) -> int:
+    if isinstance(back_off, str):
+        return 0
+    ((name, values),) = back_off.items()
+    if name == "Fixed":
+        return int(values[0])
+    if name == "Linear":
+        return int(min(values[0] * failures, values[1]))
+    first, most, jitter = values
+    return int(min(first * 2 ** (failures - 1), most) * (1 - random.random() * jitter / 100))
+
+
 def suited(policy: wire.Policy, limits: wire.QueueLimits) -> wire.Policy:
     """The policy with the settings that these limits rest on. Raises `InvalidArgument` if the two do not go together."""
+    if policy.expired == "Drop" and policy.max_deliveries != 1 and 0 < policy.age_ms_max <= wait_after(policy.back_off, 1):
+        raise InvalidArgument("no message would run after its back-off: shorten the back-off, or raise age_ms_max")
     if limits.by == "Key":
         if limits.in_flight_max > wire.KEY_IN_FLIGHT_MAX:
             raise InvalidArgument(f"in_flight_max of a key is {limits.in_flight_max}, 0 to {wire.KEY_IN_FLIGHT_MAX} are allowed")

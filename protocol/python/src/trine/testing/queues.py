@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import random
 from collections import Counter, defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass, field
@@ -13,7 +12,7 @@ from ..jobs.partitions import partition_names
 from ..jobs.reasons import cut
 from ..jobs.state import CANCELLED
 from ..placement import hashed, partition
-from .limits import Gates, gate_of, suited
+from .limits import Gates, gate_of, suited, wait_after
 from .locks import Locks
 from .state import Clock, Wait
 
@@ -118,18 +117,6 @@ class Line:
 
 def refusal(place: int, error: TrineError) -> wire.RefusedMessages:
     return wire.RefusedMessages(place, 1, wire.Error(error.code, error.message, error.retry_after_ms, error.hint))
-
-
-def wait_after(back_off: wire.BackOff, failures: int) -> int:
-    if isinstance(back_off, str):
-        return 0
-    ((name, values),) = back_off.items()
-    if name == "Fixed":
-        return int(values[0])
-    if name == "Linear":
-        return int(min(values[0] * failures, values[1]))
-    first, most, jitter = values
-    return int(min(first * 2 ** (failures - 1), most) * (1 - random.random() * jitter / 100))
 
 
 class Queues:
