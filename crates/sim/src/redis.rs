@@ -158,7 +158,10 @@ impl Cluster {
                 MainMemory::Close => drop(self.redis.connections.remove(&(place, group))),
                 MainMemory::Call(term, call) => {
                     let open = self.redis.connections.get(&(place, group)).copied();
-                    if let Some(fence) = open.filter(|fence| fence.0 == term) {
+                    // Like the server, which keeps no call for a connection that is not made yet.
+                    if open.as_ref() > self.redis.fences.get(&group) {
+                        self.note(|| format!("redis {group}: n{place} has no connection for {call:?}"));
+                    } else if let Some(fence) = open.filter(|fence| fence.0 == term) {
                         let delay_us = self.message_delay_us();
                         let event = RedisEvent::Call { place, group, boot, fence, call };
                         self.schedule.after(delay_us, Event::Redis(event));

@@ -60,6 +60,7 @@ impl Cluster {
             return Ok(());
         };
         let was_changing = replica.raft().is_some_and(Raft::change_in_progress);
+        let was_leader = super::node::leader(replica).is_some();
         let applied = replica.machine().map_or(0, |machine| machine.applied().index);
         let may_become_sole = self.swarm.hazards.sole_voters && !is_sole_voter(replica);
         let records = records_handled();
@@ -102,6 +103,8 @@ impl Cluster {
                 self.services.managed.leader_changed(group, self.schedule.now_us());
                 self.on_new_leader(group, leader);
             }
+        } else if was_leader {
+            self.services.jobs.leader_left(group);
         }
         self.services.jobs.follow(self.schedule.now_us(), group, &mut self.consensus)?;
         if let Some(why) = &effects.fatal {

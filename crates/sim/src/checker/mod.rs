@@ -127,6 +127,7 @@ impl Services {
     /// A node writes entries. Clients do not see which deliveries nodes give back.
     pub(crate) fn wrote(&mut self, group: GroupId, entries: &[Entry]) -> Check {
         self.jobs.wrote(group, entries);
+        entries.iter().for_each(|entry| self.work_queue.wrote(group, entry.span_ms));
         let has = |entry: &Entry, word: &[u8]| entry.data.windows(word.len()).any(|part| part == word);
         for entry in entries.iter().filter(|entry| has(entry, GIVE_BACK) || has(entry, GONE.as_bytes())) {
             let Ok(Some(Command::Once(Once { operation: Entered::Queue(command), .. }))) =

@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use trine_protocol::limits::DEDUP_WINDOW_MS_DEFAULT;
 use trine_protocol::queue::{Delivery, Dequeue, Dequeued, Enqueued, HandOff, LockStep, Nack, Receipt};
 use trine_protocol::{Request, Response};
 
@@ -26,6 +27,8 @@ pub(crate) struct WorkQueueChecker {
     queues: BTreeMap<QueueName, Queue>,
     /// For each body that a hand-off enqueues: the queue and the id of the message that the hand-off acknowledges.
     follows: BTreeMap<Bytes, (QueueName, u64)>,
+    /// The span time of the first entry of each group.
+    first_spans_ms: BTreeMap<GroupId, u64>,
 }
 
 #[derive(Debug, Default)]
@@ -35,6 +38,8 @@ struct Queue {
     firsts: BTreeMap<String, BTreeMap<u64, u64>>,
     /// For each deduplication id: the message that was accepted with it, and when that was known.
     ids: BTreeMap<String, (u64, u64)>,
+    /// The window of a deduplication id may have ended.
+    may_forget: bool,
     /// Dead messages may have been revived.
     redriven: bool,
     /// When the queue was known to be declared.
@@ -92,6 +97,15 @@ impl WorkQueueChecker {
         self.queue(operation, &enqueue.queue).messages.sent(enqueue, operation.sent_us);
         let from = (operation.group, ack.queue.clone());
         self.follows.insert(enqueue.body.clone(), (from, ack.receipt.id));
+    }
+
+    /// A node writes an entry. Wrong wall clocks add to each outage, so a short run can outlast a deduplication window.
+    pub(crate) fn wrote(&mut self, group: GroupId, span_ms: u64) {
+        if span_ms > 0
+            && span_ms >= *self.first_spans_ms.entry(group).or_insert(span_ms) + u64::from(DEDUP_WINDOW_MS_DEFAULT)
+        {
+            self.queues.iter_mut().filter(|((of, _), _)| *of == group).for_each(|(_, queue)| queue.may_forget = true);
+        }
     }
 
     /// A node gives back messages that nobody has seen.
@@ -238,7 +252,7 @@ impl Queue {
     fn check_dedup_id(&mut self, now_us: u64, body: &Bytes, first: u64) -> Check {
         let message = &self.messages.by_body[body];
         let id = &message.options.dedup_id;
-        if id.is_empty() {
+        if id.is_empty() || self.may_forget {
             return Ok(());
         }
         let (known, known_us) = *self.ids.entry(id.clone()).or_insert((first, now_us));

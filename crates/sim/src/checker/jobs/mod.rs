@@ -70,6 +70,8 @@ struct Group {
     witness: Witness,
     /// None after the model has given up.
     ledger: Option<Ledger>,
+    /// The verdicts that wait for the next commit; see [`JobsChecker::leader_left`].
+    unjudged: Option<Vec<(Operation, String, Verdict)>>,
 }
 
 fn same<T: PartialEq + Debug>(what: &str, is: T, right: T) -> Check {
@@ -113,7 +115,7 @@ impl JobsChecker {
             let own = homes.iter().filter(|(_, home)| **home == group).map(|(queue, _)| (*queue).to_owned());
             let witness = Witness::new(group, jobs::queues(group).chain(own));
             let ledger = swarm.jobs.then(|| Ledger::new(patience_us(swarm)));
-            (group, Group { written: BTreeMap::new(), witness, ledger })
+            (group, Group { written: BTreeMap::new(), witness, ledger, unjudged: None })
         };
         let of_moves = QUEUES.into_iter().filter(|_| swarm.moves).map(|(_, group)| group);
         let moves = swarm.moves.then(|| MovesChecker::new(patience_us(swarm)));
@@ -137,13 +139,22 @@ impl JobsChecker {
     /// Judges the entries that were committed since the last call.
     pub(crate) fn follow(&mut self, now_us: u64, id: GroupId, consensus: &mut RaftChecker) -> Check {
         let Some(group) = self.groups.get_mut(&id) else { return Ok(()) };
-        loop {
+        let mut unjudged = Vec::new();
+        while let Some(term) = consensus.committed_term(id, group.witness.index() + 1) {
             let index = group.witness.index() + 1;
-            let Some(term) = consensus.committed_term(id, index) else { return Ok(()) };
+            unjudged.extend(group.unjudged.take().into_iter().flatten());
             let entry = group.written.remove(&(index, term));
             let entry = entry.ok_or_else(|| format!("{id}: entry {index} is committed, and no node has written it"))?;
             group.apply(now_us, id, &entry, self.moves.as_mut(), self.progress.as_mut())?;
             group.witness.compare(consensus)?;
+        }
+        unjudged.iter().try_for_each(|(operation, queue, verdict)| self.ended(now_us, operation, queue, verdict))
+    }
+
+    /// A leader has removed itself. It answers from its last commit, which no replica shows yet.
+    pub(crate) fn leader_left(&mut self, id: GroupId) {
+        if let Some(group) = self.groups.get_mut(&id) {
+            group.unjudged.get_or_insert_default();
         }
     }
 
@@ -166,8 +177,12 @@ impl JobsChecker {
 
     /// A client has the verdict of an operation on this queue.
     pub(super) fn ended(&mut self, now_us: u64, operation: &Operation, queue: &str, verdict: &Verdict) -> Check {
-        let ledger = self.groups.get_mut(&operation.group).and_then(|group| group.ledger.as_mut());
-        let Some(ledger) = ledger.filter(|_| is_judged(queue)) else { return Ok(()) };
+        let Some(group) = self.groups.get_mut(&operation.group) else { return Ok(()) };
+        if let Some(unjudged) = &mut group.unjudged {
+            unjudged.push((operation.clone(), queue.to_owned(), verdict.clone()));
+            return Ok(());
+        }
+        let Some(ledger) = group.ledger.as_mut().filter(|_| is_judged(queue)) else { return Ok(()) };
         check_verdict(ledger, now_us, operation, verdict)
             .map_err(|what| format!("queue {queue}, operation {}: {what}", operation.number))
     }

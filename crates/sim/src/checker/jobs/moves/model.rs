@@ -240,7 +240,8 @@ impl Queue {
             self.report(receipt);
         }
         let Some(message) = self.delivered(receipt) else { return false };
-        let changes = message.until_ms.is_some() || (visibility_ms > 0 && message.is_ready() && message.key.is_empty());
+        let is_free = message.is_ready() && message.key.is_empty() && self.held_ms <= self.now_ms;
+        let changes = message.until_ms.is_some() || (visibility_ms > 0 && is_free);
         if changes {
             self.hide(receipt.id, visibility_ms);
         }
