@@ -112,7 +112,8 @@ impl Run<'_> {
         let row = *self.random.pick(&Vec::from_iter(rows));
         let default = row.setting(row.value(&Policy::default(), &QueueLimits::default())).unwrap();
         let setting = if self.random.chance(400) { default } else { draw_setting(&mut self.random, row) };
-        if self.model.running().any(|job| job.end.is_some()) {
+        // Under a lower maximum, the messages that receives have of one key are a pack, which the model lacks.
+        if self.features.contains("receive") || self.model.running().any(|job| job.end.is_some()) {
             self.acknowledge_all()?;
         }
         if matches!(setting, Setting::Rate(_) | Setting::LimitBy(_)) {
