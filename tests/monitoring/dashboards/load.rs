@@ -40,6 +40,7 @@ pub(crate) async fn work(clients: Vec<Client>, address: SocketAddr) {
     let jobs = async {
         loop {
             let _ = job_round(three).await;
+            let _ = large_round(one).await;
             tokio::time::sleep(50 * PAUSE).await;
         }
     };
@@ -67,6 +68,17 @@ pub(crate) async fn work(clients: Vec<Client>, address: SocketAddr) {
     drop(consumer);
 }
 
+/// Half of the bytes that make a checkpoint due, all in one group. A slow machine has few rounds.
+async fn large_round(client: &Client) -> Result<(), Error> {
+    for _ in 0..4 {
+        client.enqueue("large", vec![7; LARGE_BYTES]).await?;
+        for delivery in client.dequeue("large", 30_000, 1).await?.deliveries {
+            client.ack("large", &delivery).await?;
+        }
+    }
+    Ok(())
+}
+
 /// Messages that are acknowledged, messages that come again, and messages that wait.
 async fn queue_round(client: &Client, round: u64) -> Result<(), Error> {
     for name in names("queue") {
@@ -80,13 +92,6 @@ async fn queue_round(client: &Client, round: u64) -> Result<(), Error> {
             let forgotten = format!("forgotten-{name}");
             client.enqueue(&forgotten, "comes again").await?;
             client.dequeue(&forgotten, 300, 1).await?;
-        }
-        if round % 16 == 0 {
-            let large = format!("large-{name}");
-            client.enqueue(&large, vec![7; LARGE_BYTES]).await?;
-            for delivery in client.dequeue(&large, 30_000, 1).await?.deliveries {
-                client.ack(&large, &delivery).await?;
-            }
         }
     }
     Ok(())
