@@ -180,6 +180,14 @@ impl Cluster {
             (Task::Remove(_), Some(NodeStanding::Leaving)) if self.nodes[place].absent => {
                 Some(Reshaping::Forget(node.to_string()))
             }
+            // It never hears of its removal, so the operator stops it.
+            (Task::Remove(_), Some(NodeStanding::Leaving))
+                if self.phase != Phase::Faulty && self.is_stranded(place) && self.is_settled(roster) =>
+            {
+                self.stop(place, false);
+                self.nodes[place].absent = true;
+                None
+            }
             (Task::Remove(_), Some(NodeStanding::Voter | NodeStanding::Learner)) => {
                 Some(Reshaping::Remove { node: node.to_string(), force: self.swarm.hazards.sole_voters })
             }

@@ -417,10 +417,10 @@ impl Replica {
     }
 
     /// Whether this node has a replica of the group, as a voter or a learner, according to its own log. A leader that
-    /// is being removed has one until it steps down.
+    /// is being removed has one until it steps down, and a voter for as long as the others need it.
     fn takes_part(&self) -> bool {
         let raft = &self.member.raft;
-        raft.membership().contains(raft.replica()) || self.leads()
+        raft.membership().contains(raft.replica()) || self.leads() || raft.is_still_needed()
     }
 
     /// The time by which the cache's values expire. Only a leader knows it.

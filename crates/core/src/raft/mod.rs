@@ -373,6 +373,11 @@ impl Raft {
         self.core.log.membership()
     }
 
+    /// Whether this replica is being removed, and the others may still need its vote.
+    pub fn is_still_needed(&self) -> bool {
+        self.core.log.needs_outgoing(self.core.id, self.core.commit)
+    }
+
     /// Whether the newest membership in the log is joint or not yet committed.
     pub fn change_in_progress(&self) -> bool {
         let index = self.core.log.membership_index();

@@ -210,6 +210,16 @@ impl Log {
         false
     }
 
+    /// Whether an entry that is not committed removes this voter, and those that stay are no
+    /// majority of the old voters. If they lose the entry, they elect no leader without it.
+    pub(super) fn needs_outgoing(&self, id: ReplicaId, commit: Index) -> bool {
+        let mut newest = self.memberships.iter().rev();
+        newest.next().filter(|(index, _)| *index > commit).and(newest.next()).is_some_and(|(_, joint)| {
+            joint.outgoing.contains(&id)
+                && joint.outgoing.intersection(&joint.voters).count() * 2 <= joint.outgoing.len()
+        })
+    }
+
     /// Appends an entry.
     pub(super) fn push(&mut self, entry: Entry) {
         assert_eq!(entry.index, self.last_index() + 1, "an entry leaves a gap");

@@ -144,3 +144,17 @@ fn a_snapshot_replaces_the_log_and_deletes_uncommitted_entries_from_storage() {
 fn a_gap_on_disk_panics() {
     Log::new(SnapshotMeta::default(), vec![entry(1, 1), entry(3, 1)], Arc::default());
 }
+
+#[test]
+fn an_outgoing_voter_is_needed_until_the_commit_unless_a_majority_stays() {
+    let id = |number| ReplicaId::of(crate::ids::NodeId::numbered(number), crate::ids::Incarnation(0), false);
+    let set = |numbers: &[usize]| numbers.iter().copied().map(id).collect();
+    for (old, new, is_needed) in [(&[0][..], &[1][..], true), (&[0, 1], &[1], true), (&[0, 1, 2], &[1, 2, 3], false)] {
+        let change = |index, outgoing| {
+            let membership = Membership { voters: set(new), outgoing: set(outgoing), learners: set(&[]) };
+            Entry { membership: Some(membership.into()), ..entry(index, 1) }
+        };
+        let log = Log::new(SnapshotMeta::default(), vec![change(1, old), change(2, &[])], Arc::default());
+        assert_eq!([1, 2].map(|commit| log.needs_outgoing(id(0), commit)), [is_needed, false], "{old:?} to {new:?}");
+    }
+}
