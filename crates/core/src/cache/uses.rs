@@ -115,7 +115,7 @@ impl Uses {
         self.stored(fingerprint).max(UNREAD)
     }
 
-    /// A follower may have started anew, and is told every count.
+    /// Sends every count again, because a follower may have restarted.
     pub(super) fn tell_all(&mut self) {
         (self.untold, self.unknown) = (self.buckets.len(), self.buckets.len());
     }
