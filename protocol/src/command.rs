@@ -57,10 +57,11 @@ impl Request {
         self.command().level().max(self.level_of_fields())
     }
 
-    /// How many milliseconds the request waits for a message or for the end of a job. Its deadline needs that much more.
+    /// How many milliseconds the request waits for a message, the end of a job or a change. Its deadline needs that much more.
     pub fn wait_ms(&self) -> u32 {
         match self {
             Self::ShowJob(show) => show.wait_ms,
+            Self::WatchKey(watch) => watch.wait_ms,
             _ => self.dequeue().map_or(0, |dequeue| dequeue.wait_ms),
         }
     }
@@ -353,6 +354,7 @@ commands! {
         0x030c FenceFor: lock -> FencedFor, Freely, level 3;
         0x030d Unfence: lock -> Unfenced, InSession, level 3;
         0x030e UnfencePrefix: lock -> PrefixUnfenced, InSession, level 3;
+        0x0310 HoldAtLeast: lock -> HeldAtLeast, InSession, level 4;
     }
     // In the log, with a hand-written entry or answer:
     // it waits, has a body, gives its client something, or spans services.
@@ -418,6 +420,10 @@ commands! {
         0x0410 DropCopies: cache -> CopiesDropped, Freely, level 1;
         0x0411 AddExpiring: cache -> Added, Never, level 3;
         0x0414 ReportCopies: cache -> CopiesReported, Freely, level 4;
+        0x0415 GetTtl: cache -> TtlGot, Freely, level 4;
+        0x0416 SetTtl: cache -> Written, Never, level 4;
+        0x0417 PutEphemeral: cache -> Written, Never, level 4;
+        0x0418 WatchKey: cache -> KeyWatched, Freely, level 4;
     }
     Node by Node {
         0x0101 Status: cluster -> NodeStatus, Freely, level 1;

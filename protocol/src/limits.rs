@@ -56,7 +56,7 @@ limits! {
     REASON_BYTES_MAX: usize = 256, "Bytes of the reason for returning a message. A node cuts a longer one; before version 0.2.0 it answers `TooLarge`.";
     DEDUP_WINDOW_MS_DEFAULT: u32 = 300_000, "How long a message's deduplication id is remembered if the queue's policy does not say, in milliseconds.";
     DEDUP_WINDOW_MS_MAX: u32 = 604_800_000, "Longest deduplication window in milliseconds, seven days; above it `InvalidArgument`.";
-    WAIT_MS_MAX: u32 = 30_000, "Longest wait of a dequeue in milliseconds; above it `InvalidArgument`.";
+    WAIT_MS_MAX: u32 = 30_000, "Longest wait of a dequeue or a watch in milliseconds; above it `InvalidArgument`.";
     WEIGHTS_MAX: usize = 256, "Tenants with a weight in one policy; above it `InvalidArgument`.";
     WEIGHT_MAX: u32 = 1_000, "Highest weight of a tenant; above it `InvalidArgument`.";
     KEY_IN_FLIGHT_MAX: u32 = 1_000, "Messages with the same key that a policy allows in flight; above it `InvalidArgument`.";

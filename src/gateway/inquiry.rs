@@ -91,6 +91,9 @@ pub struct Activity {
     /// The state of its machine and its links.
     #[serde(default)]
     pub vitals: Vitals,
+    /// Its clients' reads of the cache that have found a value, and those that have not. From version 0.3.0.
+    #[serde(default)]
+    pub reads: Option<(u64, u64)>,
 }
 
 /// The counts of one replica at its last measurement.

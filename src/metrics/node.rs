@@ -66,6 +66,8 @@ handles! {
     /// The metrics of a node that do not depend on a group.
     NodeMetrics {
         cache_misses: counter "trine_cache_misses_total",
+        cache_found: counter "trine_cache_reads_total" ["found"],
+        cache_missing: counter "trine_cache_reads_total" ["missing"],
         queue_consumers: gauge "trine_queue_consumers",
         queue_credit: gauge "trine_queue_credit",
         requests_in_flight: gauge "trine_requests_in_flight",
@@ -94,6 +96,7 @@ handles! {
         pub received: Direction = Direction::labelled(&["received"]),
         /// Hits by state: M, E, S.
         pub cache_hits: [Counter; 3] = ["M", "E", "S"].map(|state| counter("trine_cache_hits_total", &[state])),
+        reads: [AtomicU64; 2] = Default::default(),
         commands: Vec<CommandMetrics> = Command::ALL.iter().copied().map(CommandMetrics::new).collect(),
         refused: Vec<Counter> = REASONS.iter().map(|reason| counter("trine_refused_total", &[reason])).collect(),
     }
@@ -127,7 +130,7 @@ impl NodeMetrics {
             Err(Outcome::NotDone) => 2,
             Err(Outcome::Unknown) => 3,
         };
-        let position = Command::ALL.iter().position(|known| *known == command).expect("every command is in the table");
+        let position = Command::ALL.binary_search(&command).expect("every command is in the table");
         let CommandMetrics { outcomes, seconds, buckets, .. } = &self.commands[position];
         outcomes[outcome].increment(1);
         seconds.record(took);
@@ -142,6 +145,23 @@ impl NodeMetrics {
             buckets.iter().any(|count| *count > 0).then(|| (command.name().to_owned(), buckets))
         };
         self.commands.iter().filter_map(of_command).collect()
+    }
+
+    /// Counts reads of the cache.
+    pub(crate) fn count_reads(&self, has_found: bool, reads: u64) {
+        self.reads[usize::from(has_found)].fetch_add(reads, Ordering::Relaxed);
+    }
+
+    /// The reads that have found a value, and the others.
+    pub(crate) fn reads(&self) -> (u64, u64) {
+        (self.reads[1].load(Ordering::Relaxed), self.reads[0].load(Ordering::Relaxed))
+    }
+
+    /// Gives these counts to the recorder, from which the console could not read them.
+    pub(crate) fn export_reads(&self) {
+        let (found, missing) = self.reads();
+        self.cache_found.absolute(found);
+        self.cache_missing.absolute(missing);
     }
 
     /// Counts a refusal.

@@ -192,6 +192,7 @@ table! {
     "trine_lock_wait_seconds" Histogram "seconds" ["group"] in HOLD "How long requests waited for their grant, in log time, without those that were granted at once.";
     "trine_lock_hold_seconds" Histogram "seconds" ["group", "end"] in HOLD "How long locks were held, in log time, by their end: released, expired.";
     // The cache.
+    "trine_cache_reads_total" Counter "reads" ["result"] "The reads of this node's clients, those of near copies included, by whether the key had a value: found, missing.";
     "trine_cache_hits_total" Counter "reads" ["state"] "Reads answered from this node's own cache, by the state of the line.";
     "trine_cache_misses_total" Counter "reads" [] "Reads that had to use the bus.";
     "trine_cache_lines" Gauge "lines" ["group", "state"] "Lines in this node's cache by their state: M, E, S.";

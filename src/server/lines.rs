@@ -64,6 +64,11 @@ impl SharedLines {
         self.groups.get(group.0 as usize)?[shard_of(key)].lock().find(key)
     }
 
+    /// Whether a line says that the key does not exist. This is no read of the line.
+    pub(super) fn has_absence(&self, group: GroupId, key: &str) -> bool {
+        self.groups[group.0 as usize][shard_of(key)].lock().peek(key).is_some_and(|it| it.line.value.value.is_none())
+    }
+
     /// The number of pauses that the group's replica has handled. After a further pause its lines must not be served.
     pub(super) fn pauses(&self, group: GroupId) -> u64 {
         self.pauses[group.0 as usize].load(Ordering::Acquire)

@@ -146,3 +146,10 @@ pub(crate) fn has_reader() -> bool {
     let now = Timespec { tv_sec: 0, tv_nsec: 0 };
     poll(&mut reader, Some(&now)).is_err() || !reader[0].revents().intersects(PollFlags::ERR | PollFlags::HUP)
 }
+
+/// Returns when standard output has lost its reader.
+pub(crate) async fn no_reader() {
+    while has_reader() {
+        tokio::time::sleep(std::time::Duration::from_millis(500)).await;
+    }
+}

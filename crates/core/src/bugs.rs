@@ -226,6 +226,10 @@ bugs! {
         ExpiryWaitsItsTurn,
         /// A node serves an expired value until the home invalidates its line.
         LineOutlivesValue,
+        /// A watch notices only invalidations, and not the writes of its own node.
+        WatchMissesLocalWrite,
+        /// A watch trusts a line from an earlier bus lease.
+        WatchOutlivesBusLease,
         /// The leases of one home have no numbers, so a grant under one also counts under the next.
         LeasesNotNumbered,
         /// A registration counts at any home, even if it was meant for the previous one.

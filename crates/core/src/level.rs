@@ -80,6 +80,10 @@ pub const EXACT_EXPIRY: u32 = 4;
 pub const ENDS_FILLS: u32 = Command::EndFills.level();
 /// From here on, the leader evicts for the room of every replica, and its followers know which keys are read.
 pub const SHARED_EVICTION: u32 = 4;
+/// From here on, a value can get a new time to live, or end with the grant of a lock.
+pub const LIFETIMES: u32 = Command::SetTtl.level();
+/// From here on, each acquire of permits is judged by the size that it names.
+pub const RESIZES: u32 = 4;
 /// The level after the highest. Tests and the simulator rehearse an upgrade to it.
 pub const REHEARSAL: u32 = HIGHEST + 1;
 

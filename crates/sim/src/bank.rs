@@ -147,6 +147,8 @@ bank! {
     LateReportCounts 56 10 late_reports "directory protocols: a notice of an eviction that the next read overtakes";
     ExpiryWaitsItsTurn 0 10 rate_limiter "Trine 0.2.0: a counter that always has a write under way never expires";
     LineOutlivesValue 0 10 rate_limiter "Trine 0.2.0: an expired value is read until its removal arrives";
+    WatchMissesLocalWrite 0 10 watchers "MESI: a write in M is silent on the bus";
+    WatchOutlivesBusLease 0 10 watchers "etcd: a watch loses events when it is set up again";
     OwnershipWithoutValue 0 10 as_drawn "Trine's model of ownership: the right to write moves without the value";
     HandedOverAndForgotten 14 10 as_drawn "gem5's MI state: a copy is kept until the end is acknowledged";
     HandedOverAndShown 2 10 as_drawn "MESI: M is left before the snoop is answered";
@@ -266,6 +268,12 @@ fn rate_limiter(swarm: &mut Swarm) {
     steady(swarm);
     key_batches(swarm);
     swarm.hazards.windows = true;
+}
+
+/// Clients that watch the keys which others write.
+fn watchers(swarm: &mut Swarm) {
+    key_batches(swarm);
+    swarm.hazards.watches = true;
 }
 
 /// Nodes with room for one line, whose messages overtake each other.

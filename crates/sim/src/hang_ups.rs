@@ -11,7 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use trine_core::ids::GroupId;
-use trine_core::node::claim::Claim;
+use trine_core::node::claim::{Claim, follows_client};
 use trine_core::node::effect::{Input, RequestId};
 use trine_protocol::lock::Inspect;
 use trine_protocol::{Error, ErrorCode, Request, Response};
@@ -74,7 +74,7 @@ impl Cluster {
             return;
         }
         let claim = Claim::of(request, session);
-        let wins = claim.is_some() || matches!(request, Request::Acquire(_) | Request::Receive(_));
+        let wins = claim.is_some() || follows_client(request);
         let asked = Asked { place, boot: self.nodes[place].boots, group, wins, claim };
         let has_given_up = self.flights.client(id).is_none();
         if !is_planned {

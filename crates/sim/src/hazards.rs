@@ -60,6 +60,8 @@ pub struct Hazards {
     pub redis_full_us: Option<u64>,
     /// Whether the clients share a counter that expires.
     pub windows: bool,
+    /// Whether clients watch keys, change times to live, and write ephemeral values.
+    pub watches: bool,
     /// A pause or a cut that outlasts the time constants.
     pub long_fault: Option<LongFault>,
 }
@@ -82,6 +84,7 @@ impl Swarm {
             sole_voters: self.process.churn.is_some() && random.chance(400),
             probes_directory: true,
             windows: Random::new(!seed ^ CHOICE_STREAM).chance(200),
+            watches: Random::new(!seed ^ STRIKE_STREAM).chance(400),
             ..Hazards::default()
         };
         if self.hazards.sole_voters && random.chance(500) {

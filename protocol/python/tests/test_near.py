@@ -151,7 +151,7 @@ class Frames(unittest.IsolatedAsyncioTestCase):
     async def test_the_node_hears_that_a_copy_is_in_use(self) -> None:
         self.assertEqual([await self.t.near.get("a"), await self.t.near.get("a")], [b"v", b"v"])
         await until(lambda: self.node.of(wire.ReportCopies))
-        self.assertEqual(self.node.of(wire.ReportCopies)[0].message.keys, ("a",))
+        self.assertEqual(self.node.of(wire.ReportCopies)[0].message[2:], (("a",), 1, 0))
         self.assertEqual([await self.t.near.get("old"), await self.t.near.get("old")], [b"v", b"v"])
         await until(lambda: self.node.of(wire.Get))
         self.assertEqual([asked.message.key for asked in self.node.of(wire.Get)], ["old"])

@@ -82,8 +82,14 @@ pub struct ReportCopies {
     pub group: u32,
     /// [`GetCopy::copies`].
     pub copies: u64,
-    /// 1 to [`crate::limits::MULTI_MAX`] keys.
+    /// At most [`crate::limits::MULTI_MAX`] keys.
     pub keys: Vec<String>,
+    /// The client's reads of copies with a value since its last report, in all groups. They count in the hit ratio.
+    #[serde(default)]
+    pub found: u32,
+    /// The same for copies of an absence.
+    #[serde(default)]
+    pub missing: u32,
 }
 
 /// Answer to [`ReportCopies`].
@@ -116,10 +122,10 @@ specs! {
         place: Group(*group),
         effect: Effect::NONE,
     }
-    ReportCopies { group, copies, keys } {
+    ReportCopies { group, copies, keys, found, missing } {
         check: [
             validate::copies(*copies),
-            count("keys", keys, 1, crate::limits::MULTI_MAX),
+            count("keys", keys, 0, crate::limits::MULTI_MAX),
             keys.iter().try_for_each(|key| validate::key(key))
         ],
         needs: [Somewhere(CacheCopy)],

@@ -7,6 +7,7 @@
 
 mod batch;
 mod copies;
+mod lifetime;
 
 use std::fmt;
 
@@ -19,6 +20,7 @@ use crate::spec::specs;
 
 pub use batch::*;
 pub use copies::*;
+pub use lifetime::*;
 
 /// State of a line in the cache of the asked node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

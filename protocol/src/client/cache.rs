@@ -1,14 +1,57 @@
 //! The operations on the cache that take several requests.
 
-use crate::cache::{DeletePrefix, DeletedPrefix};
-use crate::error::{Error, ErrorCode};
+use bytes::Bytes;
 
-use super::Client;
+use crate::cache::{DeletePrefix, DeletedPrefix, Got, KeyWatched, PutEphemeral, Version, WatchKey};
+use crate::error::{Error, ErrorCode, Outcome};
+use crate::placement;
 
+use super::backoff::Backoff;
+use super::call::Call;
+use super::lock::Guard;
+use super::{Client, answer};
+
+/// How long one request for a change waits.
+const WATCH_MS: u32 = 10_000;
 /// Requests for one prefix: writers may bring new keys as fast as they go.
 const DELETIONS_MAX: u32 = 200;
 
 impl Client {
+    /// Waits until a key differs from a value's version, or with None until the key exists: see [`Got::seen`]. Any node may
+    /// answer. The wait has no limit, and goes on while the cluster is away.
+    ///
+    /// # Errors
+    /// If the cluster refuses the request.
+    pub async fn changed(&self, key: impl Into<String>, seen: Option<Version>) -> Result<Got, Error> {
+        let watch = WatchKey { key: key.into(), seen, wait_ms: WATCH_MS };
+        watch.check()?;
+        let (request, mut backoff) = (watch.into(), Backoff::default());
+        loop {
+            match Call::new(&self.shared, &request, &self.cache).anywhere().run().await.and_then(answer::<WatchKey>) {
+                Ok(KeyWatched { changed: Some(got) }) => return Ok(got),
+                Ok(_) => backoff = Backoff::default(),
+                Err(error) if error.code.outcome() == Outcome::Refused => return Err(error),
+                Err(_) => tokio::time::sleep(backoff.next()).await,
+            }
+        }
+    }
+
+    /// Writes a key that ends with this client's session, or when the guard is dropped. The guard holds the lock `{key}`,
+    /// or `key` if that has a tag, so a second writer waits for the first.
+    ///
+    /// # Errors
+    /// Those of [`LockRequest::acquire`](super::lock::LockRequest::acquire) and of [`PutEphemeral`].
+    pub async fn put_ephemeral(&self, key: impl Into<String>, value: impl Into<Bytes>) -> Result<Guard, Error> {
+        let (key, value) = (key.into(), value.into());
+        let lock = if placement::tag(&key).is_some() { key.clone() } else { format!("{{{key}}}") };
+        // Two processes of one program have the same name, and the second would seem to wait for itself.
+        let holder = format!("ephemeral:{:016x}", getrandom::u64().unwrap_or_default());
+        let guard = self.lock(lock).holder(holder).through_session().acquire().await?;
+        let put = PutEphemeral { key, value, ends_with: guard.if_token(), ..PutEphemeral::default() }.into();
+        Call::new(&self.shared, &put, &self.cache).anywhere().run().await?;
+        Ok(guard)
+    }
+
     /// Deletes all keys with a prefix, and ends the rights to fill them. Goes on beyond the deadline for as long as each
     /// request deletes some, up to 200 requests.
     ///

@@ -62,9 +62,9 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::cache::{
-    Add, AddExpiring, Added, Delete, Evacuate, Evacuated, Explain, Explained, Filling, Get, GetOrFill, Got, KeyWrite,
-    Keys, KeysWritten, ListKeys, MultiGet, MultiGot, MultiPut, MultiWritten, OnlyIf, Put, WriteBack, WriteKeys,
-    Written, WrittenBack,
+    Add, AddExpiring, Added, Delete, Evacuate, Evacuated, Explain, Explained, Filling, Get, GetOrFill, GetTtl, Got,
+    KeyWrite, Keys, KeysWritten, ListKeys, MultiGet, MultiGot, MultiPut, MultiWritten, OnlyIf, Put, SetTtl, TtlGot,
+    WriteBack, WriteKeys, Written, WrittenBack,
 };
 use crate::cluster::{NodeStatus, Status, Transfer, Transferring};
 use crate::command::{Request, Response, Rpc};
@@ -289,6 +289,14 @@ answers! {
     /// Adds to a counter that expires `ttl_ms` after its first addition.
     add_for(key: impl Into<String>, by: i64, ttl_ms: u64) -> Added {
         AddExpiring { key: key.into(), by, ttl_ms, if_token: None }
+    }
+    /// Reads when a key ends.
+    ttl(key: impl Into<String>) -> TtlGot {
+        GetTtl { key: key.into() }
+    }
+    /// Lets a key expire `ttl_ms` from now, or never if that is 0. The value stays.
+    set_ttl(key: impl Into<String>, ttl_ms: u64) -> Written {
+        SetTtl { key: key.into(), ttl_ms, ..SetTtl::default() }
     }
     /// Reads a key, or gets the right to fill it, or waits for whoever has that right.
     get_or_fill(key: impl Into<String>, lease_ms: u32) -> Filling {

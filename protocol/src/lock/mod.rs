@@ -28,8 +28,8 @@ pub enum Mode {
     Permits {
         /// Number of permits for this holder, 1 to `of`.
         count: u32,
-        /// Total number of permits, 1 to [`crate::limits::PERMITS_MAX`]. The first holder sets it; while permits are
-        /// held or waited for, another total is an `InvalidArgument`.
+        /// Total number of permits, 1 to [`crate::limits::PERMITS_MAX`]. Each acquire is judged by its own total.
+        /// Below feature level 4, another total than that of a holder or a waiter is an `InvalidArgument`.
         of: u32,
     },
 }
@@ -169,6 +169,29 @@ pub struct Renew {
     pub also: Vec<String>,
 }
 
+/// Sets the least holding time of an exclusive grant: no acquire gets its locks until so long after the grant, even if
+/// the holder releases them or dies. Only [`ForceRelease`] ends that time early. Needs feature level 4.
+///
+/// Errors: `LockNotHeld`, `LockHeldByOther` and `StaleToken` as for [`Renew`]; `InvalidArgument` for another mode.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HoldAtLeast {
+    /// Name of the lock.
+    pub lock: String,
+    /// The holder.
+    pub client: String,
+    /// The token of the grant.
+    pub token: u64,
+    /// Milliseconds of log time from the grant, up to [`crate::limits::LEASE_MS_MAX`]. Replaces an earlier time.
+    pub at_least_ms: u32,
+    /// Further locks of the same grant, as in [`Acquire::also`].
+    #[serde(default)]
+    pub also: Vec<String>,
+}
+
+/// Answer to [`HoldAtLeast`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HeldAtLeast {}
+
 /// Returns the holder of a lock. Linearizable without a log entry: it reflects everything acknowledged before.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Inspect {
@@ -298,6 +321,16 @@ specs! {
     }
     Renew { lock, client, token, lease_ms, also } {
         check: [validate::locks(lock, also), name("client", client), in_range("lease_ms", *lease_ms, 1, LEASE_MS_MAX)],
+        needs: [On(LockHold, lock), (LockHold, also)],
+        place: Names,
+        effect: Effect::NONE,
+    }
+    HoldAtLeast { lock, client, token, at_least_ms, also } {
+        check: [
+            validate::locks(lock, also),
+            name("client", client),
+            in_range("at_least_ms", *at_least_ms, 0, LEASE_MS_MAX),
+        ],
         needs: [On(LockHold, lock), (LockHold, also)],
         place: Names,
         effect: Effect::NONE,

@@ -24,6 +24,7 @@ type ClusterNode = {
   not_ready?: string;
   replicas: { group: number; role: string; applied: number }[];
   requests: { command: string; buckets: number[] }[];
+  cache_reads?: { found: number; missing: number };
 };
 type Group = { group: number; leader?: string; term: number; committed: number; counts?: Traffic & { at_ms: number } };
 type Finding = { severity: "problem" | "warning" | "unchecked"; check: string; text: string; advice: string };

@@ -5,10 +5,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use trine_core::node::claim::Won;
 use trine_protocol::cache::{
-    Add, AddExpiring, Added, Delete, DeletePrefix, DeletedPrefix, Get, GetOrFill, Got, KeyWrite, KeysWritten, MultiGet,
-    MultiGot, OnlyIf, Put, Version, WriteKeys, Written,
+    Add, AddExpiring, Added, Delete, DeletePrefix, DeletedPrefix, Get, GetOrFill, GetTtl, Got, KeyWatched, KeyWrite,
+    KeysWritten, MultiGet, MultiGot, OnlyIf, Put, PutEphemeral, SetTtl, TtlGot, Version, WatchKey, WriteKeys, Written,
 };
-use trine_protocol::limits::{CONTENT_TYPE_BYTES_MAX, FILL_MS_MAX, KEY_BYTES_MAX, MULTI_MAX};
+use trine_protocol::limits::{self, CONTENT_TYPE_BYTES_MAX, FILL_MS_MAX, KEY_BYTES_MAX, MULTI_MAX};
 use trine_protocol::lock::IfToken;
 use trine_protocol::operations::answer;
 use trine_protocol::queue::{CacheWrite, QueueReceipt, Transact};
@@ -65,6 +65,11 @@ requests! {
         ..CONDITION => delete.only_if;
         if_token?: IF_TOKEN;
     } where ONE_CONDITION;
+    OF_EXISTING = PersistRequest(set: SetTtl) {
+        key: KEY;
+        if_version?: PAIR, "Only if the key has this version; otherwise `ConditionFailed`.";
+        if_token?: IF_TOKEN;
+    };
     pub(super) ADD_STEP = AddStep(add: Add) {
         key: KEY;
         by: SIGNED, "The amount; may be negative.";
@@ -126,6 +131,62 @@ routes! {
             true => put_evictable(caller, put, if_delivery).await?,
             false => write_key(caller, CacheWrite::Put(put), if_delivery).await?,
         },
+    }
+
+    /// Writes a key that the cluster deletes when the grant of a lock ends.
+    changes "/v1/cache/put-ephemeral" {
+        example: r#"{"key": "{hosts}a", "value": {"text": "10.0.0.1"}, "ends_with": {"lock": "{hosts}a", "token": 17}}"#,
+        request: PutEphemeralRequest(put: PutEphemeral) {
+            key: KEY;
+            value: DATA, "At most 1 MiB.";
+            ends_with: IF_TOKEN, "The grant, which must be active. The lock needs the key's `{tag}`.";
+            content_type?: CONTENT_TYPE;
+            ..CONDITION => put.only_if;
+        } where ONE_CONDITION,
+        answer: WRITTEN,
+        execute: |caller| caller.ask(put).await?.version,
+    }
+
+    /// Waits until a key differs from the version that the caller has seen. Answers at once if it does already.
+    reads "/v1/cache/watch" {
+        example: r#"{"key": "user:1", "seen": "7.0", "wait_ms": 500}"#,
+        request: WatchRequest(watch: WatchKey) {
+            key: KEY;
+            seen?: PAIR, "The version of the last answer. Leave it out to wait until the key exists.";
+            wait_ms = 10_000: range(0, limits::WAIT_MS_MAX), "How long to wait; by default 10,000.";
+            ..ENCODING;
+        },
+        answer: KeyWatched(watched: KeyWatched) {
+            changed: FLAG, "False if the key was as seen at the end of the wait." => watched.changed.is_some();
+            entry?: ENTRY, "Present if the key has changed, and exists." => watched.changed.as_ref().and_then(entry);
+        },
+    }
+
+    /// Tells when a key ends.
+    reads "/v1/cache/ttl" {
+        example: r#"{"key": "user:1"}"#,
+        request: TtlRequest(get: GetTtl) { key: KEY },
+        answer: TtlGot(got: TtlGot) {
+            version?: PAIR, "Present if the key exists.";
+            ttl_ms?: NUMBER, "The time that is left; absent if the key has no time to live.";
+            ephemeral: FLAG, "Whether the key ends with the grant of a lock.";
+        },
+    }
+
+    /// Gives a key a new time to live, and a new version. `ConditionFailed` if the key does not exist.
+    changes "/v1/cache/expire" {
+        example: r#"{"key": "user:1", "ttl_ms": 60000}"#,
+        request: ExpireRequest(set: SetTtl) { ..OF_EXISTING; ttl_ms: TTL_MS, "The time to live, from now." },
+        answer: WRITTEN,
+        execute: |caller| caller.ask(set).await?.version,
+    }
+
+    /// Keeps a key for ever, under a new version. `ConditionFailed` if the key does not exist.
+    changes "/v1/cache/persist" {
+        example: r#"{"key": "user:1"}"#,
+        request: OF_EXISTING(set),
+        answer: WRITTEN,
+        execute: |caller| caller.ask(set).await?.version,
     }
 
     /// Writes keys, with values of 2 MiB in all. The answer comes when a majority has them on disk.

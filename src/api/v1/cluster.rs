@@ -41,6 +41,7 @@ struct NodeSummary {
     not_ready: Option<String>,
     replicas: Vec<GroupStatus>,
     requests: Vec<(String, Vec<u64>)>,
+    cache_reads: Option<(u64, u64)>,
 }
 
 struct GroupSummary {
@@ -67,6 +68,10 @@ answers! {
         *command: TEXT, "Its name in the native protocol, such as `Enqueue`.";
         *buckets: NUMBER.list(), "Its answers up to each of `buckets_us`, and the slower ones last.";
     };
+    READS = CacheReads(found: u64, missing: u64) {
+        *found: NUMBER, "Reads of a key that had a value.";
+        *missing: NUMBER, "Reads of a key that had none.";
+    };
     NODE_SUMMARY = NodeSummary(node: NodeSummary) {
         node: NODE => node.listed.node;
         standing: STANDING, "Its part in the cluster." => findings::standing(node.listed.standing);
@@ -78,6 +83,7 @@ answers! {
         not_ready?: TEXT, "Why it is not ready.";
         replicas: REPLICA.list(), "Its view of each group.";
         requests: REQUESTS.list(), "With `activity`: its answers since its start.";
+        cache_reads?: READS, "With `activity`: the reads of its clients since its start.";
     };
     COUNTS = GroupCounts(counts: GroupCounts) {
         at_ms: NUMBER, "The time of the counts, on a clock of the leader that has no fixed origin.";
@@ -235,6 +241,7 @@ fn node_summary(listed: &NodeAddresses, inquired: &Inquired, answers: &Answers) 
         not_ready: status.and_then(|status| findings::state(answers, status)),
         replicas: status.map(|status| status.groups.clone()).unwrap_or_default(),
         requests: report.and_then(|report| Some(report.activity.as_ref()?.requests.clone())).unwrap_or_default(),
+        cache_reads: report.and_then(|report| report.activity.as_ref()?.reads),
     }
 }
 

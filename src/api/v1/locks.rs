@@ -5,8 +5,8 @@ use trine_protocol::limits::{
     LEASE_MS_MAX, LEFT_BYTES_MAX, LOCK_DELAY_MS_MAX, LOCKS_TOGETHER_MAX, NOTE_BYTES_MAX, PERMITS_MAX,
 };
 use trine_protocol::lock::{
-    Acquire, Ending, ExplainLock, Fence, FenceFor, ForceRelease, ForceReleased, Granted, HolderView, LockExplained,
-    Mode, Previous, Release, Released, Renew, Unfence, Unfenced, WaiterView,
+    Acquire, Ending, ExplainLock, Fence, FenceFor, ForceRelease, ForceReleased, Granted, HeldAtLeast, HoldAtLeast,
+    HolderView, LockExplained, Mode, Previous, Release, Released, Renew, Unfence, Unfenced, WaiterView,
 };
 use trine_protocol::operations::{answer, unfence_prefix};
 use trine_protocol::queue::{QueueReceipt, Transact};
@@ -33,7 +33,7 @@ const ALSO: Form<Items<Plain>> = NAME
 const MODE: Form = choice("LockMode", &["exclusive", "shared"]).about("By default `exclusive`.");
 const SEMAPHORE: &str = "Instead of `mode`: the lock is a semaphore.";
 const COUNT: Form = range(1, PERMITS_MAX).about("The permits of this holder; at most `of`.");
-const OF: Form = range(1, PERMITS_MAX).about("The permits of all holders.");
+const OF: Form = range(1, PERMITS_MAX).about("The permits of all holders. Each acquire may name another size.");
 const NOTE: Form = text(NOTE_BYTES_MAX).about("What the holder tells those who look at the lock.");
 const LEFT: Form = text(LEFT_BYTES_MAX).about("What the holder leaves for the next one.");
 
@@ -136,6 +136,19 @@ routes! {
         answer: GRANT,
     }
 
+    /// Keeps an exclusive lock from others until so long after its grant, even if the holder releases it or dies.
+    changes "/v1/lock/hold-at-least" {
+        example: r#"{"lock": "report", "client": "c1", "token": 17, "at_least_ms": 60000}"#,
+        request: HoldAtLeastRequest(hold: HoldAtLeast) {
+            lock: LOCK;
+            client: CLIENT;
+            token: TOKEN;
+            at_least_ms: range(0, LEASE_MS_MAX), "Counts from the grant, and replaces an earlier time.";
+            also?: ALSO;
+        },
+        answer: HeldAtLeast(_held: HeldAtLeast) {},
+    }
+
     /// Ends a grant.
     changes "/v1/lock/release" {
         example: r#"{"lock": "report", "client": "c1", "token": 17}"#,
@@ -193,7 +206,7 @@ routes! {
             waiters_total: WAITERS_TOTAL;
             holders: HOLDER.list(), "The first 64, the oldest grant first.";
             waiters: WAITER.list(), "The first 64 in line.";
-            delayed_ms: NUMBER, "How long the last holder's `delay_ms` still lasts.";
+            delayed_ms: NUMBER, "How long the last holder's `delay_ms` or `at_least_ms` still lasts.";
             previous?: PREVIOUS, "How the last grant ended, if that is known.";
         },
         execute: |caller| caller.ask(ExplainLock { lock }).await?,

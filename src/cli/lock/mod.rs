@@ -228,6 +228,9 @@ pub(super) struct Ask {
     /// Acquire this lock too, either all of them at once or none; may be repeated.
     #[arg(long = "and", value_name = "LOCK")]
     also: Vec<String>,
+    /// Keep the lock from others until this long after its grant, such as 1m, even if it is released earlier.
+    #[arg(long, value_name = "TIME", value_parser = duration::within::<u64>(1..=LEASE_MS_MAX.into()), conflicts_with_all = ["shared", "permits"])]
+    at_least: Option<u64>,
 }
 
 fn wait_ms(text: &str) -> Result<u32, String> {
@@ -266,6 +269,7 @@ impl Ask {
     /// Builds the request for a lock.
     fn request(&self, client: &Client, lock: &str, holder: &str, lease_ms: u32) -> LockRequest {
         let mut request = client.lock(lock).holder(holder).lease(Duration::from_millis(lease_ms.into()));
+        request = request.at_least(Duration::from_millis(self.at_least.unwrap_or(0)));
         if self.shared {
             request = request.shared();
         }

@@ -93,7 +93,7 @@ fn write_lock(text: &mut String, lock: &str, explained: &LockExplained) {
         let _ = writeln!(text, "  and {} more", *holders_total as usize - holders.len());
     }
     if *delayed_ms > 0 {
-        let why = "its last holder asked for this delay in case it does not release the lock";
+        let why = "its last holder asked for a least holding time, or for a delay in case it dies";
         let _ = writeln!(text, "  nobody can get it for {}: {why}", seconds(*delayed_ms));
     } else if holders.is_empty() {
         let _ = writeln!(text, "  nobody holds it");

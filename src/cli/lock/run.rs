@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use clap::Args;
 use serde_json::json;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use trine_protocol::lock::Observed;
 
 use super::{Ask, Holder, Lease};
@@ -16,10 +16,7 @@ use crate::admin::lock_run::front;
 use crate::admin::lock_run::keeper::Keeper;
 use crate::terminal::client::{ClientArgs, with_text};
 use crate::terminal::signals::StopSignals;
-use crate::terminal::{Exit, Failure, duration, has_reader, shown};
-
-/// Time between two checks whether an observer's output still has a reader.
-const READER_CHECK_EVERY: Duration = Duration::from_millis(500);
+use crate::terminal::{Exit, Failure, duration, no_reader, shown};
 
 #[derive(Debug, Args)]
 pub(crate) struct RunArgs {
@@ -122,13 +119,6 @@ pub(super) async fn elect(args: ElectArgs) -> Result<Exit, Failure> {
             drop(timeout(Duration::from_secs(1), guard.release()).await);
             Ok(Exit::Done)
         }
-    }
-}
-
-/// Returns when standard output has lost its reader.
-async fn no_reader() {
-    while has_reader() {
-        sleep(READER_CHECK_EVERY).await;
     }
 }
 

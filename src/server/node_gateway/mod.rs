@@ -23,7 +23,7 @@ use futures_util::future::BoxFuture;
 use trine_core::cache::Versioned;
 use trine_core::ids::{GroupId, Index};
 use trine_core::node::Roster;
-use trine_core::node::claim::{Claim, Won};
+use trine_core::node::claim::{Claim, Won, follows_client};
 use trine_core::node::effect::Input;
 use trine_protocol::cache::{
     DeletePrefix, Explain, Filling, Got, KeyWrite, LineState, MultiWritten, Source, WriteKeys, Written,
@@ -58,6 +58,7 @@ use writes::{Writes, keys_written};
 mod all_nodes;
 mod declare;
 mod delete_prefix;
+mod hit_ratio;
 mod multi;
 mod writes;
 
@@ -182,6 +183,7 @@ impl NodeGateway {
         metrics::node().uptime_seconds.set(Duration::from_micros(passed_us).as_secs_f64());
         metrics::node().ready.set(if self.readiness().is_ok() { 1.0 } else { 0.0 });
         metrics::node().log_lines_dropped.absolute(crate::log_lines::dropped());
+        metrics::node().export_reads();
         self.router.quotas.update(&self.levels());
         self.router.node.examiner.update_metrics();
         disk::update_metrics(&self.router.storage);
@@ -199,7 +201,8 @@ impl NodeGateway {
                 let groups = self.router.groups.iter().map(|group| group.health.borrow().counts).collect();
                 let NodeInfo { examiner, standing, .. } = &self.router.node;
                 let vitals = examiner.vitals(&self.router.storage, standing.copies_meant());
-                report.activity = Some(Activity { requests: metrics::node().answers(), groups, vitals });
+                let (requests, reads) = (metrics::node().answers(), Some(metrics::node().reads()));
+                report.activity = Some(Activity { requests, groups, vitals, reads });
             }
             // The node that asks has a copy of its own.
             Question::Note(note) => drop(self.router.node.examiner.note_backup(&note).await),
@@ -285,7 +288,7 @@ impl Router {
     /// Puts a valid request into the inbox of its group.
     fn hand_to(&self, group: u32, request: Request, options: &CallOptions) -> Result<Submitted, Error> {
         let claim = Claim::of(&request, options.session);
-        let wins = claim.is_some() || matches!(request, Request::Acquire(_) | Request::Receive(_));
+        let wins = claim.is_some() || follows_client(&request);
         let registered = self.replies.register(&request, &options.payer, claim);
         let mut reply = registered.inspect_err(|_| metrics::node().refuse(Refused::Overloaded))?;
         let deadline_us = clock::mono_us().saturating_add(micros(options.deadline));
@@ -396,6 +399,7 @@ impl Gateway for NodeGateway {
     fn call(&self, request: Request, options: CallOptions) -> impl Future<Output = Result<Response, Error>> + Send {
         let started_us = clock::mono_us();
         let command = request.command();
+        let counts_reads = self.router.note_reads(&request);
         let call = match request {
             Request::Status(_) => Call::answered(Response::Status(self.status())),
             Request::Backup(backup) => {
@@ -460,6 +464,9 @@ impl Gateway for NodeGateway {
                 Call::Declare(change) => Box::pin(Arc::clone(&router).declare(*change, options)).await,
                 Call::DeletePrefix(delete) => Box::pin(router.delete_prefix(delete, &options)).await,
             };
+            if let (true, Ok(response)) = (counts_reads, &result) {
+                hit_ratio::count(response);
+            }
             let took_us = clock::mono_us().saturating_sub(started_us);
             metrics::node().answered(command, &result, Duration::from_micros(took_us));
             result
@@ -475,6 +482,7 @@ impl Gateway for NodeGateway {
         // An invalid key has no line, so it needs no check.
         let (got, now_us) = self.router.hit(GroupId(self.router.ring.group_of_request(request)?), &get.key)?;
         metrics::node().answered(request.command(), &Ok(()), Duration::from_micros(now_us.saturating_sub(started_us)));
+        metrics::node().count_reads(got.value.is_some(), 1);
         Some(Response::Get(got))
     }
 

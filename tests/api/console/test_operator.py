@@ -288,6 +288,16 @@ class Operator(Browsing):
         self.open("")
         expect(self.main.locator(".legend div", has_text="Cache")).to_contain_text(re.compile("[1-9]"))
 
+    def test_the_cache_shows_the_share_of_reads_that_find_a_value(self) -> None:
+        def read_first(route: Route) -> None:
+            self.node("cache/get-batch", keys=["often"] * 3 + ["never"])
+            route.continue_()
+
+        self.node("cache/put", key="often", value={"text": "v"})
+        self.page.route("**/v1/cluster/show", read_first)
+        self.open("cache")
+        expect(self.main.locator(".legend div", has_text="%")).to_contain_text("75 %")
+
     def test_an_expired_sign_in_at_a_proxy_is_not_taken_for_a_dead_node(self) -> None:
         self.open("locks")
         refusals: list[Callable[[Route], None]] = [

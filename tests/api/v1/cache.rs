@@ -124,3 +124,35 @@ fn a_list_with_an_item_beyond_a_limit_is_refused_and_the_item_is_named() {
     }
     assert_eq!(api.ok("cache/get", json!({ "key": "a" })), json!({}));
 }
+
+#[test]
+fn a_watch_sees_a_key_come_and_go_with_its_lock() {
+    let api = Api::start(1);
+    let key = json!({ "key": "{a}k" });
+    assert_eq!(api.ok("cache/watch", with(&key, json!({ "wait_ms": 1 }))), json!({ "changed": false }));
+    api.refused("cache/persist", key.clone(), "ConditionFailed");
+    let waiting = api.begin("cache/watch", "", &with(&key, json!({ "wait_ms": 30_000 })));
+    let token = api.ok("lock/acquire", json!({ "lock": "{a}", "client": "c", "lease_ms": 600_000 }))["token"].take();
+    let grant = json!({ "lock": "{a}", "token": token });
+    let version = api.ok("cache/put-ephemeral", put("{a}k", "v", json!({ "ends_with": grant })))["version"].take();
+    assert_eq!(api.finish(waiting).json()["entry"]["version"], version);
+    assert_eq!(api.ok("cache/ttl", key.clone()), json!({ "version": version, "ephemeral": true }));
+    api.refused("cache/expire", with(&key, json!({ "ttl_ms": 1, "if_version": "1.0" })), "ConditionFailed");
+    api.ok("lock/hold-at-least", with(&grant, json!({ "client": "c", "at_least_ms": 600_000 })));
+    api.ok("lock/release", with(&grant, json!({ "client": "c" })));
+    assert_eq!(api.ok("cache/watch", with(&key, json!({ "seen": version }))), json!({ "changed": true }));
+    api.refused("lock/acquire", json!({ "lock": "{a}", "client": "d", "lease_ms": 1 }), "LockHeld");
+}
+
+#[test]
+fn the_hit_ratio_counts_what_a_read_finds_wherever_that_comes_from() {
+    let api = Api::start(1);
+    api.ok("cache/put", put("there", "v", json!({ "through": true })));
+    api.ok("cache/get-batch", json!({ "keys": ["there", "missing"] }));
+    for key in ["there", "missing"] {
+        api.ok("cache/get", json!({ "key": key }));
+    }
+    api.ok("cache/fill", json!({ "key": "there", "lease_ms": 1_000 }));
+    let shown = api.ok("cluster/show", json!({ "activity": true }));
+    assert_eq!(shown["nodes"][0]["cache_reads"], json!({ "found": 3, "missing": 2 }));
+}

@@ -7,6 +7,7 @@
 //! | `fresh` | callers read a value that is due for a refresh while one of them makes the next one |
 //! | `hits` | read hits send nothing, end with the bus lease, and are never stale |
 //! | `key_batches` | a batch of cache writes takes one entry a group, leaves no old copy, and outlives its leader |
+//! | `lifetime` | a value keeps its bytes under a new time to live, or ends with a grant; a watch misses no change |
 //! | `memory` | a node takes the memory that it counts; large values lie on disk, and survive snapshots and backups |
 //! | `near` | copies in clients are never stale and end with their lease |
 //! | `operations` | compare-and-swap, additions, time to live, the right to fill, several keys at once: from every node |
@@ -19,6 +20,7 @@ mod explain;
 mod fresh;
 mod hits;
 mod key_batches;
+mod lifetime;
 mod memory;
 mod near;
 mod operations;

@@ -2,12 +2,15 @@
 //!
 //! A value's expiry is one number. From [`SPAN_BASE_MS`] on it is an instant of span time, which counts the outages of
 //! all replicas. A lower one is an instant of log time: the value was written below feature level 4, or before its
-//! leader knew the length of the last outage.
+//! leader knew the length of the last outage. From [`EPHEMERAL_BASE`] on the number is no instant, but stands for the
+//! grant of a lock with which the value ends.
 
 use std::collections::BTreeSet;
 
 /// Log time and the longest time to live stay far below this: 8,900 years.
 pub(super) const SPAN_BASE_MS: u64 = 1 << 48;
+/// Span time stays far below this.
+pub(super) const EPHEMERAL_BASE: u64 = 1 << 63;
 
 /// An instant at the leader.
 #[derive(Clone, Copy, Debug, Default)]
@@ -31,10 +34,10 @@ impl Clocks {
         Self { span_ms: self.span_ms.saturating_add(self.uncounted_ms), uncounted_ms: 0, ..self }
     }
 
-    /// The time until an expiry; None for a value that never expires.
+    /// The time until an expiry; None for a value without a time to live.
     pub(super) fn left_ms(self, expires_ms: u64) -> Option<u64> {
         match expires_ms {
-            0 => None,
+            0 | EPHEMERAL_BASE.. => None,
             1..SPAN_BASE_MS => Some(expires_ms.saturating_sub(self.log_ms)),
             _ => Some((expires_ms - SPAN_BASE_MS).saturating_sub(self.span_ms)),
         }

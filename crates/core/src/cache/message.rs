@@ -10,6 +10,7 @@ use trine_protocol::cache::{LineState, Version};
 
 use crate::ids::{Incarnation, Index, NodeId, Term};
 
+use super::clocks::EPHEMERAL_BASE;
 use super::mutation::Mutation;
 use super::steps::StepsDone;
 
@@ -50,6 +51,11 @@ impl Versioned {
     /// A value without a content type that never expires.
     pub fn new(version: Version, value: Option<Bytes>) -> Self {
         Self { version, value, content_type: String::new(), expires_ms: 0 }
+    }
+
+    /// Whether it ends with the grant of a lock.
+    pub fn is_ephemeral(&self) -> bool {
+        self.expires_ms >= EPHEMERAL_BASE
     }
 
     /// Bytes that it takes in memory.

@@ -11,6 +11,7 @@
 //! - [`Lines`] is the table that readers search, and [`JournalRecord`] what a local write puts on disk first;
 //! - [`ClientCopies`] keeps track of copies that clients hold in their own processes;
 //! - [`Uses`] counts the reads of keys, by which a full main memory evicts;
+//! - `watches` has the clients that wait until a key changes;
 //! - `eviction` chooses the line that makes room for others: S3-FIFO, to which a hit is one count in [`Visits`].
 //!
 //! # What is in the log, and what is not
@@ -90,6 +91,8 @@
 //! | only evictable values are evicted | `UnevictableValueEvicted` | a result or a counter is lost | `Full` |
 //! | an expired value goes before its key's next request | `ExpiryWaitsItsTurn` | a counter that always has a write under way never expires | the simulator's bank |
 //! | a line ends with its value | `LineOutlivesValue` | a node serves an expired value until the home has invalidated it | the simulator's bank |
+//! | a watch follows an owner's writes | `WatchMissesLocalWrite` | such a write sends no invalidation, and the watcher sleeps on | the simulator's bank |
+//! | a watch reads again under a new lease | `WatchOutlivesBusLease` | the home no longer knows the line, and tells of no change | the simulator's bank |
 //! | a report counts for older copies only | `LateReportCounts` | a write does not wait for the copy that the node has read since | `Reported` |
 //!
 //! Two rules are in the log's own state machine and have no such bug, because every replica must apply the same: an
@@ -123,6 +126,7 @@ mod message;
 mod mutation;
 mod steps;
 mod uses;
+mod watches;
 
 pub use agent::{Agent, AgentOut, AgentTurn, CacheOperation, Counts, Stats};
 pub use client_copies::{ClientCopies, ClientCopiesOut};
@@ -143,6 +147,7 @@ pub use message::{BusMessage, LeaseTag, OwnerMark, Snooped, ToHome, ToNode, Vers
 pub use mutation::{Expires, Mutation, MutationKind};
 pub use steps::{Steps, StepsDone};
 pub use uses::{Uses, UsesNews};
+pub(crate) use watches::{LOOK_US_MAX, WatchStep, Watches};
 
 #[cfg(test)]
 mod tests;

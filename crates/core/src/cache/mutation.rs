@@ -13,7 +13,10 @@ use trine_protocol::lock::IfToken;
 use trine_protocol::{Error, ErrorCode};
 
 use crate::ledger::{Payer, Table};
+use crate::level;
 
+use super::clocks::EPHEMERAL_BASE;
+use super::memory::expiry_of_grant;
 use super::message::Versioned;
 use super::steps::Steps;
 
@@ -76,6 +79,15 @@ pub enum MutationKind {
         /// The time to live in milliseconds.
         ttl_ms: u64,
     },
+    /// The same value with this time to live; 0 for none. From feature level 4.
+    SetTtl(u64),
+    /// A value that ends with the grant in [`Mutation::if_token`]. From feature level 4.
+    PutEphemeral {
+        /// Its bytes.
+        value: Bytes,
+        /// Its content type.
+        content_type: String,
+    },
 }
 
 /// When a value expires.
@@ -88,6 +100,22 @@ pub enum Expires {
     In(u64),
     /// At this instant of the [`Clocks`](super::Clocks).
     At(u64),
+    /// The key keeps its value, which gets this time to live; 0 for none.
+    Anew(u64),
+}
+
+impl Expires {
+    fn after(ttl_ms: u64) -> Self {
+        if ttl_ms == 0 { Self::Never } else { Self::In(ttl_ms) }
+    }
+
+    /// The lowest feature level that has it.
+    pub fn level(self) -> u32 {
+        match self {
+            Self::Anew(_) | Self::At(EPHEMERAL_BASE..) => level::LIFETIMES,
+            Self::Never | Self::In(_) | Self::At(_) => level::FIRST,
+        }
+    }
 }
 
 /// The result of a mutation, without a version.
@@ -112,6 +140,12 @@ impl Mutation {
     /// An unconditional deletion.
     pub fn delete() -> Self {
         Self::of(MutationKind::Delete)
+    }
+
+    /// A new time to live for a key that exists, or that has this version.
+    pub fn set_ttl(ttl_ms: u64, if_version: Option<Version>) -> Self {
+        let only_if = if_version.map_or(OnlyIf::Present, OnlyIf::Version);
+        Self { only_if, through: true, ..Self::of(MutationKind::SetTtl(ttl_ms)) }
     }
 
     /// An unconditional mutation of that kind.
@@ -150,8 +184,13 @@ impl Mutation {
     /// Bytes that it carries.
     pub fn bytes(&self) -> usize {
         let own = match &self.kind {
-            MutationKind::Put { value, content_type, .. } => value.len() + content_type.len(),
-            MutationKind::Delete | MutationKind::Add(_) | MutationKind::AddExpiring { .. } => 0,
+            MutationKind::Put { value, content_type, .. } | MutationKind::PutEphemeral { value, content_type } => {
+                value.len() + content_type.len()
+            }
+            MutationKind::Delete
+            | MutationKind::Add(_)
+            | MutationKind::AddExpiring { .. }
+            | MutationKind::SetTtl(_) => 0,
         };
         own + self.steps.as_ref().map_or(0, |steps| steps.0.payload_bytes())
     }
@@ -167,7 +206,19 @@ impl Mutation {
             MutationKind::Put { value, content_type, ttl_ms } => NewValue {
                 value: Some(value.clone()),
                 content_type: content_type.clone(),
-                expires: if *ttl_ms == 0 { Expires::Never } else { Expires::In(*ttl_ms) },
+                expires: Expires::after(*ttl_ms),
+                sum: None,
+            },
+            MutationKind::PutEphemeral { value, content_type } => NewValue {
+                value: Some(value.clone()),
+                content_type: content_type.clone(),
+                expires: Expires::At(self.if_token.as_ref().map_or(0, |it| expiry_of_grant(&it.lock, it.token))),
+                sum: None,
+            },
+            MutationKind::SetTtl(ttl_ms) => NewValue {
+                value: current.value.clone(),
+                content_type: current.content_type.clone(),
+                expires: Expires::after(*ttl_ms),
                 sum: None,
             },
             MutationKind::Delete => {
@@ -205,7 +256,7 @@ impl NewValue {
     pub fn at(self, version: Version) -> Versioned {
         let expires_ms = match self.expires {
             Expires::At(expires_ms) => expires_ms,
-            Expires::Never | Expires::In(_) => 0,
+            Expires::Never | Expires::In(_) | Expires::Anew(_) => 0,
         };
         Versioned { version, value: self.value, content_type: self.content_type, expires_ms }
     }

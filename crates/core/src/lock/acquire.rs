@@ -24,7 +24,7 @@ impl State {
         if acquire.reenter != 0 {
             return self.reenter(at, acquire).map(Answer::Granted);
         }
-        for name in acquire.locks() {
+        for name in acquire.locks().filter(|_| self.has_fixed_sizes) {
             self.check_size(name, acquire.mode)?;
         }
         let refusal = acquire.locks().find_map(|name| self.refusal(at, name, acquire));
@@ -56,6 +56,10 @@ impl State {
                 Mode::Exclusive | Mode::Shared => format!("lock '{name}' is held by {}", first.shown_to(sender)),
             };
             return refuse(message, first.hint_for(sender));
+        }
+        if self.least_times.contains_key(name) {
+            let left_ms = lock.delayed_until_ms.saturating_sub(at.stamp_ms);
+            return refuse(format!("the least holding time of lock '{name}' lasts {left_ms} ms more"), "");
         }
         if lock.delayed_until_ms != 0 {
             return refuse(format!("lock '{name}' is delayed because its last holder did not release it"), "");

@@ -15,7 +15,6 @@ use trine_protocol::{Error, ErrorCode};
 
 use super::grant::Grant;
 use super::state::{Due, State};
-use super::stored::Record;
 use super::wait::Waiter;
 use crate::bugs::{self, Bug};
 use crate::ids::At;
@@ -103,9 +102,7 @@ impl State {
             }
             Due::Delay(lock) => {
                 sweep.spend(1);
-                self.touch(Record::Lock(Arc::clone(&lock)));
-                self.locks.get_mut(&lock).expect("a delayed lock is kept").delayed_until_ms = 0;
-                self.charge_delay(&lock, Identity::NOBODY);
+                self.set_delay(&lock, 0, Identity::NOBODY);
                 sweep.changed.insert(lock);
             }
         }

@@ -100,6 +100,7 @@ mod acquire;
 mod client;
 mod command;
 mod deadlock;
+mod delay;
 mod expiry;
 mod explain;
 mod fence;

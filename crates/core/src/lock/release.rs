@@ -65,6 +65,7 @@ impl Handle<ForceRelease> for State {
         let name: Arc<str> = force.lock.as_str().into();
         let gone = self.end_grants(at, &name, Ending::Forced, |_| true);
         self.counts.forced += gone.len() as u64;
+        self.end_least_time(at, &name);
         self.serve_waiters(at, BTreeSet::from([name]));
         let holders = gone.iter().map(|grant| grant.client.to_string()).collect();
         Ok(ForceReleased { holders, token: at.token() })

@@ -56,6 +56,9 @@ pub struct State {
     pub(super) fence_deadlines: BTreeSet<(u64, Arc<str>)>,
     /// Who pays for each delayed lock, if an identity does.
     pub(super) delayed_by: BTreeMap<Arc<str>, Identity>,
+    /// The locks whose delay is a least holding time, each with the end of the delay that a release by force leaves.
+    pub(super) least_times: BTreeMap<Arc<str>, u64>,
+    pub(super) has_fixed_sizes: bool,
     /// An identity pays for a lock once for each of its grants, waits and delays.
     pub(crate) ledger: Ledger,
     /// The token of the current entry, and the locks with a grant under that token that has already
@@ -65,6 +68,7 @@ pub struct State {
     pub(super) dirty: BTreeMap<Record, bool>,
     pub(super) counts: Counts,
     ended_grants: Vec<EndedGrant>,
+    ended_tokens: Vec<(Arc<str>, u64)>,
     pub(super) waited_ms: Vec<u64>,
     pub(super) ended_waits: Vec<EndedWait>,
     /// Locks whose holders changed since the last [`State::take_changed`].
@@ -115,15 +119,14 @@ impl State {
         Table::LockWaiters.at(self.waiters.table.len(), self.bounds.waiters_max)
     }
 
-    /// Sets who pays for the delay of a lock; nobody if it has ended.
-    pub(super) fn charge_delay(&mut self, lock: &Arc<str>, identity: &Identity) {
-        if let Some(before) = self.delayed_by.remove(lock) {
-            self.ledger.remove(Table::Locks, &before, 1);
-        }
-        if !identity.is_nobody() {
-            self.ledger.add(Table::Locks, identity, 1);
-            self.delayed_by.insert(Arc::clone(lock), identity.clone());
-        }
+    /// Says whether all who hold a semaphore or wait for it must agree on its size, as below feature level 4.
+    pub fn set_fixed_sizes(&mut self, are_fixed: bool) {
+        self.has_fixed_sizes = are_fixed;
+    }
+
+    /// Each lock and token under which the last grant has ended since the last call. Call this after every entry.
+    pub fn take_ended_tokens(&mut self) -> impl Iterator<Item = (Arc<str>, u64)> {
+        self.ended_tokens.drain(..)
     }
 
     /// The counters so far.
@@ -203,6 +206,7 @@ impl State {
             let lock = &self.locks[name];
             if !lock.grants.iter().any(same) {
                 self.by_token.remove(&(grant.token, Arc::clone(name)));
+                self.ended_tokens.push((Arc::clone(name), grant.token));
             }
             if !lock.grants.iter().any(|other| other.client == grant.client) {
                 self.by_client.remove(&(Arc::clone(&grant.client), Arc::clone(name)));
@@ -259,12 +263,7 @@ impl State {
         }
         self.remember(name, PreviousGrant::of(grant, ending, Vec::new(), ended_ms));
         if grant.delay_ms() > 0 {
-            let lock = self.locks.get_mut(name).expect("the caller looked it up");
-            let delayed_until_ms = lock.delayed_until_ms.max(ended_ms.saturating_add(grant.delay_ms()));
-            self.deadlines.remove(&(lock.delayed_until_ms, Due::Delay(Arc::clone(name))));
-            self.deadlines.insert((delayed_until_ms, Due::Delay(Arc::clone(name))));
-            lock.delayed_until_ms = delayed_until_ms;
-            self.charge_delay(name, grant.identity());
+            self.delay_after_loss(name, ended_ms.saturating_add(grant.delay_ms()), grant.identity());
         }
     }
 

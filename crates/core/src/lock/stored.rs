@@ -43,8 +43,12 @@ const OTHER: u8 = 255;
 struct StoredLock {
     grants: Vec<StoredGrant>,
     delayed_until_ms: u64,
-    #[serde(default, skip_serializing_if = "Identity::is_nobody")]
-    delayed_by: Identity,
+    /// Fields are known by their position, so this one is there if the next one is.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    delayed_by: Option<Identity>,
+    /// See [`State::least_times`]. From feature level 4.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    least_time: Option<u64>,
 }
 
 impl Record {
@@ -97,9 +101,15 @@ impl State {
                 let lock = self.locks.get(name)?;
                 let is_there = !lock.grants.is_empty() || lock.delayed_until_ms != 0;
                 let grants = lock.grants.iter().map(Grant::stored).collect();
-                let delayed_by = self.delayed_by.get(name).cloned().unwrap_or_default();
+                let least_time = self.least_times.get(name).copied();
+                let delayed_by = self.delayed_by.get(name).cloned().or(least_time.map(|_| Identity::default()));
                 is_there.then(|| {
-                    record::encode(&StoredLock { grants, delayed_until_ms: lock.delayed_until_ms, delayed_by })
+                    record::encode(&StoredLock {
+                        grants,
+                        delayed_until_ms: lock.delayed_until_ms,
+                        delayed_by,
+                        least_time,
+                    })
                 })
             }
             Record::Fence(resource) => self.fences.get(resource).map(KeptFence::encode),
@@ -182,7 +192,8 @@ impl State {
         }
         if stored.delayed_until_ms != 0 {
             self.deadlines.insert((stored.delayed_until_ms, Due::Delay(Arc::clone(&name))));
-            self.charge_delay(&name, &stored.delayed_by);
+            self.charge_delay(&name, &stored.delayed_by.unwrap_or_default());
+            self.least_times.extend(stored.least_time.map(|until_ms| (Arc::clone(&name), until_ms)));
         }
         let mut lock = Lock { delayed_until_ms: stored.delayed_until_ms, ..Lock::default() };
         for stored in stored.grants {

@@ -110,6 +110,8 @@ pub struct Replica {
     agent: Agent,
     /// Which of these lines clients have copies of.
     copies: ClientCopies,
+    /// The clients that wait until a key changes.
+    watches: crate::cache::Watches,
     /// How often the cache's keys are read, as this leader or the last one has counted.
     uses: Uses,
     /// Unanswered requests, and this node's own sessions, in which it sends them.
@@ -266,6 +268,7 @@ impl Replica {
             member,
             agent,
             copies,
+            watches: Default::default(),
             requests: ClientRequests::new(first_request),
             leader_search: LeaderSearch::default(),
             writes: Writes::default(),

@@ -32,6 +32,7 @@ impl Replica {
             && self.requests.rests(until_us)
             && self.agent.rests(until_us)
             && self.copies.rests(until_us)
+            && self.watches.rests(until_us)
             && member.leadership.as_ref().is_none_or(|leadership| self.leader_rests(leadership, now, until_us));
         rests.then_some(until_us)
     }

@@ -84,6 +84,7 @@ impl Replica {
             self.update_redis(step);
             self.deliver_bus(step);
             self.propose_for_home(step);
+            self.tend_watches(step);
             if step.is_quiet() {
                 break;
             }

@@ -161,6 +161,9 @@ impl Services {
         if jobs::queue_of(request).is_some() || moves::queue_of(request).is_some() || progress::is_named(request) {
             return;
         }
+        if let Some((put, _)) = cache::watches::as_put(operation, &Verdict::Unknown) {
+            return self.sent(&put);
+        }
         if let Some(parts) = batches::parts(operation, &Verdict::Unknown) {
             self.transactions.sent_batch(&operation.request);
             self.cache.sent_batch(&operation.request);
@@ -199,6 +202,9 @@ impl Services {
             let Verdict::Answered(response) = verdict else { return Ok(()) };
             return checker.answered(&operation.request, response);
         }
+        if let Some((put, verdict)) = cache::watches::as_put(operation, verdict) {
+            return self.ended(now_us, &put, &verdict);
+        }
         if let Some(parts) = batches::parts(operation, verdict) {
             batches::check_whole(operation, &parts)?;
             return parts.iter().try_for_each(|(part, verdict)| self.ended(now_us, part, verdict));
@@ -234,7 +240,7 @@ impl Services {
             Some((step, verdict)) => self.lock.ended(now_us, &step, &verdict)?,
             None => self.lock.ended(now_us, operation, verdict)?,
         }
-        self.cache.ended(operation, verdict)
+        self.cache.ended(now_us, operation, verdict)
     }
 }
 

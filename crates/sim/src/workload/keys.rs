@@ -1,4 +1,4 @@
-//! Batches of cache writes, the keys that fill a small main memory, and a rate limiter.
+//! Batches of cache writes, the keys that fill a small main memory, watches, and a rate limiter.
 //!
 //! A write that was drawn for one key grows into a batch, so batches meet every option that single writes meet.
 //!
@@ -7,7 +7,9 @@
 
 use bytes::Bytes;
 use trine_protocol::Request;
-use trine_protocol::cache::{AddExpiring, Delete, Get, KeyWrite, OnlyIf, Put, WriteKeys};
+use trine_protocol::cache::{
+    AddExpiring, Delete, Get, KeyWrite, OnlyIf, Put, PutEphemeral, SetTtl, WatchKey, WriteKeys,
+};
 
 use super::{Drawn, PlannedRequest, Workload, name};
 use crate::checker::cache::windows;
@@ -75,6 +77,22 @@ impl Workload {
         WriteKeys { writes, atomic: random.chance(400), evictable }.into()
     }
 
+    /// Turns some reads into watches, and ties some values to the grant that their write demands.
+    pub(super) fn maybe_watch(&self, random: &mut Random, client: usize, group: GroupId, request: Request) -> Request {
+        match request {
+            Request::Get(Get { key }) if !key.starts_with('n') && random.chance(400) => {
+                let seen = self.clients[client].versions.get(&(group, key.clone())).copied();
+                // The node would shorten a wait that comes near the deadline.
+                let wait_ms = random.below(self.swarm.deadline_us / 2_000) as u32;
+                WatchKey { key, seen: seen.filter(|_| random.chance(850)), wait_ms }.into()
+            }
+            Request::Put(Put { key, value, only_if, if_token: Some(ends_with), .. }) => {
+                PutEphemeral { key, value, ends_with, only_if, content_type: String::new() }.into()
+            }
+            other => other,
+        }
+    }
+
     fn further_write(&mut self, random: &mut Random, client: usize, group: GroupId, key: String) -> KeyWrite {
         let known = self.clients[client].versions.get(&(group, key.clone())).copied();
         let only_if = match random.below(10) {
@@ -102,6 +120,9 @@ impl Cluster {
         let request = match self.hazard_random.chance(if is_busy { 900 } else { 30 }) {
             true => {
                 AddExpiring { key, by: 1, ttl_ms: *self.hazard_random.pick(&[5, 50, 200, 700]), if_token: None }.into()
+            }
+            false if self.swarm.hazards.watches && self.hazard_random.chance(50) => {
+                SetTtl { key, ttl_ms: *self.hazard_random.pick(&[0, 5, 200]), ..SetTtl::default() }.into()
             }
             false => Get { key }.into(),
         };

@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use trine_protocol::cache::{Add, Delete, Filling, Get, GetOrFill, OnlyIf, Put, Version, WriteBack};
+use trine_protocol::cache::{Add, Delete, Filling, Get, GetOrFill, KeyWatched, OnlyIf, Put, Version, WriteBack};
 use trine_protocol::cluster::{KeepAlive, OpenSession};
 use trine_protocol::command::AnsweredBy;
 use trine_protocol::queue::{Ack, AckWhich, Delivery, Dequeue, Enqueue};
@@ -220,6 +220,8 @@ impl Workload {
         let request = if self.swarm.batches { self.maybe_batch(random, client, group, request) } else { request };
         let request =
             if self.swarm.key_batches { self.maybe_write_keys(random, client, group, request) } else { request };
+        let request =
+            if self.swarm.hazards.watches { self.maybe_watch(random, client, group, request) } else { request };
         let session = self.session(client, group, &request);
         PlannedRequest { group, request, session }
     }
@@ -364,6 +366,9 @@ impl Workload {
             }
             (Request::GetCopy(get), Response::GetCopy(copy)) => {
                 client.versions.insert((operation.group, get.key.clone()), copy.got.version);
+            }
+            (Request::WatchKey(watch), Response::WatchKey(KeyWatched { changed: Some(got) })) => {
+                client.versions.insert((operation.group, watch.key.clone()), got.version);
             }
             (Request::Put(put), Response::Put(written)) => {
                 client.versions.insert((operation.group, put.key.clone()), written.version);

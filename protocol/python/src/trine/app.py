@@ -123,6 +123,7 @@ class Trine:
         holder: str = "",
         delay: Duration = 0,
         note: bytes | str = b"",
+        at_least: Duration = 0,
     ) -> Lock:
         """A lock, for `async with`.
 
@@ -134,11 +135,16 @@ class Trine:
         holder: A name for the holder. Each task has one of its own, by which the cluster finds deadlocks.
         delay: If the holder does not release the lock, it stays unavailable for this time.
         note: Data for observers.
+        at_least: Nobody gets an exclusive lock until this long after its grant, even if the holder releases it or dies.
         """
         mode: wire.Mode = {"Permits": permits} if permits else "Shared" if shared else "Exclusive"
         wait_ms = wire.WAIT_MS_FOREVER if wait is None else ms(wait)
         acquire = wire.Acquire(name, holder, ms(lease), mode, wait_ms, tuple(also), delay_ms=ms(delay), note=to_bytes(note))
-        return Lock(self.caller, acquire)
+        if not (least_ms := ms(at_least)):
+            return Lock(self.caller, acquire)
+        if mode != "Exclusive":
+            raise ValueError("only an exclusive lock takes `at_least`")
+        return Lock(self.caller, acquire, lambda held: self.caller.call(wire.HoldAtLeast(name, held.holder, held.token, least_ms, acquire.also)))
 
     def election(self, name: str) -> Election:
         """An election, which is a lock whose holder publishes a note."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import math
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
@@ -14,9 +15,10 @@ from .batches import write_all, write_each
 from .bodies import to_bytes
 from .client import Caller
 from .connection import Request
-from .errors import DeadlineExceeded, OutcomeUnknown, StaleFill, TooLarge, TrineError
+from .errors import ConditionFailed, DeadlineExceeded, OutcomeUnknown, Refused, StaleFill, TooLarge, TrineError
 from .hold import Duration, ms
-from .locks import Held, if_token_of
+from .locks import Held, Lock, if_token_of
+from .placement import placement_key
 from .routes import Backoff
 from .writes import condition
 
@@ -24,6 +26,9 @@ if TYPE_CHECKING:
     from .jobs import Job
 
 A = TypeVar("A")
+
+# How long one request for a change waits.
+WATCH_S = 10.0
 
 # May return an awaitable, too.
 Fill: TypeAlias = Callable[[], object]
@@ -68,6 +73,7 @@ class Cache:
         if_token: Held | None = None,
         if_delivery: Job | None = None,
         evictable: bool = False,
+        ends_with: Held | None = None,
     ) -> wire.Version:
         """Writes a key. When this returns, nobody reads the old value any more.
 
@@ -77,7 +83,12 @@ class Cache:
         if_token: A lock that has to be held when the value is written.
         if_delivery: A job that has to be this worker's then. Otherwise the error is `StaleReceipt`. The key needs the job's `{tag}`.
         evictable: Lets a full cache evict the value. Implies `through`. Not with `if_delivery`.
+        ends_with: A lock with the key's `{tag}`. The cluster deletes the value when that lock is released or lost.
         """
+        if grant := if_token_of(ends_with):
+            if ttl or if_token or if_delivery or evictable:
+                raise ValueError("a write with `ends_with` takes no `ttl`, `if_token`, `if_delivery` or `evictable`")
+            return (await self._caller.call(wire.PutEphemeral(key, to_bytes(value), grant, condition(only_if), content_type))).version
         put = wire.Put(key, to_bytes(value), condition(only_if), ms(ttl), through, content_type, 0, if_token_of(if_token))
         if evictable:
             if if_delivery:
@@ -85,6 +96,73 @@ class Cache:
             return (await write_each(self._caller, [put._replace(through=True)], evictable=True))[0]
         version: wire.Version = (await self._write(put, if_delivery)).version
         return version
+
+    def ephemeral(self, key: str, value: object, *, lease: Duration = 10.0, wait: Duration | None = None) -> Lock:
+        """A key that exists while the body of `async with` runs. The body holds the lock `{key}`, or `key` if that has a tag.
+
+        lease: The key ends this long after its process has died.
+        wait: Time to wait while another process has the key; None for no limit, 0 to raise `LockHeld` at once.
+        """
+        lock, data = key if placement_key("key", key) != key else f"{{{key}}}", to_bytes(value)
+
+        def write(held: Held) -> Awaitable[object]:
+            put = wire.PutEphemeral(key, data, wire.IfToken(lock, held.token))
+            return repeated(lambda: self._caller.call(put, anywhere=True), self._caller.deadline_s)
+
+        return Lock(self._caller, wire.Acquire(lock, "", ms(lease), wait_ms=wire.WAIT_MS_FOREVER if wait is None else ms(wait)), write)
+
+    async def ttl(self, key: str) -> float | None:
+        """The seconds until a key expires: `math.inf` if it has no time to live, None if it does not exist."""
+        got = await self._caller.call(wire.GetTtl(key))
+        return None if got.version is None else got.ttl_ms / 1000 or math.inf
+
+    async def expire(self, key: str, ttl: Duration, *, only_if: wire.Version | None = None, if_token: Held | None = None) -> bool:
+        """Gives a key a new time to live and a new version, and keeps its value. False if the key does not exist.
+
+        only_if: The version that the key has to have. Otherwise the error is `ConditionFailed`.
+        """
+        if not ms(ttl):
+            raise ValueError("a time to live is above 0: use `delete` to end the key now, or `persist` to keep it")
+        return await self._set_ttl(wire.SetTtl(key, ms(ttl), only_if, if_token_of(if_token)))
+
+    async def persist(self, key: str, *, only_if: wire.Version | None = None, if_token: Held | None = None) -> bool:
+        """Like `expire`, but the key stays for ever."""
+        return await self._set_ttl(wire.SetTtl(key, 0, only_if, if_token_of(if_token)))
+
+    async def _set_ttl(self, request: wire.SetTtl) -> bool:
+        try:
+            await self._caller.call(request)
+        except ConditionFailed:
+            if request.if_version is not None:
+                raise
+            return False
+        return True
+
+    async def changed(self, key: str, seen: wire.Got | wire.Version | None, *, wait: Duration | None = None) -> wire.Got | None:
+        """The key as soon as it differs from `seen`. None if it does not in time. Any node may answer, and an outage does not end the wait.
+
+        seen: What `read` or this method has returned, or the version of a write; None waits until the key exists.
+        wait: The longest wait; None for no limit.
+        """
+        version = (None if seen.value is None else seen.version) if isinstance(seen, wire.Got) else seen
+        until, backoff = math.inf if wait is None else time.monotonic() + ms(wait) / 1000, Backoff()
+        while True:
+            wait_s = min(max(until - time.monotonic(), 0), WATCH_S)
+            try:
+                got = (await self._caller.call(wire.WatchKey(key, version, ms(wait_s)), wait_s, anywhere=True)).changed
+                if got or time.monotonic() >= until:
+                    return got
+            except TrineError as error:
+                if isinstance(error, Refused) or time.monotonic() >= until:
+                    raise
+                await asyncio.sleep(backoff.next())
+
+    async def watch(self, key: str) -> AsyncIterator[wire.Got]:
+        """The key now, and after each change; `value` is None while it does not exist. Quick changes may be skipped, but never the latest."""
+        # No state of a key has this version.
+        seen: wire.Got | wire.Version = wire.Version(0, 0)
+        while got := await self.changed(key, seen):
+            yield (seen := got)
 
     async def set_many(self, values: Mapping[str, object], *, ttl: Duration = 0, atomic: bool = False, evictable: bool = False) -> None:
         """Writes several keys, each for itself. Raises the first error; the others may be written all the same.

@@ -116,7 +116,7 @@ class Call:
         self.roams = client.settings.cache_any
         self.waits = type(request) is wire.Acquire and request.wait_ms > 0
         # A dequeue that waits has no session. It may be repeated: messages in a lost answer return by themselves.
-        self.is_poll = (wait_ms_of(request) > 0 and type(request) is not wire.ShowJob) or type(request) is wire.GetOrFill
+        self.is_poll = (wait_ms_of(request) > 0 and type(request) not in (wire.ShowJob, wire.WatchKey)) or type(request) is wire.GetOrFill
         if self.is_poll:
             self.repeat = "Freely"
         self.group: int | None = None
@@ -198,6 +198,8 @@ class Call:
         endpoint = self.client.routes.for_waits(target) if self.is_poll else target
         if type(self.request) is wire.ShowJob and self.request.wait_ms:
             endpoint = self.client.routes.for_waits(target, "jobs")
+        elif type(self.request) is wire.WatchKey:
+            endpoint = self.client.routes.for_waits(target, "keys")
         connection = endpoint.latest
         if connection is None or connection.lost:
             try:

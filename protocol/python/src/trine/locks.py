@@ -7,7 +7,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import suppress
 from types import TracebackType
 from typing import Any, NamedTuple
 
@@ -109,8 +110,8 @@ def if_token_of(held: Held | None) -> wire.IfToken | None:
 class Lock:
     """A lock to acquire, and how. Several tasks may use one object."""
 
-    def __init__(self, caller: Caller, acquire: wire.Acquire) -> None:
-        self._caller, self._acquire = caller, acquire
+    def __init__(self, caller: Caller, acquire: wire.Acquire, prepare: Callable[[Held], Awaitable[object]] | None = None) -> None:
+        self._caller, self._acquire, self._prepare = caller, acquire, prepare
         self._held: list[tuple[str, Held]] = []
 
     async def acquire(self) -> Held:
@@ -131,8 +132,16 @@ class Lock:
             await self._caller.call(wire.Renew(acquire.lock, acquire.client, granted.token, acquire.lease_ms, acquire.also))
 
         hold = Hold(f"lock '{acquire.lock}', token {granted.token},", renew, waited.after, granted.lease_ms)
+        held = Held(self._caller, Grant(acquire, granted, hold))
+        if self._prepare:
+            try:
+                await self._prepare(held)
+            except BaseException:
+                with suppress(TrineError):
+                    await held.release()
+                raise
         hold.start(body)
-        return Held(self._caller, Grant(acquire, granted, hold))
+        return held
 
     async def __aenter__(self) -> Held:
         """Holds the lock while the body runs. If it is lost, the body's next write and its end raise `Lost`."""

@@ -254,14 +254,14 @@ class Routes:
     def for_waits(self, endpoint: Endpoint, kind: str = "") -> Endpoint:
         """The same node over another connection, for requests that wait. Ending it is the only way to take them back.
 
-        The waits for `"jobs"` have a third one: they may be many, and must not keep the connection of a dequeue open.
+        The waits for `"jobs"` and for `"keys"` have one each: they may be many, and must not keep the connection of a dequeue open.
         """
         if (endpoint.address, kind) not in self._waits:
             self._waits[endpoint.address, kind] = Endpoint(endpoint.address, self.open)
         return self._waits[endpoint.address, kind]
 
     def _retire_waits(self, endpoint: Endpoint, *, at_once: bool = False) -> None:
-        for kind in ("", "jobs"):
+        for kind in ("", "jobs", "keys"):
             self.for_waits(endpoint, kind).retire(at_once=at_once)
 
     def end_fill(self, key: str, token: int) -> None:

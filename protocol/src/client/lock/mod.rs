@@ -37,7 +37,7 @@ use super::{Client, answer};
 use crate::command::Request;
 use crate::error::{Error, ErrorCode};
 use crate::limits::{LEASE_MS_MAX, WAIT_MS_FOREVER};
-use crate::lock::{Acquire, Mode};
+use crate::lock::{Acquire, HoldAtLeast, Mode};
 
 pub use election::{Election, Observer};
 pub use guard::{Guard, Lost};
@@ -55,6 +55,7 @@ pub struct LockRequest {
     acquire: Acquire,
     wait: Option<Duration>,
     renew: bool,
+    at_least_ms: u32,
 }
 
 fn millis(duration: Duration, most: u32) -> u32 {
@@ -65,7 +66,7 @@ impl Client {
     /// Prepares to acquire a lock: exclusively, with a lease of [`LEASE_DEFAULT`], under the client's name.
     pub fn lock(&self, lock: impl Into<String>) -> LockRequest {
         let acquire = Acquire::new(lock, self.shared.config.name.clone(), millis(LEASE_DEFAULT, LEASE_MS_MAX));
-        LockRequest { client: self.clone(), acquire, wait: None, renew: true }
+        LockRequest { client: self.clone(), acquire, wait: None, renew: true, at_least_ms: 0 }
     }
 }
 
@@ -118,6 +119,12 @@ impl LockRequest {
         self
     }
 
+    /// Keeps an exclusive lock from others until this long after its grant, even if the holder releases it or dies.
+    pub fn at_least(mut self, time: Duration) -> Self {
+        self.at_least_ms = millis(time, u32::MAX);
+        self
+    }
+
     /// Sets a note for observers.
     pub fn note(mut self, note: impl Into<Bytes>) -> Self {
         self.acquire.note = note.into();
@@ -157,9 +164,10 @@ impl LockRequest {
     }
 
     async fn run(self, total: Option<Duration>) -> Result<Guard, Error> {
-        let Self { client, acquire, renew, .. } = self;
+        let Self { client, acquire, renew, at_least_ms, .. } = self;
         let request: Request = acquire.clone().into();
         request.check()?;
+        let least = (at_least_ms > 0).then(|| least_time(&acquire, at_least_ms)).transpose()?;
         client.ring().check_colocated(&request)?;
         let session_timeout = client.shared.config.session_timeout;
         let lease = match acquire.through_session {
@@ -173,6 +181,21 @@ impl LockRequest {
         };
         let waited = Call::new(&client.shared, &request, &client.cache).run_waiting(&acquire, slice, total).await?;
         let granted = answer::<Acquire>(waited.response)?;
-        Ok(Guard::new(client, acquire, granted, waited.after, waited.session, renew))
+        let guard = Guard::new(client.clone(), acquire, granted, waited.after, waited.session, renew);
+        if let Some(least) = least
+            && let Err(error) = client.ask(HoldAtLeast { token: guard.token(), ..least }).await
+        {
+            drop(guard.release().await);
+            return Err(error);
+        }
+        Ok(guard)
     }
+}
+
+/// The request for a least holding time, without its token. A mistake shows before the wait for the lock.
+fn least_time(acquire: &Acquire, at_least_ms: u32) -> Result<HoldAtLeast, Error> {
+    let Acquire { lock, client, also, mode, .. } = acquire.clone();
+    crate::validate::holds(mode == Mode::Exclusive, "only an exclusive lock has a least holding time")?;
+    let least = HoldAtLeast { lock, client, token: 0, at_least_ms, also };
+    least.check().map(|()| least)
 }

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use lru::LruCache;
 
-use crate::cache::{CopiesGone, CopyGot, CopyLease, Got, Version};
+use crate::cache::{CopiesGone, CopyGot, CopyLease, Got, ReportCopies, Version};
 use crate::limits::MULTI_MAX;
 
 /// Overhead of a copy beyond its key and value, in bytes.
@@ -61,6 +61,8 @@ pub struct Kept {
     fetching: BTreeMap<Ticket, Fetching>,
     last_ticket: u64,
     to_report: BTreeMap<u32, Vec<String>>,
+    /// The reads since the last report: of absences, and of values.
+    reads: [u32; 2],
 }
 
 impl Kept {
@@ -74,6 +76,7 @@ impl Kept {
             fetching: BTreeMap::new(),
             last_ticket: 0,
             to_report: BTreeMap::new(),
+            reads: [0; 2],
         }
     }
 
@@ -94,6 +97,8 @@ impl Kept {
         if now_us >= lease.until_us {
             return None;
         }
+        let reads = &mut self.reads[usize::from(got.value.is_some())];
+        *reads = reads.saturating_add(1);
         if now_us >= copy.report_us {
             let keys = self.to_report.entry(group).or_default();
             if keys.len() < MULTI_MAX {
@@ -104,9 +109,16 @@ impl Kept {
         Some(got)
     }
 
-    /// Takes the keys in use that the node has not heard of lately, by group.
-    pub(super) fn take_reports(&mut self) -> BTreeMap<u32, Vec<String>> {
-        std::mem::take(&mut self.to_report)
+    /// Takes the keys in use that the node has not heard of lately, by group. The first report has the counts of reads.
+    pub(super) fn take_reports(&mut self, copies: u64) -> Vec<ReportCopies> {
+        if self.to_report.is_empty() && self.reads != [0; 2] {
+            self.to_report.insert(0, Vec::new());
+        }
+        let report = |(group, keys)| {
+            let [missing, found] = std::mem::take(&mut self.reads);
+            ReportCopies { group, copies, keys, found, missing }
+        };
+        std::mem::take(&mut self.to_report).into_iter().map(report).collect()
     }
 
     /// Returns the version of a copy and when its lease expires. Unlike a read, this changes nothing.
@@ -252,7 +264,9 @@ mod tests {
         ["k", "unused"].into_iter().for_each(|key| fetch(&mut kept, key, "v", 1, REPORT_US));
         for (now_us, is_reported) in [(0, true), (REPORT_US - 1, false), (REPORT_US, true)] {
             assert!(read(&mut kept, "k", now_us).is_some());
-            assert_eq!(kept.take_reports().remove(&0), is_reported.then(|| vec!["k".to_owned()]));
+            let keys = Vec::from_iter(is_reported.then(|| "k".to_owned()));
+            assert_eq!(kept.take_reports(7), [ReportCopies { group: 0, copies: 7, keys, found: 1, missing: 0 }]);
+            assert_eq!(kept.take_reports(7), []);
         }
     }
 

@@ -33,7 +33,7 @@ use std::time::Duration;
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::{Instant, sleep};
 
-use crate::cache::{CopiesGone, DropCopies, GetCopy, Got, KeepCopies, ReportCopies};
+use crate::cache::{CopiesGone, DropCopies, GetCopy, Got, KeepCopies};
 use crate::client::mutex::Mutex;
 use crate::command::{RequestHeader, Response};
 use crate::error::Error;
@@ -303,9 +303,9 @@ async fn report(link: Weak<Link>) {
     loop {
         sleep(std::mem::replace(&mut pause, KEEP_EVERY)).await;
         let Some(link) = link.upgrade().filter(|link| link.connection.is_open()) else { return };
-        let reports = link.kept.lock().take_reports();
-        for (group, keys) in reports {
-            let request = ReportCopies { group, copies: link.copies, keys }.into();
+        let reports = link.kept.lock().take_reports(link.copies);
+        for report in reports {
+            let request = report.into();
             if link.connection.call(RequestHeader::default(), &request, clock::now() + 8 * KEEP_EVERY).await.is_err() {
                 pause = REPORT_PAUSE;
             }

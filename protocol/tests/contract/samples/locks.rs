@@ -5,9 +5,9 @@ use trine_protocol::command::RequestHeader;
 use trine_protocol::limits::WAIT_MS_FOREVER;
 use trine_protocol::lock::{
     Acquire, Cancel, Cancelled, ClientExplained, ClientHold, ClientWait, Ending, ExplainClient, ExplainLock, Fence,
-    FenceFor, FencePage, FenceView, Fenced, FencedFor, ForceRelease, ForceReleased, Granted, HolderView, Inspect,
-    ListFences, ListLocks, LockExplained, LockPage, LockView, Mode, Observe, Observed, PrefixUnfenced, Previous,
-    Release, Released, Renew, Unfence, UnfencePrefix, Unfenced, WaiterView,
+    FenceFor, FencePage, FenceView, Fenced, FencedFor, ForceRelease, ForceReleased, Granted, HeldAtLeast, HoldAtLeast,
+    HolderView, Inspect, ListFences, ListLocks, LockExplained, LockPage, LockView, Mode, Observe, Observed,
+    PrefixUnfenced, Previous, Release, Released, Renew, Unfence, UnfencePrefix, Unfenced, WaiterView,
 };
 use trine_protocol::{Request, Response};
 
@@ -73,6 +73,12 @@ pub(super) fn requests(header: RequestHeader, read: RequestHeader) -> Vec<(&'sta
         ("explain client", read, ExplainClient { group: 2, client: client() }.into()),
         ("list locks", read, ListLocks { group: 2, prefix: "billing/".into(), after: lock() }.into()),
         ("observe", read, Observe { lock: lock(), seen: u64::MAX }.into()),
+        (
+            "hold at least",
+            read,
+            HoldAtLeast { lock: "nightly".into(), client: "a".into(), token: 99, at_least_ms: 60_000, also: vec![] }
+                .into(),
+        ),
         ("fence for", read, FenceFor { resource: "billing/disk".into(), token: 99, ttl_ms: 60_000 }.into()),
         ("unfence", header, Unfence { resource: "billing/disk".into(), token: 99 }.into()),
         ("unfence prefix", header, UnfencePrefix { group: 2, prefix: "billing/".into() }.into()),
@@ -152,6 +158,7 @@ answers! {
         ),
         ("answer to list locks", Response::ListLocks(LockPage { locks: vec![view, free], more: true })),
         ("answer to observe", Response::Observe(Observed { client: "c1".into(), token: 99, note: note() })),
+        ("answer to hold at least", Response::HoldAtLeast(HeldAtLeast {})),
         ("answer to fence for", Response::FenceFor(FencedFor { before: 90 })),
         ("answer to unfence", Response::Unfence(Unfenced { token: 99 })),
         ("answer to unfence prefix", Response::UnfencePrefix(PrefixUnfenced { removed: 128, more: true })),

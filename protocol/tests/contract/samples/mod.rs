@@ -7,9 +7,9 @@ use trine_protocol::build::Build;
 use trine_protocol::cache::{
     Add, AddExpiring, Added, AllWrittenBack, CopiesDropped, CopiesGone, CopiesKept, CopiesReported, CopyGot, CopyLease,
     Delete, DeletePrefix, DeletedPrefix, DropCopies, EndFills, Evacuate, Evacuated, Explain, Explained, Filling, Get,
-    GetCopy, GetOrFill, Got, HomeView, KeepCopies, KeyWrite, Keys, KeysWritten, LineState, ListKeys, MultiGet,
-    MultiGot, MultiPut, MultiWritten, OnlyIf, Put, ReportCopies, Source, Transition, Version, WriteBack, WriteBackAll,
-    WriteKeys, Written, WrittenBack,
+    GetCopy, GetOrFill, GetTtl, Got, HomeView, KeepCopies, KeyWatched, KeyWrite, Keys, KeysWritten, LineState,
+    ListKeys, MultiGet, MultiGot, MultiPut, MultiWritten, OnlyIf, Put, PutEphemeral, ReportCopies, SetTtl, Source,
+    Transition, TtlGot, Version, WatchKey, WriteBack, WriteBackAll, WriteKeys, Written, WrittenBack,
 };
 use trine_protocol::cluster::{
     Backup, BackupBegun, BackupNoted, BackupPart, BackupRead, BackupReplica, BackupStands, Examine, Examined,
@@ -269,7 +269,15 @@ fn requests() -> Vec<(String, RequestHeader, Request)> {
         ("evacuate", cache, Evacuate { group: 2, node: text("node2") }.into()),
         ("get copy", cache, GetCopy { key: text("user:123"), copies: 0x1122_3344 }.into()),
         ("keep copies", cache, KeepCopies { group: 2, copies: 0x1122_3344, number: 41 }.into()),
-        ("report copies", cache, ReportCopies { group: 2, copies: 0x1122_3344, keys: vec![text("a")] }.into()),
+        (
+            "report copies",
+            cache,
+            ReportCopies { group: 2, copies: 0x1122_3344, keys: vec![text("a")], found: 90, missing: 10 }.into(),
+        ),
+        ("get ttl", cache, GetTtl { key: text("user:123") }.into()),
+        ("set ttl", cache, SetTtl { key: text("user:123"), ttl_ms: 60_000, ..SetTtl::default() }.into()),
+        ("put ephemeral", cache, put_ephemeral().into()),
+        ("watch key", cache, WatchKey { key: text("user:123"), seen: None, wait_ms: 10_000 }.into()),
         ("drop copies", cache, DropCopies { group: 2, copies: 0x1122_3344, notice: 17 }.into()),
         ("write back", cache, WriteBack { key: text("user:123") }.into()),
         ("write back all", cache, WriteBackAll { group: 2 }.into()),
@@ -418,9 +426,13 @@ answers! {
         ("answer to get copy: not to be kept", Response::GetCopy(CopyGot { got, lease: None })),
         ("answer to keep copies", Response::KeepCopies(CopiesKept { lease: Some(lease) })),
         ("answer to keep copies: over", Response::KeepCopies(CopiesKept { lease: None })),
-("answer to report copies", Response::ReportCopies(CopiesReported {})),
+        ("answer to report copies", Response::ReportCopies(CopiesReported {})),
+        ("answer to get ttl", Response::GetTtl(TtlGot { version: Some(version), ttl_ms: 59_000, ephemeral: false })),
+        ("answer to set ttl", Response::SetTtl(Written { version })),
+        ("answer to put ephemeral", Response::PutEphemeral(Written { version })),
+        ("answer to watch key", Response::WatchKey(KeyWatched { changed: None })),
         ("answer to drop copies", Response::DropCopies(CopiesDropped {})),
-("answer to end fills", Response::EndFills(Keys { keys: vec!["a".into()], more: false })),
+        ("answer to end fills", Response::EndFills(Keys { keys: vec!["a".into()], more: false })),
         ("answer to delete prefix", Response::DeletePrefix(DeletedPrefix { deleted: 2 })),
         ("answer to get, no such key", Response::Get(missing)),
         ("answer to put", Response::Put(Written { version })),
@@ -526,4 +538,9 @@ fn status() -> NodeStatus {
             notices: Vec::new(),
         }),
     }
+}
+
+fn put_ephemeral() -> PutEphemeral {
+    let ends_with = trine_protocol::lock::IfToken { lock: "{hosts}a".into(), token: 99 };
+    PutEphemeral { key: "{hosts}a".into(), value: "10.0.0.1".into(), ends_with, ..PutEphemeral::default() }
 }

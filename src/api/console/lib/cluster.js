@@ -8,7 +8,7 @@ import { may } from "./session.js";
 const SERVICES = {
   queue: /^(Enqueue|Submit|Dequeue|Ack|Nack|Extend|HandOff|Transact|Snooze|GiveBack)/,
   lock: /^(Acquire|Renew|Release|Fence)/,
-  cache: /^(Get|Put$|Delete$|Add|Multi|WriteKeys)/,
+  cache: /^(Get|Put$|PutEphemeral|SetTtl|Delete$|Add|Multi|WriteKeys)/,
 };
 /** Those that go through the log and wait for nothing else. */
 const WRITES = /^(Enqueue|Submit|Ack|Nack|HandOff|Transact|Renew|Release)/;
@@ -19,7 +19,11 @@ export const cluster = () => live("cluster/show", { activity: may("node:metrics"
 function sample(now, before, seconds) {
   const writes = answered(now, before, WRITES);
   const rate = (/** @type {RegExp} */ commands) => sum(answered(now, before, commands)) / seconds;
+  const [found, missing] = [reads(now, before, "found"), reads(now, before, "missing")];
   return {
+    found: found / seconds,
+    missing: missing / seconds,
+    hit_ratio: found + missing > 0 ? found / (found + missing) : undefined,
     sent: messages(now, before, "sent"),
     acknowledged: messages(now, before, "acknowledged"),
     failed: messages(now, before, "failed"),
@@ -45,6 +49,21 @@ function messages(now, before, name) {
       const old = before.groups[group];
       if (!counts || !old?.counts || old.term !== term || counts.at_ms <= old.counts.at_ms) return 0;
       return (Math.max(0, counts[name] - old.counts[name]) * 1_000) / (counts.at_ms - old.counts.at_ms);
+    }),
+  );
+}
+
+/**
+ * The new reads of the cache. A node that has restarted is left out.
+ * @param {Cluster} now
+ * @param {Cluster} before
+ * @param {"found" | "missing"} name
+ */
+function reads(now, before, name) {
+  return sum(
+    now.nodes.map(({ node, cache_reads, uptime_ms = 0 }) => {
+      const old = before.nodes.find((it) => it.node === node);
+      return cache_reads && old?.cache_reads && (old.uptime_ms ?? 0) <= uptime_ms ? cache_reads[name] - old.cache_reads[name] : 0;
     }),
   );
 }

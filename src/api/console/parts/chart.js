@@ -26,11 +26,13 @@ function ceiling(value) {
  * @param {[figure: string, label: string, tone: string][]} lines
  * @param {(value: number) => string} format
  * @param {number} topMin The end of the axis without data.
+ * @param {number} topMax The end of an axis of shares.
  */
-export function chart(title, unit, samples, lines, format, topMin = 1) {
+export function chart(title, unit, samples, lines, format, topMin = 1, topMax = Infinity) {
   const endMs = samples.at(-1)?.atMs ?? 0;
   const spanMs = Math.max(SPAN_MS_MIN, endMs - (samples[0]?.atMs ?? 0));
-  const top = ceiling(Math.max(topMin, ...samples.flatMap(({ figures }) => lines.map(([name]) => (figures[name] ?? 0) * 1.05))));
+  const highest = Math.max(topMin, ...samples.flatMap(({ figures }) => lines.map(([name]) => (figures[name] ?? 0) * 1.05)));
+  const top = Math.min(topMax, ceiling(highest));
   const x = (/** @type {Sample} */ sample) => 100 - ((endMs - sample.atMs) / spanMs) * 100;
   const share = pointer?.title === title ? pointer.share : undefined;
   const distance = (/** @type {Sample} */ sample) => Math.abs(x(sample) - 100 * (share ?? 1));

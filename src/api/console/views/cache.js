@@ -1,15 +1,37 @@
 // The keys of the cache by prefix, beside the chosen one.
 
+import { cluster } from "../lib/cluster.js";
 import { h } from "../lib/dom.js";
-import { counted, visible } from "../lib/format.js";
+import { counted, short, visible } from "../lib/format.js";
 import { live } from "../lib/live.js";
 import { here, href } from "../lib/route.js";
 import { may } from "../lib/session.js";
 import { empty, forbidden, heading, loaded } from "../parts/basics.js";
+import { chart } from "../parts/chart.js";
 import { filter, pager } from "../parts/table.js";
 import { keyActions, keyDetails, states } from "./key.js";
 
 const PAGE = 100;
+
+const percent = (/** @type {number} */ share) => `${Math.round(share * 1_000) / 10} %`;
+
+/** The reads of all applications. */
+function hitRatio() {
+  const { data, samples } = cluster();
+  const total = (/** @type {"found" | "missing"} */ name) => data?.nodes.reduce((all, it) => all + (it.cache_reads?.[name] ?? 0), 0) ?? 0;
+  const reads = total("found") + total("missing");
+  const about = reads > 0 ? `${percent(total("found") / reads)} since the nodes started` : "no reads yet";
+  /** @type {[string, string, string][]} */
+  const lines = [
+    ["found", "Found", "ready"],
+    ["missing", "Missing", "delayed"],
+  ];
+  return h(
+    "div.columns",
+    chart("Hit ratio", about, samples, [["hit_ratio", "Found", "ready"]], percent, 1, 1),
+    chart("Reads", "per second", samples, lines, short),
+  );
+}
 
 /** @param {string | undefined} key */
 export function cacheView(key) {
@@ -23,6 +45,7 @@ export function cacheView(key) {
     key
       ? heading(key, { trail: [["Cache", href(["cache"], query)]], actions: keyActions(key) })
       : heading("Cache", { about: "Every node is a cache, and all of them are coherent." }),
+    !key && may("node:metrics") && hitRatio(),
     h(
       "div.browser",
       { class: key && "chosen" },

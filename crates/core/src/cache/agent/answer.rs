@@ -13,7 +13,7 @@ use crate::cache::steps::StepsDone;
 use crate::ids::{Index, NodeId};
 use crate::marks::{Rare, mark};
 
-use super::serve::{got, written};
+use super::serve::{got, ttl_got, written};
 use super::slot::{CacheOperation, Clean, Leaving, State};
 use super::{Agent, AgentTurn};
 
@@ -108,6 +108,7 @@ impl Agent {
         }
         let left_ms = fill.left_ms.filter(|_| !bugs::has(Bug::LineOutlivesValue));
         let until_us = left_ms.map_or(u64::MAX, |ms| reading.asked_us.saturating_add(self.config.line_life_us(ms)));
+        let expires_us = left_ms.map_or(u64::MAX, |ms| turn.now_us.saturating_add(ms.saturating_mul(1_000)));
         let is_over = turn.now_us >= until_us;
         let kept = if poisoned || is_over { LineState::I } else { fill.state };
         let usable = match kept {
@@ -126,12 +127,19 @@ impl Agent {
             if operation == CacheOperation::WriteBack {
                 let answer = self.written_last(key, fill.writer, kept);
                 self.reply(turn, caller, answer);
+            } else if operation == CacheOperation::GetTtl {
+                let answer = ttl_got(&fill.value, expires_us, turn.now_us);
+                self.reply(turn, caller, Ok(answer));
             } else {
                 self.answer_read(turn, key, caller, &operation, got(&fill.value, kept, Source::MainMemory));
             }
         }
         if kept != LineState::I {
-            self.keep_copy(turn, key, Clean { state: kept, value: fill.value, writer: fill.writer, until_us });
+            self.keep_copy(
+                turn,
+                key,
+                Clean { state: kept, value: fill.value, writer: fill.writer, until_us, expires_us },
+            );
         }
         self.serve_waiting(turn, key);
     }
@@ -171,6 +179,8 @@ impl Agent {
                 MutationKind::Put { value, content_type, .. } => (Some(value), content_type),
                 MutationKind::Delete => (None, String::new()),
                 MutationKind::Add(_) | MutationKind::AddExpiring { .. } => (grant.sum.map(decimal), String::new()),
+                // These write through.
+                MutationKind::SetTtl(_) | MutationKind::PutEphemeral { .. } => return self.serve_waiting(turn, key),
             };
             self.own(turn, key, Versioned { content_type, ..Versioned::new(version, value) });
         }
@@ -248,8 +258,8 @@ impl Agent {
         let is_newest = ended.version == last && leaving.value.value.is_some();
         let may_keep = ended.state != LineState::I && self.lease.tag() == Some(ended.tag) && !leaving.poisoned;
         if may_keep && is_newest {
-            let writer = Some(self.node);
-            self.keep_copy(turn, key, Clean { state: ended.state, value: leaving.value, writer, until_us: u64::MAX });
+            let (writer, until_us, expires_us) = (Some(self.node), u64::MAX, u64::MAX);
+            self.keep_copy(turn, key, Clean { state: ended.state, value: leaving.value, writer, until_us, expires_us });
         } else {
             self.set(key, State::Invalid);
         }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use trine_protocol::cache::{Added, Got, LineState, Source, Version, Written, WrittenBack};
+use trine_protocol::cache::{Added, Got, LineState, Source, TtlGot, Version, Written, WrittenBack};
 use trine_protocol::{Error, ErrorCode, Response};
 
 use crate::bugs::{self, Bug};
@@ -28,7 +28,7 @@ impl Agent {
             let error = self.no_lease();
             return turn.out.reply.push((caller, Err(error)));
         }
-        if self.draining && !matches!(operation, CacheOperation::Get | CacheOperation::GetOrFill(_)) {
+        if self.draining && matches!(operation, CacheOperation::Write(_) | CacheOperation::WriteBack) {
             let error = Error::new(ErrorCode::ShuttingDown, format!("{} is about to stop", self.node));
             return turn.out.reply.push((caller, Err(error)));
         }
@@ -143,7 +143,10 @@ impl Agent {
         match self.slots.get(key).map(|slot| &slot.state) {
             Some(State::Invalid) => match operation {
                 CacheOperation::Write(mutation) => self.ask_to_write(turn, key, caller, mutation.clone()),
-                CacheOperation::Get | CacheOperation::GetOrFill(_) | CacheOperation::WriteBack => {
+                CacheOperation::Get
+                | CacheOperation::GetOrFill(_)
+                | CacheOperation::GetTtl
+                | CacheOperation::WriteBack => {
                     self.ask_to_read(turn, key);
                     false
                 }
@@ -168,13 +171,18 @@ impl Agent {
                 self.count_visit(slot);
                 self.answer_read(turn, key, caller, operation, answer);
             }
+            CacheOperation::GetTtl => {
+                let answer = ttl_got(&clean.value, clean.expires_us, turn.now_us);
+                self.reply(turn, caller, Ok(answer));
+            }
             CacheOperation::WriteBack => {
                 let answer = self.written_last(key, clean.writer, clean.state);
                 self.reply(turn, caller, answer);
             }
             CacheOperation::Write(mutation) => match mutation.apply_to(key, &clean.value) {
-                Ok(_) => return self.ask_to_write(turn, key, caller, mutation.clone()),
-                Err(error) => self.reply(turn, caller, Err(error)),
+                // Only the home knows whether the grant of an ephemeral value has just ended.
+                Err(error) if !clean.value.is_ephemeral() => self.reply(turn, caller, Err(error)),
+                _ => return self.ask_to_write(turn, key, caller, mutation.clone()),
             },
         }
         true
@@ -188,6 +196,10 @@ impl Agent {
                 let answer = got(&owned.value, LineState::M, Source::LocalCache);
                 self.count_visit(slot);
                 self.answer_read(turn, key, caller, operation, answer);
+            }
+            CacheOperation::GetTtl => {
+                let answer = ttl_got(&owned.value, u64::MAX, turn.now_us);
+                self.reply(turn, caller, Ok(answer));
             }
             CacheOperation::WriteBack => {
                 self.leave(turn, key, None);
@@ -429,6 +441,13 @@ impl Agent {
 pub(super) fn got(value: &Versioned, state: LineState, source: Source) -> Got {
     let content_type = value.content_type.clone();
     Got { value: value.value.clone(), version: value.version, state, source, content_type }
+}
+
+/// The answer to the question when a value ends.
+pub(super) fn ttl_got(value: &Versioned, expires_us: u64, now_us: u64) -> Response {
+    let ttl_ms = if expires_us == u64::MAX { 0 } else { (expires_us.saturating_sub(now_us) / 1_000).max(1) };
+    let version = value.value.as_ref().map(|_| value.version);
+    Response::GetTtl(TtlGot { version, ttl_ms, ephemeral: value.is_ephemeral() })
 }
 
 /// The answer to a write; with the sum if it was an addition.

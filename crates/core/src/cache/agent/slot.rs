@@ -19,6 +19,8 @@ pub enum CacheOperation {
     Get,
     /// Read the key, or get the right to fill it for so many milliseconds if it does not exist.
     GetOrFill(u32),
+    /// Read when the key ends.
+    GetTtl,
     /// Write the key.
     Write(Mutation),
     /// Write the key back, if this node wrote it last.
@@ -29,7 +31,7 @@ impl CacheOperation {
     /// Its name, for the history that a person reads.
     pub(super) fn name(&self) -> &'static str {
         match self {
-            Self::Get => "Get",
+            Self::Get | Self::GetTtl => "Get",
             Self::GetOrFill(_) => "GetOrFill",
             Self::Write(_) => "a write",
             Self::WriteBack => "WriteBack",
@@ -81,6 +83,8 @@ pub(super) struct Clean {
     pub(super) writer: Option<NodeId>,
     /// The value may have expired from this instant on.
     pub(super) until_us: u64,
+    /// The value expires at this instant if all clocks have the same speed.
+    pub(super) expires_us: u64,
 }
 
 /// A node repeats the request until it is answered, and the answer to any duplicate counts: the next one may leave

@@ -52,7 +52,8 @@ impl Memory {
     /// `Overloaded` while the page begins with more expired keys than one step may look at.
     pub fn list(&self, prefix: &str, after: &str, now: Clocks) -> Result<Keys, Error> {
         let mut all = self.keys(prefix, after);
-        let live = all.by_ref().take(LIST_LOOKS_MAX).filter(|(_, cell)| !now.with_outage().is_past(cell.expires_ms));
+        let live =
+            all.by_ref().take(LIST_LOOKS_MAX).filter(|(_, cell)| !self.is_over(cell.expires_ms, now.with_outage()));
         let keys: Vec<String> = live.take(KEYS_MAX).map(|(key, _)| key.to_owned()).collect();
         let more = all.next().is_some();
         if more && keys.is_empty() {

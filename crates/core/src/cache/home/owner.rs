@@ -8,6 +8,7 @@ use trine_protocol::{Error, ErrorCode};
 use crate::bugs::{self, Bug};
 use crate::cache::memory::{Command, Memory, Owner, WriteBack};
 use crate::cache::message::{LeaseTag, Snooped, ToNode, Versioned};
+use crate::cache::mutation::MutationKind;
 use crate::ids::{Index, NodeId};
 use crate::marks::{Rare, mark};
 
@@ -128,8 +129,10 @@ impl Home {
                 Some(newest) => mutation.apply_to(key, newest),
                 None => mutation.apply_to(key, &turn.memory.stored(key)),
             };
-            // A write that is not allowed is refused later, when the value that forbids it is in main memory.
+            // A write that is not allowed is refused later, when the value that forbids it is in main memory. A new time
+            // to live waits for that too.
             if let Ok(new) = new
+                && !matches!(mutation.kind, MutationKind::SetTtl(_))
                 && mutation.fill == 0
             {
                 let request = entry.transaction.take().expect("looked at above").request;

@@ -15,7 +15,7 @@ use trine_protocol::{Error, ErrorCode};
 use crate::bugs::{self, Bug};
 use crate::cache::memory::{Command, Own, Remove};
 use crate::cache::message::{FillAnswer, ToNode};
-use crate::cache::mutation::{Mutation, MutationKind, NewValue};
+use crate::cache::mutation::{Expires, Mutation, MutationKind, NewValue};
 use crate::ids::NodeId;
 use crate::ledger::Table;
 use crate::marks::{Rare, mark};
@@ -35,9 +35,10 @@ pub(super) fn was_refused(key: &str, mutation: &Mutation) -> Error {
         MutationKind::Add(_) | MutationKind::AddExpiring { .. } => {
             (ErrorCode::NotANumber, "the value was not a number")
         }
-        MutationKind::Put { .. } | MutationKind::Delete => {
-            (ErrorCode::ConditionFailed, "the write's condition did not hold")
-        }
+        MutationKind::Put { .. }
+        | MutationKind::PutEphemeral { .. }
+        | MutationKind::Delete
+        | MutationKind::SetTtl(_) => (ErrorCode::ConditionFailed, "the write's condition did not hold"),
     };
     Error::new(code, format!("key '{key}': {what} when it was first checked, and that answer was lost"))
 }
@@ -48,7 +49,14 @@ impl Home {
         let RequestKind::Write { mutation, .. } = &request.kind else { return };
         let new = self
             .check_fill_right(turn.leader, key, mutation.fill)
-            .and_then(|()| mutation.apply_to(key, &self.newest(turn.memory, key)));
+            .and_then(|()| mutation.apply_to(key, &self.newest(turn.memory, key)))
+            .map(|new| match mutation.kind {
+                // The entry needs the value only if that comes from Redis.
+                MutationKind::SetTtl(ttl_ms) if turn.memory.is_authoritative(key) => {
+                    NewValue { value: None, content_type: String::new(), expires: Expires::Anew(ttl_ms), sum: None }
+                }
+                _ => new,
+            });
         match new {
             Ok(new) => self.invalidate_and_own(turn, key, request, new, None),
             Err(error) => self.refuse_write(turn, key, request, error),

@@ -195,7 +195,7 @@ impl Memory {
         if let Some(put) = write.put() {
             stored.value = Some(put.value.clone());
             stored.content_type.clone_from(&put.content_type);
-            stored.expires_ms = if put.ttl_ms == 0 { 0 } else { self.expiry(at, put.ttl_ms) };
+            stored.expires_ms = self.expiry(at, put.ttl_ms);
         }
         let old = (growth.more == 0).then(|| self.cells.get(write.key())).flatten();
         let identity = old.map_or_else(|| self.ledger.identity(), |old| old.parts().identity());

@@ -1,5 +1,6 @@
 //! The sums of the evictable values. They depend on this node's settings, so no entry's result depends on them.
 
+use crate::cache::clocks::EPHEMERAL_BASE;
 use crate::ledger::{Identity, Ledger, Table, Usage};
 
 use super::packed::Parts;
@@ -26,9 +27,9 @@ impl Evictable {
         self.prefixes.iter().any(|prefix| key.starts_with(prefix.as_str()))
     }
 
-    /// Whether a cell has an evictable value.
+    /// Whether a cell has an evictable value. The end of an ephemeral one would say that its writer is gone.
     pub fn has(&self, key: &str, cell: &Summary) -> bool {
-        cell.has_value && (cell.evictable || self.has_prefix_of(key))
+        cell.has_value && cell.expires_ms < EPHEMERAL_BASE && (cell.evictable || self.has_prefix_of(key))
     }
 
     /// The bytes that an identity pays for; for nobody, all of them.

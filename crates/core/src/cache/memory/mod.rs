@@ -11,12 +11,15 @@
 //! | `cell`, `packed`, `table` | a key's cell: as a value, in one allocation, and among the others |
 //! | `slabs` | the cells on disk |
 //! | `files` | large values, which are on disk only |
+//! | `expiry`, `ephemeral` | when values end: by time, or with the grant of a lock |
 //! | `evictable` | how much may be evicted |
 //! | `redis` | what Redis lacks |
 
 mod batch;
 mod cell;
+mod ephemeral;
 mod evictable;
+mod expiry;
 mod files;
 mod packed;
 mod redis;
@@ -39,6 +42,7 @@ use crate::record::{self, BadRecord, Change, prefix};
 pub(super) use batch::size_of;
 pub use batch::{Batch, BatchDone};
 pub use cell::{Cell, Filed, Owner, Summary};
+pub(super) use ephemeral::expiry_of_grant;
 pub use evictable::Evictable;
 pub use files::FILED_BYTES_MIN;
 use files::{Files, PACKED_KEY};
@@ -48,7 +52,7 @@ pub use redis::{Lacking, REDIS_KEY};
 use slabs::Slabs;
 use table::{Cells, Entry};
 
-use super::clocks::{Clocks, SPAN_BASE_MS};
+use super::clocks::Clocks;
 use super::message::{Versioned, WriteId};
 use super::mutation::Expires;
 use super::steps::{Steps, StepsDone};
@@ -107,7 +111,7 @@ pub struct Own {
     pub incarnation: Incarnation,
     /// The write that the command carries.
     pub write: WriteId,
-    /// The value that it writes; None deletes the key.
+    /// The value that it writes; None deletes the key, except with [`Expires::Anew`].
     pub value: Option<Bytes>,
     /// Epoch of the ownership that this one replaces: void if another one is in force.
     pub replaces: Option<Index>,
@@ -251,6 +255,8 @@ pub struct Memory {
     applied: Index,
     /// The values that expire, by time, without those that Redis has.
     expiring: BTreeSet<(u64, String)>,
+    /// The expiries of the ephemeral values whose grant has ended.
+    pub(crate) ended_grants: BTreeSet<u64>,
     /// Whether a time to live in the current entry counts in span time.
     counts_outages: bool,
     evictable: Evictable,
@@ -303,16 +309,6 @@ impl Memory {
         self.applied = index;
     }
 
-    /// Says whether a time to live in the current entry counts in span time.
-    pub fn set_counts_outages(&mut self, counts: bool) {
-        self.counts_outages = counts;
-    }
-
-    fn expiry(&self, at: At, ttl_ms: u64) -> u64 {
-        let now_ms = if self.counts_outages { SPAN_BASE_MS.saturating_add(at.span_ms) } else { at.stamp_ms };
-        now_ms.saturating_add(ttl_ms)
-    }
-
     /// Whether the key's ownership has changed since the write was proposed.
     pub fn is_void(&self, own: &Own) -> bool {
         self.owner(&own.key).map(|owner| owner.epoch) != own.replaces
@@ -330,6 +326,7 @@ impl Memory {
             Expires::Never => 0,
             Expires::In(ttl_ms) => self.expiry(at, ttl_ms),
             Expires::At(expires_ms) => expires_ms,
+            Expires::Anew(ttl_ms) => return self.set_ttl(at, own, ttl_ms),
         };
         let owns = !own.through && expires_ms == 0;
         let Own { node, incarnation, write, sum, .. } = *own;
@@ -377,14 +374,6 @@ impl Memory {
             self.put(&key, Cell { owner: None, ..cell });
         }
         Applied::Released
-    }
-
-    fn remove_expired(&mut self, index: Index, remove: &Remove) -> Applied {
-        let is_meant = |cell: &Cell| cell.owner.is_none() && cell.stored.version == remove.version;
-        let Some(cell) = self.cell(&remove.key).filter(is_meant) else { return Applied::Void };
-        let stored = Versioned::new(Version { epoch: index, count: 0 }, None);
-        self.put(&remove.key, Cell { identity: cell.identity, ..Cell::new(stored, cell.writer) });
-        Applied::Removed
     }
 
     /// The keys that have an owner, in order.
@@ -452,21 +441,10 @@ impl Memory {
             }
             self.redis.inserted(key, &new, owner.is_some());
         }
+        if let Some((old, _)) = old.as_ref().filter(|_| !self.ended_grants.is_empty()) {
+            self.forget_expiry(old.parts().expires_ms);
+        }
         old.map(|(old, _)| old)
-    }
-
-    /// The keys that have expired, without those that Redis has.
-    pub fn expired(&self, now: Clocks) -> impl Iterator<Item = &String> {
-        // A group that was restored without its Redis has such keys, too, and nothing else removes them.
-        let formerly_in_redis = (!self.is_backed_by_redis()).then(|| self.expired_in_redis(now));
-        now.overdue(&self.expiring).chain(formerly_in_redis.into_iter().flatten())
-    }
-
-    /// Whether a key still has a value that has expired.
-    pub fn has_expired(&self, key: &str, now: Clocks) -> bool {
-        // Most of the time no key has, and that is quicker to see.
-        self.expired(now).chain(self.expired_in_redis(now)).next().is_some()
-            && self.summary(key).is_some_and(|cell| now.is_past(cell.expires_ms))
     }
 
     /// The keys that begin with `prefix` and come after `after`, in order. Includes deleted keys that have an owner.

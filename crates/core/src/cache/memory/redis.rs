@@ -16,7 +16,7 @@ use crate::bugs::{self, Bug};
 use crate::record::{self, Change, prefix};
 
 use super::packed::{Packed, Parts};
-use super::{Applied, Cell, Clocks, Memory, Remove};
+use super::{Applied, Cell, Memory, Remove};
 
 /// The record that says that the group uses Redis. It sorts between the generation and the members of the bus.
 pub const REDIS_KEY: &[u8] = &[prefix::META, b'm', b'a', b'i', b'n'];
@@ -31,7 +31,7 @@ pub(super) struct RedisBacking {
     /// Keys without an owner whose deletion Redis lacks.
     deletions: BTreeSet<(Version, String)>,
     /// Values that expire and that Redis has, by time.
-    expiring: BTreeSet<(u64, String)>,
+    pub(super) expiring: BTreeSet<(u64, String)>,
 }
 
 /// The change that Redis may lack. A full Redis refuses values, and takes deletions.
@@ -108,11 +108,6 @@ impl Memory {
         !self.redis.enabled || self.cells.get(key).is_some_and(is_newer)
     }
 
-    /// The keys whose value has expired and is in Redis.
-    pub fn expired_in_redis(&self, now: Clocks) -> impl Iterator<Item = &String> {
-        now.overdue(&self.redis.expiring)
-    }
-
     pub(super) fn use_redis(&mut self) -> Applied {
         if !self.redis.enabled {
             self.redis.enabled = true;
@@ -142,7 +137,7 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::cache::memory::{Command, Own};
+    use crate::cache::memory::{Clocks, Command, Own};
     use crate::cache::message::WriteId;
     use crate::cache::mutation::Expires;
     use crate::ids::{At, Incarnation, NodeId};

@@ -134,7 +134,7 @@ impl Bench {
                 let mode = match mode {
                     0 | 1 => Mode::Exclusive,
                     2 => Mode::Shared,
-                    _ => Mode::Permits { count: 1 + u32::from(more % 2), of: 3 },
+                    _ => Mode::Permits { count: 1 + u32::from(more % 2), of: 2 + u32::from(more % 3) },
                 };
                 let mut locks: Vec<String> = locks.iter().map(|lock| name(*lock)).collect();
                 locks.dedup();

@@ -6,7 +6,8 @@ use std::fmt::Write as _;
 
 use trine_protocol::limits::WAIT_MS_FOREVER;
 use trine_protocol::lock::{
-    Acquire, Cancel, Fence, FenceFor, ForceRelease, ListFences, Mode, Release, Renew, Unfence, UnfencePrefix,
+    Acquire, Cancel, Fence, FenceFor, ForceRelease, HoldAtLeast, ListFences, Mode, Release, Renew, Unfence,
+    UnfencePrefix,
 };
 
 use super::disk::Disk;
@@ -73,6 +74,8 @@ enum Step {
     Back { lock: String, client: String, token: String },
     /// `force LOCK`
     Force(String),
+    /// `least LOCK CLIENT TOKEN MS`
+    Least { lock: String, client: String, token: String, ms: u32 },
     /// `fence RESOURCE TOKEN [ttl=]`
     Fence {
         resource: String,
@@ -391,6 +394,13 @@ impl goldenscript::Runner for Runner {
                     state.release_unwanted(at, &cancel, of);
                     format!("{}: {} given back\n", at.index, token(of))
                 }))
+            }
+            Step::Least { lock, client, token, ms } => {
+                let (lock, client, token) = (expand(lock), expand(client), parse_token(token)?);
+                self.command(
+                    None,
+                    &Command::HoldAtLeast(HoldAtLeast { lock, client, token, at_least_ms: *ms, also: vec![] }),
+                )
             }
             Step::Force(lock) => self.command(None, &Command::ForceRelease(ForceRelease { lock: expand(lock) })),
             Step::Fence { resource, token, ttl: Some(ttl_ms) } => self.command(

@@ -10,14 +10,18 @@
 //! | `eviction` | the room on the replicas, and the counts of reads |
 //! | `files` | reads large values, and slabs of cells, from the state store |
 //! | [`redis`] | the leader's connection to Redis, if the cache's values are there |
+//! | `watches` | reads the keys for whose change clients wait |
 
 pub(super) mod batches;
 pub(super) mod client_copies;
 pub(super) mod eviction;
 pub(super) mod files;
 pub mod redis;
+mod watches;
 
-use trine_protocol::cache::{Add, AddExpiring, Delete, EndFills, Evacuated, Explained, ListKeys, Put};
+use trine_protocol::cache::{
+    Add, AddExpiring, Delete, EndFills, Evacuated, Explained, ListKeys, Put, PutEphemeral, SetTtl,
+};
 use trine_protocol::queue::CacheWrite;
 use trine_protocol::{Error, ErrorCode, Request, Response, requests};
 
@@ -53,6 +57,7 @@ impl Replica {
                 _ => {}
             }
         }
+        out.retract.iter().chain(&out.publish).for_each(|change| self.watches.line_changed(change));
         step.effects.retract.extend(out.retract);
         step.effects.publish.extend(out.publish);
         step.journal.extend(out.journal);
@@ -80,6 +85,7 @@ impl Replica {
     /// The state of a key at this node's agent and, if this node leads, at the home.
     pub(crate) fn explain(&mut self, step: &mut Step, key: &str) -> Explained {
         let mut explained = self.agent.explain(key, step.now.mono_us);
+        explained.waiting += self.watches.count(key) as u32;
         self.with_home(step, |home, turn| explained.home = Some(Box::new(home.explain(key, turn.memory, turn.leader))));
         explained
     }
@@ -240,6 +246,16 @@ pub(crate) fn operation_of(request: &Request, payer: Payer) -> Option<(String, c
             let add = Mutation::of(MutationKind::AddExpiring { by: *by, ttl_ms: *ttl_ms });
             (key, cache::CacheOperation::Write(Mutation { if_token: if_token.clone(), payer, ..add }))
         }
+        Request::GetTtl(get) => (&get.key, cache::CacheOperation::GetTtl),
+        Request::SetTtl(SetTtl { key, ttl_ms, if_version, if_token }) => {
+            let set = Mutation::set_ttl(*ttl_ms, *if_version);
+            (key, cache::CacheOperation::Write(Mutation { if_token: if_token.clone(), payer, ..set }))
+        }
+        Request::PutEphemeral(put) => {
+            let PutEphemeral { value, ends_with, only_if, content_type, .. } = put.clone();
+            let write = Mutation::of(MutationKind::PutEphemeral { value, content_type });
+            (&put.key, cache::CacheOperation::Write(Mutation { only_if, if_token: Some(ends_with), payer, ..write }))
+        }
         Request::Transact(transact) => {
             let mut steps = Box::new(transact.clone());
             return Some(write(*steps.write.take()?, Some(Steps(steps)), payer));
@@ -249,6 +265,7 @@ pub(crate) fn operation_of(request: &Request, payer: Payer) -> Option<(String, c
         Request::KeepCopies(_)
         | Request::DropCopies(_)
         | Request::ReportCopies(_)
+        | Request::WatchKey(_)
         | Request::Explain(_)
         | Request::WriteBackAll(_) => {
             return None;

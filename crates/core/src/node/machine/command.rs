@@ -263,6 +263,7 @@ impl Once {
             Operation::Queue(command) => command.row().level().max(command.spec().level()),
             Operation::Lock(command) => command.row().level().max(command.spec().level()),
             Operation::Write(_) => level::CACHE_BATCHES,
+            Operation::Own(own) if own.expires.level() > level::FIRST => own.expires.level(),
             Operation::Transact(_) | Operation::Own(cache::Own { steps: Some(_), .. }) => level::TRANSACTS,
             Operation::Reshape(Reshape { change: Reshaping::Upgrade(level), .. }) => *level,
             Operation::Own(_) | Operation::KeepAlive | Operation::Reshape(_) | Operation::HandOff(_) => level::FIRST,
@@ -408,7 +409,8 @@ impl Operation {
             Self::Transact(transact) => transact.effect(),
             Self::Own(own) => {
                 let steps = self.transact().map_or(Effect::NONE, Spec::effect);
-                let has_spans = steps.has_spans || matches!(own.expires, cache::Expires::In(_));
+                let has_spans =
+                    steps.has_spans || matches!(own.expires, cache::Expires::In(_) | cache::Expires::Anew(1..));
                 Effect { if_token: own.if_token.as_ref(), has_spans, ..steps }
             }
             Self::Write(batch) => {

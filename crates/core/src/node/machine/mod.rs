@@ -10,11 +10,13 @@
 //! | `command` | the commands in the log, and their results |
 //! | `session`, [`session_id`] | execute each command once, and tie a session to its owner |
 //! | `transaction` | changes queues, locks and the cache atomically |
+//! | `locks` | what the locks mean for sessions and for ephemeral values |
 //! | `body` | message bodies, which stay on disk |
 //! | [`rehearsal`] | a feature level for testing the next upgrade |
 
 pub(super) mod body;
 pub(super) mod command;
+mod locks;
 pub mod rehearsal;
 pub(super) mod session;
 pub mod session_id;
@@ -135,6 +137,7 @@ impl Machine {
         let finished = self.queue.finish_restore_part(finishing, messages_max)?;
         if finished {
             self.memory.advance(self.applied.index);
+            self.memory.ended_grants = self.ended_grants();
         }
         Ok(finished)
     }
@@ -247,12 +250,13 @@ impl Machine {
         let budgeted = level >= level::GRADUAL;
         self.queue.set_budgeted(budgeted);
         self.queue.set_old_rules(level < level::PROGRESS);
+        self.lock.set_fixed_sizes(level < level::RESIZES);
         self.queue.expire(at.stamp_ms, at.span_ms);
         let steps_max = if budgeted { lock::ENDINGS_MAX } else { usize::MAX };
         let due = self.sessions.due(at.stamp_ms, steps_max);
         let ended = self.lock.expire_part(at, &due, steps_max);
         self.sessions.end(&due[..ended]);
-        self.store_finished_waits();
+        self.follow_locks();
     }
 
     /// Whether the last entry left work that was due by log time.
@@ -347,7 +351,7 @@ impl Machine {
                 Outcome::Once { result, repeated: false }
             }
         };
-        self.store_finished_waits();
+        self.follow_locks();
         outcome
     }
 
@@ -374,53 +378,6 @@ impl Machine {
         }
     }
 
-    /// Executes a lock's command. A cancel refers to another command of its session, which may already have been
-    /// executed, or may still arrive.
-    fn execute_lock(&mut self, at: At, by: lock::Caller, command: &lock::Command) -> Result<lock::Answer, Error> {
-        let answer = self.lock.apply(at, by, command)?;
-        let (lock::Command::Cancel(cancel), lock::Answer::Cancelled(cancelled)) = (command, &answer) else {
-            return Ok(answer);
-        };
-        if cancelled.was_waiting {
-            return Ok(answer);
-        }
-        let earlier = self.sessions.result(by.session, cancel.sequence).cloned();
-        let mut cancelled = cancelled.clone();
-        match earlier {
-            Some(Ok(Answer::Lock(lock::Answer::Granted(granted)))) if cancel.give_back => {
-                match granted.depth {
-                    0 | 1 => self.lock.release_unwanted(at, cancel, granted.token),
-                    // The client had entered a grant that it held already. That grant stays, one level less deep.
-                    _ => self.lock.undo_reentry(cancel, granted.token),
-                }
-            }
-            Some(Ok(Answer::Lock(lock::Answer::Granted(granted)))) => cancelled.token = granted.token,
-            Some(_) => {}
-            None => {
-                let what = format!("the wait for lock '{}' was cancelled before it came", cancel.lock);
-                let error = Error::new(ErrorCode::WaitCancelled, what);
-                self.sessions.preset_result(by.session, cancel.sequence, Err(error));
-            }
-        }
-        Ok(lock::Answer::Cancelled(cancelled))
-    }
-
-    /// Replaces the stored answer `Waiting` of each wait that has ended.
-    fn store_finished_waits(&mut self) {
-        for lock::EndedWait { session, sequence, result } in self.lock.take_ended_waits() {
-            let result = result.map(Answer::Lock);
-            if !bugs::has(Bug::GrantNotKept) {
-                self.sessions.replace_result(session, sequence, result.clone());
-            }
-            self.finished_waits.push((session, sequence, result));
-        }
-    }
-
-    /// The waits that ended since the last call, as (session, sequence, result). Call this after every entry.
-    pub fn take_finished_waits(&mut self) -> Vec<(u64, u64, Stored)> {
-        std::mem::take(&mut self.finished_waits)
-    }
-
     fn reshape(&mut self, at: At, reshape: &Reshape) -> Result<Index, Error> {
         if self.roster.version == 0 {
             let message = "the cluster has just begun, and has no list of nodes yet";
@@ -428,22 +385,6 @@ impl Machine {
         }
         self.changed.insert(ROSTER_KEY);
         self.roster.apply(at.index, reshape)
-    }
-
-    /// Checks the invariants of the locks, and that sessions and locks agree on who waits. For tests and the simulator.
-    ///
-    /// # Panics
-    /// If one does not hold: that is a bug of this module or of one below.
-    pub fn check_invariants(&self) {
-        self.lock.check_invariants();
-        let waiting: Vec<(u64, u64)> = self.sessions.waiting().collect();
-        assert_eq!(waiting.len() as u64, self.lock.stats().waiting, "{waiting:?} wait by the table of sessions");
-        for (session, sequence) in waiting {
-            assert!(
-                self.lock.is_waiting(session, sequence),
-                "command {sequence} of session {session} waits for nothing"
-            );
-        }
     }
 
     /// The list of nodes. That of group 0 is the cluster's.

@@ -46,7 +46,7 @@ impl Claim {
             OpenSession(_) | KeepAlive(_) | Reshape(_) | Enqueue(_) | HandOff(_) | Transact(_) | Renew(_) | Get(_)
             | Put(_) | Delete(_) | WriteBack(_) | WriteBackAll(_) | Add(_) | AddExpiring(_) | MultiGet(_)
             | MultiPut(_) | WriteKeys(_) | DeletePrefix(_) | Explain(_) | GetCopy(_) | KeepCopies(_)
-            | DropCopies(_) | ReportCopies(_) => return None,
+            | DropCopies(_) | ReportCopies(_) | GetTtl(_) | SetTtl(_) | PutEphemeral(_) | WatchKey(_) => return None,
             requests!(Queue, Lock, Read, Leader, Node, Connection) => return None,
         })
     }
@@ -118,6 +118,11 @@ pub(crate) fn nack(queue: &str, receipt: Receipt) -> Request {
 pub(crate) fn cancellation(acquire: &Acquire, sequence: u64) -> Cancel {
     let Acquire { lock, client, also, .. } = acquire.clone();
     Cancel { lock, client, also, sequence, give_back: true }
+}
+
+/// Whether the replica has to hear that the client is gone, although the request may have no [`Claim`].
+pub fn follows_client(request: &Request) -> bool {
+    matches!(request, Request::Acquire(_) | Request::Receive(_) | Request::WatchKey(_))
 }
 
 /// Whether a request can win something.

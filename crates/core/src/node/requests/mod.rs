@@ -35,10 +35,13 @@ mod table;
 mod wait_sessions;
 mod waits;
 
+use std::sync::Arc;
+
 use trine_protocol::cluster::{Backup, BackupReplica};
 use trine_protocol::command::AnsweredBy;
 use trine_protocol::{Error, ErrorCode, Request, Response};
 
+use crate::cache::LOOK_US_MAX;
 use crate::ids::{NodeId, Term};
 use crate::ledger::{Payer, Usage};
 use crate::level;
@@ -101,6 +104,16 @@ impl ClientRequests {
     /// Notes that the leader is gone, or may not have put all requests into the log.
     pub(crate) fn lost_leader(&mut self) {
         self.interrupted = true;
+    }
+
+    /// The id of the next request.
+    pub(crate) fn next_id(&self) -> u64 {
+        self.table.next_id()
+    }
+
+    /// Adds the node's own read of a watched key.
+    pub(crate) fn insert_look(&mut self, key: Arc<str>, now_us: u64) -> u64 {
+        self.table.insert(None, Payer::default(), now_us + LOOK_US_MAX, Kind::Cache(CacheReply::Look(key)))
     }
 
     fn remove(&mut self, id: u64) -> Option<Entry> {
@@ -186,6 +199,12 @@ impl Replica {
             Request::ReportCopies(report) => self.report_copies(step, report),
             Request::DropCopies(drop) => self.drop_copies(step, drop),
             Request::Explain(explain) => Response::Explain(self.explain(step, &explain.key)),
+            Request::WatchKey(watch) => {
+                let caller =
+                    self.requests.table.insert(Some(client), payer, deadline_us, Kind::Cache(CacheReply::Watch));
+                self.watches.add(caller, &watch.key, watch.seen, step.now.mono_us + u64::from(watch.wait_ms) * 1_000);
+                return Ok(());
+            }
             Request::WriteBackAll(_) => {
                 let caller =
                     self.requests.table.insert(Some(client), payer, deadline_us, Kind::Cache(CacheReply::Plain));
@@ -251,10 +270,15 @@ impl Replica {
         let Some(entry) = self.requests.remove(id) else { return };
         self.requests.release_slot(&entry);
         self.requests.polls.ended(id, &entry, &result, step.now.mono_us);
+        match &entry.kind {
+            Kind::Cache(CacheReply::Watch) => self.watches.remove(id),
+            Kind::Cache(CacheReply::Look(key)) => return self.looked(step, id, key, result),
+            _ => {}
+        }
         let Some(client) = entry.client else { return self.settle_own(step, entry, result) };
         self.note_grant(client, &entry, &result);
         let result = match (result, &entry.kind) {
-            (Ok(Response::Put(written)), Kind::Cache(CacheReply::Delete)) => Ok(Response::Delete(written)),
+            (Ok(Response::Put(written)), Kind::Cache(CacheReply::Written(answer))) => Ok(answer(written)),
             (Ok(Response::Add(added)), Kind::Cache(CacheReply::AddExpiring)) => Ok(Response::AddExpiring(added)),
             (Ok(Response::Get(got)), Kind::Cache(CacheReply::Copy { client, key })) => {
                 Ok(self.got_copy(step, *client, key, got))
@@ -277,9 +301,16 @@ impl Replica {
         }
         let Some(entry) = self.requests.remove(id) else { return };
         let result = match &entry.kind {
-            Kind::Cache(_) => {
+            Kind::Cache(CacheReply::Watch) => {
+                self.watches.remove(id);
+                Err(deadline_exceeded())
+            }
+            Kind::Cache(reply) => {
                 if !self.copies.abandon(id) {
                     self.with_agent(step, |agent, turn| agent.abandon(turn, id));
+                }
+                if let CacheReply::Look(key) = reply {
+                    self.looked(step, id, key, Err(deadline_exceeded()));
                 }
                 Err(deadline_exceeded())
             }

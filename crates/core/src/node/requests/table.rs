@@ -1,9 +1,10 @@
 //! The table of unanswered requests: those of this node's clients, and its own.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
-use trine_protocol::command::AnsweredBy;
-use trine_protocol::{Error, Request};
+use trine_protocol::cache::Written;
+use trine_protocol::{Error, Request, Response};
 
 use crate::ledger::{self, Fill, Ledger, Payer, Usage};
 use crate::node::effect::RequestId;
@@ -47,17 +48,21 @@ pub(super) enum Kind {
 }
 
 impl Kind {
-    fn table(&self) -> ledger::Table {
+    fn is_long(&self) -> bool {
         match self {
-            Self::Leader(sent) if sent.request.effect().waits => ledger::Table::Waits,
-            _ => ledger::Table::Requests,
+            Self::Leader(sent) => sent.request.effect().waits,
+            Self::Cache(reply) => matches!(reply, CacheReply::Watch | CacheReply::Look(_)),
         }
     }
 
-    /// Whether the request can win something that has to go back if its client is gone.
-    fn wins(&self) -> bool {
+    fn table(&self) -> ledger::Table {
+        if self.is_long() { ledger::Table::Waits } else { ledger::Table::Requests }
+    }
+
+    /// Whether the request ends if its client is gone: it can win something that has to go back, or it only waits.
+    fn follows_client(&self) -> bool {
         match self {
-            Self::Cache(reply) => matches!(reply, CacheReply::Fill),
+            Self::Cache(reply) => matches!(reply, CacheReply::Fill | CacheReply::Watch),
             Self::Leader(sent) => claim::wins(&sent.request),
         }
     }
@@ -70,18 +75,24 @@ pub(super) enum CacheReply {
     Plain,
     /// The cache answers every addition alike.
     AddExpiring,
-    /// The cache treats a delete as a write.
-    Delete,
+    /// The cache answers every write like a put.
+    Written(fn(Written) -> Response),
     /// A read by the client with this number, which wants to keep a copy.
     Copy { client: u64, key: String },
     /// Unchanged, and it may be the right to fill a key.
     Fill,
+    /// Unchanged, and it comes when the key differs.
+    Watch,
+    /// A read of the node itself, for the watchers of this key.
+    Look(Arc<str>),
 }
 
 impl CacheReply {
     pub(super) fn to(request: Request) -> Self {
         match request {
-            Request::Delete(_) => Self::Delete,
+            Request::Delete(_) => Self::Written(Response::Delete),
+            Request::SetTtl(_) => Self::Written(Response::SetTtl),
+            Request::PutEphemeral(_) => Self::Written(Response::PutEphemeral),
             Request::GetCopy(get) => Self::Copy { client: get.copies, key: get.key },
             Request::AddExpiring(_) => Self::AddExpiring,
             Request::GetOrFill(_) => Self::Fill,
@@ -137,7 +148,7 @@ impl Table {
 
     pub(super) fn check_room(&self, payer: &Payer, request: &Request, max: usize) -> Result<(), Error> {
         let [waits, others] = self.fills(max);
-        let is_long = request.effect().waits && request.answered_by() != AnsweredBy::Cache;
+        let is_long = request.effect().waits && !matches!(request, Request::GetOrFill(_));
         self.ledger.check_for(payer, if is_long { waits } else { others }, 1)
     }
 
@@ -163,9 +174,9 @@ impl Table {
         self.by_deadline.insert((deadline_us, id));
         if let Kind::Leader(sent) = &kind {
             self.by_send.insert((sent.send_us, id));
-            self.long += usize::from(sent.request.effect().waits);
         }
-        if let Some(client) = client.filter(|_| kind.wins()) {
+        self.long += usize::from(kind.is_long());
+        if let Some(client) = client.filter(|_| kind.follows_client()) {
             self.by_client.insert(client, id);
         }
         self.entries.insert(id, Box::new(Entry { client, payer, deadline_us, kind }));
@@ -178,8 +189,8 @@ impl Table {
         self.by_deadline.remove(&(entry.deadline_us, id));
         if let Kind::Leader(sent) = &entry.kind {
             self.by_send.remove(&(sent.send_us, id));
-            self.long -= usize::from(sent.request.effect().waits);
         }
+        self.long -= usize::from(entry.kind.is_long());
         if let Some(client) = entry.client {
             self.by_client.remove(&client);
         }

@@ -40,12 +40,14 @@ pub(super) fn resend_us(sent: &LeaderRequest, shortest_us: u64) -> u64 {
     }
 }
 
-/// Caps the wait of a dequeue, so that the leader answers before this node times the request out.
+/// Caps the wait of a dequeue or a watch, so that its answer comes before this node times the request out.
 pub(super) fn cap(request: &mut Request, left_us: u64) {
-    if let Request::Dequeue(dequeue) | Request::Receive(Receive { dequeue, .. }) = request {
-        let left_ms = left_us.saturating_sub(MARGIN_US) / 1_000;
-        dequeue.wait_ms = dequeue.wait_ms.min(u32::try_from(left_ms).unwrap_or(u32::MAX));
-    }
+    let wait_ms = match request {
+        Request::Dequeue(dequeue) | Request::Receive(Receive { dequeue, .. }) => &mut dequeue.wait_ms,
+        Request::WatchKey(watch) => &mut watch.wait_ms,
+        _ => return,
+    };
+    *wait_ms = u32::try_from(left_us.saturating_sub(MARGIN_US) / 1_000).unwrap_or(u32::MAX).min(*wait_ms);
 }
 
 /// Whether the client can continue the wait through another node.
@@ -57,6 +59,10 @@ impl Replica {
     /// Ends all waits, because this node is about to stop: dequeues with no message, and those that can continue
     /// elsewhere with `StillWaiting`.
     pub(crate) fn end_waits(&mut self, step: &mut Step) {
+        for id in self.watches.callers() {
+            let what = "this node is about to stop; watch the key at another one";
+            self.reply(step, id, Err(Error::new(ErrorCode::ShuttingDown, what)));
+        }
         for id in self.requests.table.chosen(continues_elsewhere) {
             let what = "this node is about to stop; send the same (session, sequence) to another one";
             self.reply(step, id, Err(Error::new(ErrorCode::StillWaiting, what)));

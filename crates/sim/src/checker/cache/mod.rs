@@ -25,6 +25,7 @@ use demands::Demands;
 
 mod counter;
 mod demands;
+pub(super) mod watches;
 pub(crate) mod windows;
 
 /// Every key of the cluster, as its clients saw it.
@@ -54,6 +55,8 @@ struct Key {
     versions: BTreeMap<Version, Option<Bytes>>,
     /// The newest version that any operation ended with.
     floor: Version,
+    /// Each floor, by the time from which a client knew it.
+    floor_since: BTreeMap<u64, Version>,
     /// For each operation without a verdict: the floor when it was sent.
     floors: BTreeMap<u64, Version>,
 }
@@ -103,7 +106,7 @@ impl CacheChecker {
     }
 
     /// A client has the verdict of an operation.
-    pub(crate) fn ended(&mut self, operation: &Operation, verdict: &Verdict) -> Check {
+    pub(crate) fn ended(&mut self, now_us: u64, operation: &Operation, verdict: &Verdict) -> Check {
         let Some(name) = key_name(&operation.request) else { return Ok(()) };
         if name == windows::KEY {
             return self.windows.ended(operation, verdict);
@@ -117,6 +120,7 @@ impl CacheChecker {
         let before = key.floor;
         let checked = key.ended(operation, verdict);
         if key.floor > before {
+            key.floor_since.insert(now_us, key.floor);
             self.risen.push(id);
         }
         if let Verdict::Answered(Response::Get(Got { value: Some(value), version, .. })) = verdict {
@@ -167,6 +171,7 @@ fn key_name(request: &Request) -> Option<&String> {
         Request::Add(add) => Some(&add.key),
         Request::AddExpiring(add) => Some(&add.key),
         Request::GetOrFill(get) => Some(&get.key),
+        Request::WatchKey(watch) => Some(&watch.key),
         _ => None,
     };
     name.filter(|name| !name.starts_with(outsider::KIND))
@@ -206,6 +211,9 @@ impl Key {
                 self.read(got, floor)
             }
             (Request::GetCopy(_), Verdict::Answered(Response::GetCopy(copy))) => self.read(&copy.got, floor),
+            (Request::WatchKey(watch), Verdict::Answered(Response::WatchKey(answer))) => {
+                self.watched(operation.sent_us, watch, answer, floor)
+            }
             (Request::GetOrFill(_), Verdict::Answered(Response::GetOrFill(Filling { found: None, token }))) => {
                 self.demands.granted(*token);
                 Ok(())

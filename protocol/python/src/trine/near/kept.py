@@ -65,6 +65,8 @@ class Kept:
         self._leases: dict[int, Lease] = {}
         self._to_store: set[Fetch] = set()
         self._to_report: deque[tuple[int, str]] = deque()
+        # Of absences and of values, for the hit ratio. Two threads may count as one.
+        self._reads = [0, 0]
         _ALL.add(self)
 
     def read(self, key: str) -> wire.Got | None:
@@ -76,6 +78,7 @@ class Kept:
         copy.is_used = lease.is_used = True
         if now >= lease.until:
             return None
+        self._reads[copy.got.value is not None] += 1
         if now >= copy.report_at and len(self._to_report) < REPORTS_MAX:
             copy.report_at = now + REPORT_S
             self._to_report.append((copy.group, key))
@@ -132,6 +135,11 @@ class Kept:
             group, key = self._to_report.popleft()
             by_group.setdefault(group, []).append(key)
         return by_group
+
+    def take_reads(self) -> tuple[int, int]:
+        """The reads of copies since the last call: those that found a value, and the others."""
+        (missing, found), self._reads = self._reads, [0, 0]
+        return found, missing
 
     def renewed(self, group: int, lease: Lease, sent: float, given: wire.CopyLease | None) -> None:
         """An answer prolongs only the lease that it was asked for: a notice may have ended that meanwhile."""

@@ -66,13 +66,14 @@ class Link:
     async def _keep(self) -> None:
         while not self.connection.lost:
             renewals = [self._renew(group, lease) for group, lease in self.kept.to_renew()]
-            reports = [self._report(group, keys) for group, keys in self.kept.to_report().items()]
+            reports = [self._report(group, keys) for group, keys in (self.kept.to_report() or {0: []}).items()]
             await asyncio.gather(asyncio.sleep(RENEW_S), *renewals, *reports)
 
     async def _report(self, group: int, keys: list[str]) -> None:
-        if time.monotonic() >= self._reports_at:
+        reads = self.kept.take_reads()
+        if (keys or any(reads)) and time.monotonic() >= self._reports_at:
             try:
-                await self.connection.request(wire.RequestHeader(), wire.ReportCopies(group, self._identity, keys), RENEW_S)
+                await self.connection.request(wire.RequestHeader(), wire.ReportCopies(group, self._identity, keys, *reads), RENEW_S)
                 return
             except Failure as failure:
                 if isinstance(failure.error, DeadlineExceeded):

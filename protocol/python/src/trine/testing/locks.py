@@ -80,7 +80,6 @@ class Locks:
     def Acquire(self, request: wire.Acquire) -> wire.Granted:
         if request.reenter or request.through_session:
             raise InvalidArgument("without a server, there are no reentries and no sessions")
-        self._check_size(request)
         if request.wait_ms and not any(waiting is request for waiting in self._line):
             self._line.append(request)
         locks, holders = (request.lock, *request.also), self._in_the_way(request)
@@ -96,14 +95,6 @@ class Locks:
         self._grants += [Grant(request.client, token, request.mode, until, lock, request.note, request.delay_ms) for lock in locks]
         previous = [self._previous.pop(lock) for lock in locks if lock in self._previous]
         return wire.Granted(token, request.lease_ms, 1, previous)
-
-    def _check_size(self, request: wire.Acquire) -> None:
-        """The size of a semaphore stays while anybody holds it or waits for it."""
-        for lock in (request.lock, *request.also):
-            modes = [grant.mode for grant in self._active(lock)] + [other.mode for other in self._line if lock in (other.lock, *other.also)]
-            for mode in modes:
-                if isinstance(mode, dict) and isinstance(request.mode, dict) and (size := mode["Permits"][1]) != request.mode["Permits"][1]:
-                    raise InvalidArgument(f"'{lock}' has {size} permits while any is held or waited for", 0, str(size))
 
     def leave_line(self, request: wire.Acquire) -> None:
         self._line = [waiting for waiting in self._line if waiting is not request]

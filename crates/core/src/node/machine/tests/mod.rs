@@ -310,3 +310,39 @@ fn a_time_to_live_counts_outages_from_level_4_but_not_one_that_came_before_its_w
         assert_eq!([(499, 0), (500, 0), (0, 500)].map(has_expired), [false, true, counts]);
     }
 }
+
+#[test]
+fn a_semaphore_keeps_its_size_until_the_log_announces_level_4() {
+    let mut bench = Bench::new();
+    let session = bench.session(0);
+    let mut acquire = |sequence, of, level| {
+        let mode = trine_protocol::lock::Mode::Permits { count: 1, of };
+        let operation = Operation::Lock(lock::Command::Acquire(Acquire { mode, ..Acquire::new("pool", "a", 1_000) }));
+        let sent = Some(crate::node::Sent { level, ..Default::default() });
+        let outcome = bench.entry(&Command::Once(Once { sent, ..Once::new(session, sequence, 1, operation) }));
+        matches!(outcome, Outcome::Once { result: Ok(_), .. })
+    };
+    assert_eq!([acquire(1, 2, 0), acquire(2, 4, 0), acquire(3, 4, level::RESIZES)], [true, false, true]);
+}
+
+#[test]
+fn an_ephemeral_value_expires_with_its_session_on_a_restored_replica_too() {
+    let mut bench = Bench::new();
+    let session = bench.session(5_000);
+    let acquire = lock::Command::Acquire(Acquire { through_session: true, ..Acquire::new("l", "a", 1) });
+    bench.lock((session, 1), acquire).unwrap();
+    let if_token = Some(IfToken { lock: "l".into(), token: bench.index });
+    let put = cache::Mutation::of(cache::MutationKind::PutEphemeral { value: "v".into(), content_type: String::new() });
+    let new = cache::Mutation { if_token, ..put }.apply_to("k", &bench.machine.memory().stored("k")).unwrap();
+    let own =
+        cache::Own::refusal("k".into(), NodeId::numbered(1), Incarnation(1), cache::WriteId { session, sequence: 2 });
+    let own = cache::Own { value: new.value, expires: new.expires, refused: false, ..own };
+    bench.once((session, 2), 1, Operation::Own(own)).unwrap();
+    for (later_ms, expired) in [(4_000, 0), (2_000, 1)] {
+        bench.stamp_ms += later_ms;
+        bench.entry(&Command::Tick);
+        let restored =
+            Machine::restore(0, bench.machine.applied().clone(), bench.machine.records().into_iter()).unwrap();
+        assert_eq!([&bench.machine, &restored].map(|it| it.memory().expired(Default::default()).count()), [expired; 2]);
+    }
+}

@@ -1,8 +1,10 @@
 //! `trine cache`: reads and writes keys through the cache of the first endpoint.
 
+mod lifetime;
+
 use clap::{Args, Subcommand};
 use serde_json::json;
-use trine_protocol::cache::{Add, Delete, KeyWrite, ListKeys, OnlyIf, Put, Source, Version, WriteKeys};
+use trine_protocol::cache::{Add, Delete, KeyWrite, ListKeys, OnlyIf, Put, PutEphemeral, Source, Version, WriteKeys};
 use trine_protocol::limits::TTL_MS_MAX;
 use trine_protocol::lock::IfToken;
 use trine_protocol::operations::ask;
@@ -46,6 +48,8 @@ pub(super) enum CacheCommand {
         #[command(flatten)]
         client: ClientArgs,
     },
+    #[command(flatten)]
+    Lifetime(lifetime::LifetimeCommand),
     /// Lists the keys.
     Ls {
         /// List only keys that begin with this.
@@ -108,6 +112,10 @@ pub(super) struct PutArgs {
     /// Write only if this grant of a lock is still valid; implies --through.
     #[arg(long, value_name = "LOCK:TOKEN", value_parser = super::lock::if_token)]
     if_token: Option<IfToken>,
+    /// Delete the key when this grant of a lock ends; implies --if-token.
+    #[arg(long, value_name = "LOCK:TOKEN", value_parser = super::lock::if_token)]
+    #[arg(conflicts_with_all = ["ttl", "ttl_ms", "evictable", "if_token", "if_delivery"])]
+    ends_with: Option<IfToken>,
     #[command(flatten)]
     if_delivery: IfDelivery,
     #[command(flatten)]
@@ -123,6 +131,10 @@ impl PutArgs {
             None => OnlyIf::Anything,
         };
         let (value, ttl_ms) = (value_or_input(self.value)?, self.ttl.unwrap_or(self.ttl_ms));
+        if let Some(ends_with) = self.ends_with {
+            let put = PutEphemeral { key: key.clone(), value, ends_with, only_if, content_type };
+            return done(&client, "written", &key, ask(&client.connect().await?, put).await?.version);
+        }
         let put = Put { key: key.clone(), value, only_if, ttl_ms, through, content_type, fill: 0, if_token };
         let version = if self.evictable {
             let request = WriteKeys { writes: vec![KeyWrite::Put(put)], atomic: false, evictable: true };
@@ -143,6 +155,7 @@ impl CacheCommand {
         match self {
             Self::Get { key, client } => get(key, client).await,
             Self::Put(put) => put.run().await,
+            Self::Lifetime(command) => command.run().await,
             Self::Delete { key, if_delivery, client } => {
                 let delete = Delete { key: key.clone(), ..Delete::default() };
                 let written = write(&client, &if_delivery, CacheWrite::Delete(delete)).await?;
@@ -197,7 +210,7 @@ fn version(text: &str) -> Result<Version, String> {
 async fn get(key: String, client: ClientArgs) -> Result<Exit, Failure> {
     let got = client.connect().await?.get(key.as_str()).await?;
     let Some(value) = got.value else {
-        return Err(Failure::new(Exit::Nothing, format!("no key '{key}'")));
+        return Err(no_key(&key));
     };
     let source = match got.source {
         Source::LocalCache => "local_cache",
@@ -205,6 +218,10 @@ async fn get(key: String, client: ClientArgs) -> Result<Exit, Failure> {
     };
     let about = json!({ "state": format!("{:?}", got.state), "source": source, "version": got.version.to_string() });
     client.answer_data(&value, &merged(with_text(json!({ "key": key }), "value", &value), about))
+}
+
+fn no_key(key: &str) -> Failure {
+    Failure::new(Exit::Nothing, format!("no key '{key}'"))
 }
 
 fn done(client: &ClientArgs, status: &str, key: &str, version: Version) -> Result<Exit, Failure> {

@@ -1,0 +1,108 @@
+//! New times to live, ephemeral keys and watches.
+
+use std::time::Duration;
+
+use tokio::task::JoinHandle;
+use trine_protocol::ErrorCode;
+use trine_protocol::cache::{Explain, Got, OnlyIf, PutEphemeral, Version, WatchKey};
+use trine_protocol::client::Client;
+use trine_protocol::operations::ask;
+use trine_testkit::cluster::{Cluster, others};
+use trine_testkit::redis::Redis;
+use trine_testkit::sandbox::Sandbox;
+use trine_testkit::wait;
+
+use crate::TRINE;
+
+const HOUR_MS: u64 = 3_600_000;
+
+/// Begins one request, and returns when it waits at its node.
+async fn watching(client: &Client, key: &str, seen: Option<Version>) -> JoinHandle<Got> {
+    let (asker, watch) = (client.clone(), WatchKey { key: key.into(), seen, wait_ms: 30_000 });
+    let task = tokio::spawn(async move { ask(&asker, watch).await.unwrap().changed.expect("a change") });
+    let waits = async || (ask(client, Explain { key: key.into() }).await.unwrap().waiting == 1).then_some(());
+    wait::until("the watch", wait::PATIENCE, waits).await;
+    task
+}
+
+async fn change_lifetimes(cluster: &Cluster) {
+    let clients = cluster.sandbox.clients().await;
+    assert_eq!(clients[0].set_ttl("none", HOUR_MS).await.unwrap_err().code, ErrorCode::ConditionFailed);
+    assert_eq!(clients[0].ttl("none").await.unwrap().version, None);
+    for (key, value) in [("small", "v".to_owned()), ("filed", "v".repeat(100_000))] {
+        // Only its owner has the second value.
+        clients[0].put(key, "first").await.unwrap();
+        clients[0].put(key, value.clone()).await.unwrap();
+        for ttl_ms in [HOUR_MS, 0, 2 * HOUR_MS] {
+            let version = clients[1].set_ttl(key, ttl_ms).await.unwrap().version;
+            for client in &clients {
+                let got = client.ttl(key).await.unwrap();
+                assert!(got.version == Some(version) && (ttl_ms * 9 / 10..=ttl_ms).contains(&got.ttl_ms), "{got:?}");
+                assert_eq!(client.get(key).await.unwrap().value.unwrap(), value);
+            }
+        }
+        let version = clients[2].set_ttl(key, 200).await.unwrap().version;
+        assert_eq!(clients[0].changed(key, Some(version)).await.unwrap().value, None);
+    }
+    let guard = clients[0].put_ephemeral("hosts/a", "1").await.unwrap();
+    let version = clients[1].add("hosts/a", 1).await.unwrap().version;
+    assert!(clients[1].ttl("hosts/a").await.unwrap().ephemeral);
+    let watch = watching(&clients[2], "hosts/a", Some(version)).await;
+    drop(guard);
+    assert_eq!(watch.await.unwrap().value, None);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_value_stays_under_a_new_time_to_live_and_a_watcher_sees_its_end() {
+    change_lifetimes(&Cluster::start(TRINE).await).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs redis-server"]
+async fn values_in_redis_have_the_same_lifetimes() {
+    let mut redis = Redis::stopped();
+    redis.start();
+    change_lifetimes(&Cluster::start_in(Sandbox::new(TRINE), &["--main-memory", &redis.url()]).await).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_watch_and_an_ephemeral_key_outlive_their_leader() {
+    let mut cluster = Cluster::start(TRINE).await;
+    let leader = cluster.sandbox.leader(cluster.sandbox.client(1).await.ring().group_of_key("{a}")).await;
+    let client = cluster.sandbox.patient_client(&others(leader)).await;
+    let guard = client.lock("{a}").lease(Duration::from_secs(600)).acquire().await.unwrap();
+    let ends_with = guard.if_token();
+    let put = |key: &str| PutEphemeral { key: key.into(), ends_with: ends_with.clone(), ..PutEphemeral::default() };
+    for key in ["{a}watched", "{a}taken", "{a}rewritten"] {
+        ask(&client, put(key)).await.unwrap();
+    }
+    let watch = watching(&client, "{a}watched", client.get("{a}watched").await.unwrap().seen()).await;
+    cluster.node(leader).kill();
+    client.put("{a}rewritten", "stays").await.unwrap();
+    assert!(client.get("{a}taken").await.unwrap().value.is_some() && !watch.is_finished());
+    guard.release().await.unwrap();
+    client.put_if("{a}taken", "by the next", OnlyIf::Absent).await.unwrap();
+    assert_eq!(watch.await.unwrap().value, None);
+    assert_eq!(ask(&client, put("{a}late")).await.unwrap_err().code, ErrorCode::LockNotHeld);
+    assert_eq!(client.get("{a}rewritten").await.unwrap().value.unwrap(), "stays");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn watchers_on_every_node_follow_a_counter_to_its_last_value() {
+    let cluster = Cluster::start(TRINE).await;
+    let clients = cluster.sandbox.clients().await;
+    let follow = async |client: &Client| {
+        let mut got = client.changed("n", None).await.unwrap();
+        while got.value.as_ref().unwrap() != "200" {
+            let next = client.changed("n", got.seen()).await.unwrap();
+            assert!(next.version > got.version);
+            got = next;
+        }
+    };
+    let count = async {
+        for round in 0..200 {
+            clients[round / 10 % 3].add("n", 1).await.unwrap();
+        }
+    };
+    tokio::join!(count, futures_util::future::join_all(clients.iter().cycle().take(12).map(|client| follow(client))));
+}
