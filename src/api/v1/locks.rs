@@ -5,7 +5,7 @@ use trine_protocol::limits::{
     LEASE_MS_MAX, LEFT_BYTES_MAX, LOCK_DELAY_MS_MAX, LOCKS_TOGETHER_MAX, NOTE_BYTES_MAX, PERMITS_MAX,
 };
 use trine_protocol::lock::{
-    Acquire, Ending, ExplainLock, Fence, FenceFor, ForceRelease, ForceReleased, Granted, HeldAtLeast, HoldAtLeast,
+    Acquire, Ending, ExplainLock, Fence, FenceFor, ForceRelease, ForceReleased, Granted, HoldAtLeast,
     HolderView, LockExplained, Mode, Previous, Release, Released, Renew, Unfence, Unfenced, WaiterView,
 };
 use trine_protocol::operations::{answer, unfence_prefix};
@@ -146,7 +146,8 @@ routes! {
             at_least_ms: range(0, LEASE_MS_MAX), "Counts from the grant, and replaces an earlier time.";
             also?: ALSO;
         },
-        answer: HeldAtLeast(_held: HeldAtLeast) {},
+        answer: HeldAtLeast(token: u64) { *token: TOKEN },
+        execute: |caller| caller.ask(hold.clone()).await.map(|_| hold.token)?,
     }
 
     /// Ends a grant.

@@ -100,6 +100,7 @@ SPECS: dict[type, Spec] = {
     wire.Unfence: Spec("Log", True, (), names=(("lock", ("resource",)),)),
     wire.UnfencePrefix: Spec("Log", True, (), "group"),
     wire.ListFences: Spec("Leader", False, (), "group"),
+    wire.HoldAtLeast: Spec("Log", True, (), names=(("lock", ("lock",)), ("lock", ("also", "*")))),
     wire.Get: Spec("Cache", False, (), names=(("key", ("key",)),)),
     wire.Put: Spec("Cache", True, (), names=(("key", ("key",)), ("lock", ("if_token", "lock")))),
     wire.Delete: Spec("Cache", True, (), names=(("key", ("key",)), ("lock", ("if_token", "lock")))),
@@ -120,4 +121,8 @@ SPECS: dict[type, Spec] = {
     wire.WriteKeys: Spec("Log", True, (), names=(("key", ("writes", "*", "Put", "key")), ("lock", ("writes", "*", "Put", "if_token", "lock")), ("key", ("writes", "*", "Delete", "key")), ("lock", ("writes", "*", "Delete", "if_token", "lock")))),
     wire.EndFills: Spec("Leader", False, (), "group"),
     wire.ReportCopies: Spec("Cache", False, (), "group"),
+    wire.GetTtl: Spec("Cache", False, (), names=(("key", ("key",)),)),
+    wire.SetTtl: Spec("Cache", True, (), names=(("key", ("key",)), ("lock", ("if_token", "lock")))),
+    wire.PutEphemeral: Spec("Cache", True, (), names=(("key", ("key",)), ("lock", ("ends_with", "lock")))),
+    wire.WatchKey: Spec("Cache", False, ("wait_ms",), names=(("key", ("key",)),)),
 }

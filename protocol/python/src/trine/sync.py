@@ -54,7 +54,7 @@ class Cache(Twin):
         return answer
 
     def set(
-        self, key: str, value: object, *, ttl: Duration=0, only_if: wire.Version | wire.OnlyIf='Anything', through: bool=False, content_type: str='', if_token: Held | None=None, if_delivery: Job | None=None, evictable: bool=False
+        self, key: str, value: object, *, ttl: Duration=0, only_if: wire.Version | wire.OnlyIf='Anything', through: bool=False, content_type: str='', if_token: Held | None=None, if_delivery: Job | None=None, evictable: bool=False, ends_with: Held | None=None
     ) -> wire.Version:
         """Writes a key. When this returns, nobody reads the old value any more.
 
@@ -64,8 +64,50 @@ class Cache(Twin):
         if_token: A lock that has to be held when the value is written.
         if_delivery: A job that has to be this worker's then. Otherwise the error is `StaleReceipt`. The key needs the job's `{tag}`.
         evictable: Lets a full cache evict the value. Implies `through`. Not with `if_delivery`.
+        ends_with: A lock with the key's `{tag}`. The cluster deletes the value when that lock is released or lost.
         """
-        answer: wire.Version = self._wait(self._it.set(key, value, ttl=ttl, only_if=only_if, through=through, content_type=content_type, if_token=bare(if_token), if_delivery=bare(if_delivery), evictable=evictable))
+        answer: wire.Version = self._wait(self._it.set(key, value, ttl=ttl, only_if=only_if, through=through, content_type=content_type, if_token=bare(if_token), if_delivery=bare(if_delivery), evictable=evictable, ends_with=bare(ends_with)))
+        return answer
+
+    def ephemeral(self, key: str, value: object, *, lease: Duration=10.0, wait: Duration | None=None) -> Lock:
+        """A key that exists while the body of `async with` runs. The body holds the lock `{key}`, or `key` if that has a tag.
+
+        lease: The key ends this long after its process has died.
+        wait: Time to wait while another process has the key; None for no limit, 0 to raise `LockHeld` at once.
+        """
+        answer: Lock = self._wrap(self._it.ephemeral(key, value, lease=lease, wait=wait))
+        return answer
+
+    def ttl(self, key: str) -> float | None:
+        """The seconds until a key expires: `math.inf` if it has no time to live, None if it does not exist."""
+        answer: float | None = self._wait(self._it.ttl(key))
+        return answer
+
+    def expire(self, key: str, ttl: Duration, *, only_if: wire.Version | None=None, if_token: Held | None=None) -> bool:
+        """Gives a key a new time to live and a new version, and keeps its value. False if the key does not exist.
+
+        only_if: The version that the key has to have. Otherwise the error is `ConditionFailed`.
+        """
+        answer: bool = self._wait(self._it.expire(key, ttl, only_if=only_if, if_token=bare(if_token)))
+        return answer
+
+    def persist(self, key: str, *, only_if: wire.Version | None=None, if_token: Held | None=None) -> bool:
+        """Like `expire`, but the key stays for ever."""
+        answer: bool = self._wait(self._it.persist(key, only_if=only_if, if_token=bare(if_token)))
+        return answer
+
+    def changed(self, key: str, seen: wire.Got | wire.Version | None, *, wait: Duration | None=None) -> wire.Got | None:
+        """The key as soon as it differs from `seen`. None if it does not in time. Any node may answer, and an outage does not end the wait.
+
+        seen: What `read` or this method has returned, or the version of a write; None waits until the key exists.
+        wait: The longest wait; None for no limit.
+        """
+        answer: wire.Got | None = self._wait(self._it.changed(key, seen, wait=wait))
+        return answer
+
+    def watch(self, key: str) -> Iterator[wire.Got]:
+        """The key now, and after each change; `value` is None while it does not exist. Quick changes may be skipped, but never the latest."""
+        answer: Iterator[wire.Got] = self._iterate(self._it.watch(key))
         return answer
 
     def set_many(self, values: Mapping[str, object], *, ttl: Duration=0, atomic: bool=False, evictable: bool=False) -> None:
@@ -831,7 +873,7 @@ class Trine(Twin):
         return answer
 
     def lock(
-        self, name: str, *, wait: Duration | None=None, lease: Duration=10.0, shared: bool=False, permits: tuple[int, int] | None=None, also: Sequence[str]=(), holder: str='', delay: Duration=0, note: bytes | str=b''
+        self, name: str, *, wait: Duration | None=None, lease: Duration=10.0, shared: bool=False, permits: tuple[int, int] | None=None, also: Sequence[str]=(), holder: str='', delay: Duration=0, note: bytes | str=b'', at_least: Duration=0
     ) -> Lock:
         """A lock, for `async with`.
 
@@ -843,8 +885,9 @@ class Trine(Twin):
         holder: A name for the holder. Each task has one of its own, by which the cluster finds deadlocks.
         delay: If the holder does not release the lock, it stays unavailable for this time.
         note: Data for observers.
+        at_least: Nobody gets an exclusive lock until this long after its grant, even if the holder releases it or dies.
         """
-        answer: Lock = self._wrap(self._it.lock(name, wait=wait, lease=lease, shared=shared, permits=permits, also=also, holder=holder, delay=delay, note=note))
+        answer: Lock = self._wrap(self._it.lock(name, wait=wait, lease=lease, shared=shared, permits=permits, also=also, holder=holder, delay=delay, note=note, at_least=at_least))
         return answer
 
     def election(self, name: str) -> Election:

@@ -105,7 +105,7 @@ REASON_BYTES_MAX = 256
 DEDUP_WINDOW_MS_DEFAULT = 300_000
 # Longest deduplication window in milliseconds, seven days; above it InvalidArgument.
 DEDUP_WINDOW_MS_MAX = 604_800_000
-# Longest wait of a dequeue in milliseconds; above it InvalidArgument.
+# Longest wait of a dequeue or a watch in milliseconds; above it InvalidArgument.
 WAIT_MS_MAX = 30_000
 # Tenants with a weight in one policy; above it InvalidArgument.
 WEIGHTS_MAX = 256
@@ -3816,6 +3816,33 @@ class FencePage(NamedTuple):
     more: bool
 
 
+class HoldAtLeast(NamedTuple):
+    """Sets the least holding time of an exclusive grant: no acquire gets its locks until so long after the grant, even
+    if the holder releases them or dies. Only ForceRelease ends that time early. Needs feature level 4.
+
+    lock: Name of the lock.
+    client: The holder.
+    token: The token of the grant.
+    at_least_ms: Milliseconds of log time from the grant, up to LEASE_MS_MAX. Replaces an earlier time.
+    also: Further locks of the same grant, as in Acquire.also.
+    """
+
+    lock: str
+    client: str
+    token: int
+    at_least_ms: int
+    also: Sequence[str] = ()
+
+    def answer(self, raw: object) -> HeldAtLeast:
+        """Reads the answer to this command."""
+        answer: HeldAtLeast = READERS[HeldAtLeast](raw)
+        return answer
+
+
+class HeldAtLeast(NamedTuple):
+    """Answer to HoldAtLeast."""
+
+
 class Get(NamedTuple):
     """Reads a key through the cache of the asked node. Linearizable.
 
@@ -4320,12 +4347,16 @@ class ReportCopies(NamedTuple):
 
     group: CopyLease.group.
     copies: GetCopy.copies.
-    keys: 1 to MULTI_MAX keys.
+    keys: At most MULTI_MAX keys.
+    found: The client's reads of copies with a value since its last report, in all groups. They count in the hit ratio.
+    missing: The same for copies of an absence.
     """
 
     group: int
     copies: int
     keys: Sequence[str]
+    found: int = 0
+    missing: int = 0
 
     def answer(self, raw: object) -> CopiesReported:
         """Reads the answer to this command."""
@@ -4335,6 +4366,106 @@ class ReportCopies(NamedTuple):
 
 class CopiesReported(NamedTuple):
     """Answer to ReportCopies."""
+
+
+class GetTtl(NamedTuple):
+    """Reads when a key ends, through the cache of the asked node.
+
+    key: 1 to KEY_BYTES_MAX bytes.
+    """
+
+    key: str
+
+    def answer(self, raw: object) -> TtlGot:
+        """Reads the answer to this command."""
+        answer: TtlGot = READERS[TtlGot](raw)
+        return answer
+
+
+class TtlGot(NamedTuple):
+    """Answer to GetTtl.
+
+    version: The version of the value. Nil if the key does not exist.
+    ttl_ms: Milliseconds until the value expires; 0 if it has no time to live.
+    ephemeral: Whether the value ends with the grant of a lock: see PutEphemeral.
+    """
+
+    version: Version | None
+    ttl_ms: int
+    ephemeral: bool
+
+
+class SetTtl(NamedTuple):
+    """Changes when a key ends. The value stays, and stays evictable if it was. This is a write-through with the
+    guarantee of Put, so the key gets a new version.
+
+    key: 1 to KEY_BYTES_MAX bytes.
+    ttl_ms: The time to live in milliseconds from now, up to TTL_MS_MAX; 0 keeps the key for ever.
+    if_version: The version that the key must have, if any.
+    if_token: The lock grant that must be active, if any.
+    """
+
+    key: str
+    ttl_ms: int
+    if_version: Version | None = None
+    if_token: IfToken | None = None
+
+    def answer(self, raw: object) -> Written:
+        """Reads the answer to this command."""
+        answer: Written = READERS[Written](raw)
+        return answer
+
+
+class PutEphemeral(NamedTuple):
+    """Writes a key like a write-through Put. The cluster deletes the value when the grant of a lock ends: by a release,
+    by force, or with its lease or its session. An addition keeps that tie, and any other write ends it.
+
+    key: 1 to KEY_BYTES_MAX bytes.
+    value: At most VALUE_BYTES_MAX bytes.
+    ends_with: The grant, which must be active.
+    only_if: The condition of the write.
+    content_type: The content type, for readers; at most CONTENT_TYPE_BYTES_MAX bytes, or empty.
+    """
+
+    key: str
+    value: bytes
+    ends_with: IfToken
+    only_if: OnlyIf = "Anything"
+    content_type: str = ""
+
+    def answer(self, raw: object) -> Written:
+        """Reads the answer to this command."""
+        answer: Written = READERS[Written](raw)
+        return answer
+
+
+class WatchKey(NamedTuple):
+    """Waits at the asked node until a key differs from what the client has seen. The answer comes at once if the key
+    differs already, so no change between two requests is missed. The answer is a linearizable read: it skips states
+    that are over.
+
+    key: 1 to KEY_BYTES_MAX bytes.
+    seen: The version of the value that the client knows. Nil waits until the key exists.
+    wait_ms: The longest wait in milliseconds, up to WAIT_MS_MAX. The wait ends before the deadline.
+    """
+
+    key: str
+    seen: Version | None
+    wait_ms: int
+
+    def answer(self, raw: object) -> KeyWatched:
+        """Reads the answer to this command."""
+        answer: KeyWatched = READERS[KeyWatched](raw)
+        return answer
+
+
+class KeyWatched(NamedTuple):
+    """Answer to WatchKey.
+
+    changed: The key's new value or absence. Nil if the key was as seen at the end of the wait.
+    """
+
+    changed: Got | None
 
 
 class Pushed(NamedTuple):
@@ -4592,6 +4723,8 @@ READERS[PrefixUnfenced] = struct(PrefixUnfenced, integer, boolean)
 READERS[ListFences] = struct(ListFences, integer, text, text)
 READERS[FenceView] = struct(FenceView, text, integer, integer, text)
 READERS[FencePage] = struct(FencePage, listed(READERS[FenceView]), boolean)
+READERS[HoldAtLeast] = struct(HoldAtLeast, text, text, integer, integer, listed(text))
+READERS[HeldAtLeast] = struct(HeldAtLeast)
 READERS[Get] = struct(Get, text)
 READERS[Got] = struct(Got, optional(data), READERS[Version], case, case, text)
 READERS[Written] = struct(Written, READERS[Version])
@@ -4627,8 +4760,14 @@ READERS[AddExpiring] = struct(AddExpiring, text, integer, integer, optional(READ
 READERS[WriteKeys] = struct(WriteKeys, listed(case), boolean, boolean)
 READERS[KeysWritten] = struct(KeysWritten, listed(result(READERS[Written], READERS[Error])))
 READERS[EndFills] = struct(EndFills, integer, text, text)
-READERS[ReportCopies] = struct(ReportCopies, integer, integer, listed(text))
+READERS[ReportCopies] = struct(ReportCopies, integer, integer, listed(text), integer, integer)
 READERS[CopiesReported] = struct(CopiesReported)
+READERS[GetTtl] = struct(GetTtl, text)
+READERS[TtlGot] = struct(TtlGot, optional(READERS[Version]), integer, boolean)
+READERS[SetTtl] = struct(SetTtl, text, integer, optional(READERS[Version]), optional(READERS[IfToken]))
+READERS[PutEphemeral] = struct(PutEphemeral, text, data, READERS[IfToken], case, text)
+READERS[WatchKey] = struct(WatchKey, text, optional(READERS[Version]), integer)
+READERS[KeyWatched] = struct(KeyWatched, optional(READERS[Got]))
 READERS[Pushed] = struct(Pushed, integer, listed(READERS[Delivery]), optional(READERS[Error]))
 READERS[CopiesGone] = struct(CopiesGone, integer, integer, listed(text))
 
@@ -4722,6 +4861,7 @@ COMMANDS: dict[type, Command] = {
     Unfence: Command(0x030d, "Unfence", "lock", "InSession"),
     UnfencePrefix: Command(0x030e, "UnfencePrefix", "lock", "InSession"),
     ListFences: Command(0x030f, "ListFences", "lock", "Freely"),
+    HoldAtLeast: Command(0x0310, "HoldAtLeast", "lock", "InSession"),
     Get: Command(0x0401, "Get", "cache", "Freely"),
     Put: Command(0x0402, "Put", "cache", "Never"),
     Delete: Command(0x0403, "Delete", "cache", "Never"),
@@ -4742,4 +4882,8 @@ COMMANDS: dict[type, Command] = {
     WriteKeys: Command(0x0412, "WriteKeys", "cache", "Never"),
     EndFills: Command(0x0413, "EndFills", "cache", "Freely"),
     ReportCopies: Command(0x0414, "ReportCopies", "cache", "Freely"),
+    GetTtl: Command(0x0415, "GetTtl", "cache", "Freely"),
+    SetTtl: Command(0x0416, "SetTtl", "cache", "Never"),
+    PutEphemeral: Command(0x0417, "PutEphemeral", "cache", "Never"),
+    WatchKey: Command(0x0418, "WatchKey", "cache", "Freely"),
 }
