@@ -56,7 +56,7 @@ pub struct PutEphemeral {
     /// At most [`crate::limits::VALUE_BYTES_MAX`] bytes.
     #[serde(deserialize_with = "crate::codec::sliced")]
     pub value: Bytes,
-    /// The grant, which must be active.
+    /// The grant, which must be active and exclusive.
     pub ends_with: IfToken,
     /// The condition of the write.
     #[serde(default)]
@@ -70,7 +70,7 @@ pub struct PutEphemeral {
 /// differs already, so no change between two requests is missed. The answer is a linearizable read: it skips states
 /// that are over.
 ///
-/// Errors: those of [`super::Get`], if the node cannot read the key for 3 s, or at the end of the wait.
+/// Errors: those of [`super::Get`]. A watch that has begun gets one only after 3 s of errors, or at the end of its wait.
 #[derive(Clone, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct WatchKey {
     /// 1 to [`crate::limits::KEY_BYTES_MAX`] bytes.

@@ -9,10 +9,11 @@ use crate::placement;
 use super::backoff::Backoff;
 use super::call::Call;
 use super::lock::Guard;
-use super::{Client, answer};
+use super::{Client, answer, clock};
 
-/// How long one request for a change waits.
-const WATCH_MS: u32 = 10_000;
+/// How long the first request for a change waits, and each later one. A request keeps its place on the connection when
+/// its caller gives up, and callers that give up soon do so often.
+const WATCH_MS: (u32, u32) = (1_000, 10_000);
 /// Requests for one prefix: writers may bring new keys as fast as they go.
 const DELETIONS_MAX: u32 = 200;
 
@@ -21,16 +22,19 @@ impl Client {
     /// answer. The wait has no limit, and goes on while the cluster is away.
     ///
     /// # Errors
-    /// If the cluster refuses the request.
+    /// If the cluster refuses the request; `Overloaded` if it has no place for the watch for a whole deadline.
     pub async fn changed(&self, key: impl Into<String>, seen: Option<Version>) -> Result<Got, Error> {
-        let watch = WatchKey { key: key.into(), seen, wait_ms: WATCH_MS };
+        let mut watch = WatchKey { key: key.into(), seen, wait_ms: WATCH_MS.0 };
         watch.check()?;
-        let (request, mut backoff) = (watch.into(), Backoff::default());
+        let mut backoff = Backoff::default();
         loop {
+            let request = watch.clone().into();
             match Call::new(&self.shared, &request, &self.cache).anywhere().run().await.and_then(answer::<WatchKey>) {
                 Ok(KeyWatched { changed: Some(got) }) => return Ok(got),
-                Ok(_) => backoff = Backoff::default(),
-                Err(error) if error.code.outcome() == Outcome::Refused => return Err(error),
+                Ok(_) => (watch.wait_ms, backoff) = (WATCH_MS.1, Backoff::default()),
+                Err(error) if error.code.outcome() == Outcome::Refused || error.code == ErrorCode::Overloaded => {
+                    return Err(error);
+                }
                 Err(_) => tokio::time::sleep(backoff.next()).await,
             }
         }
@@ -48,8 +52,16 @@ impl Client {
         let holder = format!("ephemeral:{:016x}", getrandom::u64().unwrap_or_default());
         let guard = self.lock(lock).holder(holder).through_session().acquire().await?;
         let put = PutEphemeral { key, value, ends_with: guard.if_token(), ..PutEphemeral::default() }.into();
-        Call::new(&self.shared, &put, &self.cache).anywhere().run().await?;
-        Ok(guard)
+        // The lock makes a second write harmless. The call keeps its deadline.
+        let (mut call, mut backoff) = (Call::new(&self.shared, &put, &self.cache).anywhere(), Backoff::default());
+        let until = clock::now() + self.shared.config.deadline;
+        loop {
+            match call.run().await {
+                Err(error) if error.code == ErrorCode::OutcomeUnknown && clock::now() < until => {}
+                written => return written.map(|_| guard),
+            }
+            tokio::time::sleep(backoff.next()).await;
+        }
     }
 
     /// Deletes all keys with a prefix, and ends the rights to fill them. Goes on beyond the deadline for as long as each

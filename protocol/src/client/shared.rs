@@ -146,11 +146,11 @@ impl Shared {
 
     /// The endpoint for a cache request: the chosen one or, while that is gone, the new address of its node, or with `cache_any` another.
     /// Then the attempts to reach the chosen one again go on in the background.
-    pub(super) fn cache_or_next(self: &Arc<Self>, chosen: &Arc<Endpoint>) -> Arc<Endpoint> {
+    pub(super) fn cache_or_next(self: &Arc<Self>, chosen: &Arc<Endpoint>, cache_any: bool) -> Arc<Endpoint> {
         if !chosen.is_gone() {
             return chosen.clone();
         }
-        let any = self.routes.configured().iter().filter(|_| self.config.cache_any).cloned();
+        let any = self.routes.configured().iter().filter(|_| cache_any).cloned();
         let Some(other) = self.routes.moved(chosen).into_iter().chain(any).find(|other| !other.is_gone()) else {
             return chosen.clone();
         };

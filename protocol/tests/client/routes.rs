@@ -118,6 +118,18 @@ async fn a_cache_request_goes_on_where_any_cache_will_do() {
 }
 
 #[tokio::test]
+async fn a_watch_leaves_a_node_that_is_cut_off_from_the_others() {
+    let mut first = Server::start(Manner::default()).await;
+    let mut second = Server::start(Manner::default()).await;
+    let client = Client::connect(config(&[&first, &second])).await.unwrap();
+    let (result, ()) = tokio::join!(client.changed("k", None), async {
+        first.next().await.fail(ErrorCode::BusLeaseLapsed);
+        second.next().await.fail(ErrorCode::Forbidden);
+    });
+    assert_eq!(result.unwrap_err().code, ErrorCode::Forbidden);
+}
+
+#[tokio::test]
 async fn nodes_that_each_name_the_other_do_not_spin() {
     let mut first = Server::start(Manner::default()).await;
     let mut second = Server::start(Manner::default()).await;

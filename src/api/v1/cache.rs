@@ -139,7 +139,7 @@ routes! {
         request: PutEphemeralRequest(put: PutEphemeral) {
             key: KEY;
             value: DATA, "At most 1 MiB.";
-            ends_with: IF_TOKEN, "The grant, which must be active. The lock needs the key's `{tag}`.";
+            ends_with: IF_TOKEN, "The grant, which must be active and exclusive. The lock needs the key's `{tag}`.";
             content_type?: CONTENT_TYPE;
             ..CONDITION => put.only_if;
         } where ONE_CONDITION,

@@ -5,8 +5,8 @@ use trine_protocol::limits::{
     LEASE_MS_MAX, LEFT_BYTES_MAX, LOCK_DELAY_MS_MAX, LOCKS_TOGETHER_MAX, NOTE_BYTES_MAX, PERMITS_MAX,
 };
 use trine_protocol::lock::{
-    Acquire, Ending, ExplainLock, Fence, FenceFor, ForceRelease, ForceReleased, Granted, HoldAtLeast,
-    HolderView, LockExplained, Mode, Previous, Release, Released, Renew, Unfence, Unfenced, WaiterView,
+    Acquire, Ending, ExplainLock, Fence, FenceFor, ForceRelease, ForceReleased, Granted, HoldAtLeast, HolderView,
+    LockExplained, Mode, Previous, Release, Released, Renew, Unfence, Unfenced, WaiterView,
 };
 use trine_protocol::operations::{answer, unfence_prefix};
 use trine_protocol::queue::{QueueReceipt, Transact};

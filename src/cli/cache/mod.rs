@@ -1,4 +1,9 @@
 //! `trine cache`: reads and writes keys through the cache of the first endpoint.
+//!
+//! `lifetime` has the commands about times to live, and `watch`, which any endpoint may answer.
+//!
+//! # Caveats
+//! - `ls` keeps all keys in memory, to sort them.
 
 mod lifetime;
 

@@ -14,7 +14,7 @@ use super::{Api, with};
 fn every_route_takes_its_example_and_nothing_beside_it() {
     let api = Api::start(1);
     let paths = api.description["paths"].as_object().unwrap().iter().filter(|(_, verbs)| is_v1(&verbs["post"]));
-    assert_eq!(paths.clone().count(), 63);
+    assert_eq!(paths.clone().count(), 69);
     api.ok("queue/declare", json!({ "queue": "failed" }));
     for (path, verbs) in paths {
         let route = path.strip_prefix("/v1/").unwrap();
@@ -35,13 +35,16 @@ fn every_route_takes_its_example_and_nothing_beside_it() {
             "rank",
             "dead-reasons",
             "consumers",
+            "ttl",
+            "watch",
         ]
         .iter()
         .any(|verb| path.ends_with(verb));
         let foreign = api.finish(api.begin(route, "origin: https://other.example\r\n", example));
         assert_eq!(foreign.status == 403, !reads, "{path}");
         let answer = api.ask(route, example);
-        let is_made_up = ["receipt", "token", "job", "id", "task"].iter().any(|name| example.get(name).is_some());
+        let is_made_up =
+            ["receipt", "token", "job", "id", "task", "ends_with"].iter().any(|name| example.get(name).is_some());
         assert!(answer.status == 200 || is_made_up && answer.status == 409, "{path}: {}", answer.text());
     }
 }

@@ -44,6 +44,9 @@ async fn change_lifetimes(cluster: &Cluster) {
         let version = clients[2].set_ttl(key, 200).await.unwrap().version;
         assert_eq!(clients[0].changed(key, Some(version)).await.unwrap().value, None);
     }
+    let reader = clients[0].lock("{r}").shared().acquire().await.unwrap();
+    let put = PutEphemeral { key: "{r}".into(), ends_with: reader.if_token(), ..PutEphemeral::default() };
+    assert_eq!(ask(&clients[0], put).await.unwrap_err().code, ErrorCode::InvalidArgument);
     let guard = clients[0].put_ephemeral("hosts/a", "1").await.unwrap();
     let version = clients[1].add("hosts/a", 1).await.unwrap().version;
     assert!(clients[1].ttl("hosts/a").await.unwrap().ephemeral);

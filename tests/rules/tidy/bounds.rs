@@ -36,6 +36,7 @@ const BOUNDS: &[(&str, &[&str])] = &[
     ("crates/core/src/cache/home/evict.rs", &["VICTIMS_MAX", "SAMPLES_MAX", "BUCKETS_MAX"]),
     ("crates/core/src/cache/line.rs", &["lines_bytes_max"]),
     ("crates/core/src/cache/memory/", &["memory_bytes_max"]),
+    ("crates/core/src/cache/watches.rs", &["pending_max"]),
     ("crates/core/src/lock/", &["LOCKS_MAX", "WAITERS_MAX", "FENCES_MAX", "PREVIOUS_MAX"]),
     ("crates/core/src/node/bus/batches.rs", &["BATCHES_MAX", "BATCH_BYTES_MAX", "BATCHED_MAX"]),
     ("crates/core/src/node/bus/eviction.rs", &["NODES_MAX"]),

@@ -13,7 +13,6 @@ use trine_protocol::lock::IfToken;
 use trine_protocol::{Error, ErrorCode};
 
 use crate::ledger::{Payer, Table};
-use crate::level;
 
 use super::clocks::EPHEMERAL_BASE;
 use super::memory::expiry_of_grant;
@@ -109,12 +108,9 @@ impl Expires {
         if ttl_ms == 0 { Self::Never } else { Self::In(ttl_ms) }
     }
 
-    /// The lowest feature level that has it.
-    pub fn level(self) -> u32 {
-        match self {
-            Self::Anew(_) | Self::At(EPHEMERAL_BASE..) => level::LIFETIMES,
-            Self::Never | Self::In(_) | Self::At(_) => level::FIRST,
-        }
+    /// Whether the first feature level has it: that has no new times to live, and no ephemeral values.
+    pub fn is_of_first_level(self) -> bool {
+        !matches!(self, Self::Anew(_) | Self::At(EPHEMERAL_BASE..))
     }
 }
 

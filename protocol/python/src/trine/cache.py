@@ -15,7 +15,7 @@ from .batches import write_all, write_each
 from .bodies import to_bytes
 from .client import Caller
 from .connection import Request
-from .errors import ConditionFailed, DeadlineExceeded, OutcomeUnknown, Refused, StaleFill, TooLarge, TrineError
+from .errors import ConditionFailed, DeadlineExceeded, OutcomeUnknown, Overloaded, Refused, StaleFill, TooLarge, TrineError
 from .hold import Duration, ms
 from .locks import Held, Lock, if_token_of
 from .placement import placement_key
@@ -27,8 +27,8 @@ if TYPE_CHECKING:
 
 A = TypeVar("A")
 
-# How long one request for a change waits.
-WATCH_S = 10.0
+# How long the first request for a change waits, and each later one. The node keeps a request whose caller is cancelled.
+FIRST_WATCH_S, WATCH_S = 1.0, 10.0
 
 # May return an awaitable, too.
 Fill: TypeAlias = Callable[[], object]
@@ -98,7 +98,7 @@ class Cache:
         return version
 
     def ephemeral(self, key: str, value: object, *, lease: Duration = 10.0, wait: Duration | None = None) -> Lock:
-        """A key that exists while the body of `async with` runs. The body holds the lock `{key}`, or `key` if that has a tag.
+        """A key that exists while the body of `async with` runs, and a moment longer. The body holds the lock `{key}`, or `key` if that has a tag.
 
         lease: The key ends this long after its process has died.
         wait: Time to wait while another process has the key; None for no limit, 0 to raise `LockHeld` at once.
@@ -121,6 +121,8 @@ class Cache:
 
         only_if: The version that the key has to have. Otherwise the error is `ConditionFailed`.
         """
+        if ttl == math.inf:
+            return await self.persist(key, only_if=only_if, if_token=if_token)
         if not ms(ttl):
             raise ValueError("a time to live is above 0: use `delete` to end the key now, or `persist` to keep it")
         return await self._set_ttl(wire.SetTtl(key, ms(ttl), only_if, if_token_of(if_token)))
@@ -146,14 +148,15 @@ class Cache:
         """
         version = (None if seen.value is None else seen.version) if isinstance(seen, wire.Got) else seen
         until, backoff = math.inf if wait is None else time.monotonic() + ms(wait) / 1000, Backoff()
+        longest_s = FIRST_WATCH_S
         while True:
-            wait_s = min(max(until - time.monotonic(), 0), WATCH_S)
+            wait_s, longest_s = min(max(until - time.monotonic(), 0), longest_s), WATCH_S
             try:
                 got = (await self._caller.call(wire.WatchKey(key, version, ms(wait_s)), wait_s, anywhere=True)).changed
                 if got or time.monotonic() >= until:
                     return got
             except TrineError as error:
-                if isinstance(error, Refused) or time.monotonic() >= until:
+                if isinstance(error, (Refused, Overloaded)) or time.monotonic() >= until:
                     raise
                 await asyncio.sleep(backoff.next())
 

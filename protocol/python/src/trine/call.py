@@ -253,7 +253,7 @@ class Call:
         routes, error = self.client.routes, failure.error
         if isinstance(error, (NoLeader, NotReady, BusLeaseLapsed)):
             routes.retire(target)
-        if is_of_endpoint(failure):
+        if is_of_endpoint(failure) or (isinstance(error, BusLeaseLapsed) and (self.roams or not self.cache)):
             routes.forget(self.group, target)
             self.client.refresh_members()
             if self.cache:

@@ -134,6 +134,7 @@ class Lock:
         hold = Hold(f"lock '{acquire.lock}', token {granted.token},", renew, waited.after, granted.lease_ms)
         held = Held(self._caller, Grant(acquire, granted, hold))
         if self._prepare:
+            hold.start(None)
             try:
                 await self._prepare(held)
             except BaseException:

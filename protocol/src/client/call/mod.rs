@@ -136,7 +136,7 @@ impl<'a> Call<'a> {
             request,
             group: shared.group_of(request),
             cache: route::is_for_chosen_node(request).then(|| match request.answered_by() {
-                AnsweredBy::Cache => shared.cache_or_next(cache),
+                AnsweredBy::Cache => shared.cache_or_next(cache, shared.config.cache_any),
                 _ => cache.clone(),
             }),
             chosen: cache,
@@ -157,7 +157,8 @@ impl<'a> Call<'a> {
 
     /// Lets any node's cache answer, whatever the configuration says.
     pub(super) fn anywhere(self) -> Self {
-        Self { cache_any: true, ..self }
+        let cache = self.cache.as_ref().map(|_| self.shared.cache_or_next(self.chosen, true));
+        Self { cache, cache_any: true, ..self }
     }
 
     /// Gives the call as much time again as it had at first.
@@ -334,7 +335,7 @@ impl<'a> Call<'a> {
         if is_cut_off_from_cluster(failure) && routes.may_balance(target) {
             target.retire_connection();
         }
-        if is_of_endpoint(failure) {
+        if is_of_endpoint(failure) || self.cache_any && is_cut_off_from_cluster(failure) {
             routes.forget(self.group, target);
             self.shared.refresh_members();
             // With `cache_any`, a node that is only down must not keep the request from the next endpoint.

@@ -61,6 +61,8 @@ pub(super) struct Connection {
     permits: Arc<Semaphore>,
     /// For requests that may take long, in addition to the other permit.
     long_permits: Arc<Semaphore>,
+    /// For watches, in addition to both, so that they leave places to the waits for messages and locks.
+    watch_permits: Arc<Semaphore>,
     in_flight_max: usize,
     in_flight: Arc<InFlight>,
 }
@@ -137,7 +139,17 @@ impl Connection {
         tasks::start(reader, write, &in_flight, on_push);
         let permits = Arc::new(Semaphore::new(in_flight_max));
         let long_permits = Arc::new(Semaphore::new(in_flight_max - in_flight_max / 4));
-        Self { welcome, certificate_ends: None, ids: 1.into(), permits, long_permits, in_flight_max, in_flight }
+        let watch_permits = Arc::new(Semaphore::new(in_flight_max.div_ceil(2)));
+        Self {
+            welcome,
+            certificate_ends: None,
+            ids: 1.into(),
+            permits,
+            long_permits,
+            watch_permits,
+            in_flight_max,
+            in_flight,
+        }
     }
 
     /// The node's answer to the hello.
@@ -212,6 +224,10 @@ impl Connection {
             Failure::NotSent(Error::new(ErrorCode::TooManyInFlight, message))
         };
         // In this order: a long request that waits for a place must not hold one that others could use.
+        let _watch_permit = match request {
+            Request::WatchKey(_) => Some(take_permit(&self.watch_permits, until).await.ok_or_else(full)?),
+            _ => None,
+        };
         let long_permit = match request.effect().waits {
             true => Some(take_permit(&self.long_permits, until).await.ok_or_else(full)?),
             false => None,

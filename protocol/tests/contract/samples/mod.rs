@@ -269,15 +269,6 @@ fn requests() -> Vec<(String, RequestHeader, Request)> {
         ("evacuate", cache, Evacuate { group: 2, node: text("node2") }.into()),
         ("get copy", cache, GetCopy { key: text("user:123"), copies: 0x1122_3344 }.into()),
         ("keep copies", cache, KeepCopies { group: 2, copies: 0x1122_3344, number: 41 }.into()),
-        (
-            "report copies",
-            cache,
-            ReportCopies { group: 2, copies: 0x1122_3344, keys: vec![text("a")], found: 90, missing: 10 }.into(),
-        ),
-        ("get ttl", cache, GetTtl { key: text("user:123") }.into()),
-        ("set ttl", cache, SetTtl { key: text("user:123"), ttl_ms: 60_000, ..SetTtl::default() }.into()),
-        ("put ephemeral", cache, put_ephemeral().into()),
-        ("watch key", cache, WatchKey { key: text("user:123"), seen: None, wait_ms: 10_000 }.into()),
         ("drop copies", cache, DropCopies { group: 2, copies: 0x1122_3344, notice: 17 }.into()),
         ("write back", cache, WriteBack { key: text("user:123") }.into()),
         ("write back all", cache, WriteBackAll { group: 2 }.into()),
@@ -285,6 +276,7 @@ fn requests() -> Vec<(String, RequestHeader, Request)> {
     let list = of_the_cluster(none, cache)
         .into_iter()
         .chain(list)
+        .chain(of_level_4(cache))
         .chain(reshapes())
         .chain(locks::requests(HEADER, cache))
         .chain(of_queues());
@@ -540,7 +532,19 @@ fn status() -> NodeStatus {
     }
 }
 
-fn put_ephemeral() -> PutEphemeral {
+fn of_level_4(cache: RequestHeader) -> Vec<(&'static str, RequestHeader, Request)> {
+    let text = |text: &str| text.to_string();
     let ends_with = trine_protocol::lock::IfToken { lock: "{hosts}a".into(), token: 99 };
-    PutEphemeral { key: "{hosts}a".into(), value: "10.0.0.1".into(), ends_with, ..PutEphemeral::default() }
+    let put = PutEphemeral { key: "{hosts}a".into(), value: "10.0.0.1".into(), ends_with, ..PutEphemeral::default() };
+    vec![
+        (
+            "report copies",
+            cache,
+            ReportCopies { group: 2, copies: 0x1122_3344, keys: vec![text("a")], found: 90, missing: 10 }.into(),
+        ),
+        ("get ttl", cache, GetTtl { key: text("user:123") }.into()),
+        ("set ttl", cache, SetTtl { key: text("user:123"), ttl_ms: 60_000, ..SetTtl::default() }.into()),
+        ("put ephemeral", cache, put.into()),
+        ("watch key", cache, WatchKey { key: text("user:123"), seen: None, wait_ms: 10_000 }.into()),
+    ]
 }

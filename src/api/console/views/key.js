@@ -125,7 +125,8 @@ function line({ node, answers, state = "", version, waiting, lease_ms }) {
     h(
       "header",
       h("strong", node),
-      lease_ms === 0 ? badge("no lease", "warning") : waiting ? badge(`${waiting} waiting`) : version && h("code", `v${version}`),
+      lease_ms === 0 ? badge("no lease", "warning") : version && h("code", `v${version}`),
+      Boolean(waiting) && badge(`${waiting} waiting`),
     ),
     h("div", h("span.letter", { key: state }, state || "?"), h("div", h("strong", name), h("small", meaning))),
   );

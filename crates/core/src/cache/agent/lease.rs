@@ -274,7 +274,7 @@ impl Agent {
         self.set(key, next);
     }
 
-    pub(super) fn no_lease(&self) -> Error {
+    pub(crate) fn no_lease(&self) -> Error {
         let what = format!(
             "{} has no valid bus lease of {}: its home is away or changing. Try again, or ask another node",
             self.node, self.group

@@ -169,6 +169,12 @@ pub struct Remove {
 }
 
 impl Own {
+    /// The lock with whose grant the value is to end, if this write ties it to one.
+    pub fn ends_with(&self) -> Option<&str> {
+        let grant = self.if_token.as_ref()?;
+        (self.expires == Expires::At(expiry_of_grant(&grant.lock, grant.token))).then_some(&grant.lock)
+    }
+
     /// Refuses a write, unless it was done before.
     pub fn refusal(key: String, node: NodeId, incarnation: Incarnation, write: WriteId) -> Self {
         Self {

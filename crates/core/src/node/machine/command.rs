@@ -263,7 +263,7 @@ impl Once {
             Operation::Queue(command) => command.row().level().max(command.spec().level()),
             Operation::Lock(command) => command.row().level().max(command.spec().level()),
             Operation::Write(_) => level::CACHE_BATCHES,
-            Operation::Own(own) if own.expires.level() > level::FIRST => own.expires.level(),
+            Operation::Own(own) if !own.expires.is_of_first_level() => level::LIFETIMES,
             Operation::Transact(_) | Operation::Own(cache::Own { steps: Some(_), .. }) => level::TRANSACTS,
             Operation::Reshape(Reshape { change: Reshaping::Upgrade(level), .. }) => *level,
             Operation::Own(_) | Operation::KeepAlive | Operation::Reshape(_) | Operation::HandOff(_) => level::FIRST,

@@ -8,12 +8,14 @@
 //! - The next message must fit into its queue before the acknowledged one has left.
 
 use trine_protocol::Error;
+use trine_protocol::lock::Mode;
 use trine_protocol::queue::{HandOff, LockStep, Transact};
 
 use crate::bugs::{self, Bug};
 use crate::cache::{self, Applied, Own, Steps, StepsDone, WriteDone};
 use crate::ids::At;
 use crate::lock;
+use crate::refusal::invalid;
 
 use crate::node::machine::Machine;
 use crate::node::machine::command::Answer;
@@ -27,6 +29,10 @@ impl Machine {
 
     /// Executes a cache write together with its steps. A void write is proposed again, so its steps wait for the retry.
     pub(crate) fn write(&mut self, at: At, by: lock::Caller, own: &Own) -> Result<Applied, Error> {
+        // Holders that are let in together share a token, so the value of a dead one would stay.
+        if own.ends_with().and_then(|lock| self.lock.holder(lock)).is_some_and(|grant| grant.mode != Mode::Exclusive) {
+            return Err(invalid("only an exclusive lock can have ephemeral keys: give each holder a lock of its own"));
+        }
         let write = cache::Command::Own(own.clone());
         let Some(Steps(transact)) = own.steps.as_ref().filter(|_| !self.memory.is_void(own)) else {
             return Ok(self.memory.apply(at, &write));

@@ -200,6 +200,7 @@ impl Replica {
             Request::DropCopies(drop) => self.drop_copies(step, drop),
             Request::Explain(explain) => Response::Explain(self.explain(step, &explain.key)),
             Request::WatchKey(watch) => {
+                self.agent.valid_tag(step.now.mono_us).ok_or_else(|| self.agent.no_lease())?;
                 let caller =
                     self.requests.table.insert(Some(client), payer, deadline_us, Kind::Cache(CacheReply::Watch));
                 self.watches.add(caller, &watch.key, watch.seen, step.now.mono_us + u64::from(watch.wait_ms) * 1_000);

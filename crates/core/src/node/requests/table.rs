@@ -21,6 +21,8 @@ pub(super) struct Table {
     last_id: u64,
     /// How many of them may wait for long.
     long: usize,
+    /// How many are looks. They take no place: their watches have one, and after a failover all of them look at once.
+    looks: usize,
     by_deadline: BTreeSet<(u64, u64)>,
     /// Those for the leader, by the time at which they are sent (again).
     by_send: BTreeSet<(u64, u64)>,
@@ -51,8 +53,12 @@ impl Kind {
     fn is_long(&self) -> bool {
         match self {
             Self::Leader(sent) => sent.request.effect().waits,
-            Self::Cache(reply) => matches!(reply, CacheReply::Watch | CacheReply::Look(_)),
+            Self::Cache(reply) => matches!(reply, CacheReply::Watch),
         }
+    }
+
+    fn is_look(&self) -> bool {
+        matches!(self, Self::Cache(CacheReply::Look(_)))
     }
 
     fn table(&self) -> ledger::Table {
@@ -143,10 +149,15 @@ impl Table {
 
     /// The long waits, and the other requests. Each have a limit of their own.
     fn fills(&self, max: usize) -> [Fill; 2] {
-        [ledger::Table::Waits.at(self.long, max), ledger::Table::Requests.at(self.entries.len() - self.long, max)]
+        [
+            ledger::Table::Waits.at(self.long, max),
+            ledger::Table::Requests.at(self.entries.len() - self.long - self.looks, max),
+        ]
     }
 
     pub(super) fn check_room(&self, payer: &Payer, request: &Request, max: usize) -> Result<(), Error> {
+        // Watches leave places to the waits for messages and locks.
+        let max = if matches!(request, Request::WatchKey(_)) { max - max / 4 } else { max };
         let [waits, others] = self.fills(max);
         let is_long = request.effect().waits && !matches!(request, Request::GetOrFill(_));
         self.ledger.check_for(payer, if is_long { waits } else { others }, 1)
@@ -176,6 +187,7 @@ impl Table {
             self.by_send.insert((sent.send_us, id));
         }
         self.long += usize::from(kind.is_long());
+        self.looks += usize::from(kind.is_look());
         if let Some(client) = client.filter(|_| kind.follows_client()) {
             self.by_client.insert(client, id);
         }
@@ -191,6 +203,7 @@ impl Table {
             self.by_send.remove(&(sent.send_us, id));
         }
         self.long -= usize::from(entry.kind.is_long());
+        self.looks -= usize::from(entry.kind.is_look());
         if let Some(client) = entry.client {
             self.by_client.remove(&client);
         }

@@ -81,6 +81,11 @@ class Link:
                 self._reports_at = time.monotonic() + REFUSED_S
         await asyncio.gather(*map(self._read, secrets.SystemRandom().sample(keys, min(len(keys), READS_MAX))))
 
+    async def close(self) -> None:
+        if any(reads := self.kept.take_reads()) and not self.connection.lost:
+            self.connection.tell(wire.ReportCopies(0, self._identity, [], *reads))
+        await self.connection.drain(0)
+
     async def _read(self, key: str) -> None:
         with suppress(Failure):
             await self.connection.request(wire.RequestHeader(), wire.Get(key), RENEW_S)
@@ -127,4 +132,4 @@ class Linker:
             self._opening.cancel()
             await asyncio.wait([self._opening])
         if self._link:
-            await self._link.connection.drain(0)
+            await self._link.close()
