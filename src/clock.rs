@@ -1,9 +1,8 @@
 //! The only place that reads a clock.
 //!
-//! There are two clocks, each for one purpose. The **monotonic** clock is `CLOCK_BOOTTIME`: it keeps counting while the
-//! machine is suspended, so a lease that expired while a laptop slept has expired when it wakes. `CLOCK_MONOTONIC`,
-//! which Rust's `Instant` reads on Linux, stands still in that time. The **wall** clock is for dates and for people who
-//! read logs; no lease, timeout or order depends on it.
+//! There are two clocks, each for one purpose. The **monotonic** clock is [`LEASE_CLOCK`]: it keeps counting while the
+//! machine is suspended, so a lease that expired while a laptop slept has expired when it wakes. The **wall** clock
+//! is for dates and for people who read logs; no lease, timeout or order depends on it.
 //!
 //! In a paused virtual machine all clocks stop. When the machine resumes, its host or a time server sets the wall
 //! clock, and the only visible sign is that the wall clock has jumped ahead of the monotonic one. [`read`] counts such
@@ -25,10 +24,11 @@ use std::sync::{Mutex, PoisonError};
 
 use rustix::time::{ClockId, Timespec, clock_gettime};
 use trine_core::ids::Now;
+use trine_platform::LEASE_CLOCK;
 
 /// Microseconds on the monotonic clock. Only differences have a meaning.
 pub fn mono_us() -> u64 {
-    let time = clock_gettime(ClockId::Boottime);
+    let time = clock_gettime(LEASE_CLOCK);
     seconds(time) * 1_000_000 + nanoseconds(time) / 1_000
 }
 

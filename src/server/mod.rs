@@ -49,7 +49,7 @@ pub use error::ServeError;
 pub(crate) use free_space::default_memory_mb;
 pub use ports::CannotListen;
 pub use process::execute_again;
-pub(crate) use process::program;
 pub(crate) use replicas::redis_server;
 pub use run::run;
 pub(crate) use run::{STOP_MAX, read_protection};
+pub(crate) use trine_platform::program;

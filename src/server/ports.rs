@@ -133,9 +133,9 @@ impl Connections {
 /// that fit into the limit: if clients could take all descriptors, the node could not open its own files.
 pub(super) fn raise_open_files(has_sqs: bool) -> Connections {
     let limit = getrlimit(Resource::Nofile);
-    let raised = Rlimit { current: limit.maximum, maximum: limit.maximum };
+    let raised = Rlimit { current: trine_platform::open_files_ceiling(), maximum: limit.maximum };
     let mut files = raised.current;
-    if limit.current != limit.maximum && setrlimit(Resource::Nofile, raised).is_err() {
+    if limit.current != raised.current && setrlimit(Resource::Nofile, raised).is_err() {
         tracing::warn!(limit = ?limit.current, "cannot raise the limit of open files");
         files = limit.current;
     }

@@ -14,20 +14,9 @@ use signal_hook::iterator::exfiltrator::WithOrigin;
 use signal_hook::low_level::siginfo::Cause;
 use tokio::signal::unix::{self, SignalKind, signal};
 use tokio::sync::mpsc;
+use trine_platform::is_ignored;
 
 use super::Failure;
-
-/// Whether this process was started with the signal ignored. Ask before you set a handler.
-pub(crate) fn is_ignored(signal: Signal) -> bool {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    ignored(&status).is_some_and(|mask| mask >> (signal.as_raw() - 1) & 1 == 1)
-}
-
-/// The mask of ignored signals in `/proc/PID/status`. Signal 1 is the lowest bit.
-fn ignored(status: &str) -> Option<u64> {
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"))?;
-    u64::from_str_radix(mask.trim(), 16).ok()
-}
 
 /// Handles a signal from now on.
 pub(crate) fn listen(kind: SignalKind) -> Result<unix::Signal, Failure> {
@@ -149,14 +138,5 @@ mod tests {
         assert_eq!(Sender::of(killed, Some(7)), Sender::Process(Pid::from_raw(7).unwrap()));
         assert_eq!(Sender::of(killed, Some(0)), Sender::Outside);
         assert_eq!(Sender::of(Cause::Kernel, None), Sender::Kernel);
-    }
-
-    #[test]
-    fn the_mask_of_ignored_signals_is_read() {
-        let status = "Name:\ttrine\nSigBlk:\t0000000000000000\nSigIgn:\t0000000000001001\nSigCgt:\t0000000180000000\n";
-        assert_eq!(ignored(status), Some(0x1001));
-        assert_eq!(ignored("Name:\ttrine\n"), None);
-        // Rust starts every program with SIGPIPE ignored.
-        assert!(is_ignored(Signal::PIPE) && !is_ignored(Signal::USR1));
     }
 }

@@ -1,12 +1,11 @@
 //! The few file operations that durability depends on. Each returns an error that names the path.
 
-use std::ffi::CString;
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
+use trine_platform::sync_all;
 
 use super::StorageError;
 
@@ -67,29 +66,6 @@ pub(super) fn create_directory(path: &Path) -> Result<(), StorageError> {
     sync_directory(parent)
 }
 
-/// Swaps two names in one step. Returns whether the file system has done it.
-///
-/// The call goes through the C library, unlike that of `rustix`, so that the disk of the torture tests sees it.
-#[expect(unsafe_code, reason = "both pointers are to C strings that outlive the call")]
-pub(super) fn exchange(one: &Path, other: &Path) -> bool {
-    let [Ok(one), Ok(other)] = [one, other].map(|path| CString::new(path.as_os_str().as_encoded_bytes())) else {
-        return false;
-    };
-    unsafe { libc::renameat2(libc::AT_FDCWD, one.as_ptr(), libc::AT_FDCWD, other.as_ptr(), libc::RENAME_EXCHANGE) == 0 }
-}
-
-/// Asks the file system to overwrite the files that are created in this directory in place. btrfs otherwise needs new
-/// space for each write, also into a preallocated file, so a full disk would stop the log. File systems that have no
-/// such flag refuse, which is ignored.
-pub(super) fn write_in_place(path: &Path) {
-    let Ok(directory) = File::open(path) else { return };
-    if let Ok(flags) = ioctl_getflags(&directory)
-        && !flags.contains(IFlags::NOCOW)
-    {
-        let _ = ioctl_setflags(&directory, flags | IFlags::NOCOW);
-    }
-}
-
 /// Makes the entries of a directory and of its ancestors durable, up to the root of the file system: the process that
 /// created them may have been killed before it synced them.
 ///
@@ -114,7 +90,7 @@ pub fn sync_ancestors(path: &Path) -> Result<(), StorageError> {
 
 /// Makes the creation, renaming and removal of files in a directory durable.
 pub(super) fn sync_directory(path: &Path) -> Result<(), StorageError> {
-    File::open(path).and_then(|directory| directory.sync_all()).map_err(failed("sync directory", path))
+    File::open(path).and_then(|directory| sync_all(&directory)).map_err(failed("sync directory", path))
 }
 
 /// Replaces a small file atomically: a reader finds the old bytes or the new ones, even after a power cut.
@@ -122,7 +98,7 @@ pub(super) fn replace(path: &Path, bytes: &[u8]) -> Result<(), StorageError> {
     let directory = path.parent().expect("a file has a parent directory");
     let temporary = path.with_extension("new");
     let mut file = File::create(&temporary).map_err(failed("create", &temporary))?;
-    file.write_all(bytes).and_then(|()| file.sync_all()).map_err(failed("write", &temporary))?;
+    file.write_all(bytes).and_then(|()| sync_all(&file)).map_err(failed("write", &temporary))?;
     std::fs::rename(&temporary, path).map_err(failed("rename to", path))?;
     sync_directory(directory)
 }
@@ -156,6 +132,6 @@ fn fill(path: &Path, bytes: u64) -> Result<File, StorageError> {
         }
         Err(errno) => return Err(failed("allocate", path)(errno.into())),
     }
-    file.sync_all().map_err(failed("sync", path))?;
+    sync_all(&file).map_err(failed("sync", path))?;
     Ok(file)
 }

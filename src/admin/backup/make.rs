@@ -4,7 +4,6 @@ use std::fs::File;
 use std::io::{self, Read, Seek};
 use std::path::Path;
 
-use rustix::fs::{Advice, fadvise};
 use trine_protocol::ErrorCode;
 use trine_protocol::cluster::NoteBackup;
 use trine_protocol::operations::ask;
@@ -38,8 +37,8 @@ pub(super) async fn to_file(args: &BackupArgs) -> Result<Exit, Failure> {
         let line = format!("{} is a directory: name a file, or add --keep or --every", path.display());
         return Err(Failure::failed(line));
     }
-    // The finished file would replace the name. `/dev/stdout` is a link into `/proc`, also when it leads to a file.
-    if (path.exists() && !path.is_file()) || path.read_link().is_ok_and(|target| target.starts_with("/proc")) {
+    // The finished file would replace the name, also that of `/dev/stdout` when it leads to a file.
+    if (path.exists() && !path.is_file()) || trine_platform::names_descriptor(path) {
         let line = format!("{} is a pipe or a device: name a file, or `-` for standard output", path.display());
         return Err(Failure::failed(line));
     }
@@ -113,7 +112,7 @@ fn finish(spool: Option<Spool>, mut file: &File, written: &Verified, is_complete
     let key = spool.map_or(Ok(None), |spool| spool.finish(file))?;
     file.sync_all()?;
     // The bytes should come from the disk. Where that cannot be had, those in memory are still checked.
-    let _ = fadvise(file, 0, None, Advice::DontNeed);
+    let _ = trine_platform::drop_cached(file);
     file.rewind()?;
     let why = match Trace::read(unpacked(file, key.as_slice())?, is_complete) {
         Ok((read, trace)) if read.digest == written.digest => return Ok((trace, file.metadata()?.len())),

@@ -21,22 +21,29 @@ use std::fs::File;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::{Child, Command, ExitStatus};
 
-use rustix::process::{Pid, Signal, getpid, kill_process, set_child_subreaper};
+use rustix::process::{Pid, Signal, getpid, kill_process};
 use rustix::termios::{tcgetpgrp, tcsetpgrp};
 use signal_hook::low_level::emulate_default_handler;
+use trine_platform::family;
 
-use super::{family, keeper};
+use super::keeper;
 use crate::server::program;
 use crate::terminal::signals::{Received, Sender, Senders};
 use crate::terminal::{Exit, Failure, print_error};
 
 /// Starts the keeper with the arguments of this process, and exits as the keeper does.
 pub(crate) fn run() -> Result<Exit, Failure> {
+    if !family::IS_SUPPORTED {
+        return Err(Failure::failed(
+            "a command under a lock needs Linux: this system cannot end all its processes when the lock is lost. \
+             Use `trine lock acquire`, a client library, or a container",
+        ));
+    }
     let failed = |error: std::io::Error| Failure::failed(format!("cannot start a process: {error}"));
     // All other signals have their usual effect; if one kills the front, the keeper terminates the command.
     let mut signals = Senders::listen(&keeper::SIGNALS).map_err(failed)?;
     // If the keeper is killed, this process adopts its orphans and can kill them.
-    let _ = set_child_subreaper(Some(getpid()));
+    let _ = family::adopt_orphans();
     let keeper = Command::new(program().map_err(failed)?)
         .arg0("trine: keeper of")
         .args(std::env::args_os().skip(1))

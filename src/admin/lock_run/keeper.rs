@@ -25,16 +25,13 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 use std::time::Duration;
 
-use rustix::process::{
-    Pid, Signal, WaitOptions, getpid, getppid, kill_process, set_child_subreaper, set_parent_process_death_signal,
-    setpgid, wait,
-};
+use rustix::process::{Pid, Signal, WaitOptions, getpid, getppid, kill_process, setpgid, wait};
 use rustix::termios::{LocalModes, tcgetattr};
 use tokio::sync::mpsc;
 use tokio::time::{sleep_until, timeout, timeout_at};
+use trine_platform::{Process, family};
 use trine_protocol::client::lock::Guard;
 
-use super::family::{self, Process};
 use crate::server::program;
 use crate::terminal::signals::{Received, Sender, Senders};
 use crate::terminal::{Exit, Failure, print_error};
@@ -79,7 +76,7 @@ impl Keeper {
         let Some(front) = std::env::var_os(FRONT_VARIABLE) else { return Ok(None) };
         let front = front.to_str().and_then(|front| Pid::from_raw(front.parse().ok()?));
         // While this process waits for the lock, the signal terminates it, and with it the wait.
-        let _ = set_parent_process_death_signal(Some(Signal::TERM));
+        let _ = family::signal_at_death_of_parent(Signal::TERM);
         match front {
             Some(front) if getppid() == Some(front) => Ok(Some(Self { front })),
             _ => Err(Failure::failed(format!("{FRONT_VARIABLE} is set, but not to the parent process"))),
@@ -168,7 +165,7 @@ impl Running {
     fn start(front: Pid, lock: &str, holder: &str, token: u64, command: &[OsString]) -> std::io::Result<Self> {
         let signals = Senders::listen(&SIGNALS)?.into_channel()?;
         // Orphans become children of this process, so that it can find and kill them.
-        set_child_subreaper(Some(getpid()))?;
+        family::adopt_orphans()?;
         let group = family::own_group();
         let command = Command::new(program()?)
             .args(["lock", "launch", &getpid().to_string(), "--"])
@@ -280,7 +277,7 @@ fn reap_all() {
 
 /// Replaces this process with a command, which the kernel kills when the keeper exits. Returns only on failure.
 pub(crate) fn launch(keeper: i32, command: &[OsString]) -> Result<Exit, Failure> {
-    let _ = set_parent_process_death_signal(Some(Signal::KILL));
+    let _ = family::signal_at_death_of_parent(Signal::KILL);
     if getppid() != Pid::from_raw(keeper) {
         return Err(Failure::failed("the process that has the lock is gone"));
     }

@@ -4,8 +4,6 @@
 //! | --- | --- |
 //! | `front` | the process that stands for the command in the shell |
 //! | `keeper` | the process that holds the lock and ends the command |
-//! | `family` | finds the command's descendants |
 
-pub(crate) mod family;
 pub(crate) mod front;
 pub(crate) mod keeper;

@@ -18,6 +18,7 @@
 //! Both halves belong to the task of one connection, so the order of their accesses is that of the code.
 
 use std::io::{self, IoSlice};
+use std::os::fd::AsFd as _;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
@@ -76,8 +77,9 @@ impl Shared {
 
     /// Whether the socket has one of these events, or was reset. Asks the kernel, because the runtime may not know it
     /// yet.
-    fn has(&self, events: PollFlags) -> bool {
-        poll(&mut [PollFd::new(&self.stream, events)], Some(&Timespec::default())).is_ok_and(|count| count > 0)
+    fn is_broken(&self) -> bool {
+        poll(&mut [PollFd::new(&self.stream, PollFlags::empty())], Some(&Timespec::default()))
+            .is_ok_and(|count| count > 0)
     }
 }
 
@@ -261,15 +263,15 @@ impl Watch {
 
     /// Whether the client can still receive the answer that is ready. Waits only if it has closed its sending side.
     pub(crate) async fn is_there(&self) -> bool {
-        if !self.0.has(PollFlags::RDHUP) {
+        if !trine_platform::peer_has_closed(self.0.stream.as_fd()) {
             return true;
         }
         if self.0.encrypted {
             let is_young = self.0.age().is_some_and(|age| age < Duration::from_millis(FIRST_BYTE_AHEAD_MS));
-            return is_young && !self.0.has(PollFlags::empty());
+            return is_young && !self.0.is_broken();
         }
         self.0.send_ahead();
         drop(tokio::time::timeout(RESET_WITHIN, self.0.stream.ready(Interest::ERROR)).await);
-        !self.0.has(PollFlags::empty())
+        !self.0.is_broken()
     }
 }

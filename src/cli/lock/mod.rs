@@ -178,10 +178,10 @@ impl Holder {
     /// keep the outer run's name, because a cycle of locks that are renewed for ever has to be refused.
     fn name_of_process(&self) -> String {
         self.name.clone().or_else(|| variable(keeper::HOLDER_VARIABLE)).unwrap_or_else(|| {
-            let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+            let host = trine_platform::host_name().unwrap_or_default();
             // Containers may have the same host name and the same process ids.
             let random = getrandom::u32().unwrap_or_default();
-            format!("{}@{}:{}:{random:08x}", user(), host.trim(), std::process::id())
+            format!("{}@{host}:{}:{random:08x}", user(), std::process::id())
         })
     }
 }

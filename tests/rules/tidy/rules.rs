@@ -233,6 +233,19 @@ fn streams(path: &str, text: &str) -> Vec<Complaint> {
         .collect()
 }
 
+/// Only `crates/platform` knows the operating system. The client is published without it, and chooses its own clock.
+fn platform(path: &str, text: &str) -> Vec<Complaint> {
+    let is_product =
+        ["src/", "crates/core/src/", "crates/storage/src/", "protocol/src/"].iter().any(|it| path.starts_with(it));
+    if !is_product || !path.ends_with(".rs") || is_test_file(path) || path == "protocol/src/client/clock.rs" {
+        return Vec::new();
+    }
+    let product = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+    let marks = ["\"/proc", "\"/sys", "\"/dev/shm", "target_os", "target_vendor", "os::linux", "libc::", "Boottime"];
+    let places = marks.iter().flat_map(|mark| product.match_indices(mark));
+    places.map(|(at, mark)| format!("{path}:{}: `{mark}` belongs in crates/platform", line_of(text, at))).collect()
+}
+
 fn layers(path: &str, text: &str) -> Vec<Complaint> {
     let Some((layers, module)) = LAYERS.iter().find_map(|layers| Some((layers, module_of(layers.folder, path)?)))
     else {
@@ -331,6 +344,7 @@ pub(super) const RULES: &[Rule] = &[
     ("leftovers", leftovers),
     ("purity", purity),
     ("streams", streams),
+    ("platform", platform),
     ("layers", layers),
     ("essays", essays),
     ("whereabouts", whereabouts),
@@ -350,6 +364,13 @@ mod tests {
                 (streams("src/cli/cache.rs", sample).len(), streams("src/terminal/output.rs", sample).len()),
                 (1, 0)
             );
+        }
+    }
+
+    #[test]
+    fn only_one_crate_knows_the_operating_system() {
+        for sample in ["read(\"/proc/meminfo\")", "#[cfg(target_os = \"linux\")]"] {
+            assert_eq!(["src/a.rs", "crates/platform/src/a.rs"].map(|path| platform(path, sample).len()), [1, 0]);
         }
     }
 

@@ -11,17 +11,10 @@ use std::io;
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{XattrFlags, fremovexattr, fsetxattr, getxattr};
-use rustix::io::Errno;
-
 use crate::lock::lock_file;
 
 /// The mode of a new file, less the umask.
 const NEW_MODE: u32 = 0o660;
-/// The extended attribute with a file's access control list.
-const ACL: &str = "system.posix_acl_access";
-/// The longest extended attribute that Linux has.
-const ACL_BYTES_MAX: usize = 64 * 1024;
 
 /// A backup that is being written. It is removed if it is dropped before [`Partial::keep`].
 #[derive(Debug)]
@@ -110,19 +103,8 @@ pub fn give_to_owner(new: &File, folder: &Path) {
 fn copy_access(path: &Path, old: &Metadata, new: &File) {
     let copy = || -> io::Result<()> {
         fchown(new, Some(old.uid()), Some(old.gid())).or_else(|_| fchown(new, None, Some(old.gid())))?;
-        let mut acl = vec![0; ACL_BYTES_MAX];
-        let copied = match getxattr(path, ACL, acl.as_mut_slice()) {
-            Ok(length) => fsetxattr(new, ACL, &acl[..length], XattrFlags::empty()),
-            // The new file may have inherited a list from its directory.
-            Err(Errno::NODATA) => fremovexattr(new, ACL),
-            Err(errno) => Err(errno),
-        };
-        match copied {
-            Ok(()) | Err(Errno::NODATA | Errno::OPNOTSUPP) => {
-                new.set_permissions(Permissions::from_mode(old.mode() & 0o777))
-            }
-            Err(errno) => Err(errno.into()),
-        }
+        trine_platform::copy_access_list(path, new)?;
+        new.set_permissions(Permissions::from_mode(old.mode() & 0o777))
     };
     let _ = copy();
 }

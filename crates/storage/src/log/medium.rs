@@ -8,8 +8,10 @@ use std::fs::File;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
+use trine_platform::{sync_all, sync_data, write_in_place};
+
 use crate::StorageError;
-use crate::files::{create_directory, failed, names_in, preallocate, sync_directory, write_in_place};
+use crate::files::{create_directory, failed, names_in, preallocate, sync_directory};
 
 /// A directory. Files are addressed by their names in it.
 pub trait Medium: Debug {
@@ -195,10 +197,10 @@ impl MediumFile for File {
     }
 
     fn sync_bytes(&self) -> std::io::Result<()> {
-        self.sync_data()
+        sync_data(self)
     }
 
     fn sync_length(&self, bytes: u64) -> std::io::Result<()> {
-        self.set_len(bytes).and_then(|()| self.sync_all())
+        self.set_len(bytes).and_then(|()| sync_all(self))
     }
 }

@@ -2,21 +2,18 @@
 
 use std::fs::{self, File, Permissions};
 use std::io;
-use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{MemfdFlags, memfd_create};
 use tempfile::TempDir;
+use trine_platform::{exchange, file_in_memory, spare_directory, sync_all};
 
 use crate::StorageError;
-use crate::files::{exchange, failed, names_in, sync_directory};
+use crate::files::{failed, names_in, sync_directory};
 use crate::log::{Folder, Medium as _};
 
 use super::{SLED_SEGMENT_BYTES, database};
 
-/// A directory in memory, for a machine whose disks are full.
-const MEMORY: &str = "/dev/shm";
 /// The start of the name of a copy.
 const NAME: &str = "trine-examined-";
 /// Free space for what a start writes to the copy.
@@ -42,7 +39,7 @@ impl Copy {
         let bytes: u64 = files.iter().filter_map(|file| file.metadata().ok()).map(|metadata| metadata.len()).sum();
         let id = store.metadata().map_err(failed("read metadata of", store))?;
         let prefix = format!("{NAME}{}-{}-", id.dev(), id.ino());
-        let (temporary, memory) = (std::env::temp_dir(), Path::new(MEMORY));
+        let (temporary, memory) = (std::env::temp_dir(), &*spare_directory());
         // A start may have been killed within `replace`.
         sync_directory(store)?;
         // The number of a device may change with a reboot. Only the other places have copies of other stores.
@@ -77,9 +74,9 @@ impl Copy {
         for file in files {
             let target = folder.path().join(file.file_name().expect("an entry has a name"));
             if medium == Medium::Memory && file.ends_with("db") {
-                let copy = in_memory.insert(File::from(memfd_create(NAME, MemfdFlags::CLOEXEC)?));
-                io::copy(&mut File::open(file)?, copy)?;
-                symlink(format!("/proc/self/fd/{}", copy.as_raw_fd()), target)?;
+                let (copy, path) = file_in_memory(NAME)?;
+                io::copy(&mut File::open(file)?, in_memory.insert(copy))?;
+                symlink(path, target)?;
             } else {
                 fs::copy(file, target)?;
             }
@@ -95,7 +92,7 @@ impl Copy {
     /// exchange two folders.
     pub(super) fn replace(self, original: &Path) -> Result<bool, StorageError> {
         for file in names_in(self.path())?.into_iter().map(|name| self.path().join(name)) {
-            File::open(&file).and_then(|open| open.sync_all()).map_err(failed("sync", &file))?;
+            File::open(&file).and_then(|open| sync_all(&open)).map_err(failed("sync", &file))?;
         }
         sync_directory(self.path())?;
         if !exchange(self.path(), original) {

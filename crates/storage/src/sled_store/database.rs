@@ -6,11 +6,13 @@ use std::fs::File;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
+use trine_platform::{sled_syncs_are_real, sync_all, sync_data, write_in_place};
+
 use crate::StorageError;
-use crate::files::{create_directory, failed, names_in, replace, sync_directory, write_in_place};
+use crate::files::{create_directory, failed, names_in, replace, sync_directory};
 use crate::lock::{Locked, lock_file};
 
-use super::{SLED_SEGMENT_BYTES, real_sync, sled_failed};
+use super::{SLED_SEGMENT_BYTES, sled_failed};
 
 /// The prefix of the name of a database's directory.
 const NAME: &str = "sled-";
@@ -73,7 +75,7 @@ impl Database {
         let tree = config.open().map_err(sled_failed("open", path))?;
         let synced = |name: &str| {
             let file = folder.join(name);
-            File::open(&file).and_then(|open| open.sync_all().map(|()| open)).map_err(failed("sync", &file))
+            File::open(&file).and_then(|open| sync_all(&open).map(|()| open)).map_err(failed("sync", &file))
         };
         synced("conf")?;
         let file = synced("db")?;
@@ -84,11 +86,11 @@ impl Database {
     /// Makes all writes durable.
     pub(super) fn sync(&self) -> Result<(), StorageError> {
         let flushed_bytes = self.tree.flush().map_err(sled_failed("flush", &self.path))?;
-        if flushed_bytes > 0 && !real_sync::is_in_effect() {
+        if flushed_bytes > 0 && !sled_syncs_are_real() {
             let what = "this program is linked so that sled's writes do not survive a power cut: build it with plain `cargo build`";
             return Err(StorageError::Refused { what: what.to_owned() });
         }
-        self.file.sync_data().map_err(failed("sync", &self.path.join("db")))?;
+        sync_data(&self.file).map_err(failed("sync", &self.path.join("db")))?;
         check_blobs(&self.path)
     }
 
@@ -133,14 +135,14 @@ pub(super) fn prepare(path: &Path) -> Result<(), StorageError> {
         let snapshot = path.join(name);
         let bytes = std::fs::read(&snapshot).map_err(failed("read", &snapshot))?;
         if is_whole_snapshot(&bytes) {
-            File::open(&snapshot).and_then(|file| file.sync_all()).map_err(failed("sync", &snapshot))?;
+            File::open(&snapshot).and_then(|file| sync_all(&file)).map_err(failed("sync", &snapshot))?;
             std::fs::rename(&snapshot, path.join(finished)).map_err(failed("rename", &snapshot))?;
         } else {
             std::fs::remove_file(&snapshot).map_err(failed("remove", &snapshot))?;
         }
     }
     sync_directory(path)?;
-    wait_for_file(path)?.map_or(Ok(()), |file| file.0.sync_data().map_err(failed("sync", &path.join("db"))))
+    wait_for_file(path)?.map_or(Ok(()), |file| sync_data(&file.0).map_err(failed("sync", &path.join("db"))))
 }
 
 /// A snapshot ends with the length and the CRC-32 of its contents.

@@ -11,7 +11,7 @@
 //!   sled silently skips a part, the records do not match their checksum (`contents`).
 //!
 //! sled recovers a prefix of its batches, in the order they were written, and each batch completely. That holds only
-//! because `real_sync` makes its syncs real.
+//! because [`trine_platform`] makes its syncs real.
 //!
 //! # A checkpoint
 //! Up to 1,024 changes and 1 MiB are written as one batch, together with the group's pointer. A larger batch would
@@ -480,7 +480,6 @@ impl StateLoad for SledStore {
 mod contents;
 mod copy;
 mod database;
-mod real_sync;
 mod rewrite;
 mod staged;
 mod start;

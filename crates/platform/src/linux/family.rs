@@ -2,7 +2,7 @@
 //!
 //! Process groups do not show which processes a command has started: a shell gives each of its jobs a group, and the
 //! command shares its own with its neighbours in a pipeline. Parent links do, as long as this process adopts orphans
-//! (`set_child_subreaper`).
+//! ([`adopt_orphans`]).
 //!
 //! # Caveats
 //! - A process can start others while the list is read. Read the list again until it is empty.
@@ -10,19 +10,23 @@
 //!   `--mount-proc`.
 
 use std::collections::BTreeMap;
-use std::fs;
+use std::{fs, io};
 
-use rustix::process::{Pid, getpid};
+use rustix::process::{Pid, Signal, getpid, set_child_subreaper, set_parent_process_death_signal};
 
-/// A process that is running or stopped.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Process {
-    pub(crate) pid: Pid,
-    /// None if the group's leader is outside this PID namespace, as after `unshare --pid --fork`, and so has no id
-    /// here. No process here can join another group outside, so all that have None are in the same one.
-    pub(crate) group: Option<Pid>,
-    /// None if the session's leader is outside, too.
-    pub(crate) session: Option<Pid>,
+use crate::Process;
+
+/// Whether this module works here.
+pub const IS_SUPPORTED: bool = true;
+
+/// Makes this process the parent of its descendants that lose theirs.
+pub fn adopt_orphans() -> io::Result<()> {
+    Ok(set_child_subreaper(Some(getpid()))?)
+}
+
+/// Asks for a signal when the thread that started this process ends.
+pub fn signal_at_death_of_parent(signal: Signal) -> io::Result<()> {
+    Ok(set_parent_process_death_signal(Some(signal))?)
 }
 
 /// One line of `/proc/PID/stat`.
@@ -34,18 +38,18 @@ struct Line {
 }
 
 /// A process; None if it has exited. `getpgid` and `getsid` would do, but not for a leader without an id.
-pub(crate) fn look_up(pid: Pid) -> Option<Process> {
+pub fn look_up(pid: Pid) -> Option<Process> {
     let stat = fs::read(format!("/proc/{}/stat", pid.as_raw_nonzero())).ok()?;
     parse(&String::from_utf8_lossy(&stat))?.process
 }
 
 /// The process group of this process, as in [`Process::group`].
-pub(crate) fn own_group() -> Option<Pid> {
+pub fn own_group() -> Option<Pid> {
     look_up(getpid())?.group
 }
 
 /// All living descendants of a process.
-pub(crate) fn descendants_of(root: Pid) -> Vec<Process> {
+pub fn descendants_of(root: Pid) -> Vec<Process> {
     let mut children = BTreeMap::<i32, Vec<Line>>::new();
     for entry in fs::read_dir("/proc").into_iter().flatten().flatten() {
         if !entry.file_name().as_encoded_bytes().iter().all(u8::is_ascii_digit) {

@@ -6,7 +6,7 @@
 //! sled's own threads write and reuse segments at any time.
 //!
 //! So this module defines the symbol `sync_file_range`, and the linker prefers it to that of the C library. A patched
-//! sled would not reach `cargo install`, which ignores `[patch]`. On other systems sled calls `fsync` itself.
+//! sled would not reach `cargo install`, which ignores `[patch]`.
 
 use std::ffi::{c_int, c_uint};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -22,10 +22,10 @@ unsafe extern "C" {
 #[unsafe(no_mangle)]
 extern "C" fn sync_file_range(descriptor: c_int, _offset: i64, _bytes: i64, _flags: c_uint) -> c_int {
     WAS_CALLED.store(true, Ordering::Relaxed);
-    fdatasync(descriptor)
+    if crate::sync::are_skipped() { 0 } else { fdatasync(descriptor) }
 }
 
 /// Whether sled's syncs are real in this program. The answer is known once sled has flushed anything.
-pub(super) fn is_in_effect() -> bool {
-    !cfg!(target_os = "linux") || WAS_CALLED.load(Ordering::Relaxed)
+pub fn sled_syncs_are_real() -> bool {
+    WAS_CALLED.load(Ordering::Relaxed)
 }

@@ -1,0 +1,39 @@
+//! Linux.
+//!
+//! | module | job |
+//! | --- | --- |
+//! | `files`, `real_sync` | calls of the file system; sled's syncs |
+//! | `process`, [`family`] | this process; its descendants |
+//! | `memory` | the limits of the machine and of control groups |
+
+pub mod family;
+mod files;
+mod memory;
+mod process;
+mod real_sync;
+
+use std::io;
+use std::os::fd::BorrowedFd;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::SocketAddr;
+
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::time::ClockId;
+
+pub use files::*;
+pub use memory::MemoryLimits;
+pub use process::*;
+pub use real_sync::sled_syncs_are_real;
+
+/// The monotonic clock that counts sleep. `CLOCK_MONOTONIC`, which Rust's `Instant` reads, stands still in that time.
+pub const LEASE_CLOCK: ClockId = ClockId::Boottime;
+
+/// The address of a Unix socket that has no file.
+pub fn abstract_socket(name: &[u8]) -> io::Result<SocketAddr> {
+    SocketAddr::from_abstract_name(name)
+}
+
+/// Whether the other end of a connection has closed its sending side, or is gone. Does not wait.
+pub fn peer_has_closed(socket: BorrowedFd<'_>) -> bool {
+    poll(&mut [PollFd::new(&socket, PollFlags::RDHUP)], Some(&Timespec::default())).is_ok_and(|count| count > 0)
+}
