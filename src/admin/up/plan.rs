@@ -137,7 +137,8 @@ impl Plan {
         Self { nodes, cluster_id, data_dir, port_offset, all_interfaces, secure, sqs_scheme, tls: None }
     }
 
-    /// The text for when the cluster is ready: all addresses, and three commands to try.
+    /// The text for when the cluster is ready: all addresses, and three commands to try. The first HTTP address of a
+    /// node is that of [`member`], which `trine status` and the console show.
     pub(super) fn announcement(&self) -> String {
         let count = self.nodes.len();
         let nodes = if count == 1 { "1 node".to_owned() } else { format!("{count} nodes") };
@@ -150,13 +151,13 @@ impl Plan {
             |[name, http, also, client, peer]: [&str; 5]| format!("  {name:7}{http:25}{also:14}{client:17}{peer}\n");
         out += &row(["", "http", "also on", "clients", "peers"]);
         for node in &self.nodes {
-            let also = [&node.lock_http, &node.cache_http].map(|at| at.trim_start_matches(LOOPBACK)).join(" ");
-            out += &row([&node.name, &format!("{scheme}://{}", node.queue_http), &also, &node.client, &node.peer]);
+            let also = [&node.queue_http, &node.cache_http].map(|at| at.trim_start_matches(LOOPBACK)).join(" ");
+            out += &row([&node.name, &format!("{scheme}://{}", node.lock_http), &also, &node.client, &node.peer]);
         }
         if self.all_interfaces && !self.secure {
             out += "\nThe nodes listen on all interfaces:\nwhoever reaches one of these ports can use the cluster.\n";
         }
-        let http = &self.nodes[0].queue_http;
+        let http = &self.nodes[0].lock_http;
         let who = if self.secure { "  (with --cert, as below)" } else { "" };
         out += &format!("\n  console        {scheme}://{http}/console");
         out += &format!("\n  documentation  {scheme}://{http}/docs\n  metrics        {scheme}://{http}/metrics{who}\n");
@@ -282,7 +283,7 @@ mod tests {
         assert_eq!(at, ["127.0.0.1:4102", "127.0.0.1:4202", "127.0.0.1:8001", "127.0.0.1:9001", "127.0.0.1:7001"]);
         let text = plan.announcement();
         for want in
-            ["http://127.0.0.1:8000 ", " :9002 :7002 ", ":8000/console\n", ":8000/v1/queue/send ", "00000000000000ab"]
+            ["http://127.0.0.1:9000 ", " :8002 :7002 ", ":9000/console\n", ":9000/v1/queue/send ", "00000000000000ab"]
         {
             assert!(text.contains(want), "{text}");
         }
