@@ -53,6 +53,23 @@ pub fn wall_ms() -> u64 {
     seconds(time) * 1_000 + nanoseconds(time) / 1_000_000
 }
 
+static SKIPPED_MS: AtomicU64 = AtomicU64::new(0);
+
+/// Notes that a test moves the clock of an ephemeral node forward.
+pub(crate) fn skip(ms: u64) {
+    SKIPPED_MS.fetch_add(ms, Ordering::Relaxed);
+}
+
+/// How far tests have moved the clock.
+pub(crate) fn skipped_ms() -> u64 {
+    SKIPPED_MS.load(Ordering::Relaxed)
+}
+
+/// The date for messages. Unlike [`wall_ms`], by which signatures and certificates are judged, a test can move it.
+pub(crate) fn date_ms() -> u64 {
+    wall_ms() + skipped_ms()
+}
+
 /// Seconds since 1970 on the wall clock, as certificates count.
 pub fn wall_seconds() -> u64 {
     wall_ms() / 1_000

@@ -7,6 +7,7 @@ mod api;
 mod cli;
 mod cluster;
 mod deploy;
+mod ephemeral;
 mod monitoring;
 mod rules;
 mod support;

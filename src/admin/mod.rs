@@ -2,13 +2,13 @@
 //!
 //! | module | program |
 //! | --- | --- |
-//! | `serve`, `up` | one node; a cluster on this machine |
+//! | `serve`, `up`, `ephemeral` | one node; a cluster on this machine; a node for tests |
 //! | `cluster` | adds, removes and upgrades nodes |
 //! | `settings`, `log` | a node's settings file and its log |
 //! | `backup`, `restore`, `recover`, `damage` | backups, and the ways out of a disaster |
 //! | `doctor`, `cert` | checks a cluster; makes its certificates |
 //! | `lock_run` | supervises the command of `trine lock run` |
-//! | `nodes`, `directory_lock`, `owner` | what several of them need |
+//! | `nodes`, `directory_lock`, `owner`, `scratch` | what several of them need |
 
 pub(crate) mod backup;
 pub(crate) mod cert;
@@ -16,12 +16,14 @@ pub(crate) mod cluster;
 pub(crate) mod damage;
 pub(crate) mod directory_lock;
 pub(crate) mod doctor;
+pub(crate) mod ephemeral;
 pub(crate) mod lock_run;
 pub(crate) mod log;
 pub(crate) mod nodes;
 pub(crate) mod owner;
 pub(crate) mod recover;
 pub(crate) mod restore;
+mod scratch;
 pub(crate) mod serve;
 pub(crate) mod settings;
 pub(crate) mod up;

@@ -29,6 +29,7 @@ use clap::parser::ValueSource;
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
 use tokio::runtime::Builder;
 
+use crate::admin::ephemeral::{self, EphemeralArgs};
 use crate::admin::{backup, cert, default_threads, doctor, recover, restore, serve, settings, up};
 use crate::log_lines;
 use crate::server::execute_again;
@@ -119,6 +120,9 @@ pub fn main() -> ExitCode {
 }
 
 fn run(arguments: Vec<OsString>) -> ExitCode {
+    if let Some(args) = EphemeralArgs::among(&arguments) {
+        return args.map_or_else(|error| usage(&error), |args| finish(in_one_thread(Box::pin(ephemeral::run(args)))));
+    }
     // To clap, a width of 0 is no limit.
     let mut command = Arguments::command().term_width(output::help_columns().unwrap_or(0));
     let tidied = variables::tidied(&command, &|name| std::env::var(name).ok());
@@ -138,9 +142,7 @@ fn run(arguments: Vec<OsString>) -> ExitCode {
         Ok(arguments) => arguments,
         Err(mut error) => {
             hints::add(&command, &arguments, &mut error);
-            // For clap, help and version are errors too, but ones that go to standard output.
-            output::print_usage(&error);
-            return ExitCode::from(if error.use_stderr() { Exit::Usage } else { Exit::Done } as u8);
+            return usage(&error);
         }
     };
     let outcome = match arguments.command.unwrap_or(Command::Up(arguments.up)) {
@@ -165,6 +167,16 @@ fn run(arguments: Vec<OsString>) -> ExitCode {
         Command::Completions { shell } => generate::completions(shell, Arguments::command()),
         Command::Manual { directory } => generate::manual(&directory, Arguments::command()),
     };
+    finish(outcome)
+}
+
+fn usage(error: &clap::Error) -> ExitCode {
+    // For clap, help and version are errors too, but ones that go to standard output.
+    output::print_usage(error);
+    ExitCode::from(if error.use_stderr() { Exit::Usage } else { Exit::Done } as u8)
+}
+
+fn finish(outcome: Result<Exit, Failure>) -> ExitCode {
     let exit = outcome.unwrap_or_else(|failure| {
         print_error(&failure.line);
         failure.exit

@@ -398,6 +398,8 @@ pub struct ServeConfig {
     pub random_cluster_id: bool,
     /// Whether the node joins an existing cluster.
     pub join: bool,
+    /// Whether this is the node of `trine up --ephemeral`. No flag of `trine serve` sets it.
+    pub(crate) is_ephemeral: bool,
     /// The StatefulSet that this node is a pod of.
     pub set: Option<StatefulSet>,
     /// URL of the Redis that is the main memory of the cache; None if the nodes keep the values.
@@ -453,6 +455,7 @@ impl ServeConfig {
             listen_http,
             random_cluster_id: args.random_cluster_id && members.len() == 1 && !join,
             join,
+            is_ephemeral: false,
             set,
             main_memory,
             memory_mb: args.memory_mb.unwrap_or(MEMORY_MB_DEFAULT),

@@ -16,6 +16,7 @@ pub mod keepalive;
 pub mod log_limit;
 mod pushes;
 pub mod request_memory;
+pub mod test_clock;
 pub mod vitals;
 
 use std::collections::BTreeMap;

@@ -13,6 +13,7 @@
 //! | `Peer` | [`PEER_MESSAGES_MAX`] and [`PEER_BYTES_MAX`] | dropped and counted; a loss is allowed |
 //! | `Request` | [`REQUESTS_MAX`] | rejected with `Overloaded` |
 //! | `Gone`, `Undelivered` | one per request that waits for its answer | cannot happen |
+//! | `Advance` | one: the next waits for its end | cannot happen |
 //!
 //! # Invariants
 //! - Adding an input never waits, so a replica that waits for the storage threads cannot block them.
@@ -99,7 +100,7 @@ impl Inbox {
             Input::CacheBounds { .. } => inputs.cache_bounds = Some(input),
             Input::MainMemory { .. } => inputs.main_memory.push(input),
             Input::Drain => inputs.drain = Some(input),
-            Input::Gone { .. } | Input::Undelivered(_) => inputs.clients.push_back(input),
+            Input::Gone { .. } | Input::Undelivered(_) | Input::Advance { .. } => inputs.clients.push_back(input),
             Input::Peer { .. } | Input::Request { .. } | Input::Tick | Input::Paused => unreachable!("{input:?}"),
         });
     }

@@ -17,6 +17,7 @@
 mod backup;
 mod budget;
 mod disk;
+mod ephemeral;
 mod error;
 mod examiner;
 mod free_space;
@@ -45,9 +46,11 @@ mod standing;
 mod start;
 mod systemd;
 
+pub(crate) use ephemeral::EphemeralNode;
 pub use error::ServeError;
 pub(crate) use free_space::default_memory_mb;
 pub use ports::CannotListen;
+pub(crate) use ports::Ports;
 pub use process::execute_again;
 pub(crate) use replicas::redis_server;
 pub use run::run;

@@ -76,7 +76,7 @@ async fn round(gateway: &impl Gateway, access: &Access, (queue, task): &(Arc<str
             Request::EnqueueBatch(batch) if !by.is_nobody() => send(gateway, access, queue, batch, by.as_str()).await,
             other => gateway.call(other, CallOptions::default()).await,
         };
-        step = mover.next(result, clock::wall_ms());
+        step = mover.next(result, clock::date_ms());
     }
 }
 

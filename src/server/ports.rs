@@ -15,7 +15,7 @@ const OWN_FILES: u64 = 2_048;
 
 /// The listening sockets of a node.
 #[derive(Debug)]
-pub(super) struct Ports {
+pub(crate) struct Ports {
     pub(super) client: TcpListener,
     pub(super) peer: TcpListener,
     pub(super) http: Vec<TcpListener>,
@@ -57,8 +57,20 @@ impl Ports {
         Ok(ports)
     }
 
+    /// Ports on loopback that the system chooses.
+    pub(crate) async fn free() -> io::Result<Self> {
+        let free = || TcpListener::bind("127.0.0.1:0");
+        Ok(Self {
+            client: free().await?,
+            peer: free().await?,
+            http: vec![free().await?],
+            metrics: None,
+            sqs: Some(free().await?),
+        })
+    }
+
     /// The bound addresses for clients, for peers, for HTTP and for SQS. The configuration may give only host names.
-    pub(super) fn addresses(&self) -> [String; 4] {
+    pub(crate) fn addresses(&self) -> [String; 4] {
         let bound = |port: &TcpListener| port.local_addr().map(|address| address.to_string()).unwrap_or_default();
         let sqs = self.sqs.as_ref().map(bound).unwrap_or_default();
         [bound(&self.client), bound(&self.peer), self.http.iter().map(bound).collect::<Vec<_>>().join(" "), sqs]

@@ -36,6 +36,7 @@ use crate::api::native::{NodeIdentity, Outbox, Permits, listener, peer, session}
 use crate::api::sqs;
 use crate::config::{ServeConfig, TlsMode};
 use crate::gateway::request_memory::RequestMemory;
+use crate::gateway::test_clock::TestClock;
 use crate::metrics;
 use crate::tls::{Dialer, Door, Port, Public, Tls};
 
@@ -85,7 +86,7 @@ pub async fn run(config: ServeConfig, shutdown: CancellationToken) -> Result<(),
     let cluster_id = started.cluster_id;
     let access = Arc::new(access);
     started.replicas.iter_mut().for_each(|replica| replica.set_grants(Arc::<Access>::clone(&access)));
-    let mut node = Node::start(&config, &tls, (ports, connections), started, access)?;
+    let mut node = Node::start(&config, &tls, (ports, connections), started, access, None)?;
     tracing::info!(
         node = %config.flags.node,
         cluster = format!("{cluster_id:016x}"),
@@ -154,11 +155,11 @@ fn identity(config: &ServeConfig, cluster_id: u64, incarnation: Incarnation) -> 
 }
 
 /// A running node.
-struct Node {
+pub(super) struct Node {
     /// Takes the requests of all clients.
-    gateway: NodeGateway,
+    pub(super) gateway: NodeGateway,
     identity: Arc<NodeIdentity>,
-    groups: Vec<GroupHandle>,
+    pub(super) groups: Vec<GroupHandle>,
     replica_tasks: JoinSet<()>,
     /// The threads that write to the disk.
     writers: Writers,
@@ -186,12 +187,13 @@ struct Stages {
 impl Node {
     /// Starts the storage and the replicas from the recovered data, connects to the other nodes, and then serves
     /// clients.
-    fn start(
+    pub(super) fn start(
         config: &ServeConfig,
         tls: &Tls,
         (ports, connections): (Ports, Connections),
         Started { opened, start, cluster_id, replicas, redis }: Started,
         access: Arc<Access>,
+        clock: Option<TestClock>,
     ) -> Result<Self, ServeError> {
         let trine_storage::Opened { directory, log, state, .. } = opened;
         let trine_storage::Identity { incarnation, joins, refuses_foreign_hosts, .. } = *directory.identity();
@@ -258,7 +260,7 @@ impl Node {
         roster_task.connect(&stored_roster.borrow());
         node.peer_tasks.spawn(roster_task.run(received_roster, stored_roster));
 
-        let options = http_options(config, tls, connections, refuses_foreign_hosts);
+        let options = http::RestOptions { clock, ..http_options(config, tls, connections, refuses_foreign_hosts) };
         let permits = Permits::for_clients_up_to(connections.native).within(options.memory.clone());
         let permits = permits.behind(Door::new(tls, config.tls_client, Port::Client));
         node.accept_clients(ports.client, &node.gate(&access, config.tls_client), permits);
@@ -378,6 +380,18 @@ impl Node {
         let serve = move |connection| session::serve(connection, Arc::clone(&identity), gateway.clone(), close.clone());
         let stop = self.stages.stop_accepting.clone();
         self.client_tasks.spawn(listener::accept(port, permits, self.client_tasks.clone(), stop, serve));
+    }
+
+    /// Returns if a replica's task has panicked.
+    pub(super) async fn broken(&mut self) {
+        self.replica_tasks.join_next().await;
+    }
+
+    /// Stops writing to the data directory, without a drain or a goodbye.
+    pub(super) async fn halt(mut self) {
+        self.stages.close_peers.cancel();
+        self.replica_tasks.shutdown().await;
+        self.writers.stop();
     }
 
     async fn stop(mut self) {

@@ -20,6 +20,8 @@ use super::replicas;
 
 /// The variable with the introduction that made this process start again.
 pub(super) const HEARD_VARIABLE: &str = "TRINE_HEARD_FROM_PEER";
+/// The size of the preallocated files of an ephemeral node. A larger record gets a larger file.
+const EPHEMERAL_FILE_BYTES: u64 = 256 * 1024;
 
 /// A node's storage, and all that a start has made of it.
 pub(super) struct Started {
@@ -35,8 +37,10 @@ pub(super) fn open(config: &ServeConfig) -> Result<Started, ServeError> {
     let (mut examined, cluster_id) = examine(config)?;
     let flags =
         Flags { node: config.flags.node, roster: config.roster(), groups: config.flags.groups, join: config.join };
-    let heard: Option<Introduction> =
-        std::env::var(HEARD_VARIABLE).ok().and_then(|heard| serde_json::from_str(&heard).ok());
+    let heard: Option<Introduction> = std::env::var(HEARD_VARIABLE)
+        .ok()
+        .filter(|_| !config.is_ephemeral)
+        .and_then(|heard| serde_json::from_str(&heard).ok());
     let found = examined.directory.found(&examined.stores.recovered)?;
     let joined = found.joins;
     let start = plan(flags, found, heard.as_ref(), clock::wall_ms()).map_err(ServeError::Flags)?;
@@ -75,7 +79,11 @@ fn examine(config: &ServeConfig) -> Result<(Examined, u64), StorageError> {
     if config.flags.accept_old_copy {
         DataDirectory::accept_old_copy(&config.flags.data_dir, &claim)?;
     }
-    let options = Budget::of(config).storage();
+    let mut options = Budget::of(config).storage();
+    if config.is_ephemeral {
+        options.log.segment_bytes = EPHEMERAL_FILE_BYTES;
+        options.state.body_file_bytes = EPHEMERAL_FILE_BYTES;
+    }
     let mut examined = trine_storage::examine(&config.flags.data_dir, &claim, options)?;
     // A cluster of one has no peer to agree with, so the random number of its directory serves as its id.
     let identity = *examined.directory.identity();

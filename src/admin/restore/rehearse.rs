@@ -13,7 +13,6 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use serde_json::Value;
-use tempfile::TempDir;
 use tokio::process::{Child, Command};
 use tokio_util::sync::CancellationToken;
 use trine_protocol::cache::ListKeys;
@@ -21,10 +20,11 @@ use trine_protocol::client::{Client, ClientConfig};
 use trine_protocol::lock::ListLocks;
 use trine_protocol::queue::QueueLine;
 use trine_protocol::{Error, operations};
+use trine_storage::Restoring;
 use trine_storage::backup::Wishes;
-use trine_storage::{Restoring, lock_file};
 
 use crate::admin::backup::{Checked, no_temporary, object, text};
+use crate::admin::scratch::Scratch;
 use crate::clock;
 use crate::config::{MEMORY_MB_MIN, Member, roster_of};
 use crate::paging;
@@ -74,8 +74,7 @@ fn failed(why: impl std::fmt::Display) -> Failure {
 }
 
 async fn rehearse(checked: Checked, stop: &CancellationToken) -> Result<Counts, Failure> {
-    remove_leftovers();
-    let (folder, _lock) = locked_folder().map_err(no_temporary)?;
+    let folder = Scratch::new(PREFIX, "rehearsing").map_err(no_temporary)?;
     let (ports, addresses) = free_ports().map_err(failed)?;
     let listed = format!("rehearsal,{}", addresses.join(","));
     let member: Member = listed.parse().map_err(failed)?;
@@ -114,26 +113,6 @@ async fn rehearse(checked: Checked, stop: &CancellationToken) -> Result<Counts, 
         let log = fs::read_to_string(folder.path().join("log")).unwrap_or_default();
         failed(format!("{why}; its last line is: {}", log.lines().last().unwrap_or_default()))
     })
-}
-
-/// A new directory, and the lock that shows other rehearsals that it is in use.
-fn locked_folder() -> io::Result<(TempDir, File)> {
-    let folder = TempDir::with_prefix(PREFIX)?;
-    let lock = tempfile::NamedTempFile::new_in(&folder)?;
-    lock_file(lock.as_file(), true)?;
-    let lock = lock.persist(folder.path().join("rehearsing"))?;
-    Ok((folder, lock))
-}
-
-/// Removes the directories of rehearsals that were killed, as far as this user may.
-fn remove_leftovers() {
-    let entries = fs::read_dir(std::env::temp_dir()).into_iter().flatten().flatten();
-    for entry in entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(PREFIX)) {
-        let lock = File::options().read(true).write(true).open(entry.path().join("rehearsing"));
-        if lock.and_then(|lock| lock_file(&lock, false)).unwrap_or(false) {
-            let _ = fs::remove_dir_all(entry.path());
-        }
-    }
 }
 
 /// The three addresses of a member, and the sockets that reserve them.

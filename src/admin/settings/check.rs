@@ -70,7 +70,7 @@ impl ConfigCommand {
             Failure::usage(format!("`trine {command}` would not start: {}", why.collect::<Vec<_>>().join(" ")))
         };
         let matches = command.clone().no_binary_name(true).try_get_matches_from(words).map_err(refused)?;
-        let shown = settings(&command).filter(|argument| argument.get_long() != Some("config"));
+        let shown = settings(&command).filter(|argument| !matches!(argument.get_long(), Some("config" | "ephemeral")));
         let rows = shown.map(|argument| row(argument, &matches, &file, |key| overrider(&command, &flags, key)));
         let text = match json {
             true => rows.map(|row| format!("{}\n", serde_json::json!(row))).collect(),

@@ -19,8 +19,11 @@ use crate::terminal::variables;
 /// Far more than any settings take, so that a wrong path is noticed.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
 /// Flags that a file must not have, each with the reason.
-const NOT_IN_A_FILE: [(&str, &str); 2] =
-    [("config", "a file cannot name another one"), ("fresh", "it would delete the data at every start")];
+const NOT_IN_A_FILE: [(&str, &str); 3] = [
+    ("config", "a file cannot name another one"),
+    ("fresh", "it would delete the data at every start"),
+    ("ephemeral", "such a node reads no file"),
+];
 const EMPTY: &str = "the value is empty: give one, or remove the line";
 
 /// A settings file whose syntax is right.

@@ -83,6 +83,11 @@ pub(crate) struct UpArgs {
     /// Delete the cluster that is in the data directory, and start a new one.
     #[arg(long)]
     pub(crate) fresh: bool,
+    /// Start one node for tests: free ports as a line of JSON, temporary data, no syncs. It ends with its parent, takes
+    /// only --groups and --log, and ignores all variables.
+    // Here for the help only: `EphemeralArgs` reads a command line with this flag.
+    #[arg(long = "ephemeral")]
+    _ephemeral: bool,
     /// Add this to every port.
     #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u16).range(0..=i64::from(PORT_OFFSET_MAX)))]
     pub(crate) port_offset: u16,

@@ -74,6 +74,7 @@ use trine_protocol::limits::{DEADLINE_MS_DEFAULT, VALUE_BYTES_MAX};
 use crate::api::sqs;
 use crate::gateway::Gateway;
 use crate::gateway::request_memory::RequestMemory;
+use crate::gateway::test_clock::TestClock;
 use crate::tls::Door;
 
 /// Size limit of a request's body; above it the answer is 413. It holds the largest value three times over, because
@@ -127,6 +128,8 @@ pub struct RestOptions {
     pub deadline_ms: u64,
     /// Milliseconds that a shutdown waits for the requests under way.
     pub drain_ms_max: u64,
+    /// Present on an ephemeral node.
+    pub clock: Option<TestClock>,
 }
 
 impl Default for RestOptions {
@@ -149,6 +152,7 @@ impl Default for RestOptions {
             write_ms_max: 10_000,
             deadline_ms: DEADLINE_MS_DEFAULT.into(),
             drain_ms_max: 10_000,
+            clock: None,
         }
     }
 }

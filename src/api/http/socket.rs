@@ -75,8 +75,7 @@ impl Shared {
         }
     }
 
-    /// Whether the socket has one of these events, or was reset. Asks the kernel, because the runtime may not know it
-    /// yet.
+    /// Whether the socket was reset. Asks the kernel, because the runtime may not know it yet.
     fn is_broken(&self) -> bool {
         poll(&mut [PollFd::new(&self.stream, PollFlags::empty())], Some(&Timespec::default()))
             .is_ok_and(|count| count > 0)

@@ -84,7 +84,7 @@ impl<'a> Outgoing<'a> {
     fn to_native(&self, cx: &Context<'_>, is_fifo: bool, settings: &Settings) -> BatchMessage {
         let sha256 = |text: &str| hex::encode(Sha256::digest(text));
         let mut headers: Vec<_> = self.attributes.iter().flat_map(Attribute::headers).collect();
-        headers.push(Header::new(Header::SENT_MS, clock::wall_ms().to_string()));
+        headers.push(Header::new(Header::SENT_MS, clock::date_ms().to_string()));
         let of_request = cx.trace.filter(|trace| trace.len() <= TRACE_BYTES_MAX);
         let trace = self.system.first().map(|attribute| attribute.text).or(of_request);
         headers.extend(trace.map(|trace| Header::new(message::TRACE, trace)));

@@ -15,6 +15,7 @@ use crate::api::http::service::RestService;
 use crate::clock;
 use crate::gateway::Gateway;
 use crate::gateway::inquiry::{Inquired, Question, Rights};
+use crate::gateway::test_clock::TestClock;
 
 use super::json::Encoding;
 
@@ -28,6 +29,7 @@ pub(in crate::api) trait Node: Call {
     fn inquire(&self, question: Question) -> BoxFuture<'_, Result<Inquired, Error>>;
     fn rights(&self) -> Rights;
     fn deadline_ms(&self) -> u64;
+    fn clock(&self) -> Option<&TestClock>;
 }
 
 impl<G: Gateway> Node for RestService<G> {
@@ -53,6 +55,10 @@ impl<G: Gateway> Node for RestService<G> {
 
     fn deadline_ms(&self) -> u64 {
         self.options().deadline_ms
+    }
+
+    fn clock(&self) -> Option<&TestClock> {
+        self.options().clock.as_ref()
     }
 }
 

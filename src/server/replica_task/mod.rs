@@ -97,6 +97,7 @@ impl Replicated for Replica {
             released: self.agent().is_released(),
             lost_entries: self.lost_entries(),
             lacks_space: self.lacks_space(),
+            advances: self.advances(),
             ..GroupHealth::of(self.status(now))
         }
     }
@@ -145,6 +146,8 @@ pub(super) struct GroupHealth {
     /// Whether the group's state does not fit on this node's disk. The replica then helps no majority, and never learns
     /// of its removal.
     pub(super) lacks_space: bool,
+    /// [`Replica::advances`].
+    pub(super) advances: u64,
     /// How full the tables were at the last measurement.
     pub(super) usage: Arc<[Usage]>,
     /// The queues with metrics of their own at the last measurement, if this node led then.
@@ -161,6 +164,7 @@ impl GroupHealth {
             released: false,
             lost_entries: Vec::new(),
             lacks_space: false,
+            advances: 0,
             usage: Arc::default(),
             queues: Arc::default(),
             counts: GroupCounts::default(),

@@ -14,7 +14,7 @@ use super::{Api, with};
 fn every_route_takes_its_example_and_nothing_beside_it() {
     let api = Api::start(1);
     let paths = api.description["paths"].as_object().unwrap().iter().filter(|(_, verbs)| is_v1(&verbs["post"]));
-    assert_eq!(paths.clone().count(), 63);
+    assert_eq!(paths.clone().count(), 64);
     api.ok("queue/declare", json!({ "queue": "failed" }));
     for (path, verbs) in paths {
         let route = path.strip_prefix("/v1/").unwrap();
@@ -40,6 +40,10 @@ fn every_route_takes_its_example_and_nothing_beside_it() {
         .any(|verb| path.ends_with(verb));
         let foreign = api.finish(api.begin(route, "origin: https://other.example\r\n", example));
         assert_eq!(foreign.status == 403, !reads, "{path}");
+        if route == "clock/advance" {
+            api.refused(route, example.clone(), "InvalidArgument");
+            continue;
+        }
         let answer = api.ask(route, example);
         let is_made_up = ["receipt", "token", "job", "id", "task"].iter().any(|name| example.get(name).is_some());
         assert!(answer.status == 200 || is_made_up && answer.status == 409, "{path}: {}", answer.text());

@@ -278,6 +278,7 @@ const ROUTES: &[(&str, &[&str])] = &[
     ("/v1/cache/explain", &["cache:look user:1"]),
     ("/v1/cluster/show", &["node:metrics"]),
     ("/v1/access/show", &[]),
+    ("/v1/clock/advance", &[]),
     ("/v1/transact", &["queue:send jobs", "cache:write {jobs}result"]),
 ];
 

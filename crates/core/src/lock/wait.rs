@@ -240,6 +240,19 @@ impl State {
         self.deadlines.insert((waiter.due_ms(), Due::Wait(ticket)));
     }
 
+    /// Gives every wait so much more time.
+    pub(crate) fn postpone_waits(&mut self, ms: u64) {
+        for ticket in Vec::from_iter(self.waiters.table.keys().copied()) {
+            self.touch(Record::Waiter(ticket));
+            let Some(waiter) = self.waiters.table.get_mut(&ticket) else { continue };
+            self.deadlines.remove(&(waiter.due_ms(), Due::Wait(ticket)));
+            for limit_ms in [&mut waiter.time_limit_ms, &mut waiter.silence_limit_ms] {
+                *limit_ms = limit_ms.saturating_add(ms);
+            }
+            self.deadlines.insert((waiter.due_ms(), Due::Wait(ticket)));
+        }
+    }
+
     /// Abandons a wait whose sender no longer needs the answer.
     pub fn abandon_wait(&mut self, at: At, by: Caller) {
         if let Some(ticket) = self.waiters.find_by_command(by.session, by.sequence) {

@@ -74,6 +74,9 @@ pub enum Input {
     MainMemory { term: Term, event: MainMemoryEvent },
     /// The machine was suspended, and its clocks with it: no lease of this node may be relied on.
     Paused,
+    /// Moves the clock of an ephemeral node forward. The next one may follow once
+    /// [`Replica::advances`](super::Replica::advances) has counted this one.
+    Advance { by_ms: u64 },
     /// The node is about to stop.
     Drain,
 }

@@ -42,6 +42,7 @@ mod apply;
 mod bus;
 mod drain;
 pub mod effect;
+mod ephemeral;
 mod leader;
 pub mod machine;
 mod membership;
@@ -124,6 +125,8 @@ pub struct Replica {
     grants: Option<std::sync::Arc<dyn crate::queue::Grants>>,
     /// When the last tick came. None if an input since then needs another.
     ticked_us: Option<u64>,
+    /// Some on a node for tests, whose clock can be moved.
+    ephemeral: Option<Box<ephemeral::Ephemeral>>,
 
     // This node's view of the cluster.
     /// The newest list of nodes.
@@ -280,6 +283,7 @@ impl Replica {
             redis: redis::Link::default(),
             grants: None,
             ticked_us: None,
+            ephemeral: None,
         };
         replica.acquaint();
         Ok(replica)
@@ -307,6 +311,7 @@ impl Replica {
             self.take(&mut step, input);
         }
         self.settle(&mut step);
+        self.continue_advance(&mut step);
         let member = &mut self.member;
         let current = member.raft.leader().is_some() && member.machine.applied().index >= member.raft.commit();
         member.caught_up |= current;
@@ -316,6 +321,9 @@ impl Replica {
 
     fn take(&mut self, step: &mut Step, input: Input) {
         self.note_input(step.now, &input);
+        if self.clock_is_moving() && ephemeral::has_to_wait(&input) {
+            return self.hold_for_clock(input);
+        }
         match input {
             Input::Tick => self.tick(step),
             Input::Peer { from, message } => self.peer(step, from, message),
@@ -340,6 +348,7 @@ impl Replica {
             Input::MainMemory { term, event } => self.main_memory(step, term, event),
             Input::Paused if bugs::has(Bug::MachinePauseIgnored) => {}
             Input::Paused => self.doubt_leases(step),
+            Input::Advance { by_ms } => self.begin_advance(by_ms),
             Input::Drain => self.drain(step),
         }
     }

@@ -64,7 +64,7 @@ impl Replica {
         if !step.journal.is_empty() {
             let journal = std::mem::take(&mut step.journal);
             match step.effects.persist.last_mut() {
-                Some(write) => write.journal = journal,
+                Some(write) => write.journal.extend(journal),
                 None => self.write(step, Write { journal, ..self.empty_write() }, None),
             }
         }

@@ -91,7 +91,7 @@ impl Replica {
     }
 
     /// A sentence that begins with the group.
-    fn why_not_ready(&self, now: Now) -> Option<String> {
+    pub(super) fn why_not_ready(&self, now: Now) -> Option<String> {
         let group = self.setup.group.0;
         if self.lacks_space() {
             let node = self.setup.node;

@@ -100,6 +100,17 @@ impl LogClock {
         self.wall.look(now);
     }
 
+    /// Relies on the wall clock from now on.
+    pub(super) fn trust_wall(&mut self) {
+        self.wall.trust();
+    }
+
+    /// Moves log time, span time and the date forward together.
+    pub(super) fn skip(&mut self, ms: u64) {
+        self.anchor_stamp_us = self.anchor_stamp_us.saturating_add(ms.saturating_mul(1000));
+        self.wall.skip(ms);
+    }
+
     /// Log time at `now`.
     pub(super) fn now_ms(&self, now: Now) -> u64 {
         let elapsed_us = now.mono_us.saturating_sub(self.anchor_mono_us);

@@ -460,6 +460,16 @@ impl Raft {
         self.core.doubt_lease(now);
     }
 
+    /// Relies on the wall clock without watching it first.
+    pub(crate) fn trust_wall_clock(&mut self) {
+        self.core.clock.trust_wall();
+    }
+
+    /// Moves log time, span time and the date forward. Only for the leader of a group of one.
+    pub(crate) fn skip_time(&mut self, ms: u64) {
+        self.core.clock.skip(ms);
+    }
+
     /// The group's log time in milliseconds, as this replica knows it.
     pub fn log_time_ms(&self, now: Now) -> u64 {
         self.core.clock.now_ms(now)

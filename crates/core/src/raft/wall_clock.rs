@@ -32,6 +32,8 @@ pub(super) struct WallClock {
     looked_us: u64,
     /// Another time, which the clock has not stood by for long enough.
     doubtful: Option<Reading>,
+    /// How far a test has moved the date ahead of the machine's.
+    skipped_ms: u64,
 }
 
 /// A wall clock reading, as the milliseconds that it is ahead of the monotonic clock.
@@ -44,7 +46,7 @@ struct Reading {
 impl WallClock {
     pub(super) fn new(now: Now) -> Self {
         let believed = Reading { ahead_ms: ahead_ms(now), since_us: now.mono_us };
-        Self { believed, settled: false, looked_us: now.mono_us, doubtful: None }
+        Self { believed, settled: false, looked_us: now.mono_us, doubtful: None, skipped_ms: 0 }
     }
 
     /// Looks at the clock. Call it often.
@@ -78,7 +80,17 @@ impl WallClock {
 
     /// The time that this node believes, in milliseconds since 1970.
     pub(super) fn now_ms(&self, now: Now) -> u64 {
-        (now.mono_us / 1_000).saturating_add_signed(self.believed.ahead_ms)
+        (now.mono_us / 1_000).saturating_add_signed(self.believed.ahead_ms).saturating_add(self.skipped_ms)
+    }
+
+    /// Relies on the clock from now on.
+    pub(super) fn trust(&mut self) {
+        self.settled = true;
+    }
+
+    /// Moves the date forward. That is no leap.
+    pub(super) fn skip(&mut self, ms: u64) {
+        self.skipped_ms = self.skipped_ms.saturating_add(ms);
     }
 }
 

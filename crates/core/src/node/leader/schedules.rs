@@ -58,7 +58,7 @@ impl Replica {
     }
 
     /// The date of the log, if this node leads and may send by it.
-    fn firing_date_ms(&self, now: Now) -> Option<u64> {
+    pub(crate) fn firing_date_ms(&self, now: Now) -> Option<u64> {
         let (raft, machine) = (&self.member.raft, &self.member.machine);
         let is_current = self.leads() && machine.applied().term == raft.term() && !raft.awaits_gap();
         let own_ms = raft.date_ahead_ms(now).filter(|_| is_current && self.roster.level() >= level::JOBS)?;
@@ -118,6 +118,13 @@ impl Replica {
                 return;
             }
             firings.proposed.insert(key);
+        }
+    }
+
+    /// Notes that the clock has skipped this much without passing a fire time, so that it does not count as an outage.
+    pub(crate) fn stay_awake(&mut self, skipped_ms: u64) {
+        if let Some((_, last_ms)) = self.member.leadership.as_mut().and_then(|it| it.firings.awake_ms.as_mut()) {
+            *last_ms = last_ms.saturating_add(skipped_ms);
         }
     }
 

@@ -318,6 +318,9 @@ impl Replica {
 
     /// Serves the dequeues that wait for messages which the last entries made ready.
     pub(crate) fn wake_dequeues(&mut self, step: &mut Step) {
+        if self.clock_is_moving() {
+            return;
+        }
         if let Some(leadership) = self.member.leadership.as_mut().filter(|it| !it.dequeues.is_current)
             && self.member.machine.applied().term == self.member.raft.term()
         {

@@ -63,6 +63,8 @@ pub struct Machine {
     date_ahead_ms: Option<i64>,
     /// The keys of the [`Machine::own_records`] that changed since the last checkpoint.
     changed: BTreeSet<&'static [u8]>,
+    /// Whether no session and no lock expires, because the clock of an ephemeral node is moving.
+    spares_clients: bool,
 }
 
 impl Machine {
@@ -248,11 +250,26 @@ impl Machine {
         self.queue.set_budgeted(budgeted);
         self.queue.set_old_rules(level < level::PROGRESS);
         self.queue.expire(at.stamp_ms, at.span_ms);
+        if self.spares_clients {
+            return;
+        }
         let steps_max = if budgeted { lock::ENDINGS_MAX } else { usize::MAX };
         let due = self.sessions.due(at.stamp_ms, steps_max);
         let ended = self.lock.expire_part(at, &due, steps_max);
         self.sessions.end(&due[..ended]);
         self.store_finished_waits();
+    }
+
+    /// Lets only the queues expire, until [`Machine::resume_clients`]. No client's command may be applied meanwhile.
+    pub(super) fn spare_clients(&mut self) {
+        self.spares_clients = true;
+    }
+
+    /// Lets everything expire again. The time in between counts for leases, and not for sessions and waits.
+    pub(super) fn resume_clients(&mut self, spared_ms: u64) {
+        self.spares_clients = false;
+        self.sessions.postpone(spared_ms);
+        self.lock.postpone_waits(spared_ms);
     }
 
     /// Whether the last entry left work that was due by log time.
@@ -487,6 +504,9 @@ impl Machine {
 
     /// The log time at which something is due next.
     pub fn next_deadline_ms(&self) -> Option<u64> {
+        if self.spares_clients {
+            return self.queue.next_deadline_ms();
+        }
         [self.sessions.next_deadline_ms(), self.queue.next_deadline_ms(), self.lock.next_deadline_ms()]
             .into_iter()
             .flatten()

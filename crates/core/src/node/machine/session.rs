@@ -381,6 +381,13 @@ impl Sessions {
         due
     }
 
+    /// Gives every session so much more time.
+    pub(super) fn postpone(&mut self, ms: u64) {
+        self.table.values_mut().for_each(|session| session.used_ms = session.used_ms.saturating_add(ms));
+        self.by_end = self.table.iter().map(|(id, session)| (session.ends_ms(), *id)).collect();
+        self.changed.extend(self.table.keys());
+    }
+
     /// Removes these sessions.
     pub fn end(&mut self, ids: &[u64]) {
         for id in ids {

@@ -87,7 +87,7 @@ impl Replica {
         if self.setup.group.0 != 0 {
             return Some("group 0 to bootstrap the cluster".to_owned());
         }
-        if self.roster.is_restored() {
+        if self.roster.is_restored() || self.ephemeral.is_some() {
             return None;
         }
         if self.gathering.defers && self.member.raft.last_index() == 0 {

@@ -242,6 +242,11 @@ impl State {
         self.jobs.schedules.due_in_turns(now_ms, after)
     }
 
+    /// The date at which the next schedule is due.
+    pub(crate) fn next_schedule_ms(&self) -> Option<u64> {
+        self.jobs.schedules.next_due_ms()
+    }
+
     /// Refuses a timing whose fire times this node cannot tell, or that is ambiguous and new to its schedule.
     ///
     /// # Errors
