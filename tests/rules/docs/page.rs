@@ -24,10 +24,6 @@ pub(crate) struct Block<'a> {
     pub(crate) lines: Vec<&'a str>,
     /// Where it begins: a page and a line.
     pub(crate) place: String,
-    /// The reason in a comment `<!-- not run: REASON -->` on the line before the block.
-    pub(crate) not_run: Option<&'a str>,
-    /// The name in a comment `<!-- file: NAME -->` on the line before the block.
-    pub(crate) file: Option<&'a str>,
 }
 
 impl Page {
@@ -66,14 +62,10 @@ impl Page {
                 prose.push(line);
                 continue;
             };
-            let before = prose.last().copied().unwrap_or_default();
-            let comment = |start: &str| before.strip_prefix(start).and_then(|rest| rest.strip_suffix(" -->"));
             blocks.push(Block {
                 language,
                 lines: lines.by_ref().map(|(_, line)| line).take_while(|line| *line != "```").collect(),
                 place: format!("{}:{}", self.name, number + 1),
-                not_run: comment("<!-- not run: "),
-                file: comment("<!-- file: "),
             });
         }
         (prose, blocks)

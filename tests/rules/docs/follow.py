@@ -1,0 +1,154 @@
+"""Follows pages as a reader does, and compares what their commands print with what the pages show.
+
+An example is a block of the language `console`: each command stands behind a `$`, and its output below it. The commands of one page run in
+one shell, in an empty folder, on a new cluster. All programs come from the path, so this also checks an installed Trine.
+A comment `<!-- not run: REASON -->` on the line before a block leaves it out. A block behind `<!-- file: NAME -->` is saved under that name.
+
+Commands are typed as they stand, except for ports. The cluster has used up its first ids, so a command fails if it relies on those of the page.
+In the output, `...` stands for anything. Numbers, long ids and receipts may differ, unless a command of the page has them: a value that was
+written has to come back.
+"""
+
+from __future__ import annotations
+
+import argparse
+import http.client
+import json
+import os
+import re
+import signal
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Iterator
+from contextlib import closing, contextmanager, suppress
+from pathlib import Path
+
+# Enough for a busy machine under an emulator.
+READY_S, PAGE_S = 120, 600
+PORTS = [first + node for first in (4101, 7000, 8000, 9000) for node in range(3)]
+BLOCK = re.compile(r"^(?:<!-- (not run|file): ([^\n]*) -->\n)?```(\w*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
+# The forms of the words that differ from run to run: a cluster's id or a checksum; a number, a version or seconds; a receipt.
+VARYING = [re.compile(form) for form in (r"[0-9a-f]{16,}", r"\d[\d.]*s?", r"[0-9a-f]+-[0-9a-f]+")]
+END_OF_OUTPUT = "\x1e"
+
+
+def words(text: str) -> list[str]:
+    """Words and the signs between them."""
+    return re.findall(r"(?:[^\W_]|[-.])+|\S", text)
+
+
+def is_as_shown(shown: str, printed: str, typed: set[str]) -> bool:
+    def form(word: str) -> str:
+        if word == "…":
+            return r"(?:\S+ )*"
+        return next((form.pattern for form in VARYING if form.fullmatch(word) and word not in typed), re.escape(word)) + " "
+
+    return bool(re.fullmatch("".join(map(form, words(shown.replace("...", "…")))), "".join(f"{word} " for word in words(printed))))
+
+
+def examples(page: str) -> list[tuple[str, str]]:
+    """The commands, each with the output that the page shows."""
+    found = []
+    for mark, _, language, block in BLOCK.findall(page):
+        if language == "console" and mark != "not run":
+            before, *parts = re.split(r"^\$ (.*)\n", block, flags=re.MULTILINE)
+            if before:
+                raise ValueError(f"output of no command: {before}")
+            found += list(zip(parts[::2], parts[1::2]))
+    return found
+
+
+class Reader:
+    """Somebody who types the commands of one page."""
+
+    def __init__(self, folder: Path, offset: int) -> None:
+        self.folder, self.offset = folder, offset
+        self.variables = {name: value for name, value in os.environ.items() if not name.startswith("TRINE_")}
+        self.variables |= {"CURL_HOME": str(folder), "TRINE_ENDPOINTS": ",".join(f"127.0.0.1:{port + offset}" for port in PORTS[:3])}
+        (folder / ".curlrc").write_text("silent\n")
+
+    @contextmanager
+    def running(self, *command: str) -> Iterator[tuple[subprocess.Popen[bytes], Path]]:
+        """A process and the file with its output. Its jobs in the background end with it."""
+        log = self.folder / f"{command[0]}.log"
+        with log.open("ab") as file:
+            process = subprocess.Popen(command, cwd=self.folder, env=self.variables, stdin=subprocess.DEVNULL, stdout=file, stderr=file, start_new_session=True)
+        try:
+            yield process, log
+        finally:
+            with suppress(ProcessLookupError):
+                os.killpg(process.pid, signal.SIGTERM)
+            process.wait()
+
+    def post(self, verb: str, **fields: object) -> None:
+        with closing(http.client.HTTPConnection("127.0.0.1", 8000 + self.offset, timeout=READY_S)) as connection:
+            connection.request("POST", f"/v1/queue/{verb}", json.dumps(fields))
+            if (response := connection.getresponse()).status != 200:
+                raise RuntimeError(f"{verb}: {response.read()!r}")
+
+    def use_up_ids(self) -> None:
+        """Each group has one partition."""
+        self.post("declare", queue="earlier", policy={"partitions": 3})
+        for partition in range(3):
+            self.post("send-batch", queue=f"earlier#{partition}", messages=[{"body": {"text": ""}}] * 200)
+        self.post("delete", queue="earlier")
+
+    def run(self, commands: list[str]) -> list[str]:
+        """What each command prints on both outputs."""
+        script = "".join(f"{command}\nprintf {END_OF_OUTPUT}\n" for command in commands)
+        with self.running("trine", "up", "--port-offset", str(self.offset)) as (up, log):
+            until = time.monotonic() + READY_S
+            while "Ctrl-C" not in log.read_text():
+                if up.poll() is not None or time.monotonic() > until:
+                    raise RuntimeError(f"`trine up` is not ready:\n{log.read_text()}")
+                time.sleep(0.02)
+            self.use_up_ids()
+            with self.running("bash", "-c", moved(script, 0, self.offset)) as (shell, log), suppress(subprocess.TimeoutExpired):
+                shell.wait(PAGE_S)
+        *ended, rest = moved(log.read_text(), self.offset, 0).split(END_OF_OUTPUT)
+        if len(ended) < len(commands):
+            raise RuntimeError(f"the shell did not get past `{commands[len(ended)]}`:\n{rest}")
+        return ended
+
+
+def moved(text: str, offset: int, new_offset: int) -> str:
+    """The text with the ports of another `--port-offset`."""
+    ports = {f":{port + offset}": f":{port + new_offset}" for port in PORTS}
+    return re.sub(r"(?<=\w):\d+", lambda found: ports.get(found[0], found[0]), text)
+
+
+def differences(page: str, offset: int) -> Iterator[str]:
+    if not (shown := examples(page)):
+        return
+    with tempfile.TemporaryDirectory() as folder:
+        for mark, name, _, block in BLOCK.findall(page):
+            if mark == "file":
+                Path(folder, name).write_text(block, encoding="utf-8")
+        outputs = Reader(Path(folder), offset).run([command for command, _ in shown])
+    typed: set[str] = set()
+    for (command, expected), printed in zip(shown, outputs):
+        typed.update(words(command))
+        if not is_as_shown(expected, printed, typed):
+            yield f"$ {command}\n{printed}"
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--port-offset", type=int, default=0)
+    parser.add_argument("pages", nargs="+", type=Path)
+    asked = parser.parse_args()
+    commands = wrong = 0
+    for path in asked.pages:
+        page = path.read_text(encoding="utf-8")
+        commands += len(examples(page))
+        for difference in differences(page, asked.port_offset):
+            wrong += 1
+            print(f"{path} shows something else: {difference}", flush=True)
+    print(f"{commands} commands, {wrong} with other output")
+    return int(wrong > 0 or commands == 0)
+
+
+if __name__ == "__main__":
+    sys.exit(main())
