@@ -3,8 +3,9 @@ progress and can be cancelled, a cached profile, and a lock around a payment.
 
     uvicorn accounts:app --port 8080
     trine-worker accounts:t
+    pytest test_accounts.py
 
-The data is in the SQLite file of ACCOUNTS_DB. A mail is posted to MAIL_URL, or else printed.
+The data is in the SQLite file of ACCOUNTS_DB. A mail is posted to MAIL_URL and a payment to LEDGER_URL, or else printed.
 """
 
 import asyncio
@@ -33,6 +34,13 @@ async def sql(statement: str, *values: object) -> list[Any]:
             return database.execute(statement, values).fetchall()
 
     return await asyncio.to_thread(execute)
+
+
+def post(variable: str, body: dict[str, object]) -> None:
+    if url := os.environ.get(variable):
+        urllib.request.urlopen(url, json.dumps(body).encode(), timeout=30).close()
+    else:
+        print(body, flush=True)
 
 
 @asynccontextmanager
@@ -83,11 +91,8 @@ async def limit_mail() -> None:
 
 @t.task(queue="mail", max_deliveries=5, back_off=(0.5, 600), timeout=60)
 def mail(to: str, text: str) -> None:
-    if not (url := os.environ.get("MAIL_URL")):
-        print(f"To: {to}: {text}", flush=True)
-        return
     try:
-        urllib.request.urlopen(url, json.dumps({"to": to, "text": text}).encode(), timeout=30).close()
+        post("MAIL_URL", {"to": to, "text": text})
     except HTTPError as error:
         if error.code == 429:  # This uses up no attempt, and the customer's other mails wait too.
             raise trine.Snooze(float(error.headers.get("Retry-After", 60)), hold=True) from error
@@ -151,6 +156,12 @@ async def get_file(job: PositiveInt) -> str:
 # A payment: one at a time for each customer. The database refuses the write of a process that has lost its lock to a later payment.
 
 
+@t.task(queue="ledger", max_deliveries=6, back_off=600)
+def book(customer: int, cents: int, payment: int) -> None:
+    """The ledger tells a repeated booking by its customer and payment."""
+    post("LEDGER_URL", {"customer": customer, "cents": cents, "payment": payment})
+
+
 @app.post("/customers/{customer}/payments")
 async def pay(customer: int, cents: PositiveInt) -> Profile:
     async with t.lock(f"payments/{customer}", wait=10) as lock:
@@ -160,6 +171,7 @@ async def pay(customer: int, cents: PositiveInt) -> Profile:
         if not await sql("UPDATE customers SET owes = owes - ? WHERE id = ? AND token = ? RETURNING id", cents, customer, lock.token):
             raise HTTPException(503, "another payment came between")
     await profile.invalidate(customer)
+    await book.send(customer, cents, lock.token)
     return await get_customer(customer)
 
 

@@ -17,6 +17,7 @@ import trine.testing
 from trine import errors, wire
 from trine.jobs.batches import errors_of
 from trine.testing.checks import accepted
+from trine.testing.known import KNOWN
 
 from .cluster import OnMemory, OnNodes, needs_nodes
 
@@ -120,11 +121,12 @@ NOT_COMPARED = {("group",), ("reenter",), ("through_session",), ("seen",), ("fen
 
 
 def parts(value: Any, path: Path = ()) -> Iterator[tuple[Path, Any]]:
-    """The numbers, texts and lists in a request."""
+    """The numbers, texts and lists in a request, as far as the memory knows them."""
     if isinstance(value, list) or not isinstance(value, (tuple, dict)):
         yield path, value
     if isinstance(value, (tuple, list, dict)):
-        for step, part in value.items() if isinstance(value, dict) else zip(getattr(value, "_fields", itertools.count()), value):
+        steps = value.items() if isinstance(value, dict) else zip(getattr(value, "_fields", itertools.count()), value)
+        for step, part in itertools.islice(steps, KNOWN.get(type(value).__name__)):
             yield from parts(part, (*path, step))
 
 
@@ -364,8 +366,16 @@ class InMemory(OnMemory):
             "keeps_declaration": wire.DeleteQueue("q", keeps_declaration=True),
         }
         for name, request in requests.items():
-            with self.assertRaisesRegex(errors.UnknownCommand, f"{name} is not there without a server"):
+            with self.assertRaisesRegex(errors.UnknownCommand, f"{name} is not there without a server: .* `trine_node`"):
                 await self.t.call(request)
+
+    async def test_what_the_contract_appends_is_refused_unless_it_has_its_default(self) -> None:
+        with mock.patch.dict(KNOWN, Put=2, Flow=1):
+            await self.t.call(wire.Put("k", b"v"))
+            with self.assertRaisesRegex(errors.UnknownCommand, "ttl_ms is not there .* `trine_node`"):
+                await self.t.call(wire.MultiPut([wire.Put("k", b"v", ttl_ms=1)]))
+            with self.assertRaisesRegex(errors.UnknownCommand, "Paused is not there .* `trine_node`"):
+                await self.t.call(wire.SetFlow("q", "Paused"))
 
     async def test_a_long_reason_is_cut(self) -> None:
         queue = self.t.queue("q")

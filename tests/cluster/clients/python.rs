@@ -129,6 +129,23 @@ async fn the_python_package_works_in_its_frameworks() {
 }
 
 #[test]
+#[ignore = "needs the frameworks that .ci/python installs"]
+fn the_pytest_fixture_passes_its_tests_and_those_of_the_example() {
+    let python = python::with(&["msgpack", "fastapi", "httpx", "pytest_asyncio", "pytest_django", "xdist"]);
+    let (package, sandbox) = (python::package(), Sandbox::busy(TRINE));
+    let ended = process::command_with_default_signals(python)
+        .args(["-m", "pytest", "-p", "pytest_trine", "-p", "no:cacheprovider", "-n", "2", "tests/fixture", "examples"])
+        .current_dir(&package)
+        .env("PYTHONPATH", package.join("src"))
+        .env("PYTHONPYCACHEPREFIX", sandbox.folder())
+        .env("TRINE_BINARY", TRINE)
+        .output()
+        .expect("python3 starts");
+    let printed = format!("{}{}", String::from_utf8_lossy(&ended.stdout), String::from_utf8_lossy(&ended.stderr));
+    assert!(ended.status.success() && !printed.contains("skipped"), "{printed}");
+}
+
+#[test]
 #[ignore = "needs Python with msgpack"]
 fn a_python_worker_puts_the_schedule_of_a_removed_identity_again() {
     let (python, sandbox) = (python::with(&["msgpack"]), Sandbox::busy(TRINE));

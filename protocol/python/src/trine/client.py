@@ -8,7 +8,7 @@ import weakref
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, ClassVar, NamedTuple, TypeVar
 
 from . import wire
 from .call import WAIT_S_MAX, Call, Waited
@@ -305,12 +305,17 @@ class Client(Caller):
 class PerLoop(Caller):
     """A client for each event loop, which connects when it is first used. So programs can make objects before there is a loop."""
 
+    detour: ClassVar[Callable[[PerLoop], Client] | None] = None
+    """Set by `trine.fixture`, which then owns the clients."""
+
     def __init__(self, settings: Settings) -> None:
         super().__init__(settings.name, settings.deadline_s)
         self.settings = settings
         self._clients: dict[asyncio.AbstractEventLoop, Client] = {}
 
     def _current(self) -> Client:
+        if PerLoop.detour:
+            return PerLoop.detour(self)
         loop = asyncio.get_running_loop()
         client = self._clients.get(loop)
         if client is None:
@@ -340,6 +345,8 @@ class PerLoop(Caller):
 
     async def close(self) -> None:
         loop = asyncio.get_running_loop()
+        if PerLoop.detour:
+            await self._current().close()
         if client := self._clients.get(loop):
             try:
                 await client.settle()  # Work in the background would otherwise make a new client.

@@ -172,11 +172,11 @@ _ALL: WeakSet[Kept] = WeakSet()
 NOTHING = Kept(0)
 
 
-def _after_fork() -> None:
-    """The parent answers the notices, so a write would not wait for the child's copies."""
-    for kept in _ALL:
+def drop_all() -> None:
+    for kept in list(_ALL):
         kept.clear()
 
 
 if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_after_fork)
+    # The parent answers the notices, so a write would not wait for the child's copies.
+    os.register_at_fork(after_in_child=drop_all)

@@ -6,7 +6,7 @@
     job = await t.queue("mail").get()
 
 Queues, locks and the cache keep their promises within one process: order, delays, retries, fencing tokens, expiry. Faults do not happen here.
-A request that a cluster refuses gets the same error here.
+A request that a cluster refuses gets the same error here. Newer features need the pytest fixture `trine_node`, and their error says so.
 A program whose tasks belong to another `Trine` is tested with `use`, or by calling its functions with a `job`.
 """
 
@@ -19,23 +19,24 @@ from contextlib import contextmanager
 from datetime import datetime
 from typing import Any, TypeVar
 
-from .. import wire
+from .. import sync, wire
 from ..app import Trine
 from ..bodies import to_bytes
 from ..call import Waited
 from ..client import Caller
 from ..clock import lease_time
 from ..connection import Request
-from ..errors import UnknownCommand
 from ..jobs import VISIBILITY, Job
 from ..jobs.job import FIRE_TIME_HEADER
 from ..jobs.options import headers_to_wire
 from ..jobs.record import BOOKMARK, key_of
 from ..near.kept import NOTHING
+from ..portal import bare
 from ..values.untagged import dump
 from .cache import Keys
 from .checks import accepted
 from .jobs import Jobs
+from .known import unknown
 from .locks import Locks
 from .schedules import Schedules
 from .state import Clock, Wait
@@ -119,7 +120,7 @@ class Memory(Caller):
             command = getattr(part, name, None)
             if command:
                 return command(request)
-        raise UnknownCommand(f"{name} is not there without a server")
+        raise unknown(name)
 
     async def groups(self) -> int:
         return 1
@@ -174,17 +175,17 @@ def job(
 
 
 @contextmanager
-def use(t: Trine) -> Iterator[Testing]:
+def use(t: Trine | sync.Trine) -> Iterator[Testing]:
     """Lets a `Trine` of the program work without a server for a while: also the queues, locks and tasks that were made from it before."""
-    testing = connect()
-    real = t.caller
+    own: Trine = bare(t)
+    testing, real = connect(), own.caller
     swapped = ("call", "link", "wait", "groups", "spawn", "settle", "close")
     for name in swapped:
         setattr(real, name, getattr(testing.memory, name))
-    testing.tasks, testing.program = t.tasks, t.program
+    testing.tasks, testing.program = own.tasks, own.program
     VISIBILITY.pop(real, None)
     real.refused.clear()
-    t.near.reader.kept = NOTHING
+    own.near.reader.kept = NOTHING
     try:
         yield testing
     finally:

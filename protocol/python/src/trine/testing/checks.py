@@ -6,7 +6,7 @@ from collections.abc import Sequence, Sized
 from typing import Any, TypeVar
 
 from .. import wire
-from ..errors import InvalidArgument, NotColocated, TooLarge, UnknownCommand
+from ..errors import InvalidArgument, NotColocated, TooLarge
 from ..jobs.job import FIRE_TIME_HEADER, SCHEDULE_HEADER
 from ..jobs.table import FIELDS
 from ..placement import partition, placement_key, tag_of
@@ -16,17 +16,12 @@ from .shapes import BOUNDS
 
 R = TypeVar("R")
 
-# The fields and settings that the cluster in memory does not model.
-NEED_A_SERVER = {"if_queue", "in_time", "keeps_declaration", "DeadTo", "Attribute", "NoAttribute"}
-
 
 def accepted(sent: R) -> R:
     """The request as a node reads it. Raises the error of a node, and `UnknownCommand` for a request that only nodes execute."""
     parts = decode(sent)
     for name, part in parts:
         field = name.removesuffix(".*").rpartition(".")[2]
-        if field in NEED_A_SERVER and part is not False:
-            raise UnknownCommand(f"{field} is not there without a server: test it on `trine up`")
         if name in BOUNDS:
             _check_bounds(FIELDS.get(field, field), part, *BOUNDS[name])
         _check_together(part)

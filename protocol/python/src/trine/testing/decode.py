@@ -6,6 +6,7 @@ from typing import Any
 
 from .. import codec, wire
 from ..errors import MalformedBody, TooLarge
+from .known import KNOWN, check_known, unknown
 from .shapes import SHAPES
 
 RANGES = {**{f"u{bits}": range(2**bits) for bits in (8, 16, 32, 64)}, "i64": range(-(2**63), 2**63)}
@@ -17,9 +18,11 @@ Parts = list[tuple[str, Any]]
 def decode(request: Any) -> Parts:
     """The parts of a request, and at last the whole.
 
-    Raises `MalformedBody` or `TooLarge`, and the error of MessagePack for a value that it cannot write.
+    Raises `UnknownCommand`, `MalformedBody` or `TooLarge`, and the error of MessagePack for a value that it cannot write.
     """
     name = wire.COMMANDS[type(request)].name
+    if name not in KNOWN:
+        raise unknown(name)
     frame = codec.pack(wire.REQUEST, 0, 0, request)
     if len(frame) > wire.FRAME_BYTES_MAX:
         raise TooLarge(f"{name} has {len(frame)} bytes, {wire.FRAME_BYTES_MAX} are allowed")
@@ -47,6 +50,9 @@ def _read(shape: Any, raw: Any, path: str, name: str, parts: Parts) -> Any:
     else:
         kind = getattr(wire, shape)
         value = kind(*_fields(SHAPES[shape]["fields"], len(kind._fields) - len(kind._field_defaults), raw, path, shape, parts))
+        for place, field in enumerate(kind._fields):
+            if value[place] != kind._field_defaults.get(field):
+                check_known(shape, place, field)
     parts.append((name, value))
     return value
 
@@ -70,6 +76,7 @@ def _case(enum: str, raw: Any, path: str, parts: Parts) -> Any:
         name = list(cases)[name]
     if type(name) is not str or name not in cases or (cases[name] is None) != (content is None):
         raise _malformed(path, raw, f"one of the cases {', '.join(cases)}")
+    check_known(enum, list(cases).index(name), name)
     return name if content is None else {name: _read(cases[name], content, f"{path}.{name}", f"{enum}.{name}", parts)}
 
 

@@ -1,0 +1,60 @@
+"""The plugin for pytest. pytest loads it in every project that has the package, so it imports `trine` only once a test needs the fixture."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from typing import TYPE_CHECKING
+
+import pytest
+
+if TYPE_CHECKING:
+    from trine.fixture import Node
+
+FIXTURE = "trine_node"
+GUARDS = ("auto", "always", "never")
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addini("trine_binary", f"the program `trine` for {FIXTURE}; the variable TRINE_BINARY comes first")
+    parser.addini("trine_guard", f"when clients of Trine are refused outside of {FIXTURE}: {', '.join(GUARDS)}", default="auto")
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
+    if early_config.getini("trine_guard") == "always":
+        _guard(early_config)
+
+
+# Before `-k` and `-m` deselect the tests that use the fixture.
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    if (guard := config.getini("trine_guard")) not in GUARDS:
+        raise pytest.UsageError(f"trine_guard is {guard!r}, expected one of {', '.join(GUARDS)}")
+    users = [names for item in items if FIXTURE in (names := getattr(item, "fixturenames", []))]
+    for names in users:
+        # The node comes first and goes last, so the other fixtures can use it without naming it.
+        names.sort(key=lambda name: name != FIXTURE)
+    # A conftest.py that names this plugin loads it too late for the hook above.
+    if guard == "always" or (guard == "auto" and users):
+        _guard(config)
+
+
+def _guard(config: pytest.Config) -> None:
+    from trine.fixture.detour import Detour
+
+    config.add_cleanup(Detour(None).close)
+
+
+@pytest.fixture
+def trine_node(pytestconfig: pytest.Config) -> Iterator[Node]:
+    """An empty node of Trine for this test, which all clients of the process use."""
+    from trine.fixture import Node, NoServer
+
+    setting = pytestconfig.getini("trine_binary")
+    try:
+        node = Node(os.environ.get("TRINE_BINARY") or (setting and pytestconfig.rootpath / setting))
+    except NoServer as error:
+        raise pytest.fail.Exception(str(error), pytrace=False) from None
+    yield node
+    node.close()
