@@ -135,6 +135,10 @@ fn timing(config: &ServeConfig) -> Timing {
     if config.flags.no_auto_upgrade {
         timing.auto_upgrade_us = None;
     }
+    if config.is_ephemeral {
+        // A new node gets its bus lease at the third attempt, and a start waits for that.
+        timing.cache.retry_us /= 10;
+    }
     if config.set.is_some() {
         // Kubernetes replaces lost volumes without asking anybody, so an absent founder may have the only data.
         timing.gather_us = u64::MAX / 2;

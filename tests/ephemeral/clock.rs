@@ -57,7 +57,9 @@ fn a_timeout_and_its_back_off_pass_in_one_advance_and_the_dead_message_moves() {
         assert_eq!(node.take("q"), 1);
         node.advance(21 * MINUTE);
     }
-    assert_eq!((node.take("failed"), node.take("q")), (1, 0));
+    assert_eq!(node.take("q"), 0, "this request lets the message die");
+    node.advance(0);
+    assert_eq!(node.take("failed"), 1);
 }
 
 #[test]
@@ -74,7 +76,7 @@ fn too_many_fire_times_count_as_missed() {
     let node = Node::start();
     node.schedule("every_ms", json!(1_000));
     node.advance(30 * DAY);
-    let shown = node.ok("schedule/list", json!({}))["schedules"][0].take();
+    let shown = node.ok("schedule/list", json!({}))["items"][0].take();
     assert!(shown["sent"].as_u64() >= Some(1_000) && shown["missed"].as_u64() > Some(0), "{shown}");
 }
 
