@@ -1,4 +1,4 @@
-"""The tests of accounts.py, each on a node of its own. They need pytest and httpx."""
+"""The tests of accounts.py, each on a node of its own. They need pytest and httpx2."""
 
 from collections.abc import Iterator
 from datetime import timedelta

@@ -131,12 +131,14 @@ async fn the_python_package_works_in_its_frameworks() {
 #[test]
 #[ignore = "needs the frameworks that .ci/python installs"]
 fn the_pytest_fixture_passes_its_tests_and_those_of_the_example() {
-    let python = python::with(&["msgpack", "fastapi", "httpx", "pytest_asyncio", "pytest_django", "xdist"]);
+    let python = python::with(&["msgpack", "fastapi", "httpx2", "pytest_asyncio", "pytest_django", "xdist"]);
     let (package, sandbox) = (python::package(), Sandbox::busy(TRINE));
     let ended = process::command_with_default_signals(python)
         .args(["-m", "pytest", "-p", "pytest_trine", "-p", "no:cacheprovider", "-n", "2", "tests/fixture", "examples"])
         .current_dir(&package)
         .env("PYTHONPATH", package.join("src"))
+        // The tests start pytest a dozen times, and compiling it takes longer than they do.
+        .env_remove("PYTHONDONTWRITEBYTECODE")
         .env("PYTHONPYCACHEPREFIX", sandbox.folder())
         .env("TRINE_BINARY", TRINE)
         .output()

@@ -47,10 +47,13 @@ def _guard(config: pytest.Config) -> None:
 
 
 @pytest.fixture
-def trine_node(pytestconfig: pytest.Config) -> Iterator[Node]:
+def trine_node(request: pytest.FixtureRequest, pytestconfig: pytest.Config) -> Iterator[Node]:
     """An empty node of Trine for this test, which all clients of the process use."""
     from trine.fixture import Node, NoServer
 
+    if "event_loop" in request.fixturenames:
+        # Before version 1, pytest-asyncio closes this loop with its connections open, so the loop has to outlast the node.
+        request.getfixturevalue("event_loop")
     setting = pytestconfig.getini("trine_binary")
     try:
         node = Node(os.environ.get("TRINE_BINARY") or (setting and pytestconfig.rootpath / setting))

@@ -10,6 +10,7 @@ import random
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import TypeVar
+from weakref import WeakSet
 
 from .. import wire
 from ..client import Caller
@@ -22,6 +23,9 @@ A = TypeVar("A")
 RESTARTS_MAX = 4
 # No message has this id.
 NO_ID = 2**63
+
+PARTITIONED: WeakSet[Partitions] = WeakSet()
+"""Those that have met partitions. `trine.fixture` resets them: a new node would take the name of a partition for another queue."""
 
 
 class Sent(wire.Enqueued):
@@ -101,14 +105,19 @@ class Partitions:
 
     async def read(self) -> int:
         """Reads the number, with the grant to look at the queue."""
-        count = self.count = count_of(await self.caller.call(wire.ShowQueue(self.queue)))
+        return self._learn(count_of(await self.caller.call(wire.ShowQueue(self.queue))))
+
+    def _learn(self, count: int) -> int:
+        self.count = count
+        if count > 1:
+            PARTITIONED.add(self)
         return count
 
     async def refresh(self) -> bool:
         """Reads the number with the grant of a consumer, and returns whether it has changed. No refusal tells a consumer of added partitions."""
         before = self.count
         with suppress(TrineError):  # The known partitions may still work.
-            self.count = await probe(self.caller, wire.Peek(self.queue, "Dead", NO_ID, 1))
+            self._learn(await probe(self.caller, wire.Peek(self.queue, "Dead", NO_ID, 1)))
         return self.count != before
 
     async def follow(self, attempt: Callable[[int], Awaitable[A]]) -> A:
@@ -122,7 +131,8 @@ class Partitions:
                 count = await self._count_after(refusal, used)
                 if count == used or restarts == RESTARTS_MAX:
                     raise
-                self.count, restarts = count, restarts + 1
+                self._learn(count)
+                restarts += 1
 
     async def _count_after(self, refusal: TrineError, used: int) -> int:
         # A partition that refuses a key tells the number of its queue, which is not its own.
