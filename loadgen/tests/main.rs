@@ -17,8 +17,11 @@ use std::time::Duration;
 /// Longest wait for anything that must come.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// The `trine` binary.
+/// The `trine` binary, or the program that `TRINE_BIN` names.
 fn trine() -> PathBuf {
+    if let Some(program) = std::env::var_os("TRINE_BIN") {
+        return program.into();
+    }
     let folder = Path::new(env!("CARGO_BIN_EXE_trine-loadgen")).parent().expect("a folder");
     let binary = folder.join("trine");
     if !binary.exists() {
