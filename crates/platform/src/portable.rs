@@ -6,11 +6,13 @@ use std::os::fd::BorrowedFd;
 use std::os::unix::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
 use rustix::io::Errno;
 use rustix::net::{RecvFlags, recv};
 use rustix::process::{Resource, Signal, getrlimit};
 use rustix::time::ClockId;
+use tokio::net::TcpStream;
 
 use crate::Memory;
 
@@ -22,6 +24,8 @@ pub const LEASE_CLOCK: ClockId = ClockId::Monotonic;
 pub const OPEN_FILES: &str = "/dev/fd";
 /// macOS may refuse a higher limit of open files, even if the hard limit is infinite.
 const OPEN_MAX: u64 = 10_240;
+/// Time between two looks at a connection that has unread bytes.
+const PEEK_EVERY: Duration = Duration::from_millis(20);
 
 fn needs_linux<T>(what: &str) -> io::Result<T> {
     Err(io::Error::new(ErrorKind::Unsupported, format!("{what} needs Linux")))
@@ -38,6 +42,14 @@ pub fn peer_has_closed(socket: BorrowedFd<'_>) -> bool {
         Ok((_, bytes)) => bytes == 0,
         Err(errno) => ![Errno::WOULDBLOCK, Errno::INTR].contains(&errno),
     }
+}
+
+/// Has the same limit as [`peer_has_closed`].
+pub async fn until_peer_closes(stream: &TcpStream) -> io::Result<()> {
+    while stream.peek(&mut [0]).await? > 0 {
+        tokio::time::sleep(PEEK_EVERY).await;
+    }
+    Ok(())
 }
 
 /// Outside Linux, sled calls [`File::sync_all`] itself.

@@ -22,8 +22,8 @@ macro_rules! tests_of {
                 assert!(awake <= lease && lease.tv_sec < date.tv_sec / 2, "{awake:?} {lease:?}");
             }
 
-            #[test]
-            fn a_closed_connection_is_noticed_and_no_byte_is_taken() {
+            #[tokio::test]
+            async fn a_closed_connection_is_noticed_and_no_byte_is_taken() {
                 let port = TcpListener::bind("127.0.0.1:0").unwrap();
                 let mut client = TcpStream::connect(port.local_addr().unwrap()).unwrap();
                 let (mut server, _) = port.accept().unwrap();
@@ -34,6 +34,8 @@ macro_rules! tests_of {
                 client.shutdown(Shutdown::Write).unwrap();
                 assert_eq!(server.read_to_end(&mut Vec::new()).unwrap(), 1);
                 assert!(peer_has_closed(server.as_fd()));
+                server.set_nonblocking(true).unwrap();
+                until_peer_closes(&server.try_into().unwrap()).await.unwrap();
             }
 
             #[test]

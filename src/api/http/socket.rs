@@ -239,8 +239,7 @@ impl Watch {
     /// Returns once the client can no longer receive an answer. A client that only closed its sending side still can.
     pub(crate) async fn gone(&self) {
         let stream = &self.0.stream;
-        // Unlike `READABLE`, this interest is not satisfied by a request that waits to be read.
-        if stream.ready(Interest::PRIORITY).await.is_err() {
+        if trine_platform::until_peer_closes(stream).await.is_err() {
             return;
         }
         let first = Duration::from_millis(FIRST_BYTE_AHEAD_MS);

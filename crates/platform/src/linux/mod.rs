@@ -19,6 +19,8 @@ use std::os::unix::net::SocketAddr;
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::time::ClockId;
+use tokio::io::Interest;
+use tokio::net::TcpStream;
 
 pub use files::*;
 pub use memory::MemoryLimits;
@@ -31,6 +33,12 @@ pub const LEASE_CLOCK: ClockId = ClockId::Boottime;
 /// The address of a Unix socket that has no file.
 pub fn abstract_socket(name: &[u8]) -> io::Result<SocketAddr> {
     SocketAddr::from_abstract_name(name)
+}
+
+/// Waits until [`peer_has_closed`], and reads nothing.
+pub async fn until_peer_closes(stream: &TcpStream) -> io::Result<()> {
+    // Unlike `READABLE`, this interest is not satisfied by bytes that wait to be read.
+    stream.ready(Interest::PRIORITY).await.map(drop)
 }
 
 /// Whether the other end of a connection has closed its sending side, or is gone. Does not wait.
