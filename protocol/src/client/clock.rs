@@ -7,7 +7,7 @@
 //! | [`LeaseTime`] | leases: the cluster does not wait until a laptop is opened again | goes on |
 //!
 //! # Caveats
-//! - Only Linux has the second clock here. Elsewhere a lease seems to last longer by the time that the machine slept, as far as
+//! - Only Linux and macOS have the second clock here. Elsewhere a lease seems to last longer by the time that the machine slept, as far as
 //!   [`std::time::Instant`] stands still in it.
 
 #![expect(clippy::disallowed_methods, reason = "the one place of the client that reads the clock")]
@@ -52,13 +52,18 @@ impl Add<Duration> for LeaseTime {
     }
 }
 
-#[cfg(target_os = "linux")]
+#[cfg(any(target_os = "linux", target_os = "macos"))]
 fn since_boot() -> Duration {
-    let time = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
+    #[cfg(target_os = "linux")]
+    let clock = rustix::time::ClockId::Boottime;
+    // There this clock counts sleep, unlike the one of `Instant`.
+    #[cfg(target_os = "macos")]
+    let clock = rustix::time::ClockId::Monotonic;
+    let time = rustix::time::clock_gettime(clock);
     Duration::new(u64::try_from(time.tv_sec).unwrap_or(0), u32::try_from(time.tv_nsec).unwrap_or(0))
 }
 
-#[cfg(not(target_os = "linux"))]
+#[cfg(not(any(target_os = "linux", target_os = "macos")))]
 fn since_boot() -> Duration {
     static BEGUN: std::sync::OnceLock<std::time::Instant> = std::sync::OnceLock::new();
     BEGUN.get_or_init(std::time::Instant::now).elapsed()
