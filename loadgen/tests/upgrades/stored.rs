@@ -4,7 +4,7 @@
 use std::path::Path;
 
 use serde_json::Value;
-use trine_testkit::process;
+use trine_testkit::{process, wait};
 
 use super::Nodes;
 use super::release::{FIRST, LEVEL, Release, SECOND, THIRD};
@@ -185,6 +185,12 @@ fn assert_nothing_is_lost_of(release: &Release) {
             assert_eq!(run(&old, &endpoints, line, &[]).0, 0);
         }
         assert_eq!(run(&new, &endpoints, &backup, &["--force"]).0, 7);
+    }
+    if release.level >= THIRD.level {
+        // The leader writes it in a later log entry than the schedule.
+        wait::until_blocking("the first fire time", crate::PATIENCE, || {
+            run(&old, &endpoints, "schedule ls", &["--json"]).1.contains(r#""next":""#).then_some(())
+        });
     }
     // The old binary asks each time: what newer ones add to an answer is not compared.
     let ask = || answers(&old, &endpoints, &questions);
