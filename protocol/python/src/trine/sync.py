@@ -70,7 +70,7 @@ class Cache(Twin):
         return answer
 
     def ephemeral(self, key: str, value: object, *, lease: Duration=10.0, wait: Duration | None=None) -> Lock:
-        """A key that exists while the body of `async with` runs. The body holds the lock `{key}`, or `key` if that has a tag.
+        """A key that exists while the body of `async with` runs, and a moment longer. The body holds the lock `{key}`, or `key` if that has a tag.
 
         lease: The key ends this long after its process has died.
         wait: Time to wait while another process has the key; None for no limit, 0 to raise `LockHeld` at once.

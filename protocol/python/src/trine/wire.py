@@ -4422,7 +4422,7 @@ class PutEphemeral(NamedTuple):
 
     key: 1 to KEY_BYTES_MAX bytes.
     value: At most VALUE_BYTES_MAX bytes.
-    ends_with: The grant, which must be active.
+    ends_with: The grant, which must be active and exclusive.
     only_if: The condition of the write.
     content_type: The content type, for readers; at most CONTENT_TYPE_BYTES_MAX bytes, or empty.
     """
