@@ -147,8 +147,8 @@ bank! {
     LateReportCounts 56 10 late_reports "directory protocols: a notice of an eviction that the next read overtakes";
     ExpiryWaitsItsTurn 0 10 rate_limiter "Trine 0.2.0: a counter that always has a write under way never expires";
     LineOutlivesValue 0 10 rate_limiter "Trine 0.2.0: an expired value is read until its removal arrives";
-    WatchMissesLocalWrite 0 10 watchers "MESI: a write in M is silent on the bus";
-    WatchOutlivesBusLease 0 10 watchers "etcd: a watch loses events when it is set up again";
+    WatchMissesLocalWrite 3 10 watchers "MESI: a write in M is silent on the bus";
+    WatchOutlivesBusLease 1 30 long_watches "etcd: a watch loses events when it is set up again";
     OwnershipWithoutValue 0 10 as_drawn "Trine's model of ownership: the right to write moves without the value";
     HandedOverAndForgotten 14 10 as_drawn "gem5's MI state: a copy is kept until the end is acknowledged";
     HandedOverAndShown 2 10 as_drawn "MESI: M is left before the snoop is answered";
@@ -274,6 +274,17 @@ fn rate_limiter(swarm: &mut Swarm) {
 fn watchers(swarm: &mut Swarm) {
     key_batches(swarm);
     swarm.hazards.watches = true;
+}
+
+/// Watches that outlast the bus lease, on nodes where nobody else reads.
+fn long_watches(swarm: &mut Swarm) {
+    steady(swarm);
+    watchers(swarm);
+    (swarm.weights, swarm.clients, swarm.requests_per_client) = ([0, 0, 1], 3, 1);
+    (swarm.jobs, swarm.progress, swarm.moves) = (false, false, false);
+    swarm.deadline_us = 6_000_000;
+    swarm.hazards.steady = false;
+    swarm.process.machine_pause = Some(1_500_000);
 }
 
 /// Nodes with room for one line, whose messages overtake each other.
