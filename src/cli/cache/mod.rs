@@ -4,6 +4,7 @@
 //!
 //! # Caveats
 //! - `ls` keeps all keys in memory, to sort them.
+//! - `ls` asks one group after the other, so its list is not of one instant.
 
 mod lifetime;
 

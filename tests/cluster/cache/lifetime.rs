@@ -107,5 +107,5 @@ async fn watchers_on_every_node_follow_a_counter_to_its_last_value() {
             clients[round / 10 % 3].add("n", 1).await.unwrap();
         }
     };
-    tokio::join!(count, futures_util::future::join_all(clients.iter().cycle().take(12).map(|client| follow(client))));
+    tokio::join!(count, futures_util::future::join_all(clients.iter().cycle().take(12).map(follow)));
 }
