@@ -141,8 +141,8 @@ async fn readers_share_permits_are_counted_and_several_are_one() {
     }
     let none = clients[0].lock("pool").holder("q").permits(1, 3).try_acquire().await.unwrap_err();
     assert_eq!(none.code, ErrorCode::LockHeld);
-    let wrong = clients[0].lock("pool").holder("q").permits(1, 4).try_acquire().await.unwrap_err();
-    assert_eq!((wrong.code, wrong.hint.as_str()), (ErrorCode::InvalidArgument, "3"));
+    let resized = clients[0].lock("pool").holder("q").permits(1, 4).try_acquire().await.unwrap();
+    resized.release().await.unwrap();
     pool.pop().unwrap().release().await.unwrap();
     let fourth = clients[0].lock("pool").holder("q").permits(1, 3).try_acquire().await.unwrap();
     assert_eq!(fourth.release().await.unwrap().depth, 0);
