@@ -128,6 +128,12 @@ class Calls(unittest.IsolatedAsyncioTestCase):
         first = await self.node(Cut())
         self.assertEqual(await self.client([first, second], cache_any=True).call(wire.Get("k")), got)
 
+    async def test_a_watch_leaves_a_node_that_is_cut_off(self) -> None:
+        got = wire.Got(b"v", wire.Version(1, 0), "E", "LocalCache")
+        cut_off, other = await self.node(errors.BusLeaseLapsed("not now")), await self.node(wire.KeyWatched(got))
+        self.assertEqual(await Cache(self.client([cut_off, other])).changed("k", None, wait=5), got)
+        self.assertEqual((len(cut_off.asked), len(other.asked)), (1, 1))
+
     async def test_a_key_that_its_node_cannot_read_yet_is_read_alone(self) -> None:
         got = wire.Got(b"v", wire.Version(1, 0), "E", "LocalCache")
         lapsed = {"Err": wire.Error(errors.BusLeaseLapsed.code, "not now")}
