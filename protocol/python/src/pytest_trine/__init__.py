@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import sys
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
@@ -46,6 +47,23 @@ def _guard(config: pytest.Config) -> None:
     config.add_cleanup(Detour(None).close)
 
 
+def _binary(config: pytest.Config) -> str:
+    setting = config.getini("trine_binary")
+    return os.environ.get("TRINE_BINARY") or str(setting and config.rootpath / setting)
+
+
+# `wrapper=True` would keep pytest from starting with a pluggy before 1.1.
+@pytest.hookimpl(hookwrapper=True)
+def pytest_fixture_setup(request: pytest.FixtureRequest) -> Iterator[None]:
+    if request.scope == "function" or "trine.fixture" not in sys.modules:
+        yield
+        return
+    from trine.fixture.detour import wider_setup
+
+    with wider_setup(request.addfinalizer, _binary(request.config)):
+        yield
+
+
 @pytest.fixture
 def trine_node(request: pytest.FixtureRequest, pytestconfig: pytest.Config) -> Iterator[Node]:
     """An empty node of Trine for this test, which all clients of the process use."""
@@ -54,9 +72,8 @@ def trine_node(request: pytest.FixtureRequest, pytestconfig: pytest.Config) -> I
     if "event_loop" in request.fixturenames:
         # Before version 1, pytest-asyncio closes this loop with its connections open, so the loop has to outlast the node.
         request.getfixturevalue("event_loop")
-    setting = pytestconfig.getini("trine_binary")
     try:
-        node = Node(os.environ.get("TRINE_BINARY") or (setting and pytestconfig.rootpath / setting))
+        node = Node(_binary(pytestconfig))
     except NoServer as error:
         raise pytest.fail.Exception(str(error), pytrace=False) from None
     yield node
