@@ -14,6 +14,7 @@ import { shell } from "./parts/shell.js";
 import { cacheView } from "./views/cache.js";
 import { locksView, lockView } from "./views/locks.js";
 import { messageView } from "./views/message.js";
+import { nodeView } from "./views/nodes.js";
 import { overview } from "./views/overview.js";
 import { queueView } from "./views/queue.js";
 import { queuesView } from "./views/queues.js";
@@ -29,6 +30,8 @@ function view([section, name, part]) {
   switch (section) {
     case undefined:
       return overview();
+    case "nodes":
+      return name ? nodeView(name) : noPage();
     case "queues":
       if (!part) return name ? queueView(name) : queuesView();
       return /^[1-9]\d*$/.test(part) ? messageView(name, Number(part)) : noPage();

@@ -30,13 +30,14 @@ macro_rules! files {
 const FILES: &[(&str, &str)] = files! {
     "index.html" "icon.svg" "main.js"
     "lib/api.js" "lib/cluster.js" "lib/dom.js" "lib/format.js" "lib/live.js" "lib/queues.js" "lib/route.js"
-    "lib/session.js"
+    "lib/search.js" "lib/session.js"
     "parts/basics.js" "parts/chart.js" "parts/data.js" "parts/dialog.js" "parts/icons.js" "parts/shell.js"
     "parts/table.js"
     "styles/base.css" "styles/parts.css" "styles/views.css"
-    "views/cache.js" "views/key.js" "views/locks.js" "views/message.js" "views/messages.js" "views/overview.js"
-    "views/queue-actions.js" "views/queue.js" "views/queues.js" "views/schedules.js" "views/sign-in.js"
-    "views/verdict.js" "views/waits.js"
+    "views/cache.js" "views/causes.js" "views/changes.js" "views/dead-letters.js" "views/finished.js"
+    "views/incidents.js" "views/key.js" "views/locks.js" "views/message.js" "views/messages.js" "views/nodes.js"
+    "views/overview.js" "views/policy.js" "views/queue-actions.js" "views/queue.js" "views/queues.js"
+    "views/schedules.js" "views/sign-in.js" "views/verdict.js" "views/waits.js"
 };
 
 /// One tag for all files, because they belong together.

@@ -7,6 +7,7 @@ type Child = Tree | string | number | boolean | null | undefined | Child[];
 
 type Figures = Record<string, number | undefined>;
 type Sample = { atMs: number; figures: Figures };
+type Series = { everyMs: number; samples: Sample[] };
 /** The last answer and its time, and the error if a later request has failed. A stale answer belongs to an earlier request. */
 type Live<T> = { data?: T; atMs: number; error?: import("./lib/api.js").ApiError; isStale: boolean; samples: Sample[] };
 
@@ -23,10 +24,9 @@ type ClusterNode = {
   uptime_ms?: number;
   not_ready?: string;
   replicas: { group: number; role: string; applied: number }[];
-  requests: { command: string; buckets: number[] }[];
   cache_reads?: { found: number; missing: number };
 };
-type Group = { group: number; leader?: string; term: number; committed: number; counts?: Traffic & { at_ms: number } };
+type Group = { group: number; leader?: string; term: number; committed: number };
 type Finding = { severity: "problem" | "warning" | "unchecked"; check: string; text: string; advice: string };
 type Cluster = {
   cluster_id: string;
@@ -36,18 +36,39 @@ type Cluster = {
   warnings: string[];
   nodes: ClusterNode[];
   groups: Group[];
-  buckets_us: number[];
+  troubles: Trouble[];
+  dead_letters: number;
 };
+type Trouble = { kind: string; queue: string; count: number; for_ms?: number; id?: number; sentence: string };
+type ClusterSample = Traffic &
+  Record<"at_ms" | "queue" | "lock" | "cache" | "found" | "missing", number> & { median_us?: number; slowest_us?: number };
+type ClusterEvent = { at_ms: number; kind: string; node: string; sentence: string };
+type Timeline = { every_ms: number; samples: ClusterSample[]; events: ClusterEvent[] };
 
-type State = "ready" | "in_flight" | "delayed" | "dead";
+type State = "ready" | "in_flight" | "scheduled" | "retrying" | "dead";
 type Traffic = { sent: number; acknowledged: number; failed: number };
-type Counts = Record<State, number> & Traffic & { bytes: number; oldest_ready_ms: number; waiting: number };
-type QueueLine = Counts & { queue: string; declared: boolean; flow: string };
-type Profile = { attributes: Record<string, string>; dead_to?: string };
+type Counts = Record<Exclude<State, "scheduled"> | "delayed", number> &
+  Traffic & { bytes: number; oldest_ready_ms: number; waiting: number };
+type QueueLine = Counts & { queue: string; declared: boolean; flow: string; failing?: Failing; looping?: Looping; paused_ms?: number };
+type Failing = { failed: number; attempts: number; for_ms: number; reason: string };
+type Looping = { id: number; attempts: number; for_ms: number; reason: string };
+type Move = {
+  task: number;
+  state: string;
+  started_ms: number;
+  messages: number;
+  moved: number;
+  to?: string;
+  cause?: string;
+  trouble?: string;
+};
+type Profile = { attributes: Record<string, string>; dead_to?: string; trouble?: string; moves: Move[] };
 type Queue = QueueLine & { policy?: Record<string, any>; limits?: Record<string, any>; profile?: Profile };
 type Ranking = Page<QueueLine> & { total: number; sums: Counts };
 type Cause = { queue: string; name: string; sentence: string };
-type DeadGroup = { reason: string; note?: string; count: number; newest_ms: number };
+type QueueTraffic = { since_ms: number; now_ms: number; every_ms: number; samples: (Traffic & { at_ms: number })[] };
+type FinishedJob = Sent & { task?: string; outcome: string; attempts: number; duration_ms?: number; age_ms: number; ended_ms: number };
+type TaskFigures = { task?: string; done: number; failed: number; dead: number; mean_ms?: number; longest_ms?: number };
 type Attempt = { end: string; reason?: string; consumer?: string; ended_ms: number };
 type Course = {
   deliveries: number;
@@ -59,6 +80,15 @@ type Course = {
 };
 type Content = { body: Data; headers: Record<string, string>; priority: number; key?: string; tenant?: string };
 type Message = Course & Content & { id: number };
+type Failure = { reason: string; at_ms?: number };
+/** The console adds `as_of` of the answer that had the message. */
+type Found = Message & { state: State; partition?: number; task?: string; failure?: Failure; as_of?: string };
+type Criteria = { queue: string; state?: State; ids?: number[]; cause?: string };
+type Selected = Criteria & { as_of: string };
+type Extent = { examined: number; total: number; next?: string };
+/** The console adds the flags. */
+type Listing = Extent & { messages: Found[]; goesOn?: boolean; wasLong?: boolean; isPeeked?: boolean };
+type CauseGroup = { cause: string; count: number; first_ms?: number; example: Failure };
 type Job = {
   state: string;
   summary: string;
@@ -68,10 +98,11 @@ type Job = {
   result?: Data;
   traceback?: string;
   join?: { members: number; done: number; dead: number };
-  /** The console adds this from a peek. */
-  content?: Content;
+  moved_to?: { queue: string; id: number };
+  /** The console adds this from a search. */
+  content?: Found;
 };
-type Progress = { messages: number; more: boolean };
+type Changed = { messages: number; next?: string };
 type Sent = { id: number; partition?: number };
 
 type Schedule = {
@@ -132,27 +163,36 @@ type Home = {
 type Answers = {
   "access/show": { identity?: string; restricted: boolean; granted: Granted[] };
   "cluster/show": Cluster;
+  "cluster/timeline": Timeline;
   "queue/rank": Ranking;
   "queue/show": Queue;
   "queue/explain": { causes: Cause[] };
   "queue/consumers": { items: { consumer: string; in_flight: number; waiting: number }[]; more: boolean };
-  "queue/dead-reasons": { groups: DeadGroup[]; more: boolean };
+  "queue/search": Listing & { as_of?: string };
+  "queue/causes": Extent & { groups: CauseGroup[]; steps?: number };
+  "queue/count": Extent & { messages: number; as_of: string };
+  "queue/traffic": QueueTraffic;
+  "queue/finished": { since_ms: number; jobs: FinishedJob[]; tasks: TaskFigures[] };
+  "queue/sources": { queues: string[] };
   "queue/peek": { messages: Message[]; partition?: number; next?: string };
   "queue/state": Job;
   "queue/send": Sent;
   "queue/run": unknown;
   "queue/cancel": unknown;
   "queue/set-flow": unknown;
-  "queue/purge": Progress;
-  "queue/redrive": Progress;
+  "queue/amend": unknown;
+  "queue/remove": Changed;
+  "queue/retry": Changed;
+  "queue/start-move": unknown;
+  "queue/cancel-move": { moved: number };
   "schedule/list": Page<Schedule, { schedule: string; queue: string }>;
   "schedule/show": Schedule & { message: Content; upcoming: { at_ms: number }[]; catch_up?: string; skip_if_unfinished?: boolean };
   "schedule/run": Sent;
   "schedule/pause": unknown;
   "schedule/resume": unknown;
-  "lock/list": Page<LockLine>;
+  "lock/list": Page<LockLine> & { pages?: number };
   "lock/explain": LockState;
-  "lock/force-release": { clients: string[]; token: number };
+  "lock/force-release": { clients: string[]; token: number; spared?: number };
   "cache/list": Page<{ key: string }>;
   "cache/explain": { nodes: Line[]; home?: Home };
   "cache/get": { entry?: { value: Data; version: string } };

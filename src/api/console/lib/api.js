@@ -19,6 +19,10 @@ export class TurnedAway extends ApiError {
   }
 }
 
+/** Whether a request needs a feature that the cluster gets only at the end of its upgrade. */
+export const needsUpgrade = (/** @type {unknown} */ error) =>
+  error instanceof ApiError && error.code === "InvalidArgument" && error.message.includes("needs feature level");
+
 /** @type {WeakMap<object, number>} */
 const sizes = new WeakMap();
 

@@ -1,105 +1,46 @@
-// The state of the cluster, and the rates and latencies that follow from its counts. Every page asks for it, so the charts
-// reach back to the opening of the console.
+// The state of the cluster, its last hour, and what is wrong in its queues.
 
+import { call, nodeNowMs } from "./api.js";
 import { live } from "./live.js";
 import { may } from "./session.js";
 
-/** The commands of applications, without those by which the console itself looks. */
-const SERVICES = {
-  queue: /^(Enqueue|Submit|Dequeue|Ack|Nack|Extend|HandOff|Transact|Snooze|GiveBack)/,
-  lock: /^(Acquire|Renew|Release|Fence)/,
-  cache: /^(Get|Put$|PutEphemeral|SetTtl|Delete$|Add|Multi|WriteKeys)/,
-};
-/** Those that go through the log and wait for nothing else. */
-const WRITES = /^(Enqueue|Submit|Ack|Nack|HandOff|Transact|Renew|Release)/;
+export const HOUR_MS = 3_600_000;
+/** The newest samples are asked for again, because a slow node may have lacked them. */
+const OVERLAP_MS = 15_000;
 
-export const cluster = () => live("cluster/show", { activity: may("node:metrics") }, { slot: "all", sample });
+export const cluster = () => live("cluster/show", { activity: may("node:metrics") }, { slot: "all" });
 
-/** @param {Cluster} now @param {Cluster} before @param {number} seconds @returns {Figures} */
-function sample(now, before, seconds) {
-  const writes = answered(now, before, WRITES);
-  const rate = (/** @type {RegExp} */ commands) => sum(answered(now, before, commands)) / seconds;
-  const [found, missing] = [reads(now, before, "found"), reads(now, before, "missing")];
-  return {
-    found: found / seconds,
-    missing: missing / seconds,
-    hit_ratio: found + missing > 0 ? found / (found + missing) : undefined,
-    sent: messages(now, before, "sent"),
-    acknowledged: messages(now, before, "acknowledged"),
-    failed: messages(now, before, "failed"),
-    queue: rate(SERVICES.queue),
-    lock: rate(SERVICES.lock),
-    cache: rate(SERVICES.cache),
-    median: quantile(writes, now.buckets_us, 0.5),
-    slowest: quantile(writes, now.buckets_us, 0.99),
+/**
+ * The troubles of queues take a look at each of them, so the more there are, the less often the page asks.
+ * @param {number} queues
+ */
+export const survey = (queues) => live("cluster/show", { queues: true }, { everyMs: Math.max(5_000, queues * 3) });
+
+/** Undefined until it has come, and without the grant. */
+export const timeline = () => (may("node:metrics") ? live("cluster/timeline", {}, { everyMs: 5_000, load }).data : undefined);
+
+/** @param {Timeline | undefined} before */
+async function load(before) {
+  const known = before?.samples ?? [];
+  const since_ms = Math.max(0, (known.at(-1)?.at_ms ?? 0) - OVERLAP_MS);
+  const answer = await call("cluster/timeline", { since_ms });
+  const kept = known.filter(({ at_ms }) => at_ms < since_ms && at_ms > nodeNowMs() - HOUR_MS);
+  return { ...answer, samples: [...kept, ...answer.samples] };
+}
+
+/**
+ * The last hour of the cluster, with its counts as rates.
+ * @returns {Series}
+ */
+export function activity() {
+  const { samples, every_ms } = timeline() ?? { samples: [], every_ms: 1 };
+  const sample = (/** @type {ClusterSample} */ { at_ms, median_us, slowest_us, ...counts }) => {
+    const reads = counts.found + counts.missing;
+    const hit_ratio = reads > 0 ? counts.found / reads : undefined;
+    return { atMs: at_ms, figures: { ...perSecond(counts, every_ms), median_us, slowest_us, hit_ratio } };
   };
+  return { everyMs: every_ms, samples: samples.map(sample) };
 }
 
-const sum = (/** @type {number[]} */ numbers) => numbers.reduce((all, one) => all + one, 0);
-
-/**
- * Messages a second. A group that has changed its leader is left out.
- * @param {Cluster} now
- * @param {Cluster} before
- * @param {"sent" | "acknowledged" | "failed"} name
- */
-function messages(now, before, name) {
-  return sum(
-    now.groups.map(({ counts, term }, group) => {
-      const old = before.groups[group];
-      if (!counts || !old?.counts || old.term !== term || counts.at_ms <= old.counts.at_ms) return 0;
-      return (Math.max(0, counts[name] - old.counts[name]) * 1_000) / (counts.at_ms - old.counts.at_ms);
-    }),
-  );
-}
-
-/**
- * The new reads of the cache. A node that has restarted is left out.
- * @param {Cluster} now
- * @param {Cluster} before
- * @param {"found" | "missing"} name
- */
-function reads(now, before, name) {
-  return sum(
-    now.nodes.map(({ node, cache_reads, uptime_ms = 0 }) => {
-      const old = before.nodes.find((it) => it.node === node);
-      return cache_reads && old?.cache_reads && (old.uptime_ms ?? 0) <= uptime_ms ? cache_reads[name] - old.cache_reads[name] : 0;
-    }),
-  );
-}
-
-/**
- * The new answers in each bucket of latency. A node that has restarted is left out.
- * @param {Cluster} now
- * @param {Cluster} before
- * @param {RegExp} commands
- */
-function answered(now, before, commands) {
-  const all = [...now.buckets_us, 0].fill(0);
-  for (const node of now.nodes) {
-    const old = before.nodes.find((it) => it.node === node.node);
-    if (!old?.requests.length || (old.uptime_ms ?? 0) > (node.uptime_ms ?? 0)) continue;
-    for (const { command, buckets } of node.requests.filter((it) => commands.test(it.command))) {
-      const had = old.requests.find((it) => it.command === command)?.buckets;
-      for (const [at, count] of buckets.entries()) all[at] += Math.max(0, count - (had?.[at] ?? 0));
-    }
-  }
-  return all;
-}
-
-/**
- * Interpolates within a bucket, as Prometheus does.
- * @param {number[]} buckets
- * @param {number[]} bounds
- * @param {number} share
- */
-function quantile(buckets, bounds, share) {
-  let left = sum(buckets) * share;
-  if (left === 0) return undefined;
-  for (const [at, bound] of bounds.entries()) {
-    const lower = bounds[at - 1] ?? 0;
-    if (left <= buckets[at]) return lower + ((bound - lower) * left) / buckets[at];
-    left -= buckets[at];
-  }
-  return bounds[bounds.length - 1];
-}
+/** @param {Record<string, number>} counts @param {number} ms @returns {Figures} */
+export const perSecond = (counts, ms) => Object.fromEntries(Object.entries(counts).map(([name, count]) => [name, (count * 1_000) / ms]));

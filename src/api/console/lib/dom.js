@@ -94,4 +94,5 @@ function set(element, name, value) {
   else element.setAttribute(name, value === true ? "" : value);
   // A field that its user has changed no longer follows its attribute.
   if (name === "value" && element instanceof HTMLInputElement && element !== document.activeElement) element.value = value ?? "";
+  if (name === "checked" || name === "selected") Object.assign(element, { [name]: !!value });
 }

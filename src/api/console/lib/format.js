@@ -75,6 +75,12 @@ export function relative(ms) {
 export const instant = (atMs) => new Date(atMs).toLocaleString(undefined, { dateStyle: "medium", timeStyle: "medium" });
 
 /**
+ * A time of day in the browser's time zone: "03:12".
+ * @param {number} atMs
+ */
+export const clock = (atMs, withSeconds = false) => new Date(atMs).toTimeString().slice(0, withSeconds ? 8 : 5);
+
+/**
  * A node's words as a sentence. The name of a node keeps its case.
  * @param {string} text
  */

@@ -3,20 +3,20 @@
 // A view calls `live` each time it is drawn. An answer that a drawing has not used is dropped, and nobody asks for it any
 // more. A hidden tab asks for nothing.
 
-import { call, sizeOf } from "./api.js";
+import { call, nodeNowMs, sizeOf } from "./api.js";
 
 const EVERY_MS = 2_000;
 /** Large answers, such as a page of large bodies, are asked for so rarely that they take 100 kB a second. */
 const CHARACTERS_PER_MS = 100;
-/** Samples of one answer: ten minutes at the usual pace. */
-const SAMPLES_MAX = 300;
+/** Samples of one answer: a minute at the usual pace. */
+const SAMPLES_MAX = 30;
 
 /**
  * @typedef {object} Source
  * @property {Live<any>} state
  * @property {string} request The newest request as JSON.
  * @property {Options<any>} options
- * @property {(before: any) => Promise<any>} load
+ * @property {(before: any, isAfterAction: boolean) => Promise<any>} load
  * @property {number} round Counts the requests, so that an answer to an earlier one is ignored.
  * @property {number} dueMs When to ask again; infinite while a request is under way.
  */
@@ -26,7 +26,8 @@ const SAMPLES_MAX = 300;
  * @property {string} [slot] Requests with the same slot replace each other, and the old answer shows until the new one comes.
  * @property {number | ((data: T) => number)} [everyMs]
  * @property {(now: T, before: T, seconds: number) => Figures} [sample] Makes a sample of two answers in a row.
- * @property {(before: T | undefined) => Promise<T>} [load] Takes the place of the route's request.
+ * @property {(before: T | undefined, isAfterAction: boolean) => Promise<T>} [load] Takes the place of the route's request.
+ * @property {boolean} [isHeld] Keeps the answer as it is, until an action.
  */
 
 /** @type {Map<string, Source>} */
@@ -61,14 +62,18 @@ export function live(route, request, options = {}) {
 }
 
 /** @param {Source} source */
-async function ask(source) {
+async function ask(source, isAfterAction = false) {
   const [round, { state }] = [++source.round, source];
   source.dueMs = Infinity;
-  const result = await source.load(state.data).then(
+  const result = await source.load(state.isStale ? undefined : state.data, isAfterAction).then(
     (data) => ({ data, error: undefined }),
     (error) => ({ data: undefined, error }),
   );
   if (round !== source.round) return;
+  if (source.options.isHeld && !isAfterAction) {
+    source.dueMs = 0;
+    return;
+  }
   const [nowMs, { sample, everyMs = EVERY_MS }] = [Date.now(), source.options];
   if (result.error) {
     Object.assign(state, { error: result.error, isStale: false, data: state.isStale ? undefined : state.data });
@@ -81,7 +86,7 @@ async function ask(source) {
     Object.assign(state, result, { atMs: nowMs, isStale: false });
   }
   const pauseMs = typeof everyMs === "number" ? everyMs : state.data ? everyMs(state.data) : EVERY_MS;
-  source.dueMs = nowMs + Math.max(pauseMs, sizeOf(result.data) / CHARACTERS_PER_MS);
+  source.dueMs = nowMs + Math.max(pauseMs, result.error ? EVERY_MS : sizeOf(result.data) / CHARACTERS_PER_MS);
   redraw();
 }
 
@@ -97,7 +102,7 @@ export function tracking(drawing) {
 
 /** Asks for everything now, after an action. */
 export function refresh() {
-  sources.forEach(ask);
+  for (const source of sources.values()) ask(source, true);
 }
 
 /** Forgets all answers, after a change of identity. */
@@ -121,11 +126,18 @@ export function redraw() {
  */
 export const since = (state) => (state.error ? 0 : Date.now() - state.atMs);
 
+/**
+ * The time at which something began, on the node's clock.
+ * @param {Live<unknown>} state
+ * @param {number} forMs For how long it had lasted in that answer.
+ */
+export const began = (state, forMs) => nodeNowMs() - (Date.now() - state.atMs) - forMs;
+
 /** @param {() => void} drawing */
 export function onChange(drawing) {
   draw = drawing;
   setInterval(redraw, 1_000);
   setInterval(() => {
-    for (const source of sources.values()) if (!document.hidden && source.dueMs <= Date.now()) ask(source);
+    for (const source of sources.values()) if (!document.hidden && !source.options.isHeld && source.dueMs <= Date.now()) ask(source);
   }, 200);
 }

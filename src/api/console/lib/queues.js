@@ -7,8 +7,13 @@ import { href } from "./route.js";
 export const WAIT_MS_MIN = 2_000;
 
 /** @type {Record<State, string>} */
-export const STATES = { ready: "Ready", in_flight: "In flight", delayed: "Delayed", dead: "Dead" };
+export const STATES = { ready: "Ready", in_flight: "In flight", scheduled: "Scheduled", retrying: "Retrying", dead: "Dead" };
 export const STATE_NAMES = /** @type {State[]} */ (Object.keys(STATES));
+
+/** @param {Counts} counts @param {State} state */
+export const countOf = (counts, state) => (state === "scheduled" ? counts.delayed - counts.retrying : counts[state]);
+
+export const canRetry = (/** @type {State} */ state) => state === "dead" || state === "retrying";
 
 /** @type {Record<string, string>} */
 export const REASONS = { max_deliveries: "Out of attempts", rejected: "Rejected", expired: "Expired", too_old: "Too old" };
@@ -21,10 +26,16 @@ export const TRAFFIC = [
 ];
 
 /**
- * The address of a queue, at its first state that has messages.
+ * The address of a queue, at its failures or else at its first state that has messages.
  * @param {QueueLine} line
  */
-export const queueHref = (line) => href(["queues", line.queue], { state: STATE_NAMES.find((state) => line[state] > 0) });
+export const queueHref = (line) =>
+  href(["queues", line.queue], {
+    state: line.failing && line.retrying ? "retrying" : STATE_NAMES.find((state) => countOf(line, state) > 0),
+  });
+
+/** The queue of which this may be a partition. */
+export const wholeName = (/** @type {string} */ queue) => queue.replace(/(?<=.)#\d+$/, "");
 
 /**
  * An id belongs to one partition.

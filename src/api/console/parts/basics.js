@@ -2,7 +2,7 @@
 
 import { nodeNowMs } from "../lib/api.js";
 import { h } from "../lib/dom.js";
-import { count, instant, relative, sentence, visible } from "../lib/format.js";
+import { age, clock, count, instant, relative, sentence, visible } from "../lib/format.js";
 import { here, href } from "../lib/route.js";
 import { access } from "../lib/session.js";
 import { icon } from "./icons.js";
@@ -82,6 +82,20 @@ export const figure = (number, tone) => h("span", { class: number === 0 ? "zero"
 
 /** @param {number} atMs */
 export const moment = (atMs) => h("time", { title: instant(atMs), datetime: new Date(atMs).toISOString() }, relative(atMs - nodeNowMs()));
+
+/**
+ * "since 03:12 (20 min)", with the date if that is a day ago.
+ * @param {number} atMs
+ */
+export function sinceWhen(atMs) {
+  const ms = nodeNowMs() - atMs;
+  const time = h("time", { title: instant(atMs), datetime: new Date(atMs).toISOString() }, ms < 86_400_000 ? clock(atMs) : instant(atMs));
+  return ["since ", time, ` (${age(ms)})`];
+}
+
+/** @param {string} label @param {number} [share] Absent if the end is unknown. */
+export const progress = (label, share) =>
+  h("progress", { "aria-label": label, value: share !== undefined && Number.isFinite(share) ? share.toFixed(3) : null });
 
 /** @param {{ code: string, message: string }} error */
 function failed({ code, message }) {

@@ -1,14 +1,47 @@
-// A chart of lines over time. Its legend has the newest values, or those under the pointer.
+// A chart of lines over the last minutes or the last hour, with marks for the events of the cluster. Its legend has the
+// newest values, or those under the pointer.
 
+import { nodeNowMs } from "../lib/api.js";
+import { HOUR_MS, timeline } from "../lib/cluster.js";
 import { h } from "../lib/dom.js";
-import { duration, relative } from "../lib/format.js";
+import { clock } from "../lib/format.js";
 import { redraw } from "../lib/live.js";
+import { here, withQuery } from "../lib/route.js";
 import { card } from "./basics.js";
 
-const SPAN_MS_MIN = 30_000;
+/** An hour has more samples than a chart has pixels, so those of `pointMs` become one point. */
+const SPANS = [
+  { name: "5m", title: "5 min", ms: 300_000, tickMs: 60_000, pointMs: 1 },
+  { name: "1h", title: "1 h", ms: HOUR_MS, tickMs: 900_000, pointMs: 30_000 },
+];
+/** @type {Record<string, string>} */
+export const EVENT_TONES = { election: "accent", start: "info", away: "bad", back: "good" };
 
 /** @type {{ title: string, share: number } | undefined} */
 let pointer;
+
+/**
+ * The span in the address, or else the shorter one if it has all samples.
+ * @param {Series} series
+ */
+function spanOf({ samples }) {
+  const isYoung = (samples[0]?.atMs ?? Infinity) > nodeNowMs() - SPANS[0].ms;
+  return SPANS.find(({ name }) => name === here().query.span) ?? SPANS[isYoung ? 0 : 1];
+}
+
+/** @param {Series} series */
+export const spans = (series) =>
+  h(
+    "nav.switch",
+    { "aria-label": "Time span of the charts" },
+    SPANS.map((span) =>
+      h(
+        "a",
+        { href: withQuery({ span: span.name, after: here().query.after }), "aria-current": span === spanOf(series) && "true" },
+        span.title,
+      ),
+    ),
+  );
 
 /**
  * The next round number, whose half is round too.
@@ -20,42 +53,70 @@ function ceiling(value) {
 }
 
 /**
- * @param {string} title
- * @param {string} unit
+ * Splits items where two neighbours do not belong together.
+ * @template T
+ * @param {T[]} items
+ * @param {(before: T, item: T) => boolean} belong
+ */
+function runs(items, belong) {
+  /** @type {T[][]} */
+  const all = [];
+  for (const [at, item] of items.entries()) {
+    if (at > 0 && belong(items[at - 1], item)) all[all.length - 1].push(item);
+    else all.push([item]);
+  }
+  return all;
+}
+
+/**
+ * One point for several samples: their mean, or for a percentile the worst, which a mean would hide.
  * @param {Sample[]} samples
+ * @param {string[]} names
+ * @returns {Sample}
+ */
+function merged(samples, names) {
+  const figure = (/** @type {string} */ name) => {
+    const values = samples.flatMap(({ figures }) => figures[name] ?? []);
+    if (values.length === 0) return undefined;
+    return name === "slowest_us" ? Math.max(...values) : values.reduce((sum, value) => sum + value) / values.length;
+  };
+  return { atMs: samples[samples.length - 1].atMs, figures: Object.fromEntries(names.map((name) => [name, figure(name)])) };
+}
+
+/**
+ * @param {string} title
+ * @param {Child} aside
+ * @param {Series} series
  * @param {[figure: string, label: string, tone: string][]} lines
  * @param {(value: number) => string} format
  * @param {number} topMin The end of the axis without data.
  * @param {number} topMax The end of an axis of shares.
  */
-export function chart(title, unit, samples, lines, format, topMin = 1, topMax = Infinity) {
-  const endMs = samples.at(-1)?.atMs ?? 0;
-  const spanMs = Math.max(SPAN_MS_MIN, endMs - (samples[0]?.atMs ?? 0));
-  const highest = Math.max(topMin, ...samples.flatMap(({ figures }) => lines.map(([name]) => (figures[name] ?? 0) * 1.05)));
+export function chart(title, aside, series, lines, format, topMin = 1, topMax = Infinity) {
+  const [span, names] = [spanOf(series), lines.map(([name]) => name)];
+  const startMs = nodeNowMs() - span.ms;
+  const x = (/** @type {number} */ atMs) => Math.min(100, ((atMs - startMs) / span.ms) * 100);
+  const place = (/** @type {Sample} */ { atMs }) => Math.ceil(atMs / span.pointMs);
+  const samples = series.samples.filter(({ atMs }) => atMs >= startMs);
+  const points = runs(samples, (before, sample) => place(before) === place(sample)).map((run) => merged(run, names));
+  const highest = Math.max(topMin, ...points.flatMap(({ figures }) => names.map((name) => (figures[name] ?? 0) * 1.05)));
   const top = Math.min(topMax, ceiling(highest));
-  const x = (/** @type {Sample} */ sample) => 100 - ((endMs - sample.atMs) / spanMs) * 100;
   const share = pointer?.title === title ? pointer.share : undefined;
-  const distance = (/** @type {Sample} */ sample) => Math.abs(x(sample) - 100 * (share ?? 1));
-  const [shown] = [...samples].sort((one, other) => distance(one) - distance(other));
+  const distance = (/** @type {Sample} */ { atMs }) => Math.abs(x(atMs) - 100 * (share ?? 1));
+  const pointed = share === undefined ? undefined : [...points].sort((one, other) => distance(one) - distance(other))[0];
+  const gapMs = 2.5 * Math.max(series.everyMs, span.pointMs);
 
   const paths = lines.map(([name, , tone]) => {
-    /**
-     * Stretches without a gap.
-     * @type {[number, number][][]}
-     */
-    const runs = [[]];
-    for (const sample of samples) {
-      const value = sample.figures[name];
-      if (value === undefined) runs.push([]);
-      else runs[runs.length - 1].push([x(sample), 100 - (value / top) * 100]);
-    }
-    const drawn = runs.filter((run) => run.length > 0);
-    const line = (/** @type {number[][]} */ run) => `M${run.map((point) => point.map((it) => it.toFixed(2))).join("L")}h0`;
+    const known = points.filter(({ figures }) => figures[name] !== undefined);
+    const stretches = runs(known, (before, point) => point.atMs - before.atMs < gapMs);
+    const spot = (/** @type {Sample} */ { atMs, figures }) =>
+      `${x(atMs).toFixed(2)},${(100 - ((figures[name] ?? 0) / top) * 100).toFixed(2)}`;
+    const line = (/** @type {Sample[]} */ run) => `M${run.map(spot).join("L")}h0`;
     return h(
       "g",
       { class: tone },
-      h("path.area", { d: drawn.map((run) => `${line(run)}V100H${run[0][0]}z`).join("") }),
-      h("path.line", { d: drawn.map(line).join("") }),
+      h("path.area", { d: stretches.map((run) => `${line(run)}V100H${x(run[0].atMs).toFixed(2)}z`).join("") }),
+      h("path.line", { d: stretches.map(line).join("") }),
     );
   });
   const point = (/** @type {PointerEvent & { currentTarget: Element }} */ event) => {
@@ -63,13 +124,14 @@ export function chart(title, unit, samples, lines, format, topMin = 1, topMax = 
     pointer = event.type === "pointerleave" ? undefined : { title, share: (event.clientX - left) / width };
     redraw();
   };
+  const ticks = Array.from({ length: span.ms / span.tickMs }, (_, at) => (Math.ceil(startMs / span.tickMs) + at) * span.tickMs);
   return card(
     title,
-    share !== undefined && shown ? relative(shown.atMs - Date.now()) : unit,
+    pointed ? clock(pointed.atMs, true) : aside,
     h(
       "dl.legend",
       lines.map(([name, label, tone]) => {
-        const value = shown?.figures[name];
+        const value = (pointed ?? samples.at(-1))?.figures[name];
         return h("div", { class: tone }, h("dt", h("span.dot"), label), h("dd", value === undefined ? "–" : format(value)));
       }),
     ),
@@ -81,13 +143,40 @@ export function chart(title, unit, samples, lines, format, topMin = 1, topMax = 
         [top, top / 2, 0].map((value) => h("span", format(value))),
       ),
       h(
-        "svg",
-        { viewBox: "0 0 100 100", preserveAspectRatio: "none", onpointermove: point, onpointerleave: point },
-        h("path.grid", { d: "M0 0h100M0 50h100M0 100h100" }),
-        paths.reverse(),
-        share !== undefined && shown && h("path.cursor", { d: `M${x(shown)} 0v100` }),
+        "div.plot",
+        { onpointermove: point, onpointerleave: point },
+        h(
+          "svg",
+          { viewBox: "0 0 100 100", preserveAspectRatio: "none" },
+          h("path.grid", { d: "M0 0h100M0 50h100M0 100h100" }),
+          paths.reverse(),
+          pointed && h("path.cursor", { d: `M${x(pointed.atMs)} 0v100` }),
+        ),
+        marks(x),
       ),
-      h("div.times", h("span", `${duration(spanMs)} ago`), h("span", "now")),
+      h(
+        "div.times",
+        ticks.map((atMs) => h("span", { style: { x: `${x(atMs).toFixed(2)}%` } }, clock(atMs))),
+      ),
+    ),
+  );
+}
+
+/**
+ * Events that would overlap share a mark. A lost node decides its colour.
+ * @param {(atMs: number) => number} x
+ */
+function marks(x) {
+  const events = timeline()?.events.filter(({ at_ms }) => x(at_ms) >= 0) ?? [];
+  return runs(events, (before, event) => x(event.at_ms) - x(before.at_ms) < 2).map((run) =>
+    h(
+      "span.mark",
+      { class: EVENT_TONES[(run.find(({ kind }) => kind === "away") ?? run[0]).kind], style: { x: `${x(run[0].at_ms).toFixed(2)}%` } },
+      h(
+        "span.tip",
+        run.slice(0, 5).map(({ at_ms, sentence }) => h("span", `${clock(at_ms, true)} ${sentence}`)),
+        run.length > 5 && h("span", `and ${run.length - 5} more`),
+      ),
     ),
   );
 }

@@ -3,7 +3,7 @@
 import { h, patch } from "../lib/dom.js";
 import { sentence } from "../lib/format.js";
 import { refresh } from "../lib/live.js";
-import { notice } from "./basics.js";
+import { notice, progress } from "./basics.js";
 import { icon } from "./icons.js";
 
 const TOAST_MS = 6_000;
@@ -87,5 +87,33 @@ export function ask({ title, text, fields, verb, destroys }, action) {
     refresh();
   }
   draw(false);
+  open();
+}
+
+function open() {
+  // Only opening gives the focus to the new content.
+  dialog.close();
   dialog.showModal();
+}
+
+/**
+ * Finds out what a question has to name, while the dialog waits.
+ * @template T
+ * @param {string} title
+ * @param {(isWanted: () => boolean) => Promise<T>} look
+ * @param {(found: T) => void} question
+ */
+export async function askAfter(title, look, question) {
+  const back = h("button.button", { type: "button", onclick: closeDialog }, "Go back");
+  patch(dialog, [h("form", { key: made++ }, h("h2", { id: "dialog-title" }, title), progress("Counting"), h("footer", back))]);
+  open();
+  const form = dialog.firstChild;
+  const isWanted = () => dialog.open && dialog.firstChild === form;
+  try {
+    const found = await look(isWanted);
+    if (isWanted()) question(found);
+  } catch (error) {
+    if (isWanted()) closeDialog();
+    toast("bad", sentence(/** @type {Error} */ (error).message));
+  }
 }

@@ -9,9 +9,9 @@ const TYPING_MS = 200;
 /**
  * @template T
  * @typedef {object} Column
- * @property {string} title
+ * @property {Child} title
  * @property {(row: T) => Child} cell
- * @property {string} [class] `number`, `main` (is cut to its share of the width), `fills` (takes all spare width), `wide` (not on a phone), `buttons`.
+ * @property {string} [class] `number`, `main` (is cut to its share of the width), `fills` (takes all spare width), `wide` (not on a phone), `buttons`, `choice`.
  * @property {string} [sort] The value of `sort` that orders by this column.
  */
 
@@ -69,11 +69,12 @@ let typing = 0;
  * A field that sets one option of the address.
  * @param {string} option
  * @param {string} label
+ * @param {import("../lib/route.js").Query} [more] Other options that change with it.
  */
-export function filter(option, label) {
+export function filter(option, label, more) {
   const oninput = (/** @type {{ target: HTMLInputElement }} */ { target }) => {
     clearTimeout(typing);
-    typing = setTimeout(() => target.isConnected && replace(withQuery({ [option]: target.value })), TYPING_MS);
+    typing = setTimeout(() => target.isConnected && replace(withQuery({ ...more, [option]: target.value })), TYPING_MS);
   };
   const value = here().query[option] ?? "";
   return h(

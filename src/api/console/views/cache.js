@@ -1,13 +1,13 @@
 // The keys of the cache by prefix, beside the chosen one.
 
-import { cluster } from "../lib/cluster.js";
+import { activity, cluster } from "../lib/cluster.js";
 import { h } from "../lib/dom.js";
 import { counted, short, visible } from "../lib/format.js";
 import { live } from "../lib/live.js";
 import { here, href } from "../lib/route.js";
 import { may } from "../lib/session.js";
 import { empty, forbidden, heading, loaded } from "../parts/basics.js";
-import { chart } from "../parts/chart.js";
+import { chart, spans } from "../parts/chart.js";
 import { filter, pager } from "../parts/table.js";
 import { keyActions, keyDetails, states } from "./key.js";
 
@@ -15,9 +15,12 @@ const PAGE = 100;
 
 const percent = (/** @type {number} */ share) => `${Math.round(share * 1_000) / 10} %`;
 
-/** The reads of all applications. */
-function hitRatio() {
-  const { data, samples } = cluster();
+/**
+ * The reads of all applications.
+ * @param {Series} series
+ */
+function hitRatio(series) {
+  const { data } = cluster();
   const total = (/** @type {"found" | "missing"} */ name) => data?.nodes.reduce((all, it) => all + (it.cache_reads?.[name] ?? 0), 0) ?? 0;
   const reads = total("found") + total("missing");
   const about = reads > 0 ? `${percent(total("found") / reads)} since the nodes started` : "no reads yet";
@@ -28,8 +31,8 @@ function hitRatio() {
   ];
   return h(
     "div.columns",
-    chart("Hit ratio", about, samples, [["hit_ratio", "Found", "ready"]], percent, 1, 1),
-    chart("Reads", "per second", samples, lines, short),
+    chart("Hit ratio", about, series, [["hit_ratio", "Found", "ready"]], percent, 1, 1),
+    chart("Reads", "per second", series, lines, short),
   );
 }
 
@@ -41,11 +44,12 @@ export function cacheView(key) {
   const state = live("cache/list", { prefix, after, count_max: PAGE }, { slot: "list", everyMs: 5_000 });
   const link = (/** @type {string} */ name, /** @type {string} */ text) =>
     h("a", { href: href(["cache", name], query), title: name, "aria-current": name === key && "page" }, visible(text));
+  const series = !key && may("node:metrics") && activity();
   return [
     key
       ? heading(key, { trail: [["Cache", href(["cache"], query)]], actions: keyActions(key) })
-      : heading("Cache", { about: "Every node is a cache, and all of them are coherent." }),
-    !key && may("node:metrics") && hitRatio(),
+      : heading("Cache", { about: "Every node is a cache, and all of them are coherent.", actions: series && spans(series) }),
+    series && hitRatio(series),
     h(
       "div.browser",
       { class: key && "chosen" },

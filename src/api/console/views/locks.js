@@ -7,7 +7,7 @@ import { live, since } from "../lib/live.js";
 import { here, href } from "../lib/route.js";
 import { may } from "../lib/session.js";
 import { badge, button, card, empty, figure, forbidden, heading, loaded, notice } from "../parts/basics.js";
-import { ask } from "../parts/dialog.js";
+import { ask, askAfter } from "../parts/dialog.js";
 import { filter, pager, table } from "../parts/table.js";
 import { waits } from "./waits.js";
 
@@ -37,31 +37,42 @@ const mode = ({ mode, permits }) => (permits ? `${permits.count} of ${counted(pe
 const client = ({ client, identity }) => [client, identity && h("span.muted", ` of ${identity}`)];
 
 /**
- * The lock may pass on while its user reads the question.
+ * The lock may pass on while its user reads the question, so only the grants that it names end.
  * @param {string} lock
- * @param {Holder} first
- * @param {number} total
+ * @param {LockState} seen
  */
-async function releaseIfUnchanged(lock, first, total) {
-  const { holders, holders_total } = await call("lock/explain", { lock });
-  if (holders_total > total || !holders.some(({ token }) => token === first.token))
-    throw new Error("the holders have changed, so nothing was released. Go back and look again");
-  const { clients, token } = await call("lock/force-release", { lock });
-  return `Took ${lock} from ${named(clients[0] ?? "nobody", clients.length)}. Token ${token} fences its former holders off.`;
+function askToForce(lock, { holders, holders_total }) {
+  if (holders.length === 0) throw new Error(`nobody holds ${lock} any more`);
+  const grants = holders.map(({ client, token, held_ms }) => `${client}, with token ${token}, for ${age(held_ms)}`);
+  if (holders_total > holders.length) grants.push(`but not ${counted(holders_total - holders.length, "later holder")}`);
+  ask(
+    {
+      title: `Force-release ${lock}?`,
+      text: [
+        `This takes the lock from ${named(holders[0].client, holders.length)}, who is not told and may still be working. `,
+        `Only a fence stops its late writes. A client that gets the lock from now on keeps it.`,
+      ],
+      fields: h("code.quoted", grants.join("\n")),
+      verb: "Force-release",
+      destroys: true,
+    },
+    async () => {
+      const through_token = Math.max(...holders.map(({ token }) => token));
+      const { clients, token, spared } = await call("lock/force-release", { lock, through_token });
+      if (clients.length === 0) throw new Error("the holders have changed, so nothing was released. Go back and look again");
+      const fence = spared ? `Spared ${counted(spared, "later grant")}.` : `Token ${token} fences its former holders off.`;
+      return `Took ${lock} from ${named(clients[0], clients.length)}. ${fence}`;
+    },
+  );
 }
 
-/** @param {string} lock @param {Holder} first @param {number} total @param {string} kind */
-function forceButton(lock, first, total, kind) {
-  const holders = named(first.client, total);
+/** @param {string} lock @param {string} kind */
+function forceButton(lock, kind) {
   const force = () =>
-    ask(
-      {
-        title: `Force-release ${lock}?`,
-        text: `This takes the lock from ${holders}, who is not told and may still be working. Only a fence stops its late writes.`,
-        verb: "Force-release",
-        destroys: true,
-      },
-      () => releaseIfUnchanged(lock, first, total),
+    askAfter(
+      `Force-release ${lock}?`,
+      () => call("lock/explain", { lock }),
+      (seen) => askToForce(lock, seen),
     );
   return may("lock:force", lock) && button("Force-release", "cancel", force, kind || "danger", kind ? `Force-release ${lock}` : undefined);
 }
@@ -127,7 +138,7 @@ export function locksView() {
                 {
                   title: "Actions",
                   class: "buttons wide",
-                  cell: ({ lock, holder, holders_total }) => holder && forceButton(lock, holder, holders_total, "small"),
+                  cell: ({ lock, holder }) => holder && forceButton(lock, "small"),
                 },
               ],
               items,
@@ -152,7 +163,7 @@ export function lockView(lock) {
     heading(lock, {
       trail: [["Locks", "#/locks"]],
       badges: data && (data.holders_total ? badge("held", "accent") : badge("free")),
-      actions: data?.holders[0] && forceButton(lock, data.holders[0], data.holders_total, ""),
+      actions: data?.holders[0] && forceButton(lock, ""),
     }),
     loaded(
       state,

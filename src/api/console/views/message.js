@@ -2,54 +2,59 @@
 
 import { call } from "../lib/api.js";
 import { h } from "../lib/dom.js";
-import { age, count, sentence } from "../lib/format.js";
+import { age, count, duration, sentence, visible } from "../lib/format.js";
 import { live, since } from "../lib/live.js";
 import { REASONS, STATES } from "../lib/queues.js";
 import { href } from "../lib/route.js";
+import { find } from "../lib/search.js";
 import { may } from "../lib/session.js";
 import { badge, card, facts, forbidden, heading, loaded, moment, notice } from "../parts/basics.js";
 import { block, show } from "../parts/data.js";
+import { finishedJobs, outcome } from "./finished.js";
 import { jobButtons } from "./queue-actions.js";
 
 /**
  * The state of the message of a job that is in its queue.
  * @type {Record<string, State | undefined>}
  */
-const STATE_OF_JOB = { waiting: "ready", delayed: "delayed", running: "in_flight", dead: "dead" };
+const STATE_OF_JOB = { waiting: "ready", delayed: "scheduled", running: "in_flight", dead: "dead" };
 
 /**
- * A job's state has no body, so a peek brings that once. It stays when the job leaves.
+ * A job's state has no body and no last failure, so a search brings those whenever it has changed. They stay when the job leaves.
  * @param {string} queue
  * @param {number} id
  * @param {Job | undefined} before
  */
 async function load(queue, id, before) {
-  const mayPeek = may("queue:take", queue);
+  const mayTake = may("queue:take", queue);
   const job = await call("queue/state", { queue, job: { id } });
   const state = STATE_OF_JOB[job.state];
-  if (before?.content || !state || !mayPeek) return Object.assign(job, { content: before?.content });
-  const { messages } = await call("queue/peek", { queue, state, after: `0.${id - 1}`, count_max: 1 });
-  return Object.assign(job, { content: messages.find((message) => message.id === id) });
+  const isKnown = before?.content && before.state === job.state && before.message?.deliveries === job.message?.deliveries;
+  if (isKnown || !state || !mayTake) return Object.assign(job, { content: before?.content });
+  const { messages } = await find({ queue, ids: [id] }, undefined, 1, state);
+  return Object.assign(job, { content: messages.find((message) => message.id === id) ?? before?.content });
 }
 
 /** @param {string} queue @param {number} id */
 export function messageView(queue, id) {
   const shown = live("queue/state", { queue, id }, { load: (before) => load(queue, id, before) });
   const word = shown.data?.state;
-  const state = STATE_OF_JOB[word ?? ""];
+  const state = word === "delayed" && shown.data?.content?.state === "retrying" ? "retrying" : STATE_OF_JOB[word ?? ""];
+  const ended = word && !state && may("queue:take", queue) ? finishedJobs(queue).data?.jobs.find((job) => job.id === id) : undefined;
   return [
     heading(`Message ${id}`, {
       trail: [
         ["Queues", "#/queues"],
         [queue, href(["queues", queue], { state })],
       ],
-      badges: word && (state ? badge(STATES[state], state) : badge(word, word === "done" ? "good" : "")),
+      badges: word && (state ? badge(STATES[state], state) : outcome(word === "gone" && ended ? ended.outcome : word)),
       actions: state && jobButtons(queue, id, state, ""),
     }),
     loaded(
       shown,
       (job) => [
-        why(job),
+        why(job, ended),
+        state && state !== "dead" && job.content?.failure && lastFailure(job.content.failure),
         h(
           "div.split",
           h(
@@ -62,7 +67,7 @@ export function messageView(queue, id) {
             job.result && data("Result", job.result),
             !!job.message?.history.length && attempts(job.message),
           ),
-          h("div.stack", card("Details", null, details(queue, job, since(shown))), job.content && headers(job.content)),
+          h("div.stack", card("Details", null, details(queue, job, ended, since(shown))), job.content && headers(job.content)),
         ),
       ],
       6,
@@ -83,22 +88,36 @@ export function headers(content) {
   );
 }
 
-/** @param {Job} job */
-function why({ state, summary, message }) {
+/** @param {Job} job @param {FinishedJob | undefined} ended */
+function why({ state, summary, message, moved_to }, ended) {
   const dead = message?.dead;
-  if (dead) return notice("bad", REASONS[dead.reason] ?? dead.reason, dead.note && h("p", h("code", dead.note)));
-  if (state === "gone") return notice("info", "The message is not in its queue. ", "It was acknowledged or removed, or it never existed.");
-  return notice(state === "done" ? "good" : "info", sentence(summary));
+  const moved =
+    moved_to && h("p", "It has moved to ", h("a", { href: href(["queues", moved_to.queue, moved_to.id]) }, visible(moved_to.queue)), ".");
+  if (dead) {
+    const limit = dead.reason === "max_deliveries" && h("span.muted", " Its limit was its own, or else that of its queue.");
+    return notice("bad", REASONS[dead.reason] ?? dead.reason, limit, dead.note && h("p", h("code", dead.note)), moved);
+  }
+  if (state !== "gone") return notice(state === "done" ? "good" : "info", sentence(summary), moved);
+  const fate = ended ? "Its details are from the list of the last jobs." : "It was acknowledged or removed, or it never existed.";
+  return notice(ended?.outcome === "done" ? "good" : "info", "The message is not in its queue. ", moved || fate);
 }
 
-/** @param {string} queue @param {Job} job @param {number} passedMs */
-function details(queue, { state, message, content, unique, join }, passedMs) {
+/** @param {Failure} failure */
+const lastFailure = ({ reason, at_ms }) =>
+  notice("warning", ["Its last failure", at_ms && [" was ", moment(at_ms)]], h("p", h("code", reason)));
+
+/** @param {string} queue @param {Job} job @param {FinishedJob | undefined} ended @param {number} passedMs */
+function details(queue, { state, message, content, unique, join }, ended, passedMs) {
   return facts([
     ["Queue", h("a", { href: href(["queues", queue]) }, queue)],
+    ["Task", content?.task ?? ended?.task],
     ["Age", message && age(message.age_ms + passedMs)],
     ["Died", message?.dead && moment(message.dead.since_ms)],
+    ["Ended", ended && moment(ended.ended_ms)],
+    ["Time in the queue", ended && duration(ended.age_ms)],
+    ["Last attempt ran for", ended?.duration_ms !== undefined && duration(ended.duration_ms)],
     [state === "running" ? "Times out in" : "Due in", message?.due_in_ms && age(message.due_in_ms - passedMs)],
-    ["Attempts", message?.deliveries],
+    ["Attempts", message?.deliveries ?? ended?.attempts],
     ["Consumer", message?.consumer],
     ["Priority", content?.priority],
     ["Key", content?.key],

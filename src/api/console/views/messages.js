@@ -1,123 +1,174 @@
-// The messages of a queue in one state, and the dead ones by their reason.
+// The messages of a queue in one state or that a search finds, and the choice of some of them.
 
 import { h } from "../lib/dom.js";
-import { age, count, counted } from "../lib/format.js";
-import { live, since } from "../lib/live.js";
-import { partitionName, REASONS, STATES } from "../lib/queues.js";
-import { here, href, withQuery } from "../lib/route.js";
+import { age, count, counted, visible } from "../lib/format.js";
+import { redraw, since } from "../lib/live.js";
+import { canRetry, partitionName, STATES } from "../lib/queues.js";
+import { here, href, replace, withQuery } from "../lib/route.js";
+import { listing } from "../lib/search.js";
 import { may } from "../lib/session.js";
-import { badge, button, card, empty, forbidden, loaded, moment } from "../parts/basics.js";
+import { badge, button, card, empty, forbidden, loaded, moment, progress } from "../parts/basics.js";
 import { preview } from "../parts/data.js";
-import { pager, table } from "../parts/table.js";
-import { jobButtons, retryAll } from "./queue-actions.js";
+import { filter, pager, table } from "../parts/table.js";
+import { deleteChosen, retryChosen } from "./changes.js";
+import { jobButtons } from "./queue-actions.js";
 
-const PAGE = 25;
 /** @type {Record<State, string>} */
 const NONE = {
   ready: "Messages wait here until a consumer takes them.",
   in_flight: "A message is in flight from its delivery to its acknowledgement.",
-  delayed: "Messages wait here for their time, or after a failed attempt.",
+  scheduled: "Messages wait here for their time.",
+  retrying: "Messages wait here after a failed attempt.",
   dead: "A message dies when it runs out of attempts or is rejected.",
 };
+/** What a search can go by. */
+const FIELDS = { text: "Text", id: "Id", task: "Task", key: "Key", tenant: "Tenant", unique: "Unique key" };
 
-/** @param {string} queue @param {State} state @param {Queue | undefined} counts */
-export function messages(queue, state, counts) {
-  const title = `${STATES[state]} messages`;
-  if (!may("queue:take", queue)) return card(title, null, forbidden(`queue:take ${queue}`, "these messages"));
-  const { after, reason, note = "" } = here().query;
-  const group = state === "dead" && reason ? { reason, note } : undefined;
-  const peeked = live("queue/peek", { queue, state, after, count_max: PAGE, ...group }, { slot: `${state} ${queue}`, everyMs: 3_000 });
-  return [
-    state === "dead" && !!counts?.dead && reasons(counts, group),
-    card(
-      title,
-      group && h("a", { href: withQuery({ reason: undefined, note: undefined }) }, "Show all reasons"),
-      loaded(
-        peeked,
-        (page) => {
-          if (page.messages.length === 0 && !after && !page.next) return empty("queues", `No ${title.toLowerCase()}`, NONE[state]);
-          const shown = columns(partitionName(queue, page.partition), state, since(peeked));
-          const summary = page.partition === undefined ? "Ordered by id" : `Partition ${page.partition}, ordered by id`;
-          return [
-            table(title, shown, page.messages, (message) => message.id),
-            pager(group ? `${summary}, of one reason` : summary, page.next),
-          ];
-        },
-        5,
-      ),
+const chosenField = () => Object.keys(FIELDS).find((name) => name === here().query.by) ?? "text";
+
+/** The keys of the chosen rows, and the list that has them. */
+let choice = { list: "", keys: /** @type {Set<string>} */ (new Set()) };
+addEventListener("hashchange", () => choice.keys.clear());
+
+const keyOf = (/** @type {Found} */ { partition, id }) => `${partition} ${id}`;
+
+export function searchField() {
+  const by = chosenField();
+  const onchange = (/** @type {{ target: HTMLSelectElement }} */ { target }) => replace(withQuery({ by: target.value }));
+  return h(
+    "div.search",
+    { role: "search" },
+    filter("find", "Find a message", { cause: undefined }),
+    h(
+      "select",
+      { "aria-label": "Find by", onchange },
+      Object.entries(FIELDS).map(([value, title]) => h("option", { value, selected: value === by }, title)),
     ),
-  ];
+  );
 }
 
 /**
  * @param {string} queue
- * @param {State} state
+ * @param {State | undefined} state Without it, a search goes through all.
+ * @param {Queue | undefined} shown
+ * @param {State | undefined} narrower The state to which such a search can keep.
+ */
+export function messages(queue, state, shown, narrower) {
+  const { after, cause, find } = here().query;
+  const title = find ? "Found messages" : `${STATES[state ?? "ready"]} messages`;
+  if (!may("queue:take", queue)) return card(title, null, forbidden(`queue:take ${queue}`, "these messages"));
+  const by = chosenField();
+  if (find && by === "id" && !/^\s*[1-9]\d{0,14}\s*$/.test(find))
+    return card(title, null, empty("search", "That is no id", "An id is a number, such as 41."));
+  const criteria = { queue, state, cause, ...(find && (by === "id" ? { ids: [Number(find)] } : { [by]: find })) };
+  const list = JSON.stringify([criteria, after]);
+  if (choice.list !== list) choice = { list, keys: new Set() };
+  const found = listing(criteria, after, choice.keys.size > 0);
+  const chosen = found.data?.messages.filter((message) => choice.keys.has(keyOf(message))) ?? [];
+  if (chosen.length === 0) choice.keys.clear();
+  const scope = find
+    ? narrower &&
+      h("a", { href: withQuery({ only: state ? undefined : "1" }) }, state ? "Look in all states" : `Look only in ${STATES[narrower]}`)
+    : cause && h("a", { href: withQuery({ cause: undefined }) }, "Show all causes");
+  return card(
+    title,
+    chosen.length > 0 ? actions(queue, chosen) : scope,
+    loaded(
+      found,
+      (page) => {
+        const mayChoose = may("queue:manage", queue) && !page.isPeeked && !found.isStale;
+        const all = [...(mayChoose ? [checkboxes(page.messages)] : []), ...columns(queue, state, since(found))];
+        const isSearch = !!(find || cause);
+        const rows =
+          page.messages.length > 0 ? table(title, all, page.messages, keyOf) : !page.goesOn && nothing(queue, state, shown, isSearch);
+        const hasFooter = page.messages.length > 0 || isSearch || after || page.next;
+        return [rows, hasFooter && pager(extent(page, isSearch, chosen.length > 0), page.goesOn ? undefined : page.next)];
+      },
+      5,
+    ),
+  );
+}
+
+/** @param {string} queue @param {State | undefined} state @param {Queue | undefined} shown @param {boolean} isSearch */
+function nothing(queue, state, shown, isSearch) {
+  if (isSearch || !state) {
+    const link = h("a", { href: href(["queues", queue], { state: "finished" }) }, "finished");
+    return empty("search", "No message matches", ["The job may have ", link, "."]);
+  }
+  const target = state === "dead" && shown?.profile?.dead_to;
+  const text = target ? ["They move to ", h("a", { href: href(["queues", target]) }, visible(target)), "."] : NONE[state];
+  return empty("queues", `No ${STATES[state].toLowerCase()} messages`, text);
+}
+
+/**
+ * How far a list has looked.
+ * @param {Listing} page
+ * @param {boolean} isSearch
+ * @param {boolean} isHeld
+ */
+function extent({ examined, total, goesOn, next, isPeeked }, isSearch, isHeld) {
+  if (isHeld) return "The list stands still while rows are chosen.";
+  if (isPeeked) return "Oldest first";
+  if (!isSearch && !goesOn) return "Newest first";
+  const isLater = !!here().query.after;
+  const far = isLater ? `${count(examined)} more of` : next ? `the newest ${count(examined)} of` : total === 1 ? "" : "all";
+  return h(
+    "span.underway",
+    `${goesOn ? "Looking on, after" : "Looked at"} ${far} ${counted(total, "message")}`,
+    goesOn && progress("Search", examined / total),
+  );
+}
+
+/** @param {string} queue @param {Found[]} chosen */
+function actions(queue, chosen) {
+  const done = () => choice.keys.clear();
+  const failed = chosen.filter(({ state }) => canRetry(state));
+  return h(
+    "div.actions",
+    failed.length > 0 && button(`Retry ${failed.length} chosen`, "retry", () => retryChosen(queue, failed, done), "small"),
+    button(`Delete ${chosen.length} chosen`, "remove", () => deleteChosen(queue, chosen, done), "small danger"),
+  );
+}
+
+/** @param {Found[]} all @returns {import("../parts/table.js").Column<Found>} */
+function checkboxes(all) {
+  /** @param {string} label @param {Found[]} rows */
+  function checkbox(label, rows) {
+    const checked = rows.every((row) => choice.keys.has(keyOf(row)));
+    const onchange = (/** @type {{ target: HTMLInputElement }} */ { target }) => {
+      for (const row of rows) choice.keys[target.checked ? "add" : "delete"](keyOf(row));
+      redraw();
+    };
+    return h("label", h("input", { type: "checkbox", "aria-label": label, checked, onchange }));
+  }
+  return { title: checkbox("Choose all on this page", all), class: "choice", cell: (row) => checkbox(`Choose message ${row.id}`, [row]) };
+}
+
+/**
+ * @param {string} queue
+ * @param {State | undefined} state
  * @param {number} passedMs
- * @returns {import("../parts/table.js").Column<Message>[]}
+ * @returns {import("../parts/table.js").Column<Found>[]}
  */
 function columns(queue, state, passedMs) {
-  /** @type {[string, (message: Message) => Child]} */
-  const [title, cell] =
-    state === "dead"
+  const home = (/** @type {Found} */ { partition }) => partitionName(queue, partition);
+  /** @type {[string, (message: Found) => Child]} */
+  const [title, cell] = !state
+    ? ["State", (message) => badge(STATES[message.state], message.state)]
+    : state === "dead"
       ? ["Died", ({ dead }) => dead && moment(dead.since_ms)]
       : state === "ready"
         ? ["Age", (message) => age(message.age_ms + passedMs)]
-        : [state === "delayed" ? "Due in" : "Times out in", ({ due_in_ms }) => (due_in_ms ? age(due_in_ms - passedMs) : "–")];
+        : [state === "in_flight" ? "Times out in" : "Due in", ({ due_in_ms }) => (due_in_ms ? age(due_in_ms - passedMs) : "–")];
   return [
-    { title: "Id", cell: ({ id }) => h("a.row", { href: href(["queues", queue, id]), "aria-label": `Message ${id}` }, id) },
-    { title: "Body", class: "main fills", cell: (message) => h("code", preview(message.body)) },
+    { title: "Id", cell: (it) => h("a.row", { href: href(["queues", home(it), it.id]), "aria-label": `Message ${it.id}` }, it.id) },
+    {
+      title: "Body",
+      class: "main fills",
+      cell: ({ body, failure }) => [h("code", preview(body)), failure && h("small.failure", failure.reason)],
+    },
     { title: "Attempts", class: "number wide", cell: (message) => count(message.deliveries) },
     { title, class: "number", cell },
-    { title: "Actions", class: "buttons", cell: ({ id }) => jobButtons(queue, id, state, "small bare") },
+    { title: "Actions", class: "buttons wide", cell: (it) => jobButtons(home(it), it.id, it.state, "small bare") },
   ];
-}
-
-/** @param {Queue} counts @param {{ reason: string, note: string } | undefined} chosen */
-function reasons(counts, chosen) {
-  const { queue, dead } = counts;
-  const mayRetry = may("queue:manage", queue);
-  const all = mayRetry && button(`Retry all ${count(dead)}`, "retry", () => retryAll(counts), "small primary");
-  return card(
-    "Why they died",
-    all,
-    loaded(
-      live("queue/dead-reasons", { queue }, { everyMs: 5_000 }),
-      ({ groups, more }) => [
-        h(
-          "ul.reasons",
-          groups.map((group) => {
-            const { reason, note = "" } = group;
-            const isChosen = chosen?.reason === reason && chosen.note === note;
-            return h(
-              "li",
-              { key: `${reason} ${note}`, style: { share: group.count / groups[0].count } },
-              h(
-                "a",
-                {
-                  href: withQuery(isChosen ? { reason: undefined, note: undefined } : { reason, note }),
-                  "aria-current": isChosen && "true",
-                },
-                h("strong", count(group.count)),
-                h(
-                  "div",
-                  h("code", note || "No reason was given"),
-                  h("small", badge(REASONS[reason] ?? reason), " last ", moment(group.newest_ms)),
-                ),
-              ),
-              mayRetry &&
-                button(
-                  "Retry",
-                  "retry",
-                  () => retryAll(counts, group, more),
-                  "small",
-                  `Retry ${more ? "at least " : ""}${counted(group.count, "message")}: ${note || reason}`,
-                ),
-            );
-          }),
-        ),
-        more && h("p.remark", "These are the most frequent reasons of the newest 10,000."),
-      ],
-      2,
-    ),
-  );
 }

@@ -1,37 +1,48 @@
-// One queue: why it waits, its messages, its traffic, its consumers and its policy.
+// One queue: what fails and why it waits, its messages, its traffic and its consumers.
 
+import { needsUpgrade } from "../lib/api.js";
+import { HOUR_MS, perSecond } from "../lib/cluster.js";
 import { h } from "../lib/dom.js";
-import { age, bytes, count, duration, sentence, short, visible } from "../lib/format.js";
-import { live } from "../lib/live.js";
-import { rate, STATE_NAMES, STATES, TRAFFIC, WAIT_MS_MIN } from "../lib/queues.js";
+import { age, count, sentence, short, visible } from "../lib/format.js";
+import { began, live } from "../lib/live.js";
+import { canRetry, countOf, STATE_NAMES, STATES, TRAFFIC, WAIT_MS_MIN, wholeName } from "../lib/queues.js";
 import { here, href } from "../lib/route.js";
 import { may } from "../lib/session.js";
-import { badge, button, card, facts, figure, forbidden, heading, loaded, notice } from "../parts/basics.js";
-import { chart } from "../parts/chart.js";
+import { badge, button, card, facts, figure, forbidden, heading, loaded, notice, sinceWhen } from "../parts/basics.js";
+import { chart, spans } from "../parts/chart.js";
 import { table } from "../parts/table.js";
-import { messages } from "./messages.js";
-import { purge, sendTest, setFlow } from "./queue-actions.js";
+import { causesCard } from "./causes.js";
+import { purge } from "./changes.js";
+import { lastMove, sourcesNotice, sourcesOf } from "./dead-letters.js";
+import { finished } from "./finished.js";
+import { messages, searchField } from "./messages.js";
+import { policy } from "./policy.js";
+import { sendTest, setFlow } from "./queue-actions.js";
 
 /** The causes that stop a queue until somebody acts. */
 const STUCK = ["NoQuorum", "Paused", "Draining", "LimitReached", "NobodyAsks"];
 /** Those that a busy queue has between any two deliveries. */
-const PASSING = ["NobodyAsks", "NothingReady", "Next"];
+const PASSING = ["NobodyAsks", "NothingReady", "Next", "Retrying"];
+/** Those that have a tile or a notice of their own. */
+const TOLD = ["DeadMessages", "Failing", "Looping"];
 const CAUSES_MAX = 6;
 
 /** @param {string} queue */
 export function queueView(queue) {
-  const whole = queue.match(/^(.+)#\d+$/)?.[1];
+  const whole = wholeName(queue);
   /** @type {[string, string][]} */
-  const trail = whole
-    ? [
-        ["Queues", "#/queues"],
-        [whole, href(["queues", whole])],
-      ]
-    : [["Queues", "#/queues"]];
+  const trail = [["Queues", "#/queues"]];
+  if (whole !== queue) trail.push([whole, href(["queues", whole])]);
   if (!may("queue:look", queue)) return [heading(queue, { trail }), h("section.card", forbidden(`queue:look ${queue}`, "this queue"))];
-  const shown = live("queue/show", { queue }, { sample });
+  const shown = live("queue/show", { queue });
   const { data } = shown;
-  const state = STATE_NAMES.find((name) => name === here().query.state) ?? "ready";
+  const past = live("queue/traffic", { queue }, { everyMs: 5_000 });
+  const [isCurrent, series] = [!needsUpgrade(past.error), traffic(past.data)];
+  const sources = (may("queue:look", whole) && sourcesOf(queue).data?.queues) || [];
+  const { query } = here();
+  const state = STATE_NAMES.find((name) => name === query.state) ?? (isCurrent && query.state === "finished" ? undefined : "ready");
+  const isSearch = isCurrent && !!query.find;
+  const hasFailed = state && (canRetry(state) || (state === "ready" && sources.length > 0));
   return [
     heading(queue, {
       trail,
@@ -39,69 +50,140 @@ export function queueView(queue) {
         data.flow !== "open" && badge(data.flow, "warning"),
         data.policy?.partitions > 1 && badge(`${data.policy?.partitions} partitions`),
       ],
-      actions: data && actions(data),
+      actions: data && actions(data, isCurrent && (state ?? "ready")),
     }),
-    why(queue, shown),
-    h(
-      "nav.tiles",
-      { "aria-label": "Messages by state" },
-      STATE_NAMES.map((name) =>
-        h(
-          "a.tile",
-          { class: name, href: href(["queues", queue], { state: name }), "aria-current": name === state && "page" },
-          h("span", h("span.dot"), STATES[name]),
-          h("strong", data ? count(data[name]) : "–"),
-          name === "ready" && !!data?.ready && h("small", `oldest ${age(data.oldest_ready_ms)}`),
-        ),
-      ),
-    ),
+    !isCurrent && upgrade(),
+    failures(shown),
+    sources.length > 0 && sourcesNotice(sources),
+    why(queue, shown, series, sources.length > 0),
+    data && lastMove(data),
+    tiles(queue, data, isCurrent && past, isSearch && !query.only ? "" : (state ?? "finished")),
     h(
       "div.split",
-      h("div.stack", messages(queue, state, data)),
       h(
         "div.stack",
-        chart("Traffic", "per second", shown.samples, TRAFFIC, short),
+        isCurrent && may("queue:take", queue) && searchField(),
+        isCurrent && !isSearch && hasFailed && data && countOf(data, state) > 0 && causesCard(queue, state, countOf(data, state)),
+        isSearch || state ? messages(queue, isSearch && !query.only ? undefined : state, data, state) : finished(queue),
+      ),
+      h(
+        "div.stack",
+        isCurrent && chart("Traffic", ["per second", spans(series)], series, TRAFFIC, short),
         consumers(queue),
-        card("Policy", null, loaded(shown, policy)),
+        policy(shown),
         attributes(data?.profile),
       ),
     ),
   ];
 }
 
-/** @param {Queue} now @param {Queue} before @param {number} seconds @returns {Figures} */
-const sample = (now, before, seconds) => ({
-  sent: rate(now.sent, before.sent, seconds),
-  acknowledged: rate(now.acknowledged, before.acknowledged, seconds),
-  failed: rate(now.failed, before.failed, seconds),
-});
+const upgrade = () =>
+  notice(
+    "info",
+    "The cluster's upgrade is not complete. ",
+    h("span.muted", "Search, causes, history and actions on many messages need ", h("code", "trine cluster upgrade"), "."),
+  );
 
-/** @param {Queue} data */
-function actions(data) {
-  const { queue, flow } = data;
+/**
+ * A node leaves out the periods without traffic. The last one is under way, and counts once half of it has passed.
+ * @param {QueueTraffic | undefined} past
+ * @returns {Series}
+ */
+function traffic(past) {
+  if (!past) return { everyMs: 1, samples: [] };
+  const { since_ms, now_ms, every_ms } = past;
+  const known = new Map(past.samples.map(({ at_ms, ...counts }) => [at_ms, counts]));
+  const samples = [];
+  const firstMs = Math.max(Math.min(since_ms || now_ms, past.samples[0]?.at_ms ?? now_ms), now_ms - HOUR_MS);
+  for (let atMs = firstMs - (firstMs % every_ms); atMs + every_ms / 2 <= now_ms; atMs += every_ms) {
+    const ms = Math.min(every_ms, now_ms - atMs);
+    samples.push({ atMs: atMs + ms, figures: perSecond(known.get(atMs) ?? { sent: 0, acknowledged: 0, failed: 0 }, ms) });
+  }
+  return { everyMs: every_ms, samples };
+}
+
+/** @param {string} queue @param {Queue | undefined} data @param {Live<QueueTraffic> | false} past @param {string} current */
+function tiles(queue, data, past, current) {
+  /** @param {string} name @param {string} title @param {number | undefined} number @param {Child} remark */
+  const tile = (name, title, number, remark) =>
+    h(
+      "a.tile",
+      { class: name, href: href(["queues", queue], { state: name, span: here().query.span }), "aria-current": name === current && "page" },
+      h("span", h("span.dot"), title),
+      h("strong", number === undefined ? "–" : count(number)),
+      remark && h("small", remark),
+    );
+  const oldest = !!data?.ready && `oldest ${age(data.oldest_ready_ms)}`;
+  const done = past ? past.data?.samples.reduce((sum, sample) => sum + sample.acknowledged, 0) : undefined;
+  return h(
+    "nav.tiles.six",
+    { "aria-label": "Messages by state" },
+    STATE_NAMES.map((name) => tile(name, STATES[name], data && countOf(data, name), name === "ready" && oldest)),
+    past && tile("finished", "Finished", done, "done in the last hour"),
+  );
+}
+
+/** @param {Queue} data @param {State | false} state The one that a purge suggests, if the cluster can bound a purge. */
+function actions({ queue, flow }, state) {
   return [
     may("queue:send", queue) && button("Send a test message", "send", () => sendTest(queue)),
     may("queue:manage", queue) && [
       flow === "open"
         ? button("Pause", "pause", () => setFlow(queue, "paused"))
         : button("Resume", "play", () => setFlow(queue, "open"), "primary"),
-      button("Purge", "remove", () => purge(data), "danger"),
+      state && button("Purge", "remove", () => purge(queue, state), "danger"),
     ],
   ];
 }
 
-/** @param {string} queue @param {Live<Queue>} shown */
-function why(queue, { data, samples }) {
-  const keepsUp = !!samples.at(-1)?.figures.acknowledged && (data?.oldest_ready_ms ?? 0) < WAIT_MS_MIN;
+/** @param {Live<Queue>} shown */
+function failures(shown) {
+  const { queue = "", failing, looping, policy, profile } = shown.data ?? {};
+  const isWhole = policy?.partitions > 1 && wholeName(queue) === queue;
+  // The sum of partitions does not tell which one has the message.
+  const address = isWhole ? href(["queues", queue], { by: "id", find: String(looping?.id) }) : href(["queues", queue, looping?.id ?? 0]);
+  return [
+    !!failing &&
+      notice(
+        "bad",
+        ["Most attempts fail, ", sinceWhen(began(shown, failing.for_ms)), ". "],
+        h("span.muted", `${failing.failed} of the last ${failing.attempts} have failed.`),
+        h("p", h("code", failing.reason)),
+      ),
+    !!looping &&
+      notice(
+        "bad",
+        [h("a", { href: address }, `Message ${looping.id}`), " fails again and again. "],
+        h(
+          "span.muted",
+          `It has no limit of attempts, and has failed ${count(looping.attempts)} times `,
+          sinceWhen(began(shown, looping.for_ms)),
+          ".",
+        ),
+        h("p", h("code", looping.reason)),
+      ),
+    !!profile?.trouble && notice("warning", "The dead-letter queue refuses its messages. ", h("span.muted", sentence(profile.trouble))),
+  ];
+}
+
+/** @param {string} queue @param {Live<Queue>} shown @param {Series} series @param {boolean} keepsDead Then nobody has to ask. */
+function why(queue, shown, { samples }, keepsDead) {
+  const { data } = shown;
+  const fails = !!(data?.failing || data?.looping);
+  const keepsUp = samples.slice(-2).some(({ figures }) => figures.acknowledged) && (data?.oldest_ready_ms ?? 0) < WAIT_MS_MIN;
+  const explained = live("queue/explain", { queue });
+  const causes = explained.data?.causes.filter(({ name }) => !TOLD.includes(name)) ?? [];
+  const isUsual = causes.every(({ name }) => PASSING.includes(name));
+  const isDeserted = causes.some(({ name }) => name === "NobodyAsks") && (data?.oldest_ready_ms ?? 0) >= WAIT_MS_MIN;
+  if (isUsual && (keepsDead || (fails && !isDeserted))) return null;
   return loaded(
-    live("queue/explain", { queue }),
-    (explained) => {
-      // The dead messages have their own tile.
-      const causes = explained.causes.filter(({ name }) => name !== "DeadMessages");
-      if (keepsUp && causes.every(({ name }) => PASSING.includes(name))) return notice("good", "The consumers keep up with this queue.");
+    explained,
+    () => {
+      if (keepsUp && isUsual) return notice("good", "The consumers keep up with this queue.");
       const told = causes.slice(0, CAUSES_MAX).map((cause) => (cause.queue === queue ? "" : `${cause.queue}: `) + sentence(cause.sentence));
       const tone = causes.some((cause) => STUCK.includes(cause.name)) ? "warning" : "info";
-      return notice(tone, told[0] ?? "Nothing holds this queue up.", " ", h("span.muted", told.slice(1).join(" ")));
+      const pause = data?.paused_ms !== undefined && ["It has been paused ", sinceWhen(began(shown, data.paused_ms)), ". "];
+      return notice(tone, told[0] ?? "Nothing holds this queue up.", " ", h("span.muted", pause, told.slice(1).join(" ")));
     },
     1,
   );
@@ -139,53 +221,4 @@ function consumers(queue) {
 function attributes(profile) {
   const all = Object.entries(profile?.attributes ?? {});
   return all.length > 0 && card("Attributes", null, facts(all.map(([name, value]) => [visible(name), visible(value) || "–"])));
-}
-
-/** @param {Record<string, any>} rule */
-function backOff({ fixed_ms, linear, exponential }) {
-  if (linear) return `${duration(linear.step_ms)} longer each time, up to ${duration(linear.max_ms)}`;
-  if (exponential) return `doubles from ${duration(exponential.first_ms)} to ${duration(exponential.max_ms)}`;
-  return fixed_ms ? duration(fixed_ms) : "none";
-}
-
-/**
- * Writes the settings that are objects.
- * @type {Record<string, (value: any) => string>}
- */
-const WRITERS = {
-  back_off: backOff,
-  rate: (rate) => `${count(rate.count)} in ${duration(rate.per_ms)}`,
-  weights: (weights) =>
-    Object.entries(weights)
-      .map(([tenant, weight]) => `${visible(tenant)} × ${weight}`)
-      .join(", "),
-};
-
-/** The defaults that matter to every queue. A node leaves them out. */
-const DEFAULTS = { max_deliveries: "no limit", back_off: {}, visibility_ms: 30_000 };
-
-/**
- * The title and the text of a setting. The unit of a number is in its name, so a new setting needs no code here.
- * @param {string} name
- * @param {unknown} value
- * @returns {[string, string]}
- */
-function setting(name, value) {
-  const words = name.split("_");
-  const title = words.filter((word) => word !== "ms").join(" ");
-  const number = words.includes("ms") ? duration : words.includes("bytes") ? bytes : count;
-  /** @type {Record<string, (value: any) => string>} */
-  const byType = { number, boolean: (flag) => (flag ? "yes" : ""), string: (word) => word.replaceAll("_", " ") };
-  return [title.charAt(0).toUpperCase() + title.slice(1), (WRITERS[name] ?? byType[typeof value] ?? JSON.stringify)(value)];
-}
-
-/** @param {Queue} data */
-function policy({ declared, policy, limits, profile }) {
-  return [
-    facts([
-      ...Object.entries({ ...DEFAULTS, ...policy, ...limits }).map(([name, value]) => setting(name, value)),
-      ["Dead-letter queue", profile?.dead_to && h("a", { href: href(["queues", profile.dead_to]) }, visible(profile.dead_to))],
-    ]),
-    !declared && h("p.remark", "The queue is not declared, so these are the defaults. A message may bring its own."),
-  ];
 }

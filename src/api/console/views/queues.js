@@ -1,8 +1,9 @@
 // The table of all queues.
 
+import { survey } from "../lib/cluster.js";
 import { h } from "../lib/dom.js";
 import { age, bytes, count, counted, short, visible } from "../lib/format.js";
-import { queueHref, ranking, rate, STATE_NAMES, STATES } from "../lib/queues.js";
+import { countOf, queueHref, ranking, rate, STATE_NAMES, STATES } from "../lib/queues.js";
 import { here, href } from "../lib/route.js";
 import { may } from "../lib/session.js";
 import { badge, button, empty, figure, forbidden, heading, loaded } from "../parts/basics.js";
@@ -10,36 +11,45 @@ import { filter, order, pager, table } from "../parts/table.js";
 import { sendTest } from "./queue-actions.js";
 
 const PAGE = 50;
-const TREND_SAMPLES = 30;
 
 export const noQueues = () =>
   empty("queues", "No queues yet", "A queue comes into being with its first message.", "trine queue push orders 'first order'");
 
+/** The node orders scheduled messages together with retrying ones. */
+const sortOf = (/** @type {State} */ state) => (state === "scheduled" ? "delayed" : state);
+
 /**
  * The messages of several queues by state.
  * @param {Counts | undefined} sums
+ * @param {number} letters Those in dead-letter queues, which count as dead and not as ready.
  */
-export const totals = (sums) =>
-  h(
+export function totals(sums, letters = 0) {
+  /** @type {Partial<Record<State, number>>} */
+  const shift = { ready: -letters, dead: letters };
+  return h(
     "div.tiles",
     STATE_NAMES.map((state) =>
       h(
         "a.tile",
-        { class: state, href: href(["queues"], { sort: state, contains: here().query.contains }) },
+        { class: state, href: href(["queues"], { sort: sortOf(state), contains: here().query.contains }) },
         h("span", h("span.dot"), STATES[state]),
-        h("strong", sums ? count(sums[state]) : "–"),
+        h("strong", sums ? count(Math.max(0, countOf(sums, state) + (shift[state] ?? 0))) : "–"),
+        state === "dead" && letters > 0 && h("small", `${count(letters)} as dead letters`),
       ),
     ),
   );
+}
 
 export function queuesView() {
   const title = heading("Queues", { actions: may("queue:send") && button("Send a test message", "send", () => sendTest()) });
   if (!may("queue:look")) return [title, h("section.card", forbidden("queue:look", "queues"))];
   const { contains, after } = here().query;
   const state = ranking({ contains, after, ...order(), count_max: PAGE }, { slot: "table", sample });
+  const surveyed = !contains && state.data?.total ? survey(state.data.total).data : undefined;
+  const keepDead = surveyed?.troubles.filter(({ kind }) => kind === "dead_letters").map(({ queue }) => queue) ?? [];
   return [
     title,
-    totals(state.data?.sums),
+    totals(state.data?.sums, surveyed?.dead_letters),
     h(
       "section.card",
       h("header", filter("contains", "Filter by name")),
@@ -49,7 +59,7 @@ export function queuesView() {
           if (total === 0)
             return contains ? empty("search", "No queue matches", `No name contains “${contains}”. Case counts.`) : noQueues();
           return [
-            table("Queues", columns(state.samples), items, (line) => line.queue),
+            table("Queues", columns(state.samples, keepDead), items, (line) => line.queue),
             pager(`${counted(total, "queue")} · ${bytes(sums.bytes)}`, next),
           ];
         },
@@ -70,8 +80,8 @@ function sample(now, before, seconds) {
   );
 }
 
-/** @param {Sample[]} samples @returns {import("../parts/table.js").Column<QueueLine>[]} */
-function columns(samples) {
+/** @param {Sample[]} samples @param {string[]} keepDead @returns {import("../parts/table.js").Column<QueueLine>[]} */
+function columns(samples, keepDead) {
   const perSecond = (/** @type {string} */ name) => {
     const value = samples.at(-1)?.figures[name];
     return h("span", { class: !value && "zero" }, value === undefined ? "–" : short(value));
@@ -82,12 +92,15 @@ function columns(samples) {
       "span.named",
       h("a.row", { href: queueHref(line), title: line.queue }, visible(line.queue)),
       line.flow !== "open" && badge(line.flow, "warning"),
+      line.failing ? badge("failing", "bad") : line.looping && badge("looping", "bad"),
+      keepDead.includes(line.queue) && badge("dead letters", "dead"),
     );
   return [
     { title: "Queue", sort: "name", class: "main", cell: name },
     { title: "Ready", sort: "ready", class: "number", cell: (line) => figure(line.ready) },
     { title: "In flight", sort: "in_flight", class: "number wide", cell: (line) => figure(line.in_flight) },
-    { title: "Delayed", sort: "delayed", class: "number wide", cell: (line) => figure(line.delayed) },
+    { title: "Scheduled", sort: sortOf("scheduled"), class: "number wide", cell: (line) => figure(countOf(line, "scheduled")) },
+    { title: "Retrying", sort: "retrying", class: "number wide", cell: (line) => figure(line.retrying, "retrying") },
     { title: "Dead", sort: "dead", class: "number", cell: (line) => figure(line.dead, "dead") },
     {
       title: "Oldest",
@@ -97,7 +110,7 @@ function columns(samples) {
     },
     { title: "In/s", class: "number wide", cell: (line) => perSecond(`in ${line.queue}`) },
     { title: "Out/s", class: "number wide", cell: (line) => perSecond(`out ${line.queue}`) },
-    { title: "Trend", class: "wide", cell: (line) => trend(samples.slice(-TREND_SAMPLES), line.queue) },
+    { title: "Trend", class: "wide", cell: (line) => trend(samples, line.queue) },
     { title: "Size", sort: "bytes", class: "number wide", cell: (line) => h("span.muted", bytes(line.bytes)) },
   ];
 }

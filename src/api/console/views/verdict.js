@@ -2,28 +2,16 @@
 
 import { h } from "../lib/dom.js";
 import { counted, sentence } from "../lib/format.js";
-import { live } from "../lib/live.js";
-import { href } from "../lib/route.js";
+import { wholeName } from "../lib/queues.js";
 import { icon } from "../parts/icons.js";
 
 const TONES = /** @type {const} */ ({ problem: "bad", warning: "warning", unchecked: "info" });
-const OF_QUEUES = ["dead-messages", "old-messages", "queues"];
 
 /**
  * A node puts commands between backticks.
  * @param {string} text
  */
 const withCode = (text) => text.split("`").map((part, at) => (at % 2 ? h("code", part) : part));
-
-/**
- * These findings take a look at every queue, so they have a request of their own, which is rarer the more queues there are.
- * @param {Ranking | undefined} queues
- */
-function ofQueues(queues) {
-  if (!queues?.sums.dead && !queues?.sums.ready) return [];
-  const { data } = live("cluster/show", { queues: true }, { everyMs: Math.max(5_000, queues.total * 3) });
-  return data?.findings.filter(({ check }) => OF_QUEUES.includes(check)) ?? [];
-}
 
 /** @param {Finding} finding */
 const item = ({ severity, text, advice }) =>
@@ -34,16 +22,22 @@ const item = ({ severity, text, advice }) =>
     h("div", withCode(sentence(text)), " ", h("span.muted", withCode(sentence(advice)))),
   );
 
+/** @param {Finding[]} findings */
+export const findingList = (findings) => findings.length > 0 && h("ul.findings", findings.map(item));
+
 /**
- * Dead and old messages are a matter of the applications, so the cluster counts as healthy with them.
+ * The findings on messages are left out, because the overview has a row with a link for each of their queues.
  * @param {Cluster} data
- * @param {Ranking | undefined} queues
+ * @param {Cluster | undefined} surveyed
  */
-export function verdict({ findings, problems, nodes }, queues) {
-  const tone = problems.length ? "bad" : findings.length ? "warning" : "good";
-  const state = { bad: `has ${counted(problems.length, "problem")}`, warning: "needs attention", good: "is healthy" }[tone];
+export function verdict({ findings, problems, nodes }, surveyed) {
+  const failing = surveyed?.troubles.filter(({ kind }) => kind === "failing" || kind === "looping") ?? [];
+  const queues = new Set(failing.map(({ queue }) => wholeName(queue))).size;
+  const tone = problems.length ? "bad" : findings.length || queues ? "warning" : "good";
+  const own = problems.length ? `has ${counted(problems.length, "problem")}` : findings.length ? "needs attention" : "is healthy";
+  const state = queues ? `${own}, ${findings.length ? "and" : "but"} jobs fail in ${counted(queues, "queue")}` : own;
   const well = nodes.length === 1 ? "Its node is ready." : `All ${nodes.length} nodes are ready, and every group has a leader.`;
-  const [all, dead] = [[...findings, ...ofQueues(queues)], queues?.sums.dead ?? 0];
+  const unchecked = surveyed?.findings.filter(({ check }) => check === "queues") ?? [];
   return h(
     "section.verdict",
     { class: tone, "aria-label": "Health" },
@@ -57,8 +51,7 @@ export function verdict({ findings, problems, nodes }, queues) {
         h("strong", `The cluster ${state}.`),
         tone !== "bad" && nodes.every((node) => node.answers) && [" ", h("span.muted", well)],
       ),
-      all.length > 0 && h("ul", all.map(item)),
+      findingList([...findings, ...unchecked]),
     ),
-    dead > 0 && h("a.badge.dead", { href: href(["queues"], { sort: "dead" }) }, counted(dead, "dead message"), icon("right")),
   );
 }

@@ -1,0 +1,143 @@
+// Finds, counts and changes messages. A node works on each request for a moment only, and says where the next goes on.
+
+import { call, needsUpgrade } from "./api.js";
+import { live } from "./live.js";
+
+const PAGE = 25;
+/** Requests for the causes of one queue. Older messages than those that they reach are left out. */
+const CAUSE_STEPS_MAX = 5;
+
+/**
+ * One answer of a search. Before an upgrade is complete, a peek takes its place, which knows only states and ids.
+ * @param {Criteria} criteria
+ * @param {string | undefined} after
+ * @param {number} count_max
+ * @param {State} state Where a peek looks.
+ * @returns {Promise<Listing>}
+ */
+export async function find(criteria, after, count_max, state = criteria.state ?? "ready") {
+  try {
+    const page = await call("queue/search", { ...criteria, after, count_max });
+    for (const message of page.messages) message.as_of = page.as_of;
+    return page;
+  } catch (error) {
+    if (!needsUpgrade(error)) throw error;
+  }
+  const { queue, ids } = criteria;
+  const [asked, from] = [state === "scheduled" ? "delayed" : state, ids ? `0.${ids[0] - 1}` : after];
+  /** @type {Answers["queue/peek"]} */
+  const page = state === "retrying" ? { messages: [] } : await call("queue/peek", { queue, state: asked, after: from, count_max });
+  const messages = page.messages.map((it) => ({
+    ...it,
+    state,
+    partition: page.partition,
+    failure: it.dead?.note ? { reason: it.dead.note } : undefined,
+  }));
+  return Object.assign(page, { messages, examined: messages.length, total: 0, isPeeked: true });
+}
+
+/**
+ * A page of the messages that match. It fills step by step.
+ * @param {Criteria} criteria
+ * @param {string | undefined} after
+ * @param {boolean} isHeld
+ */
+export function listing(criteria, after, isHeld) {
+  /** @param {Listing | undefined} before @param {boolean} isAfterAction */
+  async function load(before, isAfterAction) {
+    const begun = before?.goesOn && !isAfterAction ? before : undefined;
+    const page = await find(criteria, begun?.next ?? after, PAGE - (begun?.messages.length ?? 0));
+    const messages = [...(begun?.messages ?? []), ...page.messages];
+    // Large bodies fill an answer early, and are not worth a second one.
+    const isFull = messages.length >= PAGE || page.isPeeked || page.messages.length === page.examined;
+    return Object.assign(page, {
+      messages,
+      examined: page.examined + (begun?.examined ?? 0),
+      total: Math.max(page.total, begun?.total ?? 0),
+      goesOn: !!page.next && (!isFull || messages.length === 0),
+      wasLong: !!begun,
+    });
+  }
+  // A long search is too much work to repeat unasked.
+  const everyMs = (/** @type {Listing} */ { goesOn, wasLong }) => (goesOn ? 0 : wasLong ? Infinity : 3_000);
+  return live("queue/search", { ...criteria, after }, { slot: `${criteria.state} ${criteria.queue}`, everyMs, isHeld, load });
+}
+
+/**
+ * The causes of the failures in a state, the most frequent first.
+ * @param {string} queue
+ * @param {State} state
+ * @param {number} stepsMax
+ */
+export function causes(queue, state, stepsMax = CAUSE_STEPS_MAX) {
+  async function load() {
+    const all = { ...(await call("queue/causes", { queue, state })), steps: 1 };
+    for (; all.next && all.steps < stepsMax; all.steps++) {
+      const { groups, examined, next } = await call("queue/causes", { queue, state, after: all.next });
+      Object.assign(all, { next, examined: all.examined + examined });
+      for (const older of groups) {
+        const known = all.groups.find(({ cause }) => cause === older.cause);
+        if (known) Object.assign(known, { count: known.count + older.count, first_ms: older.first_ms ?? known.first_ms });
+        else all.groups.push(older);
+      }
+    }
+    all.groups.sort((one, other) => other.count - one.count);
+    return all;
+  }
+  return live("queue/causes", { queue, state }, { load, everyMs: ({ next, steps = 1 }) => (next ? 30_000 : 5_000 * steps) });
+}
+
+/**
+ * Counts the messages that match. A change with the selection leaves all others alone.
+ * @param {Criteria} criteria
+ * @param {() => boolean} isWanted
+ * @returns {Promise<{ messages: number, selection: Selected }>}
+ */
+export async function countAll(criteria, isWanted) {
+  for (let messages = 0, after; ; ) {
+    /** @type {Answers["queue/count"]} */
+    const answer = await call("queue/count", { ...criteria, after });
+    messages += answer.messages;
+    after = answer.next;
+    if (!after || !isWanted()) return { messages, selection: { ...criteria, as_of: answer.as_of } };
+  }
+}
+
+/**
+ * Selects rows of a list as they were when it found them. Ids and moments belong to one partition each.
+ * @param {string} queue
+ * @param {Found[]} rows
+ */
+export function selectionsOf(queue, rows) {
+  /** @type {Map<string, Selected & { ids: number[] }>} */
+  const all = new Map();
+  for (const { id, state, partition, as_of = "" } of rows) {
+    const own =
+      partition === undefined ? { queue, as_of } : { queue: `${queue}#${partition}`, as_of: `0_${as_of.split("_")[partition + 1]}` };
+    const key = JSON.stringify([own, state]);
+    all.set(key, { ...own, state, ids: [...(all.get(key)?.ids ?? []), id] });
+  }
+  return [...all.values()];
+}
+
+/**
+ * Returns the number of messages that it has changed.
+ * @param {"queue/remove" | "queue/retry"} route
+ * @param {Selected[]} selections
+ * @param {number} [per_second]
+ */
+export async function changeAll(route, selections, per_second) {
+  let changed = 0;
+  try {
+    for (const selection of selections) {
+      for (let as_of = /** @type {string | undefined} */ (selection.as_of); as_of; ) {
+        const { messages, next } = await call(route, { ...selection, as_of, per_second });
+        changed += messages;
+        as_of = next;
+      }
+    }
+  } catch (error) {
+    throw changed ? new Error(`stopped after ${changed} of the messages: ${/** @type {Error} */ (error).message}`) : error;
+  }
+  return changed;
+}

@@ -1,0 +1,132 @@
+// Removes or retries many messages. Each question names their number, and the cluster changes no others.
+
+import { h } from "../lib/dom.js";
+import { count, counted } from "../lib/format.js";
+import { STATE_NAMES, STATES } from "../lib/queues.js";
+import { changeAll, countAll, selectionsOf } from "../lib/search.js";
+import { ask, askAfter, field } from "../parts/dialog.js";
+
+const ONLY_THESE = "A message that comes or changes its state from now on stays.";
+
+/** @param {number} number @param {State} state */
+const messagesIn = (number, state) => counted(number, `${STATES[state].toLowerCase()} message`);
+
+/** @param {string | undefined} cause */
+export const ofCause = (cause) => cause !== undefined && h("code.quoted", cause);
+
+/** @param {string} placeholder */
+export const rateField = (placeholder) =>
+  field("Messages per second", h("input", { name: "rate", type: "number", min: 1, placeholder }), "A rate spares what has just recovered.");
+
+/**
+ * The rest of what a question has named. A node's `spared` is only a part of it: those that changed at the last moment.
+ * @param {number} named
+ * @param {number} changed
+ * @param {string} why
+ */
+const spared = (named, changed, why) => (named > changed ? ` Spared ${count(named - changed)} that ${why}.` : "");
+
+/** @param {string} queue @param {number} named @param {Selected[]} selections */
+async function remove(queue, named, selections) {
+  const removed = await changeAll("queue/remove", selections);
+  return `Removed ${counted(removed, "message")} from ${queue}.${spared(named, removed, "had changed or left meanwhile")}`;
+}
+
+/** @param {number} named @param {Selected[]} selections @param {string} [rate] */
+async function retry(named, selections, rate) {
+  const retried = await changeAll("queue/retry", selections, Number(rate) || undefined);
+  const pace = rate ? `, ${rate} a second` : "";
+  return `Retrying ${counted(retried, "message")}${pace}.${spared(named, retried, "had changed meanwhile or cannot be retried")}`;
+}
+
+/** @param {string} queue @param {string} shown The state that the question begins with. */
+export function purge(queue, shown) {
+  const states = [...STATE_NAMES, undefined];
+  askAfter(
+    `Purge ${queue}?`,
+    (isWanted) => Promise.all(states.map((state) => countAll({ queue, state }, isWanted))),
+    (counts) => {
+      const options = states.map((state, at) =>
+        h("option", { value: at, selected: state === shown }, `${state ? STATES[state] : "All"} messages (${count(counts[at].messages)})`),
+      );
+      ask(
+        {
+          title: `Purge ${queue}?`,
+          text: `This removes the messages for good. ${ONLY_THESE} So do the queue and its policy.`,
+          fields: field("Remove", h("select", { name: "state" }, options)),
+          verb: "Purge",
+          destroys: true,
+        },
+        ({ state }) => remove(queue, counts[Number(state)].messages, [counts[Number(state)].selection]),
+      );
+    },
+  );
+}
+
+/** @param {string} queue @param {State} state @param {string} cause */
+export function deleteGroup(queue, state, cause) {
+  askAfter(
+    `Delete messages of ${queue}?`,
+    (isWanted) => countAll({ queue, state, cause }, isWanted),
+    ({ messages, selection }) =>
+      ask(
+        {
+          title: `Delete ${messagesIn(messages, state)} of ${queue}?`,
+          text: `This removes those with this cause for good. ${ONLY_THESE}`,
+          fields: ofCause(cause),
+          verb: "Delete",
+          destroys: true,
+        },
+        () => remove(queue, messages, [selection]),
+      ),
+  );
+}
+
+/** @param {string} queue @param {State} state @param {string} [cause] Without it, all messages in the state. */
+export function retryGroup(queue, state, cause) {
+  askAfter(
+    `Retry messages of ${queue}?`,
+    (isWanted) => countAll({ queue, state, cause }, isWanted),
+    ({ messages, selection }) =>
+      ask(
+        {
+          title: `Retry ${messagesIn(messages, state)} of ${queue}?`,
+          text: state === "dead" ? "They become ready with fresh attempts." : "They become ready without the rest of their back-off.",
+          fields: [ofCause(cause), rateField("All at once")],
+          verb: "Retry",
+        },
+        ({ rate }) => retry(messages, [selection], rate),
+      ),
+  );
+}
+
+/** @param {Found[]} rows */
+const ids = (rows) =>
+  h("code.quoted", rows.map(({ id, partition }) => (partition === undefined ? id : `${id} in #${partition}`)).join(", "));
+
+/** @param {string} queue @param {Found[]} rows @param {() => void} done */
+export function deleteChosen(queue, rows, done) {
+  ask(
+    {
+      title: `Delete ${counted(rows.length, "message")} of ${queue}?`,
+      text: "This removes those with these ids for good. One that has changed its state since the list showed it stays.",
+      fields: ids(rows),
+      verb: "Delete",
+      destroys: true,
+    },
+    () => remove(queue, rows.length, selectionsOf(queue, rows)).finally(done),
+  );
+}
+
+/** @param {string} queue @param {Found[]} rows @param {() => void} done */
+export function retryChosen(queue, rows, done) {
+  ask(
+    {
+      title: `Retry ${counted(rows.length, "message")} of ${queue}?`,
+      text: "Those with these ids become ready.",
+      fields: ids(rows),
+      verb: "Retry",
+    },
+    () => retry(rows.length, selectionsOf(queue, rows)).finally(done),
+  );
+}

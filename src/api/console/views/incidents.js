@@ -1,0 +1,85 @@
+// What needs a person now: nodes that are away, queues that fail or are paused, and locks that hold clients up.
+
+import { call } from "../lib/api.js";
+import { h } from "../lib/dom.js";
+import { age, counted, sentence, visible } from "../lib/format.js";
+import { began, live } from "../lib/live.js";
+import { href } from "../lib/route.js";
+import { may } from "../lib/session.js";
+import { badge, card, sinceWhen } from "../parts/basics.js";
+import { absence } from "./nodes.js";
+
+/** A lock that has been held for less than this is only busy. */
+const HELD_MS_MIN = 5_000;
+const LOCKS_MAX = 3;
+/** Each has 1,000 locks. */
+const LOCK_PAGES_MAX = 10;
+
+/** @typedef {{ kind: string, tone: string, name: string, text: string, sinceMs?: number, address: string }} Incident */
+
+/** @param {Cluster} data @returns {Incident[]} */
+const ofNodes = ({ nodes }) =>
+  nodes
+    .filter(({ answers }) => !answers)
+    .map(({ node }) => {
+      const away = absence(node);
+      const text = away ? `It does not answer: ${away.sentence}.` : "It does not answer.";
+      return { kind: "Node away", tone: "bad", name: node, text, sinceMs: away?.at_ms, address: href(["nodes", node]) };
+    });
+
+/** @param {Live<Cluster>} surveyed @returns {Incident[]} */
+function ofQueues(surveyed) {
+  return (surveyed.data?.troubles ?? []).flatMap(({ kind, queue, count, for_ms, id, sentence: said }) => {
+    const known = { name: queue, text: sentence(said), sinceMs: for_ms === undefined ? undefined : began(surveyed, for_ms) };
+    const address = href(["queues", queue]);
+    if (kind === "failing")
+      return { ...known, kind: "Failing", tone: "bad", address: href(["queues", queue], { state: count ? "retrying" : "dead" }) };
+    if (kind === "looping") return { ...known, kind: "Looping", tone: "bad", address: id ? href(["queues", queue, id]) : address };
+    return kind === "paused" ? { ...known, kind: "Paused", tone: "warning", address } : [];
+  });
+}
+
+/** The locks with waiters that have been held longest. */
+async function wantedLocks() {
+  /** @type {LockLine[]} */
+  const wanted = [];
+  let [pages, after] = [0, /** @type {string | undefined} */ (undefined)];
+  do {
+    const { items, next } = await call("lock/list", { after });
+    wanted.push(...items.filter(({ holder, waiters_total }) => waiters_total > 0 && (holder?.held_ms ?? 0) >= HELD_MS_MIN));
+    after = next;
+  } while (++pages < LOCK_PAGES_MAX && after);
+  return { pages, items: wanted.sort((one, other) => (other.holder?.held_ms ?? 0) - (one.holder?.held_ms ?? 0)).slice(0, LOCKS_MAX) };
+}
+
+/** @returns {Incident[]} */
+function ofLocks() {
+  const wanted = live("lock/list", {}, { load: wantedLocks, everyMs: ({ pages = 1 }) => 5_000 * pages });
+  return (wanted.data?.items ?? []).flatMap(({ lock }) => {
+    const state = live("lock/explain", { lock }, { everyMs: 5_000 });
+    if (!state.data?.holders.length || !state.data.waiters.length) return [];
+    const { holders, waiters, waiters_total } = state.data;
+    const [{ client, note, held_ms }] = holders;
+    const waits = `${counted(waiters_total, "client")} in line, the first for ${age(waiters[0].waited_ms)}`;
+    const text = `Held by ${client}${note ? ` (${note})` : ""}, with ${waits}.`;
+    return { kind: "Lock", tone: "warning", name: lock, text, sinceMs: began(state, held_ms), address: href(["locks", lock]) };
+  });
+}
+
+/** @param {Cluster | undefined} cluster @param {Live<Cluster> | undefined} surveyed */
+export function incidents(cluster, surveyed) {
+  const all = [...(cluster ? ofNodes(cluster) : []), ...(surveyed ? ofQueues(surveyed) : []), ...(may("lock:look") ? ofLocks() : [])];
+  const row = (/** @type {Incident} */ { kind, tone, name, text, sinceMs, address }) =>
+    h(
+      "li",
+      { key: `${kind} ${name}` },
+      h(
+        "a",
+        { href: address },
+        h("span.kind", badge(kind, tone)),
+        h("div", h("strong", visible(name)), h("span.muted", { title: text }, text)),
+        sinceMs !== undefined && h("span.muted", sinceWhen(sinceMs)),
+      ),
+    );
+  return all.length > 0 && card("Needs attention", null, h("ul.rows.incidents", all.map(row)));
+}

@@ -1,0 +1,216 @@
+// The policy and the limits of a queue, and the form that changes them.
+
+import { call } from "../lib/api.js";
+import { h } from "../lib/dom.js";
+import { bytes, count, counted, duration, visible } from "../lib/format.js";
+import { wholeName } from "../lib/queues.js";
+import { href } from "../lib/route.js";
+import { may } from "../lib/session.js";
+import { button, card, facts, loaded } from "../parts/basics.js";
+import { ask, field } from "../parts/dialog.js";
+
+/**
+ * How a setting is shown, and how a form has it: as one text for each control.
+ * @typedef {object} Kind
+ * @property {(value: any) => Child} show
+ * @property {(value: any) => string[]} write Also gets undefined.
+ * @property {(texts: string[], before: any) => unknown} read Empty texts stand for the default.
+ * @property {(props: Props[], texts: string[]) => Tree} [control] By default one line of text.
+ */
+
+/**
+ * A number with a unit, such as "90 s". The form has the largest unit that leaves it exact.
+ * @param {(number: number) => string} show
+ * @param {Record<string, number>} units The largest first.
+ * @param {string} example
+ * @returns {Kind}
+ */
+const amount = (show, units, example) => ({
+  show,
+  write(value) {
+    const [unit, size] = Object.entries(units).find(([, size]) => value % size === 0) ?? ["", 1];
+    return [value ? `${value / size} ${unit}`.trim() : ""];
+  },
+  read([text]) {
+    const [, number, unit] = text.toLowerCase().match(/^\s*(\d+(?:\.\d+)?)\s*([a-z]*)\s*$/) ?? [];
+    const size = Object.entries(units).find(([name]) => name.toLowerCase() === unit)?.[1];
+    if (/^\s*0?\s*$/.test(text)) return 0;
+    if (!size) throw new Error(`“${text}” is not like “${example}”`);
+    return Math.round(Number(number) * size);
+  },
+});
+const COUNT = amount(count, { "": 1 }, "100");
+const TIME = amount(duration, { d: 86_400_000, h: 3_600_000, min: 60_000, s: 1_000, ms: 1 }, "30 s”, “5 min” or “2 h");
+const SIZE = amount(bytes, { GiB: 2 ** 30, MiB: 2 ** 20, KiB: 2 ** 10, B: 1 }, "64 MiB");
+
+/** @param {Props} props @param {Record<string, string>} words @param {string} chosen */
+const select = (props, words, chosen) =>
+  h(
+    "select",
+    { name: props.name },
+    Object.entries(words).map(([value, title]) => h("option", { value, selected: value === chosen }, title)),
+  );
+
+/** @param {Record<string, string>} words The default first. @param {(word: string) => unknown} parse @returns {Kind} */
+const choice = (words, parse = String) => ({
+  show: (value) => String(value) !== Object.keys(words)[0] && (words[value] ?? value),
+  write: (value) => [String(value ?? Object.keys(words)[0])],
+  read: ([word]) => parse(word),
+  control: ([props], [chosen]) => select(props, words, chosen),
+});
+
+/** @param {Props} props @param {string} label @param {string} placeholder */
+const part = (props, label, placeholder) => h("input", { ...props, "aria-label": label, title: label, placeholder });
+
+/** @type {Kind} */
+const BACK_OFF = {
+  show({ fixed_ms, linear, exponential }) {
+    if (linear) return `${duration(linear.step_ms)} longer each time, up to ${duration(linear.max_ms)}`;
+    if (exponential) return `doubles from ${duration(exponential.first_ms)} to ${duration(exponential.max_ms)}`;
+    return fixed_ms ? duration(fixed_ms) : "none";
+  },
+  write: ({ fixed_ms, linear, exponential } = {}) => [
+    linear ? "linear" : exponential ? "exponential" : "fixed",
+    ...TIME.write(fixed_ms ?? linear?.step_ms ?? exponential?.first_ms),
+    ...TIME.write((linear ?? exponential)?.max_ms),
+    ...COUNT.write(exponential?.jitter_percent),
+  ],
+  read([growth, first, longest, jitter]) {
+    const first_ms = TIME.read([first], 0);
+    if (growth === "fixed") return { fixed_ms: first_ms };
+    const max_ms = TIME.read([longest], 0);
+    if (!first_ms || !max_ms) throw new Error("a wait that grows needs a first and a longest one");
+    return growth === "linear"
+      ? { linear: { step_ms: first_ms, max_ms } }
+      : { exponential: { first_ms, max_ms, jitter_percent: COUNT.read([jitter], 0) } };
+  },
+  control: ([growth, first, longest, jitter], [chosen]) =>
+    h(
+      "span.parts.back-off",
+      select(growth, { fixed: "Fixed", linear: "Linear", exponential: "Doubling" }, chosen),
+      part(first, "First wait", "no wait"),
+      part(longest, "Longest wait", "longest"),
+      part(jitter, "Jitter in percent", "jitter in %"),
+    ),
+};
+
+/** @type {Kind} */
+const RATE = {
+  show: (rate) => `${count(rate.count)} in ${duration(rate.per_ms)}`,
+  write: (rate) => [...COUNT.write(rate?.count), ...TIME.write(rate?.per_ms)],
+  read: ([number, period]) => ({ count: COUNT.read([number], 0), per_ms: TIME.read([period], 0) || undefined }),
+  control: ([number, period]) => h("span.parts", h("input", number), "in", part(period, "Period", "1 s")),
+};
+
+/** @type {Kind} */
+const WEIGHTS = {
+  show: (weights) =>
+    Object.entries(weights)
+      .map(([tenant, weight]) => `${visible(tenant)} × ${weight}`)
+      .join(", "),
+  write: (weights = {}) => [
+    Object.entries(weights)
+      .map((pair) => pair.join(" = "))
+      .join("\n"),
+  ],
+  read([text], before = {}) {
+    const pair = (/** @type {string} */ line) => {
+      const [, tenant, weight] = line.match(/^(.*?) ?= *(\d+)\s*$/) ?? [];
+      if (!weight) throw new Error(`“${line}” is not like “tenant = 3”`);
+      return [tenant, Number(weight)];
+    };
+    // A tenant that a request does not name would keep its weight.
+    const all = Object.fromEntries([...Object.keys(before).map((tenant) => [tenant, 1]), ...text.split("\n").filter(Boolean).map(pair)]);
+    return Object.fromEntries(Object.entries(all).filter(([tenant, weight]) => weight !== before[tenant]));
+  },
+  control: ([{ name }], [text]) => h("textarea", { name, rows: 2, spellcheck: "false", placeholder: "tenant = 3" }, text),
+};
+
+/** @type {Kind} */
+const QUEUE = {
+  show: (name) => h("a", { href: href(["queues", name]) }, visible(name)),
+  write: (name = "") => [name],
+  read: ([name]) => name,
+};
+
+/** @type {[name: string, title: string, kind: Kind, byDefault?: string][]} */
+const SETTINGS = [
+  ["max_deliveries", "Attempts", COUNT, "no limit"],
+  ["visibility_ms", "Visibility timeout", TIME, "30 s"],
+  ["back_off", "Back-off", BACK_OFF],
+  ["dead_to", "Dead-letter queue", QUEUE, "none"],
+  ["dead_ms_max", "Dead messages stay for", TIME, "ever"],
+  ["rate", "Rate of deliveries", RATE, "no limit"],
+  ["in_flight_max", "Most in flight", COUNT, "no limit"],
+  ["limit_by", "Rate and most in flight hold for", choice({ queue: "the whole queue", key: "each key", tenant: "each tenant" })],
+  ["key_in_flight_max", "Most in flight of one key", COUNT, "1"],
+  ["messages_max", "Most messages", COUNT, "no limit"],
+  ["bytes_max", "Most bytes", SIZE, "no limit"],
+  ["overflow", "A full queue", choice({ reject: "rejects the new message", drop_oldest: "drops its oldest" })],
+  ["dedup_window_ms", "Deduplication window", TIME, "5 min"],
+  ["age_ms_max", "Ready messages expire after", TIME, "never"],
+  ["expired", "Expired messages", choice({ drop: "are dropped", bury: "become dead" })],
+  ["ageing_ms", "Priority rises every", TIME, "never"],
+  ["fair", "Tenants take turns", choice({ false: "no", true: "yes" }, (word) => word === "true")],
+  ["weights", "Weights of tenants", WEIGHTS],
+];
+
+/** The defaults that matter to every queue. A node leaves them out. */
+const USUAL = {
+  max_deliveries: "no limit, unless a message brings one",
+  visibility_ms: "30 s",
+  back_off: "none, unless a message brings one",
+};
+
+/** @param {Queue} shown @returns {Record<string, unknown>} */
+const settingsOf = ({ policy, limits, profile }) => ({ ...policy, ...limits, dead_to: profile?.dead_to });
+
+/** @param {Queue} shown */
+function edit(shown) {
+  const [{ queue, declared }, before] = [shown, settingsOf(shown)];
+  const fields = SETTINGS.map(([name, title, { write, control }, placeholder]) => {
+    const texts = write(before[name]);
+    const props = texts.map((value, at) => ({ name: `${name} ${at}`, value, placeholder, autocomplete: "off", spellcheck: "false" }));
+    return field(title, control?.(props, texts) ?? h("input", props[0]));
+  });
+  ask(
+    {
+      title: `Change the policy of ${queue}`,
+      text: `Only what you change is sent, and an empty field means the default.${declared ? "" : " This declares the queue."}`,
+      fields: h("div.settings", fields),
+      verb: "Save",
+    },
+    async (values) => {
+      const changes = SETTINGS.flatMap(([name, title, { write, read }]) => {
+        const old = write(before[name]);
+        const texts = old.map((_, at) => values[`${name} ${at}`]);
+        try {
+          return texts.every((text, at) => text === old[at]) ? [] : [[name, read(texts, before[name])]];
+        } catch (error) {
+          throw new Error(`${title}: ${/** @type {Error} */ (error).message}`);
+        }
+      });
+      if (changes.length === 0) return "Nothing has changed.";
+      await call("queue/amend", { queue, settings: Object.fromEntries(changes) });
+      return `Changed ${counted(changes.length, "setting")} of ${queue}.`;
+    },
+  );
+}
+
+/** @param {Live<Queue>} state */
+export function policy(state) {
+  const { data } = state;
+  // Partitions share the policy of their queue.
+  const mayEdit = data && may("queue:manage", data.queue) && wholeName(data.queue) === data.queue;
+  return card(
+    "Policy",
+    mayEdit && button("Change", "edit", () => edit(data), "small", "Change the policy"),
+    loaded(state, (shown) => {
+      const [values, usual] = [settingsOf(shown), /** @type {Record<string, string>} */ (USUAL)];
+      return [
+        facts(SETTINGS.map(([name, title, { show }]) => [title, values[name] === undefined ? usual[name] : show(values[name])])),
+        h("p.remark", !shown.declared && "The queue is not declared. ", "A message's own attempts and back-off go before these."),
+      ];
+    }),
+  );
+}
