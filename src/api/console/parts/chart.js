@@ -106,7 +106,10 @@ export function chart(title, aside, series, lines, format, topMin = 1, topMax = 
   const pointed = share === undefined ? undefined : [...points].sort((one, other) => distance(one) - distance(other))[0];
   const gapMs = 2.5 * Math.max(series.everyMs, span.pointMs);
 
-  const paths = lines.map(([name, , tone]) => {
+  // Where two lines are equal, the later one shows: the failures, if every message fails. One that is always 0 lies lowest.
+  const rises = (/** @type {string[]} */ [name]) => points.some(({ figures }) => figures[name]);
+  const layers = [...lines.filter((line) => !rises(line)).reverse(), ...lines.filter(rises)];
+  const paths = layers.map(([name, , tone]) => {
     const known = points.filter(({ figures }) => figures[name] !== undefined);
     const stretches = runs(known, (before, point) => point.atMs - before.atMs < gapMs);
     const spot = (/** @type {Sample} */ { atMs, figures }) =>
@@ -149,7 +152,7 @@ export function chart(title, aside, series, lines, format, topMin = 1, topMax = 
           "svg",
           { viewBox: "0 0 100 100", preserveAspectRatio: "none" },
           h("path.grid", { d: "M0 0h100M0 50h100M0 100h100" }),
-          paths.reverse(),
+          paths,
           pointed && h("path.cursor", { d: `M${x(pointed.atMs)} 0v100` }),
         ),
         marks(x),

@@ -29,11 +29,17 @@ const ofNodes = ({ nodes }) =>
 
 /** @param {Live<Cluster>} surveyed @returns {Incident[]} */
 function ofQueues(surveyed) {
-  return (surveyed.data?.troubles ?? []).flatMap(({ kind, queue, count, for_ms, id, sentence: said }) => {
+  const troubles = surveyed.data?.troubles ?? [];
+  return troubles.flatMap(({ kind, queue, count, for_ms, id, sentence: said }) => {
     const known = { name: queue, text: sentence(said), sinceMs: for_ms === undefined ? undefined : began(surveyed, for_ms) };
     const address = href(["queues", queue]);
-    if (kind === "failing")
-      return { ...known, kind: "Failing", tone: "bad", address: href(["queues", queue], { state: count ? "retrying" : "dead" }) };
+    const has = (/** @type {string} */ other) => troubles.some((it) => it.queue === queue && it.kind === other);
+    if (kind === "failing") {
+      // The row of the message that loops says the same, unless others retry too.
+      if (count <= 1 && has("looping")) return [];
+      const state = count ? "retrying" : has("dead") ? "dead" : undefined;
+      return { ...known, kind: "Failing", tone: "bad", address: href(["queues", queue], { state }) };
+    }
     if (kind === "looping") return { ...known, kind: "Looping", tone: "bad", address: id ? href(["queues", queue, id]) : address };
     return kind === "paused" ? { ...known, kind: "Paused", tone: "warning", address } : [];
   });

@@ -49,7 +49,7 @@ function askToForce(lock, { holders, holders_total }) {
     {
       title: `Force-release ${lock}?`,
       text: [
-        `This takes the lock from ${named(holders[0].client, holders.length)}, who is not told and may still be working. `,
+        `This takes the lock from ${named(holders[0].client, holders.length)}. A holder is not told, and may still be working. `,
         `Only a fence stops its late writes. A client that gets the lock from now on keeps it.`,
       ],
       fields: h("code.quoted", grants.join("\n")),

@@ -94,8 +94,8 @@ function why({ state, summary, message, moved_to }, ended) {
   const moved =
     moved_to && h("p", "It has moved to ", h("a", { href: href(["queues", moved_to.queue, moved_to.id]) }, visible(moved_to.queue)), ".");
   if (dead) {
-    const limit = dead.reason === "max_deliveries" && h("span.muted", " Its limit was its own, or else that of its queue.");
-    return notice("bad", REASONS[dead.reason] ?? dead.reason, limit, dead.note && h("p", h("code", dead.note)), moved);
+    const limit = dead.reason === "max_deliveries" && h("span.muted", " A message's own limit goes before that of its queue.");
+    return notice("bad", `${REASONS[dead.reason] ?? dead.reason}.`, limit, dead.note && h("p", h("code", dead.note)), moved);
   }
   if (state !== "gone") return notice(state === "done" ? "good" : "info", sentence(summary), moved);
   const fate = ended ? "Its details are from the list of the last jobs." : "It was acknowledged or removed, or it never existed.";

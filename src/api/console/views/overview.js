@@ -8,7 +8,7 @@ import { ranking, TRAFFIC, WAIT_MS_MIN } from "../lib/queues.js";
 import { href } from "../lib/route.js";
 import { causes } from "../lib/search.js";
 import { may } from "../lib/session.js";
-import { badge, card, empty, heading, loaded, moment } from "../parts/basics.js";
+import { card, empty, heading, loaded, moment } from "../parts/basics.js";
 import { chart, spans } from "../parts/chart.js";
 import { incidents } from "./incidents.js";
 import { events, groups, nodes } from "./nodes.js";
@@ -111,7 +111,7 @@ function dying(surveyed = { atMs: 0, isStale: false, samples: [] }) {
     const state = kind === "dead" ? "dead" : "ready";
     const group = causes(queue, state, 1).data?.groups[0];
     const lastMs = for_ms === undefined ? group?.example.at_ms : began(surveyed, for_ms);
-    const remark = [state === "ready" && [badge("dead letters", "dead"), " "], lastMs && h("small", "last ", moment(lastMs))];
+    const remark = [state === "ready" && h("small", "· dead letters "), lastMs && h("small", "· last ", moment(lastMs))];
     const share = group && group.count < number && `${count(group.count)} × `;
     return row(queue, state, remark, group && [share, group.example.reason], h("span.toned.dead", count(number)));
   }

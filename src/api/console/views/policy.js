@@ -59,8 +59,8 @@ const choice = (words, parse = String) => ({
   control: ([props], [chosen]) => select(props, words, chosen),
 });
 
-/** @param {Props} props @param {string} label @param {string} placeholder */
-const part = (props, label, placeholder) => h("input", { ...props, "aria-label": label, title: label, placeholder });
+/** @param {string} word Stands before it. @param {Props} props @param {string} label @param {string} placeholder */
+const part = (word, props, label, placeholder) => h("span.parts", word, h("input", { ...props, "aria-label": label, placeholder }));
 
 /** @type {Kind} */
 const BACK_OFF = {
@@ -88,9 +88,9 @@ const BACK_OFF = {
     h(
       "span.parts.back-off",
       select(growth, { fixed: "Fixed", linear: "Linear", exponential: "Doubling" }, chosen),
-      part(first, "First wait", "no wait"),
-      part(longest, "Longest wait", "longest"),
-      part(jitter, "Jitter in percent", "jitter in %"),
+      part("wait", first, "First wait", "none"),
+      part("up to", longest, "Longest wait", ""),
+      part("jitter %", jitter, "Jitter in percent", "0"),
     ),
 };
 
@@ -99,7 +99,7 @@ const RATE = {
   show: (rate) => `${count(rate.count)} in ${duration(rate.per_ms)}`,
   write: (rate) => [...COUNT.write(rate?.count), ...TIME.write(rate?.per_ms)],
   read: ([number, period]) => ({ count: COUNT.read([number], 0), per_ms: TIME.read([period], 0) || undefined }),
-  control: ([number, period]) => h("span.parts", h("input", number), "in", part(period, "Period", "1 s")),
+  control: ([number, period]) => h("span.parts", h("input", number), part("in", period, "Period", "1 s")),
 };
 
 /** @type {Kind} */
@@ -139,7 +139,7 @@ const SETTINGS = [
   ["visibility_ms", "Visibility timeout", TIME, "30 s"],
   ["back_off", "Back-off", BACK_OFF],
   ["dead_to", "Dead-letter queue", QUEUE, "none"],
-  ["dead_ms_max", "Dead messages stay for", TIME, "ever"],
+  ["dead_ms_max", "Dead messages go after", TIME, "never"],
   ["rate", "Rate of deliveries", RATE, "no limit"],
   ["in_flight_max", "Most in flight", COUNT, "no limit"],
   ["limit_by", "Rate and most in flight hold for", choice({ queue: "the whole queue", key: "each key", tenant: "each tenant" })],
@@ -209,7 +209,8 @@ export function policy(state) {
       const [values, usual] = [settingsOf(shown), /** @type {Record<string, string>} */ (USUAL)];
       return [
         facts(SETTINGS.map(([name, title, { show }]) => [title, values[name] === undefined ? usual[name] : show(values[name])])),
-        h("p.remark", !shown.declared && "The queue is not declared. ", "A message's own attempts and back-off go before these."),
+        !shown.declared && h("p.remark", "The queue is not declared, so these are the defaults."),
+        !!values.max_deliveries && h("p.remark", "A message may bring its own limit of attempts."),
       ];
     }),
   );

@@ -119,7 +119,7 @@ function tiles(queue, data, past, current) {
     "nav.tiles.six",
     { "aria-label": "Messages by state" },
     STATE_NAMES.map((name) => tile(name, STATES[name], data && countOf(data, name), name === "ready" && oldest)),
-    past && tile("finished", "Finished", done, "done in the last hour"),
+    past && tile("finished", "Finished", done, "done, last hour"),
   );
 }
 
@@ -172,7 +172,8 @@ function why(queue, shown, { samples }, keepsDead) {
   const fails = !!(data?.failing || data?.looping);
   const keepsUp = samples.slice(-2).some(({ figures }) => figures.acknowledged) && (data?.oldest_ready_ms ?? 0) < WAIT_MS_MIN;
   const explained = live("queue/explain", { queue });
-  const causes = explained.data?.causes.filter(({ name }) => !TOLD.includes(name)) ?? [];
+  const told = data?.profile?.moves[0]?.state === "running" ? [...TOLD, "Moving"] : TOLD;
+  const causes = explained.data?.causes.filter(({ name }) => !told.includes(name)) ?? [];
   const isUsual = causes.every(({ name }) => PASSING.includes(name));
   const isDeserted = causes.some(({ name }) => name === "NobodyAsks") && (data?.oldest_ready_ms ?? 0) >= WAIT_MS_MIN;
   if (isUsual && (keepsDead || (fails && !isDeserted))) return null;
@@ -180,10 +181,10 @@ function why(queue, shown, { samples }, keepsDead) {
     explained,
     () => {
       if (keepsUp && isUsual) return notice("good", "The consumers keep up with this queue.");
-      const told = causes.slice(0, CAUSES_MAX).map((cause) => (cause.queue === queue ? "" : `${cause.queue}: `) + sentence(cause.sentence));
+      const said = causes.slice(0, CAUSES_MAX).map((cause) => (cause.queue === queue ? "" : `${cause.queue}: `) + sentence(cause.sentence));
       const tone = causes.some((cause) => STUCK.includes(cause.name)) ? "warning" : "info";
       const pause = data?.paused_ms !== undefined && ["It has been paused ", sinceWhen(began(shown, data.paused_ms)), ". "];
-      return notice(tone, told[0] ?? "Nothing holds this queue up.", " ", h("span.muted", pause, told.slice(1).join(" ")));
+      return notice(tone, said[0] ?? "Nothing holds this queue up.", " ", h("span.muted", pause, said.slice(1).join(" ")));
     },
     1,
   );

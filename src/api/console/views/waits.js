@@ -8,7 +8,7 @@ import { empty } from "../parts/basics.js";
 import { icon } from "../parts/icons.js";
 
 /** In pixels. */
-const [WIDTH, HEIGHT, ARROW, GAP] = [156, 44, 36, 10];
+const [NARROW, WIDE, HEIGHT, ARROW, GAP] = [156, 220, 44, 36, 10];
 const CLIENTS_OF_LOCK_MAX = 4;
 
 /** @typedef {{ id: string, name: string, about: string, isLock: boolean, to: Box[], column: number, row: number }} Box */
@@ -99,14 +99,15 @@ export function waits(locks, hasWaits) {
   place(boxes);
   const columns = Math.max(0, ...boxes.map((box) => box.column));
   const isUpright = matchMedia("(max-width: 760px)").matches;
-  const x = (/** @type {Box} */ box) => (isUpright ? box.row * (WIDTH + GAP) : (columns - box.column) * (WIDTH + 2 * ARROW));
+  const boxWidth = isUpright || columns > 2 ? NARROW : WIDE;
+  const x = (/** @type {Box} */ box) => (isUpright ? box.row * (boxWidth + GAP) : (columns - box.column) * (boxWidth + 2 * ARROW));
   const y = (/** @type {Box} */ box) => (isUpright ? (columns - box.column) * (HEIGHT + ARROW) : box.row * (HEIGHT + GAP));
-  const [width, height] = [Math.max(0, ...boxes.map(x)) + WIDTH, Math.max(0, ...boxes.map(y)) + HEIGHT];
+  const [width, height] = [Math.max(0, ...boxes.map(x)) + boxWidth, Math.max(0, ...boxes.map(y)) + HEIGHT];
   const arrows = boxes.flatMap((from) =>
     from.to.map((to) => {
       const [line, head] = isUpright
-        ? downwards(x(from) + WIDTH / 2, y(from) + HEIGHT, x(to) + WIDTH / 2, y(to) - 3)
-        : rightwards(x(from) + WIDTH, y(from) + HEIGHT / 2, x(to) - 3, y(to) + HEIGHT / 2);
+        ? downwards(x(from) + boxWidth / 2, y(from) + HEIGHT, x(to) + boxWidth / 2, y(to) - 3)
+        : rightwards(x(from) + boxWidth, y(from) + HEIGHT / 2, x(to) - 3, y(to) + HEIGHT / 2);
       return h(
         "g",
         { class: from.isLock ? "accent" : "delayed" },
@@ -123,7 +124,7 @@ export function waits(locks, hasWaits) {
         class: box.to.length === 0 && "last",
         href: box.isLock && href(["locks", box.name]),
         title: box.name,
-        style: { x: `${x(box)}px`, y: `${y(box)}px`, width: `${WIDTH}px`, height: `${HEIGHT}px` },
+        style: { x: `${x(box)}px`, y: `${y(box)}px`, width: `${boxWidth}px`, height: `${HEIGHT}px` },
       },
       icon(box.isLock ? "locks" : "person"),
       h("div", h("strong", box.name), h("small", box.about)),
