@@ -1,13 +1,16 @@
 """A page for each test. A test fails if its page throws, breaks its content security policy or asks another site."""
 
+import contextlib
 import os
+import threading
 import unittest
 
 from axe_playwright_python.sync_playwright import Axe  # type: ignore[import-untyped]
-from nodes import Node, chromium
+from nodes import Node, Refused, chromium
 from playwright.sync_api import Browser, Locator, expect, sync_playwright
 
 URLS = os.environ["TRINE_URLS"].split(",")
+MARKUP = "<img src=x onerror=alert(1)>/?#%\"'&amp;"
 # A loaded machine is slow, and a test that passes waits no longer than it must.
 PATIENCE_MS = 60_000
 expect.set_options(timeout=PATIENCE_MS)
@@ -54,6 +57,39 @@ class Browsing(unittest.TestCase):
         self.node("queue/nack", queue=queue, receipt=message["receipt"], reason=reason, reject=True)
         self.node.leave_traceback(queue, message, f"Traceback of {reason}")
         return int(message["id"])
+
+    def fail_all(self, queue: str, reasons: list[str], **how: object) -> list[int]:
+        """Sends a job for each reason, and returns it with that reason."""
+        self.node("queue/send-batch", queue=queue, messages=[{"body": {"text": f"job {number}"}} for number in range(len(reasons))])
+        ids = []
+        for reason in reasons:
+            message = self.node.take(queue)
+            self.node("queue/nack", queue=queue, receipt=message["receipt"], reason=reason, **how)
+            ids.append(int(message["id"]))
+        return ids
+
+    def wait_for_lock(self, lock: str, client: str) -> threading.Thread:
+        def wait() -> None:
+            with contextlib.suppress(Refused, OSError):
+                self.node("lock/acquire", lock=lock, client=client, lease_ms=600_000, wait_ms=55_000)
+
+        thread = threading.Thread(target=wait, daemon=True)
+        thread.start()
+        return thread
+
+    def rows(self, table: str) -> Locator:
+        return self.main.get_by_role("group", name=table, exact=True).locator("tbody tr")
+
+    def assert_sound(self) -> None:
+        """Users' markup has stayed text, and the view is accessible in both themes and fits a phone."""
+        expect(self.page.locator("main img, main b, dialog img, dialog b")).to_have_count(0)
+        self.assert_accessible()
+        self.page.emulate_media(color_scheme="dark")
+        self.page.set_viewport_size({"width": 390, "height": 844})
+        self.assert_accessible()
+        self.assertLessEqual(self.page.evaluate("document.documentElement.scrollWidth"), 390, self.page.url)
+        self.page.set_viewport_size({"width": 1440, "height": 900})
+        self.page.emulate_media(color_scheme="light")
 
     def assert_accessible(self) -> None:
         expect(self.page.get_by_label("Loading")).to_have_count(0)

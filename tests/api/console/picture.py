@@ -17,8 +17,8 @@ from nodes import Node, Refused, chromium
 from playwright.sync_api import Page, expect, sync_playwright
 
 PICTURE = Path(__file__).parents[3] / "docs/pictures/console.png"
-# The charts need some past.
-WATCH_MS = 70_000
+# The charts show five minutes.
+PAST_SECONDS = 280
 PATIENCE_MS = 120_000
 
 
@@ -30,6 +30,11 @@ def views(node: Node) -> dict[str, str]:
         "queues": "queues",
         "queue": "queues/webhooks",
         "dead": "queues/mail?state=dead",
+        "retrying": "queues/shipping?state=retrying",
+        "letters": "queues/refunds-failed",
+        "search": "queues/mail?find=invoice",
+        "finished": "queues/mail?state=finished",
+        "node": "nodes/node2",
         "message": f"queues/mail/{dead}",
         "binary": f"queues/uploads/{binary}",
         "schedules": "schedules",
@@ -44,7 +49,7 @@ def views(node: Node) -> dict[str, str]:
 def take_all(page: Page, node: Node, folder: Path, wanted: dict[str, str]) -> None:
     for name, address in wanted.items():
         page.goto(f"{node.url}/console/#/{address}")
-        page.wait_for_timeout(7_000 if name in ("queues", "queue", "dead") else 1_500)
+        page.wait_for_timeout(7_000 if name == "queues" else 1_500)
         expect(page.get_by_label("Loading")).to_have_count(0, timeout=PATIENCE_MS)
         for width, height in [(1440, 900), (390, 844)]:
             page.set_viewport_size({"width": width, "height": height})
@@ -67,6 +72,7 @@ def main() -> None:
     parser.add_argument("trine")
     parser.add_argument("--all", type=Path, metavar="FOLDER")
     parser.add_argument("--port-offset", type=int, default=0)
+    parser.add_argument("--past", type=int, default=PAST_SECONDS, metavar="SECONDS", help="of traffic before the first picture")
     arguments = parser.parse_args()
     nodes = [Node(f"http://localhost:{8000 + arguments.port_offset + number}") for number in range(3)]
     with tempfile.TemporaryDirectory() as data, sync_playwright() as playwright:
@@ -79,10 +85,12 @@ def main() -> None:
                 time.sleep(0.2)
             shop.stock(nodes)
             shop.bustle(nodes)
-            page = chromium(playwright).new_page(viewport={"width": 1440, "height": 774})
+            time.sleep(arguments.past)
+            page = chromium(playwright).new_page(viewport={"width": 1440, "height": 900})
             page.set_default_timeout(PATIENCE_MS)
             page.goto(nodes[0].url)
-            page.wait_for_timeout(WATCH_MS)
+            page.get_by_text("Held by").first.wait_for()
+            page.wait_for_timeout(3_000)
             if arguments.all:
                 take_all(page, nodes[0], arguments.all, views(nodes[0]))
             else:

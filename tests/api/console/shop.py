@@ -34,7 +34,7 @@ def bury(node: Node, queue: str, count: int, name: str, reason: str, attempts: i
     fill(node, queue, count, name, max_deliveries=3, back_off={"fixed_ms": 0})
     for _ in range(count * attempts):
         message = node.take(queue, consumer=f"worker-{random.randint(1, 3)}")
-        node("queue/nack", queue=queue, receipt=message["receipt"], reason=reason, reject=attempts == 1)
+        node("queue/nack", queue=queue, receipt=message["receipt"], reason=reason.format(message["id"]), reject=attempts == 1)
         if reason == SMTP:
             node.leave_traceback(queue, message, TRACEBACK)
 
@@ -49,6 +49,17 @@ def stock(nodes: list[Node]) -> None:
     bury(node, "mail", 1, "mail:send_welcome", "the address has no domain", 1)
     bury(node, "webhooks", 3, "hooks:notify", "HTTPError: 410 Gone [at hooks.py:23 in notify]", 3)
     bury(node, "payments", 1, "billing:capture", "the card has expired", 1)
+    node("queue/declare", queue="refunds-failed")
+    node("queue/amend", queue="refunds", settings={"dead_to": "refunds-failed"})
+    bury(node, "refunds", 12, "billing:refund", "CardDeclined: order {} was declined [at billing.py:52 in refund]", 1)
+    bury(node, "refunds", 3, "billing:refund", "the bank does not know account {}", 1)
+    for _ in range(16):
+        fill(node, "refunds", 1, "billing:refund")
+        node("queue/ack", queue="refunds", receipt=node.take("refunds")["receipt"])
+    fill(node, "shipping", 40, "shipping:book")
+    for message in node("queue/receive", queue="shipping", count_max=40)["messages"]:
+        reason = f"HTTPError: 503 for parcel {message['id']} [at carrier.py:31 in book]"
+        node("queue/nack", queue="shipping", receipt=message["receipt"], reason=reason, delay_ms=HOUR_MS // 6)
     fill(node, "mail", 36, "mail:send_reminder", delay_ms=2 * HOUR_MS)
     fill(node, "search-index", 1_284, "search:reindex")
     node("queue/set-flow", queue="search-index", flow="paused")
@@ -67,6 +78,7 @@ def stock(nodes: list[Node]) -> None:
         node("lock/acquire", lock=lock, client=client, lease_ms=HOUR_MS // 4)
     for client in ["render-1", "render-2"]:
         node("lock/acquire", lock="gpu", client=client, lease_ms=HOUR_MS // 6, permits={"count": 2, "of": 4})
+    node("cache/put", key="price:sku-1010", value={"json": {"cents": 990}})
     for number in range(24):
         key = random.choice(["price:sku-10{}", "session:7f3a{}", "user:41{}:profile"]).format(number + 10)
         node("cache/put", key=key, value={"json": {"cents": 1_990}})
@@ -116,5 +128,6 @@ def bustle(nodes: list[Node]) -> None:
     wait("gpu", "render-3", permits={"count": 2, "of": 4})
     forever(0.3, lock_briefly)
     forever(0.04, lambda node: node("cache/get", key="price:sku-1010"))
+    forever(0.2, lambda node: node("cache/get", key=f"user:41{random.randrange(10, 40)}:profile"))
     forever(4, lambda node: node("cache/get", key="price:sku-1042"))
     forever(17, lambda node: node("cache/put", key="price:sku-1042", value={"json": {"cents": random.randrange(1_900, 2_100)}}))

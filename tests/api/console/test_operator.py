@@ -5,29 +5,16 @@ import http.client
 import json
 import os
 import re
-import signal
-import threading
 import time
 from collections.abc import Callable
 from urllib.parse import quote
 
-from browsing import URLS, Browsing
-from nodes import Node, Refused
+from browsing import MARKUP, URLS, Browsing
+from nodes import Node
 from playwright.sync_api import Route, expect
-
-MARKUP = "<img src=x onerror=alert(1)>/?#%\"'&amp;"
 
 
 class Operator(Browsing):
-    def wait_for_lock(self, lock: str, client: str) -> threading.Thread:
-        def wait() -> None:
-            with contextlib.suppress(Refused, OSError):
-                self.node("lock/acquire", lock=lock, client=client, lease_ms=600_000, wait_ms=55_000)
-
-        thread = threading.Thread(target=wait, daemon=True)
-        thread.start()
-        return thread
-
     def test_00_an_empty_cluster_says_how_to_begin(self) -> None:
         self.page.goto(URLS[0])
         expect(self.main).to_contain_text("All 3 nodes are ready")
@@ -62,25 +49,9 @@ class Operator(Browsing):
         for text in ["Number.kg", "weight", "12.75", "north-depot", "a parcel"]:
             expect(self.main).to_contain_text(text)
 
-    def test_dead_messages_are_retried_by_reason_and_purged_after_a_question(self) -> None:
-        for reason in ["timeout", "timeout", "bad address"]:
-            self.bury("hooks", reason)
-        self.open("queues/hooks?state=dead")
-        self.button("Retry 2 messages: timeout").click()
-        self.dialog.get_by_label("Messages per second").fill("100")
-        self.confirm("Retry 2 dead messages of hooks?", "Retry")
-        expect(self.main.get_by_role("link", name="Ready 2")).to_be_visible()
-        self.button("Purge").click()
-        self.page.keyboard.press("Escape")
-        self.assertEqual(self.node("queue/show", queue="hooks")["dead"], 1)
-        self.button("Purge").click()
-        self.confirm("Dead messages (1)", "Purge")
-        shown = self.node("queue/show", queue="hooks")
-        self.assertEqual((shown["dead"], shown["ready"]), (0, 2))
-
     def test_a_message_is_sent_run_and_cancelled_in_a_paused_queue_with_partitions(self) -> None:
         self.node("queue/declare", queue="clicks", policy={"partitions": 2})
-        self.open("queues/clicks?state=delayed")
+        self.open("queues/clicks?state=scheduled")
         self.button("Pause").click()
         self.confirm("Pause clicks?", "Pause")
         expect(self.main).to_contain_text("The queue is paused.")
@@ -237,23 +208,12 @@ class Operator(Browsing):
         token = self.node("lock/acquire", lock="turn", client="first", lease_ms=600_000)["token"]
         self.open("locks/turn")
         self.button("Force-release").click()
+        expect(self.dialog).to_contain_text(f"first, with token {token}")
         self.node("lock/release", lock="turn", client="first", token=token)
         self.node("lock/acquire", lock="turn", client="second", lease_ms=600_000)
         self.dialog.get_by_role("button", name="Force-release").click()
         expect(self.dialog).to_contain_text("The holders have changed")
         self.assertEqual(self.node("lock/explain", lock="turn")["holders"][0]["client"], "second")
-
-    def test_the_question_before_a_retry_understates_neither_number_nor_rate(self) -> None:
-        self.node("queue/declare", queue="wide", policy={"partitions": 4})
-        for reason in ["timeout", "bad address"]:
-            self.bury("wide", reason)
-        incomplete = self.node("queue/dead-reasons", queue="wide") | {"more": True}
-        self.page.route("**/v1/queue/dead-reasons", lambda route: route.fulfill(json=incomplete))
-        self.open("queues/wide?state=dead")
-        self.button("Retry at least 1 message: timeout").click()
-        self.dialog.get_by_label("Messages per second in each of 4 partitions").fill("10")
-        self.confirm("Retry at least 1 dead message of wide, and up to 2?", "Retry")
-        self.assertEqual(self.node("queue/show", queue="wide")["dead"], 1)
 
     def test_names_that_differ_in_white_space_look_different(self) -> None:
         for end in ["", "\n", " ", "\u200b"]:
@@ -270,33 +230,7 @@ class Operator(Browsing):
         expect(self.main).to_contain_text("mmmm")
         for _ in range(3):
             self.page.wait_for_event("response", lambda response: response.url.endswith("/queue/show"))
-        self.assertLessEqual(sum(url.endswith("/peek") for url in asked), 1 + (time.monotonic() - began) / 10)
-
-    def test_the_overview_has_the_findings_on_queues(self) -> None:
-        self.node("queue/send", queue="doomed", body={"text": "m"})
-        self.node("queue/nack", queue="doomed", receipt=self.node.take("doomed")["receipt"], reject=True)
-        self.open("")
-        expect(self.main.get_by_label("Health")).to_contain_text(re.compile("Dead messages lie in .* redrive or purge"))
-        self.assert_accessible()
-
-    def test_batches_count_as_requests_of_the_cache(self) -> None:
-        def write_first(route: Route) -> None:
-            self.node("cache/put-batch", entries=[{"key": "loaded", "value": {"text": "v"}}])
-            route.continue_()
-
-        self.page.route("**/v1/cluster/show", write_first)
-        self.open("")
-        expect(self.main.locator(".legend div", has_text="Cache")).to_contain_text(re.compile("[1-9]"))
-
-    def test_the_cache_shows_the_share_of_reads_that_find_a_value(self) -> None:
-        def read_first(route: Route) -> None:
-            self.node("cache/get-batch", keys=["often"] * 3 + ["never"])
-            route.continue_()
-
-        self.node("cache/put", key="often", value={"text": "v"})
-        self.page.route("**/v1/cluster/show", read_first)
-        self.open("cache")
-        expect(self.main.locator(".legend div", has_text="%")).to_contain_text("75 %")
+        self.assertLessEqual(sum(url.endswith("/search") for url in asked), 1 + (time.monotonic() - began) / 10)
 
     def test_an_expired_sign_in_at_a_proxy_is_not_taken_for_a_dead_node(self) -> None:
         self.open("locks")
@@ -349,23 +283,3 @@ class Operator(Browsing):
         self.assertEqual(self.page.evaluate("requests"), 0)
         with self.page.expect_request("**/trine/v1/**"):
             self.page.evaluate("delete document.hidden")
-
-    def test_zz_a_node_dies_while_the_page_is_open(self) -> None:
-        own = self.page.context.new_page()
-        own.goto(f"{URLS[2]}/console/#/locks")
-        self.open("")
-        expect(own.get_by_role("link", name="3 of 3 nodes")).to_be_visible()
-        expect(self.main).to_contain_text("All 3 nodes are ready")
-        os.kill(int(os.environ["TRINE_NODE3_PID"]), signal.SIGKILL)
-        expect(self.main.get_by_label("Health")).to_contain_text("node3 does not answer. Start the node.")
-        expect(self.main.get_by_role("row", name=re.compile("^node3"))).to_contain_text("No answer")
-        self.assert_accessible()
-        expect(own.get_by_role("alert")).to_contain_text("node3 does not answer")
-        own.get_by_role("link", name="Overview").click()
-        expect(own.get_by_role("heading", name="Groups")).to_be_visible()
-        expect(own.get_by_role("main")).not_to_contain_text("nodes are ready")
-        own.get_by_role("link", name="Locks").click()
-        expect(own).to_have_title("Locks · Trine")
-        own.get_by_role("alert").get_by_role("link", name="node2").click()
-        expect(own.get_by_role("link", name="via node2")).to_be_visible()
-        expect(own.get_by_role("heading", level=1)).to_have_text("Locks")

@@ -25,6 +25,9 @@ class Tokens(Browsing):
         expect(self.main.get_by_role("link", name="Dead 1")).to_be_visible()
         for address, text in [
             ("queues/mail?state=dead", "queue:take mail"),
+            ("queues/mail?state=finished", "viewer may not see these jobs"),
+            ("queues/mail?find=secret", "viewer may not see these messages"),
+            ("nodes/node2", "viewer may not see events"),
             (f"queues/mail/{job}", "viewer may not see bodies"),
             ("locks", "migration"),
             ("cache/price", "Main memory"),
@@ -33,7 +36,7 @@ class Tokens(Browsing):
             self.open(address)
             expect(self.main).to_contain_text(text)
             expect(self.page.get_by_label("Loading")).to_have_count(0)
-            expect(self.main.get_by_role("button")).to_have_count(0)
+            expect(self.main.locator("button, input[type=checkbox]")).to_have_count(0)
             expect(self.main).not_to_contain_text("a secret body")
         self.page.get_by_role("button", name="Sign out viewer").click()
         expect(self.page.get_by_label("Access token")).to_be_visible()

@@ -1,0 +1,119 @@
+"""From the overview to the cause and the start of an incident, and the past in the charts. The last test kills a node."""
+
+import os
+import re
+import signal
+import time
+
+from browsing import MARKUP, URLS, Browsing
+from playwright.sync_api import Locator, Route, expect
+
+SINCE = r"since \d\d:\d\d \("
+
+
+class Incidents(Browsing):
+    def incident(self, kind: str, name: str) -> Locator:
+        row = self.main.locator(".incidents").get_by_role("link", name=re.compile(f"^{kind} {re.escape(name)} ", re.IGNORECASE))
+        expect(row).to_contain_text(re.compile(SINCE))
+        return row
+
+    def test_a_failing_dependency(self) -> None:
+        self.fail_all("hooks", [f"{MARKUP} for hook {number}" for number in range(8)], delay_ms=600_000)
+        self.open("")
+        expect(self.main.get_by_label("Health")).to_contain_text("jobs fail in")
+        row = self.incident("Failing", "hooks")
+        expect(row).to_contain_text(MARKUP)
+        expect(self.main).not_to_contain_text("trine queue")
+        self.assert_sound()
+        row.click()
+        expect(self.main).to_contain_text(re.compile(f"Most attempts fail, {SINCE}"))
+        expect(self.main.locator(".reasons a")).to_contain_text([re.compile(r"^8<img.* for hook \*")])
+        self.assert_sound()
+        self.main.get_by_role("navigation", name="Breadcrumbs").get_by_role("link").click()
+        expect(self.rows("Queues").filter(has_text="hooks")).to_contain_text("failing")
+
+    def test_a_poison_job(self) -> None:
+        job = self.node("queue/send", queue="images", body={"text": "a broken file"})["id"]
+        for _ in range(6):
+            self.node("queue/nack", queue="images", receipt=self.node.take("images")["receipt"], reason=MARKUP, delay_ms=0)
+        self.open("queues/images")
+        expect(self.main).to_contain_text(f"Message {job} fails again and again.")
+        self.open("")
+        self.incident("Looping", "images").click()
+        expect(self.main.locator("pre")).to_have_text("a broken file")
+        expect(self.main).to_contain_text(MARKUP)
+        self.assert_sound()
+
+    def test_a_paused_queue(self) -> None:
+        self.node("queue/set-flow", queue="<b>index", flow="paused")
+        self.open("")
+        self.incident("Paused", "<b>index").click()
+        expect(self.main).to_contain_text(re.compile(f"It has been paused {SINCE}"))
+
+    def test_a_stuck_lock(self) -> None:
+        self.node("lock/acquire", lock="ledger", client="<b>migration", lease_ms=600_000, note=MARKUP)
+        waiting = self.wait_for_lock("ledger", "checkout")
+        self.open("")
+        row = self.incident("Lock", "ledger")
+        expect(row).to_contain_text(f"Held by <b>migration ({MARKUP}), with 1 client in line")
+        row.click()
+        self.button("Force-release").click()
+        expect(self.dialog).to_contain_text("<b>migration, with token")
+        self.assert_sound()
+        self.confirm("takes the lock from <b>migration", "Force-release")
+        waiting.join()
+
+    def test_the_charts_have_the_traffic_from_before_the_page_opened(self) -> None:
+        self.node("queue/send-batch", queue="burst", messages=[{"body": {"text": "m"}}] * 250)
+        for address, title in [("", "Messages"), ("queues/burst", "Traffic")]:
+            self.open(address)
+            chart = self.main.locator(".card", has=self.page.get_by_role("heading", name=title, exact=True))
+            expect(chart.locator(".ticks span").first).to_have_text(re.compile(r"^\d\d+$"))
+            expect(chart.locator(".times span").first).to_have_text(re.compile(r"^\d\d:\d\d$"))
+
+    def test_an_hour_is_shown_with_its_marks_and_only_its_end_is_asked_for_again(self) -> None:
+        now_ms = int(time.time()) * 1_000
+        counts = dict.fromkeys(["sent", "acknowledged", "failed", "queue", "lock"], 0) | {"cache": 20, "found": 15, "missing": 5}
+        samples = [counts | {"at_ms": at_ms} for at_ms in range(now_ms - 3_500_000, now_ms, 5_000)]
+        events = [{"at_ms": now_ms - 1_200_000, "kind": "election", "node": "node2", "sentence": "node2 leads group 1 in term 7"}]
+
+        def timeline(route: Route) -> None:
+            since_ms = (route.request.post_data_json or {})["since_ms"]
+            route.fulfill(json={"every_ms": 5_000, "samples": [it for it in samples if it["at_ms"] >= since_ms], "events": events})
+
+        self.page.route("**/v1/cluster/timeline", timeline)
+        self.open("cache")
+        expect(self.main.locator(".legend div", has_text="%")).to_contain_text("75 %")
+        again = self.page.wait_for_event("response", lambda response: response.url.endswith("/timeline"))
+        self.assertLess(len(again.json()["samples"]), 10)
+        expect(self.main.get_by_role("link", name="1 h")).to_have_attribute("aria-current", "true")
+        expect(self.main.locator(".mark")).to_contain_text(["node2 leads group 1"] * 2)
+        self.assert_sound()
+        self.main.get_by_role("link", name="5 min").click()
+        expect(self.main.locator(".mark")).to_have_count(0)
+        self.open("")
+        expect(self.main.locator(".legend div", has_text="Cache").locator("dd")).to_have_text("4")
+
+    def test_zz_a_node_dies_while_the_page_is_open(self) -> None:
+        own = self.page.context.new_page()
+        own.goto(f"{URLS[2]}/console/#/locks")
+        self.open("")
+        expect(own.get_by_role("link", name="3 of 3 nodes")).to_be_visible()
+        expect(self.main).to_contain_text("All 3 nodes are ready")
+        os.kill(int(os.environ["TRINE_NODE3_PID"]), signal.SIGKILL)
+        expect(self.main.get_by_label("Health")).to_contain_text("node3 does not answer. Start the node.")
+        expect(self.main.get_by_role("row", name=re.compile("^node3"))).to_contain_text("No answer")
+        self.assert_accessible()
+        self.incident("Node away", "node3").click()
+        expect(self.main).to_contain_text(re.compile(f"It has been away {SINCE}"))
+        expect(self.rows("Events")).to_contain_text(["does not reach node3"])
+        self.assert_sound()
+        expect(own.get_by_role("alert")).to_contain_text("node3 does not answer")
+        own.get_by_role("link", name="Overview").click()
+        expect(own.get_by_role("heading", name="Groups")).to_be_visible()
+        expect(own.get_by_role("main")).not_to_contain_text("nodes are ready")
+        own.get_by_role("link", name="Locks").click()
+        expect(own).to_have_title("Locks · Trine")
+        own.get_by_role("alert").get_by_role("link", name="node2").click()
+        expect(own.get_by_role("link", name="via node2")).to_be_visible()
+        expect(own.get_by_role("heading", level=1)).to_have_text("Locks")
