@@ -8,6 +8,7 @@ from unittest.mock import patch
 
 import trine
 from trine import errors, wire
+from trine.cache import Cache
 from trine.client import Client, Settings
 
 from .cluster import until
@@ -43,6 +44,15 @@ class Routes(unittest.IsolatedAsyncioTestCase):
         self.addAsyncCleanup(client.close)
         await client.start()
         return client
+
+    async def test_a_watch_leaves_its_only_endpoint_for_a_node_that_it_has_heard_of(self) -> None:
+        def cut_off(_: Asked) -> object:
+            raise errors.BusLeaseLapsed("not now")
+
+        got = wire.Got(b"v", wire.Version(1, 0), "E", "LocalCache")
+        given, other = await self.node("node1", 11, cut_off), await self.node("node2", 22, lambda _: wire.KeyWatched(got))
+        lists(given, "node1", node1=(given.address, 11), node2=(other.address, 22))
+        self.assertEqual(await Cache(await self.client(given)).changed("k", None, wait=2), got)
 
     async def test_a_stranger_at_an_advertised_address_gets_no_request(self) -> None:
         for leader in ("node1", "node2"):

@@ -173,6 +173,16 @@ impl Routes {
         }
     }
 
+    /// The next of all nodes that is not gone, whether or not the program has named it.
+    pub(super) fn next_node(&self, endpoint: &Arc<Endpoint>) -> Arc<Endpoint> {
+        let members = self.members.lock();
+        let others = members.values().map(|member| &member.endpoint).filter(|other| !self.is_configured(other));
+        let mut nodes = Vec::from_iter(self.configured.iter().chain(others));
+        let next = nodes.iter().position(|node| Arc::ptr_eq(node, endpoint)).map_or(0, |place| place + 1);
+        nodes.rotate_left(next);
+        nodes.into_iter().find(|node| !node.is_gone()).unwrap_or(endpoint).clone()
+    }
+
     fn next_stand_in(&self) -> Option<Arc<Endpoint>> {
         let members = self.members.lock();
         let others = members.values().map(|member| &member.endpoint).filter(|other| !self.is_configured(other));

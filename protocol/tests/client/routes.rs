@@ -130,6 +130,19 @@ async fn a_watch_leaves_a_node_that_is_cut_off_from_the_others() {
 }
 
 #[tokio::test]
+async fn a_watch_leaves_its_only_endpoint_for_a_node_that_it_has_heard_of() {
+    let mut other = Server::start(Manner { is: ("node2", 22), ..Manner::default() }).await;
+    let lists = vec![("node2", other.address.clone(), 22)];
+    let mut given = Server::start(Manner { is: ("node1", 11), lists, ..Manner::default() }).await;
+    let client = Client::connect(config(&[&given])).await.unwrap();
+    let (result, ()) = tokio::join!(client.changed("k", None), async {
+        given.next().await.fail(ErrorCode::BusLeaseLapsed);
+        other.next().await.fail(ErrorCode::Forbidden);
+    });
+    assert_eq!(result.unwrap_err().code, ErrorCode::Forbidden);
+}
+
+#[tokio::test]
 async fn nodes_that_each_name_the_other_do_not_spin() {
     let mut first = Server::start(Manner::default()).await;
     let mut second = Server::start(Manner::default()).await;

@@ -256,7 +256,10 @@ class Call:
         if is_of_endpoint(failure) or (isinstance(error, BusLeaseLapsed) and (self.roams or not self.cache)):
             routes.forget(self.group, target)
             self.client.refresh_members()
-            if self.cache:
+            if type(self.request) is wire.WatchKey:
+                # A watch has no deadline that would end its stay at a node that is cut off.
+                self.cache, self.roams = routes.next_node(target), True
+            elif self.cache:
                 moved = routes.moved(target) if target is self.client.cache else None
                 # With `cache_any`, a node that is only down must not keep the request from the next endpoint.
                 if moved and not (self.roams and moved.is_gone):

@@ -326,6 +326,12 @@ class Routes:
         self._asked = now
         return True
 
+    def next_node(self, endpoint: Endpoint) -> Endpoint:
+        """The next of all nodes that is not gone, whether or not the program has named it."""
+        nodes = list(dict.fromkeys((*self.configured, *self.members.values())))
+        at = nodes.index(endpoint) + 1 if endpoint in nodes else 0
+        return next((other for other in nodes[at:] + nodes[:at] if not other.is_gone), endpoint)
+
     def after(self, endpoint: Endpoint) -> Endpoint:
         """The next of the configured endpoints that is not gone. If all are, another node of the cluster, or each in its turn."""
         at = self.configured.index(endpoint) + 1 if endpoint in self.configured else 0

@@ -343,6 +343,10 @@ impl<'a> Call<'a> {
             let moved = moved.filter(|_| Arc::ptr_eq(target, self.chosen));
             match (failure, self.group, &mut self.cache) {
                 (_, _, Some(cache)) if moved.is_some() => *cache = moved.unwrap_or_else(|| target.clone()),
+                // A watch has no deadline that would end its stay at a node that is cut off.
+                (_, _, Some(cache)) if matches!(self.request, Request::WatchKey(_)) => {
+                    *cache = routes.next_node(target)
+                }
                 (_, _, Some(cache)) if self.cache_any => {
                     let place = endpoints.iter().position(|endpoint| Arc::ptr_eq(endpoint, cache));
                     *cache = endpoints[place.map_or(0, |place| (place + 1) % endpoints.len())].clone();
