@@ -290,12 +290,12 @@ groups:
           summary: "More than 10 % of the deliveries of group {{ $labels.group }} are repeated"
           description: "Consumers die, are slower than their visibility timeout, or cannot digest a message. A policy with max_deliveries takes it out of their way."
       - alert: TrineQueueFailing
-        expr: 'sum by (queue) (rate(trine_per_queue_failed_total[5m])) / (sum by (queue) (rate(trine_per_queue_delivered_total[5m])) > 0) > 0.5'
+        expr: 'sum by (queue) (rate(trine_per_queue_failed_total[5m])) / (sum by (queue) (rate(trine_per_queue_delivered_total[5m])) > 0) > 0.5 or max by (queue) (last_over_time(trine_per_queue_failing[1m])) > 0 and max by (queue) (last_over_time(trine_per_queue_retrying[1m])) > 0'
         for: 5m
         labels: { severity: warning }
         annotations:
           summary: "More than half of the deliveries of queue {{ $labels.queue }} fail"
-          description: "Its consumers nack them, or are slower than the visibility timeout. The history of its delayed and dead messages has the reasons."
+          description: "Its consumers nack them, or are slower than the visibility timeout. `trine queue causes --state retrying` has the reasons."
       - alert: TrineQueueDead
         expr: 'max by (group, queue) (last_over_time(trine_per_queue_messages{state="dead"}[1m])) > 0 or on (group) max by (group) (trine_queue_dead) > 0'
         for: 10m

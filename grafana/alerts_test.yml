@@ -1104,7 +1104,26 @@ tests:
           - exp_labels: { queue: "mail", severity: "warning" }
             exp_annotations:
               summary: "More than half of the deliveries of queue mail fail"
-              description: "Its consumers nack them, or are slower than the visibility timeout. The history of its delayed and dead messages has the reasons."
+              description: "Its consumers nack them, or are slower than the visibility timeout. `trine queue causes --state retrying` has the reasons."
+  - name: TrineQueueFailing lasts while all jobs back off
+    interval: 15s
+    input_series:
+      - series: 'trine_per_queue_failing{node="node1",group="0",queue="mail"}'
+        values: "1x80"
+      - series: 'trine_per_queue_retrying{node="node1",group="0",queue="mail"}'
+        values: "200x80"
+      - series: 'trine_per_queue_failing{node="node1",group="0",queue="calm"}'
+        values: "0x80"
+      - series: 'trine_per_queue_retrying{node="node1",group="0",queue="calm"}'
+        values: "3x80"
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: TrineQueueFailing
+        exp_alerts:
+          - exp_labels: { queue: "mail", severity: "warning" }
+            exp_annotations:
+              summary: "More than half of the deliveries of queue mail fail"
+              description: "Its consumers nack them, or are slower than the visibility timeout. `trine queue causes --state retrying` has the reasons."
   - name: TrineQueueFailing is quiet next to its threshold
     interval: 15s
     input_series:

@@ -344,6 +344,8 @@ commands! {
         0x0243 CancelMove: queue -> MoveCancelled, InSession, level 3;
         0x0244 SettleMove: queue -> MoveSettled, InSession, level 3;
         0x0247 RecordMove: queue -> MoveRecorded, InSession, level 4;
+        0x0248 StartMoveByCause: queue -> MoveByCauseStarted, InSession, level 4;
+        0x0236 ChangeMessages: queue -> MessagesChanged, InSession, level 4;
     }
     // The same for locks.
     Lock by Log {
@@ -355,6 +357,7 @@ commands! {
         0x030d Unfence: lock -> Unfenced, InSession, level 3;
         0x030e UnfencePrefix: lock -> PrefixUnfenced, InSession, level 3;
         0x0310 HoldAtLeast: lock -> HeldAtLeast, InSession, level 4;
+        0x0311 ForceReleaseSeen: lock -> SeenReleased, InSession, level 4;
     }
     // In the log, with a hand-written entry or answer:
     // it waits, has a body, gives its client something, or spans services.
@@ -387,6 +390,8 @@ commands! {
         0x0231 CountDead: queue -> DeadCounted, Freely, level 3;
         0x0232 FindDead: queue -> DeadFound, Freely, level 3;
         0x0234 ListConsumers: queue -> Consumers, Freely, level 3;
+        0x0235 SearchMessages: queue -> MessagesFound, Freely, level 4;
+        0x0237 ShowHistory: queue -> QueueHistory, Freely, level 4;
         0x0245 ListSources: queue -> Sources, Freely, level 3;
         0x0246 PeekMove: queue -> MovePage, Freely, level 4;
         0x0304 Inspect: lock -> Inspected, Freely, level 1;
@@ -434,6 +439,7 @@ commands! {
         0x010b Examine: cluster -> Examined, Freely, level 1;
         0x010c NoteBackup: cluster -> BackupNoted, Freely, level 1;
         0x010d HoldMoves: cluster -> MovesHeld, Freely, level 1;
+        0x010e ShowTimeline: cluster -> Timeline, Freely, level 1;
     }
     Connection by Connection {
         0x0211 Subscribe: queue -> Subscribed, Never, level 1;

@@ -5,6 +5,8 @@
 
 pub mod build;
 pub mod cache;
+#[doc(hidden)]
+pub mod cause;
 #[cfg(feature = "client")]
 pub mod client;
 pub mod cluster;

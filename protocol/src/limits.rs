@@ -68,6 +68,11 @@ limits! {
     QUEUES_RANKED_MAX: usize = 8_192, "Queues that one request for a ranking looks at. Its answer names the next one.";
     MESSAGES_EXAMINED_MAX: usize = 10_000, "Messages that one request looks at to count or find dead messages, or to list consumers.";
     DEAD_GROUPS_MAX: usize = 100, "Groups in one count of dead messages.";
+    SEARCH_LOOKS_MAX: usize = 1_024, "Messages that one request of a search looks at. Its answer says where to go on.";
+    HISTORIES_MAX: usize = 1_000, "Queues of a group that surely keep their history: those that were used last. Twice as many may.";
+    FINISHED_MAX: usize = 100, "Finished jobs in the history of a queue; the oldest are dropped.";
+    TASKS_MAX: usize = 64, "Tasks with figures of their own in the history of a queue; further ones count together.";
+    TRAFFIC_SAMPLE_MS: u64 = 10_000, "Milliseconds of one sample in the history of a queue.";
     CONSUMERS_LISTED_MAX: usize = 1_000, "Consumers in one answer to a listing.";
     CAUSES_MAX: usize = 16, "Causes in one explanation of a queue.";
     UNIQUE_KEY_BYTES_MAX: usize = 256, "Bytes of a job's unique key; above it `TooLarge`.";

@@ -6,12 +6,15 @@ use clap::Subcommand;
 
 use super::status::{self, StatusArgs};
 use crate::admin::cluster::Wait;
+use crate::terminal::client::ClientArgs;
 use crate::terminal::{Exit, Failure};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum ClusterCommand {
     /// Shows the state of every node and group; the same as `trine status`.
     Status(StatusArgs),
+    /// Shows the traffic of the last hour by the minute, and the last elections and restarts.
+    Timeline(ClientArgs),
     /// Adds a node that runs with --join. It gets a copy of the data but does not vote yet.
     Add {
         /// Client address of the new node, as HOST:PORT.
@@ -76,6 +79,7 @@ impl ClusterCommand {
     pub(super) async fn run(self) -> Result<Exit, Failure> {
         match self {
             Self::Status(args) => status::run(args).await,
+            Self::Timeline(client) => super::timeline::run(&client).await,
             Self::Add { address, promote, wait } => wait.add(&address, promote).await,
             Self::Promote { node, wait } => wait.promote(&node).await,
             Self::Remove { node, force, wait } => wait.remove(&node, force).await,

@@ -8,10 +8,11 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 
 /// Words that people try, and the subcommands that do this. Each counts where it exists.
 const MEANT: &[(&[&str], &[&str])] = &[
-    (&["retry", "requeue", "replay", "revive"], &["redrive"]),
+    (&["requeue", "replay", "revive"], &["retry"]),
+    (&["find", "grep"], &["search"]),
     (&["send", "enqueue", "publish", "submit", "put", "add"], &["push"]),
     (&["receive", "dequeue", "consume", "pop", "get", "take"], &["pull"]),
-    (&["dead", "dlq", "failed"], &["peek --state dead"]),
+    (&["dead", "dlq", "failed"], &["causes"]),
     (&["resume", "unpause"], &["resume", "pause --off"]),
     (&["reject"], &["nack --reject"]),
     (&["clear", "flush", "empty"], &["purge", "delete-prefix"]),

@@ -19,6 +19,7 @@ mod lock;
 mod queue;
 mod schedule;
 mod status;
+mod timeline;
 
 use std::ffi::OsString;
 use std::path::PathBuf;

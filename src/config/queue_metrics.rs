@@ -4,7 +4,7 @@ use trine_protocol::placement::partition;
 
 use super::prefix;
 
-/// Twelve series each, so the three groups of a default cluster have 7,200 at most.
+/// Fourteen series each, so the three groups of a default cluster have 8,400 at most.
 const QUEUES_DEFAULT: u32 = 200;
 /// A leader copies these queues once a second, and a scrape has a kilobyte for each.
 const QUEUES_MAX: i64 = 10_000;

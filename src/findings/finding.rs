@@ -45,6 +45,7 @@ pub(crate) enum Check {
     Backup,
     DeadMessages,
     OldMessages,
+    Failures,
     Measurements,
     Queues,
 }

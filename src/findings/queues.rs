@@ -1,12 +1,15 @@
-//! The rules on messages: dead ones, and ready ones that nobody takes.
+//! The rules on messages: dead ones, ready ones that nobody takes, and attempts that fail.
 //!
 //! The queues are listed with the client's own rights, so a finding names only what that client may look at. A listing
 //! works at every feature level, and only a page of it is in memory at a time.
 
 use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 
+use trine_protocol::cause::cause_of;
 use trine_protocol::operations::Call;
 use trine_protocol::queue::{Flow, ListQueues, QueueLine};
+use trine_protocol::words::counted;
 use trine_protocol::{Error, ErrorCode};
 
 use crate::paging;
@@ -21,56 +24,145 @@ use super::{Answers, Check, Finding};
 pub(crate) const AGE_MS_DEFAULT: u64 = 15 * 60_000;
 /// Queues that one finding names.
 const NAMED_MAX: usize = 3;
+/// Queues that a survey keeps of each kind of trouble.
+const TROUBLES_MAX: usize = 10;
+/// Dead-letter queues that a survey knows as such.
+const TARGETS_MAX: usize = 10_000;
 
-/// The queues with the highest figures, and the number of all that were added.
-#[derive(Default)]
-struct Worst {
-    named: Vec<(Reverse<u64>, String)>,
-    count: usize,
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum TroubleKind {
+    Failing,
+    Looping,
+    Paused,
+    Old,
+    Dead,
+    /// The queue is the dead-letter queue of another, and has messages.
+    DeadLetters,
 }
 
-impl Worst {
-    fn add(&mut self, figure: u64, line: &QueueLine, shown: &str) {
+/// What is wrong in one queue.
+#[derive(Clone, Debug)]
+pub(crate) struct Trouble {
+    pub(crate) kind: TroubleKind,
+    pub(crate) queue: String,
+    /// The messages that it concerns, or the attempts of the one that loops.
+    pub(crate) count: u64,
+    /// For how long it has lasted; for dead messages, the time since the last death.
+    pub(crate) for_ms: Option<u64>,
+    /// The message that loops.
+    pub(crate) id: Option<u64>,
+    pub(crate) sentence: String,
+    /// A few words for a finding. They have causes in place of reasons, because a finding may go into a support bundle.
+    brief: String,
+}
+
+/// One look at all queues.
+#[derive(Debug, Default)]
+pub(crate) struct Survey {
+    pub(crate) queues: usize,
+    /// The messages in dead-letter queues that are not dead themselves.
+    pub(crate) dead_letters: u64,
+    pub(crate) findings: Vec<Finding>,
+    /// The worst of each kind, and the number of all.
+    worst: BTreeMap<TroubleKind, (Vec<Trouble>, usize)>,
+    targets: BTreeSet<String>,
+}
+
+impl Survey {
+    pub(crate) fn troubles(&self) -> Vec<&Trouble> {
+        self.worst.values().flat_map(|(troubles, _)| troubles).collect()
+    }
+
+    fn look(&mut self, line: &QueueLine, age_ms: u64) {
+        self.queues += 1;
+        let health = line.health.as_deref().cloned().unwrap_or_default();
         let paused = if line.flow == Flow::Paused { ", paused" } else { "" };
-        self.count += 1;
-        self.named.push((Reverse(figure), format!("'{}' ({shown}{paused})", escaped(&line.queue))));
-        self.named.sort();
-        self.named.truncate(NAMED_MAX);
+        let letters = if self.targets.contains(&line.queue) { line.ready + line.delayed + line.in_flight } else { 0 };
+        self.dead_letters += letters;
+        if !health.dead_to.is_empty() && self.targets.len() < TARGETS_MAX {
+            self.targets.insert(health.dead_to);
+        }
+        let mut add = |kind, count, for_ms, sentence, brief: String| {
+            let id = health.looping.as_ref().filter(|_| kind == TroubleKind::Looping).map(|looping| looping.id);
+            let (troubles, all) = self.worst.entry(kind).or_default();
+            troubles.push(Trouble {
+                kind,
+                queue: line.queue.clone(),
+                count,
+                for_ms,
+                id,
+                sentence,
+                brief: brief + paused,
+            });
+            troubles.sort_by_key(|it| Reverse(if kind == TroubleKind::Old { it.for_ms } else { Some(it.count) }));
+            troubles.truncate(TROUBLES_MAX);
+            *all += 1;
+        };
+        let messages_are = |count| counted(count, "message is", "messages are");
+        if let Some(failing) = &health.failing {
+            let brief = format!("since {} ago: {}", span(failing.for_ms), cause_of(&failing.reason));
+            add(TroubleKind::Failing, health.retrying, Some(failing.for_ms), failing.to_string(), brief);
+        }
+        if let Some(looping) = &health.looping {
+            let brief = format!("message {}, {} times: {}", looping.id, looping.attempts, cause_of(&looping.reason));
+            add(TroubleKind::Looping, looping.attempts.into(), Some(looping.for_ms), looping.to_string(), brief);
+        }
+        if line.flow == Flow::Paused {
+            let sentence = format!("it is paused, and {} ready", messages_are(line.ready));
+            add(TroubleKind::Paused, line.ready, health.paused_ms, sentence, String::new());
+        }
+        if line.dead > 0 {
+            let sentence = format!("{} dead", messages_are(line.dead));
+            add(TroubleKind::Dead, line.dead, health.died_ms, sentence, line.dead.to_string());
+        }
+        if letters > 0 {
+            let letters_text = counted(letters, "dead letter", "dead letters");
+            add(TroubleKind::DeadLetters, letters, None, format!("it has {letters_text}"), letters_text);
+        } else if line.oldest_ready_ms > age_ms {
+            let age = span(line.oldest_ready_ms);
+            let sentence = format!("{} ready, the oldest for {age}", messages_are(line.ready));
+            add(TroubleKind::Old, line.ready, Some(line.oldest_ready_ms), sentence, age);
+        }
     }
 
-    fn finding(self, check: Check, start: &str, advice: &str) -> Option<Finding> {
-        let rest = if self.count > NAMED_MAX { format!(" and {} more", self.count - NAMED_MAX) } else { String::new() };
-        let named = self.named.into_iter().map(|(_, name)| name).collect::<Vec<_>>().join(", ");
-        (self.count > 0).then(|| check.finds(Warning, format!("{start} {named}{rest}"), advice))
+    fn judge(&mut self, kind: TroubleKind, check: Check, start: &str, advice: &str) {
+        let Some((troubles, all)) = self.worst.get(&kind) else { return };
+        let name = |trouble: &Trouble| escaped(&format!("'{}' ({})", trouble.queue, trouble.brief)).into_owned();
+        let named = Vec::from_iter(troubles.iter().take(NAMED_MAX).map(name)).join(", ");
+        let rest = if *all > NAMED_MAX { format!(" and {} more", all - NAMED_MAX) } else { String::new() };
+        self.findings.push(check.finds(Warning, format!("{start} {named}{rest}"), advice));
     }
 }
 
-/// Looks at the queues of each group that has a leader. Returns their number, and the findings.
-pub(crate) async fn examine(node: &dyn Call, answers: &Answers, age_ms: u64) -> (usize, Vec<Finding>) {
-    let (mut seen, mut dead, mut old) = (0, Worst::default(), Worst::default());
-    let mut look = |line: QueueLine| {
-        seen += 1;
-        if line.dead > 0 {
-            dead.add(line.dead, &line, &line.dead.to_string());
-        }
-        if line.oldest_ready_ms > age_ms {
-            old.add(line.oldest_ready_ms, &line, &span(line.oldest_ready_ms));
-        }
-    };
-    let failure = each_queue(node, &leaders(answers), &mut look).await.err();
-    let redrive = "see why with `trine queue peek QUEUE --state dead`, and then redrive or purge them";
+/// Looks at the queues of each group that has a leader.
+pub(crate) async fn examine(node: &dyn Call, answers: &Answers, age_ms: u64) -> Survey {
+    let (mut survey, leaders) = (Survey::default(), leaders(answers));
+    let mut failure = each_queue(node, &leaders, &mut |line| survey.look(&line, age_ms)).await.err();
+    if !survey.targets.is_empty() {
+        // A dead-letter queue may come before the queue that names it.
+        survey = Survey { targets: survey.targets, ..Survey::default() };
+        failure = each_queue(node, &leaders, &mut |line| survey.look(&line, age_ms)).await.err();
+    }
+    let causes = "see why with `trine queue causes QUEUE --state retrying` and `trine queue explain QUEUE`";
+    survey.judge(TroubleKind::Failing, Check::Failures, "most attempts fail in", causes);
+    let limit = "cancel the message, or give its queue a limit with `trine queue set QUEUE --max-deliveries`";
+    survey.judge(TroubleKind::Looping, Check::Failures, "a message fails again and again in", limit);
+    let redrive = "see why with `trine queue causes QUEUE`, and then retry or remove them";
+    survey.judge(TroubleKind::Dead, Check::DeadMessages, "dead messages lie in", redrive);
+    let back =
+        "see why with `trine queue causes QUEUE --state ready`, and send them back with `trine queue move QUEUE`";
+    survey.judge(TroubleKind::DeadLetters, Check::DeadMessages, "dead messages have moved to", back);
     let explain = "see why with `trine queue explain QUEUE`: most often consumers are gone or too few";
-    let mut found = Vec::from_iter(dead.finding(Check::DeadMessages, "dead messages lie in", redrive));
-    found.extend(old.finding(Check::OldMessages, "old messages wait in", explain));
+    survey.judge(TroubleKind::Old, Check::OldMessages, "old messages wait in", explain);
     if let Some(error) = failure {
         let advice = match error.code {
             ErrorCode::Forbidden => "ask with the grant `queue:look *`",
             _ => "ask again when every group has a leader",
         };
         let text = format!("dead and old messages may be missed: {}", error.message);
-        found.push(Check::Queues.finds(Unchecked, text, advice));
+        survey.findings.push(Check::Queues.finds(Unchecked, text, advice));
     }
-    (seen, found)
+    survey
 }
 
 /// Ends at the first error, because each further group might take a whole deadline too.

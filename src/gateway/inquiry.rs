@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use trine_protocol::cache::Explained;
-use trine_protocol::cluster::{HoldMoves, NodeStatus, NoteBackup};
+use trine_protocol::cluster::{ClusterEvent, HoldMoves, NodeStatus, NoteBackup};
 use trine_protocol::needs::{Action, Need};
 
 use super::vitals::Vitals;
@@ -24,6 +24,8 @@ pub enum Question {
     Note(NoteBackup),
     /// The status, after the node has paused its moves.
     Hold(HoldMoves),
+    /// The status, and the node's samples from this time on. From version 0.3.0.
+    Timeline(u64),
 }
 
 impl Question {
@@ -31,7 +33,7 @@ impl Question {
     pub fn needs(&self) -> Vec<Need<'_>> {
         match self {
             Self::Status => Vec::new(),
-            Self::Activity => vec![Need::Somewhere(Action::NodeMetrics)],
+            Self::Activity | Self::Timeline(_) => vec![Need::Somewhere(Action::NodeMetrics)],
             Self::Line(key) => vec![Need::On(Action::CacheLook, key)],
             Self::Note(_) | Self::Hold(_) => vec![Need::Somewhere(Action::ClusterBackup)],
         }
@@ -59,6 +61,9 @@ pub struct Report {
     /// Where the node is in the life of a pod.
     #[serde(default)]
     pub pod: PodState,
+    /// Present for [`Question::Timeline`].
+    #[serde(default)]
+    pub timeline: Option<NodeTimeline>,
 }
 
 /// The stages in the life of a pod of a StatefulSet.
@@ -77,7 +82,7 @@ pub enum PodState {
 
 impl From<NodeStatus> for Report {
     fn from(status: NodeStatus) -> Self {
-        Self { status, activity: None, line: None, pod: PodState::Running }
+        Self { status, activity: None, line: None, pod: PodState::Running, timeline: None }
     }
 }
 
@@ -107,6 +112,30 @@ pub struct GroupCounts {
     pub acknowledged: u64,
     /// Deliveries that were returned or timed out.
     pub failed: u64,
+}
+
+/// What one node remembers of the last hour.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct NodeTimeline {
+    /// Oldest first.
+    pub samples: Vec<NodeSample>,
+    /// What this node has noticed, oldest first.
+    pub events: Vec<ClusterEvent>,
+}
+
+/// What one node has done in one period.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct NodeSample {
+    /// The end of the period, in milliseconds since 1970.
+    pub at_ms: u64,
+    /// For each replica: its group, whether it leads, and its sent, acknowledged and failed messages.
+    pub groups: Vec<(u32, bool, [u64; 3])>,
+    /// Requests to queues, locks and the cache.
+    pub requests: [u64; 3],
+    /// Reads of the cache that have found a value, and those that have not.
+    pub reads: [u64; 2],
+    /// The requests that only wait for the log, in each bucket of latency.
+    pub writes: Vec<u64>,
 }
 
 /// What a client may do.

@@ -17,6 +17,10 @@ const SERIES: &[Series] = &[
     ("trine_per_queue_messages", ",state=\"delayed\"", |line, _| line.delayed as f64),
     ("trine_per_queue_messages", ",state=\"in_flight\"", |line, _| line.in_flight as f64),
     ("trine_per_queue_messages", ",state=\"dead\"", |line, _| line.dead as f64),
+    ("trine_per_queue_retrying", "", |line, _| line.retrying() as f64),
+    ("trine_per_queue_failing", "", |line, _| {
+        u8::from(line.health.as_ref().is_some_and(|it| it.failing.is_some())).into()
+    }),
     ("trine_per_queue_bytes", "", |line, _| line.bytes as f64),
     ("trine_per_queue_oldest_ready_seconds", "", |line, _| line.oldest_ready_ms as f64 / 1_000.0),
     ("trine_per_queue_paused", "", |line, _| u8::from(line.flow == Flow::Paused).into()),

@@ -166,6 +166,8 @@ table! {
     // Single queues, on the leader of their group.
     "trine_queues_without_metrics" Gauge "queues" ["group"] "Queues that --queue-metrics names and --queue-metrics-max leaves out; 0 if this node does not lead.";
     "trine_per_queue_messages" Gauge "messages" ["group", "queue", "partition", "state"] "Messages of the queue by their state: ready, delayed, in_flight, dead.";
+    "trine_per_queue_retrying" Gauge "messages" ["group", "queue", "partition"] "Delayed messages of the queue that back off after a failed attempt.";
+    "trine_per_queue_failing" Gauge "boolean" ["group", "queue", "partition"] "1 if more than half of the queue's last 64 attempts have failed, and messages retry or failures go on.";
     "trine_per_queue_bytes" Gauge "bytes" ["group", "queue", "partition"] "Bytes of the bodies of the queue's messages.";
     "trine_per_queue_oldest_ready_seconds" Gauge "seconds" ["group", "queue", "partition"] "Age of the queue's oldest ready message, in log time; 0 if none is ready.";
     "trine_per_queue_paused" Gauge "boolean" ["group", "queue", "partition"] "1 if the queue is paused.";

@@ -1,4 +1,4 @@
-//! Gathers this node's [`Vitals`], and keeps the note of the last backup.
+//! Gathers this node's [`Vitals`], and keeps its timeline and the note of the last backup.
 //!
 //! # Invariants
 //! - An examination touches no file, so a node whose disk hangs still answers.
@@ -25,6 +25,7 @@ use crate::{clock, metrics};
 
 use super::budget::Budget;
 use super::process;
+use super::timeline::Recorder;
 
 /// A backup is overdue after two intervals and this time, so that one failed or slow backup alerts nobody.
 const BACKUP_GRACE_MS: u64 = 600_000;
@@ -57,6 +58,7 @@ pub(super) struct Examiner {
     arrivals: Arrivals,
     outbox: Outbox,
     machine: Mutex<Machine>,
+    pub(super) recorder: Mutex<Recorder>,
     last_backup: Mutex<Option<LastBackup>>,
     /// Held while a note is written, so that a hanging disk takes only one thread.
     writing: Arc<tokio::sync::Mutex<()>>,

@@ -45,6 +45,7 @@ mod security;
 mod standing;
 mod start;
 mod systemd;
+mod timeline;
 
 pub(crate) use ephemeral::EphemeralNode;
 pub use error::ServeError;

@@ -24,7 +24,7 @@ use super::roster_task;
 /// Timeout for the answers of the other nodes, so that a hanging node does not delay the rest.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
 /// Concurrent surveys about keys. Each opens a connection to every node; one more is refused with `Overloaded`.
-/// The note or the hold of a backup counts as one, and waits for its turn.
+/// A timeline, and the note or the hold of a backup, counts as one, and waits for its turn.
 const KEY_SURVEYS_MAX: usize = 4;
 
 /// The last survey of a question that is the same for all clients. The next one holds its lock.
@@ -74,7 +74,7 @@ impl Others {
         let mut last = match question {
             Question::Status => self.statuses.lock().await,
             Question::Activity => self.activities.lock().await,
-            Question::Note(_) | Question::Hold(_) => {
+            Question::Note(_) | Question::Hold(_) | Question::Timeline(_) => {
                 let _permit = self.key_surveys.acquire().await;
                 return Ok(self.ask(own, question).await);
             }

@@ -56,6 +56,7 @@ use super::roster_task::RosterTask;
 use super::security::Protection;
 use super::standing::Standing;
 use super::start::Started;
+use super::timeline::SAMPLE_MS;
 use super::{hangs, movers, process, start, systemd};
 
 /// Longest shutdown. Every supervisor waits longer before it kills a node: `trine up`, `docker-compose.yml`,
@@ -249,6 +250,7 @@ impl Node {
         node.peer_tasks.spawn(hangs::report(config.flags.data_dir.clone(), close()));
         node.peer_tasks.spawn(tls.clone().watch(close()));
         node.peer_tasks.spawn(update_metrics(node.gateway.clone(), close()));
+        node.peer_tasks.spawn(take_samples(node.gateway.clone(), close()));
 
         let space = node.watch_free_space(config, inboxes.clone());
         let exits = Exits { fatal: die, restart, accepts_old_copy: config.flags.accept_old_copy };
@@ -467,6 +469,16 @@ async fn grow_older(peers: NodePeers, close: CancellationToken) {
         let peers = peers.clone();
         // This fails only if the runtime shuts down.
         let _ = tokio::task::spawn_blocking(move || peers.grow_older()).await;
+    }
+}
+
+/// Takes a sample at the start, and then at the same wall times as the other nodes, until `close`.
+async fn take_samples(gateway: NodeGateway, close: CancellationToken) {
+    // A timer may end a moment early, and a sample of a few milliseconds would be all noise.
+    let until_next = || Duration::from_millis(SAMPLE_MS + 500 - (crate::clock::wall_ms() + 500) % SAMPLE_MS);
+    gateway.take_sample();
+    while close.run_until_cancelled(tokio::time::sleep(until_next())).await.is_some() {
+        gateway.take_sample();
     }
 }
 

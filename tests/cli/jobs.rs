@@ -4,7 +4,7 @@ use serde_json::json;
 use trine_testkit::process::Process;
 use trine_testkit::sandbox::Sandbox;
 
-use super::{DONE, Ended, NOT_DONE, NOTHING, REFUSED, trine};
+use super::{DONE, Ended, NOT_DONE, NOTHING, REFUSED, USAGE, trine};
 
 struct Real {
     // Dropped first: the node ends before its folder is removed.
@@ -208,4 +208,33 @@ async fn dead_messages_move_to_another_queue_and_show_has_the_profile() {
     node.ok("queue set q --no-dead-to --no-attribute team").await;
     let profile = node.trine("queue show q --json").await.json()["profile"].take();
     assert_eq!((&profile["dead_to"], &profile["attributes"]), (&json!(null), &json!({})));
+}
+
+#[tokio::test]
+async fn a_removal_names_its_number_first_and_then_takes_no_more() {
+    let node = Real::start().await;
+    let bury = async |reason: &str| {
+        node.ok(&format!("queue push q {reason}")).await;
+        node.ok(&format!("queue nack q {} --reject --reason {reason}", node.pull("q").await)).await;
+    };
+    for reason in ["order=1", "order=2", "\u{1b}[2J"] {
+        bury(reason).await;
+    }
+    let causes = node.ok("queue causes q").await;
+    assert!(causes.starts_with("2\torder=*\n") && !causes.contains('\u{1b}'), "{causes}");
+    let asked = node.trine("queue remove q --cause order=*").await;
+    asked.fails(USAGE, &["deletes 2 messages"]);
+    let as_of = asked.errors.split_whitespace().skip_while(|word| *word != "--as-of").nth(1).unwrap();
+    bury("order=3").await;
+    assert_eq!(node.ok(&format!("queue remove q --cause order=* --accept-loss --as-of {as_of}")).await, "removed 2");
+    let found = node.trine("queue search q --state dead --count 1 --json").await.json();
+    assert_eq!(found["messages"][0]["body"], json!({ "text": "order=3" }));
+    let rest = node.ok(&format!("queue search q --state dead --after {}", found["next"].as_str().unwrap())).await;
+    assert!(rest.lines().count() == 2 && !rest.contains('\u{1b}'), "{rest}");
+    node.trine("queue search q --text nothing").await.fails(NOTHING, &["2 of 2 looked at"]);
+    node.trine("queue remove q --accept-loss --text=").await.rejects_arguments("--text");
+    assert_eq!(node.ok("queue retry q").await, "retried 2");
+    assert_eq!(node.trine("queue finished q --json").await.json()["tasks"][0]["dead"], 4);
+    assert!(node.ok("queue traffic q").await.contains("ago"));
+    assert!(node.ok("cluster timeline").await.contains("node1 has started"));
 }

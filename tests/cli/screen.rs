@@ -68,7 +68,7 @@ fn every_help_page_fits_and_wraps_at_words() {
 #[test]
 fn the_word_of_another_product_leads_to_the_subcommand() {
     for (line, meant) in [
-        ("queue retry mail", "'redrive'"),
+        ("queue requeue mail", "'retry'"),
         ("queue resume mail", "'pause --off'"),
         ("cache set k v", "'put'"),
         ("lock list", "'ls'"),

@@ -84,6 +84,8 @@ pub const SHARED_EVICTION: u32 = 4;
 pub const LIFETIMES: u32 = Command::SetTtl.level();
 /// From here on, each acquire of permits is judged by the size that it names.
 pub const RESIZES: u32 = 4;
+/// From here on, the line of a queue has its health.
+pub const HEALTH: u32 = Command::SearchMessages.level();
 /// The level after the highest. Tests and the simulator rehearse an upgrade to it.
 pub const REHEARSAL: u32 = HIGHEST + 1;
 

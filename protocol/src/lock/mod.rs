@@ -251,6 +251,34 @@ pub struct ForceReleased {
     pub token: u64,
 }
 
+/// A [`ForceRelease`] of only the grants that an operator has seen. Later grants stay. Needs feature level 4.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ForceReleaseSeen {
+    /// The lock.
+    pub lock: String,
+    /// The highest token of those grants.
+    pub through_token: u64,
+}
+
+/// Answer to [`ForceReleaseSeen`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SeenReleased {
+    /// As in [`ForceReleased::holders`].
+    pub holders: Vec<String>,
+    /// As in [`ForceReleased::token`].
+    pub token: u64,
+    /// The number of later grants.
+    pub spared: u32,
+}
+
+impl ForceReleaseSeen {
+    /// Ends the grants up to this token.
+    pub fn new(lock: impl Into<String>, through_token: u64) -> Self {
+        Self { lock: lock.into(), through_token }
+    }
+}
+
 /// Presents a token for a resource that cannot store tokens itself. The cluster stores the highest one for it and
 /// rejects lower ones. The check and the write after it are two steps, so a resource that checks tokens is safer.
 ///
@@ -349,6 +377,12 @@ specs! {
     }
     ForceRelease { lock } {
         check: [name("lock", lock)],
+        needs: [On(LockForce, lock)],
+        place: Names,
+        effect: Effect::NONE,
+    }
+    ForceReleaseSeen { lock, through_token } {
+        check: [name("lock", lock), validate::token(*through_token)],
         needs: [On(LockForce, lock)],
         place: Names,
         effect: Effect::NONE,

@@ -1,8 +1,8 @@
-//! Lists and removes the fences of all groups.
+//! Lists and removes the fences of all groups, and ends grants by force.
 
 use super::{Call, ask};
 use crate::error::Error;
-use crate::lock::{FenceView, ListFences, UnfencePrefix};
+use crate::lock::{FenceView, ForceRelease, ForceReleaseSeen, ForceReleased, ListFences, SeenReleased, UnfencePrefix};
 
 /// Lists the fences whose resources begin with a prefix, ordered by resource.
 ///
@@ -37,4 +37,16 @@ pub async fn unfence_prefix(node: &dyn Call, groups: u32, prefix: &str) -> Resul
         }
     }
     Ok(removed)
+}
+
+/// Ends the grants of a lock: all, or those up to a token. The second needs feature level 4.
+///
+/// # Errors
+/// Those of `ForceRelease`.
+pub async fn force_release(node: &dyn Call, lock: String, through_token: Option<u64>) -> Result<SeenReleased, Error> {
+    if let Some(token) = through_token {
+        return ask(node, ForceReleaseSeen::new(lock, token)).await;
+    }
+    let ForceReleased { holders, token } = ask(node, ForceRelease { lock }).await?;
+    Ok(SeenReleased { holders, token, spared: 0 })
 }

@@ -8,13 +8,17 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use super::manage::has_level_of;
 use super::{Call, Job, Page, answer, ask, call_each, count_in_refusal, partition_names};
 use crate::cache::Get;
-use crate::command::Rpc;
+use crate::cause::cause_of;
+use crate::command::{Command, Rpc};
 use crate::error::Error;
 use crate::limits::{CONSUMERS_LISTED_MAX, DEAD_GROUPS_MAX, DEQUEUE_BYTES_MAX};
 use crate::placement::{Ring, partition_name};
-use crate::queue::{ConsumerLine, Consumers, CountDead, DeadGroup, FindDead, ListConsumers, MessageState, Peek};
+use crate::queue::{
+    ConsumerLine, Consumers, CountDead, DeadGroup, FindDead, ListConsumers, ListSources, MessageState, Peek,
+};
 
 /// Keys for tracebacks in one queue. A prime, so that ids at any regular distance use all of them.
 pub const TRACEBACKS_MAX: u64 = 4_093;
@@ -29,10 +33,10 @@ pub struct DeadGroups {
 }
 
 /// The answer of a queue, or those of its partitions with their numbers.
-async fn ask_parts<R: Rpc>(
+pub(super) async fn ask_parts<R: Rpc>(
     node: &dyn Call,
     queue: &str,
-    request: fn(String) -> R,
+    request: &(dyn Fn(String) -> R + Sync),
 ) -> Result<Vec<(R::Answer, Option<u32>)>, Error> {
     let count = match ask(node, request(queue.to_owned())).await {
         Ok(whole) => return Ok(vec![(whole, None)]),
@@ -48,15 +52,20 @@ async fn ask_parts<R: Rpc>(
 /// Those of `CountDead`.
 pub async fn dead_groups(node: &dyn Call, queue: &str) -> Result<DeadGroups, Error> {
     let (mut merged, mut more) = (BTreeMap::new(), false);
-    for (counted, partition) in ask_parts(node, queue, |queue| CountDead { queue }).await? {
+    let parts = ask_parts(node, queue, &|queue| CountDead { queue }).await?;
+    let by_cause = parts.len() > 1 && has_level_of(node, Command::SearchMessages).await?;
+    for (counted, partition) in parts {
         more |= counted.more;
         for group in counted.groups {
             let empty = || (DeadGroup { count: 0, ..group.clone() }, partition);
-            let all = merged.entry((group.reason, group.note.clone())).or_insert_with(empty);
-            all.0.count += group.count;
+            let cause = if by_cause { cause_of(&group.note) } else { group.note.clone() };
+            let all = merged.entry((group.reason, cause.clone())).or_insert_with(empty);
+            let (count, note) =
+                (all.0.count + group.count, if all.0.note == group.note { group.note.clone() } else { cause });
             if group.newest_ms > all.0.newest_ms {
-                *all = (DeadGroup { count: all.0.count, ..group }, partition);
+                *all = (group, partition);
             }
+            (all.0.count, all.0.note) = (count, note);
         }
     }
     let mut groups = Vec::from_iter(merged.into_values());
@@ -127,7 +136,7 @@ async fn fill(node: &dyn Call, queue: &str, ids: &[u64], mut page: Page) -> Resu
 /// Those of `ListConsumers`.
 pub async fn consumers(node: &dyn Call, queue: &str) -> Result<Consumers, Error> {
     let (mut merged, mut more) = (BTreeMap::<String, ConsumerLine>::new(), false);
-    for (part, _) in ask_parts(node, queue, |queue| ListConsumers { queue }).await? {
+    for (part, _) in ask_parts(node, queue, &|queue| ListConsumers { queue }).await? {
         more |= part.more;
         for line in part.consumers {
             let all = merged.entry(line.consumer).or_default();
@@ -139,6 +148,19 @@ pub async fn consumers(node: &dyn Call, queue: &str) -> Result<Consumers, Error>
     more |= merged.len() > CONSUMERS_LISTED_MAX;
     let lines = merged.into_iter().take(CONSUMERS_LISTED_MAX).map(|(consumer, line)| ConsumerLine { consumer, ..line });
     Ok(Consumers { consumers: lines.collect(), more })
+}
+
+/// Lists the queues whose dead messages move to this one, up to a page from each group.
+///
+/// # Errors
+/// Those of `ListSources`.
+pub async fn sources(node: &dyn Call, groups: u32, queue: &str) -> Result<Vec<String>, Error> {
+    let mut all = Vec::new();
+    for group in 0..groups {
+        all.extend(ask(node, ListSources { group, queue: queue.to_owned(), after: String::new() }).await?.queues);
+    }
+    all.sort_unstable();
+    Ok(all)
 }
 
 /// The cache key for the traceback of a job, such as `{mail}:job:41:traceback`.

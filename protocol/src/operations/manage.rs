@@ -7,7 +7,7 @@ use crate::error::{Error, ErrorCode};
 use crate::limits::{NAME_BYTES_MAX, REDRIVE_MAX};
 use crate::queue::{
     Amend, Amended, Declare, DeleteQueue, Flow, MessageState, Policy, Purge, QueueLimits, QueueShown, Redrive,
-    RedriveFilter, RedriveNoted, Redriven, SetFlow, Setting, Undeclare,
+    RedriveFilter, RedriveNoted, Redriven, SetFlow, Setting, StartMove, StartMoveByCause, Undeclare,
 };
 use crate::validate;
 
@@ -40,7 +40,7 @@ pub struct Deleted {
 
 impl Progress {
     /// The error of a step. After the first messages, no error may claim that nothing was done.
-    fn stopped_by(self, error: Error) -> Error {
+    pub(super) fn stopped_by(self, error: Error) -> Error {
         match self.messages {
             0 => error,
             messages => Error::new(ErrorCode::OutcomeUnknown, format!("stopped after {messages} messages: {error}")),
@@ -114,7 +114,7 @@ pub async fn declare_with_limits(
 }
 
 /// Whether the cluster has the feature level of a command.
-async fn has_level_of(node: &dyn Call, command: Command) -> Result<bool, Error> {
+pub(super) async fn has_level_of(node: &dyn Call, command: Command) -> Result<bool, Error> {
     Ok(ask(node, Status {}).await?.level >= command.level())
 }
 
@@ -210,6 +210,17 @@ pub async fn set_flow(node: &dyn Call, queue: &str, flow: Flow) -> Result<Flow, 
     let count = managed_count(node, queue, &show_one(node, queue).await).await?;
     call_each(node, &partition_names(queue, count), |queue| SetFlow { queue, flow }.into()).await?;
     Ok(ask(node, SetFlow { queue: queue.to_owned(), flow }).await?.before)
+}
+
+/// Starts a move, of only the dead letters with a cause if one is given. Returns the id of the move.
+///
+/// # Errors
+/// Those of `StartMove`.
+pub async fn start_move(node: &dyn Call, start: StartMove, cause: Option<String>) -> Result<u64, Error> {
+    match cause {
+        Some(cause) => Ok(ask(node, StartMoveByCause::new(start, cause)).await?.task),
+        None => Ok(ask(node, start).await?.task),
+    }
 }
 
 /// Removes the messages in one state or in all, until none is left or `has_time` returns false.

@@ -16,6 +16,7 @@
 //! | `manage` | [`declare`], [`amend`], [`undeclare`], [`delete`], [`set_flow`], [`purge`], [`redrive`] |
 //! | `queries` | [`show`], [`list`], [`peek`], [`explain`] |
 //! | `figures` | [`dead_groups`], [`peek_dead`], [`consumers`], [`traceback`] |
+//! | `search` | [`search()`], [`change`], [`history`] |
 //! | `jobs` | [`show_job`], [`await_job`], [`cancel_job`], [`run_job`], [`join`], [`members`], [`hold`] |
 //! | `schedules` | [`put_schedule`], [`schedules()`], [`show_schedule`], [`run_schedule`], [`change_schedule`] |
 //!
@@ -40,22 +41,24 @@ mod manage;
 mod messages;
 mod queries;
 mod schedules;
+mod search;
 
 pub(crate) use batches::has_room;
 pub use batches::{Acks, Each, ack_all};
-pub use fences::{list_fences, unfence_prefix};
-pub use figures::{DeadGroups, TRACEBACKS_MAX, consumers, dead_groups, peek_dead, traceback, traceback_key};
+pub use fences::{force_release, list_fences, unfence_prefix};
+pub use figures::{DeadGroups, TRACEBACKS_MAX, consumers, dead_groups, peek_dead, sources, traceback, traceback_key};
 pub use jobs::{
     Found, Job, Joined, MemberPage, PROGRESS_MS_DEFAULT, PROGRESS_TYPE, RESULT_MS_DEFAULT, RESULT_TYPE, await_job,
     cancel_job, hold, join, members, progress_steps, result_steps, run_job, show_job,
 };
 pub use manage::{
     Deleted, Progress, Replaced, amend, check_empty, declare, declare_with_limits, delete, purge, redrive,
-    redrive_noted, set_flow, undeclare,
+    redrive_noted, set_flow, start_move, undeclare,
 };
 pub use messages::{Executed, Queue, Received, Sent, execute, plain};
 pub use queries::{AnyCause, Explanation, Page, cause_name, explain, list, peek, show};
 pub use schedules::{Scheduled, change_schedule, put_schedule, run_schedule, schedule_page, schedules, show_schedule};
+pub use search::{Changed, Cursor, History, Searched, change, history, search};
 
 /// Deliveries, and the name of the queue or partition that they are from.
 pub type Taken = (String, Vec<Delivery>);

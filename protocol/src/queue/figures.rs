@@ -30,6 +30,11 @@ pub struct QueueTraffic {
 }
 
 impl QueueLine {
+    /// The delayed messages that back off after a failed attempt; 0 below feature level 4.
+    pub fn retrying(&self) -> u64 {
+        self.health.as_ref().map_or(0, |health| health.retrying)
+    }
+
     /// Adds the numbers of another queue. The age is the higher of the two.
     pub fn add(&mut self, other: &Self) {
         self.ready += other.ready;
@@ -47,6 +52,9 @@ impl QueueLine {
             own.acknowledged += other.acknowledged;
             own.failed += other.failed;
             own.died += other.died;
+        }
+        if let Some(other) = &other.health {
+            self.health.get_or_insert_default().add(other);
         }
     }
 }
@@ -132,6 +140,10 @@ pub enum RankBy {
     Waiting,
     /// Messages that were sent.
     Sent,
+    /// Delayed messages that back off after a failed attempt. Needs feature level 4.
+    Retrying,
+    /// The other delayed messages. Needs feature level 4.
+    Scheduled,
 }
 
 /// A place in a ranking.
@@ -213,12 +225,12 @@ pub struct DeadCounted {
     pub more: bool,
 }
 
-/// Dead messages with the same reason and note.
+/// Dead messages with the same reason and note. From feature level 4, their notes only need to have one cause.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeadGroup {
     /// Their reason.
     pub reason: DeadReason,
-    /// The reason that their last consumer gave.
+    /// The reason that their last consumer gave. If those differ, their [`super::CauseGroup::cause`].
     pub note: String,
     /// Their number.
     pub count: u64,
@@ -238,7 +250,7 @@ pub struct FindDead {
     /// Only those that died of this; nil for any.
     #[serde(default)]
     pub reason: Option<DeadReason>,
-    /// Only those with exactly this note; nil for any.
+    /// Only those with exactly this note, or from feature level 4 with this cause; nil for any.
     #[serde(default)]
     pub note: Option<String>,
     /// Only messages with a higher id: for the next page, `next` of the previous one.
@@ -265,7 +277,7 @@ pub struct DeadFound {
 pub struct RedriveNoted {
     /// The queue, the other criteria, and the pace.
     pub redrive: Redrive,
-    /// The whole note; empty for the messages without one.
+    /// The whole note, or from feature level 4 a cause; empty for the messages without a note.
     pub note: String,
 }
 
@@ -328,6 +340,7 @@ specs! {
         needs: [need_of(within.as_ref())],
         place: Group(*group),
         effect: Effect::NONE,
+        level: if matches!(by, RankBy::Retrying | RankBy::Scheduled) { 4 } else { 1 },
     }
     CountDead { queue } {
         check: [name("queue", queue)],

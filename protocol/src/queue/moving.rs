@@ -67,6 +67,9 @@ pub struct RecordMove {
     /// Records only that the task begins to copy messages. The queue delivers nothing until the task's next record, for
     /// 10 s at most.
     pub begins: bool,
+    /// The messages up to `stays_through` stay because the task is for another cause, so the task does not fail.
+    #[serde(default)]
+    pub unwanted: bool,
 }
 
 /// A message and its copy.
@@ -177,7 +180,7 @@ specs! {
         place: Names,
         effect: Effect::NONE,
     }
-    RecordMove { queue, task, to, moved, stays_through, begins } {
+    RecordMove { queue, task, to, moved, stays_through, begins, unwanted } {
         check: [
             name("queue", queue),
             at_most("to", to.len(), NAME_BYTES_MAX),

@@ -56,6 +56,9 @@ pub struct MoveTask {
     pub state: MoveState,
     /// Why it has failed or waits; empty otherwise.
     pub trouble: String,
+    /// As in [`StartMoveByCause::cause`]; nil for all messages.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cause: Option<String>,
 }
 
 /// The state of a [`MoveTask`].
@@ -96,6 +99,32 @@ pub struct StartMove {
 pub struct MoveStarted {
     /// [`MoveTask::task`].
     pub task: u64,
+}
+
+/// A [`StartMove`] of only the dead letters that have died of one cause. Needs feature level 4.
+///
+/// Errors: those of [`StartMove`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct StartMoveByCause {
+    /// The queue, the target and the pace.
+    pub start: StartMove,
+    /// A [`super::CauseGroup::cause`].
+    pub cause: String,
+}
+
+/// Answer to [`StartMoveByCause`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MoveByCauseStarted {
+    /// [`MoveTask::task`].
+    pub task: u64,
+}
+
+impl StartMoveByCause {
+    /// Limits a move to this cause.
+    pub fn new(start: StartMove, cause: impl Into<String>) -> Self {
+        Self { start, cause: cause.into() }
+    }
 }
 
 /// Stops a move. The messages that have moved stay at their target. Needs feature level 3.
@@ -202,6 +231,12 @@ specs! {
         needs: [On(QueueManage, queue), On(QueueTake, queue), (!to.is_empty()).then_some(On(QueueSend, to))],
         place: FirstName,
         effect: Effect { grows: Some(Growth::Other), ..Effect::NONE },
+    }
+    StartMoveByCause { start, cause } {
+        check: [start.check(), at_most("cause", cause.len(), REASON_BYTES_MAX)],
+        needs: [start],
+        place: FirstName,
+        effect: crate::spec::Spec::effect(start),
     }
     CancelMove { queue, task } {
         check: [name("queue", queue)],

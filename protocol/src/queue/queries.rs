@@ -9,6 +9,7 @@ use super::Attributes;
 use super::admin::{DeadReason, Flow};
 use super::delivery::MessageState;
 use super::figures::QueueTraffic;
+use super::history::QueueHealth;
 use super::policy::Policy;
 use super::profile::Profile;
 use super::settings::QueueLimits;
@@ -152,6 +153,9 @@ pub struct QueueLine {
     /// From feature level 3, what has happened in the queue, also if it became empty a short while ago.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub traffic: Option<QueueTraffic>,
+    /// From feature level 4, what goes wrong in the queue; nil if there is nothing to tell.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub health: Option<Box<QueueHealth>>,
 }
 
 /// Returns the state and the policy of a queue.
@@ -216,7 +220,7 @@ pub struct ExplainedQueue {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FurtherCause {
     /// `Rate`, `Held`, `InFlightMax`, `Snoozed`, `Join`, `Deleting`, `Moving`, `Schedule`, `DeadMessages`, `Priority`,
-    /// `Turn` or `GaveWay`.
+    /// `Turn`, `GaveWay`, `Failing`, `Looping` or `Retrying`.
     pub kind: String,
     /// The sentence for people to read.
     pub sentence: String,

@@ -13,7 +13,8 @@ use super::schema;
 /// Where the arrays in the body start: that of the header, if there is one, and that of the message.
 fn arrays(frame: &Frame) -> Vec<usize> {
     match frame.kind {
-        Kind::Request => elements(&frame.body, 0).iter().map(|place| place.start).collect(),
+        // A feature level may stand before them.
+        Kind::Request => elements(&frame.body, 0).iter().rev().take(2).rev().map(|place| place.start).collect(),
         Kind::Push if Push::ALL.iter().any(|(code, ..)| *code == frame.command) => vec![0],
         Kind::Push | Kind::Ping | Kind::Pong | Kind::Peer => vec![],
         _ => vec![0],
@@ -135,9 +136,10 @@ fn a_request_of_an_unknown_level_is_refused_before_its_fields_are_read() {
 fn a_request_without_its_header_or_message_is_an_error() {
     for sample in samples::all().into_iter().filter(|sample| sample.frame.kind == Kind::Request) {
         let body = &sample.frame.body;
-        let message_only = body[elements(body, 0)[1].start..].to_vec();
-        let three = with_elements(body, 0, 2, 1, b"\xc0");
-        for wrong in [message_only, with_elements(body, 0, 1, 0, b""), three] {
+        let parts = elements(body, 0);
+        let message_only = body[parts[parts.len() - 1].start..].to_vec();
+        let one_more = with_elements(body, 0, parts.len(), 1, b"\xc0");
+        for wrong in [message_only, with_elements(body, 0, parts.len() - 1, 0, b""), one_more] {
             assert_eq!(end(&wrong, 0), wrong.len(), "the body must be wrong but complete");
             assert_eq!(read(&sample, wrong).unwrap_err().code, ErrorCode::MalformedBody, "{}", sample.name);
         }

@@ -201,6 +201,7 @@ fn line() -> QueueLine {
         oldest_ready_ms: 1_500,
         waiting: 2,
         traffic: None,
+        health: None,
     }
 }
 

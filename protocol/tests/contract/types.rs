@@ -58,7 +58,7 @@ fn every_field_has_the_type_that_goes_over_the_wire() {
     for sample in samples::all() {
         let Some(fields) = fields_in(&sample.frame) else { continue };
         let body = &sample.frame.body;
-        let at = if sample.frame.kind == Kind::Request { elements(body, 0)[1].start } else { 0 };
+        let at = if sample.frame.kind == Kind::Request { elements(body, 0).pop().unwrap().start } else { 0 };
         assert!(fields_fit(fields, body, at), "'{}' does not have the types of the schema", sample.name);
         checked += 1;
     }

@@ -37,7 +37,7 @@ impl Visit {
         excuse_hidden_nodes(&mut asked);
         let Asked { answers, clients, mut expiries, .. } = asked;
         let (vitals, mut more) = measure(&answers, &clients).await;
-        let (queues, of_queues) =
+        let queues::Survey { queues, findings: of_queues, .. } =
             queues::examine(&client, &answers, args.message_age.unwrap_or(queues::AGE_MS_DEFAULT)).await;
         more.extend(of_queues);
 

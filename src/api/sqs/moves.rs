@@ -63,7 +63,7 @@ pub(super) async fn cancel(cx: &Context<'_>, input: Input<'_>) -> Result<Value, 
 pub(super) async fn list(cx: &Context<'_>, input: Input<'_>) -> Result<Value, Fault> {
     let count = input.number("MaxResults", 1..=MOVES_KEPT_MAX as u32)?.unwrap_or(1);
     let queue = named(cx, input, "SourceArn", Action::QueueLook).await?;
-    let show = |MoveTask { task, to, per_second, started_ms, messages, moved, state, trouble }: &MoveTask| {
+    let show = |MoveTask { task, to, per_second, started_ms, messages, moved, state, trouble, .. }: &MoveTask| {
         let status = match state {
             MoveState::Running => "RUNNING",
             MoveState::Cancelling => "CANCELLING",

@@ -7,6 +7,7 @@ use trine_protocol::cluster::{GroupStatus, NodeAddresses};
 use trine_protocol::{Error, ErrorCode, Request};
 
 use crate::clock;
+use crate::findings::queues::{Survey, Trouble, TroubleKind};
 use crate::findings::{self, Answers, Evidence, Finding, Severity, queues};
 use crate::gateway::inquiry::{Granted, GroupCounts, Inquired, Question, Report, Rights};
 use crate::metrics::REQUEST_SECONDS;
@@ -31,6 +32,7 @@ struct Cluster {
     nodes: Vec<NodeSummary>,
     groups: Vec<GroupSummary>,
     buckets_us: Vec<u64>,
+    survey: Survey,
 }
 
 struct NodeSummary {
@@ -58,7 +60,26 @@ struct KeyExplained {
     home: Option<(HomeView, String)>,
 }
 
+words! {
+    TROUBLES = TroubleKind(TroubleKind) {
+        Failing => "failing",
+        Looping => "looping",
+        Paused => "paused",
+        Old => "old",
+        Dead => "dead",
+        DeadLetters => "dead_letters",
+    };
+}
+
 answers! {
+    TROUBLE = Trouble(trouble: Trouble) {
+        kind: TROUBLES, "`dead_letters` is a dead-letter queue with messages.";
+        queue: TEXT, "The queue or partition.";
+        count: NUMBER, "The messages that retry, are ready or are dead; for `looping`, the attempts.";
+        for_ms?: NUMBER, "For how long it has lasted; for `dead`, the time since the last death.";
+        id?: NUMBER, "The message that loops.";
+        sentence: TEXT, "The same for a person.";
+    };
     REPLICA = ReplicaSummary(view: GroupStatus) {
         group: GROUP;
         role: ROLE, "Its role." => findings::role(view.role);
@@ -171,6 +192,8 @@ routes! {
             findings: FINDING.list(), "Those of `trine doctor`, the worst first.";
             problems: TEXT.list(), "The texts of the findings that are problems.";
             warnings: TEXT.list(), "The texts of the other findings.";
+            troubles: TROUBLE.list(), "With `queues`: the worst ten of each kind." => cluster.survey.troubles();
+            dead_letters: NUMBER, "With `queues`: the messages in dead-letter queues." => cluster.survey.dead_letters;
             nodes: NODE_SUMMARY.list(), "Ordered by name.";
             groups: GROUP_SUMMARY.list(), "Ordered by number.";
             buckets_us: NUMBER.list(), "The upper bounds of the buckets of latency, in microseconds.";
@@ -208,14 +231,14 @@ async fn show(caller: Caller<'_>, question: Question, with_queues: bool) -> Resu
     // A node that waits to be admitted is not on its own list.
     let names = own.nodes.iter().map(|listed| &listed.node).chain([&own.node]);
     let answers: Answers = names.map(|node| (node.clone(), answer(node))).collect();
-    let mut of_queues = Vec::new();
+    let mut survey = Survey::default();
     if with_queues {
-        (_, of_queues) = queues::examine(caller.node, &answers, queues::AGE_MS_DEFAULT).await;
+        survey = queues::examine(caller.node, &answers, queues::AGE_MS_DEFAULT).await;
     }
     let vitals_of = |report: &Report| Some((report.status.node.clone(), report.activity.as_ref()?.vitals.clone()));
     let vitals = reports.iter().filter_map(vitals_of).collect();
     let evidence = Evidence { answers: &answers, vitals: &vitals, now: clock::wall_seconds(), backup_age_ms: None };
-    let findings = findings::judge(&evidence, of_queues);
+    let findings = findings::judge(&evidence, std::mem::take(&mut survey.findings));
     let mut problems: Vec<_> = findings.iter().map(|finding| finding.text.clone()).collect();
     let warnings = problems.split_off(findings.partition_point(|finding| finding.severity == Severity::Problem));
     Ok(Cluster {
@@ -227,6 +250,7 @@ async fn show(caller: Caller<'_>, question: Question, with_queues: bool) -> Resu
         nodes: own.nodes.iter().map(|listed| node_summary(listed, &inquired, &answers)).collect(),
         groups: own.groups.iter().map(|view| group_summary(view, reports, &answers)).collect(),
         buckets_us: REQUEST_SECONDS.iter().map(|seconds| (seconds * 1e6).round() as u64).collect(),
+        survey,
     })
 }
 

@@ -31,13 +31,15 @@ words! {
         Bytes => "bytes",
         Waiting => "waiting",
         Sent => "sent",
+        Retrying => "retrying",
+        Scheduled => "scheduled",
     };
 }
 
 answers! {
     DEAD_GROUP = DeadGroup(group: DeadGroup, partition: Option<u32>) {
         reason: REASONS, "Why they are dead.";
-        note?: TEXT, "The reason that their last consumer gave.";
+        note?: TEXT, "The reason that their last consumer gave. If those differ, their cause, with `*` for what varies.";
         count: NUMBER, "How many they are.";
         newest_ms: NUMBER, "The last time of death, in milliseconds since 1970.";
         ids: NUMBER.list(), "Up to ten of them, the highest id first.";
@@ -71,7 +73,7 @@ routes! {
         execute: |caller| rank(caller, request, Cursor::read(&after)).await?,
     }
 
-    /// Counts the newest 10,000 dead letters of each partition by reason and note.
+    /// Counts the newest 10,000 dead letters of each partition by reason and by the cause in their note.
     reads "/v1/queue/dead-reasons" {
         example: r#"{"queue": "jobs"}"#,
         request: OF_QUEUE(queue),
@@ -80,6 +82,14 @@ routes! {
             more: MORE;
         },
         execute: |caller| operations::dead_groups(caller.node, &queue).await?,
+    }
+
+    /// Lists the queues whose dead letters move to this one.
+    reads "/v1/queue/sources" {
+        example: r#"{"queue": "failed"}"#,
+        request: OF_QUEUE(queue),
+        answer: Sources(queues: Vec<String>) { *queues: TEXT.list(), "Ordered by name; up to 1,000 of each group." },
+        execute: |caller| operations::sources(caller.node, caller.groups(), &queue).await?,
     }
 
     /// Lists the consumers that hold messages of a queue or wait for some.

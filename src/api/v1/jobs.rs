@@ -21,7 +21,7 @@ use super::shape::{Kind, Rule};
 use super::trace;
 
 const TIME_MS: Form = plain(Kind::Integer { min: 0, max: TTL_MS_MAX as i64 });
-const STATE: Form =
+pub(super) const STATE: Form =
     choice("JobState", &["waiting", "delayed", "running", "dead", "done", "cancelled", "replaced", "removed", "gone"]);
 const IN_PARTITION: Form = range(0, PARTITIONS_MAX - 1).about("The partition that `send` has named; an id needs it.");
 const RESULT: Form = DATA.about("The result that its acknowledgement has stored.");

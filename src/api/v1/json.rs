@@ -65,6 +65,10 @@ impl Json {
         self.bytes.push(b']');
     }
 
+    pub(super) fn into_value(self) -> serde_json::Value {
+        serde_json::from_slice(&self.bytes).expect("the text is whole")
+    }
+
     pub(super) fn reply(self, status: StatusCode) -> Reply {
         // Boxed, because only its length counts as request memory.
         Reply::text(status, JSON, self.bytes.into_boxed_slice())

@@ -5,10 +5,10 @@ use trine_protocol::limits::{
     LEASE_MS_MAX, LEFT_BYTES_MAX, LOCK_DELAY_MS_MAX, LOCKS_TOGETHER_MAX, NOTE_BYTES_MAX, PERMITS_MAX,
 };
 use trine_protocol::lock::{
-    Acquire, Ending, ExplainLock, Fence, FenceFor, ForceRelease, ForceReleased, Granted, HoldAtLeast, HolderView,
-    LockExplained, Mode, Previous, Release, Released, Renew, Unfence, Unfenced, WaiterView,
+    Acquire, Ending, ExplainLock, Fence, FenceFor, Granted, HoldAtLeast, HolderView, LockExplained, Mode, Previous,
+    Release, Released, Renew, SeenReleased, Unfence, Unfenced, WaiterView,
 };
-use trine_protocol::operations::{answer, unfence_prefix};
+use trine_protocol::operations::{answer, force_release, unfence_prefix};
 use trine_protocol::queue::{QueueReceipt, Transact};
 use trine_protocol::{Error, Request};
 
@@ -160,12 +160,16 @@ routes! {
     /// Ends all grants of a lock, whoever holds it.
     changes "/v1/lock/force-release" {
         example: r#"{"lock": "report"}"#,
-        request: OF_LOCK(lock),
-        answer: ForceReleased(forced: ForceReleased) {
+        request: ForceReleaseRequest(lock: String, through_token: Option<u64>) {
+            *lock: LOCK;
+            *through_token?: TOKEN, "Ends only the grants up to this token, so that a later holder stays.";
+        },
+        answer: ForceReleased(forced: SeenReleased) {
             clients: TEXT.list(), "The former holders." => forced.holders;
             token: NUMBER, "Above all their tokens. Present it to a fence to lock them out.";
+            spared?: NUMBER, "The later grants that stay.";
         },
-        execute: |caller| caller.ask(ForceRelease { lock }).await?,
+        execute: |caller| force_release(caller.node, lock, through_token).await?,
     }
 
     /// Presents a token for a resource. It gets `StaleToken` if a higher one was presented before.

@@ -33,6 +33,7 @@ pub(crate) mod describe;
 pub(crate) mod error;
 mod figures;
 mod form;
+mod history;
 mod input;
 mod jobs;
 mod json;
@@ -40,10 +41,12 @@ mod lists;
 mod locks;
 mod manage;
 mod node;
+pub(crate) mod objects;
 mod policy;
 mod profile;
 mod queries;
 mod schedules;
+mod search;
 mod send;
 mod shape;
 mod trace;
@@ -82,7 +85,9 @@ const TABLE: &[&[Route]] = &[
     send::ROUTES,
     deliveries::ROUTES,
     queries::ROUTES,
+    search::ROUTES,
     figures::ROUTES,
+    history::ROUTES,
     jobs::ROUTES,
     manage::ROUTES,
     profile::ROUTES,

@@ -1,13 +1,13 @@
 //! The profile of a queue: its attributes, its dead-letter queue, and moves of its messages.
 
 use trine_protocol::limits::{ATTRIBUTES_BYTES_MAX, ATTRIBUTES_MAX, NAME_BYTES_MAX};
-use trine_protocol::queue::{
-    CancelMove, Header, MoveCancelled, MoveStarted, MoveState, MoveTask, Profile, Setting, StartMove,
-};
+use trine_protocol::operations;
+use trine_protocol::queue::{CancelMove, Header, MoveCancelled, MoveState, MoveTask, Profile, Setting, StartMove};
 
 use super::common::{NAME, QUEUE};
 use super::form::{Form, NUMBER, TEXT, nonempty, plain, range, text};
 use super::policy::CHANGES;
+use super::search::CAUSE;
 use super::shape::{Kind, Rule};
 
 const ATTRIBUTE_NAME: Form = nonempty(ATTRIBUTES_BYTES_MAX);
@@ -57,6 +57,7 @@ answers! {
         started_ms: NUMBER, "Milliseconds since 1970.";
         messages: NUMBER, "The messages that were ready then.";
         moved: MOVED;
+        cause?: TEXT, "The cause of the dead letters that it takes, if it takes only some.";
         trouble?: TEXT, "Why it has failed or waits.";
     };
     pub(super) PROFILE = Profile(profile: Profile) {
@@ -73,8 +74,14 @@ routes! {
     /// Starts to move the ready messages of a declared queue to another one. `show` tells how far it is.
     changes "/v1/queue/start-move" {
         example: r#"{"queue": "failed", "to": "jobs", "per_second": 100}"#,
-        request: StartMoveRequest(start: StartMove) { queue: QUEUE; to?: TO; per_second?: PER_SECOND },
-        answer: MoveStarted(started: MoveStarted) { task: TASK },
+        request: StartMoveRequest(start: StartMove, cause: Option<String>) {
+            queue: QUEUE;
+            to?: TO;
+            per_second?: PER_SECOND;
+            *cause?: CAUSE, "Only the dead letters with this `cause` of `/v1/queue/causes`.";
+        },
+        answer: MoveStarted(task: u64) { *task: TASK },
+        execute: |caller| operations::start_move(caller.node, start, cause).await?,
     }
 
     /// Stops a move. The messages that have moved stay at their target.

@@ -3,8 +3,8 @@
 use trine_protocol::limits::{BATCH_MAX, REASON_BYTES_MAX};
 use trine_protocol::operations::{self, Page};
 use trine_protocol::queue::{
-    About, Attempt, AttemptEnd, DeadLetter, DeadReason, ExplainQueue, FindDead, Flow, MessageState, Peek,
-    PeekedMessage, QueueLine, QueueShown, QueueTraffic,
+    About, Attempt, AttemptEnd, DeadLetter, DeadReason, ExplainQueue, Failing, FindDead, Flow, Looping, MessageState,
+    Peek, PeekedMessage, QueueHealth, QueueLine, QueueShown, QueueTraffic,
 };
 use trine_protocol::{Error, ErrorCode};
 
@@ -17,7 +17,7 @@ use super::profile::PROFILE;
 use super::shape::Rule;
 
 pub(super) const NOTE: Form =
-    text(REASON_BYTES_MAX).about("Only dead letters with exactly this note; if empty, those without one.");
+    text(REASON_BYTES_MAX).about("Only dead letters with this `note` of `dead-reasons`; if empty, those without one.");
 
 words! {
     pub(super) STATES = MessageState(MessageState) {
@@ -41,11 +41,30 @@ answers! {
         declared: FLAG, "Whether it was declared.";
         flow: FLOWS, "Whether it accepts and delivers messages.";
         ..COUNTS;
+        ..HEALTH => line.health.as_deref().cloned().unwrap_or_default();
+    };
+    FAILING = Failing(failing: Failing) {
+        failed: NUMBER, "The attempts that have failed.";
+        attempts: NUMBER, "The last attempts, up to 64.";
+        for_ms: NUMBER, "The time since the failures began.";
+        reason: TEXT, "That of the last failure.";
+    };
+    LOOPING = Looping(looping: Looping) {
+        id: ID;
+        attempts: NUMBER, "Its failed attempts.";
+        for_ms: NUMBER, "Its age.";
+        reason: TEXT, "That of its last failure.";
+    };
+    HEALTH = QueueHealth(health: QueueHealth) {
+        failing?: FAILING, "Present while most attempts fail.";
+        looping?: LOOPING, "Present while a message without a limit of attempts fails again and again.";
+        paused_ms?: NUMBER, "For how long it has been paused.";
     };
     pub(super) COUNTS = QueueSums(line: QueueLine) {
         ready: NUMBER, "Messages that are ready.";
         held_by_key: NUMBER, "Those of them that wait for an earlier one with the same key.";
         delayed: NUMBER, "Messages that are not due yet.";
+        retrying: NUMBER, "Those of them that back off after a failed attempt." => line.retrying();
         in_flight: NUMBER, "Messages that are delivered and not acknowledged.";
         dead: NUMBER, "Dead letters.";
         bytes: NUMBER, "Bytes of all bodies.";
@@ -85,7 +104,7 @@ answers! {
         dead?: DEATH, "Present if it is a dead letter.";
         history: ATTEMPT.list(), "Its last failed deliveries, if it can die of them.";
     };
-    MESSAGE = PeekedMessage(message: PeekedMessage) {
+    pub(super) MESSAGE = PeekedMessage(message: PeekedMessage) {
         id: ID;
         body: BODY;
         ..ATTRIBUTES => message.attributes;

@@ -83,6 +83,9 @@ pub(super) enum LockCommand {
     ForceRelease {
         /// Name of the lock.
         lock: String,
+        /// End only the grants up to this token, as `explain` shows it, so that a later holder stays.
+        #[arg(long, value_name = "TOKEN", value_parser = clap::value_parser!(u64).range(1..))]
+        through_token: Option<u64>,
         #[command(flatten)]
         client: ClientArgs,
     },
@@ -307,7 +310,9 @@ impl LockCommand {
             Self::Explain { lock: None, of_client, client } => {
                 queries::explain_client(&client, &of_client.unwrap_or_default()).await
             }
-            Self::ForceRelease { lock, client } => queries::force_release(&client, &lock).await,
+            Self::ForceRelease { lock, through_token, client } => {
+                queries::force_release(&client, &lock, through_token).await
+            }
             Self::Fence { resource, token, ttl, client } => fences::fence(&client, &resource, token, ttl).await,
             Self::Fences { prefix, client } => fences::list(&client, &prefix).await,
             Self::Unfence { prefix: Some(prefix), client, .. } => fences::remove_all(&client, &prefix).await,

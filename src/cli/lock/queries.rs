@@ -209,18 +209,20 @@ fn write_client(text: &mut String, explained: &ClientExplained) {
 }
 
 /// Takes a lock away from all its holders.
-pub(super) async fn force_release(client: &ClientArgs, lock: &str) -> Result<Exit, Failure> {
+pub(super) async fn force_release(client: &ClientArgs, lock: &str, through: Option<u64>) -> Result<Exit, Failure> {
     let connected = client.connect().await?;
     let is_delayed = async || connected.explain_lock(lock).await.is_ok_and(|explained| explained.delayed_ms > 0);
     let was_delayed = is_delayed().await;
-    let forced = connected.force_release(lock).await?;
+    let forced = trine_protocol::operations::force_release(&connected, lock.to_owned(), through).await?;
     let done = match forced.holders.is_empty() {
         false => format!("taken from {}", shown(&forced.holders.join(", "))),
+        true if forced.spared > 0 => {
+            return Err(Failure::refused(format!("only later grants hold lock '{lock}', and stay")));
+        }
         true if was_delayed && !is_delayed().await => "ended the least holding time".to_owned(),
         true => return Err(Failure::new(Exit::Nothing, format!("nobody holds lock '{lock}'"))),
     };
-    let object =
-        json!({ "status": "released", "lock": lock, "holders": forced.holders, "fencing_token": forced.token });
+    let object = json!({ "status": "released", "lock": lock, "holders": forced.holders, "fencing_token": forced.token, "spared": forced.spared });
     client.answer_data(format!("{} {done}", forced.token), &object)
 }
 

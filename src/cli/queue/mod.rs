@@ -3,18 +3,20 @@
 //! Each command is an adapter of [`trine_protocol::operations`]: it parses arguments and prints the result.
 //!
 //! The arguments are here. Commands for messages and deliveries are in `messages`, `declare` and `set` in `policy`,
-//! attributes and moves in `profile`, other commands that change a whole queue in `admin`, those on one job in `jobs`, and commands that only read in
+//! attributes and moves in `profile`, other commands that change a whole queue in `admin`, those on one job in `jobs`, those with criteria in `search`, the past in `history`, and other commands that only read in
 //! `queries`, with their forms for a terminal in `screen`. Receipts look the same as in REST, so a message that was received here can be acknowledged there, and the
 //! other way round.
 
 mod admin;
 mod flags;
+mod history;
 mod jobs;
 mod messages;
 mod policy;
 mod profile;
 mod queries;
 mod screen;
+mod search;
 mod settings;
 
 use clap::Subcommand;
@@ -29,6 +31,7 @@ use trine_protocol::queue::{
 use super::delivery::{self, IfDelivery};
 use crate::terminal::client::{ClientArgs, one_of, value_or_input};
 use crate::terminal::{Exit, Failure, duration};
+pub(super) use history::ago;
 pub(super) use jobs::{sent_id, sent_json};
 use messages::read_receipt;
 
@@ -118,6 +121,10 @@ pub(super) enum QueueCommand {
         #[command(flatten)]
         client: ClientArgs,
     },
+    #[command(flatten)]
+    Search(Box<search::SearchCommand>),
+    #[command(flatten)]
+    History(history::HistoryCommand),
     /// Explains why a queue, a message or a consumer makes no progress.
     Explain {
         queue: String,
@@ -328,6 +335,8 @@ impl QueueCommand {
                 client.answer(format!("extended {}", receipt.id), &json)
             }
             Self::Job(command) => command.run().await,
+            Self::Search(command) => command.run().await,
+            Self::History(command) => command.run().await,
             Self::Rm { queue, client } => admin::remove(&client, &queue).await,
             Self::Ls { client } => queries::list(&client).await,
             Self::Show { queue, client } => queries::show(&client, &queue).await,

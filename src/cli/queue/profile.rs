@@ -3,7 +3,7 @@
 use clap::Args;
 use serde_json::{Value, json};
 use trine_protocol::client::Client;
-use trine_protocol::operations::ask;
+use trine_protocol::operations::{ask, start_move};
 use trine_protocol::queue::{CancelMove, Header, MoveState, MoveTask, Profile, Setting, StartMove};
 
 use crate::cli::delivery::{header, headers_json};
@@ -83,8 +83,11 @@ pub(crate) struct MoveArgs {
     /// Most messages per second; by default 500.
     #[arg(long, default_value_t = 0, hide_default_value = true)]
     per_second: u32,
+    /// Only the dead letters with this cause, as `causes --state ready` prints it.
+    #[arg(long, value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    cause: Option<String>,
     /// Stop the move with this id instead. The messages that have moved stay at their target.
-    #[arg(long, value_name = "ID", conflicts_with_all = ["to", "per_second"])]
+    #[arg(long, value_name = "ID", conflicts_with_all = ["to", "per_second", "cause"])]
     cancel: Option<u64>,
     #[command(flatten)]
     client: ClientArgs,
@@ -92,7 +95,7 @@ pub(crate) struct MoveArgs {
 
 impl MoveArgs {
     pub(super) async fn run(self) -> Result<Exit, Failure> {
-        let Self { queue, to, per_second, cancel, client } = self;
+        let Self { queue, to, per_second, cause, cancel, client } = self;
         let (connected, to) = (client.connect().await?, to.unwrap_or_default());
         if let Some(task) = cancel {
             let moved = ask(&connected, CancelMove { queue: queue.clone(), task }).await?.moved;
@@ -102,7 +105,7 @@ impl MoveArgs {
         if let Some(why) = unfit_target(&connected, &to).await {
             return Err(Failure::refused(why));
         }
-        let task = ask(&connected, StartMove { queue: queue.clone(), to, per_second }).await?.task;
+        let task = start_move(&connected, StartMove { queue: queue.clone(), to, per_second }, cause).await?;
         client.answer(task.to_string(), &json!({ "status": "started", "queue": queue, "task": task }))
     }
 }
@@ -122,21 +125,24 @@ pub(super) fn facts(profile: &Profile) -> Vec<(&'static str, String)> {
     let why = |trouble| given(trouble).map(|trouble| format!(" ({trouble})")).unwrap_or_default();
     let dead_to = given(&profile.dead_to).map(|to| ("dead-to", format!("{to}{}", why(&profile.trouble))));
     let attributes = profile.attributes.iter().map(|Header { name, value }| ("attribute", format!("{name}={value}")));
-    let moves = profile.moves.iter().map(|MoveTask { task, to, messages, moved, state, trouble, .. }| {
+    let moves = profile.moves.iter().map(|MoveTask { task, to, messages, moved, state, trouble, cause, .. }| {
         let to = given(to).map_or_else(|| "back".to_owned(), |to| format!("to {to}"));
-        ("move", format!("{task} {}, {moved} of {messages} moved {to}{}", state_name(*state), why(trouble)))
+        let only = cause.as_ref().map(|cause| format!(", only for '{cause}'")).unwrap_or_default();
+        ("move", format!("{task} {}, {moved} of {messages} moved {to}{only}{}", state_name(*state), why(trouble)))
     });
     dead_to.into_iter().chain(attributes).chain(moves).map(|(name, text)| (name, escaped(&text).into_owned())).collect()
 }
 
 pub(super) fn json(profile: &Profile) -> Value {
-    let moves =
-        profile.moves.iter().map(|MoveTask { task, to, per_second, started_ms, messages, moved, state, trouble }| {
+    let moves = profile.moves.iter().map(
+        |MoveTask { task, to, per_second, started_ms, messages, moved, state, trouble, cause }| {
             json!({
                 "task": task, "to": given(to), "per_second": per_second, "started_ms": started_ms,
                 "messages": messages, "moved": moved, "state": state_name(*state), "trouble": given(trouble),
+                "cause": cause,
             })
-        });
+        },
+    );
     json!({
         "created_ms": profile.created_ms,
         "changed_ms": profile.changed_ms,

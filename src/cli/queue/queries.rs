@@ -41,11 +41,15 @@ fn line_json(line: &QueueLine) -> Value {
         "ready": line.ready,
         "held_by_key": line.held_by_key,
         "delayed": line.delayed,
+        "retrying": line.retrying(),
         "in_flight": line.in_flight,
         "dead": line.dead,
         "bytes": line.bytes,
         "oldest_ready_ms": line.oldest_ready_ms,
         "waiting": line.waiting,
+        "failing": line.health.as_ref().and_then(|health| health.failing.as_ref()),
+        "looping": line.health.as_ref().and_then(|health| health.looping.as_ref()),
+        "paused_ms": line.health.as_ref().and_then(|health| health.paused_ms),
     })
 }
 

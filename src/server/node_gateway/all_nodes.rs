@@ -5,8 +5,10 @@ use std::collections::BTreeMap;
 use trine_protocol::cluster::{BackupNoted, Examined, HoldMoves, MovesHeld, NoteBackup, OlderNode, Surveyed};
 use trine_protocol::{Error, Response};
 
+use crate::clock;
 use crate::gateway::Gateway;
 use crate::gateway::inquiry::{Inquired, Question};
+use crate::server::timeline;
 
 use super::{NodeGateway, NodeInfo};
 
@@ -25,6 +27,13 @@ impl NodeGateway {
             reports.filter_map(|report| Some((report.status.node, report.activity?.vitals))).collect();
         let vitals = serde_json::to_string(&vitals).expect("names and numbers have a JSON form");
         Ok(Response::Examine(Examined { vitals }))
+    }
+
+    pub(super) async fn timeline(self, since_ms: u64) -> Result<Response, Error> {
+        let wall_ms = clock::wall_ms();
+        let reports = self.inquire(Question::Timeline(since_ms)).await?.reports;
+        let nodes = Vec::from_iter(reports.into_iter().filter_map(|report| report.timeline));
+        Ok(Response::ShowTimeline(timeline::merge(&nodes, wall_ms)))
     }
 
     pub(super) async fn note_backup(self, note: NoteBackup) -> Result<Response, Error> {

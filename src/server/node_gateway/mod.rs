@@ -197,12 +197,9 @@ impl NodeGateway {
         let mut report = Report { pod: self.router.node.standing.pod_state(), ..Report::from(self.status()) };
         match question {
             Question::Status => {}
-            Question::Activity => {
-                let groups = self.router.groups.iter().map(|group| group.health.borrow().counts).collect();
-                let NodeInfo { examiner, standing, .. } = &self.router.node;
-                let vitals = examiner.vitals(&self.router.storage, standing.copies_meant());
-                let (requests, reads) = (metrics::node().answers(), Some(metrics::node().reads()));
-                report.activity = Some(Activity { requests, groups, vitals, reads });
+            Question::Activity => report.activity = Some(self.activity()),
+            Question::Timeline(since_ms) => {
+                report.timeline = Some(self.router.node.examiner.recorder.lock().since(since_ms));
             }
             // The node that asks has a copy of its own.
             Question::Note(note) => drop(self.router.node.examiner.note_backup(&note).await),
@@ -219,6 +216,19 @@ impl NodeGateway {
             }
         }
         report
+    }
+
+    fn activity(&self) -> Activity {
+        let groups = self.router.groups.iter().map(|group| group.health.borrow().counts).collect();
+        let NodeInfo { examiner, standing, .. } = &self.router.node;
+        let vitals = examiner.vitals(&self.router.storage, standing.copies_meant());
+        Activity { requests: metrics::node().answers(), groups, vitals, reads: Some(metrics::node().reads()) }
+    }
+
+    /// Adds a sample to the node's timeline.
+    pub(super) fn take_sample(&self) {
+        let (status, activity) = (self.status(), self.activity());
+        self.router.node.examiner.recorder.lock().record(clock::wall_ms(), &status, activity);
     }
 
     /// How full each table and each quota is, in the groups as this node has them.
@@ -413,6 +423,7 @@ impl Gateway for NodeGateway {
             Request::BackupRead(read) => Call::BackupRead(read),
             Request::Survey(_) => Call::AllNodes(Box::pin(self.clone().survey())),
             Request::Examine(_) => Call::AllNodes(Box::pin(self.clone().examine())),
+            Request::ShowTimeline(show) => Call::AllNodes(Box::pin(self.clone().timeline(show.since_ms))),
             Request::NoteBackup(note) => Call::AllNodes(Box::pin(self.clone().note_backup(note))),
             Request::HoldMoves(hold) => Call::AllNodes(Box::pin(self.clone().hold_moves(hold))),
             // A node with an access file answers at its gate.

@@ -9,6 +9,7 @@ mod jobs;
 mod locks;
 mod profiles;
 mod queues;
+mod search;
 mod verbs;
 
 use std::cell::Cell;

@@ -133,6 +133,10 @@ pub(crate) async fn job_round(client: &Client) -> Result<(), Error> {
         let timing = Timing { every_ms: 1_000, ..Timing::default() };
         client.put_schedule(name, "scheduled", Schedule { timing, skip_if_unfinished, ..Schedule::default() }).await?;
     }
+    client.enqueue("failing", "retries").await?;
+    for delivery in client.dequeue("failing", 30_000, 1).await?.deliveries {
+        client.nack("failing", &delivery, Some(600_000), "the bank is down").await?;
+    }
     client.enqueue("joins", "dies").await?;
     for delivery in client.dequeue("joins", 30_000, 1).await?.deliveries {
         client.snooze("joins", &delivery, 0, false).await?;

@@ -189,7 +189,12 @@ async fn every_metric_is_there_and_what_is_worked_with_is_counted() {
     let jobs = wait::until("the metrics of jobs", PATIENCE, async || {
         super::dashboards::load::job_round(&client).await.unwrap();
         let sums = scrape(&sandbox);
-        let last = ["trine_queue_dead_removed_total", "trine_schedule_skipped_total", "trine_queue_joins"];
+        let last = [
+            "trine_queue_dead_removed_total",
+            "trine_schedule_skipped_total",
+            "trine_queue_joins",
+            "trine_per_queue_failing",
+        ];
         last.iter().all(|name| sums[*name] > 0.0).then_some(sums)
     });
     for (name, value) in jobs.await {

@@ -23,6 +23,8 @@ const BOUNDS: &[(&str, &[&str])] = &[
     ("src/server/move_holds.rs", &["HOLDS_MAX"]),
     ("src/server/node_gateway/writes.rs", &["MULTI_MAX"]),
     ("src/server/reply_table.rs", &["UNANSWERED_MAX"]),
+    ("src/server/timeline.rs", &["SAMPLES_MAX", "EVENTS_MAX"]),
+    ("src/findings/queues.rs", &["TROUBLES_MAX", "TARGETS_MAX"]),
     ("src/tls/listed.rs", &["CONNECTIONS_MAX"]),
     ("src/api/native/answers.rs", &["REQUESTS_BYTES_MAX"]),
     ("src/api/native/peer/outgoing.rs", &["QUEUE_MESSAGES_MAX"]),
@@ -51,7 +53,7 @@ const BOUNDS: &[(&str, &[&str])] = &[
     ("crates/core/src/node/mod.rs", &["UNANSWERED_MAX"]),
     ("crates/core/src/node/requests/", &["UNANSWERED_MAX"]),
     ("crates/core/src/node/settle.rs", &["UNANSWERED_MAX"]),
-    ("crates/core/src/queue/", &["QUEUES_MAX", "MESSAGES_MAX", "DEDUP_IDS_MAX", "RESTING_MAX"]),
+    ("crates/core/src/queue/", &["QUEUES_MAX", "MESSAGES_MAX", "DEDUP_IDS_MAX", "RESTING_MAX", "HISTORIES_MAX"]),
     (
         "crates/core/src/queue/jobs/",
         &[

@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use trine_protocol::limits::{LEASE_MS_MAX, LEFT_BYTES_MAX, LOCKS_TOGETHER_MAX};
-use trine_protocol::lock::{Ending, ForceRelease, ForceReleased, Granted, Release, Released, Renew};
+use trine_protocol::lock::{
+    Ending, ForceRelease, ForceReleaseSeen, ForceReleased, Granted, Release, Released, Renew, SeenReleased,
+};
 use trine_protocol::{Error, ErrorCode};
 
 use super::grant::{Grant, NEVER_MS};
@@ -62,17 +64,38 @@ impl Handle<Release> for State {
 impl Handle<ForceRelease> for State {
     fn handle(&mut self, at: At, _: Caller, force: &ForceRelease) -> Result<ForceReleased, Error> {
         check_name("lock", &force.lock)?;
-        let name: Arc<str> = force.lock.as_str().into();
-        let gone = self.end_grants(at, &name, Ending::Forced, |_| true);
-        self.counts.forced += gone.len() as u64;
-        self.end_least_time(at, &name);
-        self.serve_waiters(at, BTreeSet::from([name]));
-        let holders = gone.iter().map(|grant| grant.client.to_string()).collect();
-        Ok(ForceReleased { holders, token: at.token() })
+        Ok(ForceReleased { holders: self.force(at, &force.lock, u64::MAX, true), token: at.token() })
+    }
+}
+
+impl Handle<ForceReleaseSeen> for State {
+    fn handle(&mut self, at: At, _: Caller, force: &ForceReleaseSeen) -> Result<SeenReleased, Error> {
+        force.check()?;
+        let grants = self.locks.get(force.lock.as_str()).map(|lock| lock.grants.as_slice()).unwrap_or_default();
+        let spared = grants.iter().filter(|grant| grant.token > force.through_token).count();
+        // A least holding time may be that of a later grant, even of one that has ended.
+        let holders = self.force(at, &force.lock, force.through_token, spared == 0 && !grants.is_empty());
+        Ok(SeenReleased {
+            holders,
+            token: at.token().min(force.through_token.saturating_add(1)),
+            spared: spared as u32,
+        })
     }
 }
 
 impl State {
+    /// Ends the grants up to a token, and returns their clients.
+    fn force(&mut self, at: At, lock: &str, through_token: u64, ends_least_time: bool) -> Vec<String> {
+        let name: Arc<str> = lock.into();
+        let gone = self.end_grants(at, &name, Ending::Forced, |grant| grant.token <= through_token);
+        self.counts.forced += gone.len() as u64;
+        if ends_least_time {
+            self.end_least_time(at, &name);
+        }
+        self.serve_waiters(at, BTreeSet::from([name]));
+        gone.iter().map(|grant| grant.client.to_string()).collect()
+    }
+
     /// Records what the holder left for the next one. A normal release that leaves nothing needs no
     /// record.
     fn record_left(&mut self, at: At, name: &Arc<str>, grant: &Grant, release: &Release) {

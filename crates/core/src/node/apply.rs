@@ -65,6 +65,7 @@ pub(crate) enum Bodiless {
     Taken(Taken),
     Peeked(Peeked),
     Moving(MovePage),
+    Searched(Box<queue::Scan>),
 }
 
 /// The messages that a command has delivered.
@@ -87,6 +88,7 @@ impl Bodiless {
             Self::Peeked(Peeked { messages, more }) => {
                 return Response::Peek(Peeked { messages: messages.into_iter().filter_map(filled).collect(), more });
             }
+            Self::Searched(scan) => return Response::SearchMessages(scan.finish(&filled)),
             Self::Moving(MovePage { messages, stays_through }) => {
                 let fill = |moving: MovingMessage| Some(MovingMessage { message: filled(moving.message)?, ..moving });
                 let messages = messages.into_iter().filter_map(fill).collect();
@@ -101,13 +103,19 @@ impl Bodiless {
             }
             Some(Delivery { id, token, deliveries, body, attributes })
         });
-        if let Response::Dequeue(Dequeued { deliveries: list })
-        | Response::AckAndDequeue(AckedAndDequeued { deliveries: list, .. })
-        | Response::Receive(ReceivedMessages { deliveries: list, .. }) = &mut *response
-        {
+        if let Some(list) = deliveries_of(&mut response) {
             list.extend(deliveries);
         }
         *response
+    }
+}
+
+fn deliveries_of(response: &mut Response) -> Option<&mut Vec<Delivery>> {
+    match response {
+        Response::Dequeue(Dequeued { deliveries })
+        | Response::AckAndDequeue(AckedAndDequeued { deliveries, .. })
+        | Response::Receive(ReceivedMessages { deliveries, .. }) => Some(deliveries),
+        _ => None,
     }
 }
 
@@ -244,6 +252,7 @@ impl Replica {
             Bodiless::Taken(taken) => taken.messages.iter().map(|message| message.id).collect(),
             Bodiless::Peeked(peeked) => peeked.messages.iter().map(|message| message.id).collect(),
             Bodiless::Moving(page) => page.messages.iter().map(|moving| moving.message.id).collect(),
+            Bodiless::Searched(scan) => scan.unread(),
         };
         let base = member.last_compacted_id();
         let missing: Vec<Vec<u8>> =
@@ -253,7 +262,10 @@ impl Replica {
             let found = ids.into_iter().filter_map(|id| Some((id, body(id)?))).collect();
             return self.fetch(step, missing, FetchFor::Bodies { reply_to, answer, found });
         }
-        let response = answer.with_bodies(&body);
+        let mut response = answer.with_bodies(&body);
+        for delivery in deliveries_of(&mut response).into_iter().flatten() {
+            self.member.machine.queue.note_task(delivery.id, &delivery.body);
+        }
         self.answer(step, reply_to, Ok(response));
     }
 
@@ -278,6 +290,9 @@ impl Replica {
         match member.fetches.remove(&ticket) {
             Some(FetchFor::Bodies { reply_to, answer, found }) => {
                 let bodies: Contents = found.into_iter().chain(bodies).collect();
+                if bodies.is_empty() && matches!(answer, Bodiless::Searched(_)) {
+                    return self.answer(step, reply_to, Ok(answer.with_bodies(&|_| None)));
+                }
                 if bodies.is_empty() {
                     // A dequeue was executed, but a peek can simply be repeated.
                     let code = if matches!(answer, Bodiless::Taken(_)) {

@@ -101,6 +101,7 @@ pub use commands::give_back::ONLY_UNREPEATED;
 pub use commands::receive::Received;
 pub use inspect::explain::Demand;
 pub use inspect::queries::{Counts, Instants, Stats, Totals};
+pub use inspect::search::Scan;
 pub use jobs::{
     Calendar, DueMoves, ENDINGS_MAX, Firing, GATES_MAX, Grants, JOIN_MEMBERS_PER_GROUP_MAX, JobTotals,
     PROFILE_BYTES_MAX, SCHEDULE_BYTES_MAX, SCHEDULES_MAX, ScheduleKey, can_move,

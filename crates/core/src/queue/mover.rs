@@ -14,6 +14,7 @@
 //! - The copies for one target are stored in the order of their ids: all of a round, or none.
 //! - A job that has no target, is too large for it, or whose unique key is held there stays where it is, and holds up no other.
 
+use trine_protocol::cause::has_cause;
 use trine_protocol::error::Outcome;
 use trine_protocol::limits::{BATCH_MAX, ENQUEUE_BATCH_BYTES_MAX, HEADERS_MAX, REASON_BYTES_MAX};
 use trine_protocol::placement::{partition, partition_name, partition_of};
@@ -75,6 +76,8 @@ pub struct Mover {
     /// The first messages up to this id go back to the same queue.
     alike_through: u64,
     per_second: u32,
+    /// The cause of the dead letters that a task takes; None for all messages.
+    cause: Option<String>,
     /// The trouble on record.
     trouble: String,
     /// The messages of this round by their ids, as they go to the target.
@@ -126,7 +129,7 @@ impl Mover {
         match result {
             Ok(Response::ShowQueue(shown)) if self.copies.is_empty() => self.look(*shown.profile.unwrap_or_default()),
             Ok(Response::PeekMove(MovePage { messages, stays_through: 0 })) => self.choose(messages, date_ms),
-            Ok(Response::PeekMove(page)) => self.skip(page.stays_through),
+            Ok(Response::PeekMove(page)) => self.skip(page.stays_through, self.cause.is_some()),
             Ok(Response::Peek(peeked)) => {
                 let plain = |message| MovingMessage { message, ..MovingMessage::default() };
                 self.choose(peeked.messages.into_iter().map(plain).collect(), date_ms)
@@ -170,7 +173,7 @@ impl Mover {
         {
             Some(task) if task.state == MoveState::Cancelling => return self.settle(String::new(), true),
             Some(task) => {
-                (self.to, self.trouble) = (task.to, task.trouble);
+                (self.to, self.trouble, self.cause) = (task.to, task.trouble, task.cause);
                 self.per_second = if task.per_second == 0 { PER_SECOND_DEFAULT } else { task.per_second };
                 MessageState::Ready
             }
@@ -203,6 +206,15 @@ impl Mover {
     fn choose(&mut self, mut messages: Vec<MovingMessage>, date_ms: u64) -> MoveStep {
         if let Source::Task { before_id } = self.source {
             messages.retain(|moving| moving.message.id < before_id);
+        }
+        if let Some(cause) = &self.cause {
+            let is_wanted = |moving: &MovingMessage| {
+                Header::find(&moving.message.attributes.headers, Header::DIED_OF).is_some_and(|it| has_cause(it, cause))
+            };
+            if let Some(last) = messages.iter().take_while(|moving| !is_wanted(moving)).last() {
+                return self.skip(last.message.id, true);
+            }
+            messages.retain(is_wanted);
         }
         let Some(MovingMessage { message: first, .. }) = messages.first() else {
             return if self.source == Source::DeadLetters {
@@ -316,7 +328,7 @@ impl Mover {
     fn leave_homeless(&mut self) -> MoveStep {
         match self.is_old {
             true => self.report(&invalid("the next message comes from no queue with this dead_to: name a target")),
-            false => self.skip(self.alike_through),
+            false => self.skip(self.alike_through, false),
         }
     }
 
@@ -357,17 +369,17 @@ impl Mover {
                 self.copies.truncate(1);
                 self.send()
             }
-            ErrorCode::UniqueHeld | ErrorCode::TooLarge if !self.is_old => self.skip(self.copies[0].0),
+            ErrorCode::UniqueHeld | ErrorCode::TooLarge if !self.is_old => self.skip(self.copies[0].0, false),
             ErrorCode::QueuePartitioned if self.whole.is_some() => self.ask_whole(),
             _ => self.report(error),
         }
     }
 
     /// Lets the move go on behind this message.
-    fn skip(&mut self, through: u64) -> MoveStep {
+    fn skip(&mut self, through: u64, unwanted: bool) -> MoveStep {
         self.copies.clear();
         let mut record = RecordMove::new(&self.queue, self.task(), "", Vec::new());
-        record.stays_through = through;
+        (record.stays_through, record.unwanted) = (through, unwanted);
         ask(record)
     }
 

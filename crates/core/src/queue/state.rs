@@ -10,7 +10,9 @@ use trine_protocol::Error;
 use trine_protocol::queue::JobState;
 
 use super::commands::admin::Progress;
+use super::inspect::history::Histories;
 use super::inspect::queries::Counts;
+use super::inspect::search::Changes;
 use super::jobs::Jobs;
 use super::scheduling::passes::Passes;
 use super::scheduling::places::Place;
@@ -78,6 +80,8 @@ pub struct State {
 
     /// Counters since the start, for metrics. `gauges` say what is there now.
     pub(super) counts: Counts,
+    pub(super) histories: Histories,
+    pub(super) changes: Changes,
 
     // Output for callers.
     /// Buckets that changed since the last [`State::take_changes`].
@@ -198,6 +202,7 @@ impl State {
     pub(super) fn leave_delayed(&mut self, slot: Slot, id: Index) {
         let queue = &mut self.queues[slot];
         assert!(queue.delayed.remove(&id), "message {id} is not delayed");
+        queue.retrying.remove(&id);
         self.gauges.delayed -= 1;
         let back_off_ends = queue.deliveries.get_mut(&id).and_then(|delivery| delivery.deadline_ms.take());
         if let Some(deadline_ms) = back_off_ends {
@@ -214,7 +219,8 @@ impl State {
     fn leave_dead(&mut self, slot: Slot, id: Index) {
         self.queues[slot].dead.remove(&id);
         self.gauges.dead -= 1;
-        self.attributes.get_mut(&id).expect("a dead message has attributes").dead = None;
+        let dead = self.attributes.get_mut(&id).and_then(|it| it.dead.take()).expect("a dead message has its reason");
+        self.queues[slot].deaths.remove(&(dead.since_ms, id));
         self.note_dead(slot, id, false);
     }
 
@@ -239,6 +245,8 @@ impl State {
         self.mark_dirty(id);
         let message = self.messages[id];
         let slot = message.slot;
+        self.note_end(slot, id, end, end == JobState::Done);
+        self.changes.forget(id);
         self.forget_body(slot, id);
         self.leave_state(slot, id);
         self.messages.remove(id);
@@ -246,7 +254,6 @@ impl State {
         let queue = &mut self.queues[slot];
         queue.deliveries.remove(&id);
         queue.bytes -= u64::from(message.bytes);
-        queue.traffic.acknowledged += u64::from(end == JobState::Done);
         self.gauges.bytes -= u64::from(message.bytes);
         self.removed.push(id);
         self.uncount_tenant(slot, id);

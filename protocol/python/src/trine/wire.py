@@ -129,6 +129,16 @@ QUEUES_RANKED_MAX = 8_192
 MESSAGES_EXAMINED_MAX = 10_000
 # Groups in one count of dead messages.
 DEAD_GROUPS_MAX = 100
+# Messages that one request of a search looks at. Its answer says where to go on.
+SEARCH_LOOKS_MAX = 1_024
+# Queues of a group that surely keep their history: those that were used last. Twice as many may.
+HISTORIES_MAX = 1_000
+# Finished jobs in the history of a queue; the oldest are dropped.
+FINISHED_MAX = 100
+# Tasks with figures of their own in the history of a queue; further ones count together.
+TASKS_MAX = 64
+# Milliseconds of one sample in the history of a queue.
+TRAFFIC_SAMPLE_MS = 10_000
 # Consumers in one answer to a listing.
 CONSUMERS_LISTED_MAX = 1_000
 # Causes in one explanation of a queue.
@@ -247,13 +257,15 @@ OnDead: TypeAlias = Literal["Fail", "Count", "Wait"]
 OnlyIf: TypeAlias = str | Mapping[str, Any]
 Overflow: TypeAlias = Literal["Reject", "DropOldest"]
 QueueNames: TypeAlias = str | Mapping[str, Any]
-RankBy: TypeAlias = Literal["Name", "Ready", "Delayed", "InFlight", "Dead", "OldestReady", "Bytes", "Waiting", "Sent"]
+RankBy: TypeAlias = Literal["Name", "Ready", "Delayed", "InFlight", "Dead", "OldestReady", "Bytes", "Waiting", "Sent", "Retrying", "Scheduled"]
 RepartitionStep: TypeAlias = str | Mapping[str, Any]
 Reshaping: TypeAlias = str | Mapping[str, Any]
 Role: TypeAlias = Literal["Client", "Peer", "Follower", "Candidate", "Leader", "Outside"]
 ScheduleChange: TypeAlias = Literal["Pause", "Resume", "Remove"]
+SearchState: TypeAlias = Literal["Ready", "Delayed", "Scheduled", "Retrying", "InFlight", "Dead"]
 Setting: TypeAlias = str | Mapping[str, Any]
 Source: TypeAlias = Literal["LocalCache", "MainMemory"]
+Wanted: TypeAlias = Literal["Messages", "Causes", "Count", "Picks"]
 WhichJob: TypeAlias = str | Mapping[str, Any]
 
 
@@ -840,6 +852,78 @@ class MovesHeld(NamedTuple):
     """
 
     indexes: Sequence[int]
+
+
+class ShowTimeline(NamedTuple):
+    """Returns samples of the last hour, and the last events. The asked node merges what it remembers with what the
+    others tell it within a second. The request needs no leader. Since version 0.3.0.
+
+    since_ms: Only samples from this time on, in milliseconds since 1970.
+    """
+
+    since_ms: int = 0
+
+    def answer(self, raw: object) -> Timeline:
+        """Reads the answer to this command."""
+        answer: Timeline = READERS[Timeline](raw)
+        return answer
+
+
+class ClusterSample(NamedTuple):
+    """What the cluster has done in one period. Requests count only for the nodes that still remember it.
+
+    at_ms: The end of the period.
+    sent: Messages that were sent.
+    acknowledged: Messages that were acknowledged.
+    failed: Deliveries that were nacked or timed out.
+    queue: Requests of applications to queues.
+    lock: The same to locks.
+    cache: The same to the cache.
+    found: Reads of the cache that have found a value.
+    missing: Those that have not.
+    median_us: The median time of the requests that only wait for the log, in microseconds; 0 if there was none.
+    slowest_us: Their 99th percentile.
+    """
+
+    at_ms: int
+    sent: int
+    acknowledged: int
+    failed: int
+    queue: int
+    lock: int
+    cache: int
+    found: int
+    missing: int
+    median_us: int
+    slowest_us: int
+
+
+class ClusterEvent(NamedTuple):
+    """A change in the cluster.
+
+    at_ms: When a node has noticed it.
+    kind: election, start, away or back. Later versions add kinds.
+    node: The node that was elected, has started, or has gone or come back.
+    sentence: The sentence for people to read.
+    """
+
+    at_ms: int
+    kind: str
+    node: str
+    sentence: str
+
+
+class Timeline(NamedTuple):
+    """Answer to ShowTimeline. Its times are milliseconds since 1970.
+
+    every_ms: The length of a sample in milliseconds.
+    samples: Oldest first.
+    events: Oldest first.
+    """
+
+    every_ms: int
+    samples: Sequence[ClusterSample]
+    events: Sequence[ClusterEvent]
 
 
 class IfToken(NamedTuple):
@@ -1477,6 +1561,56 @@ class QueueTraffic(NamedTuple):
     died: int
 
 
+class Failing(NamedTuple):
+    """More than half of a queue's last 64 attempts have failed, and at least five. That ends five minutes after the
+    last failure, unless messages are retrying.
+
+    failed: The attempts that have failed.
+    attempts: All attempts that count.
+    for_ms: Milliseconds since the failures began.
+    reason: The reason of the last failure.
+    """
+
+    failed: int
+    attempts: int
+    for_ms: int
+    reason: str
+
+
+class Looping(NamedTuple):
+    """A message without a limit of attempts has failed at least five times.
+
+    id: Its id.
+    attempts: Its failed attempts.
+    for_ms: Its age in milliseconds.
+    reason: The reason of its last failure.
+    """
+
+    id: int
+    attempts: int
+    for_ms: int
+    reason: str
+
+
+class QueueHealth(NamedTuple):
+    """What a person who watches a queue wants to know first.
+
+    retrying: Delayed messages that back off after a failed attempt.
+    failing: Present while most attempts fail.
+    looping: Present while one message fails again and again.
+    paused_ms: For how many milliseconds the queue has been paused; nil if it is not, or if that is unknown.
+    died_ms: Milliseconds since the newest of its dead messages has died; nil if it has none.
+    dead_to: Its dead-letter queue; empty for none.
+    """
+
+    retrying: int
+    failing: Failing | None
+    looping: Looping | None
+    paused_ms: int | None
+    died_ms: int | None
+    dead_to: str
+
+
 class QueueLine(NamedTuple):
     """Summary of a queue.
 
@@ -1492,6 +1626,7 @@ class QueueLine(NamedTuple):
     oldest_ready_ms: Age of the oldest ready message, in milliseconds of log time; 0 if there is none.
     waiting: Dequeues that wait at the leader.
     traffic: From feature level 3, what has happened in the queue, also if it became empty a short while ago.
+    health: From feature level 4, what goes wrong in the queue; nil if there is nothing to tell.
     """
 
     queue: str
@@ -1506,6 +1641,7 @@ class QueueLine(NamedTuple):
     oldest_ready_ms: int
     waiting: int
     traffic: QueueTraffic | None = None
+    health: QueueHealth | None = None
 
 
 class Queues(NamedTuple):
@@ -1570,6 +1706,7 @@ class MoveTask(NamedTuple):
     moved: The messages that it has moved.
     state: Its state.
     trouble: Why it has failed or waits; empty otherwise.
+    cause: As in StartMoveByCause.cause; nil for all messages.
     """
 
     task: int
@@ -1580,6 +1717,7 @@ class MoveTask(NamedTuple):
     moved: int
     state: MoveState
     trouble: str
+    cause: str | None = None
 
 
 class Profile(NamedTuple):
@@ -1640,7 +1778,8 @@ class ExplainQueue(NamedTuple):
 class FurtherCause(NamedTuple):
     """A cause in words. Later versions add kinds.
 
-    kind: Rate, Held, InFlightMax, Snoozed, Join, Deleting, Moving, Schedule, DeadMessages, Priority, Turn or GaveWay.
+    kind: Rate, Held, InFlightMax, Snoozed, Join, Deleting, Moving, Schedule, DeadMessages, Priority, Turn, GaveWay,
+        Failing, Looping or Retrying.
     sentence: The sentence for people to read.
     ends_in_ms: Milliseconds until the cause ends; 0 if no time ends it.
     """
@@ -2880,10 +3019,10 @@ class CountDead(NamedTuple):
 
 
 class DeadGroup(NamedTuple):
-    """Dead messages with the same reason and note.
+    """Dead messages with the same reason and note. From feature level 4, their notes only need to have one cause.
 
     reason: Their reason.
-    note: The reason that their last consumer gave.
+    note: The reason that their last consumer gave. If those differ, their CauseGroup.cause.
     count: Their number.
     newest_ms: The last time of death, in milliseconds since 1970.
     ids: Up to ten of them, the highest id first.
@@ -2912,7 +3051,7 @@ class FindDead(NamedTuple):
 
     queue: Name of the queue.
     reason: Only those that died of this; nil for any.
-    note: Only those with exactly this note; nil for any.
+    note: Only those with exactly this note, or from feature level 4 with this cause; nil for any.
     after: Only messages with a higher id: for the next page, next of the previous one.
     count_max: Maximum number of messages, 1 to BATCH_MAX; 0 means 1.
     """
@@ -2944,7 +3083,7 @@ class RedriveNoted(NamedTuple):
     """A Redrive of only those dead messages that have a certain note.
 
     redrive: The queue, the other criteria, and the pace.
-    note: The whole note; empty for the messages without one.
+    note: The whole note, or from feature level 4 a cause; empty for the messages without a note.
     """
 
     redrive: Redrive
@@ -3004,6 +3143,290 @@ class Consumers(NamedTuple):
 
     consumers: Sequence[ConsumerLine]
     more: bool
+
+
+class MessageFilter(NamedTuple):
+    """Selects the messages that meet all criteria. An empty one selects any.
+
+    state: Their state.
+    ids: Their ids, at most BATCH_MAX.
+    unique: Their unique key.
+    task: The member task of their body, if that is the first or the last one of a JSON object.
+    key: Their key.
+    tenant: Their tenant.
+    text: A text in their body, headers, keys, tenant or reasons, in any case. At most REASON_BYTES_MAX bytes.
+    cause: A CauseGroup.cause.
+    """
+
+    state: SearchState | None = None
+    ids: Sequence[int] = ()
+    unique: str = ""
+    task: str = ""
+    key: str = ""
+    tenant: str = ""
+    text: str = ""
+    cause: str = ""
+
+
+class SearchPlace(NamedTuple):
+    """How far a search has come.
+
+    order: A number that goes before the id in the search's order.
+    id: The id of the last message that was looked at.
+    """
+
+    order: int
+    id: int
+
+
+class Moment(NamedTuple):
+    """A point in the log of a group.
+
+    id: Earlier messages have lower ids.
+    token: Later deliveries have higher tokens.
+    """
+
+    id: int
+    token: int
+
+
+class SearchMessages(NamedTuple):
+    """Looks at the next SEARCH_LOOKS_MAX messages of a queue, and at fewer if it reads their bodies. Repeat it with
+    after for the rest. Needs feature level 4.
+
+    queue: Name of the queue.
+    filter: The messages to find.
+    wants: The form of the answer, which also decides the order.
+    after: next of the answer before; nil at first.
+    as_of: Only messages that have been in their state since this moment of an earlier answer; nil for all.
+    count_max: Maximum number of messages or picks, 1 to BATCH_MAX; 0 means that limit.
+    """
+
+    queue: str
+    filter: MessageFilter = MessageFilter(None, (), "", "", "", "", "", "")
+    wants: Wanted = "Messages"
+    after: SearchPlace | None = None
+    as_of: Moment | None = None
+    count_max: int = 0
+
+    def answer(self, raw: object) -> MessagesFound:
+        """Reads the answer to this command."""
+        answer: MessagesFound = READERS[MessagesFound](raw)
+        return answer
+
+
+class MessageFailure(NamedTuple):
+    """A failure of a message.
+
+    reason: The reason that its consumer gave, or else words of the cluster.
+    at_ms: Milliseconds since 1970; 0 if that is unknown.
+    """
+
+    reason: str
+    at_ms: int
+
+
+class FoundMessage(NamedTuple):
+    """A message that a search has found.
+
+    message: The message.
+    place: Its place in the search.
+    retrying: Whether it is delayed because of a failure.
+    unique: Its unique key; empty for none.
+    task: Its task; empty for none.
+    failure: Why it has died, here or before it became a dead letter, or else why its last attempt has failed.
+    """
+
+    message: PeekedMessage
+    place: SearchPlace
+    retrying: bool
+    unique: str
+    task: str
+    failure: MessageFailure | None
+
+
+class CauseGroup(NamedTuple):
+    """Messages whose failures have one cause.
+
+    cause: Their reasons, with * for the parts that vary.
+    count: Their number.
+    first_ms: The time of the first failure, in milliseconds since 1970; 0 if that is unknown.
+    example: The last failure.
+    id: The message that had it.
+    """
+
+    cause: str
+    count: int  # type: ignore[assignment]
+    first_ms: int
+    example: MessageFailure
+    id: int
+
+
+class Pick(NamedTuple):
+    """A message as a search has seen it.
+
+    id: Its id.
+    token: The token of its latest delivery; 0 if there was none.
+    state: Its state.
+    """
+
+    id: int
+    token: int
+    state: MessageState
+
+
+class MessagesFound(NamedTuple):
+    """Answer to SearchMessages.
+
+    messages: If they are wanted.
+    causes: If they are wanted.
+    picks: If they are wanted.
+    matched: Messages that match, of those that were looked at.
+    examined: Messages that were looked at.
+    total: Messages that the whole search looks at, as the queue is now.
+    next: Where to go on; nil at the end.
+    as_of: The moment of the request if it has one, otherwise that of this answer.
+    """
+
+    messages: Sequence[FoundMessage]
+    causes: Sequence[CauseGroup]
+    picks: Sequence[Pick]
+    matched: int
+    examined: int
+    total: int
+    next: SearchPlace | None
+    as_of: Moment
+
+
+class RetryPace(NamedTuple):
+    """When retried messages become ready. A message that is retrying never waits longer for this.
+
+    per_second: So many a second; 0 for all at once.
+    earlier: The messages that earlier requests have retried at this rate.
+    chosen: Whether a person has chosen each message. Then a job is retried that a newer edit has outdated.
+    """
+
+    per_second: int
+    earlier: int
+    chosen: bool
+
+
+class ChangeMessages(NamedTuple):
+    """Removes or retries the messages that are still as they were picked. Needs feature level 4.
+
+    queue: Name of the queue.
+    picks: At most BATCH_MAX.
+    retry: Retries dead and retrying messages like this; nil removes the messages.
+    """
+
+    queue: str
+    picks: Sequence[Pick]
+    retry: RetryPace | None
+
+    def answer(self, raw: object) -> MessagesChanged:
+        """Reads the answer to this command."""
+        answer: MessagesChanged = READERS[MessagesChanged](raw)
+        return answer
+
+
+class MessagesChanged(NamedTuple):
+    """Answer to ChangeMessages.
+
+    messages: The messages that were removed or retried.
+    """
+
+    messages: int
+
+
+class ShowHistory(NamedTuple):
+    """Returns the traffic of a queue in the last hour, or its last jobs. A group keeps that for the HISTORIES_MAX
+    queues that were used last. Needs feature level 4.
+
+    queue: Name of the queue.
+    jobs: Returns the jobs and the tasks in place of the samples.
+    """
+
+    queue: str
+    jobs: bool = False
+
+    def answer(self, raw: object) -> QueueHistory:
+        """Reads the answer to this command."""
+        answer: QueueHistory = READERS[QueueHistory](raw)
+        return answer
+
+
+class TrafficSample(NamedTuple):
+    """The traffic of TRAFFIC_SAMPLE_MS.
+
+    at_ms: The start of the period.
+    sent: Messages that were accepted.
+    acknowledged: Messages that were acknowledged.
+    failed: Deliveries that were nacked or timed out.
+    """
+
+    at_ms: int
+    sent: int
+    acknowledged: int
+    failed: int
+
+
+class FinishedJob(NamedTuple):
+    """A job that has died or left its queue.
+
+    id: Its id.
+    task: Its task; empty if it has none, or if that is unknown.
+    outcome: How it has ended.
+    attempts: Its deliveries.
+    duration_ms: Milliseconds of the attempt that has ended it; nil if none has, or if that is unknown.
+    age_ms: Its time in the queue, in milliseconds.
+    ended_ms: When it has ended.
+    """
+
+    id: int
+    task: str
+    outcome: JobState
+    attempts: int
+    duration_ms: int | None
+    age_ms: int
+    ended_ms: int
+
+
+class TaskFigures(NamedTuple):
+    """What the jobs of one task have done.
+
+    task: The task; empty for all other messages.
+    done: Jobs that are done.
+    failed: Attempts that have failed.
+    dead: Jobs that have died.
+    timed: Attempts whose duration is known.
+    total_ms: The sum of those durations, in milliseconds.
+    longest_ms: The longest of them.
+    """
+
+    task: str
+    done: int
+    failed: int
+    dead: int
+    timed: int
+    total_ms: int
+    longest_ms: int
+
+
+class QueueHistory(NamedTuple):
+    """Answer to ShowHistory. Its times are milliseconds since 1970.
+
+    since_ms: The time from which the leader knows the queue.
+    now_ms: The time of the answer.
+    samples: Oldest first. A period without traffic has none.
+    finished: Newest first; at most FINISHED_MAX.
+    tasks: At most TASKS_MAX with a name.
+    """
+
+    since_ms: int
+    now_ms: int
+    samples: Sequence[TrafficSample]
+    finished: Sequence[FinishedJob]
+    tasks: Sequence[TaskFigures]
 
 
 class Receive(NamedTuple):
@@ -3284,6 +3707,7 @@ class RecordMove(NamedTuple):
         none.
     begins: Records only that the task begins to copy messages. The queue delivers nothing until the task's next record,
         for 10 s at most.
+    unwanted: The messages up to stays_through stay because the task is for another cause, so the task does not fail.
     """
 
     queue: str
@@ -3292,6 +3716,7 @@ class RecordMove(NamedTuple):
     moved: Sequence[MovedMessage]
     stays_through: int
     begins: bool
+    unwanted: bool = False
 
     def answer(self, raw: object) -> MoveRecorded:
         """Reads the answer to this command."""
@@ -3306,6 +3731,31 @@ class MoveRecorded(NamedTuple):
     """
 
     removed: int
+
+
+class StartMoveByCause(NamedTuple):
+    """A StartMove of only the dead letters that have died of one cause. Needs feature level 4.
+
+    start: The queue, the target and the pace.
+    cause: A CauseGroup.cause.
+    """
+
+    start: StartMove
+    cause: str
+
+    def answer(self, raw: object) -> MoveByCauseStarted:
+        """Reads the answer to this command."""
+        answer: MoveByCauseStarted = READERS[MoveByCauseStarted](raw)
+        return answer
+
+
+class MoveByCauseStarted(NamedTuple):
+    """Answer to StartMoveByCause.
+
+    task: MoveTask.task.
+    """
+
+    task: int
 
 
 class Acquire(NamedTuple):
@@ -3841,6 +4291,35 @@ class HoldAtLeast(NamedTuple):
 
 class HeldAtLeast(NamedTuple):
     """Answer to HoldAtLeast."""
+
+
+class ForceReleaseSeen(NamedTuple):
+    """A ForceRelease of only the grants that an operator has seen. Later grants stay. Needs feature level 4.
+
+    lock: The lock.
+    through_token: The highest token of those grants.
+    """
+
+    lock: str
+    through_token: int
+
+    def answer(self, raw: object) -> SeenReleased:
+        """Reads the answer to this command."""
+        answer: SeenReleased = READERS[SeenReleased](raw)
+        return answer
+
+
+class SeenReleased(NamedTuple):
+    """Answer to ForceReleaseSeen.
+
+    holders: As in ForceReleased.holders.
+    token: As in ForceReleased.token.
+    spared: The number of later grants.
+    """
+
+    holders: Sequence[str]
+    token: int
+    spared: int
 
 
 class Get(NamedTuple):
@@ -4536,6 +5015,10 @@ READERS[NoteBackup] = struct(NoteBackup, integer)
 READERS[BackupNoted] = struct(BackupNoted)
 READERS[HoldMoves] = struct(HoldMoves, integer, integer)
 READERS[MovesHeld] = struct(MovesHeld, listed(integer))
+READERS[ShowTimeline] = struct(ShowTimeline, integer)
+READERS[ClusterSample] = struct(ClusterSample, integer, integer, integer, integer, integer, integer, integer, integer, integer, integer, integer)
+READERS[ClusterEvent] = struct(ClusterEvent, integer, text, text, text)
+READERS[Timeline] = struct(Timeline, integer, listed(READERS[ClusterSample]), listed(READERS[ClusterEvent]))
 READERS[IfToken] = struct(IfToken, text, integer)
 READERS[EnqueueOptions] = struct(EnqueueOptions, integer, text, text, integer, integer, integer, text, integer, optional(case))
 READERS[Enqueue] = struct(Enqueue, text, data, optional(READERS[IfToken]), optional(READERS[EnqueueOptions]))
@@ -4576,12 +5059,15 @@ READERS[PeekedMessage] = struct(PeekedMessage, integer, data, case, integer, int
 READERS[Peeked] = struct(Peeked, listed(READERS[PeekedMessage]), boolean)
 READERS[ListQueues] = struct(ListQueues, integer, text)
 READERS[QueueTraffic] = struct(QueueTraffic, integer, integer, integer, integer, integer)
-READERS[QueueLine] = struct(QueueLine, text, boolean, case, integer, integer, integer, integer, integer, integer, integer, integer, optional(READERS[QueueTraffic]))
+READERS[Failing] = struct(Failing, integer, integer, integer, text)
+READERS[Looping] = struct(Looping, integer, integer, integer, text)
+READERS[QueueHealth] = struct(QueueHealth, integer, optional(READERS[Failing]), optional(READERS[Looping]), optional(integer), optional(integer), text)
+READERS[QueueLine] = struct(QueueLine, text, boolean, case, integer, integer, integer, integer, integer, integer, integer, integer, optional(READERS[QueueTraffic]), optional(READERS[QueueHealth]))
 READERS[Queues] = struct(Queues, listed(READERS[QueueLine]), boolean)
 READERS[ShowQueue] = struct(ShowQueue, text)
 READERS[Rate] = struct(Rate, integer, integer)
 READERS[QueueLimits] = struct(QueueLimits, optional(READERS[Rate]), integer, case, integer)
-READERS[MoveTask] = struct(MoveTask, integer, text, integer, integer, integer, integer, case, text)
+READERS[MoveTask] = struct(MoveTask, integer, text, integer, integer, integer, integer, case, text, optional(text))
 READERS[Profile] = struct(Profile, integer, integer, integer, listed(READERS[Header]), text, text, listed(READERS[MoveTask]))
 READERS[QueueShown] = struct(QueueShown, READERS[QueueLine], optional(READERS[Policy]), integer, optional(READERS[QueueLimits]), optional(READERS[Profile]))
 READERS[ExplainQueue] = struct(ExplainQueue, text, case)
@@ -4671,6 +5157,23 @@ READERS[NotedRedriven] = struct(NotedRedriven, integer, boolean)
 READERS[ListConsumers] = struct(ListConsumers, text)
 READERS[ConsumerLine] = struct(ConsumerLine, text, integer, integer)
 READERS[Consumers] = struct(Consumers, listed(READERS[ConsumerLine]), boolean)
+READERS[MessageFilter] = struct(MessageFilter, optional(case), listed(integer), text, text, text, text, text, text)
+READERS[SearchPlace] = struct(SearchPlace, integer, integer)
+READERS[Moment] = struct(Moment, integer, integer)
+READERS[SearchMessages] = struct(SearchMessages, text, READERS[MessageFilter], case, optional(READERS[SearchPlace]), optional(READERS[Moment]), integer)
+READERS[MessageFailure] = struct(MessageFailure, text, integer)
+READERS[FoundMessage] = struct(FoundMessage, READERS[PeekedMessage], READERS[SearchPlace], boolean, text, text, optional(READERS[MessageFailure]))
+READERS[CauseGroup] = struct(CauseGroup, text, integer, integer, READERS[MessageFailure], integer)
+READERS[Pick] = struct(Pick, integer, integer, case)
+READERS[MessagesFound] = struct(MessagesFound, listed(READERS[FoundMessage]), listed(READERS[CauseGroup]), listed(READERS[Pick]), integer, integer, integer, optional(READERS[SearchPlace]), READERS[Moment])
+READERS[RetryPace] = struct(RetryPace, integer, integer, boolean)
+READERS[ChangeMessages] = struct(ChangeMessages, text, listed(READERS[Pick]), optional(READERS[RetryPace]))
+READERS[MessagesChanged] = struct(MessagesChanged, integer)
+READERS[ShowHistory] = struct(ShowHistory, text, boolean)
+READERS[TrafficSample] = struct(TrafficSample, integer, integer, integer, integer)
+READERS[FinishedJob] = struct(FinishedJob, integer, text, case, integer, optional(integer), integer, integer)
+READERS[TaskFigures] = struct(TaskFigures, text, integer, integer, integer, integer, integer, integer)
+READERS[QueueHistory] = struct(QueueHistory, integer, integer, listed(READERS[TrafficSample]), listed(READERS[FinishedJob]), listed(READERS[TaskFigures]))
 READERS[Receive] = struct(Receive, READERS[Dequeue], optional(case), boolean, boolean, text)
 READERS[MessageDates] = struct(MessageDates, integer, integer, integer)
 READERS[ReceivedMessages] = struct(ReceivedMessages, listed(READERS[Delivery]), listed(READERS[MessageDates]), integer)
@@ -4689,8 +5192,10 @@ READERS[PeekMove] = struct(PeekMove, text, integer, integer)
 READERS[MovingMessage] = struct(MovingMessage, READERS[PeekedMessage], integer, optional(case), integer, text)
 READERS[MovePage] = struct(MovePage, listed(READERS[MovingMessage]), integer)
 READERS[MovedMessage] = struct(MovedMessage, integer, integer)
-READERS[RecordMove] = struct(RecordMove, text, integer, text, listed(READERS[MovedMessage]), integer, boolean)
+READERS[RecordMove] = struct(RecordMove, text, integer, text, listed(READERS[MovedMessage]), integer, boolean, boolean)
 READERS[MoveRecorded] = struct(MoveRecorded, integer)
+READERS[StartMoveByCause] = struct(StartMoveByCause, READERS[StartMove], text)
+READERS[MoveByCauseStarted] = struct(MoveByCauseStarted, integer)
 READERS[Acquire] = struct(Acquire, text, text, integer, case, integer, listed(text), integer, boolean, integer, data)
 READERS[Previous] = struct(Previous, text, case, text, integer, data)
 READERS[Granted] = struct(Granted, integer, integer, integer, listed(READERS[Previous]))
@@ -4725,6 +5230,8 @@ READERS[FenceView] = struct(FenceView, text, integer, integer, text)
 READERS[FencePage] = struct(FencePage, listed(READERS[FenceView]), boolean)
 READERS[HoldAtLeast] = struct(HoldAtLeast, text, text, integer, integer, listed(text))
 READERS[HeldAtLeast] = struct(HeldAtLeast)
+READERS[ForceReleaseSeen] = struct(ForceReleaseSeen, text, integer)
+READERS[SeenReleased] = struct(SeenReleased, listed(text), integer, integer)
 READERS[Get] = struct(Get, text)
 READERS[Got] = struct(Got, optional(data), READERS[Version], case, case, text)
 READERS[Written] = struct(Written, READERS[Version])
@@ -4795,6 +5302,7 @@ COMMANDS: dict[type, Command] = {
     Examine: Command(0x010b, "Examine", "cluster", "Freely"),
     NoteBackup: Command(0x010c, "NoteBackup", "cluster", "Freely"),
     HoldMoves: Command(0x010d, "HoldMoves", "cluster", "Freely"),
+    ShowTimeline: Command(0x010e, "ShowTimeline", "cluster", "Freely"),
     Enqueue: Command(0x0201, "Enqueue", "queue", "InSession"),
     Dequeue: Command(0x0202, "Dequeue", "queue", "InSession"),
     Ack: Command(0x0203, "Ack", "queue", "InSession"),
@@ -4838,6 +5346,9 @@ COMMANDS: dict[type, Command] = {
     FindDead: Command(0x0232, "FindDead", "queue", "Freely"),
     RedriveNoted: Command(0x0233, "RedriveNoted", "queue", "InSession"),
     ListConsumers: Command(0x0234, "ListConsumers", "queue", "Freely"),
+    SearchMessages: Command(0x0235, "SearchMessages", "queue", "Freely"),
+    ChangeMessages: Command(0x0236, "ChangeMessages", "queue", "InSession"),
+    ShowHistory: Command(0x0237, "ShowHistory", "queue", "Freely"),
     Receive: Command(0x0240, "Receive", "queue", "InSession"),
     Retime: Command(0x0241, "Retime", "queue", "InSession"),
     StartMove: Command(0x0242, "StartMove", "queue", "InSession"),
@@ -4846,6 +5357,7 @@ COMMANDS: dict[type, Command] = {
     ListSources: Command(0x0245, "ListSources", "queue", "Freely"),
     PeekMove: Command(0x0246, "PeekMove", "queue", "Freely"),
     RecordMove: Command(0x0247, "RecordMove", "queue", "InSession"),
+    StartMoveByCause: Command(0x0248, "StartMoveByCause", "queue", "InSession"),
     Acquire: Command(0x0301, "Acquire", "lock", "InSession"),
     Release: Command(0x0302, "Release", "lock", "InSession"),
     Renew: Command(0x0303, "Renew", "lock", "InSession"),
@@ -4862,6 +5374,7 @@ COMMANDS: dict[type, Command] = {
     UnfencePrefix: Command(0x030e, "UnfencePrefix", "lock", "InSession"),
     ListFences: Command(0x030f, "ListFences", "lock", "Freely"),
     HoldAtLeast: Command(0x0310, "HoldAtLeast", "lock", "InSession"),
+    ForceReleaseSeen: Command(0x0311, "ForceReleaseSeen", "lock", "InSession"),
     Get: Command(0x0401, "Get", "cache", "Freely"),
     Put: Command(0x0402, "Put", "cache", "Never"),
     Delete: Command(0x0403, "Delete", "cache", "Never"),

@@ -117,6 +117,8 @@ fn golden_body(frame: &[u8]) -> Option<Sample> {
             "Acquire" => Some((body.to_vec(), assert_same::<lock::Granted>)),
             _ => None,
         },
+        // A request that states its feature level has three parts, and none of these does.
+        Kind::Request if body[0] == 0x93 => None,
         Kind::Request => {
             let mut rest = rmp_serde::Deserializer::new(std::io::Cursor::new(&body[1..]));
             RequestHeader::deserialize(&mut rest).unwrap();

@@ -5,9 +5,10 @@ use trine_protocol::command::RequestHeader;
 use trine_protocol::limits::WAIT_MS_FOREVER;
 use trine_protocol::lock::{
     Acquire, Cancel, Cancelled, ClientExplained, ClientHold, ClientWait, Ending, ExplainClient, ExplainLock, Fence,
-    FenceFor, FencePage, FenceView, Fenced, FencedFor, ForceRelease, ForceReleased, Granted, HeldAtLeast, HoldAtLeast,
-    HolderView, Inspect, ListFences, ListLocks, LockExplained, LockPage, LockView, Mode, Observe, Observed,
-    PrefixUnfenced, Previous, Release, Released, Renew, Unfence, UnfencePrefix, Unfenced, WaiterView,
+    FenceFor, FencePage, FenceView, Fenced, FencedFor, ForceRelease, ForceReleaseSeen, ForceReleased, Granted,
+    HeldAtLeast, HoldAtLeast, HolderView, Inspect, ListFences, ListLocks, LockExplained, LockPage, LockView, Mode,
+    Observe, Observed, PrefixUnfenced, Previous, Release, Released, Renew, SeenReleased, Unfence, UnfencePrefix,
+    Unfenced, WaiterView,
 };
 use trine_protocol::{Request, Response};
 
@@ -67,6 +68,7 @@ pub(super) fn requests(header: RequestHeader, read: RequestHeader) -> Vec<(&'sta
                 .into(),
         ),
         ("cancel", header, cancel.into()),
+        ("force release seen", header, ForceReleaseSeen::new(lock(), 99).into()),
         ("force release", header, ForceRelease { lock: lock() }.into()),
         ("fence", read, Fence { resource: "billing/disk".into(), token: 99 }.into()),
         ("explain lock", read, ExplainLock { lock: lock() }.into()),
@@ -145,6 +147,7 @@ answers! {
         ),
         ("answer to release, to be released again", Response::Release(Released { was_held: true, depth: 1 })),
         ("answer to cancel", Response::Cancel(Cancelled { was_waiting: false, token: 99 })),
+        ("answer to force release seen", Response::ForceReleaseSeen(SeenReleased { holders: vec!["c1".into()], token: 100, spared: 1 })),
         ("answer to force release", Response::ForceRelease(ForceReleased { holders: vec!["c1".into()], token: 100 })),
         ("answer to fence", Response::Fence(Fenced { before: 90 })),
         ("answer to explain lock", Response::ExplainLock(explained)),

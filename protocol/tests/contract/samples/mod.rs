@@ -12,10 +12,10 @@ use trine_protocol::cache::{
     Transition, TtlGot, Version, WatchKey, WriteBack, WriteBackAll, WriteKeys, Written, WrittenBack,
 };
 use trine_protocol::cluster::{
-    Backup, BackupBegun, BackupNoted, BackupPart, BackupRead, BackupReplica, BackupStands, Examine, Examined,
-    GroupStatus, HoldMoves, KeepAlive, Kept, ListRefusals, MovesHeld, NewNode, NodeAddresses, NodeStanding, NodeStatus,
-    NoteBackup, OlderNode, OpenSession, RefusalView, RefusalsListed, Reshape, Reshaped, Reshaping, Role, SessionOpened,
-    Status, Survey, Surveyed, Transfer, Transferring,
+    Backup, BackupBegun, BackupNoted, BackupPart, BackupRead, BackupReplica, BackupStands, ClusterEvent, ClusterSample,
+    Examine, Examined, GroupStatus, HoldMoves, KeepAlive, Kept, ListRefusals, MovesHeld, NewNode, NodeAddresses,
+    NodeStanding, NodeStatus, NoteBackup, OlderNode, OpenSession, RefusalView, RefusalsListed, Reshape, Reshaped,
+    Reshaping, Role, SessionOpened, ShowTimeline, Status, Survey, Surveyed, Timeline, Transfer, Transferring,
 };
 use trine_protocol::command::RequestHeader;
 use trine_protocol::frame::{Frame, FrameCodec, Kind};
@@ -296,6 +296,7 @@ fn of_the_cluster(none: RequestHeader, cache: RequestHeader) -> Vec<(&'static st
         ("backup read", cache, BackupRead { backup: 1 << 40, part: 17 }.into()),
         ("list refusals", cache, ListRefusals {}.into()),
         ("backup replica", cache, BackupReplica { group: 2, stale: true }.into()),
+        ("show timeline", cache, ShowTimeline::new(1_800_000_000_000).into()),
         ("hold moves", cache, HoldMoves { backup: 1 << 40, first_group: 1 }.into()),
     ]
 }
@@ -387,6 +388,7 @@ answers! {
         ("answer to survey", Response::Survey(Surveyed { nodes: vec![status()], older })),
         ("answer to examine", Response::Examine(Examined { vitals: "{}".into() })),
         ("answer to note backup", Response::NoteBackup(BackupNoted {})),
+        ("answer to show timeline", Response::ShowTimeline(timeline())),
         ("answer to hold moves", Response::HoldMoves(MovesHeld { indexes: vec![41, 7, 39] })),
         ("answer to inspect", Response::Inspect(Inspected { client: "c1".into(), token: 99 })),
         ("answer to inspect, not held", Response::Inspect(Inspected { client: String::new(), token: 0 })),
@@ -547,4 +549,11 @@ fn of_level_4(cache: RequestHeader) -> Vec<(&'static str, RequestHeader, Request
         ("put ephemeral", cache, put.into()),
         ("watch key", cache, WatchKey { key: text("user:123"), seen: None, wait_ms: 10_000 }.into()),
     ]
+}
+
+fn timeline() -> Timeline {
+    let (at_ms, sentence) = (1_800_000_000_000, "node2 has started".into());
+    let samples = vec![ClusterSample { at_ms, sent: 20, queue: 60, median_us: 900, ..ClusterSample::default() }];
+    let events = vec![ClusterEvent { at_ms, kind: "start".into(), node: "node2".into(), sentence }];
+    Timeline { every_ms: 5_000, samples, events }
 }

@@ -39,6 +39,10 @@ pub(super) fn requests() -> Vec<(&'static str, Request)> {
         ("receive", Receive { dequeue, if_queue, visible: true, runs: true, attempt: "try-7".into() }.into()),
         ("retime", Retime { queue: mail(), timeouts }.into()),
         ("start move", StartMove { queue: failed(), to: mail(), per_second: 100 }.into()),
+        (
+            "start move by cause",
+            StartMoveByCause::new(StartMove { queue: failed(), ..StartMove::default() }, "order *").into(),
+        ),
         ("cancel move", CancelMove { queue: failed(), task: 50 }.into()),
         ("settle move", settle.into()),
         ("list sources", ListSources { group: 2, queue: failed(), after: "jobs".into() }.into()),
@@ -57,6 +61,7 @@ fn profile() -> Profile {
         started_ms: DATE_MS,
         messages: 9,
         moved: 2,
+        cause: None,
         state,
         trouble: "full".into(),
     };
@@ -80,16 +85,21 @@ answers! {
     let (message, back_off) = (PeekedMessage::default(), Some(BackOff::Fixed { ms: 500 }));
     let moving = MovingMessage { message, max_deliveries: 2, back_off, keep_ms: 60_000, unique: "digest:7".into() };
     let (to, earlier) = (Some(JobPlace { queue: failed(), id: 7 }), vec![JobPlace { queue: mail(), id: 30 }]);
+    let moves = vec![MoveTask { cause: Some("order *".into()), ..profile().moves.remove(0) }];
+    let (limits, only_moves) = (Some(QueueLimits::default()), Some(Box::new(Profile { moves, ..Profile::default() })));
+    let by_cause = QueueShown { limits, profile: only_moves, ..QueueShown::default() };
     let moved = JobShown { max_deliveries: Some(0), moves: Some(Box::new(JobMoves { to, earlier })), ..JobShown::default() };
     [
         ("answer to receive", Response::Receive(ReceivedMessages { deliveries, dates, died: 2 })),
         ("answer to retime", Response::Retime(Retimed { refused })),
         ("answer to start move", Response::StartMove(MoveStarted { task: 50 })),
+        ("answer to start move by cause", Response::StartMoveByCause(MoveByCauseStarted { task: 50 })),
         ("answer to cancel move", Response::CancelMove(MoveCancelled { moved: 2 })),
         ("answer to settle move", Response::SettleMove(MoveSettled { removed: 2 })),
         ("answer to list sources", Response::ListSources(Sources { queues: vec![mail()], more: false })),
         ("answer to show queue, with a profile", Response::ShowQueue(shown)),
         ("answer to peek, after a receive", Response::Peek(Peeked { messages, more: false })),
+        ("answer to show queue, with a move by cause", Response::ShowQueue(by_cause)),
         ("answer to peek move", Response::PeekMove(MovePage { messages: vec![moving], stays_through: 40 })),
         ("answer to record move", Response::RecordMove(MoveRecorded { removed: 1 })),
         ("answer to show job, after a move", Response::ShowJob(moved)),

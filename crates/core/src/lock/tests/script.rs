@@ -6,8 +6,8 @@ use std::fmt::Write as _;
 
 use trine_protocol::limits::WAIT_MS_FOREVER;
 use trine_protocol::lock::{
-    Acquire, Cancel, Fence, FenceFor, ForceRelease, HoldAtLeast, ListFences, Mode, Release, Renew, Unfence,
-    UnfencePrefix,
+    Acquire, Cancel, Fence, FenceFor, ForceRelease, ForceReleaseSeen, HoldAtLeast, ListFences, Mode, Release, Renew,
+    Unfence, UnfencePrefix,
 };
 
 use super::disk::Disk;
@@ -74,6 +74,8 @@ enum Step {
     Back { lock: String, client: String, token: String },
     /// `force LOCK`
     Force(String),
+    /// `seen LOCK TOKEN`: forces the grants up to the token.
+    Seen { lock: String, token: String },
     /// `least LOCK CLIENT TOKEN MS`
     Least { lock: String, client: String, token: String, ms: u32 },
     /// `fence RESOURCE TOKEN [ttl=]`
@@ -403,6 +405,9 @@ impl goldenscript::Runner for Runner {
                 )
             }
             Step::Force(lock) => self.command(None, &Command::ForceRelease(ForceRelease { lock: expand(lock) })),
+            Step::Seen { lock, token } => {
+                self.command(None, &Command::ForceReleaseSeen(ForceReleaseSeen::new(lock, parse_token(token)?)))
+            }
             Step::Fence { resource, token, ttl: Some(ttl_ms) } => self.command(
                 None,
                 &Command::FenceFor(FenceFor {

@@ -80,6 +80,14 @@ pub(super) fn result(result: &Result<Answer, Error>) -> String {
         Ok(Answer::ForceReleased(forced)) => {
             format!("taken from [{}], token {}", forced.holders.join(", "), token(forced.token))
         }
+        Ok(Answer::SeenReleased(forced)) => {
+            format!(
+                "taken from [{}], token {}, {} spared",
+                forced.holders.join(", "),
+                token(forced.token),
+                forced.spared
+            )
+        }
         Ok(Answer::Fenced(fenced)) => format!("passes, the highest before was {}", token(fenced.before)),
         Err(refused) => {
             assert!(refused.source().is_none());

@@ -11,7 +11,8 @@ use trine_protocol::cluster::BackupBegun;
 use trine_protocol::limits::QUEUES_LISTED_MAX;
 use trine_protocol::lock::{Inspected, LockExplained, Observe, Observed};
 use trine_protocol::queue::{
-    About, Cause, ExplainQueue, ExplainedQueue, ListSchedules, Peeked, PeekedMessage, QueueLine, Queues, Sources,
+    About, Cause, ExplainQueue, ExplainedQueue, ListSchedules, Peeked, PeekedMessage, QueueLine, Queues, ShowHistory,
+    Sources,
 };
 use trine_protocol::{Error, ErrorCode, Request, Response, requests};
 
@@ -112,6 +113,11 @@ impl Replica {
                 Ok(page) => return self.add_bodies(step, reply_to, Bodiless::Moving(page), &BTreeMap::new()),
                 Err(error) => Err(error),
             },
+            Request::SearchMessages(search) => match queues.search(now, self.date_ahead_ms(step), search) {
+                Ok(scan) => return self.add_bodies(step, reply_to, Bodiless::Searched(scan.into()), &BTreeMap::new()),
+                Err(error) => Err(error),
+            },
+            Request::ShowHistory(show) => self.show_history(step, show),
             Request::ShowJob(show) => return self.show_job(step, reply_to, &payer, show),
             Request::ListMembers(list) => queues.list_members(list).map(Response::ListMembers),
             Request::ShowSchedule(show) => {
@@ -149,7 +155,40 @@ impl Replica {
             Request::ListKeys(list) => self.list_keys(step, list),
             requests!(Queue, Lock, Log, Leader, Cache, Node, Connection) => Err(not_for_the_leader(&request)),
         };
-        self.answer(step, reply_to, result);
+        self.answer(step, reply_to, result.map(|response| self.for_level(response)));
+    }
+
+    /// Leaves out the health of queues while an older node on the way could not read it.
+    fn for_level(&self, mut response: Response) -> Response {
+        if self.roster.level() >= level::HEALTH {
+            return response;
+        }
+        if let Response::ListQueues(Queues { queues, .. }) = &mut response {
+            queues.iter_mut().for_each(|line| line.health = None);
+        } else if let Response::ShowQueue(shown) = &mut response {
+            shown.line.health = None;
+        } else if let Response::RankQueues(ranking) = &mut response {
+            let lines = ranking.queues.iter_mut().map(|ranked| &mut ranked.line);
+            lines.chain([&mut ranking.sums]).for_each(|line| line.health = None);
+        }
+        response
+    }
+
+    /// The date less span time.
+    fn date_ahead_ms(&self, step: &Step) -> i64 {
+        let span_ms = self.instants(step).span_ms;
+        self.member.raft.date_of_span_ms(step.now, span_ms).wrapping_sub(span_ms) as i64
+    }
+
+    fn show_history(&self, step: &Step, show: &ShowHistory) -> Result<Response, Error> {
+        let mut history = self.member.machine.queue().history(self.instants(step), show)?;
+        let samples = history.samples.iter_mut().map(|sample| &mut sample.at_ms);
+        let ends = history.finished.iter_mut().map(|job| &mut job.ended_ms);
+        let ahead_ms = self.date_ahead_ms(step);
+        for span_ms in samples.chain(ends).chain([&mut history.since_ms, &mut history.now_ms]) {
+            *span_ms = span_ms.saturating_add_signed(ahead_ms);
+        }
+        Ok(Response::ShowHistory(history))
     }
 
     fn list_schedules(&self, list: &ListSchedules, payer: &Payer) -> Response {

@@ -253,6 +253,7 @@ impl Machine {
         self.queue.set_budgeted(budgeted);
         self.queue.set_old_rules(level < level::PROGRESS);
         self.lock.set_fixed_sizes(level < level::RESIZES);
+        self.queue.begin_entry(at);
         self.queue.expire(at.stamp_ms, at.span_ms);
         if self.spares_clients {
             return;

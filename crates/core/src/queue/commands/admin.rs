@@ -1,6 +1,6 @@
-//! Operations on many messages of one queue: purge, and redrive of dead messages.
+//! Operations on many messages of one queue: purge, redrive of dead messages, and both for what a search has picked.
 //!
-//! Both go through the queue by id. If the budget of an entry ends first, the caller keeps the [`Progress`], and a
+//! The first two go through the queue by id. If the budget of an entry ends first, the caller keeps the [`Progress`], and a
 //! later entry with the same command goes on from there. No message is taken twice, nor one that came after the first
 //! entry.
 
@@ -10,7 +10,8 @@ use serde::{Deserialize, Serialize};
 use trine_protocol::Error;
 use trine_protocol::limits::{PURGE_MAX, REDRIVE_MAX};
 use trine_protocol::queue::{
-    JobState, MessageState, NotedRedriven, Purge, Purged, Redrive, RedriveFilter, RedriveNoted, Redriven,
+    ChangeMessages, JobState, MessageState, MessagesChanged, NotedRedriven, Pick, Purge, Purged, Redrive,
+    RedriveFilter, RedriveNoted, Redriven, RetryPace,
 };
 
 use crate::bugs::{self, Bug};
@@ -73,6 +74,30 @@ impl Handle<Purge> for State {
     }
 }
 
+impl Handle<ChangeMessages> for State {
+    fn handle(&mut self, at: At, change: &ChangeMessages, _: Progress) -> Result<MessagesChanged, Error> {
+        change.check()?;
+        let ChangeMessages { queue, picks, retry, .. } = change;
+        self.find_unpartitioned(queue)?;
+        let mut unchanged = picks.iter().filter(|pick| self.find_pick(queue, pick).is_some());
+        unchanged.try_for_each(|pick| self.check_not_moving(pick.id))?;
+        let mut messages = 0;
+        for pick in picks {
+            // Looked up each time, because the end of one job can end another, and the queue with it.
+            let Some(slot) = self.find_pick(queue, pick) else { continue };
+            if let Some(RetryPace { per_second, earlier, chosen }) = *retry {
+                let wait_ms = wait_ms(u64::from(earlier) + u64::from(messages), per_second);
+                messages += u32::from(self.retry(at, slot, pick.id, wait_ms, chosen));
+            } else {
+                self.take_away(pick.id, JobState::Removed);
+                self.counts.purged += 1;
+                messages += 1;
+            }
+        }
+        Ok(MessagesChanged { messages })
+    }
+}
+
 impl Handle<Redrive> for State {
     fn handle(&mut self, at: At, redrive: &Redrive, from: Progress) -> Result<Redriven, Error> {
         redrive.check()?;
@@ -106,24 +131,48 @@ impl State {
         let mut keys = BTreeSet::new();
         let wanted = |id| {
             let attributes = self.attributes.get(&id).expect("a dead message has attributes");
-            // A job stays dead while another one holds its unique key.
             redrive.filter.as_ref().is_none_or(|filter| matches(filter, attributes))
-                && !self.lacks_member(id)
-                && note.is_none_or(|note| self.dead_letter(id).note == note)
-                && !(takes_any && self.is_outdated(id))
-                && self.needed_key(id).is_none_or(|(key, holder)| holder.is_none() && keys.insert(key))
+                && note.is_none_or(|note| self.has_note(id, note))
+                && self.may_revive(id, !takes_any)
+                && self.needed_key(id).is_none_or(|(key, _)| keys.insert(key))
         };
         let Part { ids, more, unfinished } = self.next_part(candidates, wanted, from, count_max);
         for (position, id) in (u64::from(from.messages)..).zip(&ids) {
-            let wait_ms = match redrive.per_second {
-                0 => 0,
-                per_second => position * 1_000 / u64::from(per_second),
-            };
-            self.revive(at, slot, *id, wait_ms);
+            self.revive(at, slot, *id, wait_ms(position, redrive.per_second));
         }
         self.counts.redriven += ids.len() as u64;
         self.unfinished = unfinished;
         Ok(Redriven { messages: from.messages + ids.len() as u32, more })
+    }
+
+    /// A job stays dead while another one holds its unique key. One that is outdated has to be `chosen` by its id.
+    fn may_revive(&self, id: Index, chosen: bool) -> bool {
+        !self.lacks_member(id)
+            && (chosen || !self.is_outdated(id))
+            && self.needed_key(id).is_none_or(|(_, holder)| holder.is_none())
+    }
+
+    /// Makes a dead or retrying message ready after a wait. Returns false for any other, and for one that stays dead.
+    fn retry(&mut self, at: At, slot: Slot, id: Index, wait_ms: u64, chosen: bool) -> bool {
+        let queue = &self.queues[slot];
+        if queue.retrying.contains(&id) {
+            match queue.deliveries[&id].deadline_ms {
+                Some(due_ms) if wait_ms > 0 => self.move_deadline(slot, id, due_ms.min(at.stamp_ms + wait_ms)),
+                _ => self.end_delay(id),
+            }
+        } else if queue.dead.contains(&id) && self.may_revive(id, chosen) {
+            self.revive(at, slot, id, wait_ms);
+            self.counts.redriven += 1;
+        } else {
+            return false;
+        }
+        true
+    }
+
+    /// The slot of a message that is in this queue, and as it was picked.
+    fn find_pick(&self, queue: &str, pick: &Pick) -> Option<Slot> {
+        let slot = self.queues.find(queue).filter(|slot| self.queues[*slot].has(pick.state, pick.id))?;
+        (self.queues[slot].deliveries.get(&pick.id).map_or(0, |it| it.token) == pick.token).then_some(slot)
     }
 
     /// How far the last command came, if it has to be [resumed](State::resume). Its answer counts what is done so far.
@@ -182,6 +231,11 @@ impl State {
         attributes.dated = attributes.by_log.then_some(false);
         self.make_ready_at(slot, id, due_ms);
     }
+}
+
+/// The wait of the message at this position, for a rate; 0 stands for all at once.
+fn wait_ms(position: u64, per_second: u32) -> u64 {
+    (position * 1_000).checked_div(per_second.into()).unwrap_or(0)
 }
 
 /// Whether a dead message meets the filter's criteria other than its ids.

@@ -1,5 +1,7 @@
 //! Dequeue: delivers ready messages to a consumer.
 
+use std::num::NonZeroU32;
+
 use trine_protocol::Error;
 use trine_protocol::limits::{BATCH_MAX, CONSUMER_BYTES_MAX, VISIBILITY_MS_DEFAULT, VISIBILITY_MS_MAX};
 use trine_protocol::queue::{DeadReason, Dequeue, Flow, Receive};
@@ -91,7 +93,13 @@ impl State {
             Box::new(DeliveryDetails { consumer, since_ms, reception, ..DeliveryDetails::default() })
         });
         queue.traffic.delivered += 1;
-        self.enter_flight(slot, id, Delivery { token: at.token(), deadline_ms: None, count, details }, deadline_ms);
+        let began_ms = NonZeroU32::new(at.stamp_ms as u32);
+        self.enter_flight(
+            slot,
+            id,
+            Delivery { token: at.token(), deadline_ms: None, count, began_ms, details },
+            deadline_ms,
+        );
         DeliveredMessage { id, token: at.token(), deliveries: count, attributes: self.wire_attributes(id) }
     }
 

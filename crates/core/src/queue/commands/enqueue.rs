@@ -76,7 +76,7 @@ impl State {
         self.queues[slot].bytes += u64::from(bytes);
         self.gauges.bytes += u64::from(bytes);
         self.counts.enqueued += 1;
-        self.queues[slot].traffic.sent += 1;
+        self.note_sent(slot, id, &enqueue.body);
         match enqueue.options.as_deref() {
             None => {
                 self.count_tenant(slot, id);

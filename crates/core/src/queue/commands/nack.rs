@@ -18,12 +18,13 @@
 
 use trine_protocol::limits::VISIBILITY_MS_MAX;
 use trine_protocol::queue::{
-    Attempt, AttemptEnd, DeadLetter, DeadReason, Extend, Extended, MessageState, Nack, Nacked, Receipt,
+    Attempt, AttemptEnd, DeadLetter, DeadReason, Extend, Extended, JobState, MessageState, Nack, Nacked, Receipt,
 };
 use trine_protocol::{Error, ErrorCode};
 
 use crate::bugs::{self, Bug};
 use crate::ids::{At, Index};
+use crate::queue::inspect::search::NO_REASON;
 use crate::queue::state::State;
 use crate::queue::store::attributes::back_off_ms;
 use crate::queue::store::table::Slot;
@@ -109,7 +110,7 @@ impl State {
         let delivery = self.void_flight(slot, id);
         let (token, consumer) = (delivery.token, delivery.consumer().to_owned());
         self.counts.given_back += 1;
-        self.queues[slot].traffic.failed += 1;
+        self.note_failure(slot, id, if reason.is_empty() { NO_REASON } else { reason });
         let end = AttemptEnd::GivenBack(reason.to_owned());
         self.record_attempt(id, Attempt { token, consumer, end, ended_ms: span_ms });
     }
@@ -121,7 +122,9 @@ impl State {
         let delivery = queue.deliveries.get_mut(&id).expect("it was delivered");
         delivery.deadline_ms = Some(deadline_ms);
         delivery.details.get_or_insert_default().yields = yields;
+        queue.retrying.extend(delivery.is_retrying().then_some(id));
         queue.delayed.insert(id);
+        self.changes.note(id);
         self.gauges.delayed += 1;
         self.timers.deadlines.insert((deadline_ms, id));
         self.hold_key(slot, id);
@@ -155,13 +158,17 @@ impl State {
             AttemptEnd::GivenBack(reason) => Some(reason.clone()),
             AttemptEnd::TimedOut => None,
         });
+        let has_just_failed = attributes.history.last().is_some_and(|attempt| attempt.ended_ms == span_ms);
         let note = if note.is_empty() { last_reason.unwrap_or_default() } else { note };
         attributes.dead = Some(DeadLetter { reason, note, since_ms: span_ms });
         if let Some(expires_ms) = attributes.expires_ms {
             self.timers.expiries(attributes.by_log).remove(&(expires_ms, id));
         }
         let slot = self.messages[id].slot;
+        self.note_end(slot, id, JobState::Dead, has_just_failed);
+        self.changes.note(id);
         self.queues[slot].dead.insert(id);
+        self.queues[slot].deaths.insert((span_ms, id));
         self.gauges.dead += 1;
         self.counts.buried += 1;
         self.queues[slot].traffic.died += 1;

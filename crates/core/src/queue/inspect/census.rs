@@ -6,6 +6,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use trine_protocol::Error;
+use trine_protocol::cause::{cause_of, has_cause};
 use trine_protocol::limits::{CONSUMERS_LISTED_MAX, DEAD_GROUPS_MAX, MESSAGES_EXAMINED_MAX};
 use trine_protocol::queue::{
     ConsumerLine, Consumers, DeadCounted, DeadFound, DeadGroup, DeadLetter, FindDead, MessageState,
@@ -30,17 +31,21 @@ impl State {
         let mut by_cause = BTreeMap::new();
         for id in dead.iter().rev().take(MESSAGES_EXAMINED_MAX) {
             let DeadLetter { reason, note, since_ms } = self.dead_letter(*id);
-            let empty = || DeadGroup { reason: *reason, note: String::new(), count: 0, newest_ms: 0, ids: Vec::new() };
-            let group = by_cause.entry((*reason, note.as_str())).or_insert_with(empty);
+            let empty = || DeadGroup { reason: *reason, note: note.clone(), count: 0, newest_ms: 0, ids: Vec::new() };
+            let cause = if self.old_rules { note.clone() } else { cause_of(note) };
+            let group = by_cause.entry((*reason, cause.clone())).or_insert_with(empty);
+            if group.note != *note {
+                group.note = cause;
+            }
             group.count += 1;
             group.newest_ms = group.newest_ms.max(*since_ms);
             group.ids.extend((group.ids.len() < EXAMPLES_MAX).then_some(*id));
         }
-        let mut groups = Vec::from_iter(by_cause.into_iter().map(|((_, note), group)| (note, group)));
-        groups.sort_by_key(|(_, group)| Reverse((group.count, group.newest_ms)));
+        let mut groups = Vec::from_iter(by_cause.into_values());
+        groups.sort_by_key(|group| Reverse((group.count, group.newest_ms)));
         let more = dead.len() > MESSAGES_EXAMINED_MAX || groups.len() > DEAD_GROUPS_MAX;
-        let largest = groups.into_iter().take(DEAD_GROUPS_MAX);
-        Ok(DeadCounted { groups: largest.map(|(note, it)| DeadGroup { note: note.to_owned(), ..it }).collect(), more })
+        groups.truncate(DEAD_GROUPS_MAX);
+        Ok(DeadCounted { groups, more })
     }
 
     /// Answers a [`FindDead`].
@@ -54,7 +59,7 @@ impl State {
         for (looks, id) in self.queues[slot].in_state(MessageState::Dead, find.after).enumerate() {
             let dead = self.dead_letter(id);
             let matches = find.reason.is_none_or(|reason| reason == dead.reason)
-                && find.note.as_ref().is_none_or(|note| *note == dead.note);
+                && find.note.as_ref().is_none_or(|note| self.has_note(id, note));
             if looks == MESSAGES_EXAMINED_MAX || (matches && found.ids.len() >= find.count_max.max(1) as usize) {
                 found.next = Some(through);
                 break;
@@ -63,6 +68,12 @@ impl State {
             through = id;
         }
         Ok(found)
+    }
+
+    /// Whether a dead message is in the group that [`State::count_dead`] gives this note.
+    pub(crate) fn has_note(&self, id: Index, note: &str) -> bool {
+        let own = &self.dead_letter(id).note;
+        if self.old_rules { own == note } else { has_cause(own, note) }
     }
 
     pub(crate) fn dead_letter(&self, id: Index) -> &DeadLetter {

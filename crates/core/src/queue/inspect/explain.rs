@@ -13,7 +13,7 @@ use crate::queue::scheduling::lanes::Ahead;
 use crate::queue::scheduling::order::tenant_of;
 use crate::queue::state::State;
 use crate::queue::store::delivery::Delivery;
-use crate::queue::store::queues::{Queue, STATES};
+use crate::queue::store::queues::Queue;
 use crate::queue::store::table::Slot;
 
 /// The dequeues that wait for messages of the explained queue.
@@ -42,8 +42,14 @@ impl State {
         let slot = self.queues.find(queue);
         let mut further = slot.map_or_else(Vec::new, |slot| self.further_causes(now, slot, about, &mut causes));
         further.extend(self.moved_cause(queue, about));
+        if let Some(slot) = slot.filter(|_| *about == About::Queue) {
+            further.extend(self.failure_causes(now, slot));
+        }
         // A pause outlasts any limit.
-        let first = further.first().filter(|_| !causes.contains(&Cause::Paused)).map(|cause| cause.sentence.clone());
+        let is_idle = matches!(causes.first(), None | Some(Cause::NothingReady { .. }));
+        let first =
+            further.first().filter(|first| !causes.contains(&Cause::Paused) && (is_idle || first.kind != "Retrying"));
+        let first = first.map(|cause| cause.sentence.clone());
         let summary = first.or_else(|| causes.first().map(Cause::to_string));
         further.extend(slot.into_iter().flat_map(|slot| self.order_causes(now, slot, about)));
         further.extend(slot.into_iter().flat_map(|slot| self.remarks(slot, about)));
@@ -125,7 +131,7 @@ impl State {
         if self.messages.get(id).is_none_or(|message| message.slot != slot) {
             return vec![Cause::NoMessage];
         }
-        let state = STATES.into_iter().find(|state| queue.has(*state, id)).expect("a message is in a state");
+        let state = queue.state_of(id).expect("a message is in a state");
         let message = self.peeked_message(now, slot, id, state);
         let due_in_ms = message.due_in_ms;
         match state {

@@ -40,6 +40,11 @@ impl State {
             count += 1;
             of_queue.bytes += u64::from(message.bytes);
             self.check_message_state(queue, id);
+            let is_retrying = queue.deliveries.get(&id).is_some_and(Delivery::is_retrying);
+            assert_eq!(queue.retrying.contains(&id), is_retrying, "whether message {id} is retrying");
+            if queue.dead.contains(&id) {
+                assert!(queue.deaths.contains(&(self.dead_letter(id).since_ms, id)), "the death of message {id}");
+            }
             if let Some(delivery) = queue.deliveries.get(&id) {
                 let counted = delivery.count > 0 || delivery.is_void();
                 assert!(counted && delivery.token > 0, "message {id}: {delivery:?}");
@@ -69,6 +74,7 @@ impl State {
             }
         }
         assert_eq!(count, self.messages.len(), "messages");
+        assert!(self.queues.each().all(|it| it.deaths.len() == it.dead.len() && it.retrying.is_subset(&it.delayed)));
         assert_eq!(by_body, self.by_body.len(), "deliveries that are found by body");
         assert_eq!(deadlines, self.timers.deadlines.len(), "deadlines");
         let Timers { scheduled: by_span, scheduled_by_log: by_log, dated, .. } = &self.timers;

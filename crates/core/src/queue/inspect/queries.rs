@@ -193,7 +193,7 @@ impl State {
         QueueLine { queue: queue.name.to_string(), ..self.figures(now, queue) }
     }
 
-    /// The line of a queue, as far as all replicas agree on it, and without the name.
+    /// The line of a queue without its name, its traffic and its waiting dequeues.
     pub(crate) fn figures(&self, now: Instants, queue: &Queue) -> QueueLine {
         let oldest = queue.ready.first();
         QueueLine {
@@ -209,6 +209,7 @@ impl State {
             oldest_ready_ms: oldest.map_or(0, |id| now.stamp_ms.saturating_sub(self.messages[id].enqueued_ms)),
             waiting: 0,
             traffic: None,
+            health: self.health(now, queue),
         }
     }
 

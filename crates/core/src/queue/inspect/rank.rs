@@ -102,6 +102,8 @@ impl State {
                 RankBy::Bytes => line.bytes,
                 RankBy::Waiting => line.waiting.into(),
                 RankBy::Sent => row.traffic.sent,
+                RankBy::Retrying => line.retrying(),
+                RankBy::Scheduled => line.delayed - line.retrying(),
             };
             if request.after.as_ref().is_none_or(|it| request.order((rank, row.name), (it.rank, &it.queue)).is_gt()) {
                 first.offer((rank, row));

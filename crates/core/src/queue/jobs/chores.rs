@@ -121,6 +121,7 @@ impl State {
             self.counts.purged += 1;
         }
         self.queues.resting.take(queue);
+        self.histories.forget(queue);
         let ids_are_left =
             !bugs::has(Bug::DedupOutlivesDeletion) && self.dedup.forget_queue(&mut self.ledger, queue, changes_max);
         let gates = self.next_gates(queue, None);

@@ -87,7 +87,7 @@ impl Trace {
 impl Handle<RecordMove> for State {
     fn handle(&mut self, at: At, record: &RecordMove, from: Progress) -> Result<MoveRecorded, Error> {
         record.check()?;
-        let RecordMove { queue, task, to, moved, stays_through, begins, .. } = record;
+        let RecordMove { queue, task, to, moved, stays_through, begins, unwanted, .. } = record;
         if *begins {
             self.hold_for_move(queue, *task, true);
             return Ok(MoveRecorded::default());
@@ -101,7 +101,7 @@ impl Handle<RecordMove> for State {
         if let Some(slot) = slot.filter(|slot| *task == 0 && self.queues[*slot].dead.contains(stays_through)) {
             self.keep_dead_letter(slot, *stays_through);
         }
-        self.skip_in_move(queue, *task, *stays_through);
+        self.skip_in_move(queue, *task, *stays_through, *unwanted);
         let ids = moved.iter().map(|message| message.id).collect();
         let settle = SettleMove { queue: queue.clone(), task: *task, ids, ..SettleMove::default() };
         Ok(MoveRecorded { removed: self.handle(at, &settle, from)?.removed })
@@ -197,7 +197,7 @@ impl State {
     }
 
     /// Refuses to cancel or replace a job whose copy may be on its way, because that copy would run.
-    pub(super) fn check_not_moving(&self, id: Index) -> Result<(), Error> {
+    pub(in crate::queue) fn check_not_moving(&self, id: Index) -> Result<(), Error> {
         let slot = self.messages[id].slot;
         let queue = &self.queues[slot];
         let task = || self.profile(&queue.name).and_then(|profile| profile.running()).map_or(0, |running| running.task);

@@ -12,7 +12,6 @@ use crate::ids::{At, Index};
 use crate::ledger::{Identity, Table};
 use crate::queue::inspect::queries::Instants;
 use crate::queue::state::State;
-use crate::queue::store::queues::STATES;
 use crate::queue::{Demand, Handle, Progress};
 
 /// Endings of one group. One more evicts the one that expires first, of the identity that has the most.
@@ -74,7 +73,7 @@ impl Handle<RunJob> for State {
 
 impl State {
     /// Makes a message ready if it is delayed.
-    pub(super) fn end_delay(&mut self, id: Index) {
+    pub(in crate::queue) fn end_delay(&mut self, id: Index) {
         let slot = self.messages[id].slot;
         if self.queues[slot].delayed.contains(&id) {
             self.mark_dirty(id);
@@ -85,8 +84,12 @@ impl State {
 
     /// The state of a message that is in a queue.
     pub(super) fn live_state(&self, id: Index) -> Option<JobState> {
-        let queue = &self.queues[self.messages.get(id)?.slot];
-        STATES.into_iter().find(|state| queue.has(*state, id)).map(JobState::from)
+        self.queues[self.messages.get(id)?.slot].state_of(id).map(JobState::from)
+    }
+
+    /// The unique key of a message; empty for none.
+    pub(in crate::queue) fn unique_key(&self, id: Index) -> &str {
+        self.jobs.jobs.get(&id).map_or("", |job| &job.unique)
     }
 
     /// The id of a job, 0 if no job holds the key, and its state.
@@ -122,13 +125,13 @@ impl State {
             return Ok(self.show_ended(id, state));
         }
         let slot = self.messages[id].slot;
-        let in_state = STATES.into_iter().find(|it| JobState::from(*it) == state).expect("the job is in its queue");
+        let in_state = self.queues[slot].state_of(id).expect("the job is in its queue");
         Ok(JobShown {
             id,
             state,
             summary: self.explain(now, queue, &About::Message(id), Demand::default()).summary,
             message: Some(Box::new(self.peeked_message(now, slot, id, in_state))),
-            unique: self.jobs.jobs.get(&id).map(|job| job.unique.clone()).unwrap_or_default(),
+            unique: self.unique_key(id).to_owned(),
             replaced_by: 0,
             join: self.jobs.joins.get(&id).map(|join| join.line),
             max_deliveries: Some(self.attributes.get(&id).map_or(0, |attributes| attributes.max_deliveries)),

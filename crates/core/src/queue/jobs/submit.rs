@@ -142,7 +142,7 @@ impl State {
         Submitted { id, replaced: job.replaces.unwrap_or(0), ..Submitted::default() }
     }
 
-    pub(super) fn unique_holder(&self, queue: &str, key: &str) -> Option<Index> {
+    pub(in crate::queue) fn unique_holder(&self, queue: &str, key: &str) -> Option<Index> {
         self.jobs.uniques.get(&(self.queues.find(queue)?, key.to_owned())).copied()
     }
 

@@ -109,6 +109,7 @@ impl State {
         let queue = &mut self.queues[slot];
         queue.ready.insert(id);
         self.gauges.ready.insert(id);
+        self.changes.note(id);
         if queue.features.is_some() {
             self.offer(slot, id, Pass::CatchesUp);
         }
@@ -126,6 +127,7 @@ impl State {
                 let clock = self.attributes.get(&id).expect("a scheduled message has attributes").due_clock();
                 self.timers.schedules(clock).insert((due_ms, id));
                 self.queues[slot].delayed.insert(id);
+                self.changes.note(id);
                 self.gauges.delayed += 1;
                 self.jobs.endless.add(slot, due_ms, self.messages[id].bytes);
             }

@@ -23,6 +23,7 @@ use trine_protocol::queue::{Attempt, AttemptEnd, DeadReason, Expired, JobState, 
 use crate::bugs::{self, Bug};
 use crate::ids::{At, Index};
 use crate::queue::inspect::queries::Instants;
+use crate::queue::inspect::search::TIMED_OUT;
 use crate::queue::state::{State, Timers};
 use crate::queue::store::attributes::Clock;
 use crate::queue::store::delivery::BodyKey;
@@ -161,7 +162,7 @@ impl State {
         self.by_body.remove(&in_flight);
         self.by_body.insert(BodyKey { timed_out: true, ..in_flight });
         self.leave_in_flight(slot, id);
-        self.queues[slot].traffic.failed += 1;
+        self.note_failure(slot, id, TIMED_OUT);
         self.record_attempt(id, Attempt { token, consumer, end: AttemptEnd::TimedOut, ended_ms: now.span_ms });
         // A late acknowledgement could not follow a message to another queue, so that one dies as late as it can.
         if self.deliveries_exhausted(id) && !self.moves_dead(slot) {

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 use trine_protocol::Error;
 use trine_protocol::queue::{Declare, Declared, Flow, FlowSet, Policy, QueueLimits, SetFlow, Undeclare, Undeclared};
 
@@ -16,18 +16,34 @@ use crate::queue::{Handle, Progress};
 use crate::refusal::{check_name, invalid};
 
 /// A declaration as it is stored.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 pub(crate) struct StoredQueue {
     pub(crate) policy: Policy,
     pub(crate) flow: Flow,
     /// No entry drops more than a bounded number of messages because of the limits. Declarations of feature level 1
     /// have no such bound.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[serde(default)]
     pub(crate) gradual: bool,
     /// The last entry left more messages than the limits allow: see
     /// [`Timers::overfull`](crate::queue::state::Timers::overfull).
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[serde(default)]
     pub(crate) overfull: bool,
+    /// The span time at which the queue was paused, from feature level 4.
+    #[serde(default)]
+    pub(crate) paused_ms: Option<u64>,
+}
+
+/// Leaves out the last fields while they have their defaults.
+impl Serialize for StoredQueue {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Self { policy, flow, gradual, overfull, paused_ms } = self;
+        match paused_ms {
+            Some(paused_ms) => (policy, flow, gradual, overfull, paused_ms).serialize(serializer),
+            None if *overfull => (policy, flow, gradual, overfull).serialize(serializer),
+            None if *gradual => (policy, flow, gradual).serialize(serializer),
+            None => (policy, flow).serialize(serializer),
+        }
+    }
 }
 
 impl Handle<Declare> for State {
@@ -118,12 +134,16 @@ impl State {
         self.queues[slot].limits().suit(&mut policy);
         let key = Arc::clone(&self.queues[slot].name);
         if !gradual {
-            // The next message drops the rest. The record also relies on this: it has the second flag only behind the
-            // first.
+            // The next message drops the rest.
             self.timers.overfull.remove(&key);
         }
         let overfull = self.timers.overfull.contains(&key);
-        self.declarations.insert(key, StoredQueue { policy: policy.clone(), flow, gradual, overfull });
+        let paused_ms = match self.declarations.get(&key) {
+            _ if flow != Flow::Paused || self.old_rules => None,
+            Some(before) if before.flow == Flow::Paused => before.paused_ms,
+            _ => Some(self.jobs.now.span_ms),
+        };
+        self.declarations.insert(key, StoredQueue { policy: policy.clone(), flow, gradual, overfull, paused_ms });
         let features = self.enable_features(slot);
         let is_first = !std::mem::replace(&mut features.declared, true);
         let previous = std::mem::replace(&mut features.policy, policy);

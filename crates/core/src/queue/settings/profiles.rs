@@ -9,8 +9,8 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use trine_protocol::limits::{ATTRIBUTES_BYTES_MAX, ATTRIBUTES_MAX, MOVES_KEPT_MAX};
 use trine_protocol::queue::{
-    Amend, CancelMove, Header, IfQueue, JobState, MoveCancelled, MoveSettled, MoveStarted, MoveState, MoveTask,
-    Profile, Setting, SettleMove, StartMove,
+    Amend, CancelMove, Header, IfQueue, JobState, MoveByCauseStarted, MoveCancelled, MoveSettled, MoveStarted,
+    MoveState, MoveTask, Profile, Setting, SettleMove, StartMove, StartMoveByCause,
 };
 use trine_protocol::{Error, ErrorCode};
 
@@ -51,6 +51,9 @@ pub(crate) struct StoredProfile {
     /// The last message that this move has had to leave.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     skipped: Option<u64>,
+    /// All that it has left are of other causes than its own.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    only_unwanted: bool,
 }
 
 impl StoredProfile {
@@ -92,6 +95,19 @@ pub(in crate::queue) fn holds(condition: IfQueue, version: Option<u64>) -> bool 
 impl Handle<StartMove> for State {
     fn handle(&mut self, at: At, start: &StartMove, _: Progress) -> Result<MoveStarted, Error> {
         start.check()?;
+        Ok(MoveStarted { task: self.start_move(at, start, None)? })
+    }
+}
+
+impl Handle<StartMoveByCause> for State {
+    fn handle(&mut self, at: At, by_cause: &StartMoveByCause, _: Progress) -> Result<MoveByCauseStarted, Error> {
+        by_cause.check()?;
+        Ok(MoveByCauseStarted { task: self.start_move(at, &by_cause.start, Some(by_cause.cause.clone()))? })
+    }
+}
+
+impl State {
+    fn start_move(&mut self, at: At, start: &StartMove, cause: Option<String>) -> Result<u64, Error> {
         let StartMove { queue, to, per_second } = start.clone();
         self.check_queue_is(&queue, Some(IfQueue::Declared))?;
         let messages = self.find_unpartitioned(&queue)?.map_or(0, |slot| self.queues[slot].ready.len());
@@ -101,14 +117,17 @@ impl Handle<StartMove> for State {
             return Err(Error::new(ErrorCode::VersionMismatch, why).with_hint(task.to_string()));
         }
         let (task, started_ms) = (self.first_id(at), self.date_now_ms(at));
-        stored.profile.moves.insert(0, MoveTask { task, to, per_second, started_ms, messages, ..MoveTask::default() });
+        stored
+            .profile
+            .moves
+            .insert(0, MoveTask { task, to, per_second, started_ms, messages, cause, ..MoveTask::default() });
         stored.profile.moves.truncate(MOVES_KEPT_MAX);
-        (stored.task_payer, stored.skipped) = (self.ledger.identity(), None);
+        (stored.task_payer, stored.skipped, stored.only_unwanted) = (self.ledger.identity(), None, false);
         let stored = self.charged(&queue, stored)?;
         self.set_profile(&queue, Some(stored));
         // A first profile changes the version that a waiting receive may demand.
         self.queues.find(&queue).into_iter().for_each(|slot| self.note_refilled(slot));
-        Ok(MoveStarted { task })
+        Ok(task)
     }
 }
 
@@ -137,7 +156,7 @@ impl Handle<SettleMove> for State {
                 removed += 1;
             }
         }
-        self.jobs.profiles.update(queue, |StoredProfile { profile, skipped, .. }| {
+        self.jobs.profiles.update(queue, |StoredProfile { profile, skipped, only_unwanted, .. }| {
             if *task == 0 {
                 return profile.trouble.clone_from(trouble);
             }
@@ -145,7 +164,7 @@ impl Handle<SettleMove> for State {
             let Some(task) = profile.moves.iter_mut().find(|it| it.task == *task) else { return };
             task.moved += u64::from(removed);
             if runs {
-                let is_short = *ends && trouble.is_empty() && skipped.is_some();
+                let is_short = *ends && trouble.is_empty() && skipped.is_some() && !*only_unwanted;
                 task.trouble = if is_short { SOME_STAY.to_owned() } else { trouble.clone() };
                 task.state = match task.state {
                     MoveState::Cancelling => MoveState::Cancelled,
@@ -171,9 +190,12 @@ impl State {
     }
 
     /// Lets a running task go on behind this message.
-    pub(in crate::queue) fn skip_in_move(&mut self, queue: &String, task: u64, through: u64) {
+    pub(in crate::queue) fn skip_in_move(&mut self, queue: &String, task: u64, through: u64, unwanted: bool) {
         if through > 0 && self.profile(queue).and_then(Profile::running).is_some_and(|running| running.task == task) {
-            self.jobs.profiles.update(queue, |stored| stored.skipped = stored.skipped.max(Some(through)));
+            self.jobs.profiles.update(queue, |stored| {
+                stored.only_unwanted = unwanted && (stored.only_unwanted || stored.skipped.is_none());
+                stored.skipped = stored.skipped.max(Some(through));
+            });
         }
     }
 

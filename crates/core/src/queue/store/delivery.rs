@@ -1,6 +1,8 @@
 //! The newest delivery of a message, as it is kept in memory and in records; and the index that finds it by the
 //! message's body.
 
+use std::num::NonZeroU32;
+
 use serde::{Deserialize, Serialize, Serializer};
 
 use super::table::{Digest, Message, Slot};
@@ -16,6 +18,9 @@ pub(crate) struct Delivery {
     pub deadline_ms: Option<u64>,
     /// How often the message has been delivered, this time included. 0 if its only delivery was given back unseen.
     pub count: u32,
+    /// The low bits of the delivery's log time, which no record has.
+    #[serde(skip)]
+    pub began_ms: Option<NonZeroU32>,
     /// None for most deliveries, to save memory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub details: Option<Box<DeliveryDetails>>,
@@ -86,6 +91,11 @@ impl Delivery {
 
     pub(crate) fn is_in_flight(&self) -> bool {
         self.deadline_ms.is_some() && !self.is_void()
+    }
+
+    /// Whether its message backs off after a nack.
+    pub(crate) fn is_retrying(&self) -> bool {
+        self.deadline_ms.is_some() && self.details.as_ref().is_some_and(|details| details.void && !details.snoozed)
     }
 
     /// See [`DeliveryDetails::yields`].

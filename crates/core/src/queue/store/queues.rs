@@ -7,11 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, Index, IndexMut};
 use std::sync::{Arc, LazyLock};
 
-use trine_protocol::queue::{Flow, LimitBy, MessageState, Overflow, Policy, QueueLimits, QueueTraffic};
+use trine_protocol::queue::{Flow, LimitBy, MessageState, Overflow, Policy, QueueLimits, QueueTraffic, SearchState};
 
 use super::delivery::Delivery;
 use super::table::{Bitmap, Slot};
 use crate::ids;
+use crate::queue::inspect::health::Attempts;
 use crate::queue::inspect::traffic::Resting;
 use crate::queue::scheduling::lanes::Lanes;
 use crate::queue::scheduling::order::KeyMessages;
@@ -35,8 +36,12 @@ pub(crate) struct Queue {
     pub(crate) deliveries: BTreeMap<ids::Index, Delivery>,
     /// Messages that are scheduled, or that back off after a nack.
     pub(crate) delayed: BTreeSet<ids::Index>,
+    /// Those of them that back off after a nack.
+    pub(crate) retrying: BTreeSet<ids::Index>,
     /// Dead messages: no longer delivered, kept until they are redriven or purged.
     pub(crate) dead: BTreeSet<ids::Index>,
+    /// The same by the span time of their death.
+    pub(crate) deaths: BTreeSet<(u64, ids::Index)>,
     /// Number of deliveries in flight.
     pub(crate) in_flight: u64,
     /// Body bytes of the messages in flight.
@@ -44,6 +49,7 @@ pub(crate) struct Queue {
     /// Body bytes of all messages.
     pub(crate) bytes: u64,
     pub(crate) traffic: QueueTraffic,
+    pub(crate) attempts: Attempts,
     /// None for a plain first-in-first-out queue.
     pub(crate) features: Option<Box<Features>>,
 }
@@ -122,6 +128,35 @@ impl Queue {
             MessageState::Dead => self.dead.contains(&id),
             MessageState::InFlight => self.deliveries.get(&id).is_some_and(Delivery::is_in_flight),
         }
+    }
+
+    /// None if the message is not in this queue.
+    pub(crate) fn state_of(&self, id: ids::Index) -> Option<MessageState> {
+        STATES.into_iter().find(|state| self.has(*state, id))
+    }
+
+    /// Whether a message that is in `state` is in the state that a search wants.
+    pub(crate) fn is_in(&self, wanted: Option<SearchState>, state: MessageState, id: ids::Index) -> bool {
+        wanted.is_none_or(|wanted| match wanted {
+            SearchState::Ready => state == MessageState::Ready,
+            SearchState::Delayed => state == MessageState::Delayed,
+            SearchState::Scheduled => state == MessageState::Delayed && !self.retrying.contains(&id),
+            SearchState::Retrying => self.retrying.contains(&id),
+            SearchState::InFlight => state == MessageState::InFlight,
+            SearchState::Dead => state == MessageState::Dead,
+        })
+    }
+
+    /// Number of messages in one state, or in all.
+    pub(crate) fn count(&self, state: Option<SearchState>) -> u64 {
+        state.map_or(self.len(), |state| match state {
+            SearchState::Ready => self.ready.len(),
+            SearchState::Delayed => self.delayed.len() as u64,
+            SearchState::Scheduled => (self.delayed.len() - self.retrying.len()) as u64,
+            SearchState::Retrying => self.retrying.len() as u64,
+            SearchState::InFlight => self.in_flight,
+            SearchState::Dead => self.dead.len() as u64,
+        })
     }
 
     /// The messages in one state with ids above `after`, in order.

@@ -226,6 +226,7 @@ impl State {
             if !void {
                 self.by_body.insert(BodyKey::new(id, &message, &delivery));
             }
+            queue.retrying.extend(delivery.is_retrying().then_some(id));
             self.by_attempt.extend(delivery.attempt().map(|mark| (slot, mark.attempt, id)));
             queue.deliveries.insert(id, delivery);
         }
@@ -294,7 +295,7 @@ impl State {
     fn restore_declarations(&mut self) -> Vec<Slot> {
         let mut declared = Vec::new();
         for (name, stored) in self.declarations.iter() {
-            let StoredQueue { policy, flow, gradual: _, overfull } = stored.clone();
+            let StoredQueue { policy, flow, overfull, .. } = stored.clone();
             if overfull {
                 self.timers.overfull.insert(Arc::clone(name));
             }
@@ -334,6 +335,7 @@ impl State {
             self.jobs.endless.add(slot, due_ms, self.messages[id].bytes);
         } else if dead {
             queue.dead.insert(id);
+            queue.deaths.extend(attributes.dead.iter().map(|dead| (dead.since_ms, id)));
             self.gauges.dead += 1;
         }
         // This includes messages whose time to live expired in flight. `expire` skips those until their delivery ends.

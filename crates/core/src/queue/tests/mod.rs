@@ -14,6 +14,7 @@ mod passed_over;
 mod profile_steps;
 mod restore;
 mod script;
+mod search;
 mod steps;
 mod totals;
 mod twins;

@@ -239,8 +239,10 @@ fn a_record_that_would_break_an_invariant_is_refused() {
     let huge = StoredMessage { bytes: 1_048_577, ..message(3) };
     assert_eq!(refusal(&bucket_key(1), &bucket(vec![huge])), "message 3 has a body of 1048577 bytes");
     for (token, count) in [(1, 0), (0, 1)] {
-        let never =
-            StoredMessage { delivery: Some(Delivery { token, deadline_ms: None, count, details: None }), ..message(3) };
+        let never = StoredMessage {
+            delivery: Some(Delivery { token, deadline_ms: None, count, began_ms: None, details: None }),
+            ..message(3)
+        };
         assert_eq!(refusal(&bucket_key(1), &bucket(vec![never])), "message 3 has a delivery that never was");
     }
     let nameless = StoredBucket { queues: vec![String::new()], messages: vec![message(3)], payers: Vec::new() };
@@ -261,7 +263,13 @@ fn the_largest_record_stays_below_64_kib() {
         yields: true,
     };
     let known = || Some(Box::new(details.clone()));
-    let delivery = Some(Delivery { token: u64::MAX, deadline_ms: Some(u64::MAX), count: u32::MAX, details: known() });
+    let delivery = Some(Delivery {
+        token: u64::MAX,
+        deadline_ms: Some(u64::MAX),
+        count: u32::MAX,
+        began_ms: None,
+        details: known(),
+    });
     let digest_high = u64::MAX;
     let digest_low = u64::MAX;
     let bytes = 1 << 20;
@@ -305,7 +313,7 @@ fn empty(mut state: State) {
 proptest! {
     #[test]
     fn a_damaged_record_gives_an_error_or_a_working_state(at in any::<prop::sample::Index>(), flip in 1..=255_u8, cut in any::<prop::sample::Index>()) {
-        let handed = Some(Delivery { token: 9, deadline_ms: Some(500), count: 1, details: None });
+        let handed = Some(Delivery { token: 9, deadline_ms: Some(500), count: 1, began_ms: None, details: None });
         let sound = encode(&bucket(vec![StoredMessage { delivery: handed, ..message(2) }, message(9)]));
         let mut flipped = sound.clone();
         flipped[at.index(sound.len())] ^= flip;

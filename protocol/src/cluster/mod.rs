@@ -1,10 +1,18 @@
 //! Messages about the cluster, its sessions and its health.
+//!
+//! A session belongs to one group, and a change of members to the first. The asked node answers most other requests
+//! itself, or after it has asked the other nodes, so those work without a leader. `timeline` has the last hour of the
+//! cluster.
+
+mod timeline;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::build::Build;
 use crate::spec::specs;
+
+pub use timeline::*;
 
 /// Opens a session in one group. The header of this request has no session. If the answer is lost and another session
 /// is opened, the first one expires on its own.
