@@ -39,6 +39,9 @@ class Messages(Browsing):
     def test_retrying_messages_stand_apart_from_scheduled_ones(self) -> None:
         self.node("queue/send", queue="hooks", body={"text": "tomorrow"}, delay_ms=86_400_000)
         self.fail_all("hooks", [MARKUP, "503"], delay_ms=600_000)
+        self.open("")
+        self.main.get_by_role("link", name=re.compile(r"^Scheduled \d")).click()
+        expect(self.rows("Queues").first).to_contain_text("hooks")
         self.open("queues/hooks")
         self.main.get_by_role("link", name="Scheduled 1").click()
         expect(self.rows("Scheduled messages")).to_contain_text(["tomorrow"])

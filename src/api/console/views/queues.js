@@ -15,9 +15,6 @@ const PAGE = 50;
 export const noQueues = () =>
   empty("queues", "No queues yet", "A queue comes into being with its first message.", "trine queue push orders 'first order'");
 
-/** The node orders scheduled messages together with retrying ones. */
-const sortOf = (/** @type {State} */ state) => (state === "scheduled" ? "delayed" : state);
-
 /**
  * The messages of several queues by state.
  * @param {Counts | undefined} sums
@@ -31,7 +28,7 @@ export function totals(sums, letters = 0) {
     STATE_NAMES.map((state) =>
       h(
         "a.tile",
-        { class: state, href: href(["queues"], { sort: sortOf(state), contains: here().query.contains }) },
+        { class: state, href: href(["queues"], { sort: state, contains: here().query.contains }) },
         h("span", h("span.dot"), STATES[state]),
         h("strong", sums ? count(Math.max(0, countOf(sums, state) + (shift[state] ?? 0))) : "–"),
         state === "dead" && letters > 0 && h("small", `${count(letters)} as dead letters`),
@@ -99,7 +96,7 @@ function columns(samples, keepDead) {
     { title: "Queue", sort: "name", class: "main", cell: name },
     { title: "Ready", sort: "ready", class: "number", cell: (line) => figure(line.ready) },
     { title: "In flight", sort: "in_flight", class: "number wide", cell: (line) => figure(line.in_flight) },
-    { title: "Scheduled", sort: sortOf("scheduled"), class: "number wide", cell: (line) => figure(countOf(line, "scheduled")) },
+    { title: "Scheduled", sort: "scheduled", class: "number wide", cell: (line) => figure(countOf(line, "scheduled")) },
     { title: "Retrying", sort: "retrying", class: "number wide", cell: (line) => figure(line.retrying, "retrying") },
     { title: "Dead", sort: "dead", class: "number", cell: (line) => figure(line.dead, "dead") },
     {
